@@ -98,7 +98,11 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
         Ok(notice) => Ok(redirect_with_notice(&format::job_address(&job.queue, &job.id), notice, 1)),
         Err(problem) => {
             let shell = PageLayout::of(&dashboard, &req, NavItem::Jobs);
-            pages::send_with(&req, problem.status, &JobEditPage { shell, error: Some(problem.detail), job, fields })
+            pages::send_with(
+                &req,
+                problem.status,
+                &JobEditPage { shell, error: Some(problem.detail), job, fields },
+            )
         }
     }
 }

@@ -77,7 +77,11 @@ async fn list(dashboard: &Dashboard, query: FailureQuery) -> Result<Box<FailureL
     }
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: FailureId) -> Result<FailurePage, Problem> {
+pub(crate) async fn load(
+    dashboard: &Dashboard,
+    shell: PageLayout,
+    id: FailureId,
+) -> Result<FailurePage, Problem> {
     let (queue, range_ms) = (chosen_queue(&shell)?, range::chosen(&shell)?);
     let query =
         FailureQuery { id: Some(id), queue: queue.clone(), range_ms, within_ms: Some(scan::QUICK_MS) };

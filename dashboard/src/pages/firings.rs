@@ -51,7 +51,11 @@ impl FiringsPage {
     }
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, name: String) -> Result<FiringsPage, Problem> {
+pub(crate) async fn load(
+    dashboard: &Dashboard,
+    shell: PageLayout,
+    name: String,
+) -> Result<FiringsPage, Problem> {
     let view: Box<ScheduleView> = dashboard.ask(Request::GetSchedule { name: name.clone() }).await?;
     let mut runs = dashboard.invoke(ListRuns::new(name.clone())).await?.runs;
     runs.iter_mut().for_each(|run| run.output = without_colours(&run.output).into_owned());

@@ -396,7 +396,20 @@ pub(crate) async fn load(
         let text = Payload { content_type: "text/plain".to_owned(), data: stdout.into() };
         result = (!is_repeated && !text.data.is_empty()).then(|| format_payload(&text));
     }
-    Ok(JobDetailPage { life, steps, output, workflow, children, shell, payload, result, copies, trace, cli, view })
+    Ok(JobDetailPage {
+        life,
+        steps,
+        output,
+        workflow,
+        children,
+        shell,
+        payload,
+        result,
+        copies,
+        trace,
+        cli,
+        view,
+    })
 }
 
 /// Returns the result of a shell job as plain text.

@@ -190,7 +190,11 @@ async fn results(
     Ok(Results { position, values: page.results.into_iter().map(shown).collect(), refusal, next: page.next })
 }
 
-pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, name: &str) -> Result<WorkflowDetailPage, Problem> {
+pub(crate) async fn load(
+    dashboard: &Dashboard,
+    shell: PageLayout,
+    name: &str,
+) -> Result<WorkflowDetailPage, Problem> {
     let unknown = || {
         let names = WorkflowNodeState::ALL.map(WorkflowNodeState::name);
         Problem::invalid(format!("state must be one of: {}", names.join(", ")))

@@ -18,7 +18,6 @@ use crate::queue::consumers::ConsumerId;
 /// A published message whose frames have not all been received yet.
 pub(super) struct Arriving {
     pub(super) message: Message,
-    pub(super) mandatory: bool,
     /// The announced body size in bytes, or `None` until the content header is received.
     pub(super) bytes: Option<usize>,
     pub(super) body: BytesMut,
@@ -113,13 +112,7 @@ mod tests {
         let mut channel = Channel::default();
         assert!(channel.header(1, Bytes::new()).is_err() && channel.body(&Bytes::new()).is_err());
         let publish = || {
-            Some(Arriving {
-                message: Message::default(),
-                mandatory: false,
-                bytes: None,
-                body: BytesMut::new(),
-                counted: None,
-            })
+            Some(Arriving { message: Message::default(), bytes: None, body: BytesMut::new(), counted: None })
         };
         channel.arriving = publish();
         assert!(channel.header(3, Bytes::new()).unwrap().is_none());

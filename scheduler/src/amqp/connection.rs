@@ -51,10 +51,10 @@ impl Serve for AmqpParts {
         let mut buffer = BytesMut::new();
         let greeting = async {
             origin.read_header(&mut reader, &mut buffer).await?;
-            greet((&mut reader, &mut buffer), &mut writer, &origin, (&self.access, self.reserve)).await
+            greet(&mut reader, &mut buffer, &mut writer, &origin, &self.access, self.reserve).await
         };
         let negotiated = timeout_at(pass.deadline(), greeting).await.unwrap_or(Err(HandshakeError::Gone));
-        let (caller, negotiated) = match negotiated {
+        let (caller, negotiated, client) = match negotiated {
             Ok(negotiated) => negotiated,
             Err(HandshakeError::Gone) => return,
             Err(HandshakeError::Refused(error)) => {
@@ -75,7 +75,8 @@ impl Serve for AmqpParts {
             }
         };
         pass.greeted();
-        let (mut session, events) = AmqpSession::new(&self, (caller, origin.peer().to_string()), negotiated);
+        let (mut session, events) =
+            AmqpSession::new(&self, caller, origin.peer().to_string(), negotiated, client);
         let mut wire =
             Wire { reader, writer, buffer, is_reset: false, is_silent: false, blocked_since: None };
         let end = tokio::select! {
@@ -127,11 +128,12 @@ pub(crate) fn rejection(why: Rejection) -> Bytes {
 /// # Errors
 /// Returns the last bytes to send to the client.
 pub(crate) async fn read_login(
-    input: (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    reader: &mut (impl AsyncRead + Unpin),
+    buffer: &mut BytesMut,
     writer: &mut (impl AsyncWrite + Unpin),
     deadline: Instant,
 ) -> Result<Login, Bytes> {
-    match timeout_at(deadline, handshake::read_login(input, writer)).await {
+    match timeout_at(deadline, handshake::read_login(reader, buffer, writer)).await {
         Ok(Ok(login)) => Ok(login),
         Ok(Err(HandshakeError::Refused(error))) => Err(refusal(&error)),
         Ok(Err(HandshakeError::Gone)) | Err(_) => Err(Bytes::new()),

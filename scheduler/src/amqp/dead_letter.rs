@@ -143,7 +143,7 @@ async fn publish_page(
     let page: Vec<Stored> = queue.read(unblocking).await?;
     let (mut letters, mut gone) = (Outgoing::default(), Vec::new());
     for stored in page {
-        let Some(letter) = letter_of(router, &stored.job, (queue.name(), target)) else {
+        let Some(letter) = letter_of(router, &stored.job, queue.name(), target) else {
             scan.unrouted += 1;
             continue;
         };
@@ -167,7 +167,7 @@ async fn publish_page(
 }
 
 /// Builds the dead letter for a dead job. Returns `None` if the job must stay in its queue.
-fn letter_of(router: &Router, job: &Job, (queue, target): (&QueueName, &DeadLetterTarget)) -> Option<Letter> {
+fn letter_of(router: &Router, job: &Job, queue: &QueueName, target: &DeadLetterTarget) -> Option<Letter> {
     let mut message = Message::of_job(job, queue);
     let last_attempt = job.past.as_ref().and_then(|past| past.history.last());
     if let Some(attempt) = last_attempt.filter(|attempt| !attempt.error.is_empty() && !is_message(job)) {
@@ -257,7 +257,7 @@ pub(super) fn route(
     target: &DeadLetterTarget,
 ) -> Option<Letter> {
     let now = router.clock().now().wall;
-    let message = letter(death.message, (death.queue, death.reason), target, now);
+    let message = letter(death.message, death.queue, death.reason, target, now);
     let properties = Properties::read(&message.properties).ok()?;
     // `x-dead-letter-routing-key` replaces all routing keys of the message, including those in `CC`.
     let more_keys =
@@ -289,17 +289,19 @@ pub(super) fn route(
 /// frame, the oldest `x-death` entries are omitted.
 pub(super) fn letter(
     original: &Message,
-    (queue, reason): (&QueueName, &str),
+    queue: &QueueName,
+    reason: &str,
     target: &DeadLetterTarget,
     now: Timestamp,
 ) -> Message {
     let mut entries_max = DEATHS_MAX;
     loop {
-        let headers = Deaths::of(original).add(original, (queue.as_str(), reason), now, entries_max).headers;
+        let headers = Deaths::of(original).add(original, queue.as_str(), reason, now, entries_max).headers;
         let properties = replace_headers(&original.properties, &headers);
         if entries_max == 0 || properties.len() <= FRAME_PROPERTIES_BYTES_MAX {
             let routing_key = target.routing_key.as_ref().unwrap_or(&original.routing_key).clone();
             return Message {
+                mandatory: false,
                 exchange: target.exchange.clone(),
                 routing_key,
                 properties,
@@ -354,7 +356,8 @@ impl Deaths {
     fn add(
         mut self,
         message: &Message,
-        (queue, reason): (&str, &str),
+        queue: &str,
+        reason: &str,
         now: Timestamp,
         entries_max: usize,
     ) -> Deaths {
@@ -410,14 +413,14 @@ mod tests {
 
     fn message(properties: Bytes) -> Message {
         let (exchange, routing_key) = ("x".to_owned(), "k".to_owned());
-        Message { exchange, routing_key, properties, body: Bytes::new() }
+        Message { exchange, routing_key, properties, ..Message::default() }
     }
 
     #[test]
     fn x_death_header_lists_every_queue_that_dead_lettered_the_message() {
         let mut letter = message(Bytes::from_static(PROPERTIES));
         for (queue, reason) in [("a", "expired"), ("b", "maxlen"), ("a", "expired")] {
-            let deaths = Deaths::of(&letter).add(&letter, (queue, reason), Timestamp(7_000), DEATHS_MAX);
+            let deaths = Deaths::of(&letter).add(&letter, queue, reason, Timestamp(7_000), DEATHS_MAX);
             letter.properties = replace_headers(&letter.properties, &deaths.headers);
         }
         assert_eq!(
@@ -443,7 +446,7 @@ mod tests {
         let entry = entry.number("count", i64::MAX).build();
         let headers = FieldTableBuilder::default().tables(DEATHS, [&entry].into_iter()).build();
         let letter = message(replace_headers(PROPERTIES, &headers));
-        let deaths = Deaths::of(&letter).add(&letter, ("a", "expired"), Timestamp(7_000), DEATHS_MAX);
+        let deaths = Deaths::of(&letter).add(&letter, "a", "expired", Timestamp(7_000), DEATHS_MAX);
         assert_eq!(deaths.entries[0].2, i64::MAX);
     }
 
@@ -468,7 +471,7 @@ mod tests {
             for death in 0..4 {
                 let name = queue(&format!("queue{death}"));
                 let original = Message::of_job(&job, &name);
-                let letter = letter(&original, (&name, reason(&job)), &target, Timestamp(7_000));
+                let letter = letter(&original, &name, reason(&job), &target, Timestamp(7_000));
                 let spec = letter.to_job(&QueueSettings::default(), Timestamp(7_000)).unwrap();
                 job.options = spec.options;
                 let table = letter.header_table();
@@ -491,7 +494,7 @@ mod tests {
             let mut queues = Vec::new();
             for (name, count) in [("a", 8_000), ("b", 1)] {
                 let queue = router.declare_queue(&name.parse().unwrap(), settings.clone(), 1).await.unwrap();
-                add_dead_letters(&router, (&queue, &settings), count).await;
+                add_dead_letters(&router, &queue, &settings, count).await;
                 queues.push(queue);
             }
             let dead = |at: usize| queues[at].figures().dead_now.load(Ordering::Relaxed);
@@ -509,11 +512,7 @@ mod tests {
     }
 
     /// Publishes messages at a length limit of 0, so that they are dead at once.
-    async fn add_dead_letters(
-        router: &Router,
-        (queue, settings): (&QueueHandle, &QueueSettings),
-        count: usize,
-    ) {
+    async fn add_dead_letters(router: &Router, queue: &QueueHandle, settings: &QueueSettings, count: usize) {
         let mut rules = windlass_core::queue::DeclaredRules::default();
         rules.ready_max = Some(windlass_core::queue::Length::default());
         queue.tell(vec![crate::queue::Op::Tell(Command::SetDeclared(rules))]);
@@ -538,7 +537,7 @@ mod tests {
             let queue = router.declare_queue(&from, settings.clone(), 1).await.unwrap();
             let letters = router.declare_queue(&to, QueueSettings::default(), 1).await.unwrap();
             for round in 1..=2 {
-                add_dead_letters(&router, (&queue, &settings), 1).await;
+                add_dead_letters(&router, &queue, &settings, 1).await;
                 let is_dead = || queue.figures().dead_now.load(Ordering::Relaxed) > 0;
                 let left = async {
                     while letters.read(|queue, _| queue.ready_count()).await.unwrap() < round || is_dead() {

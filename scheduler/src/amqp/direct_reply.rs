@@ -211,11 +211,11 @@ impl AmqpSession {
             return;
         }
         channel.deliveries += 1;
-        let Message { exchange, routing_key, properties, body } = message;
+        let Message { exchange, routing_key, properties, body, .. } = message;
         let (tag, delivery) = (consumer.tag.clone(), channel.deliveries);
         Method::Deliver { tag, delivery, redelivered: false, exchange, routing_key }
             .put(&mut self.out, number);
-        put_content(&mut self.out, number, (&properties, &body), self.negotiated.frame_bytes_max);
+        put_content(&mut self.out, number, &properties, &body, self.negotiated.frame_bytes_max);
     }
 }
 

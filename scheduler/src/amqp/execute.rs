@@ -8,7 +8,7 @@ use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, Rou
 
 use super::channel::Arriving;
 use super::consuming::consume::{Consume, ready};
-use super::consuming::settle::Settlement;
+use super::consuming::settle::{Settlement, Tags};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
 use super::message::Message;
@@ -34,22 +34,21 @@ impl AmqpSession {
                 if immediate {
                     return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, "immediate=true"));
                 }
-                let message = Message { exchange, routing_key, ..Message::default() };
-                let arriving =
-                    Arriving { message, mandatory, bytes: None, body: BytesMut::new(), counted: None };
+                let message = Message { exchange, routing_key, mandatory, ..Message::default() };
+                let arriving = Arriving { message, bytes: None, body: BytesMut::new(), counted: None };
                 self.channel(number)?.arriving = Some(arriving);
                 return Ok(());
             }
             Method::Ack { delivery, multiple } => {
-                return self.settle(number, (delivery, multiple), Settlement::Acknowledged);
+                return self.settle(number, Tags::new(delivery, multiple), Settlement::Acknowledged);
             }
             Method::Nack { delivery, multiple, requeue } => {
                 let how = if requeue { Settlement::Returned } else { Settlement::Rejected };
-                return self.settle(number, (delivery, multiple), how);
+                return self.settle(number, Tags::new(delivery, multiple), how);
             }
             Method::Reject { delivery, requeue } => {
                 let how = if requeue { Settlement::Requeued } else { Settlement::Rejected };
-                return self.settle(number, (delivery, false), how);
+                return self.settle(number, Tags::One(delivery), how);
             }
             Method::Recover { requeue } | Method::RecoverAsync { requeue } if !requeue => {
                 return Err(AmqpError::connection(ReplyCode::NOT_IMPLEMENTED, "requeue=false"));
@@ -148,24 +147,24 @@ impl AmqpSession {
     async fn change_bindings(&mut self, number: u16, method: Method) -> Result<Option<Method>, AmqpError> {
         Ok(match method {
             Method::QueueBind { queue, exchange, routing_key, no_wait, arguments, .. } => {
-                let binding = self.queue_binding(number, &queue, (&exchange, &routing_key), &arguments)?;
+                let binding = self.queue_binding(number, &queue, &exchange, &routing_key, &arguments)?;
                 self.change_binding(Change::Bind, binding).await?;
                 (!no_wait).then_some(Method::QueueBindOk {})
             }
             Method::QueueUnbind { queue, exchange, routing_key, arguments, .. } => {
-                let binding = self.queue_binding(number, &queue, (&exchange, &routing_key), &arguments)?;
+                let binding = self.queue_binding(number, &queue, &exchange, &routing_key, &arguments)?;
                 self.change_binding(Change::Unbind, binding).await?;
                 Some(Method::QueueUnbindOk {})
             }
             Method::ExchangeBind { destination, source, routing_key, no_wait, arguments, .. } => {
                 let binding =
-                    self.binding(Destination::Exchange(destination), (&source, &routing_key), &arguments)?;
+                    self.binding(Destination::Exchange(destination), &source, &routing_key, &arguments)?;
                 self.change_binding(Change::Bind, binding).await?;
                 (!no_wait).then_some(Method::ExchangeBindOk {})
             }
             Method::ExchangeUnbind { destination, source, routing_key, no_wait, arguments, .. } => {
                 let binding =
-                    self.binding(Destination::Exchange(destination), (&source, &routing_key), &arguments)?;
+                    self.binding(Destination::Exchange(destination), &source, &routing_key, &arguments)?;
                 self.change_binding(Change::Unbind, binding).await?;
                 (!no_wait).then_some(Method::ExchangeUnbindOk {})
             }
@@ -277,9 +276,9 @@ impl AmqpSession {
             let typed = table(&[&default.0, &arguments.0]);
             // The arguments of an existing queue also need the policy, which can complete them.
             let policy = table(&[&default.0, &policies.for_declaration(name.as_str(), &typed).0]);
-            queue_change(name, flags, (if is_new { arguments } else { &typed }, &policy))?
+            queue_change(name, flags, if is_new { arguments } else { &typed }, &policy)?
         } else {
-            queue_change(name, flags, (arguments, &FieldTable::default()))?
+            queue_change(name, flags, arguments, &FieldTable::default())?
         };
         match &mut change {
             Change::DeclareStream { imported, .. } if !is_new => *imported = None,
@@ -331,25 +330,27 @@ impl AmqpSession {
         &mut self,
         number: u16,
         queue: &str,
-        (exchange, routing_key): (&str, &str),
+        exchange: &str,
+        routing_key: &str,
         arguments: &FieldTable,
     ) -> Result<Binding, AmqpError> {
         let name = self.resolve_name(number, queue)?;
         // If the queue name and the routing key are both empty, AMQP uses the last declared queue for both.
         let routing_key =
             if queue.is_empty() && routing_key.is_empty() { name.as_str() } else { routing_key };
-        self.binding(Destination::Queue(name.clone()), (exchange, routing_key), arguments)
+        self.binding(Destination::Queue(name.clone()), exchange, routing_key, arguments)
     }
 
     fn binding(
         &self,
         to: Destination,
-        (exchange, routing_key): (&str, &str),
+        exchange: &str,
+        routing_key: &str,
         arguments: &FieldTable,
     ) -> Result<Binding, AmqpError> {
         self.state
             .router()
-            .with_table(|table| binding(table, to, (exchange, routing_key), arguments))
+            .with_table(|table| binding(table, to, exchange, routing_key, arguments))
             .map_err(AmqpError::invalid)
     }
 }

@@ -46,7 +46,7 @@ pub fn message(bytes: &[u8]) {
     let Ok(mut properties) = Properties::read(&message.properties) else { return };
     let _ = message.take_copy_keys(&mut properties);
     let target = DeadLetterTarget { exchange: "x".to_owned(), routing_key: None };
-    let letter = dead_letter::letter(&message, (&QueueName::default(), "expired"), &target, NOW);
+    let letter = dead_letter::letter(&message, &QueueName::default(), "expired", &target, NOW);
     if is_well_formed(bytes) {
         assert!(is_well_formed(&message.properties) && is_well_formed(&letter.properties), "{letter:?}");
     }
@@ -86,8 +86,9 @@ pub fn arguments(bytes: &[u8]) {
         arguments: bytes.to_vec(),
     };
     let once = [exchange("headers"), exchange("x-delayed-message"), queue, binding];
-    let (empty, twice) = ((Topology::default(), TopologyLimits::default()), [&once[..], &once].concat());
-    let outcomes = import::rehearse(empty, &Caller::process(), &twice, |_| None);
+    let (empty, limits) = (Topology::default(), TopologyLimits::default());
+    let twice = [&once[..], &once].concat();
+    let outcomes = import::rehearse(empty, limits, &Caller::process(), &twice, |_| None);
     for (first, second) in outcomes.iter().zip(&outcomes[once.len()..]) {
         assert!(matches!(first, Declared::Refused(_)) || *second == Declared::Unchanged, "{outcomes:?}");
     }

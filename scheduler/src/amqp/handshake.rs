@@ -160,7 +160,8 @@ struct Credentials {
 
 /// Reads the protocol header, sends `connection.start` to `writer`, and reads the reply.
 async fn read_credentials(
-    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    reader: &mut (impl AsyncRead + Unpin),
+    buffer: &mut BytesMut,
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Credentials, HandshakeError> {
     read_protocol_header(reader, buffer, writer).await?;
@@ -183,7 +184,8 @@ struct Opening {
 
 /// Sends `connection.tune` to `writer`, and reads the client's next two methods.
 async fn read_opening(
-    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    reader: &mut (impl AsyncRead + Unpin),
+    buffer: &mut BytesMut,
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Opening, HandshakeError> {
     let tune = Method::Tune {
@@ -216,28 +218,31 @@ async fn read_opening(
 
 /// Performs the handshake up to `connection.open`, without authenticating the client.
 pub(super) async fn read_login(
-    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    reader: &mut (impl AsyncRead + Unpin),
+    buffer: &mut BytesMut,
     writer: &mut (impl AsyncWrite + Unpin),
 ) -> Result<Login, HandshakeError> {
-    let token = read_credentials((reader, buffer), writer).await?.token;
-    Ok(Login { namespace: read_opening((reader, buffer), writer).await?.namespace, token })
+    let token = read_credentials(reader, buffer, writer).await?.token;
+    Ok(Login { namespace: read_opening(reader, buffer, writer).await?.namespace, token })
 }
 
 /// Performs the handshake, and returns the authenticated caller and the negotiated settings.
 pub(super) async fn greet(
-    (reader, buffer): (&mut (impl AsyncRead + Unpin), &mut BytesMut),
+    reader: &mut (impl AsyncRead + Unpin),
+    buffer: &mut BytesMut,
     writer: &mut (impl AsyncWrite + Unpin),
     origin: &PeerOrigin,
-    (access, reserve): (&Access, Option<Reserve>),
-) -> Result<(Arc<Caller>, (Negotiated, ClientInfo)), HandshakeError> {
+    access: &Access,
+    reserve: Option<Reserve>,
+) -> Result<(Arc<Caller>, Negotiated, ClientInfo), HandshakeError> {
     let from = origin.peer().to_string();
     // A router has already sent `connection.start` and `connection.tune`.
     let mut greetings = if origin.is_routed() { Either::Left(sink()) } else { Either::Right(&mut *writer) };
-    let Credentials { client, user, token } = read_credentials((reader, buffer), &mut greetings).await?;
+    let Credentials { client, user, token } = read_credentials(reader, buffer, &mut greetings).await?;
     // Clients report a wrong password best if it is refused before `connection.tune`.
     access.identify(token.as_deref(), &from).map_err(|error| login_error(&error))?;
     let Opening { frame_bytes_max, heartbeat_s, namespace } =
-        read_opening((reader, buffer), &mut greetings).await?;
+        read_opening(reader, buffer, &mut greetings).await?;
     let caller = access.admit(namespace.as_ref(), token.as_deref(), &from);
     let caller = Arc::new(caller.map_err(|error| login_error(&error))?);
     if let Some(reserve) = reserve.filter(|reserve| !reserve.admits_worker(&caller, false)) {
@@ -257,7 +262,7 @@ pub(super) async fn greet(
         supports_cancel_notify: has(CANCEL_NOTIFY),
         supports_blocked: has(BLOCKED),
     };
-    Ok((caller, (negotiated, client_info(&client, &from))))
+    Ok((caller, negotiated, client_info(&client, &from)))
 }
 
 /// Builds the client's details for the worker list. The name is the `connection_name` that the client sent

@@ -58,6 +58,8 @@ pub(super) struct Message {
     /// The property flags and values in wire format.
     pub(super) properties: Bytes,
     pub(super) body: Bytes,
+    /// Whether the publisher gets the message back if no queue receives it.
+    pub(super) mandatory: bool,
 }
 
 /// The message properties that the server interprets. All other properties are passed through without
@@ -339,7 +341,7 @@ impl Message {
     pub(super) fn of_job(job: &Job, queue: &QueueName) -> Message {
         let DeliveredJob { exchange, routing_key, properties, body } = DeliveredJob::new(job, queue);
         let (exchange, routing_key) = (exchange.to_owned(), routing_key.to_owned());
-        Message { exchange, routing_key, properties, body: body.clone() }
+        Message { exchange, routing_key, properties, body: body.clone(), mandatory: false }
     }
 }
 
@@ -398,6 +400,7 @@ mod tests {
 
     fn message(expiration: &str) -> Message {
         Message {
+            mandatory: false,
             exchange: "shop".to_owned(),
             routing_key: "orders.new".to_owned(),
             properties: properties(expiration),

@@ -104,11 +104,13 @@ pub(super) enum Flow {
 impl AmqpSession {
     pub(super) fn new(
         parts: &AmqpParts,
-        (caller, from): (Arc<Caller>, String),
-        (negotiated, client): (Negotiated, ClientInfo),
+        caller: Arc<Caller>,
+        from: String,
+        negotiated: Negotiated,
+        client: ClientInfo,
     ) -> (AmqpSession, SessionEvents) {
-        let (publishes, stored) =
-            Publishes::new(parts.state.router().clone(), Arc::clone(&parts.state.inner.publish_bytes));
+        let publish_bytes = &parts.state.inner.publish_bytes;
+        let (publishes, stored) = Publishes::new(parts.state.router().clone(), Arc::clone(publish_bytes));
         let (connection, now) = (parts.state.next_connection_number(), parts.state.now());
         let client =
             ClientInfo { connected_at: now.wall, principal: Some(caller.principal.clone()), ..client };
@@ -135,10 +137,7 @@ impl AmqpSession {
             channels: BTreeMap::new(),
             opened: 0,
             publishes,
-            reservations: Reservations::new(
-                parts.body_bytes.clone(),
-                Arc::clone(&parts.state.inner.publish_bytes),
-            ),
+            reservations: Reservations::new(parts.body_bytes.clone(), Arc::clone(publish_bytes)),
             consumers: BTreeMap::new(),
             stream_consumers: BTreeMap::new(),
             stream_events,
@@ -272,7 +271,7 @@ impl AmqpSession {
             arrived
         };
         let Some(arrived) = arrived else { return Ok(()) };
-        let published = self.publish(frame.channel, (arrived.message, arrived.mandatory), true);
+        let published = self.publish(frame.channel, arrived.message, true);
         self.reservations.release(frame.channel);
         published
     }
@@ -478,8 +477,10 @@ mod tests {
         };
         AmqpSession::new(
             &parts,
-            (Arc::new(Caller::process()), String::new()),
-            (negotiated, ClientInfo::default()),
+            Arc::new(Caller::process()),
+            String::new(),
+            negotiated,
+            ClientInfo::default(),
         )
     }
 

@@ -194,8 +194,8 @@ pub fn fuzz_definitions(bytes: &[u8]) {
     for host in namespaces.keys() {
         let stored = (PolicyLists::default(), false);
         let Ok(objects) = objects::of(&definitions, host, stored, &mut report.notes) else { continue };
-        let empty = (Topology::default(), TopologyLimits::default());
-        let outcomes = rehearse(empty, &Caller::process(), &objects, |_| None);
+        let (empty, limits) = (Topology::default(), TopologyLimits::default());
+        let outcomes = rehearse(empty, limits, &Caller::process(), &objects, |_| None);
         assert_eq!(outcomes.len(), objects.len());
         report.count(Counts::default(), &objects, outcomes);
     }

@@ -294,7 +294,8 @@ pub(crate) fn exchange_record(
 pub(crate) fn binding(
     table: &Topology,
     to: Destination,
-    (exchange, routing_key): (&str, &str),
+    exchange: &str,
+    routing_key: &str,
     arguments: &FieldTable,
 ) -> Result<Binding, String> {
     let binding = Binding::new(exchange, routing_key, to);

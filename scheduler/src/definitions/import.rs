@@ -55,7 +55,8 @@ pub(crate) fn apply_policy(record: &mut ExchangeRecord, policy: &FieldTable) {
 pub(crate) fn queue_change(
     name: QueueName,
     flags: QueueFlags,
-    (arguments, policy): (&FieldTable, &FieldTable),
+    arguments: &FieldTable,
+    policy: &FieldTable,
 ) -> Result<Change, String> {
     let joined = table(&[&policy.0, &arguments.0]);
     if let Some(declared) = stream_limits(flags, arguments)? {
@@ -106,9 +107,9 @@ fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, Strin
             Change::ImportExchange(name.clone(), record)
         }
         Declaration::Queue { name, durable, auto_delete, arguments, policy } => {
-            let tables = (&table(&[arguments]), &table(&[policy]));
+            let (arguments, policy) = (table(&[arguments]), table(&[policy]));
             let flags = QueueFlags { durable: *durable, exclusive: false, auto_delete: *auto_delete };
-            let mut change = queue_change(queue_name(name)?, flags, tables)?;
+            let mut change = queue_change(queue_name(name)?, flags, &arguments, &policy)?;
             if let Change::DeclareQueueWith(wanted) = &mut change {
                 wanted.is_import = true;
             }
@@ -125,7 +126,7 @@ fn parse(topology: &Topology, declaration: &Declaration) -> Result<Change, Strin
                 true => Destination::Exchange(destination.clone()),
                 false => Destination::Queue(queue_name(destination)?),
             };
-            Change::Bind(binding(topology, to, (source, routing_key), &table(&[arguments]))?)
+            Change::Bind(binding(topology, to, source, routing_key, &table(&[arguments]))?)
         }
     })
 }
@@ -148,7 +149,8 @@ pub(crate) fn queues_of(topology: &Topology, declarations: &[Declaration]) -> BT
 
 /// Returns what the declarations would do to `topology`. `contents` is `None` if a queue has never had jobs.
 pub(crate) fn rehearse(
-    (mut topology, limits): (Topology, TopologyLimits),
+    mut topology: Topology,
+    limits: TopologyLimits,
     caller: &Caller,
     declarations: &[Declaration],
     contents: impl Fn(&QueueName) -> Option<Contents>,

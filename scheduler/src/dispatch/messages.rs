@@ -76,9 +76,9 @@ impl DispatcherParts {
             return Err(ApiError::new(ErrorCode::TooLarge, text));
         }
         if dry_run {
-            let table = (self.router.with_table(Topology::clone), self.router.limits());
+            let (topology, limits) = (self.router.with_table(Topology::clone), self.router.limits());
             let mut contents = BTreeMap::new();
-            for name in import::queues_of(&table.0, objects) {
+            for name in import::queues_of(&topology, objects) {
                 let mut found =
                     import::Contents { lag: self.router.lag_of(&name), ..import::Contents::default() };
                 if let Some(queue) = self.registry.find(&name).filter(|queue| !queue.is_vacant()) {
@@ -88,7 +88,7 @@ impl DispatcherParts {
                 contents.insert(name, found);
             }
             let contents = |name: &QueueName| contents.get(name).copied();
-            return Ok(Response::Declared(import::rehearse(table, caller, objects, contents)));
+            return Ok(Response::Declared(import::rehearse(topology, limits, caller, objects, contents)));
         }
         let mut outcomes = Vec::new();
         for object in objects {

@@ -119,7 +119,7 @@ impl ConnectionRouter {
         let mut reader = InspectReader::new(reader, |bytes: &[u8]| received.extend_from_slice(bytes));
         let login = if self.protocol == Protocol::Amqp {
             let mut greetings = if origin.is_routed() { Either::Left(sink()) } else { Either::Right(writer) };
-            amqp::read_login((&mut reader, &mut buffer), &mut greetings, deadline).await
+            amqp::read_login(&mut reader, &mut buffer, &mut greetings, deadline).await
         } else {
             native::read_login(&mut reader, &mut buffer, deadline).await
         };

@@ -34,7 +34,7 @@ pub(in crate::amqp) struct Consumer {
     pub(in crate::amqp) tag: Arc<str>,
     pub(in crate::amqp) queue: QueueHandle,
     pub(in crate::amqp) no_ack: bool,
-    pub(in crate::amqp) rules: DeliveryRules,
+    pub(super) rules: DeliveryRules,
     /// Cancelled when the consumer's queue is deleted.
     pub(in crate::amqp) deleted: CancellationToken,
 }
@@ -85,7 +85,7 @@ impl AmqpSession {
             self.read_arguments(&request)?;
             self.consume_replies(number, &tag, no_ack)?;
         } else if let Some(stream) = stream {
-            self.consume_stream((number, &tag), stream, &request).await?;
+            self.consume_stream(number, &tag, stream, &request).await?;
         } else {
             let queue = self.named_queue(number, &queue)?;
             self.allow_consume(&queue)?;
@@ -272,7 +272,7 @@ impl AmqpSession {
                 Method::GetEmpty { reserved: String::new() }.put(&mut self.out, number);
                 return Ok(());
             };
-            let message = Unacked::new(id, queue.clone(), (&job, token), rules);
+            let message = Unacked::new(id, queue.clone(), &job, token, rules);
             self.state.consumers().table().add_get(id, queue.clone(), message.bytes);
             if !rules.is_over_limit(&job) {
                 break (job, message);
@@ -288,9 +288,9 @@ impl AmqpSession {
         let (exchange, routing_key) = (delivered.exchange.to_owned(), delivered.routing_key.to_owned());
         Method::GetOk { delivery, redelivered, exchange, routing_key, messages }.put(&mut self.out, number);
         let properties =
-            delivered_properties(&delivered.properties, (&job, rules), self.negotiated.frame_bytes_max);
-        put_content(&mut self.out, number, (&properties, delivered.body), self.negotiated.frame_bytes_max);
-        self.hold((number, delivery), message, no_ack);
+            delivered_properties(&delivered.properties, &job, rules, self.negotiated.frame_bytes_max);
+        put_content(&mut self.out, number, &properties, delivered.body, self.negotiated.frame_bytes_max);
+        self.hold(number, delivery, message, no_ack);
         Ok(())
     }
 

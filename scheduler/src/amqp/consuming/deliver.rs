@@ -14,7 +14,7 @@ use crate::amqp::celery::task_id;
 use crate::amqp::message::{DeliveredJob, Properties, due};
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::frame::{HEARTBEAT, OVERHEAD, put_content, put_frame};
-use crate::amqp::wire::method::put_deliver;
+use crate::amqp::wire::method::{Deliver, put_deliver};
 use crate::amqp::wire::{FieldTable, FieldTableBuilder};
 use crate::queue::consumers::Delivery;
 use crate::routing::QueueSettings;
@@ -75,20 +75,22 @@ pub(super) fn was_delivered(job: &Job) -> bool {
 /// queue. The header is omitted if the properties would no longer fit into a frame.
 pub(super) fn delivered_properties<'a>(
     properties: &'a [u8],
-    (job, rules): (&Job, DeliveryRules),
+    job: &Job,
+    rules: DeliveryRules,
     frame_bytes_max: usize,
 ) -> Cow<'a, [u8]> {
     let count = if rules.has_count { job.returns() } else { 0 };
     if count == 0 {
         return Cow::Borrowed(properties);
     }
-    with_number_if_it_fits(properties, (DELIVERY_COUNT, count), frame_bytes_max)
+    with_number_if_it_fits(properties, DELIVERY_COUNT, count, frame_bytes_max)
 }
 
 /// Returns the properties with a numeric header, or unchanged if they would no longer fit into a frame.
 pub(super) fn with_number_if_it_fits<'a>(
     properties: &'a [u8],
-    (name, number): (&str, u64),
+    name: &str,
+    number: u64,
     frame_bytes_max: usize,
 ) -> Cow<'a, [u8]> {
     let changed = with_number(properties, name, i64::try_from(number).unwrap_or(i64::MAX));
@@ -151,7 +153,7 @@ impl AmqpSession {
         let delivered = DeliveredJob::new(&job, consumer.queue.name());
         let postponement = self.postponement(consumer.queue.name(), &delivered);
         let Some(channel) = self.channels.get_mut(&number) else { return false };
-        let message = Unacked::new(id, consumer.queue.clone(), (&job, token), rules);
+        let message = Unacked::new(id, consumer.queue.clone(), &job, token, rules);
         if rules.is_over_limit(&job) {
             self.ended.push(message, Settlement::Requeued);
             return false;
@@ -170,12 +172,13 @@ impl AmqpSession {
         channel.deliveries += 1;
         let (delivery, is_limited) = (channel.deliveries, channel.channel_prefetch > 0);
         self.state.remember_task(consumer.queue.name(), &job, &delivered.properties, id.worker());
-        let names = (delivered.exchange, delivered.routing_key);
-        put_deliver(&mut self.out, number, (&consumer.tag, delivery, was_delivered(&job)), names);
+        let DeliveredJob { exchange, routing_key, .. } = delivered;
+        let (tag, redelivered) = (&*consumer.tag, was_delivered(&job));
+        put_deliver(&mut self.out, number, Deliver { tag, delivery, redelivered, exchange, routing_key });
         let properties =
-            delivered_properties(&delivered.properties, (&job, rules), self.negotiated.frame_bytes_max);
-        put_content(&mut self.out, number, (&properties, delivered.body), self.negotiated.frame_bytes_max);
-        self.hold((number, delivery), message, no_ack);
+            delivered_properties(&delivered.properties, &job, rules, self.negotiated.frame_bytes_max);
+        put_content(&mut self.out, number, &properties, delivered.body, self.negotiated.frame_bytes_max);
+        self.hold(number, delivery, message, no_ack);
         is_limited
     }
 
@@ -198,7 +201,7 @@ impl AmqpSession {
 
     /// Tracks a message that was just added to the output buffer. It is tracked until the client acknowledges
     /// it or, with `no_ack`, until it has been written to the socket.
-    pub(super) fn hold(&mut self, (number, delivery): (u16, u64), mut message: Unacked, no_ack: bool) {
+    pub(super) fn hold(&mut self, number: u16, delivery: u64, mut message: Unacked, no_ack: bool) {
         if no_ack {
             self.unwritten.push_back((self.written + self.out.len() as u64, message));
         } else if let Some(channel) = self.channels.get_mut(&number) {

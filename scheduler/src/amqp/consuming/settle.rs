@@ -29,13 +29,28 @@ pub(in crate::amqp) enum Settlement {
     Acknowledged,
     /// The message returns to its position in the queue, unless it has reached the delivery limit.
     Requeued,
-    /// Like `Requeued`, by `basic.nack`. In a queue with delayed retries, that is no failure.
+    /// Like `Requeued`, but sent as `basic.nack`, which a queue with delayed retries does not count as a
+    /// failure.
     Returned,
     Rejected,
     /// The connection was lost through no fault of the client, so the delivery does not count.
     Interrupted,
     /// The message was not sent, and waits in its queue for this many milliseconds.
     Postponed(u64),
+}
+
+/// The deliveries that one acknowledgement or rejection refers to.
+#[derive(Clone, Copy)]
+pub(in crate::amqp) enum Tags {
+    One(u64),
+    /// All deliveries up to and including this tag. The tag 0 means all deliveries of the channel.
+    UpTo(u64),
+}
+
+impl Tags {
+    pub(in crate::amqp) fn new(delivery: u64, multiple: bool) -> Tags {
+        if multiple { Tags::UpTo(delivery) } else { Tags::One(delivery) }
+    }
 }
 
 /// A delivered message that has not been settled.
@@ -59,10 +74,11 @@ pub(in crate::amqp) struct Unacked {
 }
 
 impl Unacked {
-    pub(in crate::amqp) fn new(
+    pub(super) fn new(
         consumer: ConsumerId,
         queue: QueueHandle,
-        (job, token): (&Job, Token),
+        job: &Job,
+        token: Token,
         rules: DeliveryRules,
     ) -> Unacked {
         let is_kept = !is_message(job) || job.is_dead_lettered();
@@ -121,14 +137,15 @@ impl EndedDeliveries {
 }
 
 impl AmqpSession {
-    /// Settles one delivery, or with `multiple` all deliveries up to that tag, where tag 0 means all. In a
-    /// transaction this takes effect at the commit.
+    /// Settles deliveries. In a transaction, this takes effect at the commit.
     pub(in crate::amqp) fn settle(
         &mut self,
         number: u16,
-        (delivery, multiple): (u64, bool),
+        settled: Tags,
         how: Settlement,
     ) -> Result<(), AmqpError> {
+        let (Tags::One(delivery) | Tags::UpTo(delivery)) = settled;
+        let multiple = matches!(settled, Tags::UpTo(_));
         let unknown = || {
             let text = format!("unknown delivery tag {delivery}");
             AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
@@ -248,7 +265,7 @@ impl AmqpSession {
         let unsent = self.state.consumers().table().take_deliveries(self.connection, channel.opened);
         for Delivery { consumer: id, job, token } in unsent {
             if let Some(consumer) = self.consumers.get(&id) {
-                let message = Unacked::new(id, consumer.queue.clone(), (&job, token), consumer.rules);
+                let message = Unacked::new(id, consumer.queue.clone(), &job, token, consumer.rules);
                 self.ended.push(message, Settlement::Interrupted);
             }
         }

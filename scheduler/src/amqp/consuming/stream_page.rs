@@ -13,7 +13,7 @@ use super::streams::{OFFSET, StreamReads};
 use crate::amqp::message::DeliveredJob;
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::frame::put_content;
-use crate::amqp::wire::method::put_deliver;
+use crate::amqp::wire::method::{Deliver, put_deliver};
 use crate::routing::{Found, MemoryWait, PageMemory, StreamCursor};
 
 const TURN: Duration = Duration::from_millis(UnsentPage::TURN_MS);
@@ -31,21 +31,20 @@ pub(super) struct Recipient {
 impl Recipient {
     pub(super) fn put(&self, index: usize, entry: &Entry, out: &mut BytesMut) {
         let Recipient { channel, frame_bytes_max, .. } = *self;
+        let (delivery, (exchange, routing_key)) = (self.first_delivery + index as u64, entry.destination());
         put_deliver(
             out,
             channel,
-            (&self.tag, self.first_delivery + index as u64, false),
-            entry.destination(),
+            Deliver { tag: &self.tag, delivery, redelivered: false, exchange, routing_key },
         );
         let delivered = DeliveredJob::new(entry.job(), &self.stream);
-        let properties =
-            with_number_if_it_fits(&delivered.properties, (OFFSET, entry.offset), frame_bytes_max);
-        put_content(out, channel, (&properties, delivered.body), frame_bytes_max);
+        let properties = with_number_if_it_fits(&delivered.properties, OFFSET, entry.offset, frame_bytes_max);
+        put_content(out, channel, &properties, delivered.body, frame_bytes_max);
     }
 }
 
 /// A page that counts for the memory budget. It is kept beside the output buffer, so that it can be released.
-pub(super) struct LargePage {
+pub(in crate::amqp) struct LargePage {
     /// The number of bytes of the output buffer that are written before the page, since the connection began.
     place: u64,
     recipient: Recipient,

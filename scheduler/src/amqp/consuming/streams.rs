@@ -113,7 +113,8 @@ impl AmqpSession {
 
     pub(super) async fn consume_stream(
         &mut self,
-        (number, tag): (u16, &str),
+        number: u16,
+        tag: &str,
         name: QueueName,
         request: &Consume,
     ) -> Result<(), AmqpError> {

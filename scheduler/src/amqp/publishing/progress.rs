@@ -22,7 +22,6 @@ use crate::routing::{MessageFacts, Targets};
 pub(in crate::amqp) struct HeldMessage {
     channel: u16,
     message: Message,
-    mandatory: bool,
     _bytes: CountedBytes,
 }
 
@@ -55,16 +54,16 @@ impl AmqpSession {
             && targets.queues.iter().any(|(_, settings)| has_own_ttl || settings.message_ttl_ms.is_some())
     }
 
-    pub(super) fn hold_message(&mut self, channel: u16, message: Message, mandatory: bool) {
+    pub(super) fn hold_message(&mut self, channel: u16, message: Message) {
         let bytes = CountedBytes::new(&self.state.inner.publish_bytes, message.body.len());
-        self.held_message = Some(HeldMessage { channel, message, mandatory, _bytes: bytes });
+        self.held_message = Some(HeldMessage { channel, message, _bytes: bytes });
     }
 
     /// Publishes the held message if there is room, or in any case if its client has gone.
     pub(in crate::amqp) async fn release_held_message(&mut self, is_gone: bool) {
         let held = self.held_message.take_if(|_| is_gone || !*self.state.inner.is_full.borrow());
-        if let Some(HeldMessage { channel, message, mandatory, .. }) = held
-            && let Err(error) = self.publish(channel, (message, mandatory), false)
+        if let Some(HeldMessage { channel, message, .. }) = held
+            && let Err(error) = self.publish(channel, message, false)
         {
             self.refuse_channel(channel, &error).await;
         }

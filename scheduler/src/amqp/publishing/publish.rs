@@ -22,7 +22,7 @@ use windlass_core::unique::OnConflict;
 use super::transaction::Uncommitted;
 use crate::amqp::dead_letter::{Death, Letter, TOO_LONG, route};
 use crate::amqp::direct_reply::DirectReply;
-use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::error::{AmqpError, ReplyCode, refused};
 use crate::amqp::message::{Message, MessageJob, Properties};
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::frame::put_content;
@@ -284,7 +284,6 @@ impl Confirms {
 /// A message and the queues that it goes to.
 pub(in crate::amqp) struct Routed {
     message: Message,
-    mandatory: bool,
     job: JobSpec,
     copies: Vec<CopyFor>,
     streams: Vec<StreamNo>,
@@ -301,8 +300,9 @@ pub(in crate::amqp) struct Routed {
 impl Routed {
     /// Creates the copies of a message that enters its queues at `now`.
     pub(in crate::amqp) fn new(
-        (message, mandatory): (Message, bool),
-        (job, targets): (MessageJob, Targets),
+        message: Message,
+        job: MessageJob,
+        targets: Targets,
         permits: Vec<Permit>,
         now: Timestamp,
         is_progress: bool,
@@ -310,7 +310,6 @@ impl Routed {
         let copy = |(queue, settings)| Recipient::of(queue, job.copy_for(&settings, now));
         Routed {
             message,
-            mandatory,
             copies: targets.queues.into_iter().map(copy).collect(),
             job: job.job,
             streams: targets.streams,
@@ -332,7 +331,7 @@ impl AmqpSession {
     pub(in crate::amqp) fn publish(
         &mut self,
         number: u16,
-        (mut message, mandatory): (Message, bool),
+        mut message: Message,
         may_wait: bool,
     ) -> Result<(), AmqpError> {
         let original = (may_wait && *self.state.inner.is_full.borrow()).then(|| message.clone());
@@ -346,7 +345,7 @@ impl AmqpSession {
         if let Some(original) =
             original.filter(|_| !is_progress && self.would_expire(number, &job.job, &targets))
         {
-            self.hold_message(number, original, mandatory);
+            self.hold_message(number, original);
             return Ok(());
         }
         self.publishes.had_new_work |= !is_progress && !targets.is_empty();
@@ -355,7 +354,7 @@ impl AmqpSession {
             self.state.router().traffic().count(now, &message.exchange, None);
         }
         if self.channel(number)?.transaction.is_some() {
-            let uncommitted = Uncommitted::new((message, mandatory), (job, &targets), now, is_progress);
+            let uncommitted = Uncommitted::new(message, job, &targets, now, is_progress);
             return self.add_to_transaction(number, uncommitted);
         }
         let mut permits = Vec::new();
@@ -364,7 +363,7 @@ impl AmqpSession {
             reserved.map(|permit| permits.extend(permit)).is_err()
         };
         let full: Vec<_> = targets.queues.extract_if(.., refuses).collect();
-        let mut routed = Routed::new((message, mandatory), (job, targets), permits, now, is_progress);
+        let mut routed = Routed::new(message, job, targets, permits, now, is_progress);
         self.refuse_for_length(&mut routed, &full);
         let channel = self.channel(number)?;
         let opened = channel.opened;
@@ -405,7 +404,7 @@ impl AmqpSession {
             router.route(&message.exchange, keys, facts)
         })?;
         self.allow_publish(&message.exchange, targets.names())?;
-        targets.check_size(&job.job).map_err(crate::amqp::error::refused)?;
+        targets.check_size(&job.job).map_err(refused)?;
         Ok((job, targets))
     }
 
@@ -464,8 +463,7 @@ impl AmqpSession {
 
     /// Sends a routed message to its queues. A channel in confirm mode gets exactly one confirm for it.
     pub(in crate::amqp) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
-        let Routed { message, mandatory, job, copies, streams, permits, refused_by, letters, is_progress } =
-            routed;
+        let Routed { message, job, copies, streams, permits, refused_by, letters, is_progress } = routed;
         let is_accepted = !copies.is_empty() || !streams.is_empty();
         let count = letters.len();
         for (nth, letter) in (1..).zip(letters) {
@@ -490,11 +488,11 @@ impl AmqpSession {
         let is_reply = reply != DirectReply::NoAddress;
         let unrouted = (!is_reply).then_some(message.routing_key.as_str());
         self.state.router().traffic().count(self.state.now().wall, &message.exchange, unrouted);
-        if mandatory && !is_reply {
-            let Message { exchange, routing_key, properties, body } = message;
+        if message.mandatory && !is_reply {
+            let Message { exchange, routing_key, properties, body, .. } = message;
             let (code, text) = (ReplyCode::NO_ROUTE.0, "NO_ROUTE".to_owned());
             Method::Return { code, text, exchange, routing_key }.put(&mut self.out, number);
-            put_content(&mut self.out, number, (&properties, &body), self.negotiated.frame_bytes_max);
+            put_content(&mut self.out, number, &properties, &body, self.negotiated.frame_bytes_max);
         }
         self.notify_publishers(vec![(publisher, reply != DirectReply::Refused)]);
     }

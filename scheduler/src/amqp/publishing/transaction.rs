@@ -40,7 +40,6 @@ const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 /// A message of an open transaction.
 pub(in crate::amqp) struct Uncommitted {
     message: Message,
-    is_returned: bool,
     job: MessageJob,
     /// The queues and streams that the message was routed to.
     names: Vec<QueueName>,
@@ -50,13 +49,17 @@ pub(in crate::amqp) struct Uncommitted {
 
 impl Uncommitted {
     pub(in crate::amqp) fn new(
-        (message, mandatory): (Message, bool),
-        (job, targets): (MessageJob, &Targets),
+        mut message: Message,
+        job: MessageJob,
+        targets: &Targets,
         published_at: Timestamp,
         is_progress: bool,
     ) -> Uncommitted {
-        let (is_returned, names) = (mandatory && targets.is_empty(), targets.names().cloned().collect());
-        Uncommitted { message, is_returned, job, names, published_at, is_progress }
+        // The routing at the time of the publish decides about a return, even if the queues are deleted
+        // before the commit.
+        message.mandatory &= targets.is_empty();
+        let names = targets.names().cloned().collect();
+        Uncommitted { message, job, names, published_at, is_progress }
     }
 }
 
@@ -221,7 +224,7 @@ impl AmqpSession {
 
     /// Checks a message against its queues as they are now.
     fn admit(&self, uncommitted: Uncommitted, now: Timestamp) -> Result<Routed, (DropReason, AmqpError)> {
-        let Uncommitted { message, is_returned, mut job, names, published_at, .. } = uncommitted;
+        let Uncommitted { message, mut job, names, published_at, .. } = uncommitted;
         let (targets, new) = (self.state.router().targets_named(names), Length::of(&job.job));
         targets.check_size(&job.job).map_err(|error| (DropReason::TooLarge, refused(error)))?;
         let mut permits = Vec::new();
@@ -236,7 +239,7 @@ impl AmqpSession {
         }
         job.begin_later(now.since_ms(published_at));
         // The commit is accepted as a whole, so a quota that it reaches must not block its later messages.
-        Ok(Routed::new((message, is_returned), (job, targets), permits, now, true))
+        Ok(Routed::new(message, job, targets, permits, now, true))
     }
 
     /// Records that one message of the commit was stored or refused.
@@ -278,7 +281,7 @@ mod tests {
         let routed = || {
             let message = Message { body: body.clone(), ..Message::default() };
             let job = message.job(Properties::default(), Timestamp(0)).unwrap();
-            Uncommitted::new((message, false), (job, &Targets::default()), Timestamp(0), false)
+            Uncommitted::new(message, job, &Targets::default(), Timestamp(0), false)
         };
         let refused = |transaction: &mut Transaction| {
             while transaction.publishes.len() < 12 {

@@ -113,7 +113,8 @@ pub(in crate::amqp) fn put_frame(
 pub(in crate::amqp) fn put_content(
     out: &mut BytesMut,
     channel: u16,
-    (properties, body): (&[u8], &[u8]),
+    properties: &[u8],
+    body: &[u8],
     frame_bytes_max: usize,
 ) {
     put_frame(out, HEADER, channel, |out| {
@@ -163,7 +164,7 @@ mod tests {
     fn message_body_is_split_into_frames_and_an_empty_body_needs_none() {
         let sizes = |body: &[u8]| {
             let mut sent = BytesMut::new();
-            put_content(&mut sent, 1, (&[0, 0], body), OVERHEAD + 4);
+            put_content(&mut sent, 1, &[0, 0], body, OVERHEAD + 4);
             let header = next_frame(&mut sent, 100).unwrap().unwrap();
             assert_eq!(read_header(&header.payload), Ok((body.len() as u64, Bytes::from_static(&[0, 0]))));
             let bodies = std::iter::from_fn(|| next_frame(&mut sent, 100).unwrap());

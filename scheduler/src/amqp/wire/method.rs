@@ -121,14 +121,19 @@ impl Method {
     }
 }
 
-/// Appends a `basic.deliver` frame. This runs for every message, so it avoids building a [`Method`], which
-/// would copy the strings.
-pub(in crate::amqp) fn put_deliver(
-    out: &mut BytesMut,
-    channel: u16,
-    (tag, delivery, redelivered): (&str, u64, bool),
-    (exchange, routing_key): (&str, &str),
-) {
+/// The arguments of `basic.deliver`. It is sent for every message, so it borrows the strings that a
+/// [`Method`] would copy.
+pub(in crate::amqp) struct Deliver<'a> {
+    pub(in crate::amqp) tag: &'a str,
+    pub(in crate::amqp) delivery: u64,
+    pub(in crate::amqp) redelivered: bool,
+    pub(in crate::amqp) exchange: &'a str,
+    pub(in crate::amqp) routing_key: &'a str,
+}
+
+/// Appends a `basic.deliver` frame.
+pub(in crate::amqp) fn put_deliver(out: &mut BytesMut, channel: u16, deliver: Deliver<'_>) {
+    let Deliver { tag, delivery, redelivered, exchange, routing_key } = deliver;
     const ID: (u16, u16) = (60, 60);
     put_frame(out, METHOD, channel, |out| {
         let mut to = ArgumentWriter::new(out);
@@ -175,7 +180,14 @@ mod tests {
     fn put_deliver_writes_the_same_bytes_as_the_generic_method_encoder() {
         let (tag, exchange, routing_key) = ("c".to_owned(), String::new(), "k".repeat(300));
         let (mut written, mut expected) = (BytesMut::new(), BytesMut::new());
-        put_deliver(&mut written, 1, (&tag, 7, true), (&exchange, &routing_key));
+        let deliver = Deliver {
+            tag: &tag,
+            delivery: 7,
+            redelivered: true,
+            exchange: &exchange,
+            routing_key: &routing_key,
+        };
+        put_deliver(&mut written, 1, deliver);
         Method::Deliver { tag, delivery: 7, redelivered: true, exchange, routing_key }.put(&mut expected, 1);
         assert_eq!(written, expected);
     }

@@ -143,7 +143,8 @@ impl Quotas {
 
 /// Runs `windlass namespace`.
 pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
-    if matches!(&args.verb, NamespaceVerb::Set { quotas, .. } if *quotas.change() == NamespaceChange::default()) {
+    if matches!(&args.verb, NamespaceVerb::Set { quotas, .. } if *quotas.change() == NamespaceChange::default())
+    {
         return Err(CliError::usage("namespace: pass --memory, --max-bytes or --max-connections"));
     }
     block_on(async move {
@@ -156,7 +157,9 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
                 let print = |view: Box<NamespaceView>| announce(&view, out);
                 server.show(Request::CreateNamespace { name, change }, out, print).await
             }
-            NamespaceVerb::List => server.show(Request::ListNamespaces, out, |all: Vec<_>| list(&all, out)).await,
+            NamespaceVerb::List => {
+                server.show(Request::ListNamespaces, out, |all: Vec<_>| list(&all, out)).await
+            }
             NamespaceVerb::Get { name } => match get(&server, &name, out).await {
                 Err(error) if error.code == ErrorCode::Denied.name() => {
                     own_usage(&args.client, name, out).await.unwrap_or(Err(error))

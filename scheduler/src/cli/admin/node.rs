@@ -54,7 +54,9 @@ pub(crate) enum NodeVerb {
 pub(crate) fn run(args: NodeArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         match args.verb {
-            NodeVerb::Drain { name, hold } => drain(&Server::connect(&args.client).await?, name, hold, out).await,
+            NodeVerb::Drain { name, hold } => {
+                drain(&Server::connect(&args.client).await?, name, hold, out).await
+            }
             NodeVerb::Maintenance { name, end, timeout } => {
                 let server = Server::connect(&args.client.in_namespace(None)).await?;
                 let name = windlass_core::text::value(&name);

@@ -90,7 +90,8 @@ pub(crate) struct CreateArgs {
 pub(crate) fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
     let is_for_all = matches!(
         args.verb,
-        TokenVerb::Create(CreateArgs { all_namespaces: true, .. }) | TokenVerb::Revoke { all_namespaces: true, .. }
+        TokenVerb::Create(CreateArgs { all_namespaces: true, .. })
+            | TokenVerb::Revoke { all_namespaces: true, .. }
     );
     if is_for_all && args.client.namespace.is_some() {
         return Err(CliError::usage("token: pass either --namespace or --all-namespaces"));

@@ -137,9 +137,9 @@ impl Import {
                     error
                 })?;
                 self.objects = declarations(&self.host, PolicyLists::default())?;
-                let empty = (Topology::default(), TopologyLimits::default());
+                let (empty, limits) = (Topology::default(), TopologyLimits::default());
                 (self.is_new, self.outcomes) =
-                    (true, rehearse(empty, &Caller::process(), &self.objects, |_| None));
+                    (true, rehearse(empty, limits, &Caller::process(), &self.objects, |_| None));
                 return Ok(());
             }
         }
