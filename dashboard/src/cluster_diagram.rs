@@ -140,7 +140,7 @@ impl Sketch<'_> {
         }
         let store_y = height - STORE.1 - 6.0;
         let bottom = top + total(&self.centre);
-        self.pipe(svg, (WIDTH / 2.0, bottom), store_y);
+        self.pipe(svg, WIDTH / 2.0, bottom, store_y);
         let goal = places.first().copied();
         let mut boxes = String::new();
         for (blocks, x) in columns {
@@ -152,7 +152,7 @@ impl Sketch<'_> {
                     relay_across(svg, place, goal);
                 }
                 if block.relays() && self.shared {
-                    watch(svg, place, (WIDTH / 2.0, store_y));
+                    watch(svg, place, WIDTH / 2.0, store_y);
                 }
                 self.block(&mut boxes, block, place);
                 y += place.height + GAP;
@@ -162,7 +162,7 @@ impl Sketch<'_> {
             self.block(&mut boxes, block, place);
         }
         svg.push_str(&boxes);
-        self.store(svg, (WIDTH / 2.0, store_y));
+        self.store(svg, WIDTH / 2.0, store_y);
         svg.push_str("</svg>");
     }
 
@@ -173,7 +173,7 @@ impl Sketch<'_> {
         let first = STORE.1 + 30.0;
         let height = first + total(&self.centre) + GAP + total(&self.sides) + 8.0;
         self.open(svg, "small", WIDTH, height);
-        self.pipe(svg, (WIDTH / 2.0, first), 6.0 + STORE.1);
+        self.pipe(svg, WIDTH / 2.0, first, 6.0 + STORE.1);
         let mut boxes = String::new();
         let mut y = first;
         let mut under = None;
@@ -199,7 +199,7 @@ impl Sketch<'_> {
             y += place.height + GAP;
         }
         svg.push_str(&boxes);
-        self.store(svg, (WIDTH / 2.0, 6.0));
+        self.store(svg, WIDTH / 2.0, 6.0);
         svg.push_str("</svg>");
     }
 
@@ -221,13 +221,13 @@ impl Sketch<'_> {
     }
 
     /// Draws the line between the owners and the store. It is dashed if no owner is alive.
-    fn pipe(&self, svg: &mut String, (x, from): (f64, f64), to: f64) {
+    fn pipe(&self, svg: &mut String, x: f64, from: f64, to: f64) {
         let class = if self.has_live_owner() { "pipe" } else { "pipe cut" };
         let _ = write!(svg, "<path class=\"{class}\" d=\"M{x:.0} {from:.0} V{to:.0}\"/>");
     }
 
     /// Draws the store as a cylinder labelled with the engine's name.
-    fn store(&self, svg: &mut String, (middle, y): (f64, f64)) {
+    fn store(&self, svg: &mut String, middle: f64, y: f64) {
         let (width, height) = STORE;
         let (left, right, rise) = (middle - width / 2.0, middle + width / 2.0, 8.0);
         let trouble = if self.view.trouble.is_some() { " gone" } else { "" };
@@ -260,7 +260,7 @@ impl Sketch<'_> {
                 below += NODE_HEIGHT - 6.0;
             }
             None => {
-                line(svg, "word", (x + 16.0, y + 25.0), "start", self.lang.t("cluster.nobody"));
+                line(svg, "word", x + 16.0, y + 25.0, "start", self.lang.t("cluster.nobody"));
                 below += 32.0;
             }
         }
@@ -286,13 +286,13 @@ impl Sketch<'_> {
             x + 18.0,
             y + 21.0
         );
-        line(svg, "name", (x + 31.0, y + 25.5), "start", &cut(&node.name, 21));
+        line(svg, "name", x + 31.0, y + 25.5, "start", &cut(&node.name, 21));
         let state = lang.t(&format!("seat.{}", node.state.name()));
-        line(svg, "word", (x + width - 14.0, y + 25.5), "end", state);
+        line(svg, "word", x + width - 14.0, y + 25.5, "end", state);
         let addr = if node.http.is_empty() { &node.native } else { &node.http };
         let parts = [node.version.as_str(), addr.as_str()];
         let parts: Vec<&str> = parts.into_iter().filter(|part| !part.is_empty()).collect();
-        line(svg, "fact", (x + 16.0, y + 47.0), "start", &cut(&parts.join(" · "), 38));
+        line(svg, "fact", x + 16.0, y + 47.0, "start", &cut(&parts.join(" · "), 38));
         let mut life = match (node.state, here) {
             (_, true) => lang.t("cluster.answers").to_owned(),
             (NodeState::Gone, _) => lang.fill("cluster.silent", &[("wait", &silence(lang, node.lag_ms))]),
@@ -301,7 +301,7 @@ impl Sketch<'_> {
         if node.connections > 0 {
             let _ = write!(life, " · {}", lang.count("cluster.connections", u64::from(node.connections)));
         }
-        line(svg, "fact", (x + 16.0, y + 66.0), "start", &cut(&life, 44));
+        line(svg, "fact", x + 16.0, y + 66.0, "start", &cut(&life, 44));
     }
 
     fn shard(&self, svg: &mut String, shard: &ShardView, BoxPosition { x, y, width, .. }: BoxPosition) {
@@ -317,15 +317,15 @@ impl Sketch<'_> {
             Some(name) => cut(name, NAME_CHARS_MAX),
             None => lang.fill("cluster.shard_n", &[("n", &shard.shard.to_string())]),
         };
-        line(svg, "name", (x + 20.0, y + 18.0), "start", &name);
+        line(svg, "name", x + 20.0, y + 18.0, "start", &name);
         let epoch = format!("{} {}", lang.t("node.epoch"), format::number(shard.epoch));
-        line(svg, "fact", (x + width - 20.0, y + 18.0), "end", &epoch);
+        line(svg, "fact", x + width - 20.0, y + 18.0, "end", &epoch);
         let figures = [
             lang.fill("cluster.ready", &[("n", &format::number(shard.ready))]),
             lang.fill("cluster.running", &[("n", &format::number(shard.running))]),
             format!("{} {}", format::rate(shard.rate), lang.t("unit.per_s")),
         ];
-        line(svg, "fact", (x + 20.0, y + 35.5), "start", &cut(&figures.join(" · "), 44));
+        line(svg, "fact", x + 20.0, y + 35.5, "start", &cut(&figures.join(" · "), 44));
     }
 }
 
@@ -343,7 +343,7 @@ fn relay_across(svg: &mut String, from: BoxPosition, to: BoxPosition) {
 }
 
 /// Draws a line from a side box to the store. It passes behind any boxes below.
-fn watch(svg: &mut String, from: BoxPosition, (middle, y): (f64, f64)) {
+fn watch(svg: &mut String, from: BoxPosition, middle: f64, y: f64) {
     let left = from.x < middle;
     let x = from.x + from.width / 2.0;
     let edge = if left { middle - STORE.0 / 2.0 } else { middle + STORE.0 / 2.0 };
@@ -358,7 +358,7 @@ fn watch(svg: &mut String, from: BoxPosition, (middle, y): (f64, f64)) {
     );
 }
 
-fn line(svg: &mut String, class: &str, (x, y): (f64, f64), anchor: &str, words: &str) {
+fn line(svg: &mut String, class: &str, x: f64, y: f64, anchor: &str, words: &str) {
     let _ = write!(
         svg,
         "<text class=\"{class}\" x=\"{x}\" y=\"{y:.1}\" text-anchor=\"{anchor}\">{}</text>",

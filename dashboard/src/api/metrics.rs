@@ -84,7 +84,7 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     let temporary = dashboard.inner.backend.temporary_queues().into_iter().collect();
     let delays = dashboard.inner.backend.acceptable_delays(&queues);
     let delay_ms_of = |queue: &_| delays.get(queue).copied();
-    queue_series(&mut text, (queues, &temporary), delay_ms_of, patterns, &dashboard.inner.other_queues);
+    queue_series(&mut text, queues, &temporary, delay_ms_of, patterns, &dashboard.inner.other_queues);
     let (grant, mut totals) = (&dashboard.known()?.grant, dashboard.inner.backend.attempt_totals());
     totals.retain(|totals| totals.queue.as_ref().map_or(sees_all, |queue| grant.covers(queue)));
     attempts::attempt_series(&mut text, &totals);

@@ -87,7 +87,7 @@ async fn lags(dashboard: &Dashboard) -> Result<HashMap<String, u64>, Problem> {
     Ok(lags)
 }
 
-fn message_stats((enqueued, succeeded): (u64, u64), (enqueue_rate, done_rate): (f64, f64)) -> Value {
+fn message_stats(enqueued: u64, succeeded: u64, enqueue_rate: f64, done_rate: f64) -> Value {
     json!({
         "publish": enqueued, "publish_details": {"rate": enqueue_rate},
         "deliver_get": succeeded, "deliver_get_details": {"rate": done_rate},
@@ -102,7 +102,7 @@ fn describe(queue: &QueueView, virtual_host: &str, lags: &HashMap<String, u64>) 
     fields["state"] = if queue.paused { "stopped" } else { "running" }.into();
     fields["consumers"] = queue.workers.into();
     fields["message_stats"] =
-        message_stats((queue.enqueued_total, queue.succeeded_total), (queue.enqueue_rate, queue.done_rate));
+        message_stats(queue.enqueued_total, queue.succeeded_total, queue.enqueue_rate, queue.done_rate);
     fields
 }
 
@@ -136,7 +136,7 @@ pub(super) async fn own_overview(dashboard: &Dashboard) -> Result<Value, Problem
         "cluster_name": dashboard.inner.namespace,
         "queue_totals": lengths(&overview.counts, lags(dashboard).await?.values().sum()),
         "object_totals": {"queues": overview.queues, "consumers": overview.workers, "connections": node.connections},
-        "message_stats": message_stats((*enqueued, *succeeded), (overview.enqueue_rate, overview.done_rate)),
+        "message_stats": message_stats(*enqueued, *succeeded, overview.enqueue_rate, overview.done_rate),
     }))
 }
 

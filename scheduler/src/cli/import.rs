@@ -122,8 +122,8 @@ pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
                 }
             }
         }
-        let source = (&definitions, replace_policies);
-        if !session::run(&args.client, source, &mut imports, dry_run, &mut report.notes).await? {
+        let notes = &mut report.notes;
+        if !session::run(&args.client, &definitions, replace_policies, &mut imports, dry_run, notes).await? {
             super::output::note("nothing was changed");
             return Ok(());
         }
@@ -192,8 +192,10 @@ pub fn fuzz_definitions(bytes: &[u8]) {
     let mut report = Report { notes: definitions.left_out(), ..Report::default() };
     let namespaces = namespaces(&definitions, None, &mut report);
     for host in namespaces.keys() {
-        let stored = (PolicyLists::default(), false);
-        let Ok(objects) = objects::of(&definitions, host, stored, &mut report.notes) else { continue };
+        let (stored, replace) = (PolicyLists::default(), false);
+        let Ok(objects) = objects::of(&definitions, host, stored, replace, &mut report.notes) else {
+            continue;
+        };
         let (empty, limits) = (Topology::default(), TopologyLimits::default());
         let outcomes = rehearse(empty, limits, &Caller::process(), &objects, |_| None);
         assert_eq!(outcomes.len(), objects.len());

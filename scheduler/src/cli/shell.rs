@@ -146,7 +146,7 @@ async fn run(
     let place = line.dir.as_ref().map(|dir| format!(" in {}", dir.display()));
     let waits_for_background = line.wait_for_background;
     match spawn(line, context) {
-        Ok(spawned) => watch(spawned, (waits_for_background, context), stop, log).await,
+        Ok((child, group)) => watch(child, group, waits_for_background, context, stop, log).await,
         Err(why) => not_started(&why, &place.unwrap_or_default()),
     }
 }
@@ -245,8 +245,10 @@ impl Drop for ProcessGroup {
 }
 
 async fn watch(
-    (mut child, mut group): (Child, ProcessGroup),
-    (waits_for_background, context): (bool, &ShellContext),
+    mut child: Child,
+    mut group: ProcessGroup,
+    waits_for_background: bool,
+    context: &ShellContext,
     stop: impl Future<Output = ()>,
     log: impl Fn(&str),
 ) -> Verdict {

@@ -210,11 +210,11 @@ pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
         StoreCommand::Check { place, backup } => check(place, backup, out),
         StoreCommand::Copy { from, to, more } => {
             let named = named_databases(&to, &more)?;
-            copy_store(&store(&from, &more.trust)?, (&store(&to, &more.trust)?, &named), out)
+            copy_store(&store(&from, &more.trust)?, &store(&to, &more.trust)?, &named, out)
         }
         StoreCommand::Orphans(args) => orphans::run(&args, out),
         StoreCommand::Pause { place, more } => {
-            pause::run((&store(&place, &more.trust)?, &named_databases(&place, &more)?), out)
+            pause::run(&store(&place, &more.trust)?, &named_databases(&place, &more)?, out)
         }
         StoreCommand::Repair(args) => repair::run(&args, out),
         StoreCommand::Move(args) => move_namespace::run(&args, out),
@@ -459,7 +459,8 @@ pub(super) fn check_exists(from: &StoreConfig) -> Result<(), CliError> {
 
 fn copy_store(
     from: &StoreConfig,
-    (to, named): (&StoreConfig, &BTreeMap<String, DatabaseUrl>),
+    to: &StoreConfig,
+    named: &BTreeMap<String, DatabaseUrl>,
     out: Output,
 ) -> Result<(), CliError> {
     check_exists(from)?;

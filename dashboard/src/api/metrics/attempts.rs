@@ -28,13 +28,14 @@ pub(super) fn attempt_series(out: &mut String, all: &[AttemptTotals]) {
         }
     }
     let help = "How long jobs were ready before an attempt started, counted when the attempt ends.";
-    histograms(out, ("windlass_job_wait_seconds", help), all, |attempts| &attempts.wait);
-    histograms(out, ("windlass_job_run_seconds", "How long attempts ran."), all, |attempts| &attempts.run);
+    histograms(out, "windlass_job_wait_seconds", help, all, |attempts| &attempts.wait);
+    histograms(out, "windlass_job_run_seconds", "How long attempts ran.", all, |attempts| &attempts.run);
 }
 
 fn histograms(
     out: &mut String,
-    (name, help): (&'static str, &str),
+    name: &'static str,
+    help: &str,
     all: &[AttemptTotals],
     select: fn(&KindStats) -> &Histogram,
 ) {

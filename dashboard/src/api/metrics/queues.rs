@@ -131,7 +131,8 @@ const GAUGES: [Gauge; 5] = [
 /// Writes the metrics of `queues` for a caller whose token is limited to `patterns`.
 pub(super) fn queue_series(
     out: &mut String,
-    (mut queues, temporary): (Vec<QueueView>, &HashSet<QueueName>),
+    mut queues: Vec<QueueView>,
+    temporary: &HashSet<QueueName>,
     delay_ms_of: impl Fn(&QueueName) -> Option<u64>,
     patterns: &[QueuePattern],
     others: &OtherQueues,
@@ -230,7 +231,7 @@ mod tests {
 
     fn dead_of_others(others: &OtherQueues, queues: Vec<QueueView>) -> u64 {
         let mut out = String::new();
-        queue_series(&mut out, (queues, &HashSet::new()), |_| None, &[], others);
+        queue_series(&mut out, queues, &HashSet::new(), |_| None, &[], others);
         let line =
             out.lines().find_map(|line| line.strip_prefix("windlass_jobs_dead_total{queue=\"*other\"} "));
         line.expect("the label *other is present").parse().expect("a number")

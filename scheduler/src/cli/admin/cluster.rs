@@ -185,7 +185,7 @@ fn print(Status { view, names, maintenance, problems }: &Status, out: Output) ->
         out.line(out.paint(31, &cell(trouble)))?;
     }
     out.line("")?;
-    let row = |shard: &ShardView| (shard.shard, shard_row(view, (shard, has_figures(shard, names)), now));
+    let row = |shard: &ShardView| (shard.shard, shard_row(view, shard, names, now));
     table_by_shard(&SHARDS, view.shards.iter().map(row), names, out)?;
     out.line("")?;
     out.table(&NODES, view.nodes.iter().map(|node| node_row(view, node)).collect())?;
@@ -235,13 +235,18 @@ fn has_figures(shard: &ShardView, names: &[NamespaceView]) -> bool {
     !names.iter().any(|it| it.shard == shard.shard && (it.is_unknown() || it.owner.is_none()))
 }
 
-fn shard_row(view: &ClusterView, (shard, has_figures): (&ShardView, bool), now: Timestamp) -> Vec<TableCell> {
+fn shard_row(
+    view: &ClusterView,
+    shard: &ShardView,
+    names: &[NamespaceView],
+    now: Timestamp,
+) -> Vec<TableCell> {
     let owner = match &shard.owner {
         None => TableCell::coloured(31, "none"),
         Some(owner) if is_owned(view, shard) => cell(owner).into(),
         Some(owner) => TableCell::coloured(31, format!("{} (gone)", cell(owner))),
     };
-    let known = |figure: String| if has_figures { figure.into() } else { "?".into() };
+    let known = |figure: String| if has_figures(shard, names) { figure.into() } else { "?".into() };
     vec![
         owner,
         shard.epoch.to_string().into(),

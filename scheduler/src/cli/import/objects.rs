@@ -16,7 +16,8 @@ const BROKER_EXCHANGES: &str = "amq.rabbitmq.";
 pub(super) fn of(
     definitions: &Definitions,
     host: &str,
-    (stored, replace): (PolicyLists, bool),
+    stored: PolicyLists,
+    replace: bool,
     notes: &mut Vec<String>,
 ) -> Result<Vec<Declaration>, String> {
     let mut own_notes = Vec::new();

@@ -37,7 +37,8 @@ pub(super) struct Import {
 /// Returns `false` if the user has declined the deletion of messages. `notes` gets their numbers.
 pub(super) async fn run(
     client: &ClientArgs,
-    (definitions, replace_policies): (&Definitions, bool),
+    definitions: &Definitions,
+    replace_policies: bool,
     imports: &mut [Import],
     dry_run: bool,
     notes: &mut Vec<String>,
@@ -49,7 +50,7 @@ pub(super) async fn run(
     let (mut namespaces, mut deletions) = (None, Vec::new());
     for import in &mut *imports {
         let declarations = |host: &str, stored| {
-            objects::of(definitions, host, (stored, replace_policies), notes).map_err(CliError::failure)
+            objects::of(definitions, host, stored, replace_policies, notes).map_err(CliError::failure)
         };
         let tried = import.try_out(client, &mut namespaces, declarations).await;
         tried.map_err(|error| stopped(&import.host, "nothing has changed", error))?;

@@ -117,7 +117,7 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
         }
     }
     if let Some(path) = &args.rows.rows {
-        return rows::run((path, &args.rows), (&args.spec.queue, &spec), client, out).await;
+        return rows::run(path, &args.rows, &args.spec.queue, &spec, client, out).await;
     }
     if let Some(path) = &args.batch {
         let defaults = batch::Defaults { kind: args.kind.clone(), queue: args.spec.queue.clone(), spec };

@@ -218,8 +218,10 @@ fn uniform_key(job: &JobSpec, paths: &[String]) -> Option<String> {
 
 /// Enqueues a copy of `template` for each row of the file at `path`, or of stdin if `path` is `-`.
 pub(super) async fn run(
-    (path, args): (&Path, &RowsArgs),
-    (queue, template): (&QueueName, &JobSpec),
+    path: &Path,
+    args: &RowsArgs,
+    queue: &QueueName,
+    template: &JobSpec,
     client: &ClientArgs,
     out: Output,
 ) -> Result<(), CliError> {

@@ -158,7 +158,7 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
             Request::SetKindLimits { queue, kind, limits }
         }
         (_, None, None) => {
-            return of_queue(&server, queue, (at_once, rate), length, off, out).await;
+            return of_queue(&server, queue, at_once, rate, length, off, out).await;
         }
         _ => Request::ListGroups { queue },
     };
@@ -175,7 +175,8 @@ fn keeping_burst(given: Option<StartRate>, known: Option<StartRate>) -> Option<S
 async fn of_queue(
     server: &Server,
     queue: QueueName,
-    (at_once, rate): (Option<Limit<u32>>, Option<Limit<StartRate>>),
+    at_once: Option<Limit<u32>>,
+    rate: Option<Limit<StartRate>>,
     given_length: [Option<Setting>; 2],
     off: bool,
     out: Output,

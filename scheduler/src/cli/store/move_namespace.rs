@@ -90,7 +90,7 @@ pub(super) fn run(args: &MoveArgs, out: Output) -> Result<(), CliError> {
     let (databases, name, to) = (args.cluster.databases()?, &args.name, text::value(&args.to));
     let database = Some(to).filter(|to| *to != MAIN_DATABASE);
     let moved = with_progress(out, |progress| relocate(&databases, name, database, progress));
-    report(moved, (name, to), &format!("moved namespace {name} to the database {to}"), out)
+    report(moved, name, to, &format!("moved namespace {name} to the database {to}"), out)
 }
 
 pub(super) fn run_restore(
@@ -102,7 +102,7 @@ pub(super) fn run_restore(
     check_exists(backup)?;
     check_exists(to)?;
     let (restored, to) = (with_progress(out, |progress| restore(backup, to, name, progress)), to.place());
-    report(restored, (name, &to), &format!("restored namespace {name} in {to}"), out)
+    report(restored, name, &to, &format!("restored namespace {name} in {to}"), out)
 }
 
 pub(super) fn error_of(error: MoveError) -> CliError {
@@ -114,7 +114,8 @@ pub(super) fn error_of(error: MoveError) -> CliError {
 
 pub(super) fn report(
     moved: Result<Copied, MoveError>,
-    (name, to): (&NamespaceName, &str),
+    name: &NamespaceName,
+    to: &str,
     done: &str,
     out: Output,
 ) -> Result<(), CliError> {

@@ -48,7 +48,8 @@ pub(super) fn run(args: &OrphanArgs, out: Output) -> Result<(), CliError> {
             with_progress(out, |progress| orphans::adopt(&databases, (database, *shard), name, progress));
         return report(
             adopted,
-            (name, database),
+            name,
+            database,
             &format!("adopted {database}/{shard} as namespace {name}"),
             out,
         );

@@ -14,18 +14,19 @@ use crate::store::copy::each_namespace;
 use crate::store::{DatabaseUrl, StoreConfig};
 
 pub(super) fn run(
-    store: (&StoreConfig, &BTreeMap<String, DatabaseUrl>),
+    config: &StoreConfig,
+    named: &BTreeMap<String, DatabaseUrl>,
     out: Output,
 ) -> Result<(), CliError> {
-    check_exists(store.0)?;
+    check_exists(config)?;
     let mut names = Vec::new();
-    let paused = each_namespace(store, |record, store| {
+    let paused = each_namespace((config, named), |record, store| {
         names.push(record.name.to_string());
         pause_copy(store, value::now())
     });
     paused.map_err(|error| refusal(&error))?;
     if out.json {
-        return out.json_value(&json!({ "store": store.0.place(), "namespaces": names }));
+        return out.json_value(&json!({ "store": config.place(), "namespaces": names }));
     }
     out.line(format!(
         "paused all queues, schedules and time limits; to go on, start a server and run `windlass clock accept \

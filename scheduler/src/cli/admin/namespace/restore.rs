@@ -187,7 +187,8 @@ fn read_parts(
 async fn upload(
     server: &Server,
     id: NamespaceId,
-    (store, changes): (Arc<dyn Store>, Changes),
+    store: Arc<dyn Store>,
+    changes: Changes,
     out: Output,
 ) -> Result<(u64, u64), CliError> {
     let (sender, mut parts) = mpsc::channel(1);
@@ -242,7 +243,8 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
     let mut signals = Signals::listen(StatusPrinter::default())?;
     let spec = source.spec(args);
     check_space(server, &*source.store).await?;
-    // A token is valid under any name, so those of the original must not open a copy.
+    // A token does not depend on the name of its namespace, so a copy under another name must not get the
+    // tokens of the original.
     let (id, keeps_tokens) =
         (spec.id, !args.without_tokens && source.original.as_ref().is_some_and(|it| it.name == *name));
     let omitted_regions: &[u8] = match &source.original {
@@ -251,14 +253,15 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
         _ if keeps_tokens => &[],
         _ => &[region::TOKEN],
     };
-    // Under its own name, scripts for released versions resume the queues and expect the time limits.
+    // A restore under the original name holds the time limits only with --hold, because scripts written for
+    // released versions only resume the queues, and expect the limits to apply.
     let holds_time = args.hold || args.paused && source.original.as_ref().is_none_or(|it| it.name != *name);
     let replaced = args.paused.then(|| pause(&*source.store, holds_time)).transpose().map_err(unreadable)?;
     let changes = Changes { omitted_regions, replaced: replaced.unwrap_or_default() };
     let due = Pausable::read(&*source.store).map_err(unreadable)?.due_schedules(value::now());
     server.call(Request::StartRestore(spec)).await.map_err(|error| explain(error, args))?;
     let uploaded = tokio::select! {
-        uploaded = upload(server, id, (Arc::clone(&source.store), changes), out) => uploaded,
+        uploaded = upload(server, id, Arc::clone(&source.store), changes, out) => uploaded,
         _ = signals.next() => Err(CliError::failure("interrupted; the server removes the incomplete copy")),
     };
     if uploaded.is_err() {
@@ -287,7 +290,7 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
             due.join(", ")
         ));
     }
-    note_tokens(source.original, tokens, (keeps_tokens, args.paused));
+    note_tokens(source.original, tokens, keeps_tokens, args);
     Ok(())
 }
 
@@ -305,7 +308,8 @@ fn token_names(store: &dyn Store) -> Option<String> {
 fn note_tokens(
     original: Option<NamespaceRecord>,
     tokens: Option<String>,
-    (keeps_tokens, is_paused): (bool, bool),
+    keeps_tokens: bool,
+    args: &RestoreArgs,
 ) {
     if let Some(tokens) = tokens {
         output::note(format!(
@@ -320,7 +324,7 @@ fn note_tokens(
             "windlass: the tokens of {} were left out, so with authentication only a token that was created with \
              --all-namespaces can read or back up the copy{}",
             original.name,
-            if is_paused { "" } else { "; its schedules fire in the copy too, which --paused prevents" }
+            if args.paused { "" } else { "; its schedules fire in the copy too, which --paused prevents" }
         )),
         Some(_) => {}
     }

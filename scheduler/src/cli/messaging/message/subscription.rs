@@ -28,7 +28,7 @@ pub(super) async fn subscribe(server: &Server, wanted: Subscribe, out: Output) -
     };
     let before = bound_topics(server, &queue).await;
     server.show(Request::Subscribe(wanted), out, |_: u64| out.line(line)).await?;
-    note_removed(server, (&queue, &topics), before, out).await;
+    note_removed(server, &queue, &topics, before, out).await;
     Ok(())
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn subscribe_to_stream(
     };
     let before = bound_topics(server, &queue).await;
     server.show(Request::SubscribeToStream(Box::new(wanted)), out, print).await?;
-    note_removed(server, (&queue, &topics), before, out).await;
+    note_removed(server, &queue, &topics, before, out).await;
     Ok(())
 }
 
@@ -63,7 +63,8 @@ async fn bound_topics(server: &Server, queue: &QueueName) -> Vec<String> {
 /// An AMQP program may have bound some of the topics that a subscription replaces.
 async fn note_removed(
     server: &Server,
-    (queue, wanted): (&QueueName, &[String]),
+    queue: &QueueName,
+    wanted: &[String],
     mut before: Vec<String>,
     out: Output,
 ) {
