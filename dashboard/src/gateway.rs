@@ -29,9 +29,9 @@ pub use directory::{ConnectFuture, Directory, Location, LocationFuture, Owner, O
 pub use hangup::Hangup;
 
 use self::node_backend::NodeBackend;
-use crate::{Backend, Dashboard, Inner, Options, api, routes, sign_in};
+use crate::{Backend, Dashboard, MountedNamespace, Options, api, routes, sign_in};
 
-type Mounted = BTreeMap<NamespaceName, Arc<Inner>>;
+type Mounted = BTreeMap<NamespaceName, Arc<MountedNamespace>>;
 
 /// The dashboards and the API of all namespaces, as one node serves them. Cheap to clone.
 #[derive(Clone)]
@@ -93,7 +93,7 @@ impl Gateway {
     /// Serves the namespace `name` from `backend`, in place of any earlier backend, and returns its
     /// dashboard.
     pub fn mount(&self, name: &NamespaceName, backend: Arc<dyn Backend>) -> Dashboard {
-        let inner = Arc::new(Inner::new(name.clone(), backend));
+        let inner = Arc::new(MountedNamespace::new(name.clone(), backend));
         if let Some(replaced) = self.mounted_mut().insert(name.clone(), Arc::clone(&inner)) {
             replaced.live.stop();
         }
@@ -195,11 +195,11 @@ impl Gateway {
         let default = NamespaceName::default();
         self.local(&default).unwrap_or_else(|| {
             let backend = Arc::new(NodeBackend { directory: self.shared.directory.clone() });
-            self.dashboard(Arc::new(Inner::new(default, backend)))
+            self.dashboard(Arc::new(MountedNamespace::new(default, backend)))
         })
     }
 
-    fn dashboard(&self, inner: Arc<Inner>) -> Dashboard {
+    fn dashboard(&self, inner: Arc<MountedNamespace>) -> Dashboard {
         Dashboard { inner, gateway: self.clone(), caller: None }
     }
 

@@ -286,13 +286,14 @@ pub struct Options {
 /// The dashboard and API of one namespace. Cheap to clone; all clones share the live streams.
 #[derive(Clone)]
 pub struct Dashboard {
-    inner: Arc<Inner>,
+    inner: Arc<MountedNamespace>,
     gateway: Gateway,
     /// The authenticated caller; `None` outside a request.
     caller: Option<Arc<Caller>>,
 }
 
-pub(crate) struct Inner {
+/// The state that all requests to one namespace share.
+pub(crate) struct MountedNamespace {
     pub(crate) namespace: NamespaceName,
     /// The prefix of the namespace's URLs, which is empty for `default`.
     pub(crate) base: String,
@@ -305,11 +306,11 @@ pub(crate) struct Inner {
     pub(crate) awaited_jobs: api::wait_many::AwaitedJobs,
 }
 
-impl Inner {
-    fn new(namespace: NamespaceName, backend: Arc<dyn Backend>) -> Inner {
+impl MountedNamespace {
+    fn new(namespace: NamespaceName, backend: Arc<dyn Backend>) -> MountedNamespace {
         let (live, other_queues) = (live::LiveStreams::default(), api::metrics::OtherQueues::default());
         let (base, awaited_jobs) = (base_path::of(&namespace), api::wait_many::AwaitedJobs::default());
-        Inner { base, namespace, exists: true, backend, live, other_queues, awaited_jobs }
+        MountedNamespace { base, namespace, exists: true, backend, live, other_queues, awaited_jobs }
     }
 }
 

@@ -23,7 +23,7 @@ use super::namespaces::find;
 use super::rabbitmq::{host_name, own_overview, paged, virtual_host};
 use super::{json, path, rabbitmq_hosts};
 use crate::problem::{HttpResult, Problem};
-use crate::{Dashboard, Inner};
+use crate::{Dashboard, MountedNamespace};
 
 fn list(items: impl IntoIterator<Item = Value>) -> HttpResult {
     Ok(json(StatusCode::OK, &items.into_iter().collect::<Value>()))
@@ -46,7 +46,7 @@ pub(crate) async fn put_virtual_host(dashboard: Dashboard, req: HttpRequest) -> 
     if !dashboard.inner.exists {
         let name = dashboard.inner.namespace.clone();
         // The backend of a missing namespace is that of `default`, which keeps the catalog.
-        let inner = Inner::new(NamespaceName::default(), Arc::clone(&dashboard.inner.backend));
+        let inner = MountedNamespace::new(NamespaceName::default(), Arc::clone(&dashboard.inner.backend));
         let dashboard = Dashboard { inner: Arc::new(inner), ..dashboard };
         match dashboard.call(Request::CreateNamespace { name: name.clone(), change: Box::default() }).await {
             Ok(_) => return Ok(HttpResponse::Created().finish()),

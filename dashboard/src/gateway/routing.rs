@@ -18,7 +18,9 @@ use super::{Gateway, Hangup, Location, Owner, base64_names, proxy};
 use crate::api::rabbitmq;
 use crate::problem::Problem;
 use crate::sign_in::{remote_sessions, token_of};
-use crate::{Dashboard, Inner, METRICS_TYPE, base_path, browser_security, standby_page, wants_page};
+use crate::{
+    Dashboard, METRICS_TYPE, MountedNamespace, base_path, browser_security, standby_page, wants_page,
+};
 
 /// Marks a request whose URL named a namespace.
 pub(crate) struct Addressed;
@@ -171,7 +173,10 @@ async fn find(gateway: &Gateway, name: &NamespaceName) -> Option<Decision> {
 async fn unknown(gateway: &Gateway, name: NamespaceName) -> Decision {
     match find(gateway, &NamespaceName::default()).await {
         Some(Decision::Serve(default)) => {
-            let inner = Inner { exists: false, ..Inner::new(name, Arc::clone(&default.inner.backend)) };
+            let inner = MountedNamespace {
+                exists: false,
+                ..MountedNamespace::new(name, Arc::clone(&default.inner.backend))
+            };
             Decision::Serve(gateway.dashboard(Arc::new(inner)))
         }
         Some(other) => other,
