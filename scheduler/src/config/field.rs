@@ -86,9 +86,9 @@ impl Row {
 }
 
 /// Defines a row. `$read` parses the value and `$write` formats it. In the first form, the key is also the
-/// name of a field of `Config`. The second form gives the path of a field within `ExtraConfig`, which the
-/// public `Field` cannot reach, so its `set` does nothing and its `get` returns the default. A row
-/// that fits neither form uses `@row`, and supplies these two functions itself.
+/// name of a field of `Config`. The second form gives the path of a field within `ExtraConfig`. The public
+/// `Field` cannot reach that field, so its `set` does nothing and its `get` returns the default. A row that
+/// fits neither form uses `@row`, and supplies these two functions itself.
 macro_rules! setting {
     ($key:ident $flag:literal $value:literal = $default:expr, $read:ident $write:path, $doc:literal) => {
         setting!(@row $key $flag $value $default, $doc,

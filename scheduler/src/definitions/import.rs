@@ -1,7 +1,7 @@
 //! Turns imported declarations into changes of the routing table, with the rules of the AMQP methods.
 //!
-//! A binding is skipped if its queue already selects from all its messages through a filter or a stream. The
-//! report names such bindings, and those that bypass a selection.
+//! A binding is skipped if its queue already receives a selection of the same messages, through a filter or a
+//! stream. The report names the skipped bindings, and the bindings whose messages bypass such a selection.
 
 use std::collections::BTreeSet;
 
@@ -25,7 +25,7 @@ use super::import_diff::{deletions, describe, settings_in, values};
 use super::policies::Policies;
 use super::policy_changes::{affected_by, after_import};
 
-/// The jobs in a queue, from which a dry run counts those that it would lose.
+/// The contents of a queue. A dry run uses them to count the jobs that the import would delete.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Contents {
     pub(crate) jobs: u64,
@@ -194,7 +194,8 @@ pub(crate) fn rehearse(
                 |it: &Declaration| matches!(it, Declaration::Queue { name: listed, .. } if listed == name);
             let change = match declare(&mut topology, other) {
                 Err(why) => format!("cannot follow: {why}"),
-                // The file's own entry has already said why the object stays as it is.
+                // The file also lists this queue, and the report for that entry already says why it is
+                // unchanged.
                 Ok((_, text)) if !text.contains(" changes from ") && declarations.iter().any(is_listed) => {
                     String::new()
                 }

@@ -1,8 +1,9 @@
 //! Finds the policy of a queue or exchange as RabbitMQ does, and expresses it as arguments.
 //!
-//! - For a limit, the lowest of the argument, the policy and the operator policy counts; for a stream, a
-//!   policy goes before the argument. For other keys the argument goes first, then the operator policy,
-//!   except for `overflow` of a quorum queue.
+//! - For a limit, the lowest value among the argument, the policy and the operator policy applies. A stream
+//!   ignores its argument if a policy has the limit.
+//! - For other keys, the argument overrides the operator policy, which overrides the policy. The exception is
+//!   `overflow` of a quorum queue, where the policies override the argument.
 //! - `alternate-exchange` also applies to predefined exchanges such as `amq.topic`, whichever port publishes
 //!   to them.
 
@@ -31,7 +32,7 @@ const DELIVERY_LIMIT: &str = "delivery-limit";
 /// The keys for which the lowest value of the queue's arguments and its policies applies.
 const LIMITS: [&str; 6] =
     ["message-ttl", "expires", "max-length", "max-length-bytes", DELIVERY_LIMIT, "consumer-timeout"];
-/// The keys for which the queue's argument goes before its policy.
+/// The keys for which the queue's argument overrides its policy.
 const DEFAULTS: [&str; 5] = [
     "dead-letter-exchange",
     "dead-letter-routing-key",
@@ -140,7 +141,8 @@ impl Policies {
     /// Checks policies, and adds to `notes` what cannot be carried over.
     ///
     /// # Errors
-    /// Names a policy that cannot be read. Without it, queues would get other policies or lose their limits.
+    /// Fails with the name of a policy that cannot be read. Skipping that policy would give queues another
+    /// one, or remove their limits.
     pub(crate) fn of(lists: PolicyLists, notes: &mut Vec<String>) -> Result<Policies, String> {
         if lists.policies.len() + lists.operator_policies.len() > POLICIES_MAX {
             return Err(format!("there may be at most {POLICIES_MAX} policies"));
@@ -208,7 +210,8 @@ impl Policies {
         encode(&self.for_queue(name, arguments.text("x-queue-type").unwrap_or("classic"), &own))
     }
 
-    /// Describes the policies with the same priority of which only one applies to a queue.
+    /// Returns a warning if the two best policies for a queue have the same priority, because only one of
+    /// them applies.
     pub(crate) fn tie_for_queue(&self, name: &str, kind: &str) -> Option<String> {
         [&self.ordinary, &self.of_operator].into_iter().find_map(|policies| {
             let mut found = matching(policies, name, kind).map(|it| &it.policy);
@@ -223,7 +226,7 @@ impl Policies {
         })
     }
 
-    /// Returns the arguments in which the policies make a queue differ from its own `arguments`.
+    /// Returns the arguments that the policies add to a queue's own `arguments`, or override in them.
     pub(crate) fn for_queue(&self, name: &str, kind: &str, arguments: &Arguments) -> Arguments {
         let found = [&self.ordinary, &self.of_operator].map(|policies| find(policies, name, kind));
         let values =
@@ -235,7 +238,7 @@ impl Policies {
             // A negative delivery limit means that there is none.
             let rank =
                 |value: &&Value| value.as_u64().or_else(|| age_ms(value.as_str()?)).unwrap_or(u64::MAX);
-            // The policy of a stream goes before its argument, even if that is lower.
+            // The policy of a stream overrides its argument, even if the argument is lower.
             let rival = own.filter(|_| kind != "stream");
             let lowest =
                 rival.into_iter().chain(values(key)).min_by_key(rank).filter(|value| Some(*value) != own);
@@ -247,7 +250,7 @@ impl Policies {
             changed.extend(values(key).next_back().map(|value| (format!("x-{key}"), value.clone())));
         }
         if kind == "quorum" {
-            // As in RabbitMQ, the policy goes before this argument of a quorum queue.
+            // As in RabbitMQ, the policy overrides this argument of a quorum queue.
             changed
                 .extend(values("overflow").next_back().map(|value| ("x-overflow".to_owned(), value.clone())));
         }
@@ -311,7 +314,8 @@ fn check_values(definition: &Arguments) -> Result<(), String> {
     if !matches!(text("dead-letter-strategy"), None | Some("at-most-once" | "at-least-once")) {
         return Err("dead-letter-strategy must be at-most-once or at-least-once".to_owned());
     }
-    // The exchange for a policy's dead-letter routing key can be an argument of the queue.
+    // A policy may have a dead-letter routing key without an exchange, because the queue's arguments can
+    // supply the exchange. The check therefore adds one.
     let of_queue = table(&[&LIMITS[..], &DEFAULTS, &DELAYS].concat(), ("x-dead-letter-exchange", ""));
     let durable = QueueFlags { durable: true, exclusive: false, auto_delete: false };
     settings_of(durable, &of_queue)

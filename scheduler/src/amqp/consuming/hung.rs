@@ -1,9 +1,9 @@
 //! Closes the channels of consumers that hang. AMQP has no other way to take a delivery back, and it frees
 //! the consumer's prefetched messages and its turn as the single active consumer.
 //!
-//! The timeout waits while the connection's publishes are blocked. A cancellation in the first minute only
-//! prevents another delivery. An operator's command closes no channel for a message from `basic.get` or of a
-//! cancelled consumer.
+//! The timeout does not close a channel while the connection's publishes are blocked. A cancellation in the
+//! first minute only prevents another delivery. An operator's command closes no channel for a message from
+//! `basic.get` or of a cancelled consumer.
 
 use std::collections::BTreeSet;
 

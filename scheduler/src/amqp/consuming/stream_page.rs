@@ -1,4 +1,5 @@
-//! Sends a page of a stream. A slow client gives up the page's memory while other readers need it.
+//! Sends a page of a stream. If the client is slow and other readers need the memory, the page is
+//! released and read again later.
 
 use std::sync::Arc;
 use std::time::Duration;

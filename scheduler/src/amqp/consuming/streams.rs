@@ -30,11 +30,11 @@ pub(super) const OFFSET: &str = "x-stream-offset";
 
 /// An event from a stream consumer to its connection.
 pub(in crate::amqp) enum StreamEvent {
-    /// The stream has a message for it.
+    /// The stream has a new message for the consumer.
     Arrived(ConsumerId),
-    /// Its read has ended.
+    /// The consumer's read of a page has finished.
     Page(ConsumerId, Result<Found, ApiError>),
-    /// The read of released messages has ended.
+    /// The messages of a page that was released to free memory have been read again.
     Reloaded(Result<Found, ApiError>),
 }
 

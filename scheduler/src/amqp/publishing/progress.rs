@@ -1,5 +1,6 @@
-//! Decides which published messages are the progress of accepted work. A quota or a low disk that blocked
-//! them would keep consumers from finishing, and so would never be freed.
+//! Decides which published messages count as progress, which means that work already accepted needs them to
+//! finish. If a quota or a nearly full disk blocked them, consumers could not finish their jobs, and the
+//! space would never be freed.
 //!
 //! Progress includes replies, which go through the default exchange to a temporary queue, Celery's events and
 //! control messages, and the messages of a client with unacknowledged deliveries.
@@ -73,11 +74,13 @@ impl AmqpSession {
         self.unacked_count > 0
     }
 
-    /// Returns whether the client may have to publish a message before it can acknowledge a delivery. It
-    /// could also be an ordinary producer, so it must leave half of the allowance to other work.
+    /// Returns whether the client may have to publish a message before it can acknowledge a delivery. The
+    /// client could also be an ordinary producer, so it must leave half of the quota's allowance for progress
+    /// to other work.
     pub(super) fn may_forward(&self) -> bool {
         let writer = self.state.router().registry().writer();
-        // A low disk has no such half, so only the consumer's own connection may use its allowance.
+        // The allowance of a nearly full disk is not divided like that, so only the connection that holds the
+        // delivery may use it.
         let has_delivery =
             self.forward_credit.left() > 0 && writer.store().room() == Room::Ample || self.has_unacked();
         has_delivery && writer.quota().has_spare_allowance()
@@ -100,7 +103,8 @@ impl AmqpSession {
     }
 
     /// Returns whether the next frame settles a delivery while a message that may replace it waits for space.
-    /// Without confirms, the client takes that message for stored, and a restart would lose both.
+    /// Without confirms, the client assumes that this message is stored, so a restart would lose both the
+    /// message and the settled delivery.
     pub(in crate::amqp) fn settles_too_early(&self, next: &[u8]) -> bool {
         is_settlement(next) && *self.state.inner.is_full.borrow() && self.publishes.has_unconfirmed_forward()
     }
