@@ -439,7 +439,7 @@ impl<S: Shell> Driver<S> {
     fn execute(&mut self, effects: Effects) {
         if let Some(ticket) = effects.ticket {
             let push = |ticket, writes| self.batches.push(ticket, writes, effects.settles);
-            self.queue.each_batch(ticket, effects.writes, push);
+            self.queue.commits.each_batch(ticket, effects.writes, push);
         }
         effects.outs.into_iter().for_each(|(release, out)| self.hold(release, out));
     }

@@ -22,7 +22,7 @@ use super::steps::step_records::Steps;
 use super::storage::chunks::{ChunkShape, Chunks, RemovedFromChunk};
 use super::storage::commits::CommitProgress;
 use super::storage::record::QueueRecord;
-use super::storage::split::{BatchSize, SPLIT_BYTES};
+use super::storage::split::BatchSize;
 use super::storage::unflushed::Unflushed;
 use super::waiting::parking::Parking;
 use super::waiting::ready::Ready;
@@ -153,10 +153,6 @@ pub struct Queue {
     /// The number of leases granted in this epoch, which is the second half of each token.
     pub(super) deliveries: u64,
     pub(super) commits: CommitProgress,
-    /// Size at which a command's batch is [split](super::storage::split), in bytes. Tests lower it.
-    pub(super) split_bytes: usize,
-    /// The offsets at which the writes of the last command were split into batches.
-    pub(super) batch_ends: Vec<usize>,
     /// The location of each waiting or running job in memory.
     pub(super) slots: IdMap<JobSlot>,
     pub(super) ready: Ready,
@@ -253,9 +249,7 @@ impl Queue {
             config,
             next_seq,
             deliveries: 0,
-            commits: CommitProgress::default(),
-            split_bytes: SPLIT_BYTES,
-            batch_ends: Vec::new(),
+            commits: CommitProgress::new(),
             slots: IdMap::with_hasher(IdHash::new(seed)),
             ready: Ready::new(config.window, seed),
             chunks: Chunks::new(seed),
@@ -312,7 +306,7 @@ impl Queue {
         // `Durable` does not process timers and expiries. They wait for the next command or tick.
         let processes_time = !matches!(command, Command::Durable(_));
         let mut fx = EffectsBuilder::default();
-        self.batch_ends.clear();
+        self.commits.begin_command();
         self.execute(now, command, origin, &mut fx)?;
         if processes_time {
             self.pass_time(now, &mut fx);

@@ -1,10 +1,12 @@
 //! Tracks which batches of a queue have been written and which of them are durable.
 
+use super::split::SPLIT_BYTES;
 use crate::queue::effect::{Release, Ticket};
+use crate::store::Write;
 
 /// Tracks which of a queue's write batches are durable. Batches are numbered, and the number is called a
 /// ticket.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub(crate) struct CommitProgress {
     /// The ticket of the last batch that the queue has finished building.
     last: Ticket,
@@ -14,9 +16,24 @@ pub(crate) struct CommitProgress {
     barrier: Ticket,
     /// The batch for which the latest delayed delivery waits. It can be later than `barrier`.
     delivery: Ticket,
+    /// The size at which a command's batch is [split](super::split), in bytes. Tests lower it.
+    split_bytes: usize,
+    /// The offsets at which the writes of the last command were split into batches.
+    batch_ends: Vec<usize>,
 }
 
 impl CommitProgress {
+    pub(crate) fn new() -> CommitProgress {
+        CommitProgress {
+            last: 0,
+            durable: 0,
+            barrier: 0,
+            delivery: 0,
+            split_bytes: SPLIT_BYTES,
+            batch_ends: Vec::new(),
+        }
+    }
+
     /// Returns the ticket of the last batch that the queue has finished building.
     pub(crate) fn last(&self) -> Ticket {
         self.last
@@ -78,6 +95,53 @@ impl CommitProgress {
     /// Returns the commit state for the empty queue that replaces a deleted queue. Ticket numbers continue,
     /// and all earlier batches count as durable.
     pub(crate) fn after_deletion(&self) -> CommitProgress {
-        CommitProgress { last: self.last, durable: self.last, barrier: 0, delivery: 0 }
+        CommitProgress { last: self.last, durable: self.last, ..CommitProgress::new() }
+    }
+
+    /// Forgets where the writes of the previous command were split.
+    #[inline]
+    pub(crate) fn begin_command(&mut self) {
+        self.batch_ends.clear();
+    }
+
+    /// Returns the size at which a batch is ended, in bytes.
+    pub(crate) fn split_bytes(&self) -> usize {
+        self.split_bytes
+    }
+
+    #[cfg(test)]
+    pub(crate) fn set_split_bytes(&mut self, bytes: usize) {
+        self.split_bytes = bytes;
+    }
+
+    /// Records that a batch ends after `writes`, which are the writes of the current command so far.
+    pub(crate) fn split_after(&mut self, writes: &[Write]) {
+        self.batch_ends.push(writes.len());
+    }
+
+    /// Whether the batch under construction has any of `writes`, which are those of the current command.
+    #[inline]
+    pub(crate) fn has_open_batch(&self, writes: &[Write]) -> bool {
+        writes.len() > self.batch_ends.last().copied().unwrap_or(0)
+    }
+
+    /// Calls `each` for every batch of the last command, in order. `last` and `writes` are the ticket and the
+    /// writes from the command's [`Effects`](crate::queue::Effects).
+    pub(crate) fn each_batch(
+        &self,
+        last: Ticket,
+        writes: Vec<Write>,
+        mut each: impl FnMut(Ticket, Vec<Write>),
+    ) {
+        let ends = self.batch_ends.strip_suffix(&[writes.len()]).unwrap_or(&self.batch_ends);
+        if ends.is_empty() {
+            return each(last, writes);
+        }
+        let (mut writes, mut start) = (writes.into_iter(), 0);
+        for (ticket, end) in (last - ends.len() as u64..).zip(ends) {
+            each(ticket, writes.by_ref().take(end - start).collect());
+            start = *end;
+        }
+        each(last, writes.collect());
     }
 }

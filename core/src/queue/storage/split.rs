@@ -12,7 +12,7 @@
 use crate::job::JobSpec;
 use crate::limits;
 use crate::queue::command::NewJobs;
-use crate::queue::effect::{Refusal, Ticket};
+use crate::queue::effect::Refusal;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::QueueDefaults;
 use crate::store::Write;
@@ -52,25 +52,20 @@ impl Queue {
             + fx.writes[size.writes..].iter().map(Write::bytes).sum::<usize>()
             + fx.ended[size.events..].iter().map(spec_bytes).sum::<usize>();
         (size.writes, size.events) = (fx.writes.len(), fx.ended.len());
-        if size.bytes < self.split_bytes {
+        if size.bytes < self.commits.split_bytes() {
             return;
         }
         self.write_tables(fx);
         fx.ended.clear();
         if self.end_batch(fx) {
-            self.batch_ends.push(fx.writes.len());
+            self.commits.split_after(&fx.writes);
         }
         fx.size = BatchSize { writes: fx.writes.len(), ..BatchSize::default() };
     }
 
-    /// Whether the batch under construction has any writes.
-    pub(crate) fn has_open_batch(&self, fx: &EffectsBuilder) -> bool {
-        fx.writes.len() > self.batch_ends.last().copied().unwrap_or(0)
-    }
-
     /// Gives the batch under construction its ticket. Returns `false` if it is empty.
     pub(crate) fn end_batch(&mut self, fx: &mut EffectsBuilder) -> bool {
-        if !self.has_open_batch(fx) {
+        if !self.commits.has_open_batch(&fx.writes) {
             return false;
         }
         if !self.recorded {
@@ -82,26 +77,6 @@ impl Queue {
         }
         self.commits.end_batch();
         true
-    }
-
-    /// Calls `each` for every batch of the last command, in order. `last` and `writes` are the ticket and the
-    /// writes from the command's [`Effects`](crate::queue::Effects).
-    pub(crate) fn each_batch(
-        &self,
-        last: Ticket,
-        writes: Vec<Write>,
-        mut each: impl FnMut(Ticket, Vec<Write>),
-    ) {
-        let ends = self.batch_ends.strip_suffix(&[writes.len()]).unwrap_or(&self.batch_ends);
-        if ends.is_empty() {
-            return each(last, writes);
-        }
-        let (mut writes, mut start) = (writes.into_iter(), 0);
-        for (ticket, end) in (last - ends.len() as u64..).zip(ends) {
-            each(ticket, writes.by_ref().take(end - start).collect());
-            start = *end;
-        }
-        each(last, writes.collect());
     }
 }
 

@@ -77,7 +77,7 @@ impl Bench {
         let mut outs: Vec<_> = outs.into_iter().map(|(_, out)| out).collect();
         if let Some(last) = ticket {
             let mut batches = Vec::new();
-            self.queue.each_batch(last, writes, |ticket, writes| batches.push((ticket, writes)));
+            self.queue.commits.each_batch(last, writes, |ticket, writes| batches.push((ticket, writes)));
             for (ticket, writes) in batches {
                 assert_eq!(ticket, self.queue.tickets().1 + 1, "tickets have no gaps");
                 self.commit(writes);
@@ -223,7 +223,8 @@ fn a_crash_between_two_batches_loses_no_job_and_no_event() {
     for (name, change, prepare) in CASES {
         let mut bench = Bench::new(10, change);
         let command = prepare(&mut bench);
-        (bench.queue.split_bytes, bench.crashes, bench.batches) = (0, true, 0);
+        bench.queue.commits.set_split_bytes(0);
+        (bench.crashes, bench.batches) = (true, 0);
         bench.apply(command);
         assert!(bench.batches >= usize::from(JOBS), "{name}: {} batches", bench.batches);
     }

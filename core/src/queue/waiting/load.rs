@@ -16,7 +16,7 @@ impl Queue {
     /// Requests the reads from the store that are needed now: to rebuild the Bloom filter of ids, to refill
     /// the windows of waiting jobs, and to find finished jobs whose retention has ended.
     pub(crate) fn request_loads(&mut self, now: Now, fx: &mut EffectsBuilder) {
-        let written = self.commits.last() + u64::from(self.has_open_batch(fx));
+        let written = self.commits.last() + u64::from(self.commits.has_open_batch(&fx.writes));
         // Scan the ids only when no other load is in flight. Entries in `unflushed` can be dropped only while
         // no load is in flight, so continuously overlapping loads would make that table grow without bound.
         if self.loads == 0

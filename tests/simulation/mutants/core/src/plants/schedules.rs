@@ -21,8 +21,8 @@ pub const PLANTS: &[Plant] = &[
             },
             Edit {
                 file: "queue/machine.rs",
-                find: "self.batch_ends.clear();",
-                plant: "self.batch_ends.clear();\nif PLANTED { fx.writes.append(&mut self.late); }",
+                find: "self.commits.begin_command();",
+                plant: "self.commits.begin_command(); if PLANTED { fx.writes.append(&mut self.late); }",
             },
             Edit {
                 file: "queue/admission/enqueue.rs",
