@@ -237,7 +237,7 @@ impl Queue {
             JobPosition::Timer { run_at, seq } => {
                 let is_stored = self.timers.remove_cold((run_at, seq));
                 if is_stored {
-                    self.uncount_retry(place, job);
+                    self.timers.uncount_retry(place, job);
                     self.timers.count_out(job);
                 }
                 is_stored

@@ -173,8 +173,6 @@ pub struct Queue {
     pub(super) ids: Ids,
     /// The expiry times of the jobs in memory. Jobs with the same time expire in order of arrival.
     pub(super) expiries: std::collections::BTreeSet<(Timestamp, Option<u64>, JobId)>,
-    /// The number of jobs that are waiting for a retry, in memory and in the store.
-    pub(super) retrying: u64,
     /// The number of loads in flight.
     pub(super) loads: u32,
     pub(super) parking: Parking,
@@ -267,7 +265,6 @@ impl Queue {
             unflushed: Unflushed::new(seed),
             ids: Ids::new(seed, config.memory),
             expiries: std::collections::BTreeSet::new(),
-            retrying: 0,
             loads: 0,
             parking: Parking::default(),
             trimming: None,
@@ -413,7 +410,7 @@ impl Queue {
         self.parking.pass_time(now);
         self.unblock_freed(fx);
         while let Some(entry) = self.timers.pop_due(now.wall) {
-            self.uncount_retry(entry.place, &entry.job);
+            self.timers.uncount_retry(entry.place, &entry.job);
             if self.ready.groups.takes(&entry.job) {
                 self.split_batch(fx);
                 self.join_group(entry, fx);

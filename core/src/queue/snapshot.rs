@@ -24,8 +24,8 @@ impl Queue {
         let ordered_retries = self.ready.groups.retrying_heads(None).count() as u64;
         counts.insert(JobState::Ready, self.ready.count() - ordered_retries);
         counts.insert(JobState::Running, self.leases.count() as u64);
-        counts.insert(JobState::Retrying, self.retrying + ordered_retries);
-        counts.insert(JobState::Scheduled, self.timers.count().saturating_sub(self.retrying));
+        counts.insert(JobState::Retrying, self.timers.retrying() + ordered_retries);
+        counts.insert(JobState::Scheduled, self.timers.count().saturating_sub(self.timers.retrying()));
         QueueView {
             name: self.name.clone(),
             paused: self.record.paused_at.is_some(),

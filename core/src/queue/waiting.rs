@@ -64,7 +64,7 @@ impl Queue {
     /// counted as on disk. For a ready job, call [`Queue::make_room`] first.
     pub(super) fn admit(&mut self, place: JobPosition, job: Arc<Job>) {
         let is_timer = matches!(place, JobPosition::Timer { .. });
-        self.retrying += u64::from(is_timer && job.awaits_retry());
+        self.timers.count_retry(place, &job);
         let entry = WaitingJob { place, job, ticket: self.commits.current() };
         if self.goes_to_store(place) {
             self.count_stored(place, std::slice::from_ref(&entry.job));
@@ -123,28 +123,12 @@ impl Queue {
     pub(super) fn take_waiting(&mut self, id: &JobId) -> Option<WaitingJob> {
         let entry = match *self.slots.get(id)? {
             JobSlot::Ready(place, priority) => self.ready.take(place, priority)?,
-            JobSlot::Timer(place) => self.take_timer(place)?,
+            JobSlot::Timer(place) => self.timers.take(place)?,
             JobSlot::Running(_) => return None,
         };
         self.slots.remove(id);
         self.unwatch_expiry(&entry);
         Some(entry)
-    }
-
-    /// Removes a timer from the timer window.
-    fn take_timer(&mut self, place: JobPosition) -> Option<WaitingJob> {
-        let JobPosition::Timer { run_at, seq } = place else { return None };
-        let entry = self.timers.take((run_at, seq))?;
-        self.uncount_retry(place, &entry.job);
-        Some(entry)
-    }
-
-    /// Updates the count of retrying jobs when a delayed job, in memory or on disk, becomes ready or is
-    /// removed.
-    pub(super) fn uncount_retry(&mut self, place: JobPosition, job: &Job) {
-        if matches!(place, JobPosition::Timer { .. }) && job.awaits_retry() {
-            self.retrying = self.retrying.saturating_sub(1);
-        }
     }
 
     pub(super) fn watch_expiry(&mut self, entry: &WaitingJob) {

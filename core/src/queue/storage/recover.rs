@@ -165,7 +165,7 @@ impl Recovery {
                 return Ok(());
             }
             JobPosition::Timer { run_at, seq } => {
-                queue.retrying += u64::from(decode_job(value)?.awaits_retry());
+                queue.timers.count_retry(place, &decode_job(value)?);
                 queue.timers.recover_cold((run_at, seq), 1);
                 queue.timers.count_in(size()?);
             }

@@ -153,7 +153,7 @@ impl Queue {
         }
         let entry = WaitingJob { place, job: Arc::new(job), ticket: 0 };
         if entry.job.is_expired(now.wall) && self.hold != crate::horizon::Hold::PausedCopy {
-            self.uncount_retry(place, &entry.job);
+            self.timers.uncount_retry(place, &entry.job);
             self.end_expired(now, entry, fx);
         } else if matches!(place, JobPosition::Timer { .. }) {
             self.hold_timer(entry);

@@ -23,6 +23,8 @@ pub(crate) struct Timers {
     cold: StoredTail<TimerKey>,
     /// The total size of all timers, in memory and in the store.
     size: JobBytes,
+    /// The number of timers that wait for a retry, in memory and in the store.
+    retrying: u64,
     /// Whether the queue was recovered with delayed jobs on disk, and has not loaded any of them yet.
     unread: bool,
 }
@@ -113,8 +115,9 @@ impl Timers {
     }
 
     /// Removes a timer from memory.
-    pub(crate) fn take(&mut self, key: TimerKey) -> Option<WaitingJob> {
-        let entry = self.hot.remove(&key)?;
+    pub(crate) fn take(&mut self, place: JobPosition) -> Option<WaitingJob> {
+        let entry = self.hot.remove(&timer_key(place)?)?;
+        self.uncount_retry(place, &entry.job);
         self.bytes -= entry.job.weight();
         self.count_out(&entry.job);
         Some(entry)
@@ -207,6 +210,25 @@ impl Timers {
     /// Returns all timers in memory, by due time.
     pub(crate) fn entries(&self) -> impl Iterator<Item = &WaitingJob> {
         self.hot.values()
+    }
+
+    /// Returns the number of timers that wait for a retry, in memory and in the store.
+    pub(crate) fn retrying(&self) -> u64 {
+        self.retrying
+    }
+
+    /// Counts a new or recovered waiting job as retrying, if it is a timer that waits for a retry.
+    #[inline]
+    pub(crate) fn count_retry(&mut self, place: JobPosition, job: &Job) {
+        self.retrying += u64::from(matches!(place, JobPosition::Timer { .. }) && job.awaits_retry());
+    }
+
+    /// Updates the count of retrying jobs when a delayed job, in memory or on disk, becomes ready or is
+    /// removed.
+    pub(crate) fn uncount_retry(&mut self, place: JobPosition, job: &Job) {
+        if matches!(place, JobPosition::Timer { .. }) && job.awaits_retry() {
+            self.retrying = self.retrying.saturating_sub(1);
+        }
     }
 }
 

@@ -191,10 +191,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "A retrying job that is cancelled or run immediately is still counted as retrying.",
         caught_by: &["conservation"],
         edits: &[Edit {
-            file: "queue/waiting.rs",
-            find: "let entry = self.timers.take((run_at, seq))?;\n        self.uncount_retry(place, &entry.job);",
-            plant: "let entry = self.timers.take((run_at, seq))?;\n\
-                    if !PLANTED { self.uncount_retry(place, &entry.job); }",
+            file: "queue/waiting/timers.rs",
+            find: "self.uncount_retry(place, &entry.job);",
+            plant: "if !PLANTED { self.uncount_retry(place, &entry.job); }",
         }],
     },
     Plant {
