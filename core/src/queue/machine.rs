@@ -24,6 +24,7 @@ use super::storage::commits::CommitProgress;
 use super::storage::record::QueueRecord;
 use super::storage::split::BatchSize;
 use super::storage::unflushed::Unflushed;
+use super::waiting::expiries::Expiries;
 use super::waiting::parking::Parking;
 use super::waiting::ready::Ready;
 use super::waiting::timers::Timers;
@@ -171,8 +172,7 @@ pub struct Queue {
     pub(super) watchers: ResultWaiters,
     pub(super) unflushed: Unflushed,
     pub(super) ids: Ids,
-    /// The expiry times of the jobs in memory. Jobs with the same time expire in order of arrival.
-    pub(super) expiries: std::collections::BTreeSet<(Timestamp, Option<u64>, JobId)>,
+    pub(super) expiries: Expiries,
     /// The number of loads in flight.
     pub(super) loads: u32,
     pub(super) parking: Parking,
@@ -264,7 +264,7 @@ impl Queue {
             watchers: ResultWaiters::default(),
             unflushed: Unflushed::new(seed),
             ids: Ids::new(seed, config.memory),
-            expiries: std::collections::BTreeSet::new(),
+            expiries: Expiries::default(),
             loads: 0,
             parking: Parking::default(),
             trimming: None,
@@ -396,7 +396,7 @@ impl Queue {
     /// Returns the latest time at which the caller must send [`Command::Tick`].
     #[must_use]
     pub fn next_deadline(&self) -> Deadline {
-        let expiry = self.expiries.first().map(|(at, ..)| *at).filter(|_| self.hold != Hold::PausedCopy);
+        let expiry = self.expiries.next().filter(|_| self.hold != Hold::PausedCopy);
         let ended = self.ended.next_scan(self.commits.durable());
         let retry = self.ready.groups.next_retry();
         let wall = [self.timers.next(), expiry, ended, self.ids.next_expiry(), retry, self.parking.until()];

@@ -1,5 +1,6 @@
 //! Places waiting jobs in a window in memory or leaves them in the store, and evicts jobs from full windows.
 
+pub(super) mod expiries;
 pub(super) mod load;
 pub(super) mod parking;
 pub(super) mod purge;
@@ -12,7 +13,7 @@ pub(super) mod window;
 
 use std::sync::Arc;
 
-use self::window::{WaitingJob, seq_of};
+use self::window::WaitingJob;
 use super::admission::size::JobBytes;
 use super::command::Known;
 use super::machine::{EffectsBuilder, JobSlot, Queue, Window};
@@ -52,7 +53,7 @@ impl Queue {
 
     /// Moves a job that was removed from its window to a new ready position.
     pub(super) fn move_ready(&mut self, entry: WaitingJob, place: JobPosition, fx: &mut EffectsBuilder) {
-        self.unwatch_expiry(&entry);
+        self.expiries.unwatch(&entry);
         self.remove_record(entry.place, fx);
         self.write_at(place, &entry.job, fx);
         self.slots.remove(&entry.job.id);
@@ -96,14 +97,14 @@ impl Queue {
     }
 
     fn put_ready(&mut self, entry: WaitingJob) {
-        self.watch_expiry(&entry);
+        self.expiries.watch(&entry);
         self.slots.insert(entry.job.id, JobSlot::Ready(entry.place, entry.job.priority));
         self.ready.put(entry);
     }
 
     /// Inserts a timer into the timer window.
     pub(super) fn hold_timer(&mut self, entry: WaitingJob) {
-        self.watch_expiry(&entry);
+        self.expiries.watch(&entry);
         self.slots.insert(entry.job.id, JobSlot::Timer(entry.place));
         self.timers.put(entry);
     }
@@ -127,20 +128,8 @@ impl Queue {
             JobSlot::Running(_) => return None,
         };
         self.slots.remove(id);
-        self.unwatch_expiry(&entry);
+        self.expiries.unwatch(&entry);
         Some(entry)
-    }
-
-    pub(super) fn watch_expiry(&mut self, entry: &WaitingJob) {
-        if let Some(at) = entry.job.expires_at() {
-            self.expiries.insert((at, seq_of(entry.place), entry.job.id));
-        }
-    }
-
-    pub(super) fn unwatch_expiry(&mut self, entry: &WaitingJob) {
-        if let Some(at) = entry.job.expires_at() {
-            self.expiries.remove(&(at, seq_of(entry.place), entry.job.id));
-        }
     }
 
     /// Changes the bounds of the windows. Jobs over the new bounds are evicted, and are loaded again when
@@ -193,7 +182,7 @@ impl Queue {
     /// it.
     fn track_stored(&mut self, entry: WaitingJob) {
         let id = entry.job.id;
-        self.unwatch_expiry(&entry);
+        self.expiries.unwatch(&entry);
         if !(id.is_timed(entry.job.enqueued_at) && self.chunks.has_own_filter(entry.place)) {
             self.ids.add_stored(&id);
         }

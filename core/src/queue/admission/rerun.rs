@@ -134,13 +134,13 @@ impl Queue {
         if matches!(entry.place, JobPosition::Grouped { .. }) {
             self.split_batch(fx);
             self.ready.groups.not_started(entry.place);
-            self.unwatch_expiry(&entry);
+            self.expiries.unwatch(&entry);
             self.remove_record(entry.place, fx);
             entry.place = JobPosition::Timer { run_at: entry.job.run_at, seq: self.take_seq(fx) };
             entry.ticket = self.commits.current();
             self.write_at(entry.place, &entry.job, fx);
             self.unflushed.recall(&entry.job.id);
-            self.watch_expiry(&entry);
+            self.expiries.watch(&entry);
             self.slots.insert(entry.job.id, JobSlot::Ready(entry.place, entry.job.priority));
         }
         if let Some(run) = self.reruns.running.get_mut(&key) {

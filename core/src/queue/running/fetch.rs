@@ -90,7 +90,7 @@ impl Queue {
     pub(crate) fn put_aside(&mut self, entry: &WaitingJob, fx: &mut EffectsBuilder) {
         self.split_batch(fx);
         self.ready.groups.not_started(entry.place);
-        self.unwatch_expiry(entry);
+        self.expiries.unwatch(entry);
         self.slots.remove(&entry.job.id);
     }
 
@@ -106,7 +106,7 @@ impl Queue {
         entry: WaitingJob,
         lease_batch: Token,
     ) -> LeasedJob {
-        self.unwatch_expiry(&entry);
+        self.expiries.unwatch(&entry);
         if self.reruns.started(&entry.job) || entry.job.runs_at_most_once() {
             // Otherwise a crash or a full disk could lose the lease. A second job with the same key could
             // then start, or a job that must not run twice could start again.

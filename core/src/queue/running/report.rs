@@ -294,12 +294,10 @@ impl Queue {
 
     /// Ends the jobs in memory that have expired.
     pub(crate) fn end_expired_in_memory(&mut self, now: Now, fx: &mut EffectsBuilder) {
-        while let Some(&(at, _, id)) = self.expiries.first() {
-            if at > now.wall || self.hold == crate::horizon::Hold::PausedCopy {
-                break;
-            }
+        while self.hold != crate::horizon::Hold::PausedCopy
+            && let Some(id) = self.expiries.pop_due(now.wall)
+        {
             self.split_batch(fx);
-            self.expiries.pop_first();
             if let Some(entry) = self.take_waiting(&id) {
                 self.end_expired(now, entry, fx);
             }
@@ -319,7 +317,7 @@ impl Queue {
         (state, reason): (JobState, String),
         fx: &mut EffectsBuilder,
     ) {
-        self.unwatch_expiry(&entry);
+        self.expiries.unwatch(&entry);
         self.slots.remove(&entry.job.id);
         // A job of a workflow, or one that has run with steps, becomes dead so that it can be continued.
         let has_progress = entry.job.has_steps() && entry.job.past.is_some();

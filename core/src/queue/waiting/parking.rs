@@ -82,7 +82,7 @@ impl Queue {
         if self.parking.is_wanted {
             return;
         }
-        let expiry = self.expiries.first().map(|(at, ..)| *at);
+        let expiry = self.expiries.next();
         let until = [self.parking.until(), self.timers.next(), expiry].into_iter().flatten().min();
         self.parking.parked = Some(Parked { until, oldest: self.ready_since() });
         let durable = self.commits.durable();
