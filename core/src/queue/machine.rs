@@ -321,8 +321,10 @@ impl Queue {
     ) -> Result<(), Refusal> {
         match command {
             Command::Enqueue { reply, new } => self.enqueue(now, reply, (new, origin), fx)?,
-            Command::Fetch { worker, slots } => self.fetch(now, worker, (slots, u64::MAX), fx),
-            Command::Take { worker, max } => self.take(now, worker, max, fx),
+            Command::Fetch { worker, slots } => {
+                self.fetch(now, worker, Length { jobs: slots.into(), ..Length::MAX }, fx);
+            }
+            Command::Take { worker, max } => self.fetch(now, worker, max, fx),
             Command::Report { reply, outcomes } => self.report(now, reply, outcomes, fx),
             Command::Progress { id, token, percent, message } => self.progress(id, token, percent, message),
             Command::Renew { worker } => self.renew(now, &worker, fx),

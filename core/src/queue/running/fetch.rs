@@ -20,28 +20,18 @@ use crate::wire::Token;
 type LeasedJob = (Arc<Job>, Token, u32);
 
 impl Queue {
-    pub(crate) fn take(&mut self, now: Now, worker: WorkerId, max: Length, fx: &mut EffectsBuilder) {
-        self.fetch(now, worker, (u32::try_from(max.jobs).unwrap_or(u32::MAX), max.bytes), fx);
-    }
-
-    /// Leases up to `slots` jobs, and stops after the job that reaches `bytes` or
+    /// Leases up to `max.jobs` jobs, and stops after the job that reaches `max.bytes` or
     /// [`limits::FETCH_BYTES_MAX`].
-    pub(crate) fn fetch(
-        &mut self,
-        now: Now,
-        worker: WorkerId,
-        (slots, bytes): (u32, u64),
-        fx: &mut EffectsBuilder,
-    ) {
+    pub(crate) fn fetch(&mut self, now: Now, worker: WorkerId, max: Length, fx: &mut EffectsBuilder) {
         self.waiting_workers.remove(&worker);
-        if slots == 0 {
+        if max.jobs == 0 {
             return;
         }
         self.parking.fetched(now.mono);
-        let wanted = slots.min(limits::WORKER_SLOTS_MAX) as usize;
+        let wanted = max.jobs.min(limits::WORKER_SLOTS_MAX.into()) as usize;
         let slots = wanted.min(self.limiter.room(now.mono, self.leases.count()));
         let abilities = self.ready.groups.classes.register(worker);
-        let mut bytes_left = bytes.clamp(1, limits::FETCH_BYTES_MAX as u64);
+        let mut bytes_left = max.bytes.clamp(1, limits::FETCH_BYTES_MAX as u64);
         let mut jobs = Vec::with_capacity(slots.min(self.ready.hot()));
         let mut lease_batch = self.next_token();
         if !self.is_delivery_suspended(now) {
