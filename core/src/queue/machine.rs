@@ -25,6 +25,7 @@ use super::storage::record::QueueRecord;
 use super::storage::split::BatchSize;
 use super::storage::unflushed::Unflushed;
 use super::waiting::expiries::Expiries;
+use super::waiting::load::Loads;
 use super::waiting::parking::Parking;
 use super::waiting::ready::Ready;
 use super::waiting::timers::Timers;
@@ -173,11 +174,8 @@ pub struct Queue {
     pub(super) unflushed: Unflushed,
     pub(super) ids: Ids,
     pub(super) expiries: Expiries,
-    /// The number of loads in flight.
-    pub(super) loads: u32,
+    pub(super) loads: Loads,
     pub(super) parking: Parking,
-    /// The length limit that is still being enforced while jobs are loaded.
-    pub(super) trimming: Option<Length>,
     pub(super) drops: Drops,
     pub(super) admission: Admission,
     pub(super) shortage: ShortageState,
@@ -265,9 +263,8 @@ impl Queue {
             unflushed: Unflushed::new(seed),
             ids: Ids::new(seed, config.memory),
             expiries: Expiries::default(),
-            loads: 0,
+            loads: Loads::default(),
             parking: Parking::default(),
-            trimming: None,
             drops: Drops::default(),
             admission: Admission::default(),
             shortage: ShortageState::default(),

@@ -157,13 +157,15 @@ impl Queue {
         // Grouped jobs may stay on disk for a long time because of their limits, kinds or labels. All other
         // jobs are loaded in order.
         let grouped = self.ready.groups.stored();
-        self.ready.cold() > grouped || grouped > 0 && self.loads > 0 || self.timers.has_unloaded_due(now.wall)
+        self.ready.cold() > grouped
+            || grouped > 0 && self.loads.any_in_flight()
+            || self.timers.has_unloaded_due(now.wall)
     }
 
     /// Whether the queue is waiting for records that it has requested from the store.
     #[must_use]
     pub fn is_loading(&self) -> bool {
-        self.loads > 0
+        self.loads.any_in_flight()
     }
 
     pub(super) fn running_view(&self, lease: &Lease) -> JobView {

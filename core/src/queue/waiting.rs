@@ -186,7 +186,7 @@ impl Queue {
         if !(id.is_timed(entry.job.enqueued_at) && self.chunks.has_own_filter(entry.place)) {
             self.ids.add_stored(&id);
         }
-        if entry.ticket > self.commits.durable() || self.loads > 0 {
+        if entry.ticket > self.commits.durable() || self.loads.any_in_flight() {
             self.unflushed.put(entry.ticket.max(self.commits.durable()), entry.place, entry.job);
         }
     }
@@ -275,7 +275,7 @@ impl Queue {
     /// Drops the entries in `unflushed` whose batches are durable. Nothing is dropped while a load is in
     /// flight, because that load may return older records.
     pub(super) fn drop_flushed(&mut self) {
-        if self.loads == 0 {
+        if !self.loads.any_in_flight() {
             self.unflushed.drop_durable(self.commits.durable());
             let stored = self.ready.cold() + self.timers.cold() + self.ended.stored();
             if stored == 0 && self.unflushed.is_empty() && self.chunks.is_empty() {

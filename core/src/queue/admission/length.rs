@@ -173,6 +173,6 @@ impl Queue {
             self.drops.over_length += u64::from(!entry.job.is_dead_lettered());
             self.end_waiting(now, entry, (JobState::Cancelled, OVER_LENGTH.to_owned()), fx);
         }
-        self.trimming = Some(max).filter(|max| self.length().exceeds(*max));
+        self.loads.set_trimming(self.length().exceeds(max).then_some(max));
     }
 }

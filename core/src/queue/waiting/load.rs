@@ -5,12 +5,43 @@ use std::sync::Arc;
 use super::timers::timer_key;
 use super::window::{WaitingJob, seq_of};
 use crate::id::JobId;
+use crate::queue::Length;
 use crate::queue::command::Stored;
 use crate::queue::effect::{LaneStart, LoadFrom, QueueOutput, Ticket};
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::queue::storage::unflushed::UnflushedState;
 use crate::store::keys::JobPosition;
 use crate::time::Now;
+
+/// The reads that the queue has requested from the store, and the work that waits for them.
+#[derive(Debug, Default)]
+pub(crate) struct Loads {
+    in_flight: u32,
+    trimming: Option<Length>,
+}
+
+impl Loads {
+    #[inline]
+    pub(crate) fn any_in_flight(&self) -> bool {
+        self.in_flight > 0
+    }
+
+    /// Returns the length limit that the queue still exceeds, because the jobs to drop must be loaded first.
+    #[inline]
+    pub(crate) fn trimming(&self) -> Option<Length> {
+        self.trimming
+    }
+
+    /// Sets the length limit to enforce again after each load.
+    pub(crate) fn set_trimming(&mut self, max: Option<Length>) {
+        self.trimming = max;
+    }
+
+    fn request(&mut self, load: LoadFrom, fx: &mut EffectsBuilder) {
+        self.in_flight += 1;
+        fx.now(QueueOutput::Load(load));
+    }
+}
 
 impl Queue {
     /// Requests the reads from the store that are needed now: to rebuild the Bloom filter of ids, to refill
@@ -19,31 +50,31 @@ impl Queue {
         let written = self.commits.last() + u64::from(self.commits.has_open_batch(&fx.writes));
         // Scan the ids only when no other load is in flight. Entries in `unflushed` can be dropped only while
         // no load is in flight, so continuously overlapping loads would make that table grow without bound.
-        if self.loads == 0
+        if !self.loads.any_in_flight()
             && let Some(load) = self.wants_ids(written)
         {
-            self.request_load(load, fx);
+            self.loads.request(load, fx);
         }
-        if !self.parking.is_parked() || self.trimming.is_some() {
+        if !self.parking.is_parked() || self.loads.trimming().is_some() {
             self.fill_windows(written, fx);
         }
         while let Some(load) =
             self.ended.begin_scan(now.wall, self.commits.durable(), self.config.window.load)
         {
-            self.request_load(load, fx);
+            self.loads.request(load, fx);
         }
     }
 
     fn fill_windows(&mut self, written: Ticket, fx: &mut EffectsBuilder) {
         let (due, due_bytes) = (self.ready.due, self.ready.due_bytes);
         if let Some(load) = self.timers.wants_load(due, due_bytes, self.commits.durable(), written) {
-            self.request_load(load, fx);
+            self.loads.request(load, fx);
         }
         if let Some(load) = self.ready.wants_load(self.commits.durable(), written) {
-            self.request_load(load, fx);
+            self.loads.request(load, fx);
         }
         if let Some(load) = self.ready.groups.wants_load(self.commits.durable(), self.next_seq) {
-            self.request_load(load, fx);
+            self.loads.request(load, fx);
         }
     }
 
@@ -56,11 +87,6 @@ impl Queue {
         self.ids.wants_load(jobs, self.commits.durable(), written)
     }
 
-    fn request_load(&mut self, load: LoadFrom, fx: &mut EffectsBuilder) {
-        self.loads += 1;
-        fx.now(QueueOutput::Load(load));
-    }
-
     /// Processes the result of a load.
     pub(crate) fn loaded(
         &mut self,
@@ -70,7 +96,7 @@ impl Queue {
         exhausted: bool,
         fx: &mut EffectsBuilder,
     ) {
-        self.loads = self.loads.saturating_sub(1);
+        self.loads.in_flight = self.loads.in_flight.saturating_sub(1);
         // Expire the jobs in memory first, because they arrived before the loaded jobs.
         self.end_expired_in_memory(now, fx);
         let missing = match from {
@@ -104,7 +130,7 @@ impl Queue {
                 self.name
             )));
         }
-        if let Some(max) = self.trimming {
+        if let Some(max) = self.loads.trimming() {
             self.trim(now, max, fx);
         }
         self.trim_ready();
@@ -143,7 +169,7 @@ impl Queue {
         }
         // Keep the job's entry in `unflushed` while another load is in flight, because that load may return a
         // stale record.
-        if self.loads == 0 {
+        if !self.loads.any_in_flight() {
             self.unflushed.recall(&job.id);
         }
         if matches!(place, JobPosition::Timer { .. }) {

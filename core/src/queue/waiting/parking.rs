@@ -75,7 +75,7 @@ impl Queue {
     /// Evicts the waiting jobs from memory, unless the queue is in use. Ungrouped delayed jobs that have
     /// become ready are not evicted.
     pub fn park(&mut self, now: Mono) {
-        if self.loads > 0 || self.trimming.is_some() || !self.waiting_workers.is_empty() {
+        if self.loads.any_in_flight() || self.loads.trimming().is_some() || !self.waiting_workers.is_empty() {
             return;
         }
         self.parking.is_wanted = now < self.parking.busy_until;
@@ -102,7 +102,9 @@ impl Queue {
     pub fn holds_jobs_for_loads(&self, now: Mono) -> bool {
         let is_idle = self.waiting_workers.is_empty() && now >= self.parking.busy_until;
         let (bytes, window) = self.held();
-        self.loads > 0 && is_idle && bytes + self.unflushed.newest_bytes(window.load) > window.bytes
+        self.loads.any_in_flight()
+            && is_idle
+            && bytes + self.unflushed.newest_bytes(window.load) > window.bytes
     }
 
     /// Returns the time at which the longest-waiting job became ready. Only the information in memory is

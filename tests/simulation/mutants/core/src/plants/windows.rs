@@ -32,8 +32,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &[MODEL],
         edits: &[Edit {
             file: "queue/waiting.rs",
-            find: "if self.loads == 0 {",
-            plant: "if self.loads == 0 || PLANTED {",
+            find: "if !self.loads.any_in_flight() {",
+            plant: "if !self.loads.any_in_flight() || PLANTED {",
         }],
     },
     Plant {
