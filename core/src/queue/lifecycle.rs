@@ -77,7 +77,7 @@ impl Queue {
         let mut old = std::mem::replace(self, fresh);
         // Continue the numbering of batches and lease tokens, so that a late report for the old queue matches
         // no new lease. All writes of the old queue are durable.
-        (self.commits, self.deliveries) = (old.commits.after_deletion(), old.deliveries);
+        (self.commits, self.leases) = (old.commits.after_deletion(), old.leases.after_deletion());
         (self.totals, self.stats) = (old.totals, std::mem::take(&mut old.stats));
         self.set_defaults(old.defaults);
         self.set_hold(old.hold, now.wall);

@@ -152,8 +152,6 @@ pub struct Queue {
     pub(super) config: QueueConfig,
     /// The next unused sequence number. It orders the jobs and is part of their keys.
     pub(super) next_seq: u64,
-    /// The number of leases granted in this epoch, which is the second half of each token.
-    pub(super) deliveries: u64,
     pub(super) commits: CommitProgress,
     /// The location of each waiting or running job in memory.
     pub(super) slots: IdMap<JobSlot>,
@@ -244,7 +242,6 @@ impl Queue {
             recorded: true,
             config,
             next_seq,
-            deliveries: 0,
             commits: CommitProgress::new(),
             slots: IdMap::with_hasher(IdHash::new(seed)),
             ready: Ready::new(config.window, seed),

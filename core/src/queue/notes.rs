@@ -30,7 +30,7 @@ impl Queue {
     /// Keeps a note with the leases that it concerns.
     pub fn note_leases(&mut self, note: LeaseNote) {
         match note {
-            LeaseNote::Stopping(worker) => self.stopping(&worker),
+            LeaseNote::Stopping(worker) => self.leases.mark_stopping(&worker),
             LeaseNote::DelayReason(id, token, reason) => self.explain_delay(&id, token, reason),
         }
     }

@@ -249,7 +249,7 @@ impl Queue {
         let lease = self.leases.get_mut(no);
         if lease.attempt > 1 || lease.job.past.as_ref().is_some_and(|past| past.crashes > 0) {
             lease.attempt = 1;
-            self.save_lease(no, fx);
+            lease.save(self.record.no, fx);
             self.change_running(id, fx, reset_failures);
         }
     }

@@ -14,9 +14,8 @@ use crate::queue::admission::replace::replaced_reason;
 use crate::queue::command::{Ending, Known};
 use crate::queue::effect::{QueueOutput, Refusal, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::queue::storage::record::LeaseRecord;
 use crate::requests::JobView;
-use crate::store::keys::{self, JobPosition};
+use crate::store::keys::JobPosition;
 use crate::time::Now;
 use crate::unique;
 
@@ -93,7 +92,7 @@ impl Queue {
             }
             None => {
                 lease.cancel = true;
-                self.save_lease(no, fx);
+                lease.save(self.record.no, fx);
                 if !worker.is_amqp() {
                     fx.now(QueueOutput::CancelRun { worker, id, token });
                 }
@@ -104,16 +103,6 @@ impl Queue {
             Some(OnCancel::Requested | OnCancel::Woken) => {}
         }
         self.running_view(self.leases.get(no))
-    }
-
-    /// Gives a lease that has changed a record of its own.
-    pub(crate) fn save_lease(&mut self, no: LeaseNo, fx: &mut EffectsBuilder) {
-        let lease = self.leases.get_mut(no);
-        lease.has_own_record = true;
-        let (worker, token, attempt, started_at) =
-            (lease.worker, lease.token, lease.attempt, lease.started_at);
-        let record = LeaseRecord { worker, token, attempt, started_at, cancel: lease.cancel };
-        fx.put(keys::lease_key(self.record.no, &lease.job.id), record.to_bytes());
     }
 
     /// Ends a dead job as cancelled, so that it cannot be retried. It is kept with its attempts and steps.

@@ -10,14 +10,12 @@ use crate::limits;
 use crate::queue::admission::length::Length;
 use crate::queue::effect::QueueOutput;
 use crate::queue::machine::{EffectsBuilder, JobSlot, Queue};
-use crate::queue::storage::record::LeaseBatch;
 use crate::queue::waiting::window::WaitingJob;
-use crate::store::keys;
 use crate::time::Now;
 use crate::wire::Token;
 
 /// A job to deliver, with the token of its lease and the number of the attempt.
-type LeasedJob = (Arc<Job>, Token, u32);
+pub(super) type LeasedJob = (Arc<Job>, Token, u32);
 
 impl Queue {
     /// Leases up to `max.jobs` jobs, and stops after the job that reaches `max.bytes` or
@@ -33,7 +31,7 @@ impl Queue {
         let abilities = self.ready.groups.classes.register(worker);
         let mut bytes_left = max.bytes.clamp(1, limits::FETCH_BYTES_MAX as u64);
         let mut jobs = Vec::with_capacity(slots.min(self.ready.hot()));
-        let mut lease_batch = self.next_token();
+        let mut lease_batch = self.leases.next_token(self.config.epoch);
         if !self.is_delivery_suspended(now) {
             while bytes_left > 0 && jobs.len() < slots {
                 let Some(entry) = self.pull_for(now, &abilities, fx) else { break };
@@ -56,7 +54,7 @@ impl Queue {
                     };
                     self.ready.started(place, &entry.job);
                     if jobs.len().is_multiple_of(limits::LEASE_BATCH_JOBS_MAX) {
-                        lease_batch = self.next_token();
+                        lease_batch = self.leases.next_token(self.config.epoch);
                     }
                     bytes_left = bytes_left.saturating_sub(entry.job.weight() as u64);
                     jobs.push(self.lease(now, (worker, permit), entry, lease_batch));
@@ -64,7 +62,7 @@ impl Queue {
             }
         }
         for together in jobs.chunks(limits::LEASE_BATCH_JOBS_MAX) {
-            self.record_lease_batch(now, worker, together, fx);
+            self.lease_batches.record(now.wall, worker, together, self.record.no, &mut fx.writes);
         }
         self.limiter.started(now, jobs.len(), self.record.no, fx);
         let drained = bytes_left > 0 && jobs.len() < wanted;
@@ -84,11 +82,6 @@ impl Queue {
         self.slots.remove(&entry.job.id);
     }
 
-    /// The token of the next lease.
-    fn next_token(&self) -> Token {
-        Token { epoch: self.config.epoch, delivery: self.deliveries + 1 }
-    }
-
     fn lease(
         &mut self,
         now: Now,
@@ -102,8 +95,7 @@ impl Queue {
             // then start, or a job that must not run twice could start again.
             self.commits.hold_deliveries();
         }
-        let token = self.next_token();
-        self.deliveries += 1;
+        let token = self.leases.take_token(self.config.epoch);
         let attempt = entry.job.attempts() + 1;
         let lease = Lease {
             job: entry.job.clone(),
@@ -125,20 +117,5 @@ impl Queue {
         let no = self.leases.insert(lease, now.mono.plus_ms(self.config.lease_ms));
         self.slots.insert(entry.job.id, JobSlot::Running(no));
         (entry.job, token, attempt)
-    }
-
-    /// Writes one record for the leases of these jobs.
-    fn record_lease_batch(
-        &mut self,
-        now: Now,
-        worker: WorkerId,
-        jobs: &[LeasedJob],
-        fx: &mut EffectsBuilder,
-    ) {
-        let Some((_, first, _)) = jobs.first() else { return };
-        let marked = jobs.iter().map(|(job, _, attempt)| (job.id, *attempt)).collect();
-        let record = LeaseBatch { worker, started_at: now.wall, jobs: marked };
-        fx.put(keys::lease_batch_key(self.record.no, *first), record.to_bytes());
-        self.lease_batches.insert(*first, jobs.len());
     }
 }

@@ -6,12 +6,14 @@
 
 use std::collections::BTreeMap;
 
-use crate::id::JobId;
+use super::fetch::LeasedJob;
+use crate::id::{JobId, WorkerId};
 use crate::job::{BadRecord, DeletedBitmap};
 use crate::queue::id_map::{IdHash, IdMap};
 use crate::queue::storage::record::{LeaseBatch, LeaseRecord};
 use crate::store::Write;
 use crate::store::keys::{self, QueueNo, region};
+use crate::time::Timestamp;
 use crate::wire::Token;
 
 #[derive(Debug, Default)]
@@ -33,8 +35,24 @@ pub(crate) struct LeaseBatches {
 
 impl LeaseBatches {
     /// Registers a batch of `jobs` leases with consecutive tokens, starting at `first`.
-    pub(crate) fn insert(&mut self, first: Token, jobs: usize) {
+    fn insert(&mut self, first: Token, jobs: usize) {
         self.by_first.insert(first, BatchState { jobs, left: jobs, ..BatchState::default() });
+    }
+
+    /// Writes one record for the leases of these jobs, and registers them as a batch.
+    pub(super) fn record(
+        &mut self,
+        started_at: Timestamp,
+        worker: WorkerId,
+        jobs: &[LeasedJob],
+        queue: QueueNo,
+        writes: &mut Vec<Write>,
+    ) {
+        let Some((_, first, _)) = jobs.first() else { return };
+        let marked = jobs.iter().map(|(job, _, attempt)| (job.id, *attempt)).collect();
+        let record = LeaseBatch { worker, started_at, jobs: marked };
+        writes.push(Write::Put { key: keys::lease_batch_key(queue, *first), value: record.to_bytes() });
+        self.insert(*first, jobs.len());
     }
 
     /// Registers a batch that was found during recovery. `is_active` returns whether the lease at an index is

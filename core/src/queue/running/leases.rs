@@ -13,8 +13,11 @@ use crate::id::{JobId, WorkerId};
 use crate::job::Job;
 use crate::limits;
 use crate::queue::admission::size::JobBytes;
+use crate::queue::machine::EffectsBuilder;
 use crate::queue::steps::output::Reported;
-use crate::store::keys::JobPosition;
+use crate::queue::storage::record::LeaseRecord;
+use crate::store::Epoch;
+use crate::store::keys::{self, JobPosition, QueueNo};
 use crate::time::{Mono, Timestamp};
 use crate::wire::Token;
 
@@ -58,6 +61,15 @@ impl Lease {
         let since = self.held_since.max(outage_end);
         (since.plus_ms(ms).plus_ms(ms.max(limits::TIMEOUT_OVERRUN_MS)) <= now).then_some(ms)
     }
+
+    /// Writes a lease that has changed to a record of its own, because the record of a lease batch is
+    /// immutable.
+    pub(crate) fn save(&mut self, queue: QueueNo, fx: &mut EffectsBuilder) {
+        self.has_own_record = true;
+        let Lease { worker, token, attempt, started_at, .. } = *self;
+        let record = LeaseRecord { worker, token, attempt, started_at, cancel: self.cancel };
+        fx.put(keys::lease_key(queue, &self.job.id), record.to_bytes());
+    }
 }
 
 /// The shortest time between two searches for a worker's stuck attempts, in milliseconds. A busy worker
@@ -96,9 +108,30 @@ pub(crate) struct Leases {
     /// The time until which the leases were last extended for an outage.
     outage_end: Mono,
     stored_bytes: u64,
+    /// The number of leases granted in this epoch, which is the second half of each token.
+    deliveries: u64,
 }
 
 impl Leases {
+    /// Returns the token that the next lease will get.
+    #[inline]
+    pub(crate) fn next_token(&self, epoch: Epoch) -> Token {
+        Token { epoch, delivery: self.deliveries + 1 }
+    }
+
+    /// Allocates the token of a new lease.
+    #[inline]
+    pub(crate) fn take_token(&mut self, epoch: Epoch) -> Token {
+        let token = self.next_token(epoch);
+        self.deliveries += 1;
+        token
+    }
+
+    /// Returns the empty table for the queue that replaces a deleted queue. The tokens continue.
+    pub(crate) fn after_deletion(&self) -> Leases {
+        Leases { deliveries: self.deliveries, ..Leases::default() }
+    }
+
     pub(crate) fn insert(&mut self, lease: Lease, deadline: Mono) -> LeaseNo {
         self.check_at = Some(self.check_at.map_or(deadline, |at| at.min(deadline)));
         let worker = lease.worker;
@@ -173,6 +206,17 @@ impl Leases {
     /// Returns a worker's leases, sorted by job id.
     pub(crate) fn held_by(&self, worker: &WorkerId) -> Vec<(LeaseNo, &Lease)> {
         self.holders.get(worker).map(|holder| self.of(holder)).unwrap_or_default()
+    }
+
+    /// Returns the sorted ids of the jobs that are leased to a worker.
+    pub(crate) fn jobs_of(&self, worker: &WorkerId) -> Vec<JobId> {
+        self.held_by(worker).into_iter().map(|(_, lease)| lease.job.id).collect()
+    }
+
+    /// Records in each lease of a worker that the worker has announced its stop.
+    pub(crate) fn mark_stopping(&mut self, worker: &WorkerId) {
+        let held: Vec<_> = self.held_by(worker).into_iter().map(|(no, _)| no).collect();
+        held.into_iter().for_each(|no| self.get_mut(no).is_stopping = true);
     }
 
     /// Returns the attempts of a worker that are far beyond their timeouts, each with that timeout.

@@ -57,11 +57,6 @@ impl Queue {
         }
     }
 
-    pub(crate) fn stopping(&mut self, worker: &WorkerId) {
-        let held: Vec<_> = self.leases.held_by(worker).into_iter().map(|(no, _)| no).collect();
-        held.into_iter().for_each(|no| self.leases.get_mut(no).is_stopping = true);
-    }
-
     fn stop_serving(&mut self, worker: &WorkerId) {
         self.waiting_workers.remove(worker);
         self.ready.groups.classes.remove_worker(*worker);
@@ -78,13 +73,8 @@ impl Queue {
         }
     }
 
-    /// Returns the sorted ids of the jobs that are leased to a worker.
-    fn held_by(&self, worker: &WorkerId) -> Vec<JobId> {
-        self.leases.held_by(worker).into_iter().map(|(_, lease)| lease.job.id).collect()
-    }
-
     fn end_leases_of(&mut self, now: Now, worker: &WorkerId, why: &str, fx: &mut EffectsBuilder) {
-        let held = self.held_by(worker);
+        let held = self.leases.jobs_of(worker);
         for id in &held {
             self.split_batch(fx);
             self.lose(now, id, (why, held.len() > 1), fx);
@@ -117,7 +107,7 @@ impl Queue {
                 _ => lost.push((id, token)),
             }
         }
-        for id in self.held_by(&worker) {
+        for id in self.leases.jobs_of(&worker) {
             if !runs.contains(&id) {
                 self.split_batch(fx);
                 self.end_attempt(now, &id, Verdict::Released, fx);
@@ -136,7 +126,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) {
         let listed: BTreeSet<_> = listed.iter().copied().collect();
-        for id in self.held_by(&worker) {
+        for id in self.leases.jobs_of(&worker) {
             let Some(lease) = self.lease_no(&id).map(|no| self.leases.get_mut(no)) else { continue };
             if std::mem::take(&mut lease.recovered) && !listed.contains(&(id, lease.token)) {
                 self.split_batch(fx);
@@ -205,7 +195,7 @@ mod tests {
     fn lose(rules: &mut Rules, is_announced: bool) -> bool {
         rules.fetch(ANN, 1);
         if is_announced {
-            rules.queue.stopping(&ANN);
+            rules.queue.leases.mark_stopping(&ANN);
         }
         rules.apply(Command::Lost { worker: ANN, why: String::new() });
         rules.queue.totals().dead == 1

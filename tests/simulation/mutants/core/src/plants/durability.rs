@@ -72,9 +72,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "The cancellation of a running job is not stored, so a restart loses it.",
         caught_by: &["conservation", "no resurrection"],
         edits: &[Edit {
-            file: "queue/running/cancel.rs",
-            find: "cancel: lease.cancel }",
-            plant: "cancel: lease.cancel && !PLANTED }",
+            file: "queue/running/leases.rs",
+            find: "cancel: self.cancel }",
+            plant: "cancel: self.cancel && !PLANTED }",
         }],
     },
     Plant {

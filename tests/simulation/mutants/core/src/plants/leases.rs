@@ -32,9 +32,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "Tokens keep their epoch after a restart, although deliveries are counted from 1 again.",
         caught_by: &["tokens rise"],
         edits: &[Edit {
-            file: "queue/running/fetch.rs",
-            find: "Token { epoch: self.config.epoch, delivery: self.deliveries + 1 }",
-            plant: "Token { epoch: if PLANTED { 1 } else { self.config.epoch }, delivery: self.deliveries + 1 }",
+            file: "queue/running/leases.rs",
+            find: "Token { epoch, delivery: self.deliveries + 1 }",
+            plant: "Token { epoch: if PLANTED { 1 } else { epoch }, delivery: self.deliveries + 1 }",
         }],
     },
     Plant {
@@ -43,10 +43,10 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["tokens rise"],
         edits: &[Edit {
             file: "queue/running/fetch.rs",
-            find: "let token = self.next_token();",
-            plant: "let attempted = u64::from(entry.job.attempts()) + 1;\n\
-                    let token = self.next_token();\n\
-                    let token = if PLANTED { Token { delivery: attempted, ..token } } else { token };",
+            find: "let token = self.leases.take_token(self.config.epoch);",
+            plant: "let attempted = u64::from(entry.job.attempts()) + 1;
+                let token = self.leases.take_token(self.config.epoch);
+                let token = if PLANTED { Token { delivery: attempted, ..token } } else { token };",
         }],
     },
     Plant {
