@@ -296,7 +296,7 @@ impl Queue {
             past.result = None;
             past.reason.clear();
         }
-        if let Some(place) = taken.place.filter(|place| self.ready.groups.keeps_place(*place, &job)) {
+        if let Some(place) = taken.place.filter(|place| self.ready.groups().keeps_place(*place, &job)) {
             let job = Arc::new(job);
             self.make_ready_again(place, job.clone(), fx);
             return job;
@@ -305,7 +305,7 @@ impl Queue {
             self.remove_record(place, fx);
         }
         // A dead job that blocks its ordered group goes back to the front of that group.
-        let before = self.ready.groups.unblock(&job);
+        let before = self.ready.unblock_group(&job);
         let place = before.unwrap_or_else(|| self.ready_place(&job, fx));
         self.write_at(place, &job, fx);
         let job = Arc::new(job);

@@ -28,12 +28,13 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-pub(super) use self::classes::ClassNo;
+pub(super) use self::classes::{ClassNo, Classes};
 use litemap::LiteMap;
 
-use self::classes::{Classes, PLAIN};
+use self::classes::PLAIN;
 pub(super) use self::group::retry_at;
 use self::group::{Gate, Group, TableEntries, place_of};
+pub(super) use self::loads::LaneLoad;
 use self::loads::Tail;
 use self::pace::Pace;
 use self::parts::{Owners, group_of_part, is_named, parts};

@@ -61,7 +61,7 @@ pub fn check(queue: &Queue) -> Result<(), String> {
     )?;
     holds(running == queue.leases.count(), "a lease is missing from its worker's list of leases")?;
     holds(together == queue.lease_batches.leases(), "the leases do not match the lease batches")?;
-    let blocked = &queue.ready.blocked;
+    let blocked = queue.ready.blocked();
     holds(queue.ready.hot() + blocked.len() == ready, "the job count of the ready window is wrong")?;
     holds(blocked.keys().all(|place| queue.reruns.will_unblock(*place)), "a blocked job waits for no lease")?;
     let (ready_jobs, delayed) = (&queue.ready, &queue.timers);
@@ -74,7 +74,7 @@ pub fn check(queue: &Queue) -> Result<(), String> {
         queue.timers.is_in_order(),
         "a delayed job in memory sorts after a delayed job that is only on disk",
     )?;
-    queue.ready.groups.check(&of_groups).map_err(|why| format!("queue {}: {why}", queue.name()))?;
+    queue.ready.groups().check(&of_groups).map_err(|why| format!("queue {}: {why}", queue.name()))?;
     queue.chunks.check().map_err(|why| format!("queue {}: {why}", queue.name()))?;
     let bound = queue.config.window.jobs + queue.config.window.load;
     holds(queue.ready.window() <= bound, "the number of ready jobs in memory exceeds the limit")?;

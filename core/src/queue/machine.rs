@@ -288,7 +288,7 @@ impl Queue {
     /// See [`apply`](Queue::apply).
     pub fn apply_as(&mut self, now: Now, command: Command, origin: Origin) -> Result<Effects, Refusal> {
         self.ids.set_now(now.wall);
-        self.ready.groups.set_now(now);
+        self.ready.set_now(now);
         if !matches!(command, Command::Enqueue { .. } | Command::Durable(_)) {
             // Any other command may have added or removed a worker, so the count of pending wake-ups may be
             // stale.
@@ -365,8 +365,8 @@ impl Queue {
             Command::SetDefaults(defaults) => self.set_defaults(*defaults),
             Command::SetDeclared(declared) => self.admission.declared = declared,
             Command::SetShortage(shortage) => self.set_shortage(shortage),
-            Command::SetLabels { worker, labels } => self.set_labels(worker, labels),
-            Command::SetKinds { worker, kinds } => self.set_kinds(worker, kinds),
+            Command::SetLabels { worker, labels } => self.ready.workers_mut().set_labels(worker, labels),
+            Command::SetKinds { worker, kinds } => self.ready.workers_mut().set_kinds(worker, kinds),
             Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, fx),
             Command::Trim(max) => self.trim(now, max, fx),
             Command::SetTrimToDead(to_dead) => self.admission.declared.has_dead_letters = to_dead,
@@ -386,7 +386,7 @@ impl Queue {
     /// the clock of a test server.
     pub fn skip_limits(&mut self, ms: u64) {
         self.limiter.skip(ms);
-        self.ready.groups.skip_limits(ms);
+        self.ready.skip_limits(ms);
     }
 
     /// Returns the latest time at which the caller must send [`Command::Tick`].
@@ -394,9 +394,9 @@ impl Queue {
     pub fn next_deadline(&self) -> Deadline {
         let expiry = self.expiries.next().filter(|_| self.hold != Hold::PausedCopy);
         let ended = self.ended.next_scan(self.commits.durable());
-        let retry = self.ready.groups.next_retry();
+        let retry = self.ready.groups().next_retry();
         let wall = [self.timers.next(), expiry, ended, self.ids.next_expiry(), retry, self.parking.until()];
-        let alarm = self.ready.groups.next_alarm();
+        let alarm = self.ready.groups().next_alarm();
         let mono = [self.leases.next(), self.limiter.wake_at(), alarm, self.parking.retry_at()];
         Deadline { wall: wall.into_iter().flatten().min(), mono: mono.into_iter().flatten().min() }
     }
@@ -407,7 +407,7 @@ impl Queue {
         self.unblock_freed(fx);
         while let Some(entry) = self.timers.pop_due(now.wall) {
             self.timers.uncount_retry(entry.place, &entry.job);
-            if self.ready.groups.takes(&entry.job) {
+            if self.ready.groups().takes(&entry.job) {
                 self.split_batch(fx);
                 self.join_group(entry, fx);
                 continue;
@@ -453,7 +453,7 @@ impl Queue {
         self.lease_batches.write(self.record.no, &mut fx.writes);
         self.announce_ends(fx);
         self.write_job_ends(fx);
-        self.ready.groups.write(self.record.no, &mut fx.writes);
+        self.ready.write_groups(self.record.no, &mut fx.writes);
     }
 
     pub(super) fn seal(&mut self, mut fx: EffectsBuilder) -> Effects {
@@ -465,7 +465,7 @@ impl Queue {
         // the record that a schedule has fired, losing that write could run the job twice.
         let safe = self.config.dispatch == DispatchMode::Safe
             || self.limiter.is_set()
-            || self.ready.groups.has_limits()
+            || self.ready.groups().has_limits()
             || self.commits.holds_deliveries();
         for (release, out) in &mut fx.outs {
             if safe && matches!(out, QueueOutput::Deliver { .. }) {

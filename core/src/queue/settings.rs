@@ -72,7 +72,7 @@ impl Queue {
             rate,
             max_length: length.max_length,
             max_bytes: length.max_bytes,
-            group_by: self.ready.groups.group_by.clone(),
+            group_by: self.ready.groups().group_by.clone(),
             events: self.events.states.clone(),
             retention: RetentionSettings { finished_max: self.record.finished_max, stored },
             ..SettingsView::default()
@@ -124,7 +124,7 @@ impl Queue {
                 Some(path) => fx.put(keys::group_by_key(no), path.clone().into()),
                 None => fx.delete(keys::group_by_key(no)),
             }
-            self.ready.groups.group_by = path;
+            self.ready.set_group_by(path);
         }
         fx.reply(reply, Reply::Done(1));
     }
@@ -136,7 +136,7 @@ impl Queue {
         limits: GroupLimits,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        let set = self.ready.groups.set_limits(groups, limits, self.record.no, &mut fx.writes);
+        let set = self.ready.set_group_limits(groups, limits, self.record.no, &mut fx.writes);
         set.map_err(Refusal::BadGroups)?;
         self.move_misplaced(fx);
         fx.reply(reply, Reply::Done(1));
@@ -146,20 +146,20 @@ impl Queue {
     /// The groups of the queue and their limits.
     #[must_use]
     pub fn groups(&self) -> GroupsView {
-        self.ready.groups.view()
+        self.ready.groups().view()
     }
 
     /// Returns the view of a group, or `None` if the group has no state in memory.
     #[must_use]
     pub fn group(&self, name: &str) -> Option<GroupView> {
-        self.ready.groups.view_one(name)
+        self.ready.groups().view_one(name)
     }
 
     /// Returns the group whose jobs have waited longest, if a dead job blocks it.
     #[must_use]
     pub fn oldest_blocked_group(&self) -> Option<GroupView> {
         let oldest = self.oldest_ready();
-        let on_disk = self.ready.groups.blocked_on_disk();
+        let on_disk = self.ready.groups().blocked_on_disk();
         let name = match on_disk.filter(|(since, _)| oldest.as_ref().is_none_or(|job| *since <= job.run_at)) {
             Some((_, name)) => name,
             None => oldest.as_ref()?.group()?,
@@ -196,8 +196,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         let running = self.leases.iter().filter(|(_, lease)| lease.job.kind == kind).count();
-        let groups = &mut self.ready.groups;
-        let set = groups.set_kind_limits(kind, limits, running, self.record.no, &mut fx.writes);
+        let set = self.ready.set_kind_limits(kind, limits, running, self.record.no, &mut fx.writes);
         set.map_err(Refusal::BadGroups)?;
         self.move_misplaced(fx);
         fx.reply(reply, Reply::Done(1));
@@ -208,7 +207,7 @@ impl Queue {
     /// other jobs or bypass their limits. Jobs on disk are moved when they are loaded.
     fn move_misplaced(&mut self, fx: &mut EffectsBuilder) {
         let misplaced =
-            self.ready.entries().filter(|entry| self.ready.groups.is_misplaced(entry.place, &entry.job));
+            self.ready.entries().filter(|entry| self.ready.groups().is_misplaced(entry.place, &entry.job));
         let misplaced = misplaced.map(|entry| (entry.place, entry.job.priority)).collect::<Vec<_>>();
         for (place, priority) in misplaced {
             self.split_batch(fx);
@@ -223,7 +222,7 @@ impl Queue {
     #[must_use]
     #[inline]
     pub fn path_warning(&self, job: &JobSpec) -> Option<String> {
-        let group_by = self.ready.groups.group_by.as_deref();
+        let group_by = self.ready.groups().group_by.as_deref();
         if job.options.is_none() && group_by.is_none() {
             return None;
         }
@@ -233,37 +232,37 @@ impl Queue {
     /// Whether an ordered group has state in memory. Otherwise [`Queue::groups`] lists no such group.
     #[must_use]
     pub fn has_ordered_groups(&self) -> bool {
-        self.ready.groups.has_ordered()
+        self.ready.groups().has_ordered()
     }
 
     /// Returns the id of a group's first job, if that job is in memory.
     #[must_use]
     pub fn first_of_group(&self, name: &str) -> Option<JobId> {
-        self.ready.groups.first_of(name)
+        self.ready.groups().first_of(name)
     }
 
     /// Returns the limits that apply to a group, even if it has no jobs.
     #[must_use]
     pub fn group_limits(&self, name: &str) -> crate::requests::GroupLimits {
-        self.ready.groups.limits_of(name)
+        self.ready.groups().limits_of(name)
     }
 
     /// Returns the path of the payload field from which new jobs take their group.
     #[must_use]
     pub fn group_by(&self) -> Option<&str> {
-        self.ready.groups.group_by.as_deref()
+        self.ready.groups().group_by.as_deref()
     }
 
     /// Returns the limits of a kind and their current usage.
     #[must_use]
     pub fn kind(&self, name: &str) -> Option<KindView> {
-        self.ready.groups.kinds().into_iter().find(|kind| kind.kind == name)
+        self.ready.groups().kinds().into_iter().find(|kind| kind.kind == name)
     }
 
     /// Returns the labels of a worker, sorted.
     #[must_use]
     pub fn labels_of(&self, worker: &WorkerId) -> &[String] {
-        self.ready.groups.classes.abilities_of(worker).map_or(&[], |worker| &worker.labels)
+        self.ready.groups().classes.abilities_of(worker).map_or(&[], |worker| &worker.labels)
     }
 }
 

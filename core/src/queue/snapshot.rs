@@ -21,7 +21,7 @@ impl Queue {
     #[must_use]
     pub fn snapshot(&self, now: Now) -> QueueView {
         let mut counts = self.ended.counts();
-        let ordered_retries = self.ready.groups.retrying_heads(None).count() as u64;
+        let ordered_retries = self.ready.groups().retrying_heads(None).count() as u64;
         counts.insert(JobState::Ready, self.ready.count() - ordered_retries);
         counts.insert(JobState::Running, self.leases.count() as u64);
         counts.insert(JobState::Retrying, self.timers.retrying() + ordered_retries);
@@ -125,7 +125,7 @@ impl Queue {
         after: Option<(Timestamp, GroupNo)>,
         limit: usize,
     ) -> Vec<((Timestamp, GroupNo), JobView)> {
-        let heads = self.ready.groups.retrying_heads(after).take(limit);
+        let heads = self.ready.groups().retrying_heads(after).take(limit);
         heads.map(|(position, job)| (position, self.show(job, JobState::Retrying))).collect()
     }
 
@@ -156,7 +156,7 @@ impl Queue {
         }
         // Grouped jobs may stay on disk for a long time because of their limits, kinds or labels. All other
         // jobs are loaded in order.
-        let grouped = self.ready.groups.stored();
+        let grouped = self.ready.groups().stored();
         self.ready.cold() > grouped
             || grouped > 0 && self.loads.any_in_flight()
             || self.timers.has_unloaded_due(now.wall)
@@ -199,7 +199,7 @@ impl Queue {
     #[must_use]
     pub fn show(&self, job: &Job, state: JobState) -> JobView {
         // The first job of an ordered group keeps its ready position while it waits for a retry.
-        let is_retrying = state == JobState::Ready && self.ready.groups.is_retrying(job);
+        let is_retrying = state == JobState::Ready && self.ready.groups().is_retrying(job);
         show(job, if is_retrying { JobState::Retrying } else { state }, self.name.clone())
     }
 }

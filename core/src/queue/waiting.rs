@@ -26,11 +26,7 @@ impl Queue {
     /// Makes room for a ready job that is about to arrive at `place`. A full window evicts a job of lower
     /// priority, or a job of a group that has more jobs in memory.
     pub(super) fn make_room(&mut self, place: JobPosition) {
-        let evicted = match place {
-            JobPosition::Ready { priority, .. } => self.ready.evict_below(priority, self.commits.durable()),
-            _ => self.ready.groups.make_room(place, self.commits.durable()),
-        };
-        if let Some(evicted) = evicted {
+        if let Some(evicted) = self.ready.make_room(place, self.commits.durable()) {
             self.evict(evicted);
         }
     }
@@ -38,8 +34,8 @@ impl Queue {
     /// Allocates the position of a job that becomes ready.
     pub(super) fn ready_place(&mut self, job: &Job, fx: &mut EffectsBuilder) -> JobPosition {
         let seq = self.take_seq(fx);
-        match self.ready.groups.takes(job) {
-            true => self.ready.groups.place(job, seq),
+        match self.ready.groups().takes(job) {
+            true => self.ready.place_in_group(job, seq),
             false => JobPosition::Ready { priority: job.priority, seq },
         }
     }
@@ -89,7 +85,7 @@ impl Queue {
     /// Inserts an already stored job into the ready window. A delayed job that has become due keeps its old
     /// position in the store. If the job is in the wrong lane and could block other jobs, it is moved first.
     pub(super) fn hold_ready(&mut self, entry: WaitingJob, fx: &mut EffectsBuilder) {
-        if self.ready.groups.is_misplaced(entry.place, &entry.job) {
+        if self.ready.groups().is_misplaced(entry.place, &entry.job) {
             self.join_group(entry, fx);
         } else {
             self.put_ready(entry);
@@ -160,14 +156,14 @@ impl Queue {
 
     /// Evicts grouped jobs to keep their window within its bounds, and to make room for jobs that may start.
     pub(super) fn trim_groups(&mut self) {
-        while let Some(evicted) = self.ready.groups.evict_over(self.commits.durable()) {
+        while let Some(evicted) = self.ready.evict_grouped(self.commits.durable()) {
             self.evict(evicted);
         }
     }
 
     /// Evicts timers until their window is within its bounds, which may have been reduced during a load.
     pub(super) fn trim_timers(&mut self) {
-        while let Some(evicted) = self.timers.evict_beyond(self.ready.due, self.commits.durable()) {
+        while let Some(evicted) = self.timers.evict_beyond(self.ready.due(), self.commits.durable()) {
             self.evict(evicted);
         }
     }
@@ -238,7 +234,7 @@ impl Queue {
         match place {
             JobPosition::Timer { run_at, seq } => {
                 !self.timers.goes_to_store((run_at, seq))
-                    && self.timers.has_room_for(count + self.ready.due, bytes)
+                    && self.timers.has_room_for(count + self.ready.due(), bytes)
             }
             JobPosition::Ready { .. } => {
                 !self.ready.goes_to_store(place) && self.ready.has_room_for(count, bytes)

@@ -82,12 +82,12 @@ impl Queue {
                 return Err(bad("the job has no id".to_owned()));
             }
         }
-        if let Some(path) = &self.ready.groups.group_by {
+        if let Some(path) = &self.ready.groups().group_by {
             new.jobs.iter_mut().for_each(|job| job.find_group(path));
         }
         let has_group = |job: &JobSpec| job.options.as_ref().is_some_and(|options| options.group().is_some());
         let rules = origin.rules();
-        if rules.is_direct && !self.ready.groups.has_room() && new.jobs.iter().any(has_group) {
+        if rules.is_direct && !self.ready.groups().has_room() && new.jobs.iter().any(has_group) {
             return Err(Refusal::TooManyGroups(limits::GROUPS_MAX));
         }
         if rules.is_direct {
@@ -161,8 +161,8 @@ impl Queue {
         for together in timers.chunk_by(|a, b| a.run_at == b.run_at) {
             self.insert_row(ChunkPosition::Timer { run_at: together[0].run_at }, together, fx);
         }
-        if ready.iter().any(|job| self.ready.groups.takes(job)) {
-            let grouped = ready.extract_if(.., |job| self.ready.groups.takes(job)).collect::<Vec<_>>();
+        if ready.iter().any(|job| self.ready.groups().takes(job)) {
+            let grouped = ready.extract_if(.., |job| self.ready.groups().takes(job)).collect::<Vec<_>>();
             self.insert_grouped(&grouped, fx);
         }
         ready.sort_by_key(|job| std::cmp::Reverse(job.priority));
@@ -178,7 +178,7 @@ impl Queue {
         let mut runs = Vec::new();
         // Finding a lane hashes the name of the group, so do it once for consecutive jobs of one lane.
         for run in jobs.chunk_by(|a, b| share_a_lane(a, b)) {
-            let place = self.ready.groups.place(&run[0], self.next_seq);
+            let place = self.ready.place_in_group(&run[0], self.next_seq);
             let Some(ChunkKey { row, .. }) = ChunkKey::beginning_at(place) else { continue };
             runs.push((*ranks.entry(row).or_insert(runs.len()), row, run));
         }

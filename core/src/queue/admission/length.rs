@@ -163,7 +163,7 @@ impl Queue {
         while self.length().exceeds(max)
             && let Some(mut entry) = self.ready.pull_surplus()
         {
-            self.ready.groups.not_started(entry.place);
+            self.ready.not_started(entry.place);
             self.split_batch(fx);
             let to_dead = self.admission.declared.has_dead_letters;
             if to_dead && !entry.job.is_dead_lettered() && entry.job.membership().is_none() {

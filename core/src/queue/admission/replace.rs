@@ -37,7 +37,7 @@ impl Queue {
         let Some(how) = new.unique().map(|unique| unique.on_conflict) else { return };
         let Some(RemovedJob { place: Some(place), job: old }) = self.remove_job(id, known) else { return };
         let mut job = Job::clone(&old);
-        let group_by = self.ready.groups.group_by.as_deref();
+        let group_by = self.ready.groups().group_by.as_deref();
         let content = (&mut job.kind, &mut job.payload, &mut **job.options.get_or_insert_with(Box::default));
         update_content(how, content, new, group_by);
         let is_timer = matches!(place, JobPosition::Timer { .. });
@@ -69,7 +69,7 @@ impl Queue {
     /// Whether a ready job can stay at its position in the store after an update. The position depends on the
     /// job's group, and sometimes on its kind.
     fn fits_place(&self, place: JobPosition, old: &Job, job: &Job) -> bool {
-        let groups = &self.ready.groups;
+        let groups = self.ready.groups();
         let is_plain = matches!(place, JobPosition::Ready { .. }) && !groups.takes(job);
         job.group() == old.group() && (job.kind == old.kind || is_plain || groups.keeps_place(place, job))
     }

@@ -15,7 +15,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use super::size::JobBytes;
 use crate::id::JobId;
 use crate::job::Job;
 use crate::queue::machine::{EffectsBuilder, JobSlot, Queue};
@@ -133,7 +132,7 @@ impl Queue {
         // joins its group again like a delayed job.
         if matches!(entry.place, JobPosition::Grouped { .. }) {
             self.split_batch(fx);
-            self.ready.groups.not_started(entry.place);
+            self.ready.not_started(entry.place);
             self.expiries.unwatch(&entry);
             self.remove_record(entry.place, fx);
             entry.place = JobPosition::Timer { run_at: entry.job.run_at, seq: self.take_seq(fx) };
@@ -144,11 +143,10 @@ impl Queue {
             self.slots.insert(entry.job.id, JobSlot::Ready(entry.place, entry.job.priority));
         }
         if let Some(run) = self.reruns.running.get_mut(&key) {
-            run.blocked.retain(|place| self.ready.blocked.contains_key(place));
+            run.blocked.retain(|place| self.ready.blocked().contains_key(place));
             run.blocked.push(entry.place);
         }
-        self.ready.count_in(JobBytes::of(&entry.job));
-        self.ready.blocked.insert(entry.place, entry);
+        self.ready.put_blocked(entry);
     }
 
     /// Delays a job that a fetch has pulled, because a job with steps and the same key has not ended.
@@ -166,7 +164,7 @@ impl Queue {
     pub(crate) fn unblock_freed(&mut self, fx: &mut EffectsBuilder) {
         while let Some(place) = self.reruns.freed.pop() {
             let Some(entry) = self.ready.take_blocked(place) else { continue };
-            if self.ready.groups.takes(&entry.job) {
+            if self.ready.groups().takes(&entry.job) {
                 self.split_batch(fx);
                 self.join_group(entry, fx);
             } else {

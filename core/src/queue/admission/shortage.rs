@@ -231,7 +231,7 @@ impl Queue {
         let (mut waiting, mut known) = (std::mem::take(&mut self.waiting_workers), BTreeMap::new());
         let has_job = |worker| self.ready.find_startable(worker, &|job| self.may_run(job)).is_some();
         let workers = waiting.take_matching(room.min(WAKE_UPS_MAX), |worker| {
-            let abilities = self.ready.groups.classes.abilities_of(worker);
+            let abilities = self.ready.groups().classes.abilities_of(worker);
             abilities.is_some_and(|worker| *known.entry(worker).or_insert_with(|| has_job(worker)))
         });
         self.waiting_workers = waiting;

@@ -193,7 +193,7 @@ impl Queue {
             let how = unique.on_conflict;
             let id = if let Some(&earlier) = changes.takes.get(&key) {
                 let (new, earlier) = (job.clone(), &mut new.jobs[earlier]);
-                replace::update_spec(how, earlier, &new, self.ready.groups.group_by.as_deref());
+                replace::update_spec(how, earlier, &new, self.ready.groups().group_by.as_deref());
                 earlier.id
             } else {
                 self.resolve_conflict(now, (key, index, job), how, &mut changes)

@@ -24,7 +24,7 @@ impl Queue {
         self.steps.sizes.remove(job);
         Queue::report_erased(place, job, end, fx);
         if matches!(place, JobPosition::Dead { .. }) {
-            self.ready.groups.unblock(job);
+            self.ready.unblock_group(job);
         }
         let (left, ticket) = (self.remove_record(place, fx), self.commits.current());
         let was_in_chunk = left.is_some();

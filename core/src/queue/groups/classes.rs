@@ -12,7 +12,7 @@ use std::sync::Arc;
 use super::turns::Turn;
 use crate::id::WorkerId;
 use crate::job::Job;
-use crate::queue::running::abilities::Abilities;
+use crate::queue::running::abilities::{Abilities, Kinds};
 use crate::queue::running::limiter::Limiter;
 use crate::store::keys::GroupNo;
 use crate::time::{Mono, Now};
@@ -449,8 +449,16 @@ impl Classes {
         abilities
     }
 
+    pub(crate) fn set_labels(&mut self, worker: WorkerId, labels: Arc<[String]>) {
+        self.change_worker(worker, |worker| worker.labels = labels);
+    }
+
+    pub(crate) fn set_kinds(&mut self, worker: WorkerId, kinds: Kinds) {
+        self.change_worker(worker, |worker| worker.kinds = kinds);
+    }
+
     /// Changes the labels or the kinds of a worker.
-    pub(crate) fn change_worker(&mut self, worker: WorkerId, change: impl FnOnce(&mut Abilities)) {
+    fn change_worker(&mut self, worker: WorkerId, change: impl FnOnce(&mut Abilities)) {
         let mut abilities = self.abilities_of(&worker).cloned().unwrap_or_default();
         change(&mut abilities);
         self.set_worker(worker, Some(Arc::new(abilities)));

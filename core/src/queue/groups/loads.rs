@@ -58,6 +58,19 @@ pub(super) struct Tail {
     loading: bool,
 }
 
+/// The result of a load for one lane.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct LaneLoad {
+    /// The number of records that the load returned.
+    pub(crate) found: usize,
+    /// The number of these records that were not stale.
+    pub(crate) loaded: u32,
+    /// The sequence number of the last record.
+    pub(crate) last: Option<u64>,
+    /// False if the byte limit of the load cut this lane short.
+    pub(crate) is_whole: bool,
+}
+
 impl Groups {
     fn is_full(&self) -> bool {
         self.jobs >= self.bound.jobs || self.bytes >= self.bound.bytes
@@ -412,16 +425,7 @@ impl Groups {
 
     /// Updates the count of a lane's jobs on disk after a load. Returns the number of jobs that were expected
     /// but are missing from the store.
-    ///
-    /// `found` is the number of records that the load returned, `loaded` is how many of them were not stale,
-    /// and `last` is the last sequence number. `whole` is false if the byte limit cut this lane short.
-    pub(crate) fn lane_loaded(
-        &mut self,
-        lane: &LaneStart,
-        (loaded, found, last): (u32, usize, Option<u64>),
-        whole: bool,
-        until: u64,
-    ) -> u64 {
+    pub(crate) fn lane_loaded(&mut self, lane: &LaneStart, load: LaneLoad, until: u64) -> u64 {
         self.arriving = None;
         let key = (lane.group, Reverse(lane.priority));
         // Groups with limits keep the workers busy only if many of them are in memory.
@@ -432,18 +436,18 @@ impl Groups {
             return 0;
         };
         tail.loading = false;
-        let loaded = loaded.min(tail.jobs);
+        let loaded = load.loaded.min(tail.jobs);
         tail.jobs -= loaded;
         self.stored -= u64::from(loaded);
         let mut missing = 0;
-        if whole && found < lane.limit {
+        if load.is_whole && load.found < lane.limit {
             // The scan has covered all sequence numbers below `until`.
             tail.from = until;
             if tail.last < until {
                 missing = u64::from(std::mem::take(&mut tail.jobs));
                 self.stored -= missing;
             }
-        } else if let Some(last) = last {
+        } else if let Some(last) = load.last {
             tail.from = last.saturating_add(1);
             let ahead = usize::from(tail.ahead) * 2;
             tail.ahead = u16::try_from(ahead.min(most).max(1)).unwrap_or(u16::MAX);

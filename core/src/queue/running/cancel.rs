@@ -122,7 +122,7 @@ impl Queue {
         let options = Arc::make_mut(&mut job).options.get_or_insert_default();
         options.retention_ms = options.retention_ms.max(Some(retention_ms));
         let reason = format!("{cause} while it was dead: {}", self.show(&job, JobState::Dead).reason);
-        self.ready.groups.unblock(&job);
+        self.ready.unblock_group(&job);
         // The workflow must stop counting the job as dead.
         self.report_retried(Some(place), &job, fx);
         self.finish(now, place, job, JobState::Cancelled, reason, fx)

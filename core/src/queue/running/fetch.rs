@@ -28,7 +28,7 @@ impl Queue {
         self.parking.fetched(now.mono);
         let wanted = max.jobs.min(limits::WORKER_SLOTS_MAX.into()) as usize;
         let slots = wanted.min(self.limiter.room(now.mono, self.leases.count()));
-        let abilities = self.ready.groups.classes.register(worker);
+        let abilities = self.ready.workers_mut().register(worker);
         let mut bytes_left = max.bytes.clamp(1, limits::FETCH_BYTES_MAX as u64);
         let mut jobs = Vec::with_capacity(slots.min(self.ready.hot()));
         let mut lease_batch = self.leases.next_token(self.config.epoch);
@@ -39,7 +39,7 @@ impl Queue {
                 if entry.job.is_expired(now.wall) {
                     self.split_batch(fx);
                     self.end_expired(now, entry, fx);
-                    self.ready.groups.not_started(place);
+                    self.ready.not_started(place);
                 } else if let Some(key) = self.reruns.key_in_use(&entry.job) {
                     self.block(key, entry, fx);
                 } else if self.reruns.follows_begun(&entry.job) {
@@ -68,7 +68,7 @@ impl Queue {
         let drained = bytes_left > 0 && jobs.len() < wanted;
         self.parking.was_dry = drained && jobs.len() < slots;
         if drained {
-            self.ready.groups.classes.worker_waits(&worker);
+            self.ready.workers_mut().worker_waits(&worker);
             self.waiting_workers.add(worker);
         }
         fx.now(QueueOutput::Deliver { worker, jobs, drained });
@@ -77,7 +77,7 @@ impl Queue {
     /// Stops tracking a job that a fetch has pulled but does not start. The caller must move it.
     pub(crate) fn put_aside(&mut self, entry: &WaitingJob, fx: &mut EffectsBuilder) {
         self.split_batch(fx);
-        self.ready.groups.not_started(entry.place);
+        self.ready.not_started(entry.place);
         self.expiries.unwatch(entry);
         self.slots.remove(&entry.job.id);
     }

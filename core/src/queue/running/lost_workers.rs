@@ -59,7 +59,7 @@ impl Queue {
 
     fn stop_serving(&mut self, worker: &WorkerId) {
         self.waiting_workers.remove(worker);
-        self.ready.groups.classes.remove_worker(*worker);
+        self.ready.workers_mut().remove_worker(*worker);
     }
 
     /// Ends the leases of workers whose deadline has passed. These workers stay registered for wake-ups,

@@ -73,7 +73,7 @@ impl Queue {
             _ => None,
         };
         if let Some(ms) = throttled_ms {
-            self.ready.groups.throttle(&lease.job, ms);
+            self.ready.throttle_group(&lease.job, ms);
         }
         if !lease.cancel && !matches!(verdict, Verdict::Done(_)) && must_wake(&lease.job) {
             let reason = with_error("cancelled, and woken to compensate", &verdict);
@@ -131,9 +131,7 @@ impl Queue {
         if self.reruns.pauses(&lease.job) && replaced_reason(&lease.job).is_some() {
             Arc::make_mut(&mut lease.job).past_mut().reason.clear();
         }
-        if !self.ready.groups.is_empty() {
-            self.ready.groups.ended(lease.place, &lease.job, lease.started_at);
-        }
+        self.ready.ended(lease.place, &lease.job, lease.started_at);
         if let Some(first) = lease.lease_batch {
             self.lease_batches.end(first, lease.token);
         }
@@ -200,7 +198,7 @@ impl Queue {
     /// Schedules a job to run again at its `run_at`. A job of an ordered group keeps its position and blocks
     /// the later jobs.
     pub(crate) fn delay(&mut self, from: JobPosition, job: Arc<Job>, fx: &mut EffectsBuilder) {
-        if self.ready.groups.keeps_place(from, &job) {
+        if self.ready.groups().keeps_place(from, &job) {
             self.make_ready_again(from, job, fx);
         } else {
             self.move_to_timer(from, job, fx);
@@ -266,7 +264,7 @@ impl Queue {
         let place = JobPosition::Dead { seq: self.take_seq(fx) };
         if let Some(from) = from {
             if !job.is_dead_lettered() {
-                self.ready.groups.block(from, &job);
+                self.ready.block_group(from, &job);
             }
             self.remove_record(from, fx);
         }

@@ -79,10 +79,10 @@ impl Queue {
             return self.wake_for_begun(self.limiter.room(now.mono, self.leases.count()), fx);
         }
         let for_all = waits && self.ready.startable() > 0 && self.ready.can_pull();
-        let special = if waits { self.next_awaited(0, now) } else { None };
+        let special = if waits { self.ready.next_awaited(0, now) } else { None };
         self.limiter.wait(now.mono, for_all || special.is_some());
         if waits {
-            self.ready.groups.note_rates(self.limiter.wake_at());
+            self.ready.note_rates(self.limiter.wake_at());
         }
         if !for_all && special.is_none() {
             return;
@@ -98,18 +98,6 @@ impl Queue {
         self.wake_for_classes(now, special, room, fx);
     }
 
-    /// Returns the next class after `after` for which a waiting worker may have to be woken, and the number
-    /// of its jobs that can start.
-    fn next_awaited(&self, mut after: ClassNo, now: Now) -> Option<(ClassNo, usize)> {
-        loop {
-            let (class, priority, jobs) = self.ready.groups.classes.next_awaited(after, now)?;
-            if self.ready.can_pull_beside(|| Some(priority)) {
-                return Some((class, jobs));
-            }
-            after = class;
-        }
-    }
-
     /// Wakes one suitable worker for each job that can start, going through the classes from `next` onwards.
     /// At most `room` workers are woken per class.
     fn wake_for_classes(
@@ -120,13 +108,13 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) {
         while let Some((class, jobs)) = next.filter(|_| room > 0 && !self.waiting_workers.is_empty()) {
-            let (classes, jobs) = (&mut self.ready.groups.classes, jobs.min(room));
+            let (classes, jobs) = (self.ready.workers_mut(), jobs.min(room));
             let workers = self.waiting_workers.take_matching(jobs, |worker| classes.can_run(worker, class));
             if workers.len() < jobs {
                 classes.stop_awaiting(class);
             }
             workers.into_iter().for_each(|worker| fx.now(QueueOutput::WakeUp { worker }));
-            next = self.next_awaited(class, now);
+            next = self.ready.next_awaited(class, now);
         }
     }
 }

@@ -115,7 +115,7 @@ impl Recovery {
             }
             Some(&region::LIMITS) => self.limits(key, &value),
             Some(&region::GROUP_LIMITS) => {
-                let state = self.queue.ready.groups.recover_limits(key, &value)?;
+                let state = self.queue.ready.recover_limits(key, &value)?;
                 if let Some(StartState::Group(no, GroupRecord { blocked_by: Some(_), .. })) = &state {
                     self.blocked_since.insert(*no, Timestamp::MAX);
                 }
@@ -300,13 +300,12 @@ impl Recovery {
             blocked_since,
             ..
         } = self;
-        queue.ready.groups.set_now(now);
-        queue.ready.groups.blocked_since =
-            blocked_since.into_iter().map(|(no, at)| (no, at.min(now.wall))).collect();
+        queue.ready.set_now(now);
+        queue.ready.recover_blocked_since(blocked_since, now.wall);
         let no = queue.record.no;
         for state in start_states {
             let note = notes.get(&keys::starts_key(&state.key(no)));
-            queue.ready.groups.recover_state(state, note);
+            queue.ready.recover_state(state, note);
         }
         queue.limiter.recover_rate(rate_full_at, notes.get(&keys::starts_key(&keys::rate_key(no))), now);
         queue.ids.set_now(now.wall);
@@ -319,7 +318,7 @@ impl Recovery {
         for mut lease in leased {
             lease.held_since = now.mono;
             let id = lease.job.id;
-            queue.ready.groups.still_runs(lease.place, &lease.job);
+            queue.ready.still_runs(lease.place, &lease.job);
             queue.reruns.started(&lease.job);
             let no = queue.leases.insert(lease, deadline);
             queue.slots.insert(id, JobSlot::Running(no));

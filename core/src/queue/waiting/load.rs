@@ -8,6 +8,7 @@ use crate::id::JobId;
 use crate::queue::Length;
 use crate::queue::command::Stored;
 use crate::queue::effect::{LaneStart, LoadFrom, QueueOutput, Ticket};
+use crate::queue::groups::LaneLoad;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::queue::storage::unflushed::UnflushedState;
 use crate::store::keys::JobPosition;
@@ -66,14 +67,14 @@ impl Queue {
     }
 
     fn fill_windows(&mut self, written: Ticket, fx: &mut EffectsBuilder) {
-        let (due, due_bytes) = (self.ready.due, self.ready.due_bytes);
+        let (due, due_bytes) = (self.ready.due(), self.ready.due_bytes());
         if let Some(load) = self.timers.wants_load(due, due_bytes, self.commits.durable(), written) {
             self.loads.request(load, fx);
         }
         if let Some(load) = self.ready.wants_load(self.commits.durable(), written) {
             self.loads.request(load, fx);
         }
-        if let Some(load) = self.ready.groups.wants_load(self.commits.durable(), self.next_seq) {
+        if let Some(load) = self.ready.wants_lanes(self.commits.durable(), self.next_seq) {
             self.loads.request(load, fx);
         }
     }
@@ -201,18 +202,18 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> u64 {
         let was_reached = |lane: &&LaneStart| exhausted || found.last().is_some_and(|last| is_in(last, lane));
-        self.ready.groups.loaded(lanes.iter().rfind(was_reached), self.next_seq);
+        self.ready.lanes_loaded(lanes.iter().rfind(was_reached), self.next_seq);
         let mut found = found.into_iter().peekable();
         let mut missing = 0;
         for lane in lanes {
-            let (mut loaded, mut seen, mut last) = (0, 0, None);
-            self.ready.groups.begin_lane(lane);
+            let mut load = LaneLoad::default();
+            self.ready.begin_lane(lane);
             while let Some(stored) = found.next_if(|stored| is_in(stored, lane)) {
-                (seen, last) = (seen + 1, seq_of(stored.place));
-                loaded += u32::from(self.take_stored(now, stored, fx));
+                (load.found, load.last) = (load.found + 1, seq_of(stored.place));
+                load.loaded += u32::from(self.take_stored(now, stored, fx));
             }
-            let is_whole = exhausted || found.peek().is_some();
-            missing += self.ready.groups.lane_loaded(lane, (loaded, seen, last), is_whole, until);
+            load.is_whole = exhausted || found.peek().is_some();
+            missing += self.ready.lane_loaded(lane, load, until);
         }
         missing
     }

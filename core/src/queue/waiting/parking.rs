@@ -86,12 +86,7 @@ impl Queue {
         let until = [self.parking.until(), self.timers.next(), expiry].into_iter().flatten().min();
         self.parking.parked = Some(Parked { until, oldest: self.ready_since() });
         let durable = self.commits.durable();
-        while let Some(entry) = self
-            .ready
-            .evict_last(durable)
-            .or_else(|| self.ready.groups.evict(durable, 0))
-            .or_else(|| self.timers.evict_last(durable))
-        {
+        while let Some(entry) = self.ready.evict_any(durable).or_else(|| self.timers.evict_last(durable)) {
             self.evict(entry);
         }
     }

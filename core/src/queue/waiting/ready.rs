@@ -5,6 +5,8 @@
 //! delayed jobs (timers) that have become due, ordered by due time. A delayed job keeps its stored record, so
 //! becoming ready needs no write.
 
+mod grouped;
+
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 
@@ -21,21 +23,22 @@ use crate::queue::running::abilities::Abilities;
 use crate::store::keys::JobPosition;
 use crate::time::{Now, Timestamp};
 
-/// The ready jobs of a queue.
+/// The ready jobs of a queue. Other modules may read the [groups](Ready::groups), but change them only
+/// through the methods of this type, so that its counts include every job.
 #[derive(Debug, Default)]
 pub(crate) struct Ready {
     /// The ready jobs that belong to groups.
-    pub(crate) groups: Groups,
+    groups: Groups,
     /// The jobs that are [blocked](crate::queue::admission::rerun) by a running job with the same unique key.
     /// They are in memory, but in no priority level or group.
-    pub(crate) blocked: BTreeMap<JobPosition, WaitingJob>,
+    blocked: BTreeMap<JobPosition, WaitingJob>,
     bound: Window,
     levels: LiteMap<Reverse<i8>, Level>,
     /// The number of jobs in memory that were ready on arrival.
     hot: usize,
     /// The number of delayed jobs in memory that have become due. `due_bytes` is their size.
-    pub(crate) due: usize,
-    pub(crate) due_bytes: usize,
+    due: usize,
+    due_bytes: usize,
     bytes: usize,
     cold: u64,
     /// The total size of all ready jobs, in memory and in the store.
@@ -143,9 +146,11 @@ impl Ready {
         }
     }
 
-    /// Evicts the last job of a lower priority if the window is full, so that a job never waits for a backlog
-    /// of lower priority.
-    pub(crate) fn evict_below(&mut self, priority: i8, durable: Ticket) -> Option<WaitingJob> {
+    /// Evicts a job if the window is full and a new job is about to arrive at `place`. For a job without a
+    /// group, the evicted job has a lower priority, so that a job never waits for a backlog of lower
+    /// priority.
+    pub(crate) fn make_room(&mut self, place: JobPosition, durable: Ticket) -> Option<WaitingJob> {
+        let JobPosition::Ready { priority, .. } = place else { return self.groups.make_room(place, durable) };
         if self.hot < self.bound.jobs {
             return None;
         }
@@ -162,8 +167,13 @@ impl Ready {
         self.evict_last(durable)
     }
 
+    /// Evicts one more job of a queue that is being parked. Jobs without a group go first.
+    pub(crate) fn evict_any(&mut self, durable: Ticket) -> Option<WaitingJob> {
+        self.evict_last(durable).or_else(|| self.groups.evict(durable, 0))
+    }
+
     /// Evicts the last job of the lowest priority.
-    pub(crate) fn evict_last(&mut self, durable: Ticket) -> Option<WaitingJob> {
+    fn evict_last(&mut self, durable: Ticket) -> Option<WaitingJob> {
         let lowest = self.levels.iter().rev().find(|(_, level)| !level.ready.is_empty())?.0.0;
         self.evict(lowest, durable)
     }
@@ -197,7 +207,7 @@ impl Ready {
     /// Removes and returns the next job that this worker may take. If `worker` is `None`, labels and kinds
     /// are ignored.
     ///
-    /// The caller must check the job's kind, and then call [`Ready::started`] or [`Groups::not_started`]. The
+    /// The caller must check the job's kind, and then call [`Ready::started`] or [`Ready::not_started`]. The
     /// job's record may not be durable yet, because only the reply to the producer waits for that.
     pub(crate) fn pull(&mut self, worker: Option<&Abilities>) -> Option<WaitingJob> {
         let (place, priority) = self.next(worker)?;
@@ -311,6 +321,17 @@ impl Ready {
         Some(entry)
     }
 
+    /// Returns the blocked jobs by position.
+    pub(crate) fn blocked(&self) -> &BTreeMap<JobPosition, WaitingJob> {
+        &self.blocked
+    }
+
+    /// Holds a job that was pulled as blocked. It counts as ready, but is not delivered.
+    pub(crate) fn put_blocked(&mut self, entry: WaitingJob) {
+        self.count_in(JobBytes::of(&entry.job));
+        self.blocked.insert(entry.place, entry);
+    }
+
     /// Removes the blocked job at a position from memory.
     pub(crate) fn take_blocked(&mut self, place: JobPosition) -> Option<WaitingJob> {
         self.blocked.remove(&place).inspect(|entry| self.count_out(&entry.job))
@@ -415,6 +436,17 @@ impl Ready {
     /// jobs that have become due are not checked.
     pub(crate) fn is_in_order(&self) -> bool {
         self.levels.values().all(|level| level.cold.is_behind(level.ready.last_key()))
+    }
+
+    /// Returns the number of delayed jobs in memory that have become due. They still count towards the bounds
+    /// of the timer window.
+    pub(crate) fn due(&self) -> usize {
+        self.due
+    }
+
+    /// Returns the size of the [due](Ready::due) jobs, in bytes.
+    pub(crate) fn due_bytes(&self) -> usize {
+        self.due_bytes
     }
 
     /// Returns the number of ready jobs in memory that are not blocked.

@@ -5,8 +5,6 @@
 //! and is offered only to workers that have a handler for it. The first job of an ordered group is not moved,
 //! so the whole group waits for such a worker.
 
-use std::sync::Arc;
-
 use crate::queue::running::abilities::{Abilities, Kinds};
 
 use super::window::WaitingJob;
@@ -30,7 +28,7 @@ impl Queue {
         loop {
             let entry = self.ready.pull(Some(worker))?;
             let (place, job) = (entry.place, &*entry.job);
-            if worker.kinds.has(&job.kind) && !self.ready.groups.would_overtake(place, job)
+            if worker.kinds.has(&job.kind) && !self.ready.groups().would_overtake(place, job)
                 || job.is_expired(now.wall)
             {
                 return Some(entry);
@@ -41,34 +39,26 @@ impl Queue {
 
     #[cold]
     fn set_aside(&mut self, entry: WaitingJob, fx: &mut EffectsBuilder) {
-        if self.ready.groups.list_by_kind(entry.place, &entry.job) {
+        if self.ready.list_by_kind(entry.place, &entry.job) {
             return self.ready.put(entry);
         }
         self.split_batch(fx);
-        self.ready.groups.not_started(entry.place);
+        self.ready.not_started(entry.place);
         let seq = self.take_seq(fx);
-        let place = self.ready.groups.place_with(&entry.job, true, seq);
+        let place = self.ready.place_by_kind(&entry.job, seq);
         self.move_ready(entry, place, fx);
-    }
-
-    pub(crate) fn set_labels(&mut self, worker: WorkerId, labels: Arc<[String]>) {
-        self.ready.groups.classes.change_worker(worker, |worker| worker.labels = labels);
-    }
-
-    pub(crate) fn set_kinds(&mut self, worker: WorkerId, kinds: Kinds) {
-        self.ready.groups.classes.change_worker(worker, |worker| worker.kinds = kinds);
     }
 
     /// Returns the job kinds that a worker accepts, or `None` if the worker is unknown to the queue.
     #[must_use]
     pub fn kinds_of(&self, worker: &WorkerId) -> Option<&Kinds> {
-        self.ready.groups.classes.abilities_of(worker).map(|worker| &worker.kinds)
+        self.ready.groups().classes.abilities_of(worker).map(|worker| &worker.kinds)
     }
 
     /// Whether a worker that has fetched from this queue and is still connected has these labels and a
     /// handler for this kind.
     #[must_use]
     pub fn has_worker(&self, labels: &[String], kind: &str) -> bool {
-        self.ready.groups.classes.has_worker(labels, kind)
+        self.ready.groups().classes.has_worker(labels, kind)
     }
 }

@@ -56,7 +56,7 @@ impl Queue {
         if waits {
             self.check_length(Length::growth(&old.payload, &job.payload))?;
         }
-        if job.group().is_some() && job.group() != old.group() && !self.ready.groups.has_room() {
+        if job.group().is_some() && job.group() != old.group() && !self.ready.groups().has_room() {
             return Err(Refusal::TooManyGroups(limits::GROUPS_MAX));
         }
         let Some(RemovedJob { place: Some(place), job: old }) = self.remove_job(&id, known) else {
@@ -96,7 +96,7 @@ impl Queue {
         if job.unique_key() != old.unique_key() {
             return Err("the new payload would change its unique key; cancel it and enqueue a new job");
         }
-        if let Some(path) = &self.ready.groups.group_by
+        if let Some(path) = &self.ready.groups().group_by
             && old.group() == old.payload.group_at(path).as_deref()
         {
             job.options.get_or_insert_default().set_group(payload.group_at(path));
@@ -123,7 +123,7 @@ impl Queue {
         let has_same_order = has_same_group && (job.priority, job.run_at) == (old.priority, old.run_at);
         // An ordered group ignores priorities, and its first job keeps its position while it waits for a
         // retry.
-        let is_ordered = has_same_group && self.ready.groups.keeps_place(place, &job);
+        let is_ordered = has_same_group && self.ready.groups().keeps_place(place, &job);
         let stays =
             if is_ordered { !is_delayed || retry_at(&job) > now } else { has_same_order && !is_timer };
         if stays {
@@ -154,7 +154,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
         if job.group() != old.group() {
-            self.ready.groups.unblock(old);
+            self.ready.unblock_group(old);
         }
         let (place, job) = (JobPosition::Dead { seq: self.take_seq(fx) }, Arc::new(job));
         self.remove_record(from, fx);
