@@ -188,7 +188,7 @@ impl Queue {
         options: &StepOptions,
         fx: &mut EffectsBuilder,
     ) -> Reply {
-        let (id, old) = (records.owner.job, self.find_step(records, name, StepKind::Step));
+        let (id, old) = (records.owner.job, self.steps.find_step(records, name, StepKind::Step));
         if self.shortage.current() != Shortage::None {
             self.note_step(&id, value.data.len() as u64);
         }

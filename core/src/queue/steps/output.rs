@@ -91,7 +91,7 @@ impl Queue {
     /// Returns the stored head, if the job has one.
     fn load_head(&self, records: &Records, fx: &mut EffectsBuilder) -> Option<OutputHead> {
         self.head_of(&records.owner.job).cloned().or_else(|| {
-            let head = of_record(self.step_record(records, names::OUTPUT_HEAD)?);
+            let head = of_record(self.steps.step_record(records, names::OUTPUT_HEAD)?);
             head.inspect_err(|error| fx.now(QueueOutput::Fault(error.to_string()))).ok()
         })
     }

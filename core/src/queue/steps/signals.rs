@@ -62,12 +62,13 @@ impl Queue {
     ) -> Result<bool, Refusal> {
         let (id, receipt) =
             (records.owner.job, options.key.as_ref().map(|key| names::signal_receipt(name, key)));
-        if receipt.as_ref().is_some_and(|receipt| self.step_record(records, receipt).is_some()) {
+        if receipt.as_ref().is_some_and(|receipt| self.steps.step_record(records, receipt).is_some()) {
             return Ok(false);
         }
         let (job, state) = self.job_anywhere(&id, &known)?;
-        let position =
-            |name| serde_json::from_slice(&self.find_step(records, name, StepKind::Step)?.value?.data).ok();
+        let position = |name| {
+            serde_json::from_slice(&self.steps.find_step(records, name, StepKind::Step)?.value?.data).ok()
+        };
         if options
             .loops()
             .into_iter()
@@ -101,7 +102,7 @@ impl Queue {
         let id = records.owner.job;
         let (job, state) = self.job_anywhere(&id, &known)?;
         let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
-        match self.find_step(records, name, StepKind::Wait) {
+        match self.steps.find_step(records, name, StepKind::Wait) {
             Some(StepRecord { state: StepState::Signalled, .. }) => return Ok(false),
             _ if job.options.as_ref().is_some_and(|it| it.has_early_signal(name)) => {
                 return Ok(false);
@@ -145,11 +146,11 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Result<u64, Refusal> {
         let (counter, receipt) = (names::counter(series), key.map(|key| names::receipt(series, &key)));
-        if receipt.as_ref().is_some_and(|receipt| self.step_record(records, receipt).is_some()) {
+        if receipt.as_ref().is_some_and(|receipt| self.steps.step_record(records, receipt).is_some()) {
             return Ok(0);
         }
         let (job, state) = self.job_anywhere(&records.owner.job, &known)?;
-        if self.step_record(records, &names::closed(series)).is_some() {
+        if self.steps.step_record(records, &names::closed(series)).is_some() {
             return Err(Refusal::WrongState { id: job.id, state, advice: "it has closed this series" });
         }
         // Every run loads the signals that the job has not received yet.
@@ -157,7 +158,7 @@ impl Queue {
             let advice = "its steps and unread signals would exceed 64 MiB; send again when it has caught up";
             return Err(Refusal::WrongState { id: job.id, state, advice });
         }
-        let (_, name) = names::next_in(series, self.step_record(records, &counter));
+        let (_, name) = names::next_in(series, self.steps.step_record(records, &counter));
         let is_new = self.signal(now, known, (records, &name), value, false, fx)?;
         self.count_in_series(now, records, &name, fx);
         if let Some(receipt) = receipt.filter(|_| is_new) {
@@ -175,7 +176,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) {
         if let Some((counter, number)) = names::place_in_series(name)
-            && names::count_in(self.step_record(records, &counter)) < number
+            && names::count_in(self.steps.step_record(records, &counter)) < number
         {
             let number = Some(Payload::json(number.to_string()));
             self.put_step(records, &counter, StepRecord::new(StepState::Saved, number, now.wall), fx);
@@ -196,7 +197,7 @@ impl Queue {
             return refuse("only a signal of a waiting or dead job can be replaced");
         }
         let Some(old) =
-            self.find_step(records, name, StepKind::Wait).filter(|it| it.state == StepState::Signalled)
+            self.steps.find_step(records, name, StepKind::Wait).filter(|it| it.state == StepState::Signalled)
         else {
             return refuse("it has no signal with this name that could be replaced");
         };
@@ -220,14 +221,14 @@ impl Queue {
         if !state.can_be_corrected() {
             return refuse("only a step of a waiting or dead job can be reset");
         }
-        if self.find_step(records, name, kind).is_none() {
+        if self.steps.find_step(records, name, kind).is_none() {
             return refuse(match kind {
                 StepKind::Step => "it has no saved step with this name",
                 StepKind::Wait => "it has no wait or signal with this name",
             });
         }
         if let Some((counter, number)) = names::place_in_series(name).filter(|_| kind == StepKind::Wait)
-            && number <= names::count_in(self.step_record(records, &counter))
+            && number <= names::count_in(self.steps.step_record(records, &counter))
         {
             return refuse("it would wait for ever at a gap in a series; correct that signal with --replace");
         }

@@ -84,6 +84,24 @@ impl Steps {
             }
         }
     }
+
+    /// Returns the record that is stored under exactly this name.
+    pub(crate) fn step_record<'a>(&'a self, records: &'a Records, name: &str) -> Option<&'a StepRecord> {
+        let recent = self.records.get(&records.owner.key(name));
+        recent.map_or_else(|| records.stored.get(name), |(_, recent)| recent.as_ref())
+    }
+
+    /// Returns the name under which a step or a wait is stored, or would be.
+    fn place_of_step(&self, records: &Records, name: &str, kind: StepKind) -> String {
+        match self.step_record(records, name) {
+            Some(other) if other.state.kind() != kind => names::twin(name),
+            _ => name.to_owned(),
+        }
+    }
+
+    pub(crate) fn find_step(&self, records: &Records, name: &str, kind: StepKind) -> Option<StepRecord> {
+        self.step_record(records, &self.place_of_step(records, name, kind)).cloned()
+    }
 }
 
 /// The job that a command is about, and what was read from the store for that command.
@@ -110,7 +128,8 @@ impl Queue {
         if let StepAction::Append { .. } = step.action {
             // The counter in the store may be out of date.
             let records = job.map(|job| self.records_of(job, StoredSteps::new()));
-            let counter = records.as_ref().and_then(|it| self.step_record(it, &names::counter(&step.name)));
+            let counter =
+                records.as_ref().and_then(|it| self.steps.step_record(it, &names::counter(&step.name)));
             wanted.push(names::next_in(&step.name, counter).1);
         }
         wanted.extend(self.lacks_head(&id).then(|| names::OUTPUT_HEAD.to_owned()));
@@ -134,24 +153,6 @@ impl Queue {
         Records { owner, stored, is_dead: false, not_before: None }
     }
 
-    /// Returns the record that is stored under exactly this name.
-    pub(crate) fn step_record<'a>(&'a self, records: &'a Records, name: &str) -> Option<&'a StepRecord> {
-        let recent = self.steps.records.get(&records.owner.key(name));
-        recent.map_or_else(|| records.stored.get(name), |(_, recent)| recent.as_ref())
-    }
-
-    /// Returns the name under which a step or a wait is stored, or would be.
-    fn place_of_step(&self, records: &Records, name: &str, kind: StepKind) -> String {
-        match self.step_record(records, name) {
-            Some(other) if other.state.kind() != kind => names::twin(name),
-            _ => name.to_owned(),
-        }
-    }
-
-    pub(crate) fn find_step(&self, records: &Records, name: &str, kind: StepKind) -> Option<StepRecord> {
-        self.step_record(records, &self.place_of_step(records, name, kind)).cloned()
-    }
-
     /// Stores a record in place of the one with the same name and kind.
     pub(crate) fn put_step(
         &mut self,
@@ -160,7 +161,7 @@ impl Queue {
         step: StepRecord,
         fx: &mut EffectsBuilder,
     ) {
-        let name = self.place_of_step(records, name, step.state.kind());
+        let name = self.steps.place_of_step(records, name, step.state.kind());
         if name.contains(char::is_control) {
             fx.writes.push(Feature::SignalRecords.marker());
         }
@@ -174,11 +175,11 @@ impl Queue {
         kind: StepKind,
         fx: &mut EffectsBuilder,
     ) {
-        if self.find_step(records, name, kind).is_none() {
+        if self.steps.find_step(records, name, kind).is_none() {
             return;
         }
         let twin = names::twin(name);
-        let other = self.step_record(records, &twin).cloned();
+        let other = self.steps.step_record(records, &twin).cloned();
         if other.is_some() {
             self.write_step(records, &twin, None, fx);
         }
@@ -198,13 +199,13 @@ impl Queue {
         let (owner, ticket) = (records.owner, self.commits.current());
         let (key, value) = (owner.key(name), step.as_ref().map(StepRecord::to_bytes));
         let size = |value: Option<&Bytes>| value.map_or(0, |value| (key.len() + value.len()) as u64);
-        let old = size(self.step_record(records, name).map(StepRecord::to_bytes).as_ref());
+        let old = size(self.steps.step_record(records, name).map(StepRecord::to_bytes).as_ref());
         let new = size(value.as_ref());
         self.steps.sizes.put((owner.job, owner.enqueued_at), name.as_bytes(), old, new);
         let is_signalled =
             |step: Option<&StepRecord>| step.is_some_and(|it| it.state == StepState::Signalled);
-        let signals =
-            i64::from(is_signalled(step.as_ref())) - i64::from(is_signalled(self.step_record(records, name)));
+        let signals = i64::from(is_signalled(step.as_ref()))
+            - i64::from(is_signalled(self.steps.step_record(records, name)));
         self.steps.sizes.count_unread(owner, name, || signals);
         if records.is_dead {
             self.ended.resize_signal(old, new);

@@ -5,7 +5,7 @@
 
 use std::sync::Arc;
 
-use super::step_records::Records;
+use super::step_records::{Records, Steps};
 use crate::id::JobId;
 use crate::limits;
 use crate::queue::effect::{QueueOutput, Reply};
@@ -27,6 +27,34 @@ struct End<'a> {
     first: Option<&'a str>,
 }
 
+impl Steps {
+    /// Returns the end of a wait, or `None` if the wait is still open.
+    fn end_of<'a>(&self, now: Timestamp, records: &Records, wait: &'a OpenWait) -> Option<End<'a>> {
+        let end = |at, is_signalled, first| End { at, is_signalled, name: &wait.name, first };
+        let (began, deadline, latest) = match self.find_step(records, &wait.name, StepKind::Wait) {
+            Some(StepRecord { state: StepState::Suspended, at, deadline, .. }) => (at, deadline, deadline),
+            Some(ended) => return Some(end(ended.at, ended.state == StepState::Signalled, None)),
+            // A wait that begins now takes every signal that is stored.
+            None => (records.time(now), wait.deadline(now), None),
+        };
+        let arrived =
+            wait.signals.iter().filter_map(|it| Some((it, self.find_step(records, it, StepKind::Wait)?)));
+        let in_time =
+            arrived.filter(|(_, it)| it.state == StepState::Signalled && latest.is_none_or(|at| it.at <= at));
+        match in_time.min_by_key(|(_, signal)| signal.at) {
+            Some((first, signal)) => Some(end(signal.at.max(began), true, Some(first))),
+            None => {
+                // No further signal can arrive in a closed series.
+                let closed_at = |signal: &String| {
+                    Some(self.step_record(records, &names::closed_for(signal)?)?.at.max(began))
+                };
+                let closed = wait.signals.iter().map(closed_at).min().flatten();
+                deadline.filter(|at| *at <= now).or(closed).map(|at| end(at.max(began), false, None))
+            }
+        }
+    }
+}
+
 impl Queue {
     /// Like [`Queue::wait_for_any`] for one wait. The reply is that wait, also if the job is suspended.
     pub(super) fn wait(
@@ -38,7 +66,7 @@ impl Queue {
     ) -> Reply {
         match (
             self.wait_for_any(now, records, (std::slice::from_ref(&wait), &StepOptions::default()), fx),
-            self.find_step(records, &wait.name, StepKind::Wait),
+            self.steps.find_step(records, &wait.name, StepKind::Wait),
         ) {
             (Ok(_), Some(step)) => Reply::Step(Box::new(step.into_view(wait.name))),
             (Ok(_), None) => Reply::Done(0),
@@ -78,7 +106,8 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> (Vec<StepView>, Option<Timestamp>) {
         let id = records.owner.job;
-        let mut ends: Vec<_> = waits.iter().filter_map(|wait| self.end_of(now, records, wait)).collect();
+        let mut ends: Vec<_> =
+            waits.iter().filter_map(|wait| self.steps.end_of(now, records, wait)).collect();
         ends.sort_unstable();
         let (mut ended, mut bytes) = (Vec::new(), 0);
         for end in ends {
@@ -99,36 +128,12 @@ impl Queue {
         (ended, deadline)
     }
 
-    fn end_of<'a>(&self, now: Timestamp, records: &Records, wait: &'a OpenWait) -> Option<End<'a>> {
-        let end = |at, is_signalled, first| End { at, is_signalled, name: &wait.name, first };
-        let (began, deadline, latest) = match self.find_step(records, &wait.name, StepKind::Wait) {
-            Some(StepRecord { state: StepState::Suspended, at, deadline, .. }) => (at, deadline, deadline),
-            Some(ended) => return Some(end(ended.at, ended.state == StepState::Signalled, None)),
-            // A wait that begins now takes every signal that is stored.
-            None => (records.time(now), wait.deadline(now), None),
-        };
-        let arrived =
-            wait.signals.iter().filter_map(|it| Some((it, self.find_step(records, it, StepKind::Wait)?)));
-        let in_time =
-            arrived.filter(|(_, it)| it.state == StepState::Signalled && latest.is_none_or(|at| it.at <= at));
-        match in_time.min_by_key(|(_, signal)| signal.at) {
-            Some((first, signal)) => Some(end(signal.at.max(began), true, Some(first))),
-            None => {
-                // No further signal can arrive in a closed series.
-                let closed_at = |signal: &String| {
-                    Some(self.step_record(records, &names::closed_for(signal)?)?.at.max(began))
-                };
-                let closed = wait.signals.iter().map(closed_at).min().flatten();
-                deadline.filter(|at| *at <= now).or(closed).map(|at| end(at.max(began), false, None))
-            }
-        }
-    }
-
     fn store_end(&mut self, records: &Records, end: &End<'_>, fx: &mut EffectsBuilder) -> StepRecord {
-        let stored = self.find_step(records, end.name, StepKind::Wait);
+        let stored = self.steps.find_step(records, end.name, StepKind::Wait);
         stored.filter(|step| step.state != StepState::Suspended).unwrap_or_else(|| {
-            let copy =
-                |first| Some(first_signal(first, &self.find_step(records, first, StepKind::Wait)?.value?));
+            let copy = |first| {
+                Some(first_signal(first, &self.steps.find_step(records, first, StepKind::Wait)?.value?))
+            };
             let state = if end.is_signalled { StepState::Signalled } else { StepState::TimedOut };
             let step = StepRecord::new(state, end.first.and_then(copy), end.at);
             self.put_step(records, end.name, step.clone(), fx);
@@ -146,7 +151,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Option<Timestamp> {
         let is_passed = |deadline: &Timestamp| now < *deadline && *deadline <= passed;
-        let mut step = match self.find_step(records, &wait.name, StepKind::Wait) {
+        let mut step = match self.steps.find_step(records, &wait.name, StepKind::Wait) {
             Some(known)
                 if known.state != StepState::Suspended || !known.deadline.as_ref().is_some_and(is_passed) =>
             {
@@ -166,7 +171,7 @@ impl Queue {
 
     /// Deletes a wait that has lost a race. Its signal stays for the next turn, unless it was for this one.
     pub(super) fn abandon_wait(&mut self, records: &Records, name: &str, fx: &mut EffectsBuilder) {
-        let wait = self.find_step(records, name, StepKind::Wait);
+        let wait = self.steps.find_step(records, name, StepKind::Wait);
         if wait.is_some_and(|wait| wait.state != StepState::Signalled || wait.deadline.is_some()) {
             self.delete_step(records, name, StepKind::Wait, fx);
         }

@@ -159,8 +159,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
             file: "queue/steps/step_records.rs",
-            find: "self.steps.records.get(&records.owner.key(name));",
-            plant: "self.steps.records.get(&records.owner.key(name))
+            find: "self.records.get(&records.owner.key(name));",
+            plant: "self.records.get(&records.owner.key(name))
                 .filter(|(_, it)| !(it.as_ref().is_some_and(|it| it.state.name() == \"signalled\") && PLANTED));",
         }],
     },
