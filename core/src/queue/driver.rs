@@ -210,7 +210,7 @@ impl<S: Shell> Driver<S> {
         let id = match op {
             Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) | Op::Admit(_, new, _) => {
                 let ids: Vec<Lookup> = self.queue.suspects(new.jobs.iter().filter_map(|job| job.id));
-                let keys = self.queue.unknown_keys(&new.jobs);
+                let keys = self.queue.key_holders.unknown_keys(&new.jobs);
                 return (!ids.is_empty() || !keys.is_empty()).then_some(StoreQuery::Ids(ids, keys));
             }
             Op::Ask(Command::Purge { step, .. }, _) => return Some(StoreQuery::Purge(**step)),
@@ -235,13 +235,13 @@ impl<S: Shell> Driver<S> {
     /// Supplies the result of [`Output::Find`], and executes the operation that was waiting for it.
     pub fn found(&mut self, now: Now, mut found: Result<StoreFindings, ReadError>) {
         let holders = found.as_mut().map(|found| std::mem::take(&mut found.holders));
-        self.queue.set_key_holders(holders.unwrap_or_default());
+        self.queue.key_holders.set_stored(holders.unwrap_or_default());
         match (self.awaiting_query.take(), found) {
             (Some(op), Ok(found)) => self.operate(now, op, found),
             (Some(op), Err(error)) => self.outputs.extend(op.refuse(unreadable(&error))),
             (None, _) => {}
         }
-        self.queue.set_key_holders(Vec::new());
+        self.queue.key_holders.set_stored(Vec::new());
     }
 
     fn operate(&mut self, now: Now, op: Op<S>, found: StoreFindings) {

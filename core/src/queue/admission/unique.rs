@@ -75,6 +75,30 @@ impl KeyHolders {
             }
         }
     }
+
+    /// Returns the unique keys of these jobs whose holders must be read from the store.
+    pub(crate) fn unknown_keys(&self, jobs: &[JobSpec]) -> Vec<UniqueKey> {
+        let keys = jobs.iter().filter_map(|job| Some(job.unique()?.key_of(&job.kind, &job.payload)));
+        keys.filter(|key| !self.recent.contains_key(key)).collect()
+    }
+
+    /// Supplies the key records that were read from the store for the next command.
+    pub(crate) fn set_stored(&mut self, found: Vec<KeyRecord>) {
+        let KeyHolders { stored, aliases, .. } = self;
+        stored.clear();
+        aliases.clear();
+        for record in found {
+            match record {
+                KeyRecord::Holder(holder) => _ = stored.insert(holder.key, holder),
+                KeyRecord::Alias { request, holder } => _ = aliases.insert(request, holder),
+            }
+        }
+    }
+
+    /// Returns the record of the job that holds a key, as it was read for the current command.
+    fn stored_holder(&self, key: &UniqueKey) -> Known {
+        self.stored.get(key)?.job.clone()
+    }
 }
 
 /// The changes to unique keys that one enqueue causes.
@@ -97,30 +121,11 @@ pub(crate) struct KeyChanges {
 }
 
 impl Queue {
-    /// Returns the unique keys of these jobs whose holders must be read from the store.
-    pub(crate) fn unknown_keys(&self, jobs: &[JobSpec]) -> Vec<UniqueKey> {
-        let keys = jobs.iter().filter_map(|job| Some(job.unique()?.key_of(&job.kind, &job.payload)));
-        keys.filter(|key| !self.key_holders.recent.contains_key(key)).collect()
-    }
-
     /// Returns the unique key of an ended job in memory, if the key's current holder must be read from the
     /// store before the job can be retried.
     pub(crate) fn unknown_key_of(&self, id: &JobId) -> Option<UniqueKey> {
         let view = self.view(id).filter(|view| view.state.is_final())?;
         key_of(&view).filter(|key| !self.key_holders.recent.contains_key(key))
-    }
-
-    /// Supplies the key records that were read from the store for the next command.
-    pub(crate) fn set_key_holders(&mut self, found: Vec<KeyRecord>) {
-        let KeyHolders { stored, aliases, .. } = &mut self.key_holders;
-        stored.clear();
-        aliases.clear();
-        for record in found {
-            match record {
-                KeyRecord::Holder(holder) => _ = stored.insert(holder.key, holder),
-                KeyRecord::Alias { request, holder } => _ = aliases.insert(request, holder),
-            }
-        }
     }
 
     /// Returns the job that most recently acquired a unique key, and that job's uniqueness settings.
@@ -265,16 +270,12 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) {
         for (id, key, index) in &changes.holders {
-            self.update_waiting(now.wall, id, self.stored_holder(key), &jobs[*index], fx);
+            self.update_waiting(now.wall, id, self.key_holders.stored_holder(key), &jobs[*index], fx);
         }
         for (id, key, index) in &changes.replaced {
             let Some(successor) = jobs[*index].id else { continue };
-            self.supersede(now, id, self.stored_holder(key), successor, fx);
+            self.supersede(now, id, self.key_holders.stored_holder(key), successor, fx);
         }
-    }
-
-    fn stored_holder(&self, key: &UniqueKey) -> Known {
-        self.key_holders.stored.get(key)?.job.clone()
     }
 
     /// Stores the keys that new jobs have taken, and remembers the ids of deduplicated jobs as aliases.
