@@ -364,7 +364,7 @@ impl Queue {
             | Command::SetGroupBy { .. }) => self.apply_settings(now, change, fx),
             Command::SetDefaults(defaults) => self.set_defaults(*defaults),
             Command::SetDeclared(declared) => self.admission.declared = declared,
-            Command::SetShortage(shortage) => self.set_shortage(shortage),
+            Command::SetShortage(shortage) => self.shortage.set(shortage, &self.steps.sizes),
             Command::SetLabels { worker, labels } => self.ready.workers_mut().set_labels(worker, labels),
             Command::SetKinds { worker, kinds } => self.ready.workers_mut().set_kinds(worker, kinds),
             Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, fx),

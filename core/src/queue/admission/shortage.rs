@@ -12,6 +12,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use super::size::StepSizes;
 use crate::id::JobId;
 use crate::job::Job;
 use crate::queue::effect::QueueOutput;
@@ -90,6 +91,27 @@ impl ShortageState {
     pub(crate) fn current(&self) -> Shortage {
         self.shortage
     }
+
+    /// Sets the current shortage. When a shortage begins or ends, the counts start again.
+    pub(crate) fn set(&mut self, shortage: Shortage, steps: &StepSizes) {
+        if self.shortage == Shortage::None || shortage == Shortage::None {
+            *self = ShortageState { step_bytes_before: steps.bytes(), ..ShortageState::default() };
+        }
+        self.shortage = shortage;
+    }
+
+    /// Returns the bytes that the [`Finisher`] has added and still holds.
+    fn finisher_growth(&self, steps: &StepSizes) -> u64 {
+        let finisher = self.finisher.as_ref();
+        finisher.map_or(0, |it| steps.of(&it.job).saturating_sub(it.step_bytes_before))
+    }
+
+    fn may_save_steps(&self, job: &Job, steps: &StepSizes) -> bool {
+        let kinds = &self.growing_kinds;
+        job.has_steps() && steps.of(job) > 0
+            || kinds.len() >= GROWING_KINDS_MAX
+            || kinds.contains(job.kind.as_str())
+    }
 }
 
 /// Whether a job has steps, or belongs to a workflow, for which a job with steps may be waiting.
@@ -98,14 +120,6 @@ pub(crate) fn has_begun(job: &Job) -> bool {
 }
 
 impl Queue {
-    pub(crate) fn set_shortage(&mut self, shortage: Shortage) {
-        if self.shortage.shortage == Shortage::None || shortage == Shortage::None {
-            self.shortage =
-                ShortageState { step_bytes_before: self.steps.sizes.bytes(), ..ShortageState::default() };
-        }
-        self.shortage.shortage = shortage;
-    }
-
     #[inline]
     pub(crate) fn deliverable(&self) -> Deliverable {
         let state = &self.shortage;
@@ -124,16 +138,10 @@ impl Queue {
         }
     }
 
-    /// Returns the bytes that the [`Finisher`] has added and still holds.
-    fn finisher_growth(&self) -> u64 {
-        let finisher = self.shortage.finisher.as_ref();
-        finisher.map_or(0, |it| self.steps.sizes.of(&it.job).saturating_sub(it.step_bytes_before))
-    }
-
     /// Returns whether the job may be the [`Finisher`] at the moment.
     fn may_finish(&self, job: &Job) -> bool {
         let Some(finisher) = &self.shortage.finisher else { return true };
-        let growth = self.finisher_growth();
+        let growth = self.shortage.finisher_growth(&self.steps.sizes);
         if finisher.job.id == job.id {
             return growth <= GROWTH_TO_CONTINUE_MIN;
         }
@@ -141,19 +149,15 @@ impl Queue {
             && (growth == 0 || self.shortage.abandoned_bytes + growth <= GROWTH_TO_SWITCH_MAX)
     }
 
-    fn may_save_steps(&self, job: &Job) -> bool {
-        let kinds = &self.shortage.growing_kinds;
-        job.has_steps() && self.steps.sizes.of(job) > 0
-            || kinds.len() >= GROWING_KINDS_MAX
-            || kinds.contains(job.kind.as_str())
-    }
-
     /// Returns whether the job may run at the moment.
     fn may_run(&self, job: &Job) -> bool {
         match self.deliverable() {
             Deliverable::All => true,
-            Deliverable::Begun => has_begun(job) || !self.may_save_steps(job),
-            Deliverable::One => has_begun(job) && self.may_finish(job) || !self.may_save_steps(job),
+            Deliverable::Begun => has_begun(job) || !self.shortage.may_save_steps(job, &self.steps.sizes),
+            Deliverable::One => {
+                has_begun(job) && self.may_finish(job)
+                    || !self.shortage.may_save_steps(job, &self.steps.sizes)
+            }
             Deliverable::Nothing => false,
         }
     }
@@ -164,8 +168,12 @@ impl Queue {
         let is_new = self.shortage.finisher.as_ref().is_none_or(|finisher| finisher.job.id != job.id);
         if self.deliverable() == Deliverable::Begun {
             (self.shortage.finisher, self.shortage.abandoned_bytes) = (None, 0);
-        } else if may_run && is_new && self.deliverable() == Deliverable::One && self.may_save_steps(job) {
-            self.shortage.abandoned_bytes += self.finisher_growth();
+        } else if may_run
+            && is_new
+            && self.deliverable() == Deliverable::One
+            && self.shortage.may_save_steps(job, &self.steps.sizes)
+        {
+            self.shortage.abandoned_bytes += self.shortage.finisher_growth(&self.steps.sizes);
             let step_bytes_before = self.steps.sizes.of(job);
             self.shortage.finisher = Some(Finisher { job: Arc::clone(job), step_bytes_before });
         }
