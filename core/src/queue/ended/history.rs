@@ -23,6 +23,7 @@ use std::sync::Arc;
 use self::lists::Fate;
 pub(crate) use self::lists::History;
 pub use self::preview::RetentionPreview;
+use super::EndedJobs;
 use super::removal::end_of;
 use crate::job::{BadRecord, Job, JobState, dead_letter, record_bytes};
 use crate::limits;
@@ -31,8 +32,30 @@ use crate::queue::command::Stored;
 use crate::queue::effect::Ticket;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::{QueueDefaults, Retention, RetentionChange, RetentionView};
-use crate::store::keys::{self, End, JobPosition};
+use crate::store::keys::{self, End, JobPosition, QueueNo};
 use crate::time::Timestamp;
+
+impl EndedJobs {
+    /// Writes the retention of the queue to the store.
+    pub(crate) fn save_retention(&self, no: QueueNo, fx: &mut EffectsBuilder) {
+        let retention = self.history.retention();
+        if fx.put_setting(keys::retention_key(no), &retention) {
+            fx.writes.push(keys::new_settings_marker());
+        }
+        if self.history.counts_steps() {
+            fx.put(keys::counts_steps_key(no), bytes::Bytes::new());
+        } else {
+            fx.delete(keys::counts_steps_key(no));
+        }
+    }
+
+    /// Restores the retention from its stored record.
+    pub(crate) fn recover_retention(&mut self, value: &[u8]) -> Result<(), BadRecord> {
+        let read = serde_json::from_slice(value);
+        self.history.set_retention(read.map_err(|error| BadRecord::Damaged(error.to_string()))?);
+        Ok(())
+    }
+}
 
 impl Queue {
     /// Returns the retention of the queue, and the number and size of the jobs that it applies to.
@@ -78,7 +101,7 @@ impl Queue {
             if retention.max_bytes != before.max_bytes {
                 self.ended.history.set_counts_steps(retention.max_bytes.is_some());
             }
-            self.save_retention(fx);
+            self.ended.save_retention(self.record.no, fx);
             self.ended.history.wait_for(self.commits.current());
             self.ended.history.restart(now);
         }
@@ -89,18 +112,6 @@ impl Queue {
         }
     }
 
-    pub(crate) fn save_retention(&self, fx: &mut EffectsBuilder) {
-        let (no, retention) = (self.record.no, self.ended.history.retention());
-        if fx.put_setting(keys::retention_key(no), &retention) {
-            fx.writes.push(keys::new_settings_marker());
-        }
-        if self.ended.history.counts_steps() {
-            fx.put(keys::counts_steps_key(no), bytes::Bytes::new());
-        } else {
-            fx.delete(keys::counts_steps_key(no));
-        }
-    }
-
     /// Sets the settings that the queue begins with, now if it is vacant, and otherwise after a deletion.
     pub fn set_defaults(&mut self, defaults: QueueDefaults) {
         self.defaults = defaults;
@@ -108,12 +119,6 @@ impl Queue {
             self.ended.history.set_retention(defaults.retention);
             self.ended.history.set_counts_steps(defaults.retention.max_bytes.is_some());
         }
-    }
-
-    pub(crate) fn recover_retention(&mut self, value: &[u8]) -> Result<(), BadRecord> {
-        let read = serde_json::from_slice(value);
-        self.ended.history.set_retention(read.map_err(|error| BadRecord::Damaged(error.to_string()))?);
-        Ok(())
     }
 
     /// Chooses the position of a job that finishes now, and counts the job as stored there. Returns `None` if

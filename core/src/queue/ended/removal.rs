@@ -22,7 +22,7 @@ impl Queue {
         self.free_key(job, fx);
         self.reruns.forget(&job.id);
         self.steps.sizes.remove(job);
-        Queue::report_erased(place, job, end, fx);
+        fx.report_erased(place, job, end);
         if matches!(place, JobPosition::Dead { .. }) {
             self.ready.unblock_group(job);
         }

@@ -40,6 +40,19 @@ impl EffectsBuilder {
             self.report_end(JobEnd::Terminated { job: job.id, enqueued_at: job.enqueued_at });
         }
     }
+
+    /// Reports that a job's record is removed from `place`. A deleted job that was waiting or dead counts as
+    /// cancelled.
+    #[inline]
+    pub(crate) fn report_erased(&mut self, place: JobPosition, job: &Job, end: End) {
+        if job.options.is_none() {
+            return;
+        }
+        if end == End::Deleted && !matches!(place, JobPosition::Kept { .. }) {
+            self.report_member(job, matches!(place, JobPosition::Dead { .. }), || Outcome::Cancelled);
+        }
+        self.report_steps(job, true);
+    }
 }
 
 impl Queue {
@@ -60,19 +73,6 @@ impl Queue {
             JobState::Dead => Outcome::dead(self.show(job, state).reason),
             _ => Outcome::Cancelled,
         });
-    }
-
-    /// Reports that a job's record is removed from `place`. A deleted job that was waiting or dead counts as
-    /// cancelled.
-    #[inline]
-    pub(crate) fn report_erased(place: JobPosition, job: &Job, end: End, fx: &mut EffectsBuilder) {
-        if job.options.is_none() {
-            return;
-        }
-        if end == End::Deleted && !matches!(place, JobPosition::Kept { .. }) {
-            fx.report_member(job, matches!(place, JobPosition::Dead { .. }), || Outcome::Cancelled);
-        }
-        fx.report_steps(job, true);
     }
 
     /// Reports that a job is made ready, if it was dead.

@@ -193,7 +193,7 @@ impl Recovery {
             return Ok(());
         }
         if key == &keys::retention_key(self.queue.record.no)[..] {
-            return self.queue.recover_retention(value);
+            return self.queue.ended.recover_retention(value);
         }
         if key == &keys::events_key(self.queue.record.no)[..] {
             let read = serde_json::from_slice(value);

@@ -72,7 +72,7 @@ impl Queue {
             self.recorded = true;
             self.save_record(fx);
             if self.defaults != QueueDefaults::default() {
-                self.save_retention(fx);
+                self.ended.save_retention(self.record.no, fx);
             }
         }
         self.commits.end_batch();

@@ -202,8 +202,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["workflows leave no keys"],
         edits: &[Edit {
             file: "queue/ended/workflow_ends.rs",
-            find: "fx.report_steps(job, true);",
-            plant: "fx.report_steps(job, !(end == End::Cancelled && PLANTED));",
+            find: "self.report_steps(job, true);",
+            plant: "self.report_steps(job, !(end == End::Cancelled && PLANTED));",
         }],
     },
     Plant {
