@@ -92,7 +92,7 @@ impl Queue {
         match self.unflushed_state(id) {
             Some(UnflushedState::Gone | UnflushedState::Deleted) => None,
             Some(UnflushedState::At(place, job)) => Some(self.show(job, state_of_stored(place, job))),
-            None if self.is_deleted_from_chunk(stored.place, stored.in_chunk) => None,
+            None if self.chunks.is_deleted(stored.place, stored.in_chunk) => None,
             None => Some(self.show(&stored.job, state_of_stored(stored.place, &stored.job))),
         }
     }

@@ -257,15 +257,10 @@ impl Queue {
             Some(UnflushedState::Gone | UnflushedState::Deleted) => None,
             None => known
                 .filter(|stored| {
-                    stored.job.id == *id && !self.is_deleted_from_chunk(stored.place, stored.in_chunk)
+                    stored.job.id == *id && !self.chunks.is_deleted(stored.place, stored.in_chunk)
                 })
                 .map(|stored| (stored.place, Arc::new(stored.job))),
         }
-    }
-
-    /// Whether a job that a read found in a chunk has since been deleted from that chunk.
-    pub(super) fn is_deleted_from_chunk(&self, place: JobPosition, in_chunk: bool) -> bool {
-        in_chunk && !self.chunks.has(place)
     }
 
     /// Drops the entries in `unflushed` whose batches are durable. Nothing is dropped while a load is in

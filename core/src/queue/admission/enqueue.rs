@@ -131,8 +131,8 @@ impl Queue {
                 let trace = new.known[at];
                 // The job may have been removed from its chunk since the read. Its id is then a duplicate
                 // only if generated ids are still deduplicated after their jobs end.
-                let is_deleted_from_chunk = self.is_deleted_from_chunk(trace.place, trace.in_chunk)
-                    && !self.ids.remembers_generated();
+                let is_deleted_from_chunk =
+                    self.chunks.is_deleted(trace.place, trace.in_chunk) && !self.ids.remembers_generated();
                 !self.is_gone(&id) && !is_deleted_from_chunk
             });
             Enqueued { id, duplicate: repeated || stored || self.is_known(&id, &mut near) }
@@ -157,7 +157,7 @@ impl Queue {
         // Sort by the key that a chunk's jobs share. The sort is stable, which preserves the order of
         // arrival.
         timers.sort_by_key(|job| job.run_at);
-        self.align_due_times(now.wall, &mut timers);
+        self.config.chunk.align_due_times(now.wall, &mut timers);
         for together in timers.chunk_by(|a, b| a.run_at == b.run_at) {
             self.insert_row(ChunkPosition::Timer { run_at: together[0].run_at }, together, fx);
         }
@@ -191,35 +191,6 @@ impl Queue {
                 let jobs = lane.iter().flat_map(|(.., run)| *run).cloned().collect::<Vec<_>>();
                 self.insert_row(row, &jobs, fx);
             }
-        }
-    }
-
-    /// Rounds up the due times of scheduled jobs so that they can share chunks. `timers` must be sorted by
-    /// due time.
-    ///
-    /// Jobs that are due close together all get the latest of their due times, but only if they could not
-    /// share a chunk otherwise (see [`ChunkShape::wait_ms`]). If any of these jobs has an expiry, none of
-    /// them is changed.
-    fn align_due_times(&self, now: Timestamp, timers: &mut [Arc<Job>]) {
-        let shape = self.config.chunk;
-        let (mut windows, mut aligned, mut from) = (Vec::new(), 0, 0);
-        while let Some(first) = timers.get(from) {
-            let wait_ms = shape.wait_ms.min(first.run_at.since_ms(now) / limits::CHUNK_WAIT_PART);
-            let end = first.run_at.plus_ms(wait_ms);
-            let window = from..from + timers[from..].partition_point(|job| job.run_at <= end);
-            from = window.end;
-            if shape.should_align(&timers[window.clone()]) {
-                aligned += window.len();
-                windows.push(window);
-            }
-        }
-        if aligned < shape.crowd_min {
-            return;
-        }
-        for window in windows {
-            let together = &mut timers[window];
-            let Some(due) = together.last().map(|job| job.run_at) else { continue };
-            together.iter_mut().for_each(|job| Arc::make_mut(job).run_at = due);
         }
     }
 
@@ -315,6 +286,34 @@ impl ChunkShape {
             .chunk_by(|one, next| one.run_at == next.run_at)
             .all(|at_once| fits_a_chunk(at_once, self.jobs_max).0 >= self.jobs_min);
         share && !shared_anyway && together.iter().all(|job| job.expires_at().is_none())
+    }
+
+    /// Rounds up the due times of scheduled jobs so that they can share chunks. `timers` must be sorted by
+    /// due time.
+    ///
+    /// Jobs that are due close together all get the latest of their due times, but only if they could not
+    /// share a chunk otherwise (see [`ChunkShape::wait_ms`]). If any of these jobs has an expiry, none of
+    /// them is changed.
+    fn align_due_times(self, now: Timestamp, timers: &mut [Arc<Job>]) {
+        let (mut windows, mut aligned, mut from) = (Vec::new(), 0, 0);
+        while let Some(first) = timers.get(from) {
+            let wait_ms = self.wait_ms.min(first.run_at.since_ms(now) / limits::CHUNK_WAIT_PART);
+            let end = first.run_at.plus_ms(wait_ms);
+            let window = from..from + timers[from..].partition_point(|job| job.run_at <= end);
+            from = window.end;
+            if self.should_align(&timers[window.clone()]) {
+                aligned += window.len();
+                windows.push(window);
+            }
+        }
+        if aligned < self.crowd_min {
+            return;
+        }
+        for window in windows {
+            let together = &mut timers[window];
+            let Some(due) = together.last().map(|job| job.run_at) else { continue };
+            together.iter_mut().for_each(|job| Arc::make_mut(job).run_at = due);
+        }
     }
 }
 

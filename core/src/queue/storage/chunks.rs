@@ -259,6 +259,11 @@ impl Chunks {
         self.chunk_with(place).is_some()
     }
 
+    /// Whether a job that a read found in a chunk has since been deleted from that chunk.
+    pub(crate) fn is_deleted(&self, place: JobPosition, in_chunk: bool) -> bool {
+        in_chunk && !self.has(place)
+    }
+
     /// Whether the job at this position is in a chunk that has its own Bloom filter for time-based ids.
     pub(crate) fn has_own_filter(&self, place: JobPosition) -> bool {
         let chunk = self.chunk_with(place).and_then(|(key, state)| Some((state.last?, key)));

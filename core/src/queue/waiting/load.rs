@@ -228,7 +228,7 @@ impl Queue {
             Some(UnflushedState::At(newer, _)) => newer != place,
             None => false,
         };
-        moved || self.slots.contains_key(id) || self.is_deleted_from_chunk(place, in_chunk)
+        moved || self.slots.contains_key(id) || self.chunks.is_deleted(place, in_chunk)
     }
 }
 

@@ -40,9 +40,9 @@ pub const PLANTS: &[Plant] = &[
         bug: "A job that a scan found in a chunk is used although it has since been deleted from the chunk.",
         caught_by: &["no resurrection", "conservation", MODEL],
         edits: &[Edit {
-            file: "queue/waiting.rs",
-            find: "in_chunk && !self.chunks.has(place)",
-            plant: "in_chunk && !self.chunks.has(place) && !PLANTED",
+            file: "queue/storage/chunks.rs",
+            find: "in_chunk && !self.has(place)",
+            plant: "in_chunk && !self.has(place) && !PLANTED",
         }],
     },
     Plant {
@@ -81,8 +81,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &[MODEL],
         edits: &[Edit {
             file: "queue/admission/enqueue.rs",
-            find: "if aligned < shape.crowd_min {",
-            plant: "if aligned < shape.crowd_min && !PLANTED {",
+            find: "if aligned < self.crowd_min {",
+            plant: "if aligned < self.crowd_min && !PLANTED {",
         }],
     },
     Plant {
