@@ -9,6 +9,7 @@ use crate::id::JobId;
 use crate::job::{Job, JobOptions, JobSpec, JobState, Payload};
 use crate::queue::admin::RemovedJob;
 use crate::queue::command::Known;
+use crate::queue::groups::Groups;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::queue::running::leases::LeaseNo;
 use crate::store::keys::JobPosition;
@@ -59,19 +60,11 @@ impl Queue {
         } else if how == OnConflict::Reschedule {
             job.run_at = due;
         }
-        if how.changes_time() || is_timer || !self.fits_place(place, &old, &job) {
+        if how.changes_time() || is_timer || !fits_place(self.ready.groups(), place, &old, &job) {
             self.move_to_timer(place, Arc::new(job), fx);
         } else {
             self.make_ready_again(place, Arc::new(job), fx);
         }
-    }
-
-    /// Whether a ready job can stay at its position in the store after an update. The position depends on the
-    /// job's group, and sometimes on its kind.
-    fn fits_place(&self, place: JobPosition, old: &Job, job: &Job) -> bool {
-        let groups = self.ready.groups();
-        let is_plain = matches!(place, JobPosition::Ready { .. }) && !groups.takes(job);
-        job.group() == old.group() && (job.kind == old.kind || is_plain || groups.keeps_place(place, job))
     }
 
     /// Ensures that a running or retrying job never starts again, because the job `successor` replaces it. A
@@ -105,6 +98,13 @@ impl Queue {
         let (place, job) = (lease.place, Arc::clone(&lease.job));
         self.rewrite(place, &job, fx);
     }
+}
+
+/// Whether a ready job can stay at its position in the store after an update. The position depends on the
+/// job's group, and sometimes on its kind.
+fn fits_place(groups: &Groups, place: JobPosition, old: &Job, job: &Job) -> bool {
+    let is_plain = matches!(place, JobPosition::Ready { .. }) && !groups.takes(job);
+    job.group() == old.group() && (job.kind == old.kind || is_plain || groups.keeps_place(place, job))
 }
 
 /// Returns the reason to record for a running job that a newer job has replaced, or `None` if it was not

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::leases::Lease;
+use super::stats::AttemptStats;
 use crate::attempt_log::without_log;
 use crate::id::RequestId;
 use crate::job::{AttemptOutcome, AttemptRecord, DEAD_LETTER, EARLIER_RETURNS, Job, is_set_by_server};
@@ -30,33 +31,7 @@ impl Queue {
         };
         // This usually does not clone the job. Another reference exists only while the delivery is still
         // being sent.
-        self.append_attempt(Arc::make_mut(&mut lease.job), attempt);
-    }
-
-    #[inline]
-    fn append_attempt(&mut self, job: &mut Job, attempt: AttemptRecord) {
-        self.stats.record(job, &attempt);
-        let past = job.past_mut();
-        let is_used = matches!(
-            attempt.outcome,
-            AttemptOutcome::Succeeded | AttemptOutcome::Failed | AttemptOutcome::Lost
-        );
-        if is_used {
-            past.attempts = attempt.attempt;
-        }
-        if past.history.len() >= limits::ATTEMPT_HISTORY_MAX {
-            // When the history is full, drop a snoozed attempt first. A job without a handler is snoozed
-            // repeatedly, which would otherwise push its errors out of the history.
-            let least = past.history.iter().position(|record| record.outcome == AttemptOutcome::Snoozed);
-            let dropped = past.history.remove(least.unwrap_or(0));
-            if dropped.is_return() && dropped.worker.is_amqp() {
-                job.increment(EARLIER_RETURNS);
-            }
-        }
-        let past = job.past_mut();
-        // Most jobs have a single attempt, so spare capacity would waste memory.
-        past.history.reserve_exact(1);
-        past.history.push(attempt);
+        append_attempt(&mut self.stats, Arc::make_mut(&mut lease.job), attempt);
     }
 
     /// Executes [`Command::AddDead`](crate::queue::Command::AddDead). A queue that has been deleted since the
@@ -82,9 +57,34 @@ impl Queue {
         let error = failure::clip(attempt.error, limits::ERROR_BYTES_MAX);
         let reason = without_log(&error).to_owned();
         self.totals.failed += 1;
-        self.append_attempt(&mut job, AttemptRecord { error, ..attempt });
+        append_attempt(&mut self.stats, &mut job, AttemptRecord { error, ..attempt });
         fx.grows = true;
         self.store_dead(now, None, Arc::new(job), reason, fx);
         fx.reply(reply, Reply::Done(1));
     }
+}
+
+/// Adds an ended attempt to the statistics and to the history of its job.
+#[inline]
+fn append_attempt(stats: &mut AttemptStats, job: &mut Job, attempt: AttemptRecord) {
+    stats.record(job, &attempt);
+    let past = job.past_mut();
+    let is_used =
+        matches!(attempt.outcome, AttemptOutcome::Succeeded | AttemptOutcome::Failed | AttemptOutcome::Lost);
+    if is_used {
+        past.attempts = attempt.attempt;
+    }
+    if past.history.len() >= limits::ATTEMPT_HISTORY_MAX {
+        // When the history is full, drop a snoozed attempt first. A job without a handler is snoozed
+        // repeatedly, which would otherwise push its errors out of the history.
+        let least = past.history.iter().position(|record| record.outcome == AttemptOutcome::Snoozed);
+        let dropped = past.history.remove(least.unwrap_or(0));
+        if dropped.is_return() && dropped.worker.is_amqp() {
+            job.increment(EARLIER_RETURNS);
+        }
+    }
+    let past = job.past_mut();
+    // Most jobs have a single attempt, so spare capacity would waste memory.
+    past.history.reserve_exact(1);
+    past.history.push(attempt);
 }

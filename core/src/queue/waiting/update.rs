@@ -52,7 +52,7 @@ impl Queue {
                 "a worker has already received it, so only an operator or an admin can update it",
             ));
         }
-        let job = self.updated(now, old, update).map_err(refuse)?;
+        let job = updated(now, old, update, self.group_by()).map_err(refuse)?;
         if waits {
             self.check_length(Length::growth(&old.payload, &job.payload))?;
         }
@@ -68,40 +68,6 @@ impl Queue {
         self.commits.hold_deliveries();
         fx.reply(reply, Reply::Job(Box::new(self.show(&job, state))));
         Ok(())
-    }
-
-    /// Returns the changed job, or the reason why this job cannot be changed in this way.
-    fn updated(&self, now: Timestamp, old: &Job, update: &JobUpdate) -> Result<Job, &'static str> {
-        let mut job = old.clone();
-        job.priority = update.priority.unwrap_or(old.priority);
-        // A job that is already due and stays due keeps its time, and so its position.
-        if let Some(due) = update.run_at.map(|at| at.after(now)).filter(|due| old.run_at.max(*due) > now) {
-            if old.is_expired(due) {
-                return Err("it would expire before the new start time");
-            }
-            job.run_at = due;
-        }
-        if let Some(max_attempts) = update.max_attempts {
-            if max_attempts <= old.attempts() {
-                return Err("max_attempts must be greater than the number of attempts that it has used");
-            }
-            job.options.get_or_insert_default().max_attempts = Some(max_attempts);
-        }
-        let Some(payload) = &update.payload else { return Ok(job) };
-        // Handlers, AMQP properties and Faktory's fields all depend on the type of the payload.
-        if payload.mime() != old.payload.mime() {
-            return Err("the new payload must have the same content type as the current one");
-        }
-        job.payload.data = payload.data.clone();
-        if job.unique_key() != old.unique_key() {
-            return Err("the new payload would change its unique key; cancel it and enqueue a new job");
-        }
-        if let Some(path) = &self.ready.groups().group_by
-            && old.group() == old.payload.group_at(path).as_deref()
-        {
-            job.options.get_or_insert_default().set_group(payload.group_at(path));
-        }
-        Ok(job)
     }
 
     /// Stores the changed job, which was removed from `place`. `is_delayed` is true if the update has set a
@@ -163,4 +129,43 @@ impl Queue {
         self.unflushed.put(self.commits.current(), place, Arc::clone(&job));
         job
     }
+}
+
+/// Returns the changed job, or the reason why this job cannot be changed in this way.
+fn updated(
+    now: Timestamp,
+    old: &Job,
+    update: &JobUpdate,
+    group_by: Option<&str>,
+) -> Result<Job, &'static str> {
+    let mut job = old.clone();
+    job.priority = update.priority.unwrap_or(old.priority);
+    // A job that is already due and stays due keeps its time, and so its position.
+    if let Some(due) = update.run_at.map(|at| at.after(now)).filter(|due| old.run_at.max(*due) > now) {
+        if old.is_expired(due) {
+            return Err("it would expire before the new start time");
+        }
+        job.run_at = due;
+    }
+    if let Some(max_attempts) = update.max_attempts {
+        if max_attempts <= old.attempts() {
+            return Err("max_attempts must be greater than the number of attempts that it has used");
+        }
+        job.options.get_or_insert_default().max_attempts = Some(max_attempts);
+    }
+    let Some(payload) = &update.payload else { return Ok(job) };
+    // Handlers, AMQP properties and Faktory's fields all depend on the type of the payload.
+    if payload.mime() != old.payload.mime() {
+        return Err("the new payload must have the same content type as the current one");
+    }
+    job.payload.data = payload.data.clone();
+    if job.unique_key() != old.unique_key() {
+        return Err("the new payload would change its unique key; cancel it and enqueue a new job");
+    }
+    if let Some(path) = group_by
+        && old.group() == old.payload.group_at(path).as_deref()
+    {
+        job.options.get_or_insert_default().set_group(payload.group_at(path));
+    }
+    Ok(job)
 }
