@@ -314,7 +314,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         match command {
-            Command::Enqueue { reply, new } => self.enqueue(now, reply, (new, origin), fx)?,
+            Command::Enqueue { reply, new } => self.enqueue(now, reply, new, origin, fx)?,
             Command::Fetch { worker, slots } => {
                 self.fetch(now, worker, Length { jobs: slots.into(), ..Length::MAX }, fx);
             }
@@ -327,17 +327,17 @@ impl Queue {
             Command::Away { worker } => self.away(now, &worker),
             Command::Dismiss { worker } => self.dismiss(now, &worker, fx),
             Command::Lost { worker, why } => self.lost(now, &worker, &why, fx),
-            Command::Cancel { reply, id, known } => self.cancel(now, (reply, id, known), None, fx)?,
-            Command::End { reply, id, known, how } => self.cancel(now, (reply, id, known), Some(how), fx)?,
+            Command::Cancel { reply, id, known } => self.cancel(now, reply, id, known, None, fx)?,
+            Command::End { reply, id, known, how } => self.cancel(now, reply, id, known, Some(how), fx)?,
             Command::CancelUnstarted { reply, id, known } => {
                 self.cancel_unstarted(now, reply, id, known, fx)?;
             }
             Command::Retry { reply, id, known } => self.retry(now, reply, id, known, Keep, fx)?,
             Command::ResetAndRetry { reply, id, known } => self.retry(now, reply, id, known, Reset, fx)?,
             Command::Update { reply, id, known, update, only_unstarted } => {
-                self.update(now.wall, (reply, id, known), &update, only_unstarted, fx)?;
+                self.update(now.wall, reply, id, known, &update, only_unstarted, fx)?;
             }
-            Command::Step { reply, id, known, step } => self.step(now, (id, known), reply, *step, fx)?,
+            Command::Step { reply, id, known, step } => self.step(now, reply, id, known, *step, fx)?,
             Command::FindByKey { reply, key } => self.find_by_key(now.wall, reply, &key, fx),
             Command::Delete { reply, id, known } => self.delete(reply, id, known, fx)?,
             Command::Bury { reply, id, known } => self.mark_waiting_dead(now, reply, id, known, fx)?,

@@ -102,7 +102,8 @@ pub fn by_id(store: &(impl Reads + ?Sized), queue: QueueNo, lookup: &Lookup) -> 
         RecordBody::Ended(End::Deleted) => return Ok(None),
         RecordBody::Ended(how) => Ok(super::ended::ended_kinds::read_into(
             store,
-            (queue, found.0.place),
+            queue,
+            found.0.place,
             read_ids::of(lookup.id, Some(*how)),
         )?),
     };
@@ -180,7 +181,7 @@ fn trace(
         }
         let found = chunk_at(store, queue, place)?;
         let found = found.and_then(|(key, chunk)| in_chunk(key, chunk, &id));
-        if let Some(found) = found.filter(|found| found.0.place == place) {
+        if let Some(found) = found.filter(|found| found.trace.place == place) {
             return unless_deleted(store, queue, found);
         }
         // The job may have moved between the two reads. Returning `None` is safe, because only the queue that
@@ -207,18 +208,26 @@ fn trace(
     }))
 }
 
-type InChunk = (IdTrace, ChunkKey, Chunk, usize);
+/// A job that was found in a chunk.
+struct InChunk {
+    trace: IdTrace,
+    key: ChunkKey,
+    chunk: Chunk,
+    /// The index of the job in the chunk.
+    index: usize,
+}
 
 fn in_chunk(key: ChunkKey, chunk: Chunk, id: &JobId) -> Option<InChunk> {
     let index = chunk.find(id)?;
-    Some((IdTrace { id: *id, place: key.place(index), in_chunk: true }, key, chunk, index))
+    let trace = IdTrace { id: *id, place: key.place(index), in_chunk: true };
+    Some(InChunk { trace, key, chunk, index })
 }
 
 /// Returns a job that was found in a chunk, unless the chunk's bitmap marks it as deleted.
 fn unless_deleted(
     store: &(impl Reads + ?Sized),
     queue: QueueNo,
-    (trace, key, chunk, index): InChunk,
+    InChunk { trace, key, chunk, index }: InChunk,
 ) -> Result<Option<(IdTrace, RecordBody)>, ReadError> {
     let holes = store
         .get(&key.deleted_key(queue))?
@@ -327,12 +336,12 @@ pub fn scan(
             return Ok(ScanResult { stored: Vec::new(), exhausted: true });
         }
         let singles = Singles::read(store, &from, end, limit)?;
-        let Some(chunks) = keys::chunk_range(&from, end) else {
+        let Some((chunks_from, chunks_to)) = keys::chunk_range(&from, end) else {
             let exhausted = singles.next.is_none();
             let stored = singles.records.into_iter().map(|(place, record)| single(place, &record));
             return Ok(ScanResult { stored: stored.collect::<Result<_, _>>()?, exhausted });
         };
-        let chunked = Chunked::read(store, chunks, (&from, end), limit)?;
+        let chunked = Chunked::read(store, chunks_from, &chunks_to, &from, end, limit)?;
         let unknown =
             [singles.next, chunked.next].into_iter().flatten().min_by_key(|(place, _)| rank(*place));
         let found = merge(singles, chunked, unknown.map(|(place, _)| rank(place)), limit)?;
@@ -411,8 +420,10 @@ impl Chunked {
     /// Reads the chunks with keys in `from..to`, and selects their jobs with keys in `first..end`.
     fn read(
         store: &(impl Reads + ?Sized),
-        (from, to): (Bytes, Bytes),
-        (first, end): (&[u8], &[u8]),
+        from: Bytes,
+        to: &[u8],
+        first: &[u8],
+        end: &[u8],
         limit: usize,
     ) -> Result<Chunked, ReadError> {
         let from = chunk_beginning(store, first)?.unwrap_or(from);
@@ -422,7 +433,7 @@ impl Chunked {
         // The deletion bitmaps have not been read yet, so deleted jobs count towards the limit. The page may
         // therefore be short, and the next page continues from there.
         let mut jobs = 0;
-        each_pair(store, (&from, &to), |key, value| {
+        each_pair(store, (&from, to), |key, value| {
             let named = ChunkKey::from_key(key);
             let (no, key) = named.ok_or_else(|| damaged("the key of a chunk is malformed"))?;
             // Read whole chunks only, so that the next load starts at a chunk boundary.

@@ -67,7 +67,8 @@ impl Queue {
         &mut self,
         now: Now,
         reply: RequestId,
-        (mut new, origin): (NewJobs, Origin),
+        mut new: NewJobs,
+        origin: Origin,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         for (index, job) in new.jobs.iter().enumerate() {

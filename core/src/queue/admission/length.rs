@@ -171,7 +171,7 @@ impl Queue {
                 options.headers.push((DEAD_LETTER.to_owned(), String::new()));
             }
             self.drops.over_length += u64::from(!entry.job.is_dead_lettered());
-            self.end_waiting(now, entry, (JobState::Cancelled, OVER_LENGTH.to_owned()), fx);
+            self.end_waiting(now, entry, JobState::Cancelled, OVER_LENGTH.to_owned(), fx);
         }
         self.loads.set_trimming(self.length().exceeds(max).then_some(max));
     }

@@ -39,8 +39,8 @@ impl Queue {
         let Some(RemovedJob { place: Some(place), job: old }) = self.remove_job(id, known) else { return };
         let mut job = Job::clone(&old);
         let group_by = self.ready.groups().group_by.as_deref();
-        let content = (&mut job.kind, &mut job.payload, &mut **job.options.get_or_insert_with(Box::default));
-        update_content(how, content, new, group_by);
+        let options = job.options.get_or_insert_default();
+        update_content(how, &mut job.kind, &mut job.payload, options, new, group_by);
         let is_timer = matches!(place, JobPosition::Timer { .. });
         let due = new.run_at.after(now);
         // Reset the attempts only if the kind or payload has changed. An unchanged job keeps its backoff,
@@ -122,7 +122,7 @@ pub(crate) fn is_replaced_by(job: &Job, successor: JobId) -> bool {
 /// from `new`.
 pub(crate) fn update_spec(how: OnConflict, earlier: &mut JobSpec, new: &JobSpec, group_by: Option<&str>) {
     let options: &mut JobOptions = earlier.options.get_or_insert_with(Box::default);
-    update_content(how, (&mut earlier.kind, &mut earlier.payload, options), new, group_by);
+    update_content(how, &mut earlier.kind, &mut earlier.payload, options, new, group_by);
     if how.changes_time() {
         earlier.run_at = new.run_at;
     }
@@ -132,7 +132,9 @@ pub(crate) fn update_spec(how: OnConflict, earlier: &mut JobSpec, new: &JobSpec,
 /// of them are copied.
 fn update_content(
     how: OnConflict,
-    (kind, payload, options): (&mut String, &mut Payload, &mut JobOptions),
+    kind: &mut String,
+    payload: &mut Payload,
+    options: &mut JobOptions,
     new: &JobSpec,
     group_by: Option<&str>,
 ) {

@@ -201,7 +201,7 @@ impl Queue {
                 replace::update_spec(how, earlier, &new, self.ready.groups().group_by.as_deref());
                 earlier.id
             } else {
-                self.resolve_conflict(now, (key, index, job), how, &mut changes)
+                self.resolve_conflict(now, key, index, job, how, &mut changes)
             };
             match id {
                 None => _ = changes.takes.insert(key, index),
@@ -228,7 +228,9 @@ impl Queue {
     fn resolve_conflict(
         &self,
         now: Timestamp,
-        (key, index, new): (UniqueKey, usize, &JobSpec),
+        key: UniqueKey,
+        index: usize,
+        new: &JobSpec,
         how: OnConflict,
         changes: &mut KeyChanges,
     ) -> Option<JobId> {

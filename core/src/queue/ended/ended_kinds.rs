@@ -30,7 +30,8 @@ pub(crate) fn delete(queue: QueueNo, id: &JobId, fx: &mut EffectsBuilder) {
 /// Adds the header [`ENDED_KIND`] to the placeholder of an ended job, if its kind is stored.
 pub(crate) fn read_into(
     store: &(impl Reads + ?Sized),
-    (queue, entry): (QueueNo, JobPosition),
+    queue: QueueNo,
+    entry: JobPosition,
     mut job: Job,
 ) -> Result<Job, ReadError> {
     if job.id.is_derived()

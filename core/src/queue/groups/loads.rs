@@ -58,6 +58,20 @@ pub(super) struct Tail {
     loading: bool,
 }
 
+/// How a [`Tail`] is listed in the tables of the classes.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+struct TailEntry {
+    class: ClassNo,
+    /// Whether a load of the lane is scheduled.
+    wanted: bool,
+}
+
+impl Tail {
+    fn listed(&self) -> TailEntry {
+        TailEntry { class: self.class, wanted: self.wanted }
+    }
+}
+
 /// The result of a load for one lane.
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct LaneLoad {
@@ -196,7 +210,7 @@ impl Groups {
             let tails = self.tails.range((from, Bound::Unbounded)).take_while(|(lane, _)| **lane <= last);
             let mut changed = tails.filter_map(|(&lane, tail)| {
                 let listed = self.tail_entry(lane, tail, open);
-                (listed != Some((tail.class, tail.wanted))).then_some((lane, listed))
+                (listed != Some(tail.listed())).then_some((lane, listed))
             });
             let Some((lane, listed)) = changed.next() else { return };
             self.list_tail(lane, listed);
@@ -221,7 +235,7 @@ impl Groups {
 
     /// Returns the class of a lane's jobs on disk and whether to load them, or `None` if none are left. They
     /// are loaded if their group may start jobs and few of the lane's jobs are in memory.
-    fn tail_entry(&self, lane: Lane, tail: &Tail, open: bool) -> Option<(ClassNo, bool)> {
+    fn tail_entry(&self, lane: Lane, tail: &Tail, open: bool) -> Option<TailEntry> {
         let (no, priority) = lane;
         let group = self.groups.get(no);
         let held = group.map_or(0, |group| group.with_priority(priority));
@@ -235,19 +249,19 @@ impl Groups {
             // A subqueue that is not reserved for a class may hold any job, so use the default class.
             _ => self.owners.of_part.get(&no).copied().unwrap_or(PLAIN),
         };
-        (!is_over).then_some((class, wanted))
+        (!is_over).then_some(TailEntry { class, wanted })
     }
 
-    /// Updates the indexes for a lane's jobs on disk. `listed` holds their class and whether to schedule a
-    /// load. If it is `None`, the lane's entry in `tails` is removed.
-    fn list_tail(&mut self, lane: Lane, listed: Option<(ClassNo, bool)>) {
+    /// Updates the indexes for a lane's jobs on disk. If `listed` is `None`, the lane's entry in `tails` is
+    /// removed.
+    fn list_tail(&mut self, lane: Lane, listed: Option<TailEntry>) {
         let Some(tail) = self.tails.get_mut(&lane) else { return };
-        let before = (tail.class, tail.wanted);
+        let before = tail.listed();
         if listed == Some(before) {
             return;
         }
         let place = (lane.1, tail.cohort, lane.0);
-        if let Some(class) = self.classes.get_mut(before.0) {
+        if let Some(class) = self.classes.get_mut(before.class) {
             class.tails -= 1;
             class.wanted.remove(&place);
         }
@@ -257,7 +271,7 @@ impl Groups {
                 self.groups_on_disk -= usize::from(is_named(lane.0) && !self.has_tail(lane.0));
                 self.release(lane.0);
             }
-            Some((no, wanted)) => {
+            Some(TailEntry { class: no, wanted }) => {
                 (tail.class, tail.wanted) = (no, wanted);
                 if let Some(class) = self.classes.get_mut(no) {
                     class.tails += 1;
@@ -266,7 +280,7 @@ impl Groups {
                 self.classes.reindex(no);
             }
         }
-        self.classes.reindex(before.0);
+        self.classes.reindex(before.class);
     }
 
     /// Returns the class to load next, the priority of that load, and whether the class has a job in memory

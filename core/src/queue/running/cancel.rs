@@ -30,7 +30,9 @@ impl Queue {
     pub(crate) fn cancel(
         &mut self,
         now: Now,
-        (reply, id, known): (RequestId, JobId, Known),
+        reply: RequestId,
+        id: JobId,
+        known: Known,
         ending: Option<Ending>,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
@@ -60,7 +62,7 @@ impl Queue {
                 let (job, state) = match on_cancel {
                     Some(_) => (self.wake_to_compensate(now, place, job, fx), JobState::Ready),
                     _ if state == JobState::Dead => {
-                        (self.cancel_dead(now, (place, job), ending, fx), JobState::Cancelled)
+                        (self.cancel_dead(now, place, job, ending, fx), JobState::Cancelled)
                     }
                     _ => {
                         let reason = "cancelled on request".to_owned();
@@ -109,7 +111,8 @@ impl Queue {
     fn cancel_dead(
         &mut self,
         now: Now,
-        (place, mut job): (JobPosition, Arc<Job>),
+        place: JobPosition,
+        mut job: Arc<Job>,
         ending: Option<Ending>,
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
@@ -165,6 +168,6 @@ impl Queue {
             let advice = "a worker has already received it, so only an operator or an admin can cancel it";
             return Err(Refusal::WrongState { id, state: job.state, advice });
         }
-        self.cancel(now, (reply, id, known), None, fx)
+        self.cancel(now, reply, id, known, None, fx)
     }
 }

@@ -57,7 +57,7 @@ impl Queue {
                         lease_batch = self.leases.next_token(self.config.epoch);
                     }
                     bytes_left = bytes_left.saturating_sub(entry.job.weight() as u64);
-                    jobs.push(self.lease(now, (worker, permit), entry, lease_batch));
+                    jobs.push(self.lease(now, worker, permit, entry, lease_batch));
                 }
             }
         }
@@ -85,7 +85,8 @@ impl Queue {
     fn lease(
         &mut self,
         now: Now,
-        (worker, suspect): (WorkerId, Option<Box<SuspectPermit>>),
+        worker: WorkerId,
+        suspect: Option<Box<SuspectPermit>>,
         entry: WaitingJob,
         lease_batch: Token,
     ) -> LeasedJob {

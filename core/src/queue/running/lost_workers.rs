@@ -14,6 +14,15 @@ use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::time::{Mono, Now};
 use crate::wire::{Token, Verdict};
 
+/// Whether another job of this queue may have caused the loss of a job's worker.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Blame {
+    /// The job ran alone, or the cause of the loss is known.
+    Sole,
+    /// The worker ran other jobs of the queue too.
+    Shared,
+}
+
 impl Queue {
     pub(crate) fn renew(&mut self, now: Now, worker: &WorkerId, fx: &mut EffectsBuilder) {
         self.leases.set_deadline(worker, now.mono.plus_ms(self.config.lease_ms));
@@ -53,7 +62,7 @@ impl Queue {
         let held = self.leases.held_by(worker).into_iter().filter(|(_, lease)| lease.job.runs_at_most_once());
         for id in held.map(|(_, lease)| lease.job.id).collect::<Vec<_>>() {
             self.split_batch(fx);
-            self.lose(now, &id, ("its access token has expired or was revoked", false), fx);
+            self.lose(now, &id, "its access token has expired or was revoked", Blame::Sole, fx);
         }
     }
 
@@ -75,9 +84,10 @@ impl Queue {
 
     fn end_leases_of(&mut self, now: Now, worker: &WorkerId, why: &str, fx: &mut EffectsBuilder) {
         let held = self.leases.jobs_of(worker);
+        let blame = if held.len() > 1 { Blame::Shared } else { Blame::Sole };
         for id in &held {
             self.split_batch(fx);
-            self.lose(now, id, (why, held.len() > 1), fx);
+            self.lose(now, id, why, blame, fx);
         }
     }
 
@@ -135,8 +145,8 @@ impl Queue {
         }
     }
 
-    /// Ends the lease of a job whose worker was lost. `has_neighbours` says that it ran other jobs too.
-    fn lose(&mut self, now: Now, id: &JobId, (why, has_neighbours): (&str, bool), fx: &mut EffectsBuilder) {
+    /// Ends the lease of a job whose worker was lost.
+    fn lose(&mut self, now: Now, id: &JobId, why: &str, blame: Blame, fx: &mut EffectsBuilder) {
         let Some(mut lease) = self.end_lease(id, fx) else { return };
         fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id: *id, token: lease.token });
         self.totals.failed += 1;
@@ -146,7 +156,7 @@ impl Queue {
         // `redeliver` that still counts, because nothing else would end a job that crashes the server's
         // machine.
         let is_crash = (!lease.recovered || redeliver) && !lease.is_stopping && !is_in_doubt;
-        let is_spared = is_crash && has_neighbours && may_be_spared(&lease.job);
+        let is_spared = is_crash && blame == Blame::Shared && may_be_spared(&lease.job);
         let is_free = redeliver || is_in_doubt || is_spared;
         let note = match is_free {
             true if redeliver => "; no attempt was used",

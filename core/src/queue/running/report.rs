@@ -305,14 +305,15 @@ impl Queue {
     /// Ends an expired job that was already removed from its window.
     pub(crate) fn end_expired(&mut self, now: Now, entry: WaitingJob, fx: &mut EffectsBuilder) {
         let reason = expiry_reason(&entry.job);
-        self.end_waiting(now, entry, (JobState::Expired, reason), fx);
+        self.end_waiting(now, entry, JobState::Expired, reason, fx);
     }
 
     pub(crate) fn end_waiting(
         &mut self,
         now: Now,
         entry: WaitingJob,
-        (state, reason): (JobState, String),
+        state: JobState,
+        reason: String,
         fx: &mut EffectsBuilder,
     ) {
         self.expiries.unwatch(&entry);

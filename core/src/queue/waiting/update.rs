@@ -27,10 +27,13 @@ use crate::store::keys::JobPosition;
 use crate::time::Timestamp;
 
 impl Queue {
+    #[expect(clippy::too_many_arguments, reason = "five of them are the fields of `Command::Update`")]
     pub(crate) fn update(
         &mut self,
         now: Timestamp,
-        (reply, id, known): (RequestId, JobId, Known),
+        reply: RequestId,
+        id: JobId,
+        known: Known,
         update: &JobUpdate,
         only_unstarted: bool,
         fx: &mut EffectsBuilder,
@@ -82,7 +85,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> (Arc<Job>, JobState) {
         if let JobPosition::Dead { .. } = place {
-            return (self.put_back_dead(now, (place, old), job, fx), JobState::Dead);
+            return (self.put_back_dead(now, place, old, job, fx), JobState::Dead);
         }
         let is_timer = matches!(place, JobPosition::Timer { .. });
         let has_same_group = job.group() == old.group();
@@ -115,7 +118,8 @@ impl Queue {
     fn put_back_dead(
         &mut self,
         now: Timestamp,
-        (from, old): (JobPosition, &Job),
+        from: JobPosition,
+        old: &Job,
         job: Job,
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
