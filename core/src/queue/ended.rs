@@ -12,7 +12,7 @@ pub(super) mod workflow_ends;
 use std::sync::Arc;
 
 use self::finished::{FinishedJobs, state_of};
-use self::history::History;
+use self::history::{History, StoredSize};
 use self::kept::KeptJobs;
 use self::removal::end_of;
 use super::command::Known;
@@ -46,7 +46,7 @@ impl EndedJobs {
     /// Counts a job that ends now and is stored at `place`. `step_bytes` is the size of its steps.
     pub(super) fn add(&mut self, place: JobPosition, job: &Job, step_bytes: u64, now: Timestamp) {
         match (place.as_history(), place) {
-            (Some((state, _)), _) => self.history.add(state, (record_bytes(job), step_bytes), now),
+            (Some((state, _)), _) => self.history.add(state, StoredSize::of(job, step_bytes), now),
             (None, JobPosition::Kept { until, .. }) => self.kept.add(state_of(job), until, record_bytes(job)),
             (None, _) => {}
         }
@@ -58,7 +58,7 @@ impl EndedJobs {
     /// Stops counting the job at `place`, because it is deleted or retried.
     pub(super) fn remove(&mut self, place: JobPosition, job: &Job, step_bytes: u64) {
         match place.as_history() {
-            Some(position) => self.history.remove(position, (record_bytes(job), step_bytes)),
+            Some((state, seq)) => self.history.remove(state, seq, StoredSize::of(job, step_bytes)),
             None => self.kept.remove(state_of(job), record_bytes(job)),
         }
     }
@@ -71,7 +71,9 @@ impl EndedJobs {
         step_bytes: u64,
     ) -> Result<(), BadRecord> {
         match (place.as_history(), place) {
-            (Some((state, _)), _) => self.history.recover(state, (record.len(), step_bytes)),
+            (Some((state, _)), _) => {
+                self.history.recover(state, StoredSize { record: record.len(), steps: step_bytes });
+            }
             (None, JobPosition::Kept { until, .. }) => {
                 self.kept.add(state_of(&decode_job(record)?), until, record.len());
             }

@@ -21,11 +21,11 @@ pub(crate) mod read;
 use std::sync::Arc;
 
 use self::lists::Fate;
-pub(crate) use self::lists::History;
+pub(crate) use self::lists::{History, StoredSize};
 pub use self::preview::RetentionPreview;
 use super::EndedJobs;
 use super::removal::end_of;
-use crate::job::{BadRecord, Job, JobState, dead_letter, record_bytes};
+use crate::job::{BadRecord, Job, JobState, dead_letter};
 use crate::limits;
 use crate::queue::admission::unique;
 use crate::queue::command::Stored;
@@ -168,11 +168,12 @@ impl Queue {
                 continue;
             };
             if !self.is_stale_record(&job.id, place, in_chunk) {
-                let facts = self.end_and_protection(&job, state, now);
-                match self.ended.history.fate(&mut scan, state, facts, now) {
+                let ended_at = end_time(&job, now);
+                let is_protected = self.is_protected(&job, state, ended_at, now);
+                match self.ended.history.fate(&mut scan, state, ended_at, is_protected, now) {
                     Fate::NotDue => continue,
                     Fate::Skipped => {
-                        self.ended.history.skip(state, (record_bytes(&job), self.steps.sizes.of(&job)), now);
+                        self.ended.history.skip(state, StoredSize::of(&job, self.steps.sizes.of(&job)), now);
                     }
                     Fate::Deleted => self.delete_from_history(place, state, job, fx),
                 }
@@ -196,11 +197,6 @@ impl Queue {
         self.ended.history.wait_for(self.commits.current());
     }
 
-    fn end_and_protection(&self, job: &Job, state: JobState, now: Timestamp) -> (Timestamp, bool) {
-        let ended_at = job.past.as_ref().and_then(|past| past.ended).map_or(now, |(_, at)| at);
-        (ended_at, self.is_protected(job, state, ended_at, now))
-    }
-
     /// Whether deleting a job now would break another guarantee. The job may have its own retention time,
     /// hold its unique key for a fixed time, block an ordered group, or be a dead letter that has yet to be
     /// forwarded.
@@ -209,6 +205,11 @@ impl Queue {
             || unique::held_ms(job, now).is_some_and(|ms| ms > 0)
             || state == JobState::Dead && (job.is_dead_lettered() || dead_letter::blocks_group(self, job))
     }
+}
+
+/// Returns when a job has ended, or `now` if its record does not say.
+fn end_time(job: &Job, now: Timestamp) -> Timestamp {
+    job.past.as_ref().and_then(|past| past.ended).map_or(now, |(_, at)| at)
 }
 
 fn own_retention_ms(job: &Job) -> Option<u64> {

@@ -1,6 +1,6 @@
 //! Counts the jobs in a queue's history, and decides when and where to scan for jobs to delete.
 
-use crate::job::JobState;
+use crate::job::{Job, JobState, record_bytes};
 use crate::limits;
 use crate::queue::admission::size::KEY_BYTES;
 use crate::queue::{LoadFrom, Ticket};
@@ -16,6 +16,19 @@ const RECHECK_MS: u64 = 600_000;
 /// The number of bytes that the first page of a scan reads. It is small because a slow queue has only one or
 /// two jobs to delete. The size doubles with each further page.
 const FIRST_PAGE_BYTES: usize = 1024;
+
+/// The size of one stored job, in bytes.
+#[derive(Debug, Clone, Copy)]
+pub(crate) struct StoredSize {
+    pub(crate) record: usize,
+    pub(crate) steps: u64,
+}
+
+impl StoredSize {
+    pub(crate) fn of(job: &Job, steps: u64) -> StoredSize {
+        StoredSize { record: record_bytes(job), steps }
+    }
+}
 
 /// The stored jobs of one final state.
 #[derive(Debug, Clone, Default)]
@@ -138,9 +151,9 @@ impl History {
         self.lists.iter().map(|list| list.bytes).sum()
     }
 
-    /// Returns what a job with a record and steps of these sizes counts against the size limit.
-    fn counted(&self, (record_bytes, step_bytes): (usize, u64)) -> u64 {
-        record_bytes as u64 + KEY_BYTES + if self.counts_steps { step_bytes } else { 0 }
+    /// Returns how many bytes of a job count against the size limit.
+    fn counted(&self, size: StoredSize) -> u64 {
+        size.record as u64 + KEY_BYTES + if self.counts_steps { size.steps } else { 0 }
     }
 
     /// Counts a signal of `new` bytes that a dead job gets in place of one of `old` bytes.
@@ -169,17 +182,17 @@ impl History {
     }
 
     /// Counts a job that was found during recovery.
-    pub(crate) fn recover(&mut self, state: JobState, (record_bytes, step_bytes): (usize, u64)) {
+    pub(crate) fn recover(&mut self, state: JobState, size: StoredSize) {
         let list = &mut self.lists[index(state)];
-        list.step_bytes += step_bytes;
+        list.step_bytes += size.steps;
         list.jobs += 1;
-        list.bytes += record_bytes as u64 + KEY_BYTES;
+        list.bytes += size.record as u64 + KEY_BYTES;
     }
 
     /// Counts a job that ends now.
-    pub(crate) fn add(&mut self, state: JobState, size: (usize, u64), now: Timestamp) {
+    pub(crate) fn add(&mut self, state: JobState, size: StoredSize, now: Timestamp) {
         self.recover(state, size);
-        self.added_bytes = self.added_bytes.saturating_add(size.0);
+        self.added_bytes = self.added_bytes.saturating_add(size.record);
         let expiry = self.expiry(state, now);
         let list = &mut self.lists[index(state)];
         list.scan_at = earlier(list.scan_at, expiry);
@@ -187,15 +200,15 @@ impl History {
     }
 
     /// Stops counting a job, because it is deleted or retried.
-    pub(crate) fn remove(&mut self, (state, seq): (JobState, u64), size: (usize, u64)) {
-        let ((record_bytes, step_bytes), counted) = (size, self.counted(size));
+    pub(crate) fn remove(&mut self, state: JobState, seq: u64, size: StoredSize) {
+        let counted = self.counted(size);
         let list = &mut self.lists[index(state)];
         if seq < list.from {
             list.skipped_bytes = list.skipped_bytes.saturating_sub(counted);
         }
-        list.step_bytes = list.step_bytes.saturating_sub(step_bytes);
+        list.step_bytes = list.step_bytes.saturating_sub(size.steps);
         list.jobs = list.jobs.saturating_sub(1);
-        list.bytes = list.bytes.saturating_sub(record_bytes as u64 + KEY_BYTES);
+        list.bytes = list.bytes.saturating_sub(size.record as u64 + KEY_BYTES);
     }
 
     /// Schedules a scan of all lists from their beginning, after recovery or a change of the retention.
@@ -299,7 +312,8 @@ impl History {
         &mut self,
         scan: &mut Scan,
         state: JobState,
-        (ended_at, is_protected): (Timestamp, bool),
+        ended_at: Timestamp,
+        is_protected: bool,
         now: Timestamp,
     ) -> Fate {
         let expiry = self.expiry(state, ended_at);
@@ -315,7 +329,7 @@ impl History {
     }
 
     /// Records that a job stays although the scan continues after it.
-    pub(super) fn skip(&mut self, state: JobState, size: (usize, u64), now: Timestamp) {
+    pub(super) fn skip(&mut self, state: JobState, size: StoredSize, now: Timestamp) {
         let counted = self.counted(size);
         let list = &mut self.lists[index(state)];
         list.skipped_bytes += counted;

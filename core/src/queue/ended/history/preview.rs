@@ -1,7 +1,8 @@
 //! Finds the jobs that another retention would delete, by running its scans on a copy of the lists.
 
 use super::lists::{Fate, History};
-use crate::job::{JobState, record_bytes};
+use super::{StoredSize, end_time};
+use crate::job::JobState;
 use crate::queue::read::ScanResult;
 use crate::queue::{LoadFrom, Queue, Stored, Ticket};
 use crate::requests::{JobView, Retention, RetentionChange};
@@ -50,12 +51,14 @@ impl Queue {
             let Some((state, seq)) = place.as_history().filter(|(state, _)| scan.reads(*state)) else {
                 continue;
             };
-            let size = (record_bytes(&job), self.steps.sizes.of(&job));
-            match history.fate(&mut scan, state, self.end_and_protection(&job, state, now), now) {
+            let size = StoredSize::of(&job, self.steps.sizes.of(&job));
+            let ended_at = end_time(&job, now);
+            let is_protected = self.is_protected(&job, state, ended_at, now);
+            match history.fate(&mut scan, state, ended_at, is_protected, now) {
                 Fate::NotDue => continue,
                 Fate::Skipped => history.skip(state, size, now),
                 Fate::Deleted => {
-                    history.remove((state, seq), size);
+                    history.remove(state, seq, size);
                     deleted.push(self.show(&job, state));
                 }
             }
