@@ -11,13 +11,14 @@ mod waits;
 
 use std::sync::Arc;
 
+use self::signals::SignalTarget;
 use self::step_records::Records;
 use super::JobWarning;
 use super::admission::shortage::{Deliverable, Shortage};
 use super::command::Known;
 use super::effect::{QueueOutput, Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
-use crate::id::{JobId, RequestId, WorkerId};
+use crate::id::{JobId, RequestId};
 use crate::job::{EARLY_SIGNALS, Job, JobState, LATE_CALLS, OnCancel, Payload, STEP_ORDER, Stepping};
 use crate::requests::calls::{CheckedWaits, OpenWait, StepSaved};
 use crate::requests::{Forgotten, StepKind, StepState};
@@ -36,14 +37,15 @@ impl Queue {
     pub(super) fn step(
         &mut self,
         now: Now,
-        (id, known): (JobId, Known),
         reply: RequestId,
+        id: JobId,
+        known: Known,
         mut step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         let answer = match step.call.take() {
-            Some(call) => self.step_call(now, (id, known), call, step, fx)?,
-            None => self.step_action(now, (id, known), step, fx)?,
+            Some(call) => self.step_call(now, id, known, call, step, fx)?,
+            None => self.step_action(now, id, known, step, fx)?,
         };
         fx.reply(reply, answer);
         Ok(())
@@ -52,7 +54,8 @@ impl Queue {
     fn step_call(
         &mut self,
         now: Now,
-        (id, known): (JobId, Known),
+        id: JobId,
+        known: Known,
         call: StepCall,
         step: StepCommand,
         fx: &mut EffectsBuilder,
@@ -64,9 +67,9 @@ impl Queue {
                 Reply::Done(1)
             }
             StepCall::Waits { token, waits, may_suspend } => {
-                let records = self.begin_step((id, token), step.stored, step.not_before, fx)?;
+                let records = self.begin_step(id, token, step.stored, step.not_before, fx)?;
                 let ended = match may_suspend {
-                    true => self.wait_for_any(now, &records, (&waits, &step.options), fx),
+                    true => self.wait_for_any(now, &records, &waits, &step.options, fx),
                     false => {
                         self.mark_running(&id, fx);
                         Ok(self.check_waits(now.wall, &records, &waits, fx).0)
@@ -75,33 +78,34 @@ impl Queue {
                 let cancelled = self.is_cancel_requested(&id);
                 ended.map_or_else(|stop| stop, |ended| Reply::of_call(&CheckedWaits { ended, cancelled }))
             }
-            StepCall::Late => Reply::Done(self.wake_for_late_call(now, (id, known), &step.name, fx)?.into()),
+            StepCall::Late => Reply::Done(self.wake_for_late_call(now, id, known, &step.name, fx)?.into()),
         })
     }
 
     fn step_action(
         &mut self,
         now: Now,
-        (id, known): (JobId, Known),
+        id: JobId,
+        known: Known,
         step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<Reply, Refusal> {
         let StepCommand { name, action, stored, options, not_before, .. } = step;
         Ok(match action {
             StepAction::Save(token, value) => {
-                let records = self.begin_step((id, token), stored, not_before, fx)?;
-                self.save(now, (&records, &name), value, None, &options, fx)
+                let records = self.begin_step(id, token, stored, not_before, fx)?;
+                self.save(now, &records, &name, value, None, &options, fx)
             }
             StepAction::SaveAndForget(token, value, forgotten) => {
-                let records = self.begin_step((id, token), stored, not_before, fx)?;
-                self.save(now, (&records, &name), value, Some(&forgotten), &options, fx)
+                let records = self.begin_step(id, token, stored, not_before, fx)?;
+                self.save(now, &records, &name, value, Some(&forgotten), &options, fx)
             }
             StepAction::Wait { token, timeout_ms } => {
-                let records = self.begin_step((id, token), stored, not_before, fx)?;
+                let records = self.begin_step(id, token, stored, not_before, fx)?;
                 self.wait(now, &records, OpenWait::new(name, Vec::new(), timeout_ms), fx)
             }
             StepAction::WaitForFirst { token, timeout_ms, signals } => {
-                let records = self.begin_step((id, token), stored, not_before, fx)?;
+                let records = self.begin_step(id, token, stored, not_before, fx)?;
                 self.wait(now, &records, OpenWait::new(name, signals, timeout_ms), fx)
             }
             StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(NOT_RUNNING),
@@ -115,19 +119,21 @@ impl Queue {
             }
             StepAction::Signal { value, .. } => {
                 let records = self.records_for_signal(&id, &known, stored)?;
-                Reply::Done(self.single_signal(now, known, (&records, &name), value, &options, fx)?.into())
+                let target = SignalTarget { known, records: &records, name: &name };
+                Reply::Done(self.single_signal(now, target, value, &options, fx)?.into())
             }
             StepAction::Append { value, key } => {
                 let records = self.records_for_signal(&id, &known, stored)?;
-                Reply::Done(self.append_signal(now, known, (&records, &name), (value, key), fx)?)
+                let target = SignalTarget { known, records: &records, name: &name };
+                Reply::Done(self.append_signal(now, target, value, key, fx)?)
             }
             StepAction::Replace(value) => {
                 let records = self.records_for_signal(&id, &known, stored)?;
-                self.replace_signal(&known, (&records, &name), value, fx)?
+                self.replace_signal(&known, &records, &name, value, fx)?
             }
             StepAction::Reset(kind) => {
                 let records = self.records_for_signal(&id, &known, stored)?;
-                self.reset_step(now, known, (&records, &name), kind, fx)?
+                self.reset_step(now, known, &records, &name, kind, fx)?
             }
         })
     }
@@ -149,7 +155,8 @@ impl Queue {
     /// held.
     fn begin_step(
         &mut self,
-        (id, token): (JobId, Token),
+        id: JobId,
+        token: Token,
         stored: StoredSteps,
         not_before: Option<Timestamp>,
         fx: &mut EffectsBuilder,
@@ -179,10 +186,14 @@ impl Queue {
         Ok(records)
     }
 
+    /// Saves the value of a step. `forgotten` has the steps and waits to delete, if the step ends a turn of a
+    /// loop.
+    #[expect(clippy::too_many_arguments, reason = "they are the parts of one request")]
     fn save(
         &mut self,
         now: Now,
-        (records, name): (&Records, &str),
+        records: &Records,
+        name: &str,
         value: Payload,
         forgotten: Option<&Forgotten>,
         options: &StepOptions,
@@ -274,8 +285,8 @@ impl Queue {
 
     fn wake_on_cancel(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Reply {
         // A job that was cancelled before it asked will not be woken, so it must not begin its steps.
-        if let Some(lease) = self.lease_of(&id).filter(|lease| lease.cancel) {
-            return self.interrupt(now, id, (lease.worker, lease.token), Verdict::Released, fx);
+        if self.lease_of(&id).is_some_and(|lease| lease.cancel) {
+            return self.interrupt(now, id, Verdict::Released, fx);
         }
         if self.lease_of(&id).is_some_and(|lease| lease.job.on_cancel().is_none()) {
             fx.writes.push(Feature::Compensation.marker());
@@ -295,8 +306,7 @@ impl Queue {
 
     /// Ends the run of a job that was cancelled meanwhile. Returns the reply that stops its handler.
     fn yield_to_cancellation(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
-        let lease = self.lease_of(&id).filter(|_| self.is_cancel_requested(&id))?;
-        Some(self.interrupt(now, id, (lease.worker, lease.token), Verdict::Released, fx))
+        self.is_cancel_requested(&id).then(|| self.interrupt(now, id, Verdict::Released, fx))
     }
 
     fn is_cancel_requested(&self, id: &JobId) -> bool {
@@ -307,8 +317,8 @@ impl Queue {
     /// Returns the reply that stops its handler.
     fn release_without_room(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Option<Reply> {
         let lease = self.lease_of(&id).filter(|_| self.deliverable() != Deliverable::All)?;
-        let (job, holder) = (Arc::clone(&lease.job), (lease.worker, lease.token));
-        (!self.lets_continue(&job)).then(|| self.interrupt(now, id, holder, Verdict::Released, fx))
+        let job = Arc::clone(&lease.job);
+        (!self.lets_continue(&job)).then(|| self.interrupt(now, id, Verdict::Released, fx))
     }
 
     /// Delays a parent without using an attempt, if the store has no room for its children. It has stored
@@ -320,21 +330,16 @@ impl Queue {
         bytes: u64,
         fx: &mut EffectsBuilder,
     ) -> Option<Reply> {
-        let lease = self.lease_of(&id)?;
-        let (holder, step_bytes) = ((lease.worker, lease.token), self.steps.sizes.of(&lease.job));
+        let step_bytes = self.steps.sizes.of(&self.lease_of(&id)?.job);
         let verdict = Verdict::Snooze { ms: PARENT_DELAY_MS };
-        (!self.admits_children(step_bytes, bytes)).then(|| self.interrupt(now, id, holder, verdict, fx))
+        (!self.admits_children(step_bytes, bytes)).then(|| self.interrupt(now, id, verdict, fx))
     }
 
-    fn interrupt(
-        &mut self,
-        now: Now,
-        id: JobId,
-        (worker, token): (WorkerId, Token),
-        verdict: Verdict,
-        fx: &mut EffectsBuilder,
-    ) -> Reply {
-        fx.now(QueueOutput::LeaseEnded { worker, id, token });
+    /// Ends the run of a job with `verdict`, and returns the reply that stops its handler.
+    fn interrupt(&mut self, now: Now, id: JobId, verdict: Verdict, fx: &mut EffectsBuilder) -> Reply {
+        if let Some(lease) = self.lease_of(&id) {
+            fx.now(QueueOutput::LeaseEnded { worker: lease.worker, id, token: lease.token });
+        }
         self.end_attempt(now, &id, verdict, fx);
         Reply::Refused(Refusal::StaleLease(id))
     }

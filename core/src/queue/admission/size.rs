@@ -118,8 +118,8 @@ impl StepSizes {
     }
 
     /// Counts a step of `new` bytes that replaces one of `old` bytes.
-    pub(crate) fn put(&mut self, (id, enqueued_at): (JobId, Timestamp), name: &[u8], old: u64, new: u64) {
-        let steps = self.by_job.entry(self.key(id, enqueued_at)).or_default();
+    pub(crate) fn put(&mut self, owner: StepOwner, name: &[u8], old: u64, new: u64) {
+        let steps = self.by_job.entry(self.key(owner.job, owner.enqueued_at)).or_default();
         let old = old.min(steps.bytes);
         steps.bytes = steps.bytes - old + new;
         steps.names |= StepSizes::name_bits(name);

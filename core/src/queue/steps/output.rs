@@ -54,7 +54,7 @@ impl Queue {
                 .flatten()
         };
         if let Some((offset, JobProgress { percent, message, data })) = progress {
-            self.set_progress((id, token), offset, JobProgress::new(percent, message, data));
+            self.set_progress(id, token, offset, JobProgress::new(percent, message, data));
             self.announce_output(
                 id,
                 if fx.writes.is_empty() { self.commits.last() } else { self.commits.current() },
@@ -64,12 +64,12 @@ impl Queue {
 
     pub(crate) fn progress(&mut self, id: JobId, token: Token, percent: u8, message: String) {
         let offset = self.head_of(&id).map_or(0, OutputHead::end);
-        self.set_progress((id, token), offset, JobProgress::new(percent, message, None));
+        self.set_progress(id, token, offset, JobProgress::new(percent, message, None));
         self.announce_output(id, self.commits.last());
     }
 
     /// Changes the job only in memory. It is written anyway when the run ends.
-    fn set_progress(&mut self, (id, token): (JobId, Token), offset: u64, progress: JobProgress) {
+    fn set_progress(&mut self, id: JobId, token: Token, offset: u64, progress: JobProgress) {
         let Some(lease) = self.lease_with_token(&id, token) else { return };
         let options = Arc::make_mut(&mut lease.job).options.get_or_insert_default();
         options.set_header(PROGRESS, write_progress(offset, &progress));
@@ -115,7 +115,7 @@ impl Queue {
             let (key, value) = (owner.key(&name), chunk.to_bytes());
             // No command reads a chunk, so its own name stays out of the job's filter.
             let (name, bytes) = (names::OUTPUT_HEAD.as_bytes(), (key.len() + value.len()) as u64);
-            self.steps.sizes.put((owner.job, owner.enqueued_at), name, 0, bytes);
+            self.steps.sizes.put(owner, name, 0, bytes);
             fx.put(key, value);
         }
         self.lease_with_token(&owner.job, run.token)?.reported.get_or_insert_default().head = Some(head);

@@ -26,6 +26,15 @@ struct LoopPosition {
     done: bool,
 }
 
+/// The job and the name to which a signal is sent.
+pub(crate) struct SignalTarget<'a> {
+    /// The job as it was read from the store, if it is not in memory.
+    pub(super) known: Known,
+    pub(super) records: &'a Records,
+    /// The name of the signal, or of its series.
+    pub(super) name: &'a str,
+}
+
 impl Queue {
     /// Returns a job that may be in memory or only in the store, and its state.
     pub(crate) fn job_anywhere<'a>(
@@ -54,8 +63,7 @@ impl Queue {
     pub(crate) fn single_signal(
         &mut self,
         now: Now,
-        known: Known,
-        (records, name): (&Records, &str),
+        SignalTarget { known, records, name }: SignalTarget<'_>,
         value: Payload,
         options: &StepOptions,
         fx: &mut EffectsBuilder,
@@ -81,7 +89,8 @@ impl Queue {
             });
         }
         let may_run_again = job.has_steps() && (!state.is_final() || state == JobState::Dead);
-        let is_new = self.signal(now, known, (records, name), value, options.turn.is_some(), fx)?;
+        let is_new =
+            self.signal(now, SignalTarget { known, records, name }, value, options.turn.is_some(), fx)?;
         // A duplicate needs its receipt too, because its repetition could reach the next turn.
         if let Some(receipt) = receipt.filter(|_| is_new || may_run_again) {
             self.put_step(records, &receipt, StepRecord::new(StepState::Saved, None, now.wall), fx);
@@ -93,8 +102,7 @@ impl Queue {
     fn signal(
         &mut self,
         now: Now,
-        known: Known,
-        (records, name): (&Records, &str),
+        SignalTarget { known, records, name }: SignalTarget<'_>,
         mut value: Payload,
         is_for_turn: bool,
         fx: &mut EffectsBuilder,
@@ -127,7 +135,7 @@ impl Queue {
         if state == JobState::Running {
             self.mark_running(&id, fx);
         } else if ended.is_some() || !job.has_steps() {
-            self.mark_waiting(now, (id, known), ended.map(|(wait, _)| &**wait), fx)?;
+            self.mark_waiting(now, id, known, ended.map(|(wait, _)| &**wait), fx)?;
         }
         let at = self.steps.time_of_signal(id, now.wall);
         let signal = StepRecord::new(StepState::Signalled, Some(value), at);
@@ -140,9 +148,9 @@ impl Queue {
     pub(crate) fn append_signal(
         &mut self,
         now: Now,
-        known: Known,
-        (records, series): (&Records, &str),
-        (value, key): (Payload, Option<String>),
+        SignalTarget { known, records, name: series }: SignalTarget<'_>,
+        value: Payload,
+        key: Option<String>,
         fx: &mut EffectsBuilder,
     ) -> Result<u64, Refusal> {
         let (counter, receipt) = (names::counter(series), key.map(|key| names::receipt(series, &key)));
@@ -159,7 +167,7 @@ impl Queue {
             return Err(Refusal::WrongState { id: job.id, state, advice });
         }
         let (_, name) = names::next_in(series, self.steps.step_record(records, &counter));
-        let is_new = self.signal(now, known, (records, &name), value, false, fx)?;
+        let is_new = self.signal(now, SignalTarget { known, records, name: &name }, value, false, fx)?;
         self.count_in_series(now, records, &name, fx);
         if let Some(receipt) = receipt.filter(|_| is_new) {
             self.put_step(records, &receipt, StepRecord::new(StepState::Saved, None, now.wall), fx);
@@ -186,7 +194,8 @@ impl Queue {
     pub(crate) fn replace_signal(
         &mut self,
         known: &Known,
-        (records, name): (&Records, &str),
+        records: &Records,
+        name: &str,
         value: Payload,
         fx: &mut EffectsBuilder,
     ) -> Result<Reply, Refusal> {
@@ -211,7 +220,8 @@ impl Queue {
         &mut self,
         now: Now,
         known: Known,
-        (records, name): (&Records, &str),
+        records: &Records,
+        name: &str,
         kind: StepKind,
         fx: &mut EffectsBuilder,
     ) -> Result<Reply, Refusal> {
@@ -236,7 +246,7 @@ impl Queue {
             && state != JobState::Dead
             && open_waits(job).iter().any(|(wait, _)| wait == name)
         {
-            self.mark_waiting(now, (id, known), Some(name), fx)?;
+            self.mark_waiting(now, id, known, Some(name), fx)?;
         }
         self.delete_step(records, name, kind, fx);
         Ok(Reply::Done(1))
@@ -246,7 +256,8 @@ impl Queue {
     pub(super) fn wake_for_late_call(
         &mut self,
         now: Now,
-        (id, known): (JobId, Known),
+        id: JobId,
+        known: Known,
         name: &str,
         fx: &mut EffectsBuilder,
     ) -> Result<bool, Refusal> {
@@ -268,7 +279,8 @@ impl Queue {
     fn mark_waiting(
         &mut self,
         now: Now,
-        (id, known): (JobId, Known),
+        id: JobId,
+        known: Known,
         ended: Option<&str>,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {

@@ -201,7 +201,7 @@ impl Queue {
         let size = |value: Option<&Bytes>| value.map_or(0, |value| (key.len() + value.len()) as u64);
         let old = size(self.steps.step_record(records, name).map(StepRecord::to_bytes).as_ref());
         let new = size(value.as_ref());
-        self.steps.sizes.put((owner.job, owner.enqueued_at), name.as_bytes(), old, new);
+        self.steps.sizes.put(owner, name.as_bytes(), old, new);
         let is_signalled =
             |step: Option<&StepRecord>| step.is_some_and(|it| it.state == StepState::Signalled);
         let signals = i64::from(is_signalled(step.as_ref()))

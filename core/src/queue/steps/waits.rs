@@ -65,7 +65,7 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> Reply {
         match (
-            self.wait_for_any(now, records, (std::slice::from_ref(&wait), &StepOptions::default()), fx),
+            self.wait_for_any(now, records, std::slice::from_ref(&wait), &StepOptions::default(), fx),
             self.steps.find_step(records, &wait.name, StepKind::Wait),
         ) {
             (Ok(_), Some(step)) => Reply::Step(Box::new(step.into_view(wait.name))),
@@ -80,7 +80,8 @@ impl Queue {
         &mut self,
         now: Now,
         records: &Records,
-        (waits, options): (&[OpenWait], &StepOptions),
+        waits: &[OpenWait],
+        options: &StepOptions,
         fx: &mut EffectsBuilder,
     ) -> Result<Vec<StepView>, Reply> {
         let id = records.owner.job;
@@ -91,7 +92,7 @@ impl Queue {
         // suspended.
         let (ended, deadline) = self.check_waits(now.wall, records, waits, fx);
         match ended.is_empty() {
-            true => self.suspend(now, &id, (waits, options), deadline, fx),
+            true => self.suspend(now, &id, waits, options, deadline, fx),
             false => self.mark_running(&id, fx),
         }
         Ok(ended)
@@ -123,8 +124,7 @@ impl Queue {
             self.steps.order_signals_after(id, passed, now);
         }
         let passed = records.not_before.and(passed).unwrap_or(now);
-        let deadline =
-            waits.iter().filter_map(|wait| self.begin_wait((now, passed), records, wait, fx)).min();
+        let deadline = waits.iter().filter_map(|wait| self.begin_wait(now, passed, records, wait, fx)).min();
         (ended, deadline)
     }
 
@@ -145,7 +145,8 @@ impl Queue {
     /// the clock, so a deadline that has not come is moved behind the time that the worker has `passed`.
     fn begin_wait(
         &mut self,
-        (now, passed): (Timestamp, Timestamp),
+        now: Timestamp,
+        passed: Timestamp,
         records: &Records,
         wait: &OpenWait,
         fx: &mut EffectsBuilder,
@@ -181,7 +182,8 @@ impl Queue {
         &mut self,
         now: Now,
         id: &JobId,
-        (waits, options): (&[OpenWait], &StepOptions),
+        waits: &[OpenWait],
+        options: &StepOptions,
         deadline: Option<Timestamp>,
         fx: &mut EffectsBuilder,
     ) {

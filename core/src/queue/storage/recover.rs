@@ -107,7 +107,7 @@ impl Recovery {
             Some(&region::STEPS) => {
                 let damaged = || BadRecord::Damaged("the key of a step is malformed".to_owned());
                 let (owner, name) = StepOwner::of_key(key).ok_or_else(damaged)?;
-                self.steps.put((owner.job, owner.enqueued_at), name, 0, (key.len() + value.len()) as u64);
+                self.steps.put(owner, name, 0, (key.len() + value.len()) as u64);
                 let is_signalled =
                     || StepRecord::from_bytes(&value).is_ok_and(|it| it.state == StepState::Signalled);
                 self.steps.count_unread(owner, &String::from_utf8_lossy(name), || is_signalled().into());

@@ -172,8 +172,8 @@ pub const PLANTS: &[Plant] = &[
             file: "queue/steps/signals.rs",
             find: "} else if ended.is_some() || !job.has_steps() {",
             plant: "} else if state == JobState::Retrying && PLANTED {
-                self.mark_waiting(now, (id, known), Some(name), fx)?;
-            } else if ended.is_some() || !job.has_steps() {",
+                    self.mark_waiting(now, id, known, Some(name), fx)?;
+                } else if ended.is_some() || !job.has_steps() {",
         }],
     },
     Plant {
