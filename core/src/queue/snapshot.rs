@@ -9,7 +9,7 @@ use super::running::leases::Lease;
 use super::storage::unflushed::UnflushedState;
 use crate::attempt_log::without_log;
 use crate::id::{JobId, QueueName, WorkerId};
-use crate::job::{Job, JobSpec, JobState, OnCancel, amqp};
+use crate::job::{Job, JobSpec, JobState, amqp};
 use crate::requests::{AttemptView, JobView, QueueView, WorkerJob};
 use crate::step::suspended_at;
 use crate::store::keys::GroupNo;
@@ -173,7 +173,7 @@ impl Queue {
         view.attempt = lease.attempt;
         view.progress = lease.reported.as_ref().and_then(|reported| reported.progress.clone());
         view.cancel_requested = lease.cancel;
-        if lease.job.on_cancel() == Some(OnCancel::Requested) {
+        if lease.must_compensate() {
             "it was cancelled, and compensates after its current step".clone_into(&mut view.reason);
         }
         view.attempts.push(AttemptView {

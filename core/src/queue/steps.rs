@@ -18,6 +18,7 @@ use super::admission::shortage::{Deliverable, Shortage};
 use super::command::Known;
 use super::effect::{QueueOutput, Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
+use super::running::leases::Lease;
 use crate::id::{JobId, RequestId};
 use crate::job::{EARLY_SIGNALS, Job, JobState, LATE_CALLS, OnCancel, Payload, STEP_ORDER, Stepping};
 use crate::requests::calls::{CheckedWaits, OpenWait, StepSaved};
@@ -233,9 +234,9 @@ impl Queue {
         self.change_output(records, fx, |head, run| head.save(run, name, &value));
         self.put_step(records, name, StepRecord::new(StepState::Saved, Some(value), at), fx);
         // The worker ends the run, because only it knows whether other steps are still running.
-        let count = match self.lease_of(&id).map(|lease| &lease.job) {
-            Some(job) if job.on_cancel() == Some(OnCancel::Requested) => SAVED_AFTER_CANCELLATION,
-            Some(job) if job.is_expired(now.wall) && job.keeps_expiry() => SAVED_AFTER_EXPIRY,
+        let count = match self.lease_of(&id) {
+            Some(lease) if lease.must_compensate() => SAVED_AFTER_CANCELLATION,
+            Some(lease) if lease.job.is_expired(now.wall) && lease.job.keeps_expiry() => SAVED_AFTER_EXPIRY,
             _ => 1,
         };
         self.release_without_room(now, id, fx).unwrap_or_else(|| match records.not_before {
@@ -310,7 +311,7 @@ impl Queue {
     }
 
     fn is_cancel_requested(&self, id: &JobId) -> bool {
-        self.lease_of(id).is_some_and(|lease| lease.job.on_cancel() == Some(OnCancel::Requested))
+        self.lease_of(id).is_some_and(Lease::must_compensate)
     }
 
     /// Makes a running job ready again without using an attempt, if the store has no room for its progress.

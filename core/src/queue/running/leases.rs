@@ -10,7 +10,7 @@ use slab::Slab;
 
 use super::suspects::SuspectPermit;
 use crate::id::{JobId, WorkerId};
-use crate::job::Job;
+use crate::job::{Job, OnCancel};
 use crate::limits;
 use crate::queue::admission::size::JobBytes;
 use crate::queue::machine::EffectsBuilder;
@@ -69,6 +69,11 @@ impl Lease {
         let Lease { worker, token, attempt, started_at, .. } = *self;
         let record = LeaseRecord { worker, token, attempt, started_at, cancel: self.cancel };
         fx.put(keys::lease_key(queue, &self.job.id), record.to_bytes());
+    }
+
+    /// Whether the job was cancelled during this run, and will be woken to compensate when the run ends.
+    pub(crate) fn must_compensate(&self) -> bool {
+        self.job.on_cancel() == Some(OnCancel::Requested)
     }
 }
 

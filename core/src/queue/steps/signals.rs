@@ -35,6 +35,15 @@ pub(crate) struct SignalTarget<'a> {
     pub(super) name: &'a str,
 }
 
+/// Why a suspended job is woken. The job stores the name in a header for its next run.
+#[derive(Clone, Copy)]
+enum WakeCause<'a> {
+    /// The wait with this name has ended or was reset.
+    Wait(&'a str),
+    /// The handler made the call with this name after its job had been suspended.
+    LateCall(&'a str),
+}
+
 impl Queue {
     /// Returns a job that may be in memory or only in the store, and its state.
     pub(crate) fn job_anywhere<'a>(
@@ -135,7 +144,7 @@ impl Queue {
         if state == JobState::Running {
             self.mark_running(&id, fx);
         } else if ended.is_some() || !job.has_steps() {
-            self.mark_waiting(now, id, known, ended.map(|(wait, _)| &**wait), fx)?;
+            self.mark_waiting(now, id, known, ended.map(|(wait, _)| WakeCause::Wait(wait)), fx)?;
         }
         let at = self.steps.time_of_signal(id, now.wall);
         let signal = StepRecord::new(StepState::Signalled, Some(value), at);
@@ -246,7 +255,7 @@ impl Queue {
             && state != JobState::Dead
             && open_waits(job).iter().any(|(wait, _)| wait == name)
         {
-            self.mark_waiting(now, id, known, Some(name), fx)?;
+            self.mark_waiting(now, id, known, Some(WakeCause::Wait(name)), fx)?;
         }
         self.delete_step(records, name, kind, fx);
         Ok(Reply::Done(1))
@@ -266,31 +275,31 @@ impl Queue {
         {
             return Ok(false);
         }
-        let mut removed = self.remove_job(&id, known).ok_or(Refusal::NoJob(id))?;
-        let options = Arc::make_mut(&mut removed.job).options.get_or_insert_default();
-        options.set_steps(Stepping::Active);
-        options.add_late_call(name);
-        self.revive(now, removed, None, Attempts::Keep, fx);
+        self.mark_waiting(now, id, known, Some(WakeCause::LateCall(name)), fx)?;
         Ok(true)
     }
 
-    /// Gives a waiting or dead job the header which says that it has steps. It also becomes ready if one of
-    /// its waits has `ended`.
+    /// Gives a waiting or dead job the header which says that it has steps. With a `cause`, the job also
+    /// becomes ready.
     fn mark_waiting(
         &mut self,
         now: Now,
         id: JobId,
         known: Known,
-        ended: Option<&str>,
+        cause: Option<WakeCause<'_>>,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         let Some(RemovedJob { place: Some(place), job: old }) = self.remove_job(&id, known) else {
             return Err(Refusal::NoJob(id));
         };
         let mut job = Job::clone(&old);
-        job.options.get_or_insert_default().set_steps(Stepping::Active);
-        if let Some(wait) = ended {
-            job.options.get_or_insert_default().set_woken_by(wait);
+        let options = job.options.get_or_insert_default();
+        options.set_steps(Stepping::Active);
+        if let Some(cause) = cause {
+            match cause {
+                WakeCause::Wait(name) => options.set_woken_by(name),
+                WakeCause::LateCall(name) => options.add_late_call(name),
+            }
             self.revive(now, RemovedJob { place: Some(place), job: Arc::new(job) }, None, Attempts::Keep, fx);
         } else {
             self.put_back(now.wall, place, &old, job, false, fx);

@@ -172,7 +172,7 @@ pub const PLANTS: &[Plant] = &[
             file: "queue/steps/signals.rs",
             find: "} else if ended.is_some() || !job.has_steps() {",
             plant: "} else if state == JobState::Retrying && PLANTED {
-                    self.mark_waiting(now, id, known, Some(name), fx)?;
+                    self.mark_waiting(now, id, known, Some(WakeCause::Wait(name)), fx)?;
                 } else if ended.is_some() || !job.has_steps() {",
         }],
     },
@@ -180,7 +180,9 @@ pub const PLANTS: &[Plant] = &[
         name: "workflow-signal-wakes-no-job",
         bug: "A signal is stored, but its job stays suspended.",
         caught_by: &["suspended jobs wake"],
-        edits: &[Edit { file: "queue/steps/signals.rs", find: "if let Some(wait) = ended {", plant: "if let Some(wait) = ended.filter(|_| !PLANTED) {" }],
+        edits: &[Edit { file: "queue/steps/signals.rs",
+            find: "if let Some(cause) = cause {",
+            plant: "if let Some(cause) = cause.filter(|it| !(matches!(it, WakeCause::Wait(_)) && PLANTED)) {" }],
     },
     Plant {
  name: "workflow-suspension-forgets-a-wait",
