@@ -90,16 +90,20 @@ impl OnCancel {
 /// Returns the signals whose first ends the job's wait. The list is empty for a wait for one signal.
 #[must_use]
 pub fn signals_awaited_in(headers: &[(String, String)]) -> Vec<String> {
-    let list = headers.iter().find(|(name, _)| name == AWAITS);
-    list.and_then(|(_, list)| serde_json::from_str(list).ok()).unwrap_or_default()
+    json_header(headers, AWAITS)
+}
+
+/// Parses the JSON in a header. Returns the default value if the header is missing or malformed.
+fn json_header<'a, T: serde::Deserialize<'a> + Default>(headers: &'a [(String, String)], header: &str) -> T {
+    let found = headers.iter().find(|(name, _)| name == header);
+    found.and_then(|(_, json)| serde_json::from_str(json).ok()).unwrap_or_default()
 }
 
 /// Returns the waits at which the job's last run has ended, each with the signals whose first ends it.
 #[must_use]
 pub fn waits_in(headers: &[(String, String)]) -> Vec<(String, Vec<String>)> {
     let Some(Stepping::Suspended(first)) = Stepping::of(headers) else { return Vec::new() };
-    let others = headers.iter().find(|(name, _)| name == OTHER_WAITS);
-    let others: Vec<_> = others.and_then(|(_, list)| serde_json::from_str(list).ok()).unwrap_or_default();
+    let others: Vec<_> = json_header(headers, OTHER_WAITS);
     [(first.to_owned(), signals_awaited_in(headers))].into_iter().chain(others).collect()
 }
 
@@ -233,9 +237,7 @@ impl JobOptions {
     }
 
     pub(crate) fn add_late_call(&mut self, name: &str) {
-        let list = self.headers.iter().find(|(name, _)| name == LATE_CALLS);
-        let mut names: Vec<String> =
-            list.and_then(|(_, list)| serde_json::from_str(list).ok()).unwrap_or_default();
+        let mut names: Vec<String> = json_header(&self.headers, LATE_CALLS);
         names.push(name.to_owned());
         self.set_header(
             LATE_CALLS,
@@ -249,8 +251,7 @@ impl JobOptions {
 
     /// Returns the signals that the job's node has got while it was held.
     pub(crate) fn early_signals(&self) -> Vec<(String, &RawValue)> {
-        let signals = self.headers.iter().find(|(name, _)| name == EARLY_SIGNALS);
-        signals.and_then(|(_, json)| serde_json::from_str(json).ok()).unwrap_or_default()
+        json_header(&self.headers, EARLY_SIGNALS)
     }
 
     pub(crate) fn has_early_signal(&self, name: &str) -> bool {
