@@ -37,6 +37,7 @@ mod lifecycle;
 mod machine;
 mod notes;
 pub mod read;
+mod released;
 mod reply;
 mod running;
 mod settings;

@@ -4,15 +4,14 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::command::Command;
 use super::effect::{Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{JobOptions, JobSpec};
 use crate::payload_path;
 use crate::requests::{
-    GroupLimits, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, RetentionChange,
-    RetentionSettings, SettingsChange, SettingsView,
+    GroupLimits, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, RetentionSettings,
+    SettingsChange, SettingsView,
 };
 use crate::store::keys;
 use crate::time::Now;
@@ -31,32 +30,6 @@ impl EffectsBuilder {
         // Serialising plain data cannot fail.
         self.put(key, serde_json::to_vec(setting).unwrap_or_default().into());
         true
-    }
-}
-
-impl Command {
-    /// Converts a command that changes single settings to the change of the document that it stands for.
-    pub(super) fn into_settings(self) -> Option<(RequestId, SettingsChange)> {
-        let unchanged = SettingsChange::default();
-        Some(match self {
-            Command::ChangeSettings { reply, change } => (reply, *change),
-            Command::SetPaused { reply, paused } => {
-                (reply, SettingsChange { paused: Some(Some(paused)), ..unchanged })
-            }
-            Command::SetRetention { reply, finished_max } => (
-                reply,
-                RetentionChange { finished_max: Some(Some(finished_max)), ..RetentionChange::default() }
-                    .into(),
-            ),
-            Command::ChangeRetention { reply, change } => (reply, (*change).into()),
-            Command::SetLimits { reply, limits } => (reply, limits.into()),
-            Command::SetLengthLimits { reply, limits } => (reply, limits.into()),
-            Command::SetEvents { reply, events } => (reply, events.into()),
-            Command::SetGroupBy { reply, path } => {
-                (reply, SettingsChange { group_by: Some(path), ..unchanged })
-            }
-            _ => return None,
-        })
     }
 }
 
