@@ -222,6 +222,8 @@ pub enum Command {
         finished_max: u32,
     },
     /// Sets the concurrency limit and rate limit of the queue.
+    ///
+    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
     SetLimits {
         /// The request to answer.
         reply: RequestId,
@@ -229,6 +231,8 @@ pub enum Command {
         limits: QueueLimits,
     },
     /// Sets the final job states for which the queue publishes an event.
+    ///
+    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
     SetEvents {
         /// The request to answer.
         reply: RequestId,
@@ -254,6 +258,8 @@ pub enum Command {
         limits: QueueLimits,
     },
     /// Sets the payload field from which new jobs take their group.
+    ///
+    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
     SetGroupBy {
         /// The request to answer.
         reply: RequestId,
@@ -289,6 +295,8 @@ pub enum Command {
     Trim(Length),
     /// Sets whether every job that [`Command::Trim`] removes becomes a dead letter. By default (`false`),
     /// only messages with the [dead-letter header](crate::job::DEAD_LETTER) do. The setting is not stored.
+    ///
+    /// The server never sends this command. It uses [`Command::SetDeclared`] instead.
     SetTrimToDead(bool),
     /// Reports that all batches up to this ticket are durable.
     Durable(Ticket),
@@ -312,6 +320,8 @@ pub enum Command {
         known: Known,
     },
     /// Sets the length limits of the queue. Jobs that are already waiting stay.
+    ///
+    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
     SetLengthLimits {
         /// The request to answer.
         reply: RequestId,
@@ -328,6 +338,8 @@ pub enum Command {
         found: Vec<Stored>,
     },
     /// Changes how long the queue keeps its ended jobs.
+    ///
+    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
     ChangeRetention {
         /// The request to answer.
         reply: RequestId,

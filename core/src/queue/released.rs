@@ -7,7 +7,7 @@ use crate::id::RequestId;
 use crate::requests::{RetentionChange, SettingsChange};
 
 impl Command {
-    /// Converts a command that changes single settings to the change of the document that it stands for.
+    /// Returns the request and the equivalent change, or `None` if the command has no such equivalent.
     pub(super) fn into_settings(self) -> Option<(RequestId, SettingsChange)> {
         let unchanged = SettingsChange::default();
         Some(match self {
