@@ -21,7 +21,8 @@ pub(crate) struct RemovedJob {
     pub(super) job: Arc<Job>,
 }
 
-/// A message stays with its AMQP consumer this long, so that a bulk operation spares healthy work.
+/// How long an AMQP consumer must have held a message before a retry or cancellation takes it away, in
+/// milliseconds. A bulk operation therefore does not interrupt consumers that work normally.
 pub(super) const HELD_MS_MIN: u64 = 60_000;
 
 /// Whether a manual retry keeps or resets the job's attempt count.

@@ -142,7 +142,7 @@ impl EndedJobs {
         self.history.next_scan(durable).into_iter().chain(self.kept.next_scan()).min()
     }
 
-    /// Starts a scan if one is due, and returns the read of the store that it needs.
+    /// Starts a scan if one is due, and returns the read from the store that the scan needs.
     pub(super) fn begin_scan(&mut self, now: Timestamp, durable: Ticket, limit: usize) -> Option<LoadFrom> {
         if self.kept.begin_scan(now) {
             return Some(LoadFrom::Kept { until: now, limit });

@@ -152,8 +152,8 @@ impl Queue {
         Ok(stop.or_else(|| self.delay_without_room(now, id, 0, fx)).unwrap_or(Reply::Job(Box::new(job))))
     }
 
-    /// Checks the lease of a step or wait, and stores the signals that the job's node has got while it was
-    /// held.
+    /// Checks the lease for a step or wait. If the job's workflow node received signals before the job was
+    /// enqueued, this also moves them from the job's header to records of their own.
     fn begin_step(
         &mut self,
         id: JobId,
@@ -180,7 +180,8 @@ impl Queue {
         }
         let mut at = records.owner.enqueued_at;
         for (name, value) in early.into_iter().rev() {
-            // They keep their order, before all signals to the job itself.
+            // The early signals keep their order, and come before all signals that were sent to the job
+            // itself.
             at = Timestamp(at.0.saturating_sub(1));
             self.put_step(&records, &name, StepRecord::new(StepState::Signalled, Some(value), at), fx);
         }
@@ -208,7 +209,8 @@ impl Queue {
         // A resent request must not delete a signal that has arrived since.
         let unchanged_since = old.as_ref().filter(|old| old.value.as_ref() == Some(&value)).map(|old| old.at);
         let forgotten = forgotten.filter(|_| unchanged_since.is_none());
-        // The turn of a loop is progress too. Another value is not, because it may count the attempts.
+        // A new step or a new turn of a loop is progress. A new value for a saved step is not, because the
+        // value may merely count the attempts.
         if old.is_none() || forgotten.is_some() {
             self.count_progress(&id, options.keep_attempts, fx);
         }
@@ -224,7 +226,8 @@ impl Queue {
         if forgotten.is_some() {
             self.forget_late_calls(&id, fx);
         }
-        // Nor may it move the step, because the worker may have used the time in the first response.
+        // A resent request must not change the time of the step, because the worker may have used the time
+        // from the first response.
         let kept = unchanged_since.filter(|at| records.not_before.is_some_and(|earliest| earliest <= *at));
         let at = kept.unwrap_or_else(|| self.steps.time_of_save(records, now.wall));
         if let Some(series) = &options.close {
@@ -245,7 +248,8 @@ impl Queue {
         })
     }
 
-    /// The next turn of a loop uses the same names, and would wait for these calls at each suspension.
+    /// Removes the names of late calls from a job. The next turn of a loop uses the same names, and would
+    /// otherwise wait for these calls at each suspension.
     fn forget_late_calls(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
         if self.lease_of(id).is_some_and(|lease| lease.job.server_header(LATE_CALLS).is_some()) {
             self.change_running(id, fx, |job| {
@@ -254,7 +258,8 @@ impl Queue {
         }
     }
 
-    /// Makes the running attempt of a job its first one and removes its expiry, unless they are to be kept.
+    /// Records that a job has made progress: the running attempt becomes attempt 1, and the expiry is
+    /// removed. The job can opt out of each change.
     fn count_progress(&mut self, id: &JobId, keeps_attempts: bool, fx: &mut EffectsBuilder) {
         self.remove_expiry(id, fx);
         let Some(no) = self.lease_no(id).filter(|_| !keeps_attempts) else { return };
@@ -285,7 +290,8 @@ impl Queue {
     }
 
     fn wake_on_cancel(&mut self, now: Now, id: JobId, fx: &mut EffectsBuilder) -> Reply {
-        // A job that was cancelled before it asked will not be woken, so it must not begin its steps.
+        // A job that was cancelled before this request will not be woken to compensate, so it must not begin
+        // its steps.
         if self.lease_of(&id).is_some_and(|lease| lease.cancel) {
             return self.interrupt(now, id, Verdict::Released, fx);
         }
@@ -322,8 +328,9 @@ impl Queue {
         (!self.lets_continue(&job)).then(|| self.interrupt(now, id, Verdict::Released, fx))
     }
 
-    /// Delays a parent without using an attempt, if the store has no room for its children. It has stored
-    /// nothing, so the other jobs go on, and the children that were accepted can free space.
+    /// Delays a parent without using an attempt, if the store has no room for its children. The parent has
+    /// stored nothing, so the other jobs keep running, and the children that were already accepted can free
+    /// space. Returns the reply that stops its handler.
     fn delay_without_room(
         &mut self,
         now: Now,
@@ -382,7 +389,8 @@ impl Queue {
     }
 }
 
-/// The job has made progress, so its earlier failures do not count against the rest of it.
+/// Resets the attempts and crashes of a job that has made progress, so that its earlier failures do not count
+/// against its remaining steps.
 fn reset_failures(job: &mut Job) {
     if let Some(past) = &mut job.past {
         (past.attempts, past.crashes) = (0, 0);

@@ -111,7 +111,7 @@ impl Queue {
         LengthView::new(self.admission.limits, self.waiting_length())
     }
 
-    /// Returns what decides how many messages of a stream the queue gets.
+    /// Returns the length and demand of the queue, which decide how many messages of a stream it gets.
     #[must_use]
     pub fn load(&self, now: Now) -> QueueLoad {
         let LengthLimits { max_length, max_bytes } = self.admission.limits;

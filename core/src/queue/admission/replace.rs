@@ -47,8 +47,9 @@ impl Queue {
         // because repeated requests would otherwise retry it endlessly without a pause.
         if (job.kind != old.kind || job.payload != old.payload) && job.past.take().is_some() {
             job.run_at = job.run_at.min(if is_timer { due } else { now });
-            // A new burst begins, or every further request would start the job at once. The children of a job
-            // with steps are named after this time, and so is its output.
+            // Restart the debounce period, because every further request would otherwise start the job at
+            // once. A job with steps or output keeps its enqueue time, because the ids of its children and
+            // the keys of its output depend on that time.
             if how == OnConflict::Debounce && !job.has_steps() && !job.has_output() {
                 job.enqueued_at = now;
             }

@@ -74,7 +74,8 @@ impl Queue {
         fx.now(QueueOutput::Deliver { worker, jobs, drained });
     }
 
-    /// Stops tracking a job that a fetch has pulled but does not start. The caller must move it.
+    /// Stops tracking a job that a fetch has pulled but does not start. The caller must give the job a new
+    /// position.
     pub(crate) fn put_aside(&mut self, entry: &WaitingJob, fx: &mut EffectsBuilder) {
         self.split_batch(fx);
         self.ready.not_started(entry.place);

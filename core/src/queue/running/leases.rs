@@ -39,7 +39,8 @@ pub(crate) struct Lease {
     /// Whether the lease was recovered after a restart and its worker has not resumed it yet. If such a lease
     /// is lost, that does not count towards the job's limit of worker crashes.
     pub(crate) recovered: bool,
-    /// Whether the worker has announced its stop. A loss is then the work of its process manager.
+    /// Whether the worker has announced its stop. If it is then lost, its process manager has probably killed
+    /// it, so the loss does not count as a crash of the job.
     pub(crate) is_stopping: bool,
     /// The reason for the snooze or throttle that the worker is about to report.
     pub(crate) delay_reason: Option<Box<str>>,

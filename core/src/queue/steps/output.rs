@@ -68,7 +68,8 @@ impl Queue {
         self.announce_output(id, self.commits.last());
     }
 
-    /// Changes the job only in memory. It is written anyway when the run ends.
+    /// Sets the progress of a running job in memory only. The job's record is written anyway when the run
+    /// ends.
     fn set_progress(&mut self, id: JobId, token: Token, offset: u64, progress: JobProgress) {
         let Some(lease) = self.lease_with_token(&id, token) else { return };
         let options = Arc::make_mut(&mut lease.job).options.get_or_insert_default();

@@ -100,7 +100,8 @@ impl Queue {
         let may_run_again = job.has_steps() && (!state.is_final() || state == JobState::Dead);
         let is_new =
             self.signal(now, SignalTarget { known, records, name }, value, options.turn.is_some(), fx)?;
-        // A duplicate needs its receipt too, because its repetition could reach the next turn.
+        // Store the receipt for a duplicate signal too. Otherwise a repeated request could deliver the signal
+        // to the next turn of a loop.
         if let Some(receipt) = receipt.filter(|_| is_new || may_run_again) {
             self.put_step(records, &receipt, StepRecord::new(StepState::Saved, None, now.wall), fx);
         }
@@ -184,7 +185,8 @@ impl Queue {
         Ok(if is_new { 1 } else { SERIES_ADVANCED })
     }
 
-    /// Makes sure that a series does not use the name of this signal again, even if it was sent singly.
+    /// Advances the counter of a series past this signal, so that the series does not reuse the name. This
+    /// matters for a signal that was sent by its name instead of being appended.
     pub(crate) fn count_in_series(
         &mut self,
         now: Now,
@@ -219,7 +221,7 @@ impl Queue {
         else {
             return refuse("it has no signal with this name that could be replaced");
         };
-        // The time stays, because it decides races.
+        // The signal keeps its time, because that time decides which of several signals came first.
         self.put_step(records, name, StepRecord { value: Some(value), ..old }, fx);
         Ok(Reply::Done(1))
     }
@@ -261,7 +263,8 @@ impl Queue {
         Ok(Reply::Done(1))
     }
 
-    /// Wakes a job and stores the name of the call. Returns `false` if the job is not suspended.
+    /// Wakes a job whose handler has made a call after the suspension, and stores the name of that call.
+    /// Returns `false` if the job is not suspended.
     pub(super) fn wake_for_late_call(
         &mut self,
         now: Now,

@@ -183,7 +183,8 @@ impl Queue {
         if other.is_some() {
             self.write_step(records, &twin, None, fx);
         }
-        // A twin is only read if the plain name has a record, so it moves there.
+        // A twin (the step or wait that shares this name) is only read if the plain name has a record, so a
+        // remaining twin moves to the plain name.
         if other.as_ref().is_none_or(|other| other.state.kind() != kind) {
             self.write_step(records, name, other, fx);
         }

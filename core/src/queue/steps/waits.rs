@@ -141,8 +141,9 @@ impl Queue {
         })
     }
 
-    /// Stores a wait unless it is known, and returns its deadline. The times of fast steps can be ahead of
-    /// the clock, so a deadline that has not come is moved behind the time that the worker has `passed`.
+    /// Stores a wait unless it is already stored, and returns its deadline. `passed` is the latest time that
+    /// the worker has seen, which fast steps can move ahead of the clock. A deadline between `now` and
+    /// `passed` is moved to just after `passed`, so that the wait ends after those steps.
     fn begin_wait(
         &mut self,
         now: Timestamp,
@@ -170,7 +171,8 @@ impl Queue {
         deadline
     }
 
-    /// Deletes a wait that has lost a race. Its signal stays for the next turn, unless it was for this one.
+    /// Deletes a wait that has lost a race. If its signal has arrived, the signal stays for the next turn of
+    /// the loop, unless it was sent for the current turn only.
     pub(super) fn abandon_wait(&mut self, records: &Records, name: &str, fx: &mut EffectsBuilder) {
         let wait = self.steps.find_step(records, name, StepKind::Wait);
         if wait.is_some_and(|wait| wait.state != StepState::Signalled || wait.deadline.is_some()) {

@@ -46,7 +46,8 @@ impl Parking {
         Mono(self.busy_until.0.saturating_sub(BUSY_MS))
     }
 
-    /// Whether a worker has just found too few jobs. One that polls does not wait in between.
+    /// Whether a fetch has recently found too few jobs. This detects an idle worker that polls, which is not
+    /// registered as waiting between its fetches.
     pub(crate) fn has_run_dry(&self, now: Mono) -> bool {
         self.was_dry && now < self.busy_until
     }
