@@ -5,6 +5,7 @@
 //! - [`layers`]: the order of the folders in the server and in the store.
 //! - [`released_paths`]: the old paths of the items that have moved to another crate.
 //! - [`shape`]: module comments, and the lengths of files and functions.
+//! - [`ownership`]: the numbers of fields and methods of the largest types.
 //! - [`banned`]: calls that lose messages, grow without bound or read the clock implicitly.
 //! - [`documents`]: links, commands and tables in the documentation.
 //! - [`wording`]: banned words and the width of comments.
@@ -16,6 +17,7 @@ mod documents;
 mod exceptions;
 mod layers;
 mod lexer;
+mod ownership;
 mod released_paths;
 mod shape;
 mod tree;
