@@ -195,7 +195,12 @@ pub const PLANTS: &[Plant] = &[
         bug: "Each run of a job starts the timeout of its wait again.",
         caught_by: &["suspended jobs wake"],
         edits: &[Edit {
-            file: "queue/steps/waits.rs", find: "return known.deadline;", plant: "let restarts = known.state == StepState::Suspended && PLANTED; if !restarts { return known.deadline; }",
+            file: "queue/steps/waits.rs",
+            find: "return known.deadline;",
+            plant: "let restarts = known.state == StepState::Suspended && PLANTED;
+                if !restarts { return known.deadline; }
+                let step = StepRecord::new(StepState::Suspended, None, records.time(now));
+                StepRecord { deadline: wait.deadline(now), ..step }",
         }],
     },
     Plant {
