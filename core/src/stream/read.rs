@@ -226,7 +226,8 @@ pub fn read_page(
 /// needs no I/O and little time, so the caller does not have to change to another thread.
 #[must_use]
 pub fn read_cached_tail(
-    (cache, bytes_max): (&Mutex<ChunkCache>, usize),
+    cache: &Mutex<ChunkCache>,
+    bytes_max: usize,
     stream: StreamNo,
     offsets: Range<u64>,
     (selection, size): (&Selection, PageSize),

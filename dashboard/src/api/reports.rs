@@ -205,7 +205,7 @@ pub(crate) async fn report_all(dashboard: Dashboard, req: HttpRequest, payload: 
     // Send to all queues before waiting for any, so that their batches can share a group commit.
     let sent = by_queue
         .into_iter()
-        .map(|((worker, queue), reports)| submit((&dashboard, &req), worker, queue, reports));
+        .map(|((worker, queue), reports)| submit(&dashboard, &req, worker, queue, reports));
     for (index, problem) in join_all(sent).await.into_iter().flatten() {
         statuses[index].refuse(problem);
     }
@@ -241,7 +241,8 @@ fn id_of(entry: &RawValue) -> Option<JobId> {
 
 /// Sends reports to their queue. Returns the index and the error of each report that was not recorded.
 async fn submit(
-    (dashboard, req): (&Dashboard, &HttpRequest),
+    dashboard: &Dashboard,
+    req: &HttpRequest,
     worker: WorkerId,
     queue: QueueName,
     QueueReports { indexes, outcomes }: QueueReports,

@@ -76,7 +76,7 @@ impl DispatcherParts {
             StreamCursor { stream, offset, selection, size, lane: Lane::Clients, wait: MemoryWait::Limited };
         let stores_position = read.skip_deleted || read.consumer.is_some();
         let found =
-            self.router.read_stream(cursor, (Duration::from_millis(read.wait_ms), stores_position)).await?;
+            self.router.follow_stream(cursor, Duration::from_millis(read.wait_ms), stores_position).await?;
         let may_skip = stores_position || !matches!(start, StreamStart::Offset(_));
         // A first request for a deleted offset is a mistake, not a reader that has fallen behind.
         if found.missed > 0 && matches!(start, StreamStart::Offset(_)) && (may_skip || is_continued) {

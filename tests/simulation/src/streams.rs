@@ -215,7 +215,7 @@ impl World {
         let (mut next, mut found, cache) = (start, Vec::new(), Mutex::new(ChunkCache::new(4_096)));
         while next < end.offset {
             let (offsets, wanted) = (next..end.offset, (&selection, size));
-            let page = match stream::read_cached_tail((&cache, 1_024), STREAM, offsets.clone(), wanted) {
+            let page = match stream::read_cached_tail(&cache, 1_024, STREAM, offsets.clone(), wanted) {
                 Some(page) => page,
                 None => {
                     stream::read_cached_page((&self.store, &cache), STREAM, offsets, wanted).map_err(fault)?

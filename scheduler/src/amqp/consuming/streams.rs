@@ -2,7 +2,6 @@
 //! offset, and acknowledgements only give it credit.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use tokio::sync::OwnedSemaphorePermit;
 use tokio_util::sync::CancellationToken;
@@ -219,7 +218,7 @@ impl AmqpSession {
         event: impl FnOnce(Result<Found, ApiError>) -> StreamEvent + 'static,
     ) {
         let router = self.state.router().clone();
-        let read = async move { event(router.read_stream(cursor, (Duration::ZERO, false)).await) };
+        let read = async move { event(router.read_stream(cursor).await) };
         self.stream_reads.reading = Some(self.spawn_for_stream(read));
     }
 

@@ -117,7 +117,7 @@ impl Feeder {
             lane: Lane::Feeds,
             wait: MemoryWait::Unlimited,
         };
-        let found = router.read_stream(cursor, (Duration::ZERO, false)).await?;
+        let found = router.read_stream(cursor).await?;
         if router.subscribed(to.queue.name(), no).is_none_or(|now| now.feed != to.feed) {
             return Ok(None);
         }

@@ -121,16 +121,22 @@ impl Router {
         }
     }
 
+    /// Like [`follow_stream`](Router::follow_stream), but returns an empty page at the end of the stream.
+    pub(crate) async fn read_stream(&self, cursor: StreamCursor) -> Result<Found, ApiError> {
+        self.follow_stream(cursor, Duration::ZERO, false).await
+    }
+
     /// Reads the next page. At the end of the stream it waits up to `wait` for a selected message, unless it
     /// has missed some. A reader that stores its position waits less once it has passed other messages.
     ///
     /// # Errors
     /// Returns `Busy` if no memory becomes free, the errors of [`await_messages`](Router::await_messages), or
     /// the store's error.
-    pub(crate) async fn read_stream(
+    pub(crate) async fn follow_stream(
         &self,
         mut cursor: StreamCursor,
-        (wait, stores_position): (Duration, bool),
+        wait: Duration,
+        stores_position: bool,
     ) -> Result<Found, ApiError> {
         let (stream, streams, started) = (cursor.stream, &self.inner.streams, Instant::now());
         let (mut deadline, mut found) = (started + wait, Found { next: cursor.offset, ..Found::default() });
@@ -179,7 +185,7 @@ impl Router {
                 // Readers that follow a stream want the same few messages, which the first of them loads.
                 // Passing each read to the pool and back would cost more than the read itself.
                 if let Some(page) =
-                    read_cached_tail((&cache, TAIL_BYTES_MAX), stream, offsets.clone(), (&selection, size))
+                    read_cached_tail(&cache, TAIL_BYTES_MAX, stream, offsets.clone(), (&selection, size))
                 {
                     return Ok(page);
                 }
