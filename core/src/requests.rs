@@ -4,42 +4,22 @@
 //! JSON keys of the HTTP API are the serde names of these types. Times in JSON are milliseconds since the
 //! epoch.
 
-mod backup;
 pub mod body;
-mod bulk;
 pub mod calls;
-mod cluster;
-mod declarations;
 mod deletion;
 mod errors;
-mod firings;
 mod full_view;
 mod http_workers;
-mod job_act;
-mod job_copy;
-mod job_json;
-mod job_update;
+mod jobs;
 pub mod json;
-mod length_limits;
-mod messages;
-mod namespaces;
 mod older_clients;
 #[cfg(feature = "openapi")]
 mod openapi;
-mod outbox;
-mod queue_limits;
-mod read;
+mod queues;
 mod request;
-mod retention;
-mod series;
-mod setting_sources;
-mod settings;
-mod status;
-mod steps;
-mod streams;
-mod summary;
-mod tokens;
-mod usage;
+mod routing;
+mod schedules;
+mod server;
 mod value;
 mod view;
 mod workflows;
@@ -49,49 +29,51 @@ use std::collections::BTreeMap;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-pub use backup::{BackupPart, BackupView, RestoreRecords, RestoreSpec};
-pub use bulk::{BulkAct, BulkSpec, BulkState, BulkView};
-pub use cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
-pub use declarations::{DECLARATIONS_MAX, Declaration, Declared};
 pub use deletion::{Deletion, DeletionCount};
 pub use errors::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, RetryAdvice};
-pub use firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
 pub use full_view::FullView;
 pub use http_workers::{
     FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkOptions, WorkRequest, WorkResponse,
     worker_from_text, worker_to_text,
 };
-pub use job_act::JobAct;
-pub use job_copy::{JobChanges, JobCopyRequest};
-pub use job_update::JobUpdate;
-pub use length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
-pub use messages::{
-    Binding, BindingView, EVENTS_EXCHANGE, ExchangeKind, ExchangeView, Publish, Published, QueueEvents,
-    QueueRoutingView, ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE, topic_matches,
-};
-pub use namespaces::{NamespaceChange, NamespaceFigures, NamespaceView};
-pub use outbox::{OutboxView, RefusedRow};
-pub use queue_limits::{
+pub use jobs::act::JobAct;
+pub use jobs::bulk::{BulkAct, BulkSpec, BulkState, BulkView};
+pub use jobs::copy::{JobChanges, JobCopyRequest};
+pub use jobs::steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};
+pub use jobs::summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
+pub use jobs::update::JobUpdate;
+pub use queues::length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
+pub use queues::limits::{
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, StartRate,
     WEIGHT_MAX, validate_path,
 };
-pub use request::Request;
-pub use retention::{Retention, RetentionChange, RetentionView};
-pub use series::{
-    Annotation, FailureSeries, KindSeries, Percentiles, QueueTrend, SeriesPoint, SeriesQuery, SeriesView,
+pub use queues::retention::{Retention, RetentionChange, RetentionView};
+pub(crate) use queues::setting_sources::DeclaredSettings;
+pub use queues::setting_sources::{SettingSource, SourcedSetting};
+pub use queues::settings::{
+    QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsView,
 };
-pub(crate) use setting_sources::DeclaredSettings;
-pub use setting_sources::{SettingSource, SourcedSetting};
-pub use settings::{QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsView};
-pub use status::{Alert, AlertCode, ConnectionView, QueueStatus};
-pub use steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};
-pub use streams::{
+pub use request::Request;
+pub use routing::declarations::{DECLARATIONS_MAX, Declaration, Declared};
+pub use routing::messages::{
+    Binding, BindingView, EVENTS_EXCHANGE, ExchangeKind, ExchangeView, Publish, Published, QueueEvents,
+    QueueRoutingView, ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE, topic_matches,
+};
+pub use routing::streams::{
     IncarnationPage, PublishMany, PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage,
     StreamPage, StreamRead, StreamStart, StreamSubscription, StreamView,
 };
-pub use summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
-pub use tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
-pub use usage::{DiskSpace, SizedQueue, Usage};
+pub use schedules::firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
+pub use server::backup::{BackupPart, BackupView, RestoreRecords, RestoreSpec};
+pub use server::cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
+pub use server::namespaces::{NamespaceChange, NamespaceFigures, NamespaceView};
+pub use server::outbox::{OutboxView, RefusedRow};
+pub use server::series::{
+    Annotation, FailureSeries, KindSeries, Percentiles, QueueTrend, SeriesPoint, SeriesQuery, SeriesView,
+};
+pub use server::status::{Alert, AlertCode, ConnectionView, QueueStatus};
+pub use server::tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
+pub use server::usage::{DiskSpace, SizedQueue, Usage};
 pub use view::{
     AttemptView, HistoryPoint, JobView, NodeView, Overview, PayloadJson, QueueView, ScheduleView, WorkerJob,
     WorkerView, base64,

@@ -11,7 +11,7 @@ use utoipa::{PartialSchema, ToSchema};
 
 use super::body::Moment;
 use super::body::backoff::{BackoffBody, BackoffFields};
-use super::job_json::JobJson;
+use super::jobs::json::JobJson;
 use super::json::Millis;
 use super::{
     EdgeKind, FailureId, JobView, NodeState, StartRate, StepState, WorkflowNodeState, WorkflowState,

@@ -11,8 +11,9 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use super::StateCounts;
 use super::body::is_json;
-use super::{StateCounts, read};
+use super::jobs::read;
 use crate::attempt_log::without_log;
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};

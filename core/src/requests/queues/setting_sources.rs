@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
-use super::{QueueDefaults, Retention, RetentionSettings, SettingsChange, SettingsView};
 use crate::limits::FINISHED_JOBS_DEFAULT;
 use crate::names::named_enum;
+use crate::requests::{QueueDefaults, Retention, RetentionSettings, SettingsChange, SettingsView};
 
 named_enum! {
     /// Where the value of a queue's setting comes from.

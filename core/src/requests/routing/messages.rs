@@ -5,10 +5,10 @@ use std::collections::BTreeSet;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiError, ErrorCode};
 use crate::id::{JobId, QueueName};
 use crate::job::{JobSpec, JobState};
 use crate::names::named_enum;
+use crate::requests::{ApiError, ErrorCode};
 
 /// The default exchange for published messages. A queue receives the messages whose routing key matches one
 /// of its topics.
@@ -159,7 +159,7 @@ pub struct QueueRoutingView {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueEvents {
     /// An event is published when a job reaches one of these final states. An empty list turns events off.
-    #[cfg_attr(feature = "openapi", schema(value_type = Vec<super::openapi::EndState>, inline))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<crate::requests::openapi::EndState>, inline))]
     pub states: BTreeSet<JobState>,
 }
 

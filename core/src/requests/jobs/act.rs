@@ -2,8 +2,8 @@
 
 use bincode::{Decode, Encode};
 
-use super::Request;
 use crate::id::{JobId, QueueName};
+use crate::requests::Request;
 
 /// Operations on one job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]

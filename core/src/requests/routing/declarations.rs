@@ -85,7 +85,7 @@ pub enum Declared {
         /// Its old and new values, and those that stay because an operator has set them.
         text: String,
         /// The streams whose limits change, with their new limits.
-        streams: Vec<(crate::id::QueueName, super::StreamLimits)>,
+        streams: Vec<(crate::id::QueueName, crate::requests::StreamLimits)>,
         /// One sentence for each queue that would lose jobs, with their number.
         deletions: Vec<String>,
     },

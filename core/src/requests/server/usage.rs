@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::QueueView;
-use super::settings::encode_as_json;
 use crate::id::QueueName;
+use crate::requests::QueueView;
+use crate::requests::queues::settings::encode_as_json;
 
 /// The size of a namespace and of its parts, its quota, and the free space of the disk.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -3,9 +3,9 @@
 
 use serde::{Serialize, Serializer};
 
-use super::{AttemptView, JobView, PayloadJson};
 use crate::id::{JobId, QueueName};
 use crate::job::{JobState, amqp};
+use crate::requests::{AttemptView, JobView, PayloadJson};
 use crate::retry::Backoff;
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
@@ -13,7 +13,7 @@ use crate::unique::UniqueOption;
 /// A job with its history.
 #[derive(Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Job))]
-pub(super) struct JobJson<'a> {
+pub(crate) struct JobJson<'a> {
     id: JobId,
     queue: &'a QueueName,
     /// The name of the handler. It is empty for an old job of which only the final state is still known.
@@ -40,7 +40,7 @@ pub(super) struct JobJson<'a> {
     /// The number of attempts used, including a running one.
     attempt: u32,
     max_attempts: u32,
-    #[cfg_attr(feature = "openapi", schema(value_type = super::body::backoff::BackoffFields))]
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::requests::body::backoff::BackoffFields))]
     backoff: &'a Backoff,
     /// How long the job and its result are kept after the job has ended.
     retention_ms: Option<u64>,
@@ -98,7 +98,9 @@ impl Serialize for JobView {
             state: self.state,
             priority: self.priority,
             payload: PayloadJson(&self.payload),
-            payload_base64: self.needs_exact_payload().then(|| super::view::base64(&self.payload.data)),
+            payload_base64: self
+                .needs_exact_payload()
+                .then(|| crate::requests::view::base64(&self.payload.data)),
             enqueued_at: self.enqueued_at,
             run_at: self.run_at,
             ended_at: self.ended_at,

@@ -6,10 +6,10 @@ use std::time::Duration;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{ApiError, ErrorCode};
 use crate::job::JobState;
 use crate::limits::{DELAY_MS_MAX, FINISHED_JOBS_DEFAULT};
 use crate::quantity::{self, duration_text, size_text};
+use crate::requests::{ApiError, ErrorCode};
 use crate::store::keys::{QueueNo, is_retention_key, retention_key};
 use crate::time::millis;
 
@@ -154,7 +154,7 @@ pub struct RetentionChange {
 }
 
 /// Deserialises a member that is present, so that `null` differs from an absent member.
-pub(super) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
+pub(crate) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
     value: D,
 ) -> Result<Option<T>, D::Error> {
     T::deserialize(value).map(Some)

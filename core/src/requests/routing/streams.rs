@@ -7,10 +7,10 @@ use std::str::FromStr;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::{ApiError, ErrorCode, PayloadJson};
 use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{JobSpec, Payload};
 use crate::quantity::{self, duration_text, size_text};
+use crate::requests::{ApiError, ErrorCode, PayloadJson};
 use crate::store::versioned::Unencoded;
 use crate::time::{Timestamp, millis};
 
@@ -102,7 +102,7 @@ impl StreamChange {
     }
 
     /// Sets the time after which a consumer that leaves messages unread is deleted. `None` means never. Send
-    /// such a change with [`Request::put_stream`](super::Request::put_stream).
+    /// such a change with [`Request::put_stream`](crate::requests::Request::put_stream).
     #[must_use]
     pub fn consumer_expiry(self, expiry: impl Into<Option<std::time::Duration>>) -> StreamChange {
         StreamChange { consumer_expiry_ms: Unencoded(Some(expiry.into().map(millis))), ..self }
@@ -417,7 +417,7 @@ pub struct StreamSubscription {
 /// Messages to publish together, all or none.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct PublishMany {
-    /// The exchange to publish to. Defaults to [`TOPIC_EXCHANGE`](super::TOPIC_EXCHANGE).
+    /// The exchange to publish to. Defaults to [`TOPIC_EXCHANGE`](crate::requests::TOPIC_EXCHANGE).
     pub exchange: Option<String>,
     /// The routing key of each message.
     pub routing_keys: Vec<String>,

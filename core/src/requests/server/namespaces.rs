@@ -5,12 +5,12 @@ use std::fmt;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::retention::present;
-use super::{ApiError, ErrorCode};
 use crate::id::NodeName;
 use crate::limits;
 use crate::namespace::{MAIN_DATABASE, NamespaceName, NamespaceRecord, NamespaceSettings, NamespaceState};
 use crate::quantity::size_text;
+use crate::requests::queues::retention::present;
+use crate::requests::{ApiError, ErrorCode};
 use crate::store::versioned::Unencoded;
 
 /// The settings of a new namespace, or a change to those of an existing one. A setting that is left out stays
@@ -142,15 +142,15 @@ pub struct NamespaceFigures {
     /// The number of ended jobs that are stored on disk, including the dead ones.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
-    pub(super) stored_jobs: Unencoded<u64>,
+    pub(crate) stored_jobs: Unencoded<u64>,
     /// The number of messages that the streams retain.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
-    pub(super) stream_messages: Unencoded<u64>,
+    pub(crate) stream_messages: Unencoded<u64>,
     /// The rows that wait in its outboxes.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(value_type = u64))]
-    pub(super) outbox_rows: Unencoded<u64>,
+    pub(crate) outbox_rows: Unencoded<u64>,
 }
 
 impl NamespaceFigures {

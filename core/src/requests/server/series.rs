@@ -3,8 +3,8 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::FailureId;
 use crate::id::QueueName;
+use crate::requests::FailureId;
 use crate::time::Timestamp;
 
 /// Selects a part of the history. The default is all queues over the default range.

@@ -3,9 +3,9 @@
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
-use super::{FailureId, QueueView};
 use crate::id::{JobId, QueueName};
 use crate::names::named_enum;
+use crate::requests::{FailureId, QueueView};
 use crate::time::Timestamp;
 
 named_enum! {

@@ -5,13 +5,13 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use sha2::{Digest, Sha256};
 
-use super::body::{self, BodyError, JobBody};
-use super::{ApiError, Enqueued, ErrorCode, GroupsView, JobView};
 use crate::id::{JobId, QueueName};
 use crate::job::{
     DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Membership, Payload, ROUTING_KEY, amqp, steps_in,
 };
 use crate::limits;
+use crate::requests::body::{self, BodyError, JobBody};
+use crate::requests::{ApiError, Enqueued, ErrorCode, GroupsView, JobView};
 use crate::retry::Backoff;
 use crate::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
 use crate::time::Timestamp;

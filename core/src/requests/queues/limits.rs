@@ -3,10 +3,10 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiError, ErrorCode};
 use crate::id::JobId;
 use crate::limits::{GROUP_BYTES_MAX, KIND_BYTES_MAX, RATE_WINDOW_MS_MAX};
 use crate::payload_path;
+use crate::requests::{ApiError, ErrorCode};
 use crate::time::Timestamp;
 
 /// The concurrency and rate limits of a queue. A field without a value means no limit.
@@ -256,7 +256,7 @@ pub struct KindView {
     pub kind: String,
     /// The limits of the kind.
     #[serde(flatten)]
-    #[cfg_attr(feature = "openapi", schema(value_type = super::openapi::KindLimitFields))]
+    #[cfg_attr(feature = "openapi", schema(value_type = crate::requests::openapi::KindLimitFields))]
     pub limits: QueueLimits,
     /// The number of running jobs of the kind.
     pub running: u32,

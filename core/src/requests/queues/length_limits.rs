@@ -10,10 +10,10 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{ApiError, ErrorCode};
 use crate::id::QueueName;
 use crate::names::named_enum;
 use crate::queue::Length;
+use crate::requests::{ApiError, ErrorCode};
 
 /// The delay that a refused producer is asked to wait, in milliseconds.
 const RETRY_AFTER_MS: u64 = 1_000;

@@ -61,7 +61,7 @@ pub struct RestoreSpec {
     /// A new random id, which also identifies the restore.
     pub id: crate::namespace::NamespaceId,
     /// The settings.
-    pub settings: super::NamespaceChange,
+    pub settings: crate::requests::NamespaceChange,
     /// The epoch of the backup's store. The namespace gets a higher one.
     pub epoch: u64,
 }

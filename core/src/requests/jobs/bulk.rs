@@ -4,9 +4,9 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::JobView;
 use crate::job::JobState;
 use crate::names::named_enum;
+use crate::requests::JobView;
 use crate::time::Timestamp;
 
 named_enum! {

@@ -3,9 +3,9 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use super::PayloadJson;
 use crate::job::Payload;
 use crate::names::named_enum;
+use crate::requests::PayloadJson;
 use crate::time::Timestamp;
 
 named_enum! {

@@ -7,13 +7,13 @@ use std::collections::BTreeSet;
 use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::body::Object;
 use super::retention::present;
-use super::{
+use crate::job::JobState;
+use crate::requests::body::Object;
+use crate::requests::{
     ApiError, ErrorCode, LengthLimits, QueueEvents, QueueLimits, Retention, RetentionChange, StartRate,
     validate_path,
 };
-use crate::job::JobState;
 
 /// Implements the native encoding of a type as its JSON text.
 macro_rules! encode_as_json {
@@ -40,7 +40,7 @@ macro_rules! encode_as_json {
         bincode::impl_borrow_decode!($name);
     };
 }
-pub(super) use encode_as_json;
+pub(crate) use encode_as_json;
 
 /// All settings of a queue, except the limits of its groups and kinds.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -61,7 +61,7 @@ pub struct SettingsView {
     /// The payload path from which new jobs get their group, or null.
     pub group_by: Option<String>,
     /// The final states for which the queue publishes an event.
-    #[cfg_attr(feature = "openapi", schema(value_type = Vec<super::openapi::EndState>, inline))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<crate::requests::openapi::EndState>, inline))]
     pub events: BTreeSet<JobState>,
     /// How long ended jobs are kept.
     pub retention: RetentionSettings,
@@ -70,7 +70,7 @@ pub struct SettingsView {
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
     pub declared: Option<crate::routing::QueueSettings>,
     /// Each setting with its source. Servers before 0.1.3 send none.
-    pub sources: Vec<super::SourcedSetting>,
+    pub sources: Vec<crate::requests::SourcedSetting>,
 }
 encode_as_json!(SettingsView);
 
@@ -115,7 +115,7 @@ pub struct SettingsChange {
     pub group_by: Option<Option<String>>,
     /// The final states for which the queue publishes an event. By default there are none.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<super::openapi::EndState>>, inline))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<crate::requests::openapi::EndState>>, inline))]
     pub events: Option<Option<BTreeSet<JobState>>>,
     /// The members of the retention to change. `null` restores all of them.
     #[serde(deserialize_with = "object", skip_serializing_if = "Option::is_none")]
@@ -169,7 +169,7 @@ impl SettingsChange {
         change.validate().map(|()| change)
     }
 
-    /// Returns the JSON that [`Request::ChangeQueueSettings`](super::Request::ChangeQueueSettings) takes.
+    /// Returns the JSON that [`ChangeQueueSettings`](crate::requests::Request::ChangeQueueSettings) takes.
     #[must_use]
     pub fn to_json(&self) -> String {
         // Serialising plain data cannot fail.
@@ -273,7 +273,7 @@ impl QueueDefaultsChange {
         retention_change(change.retention).validate().map(|()| change)
     }
 
-    /// Returns the JSON that [`Request::ChangeQueueDefaults`](super::Request::ChangeQueueDefaults) takes.
+    /// Returns the JSON that [`ChangeQueueDefaults`](crate::requests::Request::ChangeQueueDefaults) takes.
     #[must_use]
     pub fn to_json(&self) -> String {
         // Serialising plain data cannot fail.

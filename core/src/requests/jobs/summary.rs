@@ -3,8 +3,8 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::{FailureId, JobView, SeriesPoint, StateCounts};
 use crate::id::QueueName;
+use crate::requests::{FailureId, JobView, SeriesPoint, StateCounts};
 use crate::time::Timestamp;
 
 /// Asks for the number of jobs that match a filter, and for the newest of them.
@@ -25,17 +25,17 @@ pub struct SummaryQuery {
 impl SummaryQuery {
     /// Returns the query for the jobs of `filter` that `act` takes and a workflow still needs.
     #[must_use]
-    pub fn needed_by_workflows(filter: &str, act: super::BulkAct) -> Box<SummaryQuery> {
+    pub fn needed_by_workflows(filter: &str, act: crate::requests::BulkAct) -> Box<SummaryQuery> {
         SummaryQuery::unfinished_with(crate::job::WORKFLOW, filter, act)
     }
 
     /// Returns the query for the jobs of `filter` that `act` takes and that may have started children.
     #[must_use]
-    pub fn with_steps(filter: &str, act: super::BulkAct) -> Box<SummaryQuery> {
+    pub fn with_steps(filter: &str, act: crate::requests::BulkAct) -> Box<SummaryQuery> {
         SummaryQuery::unfinished_with(crate::job::STEPS, filter, act)
     }
 
-    fn unfinished_with(header: &str, filter: &str, act: super::BulkAct) -> Box<SummaryQuery> {
+    fn unfinished_with(header: &str, filter: &str, act: crate::requests::BulkAct) -> Box<SummaryQuery> {
         let dead = if act.touches(crate::job::JobState::Dead) { "" } else { ",dead" };
         let filter = format!("{filter} header.{header}:* -state:succeeded,cancelled,expired{dead}");
         Box::new(SummaryQuery { filter, ..SummaryQuery::default() })
@@ -80,7 +80,8 @@ pub struct FailureQuery {
     pub id: Option<FailureId>,
     /// Selects only this queue.
     pub queue: Option<QueueName>,
-    /// The range in which attempts are counted; see [`SeriesQuery::range_ms`](super::SeriesQuery::range_ms).
+    /// The range in which attempts are counted; see
+    /// [`SeriesQuery::range_ms`](crate::requests::SeriesQuery::range_ms).
     pub range_ms: Option<u64>,
     /// See [`SummaryQuery::within_ms`].
     pub within_ms: Option<u64>,

@@ -18,12 +18,12 @@ struct Coded {
 }
 
 /// Returns whether JSON has the form in which other content is written.
-pub(super) fn looks_coded(json: &[u8]) -> bool {
+pub(crate) fn looks_coded(json: &[u8]) -> bool {
     serde_json::from_slice::<Coded>(json).is_ok() && json.trim_ascii_start().starts_with(b"{")
 }
 
 /// Deserialises a payload, which is either any JSON value or `{"content_type", "base64"}`.
-pub(super) fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Payload, D::Error> {
+pub(crate) fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Payload, D::Error> {
     let json = Box::<RawValue>::deserialize(deserializer)?;
     // Serde would also read a list of two strings as this struct.
     let coded = serde_json::from_str(json.get()).ok().filter(|_| json.get().starts_with('{'));
@@ -35,7 +35,7 @@ pub(super) fn payload<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Payl
 }
 
 /// Deserialises a result like a payload, except that `null` means no result.
-pub(super) fn optional_payload<'de, D: Deserializer<'de>>(
+pub(crate) fn optional_payload<'de, D: Deserializer<'de>>(
     deserializer: D,
 ) -> Result<Option<Payload>, D::Error> {
     payload(deserializer).map(|payload| Some(payload).filter(|payload| &payload.data[..] != b"null"))
