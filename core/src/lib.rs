@@ -50,6 +50,7 @@ pub mod attempt_log;
 pub mod backup;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
+mod codec;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod failure;
 pub mod filter;
@@ -57,6 +58,7 @@ pub mod filter;
 pub mod horizon;
 pub mod id;
 pub mod job;
+mod json;
 pub mod limits;
 mod names;
 pub mod namespace;

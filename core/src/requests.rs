@@ -11,7 +11,7 @@ mod errors;
 mod full_view;
 mod http_workers;
 mod jobs;
-pub mod json;
+pub(crate) mod leases;
 mod older_clients;
 #[cfg(feature = "openapi")]
 mod openapi;
@@ -21,6 +21,7 @@ mod routing;
 mod schedules;
 mod server;
 mod value;
+pub(crate) mod versions;
 mod view;
 mod workflows;
 
@@ -89,6 +90,12 @@ pub use crate::failure::FailureId;
 
 use crate::id::{JobId, QueueName};
 use crate::job::JobState;
+
+/// Accepts JSON as other languages write it, with unpaired surrogates in strings and with whole numbers such
+/// as `5.0`.
+pub mod json {
+    pub use crate::json::{Millis, millis, syntax, unescaped, whole, without_lone_surrogates};
+}
 
 /// Selects a page of jobs by queue, state and kind.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]

@@ -12,6 +12,7 @@ pub mod keys;
 pub mod memory;
 #[cfg(any(test, feature = "testing"))]
 pub mod scripted;
+pub(crate) mod token;
 pub(crate) mod versioned;
 
 use bytes::Bytes;

@@ -2,7 +2,6 @@
 
 use super::{Need, Operation, Role};
 use crate::requests::{EVENTS_EXCHANGE, Request, WorkRequest};
-use crate::wire::ClientFrame;
 
 /// Whether a client may resend a request whose response was lost.
 #[derive(PartialEq, Eq)]
@@ -114,27 +113,6 @@ impl Operation {
         }
     }
 
-    /// Returns the operation of a frame of the native protocol.
-    #[must_use]
-    pub fn of_frame(frame: &ClientFrame) -> Operation {
-        match frame {
-            // A heartbeat needs no further right. It only renews leases if the client is a worker, and a
-            // worker's rights were checked in the handshake.
-            ClientFrame::Hello(_)
-            | ClientFrame::HelloIn { .. }
-            | ClientFrame::Heartbeat { .. }
-            | ClientFrame::Goodbye => Operation::Greet,
-            ClientFrame::Call { body, .. } => Operation::of(body),
-            ClientFrame::Subscribe(_)
-            | ClientFrame::Labels(_)
-            | ClientFrame::Credit { .. }
-            | ClientFrame::Quiet => Operation::Fetch,
-            ClientFrame::Resume(_) => Operation::Heartbeat,
-            ClientFrame::Report(_) => Operation::Report,
-            ClientFrame::Progress { .. } => Operation::Progress,
-        }
-    }
-
     /// Returns whether the operation is recorded in the audit log. All changes that only operators and admins
     /// may make are recorded, and so is the start of a backup.
     #[must_use]
@@ -154,9 +132,9 @@ impl Operation {
 mod tests {
     use super::*;
     use crate::id::{JobId, QueueName};
+    use crate::requests::versions::PROTOCOL_JOB_OF;
     use crate::requests::{JobAct, body};
     use crate::time::Timestamp;
-    use crate::wire::PROTOCOL_JOB_OF;
 
     #[test]
     fn naming_the_queue_does_not_change_the_operation_of_a_job_request() {

@@ -7,7 +7,6 @@ use bytes::Bytes;
 
 use super::{AccessTokenId, Grant, QueuePattern, Role};
 use crate::job::{BadRecord, body_of};
-use crate::requests::AccessTokenView;
 use crate::time::Timestamp;
 
 const LAYOUT: u8 = 1;
@@ -40,20 +39,6 @@ impl AccessTokenRecord {
     pub fn grant(&self) -> Grant {
         Grant { role: self.role, queues: self.queues.clone() }
     }
-
-    /// Returns the token as it is shown to users.
-    #[must_use]
-    pub fn view(&self) -> AccessTokenView {
-        AccessTokenView {
-            id: self.id,
-            name: self.name.clone(),
-            role: self.role,
-            queues: self.queues.clone(),
-            created_at: self.created_at,
-            expires_at: self.expires_at,
-            faktory: self.faktory.is_some(),
-        }
-    }
 }
 
 impl std::fmt::Debug for AccessTokenRecord {
@@ -85,12 +70,12 @@ pub struct AuditRecord {
 
 fn encode<T: Encode>(value: &T) -> Bytes {
     let mut out = vec![LAYOUT];
-    crate::wire::encode_into(&mut out, value);
+    crate::codec::encode_into(&mut out, value);
     out.into()
 }
 
 fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, BadRecord> {
-    crate::wire::decode_exact(body_of(bytes, LAYOUT)?).map_err(|e| BadRecord::Damaged(e.to_string()))
+    crate::codec::decode_exact(body_of(bytes, LAYOUT)?).map_err(|e| BadRecord::Damaged(e.to_string()))
 }
 
 /// Encodes a token.

@@ -16,8 +16,8 @@ use super::Need;
 use super::operation::{Flag, Resend, Row};
 use crate::requests::body::BodyError;
 use crate::requests::calls::{self, Arguments, Callable, UnknownCall};
+use crate::requests::versions::{PROTOCOL_CALLS, PROTOCOL_JOB_OF};
 use crate::requests::{Request, body};
-use crate::wire::{PROTOCOL_CALLS, PROTOCOL_JOB_OF};
 
 macro_rules! operations {
     ($(

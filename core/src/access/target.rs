@@ -2,7 +2,6 @@
 
 use crate::id::{JobId, QueueName};
 use crate::requests::{Request, TOPIC_EXCHANGE, WorkRequest};
-use crate::wire::ClientFrame;
 
 /// The object that a request acts on, to the extent that it can be determined from the request alone.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -128,29 +127,6 @@ impl<'a> Target<'a> {
             WorkRequest::ReportMany { queue, .. } => vec![queue],
             WorkRequest::Leave { .. } | WorkRequest::Lose { .. } => Vec::new(),
             WorkRequest::SelfTimed(request) => Target::of_work(request),
-        }
-    }
-
-    /// Returns the queues that a frame of the native protocol names.
-    #[must_use]
-    pub fn of_frame(frame: &'a ClientFrame) -> Vec<&'a QueueName> {
-        match frame {
-            ClientFrame::Subscribe(subscription) => {
-                subscription.queues.iter().map(|(queue, _)| queue).collect()
-            }
-            ClientFrame::Resume(leases) => leases.iter().map(|lease| &lease.queue).collect(),
-            ClientFrame::Report(report) => report.outcomes.iter().map(|outcome| &outcome.queue).collect(),
-            ClientFrame::Progress { lease, .. } => vec![&lease.queue],
-            // A `Call` names no queue here, because access to its target is checked when the call is
-            // executed.
-            ClientFrame::Hello(_)
-            | ClientFrame::HelloIn { .. }
-            | ClientFrame::Call { .. }
-            | ClientFrame::Credit { .. }
-            | ClientFrame::Heartbeat { .. }
-            | ClientFrame::Quiet
-            | ClientFrame::Labels(_)
-            | ClientFrame::Goodbye => Vec::new(),
         }
     }
 }

@@ -9,8 +9,8 @@ use super::field::{MomentField, NumberField, TextField};
 use super::{Compare, Filter, Pattern, Span, Test, args};
 use crate::failure::Cause;
 use crate::job::{EXCHANGE, ROUTING_KEY};
+use crate::json::unescaped;
 use crate::requests::JobView;
-use crate::requests::json::unescaped;
 use crate::time::Timestamp;
 
 impl Filter {

@@ -10,8 +10,8 @@ use serde_json::value::RawValue;
 
 use super::args::{VALUES_MAX, elements, json_of, leaf_holds};
 use super::{Compare, Filter, Pattern, Test, normal};
+use crate::json::unescaped;
 use crate::requests::JobView;
-use crate::requests::json::unescaped;
 use crate::time::Timestamp;
 
 /// A job with a cache of the payload parts that filters have already parsed.

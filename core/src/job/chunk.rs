@@ -43,7 +43,7 @@ impl Chunk {
         out.extend_from_slice(&number(count));
         out.resize(bodies, 0);
         for (index, job) in jobs.into_iter().enumerate() {
-            crate::wire::encode_into(&mut out, job);
+            crate::codec::encode_into(&mut out, job);
             let end = number(out.len() - bodies);
             out[HEAD + 4 * index..HEAD + 4 * index + 4].copy_from_slice(&end);
         }
@@ -129,7 +129,7 @@ impl Chunk {
     /// # Errors
     /// [`BadRecord`] when its bytes are invalid.
     pub fn job(&self, index: usize) -> Result<Job, BadRecord> {
-        crate::wire::decode_exact(self.body(index)).map_err(|e| BadRecord::Damaged(e.to_string()))
+        crate::codec::decode_exact(self.body(index)).map_err(|e| BadRecord::Damaged(e.to_string()))
     }
 }
 

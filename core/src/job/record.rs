@@ -32,13 +32,13 @@ pub enum BadRecord {
 pub fn encode_job(job: &Job) -> Bytes {
     let mut out = Vec::with_capacity(1 + encoded_bytes(job));
     out.push(LAYOUT);
-    crate::wire::encode_into(&mut out, job);
+    crate::codec::encode_into(&mut out, job);
     out.into()
 }
 
 /// Returns the exact size of a job's record, without encoding it.
 pub(crate) fn record_bytes(job: &Job) -> usize {
-    1 + crate::wire::encoded_len(job)
+    1 + crate::codec::encoded_len(job)
 }
 
 /// Estimates the encoded size of a job. The estimate errs on the high side, so that the buffer does not grow
@@ -69,7 +69,7 @@ pub(crate) fn payload_bytes_of(record: &[u8]) -> Result<usize, BadRecord> {
 /// with its id, kind, content type and payload.
 pub(super) fn payload_bytes_in(body: &[u8]) -> Result<usize, BadRecord> {
     let fields = body.get(HEAD - 1..).unwrap_or_default();
-    let found = crate::wire::borrow_front::<(&[u8], &[u8], &[u8])>(fields);
+    let found = crate::codec::borrow_front::<(&[u8], &[u8], &[u8])>(fields);
     found.map(|(_, _, payload)| payload.len()).map_err(|e| BadRecord::Damaged(e.to_string()))
 }
 
@@ -78,7 +78,7 @@ pub(super) fn payload_bytes_in(body: &[u8]) -> Result<usize, BadRecord> {
 /// # Errors
 /// [`BadRecord`] for bytes that are not a complete record of a known layout.
 pub fn decode_job(record: &[u8]) -> Result<Job, BadRecord> {
-    crate::wire::decode_exact(body_of(record, LAYOUT)?).map_err(|e| BadRecord::Damaged(e.to_string()))
+    crate::codec::decode_exact(body_of(record, LAYOUT)?).map_err(|e| BadRecord::Damaged(e.to_string()))
 }
 
 /// Checks that the record's first byte is `layout` and returns the remaining bytes.

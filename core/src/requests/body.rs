@@ -19,10 +19,10 @@ use serde_json::value::RawValue;
 
 use self::backoff::BackoffBody;
 use self::schedule_options::CatchUpBody;
-use super::json::Millis;
-use super::{TOPIC_EXCHANGE, json};
+use super::TOPIC_EXCHANGE;
 use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{GROUP, JobSpec, KEEP_EXPIRY, LIVE_LOG, NEEDS, Payload, REDELIVER, RunAt, validate_labels};
+use crate::json::{self, Millis};
 use crate::schedule::{CatchUp, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;

@@ -97,8 +97,8 @@ impl Response {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::codec::{decode_exact, encode_into};
     use crate::requests::StreamConsumer;
-    use crate::wire::{decode_exact, encode_into};
 
     fn transmit(response: &Response) -> Response {
         let mut bytes = Vec::new();

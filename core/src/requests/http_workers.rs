@@ -10,9 +10,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::id::{InvalidName, JobId, QueueName, WorkerId};
+use crate::requests::leases::{Delivery, LeaseRef, ReportResult, Verdict};
 use crate::shown::is_plain_word;
 use crate::store::Epoch;
-use crate::wire::{Delivery, LeaseRef, ReportResult, Token, Verdict};
+use crate::store::token::Token;
 
 /// A lease and the worker that holds it.
 ///

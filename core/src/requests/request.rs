@@ -13,9 +13,9 @@ use super::{ErrorCode, Response, TOPIC_EXCHANGE};
 use crate::id::{JobId, QueueName};
 use crate::job::{JobSpec, Payload};
 use crate::namespace::NamespaceName;
+use crate::requests::leases::LeaseRef;
 use crate::schedule::ScheduleSpec;
 use crate::time::Timestamp;
-use crate::wire::LeaseRef;
 
 /// A request to the server. "When durable" means that the response is sent only after the change is committed
 /// to the store.

@@ -24,9 +24,9 @@ use crate::retry::Backoff;
 use crate::schedule::{HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleSpec, When};
 use crate::shown::shell_word;
 use crate::store::StoreStats;
+use crate::store::token::Token;
 use crate::time::Timestamp;
 use crate::unique::Unique;
-use crate::wire::Token;
 
 /// The maximum number of characters of an error in [`JobView::status_line`].
 const STATUS_ERROR_CHARS_MAX: usize = 400;

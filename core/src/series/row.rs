@@ -7,11 +7,11 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use super::Histogram;
+use crate::codec::{decode_exact, encode_into, encoded_len};
 use crate::failure::Cause;
 use crate::id::QueueName;
 use crate::job::AttemptOutcome;
 use crate::requests::Annotation;
-use crate::wire::{decode_exact, encode_into, encoded_len};
 
 /// The name under which the kinds and queues beyond a limit are counted together.
 pub const OTHER: &str = "*other";

@@ -79,11 +79,11 @@ use self::short::ShortBytes;
 
 use super::ended::ENDED_SEQS;
 pub use super::ended::{End, Ended};
+use super::token::Token;
 use crate::access::AccessTokenId;
 use crate::id::{JobId, QueueName};
 use crate::limits;
 use crate::time::Timestamp;
-use crate::wire::Token;
 pub(crate) use groups::starts_key;
 pub use groups::{
     GROUP_PART, GroupNo, cohort, group_by_key, group_limits_key, group_no, group_state_key, kind_limits_key,

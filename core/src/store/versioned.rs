@@ -6,7 +6,7 @@ use bincode::error::{DecodeError, EncodeError};
 use bytes::Bytes;
 
 use super::ReadError;
-use crate::wire;
+use crate::codec;
 
 const LAYOUT: u8 = 1;
 /// The layout of a record that is followed by an extension.
@@ -14,7 +14,7 @@ const EXTENDED: u8 = 2;
 
 pub(crate) fn encode(record: &impl bincode::Encode) -> Bytes {
     let mut bytes = vec![LAYOUT];
-    wire::encode_into(&mut bytes, record);
+    codec::encode_into(&mut bytes, record);
     bytes.into()
 }
 
@@ -64,7 +64,7 @@ pub(crate) fn encode_extended<E: bincode::Encode + Default + PartialEq>(
         return encode(record);
     }
     let mut bytes = vec![EXTENDED];
-    wire::encode_into(&mut bytes, &(record, extension));
+    codec::encode_into(&mut bytes, &(record, extension));
     bytes.into()
 }
 
@@ -74,7 +74,7 @@ pub(crate) fn decode_extended<T: bincode::Decode<()>, E: bincode::Decode<()> + D
     bytes: &[u8],
 ) -> Result<(T, E), ReadError> {
     match bytes.split_first() {
-        Some((&EXTENDED, body)) => wire::decode_exact(body)
+        Some((&EXTENDED, body)) => codec::decode_exact(body)
             .map_err(|error| ReadError::Damaged(format!("{what} cannot be read: {error}"))),
         _ => Ok((decode(what, bytes)?, E::default())),
     }
@@ -83,7 +83,7 @@ pub(crate) fn decode_extended<T: bincode::Decode<()>, E: bincode::Decode<()> + D
 /// Decodes a record. `what` names it in the error.
 pub(crate) fn decode<T: bincode::Decode<()>>(what: &str, bytes: &[u8]) -> Result<T, ReadError> {
     let cause = match bytes.split_first() {
-        Some((&LAYOUT, body)) => match wire::decode_exact(body) {
+        Some((&LAYOUT, body)) => match codec::decode_exact(body) {
             Ok(record) => return Ok(record),
             Err(error) => error.to_string(),
         },

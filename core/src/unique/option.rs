@@ -5,7 +5,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use super::{HEADER, OnConflict, Unique, UniqueKey, UniqueScope, UniqueUntil};
 use crate::id::InvalidName;
 use crate::job::{Job, JobSpec, JobState, Payload};
-use crate::requests::json;
+use crate::json;
 use crate::time::Timestamp;
 
 /// A [`Unique`] together with the settings that were added after that struct was released.

@@ -1,63 +1,13 @@
 //! Defines the frames of the native protocol.
 
 use bincode::{Decode, Encode};
-use serde::{Deserialize, Serialize};
 
+use super::{Delivery, LeaseRef, ReportResult, Token, Verdict};
+#[cfg(doc)]
+use super::{PROTOCOL_LABELS, PROTOCOL_NODES};
 use crate::id::{JobId, QueueName, WorkerId};
-use crate::job::Payload;
 use crate::namespace::NamespaceName;
-use crate::requests::{ApiError, ErrorCode, Request, Response};
-use crate::store::Epoch;
-use crate::time::Timestamp;
-
-/// The protocol version that this crate speaks.
-pub const PROTOCOL: u16 = 6;
-/// The first protocol version with [`Request::Call`].
-pub const PROTOCOL_CALLS: u16 = 6;
-/// The first protocol version in which the server sends clients the addresses of the cluster's nodes, in
-/// [`ServerFrame::Nodes`] and [`ServerFrame::Moved`].
-pub const PROTOCOL_NODES: u16 = 2;
-/// The first protocol version in which a job's expiry may be relative to its arrival. See
-/// [`JobSpec::settle_expiry`](crate::job::JobSpec::settle_expiry).
-pub const PROTOCOL_EXPIRY: u16 = 3;
-/// The first protocol version that supports [`Request::DeleteQueue`] and [`Request::JobOf`], which addresses
-/// a job in a given queue.
-pub const PROTOCOL_JOB_OF: u16 = 3;
-/// The first protocol version in which workers can have labels ([`ClientFrame::Labels`]) and throttle a group
-/// ([`Verdict::Throttle`]).
-pub const PROTOCOL_LABELS: u16 = 3;
-/// The first protocol version in which clients can decode any [`QueueName`], including names with characters
-/// that only AMQP allows.
-pub const PROTOCOL_QUEUE_NAMES: u16 = 4;
-/// The first protocol version in which a `Credit` after `Quiet` resumes the deliveries.
-pub const PROTOCOL_CREDIT_AFTER_QUIET: u16 = 4;
-/// The oldest version that a server supports.
-pub const PROTOCOL_OLDEST: u16 = 1;
-
-/// A fencing token that identifies one lease.
-///
-/// The token increases with every delivery of the same job, even across restarts, when compared by epoch and
-/// then by delivery. A queue never reuses a token, so a late report about an earlier job with the same id is
-/// refused.
-#[derive(
-    Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Serialize, Deserialize,
-)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct Token {
-    /// The epoch of the owner that delivered the job.
-    pub epoch: Epoch,
-    /// The sequence number of the delivery within its queue and epoch, starting at 1.
-    pub delivery: u64,
-}
-
-impl Token {
-    /// Given the token of one job in a delivered batch, returns the token of the job `index` positions after
-    /// it.
-    #[must_use]
-    pub fn behind(self, index: usize) -> Token {
-        Token { delivery: self.delivery.saturating_add(index as u64), ..self }
-    }
-}
+use crate::requests::{ApiError, Request, Response};
 
 /// The first frame that a client sends.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -126,83 +76,6 @@ pub struct Subscription {
     pub strict: bool,
 }
 
-/// Identifies a lease in the frames between a worker and the server.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
-pub struct LeaseRef {
-    /// Queue of the job.
-    pub queue: QueueName,
-    /// The job.
-    pub id: JobId,
-    /// The lease's token.
-    pub token: Token,
-}
-
-/// A job that is delivered to a worker.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub struct Delivery {
-    /// The job's queue.
-    pub queue: QueueName,
-    /// The job's id.
-    pub id: JobId,
-    /// The lease's token, which reports must contain.
-    pub token: Token,
-    /// The number of this attempt, starting at 1.
-    pub attempt: u32,
-    /// The maximum number of attempts.
-    pub max_attempts: u32,
-    /// The job's kind, which selects the handler.
-    pub kind: String,
-    /// The handler's argument.
-    pub payload: Payload,
-    /// When the job was enqueued.
-    pub enqueued_at: Timestamp,
-    /// The time limit for this attempt, in milliseconds.
-    pub timeout_ms: Option<u64>,
-    /// The job's headers, including the trace context.
-    pub headers: Vec<(String, String)>,
-    /// Tags of the job.
-    pub tags: Vec<String>,
-}
-
-/// Result of an attempt, as reported by the worker.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Verdict {
-    /// The job succeeded, with an optional result.
-    Done(Option<Payload>),
-    /// The attempt failed. The job is retried after its backoff, or after `retry_in_ms` if that is set.
-    Retry {
-        /// A human-readable error message.
-        error: String,
-        /// Overrides the job's backoff.
-        retry_in_ms: Option<u64>,
-    },
-    /// The job is postponed. This does not count as an attempt.
-    Snooze {
-        /// The delay in milliseconds.
-        ms: u64,
-    },
-    /// The job failed permanently and is not retried.
-    Dead {
-        /// A human-readable error message.
-        error: String,
-    },
-    /// The job was cancelled, either by its handler or on request.
-    Cancelled {
-        /// A human-readable reason.
-        reason: String,
-    },
-    /// The worker is shutting down and returns the unfinished job. This does not count as an attempt, and the
-    /// job is ready again immediately.
-    Released,
-    /// Postpones the job and starts no other job of its group for a while, for example because an external
-    /// service has asked for a pause. This does not count as an attempt. A job without a group is only
-    /// postponed. Requires [`PROTOCOL_LABELS`].
-    Throttle {
-        /// The length of the pause in milliseconds.
-        ms: u64,
-    },
-}
-
 /// The outcome of one attempt.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Outcome {
@@ -223,16 +96,6 @@ pub struct Report {
     pub request: u64,
     /// One outcome per attempt.
     pub outcomes: Vec<Outcome>,
-}
-
-/// Whether a report was accepted.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
-pub enum ReportResult {
-    /// The outcome has been stored durably.
-    Recorded,
-    /// The outcome was refused and nothing has changed. [`ErrorCode::StaleLease`] means that the worker has
-    /// lost the lease, so another worker may have the job.
-    Refused(ErrorCode),
 }
 
 /// Name and address of a node.
@@ -305,8 +168,8 @@ pub enum ClientFrame {
     /// Sets the worker's labels. Sent before [`ClientFrame::Subscribe`]. Requires [`PROTOCOL_LABELS`].
     Labels(Vec<String>),
     /// Starts the handshake in a namespace, instead of [`ClientFrame::Hello`]. A server without namespaces
-    /// refuses it with [`ErrorCode::Invalid`] and a message that begins with "the first frame must be a
-    /// Hello".
+    /// refuses it with [`Invalid`](crate::requests::ErrorCode::Invalid) and a message that begins with "the
+    /// first frame must be a Hello".
     HelloIn {
         /// The namespace in the client's address.
         namespace: NamespaceName,

@@ -7,7 +7,7 @@ use serde::de::value::MapAccessDeserializer;
 use serde::de::{Deserializer, Error, MapAccess, Visitor};
 
 use super::BodyError;
-use crate::requests::json::Millis;
+use crate::json::Millis;
 use crate::retry::Backoff;
 
 /// A backoff in one of its two forms.

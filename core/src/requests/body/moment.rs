@@ -6,8 +6,8 @@ use serde::Deserialize;
 use serde::de::{Deserializer, Visitor};
 
 use super::BodyError;
+use crate::json;
 use crate::quantity;
-use crate::requests::json;
 use crate::time::Timestamp;
 
 /// The smallest accepted timestamp in milliseconds. A smaller number would be a date before 1974, so it is

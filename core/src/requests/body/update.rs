@@ -5,8 +5,8 @@ use serde_json::value::RawValue;
 
 use super::{BodyError, JobBody, Moment, object};
 use crate::job::{JobSpec, Payload};
+use crate::json::{self, Millis};
 use crate::requests::JobUpdate;
-use crate::requests::json::{self, Millis};
 use crate::time::Timestamp;
 
 /// Changes to a waiting job. At least one is required, and everything else stays unchanged.

@@ -12,8 +12,8 @@ use serde_json::value::RawValue;
 use super::{BodyError, JobBody, NodeBody, Object, blank, many, object};
 use crate::id::{JobId, QueueName};
 use crate::job::{JobSpec, clip};
+use crate::json::Millis;
 use crate::limits;
-use crate::requests::json::Millis;
 use crate::requests::{
     Edge, EdgeKind, HeldLease, NodeSpec, NodeWork, ParentSpec, WorkflowOptions, WorkflowSpec,
 };
@@ -246,7 +246,8 @@ mod tests {
     use super::*;
     use crate::id::WorkerId;
     use crate::job::RunAt;
-    use crate::wire::{LeaseRef, Token};
+    use crate::requests::leases::LeaseRef;
+    use crate::store::token::Token;
 
     const NOW: Timestamp = Timestamp(1_780_000_000_000);
     const ID: &str = "07070707-0707-0707-0707-070707070707";

@@ -7,7 +7,7 @@ use crate::access::Target;
 use crate::id::{JobId, QueueName};
 use crate::output::{Emitted, OutputEvent};
 use crate::requests::ApiError;
-use crate::wire::LeaseRef;
+use crate::requests::leases::LeaseRef;
 
 /// Adds events to the output of a running job. The response follows their commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

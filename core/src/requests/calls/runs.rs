@@ -4,8 +4,8 @@ use serde::{Deserialize, Serialize};
 
 use super::Arguments;
 use crate::access::Target;
+use crate::requests::leases::LeaseRef;
 use crate::time::Timestamp;
-use crate::wire::LeaseRef;
 
 /// Gives the reason for the snooze or throttle that the worker is about to report.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -6,11 +6,11 @@ use super::Arguments;
 use crate::access::Target;
 use crate::id::{JobId, QueueName};
 use crate::job::Payload;
-use crate::requests::json::millis;
+use crate::json::millis;
+use crate::requests::leases::LeaseRef;
 use crate::requests::{Forgotten, NodeRef, Request, StepView};
 use crate::step::{SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY};
 use crate::time::Timestamp;
-use crate::wire::LeaseRef;
 
 /// Saves a step of a running job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

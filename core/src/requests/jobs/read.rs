@@ -66,9 +66,9 @@ mod tests {
     use crate::job::{AttemptOutcome, GROUP, JobState, NEEDS};
     use crate::requests::{AttemptView, JobPage, JobView, view};
     use crate::retry::Backoff;
+    use crate::store::token::Token;
     use crate::time::Timestamp;
     use crate::unique;
-    use crate::wire::Token;
 
     fn job(payload: Payload, result: Option<Payload>) -> JobView {
         JobView {

@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::access::{AccessTokenId, QueuePattern, Role, TokenRole, plain_name};
+use crate::access::{AccessTokenId, AccessTokenRecord, QueuePattern, Role, TokenRole, plain_name};
 use crate::time::Timestamp;
 
 /// An access token to create.
@@ -140,4 +140,20 @@ pub struct AuditPage {
     pub entries: Vec<AuditEntry>,
     /// The value of `before` for the next page, or `None` if this is the last page.
     pub next: Option<u64>,
+}
+
+impl AccessTokenRecord {
+    /// Returns the token as it is shown to users.
+    #[must_use]
+    pub fn view(&self) -> AccessTokenView {
+        AccessTokenView {
+            id: self.id,
+            name: self.name.clone(),
+            role: self.role,
+            queues: self.queues.clone(),
+            created_at: self.created_at,
+            expires_at: self.expires_at,
+            faktory: self.faktory.is_some(),
+        }
+    }
 }

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 use crate::id::QueueName;
 use crate::job::JobSpec;
 use crate::names::named_enum;
-use crate::wire::LeaseRef;
+use crate::requests::leases::LeaseRef;
 
 /// A workflow to start.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]

@@ -195,7 +195,7 @@ pub fn whole<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<i64>, 
 }
 
 /// Rounds up to whole milliseconds. Returns `None` if the number is negative or too large.
-pub(super) fn ceil(ms: f64) -> Option<u64> {
+pub(crate) fn ceil(ms: f64) -> Option<u64> {
     // The cast from `f64` to `u64` is exact in this range.
     (0.0..EXACT_MS_MAX).contains(&ms).then(|| ms.ceil() as u64)
 }
