@@ -8,7 +8,9 @@
 //!
 //! The lines need no field of their own, so a worker of any protocol can send them.
 
-use crate::failure::clip;
+pub(crate) mod clip;
+
+use self::clip::clip;
 use crate::limits::ERROR_BYTES_MAX;
 
 /// Separates an error from the log lines that follow it.

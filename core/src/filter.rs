@@ -45,12 +45,12 @@ mod filter_test;
 use std::fmt;
 
 use crate::access::QueuePattern;
+use crate::failure::FailureId;
 use crate::id::{JobId, QueueName};
 use crate::job::JobState;
-use crate::requests::JobQuery;
+use crate::requests::{ApiError, ErrorCode, JobQuery};
 use crate::time::Timestamp;
 
-pub(crate) use args::values_at;
 pub use field::{FIELDS, FieldHelp};
 pub(crate) use prepared::PreparedJob;
 
@@ -325,6 +325,21 @@ impl Pattern {
 #[must_use]
 pub fn quote(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
+}
+
+impl FailureId {
+    /// Returns the filter that selects the dead jobs of this failure, in `queue` or else in all queues.
+    #[must_use]
+    pub fn dead_filter(self, queue: Option<&QueueName>) -> String {
+        let queue = queue.map(|queue| format!(" queue:{}", quote(queue.as_str())));
+        format!("state:dead failure:{self}{}", queue.unwrap_or_default())
+    }
+}
+
+impl From<FilterError> for ApiError {
+    fn from(error: FilterError) -> ApiError {
+        ApiError::new(ErrorCode::Invalid, format!("the filter: {error}"))
+    }
 }
 
 impl fmt::Display for Pattern {

@@ -15,8 +15,10 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::limits;
-use crate::queue::DELETED_PREFIX;
 use crate::time::Timestamp;
+
+/// The prefix of the names under which the store keeps the markers of deleted queues.
+pub(crate) const DELETED_PREFIX: &str = "windlass.deleted.";
 
 /// Implements `Debug` and `Serialize` with the `Display` format, so that logs and JSON show the same text.
 macro_rules! as_displayed {

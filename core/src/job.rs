@@ -6,8 +6,11 @@ mod chunk;
 pub mod dead_letter;
 mod flags;
 mod group;
+pub(crate) mod length;
 mod membership;
 mod needs;
+pub(crate) mod payload_path;
+pub(crate) mod payload_values;
 mod record;
 mod returns;
 mod state;
@@ -23,11 +26,11 @@ pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
 pub use flags::{KEEP_EXPIRY, LIVE_LOG, REDELIVER, redeliver_in};
 pub use group::{GROUP, validate_group};
 pub(crate) use membership::Stepping;
+pub(crate) use membership::{AWAITS, EARLY_SIGNALS, LATE_CALLS, OTHER_WAITS, is_set_by_server};
 pub use membership::{
     CANCELLED_AT, Membership, ON_CANCEL, OUTPUT, OnCancel, PROGRESS, STEP_ORDER, STEPS, WOKEN_BY, WORKFLOW,
     signals_awaited_in, steps_in, waits_in,
 };
-pub(crate) use membership::{EARLY_SIGNALS, LATE_CALLS, is_set_by_server};
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
 pub(crate) use record::{body_of, payload_bytes_of, record_bytes};
@@ -37,7 +40,6 @@ pub use state::{JobState, TRANSITIONS};
 
 use crate::id::{InvalidName, JobId, WorkerId};
 use crate::limits;
-use crate::requests::ROUTING_KEY_BYTES_MAX;
 use crate::retry::Backoff;
 use crate::time::Timestamp;
 
@@ -52,6 +54,8 @@ pub const SHELL_KIND: &str = "shell";
 
 /// The content type of a [note](Payload::note), which explains why a job's result was not stored.
 const NOTE: &str = "text/x-windlass-note";
+/// The maximum length of the header [`OUTPUT`], which holds two numbers.
+const OUTPUT_HEADER_BYTES_MAX: usize = 64;
 
 /// Bytes with a content type; cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -307,7 +311,7 @@ impl JobOptions {
             (REDELIVER, Some(1)),
             (KEEP_EXPIRY, Some(1)),
             (LIVE_LOG, Some(1)),
-            (OUTPUT, Some(crate::output::stored::HEADER_BYTES_MAX)),
+            (OUTPUT, Some(OUTPUT_HEADER_BYTES_MAX)),
             (PROGRESS, Some(limits::HEADERS_BYTES_MAX)),
             (WOKEN_BY, Some(limits::STEP_NAME_BYTES_MAX)),
             (STEP_ORDER, Some(1)),
@@ -399,6 +403,10 @@ pub struct AttemptRecord {
 pub const EXCHANGE: &str = "windlass-exchange";
 /// The name of the header that holds a message's routing key.
 pub const ROUTING_KEY: &str = "windlass-routing-key";
+/// The maximum length in bytes of the headers [`EXCHANGE`] and [`ROUTING_KEY`].
+pub(crate) const ROUTING_KEY_BYTES_MAX: usize = 255;
+/// The value of the header [`EXCHANGE`] in an event about the end of a job.
+pub(crate) const EVENTS_EXCHANGE: &str = "windlass.events";
 /// The name of the header that holds the offset of the stream message from which a job was made.
 pub const STREAM_OFFSET: &str = "windlass-offset";
 /// The name of the header in which an outbox row names its namespace. Any other namespace refuses the row.

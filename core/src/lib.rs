@@ -63,7 +63,6 @@ pub mod limits;
 mod names;
 pub mod namespace;
 pub mod output;
-mod payload_path;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod pem;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

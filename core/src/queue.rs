@@ -26,6 +26,7 @@
 mod admin;
 mod admission;
 mod command;
+pub(crate) mod dead_letter;
 pub mod driver;
 mod effect;
 mod ended;

@@ -1,4 +1,5 @@
-//! Deprecated aliases for public names of released versions.
+//! Keeps the public names of released versions: deprecated aliases for renamed items, and the paths of items
+//! that are defined in a module above the one that exports them. The code of this crate does not use either.
 
 #![expect(missing_docs, reason = "each item is documented under its current name")]
 
@@ -40,6 +41,10 @@ pub(crate) mod job {
     pub type Holes = crate::job::DeletedBitmap;
     #[deprecated(note = "renamed to JobHistory")]
     pub type Past = crate::job::JobHistory;
+}
+
+pub(crate) mod job_dead_letter {
+    pub use crate::queue::dead_letter::blocks_group;
 }
 
 pub(crate) mod queue {

@@ -9,8 +9,8 @@ use bytes::Bytes;
 use serde::{Serialize, Serializer};
 
 use crate::id::{JobId, QueueName};
-use crate::queue::read::each_pair;
 use crate::store::keys::region;
+use crate::store::reads::each_pair;
 use crate::store::versioned::prefix_end;
 use crate::store::{ReadError, Store, Write};
 use crate::time::Timestamp;

@@ -74,7 +74,7 @@ pub use server::series::{
 };
 pub use server::status::{Alert, AlertCode, ConnectionView, QueueStatus};
 pub use server::tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
-pub use server::usage::{DiskSpace, SizedQueue, Usage};
+pub use server::usage::{SizedQueue, Usage};
 pub use view::{
     AttemptView, HistoryPoint, JobView, NodeView, Overview, PayloadJson, QueueView, ScheduleView, WorkerJob,
     WorkerView, base64,
@@ -87,6 +87,7 @@ pub use workflows::{
 };
 
 pub use crate::failure::FailureId;
+pub use crate::store::disk::DiskSpace;
 
 use crate::id::{JobId, QueueName};
 use crate::job::JobState;

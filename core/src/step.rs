@@ -15,15 +15,16 @@ use std::collections::{BTreeMap, BTreeSet};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 pub use failure::StepFailure;
+use serde_json::Value;
 
 use crate::id::{InvalidName, JobId};
-use crate::job::{JobState, Payload, Stepping};
+use crate::job::{AWAITS, JobOptions, JobState, OTHER_WAITS, Payload, Stepping};
 use crate::limits;
-use crate::queue::read::{Reads, each_pair};
 use crate::requests::calls::{EmitOutput, OpenWait};
 use crate::requests::{Forgotten, JobView, StepKind, StepPage, StepState, StepView};
 use crate::store::ReadError;
 use crate::store::keys::{self, QueueNo, region};
+use crate::store::reads::{Reads, each_pair};
 use crate::store::versioned::{decode, encode, prefix_end};
 use crate::time::Timestamp;
 use crate::wire::Token;
@@ -342,7 +343,7 @@ pub const NOT_RUNNING: u64 = 0;
 /// Returns the outcome of a wait for the first of several signals.
 #[must_use]
 pub fn first_signal(name: &str, value: &Payload) -> Payload {
-    let (name, value) = (serde_json::Value::from(name), String::from_utf8_lossy(&value.data));
+    let (name, value) = (Value::from(name), String::from_utf8_lossy(&value.data));
     Payload::json(format!(r#"{{"signal":{name},"value":{value}}}"#))
 }
 
@@ -364,6 +365,22 @@ impl StepAction {
 #[must_use]
 pub fn suspended_at(name: &str) -> String {
     format!("suspended at the wait {name:?}")
+}
+
+impl JobOptions {
+    /// Marks the job as suspended at these waits.
+    pub(crate) fn set_awaited(&mut self, waits: &[OpenWait]) {
+        let Some((first, others)) = waits.split_first() else { return };
+        self.set_steps(Stepping::Suspended(&first.name));
+        if !first.signals.is_empty() {
+            self.headers.push((AWAITS.to_owned(), Value::from(&*first.signals).to_string()));
+        }
+        if !others.is_empty() {
+            let pairs: Value =
+                others.iter().map(|wait| serde_json::json!([wait.name, wait.signals])).collect();
+            self.headers.push((OTHER_WAITS.to_owned(), pairs.to_string()));
+        }
+    }
 }
 
 impl JobView {

@@ -6,10 +6,12 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
+pub(crate) mod disk;
 mod ended;
 pub mod features;
 pub mod keys;
 pub mod memory;
+pub(crate) mod reads;
 #[cfg(any(test, feature = "testing"))]
 pub mod scripted;
 pub(crate) mod token;
@@ -326,7 +328,7 @@ pub trait Store: Send + Sync + 'static {
     }
 
     /// Returns the space of the store's disk, or `None` if the store has none on this machine.
-    fn disk(&self) -> Option<crate::requests::DiskSpace> {
+    fn disk(&self) -> Option<disk::DiskSpace> {
         None
     }
 
@@ -378,7 +380,7 @@ impl Batch {
             let regions =
                 [READY, CHUNK, TIMER, TIMER_CHUNK, GROUPED, GROUPED_CHUNK, DEAD, KEPT, STEPS, TRANSFER];
             key.first().is_some_and(|region| regions.contains(region))
-                || key.starts_with(&crate::stream::keys::CHUNKS)
+                || key.starts_with(&keys::region::STREAM_CHUNKS)
         };
         self.writes.iter().any(|write| matches!(write, Write::Put { key, .. } if is_data(key)))
     }

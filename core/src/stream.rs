@@ -34,7 +34,7 @@ use bincode::{Decode, Encode};
 pub(crate) use append::Beside;
 pub use append::{Appends, keyed_request_id, request_id};
 pub use cache::ChunkCache;
-pub use feed::{FeedRoom, Hold, QueueLoad};
+pub use feed::{FeedRoom, Hold};
 pub use logs::{Appended, Logs};
 pub use position::{Position, Reader};
 pub use read::{Entry, Page, PageSize, Selection, offset_at, read_cached_page, read_cached_tail, read_page};
@@ -42,6 +42,7 @@ pub use readers::{Readers, endangered_below};
 pub use retention::{Trim, expired, is_over_limits, leftovers};
 pub use unsent::UnsentPage;
 
+pub use crate::job::length::QueueLoad;
 use crate::time::Timestamp;
 
 /// Identifies a stream in store keys. The number of a deleted stream is never used again.

@@ -28,9 +28,9 @@ pub use pending::{Pending, Unfinished, unfinished};
 
 use crate::id::QueueName;
 use crate::job::{BadRecord, JobSpec, RunAt};
-use crate::queue::read::{Reads, each_pair};
 use crate::queue::{NewJobs, Ticket};
 use crate::store::keys::{QueueNo, region};
+use crate::store::reads::{Reads, each_pair};
 use crate::store::{Epoch, ReadError, Write};
 use crate::time::Timestamp;
 use crate::wire;

@@ -22,10 +22,9 @@ use sha2::{Digest, Sha256};
 
 pub use self::option::UniqueOption;
 use crate::id::InvalidName;
-use crate::job::{Job, JobSpec, JobState, Payload};
+use crate::job::{Job, JobSpec, JobState, Payload, payload_path};
 use crate::json;
 use crate::limits;
-use crate::payload_path;
 use crate::time::{Timestamp, millis};
 
 /// The name of the job header that holds the [`Unique`] option as JSON.

@@ -8,10 +8,8 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use sha2::{Digest, Sha256};
 
 use super::pattern::pattern;
-use crate::id::{InvalidName, QueueName};
-use crate::job::{AttemptOutcome, JobState, SHELL_KIND};
-use crate::requests::JobView;
-use crate::schedule::HEADER_SCHEDULE;
+use crate::id::InvalidName;
+use crate::job::SHELL_KIND;
 
 /// The cause of failed attempts. Errors that differ only in ids, numbers, addresses or paths have the same
 /// cause.
@@ -38,12 +36,6 @@ impl Cause {
         self
     }
 
-    /// Returns the cause of a job's [last error](JobView::last_error), or `None` if the job has never failed.
-    #[must_use]
-    pub fn of(job: &JobView) -> Option<Cause> {
-        job.last_error().map(|error| Cause::new(&job.kind, error).in_schedule(job.header(HEADER_SCHEDULE)))
-    }
-
     /// Returns the id that identifies this cause in filters and URLs.
     #[must_use]
     pub fn id(&self) -> FailureId {
@@ -52,31 +44,10 @@ impl Cause {
     }
 }
 
-impl JobView {
-    /// Returns the error of the last attempt that failed or lost its worker. For a dead job without such an
-    /// attempt, returns the reason for its state.
-    #[must_use]
-    pub fn last_error(&self) -> Option<&str> {
-        let has_failed = |outcome| matches!(outcome, Some(AttemptOutcome::Failed | AttemptOutcome::Lost));
-        let failed = self.attempts.iter().rev().find(|attempt| has_failed(attempt.outcome));
-        let reason = (self.state == JobState::Dead).then_some(self.reason.as_str());
-        failed.map(|attempt| attempt.error.as_str()).or(reason)
-    }
-}
-
 /// The id of a cause of failures, written as 16 hexadecimal digits. It is computed from the kind and the
 /// error, and is never stored with a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct FailureId(pub u64);
-
-impl FailureId {
-    /// Returns the filter that selects the dead jobs of this failure, in `queue` or else in all queues.
-    #[must_use]
-    pub fn dead_filter(self, queue: Option<&QueueName>) -> String {
-        let queue = queue.map(|queue| format!(" queue:{}", crate::filter::quote(queue.as_str())));
-        format!("state:dead failure:{self}{}", queue.unwrap_or_default())
-    }
-}
 
 impl fmt::Display for FailureId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -8,8 +8,9 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::args::{VALUES_MAX, elements, json_of, leaf_holds};
+use super::args::{json_of, leaf_holds};
 use super::{Compare, Filter, Pattern, Test, normal};
+use crate::job::payload_values::{VALUES_MAX, elements};
 use crate::json::unescaped;
 use crate::requests::JobView;
 use crate::time::Timestamp;

@@ -2,10 +2,9 @@
 
 use sha2::{Digest, Sha256};
 
-use super::{EXCHANGE, Job, JobOptions, JobSpec};
+use super::{EVENTS_EXCHANGE, EXCHANGE, Job, JobOptions, JobSpec};
 use crate::id::{JobId, QueueName};
-use crate::queue::Queue;
-use crate::requests::EVENTS_EXCHANGE;
+pub use crate::renamed::job_dead_letter::*;
 
 /// The header that lists hashes of the queues that a dead letter has passed through since it was last
 /// published or rejected. Cycle detection uses this header rather than `x-death`, because clients send
@@ -28,13 +27,6 @@ pub(crate) fn is_event(options: &JobOptions) -> bool {
 
 fn hash_of(queue: &QueueName) -> String {
     Sha256::digest(queue.as_str()).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Whether this dead job blocks the other jobs of its group. A blocking job is not forwarded, because that
-/// would let the other jobs run out of order.
-#[must_use]
-pub fn blocks_group(queue: &Queue, dead: &Job) -> bool {
-    dead.group().and_then(|name| queue.group(name)).is_some_and(|group| group.blocked_by == Some(dead.id))
 }
 
 /// Copies the tags, the group and the list of visited queues from the job that died in `queue` to the dead

@@ -3,9 +3,9 @@
 
 use sha2::{Digest, Sha256};
 
-use super::{Job, JobOptions, JobSpec, Payload};
+use super::{Job, JobOptions, JobSpec, Payload, payload_path};
 use crate::id::InvalidName;
-use crate::{limits, payload_path};
+use crate::limits;
 
 /// The header that names the group of a job.
 pub const GROUP: &str = "windlass-group";

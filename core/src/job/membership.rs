@@ -5,7 +5,6 @@ use serde_json::value::RawValue;
 
 use super::{AttemptOutcome, EARLIER_RETURNS, Job, JobOptions, JobSpec, THROTTLES};
 use crate::id::WorkflowId;
-use crate::requests::calls::OpenWait;
 
 /// The header of a job that belongs to a workflow. See [`Membership`].
 pub const WORKFLOW: &str = "windlass-workflow";
@@ -18,10 +17,10 @@ pub const ON_CANCEL: &str = "windlass-on-cancel";
 /// The header with the time at which a job was woken to compensate, in milliseconds since the Unix epoch.
 pub const CANCELLED_AT: &str = "windlass-cancelled-at";
 /// The header of a job that is suspended until the first of several signals. It lists them as JSON.
-const AWAITS: &str = "windlass-awaits";
+pub(crate) const AWAITS: &str = "windlass-awaits";
 /// The header of a job that is suspended at several waits. It lists all but the first as JSON, each as a pair
 /// of its name and its signals.
-const OTHER_WAITS: &str = "windlass-waits";
+pub(crate) const OTHER_WAITS: &str = "windlass-waits";
 /// The header with the name of the last wait whose signal has woken the job.
 pub const WOKEN_BY: &str = "windlass-woken-by";
 /// The header of a job whose worker returns steps and waits in the order of their stored times. Later runs
@@ -211,20 +210,6 @@ impl JobOptions {
         let awaited = if let Stepping::Suspended(name) = state { name } else { "" };
         self.headers.retain(|(name, _)| name != STEPS && name != AWAITS && name != OTHER_WAITS);
         self.headers.push((STEPS.to_owned(), awaited.to_owned()));
-    }
-
-    /// Marks the job as suspended at these waits.
-    pub(crate) fn set_awaited(&mut self, waits: &[OpenWait]) {
-        let Some((first, others)) = waits.split_first() else { return };
-        self.set_steps(Stepping::Suspended(&first.name));
-        if !first.signals.is_empty() {
-            self.headers.push((AWAITS.to_owned(), Value::from(&*first.signals).to_string()));
-        }
-        if !others.is_empty() {
-            let pairs: Value =
-                others.iter().map(|wait| serde_json::json!([wait.name, wait.signals])).collect();
-            self.headers.push((OTHER_WAITS.to_owned(), pairs.to_string()));
-        }
     }
 
     pub(crate) fn set_header(&mut self, name: &str, value: impl Into<String>) {

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use super::{JobProgress, OutputContent, OutputEvent, OutputHead, Run};
 use crate::job::{Job, JobState, OUTPUT, OnCancel, PROGRESS, Payload};
-use crate::queue::read::{Reads, each_pair};
 use crate::requests::calls::{FollowedJob, OutputPage};
 use crate::requests::{JobView, StepState};
 use crate::step::{StepOwner, StepRecord, names};
 use crate::store::ReadError;
 use crate::store::keys::QueueNo;
+use crate::store::reads::{Reads, each_pair};
 use crate::store::versioned::{decode, encode};
 use crate::time::Timestamp;
 use crate::wire::Token;
@@ -33,9 +33,6 @@ pub fn write_progress(offset: u64, progress: &JobProgress) -> String {
 pub(super) fn read_progress(header: &str) -> Option<(u64, JobProgress)> {
     serde_json::from_str(header).ok()
 }
-
-/// The maximum length of the header [`OUTPUT`], which holds two numbers.
-pub(crate) const HEADER_BYTES_MAX: usize = 64;
 
 /// Notes the token of a job's successful run, with which readers complete the output. The queue cannot do
 /// that, because it has not read the head if the run was silent.

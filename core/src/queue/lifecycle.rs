@@ -17,7 +17,7 @@ use crate::time::{Now, Timestamp};
 
 /// The name prefix of the marker records (tombstones) of deleted queues. No real queue may use it. Older
 /// versions read a marker as a paused queue, which keeps them from reusing the deleted queue's number.
-pub const DELETED_PREFIX: &str = "windlass.deleted.";
+pub const DELETED_PREFIX: &str = crate::id::DELETED_PREFIX;
 
 impl QueueRecord {
     /// Whether this record is the marker of a deleted queue, whose remaining keys still have to be removed.

@@ -17,61 +17,14 @@ use super::storage::read_ids;
 use crate::id::JobId;
 use crate::job::{BadRecord, Chunk, DeletedBitmap, decode_job};
 use crate::limits;
+use crate::store::ReadError;
 use crate::store::keys::{self, ChunkKey, End, JobPosition, QueueNo, region};
-use crate::store::{ReadError, Store};
+pub use crate::store::reads::Reads;
+pub(super) use crate::store::reads::each_pair;
 use crate::time::Timestamp;
 
 #[doc(hidden)]
 pub use crate::renamed::queue_read::*;
-
-/// The read operations of a store.
-pub trait Reads {
-    /// Returns the value of a key.
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`Store::get`].
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError>;
-
-    /// Calls `each` for every key and value in a range, like [`Store::scan`].
-    ///
-    /// # Errors
-    /// Fails in the same cases as [`Store::scan`].
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        each: &mut dyn FnMut(&[u8], Bytes) -> bool,
-    ) -> Result<(), ReadError>;
-}
-
-impl<S: Store + ?Sized> Reads for S {
-    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        Store::get(self, key)
-    }
-
-    fn scan(
-        &self,
-        from: &[u8],
-        to: &[u8],
-        each: &mut dyn FnMut(&[u8], Bytes) -> bool,
-    ) -> Result<(), ReadError> {
-        Store::scan(self, from, to, each)
-    }
-}
-
-/// Calls `each` for every key and value in a range, in order, until it returns `false` or fails.
-pub(crate) fn each_pair<E: From<ReadError>>(
-    store: &(impl Reads + ?Sized),
-    (from, to): (&[u8], &[u8]),
-    mut each: impl FnMut(&[u8], Bytes) -> Result<bool, E>,
-) -> Result<(), E> {
-    let mut result = Ok(true);
-    store.scan(from, to, &mut |key, value| {
-        result = each(key, value);
-        matches!(result, Ok(true))
-    })?;
-    result.map(drop)
-}
 
 /// The result of a scan.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]

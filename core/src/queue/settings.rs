@@ -7,8 +7,7 @@ use serde::Serialize;
 use super::effect::{Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::{JobId, RequestId, WorkerId};
-use crate::job::{JobOptions, JobSpec};
-use crate::payload_path;
+use crate::job::{JobOptions, JobSpec, payload_path};
 use crate::requests::{
     GroupLimits, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, RetentionSettings,
     SettingsChange, SettingsView,

@@ -5,7 +5,6 @@ use serde::{Deserialize, Serialize};
 
 use super::QueueFull;
 use crate::access::{Flag, Operation, TOKEN_ENDED};
-use crate::filter::FilterError;
 use crate::id::QueueName;
 use crate::names::named_enum;
 
@@ -182,12 +181,6 @@ impl ApiError {
             meaning.effect = ErrorEffect::Unknown;
         }
         meaning
-    }
-}
-
-impl From<FilterError> for ApiError {
-    fn from(error: FilterError) -> ApiError {
-        ApiError::new(ErrorCode::Invalid, format!("the filter: {error}"))
     }
 }
 

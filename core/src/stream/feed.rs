@@ -7,8 +7,8 @@
 use std::fmt;
 
 use super::PageSize;
+use crate::job::length::{Length, QueueLoad};
 use crate::limits::{CHUNK_JOBS_MAX, STREAM_FED_JOBS_MAX, STREAM_PAGE_BYTES_MAX};
-use crate::queue::Length;
 use crate::store::Room;
 
 /// A queue with this many ready jobs gets more only if its workers can run none of them.
@@ -19,19 +19,6 @@ const BUDGET: Length = Length { jobs: 1_000_000, bytes: 1 << 30 };
 const SCARCE_PAGE: PageSize = PageSize { messages: 100, bytes: 256 * 1024 };
 /// The least budget of a queue while space is short, in bytes.
 const SCARCE_BYTES_MIN: u64 = 1 << 20;
-
-/// The jobs of a queue, as far as they matter to its subscription.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct QueueLoad {
-    /// The ready jobs.
-    pub(crate) ready: Length,
-    /// The ready, scheduled and retrying jobs.
-    pub(crate) waiting: Length,
-    /// The operator's limits on `waiting`.
-    pub(crate) waiting_max: Length,
-    /// Whether a worker wants a job and may start one, but can run none of the ready ones.
-    pub is_starved: bool,
-}
 
 /// Why a subscription does not advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

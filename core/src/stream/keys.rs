@@ -28,7 +28,7 @@ pub(super) const FLOORS: [u8; 2] = [region::STREAMS, b'f'];
 pub(super) const POSITIONS: [u8; 2] = [region::STREAMS, b'p'];
 pub(super) const REQUESTS: [u8; 2] = [region::STREAMS, b'r'];
 /// The prefix of the records that hold messages.
-pub const CHUNKS: [u8; 2] = [region::STREAMS, b'c'];
+pub const CHUNKS: [u8; 2] = region::STREAM_CHUNKS;
 
 /// Returns the key of the random number that is added to a stream's number to give its incarnation. Backups
 /// omit this record, because a restored stream uses some offsets again.

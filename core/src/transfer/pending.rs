@@ -10,9 +10,9 @@ use super::{
 };
 use crate::id::QueueName;
 use crate::job::{BadRecord, JobSpec, Membership};
-use crate::queue::read::{Reads, each_pair};
 use crate::repair::{Repair, unreadable};
 use crate::store::keys::region;
+use crate::store::reads::{Reads, each_pair};
 use crate::store::{ReadError, Write};
 use crate::wire;
 

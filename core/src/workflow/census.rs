@@ -5,9 +5,9 @@ use std::collections::BTreeSet;
 use super::record::Workflow;
 use super::{Bookmarks, keys};
 use crate::id::WorkflowId;
-use crate::queue::read::{Reads, each_pair};
 use crate::requests::{WorkflowCounts, WorkflowState};
 use crate::store::ReadError;
+use crate::store::reads::{Reads, each_pair};
 use crate::store::versioned::prefix_end;
 use crate::time::Timestamp;
 

@@ -12,9 +12,9 @@ use super::read::each_result;
 use super::record::{Link, Node, Parent, Work, Workflow};
 use crate::job::Payload;
 use crate::limits;
-use crate::queue::read::Reads;
 use crate::requests::EdgeKind;
 use crate::store::ReadError;
+use crate::store::reads::Reads;
 
 /// Why an input was not built.
 pub(super) enum InputError {

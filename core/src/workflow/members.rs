@@ -6,9 +6,9 @@ use super::keys;
 use super::record::Workflow;
 use crate::id::{JobId, QueueName};
 use crate::limits;
-use crate::queue::read::{Reads, each_pair};
 use crate::retry::mix;
 use crate::store::ReadError;
+use crate::store::reads::{Reads, each_pair};
 use crate::store::versioned::decode;
 use crate::time::Timestamp;
 

@@ -3,73 +3,19 @@
 //! An operator's limits count all waiting jobs, and refuse new ones. The limits that an AMQP client declares
 //! count only the ready jobs, and can drop the oldest.
 
-use std::iter::Sum;
-use std::ops::{Add, Sub};
 use std::sync::Arc;
 
 use super::unique::KeyChanges;
-use crate::job::{DEAD_LETTER, JobSpec, JobState, Payload};
+pub use crate::job::length::Length;
+use crate::job::length::QueueLoad;
+use crate::job::{DEAD_LETTER, JobSpec, JobState};
 use crate::queue::effect::Refusal;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::{Enqueued, LengthLimits, LengthView};
-use crate::stream::QueueLoad;
 use crate::time::{Mono, Now};
 
 /// The reason recorded for a job that [`Command::Trim`](crate::queue::Command::Trim) has dropped.
 pub const OVER_LENGTH: &str = "dropped: the queue was over its length";
-
-/// A number of jobs and the size of their payloads. It is also used as a limit on both.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub struct Length {
-    /// The number of jobs.
-    pub jobs: u64,
-    /// The total size of the payloads in bytes, without kinds and headers.
-    pub bytes: u64,
-}
-
-impl Length {
-    /// No limit.
-    pub const MAX: Length = Length { jobs: u64::MAX, bytes: u64::MAX };
-
-    /// Returns the `Length` of a queue that holds only this job.
-    #[must_use]
-    pub fn of(job: &JobSpec) -> Length {
-        Length { jobs: 1, bytes: job.payload.data.len() as u64 }
-    }
-
-    /// Returns what a queue grows by if the payload of a waiting job is replaced.
-    pub(crate) fn growth(old: &Payload, new: &Payload) -> Length {
-        Length { jobs: 0, bytes: new.data.len().saturating_sub(old.data.len()) as u64 }
-    }
-
-    /// Whether this length has more jobs or more bytes than `max`.
-    #[must_use]
-    pub fn exceeds(self, max: Length) -> bool {
-        self.jobs > max.jobs || self.bytes > max.bytes
-    }
-}
-
-impl Add for Length {
-    type Output = Length;
-
-    fn add(self, other: Length) -> Length {
-        Length { jobs: self.jobs.saturating_add(other.jobs), bytes: self.bytes.saturating_add(other.bytes) }
-    }
-}
-
-impl Sub for Length {
-    type Output = Length;
-
-    fn sub(self, other: Length) -> Length {
-        Length { jobs: self.jobs.saturating_sub(other.jobs), bytes: self.bytes.saturating_sub(other.bytes) }
-    }
-}
-
-impl Sum for Length {
-    fn sum<I: Iterator<Item = Length>>(lengths: I) -> Length {
-        lengths.fold(Length::default(), Add::add)
-    }
-}
 
 /// How many jobs a queue has dropped since the server started.
 #[derive(Debug, Default)]

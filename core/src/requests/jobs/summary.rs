@@ -3,8 +3,11 @@
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
+use crate::failure::Cause;
 use crate::id::QueueName;
+use crate::job::{AttemptOutcome, JobState};
 use crate::requests::{FailureId, JobView, SeriesPoint, StateCounts};
+use crate::schedule::HEADER_SCHEDULE;
 use crate::time::Timestamp;
 
 /// Asks for the number of jobs that match a filter, and for the newest of them.
@@ -138,4 +141,24 @@ pub struct FailureView {
 impl FailureView {
     /// The maximum length of [`queues`](FailureView::queues).
     pub const QUEUES_MAX: usize = 10;
+}
+
+impl JobView {
+    /// Returns the error of the last attempt that failed or lost its worker. For a dead job without such an
+    /// attempt, returns the reason for its state.
+    #[must_use]
+    pub fn last_error(&self) -> Option<&str> {
+        let has_failed = |outcome| matches!(outcome, Some(AttemptOutcome::Failed | AttemptOutcome::Lost));
+        let failed = self.attempts.iter().rev().find(|attempt| has_failed(attempt.outcome));
+        let reason = (self.state == JobState::Dead).then_some(self.reason.as_str());
+        failed.map(|attempt| attempt.error.as_str()).or(reason)
+    }
+}
+
+impl Cause {
+    /// Returns the cause of a job's [last error](JobView::last_error), or `None` if the job has never failed.
+    #[must_use]
+    pub fn of(job: &JobView) -> Option<Cause> {
+        job.last_error().map(|error| Cause::new(&job.kind, error).in_schedule(job.header(HEADER_SCHEDULE)))
+    }
 }

@@ -11,8 +11,8 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::id::QueueName;
+use crate::job::length::Length;
 use crate::names::named_enum;
-use crate::queue::Length;
 use crate::requests::{ApiError, ErrorCode};
 
 /// The delay that a refused producer is asked to wait, in milliseconds.

@@ -4,8 +4,8 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::id::JobId;
+use crate::job::payload_path;
 use crate::limits::{GROUP_BYTES_MAX, KIND_BYTES_MAX, RATE_WINDOW_MS_MAX};
-use crate::payload_path;
 use crate::requests::{ApiError, ErrorCode};
 use crate::time::Timestamp;
 

@@ -14,9 +14,9 @@ use crate::requests::{ApiError, ErrorCode};
 /// of its topics.
 pub const TOPIC_EXCHANGE: &str = "amq.topic";
 /// The exchange on which queues publish an event when a job ends, with routing keys such as `job.dead.mail`.
-pub const EVENTS_EXCHANGE: &str = "windlass.events";
+pub const EVENTS_EXCHANGE: &str = crate::job::EVENTS_EXCHANGE;
 /// The maximum length in bytes of a routing key, a topic or the name of an exchange. AMQP cannot carry more.
-pub const ROUTING_KEY_BYTES_MAX: usize = 255;
+pub const ROUTING_KEY_BYTES_MAX: usize = crate::job::ROUTING_KEY_BYTES_MAX;
 
 /// A message to publish.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]

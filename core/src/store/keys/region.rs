@@ -86,6 +86,8 @@ pub const STEPS: u8 = b'9';
 /// Streams with their messages and readers. Older versions refuse to open a store with such keys, because
 /// they would drop the messages for these streams.
 pub const STREAMS: u8 = b'<';
+/// The prefix of the records in [`STREAMS`] that hold messages.
+pub(crate) const STREAM_CHUNKS: [u8; 2] = [STREAMS, b'c'];
 /// The catalog of namespaces, in the store of `default`. Older versions refuse to open a store with such
 /// keys, because they would accept the clients of other namespaces as their own.
 pub const NAMESPACES: u8 = b'=';

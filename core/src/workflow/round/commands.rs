@@ -11,11 +11,11 @@ use crate::access::QueuePattern;
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::job::{JobSpec, Payload};
 use crate::limits;
-use crate::queue::read::Reads;
 use crate::requests::{
     ApiError, ErrorCode, NodeWork, Response, SignalSent, WorkflowOptions, WorkflowSpec, WorkflowStarted,
 };
 use crate::store::features::Feature;
+use crate::store::reads::Reads;
 use crate::store::versioned::{decode, encode};
 use crate::store::{ReadError, Write};
 use crate::time::Timestamp;

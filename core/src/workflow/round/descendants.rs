@@ -7,8 +7,8 @@ use bytes::Bytes;
 
 use super::Round;
 use crate::id::WorkflowId;
-use crate::queue::read::Reads;
 use crate::store::ReadError;
+use crate::store::reads::Reads;
 use crate::time::Timestamp;
 use crate::workflow::record::{ParentSignal, Workflow};
 use crate::workflow::{keys, read};

@@ -5,7 +5,7 @@ use std::ops::Bound;
 
 use bytes::Bytes;
 
-use crate::queue::read::Reads;
+use crate::store::reads::Reads;
 use crate::store::{ReadError, Write};
 use crate::workflow::keys;
 use crate::workflow::read::recount;

@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 
 use serde::de::IgnoredAny;
 
-use crate::filter::values_at;
-use crate::job::{Payload, clip};
+use super::payload_values::values_at;
+use super::{Payload, clip};
 
 /// Prefixes that stand for the whole payload.
 const ROOTS: [&str; 3] = ["args.", "payload.", "$."];
