@@ -23,11 +23,11 @@ pub use deaths::Deaths;
 pub use message::{Message, Service};
 #[doc(hidden)]
 pub use notifier::{CauseAlert, Notice, Notifier};
-use serde::{Deserialize, Serialize};
 
-use crate::id::{JobId, QueueName};
+use crate::id::QueueName;
+pub use crate::requests::calls::alerts::{AlertRules, KeyedAlert, QueueAlerts};
 use crate::requests::calls::{SetQueueAlerts, SilenceAlert};
-use crate::requests::{Alert, AlertCode, ApiError, ErrorCode, FailureId};
+use crate::requests::{Alert, AlertCode, ApiError, ErrorCode};
 use crate::series::DAY_MS;
 use crate::time::Timestamp;
 
@@ -35,27 +35,6 @@ use crate::time::Timestamp;
 pub const RULES_MAX: usize = 1_000;
 const KEY_BYTES_MAX: usize = 512;
 const SILENCE_MS_MAX: u64 = 366 * DAY_MS;
-
-/// An alert with a key that stays the same while its text changes.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct KeyedAlert {
-    /// The code and the subject, such as `no_worker:mail`. Alerts with one cause may share it.
-    pub key: String,
-    /// The category of the alert. Later versions may add codes.
-    pub code: String,
-    /// A description of the problem, in English.
-    pub text: String,
-    /// The queue that it concerns.
-    pub queue: Option<QueueName>,
-    /// The job that it concerns.
-    pub job: Option<JobId>,
-    /// The failure that it concerns.
-    pub failure: Option<FailureId>,
-    /// The end of its silence, if it is silenced.
-    pub silenced_until: Option<Timestamp>,
-}
 
 impl KeyedAlert {
     /// Creates an alert that refers to no queue, job or failure.
@@ -107,28 +86,6 @@ pub fn abridged(alerts: &[KeyedAlert], named_max: usize) -> Vec<KeyedAlert> {
         Vec::from_iter(named.iter().cloned().chain(count))
     };
     alerts.chunk_by(|one, next| one.code == next.code).flat_map(abridge).collect()
-}
-
-/// The rules for the alerts of one queue.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct QueueAlerts {
-    /// Whether the queue raises no alerts, except those with the code `server`.
-    pub off: bool,
-    /// How long a ready job may wait without an alert, also without workers or in a pause.
-    pub max_wait_ms: Option<u64>,
-}
-
-/// The silences and the queue rules of a namespace.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct AlertRules {
-    /// The end of each silence, by the key or the code of its alerts.
-    pub silences: BTreeMap<String, Timestamp>,
-    /// The queues whose rules differ from the defaults.
-    pub queues: BTreeMap<String, QueueAlerts>,
 }
 
 impl AlertRules {

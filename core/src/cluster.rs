@@ -42,14 +42,11 @@ pub use standby::{Decision, FailoverTiming, PeerSigns, Standby};
 use std::fmt;
 
 use crate::id::NodeName;
+pub use crate::namespace::record::ShardNo;
 use crate::store::Epoch;
 
 #[doc(hidden)]
 pub use crate::renamed::cluster::*;
-
-/// The number of a shard. Shard 0 always exists and holds the namespace `default`. Each further namespace has
-/// its own shard, whose number is never reused.
-pub type ShardNo = u16;
 
 /// 128 random bits that identify one claim of a shard. Epochs can repeat after a database has lost its latest
 /// commits, but nonces cannot. So a node whose claim was lost or superseded never matches the leader row

@@ -48,6 +48,7 @@ pub mod alert;
 pub mod attempt_log;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod backup;
+mod catalog;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
 mod codec;

@@ -4,16 +4,12 @@
 //! The [`Catalog`] lists the namespaces and the tokens that are valid in all of them. The namespace `default`
 //! always exists. Until the catalog is first changed, nothing about namespaces is stored.
 
-mod catalog;
 mod name;
-mod record;
-mod stored;
+pub(crate) mod record;
 
-pub use catalog::{Catalog, CatalogWrite, choose, no_namespace};
 pub use name::NamespaceName;
 pub use record::{
     DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceRecord, NamespaceSettings, NamespaceState,
 };
-pub use stored::{
-    decode_catalog, guard_write, mirror_writes, own_record_write, read_catalog, read_own_record, store_write,
-};
+
+pub use crate::renamed::namespace::*;

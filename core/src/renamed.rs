@@ -47,6 +47,14 @@ pub(crate) mod job_dead_letter {
     pub use crate::queue::dead_letter::blocks_group;
 }
 
+pub(crate) mod namespace {
+    pub use crate::catalog::stored::{
+        decode_catalog, guard_write, mirror_writes, own_record_write, read_catalog, read_own_record,
+        store_write,
+    };
+    pub use crate::catalog::{Catalog, CatalogWrite, choose, no_namespace};
+}
+
 pub(crate) mod queue {
     #[deprecated(note = "renamed to DispatchMode")]
     pub type Dispatch = crate::queue::DispatchMode;

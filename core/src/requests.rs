@@ -10,15 +10,15 @@ mod deletion;
 mod errors;
 mod full_view;
 mod http_workers;
-mod jobs;
+pub(crate) mod jobs;
 pub(crate) mod leases;
 mod older_clients;
 #[cfg(feature = "openapi")]
 mod openapi;
-mod queues;
+pub(crate) mod queues;
 mod request;
 mod routing;
-mod schedules;
+pub(crate) mod schedules;
 mod server;
 mod value;
 pub(crate) mod versions;

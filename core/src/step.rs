@@ -20,7 +20,9 @@ use serde_json::Value;
 use crate::id::{InvalidName, JobId};
 use crate::job::{AWAITS, JobOptions, JobState, OTHER_WAITS, Payload, Stepping};
 use crate::limits;
+pub use crate::requests::calls::steps::{SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY};
 use crate::requests::calls::{EmitOutput, OpenWait};
+use crate::requests::jobs::output::Emitted;
 use crate::requests::{Forgotten, JobView, StepKind, StepPage, StepState, StepView};
 use crate::store::ReadError;
 use crate::store::keys::{self, QueueNo, region};
@@ -29,11 +31,6 @@ use crate::store::versioned::{decode, encode, prefix_end};
 use crate::time::Timestamp;
 use crate::wire::Token;
 
-/// The count that answers a save instead of 1 if the job was cancelled and has asked to be woken. Its worker
-/// should let the running steps finish, and then release the job for its compensation.
-pub const SAVED_AFTER_CANCELLATION: u64 = 2;
-/// The count that answers a save instead of 1 if the job keeps its expiry, and that time has passed.
-pub const SAVED_AFTER_EXPIRY: u64 = 3;
 /// The maximum length of the turn for which a signal is sent, in bytes.
 const TURN_BYTES_MAX: usize = 1_024;
 
@@ -271,7 +268,7 @@ impl StepCommand {
         if call.events.len() > limits::OUTPUT_EVENTS_MAX {
             return Err(InvalidName(format!("send at most {} events at a time", limits::OUTPUT_EVENTS_MAX)));
         }
-        call.events.iter().try_for_each(crate::output::Emitted::validate)?;
+        call.events.iter().try_for_each(Emitted::validate)?;
         let command = StepCommand::new(crate::job::OUTPUT.to_owned(), StepAction::Attach(call.lease.token))?;
         Ok(StepCommand { call: Some(StepCall::Emit(call)), ..command })
     }
@@ -401,7 +398,7 @@ impl JobView {
     }
 }
 
-pub(crate) fn validate_name(name: &str) -> Result<(), InvalidName> {
+fn validate_name(name: &str) -> Result<(), InvalidName> {
     let max = limits::STEP_NAME_BYTES_MAX;
     let rule = match name {
         _ if name.is_empty() || name.len() > max => format!("must be 1 to {max} bytes long"),
@@ -410,6 +407,17 @@ pub(crate) fn validate_name(name: &str) -> Result<(), InvalidName> {
         _ => return Ok(()),
     };
     Err(InvalidName(format!("the name of a step or signal {rule}")))
+}
+
+impl Emitted {
+    fn validate(&self) -> Result<(), InvalidName> {
+        let given =
+            [self.value.is_some(), self.log.is_some(), self.progress.is_some(), self.discard.is_some()];
+        if given.into_iter().filter(|is_given| *is_given).count() != 1 {
+            return Err(InvalidName("an event must have one of value, log, progress and discard".to_owned()));
+        }
+        self.names().try_for_each(|name| validate_name(name))
+    }
 }
 
 fn validate_wait(

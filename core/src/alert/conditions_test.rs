@@ -5,6 +5,7 @@ use super::outcome::Outcome::{Repaired, Unrepaired};
 use super::*;
 use crate::failure::Cause;
 use crate::horizon::{Hold, Horizon};
+use crate::id::JobId;
 use crate::job::JobState;
 use crate::requests::{AccessTokenView, DiskSpace, QueueView, StreamConsumer, StreamView, Usage};
 use crate::series::{HOUR_MS, MINUTE_MS};

@@ -4,9 +4,12 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::NamespaceName;
-use crate::cluster::ShardNo;
 use crate::id::NodeName;
 use crate::names::named_enum;
+
+/// The number of a shard. Shard 0 always exists and holds the namespace `default`. Each further namespace has
+/// its own shard, whose number is never reused.
+pub type ShardNo = u16;
 
 /// The shard of the namespace `default`.
 pub const DEFAULT_SHARD: ShardNo = 0;

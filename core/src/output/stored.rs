@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{JobProgress, OutputContent, OutputEvent, OutputHead, Run};
 use crate::job::{Job, JobState, OUTPUT, OnCancel, PROGRESS, Payload};
 use crate::requests::calls::{FollowedJob, OutputPage};
+use crate::requests::jobs::output::read_progress;
 use crate::requests::{JobView, StepState};
 use crate::step::{StepOwner, StepRecord, names};
 use crate::store::ReadError;
@@ -28,10 +29,6 @@ pub(super) fn hash(text: &str) -> u32 {
 #[must_use]
 pub fn write_progress(offset: u64, progress: &JobProgress) -> String {
     serde_json::to_string(&(offset, progress)).unwrap_or_default()
-}
-
-pub(super) fn read_progress(header: &str) -> Option<(u64, JobProgress)> {
-    serde_json::from_str(header).ok()
 }
 
 /// Notes the token of a job's successful run, with which readers complete the output. The queue cannot do

@@ -23,7 +23,7 @@ use super::TOPIC_EXCHANGE;
 use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{GROUP, JobSpec, KEEP_EXPIRY, LIVE_LOG, NEEDS, Payload, REDELIVER, RunAt, validate_labels};
 use crate::json::{self, Millis};
-use crate::schedule::{CatchUp, ScheduleSpec, When};
+use crate::requests::schedules::{CatchUp, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
 use crate::{limits, text};

@@ -1,13 +1,13 @@
 //! Defines the arguments and results of calls. A call is an operation that has the same JSON on the native
 //! port and over HTTP, so its types can gain members.
 
-mod alerts;
+pub(crate) mod alerts;
 mod clock;
 mod encoding;
 mod output;
 mod runs;
 mod schedules;
-mod steps;
+pub(crate) mod steps;
 mod workers;
 
 use std::collections::BTreeMap;

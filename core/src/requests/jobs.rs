@@ -4,6 +4,7 @@ pub(super) mod act;
 pub(super) mod bulk;
 pub(super) mod copy;
 pub(super) mod json;
+pub(crate) mod output;
 pub(super) mod read;
 pub(super) mod steps;
 pub(super) mod summary;

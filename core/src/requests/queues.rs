@@ -1,5 +1,6 @@
 //! Defines the settings, limits and retention of queues.
 
+pub(crate) mod declared;
 pub(super) mod length_limits;
 pub(super) mod limits;
 pub(super) mod retention;

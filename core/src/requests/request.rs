@@ -14,7 +14,7 @@ use crate::id::{JobId, QueueName};
 use crate::job::{JobSpec, Payload};
 use crate::namespace::NamespaceName;
 use crate::requests::leases::LeaseRef;
-use crate::schedule::ScheduleSpec;
+use crate::requests::schedules::ScheduleSpec;
 use crate::time::Timestamp;
 
 /// A request to the server. "When durable" means that the response is sent only after the change is committed

@@ -2,3 +2,13 @@
 //! they fire.
 
 pub(super) mod firings;
+mod options;
+mod runs;
+mod spec;
+pub(crate) mod workflow;
+
+pub use options::{CATCH_UP_DEFAULT, CATCH_UP_MAX, HEADER_OPTIONS, Overlap, ScheduleOptions};
+pub use runs::{RUNS_MAX, Run, RunState, ScheduleRun};
+pub use spec::{
+    BadSchedule, CatchUp, HEADER_ERROR, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, ScheduleSpec, When,
+};

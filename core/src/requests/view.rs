@@ -20,8 +20,8 @@ use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{
     AttemptOutcome, EXCHANGE, GROUP, JobOptions, JobState, Payload, ROUTING_KEY, amqp, needs_in,
 };
+use crate::requests::schedules::{HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleSpec, When};
 use crate::retry::Backoff;
-use crate::schedule::{HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleSpec, When};
 use crate::shown::shell_word;
 use crate::store::StoreStats;
 use crate::store::token::Token;

@@ -2,20 +2,8 @@
 
 use crate::id::JobId;
 use crate::job::{JobSpec, RunAt};
-use crate::schedule::{HEADER_OPTIONS, ScheduleSpec};
+use crate::schedule::{HEADER_NOMINAL, HEADER_OPTIONS, HEADER_SCHEDULE, HEADER_TRIGGER, ScheduleSpec};
 use crate::time::Timestamp;
-
-/// The job header that holds the name of the schedule that enqueued the job.
-pub const HEADER_SCHEDULE: &str = "windlass-schedule";
-/// The job header that holds the scheduled time of the firing, in milliseconds since the Unix epoch. For a
-/// manual firing without a scheduled time it holds the time of the request.
-pub const HEADER_NOMINAL: &str = "windlass-nominal-ms";
-/// The job header that says what triggered the firing, `plan` or `manual`.
-pub const HEADER_TRIGGER: &str = "windlass-trigger";
-
-/// The job header that shows the last error in the view of a schedule whose firings fail. It is never stored
-/// or enqueued.
-pub const HEADER_ERROR: &str = "windlass-schedule-error";
 
 /// One firing of a schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -8,8 +8,7 @@ use std::collections::BTreeMap;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
-use super::{Firing, Plan, ScheduleRecord};
-use crate::id::{JobId, QueueName};
+use super::{Firing, Plan, Run, ScheduleRecord};
 use crate::requests::{FiringLine, FiringList, FiringOutcome, SkipReason};
 use crate::store::{Write, keys};
 use crate::time::Timestamp;
@@ -21,29 +20,6 @@ const LAYOUT: u8 = 1;
 const BLOCKED_MS: u64 = 3_600_000;
 /// How long a single skipped time is reported. Its cause may have ended, and the next time may be weeks away.
 const SKIP_REPORTED_MS: u64 = 24 * 3_600_000;
-
-/// The job or workflow that a firing started.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub enum Run {
-    /// A job.
-    Job {
-        /// The queue of the job. The schedule may have another one by now.
-        queue: QueueName,
-        /// The id of the job.
-        id: JobId,
-    },
-    /// The workflow with this name.
-    Workflow(String),
-}
-
-impl std::fmt::Display for Run {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        match self {
-            Run::Job { id, .. } => write!(f, "job {id}"),
-            Run::Workflow(name) => write!(f, "workflow {name}"),
-        }
-    }
-}
 
 /// The stored part of a [`FiringLog`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]

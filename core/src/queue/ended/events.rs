@@ -48,7 +48,7 @@ impl Queue {
         }
         let (queue, view) = (&self.name, self.show(job, state));
         let (attempt, reason) = (view.attempt, &*view.reason);
-        let schedule = view.header(crate::schedule::HEADER_SCHEDULE);
+        let schedule = view.header(crate::requests::schedules::HEADER_SCHEDULE);
         let event = JobEvent { id: job.id, queue, kind: &job.kind, state, attempt, reason, schedule };
         // Serialising plain data cannot fail.
         let payload = Payload::json(serde_json::to_vec(&event).unwrap_or_default());

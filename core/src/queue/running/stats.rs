@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::failure::Cause;
 use crate::job::{AttemptOutcome, AttemptRecord, Job};
 use crate::queue::machine::Queue;
-use crate::schedule::HEADER_SCHEDULE;
+use crate::requests::schedules::HEADER_SCHEDULE;
 use crate::series::{CAUSES_MAX, KINDS_MAX, KindStats, OTHER, QueueStats};
 use crate::time::Timestamp;
 

@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::{BodyError, JobBody, Moment, ScheduleBody, blank};
 use crate::job::JobSpec;
-use crate::schedule::{CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, ScheduleSpec};
+use crate::requests::schedules::{CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, ScheduleSpec};
 use crate::time::Timestamp;
 
 /// The values of the key `catch_up`.

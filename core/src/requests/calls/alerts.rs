@@ -1,11 +1,57 @@
 //! Defines the calls for [alerts](crate::alert).
 
+use std::collections::BTreeMap;
+
 use serde::{Deserialize, Serialize};
 
 use super::Arguments;
 use crate::access::Target;
-use crate::alert::{AlertRules, KeyedAlert};
-use crate::id::QueueName;
+use crate::failure::FailureId;
+use crate::id::{JobId, QueueName};
+use crate::time::Timestamp;
+
+/// An alert with a key that stays the same while its text changes.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct KeyedAlert {
+    /// The code and the subject, such as `no_worker:mail`. Alerts with one cause may share it.
+    pub key: String,
+    /// The category of the alert. Later versions may add codes.
+    pub code: String,
+    /// A description of the problem, in English.
+    pub text: String,
+    /// The queue that it concerns.
+    pub queue: Option<QueueName>,
+    /// The job that it concerns.
+    pub job: Option<JobId>,
+    /// The failure that it concerns.
+    pub failure: Option<FailureId>,
+    /// The end of its silence, if it is silenced.
+    pub silenced_until: Option<Timestamp>,
+}
+
+/// The rules for the alerts of one queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct QueueAlerts {
+    /// Whether the queue raises no alerts, except those with the code `server`.
+    pub off: bool,
+    /// How long a ready job may wait without an alert, also without workers or in a pause.
+    pub max_wait_ms: Option<u64>,
+}
+
+/// The silences and the queue rules of a namespace.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct AlertRules {
+    /// The end of each silence, by the key or the code of its alerts.
+    pub silences: BTreeMap<String, Timestamp>,
+    /// The queues whose rules differ from the defaults.
+    pub queues: BTreeMap<String, QueueAlerts>,
+}
 
 /// Gets the alerts with their keys, and the rules for them.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

@@ -5,8 +5,8 @@ use serde::{Deserialize, Serialize};
 use super::Arguments;
 use crate::access::Target;
 use crate::id::{JobId, QueueName};
-use crate::output::{Emitted, OutputEvent};
 use crate::requests::ApiError;
+use crate::requests::jobs::output::{Emitted, OutputEvent, OutputText};
 use crate::requests::leases::LeaseRef;
 
 /// Adds events to the output of a running job. The response follows their commit.
@@ -113,7 +113,7 @@ pub struct OutputPage {
     /// The job's queue.
     pub queue: QueueName,
     /// The events, in order.
-    #[cfg_attr(feature = "openapi", schema(value_type = Vec<crate::output::EventJson>))]
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<crate::requests::jobs::output::EventJson>))]
     pub events: Vec<OutputEvent>,
     /// The offset for the next request.
     pub offset: u64,
@@ -149,7 +149,7 @@ impl OutputPage {
     /// Returns the values and lines as text, without those that are superseded.
     #[must_use]
     pub fn into_text(self) -> String {
-        let (mut events, mut text) = (Vec::new(), crate::output::OutputText::default());
+        let (mut events, mut text) = (Vec::new(), OutputText::default());
         self.events.into_iter().for_each(|event| event.apply_to(&mut events));
         events.iter().map(|event| text.of(&event.content)).collect()
     }

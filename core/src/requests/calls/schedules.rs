@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Arguments;
 use crate::access::Target;
-use crate::schedule::ScheduleRun;
+use crate::requests::schedules::ScheduleRun;
 
 /// Lists the last runs of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -9,8 +9,13 @@ use crate::job::Payload;
 use crate::json::millis;
 use crate::requests::leases::LeaseRef;
 use crate::requests::{Forgotten, NodeRef, Request, StepView};
-use crate::step::{SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY};
 use crate::time::Timestamp;
+
+/// The count that answers a save instead of 1 if the job was cancelled and has asked to be woken. Its worker
+/// should let the running steps finish, and then release the job for its compensation.
+pub const SAVED_AFTER_CANCELLATION: u64 = 2;
+/// The count that answers a save instead of 1 if the job keeps its expiry, and that time has passed.
+pub const SAVED_AFTER_EXPIRY: u64 = 3;
 
 /// Saves a step of a running job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]

@@ -11,9 +11,9 @@ use crate::job::{
 };
 use crate::limits;
 use crate::requests::body::{self, BodyError, JobBody};
+use crate::requests::schedules::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
 use crate::requests::{ApiError, Enqueued, ErrorCode, GroupsView, JobView};
 use crate::retry::Backoff;
-use crate::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
 use crate::time::Timestamp;
 
 /// The headers that say why the original was started, or describe a setting of its queue.

@@ -59,7 +59,7 @@ pub(crate) struct JobJson<'a> {
     /// The last progress of any run. Omitted if the job has reported none.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
-    last_progress: Option<crate::output::JobProgress>,
+    last_progress: Option<super::output::JobProgress>,
     /// Whether the running job has been asked to stop.
     cancel_requested: bool,
     tags: &'a [String],

@@ -6,8 +6,8 @@ use serde::{Deserialize, Serialize};
 use crate::failure::Cause;
 use crate::id::QueueName;
 use crate::job::{AttemptOutcome, JobState};
+use crate::requests::schedules::HEADER_SCHEDULE;
 use crate::requests::{FailureId, JobView, SeriesPoint, StateCounts};
-use crate::schedule::HEADER_SCHEDULE;
 use crate::time::Timestamp;
 
 /// Asks for the number of jobs that match a filter, and for the newest of them.

@@ -68,7 +68,7 @@ pub struct SettingsView {
     /// The arguments with which an AMQP client or a subscription has declared the queue, or null. They cannot
     /// be changed through this document.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
-    pub declared: Option<crate::routing::QueueSettings>,
+    pub declared: Option<super::declared::QueueSettings>,
     /// Each setting with its source. Servers before 0.1.3 send none.
     pub sources: Vec<crate::requests::SourcedSetting>,
 }

@@ -5,7 +5,7 @@ use serde::Serialize;
 
 use crate::id::JobId;
 use crate::names::named_enum;
-use crate::schedule::Run;
+use crate::requests::schedules::Run;
 use crate::time::Timestamp;
 
 named_enum! {

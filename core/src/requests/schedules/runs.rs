@@ -1,8 +1,8 @@
 //! The last runs of a schedule, and how they have ended.
 
+use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use super::Run;
 use crate::attempt_log::without_log;
 use crate::id::{JobId, QueueName};
 use crate::job::{AttemptOutcome, JobState, clip};
@@ -15,6 +15,29 @@ use crate::time::Timestamp;
 pub const RUNS_MAX: u8 = 10;
 const ERROR_BYTES_MAX: usize = 300;
 const OUTPUT_BYTES_MAX: usize = 4 * 1024;
+
+/// The job or workflow that a firing started.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub enum Run {
+    /// A job.
+    Job {
+        /// The queue of the job. The schedule may have another one by now.
+        queue: QueueName,
+        /// The id of the job.
+        id: JobId,
+    },
+    /// The workflow with this name.
+    Workflow(String),
+}
+
+impl std::fmt::Display for Run {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        match self {
+            Run::Job { id, .. } => write!(f, "job {id}"),
+            Run::Workflow(name) => write!(f, "workflow {name}"),
+        }
+    }
+}
 
 named_enum! {
     /// The state of a run.

@@ -13,12 +13,13 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 
-use super::{Catalog, CatalogWrite, NamespaceRecord};
+use super::{Catalog, CatalogWrite};
 use crate::access::{decode_token, encode_token};
+use crate::codec::{decode_exact, encode_into};
 use crate::job::{BadRecord, body_of};
+use crate::namespace::NamespaceRecord;
 use crate::store::keys::{meta_key, region, region_range};
 use crate::store::{Store, Write};
-use crate::wire::{decode_exact, encode_into};
 
 const LAYOUT: u8 = 1;
 /// The name of the metadata value with a copy of the namespace's record.

@@ -1,11 +1,15 @@
 //! Defines the catalog of namespaces, and the rules for changing it and for choosing a client's namespace.
 
+pub(crate) mod stored;
+
 use litemap::LiteMap;
 
-use super::{DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
 use crate::access::{AccessTokenId, AccessTokenRecord, AccessTokenText};
-use crate::cluster::ShardNo;
 use crate::limits;
+use crate::namespace::record::ShardNo;
+use crate::namespace::{
+    DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState,
+};
 use crate::requests::{ApiError, ErrorCode, NamespaceChange};
 
 /// The namespaces and cluster tokens of a server or cluster. The default value is the catalog of a store that
