@@ -13,6 +13,7 @@
 mod claim;
 mod contents;
 mod objects;
+pub(crate) mod paused;
 mod restorable;
 mod runs;
 mod uploader;

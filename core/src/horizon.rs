@@ -3,10 +3,9 @@
 //! A start cannot tell a wrong clock from a long downtime. So the server keeps serving in both cases, and
 //! only its deletions wait. Limits on size always apply.
 
-pub mod paused;
-
 use serde::{Deserialize, Serialize};
 
+pub use crate::renamed::horizon::*;
 use crate::series::Tier;
 use crate::store::features::Feature;
 use crate::store::keys::meta_key;

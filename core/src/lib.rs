@@ -44,6 +44,7 @@
 
 pub mod access;
 pub mod alert;
+mod announcement;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod attempt_log;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -52,6 +53,8 @@ mod catalog;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
 mod codec;
+mod damage;
+mod ends;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod failure;
 pub mod filter;

@@ -36,6 +36,13 @@ pub(crate) mod cluster {
     pub type Timing = crate::cluster::FailoverTiming;
 }
 
+pub(crate) mod horizon {
+    /// Pauses a restored store before a server opens it.
+    pub mod paused {
+        pub use crate::backup::paused::{Pausable, pause_copy};
+    }
+}
+
 pub(crate) mod job {
     #[deprecated(note = "renamed to DeletedBitmap")]
     pub type Holes = crate::job::DeletedBitmap;

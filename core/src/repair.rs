@@ -5,105 +5,15 @@
 
 mod queues;
 
-use bytes::Bytes;
-use serde::{Serialize, Serializer};
-
-use crate::id::{JobId, QueueName};
+use crate::damage::Repair;
 use crate::store::keys::region;
-use crate::store::reads::each_pair;
-use crate::store::versioned::prefix_end;
 use crate::store::{ReadError, Store, Write};
 use crate::time::Timestamp;
 use crate::{stream, transfer, workflow};
 
 pub use queues::check_queues;
 
-/// The data that could not be read from a store.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Loss {
-    /// The lost blocks and values, in key order.
-    pub ranges: Vec<LostRange>,
-    /// The number of lost journal records. Their content is unknown.
-    pub commits: u64,
-    /// The reasons why more may be missing, which cannot be counted.
-    pub doubts: Vec<String>,
-}
-
-/// Consecutive records that are lost.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct LostRange {
-    /// The first key.
-    #[serde(serialize_with = "escaped")]
-    pub first: Bytes,
-    /// The last key.
-    #[serde(serialize_with = "escaped")]
-    pub last: Bytes,
-    /// The number of records. One record can hold many jobs.
-    pub records: u64,
-}
-
-impl LostRange {
-    fn overlaps(&self, prefix: &[u8]) -> bool {
-        self.last >= prefix && (self.first < prefix || self.first.starts_with(prefix))
-    }
-}
-
-fn escaped<S: Serializer>(key: &Bytes, serializer: S) -> Result<S::Ok, S::Error> {
-    serializer.collect_str(&key.escape_ascii())
-}
-
-impl Loss {
-    /// Adds a range, which must come after all others.
-    pub fn add(&mut self, first: &[u8], last: &[u8], records: u64) {
-        let (first, last) = (Bytes::copy_from_slice(first), Bytes::copy_from_slice(last));
-        self.ranges.push(LostRange { first, last, records });
-    }
-
-    /// Whether everything was read.
-    #[must_use]
-    pub fn is_empty(&self) -> bool {
-        *self == Loss::default()
-    }
-
-    /// Whether a record whose key begins with `prefix` may be missing or out of date.
-    #[must_use]
-    pub fn may_include(&self, prefix: &[u8]) -> bool {
-        self.commits > 0 || !self.doubts.is_empty() || self.range_with(prefix).is_some()
-    }
-
-    pub(crate) fn range_with(&self, prefix: &[u8]) -> Option<&LostRange> {
-        let range = self.ranges.get(self.ranges.partition_point(|range| range.last < prefix))?;
-        range.overlaps(prefix).then_some(range)
-    }
-}
-
-/// The effects of a [`Loss`].
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct Effects {
-    /// The queues that may have lost jobs or settings. They are now paused.
-    pub queues: Vec<QueueLoss>,
-    /// The effects on everything else, as sentences.
-    pub notes: Vec<String>,
-}
-
-/// The jobs that one queue has lost.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize)]
-#[non_exhaustive]
-pub struct QueueLoss {
-    /// The name in the repaired store.
-    pub name: QueueName,
-    /// The number of remaining jobs, in any state.
-    pub kept: u64,
-    /// The jobs that were stored, and are lost.
-    pub lost: Vec<JobId>,
-    /// The jobs of lost chunks that may have finished before the damage.
-    pub lost_or_finished: Vec<JobId>,
-    /// Whether jobs may be missing that neither list names.
-    pub may_lack_others: bool,
-}
+pub use crate::damage::{Effects, Loss, LostRange, QueueLoss};
 
 /// The records whose loss may leave no other trace than their key range.
 const UNREFERENCED: [(u8, &str); 10] = [
@@ -118,49 +28,6 @@ const UNREFERENCED: [(u8, &str); 10] = [
     (region::SCHEDULE, "schedules"),
     (region::AUDIT, "the audit log"),
 ];
-
-/// A reconciliation in progress. Reads do not show its writes.
-pub(crate) struct Repair<'a> {
-    pub(crate) store: &'a dyn Store,
-    pub(crate) loss: &'a Loss,
-    pub(crate) now: Timestamp,
-    pub(crate) effects: Effects,
-    pub(crate) members: workflow::repair::OpenMembers,
-    writes: Vec<Write>,
-}
-
-impl Repair<'_> {
-    pub(crate) fn put(&mut self, key: Bytes, value: Bytes) {
-        self.writes.push(Write::Put { key, value });
-    }
-
-    pub(crate) fn delete(&mut self, key: &[u8]) {
-        self.writes.push(Write::Delete { key: Bytes::copy_from_slice(key) });
-    }
-
-    /// Returns `name`, extended if a record with this key prefix already has it.
-    pub(crate) fn free_name(&self, mut name: String, prefix: &[u8]) -> Result<QueueName, ReadError> {
-        while self.store.get(&[prefix, name.as_bytes()].concat())?.is_some() {
-            name.push_str("-again");
-        }
-        QueueName::new(&name).map_err(unreadable)
-    }
-
-    /// Visits the records whose keys begin with `prefix`.
-    pub(crate) fn each(
-        &mut self,
-        prefix: &[u8],
-        mut visit: impl FnMut(&mut Self, &[u8], Bytes) -> Result<(), ReadError>,
-    ) -> Result<(), ReadError> {
-        each_pair(self.store, (prefix, &prefix_end(prefix)), |key, value| {
-            visit(self, key, value).map(|()| true)
-        })
-    }
-}
-
-pub(crate) fn unreadable(error: impl std::fmt::Display) -> ReadError {
-    ReadError::Damaged(error.to_string())
-}
 
 /// Returns the writes that make `store` consistent, which must be applied in order, and the effects of the
 /// loss.

@@ -32,8 +32,7 @@ mod rights;
 #[cfg(test)]
 mod rules_test;
 mod settings;
-mod stream_views;
-mod streams;
+pub(crate) mod streams;
 mod subscriptions;
 mod topology;
 mod views;

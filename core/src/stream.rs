@@ -13,7 +13,7 @@
 //! - `read` finds and reads messages through the `cache`, and `retention` finds what is to be deleted.
 //! - `position` tracks how far consumers and subscriptions have read, and `readers` what is not stored.
 //! - `feed` decides how many messages a subscribed queue gets, and `unsent` holds the page of a client.
-//! - `keys` has the layout of the records.
+//! - `keys` has the layout of the records, and `views` describes a stream and its readers to clients.
 
 mod append;
 mod bound;
@@ -28,6 +28,7 @@ mod recent;
 pub(crate) mod repair;
 mod retention;
 mod unsent;
+mod views;
 
 use bincode::{Decode, Encode};
 
@@ -43,10 +44,8 @@ pub use retention::{Trim, expired, is_over_limits, leftovers};
 pub use unsent::UnsentPage;
 
 pub use crate::job::length::QueueLoad;
+pub use crate::routing::streams::StreamNo;
 use crate::time::Timestamp;
-
-/// Identifies a stream in store keys. The number of a deleted stream is never used again.
-pub type StreamNo = u64;
 
 /// A place between two chunks of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode)]

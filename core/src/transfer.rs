@@ -26,32 +26,24 @@ pub use outgoing::{Begun, JobCopy, Outgoing};
 pub(crate) use pending::reconcile;
 pub use pending::{Pending, Unfinished, unfinished};
 
+pub use crate::announcement::{Announcement, announce};
+use crate::announcement::{READ_BYTES, TO_EXCHANGE, put_jobs, read_jobs};
 use crate::id::QueueName;
 use crate::job::{BadRecord, JobSpec, RunAt};
-use crate::queue::{NewJobs, Ticket};
-use crate::store::keys::{QueueNo, region};
+use crate::queue::NewJobs;
+use crate::store::keys::region;
 use crate::store::reads::{Reads, each_pair};
 use crate::store::{Epoch, ReadError, Write};
 use crate::time::Timestamp;
-use crate::wire;
 
-/// First byte of a record that contains whole jobs.
-const LAYOUT: u8 = 1;
 /// First byte of a transfer that refers to a shared record.
 const SHARED_LAYOUT: u8 = 2;
 /// Second byte of the keys of shared records.
 const SHARED: u8 = b'm';
 /// Second byte of the keys of transfers.
 const TO_QUEUE: u8 = b'q';
-/// The second key byte of announcements, the records of unpublished job events.
-const TO_EXCHANGE: u8 = b'p';
 /// The length of the epoch and number at the end of a key.
 const TAIL_BYTES: usize = 16;
-/// The size in bytes at which a record of unpublished job events is full. Further events go into another
-/// record.
-const RECORD_BYTES: usize = 256 * 1024;
-/// The approximate maximum number of bytes of unpublished job events that one call reads.
-const READ_BYTES: usize = 1024 * 1024;
 
 /// Jobs that have been committed for a queue but not yet enqueued in it.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -104,77 +96,6 @@ pub fn left(store: &(impl Reads + ?Sized)) -> Result<Vec<Transfer>, TransferErro
     Ok(unfinished(store)?.transfers.into_iter().map(Pending::into_transfer).collect())
 }
 
-/// Messages that are still to be published.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Announcement {
-    /// The messages, with their destinations.
-    pub messages: Vec<JobSpec>,
-    /// The write that deletes the announcement. It must be committed together with the published messages.
-    pub done: Write,
-}
-
-/// Returns the write that stores the job events from one commit of a queue, so that they can be published
-/// later. If the events need several records, `part` is the index of this record.
-#[must_use]
-pub fn announce(queue: QueueNo, (epoch, ticket): (Epoch, Ticket), part: u16, messages: &[JobSpec]) -> Write {
-    let parts: [&[u8]; 5] = [
-        &[region::TRANSFER, TO_EXCHANGE],
-        &queue.to_be_bytes(),
-        &epoch.to_be_bytes(),
-        &ticket.to_be_bytes(),
-        &part.to_be_bytes(),
-    ];
-    put_jobs(parts.concat().into(), messages)
-}
-
-/// Splits messages into slices that each fit into one announcement record.
-pub(crate) fn record_parts(mut messages: &[JobSpec]) -> impl Iterator<Item = &[JobSpec]> {
-    std::iter::from_fn(move || {
-        let mut bytes = 0;
-        let has_room = |message: &&JobSpec| {
-            let has_room = bytes < RECORD_BYTES;
-            bytes += message.weight();
-            has_room
-        };
-        let (part, rest) = messages.split_at(messages.iter().take_while(has_room).count());
-        messages = rest;
-        (!part.is_empty()).then_some(part)
-    })
-}
-
-impl Announcement {
-    /// Returns the write to commit when the first `count` messages are published. It deletes the record, or
-    /// rewrites it with the remaining messages.
-    #[must_use]
-    pub fn after_publishing(&self, count: usize) -> Write {
-        match self.messages.get(count..) {
-            Some(rest) if !rest.is_empty() => put_jobs(self.done.key().clone(), rest),
-            _ => self.done.clone(),
-        }
-    }
-
-    /// Returns writes that replace an oversized announcement record with several smaller ones in the same
-    /// order, or `None` if the record is small enough. Older versions did not limit a record's size in bytes,
-    /// and rewriting such a large record after each published batch could exceed the batch limit.
-    #[must_use]
-    pub fn split(&self) -> Option<Vec<Write>> {
-        let bytes = self.messages.iter().map(JobSpec::weight).sum::<usize>();
-        let parts = record_parts(&self.messages).collect::<Vec<_>>();
-        if bytes <= READ_BYTES || parts.len() < 2 {
-            return None;
-        }
-        let key = |part: u32| Bytes::from([&self.done.key()[..], &part.to_be_bytes()].concat());
-        let puts = (0..).zip(parts).map(|(part, messages)| put_jobs(key(part), messages));
-        Some(puts.chain([self.done.clone()]).collect())
-    }
-}
-
-fn put_jobs(key: Bytes, jobs: &[JobSpec]) -> Write {
-    let mut value = vec![LAYOUT];
-    wire::encode_into(&mut value, &jobs);
-    Write::Put { key, value: value.into() }
-}
-
 /// Returns the first stored announcements, up to `max` of them and about 1 MiB. The announcements of each
 /// queue are in commit order.
 ///
@@ -190,15 +111,6 @@ pub fn announced(store: &(impl Reads + ?Sized), max: usize) -> Result<Vec<Announ
         Ok::<_, TransferError>(found.len() < max && bytes < READ_BYTES)
     })?;
     Ok(found)
-}
-
-fn read_jobs(value: &[u8]) -> Result<Vec<JobSpec>, BadRecord> {
-    let damaged = |text: &str| BadRecord::Damaged(text.to_owned());
-    match value.split_first() {
-        Some((&LAYOUT, jobs)) => wire::decode_exact(jobs).map_err(|error| damaged(&error.to_string())),
-        Some((&newer, _)) if newer > LAYOUT => Err(BadRecord::TooNew(newer)),
-        _ => Err(damaged("an empty transfer")),
-    }
 }
 
 impl Transfer {

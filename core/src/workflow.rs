@@ -17,7 +17,6 @@
 mod ancestors;
 mod census;
 mod digest;
-pub(crate) mod ends;
 mod failure;
 mod family;
 mod graph;
@@ -34,7 +33,6 @@ mod view;
 pub use ancestors::{Ancestor, check_child};
 pub use census::{Census, Stall};
 pub use digest::{DIGEST_BYTES_MAX, digests_agree};
-pub use ends::EndRecord;
 pub use family::{END_SIGNAL_PREFIX, end_signal_name};
 pub use members::MemberPage;
 pub use record::{JobTargets, Workflow};
@@ -42,3 +40,5 @@ pub use round::{
     Bookmarks, Chore, NodeJob, RoundInput, RoundPlan, WorkflowCommand, WorkflowStart, child_name, plan_round,
 };
 pub use validate::{check_addition, check_options, check_spec};
+
+pub use crate::ends::EndRecord;

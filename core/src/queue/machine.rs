@@ -29,6 +29,7 @@ use super::waiting::load::Loads;
 use super::waiting::parking::Parking;
 use super::waiting::ready::Ready;
 use super::waiting::timers::Timers;
+use crate::ends::JobEnd;
 use crate::horizon::Hold;
 use crate::id::{JobId, QueueName, RequestId};
 use crate::job::{Job, JobSpec, encode_job};
@@ -38,7 +39,6 @@ use crate::store::keys::{self, JobPosition, QueueNo};
 use crate::store::{Epoch, Write};
 use crate::time::{Mono, Now, Timestamp};
 use crate::wire::Token;
-use crate::workflow::ends::JobEnd;
 
 /// The configuration with which a queue is created or recovered.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

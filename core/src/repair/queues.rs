@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::{QueueLoss, Repair, unreadable};
+use crate::damage::{QueueLoss, Repair, unreadable};
 use crate::id::{JobId, QueueName};
 use crate::job::{Chunk, ChunkIds, DeletedBitmap, Job, Membership, decode_job};
 use crate::limits;
-use crate::queue::read;
-use crate::queue::{DispatchMode, GroupRecord, QueueConfig, QueueRecord, Recovery};
+use crate::queue::{DispatchMode, GroupRecord, QueueConfig, QueueRecord, Recovery, read};
 use crate::store::keys::{self, ChunkKey, JobPosition, QueueNo, of_queue, region};
 use crate::store::{ReadError, Store};
 use crate::time::{Mono, Now, Timestamp};

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use super::streams::StreamNo;
 use super::topology::Edit;
 use super::{
     Binding, ConnectionNo, Destination, ExchangeRecord, QueueDeclaration, QueueSettings, Requester,
@@ -13,7 +14,6 @@ use crate::requests::{
     self, Declared, ROUTING_KEY_BYTES_MAX, StreamChange, StreamLimits, StreamSubscription, Subscribe,
 };
 use crate::store::Write;
-use crate::stream::StreamNo;
 use crate::time::Mono;
 
 /// A request to change the topology, from any port or from the server itself.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use super::change::Planner;
 use super::patterns::overlap;
 use super::records::json;
-use super::streams::{conflict, key};
+use super::streams::{FEEDS, StreamNo, conflict, key};
 use super::topology::Edit;
 use super::{Binding, Destination, Feed, MessageFilter, RoutingError, Topology, no_stream};
 use crate::access::Operation;
@@ -15,12 +15,12 @@ use crate::id::QueueName;
 use crate::limits::STREAM_CONSUMERS_MAX;
 use crate::requests::{ExchangeKind, StreamSubscription, Subscribe, TOPIC_EXCHANGE};
 use crate::store::Write;
-use crate::stream::{Selection, StreamNo, keys};
+use crate::stream::Selection;
 
 impl Topology {
     /// Returns a topic of which the stream can receive no message. A stream without topics, or with bindings
     /// to other exchanges, may have any.
-    pub(super) fn unreceived<'a>(
+    pub(crate) fn unreceived<'a>(
         &self,
         stream: &QueueName,
         mut topics: impl Iterator<Item = &'a String>,
@@ -119,7 +119,7 @@ impl Planner<'_> {
         let feed = Feed { no, stream, start, topics: wanted.topics.clone(), filter };
         if known != Some(&feed) {
             (self.plan.count, self.plan.audit) = (self.plan.count + 1, Some(Operation::SubscribeToStream));
-            let write = Write::Put { key: key(keys::FEEDS, queue), value: json(&feed).into() };
+            let write = Write::Put { key: key(FEEDS, queue), value: json(&feed).into() };
             self.plan.push(Edit::PutFeed(queue.clone(), Box::new(feed)), vec![write]);
         }
         Ok(())
@@ -156,8 +156,7 @@ impl Planner<'_> {
     /// Ends the subscription of a queue to a stream, if it has one.
     pub(super) fn remove_feed(&mut self, queue: &QueueName) {
         if self.table.feed(queue).is_some() {
-            self.plan
-                .push(Edit::RemoveFeed(queue.clone()), vec![Write::Delete { key: key(keys::FEEDS, queue) }]);
+            self.plan.push(Edit::RemoveFeed(queue.clone()), vec![Write::Delete { key: key(FEEDS, queue) }]);
         }
     }
 

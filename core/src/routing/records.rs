@@ -14,7 +14,7 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::streams::{StreamRecord, StreamTable};
+use super::streams::{self, StreamRecord, StreamTable};
 use super::topology::Edit;
 use super::{
     Binding, DeclaredOptions, DeclaredQueue, Destination, ExchangeRecord, Plan, Topology, TopologyLimits,
@@ -23,7 +23,6 @@ use crate::id::QueueName;
 use crate::store::features::Feature;
 use crate::store::keys::{new_settings_marker, region};
 use crate::store::{ReadError, Store, Write};
-use crate::stream;
 use crate::time::Mono;
 
 const EXCHANGE: u8 = b'x';
@@ -113,7 +112,7 @@ pub fn record_without_expiry(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
         [region::ROUTING, OPTIONS] => {
             json(&DeclaredOptions { consumer_expiry_ms: None, ..serde_json::from_slice(value).ok()? })
         }
-        stream::keys::RECORDS => {
+        streams::RECORDS => {
             let mut record: StreamRecord = serde_json::from_slice(value).ok()?;
             record.limits.max_age_ms = None;
             json(&record)

@@ -19,8 +19,16 @@ use crate::access::Operation;
 use crate::id::QueueName;
 use crate::limits::STREAMS_MAX;
 use crate::requests::{ApiError, ErrorCode, StreamChange, StreamLimits, TOPIC_EXCHANGE};
+use crate::store::keys::region;
 use crate::store::{Store, Write, versioned};
-use crate::stream::{StreamNo, keys};
+
+// The keys of the records in the routing table. `stream::keys` describes all keys of their region.
+pub(crate) const LAST_NUMBER: [u8; 2] = [region::STREAMS, b'n'];
+pub(crate) const RECORDS: [u8; 2] = [region::STREAMS, b's'];
+pub(crate) const FEEDS: [u8; 2] = [region::STREAMS, b'q'];
+
+/// Identifies a stream in store keys. The number of a deleted stream is never used again.
+pub type StreamNo = u64;
 
 /// The settings of a stream.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
@@ -85,9 +93,9 @@ pub fn not_a_queue(name: &QueueName) -> ApiError {
 
 impl StreamTable {
     pub(super) fn recover(store: &dyn Store) -> Result<StreamTable, RecoverError> {
-        let last_no = store.get(&keys::LAST_NUMBER)?;
+        let last_no = store.get(&LAST_NUMBER)?;
         let last_no = last_no.map(|value| versioned::decode("the number of the last stream", &value));
-        let (records, feeds) = (read_all(store, keys::RECORDS)?, read_all(store, keys::FEEDS)?);
+        let (records, feeds) = (read_all(store, RECORDS)?, read_all(store, FEEDS)?);
         Ok(StreamTable { records, feeds, last_no: last_no.transpose()?.unwrap_or(0) })
     }
 }
@@ -141,13 +149,13 @@ impl Planner<'_> {
     /// Takes the next number. A plan can do this once.
     pub(super) fn next_no(&mut self) -> u64 {
         let no = self.table.streams.last_no + 1;
-        let (key, value) = (Bytes::from_static(&keys::LAST_NUMBER), versioned::encode(&no));
+        let (key, value) = (Bytes::from_static(&LAST_NUMBER), versioned::encode(&no));
         self.plan.write(vec![Write::Put { key, value }]);
         no
     }
 
     fn put_stream_record(&mut self, name: &QueueName, record: StreamRecord) {
-        let write = Write::Put { key: key(keys::RECORDS, name), value: json(&record).into() };
+        let write = Write::Put { key: key(RECORDS, name), value: json(&record).into() };
         self.plan.push(Edit::PutStream(name.clone(), record), vec![write]);
     }
 
@@ -299,8 +307,7 @@ impl Planner<'_> {
             .for_each(|(queue, _)| self.remove_feed(queue));
         self.remove_bindings(table.bindings_to(Destination::Queue(name.clone())).collect(), None);
         self.put_options(name, DeclaredOptions::default());
-        self.plan
-            .push(Edit::RemoveStream(name.clone()), vec![Write::Delete { key: key(keys::RECORDS, name) }]);
+        self.plan.push(Edit::RemoveStream(name.clone()), vec![Write::Delete { key: key(RECORDS, name) }]);
         (self.plan.count, self.plan.audit) = (self.context.queue.ready, Some(Operation::DeleteStream));
         Ok(())
     }

@@ -16,13 +16,11 @@ use bytes::{Buf, BufMut, Bytes};
 
 use super::{Reader, StreamNo};
 use crate::id::JobId;
+pub(super) use crate::routing::streams::{FEEDS, LAST_NUMBER, RECORDS};
 use crate::store::keys::region;
 use crate::store::{ReadError, Store};
 use crate::time::Timestamp;
 
-pub(crate) const LAST_NUMBER: [u8; 2] = [region::STREAMS, b'n'];
-pub(crate) const RECORDS: [u8; 2] = [region::STREAMS, b's'];
-pub(crate) const FEEDS: [u8; 2] = [region::STREAMS, b'q'];
 pub(super) const HEADS: [u8; 2] = [region::STREAMS, b'h'];
 pub(super) const FLOORS: [u8; 2] = [region::STREAMS, b'f'];
 pub(super) const POSITIONS: [u8; 2] = [region::STREAMS, b'p'];

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 
 use super::{Mark, Position, StreamNo, keys};
-use crate::repair::{Repair, unreadable};
+use crate::damage::{Repair, unreadable};
 use crate::requests::StreamLimits;
 use crate::routing::{Feed, StreamRecord};
 use crate::store::keys::region;

@@ -1,6 +1,7 @@
 //! Tests batches of messages for many queues, and announcements that are published in parts.
 
 use super::*;
+use crate::announcement::RECORD_BYTES;
 use crate::id::JobId;
 use crate::job::{DEAD_LETTER, Payload};
 use crate::limits;

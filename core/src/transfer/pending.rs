@@ -8,9 +8,9 @@ use bytes::Bytes;
 use super::{
     JobCopy, SHARED, SHARED_LAYOUT, TAIL_BYTES, TO_QUEUE, Transfer, TransferError, read_jobs, shared_key,
 };
+use crate::damage::{Repair, unreadable};
 use crate::id::QueueName;
 use crate::job::{BadRecord, JobSpec, Membership};
-use crate::repair::{Repair, unreadable};
 use crate::store::keys::region;
 use crate::store::reads::{Reads, each_pair};
 use crate::store::{ReadError, Write};

@@ -1,9 +1,9 @@
 //! Changes the state of a workflow: counts the ends of jobs, and decides which nodes start.
 
 use super::WorkflowStart;
-use super::ends::Outcome;
 use super::failure::Extension;
 use super::record::{Link, Node, Parent, ParentSignal, Phase, Work, Workflow};
+use crate::ends::Outcome;
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::limits;
 use crate::requests::{

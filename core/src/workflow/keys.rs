@@ -16,21 +16,19 @@
 //! | `d` id `h` | the digest of a parent's jobs |
 //! | `d` id `c` id | none: a job of the first workflow has started the second, in which jobs can run |
 //! | `d` id `p` | the id of the workflow that has such a link to this one |
-//! | `e` queue number, epoch, ticket, part | an end record |
+//! | `e` queue number, epoch, ticket, part | an [end record](crate::ends) |
 
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
 
 use crate::id::{JobId, QueueName, WorkflowId};
-use crate::queue::Ticket;
-use crate::store::keys::{QueueNo, region};
-use crate::store::{Epoch, ReadError};
+use crate::store::ReadError;
+use crate::store::keys::region;
 use crate::time::Timestamp;
 
 pub(super) const RECORDS: [u8; 2] = [region::WORKFLOWS, b'w'];
 pub(super) const UNFINISHED: [u8; 2] = [region::WORKFLOWS, b'u'];
 pub(super) const TIMERS: [u8; 2] = [region::WORKFLOWS, b't'];
-pub(super) const ENDS: [u8; 2] = [region::WORKFLOWS, b'e'];
 const DATA: [u8; 2] = [region::WORKFLOWS, b'd'];
 /// The records that count for the size of the workflows. The others are small or short-lived.
 pub(super) const COUNTED: [[u8; 2]; 2] = [DATA, RECORDS];
@@ -112,14 +110,6 @@ pub(super) fn link(id: WorkflowId, child: WorkflowId) -> Bytes {
 
 pub(super) fn ancestor(id: WorkflowId) -> Bytes {
     join(&[&data_prefix(id), b"p"])
-}
-
-pub(super) fn ends_from(queue: QueueNo) -> Bytes {
-    join(&[&ENDS, &queue.to_be_bytes()])
-}
-
-pub(super) fn ends((queue, epoch, ticket): (QueueNo, Epoch, Ticket), part: u32) -> Bytes {
-    join(&[&ends_from(queue), &epoch.to_be_bytes(), &ticket.to_be_bytes(), &part.to_be_bytes()])
 }
 
 fn too_short() -> ReadError {

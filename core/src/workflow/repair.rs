@@ -5,30 +5,19 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use bytes::Bytes;
 
-use super::ends::{EndRecord, JobEnd, Outcome};
 use super::keys;
 use super::record::{Link, Phase, Workflow};
 use super::round::index_keys;
+use crate::damage::Repair;
+use crate::ends::{self, EndRecord, JobEnd, Outcome};
 use crate::id::{JobId, WorkflowId};
-use crate::job::Membership;
-use crate::repair::Repair;
 use crate::store::ReadError;
 use crate::store::keys::region;
 
 const REASON: &str = "a job or its input was lost when the store was damaged";
 
-/// For each node, the number of stored jobs that its workflow should count as pending or dead.
-#[derive(Default)]
-pub(crate) struct OpenMembers(BTreeMap<(WorkflowId, u16), u64>);
-
-impl OpenMembers {
-    pub(crate) fn add(&mut self, member: Membership) {
-        *self.0.entry((member.workflow, member.node)).or_default() += 1;
-    }
-}
-
 pub(crate) fn reconcile(repair: &mut Repair<'_>) -> Result<(), ReadError> {
-    repair.each(&keys::ENDS, |repair, _, value| {
+    repair.each(&ends::PREFIX, |repair, _, value| {
         for end in EndRecord::from_bytes(&value)?.ends {
             if let JobEnd::Member { of, outcome: Outcome::Succeeded(_) | Outcome::Cancelled, .. } = end {
                 repair.members.add(of);

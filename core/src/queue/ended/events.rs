@@ -3,6 +3,7 @@
 
 use serde::Serialize;
 
+use crate::announcement;
 use crate::id::{JobId, QueueName};
 use crate::job::dead_letter::is_event;
 use crate::job::{EXCHANGE, Job, JobSpec, JobState, Payload, clip};
@@ -10,7 +11,6 @@ use crate::limits;
 use crate::queue::effect::QueueOutput;
 use crate::queue::machine::{EffectsBuilder, Queue, WITH_BATCH};
 use crate::requests::{EVENTS_EXCHANGE, QueueEvents, ROUTING_KEY_BYTES_MAX};
-use crate::transfer;
 
 /// The payload of a message about the end of a job.
 #[derive(Serialize)]
@@ -68,8 +68,8 @@ impl Queue {
             return;
         }
         let number = (self.config.epoch, self.commits.current());
-        for (part, messages) in (0..).zip(transfer::record_parts(&fx.ended)) {
-            fx.writes.push(transfer::announce(self.record.no, number, part, messages));
+        for (part, messages) in (0..).zip(announcement::record_parts(&fx.ended)) {
+            fx.writes.push(announcement::announce(self.record.no, number, part, messages));
         }
         fx.outs.push((WITH_BATCH, QueueOutput::Announced));
     }

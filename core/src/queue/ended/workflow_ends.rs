@@ -1,13 +1,13 @@
 //! Reports to the workflow coordinator what becomes of jobs that belong to a workflow or have steps. A report
 //! is written in the same commit as the change, so it is neither lost nor repeated.
 
+use crate::ends::{self, JobEnd, Outcome};
 use crate::job::{Job, JobState};
 use crate::queue::effect::QueueOutput;
 use crate::queue::machine::{EffectsBuilder, Queue, WITH_BATCH};
 use crate::store::features::Feature;
 use crate::store::keys::{End, JobPosition};
 use crate::time::Timestamp;
-use crate::workflow::ends::{self, JobEnd, Outcome};
 
 impl EffectsBuilder {
     fn report_end(&mut self, end: JobEnd) {

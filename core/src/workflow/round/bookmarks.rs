@@ -7,13 +7,13 @@ use std::collections::VecDeque;
 
 use bytes::Bytes;
 
+use crate::ends;
 use crate::horizon::Hold;
 use crate::id::WorkflowId;
 use crate::store::keys::QueueNo;
 use crate::store::versioned::prefix_end;
 use crate::time::Timestamp;
 use crate::workflow::census::Standing;
-use crate::workflow::keys;
 
 /// The maximum number of queues with a bookmark. Each costs one scan per round.
 const QUEUES_MAX: usize = 16;
@@ -60,16 +60,16 @@ impl Bookmarks {
 
     /// Returns the key ranges that can have end records, beginning with the first queue.
     pub(super) fn end_ranges(&self) -> Vec<(Bytes, Bytes)> {
-        let turn = keys::ends_from(self.first_queue);
+        let turn = ends::queue_prefix(self.first_queue);
         // The empty gap splits the ranges at the first queue.
         let mut gaps = vec![(turn.clone(), turn.clone())];
-        gaps.extend(self.counted.iter().map(|(queue, key)| (keys::ends_from(*queue), key.clone())));
+        gaps.extend(self.counted.iter().map(|(queue, key)| (ends::queue_prefix(*queue), key.clone())));
         gaps.sort();
-        let (mut ranges, mut from) = (Vec::new(), keys::ends_from(0));
+        let (mut ranges, mut from) = (Vec::new(), ends::queue_prefix(0));
         for (start, end) in gaps {
             ranges.push((std::mem::replace(&mut from, end), start));
         }
-        ranges.push((from, prefix_end(&keys::ENDS).into()));
+        ranges.push((from, prefix_end(&ends::PREFIX).into()));
         ranges.retain(|(from, to)| from < to);
         let earlier = ranges.partition_point(|(from, _)| *from < turn);
         ranges.rotate_left(earlier);
@@ -91,7 +91,7 @@ mod tests {
     }
 
     fn key(queue: QueueNo, ticket: u64) -> Bytes {
-        keys::ends((queue, 1, ticket), 0)
+        ends::key((queue, 1, ticket), 0)
     }
 
     #[test]

@@ -2,7 +2,7 @@
 
 use bytes::Bytes;
 
-use super::{Hold, Horizon};
+use crate::horizon::{Hold, Horizon};
 use crate::id::QueueName;
 use crate::queue::{QueueRecord, read};
 use crate::schedule::{Plan, ScheduleRecord, decode_schedule, encode_schedule};

@@ -3,13 +3,13 @@
 //! One row counts what readers without a name, and AMQP consumers that have gone, have missed since the
 //! start.
 
-use super::{Destination, Feed, Topology};
+use super::{Bounds, Logs, Position, Reader};
 use crate::access::Grant;
 use crate::id::QueueName;
 use crate::quantity::duration_text;
 use crate::requests::{StreamConsumer, StreamView, TOPIC_EXCHANGE};
+use crate::routing::{Destination, Feed, Topology};
 use crate::store::versioned::Unencoded;
-use crate::stream::{Bounds, Logs, Position, Reader};
 use crate::time::Timestamp;
 
 /// A subscription that has messages and has not advanced for this many minutes needs an operator.

@@ -3,15 +3,15 @@
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
-use super::keys;
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::job::{Membership, Payload, clip};
-use crate::queue::Ticket;
-use crate::store::keys::QueueNo;
+use crate::store::keys::{QueueNo, region};
 use crate::store::versioned::{decode, encode};
 use crate::store::{Epoch, ReadError, Write};
 use crate::time::Timestamp;
 
+/// The prefix of the keys of end records.
+pub(crate) const PREFIX: [u8; 2] = [region::WORKFLOWS, b'e'];
 /// The size in bytes at which an end record is full. A round may have to rewrite the rest of a record.
 const RECORD_BYTES: usize = 256 * 1024;
 /// The maximum length in bytes of an error in a workflow's record. The job keeps the whole text.
@@ -67,8 +67,8 @@ impl JobEnd {
 /// Changes of jobs from one commit of a queue, in order.
 #[derive(Debug, Clone, PartialEq, Eq, Decode)]
 pub struct EndRecord {
-    pub(super) queue: QueueName,
-    pub(super) ends: Vec<JobEnd>,
+    pub(crate) queue: QueueName,
+    pub(crate) ends: Vec<JobEnd>,
 }
 
 impl EndRecord {
@@ -81,17 +81,28 @@ impl EndRecord {
     }
 }
 
-pub(super) fn to_bytes(queue: &QueueName, ends: &[JobEnd]) -> Bytes {
+pub(crate) fn to_bytes(queue: &QueueName, ends: &[JobEnd]) -> Bytes {
     encode(&(queue, ends))
 }
 
+/// Returns the prefix of the keys of a queue's end records.
+pub(crate) fn queue_prefix(queue: QueueNo) -> Bytes {
+    [&PREFIX[..], &queue.to_be_bytes()].concat().into()
+}
+
+pub(crate) fn key((queue, epoch, ticket): (QueueNo, Epoch, u64), part: u32) -> Bytes {
+    [&queue_prefix(queue)[..], &epoch.to_be_bytes(), &ticket.to_be_bytes(), &part.to_be_bytes()]
+        .concat()
+        .into()
+}
+
 /// Returns the writes that store the entries of one batch of a queue.
-pub(crate) fn records(queue: &QueueName, batch: (QueueNo, Epoch, Ticket), ends: &[JobEnd]) -> Vec<Write> {
+pub(crate) fn records(queue: &QueueName, batch: (QueueNo, Epoch, u64), ends: &[JobEnd]) -> Vec<Write> {
     let mut bytes = 0;
     let parts = ends.split_inclusive(|end| {
         bytes = if bytes >= RECORD_BYTES { end.bytes() } else { bytes + end.bytes() };
         bytes >= RECORD_BYTES
     });
-    let put = |(part, ends)| Write::Put { key: keys::ends(batch, part), value: to_bytes(queue, ends) };
+    let put = |(part, ends)| Write::Put { key: key(batch, part), value: to_bytes(queue, ends) };
     (0..).zip(parts).map(put).collect()
 }
