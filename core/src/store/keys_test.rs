@@ -2,6 +2,7 @@
 //! values.
 
 use super::*;
+use crate::time::Timestamp;
 use proptest::prelude::*;
 
 fn place() -> impl Strategy<Value = JobPosition> {

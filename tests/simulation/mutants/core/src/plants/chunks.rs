@@ -267,7 +267,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A scan misses the scheduled jobs of a chunk that begins before the requested range.",
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
-            file: "store/keys.rs",
+            file: "store/keys/positions.rs",
             find: "saturating_sub(limits::CHUNK_JOBS_MAX as u64 - 1);",
             plant: "saturating_sub(if PLANTED && chunks == region::TIMER_CHUNK { 0 } else { limits::CHUNK_JOBS_MAX as u64 - 1 });",
         }],
