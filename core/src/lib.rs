@@ -7,6 +7,9 @@
 //! and every decision is returned as plain data ([`queue::Effects`]) that the caller carries out. This allows
 //! thousands of simulated crashes per second, so all rules of queues belong here.
 //!
+//! The crate has two layers: the types and the protocol, and above them the engine that the server runs. The
+//! code map in `ARCHITECTURE.md` lists the modules of both, and each module uses only those below it.
+//!
 //! # Modules for applications
 //! - [`job`]: new and stored jobs, their states and transitions.
 //! - [`retry`], [`unique`]: delays between attempts, and unique jobs.

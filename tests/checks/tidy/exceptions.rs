@@ -3,6 +3,9 @@
 const EVERY_REQUEST: &str =
     "one match lists every request without a wildcard arm, so that a new request cannot be forgotten";
 
+const OPERATION_OF_REQUEST: &str =
+    "one table declares each operation with its right and its request, and a request contains its `Call`";
+
 /// The rule, path and reason of each exception.
 pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
     (
@@ -22,6 +25,15 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ),
     ("#[allow(", "worker/src/tls.rs", "only newer versions of rustls warn, and the application chooses one"),
     ("SystemTime", "core/src/time.rs", "only a conversion, which does not read the clock"),
+    // Do not add to these imports. Move the type down, or move the rule up.
+    ("upward import", "core/src/access/operation.rs uses requests", OPERATION_OF_REQUEST),
+    ("upward import", "core/src/access/table.rs uses requests", OPERATION_OF_REQUEST),
+    ("upward import", "core/src/access/target.rs uses requests", OPERATION_OF_REQUEST),
+    (
+        "upward import",
+        "core/src/routing/feeds.rs uses stream",
+        "a subscription is checked like a reader's `Selection`",
+    ),
     ("function length", "core/src/access/target.rs", "one match lists the requests that name an object"),
     ("function length", "scheduler/src/dispatch/execute.rs", EVERY_REQUEST),
 ];

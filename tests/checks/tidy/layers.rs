@@ -1,6 +1,7 @@
-//! Checks that a folder of the server or of the store imports only from the folders below it. The order is
-//! that of the code map in `ARCHITECTURE.md`.
+//! Checks that a module of `core`, of the server or of the store imports only from the modules below it. The
+//! order is that of the code map in `ARCHITECTURE.md`.
 
+use crate::exceptions::except;
 use crate::lexer::{code, without_tests};
 use crate::report;
 use crate::tree::{files, root};
@@ -13,7 +14,11 @@ fn layers(folder: &str) -> Vec<String> {
     let page = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("the page exists");
     let from_heading = page.lines().skip_while(|line| !line.starts_with(&format!("{folder}/ ")));
     let entries = from_heading.skip(1).map_while(|line| line.strip_prefix("  ")?.split(' ').next());
-    entries.map(|entry| entry.trim_end_matches('/').trim_end_matches(".rs").to_owned()).collect()
+    // The other lines are the headings of layers, or continue a description.
+    entries
+        .filter_map(|entry| entry.strip_suffix('/').or(entry.strip_suffix(".rs")))
+        .map(str::to_owned)
+        .collect()
 }
 
 /// Returns the first segment of each path that starts with `prefix`, also of those in a group in braces.
@@ -43,6 +48,8 @@ fn upward_imports(layers: &[String], path: &str, text: &str) -> Vec<String> {
     let above = &layers[..layers.iter().position(|layer| layer == module).unwrap_or(layers.len())];
     let code = code(text);
     let mut used = names_after(&code, "crate::");
+    // Attributes of serde give their paths as strings.
+    used.extend(names_after(text, "with = \"crate::"));
     // In a module of tests, `super` means the file itself.
     used.extend(names_after(without_tests(&code), &"super::".repeat(path.split('/').count())));
     above.iter().filter(|layer| used.contains(&layer.as_str())).cloned().collect()
@@ -68,6 +75,57 @@ fn no_folder_imports_from_one_above_it() {
     report("a folder uses only those below it in the code map of ARCHITECTURE.md", &findings);
 }
 
+/// Returns `text` with an import added for each item that it names and that `renamed.rs` exports under its
+/// own name. Such an item can be defined above the module through which a file imports it.
+fn with_imports_behind_aliases(text: &str, renamed: &str) -> String {
+    let (code, mut text) = (code(text), text.to_owned());
+    let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
+    for export in renamed.split("pub use ").skip(1).filter_map(|rest| Some(rest.split_once(';')?.0)) {
+        let items = export.rsplit("::").next().unwrap_or_default();
+        let is_named =
+            |item: &str| !item.is_empty() && code.split(|c| !is_in_name(c)).any(|word| word == item);
+        if !items.contains(" as ") && items.split(|c| !is_in_name(c)).any(is_named) {
+            text.insert_str(0, &format!("use {export};\n"));
+        }
+    }
+    text
+}
+
+/// Unlike those of the server, all top-level files of `core` are in the map. Tests are exempt, because they
+/// need the engine to build their data and to check their results.
+#[test]
+fn no_module_of_core_imports_from_one_above_it() {
+    let (layers, mut upward, mut findings) = (layers("core"), Vec::new(), Vec::new());
+    let renamed = std::fs::read_to_string(root().join("core/src/renamed.rs")).expect("the file exists");
+    for file in files(&[".rs"]) {
+        let Some(path) = file.path.strip_prefix("core/src/") else { continue };
+        let module = path.split(['/', '.']).next().unwrap_or_default();
+        if EXEMPT.contains(&module) || path.ends_with("_test.rs") || path.contains("/tests") {
+            continue;
+        }
+        if !layers.iter().any(|layer| layer == module) {
+            findings.push(format!("{}: the code map does not list {module}", file.path));
+            continue;
+        }
+        let text = with_imports_behind_aliases(without_tests(&file.text), &renamed);
+        let imports = upward_imports(&layers, path, &text).into_iter();
+        upward.extend(imports.map(|layer| (format!("{} uses {layer}", file.path), "it is above".to_owned())));
+    }
+    let missing = layers.iter().filter(|layer| !root().join(format!("core/src/{layer}.rs")).exists());
+    findings.extend(missing.map(|layer| format!("the code map lists {layer}, which does not exist")));
+    findings.extend(except("upward import", upward));
+    report("a module of core uses only those below it in the code map of ARCHITECTURE.md", &findings);
+}
+
+#[test]
+fn upward_import_is_found_behind_an_alias() {
+    let layers = ["top", "middle", "bottom"].map(str::to_owned);
+    let renamed = "mod bottom { pub use crate::top::{One, Two}; pub use crate::top::New as Old; }";
+    let upward = |text| upward_imports(&layers, "middle.rs", &with_imports_behind_aliases(text, renamed));
+    assert_eq!(upward("use crate::bottom::Two;"), ["top"]);
+    assert!(upward("use crate::bottom::{New, Twofold}; // One").is_empty());
+}
+
 #[test]
 fn upward_import_is_found_in_every_form() {
     let layers = ["top", "middle", "bottom"].map(str::to_owned);
@@ -77,6 +135,7 @@ fn upward_import_is_found_in_every_form() {
         "use crate::{bottom::{a, b}, top};",
         "fn f() { crate::top::g() }",
         "use super::super::top;",
+        "#[serde(deserialize_with = \"crate::top::read\")]",
     ] {
         assert_eq!(upward("middle/part.rs", text), ["top"], "{text}");
     }
