@@ -11,11 +11,11 @@ use super::{Batch, CommitError, Epoch, ReadError, RefusedQueues, Snapshot, Space
 /// A store in memory.
 #[derive(Debug, Default)]
 pub struct MemoryStore {
-    inner: RwLock<Inner>,
+    state: RwLock<MemoryState>,
 }
 
 #[derive(Debug, Clone, Default)]
-struct Inner {
+struct MemoryState {
     map: BTreeMap<Bytes, Bytes>,
     bytes: u64,
     groups: u64,
@@ -29,7 +29,7 @@ impl MemoryStore {
     }
 }
 
-impl Inner {
+impl MemoryState {
     fn apply(&mut self, write: Write) {
         let key_bytes = write.key().len();
         let old = match write {
@@ -50,8 +50,8 @@ impl Store for MemoryStore {
 
     fn commit(&self, group: Vec<Batch>) -> Vec<Result<(), CommitError>> {
         // A poisoned lock is harmless: a panic in this function leaves the map valid.
-        let mut inner = self.inner.write().unwrap_or_else(PoisonError::into_inner);
-        inner.groups += 1;
+        let mut state = self.state.write().unwrap_or_else(PoisonError::into_inner);
+        state.groups += 1;
         let bytes_max = self.batch_bytes_max();
         let mut refused = RefusedQueues::default();
         let commit_one = |batch: Batch| {
@@ -61,7 +61,7 @@ impl Store for MemoryStore {
                 refused.note(batch.queue, &error);
                 return Err(error);
             }
-            batch.writes.into_iter().for_each(|write| inner.apply(write));
+            batch.writes.into_iter().for_each(|write| state.apply(write));
             Ok(())
         };
         group.into_iter().map(commit_one).collect()
@@ -72,7 +72,7 @@ impl Store for MemoryStore {
     }
 
     fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
-        Ok(self.inner.read().unwrap_or_else(PoisonError::into_inner).map.get(key).cloned())
+        Ok(self.state.read().unwrap_or_else(PoisonError::into_inner).map.get(key).cloned())
     }
 
     fn scan(
@@ -91,14 +91,14 @@ impl Store for MemoryStore {
                 return Ok(());
             }
             let range = (from.as_ref().map(|start| &start[..]), Bound::Excluded(to));
-            let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
-            let pairs: Vec<(Bytes, Bytes)> = inner
+            let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
+            let pairs: Vec<(Bytes, Bytes)> = state
                 .map
                 .range::<[u8], _>(range)
                 .take(CHUNK_PAIRS)
                 .map(|(key, value)| (key.clone(), value.clone()))
                 .collect();
-            drop(inner);
+            drop(state);
             let Some((last, _)) = pairs.last() else { return Ok(()) };
             let next = Bound::Excluded(last.clone());
             for (key, value) in pairs {
@@ -111,8 +111,8 @@ impl Store for MemoryStore {
     }
 
     fn snapshot(&self) -> Result<Box<dyn Snapshot>, ReadError> {
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner).clone();
-        Ok(Box::new(MemorySnapshot(MemoryStore { inner: RwLock::new(inner) })))
+        let state = self.state.read().unwrap_or_else(PoisonError::into_inner).clone();
+        Ok(Box::new(MemorySnapshot(MemoryStore { state: RwLock::new(state) })))
     }
 
     fn space(&self) -> Space {
@@ -124,11 +124,11 @@ impl Store for MemoryStore {
     }
 
     fn stats(&self) -> StoreStats {
-        let inner = self.inner.read().unwrap_or_else(PoisonError::into_inner);
+        let state = self.state.read().unwrap_or_else(PoisonError::into_inner);
         StoreStats {
             engine: "memory".to_owned(),
-            memory_bytes: inner.bytes,
-            groups: inner.groups,
+            memory_bytes: state.bytes,
+            groups: state.groups,
             ..StoreStats::default()
         }
     }
