@@ -90,19 +90,25 @@ pub(crate) fn queue_prefix(queue: QueueNo) -> Bytes {
     [&PREFIX[..], &queue.to_be_bytes()].concat().into()
 }
 
-pub(crate) fn key((queue, epoch, ticket): (QueueNo, Epoch, u64), part: u32) -> Bytes {
+pub(crate) fn key(queue: QueueNo, epoch: Epoch, ticket: u64, part: u32) -> Bytes {
     [&queue_prefix(queue)[..], &epoch.to_be_bytes(), &ticket.to_be_bytes(), &part.to_be_bytes()]
         .concat()
         .into()
 }
 
 /// Returns the writes that store the entries of one batch of a queue.
-pub(crate) fn records(queue: &QueueName, batch: (QueueNo, Epoch, u64), ends: &[JobEnd]) -> Vec<Write> {
+pub(crate) fn records(
+    queue: &QueueName,
+    no: QueueNo,
+    epoch: Epoch,
+    ticket: u64,
+    ends: &[JobEnd],
+) -> Vec<Write> {
     let mut bytes = 0;
     let parts = ends.split_inclusive(|end| {
         bytes = if bytes >= RECORD_BYTES { end.bytes() } else { bytes + end.bytes() };
         bytes >= RECORD_BYTES
     });
-    let put = |(part, ends)| Write::Put { key: key(batch, part), value: to_bytes(queue, ends) };
+    let put = |(part, ends)| Write::Put { key: key(no, epoch, ticket, part), value: to_bytes(queue, ends) };
     (0..).zip(parts).map(put).collect()
 }

@@ -185,7 +185,7 @@ impl OutputHead {
         } else if let Some(value) = event.value.clone() {
             let mut part =
                 self.take_part(name.as_deref()).unwrap_or_else(|| Part { name, ..Part::default() });
-            self.add_value(run, &mut part, (value, &event), has_room);
+            self.add_value(run, &mut part, value, &event, has_room);
             if self.parts.len() < PARTS_MAX {
                 self.parts.push(part);
             }
@@ -194,7 +194,7 @@ impl OutputHead {
         }
     }
 
-    fn add_value(&mut self, run: Run, part: &mut Part, (value, event): (JsonText, &Emitted), has_room: bool) {
+    fn add_value(&mut self, run: Run, part: &mut Part, value: JsonText, event: &Emitted, has_room: bool) {
         let last_saved = self.parts.iter().find(|part| part.name.as_deref() == Some(LAST_SAVED));
         if part.repeats(&value, last_saved.and_then(|part| part.rest)) {
             return;

@@ -326,8 +326,12 @@ impl Topology {
                 planner.declare_stream(name, *declared, *imported)?;
             }
             Change::DeleteStream(name) => planner.delete_stream(name, DeleteConditions::default())?,
-            Change::FeedQueue(wanted, start) => planner.feed_queue(wanted, *start, false)?,
-            Change::AdvanceFeed(wanted, start) => planner.feed_queue(wanted, *start, true)?,
+            Change::FeedQueue(wanted, (stream, start)) => {
+                planner.feed_queue(wanted, *stream, *start, false)?;
+            }
+            Change::AdvanceFeed(wanted, (stream, start)) => {
+                planner.feed_queue(wanted, *stream, *start, true)?;
+            }
             Change::DeclareQueueWith(wanted) => planner.declare_with(wanted)?,
             Change::NoteConsumer(name) => planner.note_first_consumer(name),
             Change::PutPolicies(policies) => planner.put_policies(policies.as_ref())?,

@@ -75,7 +75,8 @@ impl Planner<'_> {
     pub(super) fn feed_queue(
         &mut self,
         wanted: &StreamSubscription,
-        (stream, start): (StreamNo, u64),
+        stream: StreamNo,
+        start: u64,
         is_forward: bool,
     ) -> Result<(), RoutingError> {
         let (table, requester, queue) = (self.table, self.context.requester, &wanted.queue);
@@ -185,6 +186,6 @@ impl Planner<'_> {
             filter,
             ..StreamSubscription::default()
         };
-        self.feed_queue(&wanted, (feed.stream, feed.start), false)
+        self.feed_queue(&wanted, feed.stream, feed.start, false)
     }
 }

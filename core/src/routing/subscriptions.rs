@@ -140,7 +140,7 @@ impl Planner<'_> {
             self.add_to_feed(wanted, feed)?;
             feed.topics.iter().collect()
         } else {
-            self.replace_topics_where(queue, (&wanted.topics, &filter), |topic| added.contains(topic))?;
+            self.replace_topics_where(queue, &wanted.topics, &filter, |topic| added.contains(topic))?;
             let bindings = table.bindings_to(Destination::Queue(queue.clone()));
             bindings.filter(|it| it.exchange == TOPIC_EXCHANGE).map(|it| &it.routing_key).collect()
         };
@@ -165,14 +165,15 @@ impl Planner<'_> {
         topics: &[String],
         filter: &MessageFilter,
     ) -> Result<(), RoutingError> {
-        self.replace_topics_where(name, (topics, filter), |_| true)
+        self.replace_topics_where(name, topics, filter, |_| true)
     }
 
     /// Like `replace_topics`, but leaves the bindings of the topics that `is_affected` excludes.
     fn replace_topics_where(
         &mut self,
         name: &QueueName,
-        (topics, filter): (&[String], &MessageFilter),
+        topics: &[String],
+        filter: &MessageFilter,
         is_affected: impl Fn(&String) -> bool,
     ) -> Result<(), RoutingError> {
         let (table, to) = (self.table, Destination::Queue(name.clone()));

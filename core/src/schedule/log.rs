@@ -162,7 +162,8 @@ impl FiringLog {
     /// Adds the times that `record` has not handled up to `until`, as skipped.
     pub(super) fn skipped(
         &mut self,
-        (record, plan): (&ScheduleRecord, &Plan),
+        record: &ScheduleRecord,
+        plan: &Plan,
         until: Timestamp,
         why: SkipReason,
         now: Timestamp,
@@ -191,7 +192,7 @@ impl FiringLog {
             None => SkipReason::Missed,
         };
         let mut log = self.clone();
-        log.skipped((record, plan), until, why, now);
+        log.skipped(record, plan, until, why, now);
         log
     }
 

@@ -150,7 +150,7 @@ impl Turn<'_> {
         if skipped > 0 {
             let last = fire.map_or(until, |nominal| Timestamp(nominal.0.saturating_sub(1)));
             let why = if self.is_held() { SkipReason::Overlap } else { SkipReason::Missed };
-            state.log.skipped((self.record, self.plan), last.min(self.now), why, self.now);
+            state.log.skipped(self.record, self.plan, last.min(self.now), why, self.now);
             state.record = self.record.skipped(skipped, last);
         }
         let Some(nominal) = fire else {

@@ -106,14 +106,15 @@ impl Appends {
     /// Adds a valid message for `streams`. `request` is the [`request_id`] of the request that the message
     /// belongs to. Without it, a repeated message is appended again.
     pub fn add(&mut self, message: JobSpec, streams: &[StreamNo], request: Option<JobId>) {
-        self.add_beside(message, (streams, request), None);
+        self.add_beside(message, streams, request, None);
     }
 
     /// Like [`add`](Appends::add), for a message that may also go to `queues`.
     pub(crate) fn add_beside(
         &mut self,
         mut message: JobSpec,
-        (streams, request): (&[StreamNo], Option<JobId>),
+        streams: &[StreamNo],
+        request: Option<JobId>,
         queues: Option<&Beside>,
     ) {
         let Some((last, others)) = streams.split_last() else { return };
@@ -123,17 +124,12 @@ impl Appends {
         remove_usual_destination(&mut message);
         self.bytes += batch_bytes(&message) * streams.len();
         for stream in others {
-            self.push(*stream, (message.clone(), queues), request);
+            self.push(*stream, message.clone(), queues, request);
         }
-        self.push(*last, (message, queues), request);
+        self.push(*last, message, queues, request);
     }
 
-    fn push(
-        &mut self,
-        stream: StreamNo,
-        (message, queues): (JobSpec, Option<&Beside>),
-        request: Option<JobId>,
-    ) {
+    fn push(&mut self, stream: StreamNo, message: JobSpec, queues: Option<&Beside>, request: Option<JobId>) {
         let runs = self.streams.entry(stream).or_default();
         // A message whose id is that of the request is a whole request, even if the same one came before it.
         let is_whole_request = request.is_some() && message.id == request;

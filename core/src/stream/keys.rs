@@ -53,7 +53,7 @@ pub(super) fn position(stream: StreamNo, reader: &Reader) -> Bytes {
     }
 }
 
-pub(super) fn request(stream: StreamNo, (at, id): (Timestamp, JobId)) -> Bytes {
+pub(super) fn request(stream: StreamNo, at: Timestamp, id: JobId) -> Bytes {
     [&REQUESTS[..], &stream.to_be_bytes(), &at.0.to_be_bytes(), &id.0].concat().into()
 }
 

@@ -98,7 +98,8 @@ impl Appended {
     fn choose_deliveries(
         &mut self,
         feeds: &mut BTreeMap<QueueName, Subscriber>,
-        (stream, log): (StreamNo, &Log),
+        stream: StreamNo,
+        log: &Log,
         run: &mut Run,
         is_repeated: bool,
         now: Timestamp,
@@ -160,7 +161,7 @@ impl Logs {
                 first.at = chunk.at;
                 false
             });
-            for outcome in [oldest, logs.recent.recover(store, (stream, log.bounds), now)] {
+            for outcome in [oldest, logs.recent.recover(store, stream, log.bounds, now)] {
                 if !matches!(outcome, Err(ReadError::Damaged(_))) {
                     outcome?;
                 }
@@ -250,7 +251,7 @@ impl Logs {
             let before = log.head.offset;
             for mut run in runs {
                 let is_repeated = run.request.is_some_and(|id| !self.recent.begin((stream, id), now));
-                appended.choose_deliveries(&mut self.feeds, (stream, log), &mut run, is_repeated, now);
+                appended.choose_deliveries(&mut self.feeds, stream, log, &mut run, is_repeated, now);
                 if is_repeated {
                     appended.count_repeated(&run);
                     continue;
@@ -258,7 +259,7 @@ impl Logs {
                 // Times only go back after the correction of a wrong clock.
                 log.head.at = if is_misdated(log.head.at, now) { now } else { log.head.at.max(now) };
                 appended.requests.extend(run.request.map(|id| ((stream, id), log.head.at)));
-                log.put_chunks(stream, run, (now, &mut new_id), writes);
+                log.put_chunks(stream, run, now, &mut new_id, writes);
             }
             if log.head.offset > before {
                 let key = keys::of_stream(keys::HEADS, stream);
@@ -416,7 +417,8 @@ impl Log {
         &mut self,
         stream: StreamNo,
         Run { mut request, messages, .. }: Run,
-        (now, new_id): (Timestamp, &mut impl FnMut() -> JobId),
+        now: Timestamp,
+        new_id: &mut impl FnMut() -> JobId,
         writes: &mut Vec<Write>,
     ) {
         let mut messages = messages.into_iter().peekable();

@@ -65,7 +65,7 @@ impl RecentRequests {
             (stream, JobId(bound))
         });
         let mut known = self.states.range(first..=last).map(|((_, id), at)| (*id, *at));
-        known.find(|(id, at)| at.is_none_or(|at| is_recent((at, *id), self.chosen_ms, now))).map(|(id, _)| id)
+        known.find(|(id, at)| at.is_none_or(|at| is_recent(at, *id, self.chosen_ms, now))).map(|(id, _)| id)
     }
 
     /// Returns the id by which a stream may know a request. The libraries send only the id that follows from
@@ -77,7 +77,7 @@ impl RecentRequests {
     /// Records a request as in flight. Returns `false` if it is already known.
     pub(super) fn begin(&mut self, request: RequestKey, now: Timestamp) -> bool {
         let is_old =
-            |at: &Option<Timestamp>| at.is_some_and(|at| !is_recent((at, request.1), self.chosen_ms, now));
+            |at: &Option<Timestamp>| at.is_some_and(|at| !is_recent(at, request.1, self.chosen_ms, now));
         let is_new = self.states.get(&request).is_none_or(is_old);
         if is_new {
             self.states.insert(request, None);
@@ -103,7 +103,7 @@ impl RecentRequests {
         let id =
             request.filter(|id| !id.is_timed(at) && self.states.get(&(stream, *id)) == Some(&Some(at)))?;
         self.kept_until.insert(stream, at);
-        Some(Write::Put { key: keys::request(stream, (at, id)), value: Bytes::new() })
+        Some(Write::Put { key: keys::request(stream, at, id), value: Bytes::new() })
     }
 
     pub(super) fn take_forgotten(&mut self) -> Vec<Write> {
@@ -115,7 +115,7 @@ impl RecentRequests {
     /// Drops the requests that are too old.
     pub(super) fn expire(&mut self, now: Timestamp) {
         let chosen_ms = self.chosen_ms;
-        self.drop_oldest(|list| list.front().is_some_and(|request| !is_recent(*request, chosen_ms, now)));
+        self.drop_oldest(|list| list.front().is_some_and(|(at, id)| !is_recent(*at, *id, chosen_ms, now)));
     }
 
     /// Cuts the longest lists to the same length, so that a busy stream does not make a quiet one forget.
@@ -137,7 +137,7 @@ impl RecentRequests {
             {
                 self.count -= 1;
                 if !is_generated && self.kept_until.get(stream).is_some_and(|until| at <= *until) {
-                    self.forgotten.push(keys::request(*stream, (at, id)));
+                    self.forgotten.push(keys::request(*stream, at, id));
                 }
                 // The id may have been used again since.
                 if self.states.get(&(*stream, id)) == Some(&Some(at)) {
@@ -170,7 +170,8 @@ impl RecentRequests {
     pub(super) fn recover(
         &mut self,
         store: &dyn Store,
-        (stream, bounds): (StreamNo, Bounds),
+        stream: StreamNo,
+        bounds: Bounds,
         now: Timestamp,
     ) -> Result<(), ReadError> {
         self.recover_kept(store, stream)?;
@@ -184,7 +185,10 @@ impl RecentRequests {
                 chunks += 1;
                 may_have_older &= is_in_reach(chunk.at);
                 found.extend(
-                    chunk.request.map(|id| (chunk.at, id)).filter(|it| is_recent(*it, self.chosen_ms, now)),
+                    chunk
+                        .request
+                        .map(|id| (chunk.at, id))
+                        .filter(|(at, id)| is_recent(*at, *id, self.chosen_ms, now)),
                 );
                 true
             });
@@ -197,7 +201,7 @@ impl RecentRequests {
 }
 
 /// Whether a request is still recognised. A generated id is repeated only by the retries of its client.
-fn is_recent((at, id): (Timestamp, JobId), chosen_ms: u64, now: Timestamp) -> bool {
+fn is_recent(at: Timestamp, id: JobId, chosen_ms: u64, now: Timestamp) -> bool {
     now.since_ms(at) <= STREAM_REQUEST_MEMORY_MS.max(if id.is_timed(at) { 0 } else { chosen_ms })
 }
 

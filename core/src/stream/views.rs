@@ -34,7 +34,7 @@ impl Topology {
             Reader::Feed(_) => None,
         });
         let feeds = self.feeds().filter(|(queue, feed)| feed.stream == record.no && grant.covers(queue));
-        let queues = feeds.filter_map(|(queue, feed)| self.describe_feed(name, (queue, feed), logs, now));
+        let queues = feeds.filter_map(|(queue, feed)| self.describe_feed(name, queue, feed, logs, now));
         let readers = logs.readers(record.no)?;
         let connected = readers
             .connected
@@ -69,7 +69,8 @@ impl Topology {
     fn describe_feed(
         &self,
         stream: &QueueName,
-        (queue, feed): (&QueueName, &Feed),
+        queue: &QueueName,
+        feed: &Feed,
         logs: &Logs,
         now: Timestamp,
     ) -> Option<StreamConsumer> {

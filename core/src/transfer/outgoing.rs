@@ -174,7 +174,7 @@ impl<T> Outgoing<T> {
         if !streams.is_empty() {
             let queues = copies.iter().map(|(queue, ..)| queue).chain(refused_by).cloned().collect();
             let beside = Beside { queues, copies: copies.len(), message: self.messages.len() };
-            self.appends.add_beside(message.clone(), (streams, request), Some(&beside));
+            self.appends.add_beside(message.clone(), streams, request, Some(&beside));
         }
         if !copies.is_empty() {
             self.add(message, copies);

@@ -178,13 +178,7 @@ impl Workflow {
 
     /// Counts what has become of a job. The edges are checked after every change, so that a death is noticed
     /// even if the job is retried in the same round.
-    pub(super) fn count(
-        &mut self,
-        at: u16,
-        (job, was_dead): (JobId, bool),
-        outcome: &Outcome,
-        now: Timestamp,
-    ) {
+    pub(super) fn count(&mut self, at: u16, job: JobId, was_dead: bool, outcome: &Outcome, now: Timestamp) {
         if *outcome == Outcome::Retried && self.is_cancelled && !self.has_jobs_to_cancel() {
             self.extension.is_detached = true;
         }

@@ -83,7 +83,7 @@ impl<S: Reads + ?Sized> Input<'_, S> {
     fn push_results(&mut self, at: u16, count: u64) -> Result<(), InputError> {
         let (store, workflow) = (self.store, self.workflow);
         let mut separator = "";
-        each_result(store, (workflow.id, at), 0..count, |result| {
+        each_result(store, workflow.id, at, 0..count, |result| {
             self.push(std::mem::replace(&mut separator, ","))?;
             let Some(result) = result else { return self.push("null").map(|()| true) };
             let text = result.as_json().ok_or_else(|| {

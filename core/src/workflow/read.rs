@@ -183,7 +183,7 @@ pub fn results(
     let Some(count) = workflow.node(node).result_count() else { return Ok(None) };
     let (mut results, mut bytes) = (Vec::new(), 0);
     let members = from..count.min(from.saturating_add(limit as u64));
-    each_result(store, (workflow.id, node), members, |result| {
+    each_result(store, workflow.id, node, members, |result| {
         // A note only explains why there is no result.
         let result = result.filter(|result| result.as_note().is_none());
         bytes += result.as_ref().map_or(0, |result| result.data.len());
@@ -197,7 +197,8 @@ pub fn results(
 /// Calls `each` with the result of each of these jobs of a node, until it returns `false`.
 pub(super) fn each_result<E: From<ReadError>>(
     store: &(impl Reads + ?Sized),
-    (id, node): (WorkflowId, u16),
+    id: WorkflowId,
+    node: u16,
     members: Range<u64>,
     mut each: impl FnMut(Option<Payload>) -> Result<bool, E>,
 ) -> Result<(), E> {

@@ -331,7 +331,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             Ok(payload) => {
                 job.payload = payload;
                 let new_id = self.new_id();
-                self.enqueue((queue, new_id), job, membership);
+                self.enqueue(queue, new_id, job, membership);
                 (node.phase, node.counts.total) = (Phase::Started, 1);
                 if let Work::Job { id, .. } = &mut node.work {
                     *id = Some(new_id);
@@ -348,7 +348,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         Ok(())
     }
 
-    fn enqueue(&mut self, (queue, id): (QueueName, JobId), mut job: JobSpec, membership: Membership) {
+    fn enqueue(&mut self, queue: QueueName, id: JobId, mut job: JobSpec, membership: Membership) {
         job.id = Some(id);
         job.settle_expiry(self.now);
         self.bytes += job.weight() + JOB_BYTES;

@@ -30,7 +30,8 @@ impl Followed {
         &self,
         store: StoreId,
         track: &mut Track,
-        (object, number): (&mut LogObject, u64),
+        object: &mut LogObject,
+        number: u64,
         mut room: usize,
     ) -> Result<(), Gap> {
         let (now, end) = self.seen;
@@ -129,7 +130,7 @@ impl Uploader {
         for (store, followed) in &stores {
             let old = position.tracks.get(store).copied();
             let moved = old.filter(|_| !lacks_objects).and_then(|mut track| {
-                followed.read(*store, &mut track, (&mut object, position.next), room).ok().map(|()| track)
+                followed.read(*store, &mut track, &mut object, position.next, room).ok().map(|()| track)
             });
             object.tracks.insert(*store, moved.unwrap_or_else(|| followed.new_track(position.next, old)));
         }

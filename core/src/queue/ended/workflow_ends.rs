@@ -90,8 +90,8 @@ impl Queue {
         if fx.job_ends.is_empty() {
             return;
         }
-        let batch = (self.record.no, self.config.epoch, self.commits.current());
-        fx.writes.extend(ends::records(&self.name, batch, &std::mem::take(&mut fx.job_ends)));
+        let (ended, ticket) = (std::mem::take(&mut fx.job_ends), self.commits.current());
+        fx.writes.extend(ends::records(&self.name, self.record.no, self.config.epoch, ticket, &ended));
         fx.outs.push((WITH_BATCH, QueueOutput::JobsEnded));
     }
 }

@@ -18,9 +18,11 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     /// Counts and enqueues jobs in the same commit, so that none of them can end before it is counted.
     pub(super) fn add(
         &mut self,
-        (id, node): (WorkflowId, u16),
+        id: WorkflowId,
+        node: u16,
         mut jobs: Vec<(QueueName, JobSpec)>,
-        (key, offset): (Option<&str>, Option<u64>),
+        key: Option<&str>,
+        offset: Option<u64>,
     ) -> Result<Answer, ReadError> {
         let total = match self.change(id, |workflow| Ok(workflow.node(node).counts.total))? {
             Ok(total) => total,
@@ -50,7 +52,8 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         let count = jobs.len() as u64;
         for (index, (queue, job)) in (0..).zip(jobs) {
             self.enqueue(
-                (queue, members.id(index)),
+                queue,
+                members.id(index),
                 job,
                 Membership { workflow: id, node, member: total + index },
             );

@@ -91,7 +91,7 @@ mod tests {
     }
 
     fn key(queue: QueueNo, ticket: u64) -> Bytes {
-        ends::key((queue, 1, ticket), 0)
+        ends::key(queue, 1, ticket, 0)
     }
 
     #[test]

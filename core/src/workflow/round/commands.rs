@@ -169,13 +169,15 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 ..WorkflowStart::default()
             }),
             WorkflowCommand::StartWith(start) => self.start(*start),
-            WorkflowCommand::Add { to, jobs, key } => self.add(to, jobs, (key.as_deref(), None)),
-            WorkflowCommand::AddAt { to, jobs, key, offset } => {
-                self.add(to, jobs, (key.as_deref(), Some(offset)))
+            WorkflowCommand::Add { to: (id, node), jobs, key } => {
+                self.add(id, node, jobs, key.as_deref(), None)
+            }
+            WorkflowCommand::AddAt { to: (id, node), jobs, key, offset } => {
+                self.add(id, node, jobs, key.as_deref(), Some(offset))
             }
             WorkflowCommand::Cancel(id) => self.stop(id, Workflow::cancel),
             WorkflowCommand::Terminate(id) => self.stop(id, Workflow::terminate),
-            WorkflowCommand::Signal { to, name, value } => self.signal(to, &name, &value),
+            WorkflowCommand::Signal { to: (id, node), name, value } => self.signal(id, node, &name, &value),
             WorkflowCommand::Close(id, node) => {
                 self.change(id, |workflow| workflow.close(node, now).map(done))
             }
@@ -285,12 +287,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     }
 
     /// Puts a signal into a header of the node's job, so that the job cannot begin without it.
-    fn signal(
-        &mut self,
-        (id, at): (WorkflowId, u16),
-        name: &str,
-        value: &Payload,
-    ) -> Result<Answer, ReadError> {
+    fn signal(&mut self, id: WorkflowId, at: u16, name: &str, value: &Payload) -> Result<Answer, ReadError> {
         let view_unless_held = |workflow: &mut Workflow| {
             let is_held = matches!(workflow.node(at).phase, Phase::Held | Phase::Released);
             Ok((!is_held).then(|| Response::Workflow(Box::new(workflow.view()))))

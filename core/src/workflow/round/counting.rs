@@ -51,7 +51,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     /// returns `false`.
     fn count_record(&mut self, no: QueueNo, key: Bytes, record: &EndRecord) -> Result<bool, ReadError> {
         for (at, end) in record.ends.iter().enumerate() {
-            if !(self.has_room() && self.count_end((no, &record.queue), end)?) {
+            if !(self.has_room() && self.count_end(no, &record.queue, end)?) {
                 if at > 0 {
                     self.store.put(key, ends::to_bytes(&record.queue, &record.ends[at..]));
                 }
@@ -63,13 +63,13 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     }
 
     /// Applies one entry. Returns `false` if it must be applied again in the next round.
-    fn count_end(&mut self, (no, queue): (QueueNo, &QueueName), end: &JobEnd) -> Result<bool, ReadError> {
+    fn count_end(&mut self, no: QueueNo, queue: &QueueName, end: &JobEnd) -> Result<bool, ReadError> {
         let now = self.now;
         match end {
             JobEnd::Member { of, job, was_dead, outcome } => {
                 // The dead jobs of a cancelled workflow can outlive it.
                 let Some(workflow) = self.open(of.workflow)? else { return Ok(true) };
-                workflow.count(of.node, (*job, *was_dead), outcome, now);
+                workflow.count(of.node, *job, *was_dead, outcome, now);
                 let node = workflow.nodes.get(usize::from(of.node));
                 if let Outcome::Succeeded(Some(result)) = outcome
                     && node.is_some_and(|node| node.result_count().is_some())
