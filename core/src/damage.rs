@@ -110,7 +110,7 @@ impl OpenMembers {
     }
 }
 
-/// A reconciliation in progress. Reads do not show its writes.
+/// A repair in progress. It only collects its writes, so reads from `store` do not show them.
 pub(crate) struct Repair<'a> {
     pub(crate) store: &'a dyn Store,
     pub(crate) loss: &'a Loss,

@@ -1,4 +1,5 @@
-//! Defines the end records, through which queues tell the coordinator what has become of jobs.
+//! Defines the end records, through which queues tell the coordinator of [workflows](crate::workflow) how
+//! their jobs have ended.
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;
@@ -17,16 +18,16 @@ const RECORD_BYTES: usize = 256 * 1024;
 /// The maximum length in bytes of an error in a workflow's record. The job keeps the whole text.
 const ERROR_BYTES_MAX: usize = 1_024;
 
-/// What has become of a job of a workflow.
+/// The change of state of a job that belongs to a workflow.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub(crate) enum Outcome {
-    /// It has succeeded, with this result.
+    /// The job has succeeded, with this result.
     Succeeded(Option<Payload>),
-    /// It is dead, for this reason.
+    /// The job is dead, for this reason.
     Dead(String),
-    /// It was cancelled or deleted.
+    /// The job was cancelled or deleted.
     Cancelled,
-    /// It was dead, and runs again.
+    /// The job was dead, and runs again.
     Retried,
 }
 

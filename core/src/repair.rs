@@ -38,7 +38,7 @@ pub fn reconcile(store: &dyn Store, loss: &Loss, now: Timestamp) -> Result<(Vec<
     let (effects, members, writes) = Default::default();
     let mut repair = Repair { store, loss, now, effects, members, writes };
     if !loss.is_empty() {
-        // The first two count the jobs that the workflows still have.
+        // Queues and transfers go first, because they count the surviving jobs of each workflow in `members`.
         queues::reconcile(&mut repair)?;
         transfer::reconcile(&mut repair)?;
         workflow::repair::reconcile(&mut repair)?;

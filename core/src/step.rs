@@ -34,13 +34,14 @@ use crate::wire::Token;
 /// The maximum length of the turn for which a signal is sent, in bytes.
 const TURN_BYTES_MAX: usize = 1_024;
 
-/// What is stored for a job under one name.
+/// The record that a job has under one name: a saved step, a wait or a signal.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct StepRecord {
     pub(crate) state: StepState,
     pub(crate) value: Option<Payload>,
     pub(crate) at: Timestamp,
-    /// When an open wait times out. A signal has one if it was sent for a turn, with which it ends.
+    /// The time at which an open wait times out. A signal has a deadline only if it was sent for one turn of
+    /// a loop, and such a signal ends with that turn.
     pub(crate) deadline: Option<Timestamp>,
 }
 
@@ -129,7 +130,7 @@ pub enum StepAction {
 pub struct StepOptions {
     /// Whether a save or a suspension leaves the attempts of the job as they are.
     pub keep_attempts: bool,
-    /// The waits whose outcome the turn that ends with this save has not used.
+    /// The waits to abandon. This save ends a turn of a loop, and that turn has not used their outcomes.
     pub abandon: Vec<String>,
     /// The series that a save closes.
     pub close: Option<String>,
@@ -148,7 +149,7 @@ impl StepOptions {
 /// Records from the store, by the names in their keys.
 pub(crate) type StoredSteps = BTreeMap<String, StepRecord>;
 
-/// The work of a command that no [`StepAction`] describes.
+/// An action that was added after [`StepAction`] had been released.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum StepCall {
     Waits { token: Token, waits: Vec<OpenWait>, may_suspend: bool },
@@ -164,7 +165,7 @@ pub struct StepCommand {
     /// The records that the store has for [`StepCommand::names`]. The driver fills them in.
     pub(crate) stored: StoredSteps,
     pub(crate) options: StepOptions,
-    /// Takes the place of `action`, whose public type cannot gain variants.
+    /// If this is set, the queue executes it instead of `action`, whose public type cannot gain variants.
     pub(crate) call: Option<StepCall>,
     /// The earliest time for the records that the command stores.
     pub(crate) not_before: Option<Timestamp>,
@@ -249,7 +250,8 @@ impl StepCommand {
     /// # Errors
     /// [`InvalidName`] if the name is invalid.
     pub fn late_call(name: String) -> Result<StepCommand, InvalidName> {
-        // Like a reset, it needs the job even if that is only in the store.
+        // The action `Reset` makes the driver load the job if it is only in the store, which a late call
+        // needs too.
         let command = StepCommand::new(name, StepAction::Reset(StepKind::Step))?;
         Ok(StepCommand { call: Some(StepCall::Late), ..command })
     }

@@ -10,7 +10,8 @@ use crate::store::keys::{self, region};
 use crate::store::{ReadError, Store, Write};
 use crate::time::Timestamp;
 
-/// The name of the value with the time of the last pause, which tells it apart from the pauses of operators.
+/// The name under which the store has the time of the last pause. A queue or schedule with another time was
+/// paused by an operator.
 const KEY: &str = "paused";
 
 /// Returns the writes that pause all queues and schedules of a store, and hold its horizon.
@@ -31,7 +32,8 @@ pub struct Pausable {
 }
 
 impl Pausable {
-    /// Reads them. Invalid records are left for the server to report.
+    /// Reads the queues and schedules. Invalid records are skipped, because the server reports them at its
+    /// start.
     ///
     /// # Errors
     /// [`ReadError`] if the store cannot be read.
@@ -50,7 +52,7 @@ impl Pausable {
         })
     }
 
-    /// Returns the writes that pause all of them.
+    /// Returns the writes that pause all queues and schedules.
     #[must_use]
     pub fn pause(self, now: Timestamp) -> Vec<Write> {
         // A second pause keeps the time of the first, so that both are resumed together.

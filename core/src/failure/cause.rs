@@ -28,7 +28,8 @@ impl Cause {
         Cause { kind: kind.to_owned(), error: pattern(error) }
     }
 
-    /// All commands have the same kind, so those of a schedule are told apart by its name.
+    /// Adds the name of the schedule to the cause of a shell command. All commands have the same kind, so the
+    /// failures of different schedules would otherwise be grouped together.
     pub(crate) fn in_schedule(mut self, schedule: Option<&str>) -> Cause {
         if let Some(name) = schedule.filter(|_| self.kind == SHELL_KIND) {
             self.error = format!("schedule {name}: {}", self.error);

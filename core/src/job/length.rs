@@ -24,7 +24,7 @@ impl Length {
         Length { jobs: 1, bytes: job.payload.data.len() as u64 }
     }
 
-    /// Returns what a queue grows by if the payload of a waiting job is replaced.
+    /// Returns the length by which a queue grows if the payload of a waiting job is replaced.
     pub(crate) fn growth(old: &Payload, new: &Payload) -> Length {
         Length { jobs: 0, bytes: new.data.len().saturating_sub(old.data.len()) as u64 }
     }

@@ -15,9 +15,9 @@ use crate::store::versioned::{decode, encode};
 use crate::time::Timestamp;
 use crate::wire::Token;
 
-/// A chunk takes no further event at this size, in bytes.
+/// The size in bytes at which a chunk is full, so that the next event begins a new chunk.
 const CHUNK_BYTES: usize = 16 * 1024;
-/// A page takes no further chunk at this size, in bytes.
+/// The size in bytes at which a page is full, so that the next chunk is left for the next page.
 const PAGE_BYTES: usize = 64 * 1024;
 
 /// Returns a hash that is the same in every version.
@@ -31,8 +31,9 @@ pub fn write_progress(offset: u64, progress: &JobProgress) -> String {
     serde_json::to_string(&(offset, progress)).unwrap_or_default()
 }
 
-/// Notes the token of a job's successful run, with which readers complete the output. The queue cannot do
-/// that, because it has not read the head if the run was silent.
+/// Stores the token of a job's successful run in a header, so that readers can work out the last events of
+/// the output. The queue cannot write these events itself, because it has not read the [`OutputHead`] if the
+/// run has emitted nothing.
 #[cold]
 pub(crate) fn name_successful_run(job: &mut Job, token: Token) {
     job.options.get_or_insert_default().set_header(OUTPUT, serde_json::to_string(&token).unwrap_or_default());
@@ -117,7 +118,7 @@ impl OutputTip {
         self.progress.as_deref().map_or(0, hash)
     }
 
-    /// Returns whether a follower has something to learn.
+    /// Returns whether the job has an event, a progress or an end that this follower has not seen.
     #[must_use]
     pub fn has_news_for(&self, reader: &FollowedJob) -> bool {
         self.end.is_some() || self.offset > reader.offset || reader.seen != Some(self.progress_hash())
@@ -133,7 +134,8 @@ impl OutputTip {
         reader: &FollowedJob,
     ) -> Result<(OutputPage, usize), ReadError> {
         let from = reader.last.map_or(0, |count| self.offset.saturating_sub(count)).max(reader.offset);
-        // The end of a job can overtake the offset of its last events.
+        // The tip can learn of the job's end before it learns the offset of the last events, so all chunks of
+        // an ended job are read.
         let to = if self.end.is_some() { u64::MAX } else { self.offset };
         let (mut page, mut bytes) = (OutputPage::at(from), 0);
         if let Some(owner) = self.owner.filter(|_| from < to) {

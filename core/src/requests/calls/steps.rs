@@ -11,10 +11,10 @@ use crate::requests::leases::LeaseRef;
 use crate::requests::{Forgotten, NodeRef, Request, StepView};
 use crate::time::Timestamp;
 
-/// The count that answers a save instead of 1 if the job was cancelled and has asked to be woken. Its worker
-/// should let the running steps finish, and then release the job for its compensation.
+/// The count in the response to a save if the job was cancelled and has asked to be woken. The usual count is
+/// 1. The worker should let the running steps finish, and then release the job for its compensation.
 pub const SAVED_AFTER_CANCELLATION: u64 = 2;
-/// The count that answers a save instead of 1 if the job keeps its expiry, and that time has passed.
+/// The count in the response to a save if the job has kept its expiry time, and that time has passed.
 pub const SAVED_AFTER_EXPIRY: u64 = 3;
 
 /// Saves a step of a running job.

@@ -42,7 +42,7 @@ impl<'de> Deserialize<'de> for JsonText {
     }
 }
 
-/// Reads a member for which null is a value.
+/// Deserialises an optional member so that `null` becomes `Some`, because a job may emit `null` as a value.
 fn present<'de, D: Deserializer<'de>>(from: D) -> Result<Option<JsonText>, D::Error> {
     JsonText::deserialize(from).map(Some)
 }

@@ -63,7 +63,7 @@ named_enum! {
 }
 
 impl RunState {
-    /// Returns whether the run goes on by itself.
+    /// Returns whether the run has not ended yet.
     #[must_use]
     pub fn is_open(self) -> bool {
         matches!(self, RunState::Waiting | RunState::Running | RunState::Retrying)
@@ -122,13 +122,14 @@ impl ScheduleRun {
         }
     }
 
-    /// Returns whether the run shows if its schedule works.
+    /// Returns whether the run has succeeded or has an error. Only such a run shows whether its schedule
+    /// works.
     #[must_use]
     pub fn has_outcome(&self) -> bool {
         self.state == RunState::Succeeded || self.error.is_some()
     }
 
-    /// Takes over the state of the job.
+    /// Updates the run from the current state of its job.
     pub fn follow_job(&mut self, job: &JobView) {
         let last = job.attempts.iter().rfind(|attempt| attempt.ended_at.is_some());
         let failed = last.filter(|it| it.outcome == Some(AttemptOutcome::Failed));
@@ -148,7 +149,7 @@ impl ScheduleRun {
         );
     }
 
-    /// Takes over the state of the workflow.
+    /// Updates the run from the current state of its workflow.
     pub fn follow_workflow(&mut self, workflow: &WorkflowSummary) {
         self.state = match workflow.state {
             WorkflowState::Running => RunState::Running,

@@ -1,4 +1,4 @@
-//! Schedules that start a workflow instead of enqueueing a job.
+//! Stores a workflow in a schedule, which then starts that workflow instead of enqueueing a job.
 //!
 //! The workflow is stored as the JSON of the HTTP API, in the payload of the schedule's job, and the option
 //! `workflow` marks the schedule.
