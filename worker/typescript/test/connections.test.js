@@ -100,6 +100,15 @@ describe("concurrent calls", { concurrency: 3 }, () => {
     // A busy machine can make a call miss its short deadline.
     await until(() => Promise.all(range(5).map((n) => send.enqueue(n))).catch(() => false));
   });
+
+  it("state giveUpAfter in their error, even if they spent most of it behind other calls", async () => {
+    const silent = (_, { signal }) => once(signal, "abort").then(() => Promise.reject(signal.reason));
+    const jobs = new Windlass({ url: "http://stub.invalid", fetch: silent, giveUpAfter: 1_500 });
+    const send = jobs.define("send");
+    const burst = () => [...range(3).map((n) => send.enqueue(n)), ...range(30).map(() => jobs.publish("news"))];
+    const allGiveUp = (calls) => Promise.all(calls.map((call) => assert.rejects(call, /within 1500 ms/)));
+    await Promise.all([allGiveUp(burst()), sleep(400).then(() => allGiveUp(burst()))]);
+  });
 });
 
 describe("merged enqueues", { concurrency: 3 }, () => {

@@ -215,7 +215,7 @@ export class ServerBackend implements Backend {
     );
   }
 
-  #postJobs(jobs: JobBody[], giveUpMs: number): Promise<StoredJob[]> {
+  #postJobs(jobs: JobBody[], leftMs: number): Promise<StoredJob[]> {
     const [path, body] =
       jobs.length === 1 ? ["/jobs", jobs[0].body] : ["/jobs/batch", `[${jobs.map((job) => job.body).join(",")}]`];
     const reportsDuplicate = jobs.some(({ outgoing }) => outgoing.idempotencyKey);
@@ -227,7 +227,7 @@ export class ServerBackend implements Backend {
       mayRace: jobs.every(mayRace),
       reportsDuplicate,
     };
-    return this.#pool.call<StoredJob & { jobs?: StoredJob[] }>(request, giveUpMs).then((response) => {
+    return this.#pool.call<StoredJob & { jobs?: StoredJob[] }>(request, this.#giveUpMs, leftMs).then((response) => {
       const stored = jobs.length === 1 ? [response] : (response.jobs ?? []);
       // Taking just any JSON for a confirmation would lose the jobs.
       if (!jobs.every(({ id }, index) => stored[index]?.id === id || stored[index]?.duplicate_of !== undefined))

@@ -31,11 +31,14 @@ export class Connection {
     this.apis = endpoint.urls.map((url) => new URL(`${url}/api/v1`));
   }
 
-  /** Returns the decoded response. Retries transient errors, and throws `Unreachable` after `giveUpMs`. */
-  call<Body>(request: Request, giveUpMs: number): Promise<Body> {
-    const countdown = new Countdown(giveUpMs);
+  /**
+   * Returns the decoded response. Retries transient errors, and throws `Unreachable` after `leftMs`. That is less than
+   * `giveUpMs`, which the error states, if the call has already waited behind others.
+   */
+  call<Body>(request: Request, giveUpMs: number, leftMs = giveUpMs): Promise<Body> {
+    const countdown = new Countdown(leftMs);
     // A node that does not respond must leave time for the others.
-    const shareMs = giveUpMs / this.apis.length;
+    const shareMs = leftMs / this.apis.length;
     const send = () => this.send<Body>(request, Math.min(shareMs, Math.max(countdown.leftMs, TRY_MS_MIN)));
     const first = send();
     return first.then(

@@ -34,9 +34,9 @@ export class Pool {
   /**
    * Like `Connection.call`. A request with `waitMs`, such as that of a stream's reader, has a connection of its own.
    */
-  call<Response>(request: Request, giveUpMs = this.#giveUpMs): Promise<Response> {
-    if (request.waitMs) return this.#connection.call(request, giveUpMs);
-    return this.#inSlot((leftMs) => this.#connection.call(request, leftMs), giveUpMs, request.signal);
+  call<Response>(request: Request, giveUpMs = this.#giveUpMs, leftMs = giveUpMs): Promise<Response> {
+    if (request.waitMs) return this.#connection.call(request, giveUpMs, leftMs);
+    return this.#inSlot((ms) => this.#connection.call(request, giveUpMs, ms), leftMs, request.signal);
   }
 
   /**
