@@ -29,7 +29,7 @@ fn reader(name: &str) -> Result<Reader, ApiError> {
     Err(ApiError::new(ErrorCode::Invalid, text))
 }
 
-/// What a request to set a position does if the consumer already has one.
+/// The effect of setting a position for a consumer that already has one.
 #[derive(Clone, Copy)]
 pub(crate) enum ExistingConsumer {
     Keep,
