@@ -1,5 +1,6 @@
 """Runs the shop at a steady load with an incident every few minutes, and checks that nothing grows.
 
+Alerts are sent, jobs emit output, and a single server has a continuous backup, which must be complete at the end.
 Afterwards it restarts the servers with a clock a year ahead, and checks that everything has expired. Exits with 1 if
 a check fails, and then keeps its logs, its ledger and its measurements.
 """
@@ -21,7 +22,7 @@ from census import census, leftovers
 from drill import Drill
 from incidents import INCIDENTS
 from levels import Levels
-from servers import Violation, until
+from servers import Node, Violation, until
 from steady_load import SteadyLoad
 from workers import ROOT
 
@@ -41,6 +42,26 @@ def cause_incidents(drill: Drill, options: argparse.Namespace, stop: threading.E
             print(f"minute {(time.monotonic() - began) / 60:.0f}: {name}", flush=True)
             INCIDENTS[name].happen(drill)
     stop.wait(max(began + seconds - time.monotonic(), 0))
+
+
+def restore_backup(drill: Drill, binary: Path, directory: Path) -> list[str]:
+    """Restores the continuous backup beside the server, and returns the findings."""
+    servers, restored = drill.servers, directory / "restored"
+    (server,) = servers.nodes
+    last = servers.request("POST", "/jobs", {"queue": "rust", "kind": "send", "payload": 0, "delay_ms": 3_600_000})
+    # A stop sends the remaining changes.
+    server.process.terminate()
+    server.process.wait()
+    result = servers.command("backup", str(restored), "--from", str(servers.backup))
+    server.start()
+    servers.request("POST", f"/jobs/{last['id']}/cancel")
+    if result.returncode != 0:
+        return [f"the restore has failed: {result.stdout}{result.stderr}"]
+    copy = Node(binary, directory, "restored", ["--data-dir", str(restored)])
+    try:
+        return [] if copy.request("GET", f"/jobs/{last['id']}", None) else ["the restored server does not answer"]
+    finally:
+        copy.kill()
 
 
 def restart_a_year_ahead(drill: Drill) -> list[str]:
@@ -67,10 +88,12 @@ def restart_a_year_ahead(drill: Drill) -> list[str]:
 
 def run(directory: Path, options: argparse.Namespace) -> list[str]:
     with contextlib.ExitStack() as stack, ThreadPoolExecutor() as threads:
-        drill = Drill(stack, options.binary.resolve(), directory, {"cluster"} if options.cluster else set(), options.seed)
+        binary = options.binary.resolve()
+        drill = Drill(stack, binary, directory, {"cluster" if options.cluster else "backup"}, options.seed)
         stop = threading.Event()
         load, levels = SteadyLoad(drill, options.seed), Levels(drill.servers, directory / "levels.csv")
-        running = [threads.submit(task, stop) for task in (load.enqueue, load.place_orders, levels.measure)]
+        tasks = (load.enqueue, load.place_orders, load.follow, levels.measure)
+        running = [threads.submit(task, stop) for task in tasks]
         for task in running:
             task.add_done_callback(lambda _: stop.set())  # A task ends early only if it fails.
         try:
@@ -79,7 +102,11 @@ def run(directory: Path, options: argparse.Namespace) -> list[str]:
             stop.set()
         for task in running:
             task.result()
-        return levels.check() + load.check() + restart_a_year_ahead(drill)
+        findings = levels.check() + load.check()
+        print(f"alerts: {len(drill.servers.receiver.messages)} messages", flush=True)
+        if not options.cluster:
+            findings += restore_backup(drill, binary, directory)
+        return findings + restart_a_year_ahead(drill)
 
 
 def main() -> int:

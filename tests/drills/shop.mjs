@@ -12,6 +12,7 @@ const handlers = {
     record(job, "begin");
     await sleep(ms);
     record(job, "send");
+    job.emit("sent");
   },
   async order({ ms }, job) {
     for (const name of ["reserve", "charge", "ship"]) await job.step(name, () => sleep(ms / 3).then(() => record(job, name)));

@@ -30,6 +30,7 @@ def work(ms: float, effect: str) -> None:
 def send(ms: int) -> None:
     record("begin")
     work(ms, "send")
+    current_job().emit("sent")
 
 
 @jobs.job(kind="order", queue="python")

@@ -16,6 +16,7 @@ fn record(job: &JobCtx, effect: &str) -> io::Result<()> {
 async fn send(ms: u64, job: JobCtx) -> io::Result<()> {
     record(&job, "begin")?;
     tokio::time::sleep(Duration::from_millis(ms)).await;
+    job.emit("sent");
     record(&job, "send")
 }
 

@@ -17,6 +17,7 @@ from workers import LANGUAGES
 #: How long jobs, workflows and messages are kept.
 RETENTION_MS = 600_000
 SECONDS_BETWEEN_ORDERS = 120
+SECONDS_BETWEEN_FOLLOWS = 3
 #: The jobs for each language in one second, besides a workflow and a message.
 KINDS = ["send"] * 8 + ["order"]
 
@@ -72,6 +73,14 @@ class SteadyLoad:
                 orders.place(RETENTION_MS)
                 self._findings += orders.check(needs_all_endings=False)
             if stop.wait(SECONDS_BETWEEN_ORDERS):
+                return
+
+    def follow(self, stop: threading.Event) -> None:
+        for language in itertools.cycle(LANGUAGES):
+            id = self._request("POST", "/jobs", self._drill.job(language, "send", 500, id=str(uuid.uuid4())))["id"]
+            if "sent" not in (output := self._drill.servers.succeed("job", "follow", id)):
+                self._findings.append(f"{language} send {id} has the output {output!r}")
+            if stop.wait(SECONDS_BETWEEN_FOLLOWS):
                 return
 
     def check(self) -> list[str]:
