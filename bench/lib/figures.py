@@ -44,6 +44,10 @@ class Figure:
         median, low, high = (f"{value:,.{digits}f}" for value in (self.median, min(self.values), max(self.values)))
         return f"{f'**{median}**' if bold else median}{unit} ({low} to {high}){self.mark}"
 
+    def brief(self) -> str:
+        """Formats the median without the range."""
+        return f"{self.median:,.0f}{self.mark}" if self else self.text()
+
     def ratio(self, base: "Figure") -> str:
         """Formats the ratio of the medians, which inherits the mark of either figure."""
         if not (self and base and base.median):

@@ -21,7 +21,12 @@ FOOTNOTE = f"{MARK} Unreliable: fewer than {ROUNDS} rounds, or a round shorter t
 
 
 def load(root: Path) -> dict[str, Rows]:
-    return {name: Rows(results.load(root / "docs" / "benchmarks" / f"{name}.jsonl")) for name in SUITES}
+    suites = {name: Rows(results.load(root / "docs" / "benchmarks" / f"{name}.jsonl")) for name in SUITES}
+    # `windlass bench` has another name than `loadgen` for the time to the confirmation.
+    for record in suites["redis"].where(peer="Windlass", test="lat").records:
+        if "details" in record:
+            record["put_p50_us"] = record["details"]["confirmation_p50_us"]
+    return suites
 
 
 def fill(path: Path, regions: Mapping[str, str]) -> str:
@@ -58,7 +63,7 @@ def render(root: Path, suites: Mapping[str, Rows]) -> dict[Path, str]:
     page, readme = root / "docs" / "operations" / "benchmarks.md", root / "README.md"
     return {
         page: fill(page, regions),
-        readme: fill(readme, {"headlines": tables.headlines(suites["redis"], suites["packages"])}),
+        readme: fill(readme, {"headlines": tables.headlines(suites["redis"], suites["packages"], postgres)}),
         root / "docs" / "benchmarks" / "overview.svg": overview.draw(durable),
     }
 

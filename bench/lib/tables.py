@@ -52,6 +52,7 @@ def redis(rows: Rows) -> str:
 
     body = [line(heading, test, "rate") for test, heading in WORKLOADS.items()]
     body += [line(f"latency {name}, µs (lower is better)", "lat", key) for key, name in PERCENTILES.items()]
+    body.append(line("time to the confirmation p50, µs (lower is better)", "lat", "put_p50_us"))
     return table(["jobs/s", "Windlass", "Redis list", "Redis stream", "Windlass ÷ the better Redis"], body)
 
 
@@ -158,19 +159,30 @@ def nodes(rows: Rows) -> str:
     return table(["jobs/s", "enqueue and run", *heads, f"{heads[-1]} ÷ {heads[0]}"], body)
 
 
-def headlines(rows: Rows, libraries: Rows) -> str:
-    own = rows.where(peer="Windlass")
+def headlines(rows: Rows, libraries: Rows, postgres: Rows) -> str:
+    """Compares single jobs in Python and Node with their peers, and then lists the rates of Rust clients."""
+    columns = {"enqueue, 1 caller": "enq1", "enqueue, 32 callers": "callers", "run a backlog": "drain"}
+    body = []
+    for language in ("Python", "Node"):
+        group = libraries.where(language=language, durable=True)
+        for system in group.systems():
+            cells = (system.figure(test).brief() for test in columns.values())
+            body.append([f"{language}: {system.label('peer')}", *cells])
+    own, shared = rows.where(peer="Windlass"), postgres.where(peer="Windlass, PostgreSQL")
     rates = {
-        "enqueue in batches, each job on disk before it is confirmed": own.figure("bulk"),
-        "enqueue and run in batches, a Rust worker with 8,000 slots": own.figure("both"),
-        "enqueue one job per request, 16 Rust producers": own.figure("enq16"),
-        "run a backlog in Python, 2 processes": libraries.where(peer="Windlass", language="Python").figure("drain"),
-        "run a backlog in TypeScript, 1 process": libraries.where(peer="Windlass", language="Node").figure("drain"),
+        "enqueue, 1 caller": "enq1",
+        "enqueue and run, 16 callers, 16 workers": "both16",
+        "enqueue batches of 1,000, 16 callers": "bulk",
     }
-    body = [[name, figure.text(unit=" jobs/s")] for name, figure in rates.items()]
-    body.append(["from enqueue to the start of the handler at 200 jobs/s, p50", own.figure("lat", "p50_us").text(unit=" µs")])
-    cores = rows.about.get("machine", {}).get("cpus", ABSENT)
-    return table([f"on {cores} cores shared by server, producers and workers", "median (range)"], body)
+    stores = [
+        [name, *(store.figure(test).brief() for test in rates.values())]
+        for name, store in (("Rust: embedded store", own), ("Rust: PostgreSQL", shared))
+    ]
+    latency = (
+        f"At 200 jobs/s, a Rust handler starts {own.figure('lat', 'p50_us').brief()} µs after the call, "
+        f"and the confirmation follows at {own.figure('lat', 'put_p50_us').brief()} µs."
+    )
+    return "\n\n".join([table(["jobs/s", *columns], body), table(["jobs/s", *rates], stores), latency])
 
 
 def provenance(suites: Mapping[str, Rows]) -> str:

@@ -70,12 +70,19 @@ class Report(unittest.TestCase):
         self.assertEqual(self.report("--check").returncode, 1)
         self.assertIn("stale", self.readme.read_text())
         self.assertEqual([self.report().returncode, self.report("--check").returncode], [0, 0])
-        self.assertRegex(self.readme.read_text(), r"(?s)^before\n.*1,234 jobs/s.*† Unreliable.*\nafter\n$")
+        self.assertRegex(self.readme.read_text(), r"(?s)^before\n.*1,234 †.*† Unreliable.*\nafter\n$")
 
     def test_failed_rival_is_reported_and_the_other_figure_appears_once(self) -> None:
         self.assertIn("the port is in use", self.report().stderr)
         self.assertIn("† | failed |", self.page.read_text())
         self.assertEqual(self.page.read_text().count("1,234 ("), 1)
+
+    def test_latency_is_shown_with_the_time_to_the_confirmation(self) -> None:
+        recorder = results.Recorder(self.root / "docs" / "benchmarks" / "redis.jsonl")
+        with contextlib.redirect_stderr(io.StringIO()), recorder.turn(1, "Windlass", durable=True):
+            recorder.add("lat", {"secs": 5, "p50_us": 300, "details": {"confirmation_p50_us": 700}})
+        self.report()
+        self.assertRegex(self.readme.read_text(), "starts 300 .* follows at 700 ")
 
     def test_page_without_marks_is_refused(self) -> None:
         self.readme.write_text("<!-- headlines -->\n")
