@@ -66,7 +66,7 @@ tokio::task_local! {
 ///
 /// With [`Defaults::V2028`], concurrent steps, loops and waits return one at a time, in the order in which
 /// the server has stored their outcomes. A `select!` or `FuturesUnordered` of them therefore has the same
-/// winner in every run. A step that loses is dropped, and its function may start again in each later run.
+/// winner in every run. A step that loses is dropped, and does not start again in later runs.
 impl JobCtx {
     /// Returns the value that is saved under `name`. If there is none, runs `work`, saves its value durably
     /// as JSON and returns it. If the worker crashes before the value is saved, `work` runs again. A worker

@@ -129,9 +129,9 @@ type Results<Jobs, Failed> = {
  * - **Waits may run concurrently,** and any of them wakes the job. A race of waits has the same winner in every run.
  *   Race against `sleep`, because a timer ends with the run.
  * - **A step whose value cannot be saved** throws {@link ValueNotSaved} in every run, and does not run again.
- * - **Steps may run concurrently,** as with `Promise.all`. A wait lets the running steps finish first, and so does a
- *   failure. `Promise.all` rejects while the other steps still run, so use `Promise.allSettled` if the handler catches
- *   the error.
+ * - **Steps may run concurrently,** as with `Promise.all`. A suspension lets the running steps finish first, and so
+ *   does a failure. `Promise.all` rejects while the other steps still run, so use `Promise.allSettled` if the handler
+ *   catches the error.
  * - **After a cancellation or a timeout,** the next step or wait throws the reason of `job.signal`. If the handler uses
  *   `job.signal`, the step that was running throws it too and is not saved, because it may have stopped early.
  * - **A stopping worker begins no further step.** It lets the running steps finish, including the steps inside them,
@@ -199,8 +199,8 @@ export interface StepMethods {
    *
    * A wait that loses a race inside an async function stays open, and takes its signal if the handler reaches another
    * wait in the same turn. Work outside of steps delays its suspension by up to 30 s, or by 2 s if that work began
-   * before the race or runs in Bun. After one of several waits has returned, a `receive` or a signal in a loop returns
-   * only when no step is running.
+   * before the race or runs in Bun. Without `defaults: 2028`, once one of several waits has returned, a `receive` or a
+   * signal in a loop returns only when no step is running.
    */
   waitFor<Value = unknown>(
     name: string,
