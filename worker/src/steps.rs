@@ -164,7 +164,7 @@ impl JobCtx {
         // A stopping worker returns the job instead of beginning a step that it might have to interrupt.
         self.yield_if(state, &self.running().stop.is_draining).await?;
         let outcome = state.activity.run_step(name, is_inside_step(), async {
-            state.let_loaded_outcomes_return().await;
+            state.let_earlier_outcomes_return().await;
             self.check_lease()?;
             state.check_room(name, 0)?;
             let mut unsaved = UnsavedStep(Some((self, name)));

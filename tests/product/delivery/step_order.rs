@@ -110,6 +110,34 @@ async fn sleep_wins_against_a_step_that_never_ends() -> Outcome {
 }
 
 #[tokio::test]
+async fn step_does_not_begin_in_a_race_against_a_wait_that_has_ended() -> Outcome {
+    async fn race(job: JobCtx, State(calls): State<Arc<AtomicUsize>>) -> Result<(), BoxError> {
+        let mut stop = std::pin::pin!(job.wait_for::<()>("stop", NEVER));
+        tokio::select! {
+            _ = &mut stop => return Err("the wait has ended without a signal".into()),
+            name = step(&job, "first", 50) => name?,
+        };
+        // The handler does not poll the wait during this step, but the worker checks it every 500 ms.
+        let signal = async || {
+            job.client().job(job.id()).signal("stop", &()).await?;
+            tokio::time::sleep(Duration::from_millis(1_500)).await;
+            Ok::<_, Error>(())
+        };
+        job.step("signal", signal).await?;
+        let work = async || Ok::<_, Error>(calls.fetch_add(1, Ordering::Relaxed));
+        tokio::select! {
+            signal = stop => Ok(signal.map(drop)?),
+            _ = job.step("work", work) => Err("the step has won".into()),
+        }
+    }
+    let (server, calls) = (server(), Arc::new(AtomicUsize::new(0)));
+    let _worker = start(ordered(&server).state(Arc::clone(&calls)).handle("race", race));
+    run_jobs::<()>(&client(&server).await, "race", 8).await?;
+    assert_eq!(calls.load(Ordering::Relaxed), 0);
+    Ok(())
+}
+
+#[tokio::test]
 async fn step_that_has_lost_a_race_does_not_begin_again_in_later_runs() -> Outcome {
     async fn race(job: JobCtx, State(calls): State<Arc<AtomicUsize>>) -> Result<String, BoxError> {
         let work = || {

@@ -157,15 +157,18 @@ impl Order {
         self.queue.iter().rev().any(|((_, stage, _), it)| stage.is_outcome() && !it.has_long_been_paused())
     }
 
-    /// Returns whether the job has records of earlier runs.
-    pub(super) fn is_replay(&self) -> bool {
-        self.latest.is_some() && self.loaded.is_some()
+    /// Returns whether a wait has ended, or the job has records of earlier runs.
+    pub(super) fn may_have_earlier_outcome(&self) -> bool {
+        let mut waits = self.positions[StepKind::Wait as usize].values();
+        self.latest.is_some() && (self.loaded.is_some() || waits.any(|(_, stage, _)| stage.is_outcome()))
     }
 
-    /// Returns whether an outcome of an earlier run is about to return.
-    pub(super) fn has_loaded_outcome(&self) -> bool {
-        let mut loaded = self.queue.iter().take_while(|((at, ..), _)| Some(*at) <= self.loaded);
-        loaded.any(|((_, stage, _), caller)| stage.is_outcome() && caller.probed_at.is_none())
+    /// Returns whether a wait, or a step of an earlier run, is about to return.
+    pub(super) fn has_earlier_outcome(&self) -> bool {
+        self.queue.iter().any(|((at, stage, _), caller)| {
+            let is_earlier = *stage != Stage::Saved || Some(*at) <= self.loaded;
+            stage.is_outcome() && is_earlier && caller.probed_at.is_none()
+        })
     }
 
     /// Returns whether an open wait may have ended before a queued outcome.

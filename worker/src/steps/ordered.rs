@@ -81,12 +81,12 @@ impl RunState {
         }
     }
 
-    /// Holds back a new step until the queued outcomes of earlier runs have returned. The step may have lost
-    /// a race against one of them, and would otherwise begin again in every run.
-    pub(super) async fn let_loaded_outcomes_return(&self) {
-        while !is_inside_step() && self.order(|order| order.is_replay()) {
+    /// Holds back a new step until the ended waits and the queued outcomes of earlier runs have returned. The
+    /// step may be in a race that one of them has already won.
+    pub(super) async fn let_earlier_outcomes_return(&self) {
+        while !is_inside_step() && self.order(|order| order.may_have_earlier_outcome()) {
             let_other_branches_run().await;
-            if !self.order(|order| order.has_loaded_outcome()) {
+            if !self.order(|order| order.has_earlier_outcome()) {
                 return;
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
