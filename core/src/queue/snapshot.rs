@@ -213,6 +213,10 @@ pub fn preview(mut message: JobSpec) -> JobView {
         // Decode the headers once here, instead of in the filter of each binding.
         options.headers.retain(|(name, _)| name != amqp::PROPERTIES);
         options.headers.extend(decoded);
+        // Filters read an AMQP message without a content type as JSON, and need the removed header for that.
+        if message.payload.content_type == amqp::UNTYPED {
+            message.payload.content_type.clear();
+        }
     }
     let now = Now { wall: Timestamp(0), mono: Mono(0) };
     show(&accepted(now, JobId([0; 16]), message), JobState::Ready, QueueName::default())

@@ -468,6 +468,15 @@ mod tests {
     }
 
     #[test]
+    fn filter_reads_a_message_without_a_content_type_as_json() {
+        let (properties, body) = (Bytes::from_static(&[0, 0]), Bytes::from_static(br#"{"total":120}"#));
+        let spec = Message { properties, body, ..message("") }.to_job(&QueueSettings::default(), NOW);
+        let view = preview(spec.unwrap());
+        let matches = |text| windlass_core::filter::Filter::parse(text).unwrap().matches(&view, NOW);
+        assert_eq!((matches("args.total>100"), matches("args.total>200")), (true, false));
+    }
+
+    #[test]
     fn job_from_another_protocol_gets_valid_amqp_properties() {
         let mut spec = JobSpec::new("send", Payload::json("1"));
         spec.options_mut().headers = vec![("a".to_owned(), "b".to_owned())];
