@@ -47,6 +47,22 @@ fn slow_run_that_fails_after_later_ones_have_succeeded_raises_the_alert() {
 }
 
 #[test]
+fn slow_run_that_succeeds_does_not_end_the_alert_of_a_later_one() {
+    let site = Site::new();
+    site.ok("PUT /schedules/s", &json!({"every_ms": HOUR_MS, "kind": "shell"}));
+    site.post("/schedules/s/trigger");
+    let slow = site.take("shell");
+    site.post("/schedules/s/trigger");
+    site.take("shell").die("exit status 3");
+    site.advance(100);
+    slow.ack(Value::Null);
+    site.until("/schedules/s/runs", |list| {
+        list["runs"][0]["state"] == "failed" && list["runs"][1]["state"] == "succeeded"
+    });
+    assert_eq!(keys(&site), json!(["schedule:s"]));
+}
+
+#[test]
 fn list_of_schedules_can_be_searched_for_a_command() {
     let site = Site::new();
     for (name, command) in [("line-1", "pg_dump shop"), ("line-2", "logrotate")] {

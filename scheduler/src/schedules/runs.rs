@@ -55,11 +55,20 @@ struct Schedule {
 }
 
 impl Schedule {
-    /// Returns the run that ended last. A slow run can fail after a later one has found its lock and
-    /// succeeded.
+    /// Returns the run that ended last, because a slow run can fail after a later one has found its lock and
+    /// succeeded. A success does not replace the failure of a run that was fired after it.
     fn last_outcome(&self) -> Option<usize> {
-        let ended = self.runs.iter().enumerate().filter(|(_, it)| it.run.has_outcome());
-        ended.max_by_key(|(_, it)| it.run.ended_at.unwrap_or(it.run.fired_at)).map(|(at, _)| at)
+        self.last_outcome_from(0)
+    }
+
+    fn last_outcome_from(&self, first: usize) -> Option<usize> {
+        let ended = self.runs.iter().enumerate().skip(first).filter(|(_, it)| it.run.has_outcome());
+        let (last, _) = ended.max_by_key(|(_, it)| it.run.ended_at.unwrap_or(it.run.fired_at))?;
+        let has_failed = |at: &usize| self.runs[*at].run.error.is_some();
+        if has_failed(&last) {
+            return Some(last);
+        }
+        self.last_outcome_from(last + 1).filter(has_failed).or(Some(last))
     }
 }
 
