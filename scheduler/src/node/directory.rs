@@ -120,8 +120,12 @@ impl Places for Table {
         });
         // A failed namespace cannot raise an alert itself. The users of `default` may not see its name.
         let has_failed = |other: &NamespaceRecord| {
-            let places = self.places.borrow();
-            places.errors.contains_key(&other.shard) && !places.remote.contains_key(&other.shard)
+            let mut view = NamespaceView::of(other);
+            self.describe_elsewhere(&mut view);
+            self.local(other.shard).is_none()
+                && view.owner.is_none()
+                && view.error.is_some()
+                && !view.is_unknown()
         };
         let failed = (record.name.is_default() && catalog.active().any(has_failed))
             .then(|| "another namespace cannot be opened; `windlass namespace list` says why".to_owned());

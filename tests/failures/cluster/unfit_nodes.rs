@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use serde_json::json;
+use windlass_tests::postgres::Postgres;
 use windlass_tests::process::Server;
 use windlass_tests::wait::until;
 
@@ -31,6 +32,25 @@ async fn node_is_drained_until_its_clock_is_corrected() -> Result<()> {
     clock.set_offset(0)?;
     until("the drain has ended", TIMEOUT, async || drained().is_ok_and(|names| names.is_empty())).await?;
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn namespace_whose_owner_restarts_without_its_database_raises_an_alert() -> Result<()> {
+    let Some(mut second) = Postgres::start()? else { return Ok(()) };
+    let flags = ["--database".to_owned(), format!("eu={}", second.url())];
+    let Some(mut fleet) = fleet(&["a", "b"], &flags)? else { return Ok(()) };
+    let admin = through(fleet.nodes["a"].native, "default").await?;
+    windlass(&fleet, "namespace pin default --node a")?;
+    put(&admin, "shop", json!({"database": "eu", "pin": "b"})).await?;
+    wait_for_owner(&admin, "shop", "b").await?;
+    second.kill()?;
+    fleet.node("b").kill()?;
+    fleet.node("b").restart()?;
+    let has_alert = || windlass(&fleet, "alert list").is_ok_and(|list| list.contains("cannot be opened"));
+    until("default has the alert", TIMEOUT, async || has_alert()).await?;
+    second.go()?;
+    until("the alert has ended", TIMEOUT, async || !has_alert()).await.map(drop)
 }
 
 #[tokio::test(flavor = "multi_thread")]
