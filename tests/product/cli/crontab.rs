@@ -24,7 +24,8 @@ fn import_of_a_crontab_reports_the_differences_from_cron() {
     let (server, file) = (Server::start(), tempfile::NamedTempFile::new().unwrap());
     std::fs::write(
         &file,
-        "MAILTO=ops\n@daily /bin/serve &\n@daily /bin/a && /bin/b\nCRON_TZ=Asia/Tokyo\n@daily /bin/c",
+        "MAILTO=ops\n@daily setsid /bin/serve &\n@daily /bin/a && setsid /bin/b >/dev/null 2>&1 &\n\
+         CRON_TZ=Asia/Tokyo\n@daily /bin/c",
     )
     .unwrap();
     let report =

@@ -294,9 +294,12 @@ impl Report {
             self.notes
                 .extend(entry.env.get(name).filter(|it| !it.is_empty()).map(|_| format!("{name} {text}")));
         }
-        if entry.command.trim_end().ends_with('&') {
+        // A job also waits for a program in another session, as long as that has the job's output open.
+        let is_detached = entry.command.contains("setsid ") && entry.command.contains('>');
+        if entry.command.trim_end().ends_with('&') && !is_detached {
             self.notes.insert(format!(
-                "line {line}: the job waits for its background program; start a daemon with setsid"
+                "line {line}: the job waits for its background program; start a daemon with \
+                 `setsid PROGRAM >/dev/null 2>&1 &`"
             ));
         }
         if entry.command_and_input().1.is_some() {
