@@ -72,7 +72,8 @@ pub(super) fn advice_on_space(writer: &StoreWriter) -> String {
     match quota.workflow_bytes() > quota.bytes() / 2 {
         true => format!("{first}, or run `windlass workflow delete --finished`"),
         false => format!(
-            "{first}, purge a queue, delete finished jobs with `windlass bulk delete`, or shorten a retention"
+            "{first}, purge a queue, delete finished jobs with `windlass bulk delete`, limit a stream with \
+             `windlass stream set --max-bytes`, or shorten a retention"
         ),
     }
 }
