@@ -92,6 +92,14 @@ describe("worker", { concurrency: 4 }, () => {
     assert.equal(site.logged.filter((line) => /\(make\) succeeded, but the result was not kept/.test(line)).length, 3);
   });
 
+  it("keeps the result of Promise.all of functions that return nothing", async (t) => {
+    const jobs = (await server(t)).client();
+    const notify = jobs.define("notify");
+    const handle = await notify.enqueue([1, 2]);
+    await work(jobs, [notify.handle((users) => Promise.all(users.map(async () => {})))], ONCE);
+    assert.deepEqual(await handle.result(), [null, null]);
+  });
+
   it("treats a returned error as a thrown one, also in the around hook, and fails a wrong call of progress", async (t) => {
     const site = await server(t);
     const caught = [];

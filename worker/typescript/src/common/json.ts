@@ -8,6 +8,7 @@ export interface JsonOptions {
    * Defaults to `false`.
    *
    * `NaN`, infinities, `Map`, `Set`, binary data, functions, cycles, and `undefined` in an array are always refused.
+   * If a handler or a step returns an array, as `Promise.all` does, its `undefined` elements become `null`.
    *
    * Results, output and the values of steps are converted with a warning, because their work is done. If that is
    * impossible, the job succeeds without a result, the output is dropped, or the step throws `ValueNotSaved`.
@@ -53,6 +54,11 @@ export function encodeLeniently(
     warn(error);
     return json;
   }
+}
+
+/** Replaces `undefined` in a list by `null`, because `Promise.all` gives it for each function that returns nothing. */
+export function withNulls(value: unknown): unknown {
+  return Array.isArray(value) && value.includes(undefined) ? value.map((item) => item ?? null) : value;
 }
 
 /** Replaces each half of a surrogate pair in the result of `toJson`, as the server does. */

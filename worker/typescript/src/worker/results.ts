@@ -12,6 +12,7 @@ import {
   tagOf,
   toJson,
   validate,
+  withNulls,
 } from "../common.js";
 import { subjectOf } from "./call-context.js";
 import { ERROR_LENGTH_MAX } from "./describe.js";
@@ -37,7 +38,7 @@ function convert(job: RunningJob, name: string, value: unknown): string {
 /** Encodes a result. If it cannot be stored, `note` says why, and otherwise it is empty. */
 export function encodeResult(job: RunningJob, result: unknown, log: Log): { json: string; note: string } {
   try {
-    const json = convert(job, "result", result);
+    const json = convert(job, "result", withNulls(result));
     const bytes = Buffer.byteLength(json);
     if (bytes > RESULT_BYTES_MAX) throw new Error(`it has ${bytes} bytes, which is more than 1 MiB`);
     return { json, note: "" };
@@ -73,7 +74,7 @@ export async function checkResult(
   { options, log }: Producer,
 ): Promise<unknown> {
   try {
-    const json = convert(job, "result", result);
+    const json = convert(job, "result", withNulls(result));
     const output = await validate(schema, parseValue("result", json, options), job.kind, "result");
     return options.strictJson && isPartOf(output, parseValue("result", json, options)) ? output : result;
   } catch (error) {

@@ -16,6 +16,7 @@ import {
   TimeoutError,
   ValueNotSaved,
   within,
+  withNulls,
   wellFormedJson,
 } from "../../common.js";
 import { checks } from "../../development.js";
@@ -224,13 +225,7 @@ export function encodeState(run: StepRun, name: string, state: unknown): string 
 
 function encodeResult(run: StepRun, name: string, value: unknown): string {
   try {
-    // `Promise.all` gives `undefined` for each function that returns nothing.
-
-    return convert(
-      run,
-      name,
-      Array.isArray(value) && value.includes(undefined) ? value.map((item) => item ?? null) : value,
-    );
+    return convert(run, name, withNulls(value));
   } catch (error) {
     throw new Refused(messageOf(error));
   }
