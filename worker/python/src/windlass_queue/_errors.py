@@ -198,7 +198,7 @@ class Throttle(Snooze):
 def in_doubt(error: WindlassError) -> WindlassError:
     """Returns the error to raise if an earlier try of the same request may have taken effect."""
     if isinstance(error, StoreFull):
-        detail = f"an earlier try was not confirmed, and the last was refused ({error})"
+        detail = f"an earlier try was not confirmed and may have taken effect; the last was refused ({error})"
         doubtful: WindlassError = Unreachable(detail, error.code, error.status, error.retry_after)
     else:
         doubtful = copy.copy(error)

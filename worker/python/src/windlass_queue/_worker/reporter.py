@@ -179,7 +179,8 @@ class Reporter:
     def _after_refusal(job: LeasedJob, outcome: Outcome, error: WindlassError) -> Outcome | None:
         if error.code == "stale_lease":
             if outcome.action != "release":
-                log.warning("%s timed out or lost its lease, so this outcome may not count", job)
+                doubt = "after a lost connection, it may already be stored"
+                log.warning("%s timed out or lost its lease, so this outcome may not count; %s", job, doubt)
             return None
         fallback = outcome.fallback(str(error))
         if fallback is None:

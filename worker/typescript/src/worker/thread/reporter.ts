@@ -182,7 +182,10 @@ export class Reporter {
     this.#entries.delete(entry);
     this.#length -= entry.body.length;
     if (code === "stale_lease") {
-      this.#log("warn", `job ${entry.id} timed out or lost its lease, so the outcome of this attempt may not count`);
+      this.#log(
+        "warn",
+        `job ${entry.id} timed out or lost its lease, so the outcome of this attempt may not count; after a lost connection, it may already be stored`,
+      );
     } else if (code !== "recorded") {
       const simpler = simplify(entry, detail);
       this.#log(
