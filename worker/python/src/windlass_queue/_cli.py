@@ -123,6 +123,7 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
         max_jobs=given.max_jobs,
         max_memory_bytes=memory,
         isolate=given.isolate,
+        has_configured_queues=getattr(given, "has_configured_queues", False),
     )
 
 

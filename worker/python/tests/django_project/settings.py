@@ -21,7 +21,7 @@ DATABASES = {
 TASKS = {
     "default": {
         "BACKEND": "windlass_queue.django.Backend",
-        "QUEUES": ["default", "mail"],
+        "QUEUES": ["default", "mail", "reports"],
         "OPTIONS": {"windlass": "shop.jobs.jobs"},
     },
     "immediate": {"BACKEND": "django.tasks.backends.immediate.ImmediateBackend"},

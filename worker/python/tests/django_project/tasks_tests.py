@@ -414,3 +414,9 @@ def test_errors_name_run_after(windlass_fake, days):
 def test_options_select_redelivery(set_options, server, options, expected):
     set_options(**options)
     assert ("windlass-redeliver" in dict(server.job(tasks.add.enqueue(1, 2))["headers"])) == expected
+
+
+def test_configured_queue_without_a_task_is_served_without_a_warning(capfd, request):
+    request.getfixturevalue("worker")
+    assert finished(tasks.add.using(queue_name="reports").enqueue(3)).return_value == 3
+    assert "no handler declares" not in capfd.readouterr().err

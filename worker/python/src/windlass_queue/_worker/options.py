@@ -44,6 +44,8 @@ class WorkerOptions:
     isolate: bool = False
     #: Whether this is the additional process that fetches the kinds with `isolate=True`.
     only_isolated_kinds: bool = False
+    #: Whether `queues` comes from Django's settings, so that a queue without a handler is no typing error.
+    has_configured_queues: bool = False
 
     @classmethod
     def parse(

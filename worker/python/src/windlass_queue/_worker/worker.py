@@ -208,7 +208,7 @@ class Worker:
         lists = (", ".join(names) for names in (urls, weights, kinds))
         log.info("worker %s started; server: %s; queues: %s; kinds: %s", name, *lists)
         declared = sorted({handler.queue for handler in handlers})
-        for unknown in sorted(weights.keys() - declared):
+        for unknown in () if options.has_configured_queues else sorted(weights.keys() - declared):
             # It is not an error, because `using(queue=...)` can send a job to any queue.
             log.warning("no handler declares the queue %s; the handlers' queues are %s", unknown, ", ".join(declared))
         if self._status is not None:
