@@ -2,7 +2,7 @@
 
 from collections.abc import Mapping, Sequence
 
-from .figures import ABSENT, Figure, Rows, table
+from .figures import Figure, Rows, table
 
 WORKLOADS = {
     "enq1": "enqueue singly, 1 producer",
