@@ -162,7 +162,7 @@ pub const ROUTES: &[Route] = &[
             .errors(&[409])),
     route!(Post Enqueue "/api/v1/events" => api::events::take,
         doc("jobs", "route.events").query(query::EVENTS).event_body().returns::<TakenAll>()
-            .status(&[200, 201]).errors(&[415])),
+            .status(&[200, 201]).errors(&[404, 415])),
     route!(Post Enqueue "/api/v1/publish/{key}" => messages::publish,
         doc("messages", "route.publish").query(query::PUBLISH).any_body().returns::<Published>()
             .status(&[201]).errors(&[404])),
