@@ -118,7 +118,8 @@ fn check_under_faults(postgres: &Postgres, mut nodes: Vec<Node>) -> Result<()> {
             until_blocking("the other node takes over", TIMEOUT, || {
                 std::thread::sleep(Duration::from_millis(100));
                 let owner = postgres.sql("SELECT owner FROM windlass.shard WHERE id = 0").ok()?;
-                (owner != format!("node{at}")).then_some(())
+                // The other node may already have died at its own fault, and is restarted next.
+                (owner != format!("node{at}") || nodes[1 - at].has_reached_fault()).then_some(())
             });
         }
         armed[at] = faults.next().copied().unwrap_or_default();
