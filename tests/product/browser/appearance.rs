@@ -137,9 +137,8 @@ async fn choosing_chinese_translates_every_page_and_persists_across_pages() -> R
         assert!(nav.as_str().is_some_and(|text| text.contains("队列") && !text.contains("Queues")), "{nav}");
     }
     // Messages from the server are translated too.
-    site.enqueue("lonely", "quick").await?;
     browser.goto(&site.page("/")).await?;
-    browser.until_text("没有工作进程处理队列 lonely，其中有 1 个任务在等待").await?;
+    browser.until_text("没有工作进程处理队列 idle，其中有 2 个任务在等待").await?;
     browser.goto(&site.page("/workers")).await?;
     browser.until("/前/.test(document.querySelector('time').innerText)").await?;
     browser.click("#lang").await?;
