@@ -137,28 +137,22 @@ class Nats(Broker):
     protocol = "nats"
     port = 24222
     guesses = {"drain": 150_000, "both16": 3_500}
-    bulk = ("--conns", 8, "--window", 500)
+    bulk = ("--conns", 8, "--window", 1000)
     drain = ("--cconns", 4, "--cwindow", 1000)
     both = ("--conns", 4, "--window", 64, "--cconns", 2, "--cwindow", 128)
-    arguments = ("--storage", "file")
 
     def __init__(self, durable):
         self.durable = durable
         self.configs = ("durable",) if durable else ("default",)
         self.setting = "file, sync_interval always" if durable else "file, fsync every 2 min"
         self.binary = "nats-server"
+        # An atomic batch is synced once. Without syncing, pipelined messages are several times faster.
+        self.arguments = ("--storage", "file", "--atomic", int(durable))
 
     def install(self):
-        apt("nats-server")
-        if self._number() < (2, 10):
-            # `sync_interval: always` came with 2.10; a newer Debian may have it. Both settings use the same version.
-            try:
-                self.binary = newer_debian("nats-server", "usr/sbin/nats-server")
-            except Missing:
-                if self.durable:
-                    raise
-        if self.durable and self._number() < (2, 10):
-            raise Missing(f"nats-server {self.version()} has no `sync_interval: always`, which came with 2.10")
+        # Atomic batches came with 2.12.
+        if not have(self.binary) or self._number() < (2, 12):
+            self.binary = newer_debian("nats-server", "usr/sbin/nats-server", "forky")
 
     def _number(self):
         return tuple(int(part) for part in self.version().split(".")[:2])
@@ -166,29 +160,15 @@ class Nats(Broker):
     def version(self):
         return sh([self.binary, "--version"]).split("v")[-1].strip()
 
-    def fill(self, jobs):
-        if not self.durable:
-            return super().fill(jobs)
-        # Filling would take minutes with a sync for each job, so a server that does not sync writes the backlog.
-        self.end()
-        filler = Nats(False)
-        filler.binary, filler.loadgen = self.binary, self.loadgen
-        try:
-            filler.fill(jobs)
-        finally:
-            filler.end()
-        os.sync()
-        self.server, self.data = self.start(filler.data)
-
-    def start(self, data=None):
-        data = data or fresh("nats")
+    def start(self):
+        data = fresh("nats")
         conf = WORK / "nats.conf"
         sync = "  sync_interval: always\n" if self.durable else ""
         conf.write_text(f'listen: "127.0.0.1:{self.port}"\njetstream {{\n  store_dir: "{data}"\n{sync}}}\n')
         return Server([self.binary, "-c", conf], self.port, WORK / "nats.log"), data
 
 
-def newer_debian(package, path, suite="trixie"):
+def newer_debian(package, path, suite):
     """A program of a newer Debian, unpacked beside this one's, with this machine's own mirror and keys."""
     folder = WORK / f"{package}-{suite}"
     program = folder / "tree" / path

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use crate::streams::{Log, PAGE, Reader};
 use crate::{Consumer, Job, Opts, Producer, Protocol, Res};
+use async_nats::HeaderMap;
 use async_nats::jetstream::{self, consumer, stream};
+use bytes::Bytes;
 use futures::{FutureExt, StreamExt};
 
 #[derive(Clone)]
@@ -17,7 +19,11 @@ impl Nats {
     }
 }
 /// A producer that publishes and waits for the stream's confirmations.
-pub struct Publisher(jetstream::Context);
+pub struct Publisher {
+    js: jetstream::Context,
+    /// Whether several messages are sent as an atomic batch (`--atomic 1`), which the server syncs once.
+    atomic: bool,
+}
 /// A consumer that acknowledges each batch at the start of the next `take`.
 pub struct Puller {
     s: consumer::pull::Stream,
@@ -36,6 +42,7 @@ impl Protocol for Nats {
                 name: "BENCH".into(),
                 subjects: vec!["bench.q".into()],
                 retention: stream::RetentionPolicy::WorkQueue,
+                allow_atomic_publish: true,
                 storage: if self.0.text("storage", "file") == "memory" {
                     stream::StorageType::Memory
                 } else {
@@ -54,7 +61,7 @@ impl Protocol for Nats {
         Ok(())
     }
     async fn producer(&self, _: usize) -> Res<Publisher> {
-        Ok(Publisher(self.js().await?))
+        Ok(Publisher { js: self.js().await?, atomic: self.0.number("atomic", 0) == 1 })
     }
     async fn consumer(&self, _: usize) -> Res<Puller> {
         let js = self.js().await?;
@@ -67,11 +74,33 @@ impl Protocol for Nats {
         Ok(Puller { s, pend: vec![], double: self.0.number("double_ack", 0) == 1, _js: js })
     }
 }
+impl Publisher {
+    /// Only the last message of a batch is confirmed.
+    async fn put_atomically(&self, jobs: &[Job]) -> Res<()> {
+        let client = self.js.client();
+        let id = client.new_inbox();
+        for (job, sequence) in jobs.iter().zip(1..) {
+            let (mut headers, payload) = (HeaderMap::new(), Bytes::copy_from_slice(job));
+            headers.insert("Nats-Batch-Id", id.as_str());
+            headers.insert("Nats-Batch-Sequence", sequence.to_string());
+            if sequence < jobs.len() {
+                client.publish_with_headers("bench.q", headers, payload).await?;
+            } else {
+                headers.insert("Nats-Batch-Commit", "1");
+                self.js.publish_with_headers("bench.q", headers, payload).await?.await?;
+            }
+        }
+        Ok(())
+    }
+}
 impl Producer for Publisher {
     async fn put(&mut self, jobs: &[Job]) -> Res<()> {
+        if self.atomic && jobs.len() > 1 {
+            return self.put_atomically(jobs).await;
+        }
         let mut acks = Vec::with_capacity(jobs.len());
         for j in jobs {
-            acks.push(self.0.publish("bench.q", bytes::Bytes::copy_from_slice(j)).await?);
+            acks.push(self.js.publish("bench.q", Bytes::copy_from_slice(j)).await?);
         }
         for a in acks {
             a.await?;
@@ -122,18 +151,16 @@ impl Consumer for Puller {
 impl Log for Publisher {
     type R = consumer::pull::Stream;
     async fn reset(opts: &Opts) -> Res<()> {
-        let js = Self::connect(opts).await?.0;
+        let js = Self::connect(opts).await?.js;
         let _ = js.delete_stream("BENCH").await;
         // The defaults are file storage, one replica and no limits.
-        let subjects = vec!["bench.q".into()];
-        js.create_stream(stream::Config { name: "BENCH".into(), subjects, ..Default::default() }).await?;
+        let (name, subjects) = ("BENCH".into(), vec!["bench.q".into()]);
+        let config = stream::Config { name, subjects, allow_atomic_publish: true, ..Default::default() };
+        js.create_stream(config).await?;
         Ok(())
     }
     async fn connect(opts: &Opts) -> Res<Self> {
-        let mut js = Nats(opts.clone()).js().await?;
-        // With one sync per message, a batch can take longer than the default of 5 s.
-        js.set_timeout(Duration::from_secs(60));
-        Ok(Publisher(js))
+        Nats(opts.clone()).producer(0).await
     }
     async fn reader(self) -> Res<Self::R> {
         // Like the readers of the other servers, this consumer stores no position on disk.
@@ -143,7 +170,7 @@ impl Log for Publisher {
             inactive_threshold: Duration::from_secs(60),
             ..Default::default()
         };
-        let consumer = self.0.create_consumer_on_stream(config, "BENCH").await?;
+        let consumer = self.js.create_consumer_on_stream(config, "BENCH").await?;
         // The client asks for more when half of these have arrived.
         Ok(consumer.stream().max_messages_per_batch(2 * PAGE).messages().await?)
     }
