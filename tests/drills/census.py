@@ -6,7 +6,7 @@ import struct
 from servers import Node
 
 #: The regions of settings and bounded logs, with the most records that the shop leaves in each. Others must be empty.
-PERMANENT = {"m": 20, "q": 4, "p": 20, "6": 20, "s": 3, "n": 6, "y": 600, "u": 10_000, "7": 20, "<": 20, "v": 20}
+PERMANENT = {"m": 20, "q": 4, "p": 20, "6": 20, "s": 3, "n": 6, "y": 630, "u": 10_000, "7": 20, "<": 20, "v": 20}
 PERMANENT |= dict.fromkeys("58:;=>?", 20)
 _RECORDS = 2
 

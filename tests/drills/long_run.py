@@ -71,7 +71,8 @@ def restart_a_year_ahead(drill: Drill) -> list[str]:
     # The command would stay the parent of the server, so only its variables are used.
     library = subprocess.check_output(["faketime", "-m", "-f", "+0", "printenv", "LD_PRELOAD"], text=True).strip()
     # The id of a dead job is remembered from the time of its deletion, so it expires only at the second restart.
-    for days in 366, 368:
+    # The scan that follows that restart keeps it, because the jump is not accepted yet. The third restart removes it.
+    for days in 366, 368, 368:
         for node in drill.servers.nodes:
             node.process.terminate()
             node.process.wait()
