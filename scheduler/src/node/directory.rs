@@ -120,12 +120,12 @@ impl Places for Table {
         });
         // A failed namespace cannot raise an alert itself. The users of `default` may not see its name.
         let has_failed = |other: &NamespaceRecord| {
+            if self.local(other.shard).is_some() {
+                return false;
+            }
             let mut view = NamespaceView::of(other);
             self.describe_elsewhere(&mut view);
-            self.local(other.shard).is_none()
-                && view.owner.is_none()
-                && view.error.is_some()
-                && !view.is_unknown()
+            view.owner.is_none() && view.error.is_some() && !view.is_unknown()
         };
         let failed = (record.name.is_default() && catalog.active().any(has_failed))
             .then(|| "another namespace cannot be opened; `windlass namespace list` says why".to_owned());
