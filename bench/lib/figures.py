@@ -38,11 +38,11 @@ class Figure:
     def mark(self) -> str:
         return f" {MARK}" if self.too_short or len(self.values) < ROUNDS else ""
 
-    def text(self, digits: int = 0, unit: str = "", bold: bool = False) -> str:
+    def text(self, digits: int = 0, bold: bool = False) -> str:
         if not self:
             return "failed" if self.failed else ABSENT
         median, low, high = (f"{value:,.{digits}f}" for value in (self.median, min(self.values), max(self.values)))
-        return f"{f'**{median}**' if bold else median}{unit} ({low} to {high}){self.mark}"
+        return f"{f'**{median}**' if bold else median} ({low} to {high}){self.mark}"
 
     def brief(self) -> str:
         """Formats the median without the range."""
