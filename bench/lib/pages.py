@@ -21,12 +21,7 @@ FOOTNOTE = f"{MARK} Unreliable: fewer than {ROUNDS} rounds, or a round shorter t
 
 
 def load(root: Path) -> dict[str, Rows]:
-    suites = {name: Rows(results.load(root / "docs" / "benchmarks" / f"{name}.jsonl")) for name in SUITES}
-    # `windlass bench` has another name than `loadgen` for the time to the confirmation.
-    for record in suites["redis"].where(peer="Windlass", test="lat").records:
-        if "details" in record:
-            record["put_p50_us"] = record["details"]["confirmation_p50_us"]
-    return suites
+    return {name: Rows(results.load(root / "docs" / "benchmarks" / f"{name}.jsonl")) for name in SUITES}
 
 
 def fill(path: Path, regions: Mapping[str, str]) -> str:

@@ -360,6 +360,7 @@ class Windlass(Peer):
         }
         if line["name"].startswith("latency"):
             record.update({key: latency[key] for key in ("p50_us", "p99_us", "p999_us", "max_us")})
+            record["put_p50_us"] = line["details"]["confirmation_p50_us"]
         return record
 
     def calls(self, seconds):

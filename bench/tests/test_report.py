@@ -80,7 +80,7 @@ class Report(unittest.TestCase):
     def test_latency_is_shown_with_the_time_to_the_confirmation(self) -> None:
         recorder = results.Recorder(self.root / "docs" / "benchmarks" / "redis.jsonl")
         with contextlib.redirect_stderr(io.StringIO()), recorder.turn(1, "Windlass", durable=True):
-            recorder.add("lat", {"secs": 5, "p50_us": 300, "details": {"confirmation_p50_us": 700}})
+            recorder.add("lat", {"secs": 5, "p50_us": 300, "put_p50_us": 700})
         self.report()
         self.assertRegex(self.readme.read_text(), "starts 300 .* follows at 700 ")
 
