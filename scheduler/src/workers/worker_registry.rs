@@ -13,6 +13,7 @@
 //! Queues would eventually expire the leases of a lost worker themselves, and the registry only speeds that
 //! up.
 
+use std::collections::btree_map::Entry;
 use std::collections::{BTreeMap, BTreeSet, HashMap, VecDeque};
 use std::net::SocketAddr;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -30,7 +31,7 @@ use super::labels;
 use super::outbound::Outbound;
 use crate::access::Access;
 use crate::clock::Clock;
-use crate::queue::{Op, QueueHandle};
+use crate::queue::{Op, QueueHandle, WorkerLink};
 use crate::task;
 
 /// How often the registry checks for lost workers.
@@ -48,6 +49,8 @@ const NAMES_MAX: usize = 10_000;
 const TEXT_BYTES_MAX: usize = 256;
 /// Maximum number of kinds that are stored for a worker's listing.
 const KINDS_MAX: usize = 256;
+/// The reason that is recorded for a job that a worker still holds when it leaves.
+const NOT_RELEASED: &str = "the worker disconnected without releasing the job";
 
 /// The dependencies and settings of [`WorkerRegistry`].
 #[derive(Clone)]
@@ -186,8 +189,27 @@ impl WorkerRegistry {
     /// Records the end of a session. If `orderly` is set, the worker is removed immediately. Otherwise it may
     /// reconnect and resume its leases.
     pub(crate) fn leave(&self, worker: WorkerId, session: u64, orderly: bool) {
-        let lost = orderly.then(|| "the worker disconnected without releasing the job".to_owned());
+        let lost = orderly.then(|| NOT_RELEASED.to_owned());
         self.workers().leave(&worker, session, lost);
+    }
+
+    /// Removes a worker that may still have a waiting fetch, and releases its jobs without counting an attempt.
+    pub(crate) fn release_and_remove(&self, link: &WorkerLink) {
+        let WorkerLink { worker, session, .. } = *link;
+        let mut workers = self.workers();
+        let Entry::Occupied(entry) = workers.by_id.entry(worker) else { return };
+        if entry.get().link.session != session {
+            return;
+        }
+        let record = entry.remove();
+        tracing::info!(%worker, worker_name = record.hello.name, "worker left");
+        record.link.broken.cancel();
+        for queue in record.queues().into_values() {
+            // Send both in one message. Between two messages, the fetch could lease a released job again,
+            // and that job would count as lost.
+            let release = Op::Resume { link: link.clone(), leases: Vec::new(), then: Box::new(|_| {}) };
+            queue.tell(vec![release, Op::Lost { worker, session, why: NOT_RELEASED.to_owned() }]);
+        }
     }
 
     /// Shows a worker as blocked for a while. Returns `None` if the caller has no such worker.

@@ -71,8 +71,7 @@ impl HttpWorkers {
 
     /// Unregisters a worker and requeues its jobs without counting an attempt.
     pub(super) fn unregister(&self, worker: &HttpWorker) {
-        worker.link.release_all(worker.inbox.link());
-        self.parts().hub.leave(worker.id, worker.link.session, true);
+        self.parts().hub.release_and_remove(worker.inbox.link());
     }
 
     pub(super) fn remove_worker(&self, worker: WorkerId) {
