@@ -193,7 +193,7 @@ impl WorkerRegistry {
         self.workers().leave(&worker, session, lost);
     }
 
-    /// Removes a worker that may still have a waiting fetch, and releases its jobs without counting an attempt.
+    /// Removes a worker whose fetch may still be waiting, and releases its jobs without counting an attempt.
     pub(crate) fn release_and_remove(&self, link: &WorkerLink) {
         let WorkerLink { worker, session, .. } = *link;
         let mut workers = self.workers();
