@@ -3,7 +3,7 @@ import { Windlass } from 'windlass-queue'
 import { work } from 'windlass-queue/worker'
 import handle, { attempts, concurrency, isolate, produce } from './shop-jobs.mjs'
 
-const jobs = new Windlass({ name: 'shop', defaults: 2027 })
+const jobs = new Windlass({ name: 'shop' })
 const task = jobs.define('handle', { queue: 'shop', maxAttempts: attempts, backoff: 'fixed:0s' })
 if (process.argv[2] === 'produce') await produce(job => task.enqueue({ job }, { idempotencyKey: job }))
 else await work(jobs, [task.handle(({ job }) => handle({ id: job }), { isolate })], { concurrency })

@@ -125,7 +125,7 @@ class Shop:
 
 
 class WindlassPython(Shop):
-    settings = "embedded store, defaults 2027"
+    settings = "embedded store"
 
     def start_broker(self) -> Service:
         self.env["WINDLASS_URL"] = f"http://127.0.0.1:{self.port}"

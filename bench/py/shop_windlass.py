@@ -5,7 +5,7 @@ import os
 from shop_jobs import ATTEMPTS, handle, produce
 from windlass_queue import Windlass
 
-jobs = Windlass(defaults=2027)
+jobs = Windlass()
 task = jobs.job(queue="shop", max_attempts=ATTEMPTS, backoff="fixed:0s", isolate=bool(os.environ["SHOP_ISOLATE"]))(handle)
 
 if __name__ == "__main__":

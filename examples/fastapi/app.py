@@ -10,7 +10,7 @@ from pydantic import BaseModel
 from windlass_queue import ResultGone, Windlass, WindlassError, current_job
 
 app = FastAPI()
-jobs = Windlass(defaults=2028)
+jobs = Windlass()
 
 
 class ReportRequest(BaseModel):

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from windlass_queue import Windlass
 from windlass_queue.testing import windlass_server
 
-jobs = Windlass(defaults=2028)
+jobs = Windlass()
 
 
 @dataclass

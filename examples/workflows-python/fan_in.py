@@ -6,7 +6,7 @@ from collections import Counter
 from windlass_queue import Windlass
 from windlass_queue.testing import windlass_server
 
-jobs = Windlass(defaults=2028)
+jobs = Windlass()
 
 
 @jobs.job

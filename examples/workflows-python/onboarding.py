@@ -10,7 +10,7 @@ def send(to: str, subject: str) -> None:
     sent.append(f"{to}: {subject}")
 
 
-first_release, second_release = Windlass(defaults=2028), Windlass(defaults=2028)
+first_release, second_release = Windlass(), Windlass()
 
 
 @first_release.job

@@ -5,7 +5,7 @@ from dataclasses import dataclass
 from windlass_queue import TIMED_OUT, StepFailed, Windlass, current_job
 from windlass_queue.testing import windlass_server
 
-jobs = Windlass(defaults=2028)
+jobs = Windlass()
 
 # These sets stand for two services, which take the order as idempotency key.
 charged: set[int] = set()

@@ -6,7 +6,7 @@ from django.utils import timezone
 from windlass_queue import Windlass
 from windlass_queue.django import job
 
-jobs = Windlass(name="accounts", defaults=2028)
+jobs = Windlass(name="accounts")
 
 
 @task(queue_name="mail", max_attempts=5)

@@ -23,7 +23,6 @@ TASKS = {
     "default": {
         "BACKEND": "windlass_queue.django.Backend",
         "QUEUES": ["default", "mail"],
-        "OPTIONS": {"defaults": 2028, "redeliver": True},
     },
 }
 

@@ -1,7 +1,7 @@
 import { Windlass } from "windlass-queue";
 import { z } from "zod";
 
-export const jobs = new Windlass({ defaults: 2028 });
+export const jobs = new Windlass();
 
 export const sendReceipt = jobs.define("send_receipt", {
   payload: z.object({ order: z.int(), to: z.email() }),

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Windlass } from "windlass-queue";
 import { startServer } from "windlass-queue/testing";
 
-const jobs = new Windlass({ defaults: 2028 });
+const jobs = new Windlass();
 const resize = jobs.define<{ photo: string; width: number }, { file: string }>("resize");
 const upload = jobs.define<{ file: string }, string>("upload");
 const notify = jobs.define<string, string>("notify");

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Windlass } from "windlass-queue";
 import { startServer } from "windlass-queue/testing";
 
-const jobs = new Windlass({ defaults: 2028 });
+const jobs = new Windlass();
 const countWords = jobs.define<string, number>("count_words");
 const lookUpRate = jobs.define<{ language: string }, number>("look_up_rate");
 const quote = jobs.define<{ customer: string; words: number[]; centsPerWord: number }, string>("quote");

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { Windlass } from "windlass-queue";
 import { startServer } from "windlass-queue/testing";
 
-const jobs = new Windlass({ defaults: 2028 });
+const jobs = new Windlass();
 const onboard = jobs.define<{ user: string }, string>("onboard");
 
 const mails: string[] = [];

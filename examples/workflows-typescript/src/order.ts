@@ -22,7 +22,7 @@ interface Order {
   address: string;
 }
 
-const jobs = new Windlass({ defaults: 2028 });
+const jobs = new Windlass();
 const fulfil = jobs.define<Order, "shipped" | "refunded">("fulfil");
 
 const handler = fulfil.handle(async ({ order, address }, job) => {
