@@ -38,3 +38,38 @@ def test_each_failed_attempt_has_one_event_with_its_own_scope(server, start_work
     assert sorted(sent, key=str) == sorted(expected, key=str)
     assert len(traces) == len(sent)
     assert "ValueError: broken" in worker.log(), "dictConfig must not silence the log"
+
+
+PRIVATE = """
+import json, logging, os, sentry_sdk
+from sentry_sdk.integrations.logging import LoggingIntegration
+from windlass_queue import Windlass
+
+def keep(event, _hint):
+    with open("trace", "a") as file:
+        file.write(json.dumps(event, default=str) + "\\n")
+
+options = json.loads(os.environ["OPTIONS"]) | {"integrations": [LoggingIntegration(event_level=logging.ERROR)]}
+sentry_sdk.init("http://key@127.0.0.1:1/1", before_send=keep, attach_stacktrace=True, **options)
+jobs = Windlass()
+
+@jobs.job
+def reset(link: str) -> None:
+    sentry_sdk.capture_message("sending")
+    try:
+        raise OSError("no route")
+    except OSError as error:
+        logging.exception("cannot send")
+        raise ValueError("broken") from error
+"""
+
+
+@pytest.mark.parametrize("options", [{}, {"data_collection": {"stack_frame_variables": {"mode": "denylist"}}}])
+def test_events_have_the_arguments_of_a_job_only_on_request(server, start_worker, tmp_path, trace, options):
+    (tmp_path / "app.py").write_text(PRIVATE)
+    worker = start_worker(server, "app:jobs", cwd=tmp_path, OPTIONS=json.dumps(options))
+    job = server.request("POST", "/jobs", {"kind": "reset", "payload": {"link": "/reset/4711"}, "max_attempts": 1})
+    until(lambda: server.request("GET", f"/jobs/{job['id']}")["state"] == "dead")
+    worker.process.terminate()
+    assert worker.wait() == 0
+    assert ["/reset/4711" in event for event in trace.read_text().splitlines()] == [bool(options)] * 3

@@ -151,18 +151,15 @@ def test_settings_that_cannot_be_read_are_stored(app, proxy, server, status):
     assert server.request("GET", "/queues/mail/retention")["dead_ms"] == 1_000
 
 
-@pytest.mark.parametrize("status", [None, 404, 405])
-def test_only_apply_removes_a_topic(app, proxy, server, caplog, status):
+def test_only_apply_removes_a_topic(app, server, caplog):
     def topics():
         return [topic for topic in ("paid", "refunded") if app.publish(topic).queues]
 
     server.request("PUT", "/subscriptions/billing", {"topics": ["refunded"]})
     app.subscribe("paid", queue="billing")(lambda message: None)
-    if status is not None:
-        proxy.fail_once("/subscriptions/billing/topics", (status, {"code": "other", "detail": ""}))
     start(app)
-    assert topics() == (["paid"] if status else ["paid", "refunded"])
-    assert ("apply() removes them" in caplog.text) == (status is None)
+    assert topics() == ["paid", "refunded"]
+    assert "apply() removes them" in caplog.text
     app.apply()
     assert topics() == ["paid"]
 

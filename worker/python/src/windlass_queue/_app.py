@@ -241,7 +241,7 @@ class Windlass(CeleryHints):
             raise ValueError("timeout must be longer than zero")
         self._spread = None if spread is None else namespace_names(spread)
         self._origin = Origin(functools.partial(_namespaces, self._settings, self._spread))
-        self.declarations = Declarations(name, self._origin, defaults)
+        self.declarations = Declarations(name, self._origin)
         self._backend: Server | Spread | None = None
         instances.add(self)
 
@@ -640,7 +640,7 @@ class Windlass(CeleryHints):
         weight: int | None = None,
         in_order: bool | None = None,
         dead_blocks: bool | None = None,
-        inherit: bool | None = None,
+        inherit: bool = True,
     ) -> None:
         """Declares limits across all workers for a queue, one of its kinds, or each group that matches `group`.
 
@@ -656,7 +656,7 @@ class Windlass(CeleryHints):
         - `in_order`: runs the jobs of a group one at a time, in order of arrival.
         - `dead_blocks`: with `in_order`, a dead job holds back the rest of its group.
         - `inherit`: copies the values that are not given from the next wider pattern, such as `"*"`, when the limit is
-          stored. Otherwise they are off for this group. It is on by default with `defaults`.
+          stored. With `False`, they are off for this group.
 
         The limits are stored when a worker starts, or by `apply`. A call without any limit removes the stored ones.
         Only `apply` ends the pause of a kind or group whose stored `at_once` is 0, or turns off a stored `in_order` or

@@ -109,8 +109,6 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
     memory = None if given.max_memory is None else size_bytes(given.max_memory, "--max-memory")
     if memory is not None and memory < 1024 * 1024:
         raise ValueError(f"--max-memory is only {memory} bytes; write it with a unit, such as 512MiB")
-    if memory is not None and sys.platform == "win32":
-        raise ValueError("--max-memory is not supported on Windows; use --max-jobs")
     serving = given.queues, given.strict, given.concurrency, given.label or (), given.name
     return dataclasses.replace(
         WorkerOptions.parse(

@@ -24,7 +24,6 @@ def keep(event, _hint):
 
 
 if "SENTRY_EVENTS" in os.environ:
-    vars(sentry_sdk).pop("set_tags", None)  # As in sentry-sdk 2.0.
     integrations = [LoggingIntegration(event_level=logging.ERROR)]
     sentry_sdk.init(
         "http://key@127.0.0.1:1/1", before_send=keep, integrations=integrations, auto_session_tracking=False

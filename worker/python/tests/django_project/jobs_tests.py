@@ -546,9 +546,8 @@ def test_jobs_of_one_thread_share_their_caches():
 
 
 @pytest.mark.django_db(databases=["default", "other"])
-@pytest.mark.parametrize(("defaults", "expected"), [(2027, ["kept"]), (None, ["kept", "rolled back"])])
-def test_fake_follows_savepoints_with_the_new_defaults(windlass_fake, defaults, expected):
-    app, runs = Windlass(defaults=defaults), []
+def test_fake_follows_savepoints(windlass_fake):
+    app, runs = Windlass(), []
     note = app.job(kind="note")(lambda text: runs.append(text))
     with transaction.atomic():
         note.enqueue("kept")
@@ -556,7 +555,7 @@ def test_fake_follows_savepoints_with_the_new_defaults(windlass_fake, defaults, 
             note.enqueue("rolled back")
             raise ZeroDivisionError
     windlass_fake.run_all(app)
-    assert runs == [it["text"] for it in windlass_fake.enqueued(note)] == expected
+    assert runs == [it["text"] for it in windlass_fake.enqueued(note)] == ["kept"]
 
 
 def test_step_inside_atomic_gets_one_warning_in_production(windlass_fake, monkeypatch, caplog):

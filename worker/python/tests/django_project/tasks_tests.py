@@ -409,7 +409,7 @@ def test_errors_name_run_after(windlass_fake, days):
 
 @pytest.mark.parametrize(
     ("options", "expected"),
-    [({"redeliver": True}, True), ({"defaults": 2027}, False), ({"defaults": 2027, "max_attempts": 2}, True)],
+    [({"redeliver": True}, True), ({"defaults": 2028}, False), ({"max_attempts": 2}, True)],
 )
 def test_options_select_redelivery(set_options, server, options, expected):
     set_options(**options)

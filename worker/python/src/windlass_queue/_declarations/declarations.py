@@ -64,11 +64,11 @@ class Declaration(NamedTuple):
 class Declarations:
     """The settings that an application declares. Each is stored with one request, which is safe to repeat."""
 
-    def __init__(self, name: str | None, origin: Origin, defaults: int | None) -> None:
+    def __init__(self, name: str | None, origin: Origin) -> None:
         if name is not None and not (isinstance(name, str) and name.strip() and name.isprintable()):
             raise ValueError(f"the name of an application must be a line of text such as 'shop', not {name!r}")
         self.name = name and name.strip()
-        self._origin, self.defaults = origin, defaults
+        self._origin = origin
         #: They are compared with `_origin` only when they are stored, because the environment may be loaded late.
         self._scheduled_jobs: list[OutgoingJob[Any]] = []
         #: The key describes the declaration in messages.
@@ -120,7 +120,7 @@ class Declarations:
         rate: str | None,
         burst: int | None,
         limits: dict[str, Any],
-        inherit: bool | None,
+        inherit: bool,
     ) -> None:
         if kind is not None and group is not None:
             raise ValueError("a limit applies to a kind or to a group, not both")
@@ -133,7 +133,7 @@ class Declarations:
             body["rate"] = start_rate(rate) | without_none({"burst": burst})
         path = f"/queues/{segment(queue)}"
         if group is not None:
-            if group != "*" and (limits or rate) and (self.defaults if inherit is None else inherit):
+            if group != "*" and (limits or rate) and inherit:
                 body |= limits | {"inherit": True}
             self._add(f"the limit of the group {group} in {queue}", f"{path}/groups", {"groups": group, **body})
         elif kind is not None:

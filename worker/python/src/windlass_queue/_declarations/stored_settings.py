@@ -4,7 +4,6 @@ import math
 from collections.abc import Callable, Mapping
 from typing import Any
 
-from .._classification import unknown_member
 from .._core import stored_name, without_none
 from .._errors import WindlassError, is_outage, is_transient
 from .._transport import Connection
@@ -34,14 +33,15 @@ class StoredSettings:
                 self._warn(f"{description} turns off the in_order of a wider pattern; to keep it, pass inherit=True")
         self._server.request("PUT", path, body)
 
-    def declare(self, description: str, path: str, body: dict[str, Any], *, yields_to_operator: bool) -> None:
+    def declare(self, description: str, path: str, body: dict[str, Any]) -> None:
         """Stores the part of a queue's declaration that is safe for a starting worker."""
         queue, _, resource = path.rpartition("/")
         if resource == "retention" and not (body := self._without_lowered(description, queue, body)):
             return
-        if yields_to_operator and resource not in ("groups", "kinds") and self._patch(description, path, body):
+        if resource not in ("groups", "kinds"):
+            self._patch(description, path, body)
             return
-        body, stored, current = (body, {}, {}) if resource == "retention" else self._compare(path, body)
+        body, stored, current = self._compare(path, body)
         old, new = _members(stored), _members(body)
         if current.get("max_length") == 0 != body["max_length"]:
             self._skip(description, "it would let a draining queue accept jobs (max_length is 0)")
@@ -55,23 +55,17 @@ class StoredSettings:
                 change = f"it was {_describe(old)} and is now {_describe(new)}"
                 self._warn(f"a starting worker has removed {' and '.join(removed)} from {description}: {change}")
 
-    def _patch(self, description: str, path: str, body: dict[str, Any]) -> bool:
-        """Lets the server keep an operator's values. Returns `False` if it is too old for that."""
+    def _patch(self, description: str, path: str, body: dict[str, Any]) -> None:
+        """Lets the server keep an operator's values."""
         queue, _, resource = path.rpartition("/")
         unlimited = dict.fromkeys(["at_once", "rate"] if resource == "limits" else [])
         change: dict[str, Any] = {resource: body} if resource == "retention" else unlimited | body
-        try:
-            view = self._server.request(
-                "PATCH", f"{queue}/settings", change | {"as_declaration": True}, may_repeat=is_outage
-            )
-        except WindlassError as error:
-            if error.reason == "unknown_route" or unknown_member(str(error)):
-                return False
-            raise
+        view = self._server.request(
+            "PATCH", f"{queue}/settings", change | {"as_declaration": True}, may_repeat=is_outage
+        )
         for source in view["sources"]:
             if "overridden" in source and source["name"].partition(".")[0] in change:
                 self._skip(f"{source['name']} in {description}", f"an operator has set it to {source['value']}")
-        return True
 
     def _compare(self, path: str, body: dict[str, Any]) -> tuple[dict[str, Any], Any, Any]:
         """Returns the body with inherited values, the stored limit of the same name, and the limit that applies now."""

@@ -8,7 +8,7 @@ import sys
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from .._core import MARK, RunningJob, log
+from .._core import MARK, RunningJob, log, warn_once
 from .._errors import Dead, Retry
 from .outcome import Outcome
 
@@ -21,20 +21,39 @@ class AttemptFailed(Exception):
 
 
 def _sdk() -> Any:
-    """Returns `sentry_sdk` if it is initialised and has isolation scopes, which came with version 2.0."""
+    """Returns `sentry_sdk` if the application has initialised it."""
     sdk = sys.modules.get("sentry_sdk")
-    if sdk is None or not hasattr(sdk, "isolation_scope") or not sdk.is_initialized():
+    if sdk is None:
+        return None
+    if not hasattr(sdk, "get_current_scope"):
+        warn_once("sentry-sdk", "failed attempts are not reported with this version of %s; install 2.12 or later")
+        return None
+    if not sdk.is_initialized():
         return None
     # This processor must run before Sentry's removal of duplicates, which would otherwise see the exception
     # in the log record, and drop the event of `capture`.
-    if _drop_logged_failure not in (processors := sdk.scope.global_event_processors):
-        processors.insert(0, _drop_logged_failure)
+    if _process_event not in (processors := sdk.scope.global_event_processors):
+        processors.insert(0, _process_event)
     return sdk
 
 
-def _drop_logged_failure(event: Any, hint: Any) -> Any:
-    """Drops the event for the log record of a failed attempt, because `capture` sends its own."""
-    return None if hasattr((hint or {}).get("log_record"), "windlass_attempt") else event
+def _process_event(event: Any, hint: Any) -> Any:
+    """Keeps the arguments of jobs out of all events of handlers and of the worker."""
+    if hasattr((hint or {}).get("log_record"), "windlass_attempt"):
+        return None  # `capture` sends its own event for a failed attempt.
+    if ("windlass.kind" in event.get("tags", ()) or event.get("logger") == log.name) and not _allows_variables():
+        for part in "exception", "threads":
+            for value in event.get(part, {}).get("values", ()):
+                for frame in (value.get("stacktrace") or {}).get("frames", ()):
+                    frame.pop("vars", None)
+    return event
+
+
+def _allows_variables() -> bool:
+    """Version 3 of the SDK has no `send_default_pii`. There, only a filter for the variables shows a choice."""
+    options = sys.modules["sentry_sdk"].get_client().options
+    variables = (options.get("data_collection") or {}).get("stack_frame_variables")
+    return bool(options.get("send_default_pii")) or isinstance(variables, dict)
 
 
 def scope_of(jobs: Sequence[RunningJob]) -> contextlib.AbstractContextManager[None]:
@@ -50,20 +69,13 @@ def _scope_of(sdk: Any, jobs: Sequence[RunningJob]) -> Iterator[None]:
         scope.set_new_propagation_context()
         _label(sdk, jobs[0])
         for job in jobs:
-            job.sentry_scopes = scope, _current_scope(sdk)
+            job.sentry_scopes = scope, sdk.get_current_scope()
         yield
 
 
-def _current_scope(sdk: Any) -> Any:
-    """Returns Sentry's current scope. Early versions of sentry-sdk 2 offer that only through `Scope`."""
-    return (sdk if hasattr(sdk, "get_current_scope") else sdk.Scope).get_current_scope()
-
-
 def _label(sdk: Any, job: RunningJob) -> None:
-    # The first versions of sentry-sdk 2 lack `set_tags`.
-    sdk.set_tag("windlass.kind", job.kind)
-    sdk.set_tag("windlass.queue", job.queue)
-    _current_scope(sdk).set_transaction_name(job.kind, "task")
+    sdk.set_tags({"windlass.kind": job.kind, "windlass.queue": job.queue})
+    sdk.get_current_scope().set_transaction_name(job.kind, "task")
 
 
 def capture(job: RunningJob, outcome: Outcome) -> None:

@@ -196,7 +196,7 @@ class Pool:
                         return False
             if handler.kinds not in kinds:
                 raise ProcessEnded("the application's files no longer declare it; restart the worker")
-            if problem := describe_excess(resident_bytes(process.pid), self._options.max_memory_bytes):
+            if problem := describe_excess(process.pid, self._options.max_memory_bytes):
                 raise ProcessEnded(problem)
             process.kinds = kinds
         except ProcessEnded:

@@ -20,7 +20,7 @@ class Declarer:
         self, server: WorkerConnection, declared: Sequence[Declarations], is_first: bool, at_start: bool
     ) -> None:
         self._server, self._declared, self._is_first = server, declared, is_first
-        self._all = [(owner, *it) for owner in declared for it in owner.listed(is_first)]
+        self._all = [it for owner in declared for it in owner.listed(is_first)]
         self.pending = list(self._all) if at_start else []
         self._warnings: set[str] = set()
         self._has_started, self._next_try = False, 0.0
@@ -52,11 +52,13 @@ class Declarer:
             owner.warn_about_foreign_schedules(self._server)
         stored, denied = StoredSettings(self._server, self._warn_once), []
         for entry in list(self.pending):
-            owner, description, (path, body) = entry
+            description, (path, body) = entry
             try:
                 if path.startswith("/queues/"):
-                    stored.declare(description, path, body, yields_to_operator=owner.defaults is not None)
-                elif not (path.startswith("/subscriptions/") and self._add_topics(description, path, body)):
+                    stored.declare(description, path, body)
+                elif path.startswith("/subscriptions/"):
+                    self._add_topics(description, path, body)
+                else:
                     self._server.request("PUT", path, body, may_repeat=is_outage)
             except WindlassError as error:
                 if error.retry == "after_room":
@@ -80,21 +82,11 @@ class Declarer:
             advice = "run `windlass-worker --apply` with an operator's token when you deploy"
             log.warning("the access token may not store %s; %s", ", ".join(denied), advice)
 
-    def _add_topics(self, description: str, path: str, body: dict[str, Any]) -> bool:
-        """Adds topics to a subscription, and returns `False` if the server is too old for that.
-
-        It removes no topic, because a newer release of the application may have added it.
-        """
-        try:
-            count = self._server.request("POST", f"{path}/topics", body, may_repeat=is_outage)["count"]
-        except WindlassError as error:
-            if error.status not in (404, 405) or error.code == "unknown_namespace":
-                raise
-            return False
-        if count:
+    def _add_topics(self, description: str, path: str, body: dict[str, Any]) -> None:
+        """Removes no topic, because a newer release of the application may have added it."""
+        if count := self._server.request("POST", f"{path}/topics", body, may_repeat=is_outage)["count"]:
             advice = "`windlass-worker --apply` or apply() removes them"
             self._warn_once(f"{description} keeps topics that this worker does not declare ({count}); {advice}")
-        return True
 
     def _warn_once(self, text: str, detail: str = "") -> None:
         if text not in self._warnings:

@@ -32,7 +32,7 @@ from .declarer import Declarer
 from .fetcher import Fetcher
 from .green_threads import warn_about_green_threads
 from .leases import TICK, Leases
-from .memory import describe_excess, resident_bytes
+from .memory import describe_excess
 from .options import STOP_GRACE, WorkerOptions, stop_seconds
 from .probes import Health, serve_probes
 from .reporter import Reporter
@@ -108,17 +108,14 @@ class Worker:
             raise ValueError(f"{isolated[0]} has isolate=True, which jobs.worker() cannot provide; use windlass-worker")
         if isolated and sys.platform == "win32":
             raise ValueError("isolated jobs are not supported on Windows")
-        if isolated and self._options.max_memory_bytes is not None and sys.platform != "linux":
-            raise ValueError("--max-memory can be combined with isolated jobs only on Linux; use --max-jobs")
 
     def _check_memory(self) -> None:
         """Refuses to start if a process for isolated jobs would exceed the memory limit before its first job.
 
         Such a process has the same imports and lifespan as this one, and so the same size.
         """
-        limit = self._options.max_memory_bytes
         is_isolated = self._options.isolate or all(handler.isolate for handler in self._app_of)
-        if is_isolated and limit is not None and (problem := describe_excess(resident_bytes(), limit)):
+        if is_isolated and (problem := describe_excess(None, self._options.max_memory_bytes)):
             raise WindlassError(f"isolated jobs cannot run: {problem}", "invalid")
 
     async def __aenter__(self) -> Self:

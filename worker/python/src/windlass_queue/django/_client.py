@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from functools import cache
-from typing import Any
 
 from django.utils.module_loading import import_string
 
@@ -16,7 +15,7 @@ def windlass_of(entry: Entry) -> Windlass:
     """Returns the object whose connection, hooks and lifespan the tasks use."""
     path = entry.options().get("windlass")
     if path is None:
-        return _default_windlass(entry.options().get("defaults"))
+        return _default_windlass()
     advice = "windlass must be the dotted path of a Windlass object, such as 'mysite.jobs.jobs'"
     try:
         found = import_string(path) if isinstance(path, str) else None
@@ -28,6 +27,6 @@ def windlass_of(entry: Entry) -> Windlass:
 
 
 @cache
-def _default_windlass(defaults: Any) -> Windlass:
+def _default_windlass() -> Windlass:
     # Django creates a backend for each thread, and all of them share this connection pool.
-    return Windlass(defaults=defaults)
+    return Windlass()

@@ -71,7 +71,6 @@ def outgoing(task: AnyTask, entry: Entry, args: list[Any], kwargs: dict[str, Any
         run_at=run_at,
         _run_at_name="run_after",
         headers=headers,
-        _defaults=entry.options().get("defaults"),
         **entry.job_options() | own_options(task),
     )
 

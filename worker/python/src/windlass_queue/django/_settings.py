@@ -12,7 +12,7 @@ from django.core.exceptions import ImproperlyConfigured
 from django.db import connections
 from django.utils.module_loading import import_string
 
-from .._core import DEFAULT_QUEUE, DEFAULTS, OutgoingJob, wrong_defaults
+from .._core import DEFAULT_QUEUE, OutgoingJob
 
 BACKEND = "windlass_queue.django.Backend"
 HAS_TASKS = django.VERSION >= (6, 0)
@@ -45,12 +45,10 @@ class Entry:
         options = self.params.get("OPTIONS", {})
         if not isinstance(options, Mapping):
             raise self.invalid("OPTIONS", f"expected a dict, not {options!r}")
-        known = ["defaults", "outbox", "always_outbox", "windlass", *JOB_OPTIONS]
-        for name in options.keys() - known:
+        known = ["outbox", "always_outbox", "windlass", *JOB_OPTIONS]
+        for name in options.keys() - known - {"defaults"}:  # Projects may pass `defaults`, which has no effect.
             advice = "the server is named in WINDLASS_URL, or by the object in the option 'windlass'"
             raise self.invalid("OPTIONS", f"{name!r} is not one of {', '.join(known)}; {advice}")
-        if options.get("defaults") not in (None, *DEFAULTS):
-            raise self.invalid("OPTIONS", wrong_defaults(options["defaults"]))
         return options
 
     def queues(self) -> list[str]:
