@@ -8,14 +8,13 @@ import { project } from "./support/project.js";
 import { launch, server, startWorker, until } from "./support/server.js";
 
 describe("a cancellation", { concurrency: true }, () => {
-  for (const [defaults, inStep, first] of [
-    [2028, false, "cancelled"],
-    [2028, true, "worked"],
-    [2027, false, "worked"],
+  for (const [inStep, first] of [
+    [false, "cancelled"],
+    [true, "worked"],
   ]) {
-    it(`leaves a handler with onCancel ${first}, with the defaults ${defaults} and inStep: ${inStep}`, async (t) => {
+    it(`leaves a handler with onCancel ${first}, with inStep: ${inStep}`, async (t) => {
       const site = await server(t);
-      const jobs = site.client({ defaults });
+      const jobs = site.client();
       const [main, events] = [jobs.define("main"), []];
       const handler = main.handle(async (_, job) => {
         await job.onCancel(() => events.push("compensated"));
@@ -51,7 +50,7 @@ describe("a cancellation", { concurrency: true }, () => {
     const app = `
       import { Windlass } from "windlass-queue";
       import { work } from "windlass-queue/worker";
-      const jobs = new Windlass({ defaults: 2028 });
+      const jobs = new Windlass();
       const main = jobs.define("main");
       await work(jobs, [main.handle(async (_, job) => {
         await job.onCancel(() => console.log("compensated"));
@@ -64,30 +63,25 @@ describe("a cancellation", { concurrency: true }, () => {
     await until(() => worker.lines.includes("compensated"));
   });
 
-  for (const [defaults, expected] of [
-    [2027, ["interrupted", "returned"]],
-    [2028, ["the job was cancelled", "the job timed out after 100 ms"]],
-  ]) {
-    it(`and a timeout reach the hook around as ${expected[0]} with the defaults ${defaults}`, async (t) => {
-      const [site, seen] = [await server(t), []];
-      const around = (_, next) =>
-        next().then(
-          () => seen.push("returned"),
-          ({ message }) => seen.push(message),
-        );
-      const jobs = site.client({ defaults, around });
-      const main = jobs.define("main", { maxAttempts: 1 });
-      const handler = main.handle(async (cancels, job) => {
-        await Promise.all([once(job.signal, "abort"), cancels && main.byId(job.id).cancel()]);
-        if (cancels) throw new Error("interrupted");
-      });
-      await jobs.enqueueMany([main.job(true), main.job(false, { timeout: 100 })]);
-      startWorker(t, jobs, [handler], { concurrency: 1 });
-      await until(() => seen.length === 2);
-      assert.deepEqual(seen, expected);
-      await until(() => site.logged.some((line) => /attempt 1 of 1 and is dead: the job timed out/.test(line)));
+  it("and a timeout reach the hook around as their reasons", async (t) => {
+    const [site, seen] = [await server(t), []];
+    const around = (_, next) =>
+      next().then(
+        () => seen.push("returned"),
+        ({ message }) => seen.push(message),
+      );
+    const jobs = site.client({ around });
+    const main = jobs.define("main", { maxAttempts: 1 });
+    const handler = main.handle(async (cancels, job) => {
+      await Promise.all([once(job.signal, "abort"), cancels && main.byId(job.id).cancel()]);
+      if (cancels) throw new Error("interrupted");
     });
-  }
+    await jobs.enqueueMany([main.job(true), main.job(false, { timeout: 100 })]);
+    startWorker(t, jobs, [handler], { concurrency: 1 });
+    await until(() => seen.length === 2);
+    assert.deepEqual(seen, ["the job was cancelled", "the job timed out after 100 ms"]);
+    await until(() => site.logged.some((line) => /attempt 1 of 1 and is dead: the job timed out/.test(line)));
+  });
 });
 
 it("the crash of an isolated job after a new step is logged with its restored attempts", async (t) => {

@@ -31,10 +31,10 @@ class Script {
   queue = randomUUID();
   warnings = [];
 
-  constructor(defaults, url) {
+  constructor(url) {
     const warn = (line) => this.warnings.push(line);
     const logger = { info() {}, warn, error: warn };
-    this.jobs = new Windlass({ url, logger, giveUpAfter: TIMEOUT_MS, ...(defaults && { defaults }) });
+    this.jobs = new Windlass({ url, logger, giveUpAfter: TIMEOUT_MS });
     this.program = new Program(this.jobs, this.queue);
   }
 
@@ -107,19 +107,19 @@ class FakeScript extends Script {
 
 /** The queue is paused between two runs, so that no incident races with the worker. */
 class ServerScript extends Script {
-  constructor(t, site, defaults, front) {
-    super(defaults, (front ?? site).url);
+  constructor(t, site, front) {
+    super((front ?? site).url);
     Object.assign(this, { t, site, front });
   }
 
-  static async behindProxy(t, site, defaults) {
+  static async behindProxy(t, site) {
     const refusals = [];
     const front = await proxy(
       t,
       site,
       ({ path }, forward) => (path.startsWith("/jobs/") && refusals.pop()) || forward(),
     );
-    return new ServerScript(t, site, defaults, { ...front, refusals });
+    return new ServerScript(t, site, { ...front, refusals });
   }
 
   advance(duration) {
@@ -188,8 +188,7 @@ it("a worker", async (t) => {
   const shared = new ServerScript(t, site);
   for (const scenario of SCENARIOS) {
     await t.test(scenario.name, async (t) => {
-      const { uses, defaults } = scenario;
-      const script = uses("hold") || defaults ? await ServerScript.behindProxy(t, site, defaults) : shared;
+      const script = scenario.uses("hold") ? await ServerScript.behindProxy(t, site) : shared;
       await script.verify(scenario, "typescript").finally(() => script.jobs.purge(script.queue, { all: true }));
     });
   }
@@ -197,7 +196,7 @@ it("a worker", async (t) => {
 
 for (const scenario of SCENARIOS.filter(({ uses }) => !uses("hold"))) {
   it(`the fake: ${scenario.name}`, () => {
-    const script = new FakeScript(scenario.defaults);
+    const script = new FakeScript();
     return script.verify(scenario, "typescript fake").finally(script.fake.restore);
   });
 }

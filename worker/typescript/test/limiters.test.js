@@ -115,9 +115,7 @@ for (const [helper, start] of Object.entries(HELPERS)) {
             0,
           ),
         );
-      const handler = main.handle((_, job) => job.onCancel(() => undo(job)).then(() => job.waitFor("never")), {
-        unwind: true,
-      });
+      const handler = main.handle((_, job) => job.onCancel(() => undo(job)).then(() => job.waitFor("never")));
       await runAll([handler]);
       await handle.cancel();
       await runAll([handler]);

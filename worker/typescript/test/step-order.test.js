@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Windlass } from "windlass-queue";
+import { Snooze, Windlass } from "windlass-queue";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
 import { gate, problem, proxy, range, seeded, server, startWorker, until } from "./support/server.js";
 
@@ -21,17 +21,25 @@ function raceOfSteps(winners) {
 }
 
 describe("the stored order", () => {
-  for (const [before, after, second] of [
-    [2028, 2027, "fast"],
-    [2027, 2028, "slow"],
+  for (const [hasOrder, second] of [
+    [true, "fast"],
+    [false, "slow"],
   ]) {
-    it(`of a job stays when defaults change from ${before} to ${after}`, async (t) => {
-      const [{ runAll }, winners] = [await HELPERS.server(t), []];
-      const [old, main] = [before, after].map((defaults) => new Windlass({ logger: quiet, defaults }).define("main"));
-      const handle = await old.enqueue();
-      await runAll([old.handle(raceOfSteps(winners))]);
+    it(`is ${hasOrder ? "kept by a job that has" : "not forced on a job that has not"} begun with it`, async (t) => {
+      const [site, winners] = [await server(t), []];
+      const main = site.client().define("main");
+      const run = raceOfSteps(winners);
+      const handle = await main.enqueue();
+      const handler = main.handle(async (_, job) => {
+        if (hasOrder || "windlass-steps" in job.headers) return run(_, job);
+        // A save without a time stores no order.
+        await site.api("PUT", `/jobs/${job.id}/steps/first`, { lease: job.lease, value: 1 });
+        throw new Snooze(1);
+      });
+      startWorker(t, site.client(), [handler]);
+      await until(async () => winners.length > 0 && (await site.job(handle)).state === "scheduled");
       await handle.signal("go");
-      await runAll([main.handle(raceOfSteps(winners))]);
+      await handle.result(RESULT);
       assert.deepEqual(winners, ["fast", second]);
     });
   }
@@ -39,7 +47,7 @@ describe("the stored order", () => {
   it("costs consecutive steps and a lone wait no further request", async (t) => {
     const site = await server(t);
     const front = await proxy(t, site);
-    const jobs = site.client({ url: front.url, defaults: 2028 });
+    const jobs = site.client({ url: front.url });
     const main = jobs.define("main");
     const handler = main.handle(async (_, job) => {
       for (const name of ["a", "b"]) await job.step(name, () => sleep(20));
@@ -52,25 +60,8 @@ describe("the stored order", () => {
     assert.deepEqual(own, ["steps/a", "steps/b", "waits"]);
   });
 
-  it("is given up with an older server", async (t) => {
-    const site = await server(t);
-    const refusal = { status: 400, body: JSON.stringify({ code: "invalid", detail: "unknown field" }) };
-    const front = await proxy(t, site, ({ path, body }, forward) => {
-      if (path.endsWith("/wake")) return problem(404, "unknown_route");
-      return body.includes("not_before_ms") ? refusal : forward();
-    });
-    const [jobs, winners] = [site.client({ url: front.url, defaults: 2028 }), []];
-    const main = jobs.define("main");
-    startWorker(t, jobs, [main.handle(raceOfSteps(winners))]);
-    const handle = await main.enqueue();
-    await site.state(handle, "scheduled");
-    await handle.signal("go");
-    await handle.result(RESULT);
-    assert.deepEqual(winners, ["fast", "slow"]);
-  });
-
   for (const [helper, start] of Object.entries(HELPERS)) {
-    const main = new Windlass({ logger: quiet, defaults: 2028 }).define("main", { maxAttempts: 1 });
+    const main = new Windlass({ logger: quiet }).define("main", { maxAttempts: 1 });
 
     it(`lets a signal stop consecutive steps in the ${helper}`, async (t) => {
       const { runAll } = await start(t);
@@ -119,7 +110,7 @@ describe("the stored order", () => {
 
   it("lets a step that finishes during a stop lose against an earlier signal", async (t) => {
     const site = await server(t);
-    const [jobs, begun, left, winners] = [site.client({ defaults: 2028 }), gate(), gate(), []];
+    const [jobs, begun, left, winners] = [site.client(), gate(), gate(), []];
     const main = jobs.define("main");
     const handler = main.handle(async (_, job) => {
       const slow = job.step(
@@ -138,7 +129,7 @@ describe("the stored order", () => {
 
   it("keeps the messages of a series that arrive while the steps of a turn run", async (t) => {
     const site = await server(t);
-    const jobs = site.client({ defaults: 2028 });
+    const jobs = site.client();
     const main = jobs.define("main", { maxAttempts: 1 });
     const handler = main.handle((_, job) => {
       const turn = async (messages) => {
@@ -179,7 +170,7 @@ describe("generated handlers", () => {
   }
 
   /** Returns the jobs in which a run has contradicted an earlier one, and the number of lost leases. */
-  async function contradictions(t, defaults) {
+  async function contradictions(t) {
     const [site, faults] = [await server(t), seeded(7)];
     let kills = 0;
     // To the job, this is a crash of its worker before or after the server has stored the request.
@@ -191,7 +182,7 @@ describe("generated handlers", () => {
       await site.api("POST", `/jobs/${id}/snooze`, { lease: JSON.parse(body).lease, delay_ms: 1 }).catch(() => {});
       return problem(409, "stale_lease");
     });
-    const jobs = site.client({ url: front.url, defaults });
+    const jobs = site.client({ url: front.url });
     const main = jobs.define("main", { retention: "1h" });
     const programs = range(20).map((seed) => generate(seeded(seed * 7919 + 1), 3));
     const traces = programs.map(() => []);
@@ -215,81 +206,72 @@ describe("generated handlers", () => {
   }
 
   it("take the same branches in every run", async (t) => {
-    const { kills, contradicted } = await contradictions(t, 2028);
+    const { kills, contradicted } = await contradictions(t);
     assert.deepEqual(contradicted, []);
     assert.ok(kills > 0);
   });
-
-  it("take other branches without the stored order", async (t) => {
-    assert.notDeepEqual((await contradictions(t, 2027)).contradicted, []);
-  });
 });
 
-for (const defaults of [undefined, 2028]) {
-  describe(`a late call (defaults: ${defaults})`, { concurrency: true }, () => {
-    /** Runs one job for each payload, and returns their handles and the runs of the handler. */
-    async function play(t, count, run) {
-      const site = await server(t);
-      const [jobs, runs] = [site.client({ defaults }), []];
-      const main = jobs.define("main", { maxAttempts: 1, retention: "1h" });
-      startWorker(t, jobs, [main.handle((index, job) => (runs.push(index), run(job, index)))], { concurrency: count });
-      return { site, runs, handles: await Promise.all(range(count).map((index) => main.enqueue(index))) };
-    }
+describe("a late call", { concurrency: true }, () => {
+  /** Runs one job for each payload, and returns their handles and the runs of the handler. */
+  async function play(t, count, run) {
+    const site = await server(t);
+    const [jobs, runs] = [site.client(), []];
+    const main = jobs.define("main", { maxAttempts: 1, retention: "1h" });
+    startWorker(t, jobs, [main.handle((index, job) => (runs.push(index), run(job, index)))], { concurrency: count });
+    return { site, runs, handles: await Promise.all(range(count).map((index) => main.enqueue(index))) };
+  }
 
-    it("wakes the jobs behind a shared limiter", async (t) => {
-      let queue = Promise.resolve();
-      const limit = (work) => {
-        const result = queue.then(work);
-        // Without `unwind`, a call after the suspension never settles.
-        queue = Promise.race([result.catch(() => {}), queue.then(() => sleep(200))]);
-        return result;
-      };
-      const asked = [];
-      const { handles } = await play(t, 5, (job, index) =>
-        Promise.all([
-          job.waitFor("approved", { timeout: "1d" }),
-          limit(() => job.step("draft", () => sleep(100))).then(() => job.step("ask", () => void asked.push(index))),
-        ]),
-      );
-      await until(() => asked.length === 5);
-      for (const handle of handles) await handle.signal("approved", true).then(() => handle.result(RESULT));
-      assert.deepEqual(asked.sort(), range(5));
-    });
-
-    it("wakes the job if it is made while the suspending request is in flight", async (t) => {
-      const [site, sent, called, asked] = [await server(t), gate(), gate(), gate()];
-      const front = await proxy(t, site, ({ path }, forward) =>
-        /wait/.test(path) ? (sent.open(), called.then(forward)) : forward(),
-      );
-      const jobs = site.client({ url: front.url, defaults });
-      const main = jobs.define("main");
-      const ask = (job) => [job.step("ask", asked.open), called.open()][0];
-      startWorker(t, jobs, [main.handle((_, job) => Promise.all([job.waitFor("ok"), sent.then(() => ask(job))]))]);
-      await main.enqueue();
-      await asked;
-      assert.equal(front.requests.filter(({ path }) => path.endsWith("/wake")).length, 1);
-    });
-
-    for (const [hasIo, expected] of defaults
-      ? [
-          [false, 1],
-          [true, 2],
-        ]
-      : []) {
-      it(`in finally causes ${expected - 1} replays ${hasIo ? "after" : "without"} I/O`, async (t) => {
-        let ends = 0;
-        const { site, runs, handles } = await play(t, 1, async (job) => {
-          try {
-            await job.waitFor("ok");
-          } finally {
-            if (hasIo) await sleep(20);
-            await job.step("clean up", () => {}).finally(() => ends++);
-          }
-        });
-        await until(() => ends === expected);
-        await sleep(300);
-        assert.deepEqual([(await site.job(handles[0])).state, runs.length], ["scheduled", expected]);
-      });
-    }
+  it("wakes the jobs behind a shared limiter", async (t) => {
+    let queue = Promise.resolve();
+    const limit = (work) => {
+      const result = queue.then(work);
+      queue = result.catch(() => {});
+      return result;
+    };
+    const asked = [];
+    const { handles } = await play(t, 5, (job, index) =>
+      Promise.all([
+        job.waitFor("approved", { timeout: "1d" }),
+        limit(() => job.step("draft", () => sleep(100))).then(() => job.step("ask", () => void asked.push(index))),
+      ]),
+    );
+    await until(() => asked.length === 5);
+    for (const handle of handles) await handle.signal("approved", true).then(() => handle.result(RESULT));
+    assert.deepEqual(asked.sort(), range(5));
   });
-}
+
+  it("wakes the job if it is made while the suspending request is in flight", async (t) => {
+    const [site, sent, called, asked] = [await server(t), gate(), gate(), gate()];
+    const front = await proxy(t, site, ({ path }, forward) =>
+      /wait/.test(path) ? (sent.open(), called.then(forward)) : forward(),
+    );
+    const jobs = site.client({ url: front.url });
+    const main = jobs.define("main");
+    const ask = (job) => [job.step("ask", asked.open), called.open()][0];
+    startWorker(t, jobs, [main.handle((_, job) => Promise.all([job.waitFor("ok"), sent.then(() => ask(job))]))]);
+    await main.enqueue();
+    await asked;
+    assert.equal(front.requests.filter(({ path }) => path.endsWith("/wake")).length, 1);
+  });
+
+  for (const [hasIo, expected] of [
+    [false, 1],
+    [true, 2],
+  ]) {
+    it(`in finally causes ${expected - 1} replays ${hasIo ? "after" : "without"} I/O`, async (t) => {
+      let ends = 0;
+      const { site, runs, handles } = await play(t, 1, async (job) => {
+        try {
+          await job.waitFor("ok");
+        } finally {
+          if (hasIo) await sleep(20);
+          await job.step("clean up", () => {}).finally(() => ends++);
+        }
+      });
+      await until(() => ends === expected);
+      await sleep(300);
+      assert.deepEqual([(await site.job(handles[0])).state, runs.length], ["scheduled", expected]);
+    });
+  }
+});

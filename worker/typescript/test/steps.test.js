@@ -26,7 +26,7 @@ describe("steps", { concurrency: 3 }, () => {
     const handler = nap.handle(async (_, job) => {
       const data = {};
       references.push(new WeakRef(data), new WeakRef(job));
-      await job.sleep("week", "7d").finally(() => ends.push(data));
+      await job.sleep("week", "7d").finally(() => data);
     });
     await jobs.enqueueMany(range(20).map(() => nap.job()));
     const stop = startWorker(t, jobs, [handler], { concurrency: 1, stopTimeout: "1h" });
@@ -42,11 +42,12 @@ describe("steps", { concurrency: 3 }, () => {
     const held = gate();
     t.after(held.open);
     const answered = new Set();
-    const front = await proxy(t, site, async ({ path }, forward) => {
+    const front = await proxy(t, site, async ({ path, body }, forward) => {
       const response = await forward();
-      if (!path.includes("/steps/") || answered.has(path)) return response;
-      answered.add(path);
-      return path.endsWith("/late/wait") ? held.then(() => response) : null;
+      const name = /\/(steps\/a|waits)$/.test(path) && (JSON.parse(body).waits?.[0].name ?? "a");
+      if (!name || answered.has(name)) return response;
+      answered.add(name);
+      return name === "late" ? held.then(() => response) : null;
     });
     const jobs = site.client({ url: front.url });
     const main = jobs.define("main");
@@ -175,65 +176,6 @@ describe("steps", { concurrency: 3 }, () => {
       warnings(site).map((line) => /step\("card"\).*use tryStep/.test(line)),
       [true],
     );
-  });
-
-  it("keep working with a server before 0.1.2, or name the version that they need", async (t) => {
-    const site = await server(t);
-    const refusal = (status, code, detail) => ({ status, body: JSON.stringify({ code, detail }) });
-    const front = await proxy(t, site, ({ path, body }, forward) => {
-      if (/wake-on-cancel|terminate|series|nodes\/.*\/(jobs|signals)\//.test(path))
-        return refusal(404, "not_found", `there is nothing at /api/v1${path}`);
-      if (path.endsWith("/same/wait")) return problem(409, "conflict");
-      const [key] = /"(forget|signals|digest|deadline_ms|on_failure)"/.exec(body) ?? [];
-      return key ? refusal(422, "invalid", `there is no key ${key} (line 1 column 2)`) : forward();
-    });
-    const jobs = site.client({ url: front.url });
-    const [echo, main] = [jobs.define("echo"), jobs.define("main")];
-    let calls = 0;
-    const cases = [
-      async (job) => [
-        await job.tryStep("a", () => (assert.ok(++calls > 1), calls), { attempts: 2, backoff: 1 }),
-        await job.runAll("b", [echo.job(7)]),
-      ],
-      (job) => job.onCancel(() => {}),
-      (job) => job.waitForFirst("a", ["b"]),
-      (job) => job.receive("a"),
-      (job) => job.step("same", () => 1).then(() => job.sleep("same", 1)),
-      (job) => job.loop("a", () => job.step("b", () => null), 0),
-    ];
-    startWorker(t, jobs, [echo.handle((n) => n), main.handle((index, job) => cases[index](job))]);
-    const [working, ...refused] = await jobs.enqueueMany(cases.map((_, index) => main.job(index)));
-    assert.deepEqual(await working.result(WAIT), [2, [7]]);
-    for (const handle of refused)
-      await assert.rejects(handle.result(WAIT), { state: "dead", reason: /version 0\.1\.2/ });
-    const [plain, limited] = [jobs.workflow(), jobs.workflow(undefined, { deadline: "1h" })];
-    for (const flow of [plain, limited]) flow.add(echo, flow.add(jobs.define("idle")));
-    const run = await plain.start();
-    for (const call of [
-      () => working.terminate(),
-      () => working.send("a"),
-      () => run.terminate(),
-      () => limited.start(),
-    ]) {
-      await assert.rejects(call(), { code: "unsupported", message: /version 0\.1\.2/ });
-    }
-    await assert.rejects(run.signal("echo", "go"), { code: "conflict", message: /held.*version 0\.1\.2/ });
-    await until(async () => (await run.status()).nodes.idle.job);
-    assert.deepEqual(await run.signal("idle", "go"), { duplicate: false });
-  });
-
-  it("start children without a digest if the server accepts only a short one", async (t) => {
-    const site = await server(t);
-    const refusal = {
-      status: 422,
-      body: JSON.stringify({ code: "invalid", detail: "a digest needs a parent, and may have 128 bytes" }),
-    };
-    const jobs = site.client({
-      url: (await proxy(t, site, ({ body }, forward) => (body.includes('"digest"') ? refusal : forward()))).url,
-    });
-    const [echo, main] = ["echo", "main"].map((kind) => jobs.define(kind, { maxAttempts: 1 }));
-    startWorker(t, jobs, [echo.handle((n) => n), main.handle((_, job) => job.runAll("all", [echo.job(7)]))]);
-    assert.deepEqual(await (await main.enqueue()).result(WAIT), [7]);
   });
 
   it("are refused in a handler for many jobs", async (t) => {

@@ -4,13 +4,13 @@ import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { RunEnded } from "windlass-queue";
+import { RunEnded, Windlass } from "windlass-queue";
 import { server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
 
 const WAIT = { timeout: TIMEOUT_MS };
 
 /** Runs one job, whose handler holds something around `work`. */
-async function start(t, options, work) {
+async function start(t, work) {
   const site = await server(t);
   const events = [];
   const jobs = site.client({ around: (_, next) => next().finally(() => events.push("end")) });
@@ -22,7 +22,7 @@ async function start(t, options, work) {
       await sleep(5);
       events.push("released");
     }
-  }, options);
+  });
   const handle = await main.enqueue();
   const reaches = (state) => until(async () => (await handle.status()).state === state && events.at(-1) === "end");
   return { site, events, handle, reaches, stop: startWorker(t, jobs, [handler], { concurrency: 1 }) };
@@ -33,9 +33,9 @@ async function acrossStop(job, note) {
   await job.step("second", () => note("second"));
 }
 
-describe("the option unwind", { concurrency: 3 }, () => {
+describe("the end of a run", { concurrency: 3 }, () => {
   it("releases what the handler holds at a suspension and after a compensation", async (t) => {
-    const { events, handle, reaches } = await start(t, { unwind: true }, async (job, note) => {
+    const { events, handle, reaches } = await start(t, async (job, note) => {
       await job.onCancel(() => job.step("undo", () => note("undo")));
       await job.loop("days", () => job.sleep("day", "1d").finally(() => note("turn")), 0);
     });
@@ -46,7 +46,7 @@ describe("the option unwind", { concurrency: 3 }, () => {
   });
 
   it("runs no step in a catch block, and ignores the handler's result", async (t) => {
-    const { events, handle, reaches } = await start(t, { unwind: true }, (job, note) =>
+    const { events, handle, reaches } = await start(t, (job, note) =>
       job
         .waitFor("paid")
         .catch(() => job.step("refund", () => note("refund")))
@@ -60,7 +60,7 @@ describe("the option unwind", { concurrency: 3 }, () => {
 
   it("does not save a step that has caught the end of the run", async (t) => {
     let calls = 0;
-    const { events, handle, reaches } = await start(t, { unwind: true }, (job) =>
+    const { events, handle, reaches } = await start(t, (job) =>
       job.step("outer", () => (++calls > 1 ? "whole" : job.sleep("misused", 1).catch(() => "part"))),
     );
     await reaches("dead");
@@ -71,7 +71,7 @@ describe("the option unwind", { concurrency: 3 }, () => {
 
   it("saves the steps beside a misused one first", async (t) => {
     let pdf = Buffer.from("pdf");
-    const { events, handle, reaches } = await start(t, { unwind: true }, (job, note) =>
+    const { events, handle, reaches } = await start(t, (job, note) =>
       Promise.all([
         job.step("charge", () => sleep(100).then(() => note("charge"))),
         sleep(1).then(() => job.save("pdf", pdf)),
@@ -85,7 +85,7 @@ describe("the option unwind", { concurrency: 3 }, () => {
   });
 
   it("rejects a step that is called after the worker has stopped waiting", async (t) => {
-    const { events, site } = await start(t, { unwind: true }, (job) =>
+    const { events, site } = await start(t, (job) =>
       job.sleep("day", "1d").catch(() => until(() => events.includes("end")).then(() => job.step("late", () => {}))),
     );
     await until(() => events.includes("released"));
@@ -93,23 +93,23 @@ describe("the option unwind", { concurrency: 3 }, () => {
   });
 
   it("frees the slot of a handler that tries again for ever", async (t) => {
-    const { events, reaches } = await start(t, { unwind: true }, async (job) => {
+    const { events, reaches } = await start(t, async (job) => {
       for (;;) await job.sleep("day", "1d").catch(() => sleep(20));
     });
     await reaches("scheduled");
     assert.deepEqual(events, ["end"]);
   });
 
-  for (const [unwind, expected] of [
-    [true, ["released"]],
-    [undefined, ["second", "released"]],
-    [false, []],
-  ]) {
-    it(`decides what runs in a stopping worker if it is ${unwind}`, async (t) => {
-      const { events, stop } = await start(t, { unwind }, acrossStop);
-      await until(() => events.length > 0);
-      await stop();
-      assert.deepEqual(events, ["first", ...expected, "end"]);
-    });
-  }
+  it("begins no further step in a stopping worker", async (t) => {
+    const { events, stop } = await start(t, acrossStop);
+    await until(() => events.length > 0);
+    await stop();
+    assert.deepEqual(events, ["first", "released", "end"]);
+  });
+
+  it("cannot be turned off", () => {
+    const main = new Windlass().define("main");
+    main.handle(() => {}, { unwind: true });
+    assert.throws(() => main.handle(() => {}, { unwind: false }), /unwind cannot be false/);
+  });
 });

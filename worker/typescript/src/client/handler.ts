@@ -78,12 +78,12 @@ export interface JobContext extends Job, FlowMethods {
    * another worker.
    */
   readonly stopping: AbortSignal;
-  /** How often the job has ended a run with {@link Throttle}. It stays 0 with a server before 0.1.3. */
+  /** How often the job has ended a run with {@link Throttle}. */
   readonly throttles: number;
   /**
    * Appends a JSON value to the job's output, which {@link JobHandle.follow} reads. It neither waits nor throws, and
    * the value is stored before the job's next step, wait or end. A value is dropped with a warning if it cannot be
-   * encoded, exceeds 64 KiB, or follows 8 MiB that are still unsent. It needs a server of version 0.1.3 or later.
+   * encoded, exceeds 64 KiB, or follows 8 MiB that are still unsent.
    *
    * A value belongs to the step in whose async context it is emitted, and is dropped if that step has ended. Wrap the
    * callbacks of a limiter or a shared connection in `AsyncResource.bind`.
@@ -92,7 +92,7 @@ export interface JobContext extends Job, FlowMethods {
   /**
    * Returns whether a failure now makes the job dead. A new step restores the job's attempts, so the result can change
    * during a run. Once it has been true, it stays true: later steps and waits of the run, such as a refund, no longer
-   * restore the attempts. Steps need a server of version 0.1.3 for that, and waits 0.1.4.
+   * restore the attempts.
    */
   isLastAttempt(): boolean;
   /** The running turn, such as `"turns:3"` or `"shops:1@pages:7"`, or undefined outside of loops. */
@@ -116,7 +116,7 @@ export interface JobContext extends Job, FlowMethods {
   closeSeries(series: string): Promise<void>;
   /** Suspends the job until this time. The first call for this name fixes it. */
   sleepUntil(name: string, date: Date): Promise<void>;
-  /** Returns the server's time, which follows the test clock. It is not saved. An older server gives the local time. */
+  /** Returns the server's time, which follows the test clock. It is not saved. */
   now(): Promise<Date>;
 }
 
@@ -128,16 +128,8 @@ export interface HandlerOptions {
 
 /** The options of {@link JobType.handle}. */
 export interface SingleOptions extends HandlerOptions {
-  /**
-   * Makes steps and waits reject with {@link RunEnded} when the run ends before the handler, as at a suspension.
-   * `finally` blocks and `using` then release their resources, for which the worker waits up to 5 s. `catch` blocks run
-   * too.
-   *
-   * Otherwise those promises never settle. Defaults to `false`, and with `defaults` to `true`. If neither is set, a
-   * handler whose text has `finally` or `using` is not released at its next step when the worker stops, and has until
-   * `stopTimeout` to finish.
-   */
-  unwind?: boolean | undefined;
+  /** @hidden It is accepted and has no effect. */
+  unwind?: true | undefined;
 }
 
 /** The options of {@link JobType.handleMany}. */
@@ -172,9 +164,6 @@ export interface ManyLimits {
   concurrency: number;
 }
 
-/** @internal What becomes of a handler's `finally` blocks at a stop. `finish` lets the handler run to its end. */
-export type Cleanup = "unwind" | "finish" | "skip";
-
 /** A function together with the jobs that it runs. Create one with `handle` or `handleMany`, and pass it to `work`. */
 export class Handler {
   static {
@@ -188,7 +177,6 @@ export class Handler {
   readonly isolate: boolean | undefined;
   readonly #run: (payload: unknown, job: Job | Job[]) => unknown;
   readonly #hasDefaultPayload: boolean;
-  readonly #cleanup: Cleanup;
 
   /** @internal */
   constructor(
@@ -204,13 +192,14 @@ export class Handler {
       options,
       method === "handle" ? ["isolate", "unwind"] : ["maxJobs", "maxWait", "concurrency", "isolate"],
     );
+    if (!flag("unwind", options.unwind ?? true))
+      throw new TypeError(
+        "unwind cannot be false, because a suspended handler would keep its locks; remove the option",
+      );
     this.many = method === "handle" ? undefined : manyLimits(options);
     this.isolate = optional(flag, "isolate", options.isolate);
     this.#run = run as (payload: unknown, job: Job | Job[]) => unknown;
     const text = Function.prototype.toString.call(run);
-    const unwinds = flag("unwind", options.unwind ?? !!source.producer.options.defaults);
-    const mayHaveCleanup = options.unwind === undefined && /\bfinally\s*\{|\busing\s+[\w$]+\s*=/.test(text);
-    this.#cleanup = unwinds ? "unwind" : mayHaveCleanup ? "finish" : "skip";
     // A length of 0 means a default value, unless the function has no parameters or passes them on with `...`.
     this.#hasDefaultPayload = run.length === 0 && /^[^(]*\(\s*[{[\w$]/.test(text);
   }
@@ -220,7 +209,7 @@ export class Handler {
    * replaces the outcome of a run with the one that counts.
    */
   call(payloads: unknown[], jobs: RunningJob[], asReported: (run: Promise<unknown>) => Promise<unknown>): unknown {
-    const { around, aroundMany, defaults = 0 } = this.source.producer.options;
+    const { around, aroundMany } = this.source.producer.options;
     const own = this.#run;
     // A returned error is thrown here, so that the hook sees it as an error too.
     const run = async (payload: unknown, job: Job | Job[]): Promise<unknown> => {
@@ -249,9 +238,8 @@ export class Handler {
     // An absent payload arrives as null, to which a default value would not apply.
     const payload =
       payloads[0] === null && this.#hasDefaultPayload && !this.source.payloadSchema ? undefined : payloads[0];
-    const supervised = (): Promise<unknown> =>
-      jobs[0].supervise(this.source.producer, () => run(payload, jobs[0]), this.#cleanup);
-    return wrap(around, jobs[0], around && defaults >= 2028 ? () => asReported(supervised()) : supervised);
+    const supervised = (): Promise<unknown> => jobs[0].supervise(this.source.producer, () => run(payload, jobs[0]));
+    return wrap(around, jobs[0], around ? () => asReported(supervised()) : supervised);
   }
 }
 

@@ -123,9 +123,8 @@ type Results<Jobs, Failed> = {
  * handler begins again from the top, and the steps that have finished return their saved values. A name has 1 to 128
  * bytes.
  *
- * - **A suspension ends the run.** With the option `unwind` of `handle`, the wait rejects with {@link RunEnded}.
- *   Without it, the promise never settles, so `catch` and `finally` blocks around it do not run. `job.signal` is
- *   aborted, and the slot is free.
+ * - **A suspension ends the run.** The wait rejects with {@link RunEnded}, so `catch` and `finally` blocks around it
+ *   run. `job.signal` is aborted, and the slot is free.
  * - **Waits may run concurrently,** and any of them wakes the job. A race of waits has the same winner in every run.
  *   Race against `sleep`, because a timer ends with the run.
  * - **A step whose value cannot be saved** throws {@link ValueNotSaved} in every run, and does not run again.
@@ -135,7 +134,7 @@ type Results<Jobs, Failed> = {
  * - **After a cancellation or a timeout,** the next step or wait throws the reason of `job.signal`. If the handler uses
  *   `job.signal`, the step that was running throws it too and is not saved, because it may have stopped early.
  * - **A stopping worker begins no further step.** It lets the running steps finish, including the steps inside them,
- *   and releases the job without using an attempt. The run ends as at a suspension. See `unwind` for an exception.
+ *   and releases the job without using an attempt. The run ends as at a suspension.
  * - **Open a transaction inside a step,** and commit it there. A rollback around a step undoes its work but not its
  *   record, so the next attempt skips the work. With the development checks, a step that has used an older, still open
  *   transaction of `pg` or of `sql.begin` in postgres.js 4, also through a library, throws a {@link Dead} error instead
@@ -199,8 +198,7 @@ export interface StepMethods {
    *
    * A wait that loses a race inside an async function stays open, and takes its signal if the handler reaches another
    * wait in the same turn. Work outside of steps delays its suspension by up to 30 s, or by 2 s if that work began
-   * before the race or runs in Bun. Without `defaults: 2028`, once one of several waits has returned, a `receive` or a
-   * signal in a loop returns only when no step is running.
+   * before the race or runs in Bun.
    */
   waitFor<Value = unknown>(
     name: string,
@@ -272,8 +270,8 @@ export interface FlowMethods {
    * run after a cancellation it calls `undo` and never resolves: the job then ends as cancelled, or the attempt fails
    * with the error of `undo`. The run ends as at a suspension.
    *
-   * A cancellation lets the running steps finish, and ends the run at the next step or wait. With `defaults: 2028`, it
-   * also aborts `job.signal` if no step is running.
+   * A cancellation lets the running steps finish, and ends the run at the next step or wait. It also aborts
+   * `job.signal` if no step is running.
    *
    * That run is a new one, and calls `undo` at the place of this call, once the job's earlier children have ended. A
    * list of compensations that the handler fills later is therefore empty; read the steps with `saved` instead. A step

@@ -155,10 +155,10 @@ export function errorIn(returned: unknown): Error | undefined {
 }
 
 /**
- * With the option `unwind` of `handle`, steps and waits reject with this error when the run has ended: the job was
- * suspended or compensated, the worker is stopping, or a step was misused. Nothing has failed, so a `catch` block
- * should throw it again. Whatever the handler does, no further step runs, and the job's outcome stays the same. A step
- * in `finally` throws it too.
+ * Steps and waits reject with this error when the run has ended: the job was suspended or compensated, the worker is
+ * stopping, or a step was misused. Nothing has failed, so a `catch` block should throw it again. Whatever the handler
+ * does, no further step runs, and the job's outcome stays the same. A step in `finally` throws it too. The worker waits
+ * up to 5 s for `finally` blocks and `using` to release their resources.
  *
  * A branch that the handler is not yet awaiting rejects with it as well. The worker ignores that, and so should a
  * listener of your own for `unhandledRejection`.

@@ -1,6 +1,6 @@
 // A job from its delivery until its outcome is known.
 
-import type { Cleanup, Job, JobContext } from "../client/handler.js";
+import type { Job, JobContext } from "../client/handler.js";
 import type { Producer } from "../client/producer.js";
 import { LIVE_LOG_HEADER, type Logger, parseResponse, RunEnded, sleep, Snooze, withMember } from "../common.js";
 import { AttemptLog } from "./attempt-log.js";
@@ -14,7 +14,7 @@ import { type Delivery, type LeaseState, startsOnlyOnce } from "./protocol.js";
 import { encodeOutput } from "./results.js";
 import { StepRun } from "./steps/run.js";
 import { serverSteps, type StepBackend } from "./steps/step-backend.js";
-import { UNWIND_MS, Unwinding } from "./steps/unwinding.js";
+import { UNWIND_MS } from "./steps/unwinding.js";
 import { Cancelled, Interrupted, LeaseLost, Released, Suspended, TimedOut, Unconfirmed } from "./stop-reasons.js";
 import type { Telemetry } from "./telemetry.js";
 import { callMethod, STEP_METHODS, type StepMethod } from "./steps.js";
@@ -86,8 +86,6 @@ export class RunningJob implements JobContext {
   /** Whether this run has enqueued or published something since it last advanced. */
   hasEnqueued = false;
   repeatedKinds: Set<string> | undefined;
-  /** Set if the running handler has the option `unwind`. */
-  unwinding: Unwinding | undefined;
   /** Why the handler should stop, if it should. */
   stopReason: Error | undefined;
   /** The reason that decides the outcome. A later loss of the lease replaces only `stopReason`. */
@@ -98,8 +96,6 @@ export class RunningJob implements JobContext {
   hasReturned = false;
   hasEnded = false;
   isWorkerStopping = false;
-  /** Whether a stopping worker lets the handler begin further steps, so that it reaches its `finally` blocks. */
-  finishesAtStop = false;
   /** Whether `isLastAttempt()` has returned true, so that steps and waits no longer restore the attempts. */
   keepsAttempts = false;
   /** Whether the server may have suspended the job without the response having arrived. */
@@ -310,19 +306,17 @@ export class RunningJob implements JobContext {
   }
 
   /** Runs a handler that may use steps. The promise also rejects if the job is suspended. */
-  supervise(producer: Producer, run: () => Promise<unknown>, cleanup: Cleanup): Promise<unknown> {
+  supervise(producer: Producer, run: () => Promise<unknown>): Promise<unknown> {
     return new Promise((resolve, reject) => {
       const settle = (ending: Ending): void => (ending === "compensated" ? resolve(undefined) : reject(ending.error));
       // If a hook calls `next()` again after the run has ended, it gets the same ending.
       if (this.#interruption) return settle(this.#interruption);
-      this.finishesAtStop = cleanup === "finish";
-      const unwinding = cleanup === "unwind" ? new Unwinding() : undefined;
       const warn = (text: string): void => producer.log("warn", `the handler of job ${this.id} (${this.kind}) ${text}`);
       let isRunning = true;
       let timer: NodeJS.Timeout | undefined;
       const end = (ending: Ending): void => {
-        if (!unwinding || !isRunning) return settle(ending);
-        unwinding.begin();
+        this.#steps?.unwinding.begin();
+        if (!isRunning) return settle(ending);
         timer = setTimeout(() => {
           warn(
             `has not ended ${UNWIND_MS} ms after its run; do not retry RunEnded, and pass job.signal to a library that retries`,
@@ -330,22 +324,22 @@ export class RunningJob implements JobContext {
           settle(ending);
         }, UNWIND_MS);
       };
-      [this.#steps, this.unwinding, this.#run] = [undefined, unwinding, { producer, end }];
+      [this.#steps, this.#run] = [undefined, { producer, end }];
       const onEnd = (hasReturned: boolean, conclude: () => void): void => {
         isRunning = false;
         clearTimeout(timer);
         // Unwind the other branches of a `Promise.all` too, because they may still hold locks or connections.
-        unwinding?.begin();
-        const advice = unwinding
-          ? "throw RunEnded again where it is caught, also after Promise.allSettled"
-          : "use only waits in Promise.race, and put other work into steps";
-        if (hasReturned && this.isSuspended) warn(`went on after the job was suspended; ${advice}`);
+        this.#steps?.unwinding.begin();
+        if (hasReturned && this.isSuspended)
+          warn(
+            "went on after the job was suspended; throw RunEnded again where it is caught, and race only steps and waits",
+          );
         if (this.#interruption) settle(this.#interruption);
         else if (this.#steps) this.#steps.finish(hasReturned).then(conclude, reject);
         else conclude();
       };
       const onError = (error: unknown): void => {
-        if (unwinding && this.#interruption && !(error instanceof RunEnded) && error !== this.stopReason)
+        if (this.#interruption && !(error instanceof RunEnded) && error !== this.stopReason)
           warn(`has failed after the end of its run: ${describe(error)}`);
         onEnd(false, () => reject(error));
       };

@@ -141,7 +141,7 @@ class Runner {
       // The worker kills a process whose handler does not stop, so it must be told of the reasons to stop
       // that arise in this process.
       job.onStop = (reason) => {
-        if (reason instanceof Suspended && job.unwinding) send({ type: "suspended", lease: job.lease });
+        if (reason instanceof Suspended) send({ type: "suspended", lease: job.lease });
         if (reason instanceof Cancelled) send({ type: "cancelled", lease: job.lease });
         if (!isUncaught(reason)) return;
         send({ type: "uncaught", lease: job.lease, error: job.withLog(describe(reason)) });

@@ -14,7 +14,6 @@ import {
   validate,
   WindlassError,
 } from "../../common.js";
-import { lacksKey } from "../../transport.js";
 import { addAll, checkedJob, type JobSource, keysByContent, keysByPosition } from "../../workflow/additions.js";
 import type { Parent } from "../../workflow/backend.js";
 import { digestOf, digestsAgree } from "../../workflow/digest.js";
@@ -77,7 +76,7 @@ export async function runAll(
       `${operation.label} has ${drafts.length} jobs, but an earlier run started ${count}; compute their data in a step`,
     );
   }
-  // The batches of older versions have no digest.
+  // A stored batch may have no digest.
   if (typeof earlier === "string" && !digestsAgree(earlier, digest)) return failAsChanged();
   return results ? checkedResults(result, drafts, on === "end") : undefined;
 }
@@ -114,9 +113,7 @@ async function startChildren(
   for (const draft of drafts) await checkedJob(draft);
   const nodes = [{ name: NODE, batch: { results } }];
   const { id } = await backend.start({ parent, nodes }).catch((error) => {
-    if (hasCode(error, "conflict")) throw new OtherChildren(error.message, { cause: error });
-    if (!lacksKey(error)) throw error;
-    return backend.start({ parent: { ...parent, digest: undefined }, nodes });
+    throw hasCode(error, "conflict") ? new OtherChildren(error.message, { cause: error }) : error;
   });
   try {
     await addAll({ producer, backend, workflow: id, node: NODE }, drafts, keysByPosition(), draftOf);

@@ -1,7 +1,6 @@
 // Asks the server to wake the job after a cancellation, and runs the compensation when it has.
 
 import { errorIn, flag, setRealTimeout } from "../../common.js";
-import { lacksRoute, tooOld } from "../../transport.js";
 import { currentCall } from "../call-context.js";
 import { Cancelled } from "../stop-reasons.js";
 import type { Operation } from "./place.js";
@@ -28,7 +27,7 @@ export async function onCancel(
   await run.holdSteps(run.track(operation, () => register(run, operation)));
   // The polling runs outside of the handler's context. Its requests would otherwise count as work of the
   // handler, and delay a suspension.
-  if ((run.producer.options.defaults ?? 0) >= 2028) currentCall.exit(() => stopWhenCancelled(run));
+  currentCall.exit(() => stopWhenCancelled(run));
 }
 
 /**
@@ -51,9 +50,7 @@ async function register(run: StepRun, operation: Operation): Promise<void> {
   await run.checkAwaited(operation);
   if (run.onCancelState !== undefined) return;
   run.job.throwIfStopped();
-  await run.backend
-    .wakeOnCancel()
-    .catch((error) => (lacksRoute(error) ? run.refuse(tooOld(operation.label)) : Promise.reject(error)));
+  await run.backend.wakeOnCancel();
   run.onCancelState = "wake";
 }
 

@@ -73,7 +73,7 @@ export class LateCalls {
    * job only once, because the call may be in a `finally` block, and no delay would make it come before the
    * suspension.
    */
-  #wake(operation: Operation, isUnwinding = !!this.#run.job.unwinding && !this.#run.job.hasReturned): void {
+  #wake(operation: Operation, isUnwinding = !this.#run.job.hasReturned): void {
     if (this.#hasWoken) return;
     if (this.#wakesOf(operation.name) >= (isUnwinding ? 1 : DELAYS_MS.length)) return this.#warn(operation);
     this.#hasWoken = true;

@@ -3,9 +3,8 @@
 // Waits return one at a time in the order of their ends, so that a race has the same winner in every run. In a job with
 // a stored order, the outcomes of steps take their places between them, and waits also end while steps run.
 
-import { clearRealTimeout, hasCode, quote, setRealTimeout, stringifyExactly } from "../../common.js";
+import { clearRealTimeout, quote, setRealTimeout, stringifyExactly } from "../../common.js";
 import { checks } from "../../development.js";
-import { lacksKey, tooOld } from "../../transport.js";
 import { currentCall } from "../call-context.js";
 import { DOUBT_MS_MAX, OtherWork, WORK_MS_MAX } from "./other-work.js";
 import type { Operation } from "./place.js";
@@ -94,7 +93,7 @@ export class OpenWaits {
     for (const wait of left) {
       this.#open.delete(wait);
       this.#run.calls.pending.delete(wait.operation);
-      if (this.#run.job.unwinding) this.#abandoned.push(wait);
+      this.#abandoned.push(wait);
     }
     return left;
   }
@@ -183,8 +182,8 @@ export class OpenWaits {
   /** Asks for the ends of waits without suspending the job. */
   #check(all: OpenWait[]): void {
     const [run, waits] = [this.#run, all.slice(0, WAITS_MAX)];
-    const check = async (notBefore?: number): Promise<void> => {
-      if (notBefore === undefined) return;
+    const check = async (): Promise<void> => {
+      const notBefore = run.values.latest;
       const { ended, cancelled } = await run.backend.check(
         waits.map(({ request }) => request),
         notBefore,
@@ -198,8 +197,7 @@ export class OpenWaits {
     };
     // The request must not count as work of the handler, which would delay a suspension.
     this.checking = currentCall.exit(() =>
-      run.order
-        .send(check)
+      check()
         .catch(fail)
         .finally(() => {
           this.checking = undefined;
@@ -266,28 +264,17 @@ export class OpenWaits {
     const [{ operation, end }] = waits;
     if (!end) {
       run.checkMayWait(operation);
-      checks?.warnIfInTransaction(
-        run,
-        operation,
-        `which ${run.job.unwinding ? "a suspension rolls back" : "would never end"}; wait between transactions`,
-      );
+      checks?.warnIfInTransaction(run, operation, "which a suspension rolls back; wait between transactions");
     }
     const requests = waits.map(({ request }) => request);
-    const ask = async (notBefore?: number): Promise<boolean> => {
-      const ended = await run.backend.wait(requests, run.job.keepsAttempts, notBefore);
+    const ask = async (): Promise<boolean> => {
+      const ended = await run.backend.wait(requests, run.job.keepsAttempts, run.order.notBefore);
       if (ended.length === 0) this.#warnAtSuspension(waits);
       this.#noteEnds(waits, ended);
       return ended.length === 0;
     };
-    const refuseIfTooOld = (error: unknown): never => {
-      if (lacksKey(error) || (hasCode(error, "conflict") && run.values.steps.has(operation.name)))
-        run.refuse(tooOld(operation.label));
-      throw error;
-    };
     run.lateCalls.isAsking = true;
-    await run
-      .maySuspend(operation, () => run.order.send(ask).catch(refuseIfTooOld))
-      .finally(() => run.lateCalls.noteResponse());
+    await run.maySuspend(operation, ask).finally(() => run.lateCalls.noteResponse());
   }
 
   #warnAtSuspension(waits: OpenWait[]): void {

@@ -2,7 +2,6 @@
 //
 // `OpenWaits` decides when the first one returns, because the end of a wait may come before it.
 
-import { lacksKey, lacksRoute } from "../../transport.js";
 import { isWithin, type Operation } from "./place.js";
 import type { StepRun } from "./run.js";
 import { ORDER_HEADER } from "./step-backend.js";
@@ -35,20 +34,17 @@ export class StepOrder {
   /** The numbers of the saves that are in flight, in ascending order. */
   readonly #saving = new Set<number>();
   #hasBranches = false;
-  #isServerTooOld = false;
 
   constructor(run: StepRun) {
     this.#run = run;
   }
 
   /**
-   * Whether outcomes return in their stored order. This is decided when a job stores its first record, and
-   * does not change if the worker's `defaults` do. The value is valid only once the steps are loaded.
+   * Whether outcomes return in their stored order. A job that has steps or waits but no header was begun without
+   * that order, and could take another branch with it. The value is valid only once the steps are loaded.
    */
   get isOn(): boolean {
-    const { job, producer, values } = this.#run;
-    const isChosen = ORDER_HEADER in job.headers || ((producer.options.defaults ?? 0) >= 2028 && !values.latestLoaded);
-    return isChosen && !this.#isServerTooOld;
+    return ORDER_HEADER in this.#run.job.headers || !this.#run.values.latestLoaded;
   }
 
   get first(): Outcome | undefined {
@@ -71,18 +67,9 @@ export class StepOrder {
     return oldest <= count;
   }
 
-  /**
-   * Calls `request` with the earliest time that the server may give to its records. The time is omitted if
-   * the job has no stored order, or the server is too old for it.
-   */
-  async send<Value>(request: (notBefore?: number) => Promise<Value>, marginMs = 0): Promise<Value> {
-    try {
-      if (this.isOn) return await request(this.#run.values.latest + marginMs);
-    } catch (error) {
-      if (!lacksKey(error) && !lacksRoute(error)) throw error;
-      this.#isServerTooOld = true;
-    }
-    return request();
+  /** The earliest time that the server may give to new records, if the job has a stored order. */
+  get notBefore(): number | undefined {
+    return this.isOn ? this.#run.values.latest : undefined;
   }
 
   /**
@@ -96,7 +83,8 @@ export class StepOrder {
     const number = ++this.saveCount;
     if (hasOrder(operation)) this.#saving.add(number);
     // Consecutive steps may share a millisecond. Otherwise their times would run ahead of the server's clock.
-    const saved = await this.send(request, this.#hasBranches ? 1 : 0).finally(() => this.#saving.delete(number));
+    const notBefore = this.isOn ? this.#run.values.latest + (this.#hasBranches ? 1 : 0) : undefined;
+    const saved = await request(notBefore).finally(() => this.#saving.delete(number));
     this.#run.values.noteTime(saved.at);
     return saved;
   }

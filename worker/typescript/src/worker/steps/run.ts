@@ -5,7 +5,7 @@
 
 import { setImmediate } from "node:timers";
 import type { Producer } from "../../client/producer.js";
-import { Dead, hasCode, messageOf, never, parseValue, quote, within } from "../../common.js";
+import { Dead, hasCode, messageOf, parseValue, quote, within } from "../../common.js";
 import { subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, LeaseLost } from "../stop-reasons.js";
@@ -16,6 +16,7 @@ import { OpenWaits } from "./open-waits.js";
 import { StepOrder } from "./order.js";
 import type { Operation } from "./place.js";
 import { ON_CANCEL_HEADER, type StepBackend } from "./step-backend.js";
+import { Unwinding } from "./unwinding.js";
 import { StepValues, type Table } from "./values.js";
 import { WatchedPromise } from "./watched-promise.js";
 
@@ -62,6 +63,7 @@ export class StepRun {
   readonly waits: OpenWaits;
   readonly lateCalls: LateCalls;
   readonly order = new StepOrder(this);
+  readonly unwinding = new Unwinding();
   readonly names = new Names();
   readonly calls = new Calls(this);
   /** The header `windlass-on-cancel`, or `compensating` once only the function of `onCancel` may run. */
@@ -97,9 +99,6 @@ export class StepRun {
 
   readonly notify = (): void => {
     this.#tick ??= setImmediate(() => this.#advance());
-    // After an interruption only cleanup is left. The callback must not keep the event loop busy, or an
-    // isolated process would conclude that the handler is still working.
-    if (this.job.isInterrupted && !this.job.unwinding) this.#tick.unref();
   };
 
   #advance(): void {
@@ -162,7 +161,7 @@ export class StepRun {
 
   /**
    * Starts one call of a step method, and returns the promise for the handler. If the run ends first, that
-   * promise never settles, or with `unwind` rejects with `RunEnded`.
+   * promise rejects with `RunEnded`.
    */
   begin<Value>(method: string, name: string, perform: (operation: Operation) => Promise<Value>): Promise<Value> {
     const { isLost, ...place } = this.calls.place();
@@ -293,7 +292,7 @@ export class StepRun {
     if (this.job.stopReason) for (let outer = operation.inside; outer; outer = outer.inside) outer.wasStopped = true;
     this.#checkNotStopped(operation);
     // A step inside another one is part of work that has already begun.
-    if (((this.job.isWorkerStopping && !this.job.finishesAtStop) || this.#hasReached("expired")) && !operation.inside) {
+    if ((this.job.isWorkerStopping || this.#hasReached("expired")) && !operation.inside) {
       void this.enter("releasing");
       throw RUN_HAS_ENDED;
     }
@@ -414,7 +413,7 @@ export class StepRun {
       this.warn(
         `the run ends once ${step?.label} has; that never happens if it needs a lock or connection that a waiting branch holds`,
       );
-      if (this.#phase === "cancelled") this.job.unwinding?.begin();
+      if (this.#phase === "cancelled") this.unwinding.begin();
     }, SIBLINGS_WAIT_MS).unref();
     this.#delayWarning = this.until(this.isIdle).then(() => {
       clearTimeout(timer);
@@ -425,7 +424,7 @@ export class StepRun {
   #abandon({ inside }: Operation, isNew = false): Promise<never> {
     for (let outer = inside; outer; outer = outer.inside) outer.wasAbandoned = true;
     this.notify();
-    return this.job.unwinding?.abandon(isNew).finally(this.lateCalls.ignoreReactions) ?? never();
+    return this.unwinding.abandon(isNew).finally(this.lateCalls.ignoreReactions);
   }
 
   /** Returns whether the handler must not get the outcome of the operation. */

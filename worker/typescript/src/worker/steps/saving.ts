@@ -20,7 +20,6 @@ import {
   wellFormedJson,
 } from "../../common.js";
 import { checks } from "../../development.js";
-import { lacksKey, tooOld } from "../../transport.js";
 import type { Operation } from "./place.js";
 import { encodeFailure, failureIn, loopIn } from "./records.js";
 import { RUN_HAS_ENDED, type StepRun } from "./run.js";
@@ -264,7 +263,7 @@ async function write(
   options: SaveOptions,
 ): Promise<string> {
   const { job, values } = run;
-  const { forget, abandon = [], close } = options;
+  const { forget, abandon = [] } = options;
   if (!failureIn(json)?.unsaved && !values.hasBytesFor(name, json))
     throw new Refused(`${quote(name)} exceeds the limit of 64 MiB for the steps of a job; store the data elsewhere`);
   run.checked(() => values.checkRoom("steps", name));
@@ -286,12 +285,6 @@ async function write(
     if (saved.cancelled || saved.expired) void run.enter(saved.cancelled ? "cancelled" : "expired");
     at = saved.at;
   } catch (error) {
-    if (lacksKey(error)) {
-      if (close || operation.method === "loop") run.refuse(tooOld(operation.label, close && "0.1.3"));
-      // An older server does not support `forget`. Outside of loops no name is used again, so the records can
-      // stay.
-      if (forget) return write(run, operation, name, json, {});
-    }
     throw hasCode(error, "http", "too_large")
       ? new Refused(
           `${quote(name)} cannot be saved with ${byteLength(json)} bytes: ${error.message}; change the proxy's limit or the value`,

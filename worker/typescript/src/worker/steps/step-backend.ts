@@ -2,7 +2,7 @@
 // implements the same interface.
 
 import { withMember } from "../../common.js";
-import { lacksRoute, segment } from "../../transport.js";
+import { segment } from "../../transport.js";
 import { allPages, type Call, serverTime, ServerWorkflows, type WorkflowBackend } from "../../workflow/backend.js";
 import type { Delivery } from "../protocol.js";
 
@@ -55,7 +55,6 @@ export interface SaveOptions {
   mayRace?: boolean;
   /**
    * The earliest time that the server may give to the record. The response then has the actual time in `at`.
-   * An older server refuses this option.
    */
   notBefore?: number | undefined;
 }
@@ -73,8 +72,7 @@ export interface StepBackend {
     options: SaveOptions,
   ): Promise<{ cancelled?: boolean; expired?: boolean; at?: number }>;
   /**
-   * Returns the waits that have ended. If none has, the server suspends the job, and the list is empty. An
-   * older server is sent only the first wait.
+   * Returns the waits that have ended. If none has, the server suspends the job, and the list is empty.
    */
   wait(waits: WaitJson[], keepsAttempts: boolean, notBefore?: number): Promise<StepJson[]>;
   /** Like `wait`, but the job keeps its lease. The waits that have not ended will end after `notBefore`. */
@@ -89,36 +87,26 @@ export interface StepBackend {
 
 export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBackend {
   const path = `/jobs/${id}/steps`;
-  const post = <Body>(route: string, expects: string, fields?: object, optional?: object): Promise<Body> => {
-    const body = JSON.stringify({ lease, ...fields, ...optional });
-    const olderBody = optional && JSON.stringify({ lease, ...fields });
-    return call({ method: "POST", path: `/jobs/${id}/${route}`, body, olderBody, expects });
-  };
+  const post = <Body>(route: string, expects: string, fields?: object): Promise<Body> =>
+    call({ method: "POST", path: `/jobs/${id}/${route}`, body: JSON.stringify({ lease, ...fields }), expects });
   return {
     workflows: new ServerWorkflows(call),
     load: () => allPages(call, path, "steps", { queue }),
     save(name, json, { forget, abandon, close, keepsAttempts, mayRace, notBefore }) {
-      const encode = (optional?: object): string => withMember({ lease, forget, close, ...optional }, "value", json);
-      const body = encode({ abandon, keep_attempts: keepsAttempts || undefined, not_before_ms: notBefore });
-      const olderBody = (abandon || keepsAttempts) && notBefore === undefined ? encode() : undefined;
-      return call({ method: "PUT", path: `${path}/${segment(name)}`, body, olderBody, expects: "count", mayRace });
+      const fields = {
+        lease,
+        forget,
+        close,
+        abandon,
+        keep_attempts: keepsAttempts || undefined,
+        not_before_ms: notBefore,
+      };
+      const body = withMember(fields, "value", json);
+      return call({ method: "PUT", path: `${path}/${segment(name)}`, body, expects: "count", mayRace });
     },
     async wait(waits, keepsAttempts, not_before_ms) {
-      const [{ name, signals, until_ms }] = waits;
-      const optional = keepsAttempts ? { keep_attempts: true } : undefined;
-      if (not_before_ms !== undefined)
-        return (await post<{ ended: StepJson[] }>("waits", "ended", { waits, not_before_ms, ...optional })).ended;
-      try {
-        if (waits.length > 1 || until_ms || optional)
-          return (await post<{ ended: StepJson[] }>("waits", "ended", { waits }, optional)).ended;
-      } catch (error) {
-        if (!lacksRoute(error)) throw error;
-      }
-      const step = await post<StepJson>(`steps/${segment(name)}/wait`, "state", {
-        timeout_ms: timeoutIn(waits[0]),
-        signals,
-      });
-      return step.state === "suspended" ? [] : [step];
+      const fields = { waits, not_before_ms, keep_attempts: keepsAttempts || undefined };
+      return (await post<{ ended: StepJson[] }>("waits", "ended", fields)).ended;
     },
     check: (waits, not_before_ms) => post("waits", "ended", { waits, suspend: false, not_before_ms }),
     wake(name) {

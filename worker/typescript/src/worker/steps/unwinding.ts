@@ -12,7 +12,7 @@ export const UNWIND_MS = 5_000;
 const LATE_CALLS_MAX = 100;
 const LATE_CALL_DELAY_MS = 100;
 
-/** The state of unwinding for one call of a handler that has the option `unwind`. */
+/** The state of unwinding for one call of a handler. */
 export class Unwinding {
   #begin = (): void => {};
   readonly #begun = new Promise<void>((resolve) => (this.#begin = resolve));
