@@ -50,7 +50,7 @@ def test_update_changes_only_what_it_names(runner, jobs, remind):
     handle = remind.using(priority=5, max_attempts=4).enqueue("ada")
     handle.update(run_at=datetime.now(timezone.utc) + timedelta(days=1))
     asyncio.run(remind.handle(handle.id).aupdate(priority=0))
-    job = jobs.backend.get(handle.id, handle.queue)
+    job = jobs._backend.get(handle.id, handle.queue)
     assert (job["state"], job["priority"], job["payload"]) == ("scheduled", 0, {"user": "ada", "day": None})
     handle.update(delay=0)
     assert runner.run_all(jobs) == 1

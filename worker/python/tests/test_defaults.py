@@ -1,4 +1,4 @@
-"""The option `defaults`, and the options that it turns on."""
+"""The behaviour of a client that sets no option."""
 
 import pytest
 from support import DEADLINE, running_worker, until
@@ -8,7 +8,7 @@ from windlass_queue import StoreFull, Windlass, WindlassError, current_job
 
 @pytest.fixture
 def app(proxy):
-    return Windlass(proxy.url, defaults=2027, timeout=DEADLINE)
+    return Windlass(proxy.url, timeout=DEADLINE)
 
 
 @pytest.fixture
@@ -16,10 +16,9 @@ def work(app):
     return app.job(kind="work")(lambda: current_job().stop.wait(DEADLINE))
 
 
-def test_version_is_checked_and_an_explicit_option_wins(app):
-    with pytest.raises(ValueError, match="the number 2027, not '2027'"):
-        Windlass(defaults="2027")
-    assert app.strict_values and not Windlass(defaults=2027, strict_values=False).strict_values
+@pytest.mark.parametrize("year", [None, 2027, 2028])
+def test_argument_defaults_is_accepted_and_changes_nothing(year):
+    assert Windlass(defaults=year).strict_values
 
 
 def test_only_jobs_with_several_attempts_are_redelivered(work, server):
@@ -43,7 +42,7 @@ def test_quota_raises_at_once_and_an_outage_is_retried(work, proxy):
     proxy.fail_once("/jobs", (503, {"code": "store_full", "detail": "quota"}))
     with pytest.raises(StoreFull):
         work.enqueue()
-    proxy.fail_once("/jobs", (503, {"code": "store_full", "detail": "no database", "outage": True}))
+    proxy.fail_once("/jobs", (503, {"code": "store_full", "detail": "no database", "reason": "database_unavailable"}))
     work.enqueue()
 
 

@@ -55,7 +55,7 @@ def test_cancellation_and_deployment_are_no_failures(server, start_worker, trace
 
 @both_ways
 def test_cancellation_stops_a_handler_outside_steps_and_then_compensates(server, start_worker, trace, flag):
-    worker = start_worker(server, ENDING, flag, DEFAULTS="2028")
+    worker = start_worker(server, ENDING, flag)
     handle = ending.export.enqueue(trace, compensates=True)
     until(lambda: "begun" in trace.read_text())
     handle.cancel()
@@ -63,14 +63,13 @@ def test_cancellation_stops_a_handler_outside_steps_and_then_compensates(server,
     assert (trace.read_text().split(), problems(worker)) == (["begun", "cancelled", "compensated"], [])
 
 
-@pytest.mark.parametrize(("defaults", "in_step"), [(2028, False), (2028, True), (2027, False)])
-def test_cancellation_interrupts_no_step_and_nothing_under_earlier_defaults(server, defaults, in_step):
-    app, events = Windlass(server.url, timeout=DEADLINE, defaults=defaults), []
-    is_stopped = defaults == 2028 and not in_step
+@pytest.mark.parametrize("in_step", [False, True])
+def test_cancellation_interrupts_no_step(server, in_step):
+    app, events = Windlass(server.url, timeout=DEADLINE), []
 
     async def work():
         await export.handle(current_job().id).acancel()
-        await asyncio.sleep(600 if is_stopped else 2.5)
+        await asyncio.sleep(2.5 if in_step else 600)
         events.append("worked")
 
     @app.job
@@ -83,13 +82,10 @@ def test_cancellation_interrupts_no_step_and_nothing_under_earlier_defaults(serv
     handle = export.enqueue()
     with running_worker(app):
         until(lambda: handle.status().state == "cancelled")
-    assert events == ["worked"] * (not is_stopped) + ["compensated"]
+    assert events == ["worked"] * in_step + ["compensated"]
 
 
-@pytest.mark.parametrize(
-    ("defaults", "expected"), [(2027, [InterruptedError, None]), (2028, [asyncio.CancelledError, TimeoutError])]
-)
-def test_around_sees_the_end_that_counts(server, defaults, expected):
+def test_around_sees_the_end_that_counts(server):
     seen = []
 
     @contextlib.contextmanager
@@ -98,7 +94,7 @@ def test_around_sees_the_end_that_counts(server, defaults, expected):
             stack.push(lambda kind, *_: seen.append(kind))
             yield
 
-    app = Windlass(server.url, timeout=DEADLINE, defaults=defaults, around=around)
+    app = Windlass(server.url, timeout=DEADLINE, around=around)
 
     @app.job(max_attempts=1)
     def export(cancels: bool):
@@ -112,27 +108,24 @@ def test_around_sees_the_end_that_counts(server, defaults, expected):
         export.enqueue(True)
         export.using(timeout="100ms").enqueue(False)
         until(lambda: len(seen) == 2)
-    assert seen == expected
+    assert seen == [asyncio.CancelledError, TimeoutError]
 
 
-@pytest.mark.parametrize(("defaults", "rows"), [("", 1), ("2027", 2)])
-def test_isolated_process_is_replaced_after_a_failure_unless_there_are_defaults(server, start_worker, defaults, rows):
-    start_worker(server, ENDING, "--isolate", "--concurrency=1", DEFAULTS=defaults)
-    assert ending.book.enqueue().result(DEADLINE) == rows
+def test_retry_of_an_isolated_job_sees_no_state_of_the_failed_attempt(server, start_worker):
+    start_worker(server, ENDING, "--isolate", "--concurrency=1")
+    assert ending.book.enqueue().result(DEADLINE) == 1
 
 
 @both_ways
 @pytest.mark.parametrize("snoozes", [False, True], ids=["error", "snooze"])
-@pytest.mark.parametrize(("defaults", "first"), [("", ["failed"]), ("2027", ["failed", "sent"])])
-def test_branches_of_gather_end_before_the_next_run(server, start_worker, trace, flag, snoozes, defaults, first):
-    start_worker(server, ENDING, flag, DEFAULTS=defaults)
+def test_branches_of_gather_end_before_the_next_run(server, start_worker, trace, flag, snoozes):
+    start_worker(server, ENDING, flag)
     ending.fan_out.enqueue(trace, snoozes).result(DEADLINE)
-    assert trace.read_text().split() == [*first, "again", "sent"]
+    assert trace.read_text().split() == ["failed", "sent", "again", "sent"]
 
 
-@pytest.mark.parametrize("defaults", [None, 2027])
-def test_background_tasks_go_on_after_a_failure(server, defaults):
-    app, background, stop = Windlass(server.url, timeout=DEADLINE, defaults=defaults), [], asyncio.Event()
+def test_background_tasks_go_on_after_a_failure(server):
+    app, background, stop = Windlass(server.url, timeout=DEADLINE), [], asyncio.Event()
 
     async def serve():
         await asyncio.gather(stop.wait(), stop.wait())
@@ -153,7 +146,7 @@ def test_background_tasks_go_on_after_a_failure(server, defaults):
 @both_ways
 @pytest.mark.parametrize("timeout", ["2s", "1h"], ids=["timeout", "cancellation"])
 def test_stop_cancels_the_branches_of_a_failed_run(server, start_worker, trace, flag, timeout):
-    start_worker(server, ENDING, flag, "--stuck-timeout=1h", DEFAULTS="2028")
+    start_worker(server, ENDING, flag, "--stuck-timeout=1h")
     handle = ending.leave_branch.using(timeout=timeout).enqueue(trace)
     until(trace.read_text)
     if timeout == "1h":

@@ -48,12 +48,11 @@ def test_enqueue_stays_within_its_number_of_calls(server, case):
     assert len(calls) <= CALLS_MAX[case], calls
 
 
-@pytest.mark.parametrize("defaults", [None, 2028])
 @pytest.mark.parametrize(
     "options", [{}, {"idempotency_key": "a", "queue": " mail "}, {"id": uuid.uuid4(), "group": "acme", "delay": 60}]
 )
-def test_request_and_handle_equal_those_of_enqueue_many(proxy, enqueue, defaults, options):
-    job_type = Windlass(proxy.url, defaults=defaults, timeout=DEADLINE).job(change).using(**options)
+def test_request_and_handle_equal_those_of_enqueue_many(proxy, enqueue, options):
+    job_type = Windlass(proxy.url, timeout=DEADLINE).job(change).using(**options)
     first, again = enqueue(job_type), enqueue(job_type)
     (other,) = job_type.app.enqueue_many([job_type.job(Patch(size=2))])
     fast, *_, usual = proxy.bodies("/jobs")
@@ -94,15 +93,11 @@ def test_wrapper_of_enqueue_many_sees_every_job(jobs, monkeypatch, method, enque
     assert [job.idempotency_key for job in seen] == [None, "a"]
 
 
-def test_kind_and_defaults_that_are_assigned_after_the_declaration_count(proxy, enqueue):
+def test_kind_that_is_assigned_after_the_declaration_counts(proxy, enqueue):
     job_type = Windlass(proxy.url, timeout=DEADLINE).job(change).using(group="acme")
-    job_type.app.defaults = 2028
+    job_type.kind = "renamed"
     enqueue(job_type)
-    job_type.app.defaults, job_type.kind = None, "renamed"
-    enqueue(job_type)
-    first, second = proxy.bodies("/jobs")
-    assert first["headers"].keys() - second["headers"].keys() == {"windlass-redeliver"}
-    assert second["kind"] == "renamed"
+    assert proxy.bodies("/jobs")[0]["kind"] == "renamed"
 
 
 @pytest.mark.parametrize("on_class", [False, True])

@@ -209,7 +209,7 @@ def test_handler_waits_for_the_database_and_is_told_that_nothing_was_stored_only
         if path in ("/jobs", "/jobs/batch") and left:
             cause = left.pop(0)
             code = "unavailable" if cause == "doubt" else "store_full"
-            return 503, {"code": code, "detail": cause, "outage": cause == "outage"}
+            return 503, {"code": code, "detail": cause, "reason": "database_unavailable" if cause == "outage" else code}
 
     @jobs.job(max_attempts=1)
     async def parent() -> str:

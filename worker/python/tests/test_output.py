@@ -155,11 +155,8 @@ def test_output_larger_than_a_request_and_a_page_is_complete(windlass_server):
     assert handle.output() == list(range(12_000))
 
 
-@pytest.mark.parametrize(
-    "refusal", [(404, {"code": "not_found", "detail": "there is nothing at /output"}), (413, b"too large")]
-)
-def test_refused_output_is_dropped_and_progress_uses_the_single_route(proxied, proxy, caplog, refusal):
-    proxy.fault = lambda path, _: refusal if path == "/output" else None
+def test_refused_output_is_dropped_and_the_job_succeeds(proxied, proxy, caplog):
+    proxy.fault = lambda path, _: (413, b"too large") if path == "/output" else None
 
     @proxied.job
     def work() -> None:
@@ -167,8 +164,7 @@ def test_refused_output_is_dropped_and_progress_uses_the_single_route(proxied, p
         current_job().progress(30, "busy", data=1)
 
     with running_worker(proxied):
-        (handle := work.enqueue()).result(DEADLINE)
-    assert [it["percent"] for it in proxy.bodies(f"/jobs/{handle.id}/progress")] == [30]
+        work.enqueue().result(DEADLINE)
     assert caplog.text.count("the output of jobs is dropped") == 1
 
 
@@ -234,9 +230,8 @@ def test_reader_waits_for_the_job_of_a_transaction(jobs, monkeypatch):
     assert asyncio.run(main()).state == "cancelled"
 
 
-@pytest.mark.parametrize("defaults", [None, 2027])
-def test_malformed_id_ends_like_an_unknown_job(server, defaults):
-    work = Windlass(server.url, defaults=defaults, timeout=DEADLINE).job(kind="work")(lambda: None)
+def test_malformed_id_ends_like_an_unknown_job(server):
+    work = Windlass(server.url, timeout=DEADLINE).job(kind="work")(lambda: None)
     assert '"deleted"' in "".join(work.handle("undefined").sse())
 
 
@@ -244,7 +239,7 @@ def test_malformed_id_ends_like_an_unknown_job(server, defaults):
     ("value", "stored"), [({"day": date(2030, 1, 2)}, {"day": "2030-01-02"}), ("ok \ud83d", "ok \ufffd")]
 )
 def test_result_and_output_are_converted_despite_strict_values(windlass_fake, caplog, value, stored):
-    app = Windlass(defaults=2027)
+    app = Windlass()
     handle = app.job(kind=uuid.uuid4().hex)(lambda: current_job().emit(value) or value).enqueue()
     windlass_fake.run_all(app)
     assert (handle.result(), handle.output(), caplog.text.count("result was converted")) == (stored, [stored], 1)

@@ -7,7 +7,7 @@ import pytest
 import sqlalchemy.orm
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Throttle, Windlass, current_job
+from windlass_queue import Throttle, current_job
 
 
 @pytest.mark.parametrize("statement", ["SELECT 7", "INSERT INTO t VALUES (1)"])
@@ -33,15 +33,7 @@ def test_exception_inside_a_result_fails_only_with_the_checks(jobs, server, chec
     assert handle.status().state == state
 
 
-@pytest.mark.parametrize("is_old", [False, True])
-def test_new_members_are_sent_unless_the_server_refuses_them(proxy, server, is_old):
-    def refuse(_, body):
-        for key in ("reason", "keep_attempts"):
-            if is_old and repr(key) in str(body):
-                return 422, {"code": "invalid", "detail": f'there is no key "{key}"'}
-
-    jobs, proxy.fault = Windlass(proxy.url, timeout=DEADLINE), refuse
-
+def test_history_has_the_cause_of_a_throttle_in_the_last_attempt(jobs, server):
     @jobs.job(max_attempts=1, group="acme")
     def call() -> None:
         assert current_job().is_last_attempt()
@@ -51,7 +43,7 @@ def test_new_members_are_sent_unless_the_server_refuses_them(proxy, server, is_o
     handle = call.enqueue()
     with running_worker(jobs):
         until(lambda: "snoozed" in dict(server.history(handle)))
-    assert ("OSError: status 429" in str(server.history(handle))) != is_old
+    assert "OSError: status 429" in str(server.history(handle))
 
 
 def test_throttle_takes_the_text_of_retry_after():
@@ -60,20 +52,12 @@ def test_throttle_takes_the_text_of_retry_after():
 
 
 APP = """
-import asyncio, os, threading, time
-from concurrent.futures import ThreadPoolExecutor
+import asyncio, os, time
 from windlass_queue import Dead, Windlass
-jobs, pool = Windlass(defaults=2027), ThreadPoolExecutor(1)
+jobs = Windlass()
 
 @jobs.job
-async def fail(leftover: str):
-    await asyncio.to_thread(lambda: pool.submit(int).result())
-    if leftover == "task":
-        asyncio.create_task(asyncio.sleep(600))
-    elif leftover == "thread":
-        threading.Thread(target=time.sleep, args=[600], daemon=True).start()
-    elif leftover == "pool":
-        pool.submit(time.sleep, 600)
+def fail():
     raise Dead(str(os.getpid()))
 
 @jobs.job
@@ -82,20 +66,19 @@ async def export():
 """
 
 
-def test_isolated_process_is_replaced_only_if_a_failure_leaves_work(jobs, server, start_worker, tmp_path):
-    def process_of(leftover):
-        handle = fail.enqueue(leftover)
+def test_isolated_process_is_replaced_after_a_failure(jobs, server, start_worker, tmp_path):
+    def process_of_failure():
+        handle = fail.enqueue()
         until(lambda: handle.status().state == "dead")
         return server.history(handle)[0][1]
 
     (tmp_path / "app.py").write_text(APP)
-    fail = jobs.job(kind="fail")(lambda leftover: None)
+    fail = jobs.job(kind="fail")(lambda: None)
     worker = start_worker(server, "app:jobs", "--isolate", "--concurrency", "1", cwd=tmp_path)
-    first = process_of("")
+    first = process_of_failure()
     assert "two releases" not in worker.log()
     (tmp_path / "app.py").touch()
-    later = [process_of(it) for it in ("pool", "task", "thread", "")]
-    assert (later[0], len(set(later))) == (first, 4)
+    assert len({first, process_of_failure(), process_of_failure()}) == 3
     assert "app.py has changed since the worker started" in worker.log()
 
 

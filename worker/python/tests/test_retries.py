@@ -63,7 +63,17 @@ def test_refusal_of_every_copy_leaves_no_doubt(proxy, echo, monkeypatch):
     monkeypatch.setattr("windlass_queue._transport.race.SILENCE", DEADLINE)
     proxy.fault = lambda *_: until(lambda: len(proxy.requests) > 1) and (503, {"code": "store_full", "detail": ""})
     with pytest.raises(StoreFull):
-        Windlass(proxy.url, defaults=2027, timeout=DEADLINE).enqueue_many([echo.job("x")])
+        Windlass(proxy.url, timeout=DEADLINE).enqueue_many([echo.job("x")])
+
+
+@pytest.mark.parametrize("status", range(520, 525))
+def test_outage_behind_cloudflare_is_retried_and_ends_as_unreachable(proxy, echo, status):
+    proxy.fail_once("/jobs", (status, b"origin is down"))
+    echo.enqueue("x")
+    proxy.fault = lambda *_: (status, b"origin is down")
+    with pytest.raises(Unreachable) as raised:
+        Windlass(proxy.url, timeout=0.1).enqueue_many([echo.job("x")])
+    assert raised.value.retry == "after_outage"
 
 
 def test_hand_over_is_not_awaited_for_the_whole_second_of_retry_after():

@@ -93,7 +93,7 @@ def test_verdicts_are_those_of_a_real_server(jobs, server, monkeypatch):
         ours = [accepts(jobs.enqueue_many, [job], (TypeError, ValueError)) for job in outgoing]
     monkeypatch.setattr(_options, "check_body", lambda body: None)
     monkeypatch.setattr(_options, "queue_name", lambda name: name)
-    theirs = [accepts(lambda job: server.request("POST", "/jobs", job.body()), job, WindlassError) for job in outgoing]
+    theirs = [accepts(lambda job: server.request("POST", "/jobs", job._body()), job, WindlassError) for job in outgoing]
     assert [(str(case)[:80], our) for case, our, their in zip(CASES, ours, theirs, strict=True) if our != their] == []
     assert set(theirs) == {True, False}
 

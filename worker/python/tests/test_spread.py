@@ -61,7 +61,7 @@ def test_jobs_get_the_namespaces_of_the_shared_test_vectors():
 )
 def test_invalid_spread_is_refused(options, cause):
     with pytest.raises((TypeError, ValueError), match=cause):
-        _ = Windlass(**options).backend
+        _ = Windlass(**options)._backend
 
 
 def test_each_namespace_gets_its_own_token_and_all_nodes():
@@ -88,10 +88,14 @@ def test_url_with_a_namespace_is_used_for_every_request_and_node(proxy, servers)
     assert all(path.startswith("/n/") for path, _ in proxy.requests)
 
 
-def test_server_without_namespaces_is_not_taken_for_one_without_the_job(jobs, proxy):
-    problem = {"code": "not_found", "detail": "there is nothing at /n/orders-0/api/v1/jobs/find"}
+def test_unknown_route_is_not_taken_for_a_missing_job(jobs, proxy):
+    problem = {
+        "code": "not_found",
+        "detail": "there is nothing at /n/orders-0/api/v1/jobs/find",
+        "reason": "unknown_route",
+    }
     proxy.fault = lambda path, body: (404, problem)
-    with pytest.raises(WindlassError, match="too old for namespaces"):
+    with pytest.raises(WindlassError, match="check the URL"):
         jobs.job(kind="ship")(lambda: None).find_by_key("a")
 
 

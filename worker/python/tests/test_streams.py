@@ -80,13 +80,6 @@ def test_consumer_expiry_is_set_kept_and_removed(orders):
     assert orders.set(consumer_expiry=None).consumer_expiry is None
 
 
-def test_consumer_expiry_explains_an_older_server(orders, proxy):
-    refusal = (400, {"code": "invalid", "detail": 'there is no key "consumer_expiry_ms"'})
-    proxy.fault = lambda *_: refusal
-    with pytest.raises(WindlassError, match=r"consumer_expiry needs a server of version 0\.1\.2"):
-        Windlass(proxy.url).stream("orders").set(consumer_expiry=None)
-
-
 def test_status_says_why_a_subscription_waits_and_what_is_wrong(jobs, orders):
     jobs.limit_length("billing", max_length=1)
     jobs.apply()

@@ -222,11 +222,3 @@ def test_names_survive_a_proxy_that_decodes_paths(server, request):
     # As nginx does if `proxy_pass` has a path.
     proxy.rewrite = lambda path: urllib.parse.quote(urllib.parse.unquote(path), safe="/+")
     run_steps_with_names(proxy.url)
-
-
-def test_names_reach_a_server_that_lacks_base64_in_paths(proxy):
-    def lack_route(path, body):
-        return (404, {"code": "not_found", "detail": f"there is nothing at {path}"}) if "/+base64/" in path else None
-
-    proxy.fault = lack_route
-    run_steps_with_names(proxy.url)

@@ -41,7 +41,7 @@ def test_nested_fields_are_sent_and_stay_unset(runner, strict):
     app, event = Windlass(strict_values=strict), Event(total=0, lines=[Line(), Line(count=1)] * 500)
     job = app.job(given_fields)
     handle, flow = job.enqueue(event), app.chain(job.job(event)).start()
-    assert app.backend.get(handle.id, None)["payload"] == {"event": event.model_dump(exclude_none=True)}
+    assert app._backend.get(handle.id, None)["payload"] == {"event": event.model_dump(exclude_none=True)}
     runner.run_all(app)
     assert handle.result() == flow.result() == given_fields(event)
 
@@ -57,7 +57,7 @@ def test_edited_value_is_not_removed(runner):
 @pytest.mark.parametrize("by", [[], ["event"], ["event.total"], ["event.total", "event.kind"], ["event.lines.count"]])
 def test_unique_key_equals_that_of_a_payload_without_defaults(jobs, server, by):
     event, unique = Event(total=5, lines=[Line(), Line(count=2)]), Unique(by=by)
-    body = {"kind": "given_fields", "payload": {"event": given_fields(event)}, "unique": unique.body()}
+    body = {"kind": "given_fields", "payload": {"event": given_fields(event)}, "unique": unique._body()}
     job = jobs.job(unique=unique)(given_fields)
     assert server.request("POST", "/jobs", body)["id"] == job.enqueue(event).id == job.find(event).id
 
@@ -85,9 +85,8 @@ def test_foreign_header_leaves_the_payload_unchanged(text, listing):
         assert without_defaults({"a": [1]}, header) == {"a": [1]}
 
 
-@pytest.mark.parametrize("defaults", [2027, 2028])
-def test_result_has_its_defaults_and_python_readers_see_them_as_unset(server, defaults):
-    app = Windlass(server.url, timeout=DEADLINE, defaults=defaults)
+def test_result_has_its_defaults_and_python_readers_see_them_as_unset(server):
+    app = Windlass(server.url, timeout=DEADLINE)
     given = {"total": 0, "lines": [{}, {"count": 1}]}
 
     @app.job
@@ -106,7 +105,7 @@ def test_result_has_its_defaults_and_python_readers_see_them_as_unset(server, de
         assert flow.start().result(timeout=DEADLINE) == parent.enqueue().result(DEADLINE) == given
     with urllib.request.urlopen(f"{server.url}/api/v1/jobs/{handle.id}") as response:
         whole = {"kind": "paid", "total": 0, "lines": [{"count": 1}] * 2}
-        assert json.load(response)["result"] == (whole if defaults == 2028 else given)
+        assert json.load(response)["result"] == whole
 
 
 @given(st.dictionaries(st.text(), st.text(' \t":,{\\k')), st.text(), st.sampled_from([None, "\t"]))
@@ -119,7 +118,7 @@ def test_marks_of_a_result_hide_only_its_defaults(plain, name, indent):
 
 
 def test_reader_without_the_same_default_gets_the_stored_one(server):
-    app = Windlass(server.url, timeout=DEADLINE, defaults=2028)
+    app = Windlass(server.url, timeout=DEADLINE)
 
     class Changed(BaseModel):
         count: int = 2

@@ -482,7 +482,7 @@ def test_result_that_would_change_is_not_kept(runner):
         handles[0].result()
     assert handles[1].result().model_dump(exclude_unset=True) == {"shop_id": 7}
     # Programs in other languages can read this result.
-    assert jobs.backend.get(handles[2].id, None)["result"] == {"day": "02.01.2030"}
+    assert jobs._backend.get(handles[2].id, None)["result"] == {"day": "02.01.2030"}
 
 
 def run_step(fake, function, strict=False):

@@ -14,7 +14,6 @@ from windlass_queue._worker import fetcher, reporter
 from windlass_queue._worker.options import WorkerOptions
 
 #: The response of a server that lacks a route.
-NO_ROUTE = (404, {"code": "not_found", "detail": "no such route"})
 
 
 @pytest.fixture
@@ -87,18 +86,16 @@ def test_worker_stops_fetching_while_too_many_outcomes_are_unreported(jobs, prox
         (500, {}),
         (429, {}),
         (200, {"reports": [{"code": "store_full", "detail": ""}]}),
-        NO_ROUTE,
         (404, {}),
         (413, {}),
     ],
-    ids=["cut", "500", "429", "entry", "old server", "404 of a proxy", "size limit"],
+    ids=["cut", "500", "429", "entry", "404 of a proxy", "size limit"],
 )
 def test_outcome_arrives_although_the_first_report_fails(jobs, proxy, echo, runs, fault):
     proxy.fail_once("/reports", fault)
     with running_worker(jobs):
         assert [echo.enqueue(n).result(DEADLINE) for n in (1, 2)] == [1, 2]
     assert runs == [1, 2]
-    assert (len(proxy.bodies("/reports")) == 1) == (fault == NO_ROUTE)
 
 
 def test_single_report_is_repeated_until_the_server_confirms_it(jobs, proxy, echo, runs):
@@ -106,7 +103,7 @@ def test_single_report_is_repeated_until_the_server_confirms_it(jobs, proxy, ech
 
     def respond(path, _):
         if path == "/reports":
-            return NO_ROUTE
+            return 413, b"too large"
         return responses.pop() if path.endswith("/ack") and responses else None
 
     proxy.fault = respond

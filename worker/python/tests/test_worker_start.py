@@ -39,7 +39,9 @@ def test_worker_takes_jobs_while_a_declaration_has_no_room(app, proxy, server, m
 def test_worker_waits_for_its_declarations_while_the_database_is_away(proxy):
     app = Windlass(proxy.url, timeout=0.1)
     app.subscribe("news")(lambda message: None)
-    proxy.fault = lambda path, body: (503, FULL | {"outage": True}) if path.startswith("/subscriptions") else None
+    proxy.fault = lambda path, body: (
+        (503, FULL | {"reason": "database_unavailable"}) if path.startswith("/subscriptions") else None
+    )
     with running_worker(app):
         until(lambda: len(proxy.bodies("/subscriptions/default/topics")) > 8)
         assert not proxy.bodies("/fetch")

@@ -3,7 +3,7 @@
 ```python
 from windlass_queue import Windlass
 
-jobs = Windlass(defaults=2028)
+jobs = Windlass()
 
 @jobs.job(queue="mail")
 def send_receipt(order: int) -> str:

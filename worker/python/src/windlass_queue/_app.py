@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import dataclasses
 import functools
 import os
 import weakref
@@ -44,7 +43,6 @@ from ._core import (
     DEFAULT_CONCURRENCY,
     DEFAULT_QUEUE,
     DEFAULT_STOP_TIMEOUT,
-    DEFAULTS,
     CeleryHints,
     JobOptions,
     MessageOptions,
@@ -60,7 +58,6 @@ from ._core import (
     queue_name,
     refuse_unknown,
     without_none,
-    wrong_defaults,
 )
 from ._declarations import (
     Around,
@@ -118,7 +115,7 @@ class Windlass(CeleryHints):
     merged into batches of up to 1,000 jobs and 512 KiB, and each call keeps its own timeout and error. Waits for
     results share requests of up to 1,000 jobs.
 
-    Status 408, 429, 502, 503 and 504 are retried, except at a full queue. An enqueue, read, heartbeat or report without
+    Status 408, 429, 502 to 504 and 520 to 524 are retried, except at a full queue, a quota or a low disk. An enqueue, read, heartbeat or report without
     a response for a second is also sent on a new connection, on up to four at once. Other changes wait for the timeout,
     because a late copy could undo a later change.
     """
@@ -135,7 +132,7 @@ class Windlass(CeleryHints):
         token: str | None = None,
         tls_ca: str | os.PathLike[str] | None = None,
         timeout: Duration = 5,
-        strict_values: bool | None = None,
+        strict_values: bool = True,
         lifespan: Callable[..., AbstractAsyncContextManager[Any]] | None = None,
         around: Around | Sequence[Around] = (),
         before_enqueue: BeforeEnqueue | Sequence[BeforeEnqueue] = (),
@@ -145,8 +142,7 @@ class Windlass(CeleryHints):
 
         - `url`: one or more nodes, as a list or with commas. Defaults to `WINDLASS_URL`, or `http://127.0.0.1:7420`.
           The path `/n/shop` selects the namespace `shop`. A node that is down or silent is skipped.
-        - `defaults`: `2028` selects the recommended behaviour, which the manual's page "Python" lists. An explicit option
-          takes precedence. `2027` is an earlier version of it.
+        - `defaults`: has no effect.
         - `name`: marks the schedules that this application stores, so that `apply(prune=True)` can delete those that it
           no longer declares.
         - `spread`: the namespaces over which the jobs are spread, by group, else unique key, else id. A worker serves
@@ -158,18 +154,12 @@ class Windlass(CeleryHints):
         - `tls_ca`: a PEM file with the trusted authorities, for `https://` URLs. Defaults to `WINDLASS_TLS_CA`, or
           those of the system.
         - `timeout`: how long a request is retried before it fails with `Unreachable`. A number is in seconds.
-        - `strict_values`: refuses every argument, signal and message that would not arrive equal, including those
-          that the package otherwise converts, and fails an attempt whose payload has a key that no parameter takes.
-          It is off unless `defaults` is set.
+        - `strict_values`: refuses every argument, signal and message that would not arrive equal, and fails an attempt
+          whose payload has a key that no parameter takes. `False` converts such values, and ignores such keys.
         - `lifespan`, `around`, `before_enqueue`, `after_enqueue`: the hooks, which the attributes of the same names
           describe. The last three take a function or a list, and their attributes are lists that can be extended later.
         """
-        if defaults not in (None, *DEFAULTS):
-            raise ValueError(wrong_defaults(defaults))
-        self.defaults: int | None = defaults
-        """The version of the recommended defaults, or `None`."""
-        if strict_values is None:
-            strict_values = defaults is not None
+        self.defaults = 2028
         check_flag("strict_values", strict_values)
         self.strict_values = strict_values
         """Whether values that would be converted are refused. See "Values" on the manual's page "Python".
@@ -195,7 +185,7 @@ class Windlass(CeleryHints):
 
         **Unset fields.** A job or message has their defaults, except `None`, so that filters and other languages see
         them, and lists them in the header `windlass-unset`. `Literal` fields and the values of a `default_factory`
-        count as set. With `defaults=2028`, a result has them too, and a Python reader still sees them as unset. A
+        count as set. A result has them too, and a Python reader still sees them as unset. A
         field that stays unset is left out of signals and `update`. If its model has no required field, it is also left
         out of unique keys and of jobs with `replace` or `debounce`.
 
@@ -220,7 +210,7 @@ class Windlass(CeleryHints):
         one does not make the job succeed. It sees a suspension as a normal end. With `@jobs.many`, use `current_jobs`,
         because `current_job` raises there.
 
-        With `defaults=2028`, it sees a handler for one job end as the attempt does: with `asyncio.CancelledError` after
+        It sees a handler for one job end as the attempt does: with `asyncio.CancelledError` after
         a cancellation or an interruption, and with `TimeoutError` if the handler returns too late.
         """
         self.before_enqueue: list[BeforeEnqueue] = _functions(before_enqueue)
@@ -235,25 +225,24 @@ class Windlass(CeleryHints):
         The outcome is the `Handle`, the `Published` message, the `WorkflowHandle` or the exception. An exception in the
         hook is only logged.
         """
-        self.handlers = Registry()
+        self._handlers = Registry()
         self._settings = url, Secret(token), tls_ca, seconds(timeout, "timeout")
         if self._settings[3] == 0:
             raise ValueError("timeout must be longer than zero")
         self._spread = None if spread is None else namespace_names(spread)
         self._origin = Origin(functools.partial(_namespaces, self._settings, self._spread))
-        self.declarations = Declarations(name, self._origin)
-        self._backend: Server | Spread | None = None
+        self._declarations = Declarations(name, self._origin)
+        self._connection: Server | Spread | None = None
         instances.add(self)
 
     @property
-    def backend(self) -> Backend:
-        """@private The destination of jobs: the server, or the replacement that a test has installed."""
+    def _backend(self) -> Backend:
+        """The destination of jobs: the server, or the replacement that a test has installed."""
         if (replacement := redirected()) is not None:
             return replacement
-        if self._backend is None:
-            settings = dataclasses.replace(_resolve(self._settings), waits_for_room=self.defaults is None)
-            self._backend = open_backend(settings, self._spread)
-        return self._backend
+        if self._connection is None:
+            self._connection = open_backend(_resolve(self._settings), self._spread)
+        return self._connection
 
     @property
     def server(self) -> Server:
@@ -271,7 +260,7 @@ class Windlass(CeleryHints):
 
     def _servers(self) -> list[Server]:
         """Returns the connection to each namespace."""
-        backend = self.backend
+        backend = self._backend
         if isinstance(backend, Spread):
             return backend.servers
         if not isinstance(backend, Server):
@@ -425,7 +414,7 @@ class Windlass(CeleryHints):
                 raise ValueError(f"the kind {name!r} is empty or a pattern; for topics, use @jobs.subscribe")
         declared = job_type(self, function, signature, kinds[0], options)
         declared.aliases = kinds[1:]
-        self.handlers.add(_handler(function, signature, kinds, declared.queue, many=many, isolate=isolate))
+        self._handlers.add(_handler(function, signature, kinds, declared.queue, many=many, isolate=isolate))
         return declared
 
     def subscribe(
@@ -468,8 +457,8 @@ class Windlass(CeleryHints):
 
         def declare(function: F) -> F:
             signature = MessageSignature(function, self.strict_values, names(supplied))
-            self.handlers.add(_handler(function, signature, patterns, queue, is_subscriber=True, isolate=isolate))
-            self.declarations.subscribe(queue, patterns, filter)
+            self._handlers.add(_handler(function, signature, patterns, queue, is_subscriber=True, isolate=isolate))
+            self._declarations.subscribe(queue, patterns, filter)
             return function
 
         return declare
@@ -532,7 +521,7 @@ class Windlass(CeleryHints):
     def workflow_handle(self, name: str) -> WorkflowHandle:
         """Returns the handle of a workflow that was started earlier. It sends no request."""
         check_string("the name of a workflow", name)
-        return WorkflowHandle(self, self.backend.flows(name), name)
+        return WorkflowHandle(self, self._backend.flows(name), name)
 
     def publish(self, topic: str, payload: object = None, **options: Unpack[PublishOptions]) -> Published:
         """Publishes a message to every queue and stream that subscribes to its topic, and returns once it is stored.
@@ -614,7 +603,7 @@ class Windlass(CeleryHints):
         The schedule is stored when a worker starts, or by `apply`. Declaring a name twice raises `ValueError`. For
         schedules that are made at run time, use `put_schedule`.
         """
-        self.declarations.schedule(name.strip(), job, timing)
+        self._declarations.schedule(name.strip(), job, timing)
 
     def put_schedule(
         self, name: str, job: OutgoingJob[Any] | Workflow[Any] | ForeignTask, **timing: Unpack[Timing]
@@ -624,7 +613,7 @@ class Windlass(CeleryHints):
         It takes the arguments of `schedule`, and is meant for schedules that are made at run time, such as one for each
         customer. The schedule is not declared, so `apply` neither stores nor prunes it. `delete_schedule` deletes it.
         """
-        self.declarations.put_schedule(self._servers()[0], schedule_name(name), job, timing)
+        self._declarations.put_schedule(self._servers()[0], schedule_name(name), job, timing)
 
     aput_schedule = async_form(put_schedule)
 
@@ -665,7 +654,7 @@ class Windlass(CeleryHints):
         """
         kind = kind.kind if isinstance(kind, Enqueueable) else kind
         limits = {"at_once": at_once, "weight": weight, "in_order": in_order, "dead_blocks": dead_blocks}
-        self.declarations.limit(queue, kind, group, rate, burst, without_none(limits), inherit)
+        self._declarations.limit(queue, kind, group, rate, burst, without_none(limits), inherit)
 
     def limit_length(self, queue: str, *, max_length: int | None = None, max_bytes: int | str | None = None) -> None:
         """Declares how many jobs, and how many bytes, may wait in a queue. Beyond that an enqueue raises `QueueFull`.
@@ -678,7 +667,7 @@ class Windlass(CeleryHints):
         limits are stored when a worker starts, or by `apply`. Only `apply` raises or removes a stored `max_length`
         of 0, which drains the queue. A starting worker logs a warning if it removes another stored limit.
         """
-        self.declarations.limit_length(queue, max_length, max_bytes)
+        self._declarations.limit_length(queue, max_length, max_bytes)
 
     def retain(self, queue: str, **retention: Unpack[Retention]) -> None:
         """Declares how long a queue keeps the jobs that have ended in each state, and how many bytes of them.
@@ -692,7 +681,7 @@ class Windlass(CeleryHints):
         worker starts, or by `apply`. Only `apply` lowers a stored value, because that can delete jobs. That includes
         the first `dead` of a queue that has dead jobs, and the first `max_bytes` of one that has stored jobs.
         """
-        self.declarations.retain(queue, retention)
+        self._declarations.retain(queue, retention)
 
     def worker(
         self,
@@ -751,12 +740,12 @@ class Windlass(CeleryHints):
         """
         first, *others = self._servers()
         if prune:
-            self.declarations.require_name()
-        stored = self.declarations.store(first, is_first=True)
+            self._declarations.require_name()
+        stored = self._declarations.store(first, is_first=True)
         for server in others:
-            self.declarations.store(server, is_first=False)
+            self._declarations.store(server, is_first=False)
         if prune:
-            prune_schedules(first, [self.declarations])
+            prune_schedules(first, [self._declarations])
         return stored
 
     def purge(self, queue: str, *, all: bool = False) -> int:
@@ -765,7 +754,7 @@ class Windlass(CeleryHints):
         It needs an operator's token, and waits up to an hour for the response.
         """
         check_flag("all", all)
-        return self.backend.purge(queue_name(queue), all)
+        return self._backend.purge(queue_name(queue), all)
 
     apurge = async_form(purge)
 
@@ -789,11 +778,11 @@ class Windlass(CeleryHints):
 
         With `spread`, it lists the jobs of all namespaces.
         """
-        return (listed(view) for page in self.backend.pages(Search.parse(search)) for view in page)
+        return (listed(view) for page in self._backend.pages(Search.parse(search)) for view in page)
 
     async def alist_jobs(self, **search: Unpack[SearchOptions]) -> AsyncIterator[ListedJob]:
         """Like `list_jobs`, for `async for`."""
-        pages = self.backend.pages(Search.parse(search))
+        pages = self._backend.pages(Search.parse(search))
         while (page := await in_thread(lambda: next(pages, None))) is not None:
             for view in page:
                 yield listed(view)
@@ -804,7 +793,7 @@ class Windlass(CeleryHints):
         The server scans the jobs, unless only `queue` and `state` are given and the jobs are waiting, running or dead.
         It may reuse a recent scan.
         """
-        return self.backend.count(Search.parse(search))
+        return self._backend.count(Search.parse(search))
 
     acount_jobs = async_form(count_jobs)
 
@@ -813,13 +802,13 @@ class Windlass(CeleryHints):
 
         It needs an operator's token. The error for an unknown queue has the code `not_found`.
         """
-        self.backend.set_paused(queue_name(queue), True)
+        self._backend.set_paused(queue_name(queue), True)
 
     apause = async_form(pause)
 
     def resume(self, queue: str) -> None:
         """Ends the pause of a queue, if it has one. It needs an operator's token."""
-        self.backend.set_paused(queue_name(queue), False)
+        self._backend.set_paused(queue_name(queue), False)
 
     aresume = async_form(resume)
 

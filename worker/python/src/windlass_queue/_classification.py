@@ -1,4 +1,4 @@
-"""Decides what the error of a request means. Only this module knows the error texts of older servers."""
+"""Decides what the error of a request means."""
 
 import re
 from collections.abc import Mapping
@@ -7,14 +7,8 @@ from typing import NamedTuple
 #: The codes that this package gives to a response which lacks the server's format.
 PROXY_CODES = ("http", "malformed_response")
 
-#: The reasons that an older server shows only by a code and a part of its text.
-_REASONS = (
-    ("busy", " is full$", "queue_full"),
-    ("denied", "token has expired or was revoked", "token_ended"),
-    ("denied", "omit the worker id", "foreign_worker"),
-    ("not_found", "^there is nothing at", "unknown_route"),
-    ("method_not_allowed", "", "unknown_route"),
-)
+#: The statuses with which the server or a proxy reports an outage. Those from 520 are Cloudflare's.
+OUTAGE_STATUSES = (502, 503, 504, 520, 521, 522, 523, 524)
 
 
 class Meaning(NamedTuple):
@@ -25,16 +19,14 @@ class Meaning(NamedTuple):
     retry: str
 
 
-def classify(code: str, status: int, detail: str, stated: Mapping[str, object]) -> Meaning:
+def classify(code: str, status: int, stated: Mapping[str, object]) -> Meaning:
     """`stated` is the body of the response. Its members take precedence over the code and the status."""
-    reason = next((it for known, text, it in _REASONS if known == code and re.search(text, detail)), code)
-    if code == "store_full" and stated.get("outage") is True:
-        reason = "database_unavailable"
+    reason = stated.get("reason", code)
     if reason in ("queue_full", "store_full"):
         retry = "after_room"
     elif code in ("busy", "timeout") or status in (408, 429):
         retry = "soon"
-    elif code in ("unreachable", "unavailable", "store_failed") or status in (502, 503, 504):
+    elif code in ("unreachable", "unavailable", "store_failed") or status in OUTAGE_STATUSES:
         retry = "after_outage"
     else:
         retry = "never"

@@ -128,11 +128,11 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
 def _apply(targets: Sequence[str], prune: bool) -> int:
     try:
         apps = load(targets)
-        if prune and all(app.declarations.name is None for app in apps):
-            apps[0].declarations.require_name()
+        if prune and all(app._declarations.name is None for app in apps):
+            apps[0]._declarations.require_name()
         lines = [f"stored {description}" for app in apps for description in app.apply()]
         # Objects with the same name are parts of one application, so they are pruned together.
-        deleted = prune_schedules(apps[0]._servers()[0], [app.declarations for app in apps]) if prune else []
+        deleted = prune_schedules(apps[0]._servers()[0], [app._declarations for app in apps]) if prune else []
     except (TargetError, ValueError, WindlassError) as error:
         return _fail(error, 1)
     lines += [f"deleted the schedule {name}" for name in deleted]

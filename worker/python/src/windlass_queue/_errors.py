@@ -28,7 +28,7 @@ class WindlassError(Exception):
         """The delay before another try that the server asked for, in seconds, or `None`."""
         # An application's tests may raise `Unreachable` without a code.
         known_code = code or ("unreachable" if isinstance(self, Unreachable) else "")
-        self.reason, self.effect, self.retry = classify(known_code, status, str(detail), {})
+        self.reason, self.effect, self.retry = classify(known_code, status, {})
 
 
 class Unreachable(WindlassError):
@@ -45,9 +45,9 @@ class Unreachable(WindlassError):
 class StoreFull(Unreachable):
     """The server has no room for new work, and has stored nothing of the request.
 
-    The namespace has reached its quota, the disk is low, or the database takes no writes. It is raised after the
-    timeout of the `Windlass`, also inside a handler at a quota or on a low disk. If an earlier try may have been
-    stored, a plain `Unreachable` is raised instead. With `defaults`, a quota or a low disk raises at once.
+    The namespace has reached its quota, the disk is low, or the database takes no writes. A quota or a low disk
+    raises at once, and the database only after the timeout of the `Windlass`. If an earlier try may have been stored,
+    a plain `Unreachable` is raised instead.
 
     If it leaves a handler, the job is snoozed for a quarter of its age, between 5 s and 10 minutes, and uses no
     attempt. The attempt fails instead if the job has `max_attempts=1`, or if the handler has enqueued other jobs since

@@ -7,7 +7,7 @@ from pathlib import Path
 
 from windlass_queue import Windlass, current_job
 
-jobs = Windlass(defaults=2027)
+jobs = Windlass()
 TURNS, TOOLS, KILLS = 300, ("refund", "mail"), (100, 200)
 
 

@@ -1,14 +1,13 @@
-"""Jobs that end in every way, for the tests of what the worker says about them. `DEFAULTS` selects the defaults."""
+"""Jobs that end in every way, for the tests of what the worker says about them."""
 
 import asyncio
 import logging
-import os
 import time
 from pathlib import Path
 
 from windlass_queue import Retry, Snooze, Windlass, current_job
 
-jobs = Windlass(defaults=int(os.environ["DEFAULTS"]) if os.environ.get("DEFAULTS") else None)
+jobs = Windlass()
 
 own_log = logging.getLogger("shop")
 own_log.addHandler(logging.StreamHandler())

@@ -168,7 +168,7 @@ def test_task_that_returns_after_its_timeout_is_signalled_as_failed():
 
     signals.task_finished.connect(record)
     app = Windlass()
-    app.handlers.add(handler_for(tasks.return_too_late))
+    app._handlers.add(handler_for(tasks.return_too_late))
     with running_worker(app):
         assert finished(tasks.return_too_late.enqueue()).status == "FAILED"
     signals.task_finished.disconnect(record)
@@ -219,7 +219,7 @@ def test_failed_task_has_its_exception_class(either):
 
 def test_cancelled_task_has_failed(either):
     result = tasks.add.enqueue(1)
-    jobs.backend.cancel(result.id, "default")
+    jobs._backend.cancel(result.id, "default")
     assert (finished(result).status, result.errors[0].exception_class) == ("FAILED", JobFailed)
 
 

@@ -24,7 +24,7 @@ from .._core import (
 )
 from .._errors import WindlassError, ignoring, is_transient
 from .._transactions import ADVICE, CustomTransaction, Destination, ainsert, insert, inserting, warn_about
-from .._transport import Connection, Repeatable, Settings, aoutlast, needs_0_1_2, outlast, query, segment
+from .._transport import Connection, Repeatable, Settings, aoutlast, outlast, query, segment
 from .flows import ServerFlows
 from .following import Feed, Followers
 from .merger import Entry, Merger, post_jobs
@@ -267,7 +267,7 @@ class Server(Connection):
         if not wait:
             return self._get(id, queue, wait)
         self._check_process()
-        # A few threads wait on their own, which needs no other thread and works with every server.
+        # A few threads wait on their own, which needs no other thread.
         if (single_waits := self._single_waits).acquire(blocking=False):
             try:
                 return self._get(id, queue, min(wait, WAIT_MAX))
@@ -326,20 +326,17 @@ class Server(Connection):
 
     def append(self, id: str, queue: str, signal: OutgoingSignal) -> bool:
         path = f"/jobs/{segment(id)}/series/{segment(signal.name)}{query(queue=queue)}"
-        with needs_0_1_2("a series of signals"):
-            return not ServerFlows(self).repeat("POST", path, Repeatable(signal.data), signal.key)["duplicate"]
+        return not ServerFlows(self).repeat("POST", path, Repeatable(signal.data), signal.key)["duplicate"]
 
     def steps(self, id: str, queue: str) -> list[dict[str, Any]]:
         return ServerFlows(self).pages(f"/jobs/{segment(id)}/steps", "steps", queue=queue)
 
     def terminate(self, id: str, queue: str) -> None:
-        with needs_0_1_2("terminate"):
-            self.request("POST", f"/jobs/{segment(id)}/terminate{query(queue=queue)}")
+        self.request("POST", f"/jobs/{segment(id)}/terminate{query(queue=queue)}")
 
     def reset(self, id: str, queue: str, space: Literal["steps", "waits"], name: str) -> None:
         path = f"/jobs/{segment(id)}/{'steps' if space == 'steps' else 'signals'}/{segment(name)}"
-        with needs_0_1_2("resetting a step or wait"):
-            self.request_once("DELETE", path + query(queue=queue))
+        self.request_once("DELETE", path + query(queue=queue))
 
     def flows(self, name: str = "") -> Flows:
         return ServerFlows(self)

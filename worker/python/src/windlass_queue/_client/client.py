@@ -13,13 +13,13 @@ AfterEnqueue = Callable[[OutgoingJob[Any], Any], object]
 
 class Client(Protocol):
     strict_values: bool
-    defaults: int | None
+    defaults: int
     before_enqueue: list[BeforeEnqueue]
     after_enqueue: list[AfterEnqueue]
     _origin: Origin
 
     @property
-    def backend(self) -> Backend: ...
+    def _backend(self) -> Backend: ...
 
     @property
     def server(self) -> Server: ...

@@ -1,14 +1,13 @@
 """Sends the requests about workflows and steps to one namespace of a server."""
 
-import time
 from collections.abc import Mapping, Sequence
 from concurrent import futures
 from functools import partial
 from typing import Any
 
 from .._core import ON_CANCEL_HEADER, Leased, Member, OutgoingJob, OutgoingSignal, encode_json, gap_test, without_none
-from .._errors import Dead, Unreachable, WindlassError, ignoring
-from .._transport import Connection, Repeatable, needs_0_1_2, outlast, query, segment, with_optional
+from .._errors import Unreachable, ignoring
+from .._transport import Connection, Repeatable, outlast, query, segment
 from .output_sender import OutputSender
 
 #: The server's limit for the entries of a page.
@@ -25,8 +24,7 @@ class ServerFlows:
         self.output = OutputSender(server)
 
     def start(self, body: dict[str, Any], jobs: Mapping[str, OutgoingJob[Any]]) -> dict[str, Any]:
-        with needs_0_1_2("a workflow with a deadline or on_failure", "deadline_ms", "on_failure"):
-            return dict(self.repeat("POST", "/workflows", Repeatable(encode_json(body))))
+        return dict(self.repeat("POST", "/workflows", Repeatable(encode_json(body))))
 
     def view(self, name: str, wait: float | None = None) -> dict[str, Any] | None:
         path = _path(name) + ("" if wait is None else f"/wait{query(timeout_ms=int(wait * 1000))}")
@@ -38,22 +36,16 @@ class ServerFlows:
         self._server.request("POST", f"{_path(name)}/cancel")
 
     def terminate(self, name: str) -> None:
-        with needs_0_1_2("terminate"):
-            self._server.request("POST", f"{_path(name)}/terminate")
+        self._server.request("POST", f"{_path(name)}/terminate")
 
     def delete(self, name: str) -> None:
         # A repeated request could delete a new workflow with this name.
-        with needs_0_1_2("deleting a workflow"):
-            self._server.request_once("DELETE", _path(name))
+        self._server.request_once("DELETE", _path(name))
 
     def signal_node(self, name: str, node: str, signal: OutgoingSignal) -> bool:
-        with needs_0_1_2("a signal for a node"):
-            return self.signal(_path(name, node), signal)
+        return self.signal(_path(name, node), signal)
 
     def signal(self, path: str, signal: OutgoingSignal, queue: str | None = None) -> bool:
-        # An older server would ignore the turn.
-        if signal.turn is not None and self.now_ms() is None:
-            raise WindlassError("turn needs a server of version 0.1.3 or later", "unsupported")
         path += f"/signals/{segment(signal.name)}{query(queue=queue, turn=signal.turn)}"
         return not self.repeat("POST", path, signal.data, signal.key)["duplicate"]
 
@@ -62,10 +54,8 @@ class ServerFlows:
         headers = without_none({"Idempotency-Key": key})
         return outlast(self._server, lambda: self._server.request(method, path, body, headers=headers))
 
-    def now_ms(self) -> int | None:
-        with ignoring("unknown_route"):
-            return int(self.repeat("GET", "/time")["now_ms"])
-        return None
+    def now_ms(self) -> int:
+        return int(self.repeat("GET", "/time")["now_ms"])
 
     def retry(self, name: str) -> int:
         count: int = self._server.request_once("POST", f"{_path(name)}/retry", wait=_RETRY_WAIT)["count"]
@@ -100,42 +90,23 @@ class ServerFlows:
         return entries
 
     def save(self, job: Leased, name: str, value: bytes, members: dict[str, Any]) -> dict[str, Any]:
-        def put(optional: dict[str, Any]) -> Any:
-            body = {"lease": job.lease, **members, "abandon": None, **optional}
-            if "abandon" not in optional:
-                # The next turn must not inherit the deadlines of these waits.
-                body["forget"] = body["forget"] | {"waits": body["forget"]["waits"] + members["abandon"]}
-            data = b'{"value":%b,%b' % (value, encode_json(without_none(body))[1:])
-            return self._server.request("PUT", f"/jobs/{job.id}/steps/{segment(name)}", data)
-
-        optional = {"keep_attempts": job.keeps_attempts or None, "abandon": members.get("abandon") or None}
-        with needs_0_1_2("loop", "forget"), needs_0_1_2("close_series", "close", version="0.1.3"):
-            return dict(with_optional(optional, put))
+        body = {"lease": job.lease, **members, "abandon": members.get("abandon") or None}
+        rest = encode_json(without_none(body | {"keep_attempts": job.keeps_attempts or None}))[1:]
+        return dict(
+            self._server.request("PUT", f"/jobs/{job.id}/steps/{segment(name)}", b'{"value":%b,%b' % (value, rest))
+        )
 
     def wait(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> list[dict[str, Any]]:
         self.flush(job)
-        post = partial(self._server.request, "POST")
-        with ignoring("unknown_route"):
-            path, request = f"/jobs/{job.id}/waits", {"lease": job.lease, "waits": waits, **members}
-            optional = {"keep_attempts": True} if job.keeps_attempts else {}
-            return list(with_optional(optional, lambda known: post(path, request | known))["ended"])
-        body = {"lease": job.lease, **waits[0]}
-        if "until_ms" in body:
-            body["timeout_ms"] = max(body.pop("until_ms") - int(time.time() * 1000), 0)
-        with needs_0_1_2("wait_for_first or receive", "signals"):
-            wait = post(f"/jobs/{job.id}/steps/{segment(name := body.pop('name'))}/wait", body)
-        if wait["state"] == "saved":
-            raise Dead(f"a step and a wait are both named {name!r}, which needs a server of version 0.1.2 or later")
-        return [] if wait["state"] == "suspended" else [wait]
+        body = {"lease": job.lease, "waits": waits, **members, "keep_attempts": job.keeps_attempts or None}
+        return list(self._server.request("POST", f"/jobs/{job.id}/waits", without_none(body))["ended"])
 
     def check_waits(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> dict[str, Any]:
         body = {"lease": job.lease, "waits": waits, "suspend": False, **members}
         return dict(self._server.request("POST", f"/jobs/{job.id}/waits", body))
 
     def wake_on_cancel(self, job: Leased) -> None:
-        path, body = f"/jobs/{job.id}/wake-on-cancel", {"lease": job.lease}
-        with needs_0_1_2("on_cancel"):
-            self._server.request("POST", path, body)
+        self._server.request("POST", f"/jobs/{job.id}/wake-on-cancel", {"lease": job.lease})
 
     def is_cancel_requested(self, job: Leased) -> bool:
         headers = self._server.request("GET", f"/jobs/{job.id}{query(queue=job.queue)}")["headers"]

@@ -11,7 +11,7 @@ from typing import Any, NamedTuple
 
 from .._core import encode_json, in_thread, waiting_for_result, warn_if_blocking_worker
 from .._errors import WindlassError, is_transient, malformed
-from .._transport import Repeatable, Retries, needs_0_1_2
+from .._transport import Repeatable, Retries
 from .waiter import settle
 from .watcher import Watch, Watcher
 
@@ -53,8 +53,7 @@ class Followers(Watcher):
         def watch(page: Page, is_async: bool) -> Watch:
             return self._add(Watch(id, queue, is_async, {"offset": page["offset"], "seen": page["seen"]}))
 
-        with needs_0_1_2("reading a job's output", version="0.1.3"):
-            page = self._poll([{"id": id, "queue": queue, "offset": offset}], 0).get(0)
+        page = self._poll([{"id": id, "queue": queue, "offset": offset}], 0).get(0)
         if not isinstance(page, dict):
             raise page or malformed("the response to POST /jobs/follow lacks the job")
         return Feed(page, watch)

@@ -93,7 +93,7 @@ class Status:
     reason: str
     """Why the job is in this state, for example its last error."""
     last_progress: Progress | None = dataclasses.field(default=None, compare=False)
-    """The latest progress of any run, which lasts across waits and retries. It needs server 0.1.3."""
+    """The latest progress of any run, which lasts across waits and retries."""
     payload: Any = dataclasses.field(default=None, compare=False, repr=False)
     """The payload as plain JSON values. It is `None` once the server keeps only the job's final state."""
     group: str | None = dataclasses.field(default=None, compare=False)
@@ -119,12 +119,11 @@ class Handle(CeleryHints, Generic[R_co]):
     """An enqueued job. `Enqueueable.enqueue`, `Enqueueable.handle` and `Enqueueable.find` return one.
 
     A job of a transaction reaches the server only after the commit. Until then, `result` waits for it, so after a
-    rollback it ends only at its timeout. The other methods raise `WindlassError` with the code `not_found`, and
-    `result` of a handle from `Enqueueable.handle` raises `ResultGone`. With `defaults`, the first call waits
-    about a second for a committed job to arrive, and in Django the rules of `windlass_queue.django.handle` apply.
+    rollback it ends only at its timeout. The other methods wait about a second for a committed job to arrive, and then
+    raise `WindlassError` with the code `not_found`. `result` of a handle from `Enqueueable.handle` then raises
+    `ResultGone`. In Django, the rules of `windlass_queue.django.handle` apply.
 
     A change such as `cancel` is never part of a transaction. In Django, write `transaction.on_commit(handle.cancel)`.
-    Through the handle from `enqueue`, a change waits up to 1 s for the row, also without `defaults`.
     """
 
     _instead: ClassVar = {"get": "result()", "ready": "status()", "state": "status().state", "revoke": "cancel()"}
@@ -204,7 +203,7 @@ class Handle(CeleryHints, Generic[R_co]):
     astatus = async_form(status)
 
     def follow(self, offset: int | str | None = 0) -> Iterator[Event]:
-        """Yields the job's output, log lines and progress in order, and finally an `EndEvent`. It needs server 0.1.3.
+        """Yields the job's output, log lines and progress in order, and finally an `EndEvent`.
 
         `offset` is that of the last event that the reader already has, also as the text of `Last-Event-ID`. Any other
         text raises `ValueError`. Like `result`, it waits through outages and for a job of a transaction. For an unknown
@@ -281,8 +280,8 @@ class Handle(CeleryHints, Generic[R_co]):
         """
         refuse_unknown(changes, Changes)
         options: dict[str, Any] = {name: value for name, value in changes.items() if name != "payload"}
-        body = OutgoingJob(self._kinds[0], None, **options).body()
-        del body["kind"], body["payload"], body["queue"]
+        body = OutgoingJob(self._kinds[0], None, **options)._body()
+        body = {name: it for name, it in body.items() if name not in ("kind", "payload", "queue", "headers")}
         if "payload" in changes:
             body["payload"] = self._checked_payload(changes["payload"])
         if not body:
@@ -309,7 +308,7 @@ class Handle(CeleryHints, Generic[R_co]):
         the job's end, the error has the code `conflict`. A signal that is late for `wait_for_first` is kept.
 
         A repeated request, or another call with the same `idempotency_key`, never reaches a later turn of a loop. With
-        `turn`, a value of `Job.turn`, the error is `conflict` unless the job is in that turn. Both need server 0.1.3.
+        `turn`, a value of `Job.turn`, the error is `conflict` unless the job is in that turn.
         """
         return self._change(self._backend.signal, encode_signal(name, value, self._strict, idempotency_key, turn))
 

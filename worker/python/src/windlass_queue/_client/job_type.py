@@ -90,7 +90,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         # Report a wrong value where it was written, and not at the first enqueue.
         job = self._job_with(None)
         job.queue = self.queue
-        template = Template(job, job.body())
+        template = Template(job, job._body())
         is_constant = all(
             name in _CONSTANT_OPTIONS or (name, value) == ("headers", {}) for name, value in options.items()
         )
@@ -141,7 +141,6 @@ class Enqueueable(CeleryHints, Generic[P, R]):
             aliases=self.aliases,
             _origin=origin,
             _unset=unset,
-            _defaults=self.app.defaults,
             **self._options,
         )
 
@@ -197,7 +196,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         """
         handle = self._handle(str(id).strip(), any_queue=True)
         # The outbox takes no UUID of version 7.
-        handle._awaits_row = self.app.defaults is not None and handle.id[14:15] != "7"
+        handle._awaits_row = handle.id[14:15] != "7"
         return handle
 
     def find(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
@@ -245,25 +244,25 @@ class Enqueueable(CeleryHints, Generic[P, R]):
     def _lookup_with(self, unique: Unique, payload: Any, unset: Unset = ()) -> dict[str, Any]:
         """Returns the body of `POST /jobs/find`."""
         refuse_tx(self._options.get("tx"), "find")
-        body = OutgoingJob(self.kind, payload, queue=self.queue, unique=unique, _unset=unset).body()
+        body = OutgoingJob(self.kind, payload, queue=self.queue, unique=unique, _unset=unset)._body()
         body.pop("headers", None)
         check_unique_paths(names(unique.by), body["payload"])
         return body
 
     def _find(self, lookup: dict[str, Any]) -> Handle[R] | None:
         framework.current.wait_for_outbox(self.queue)
-        id = self.app.backend.find(lookup)
+        id = self.app._backend.find(lookup)
         return None if id is None else self._handle(id, any_queue=False)
 
     async def _afind(self, lookup: dict[str, Any]) -> Handle[R] | None:
         await framework.current.await_outbox(self.queue)
-        id = await in_thread(self.app.backend.find, lookup)
+        id = await in_thread(self.app._backend.find, lookup)
         return None if id is None else self._handle(id, any_queue=False)
 
     def _handle(self, id: str, *, any_queue: bool, duplicate: bool = False) -> Handle[R]:
         app, decode, kinds = self.app, self._signature.decode_result, (self.kind, *self.aliases)
         return Handle(
-            id, self.queue, duplicate, app.backend, decode, kinds, _any_queue=any_queue, _strict=app.strict_values
+            id, self.queue, duplicate, app._backend, decode, kinds, _any_queue=any_queue, _strict=app.strict_values
         )
 
 

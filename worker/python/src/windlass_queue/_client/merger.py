@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
-from .._errors import WindlassError, in_doubt
+from .._errors import WindlassError, in_doubt, is_outage
 from .._transport import PAUSE_MAX, Connection, Repeatable, entries_of
 from .waiter import Waiter, settle
 
@@ -142,7 +142,7 @@ class Merger:
 
     def _after_error(self, part: list[_Pending], error: WindlassError) -> list[list[_Pending]]:
         """Fails the calls that the error concerns, and returns the parts to send next, the first one last."""
-        if self._server.may_repeat(error):
+        if is_outage(error):
             # The request has used up the time of its oldest job. Later jobs have more.
             latest = time.monotonic() + (error.retry_after or PAUSE_MAX) - self._server.settings.timeout
             count = max(1, sum(pending.since <= latest for pending in part))

@@ -3,7 +3,6 @@
 import collections
 import contextlib
 import dataclasses
-import json
 import math
 import os
 import threading
@@ -24,8 +23,8 @@ _DISCARD_RESERVE = 128 * 1024
 _JOBS_MAX, _REQUEST_BYTES_MAX = 1_000, 768 * 1024
 #: How long values are gathered, and the interval of progress reports without other output, in seconds.
 _GATHER_TIME, _PROGRESS_INTERVAL = 0.01, 0.2
-#: How long a missing route is not tried again, and how long the idle thread stays, in seconds.
-_UNSUPPORTED_TIME, _IDLE_TIME = 60.0, 5.0
+#: How long the idle thread stays, in seconds.
+_IDLE_TIME = 5.0
 _PROGRESS = b'{"progress"'
 
 
@@ -73,7 +72,7 @@ class OutputSender:
         #: The monotonic time at which each buffer with unsent events is due.
         self._due: dict[_Buffer, float] = {}
         self._has_thread = self.is_closed = False
-        self._unsupported_until, self._refused_since = 0.0, math.inf
+        self._refused_since = math.inf
 
     def add(self, job: Leased, event: bytes | None) -> None:
         """Queues an encoded event, or with `None` counts a dropped one."""
@@ -164,23 +163,12 @@ class OutputSender:
     def _send(self, parts: list[_Part]) -> list[int] | None:
         """Returns the positions of the parts whose leases have ended, or `None` if the request was refused."""
         has_values = any(part.first < part.buffer.values_end for part in parts)
-        problem = "it needs a server of version 0.1.3 or later"
-        if time.monotonic() >= self._unsupported_until:
-            body = Repeatable(b'{"jobs":[%b]}' % b",".join(part.encode() for part in parts))
-            try:
-                return Retries(lambda error: self._may_repeat(error, has_values)).run(lambda: self._post(body))
-            except WindlassError as error:
-                if error.reason == "unknown_route":
-                    self._unsupported_until = time.monotonic() + _UNSUPPORTED_TIME
-                else:
-                    problem = str(error)
-        if has_values:
-            warn_once(problem, "the output of jobs is dropped: %s")
-        for buffer, *_, events in parts:
-            for event in [it for it in events if it.startswith(_PROGRESS) and not self.is_closed][-1:]:
-                report = {name: it for name, it in json.loads(event)["progress"].items() if name != "data"}
-                with contextlib.suppress(WindlassError):
-                    self._server.send("POST", f"/jobs/{buffer.id}/progress", {"lease": buffer.lease, **report})
+        body = Repeatable(b'{"jobs":[%b]}' % b",".join(part.encode() for part in parts))
+        try:
+            return Retries(lambda error: self._may_repeat(error, has_values)).run(lambda: self._post(body))
+        except WindlassError as error:
+            if has_values:
+                warn_once(str(error), "the output of jobs is dropped: %s")
         return None if has_values else []
 
     def _post(self, body: bytes) -> list[int]:

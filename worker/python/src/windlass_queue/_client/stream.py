@@ -9,7 +9,7 @@ from typing_extensions import Unpack
 
 from .._core import async_form, check_flag, check_string, queue_name, refuse_unknown
 from .._quantities import Duration, encode_settings, milliseconds, names, timestamp_ms
-from .._transport import needs_0_1_2, segment
+from .._transport import segment
 from .client import Client
 from .stream_reader import Consumer, Reader, StreamMessage, time_of
 
@@ -117,8 +117,7 @@ class Stream:
         """
         refuse_unknown(settings, StreamSettings)
         body = encode_settings(settings)
-        with needs_0_1_2("consumer_expiry", "consumer_expiry_ms"):
-            return status_of(self._app.server.request("PUT", self._path, body))
+        return status_of(self._app.server.request("PUT", self._path, body))
 
     aset = async_form(set)
 

@@ -79,9 +79,8 @@ class Reader:
         self._stored: int | None = None
         self._stored_at = 0.0
         #: The incarnation of the first page, which makes the server refuse our offsets in a stream that was created
-        #: again. It stays empty with a server before 0.1.2.
+        #: again. It is empty until then.
         self._incarnation: dict[str, int] = {}
-        self._has_page = False
         warning = f"the stream {stream} cannot be read, and the reader keeps trying"
         self._retries = Retries(lambda error: follows and is_transient(error), warning=warning)
 
@@ -164,9 +163,7 @@ class Reader:
         }
         path = f"/streams/{segment(self._stream)}/messages?{urllib.parse.urlencode(parameters, doseq=True)}"
         page = self._request("GET", path, wait=wait)
-        if not self._has_page and "incarnation" in page:
-            self._incarnation = {"incarnation": page["incarnation"]}
-        self._has_page = True
+        self._incarnation = self._incarnation or {"incarnation": page["incarnation"]}
         if page["missed"]:
             log.warning("the stream %s deleted %d messages before they were read", self._stream, page["missed"])
         if not self._follows and self._end is None:
@@ -177,7 +174,7 @@ class Reader:
 
     def _origin(self) -> dict[str, Any]:
         """Returns the query parameters that say where the next page begins."""
-        if self._has_page:
+        if self._incarnation:
             return {"from": self._position, **self._incarnation}
         # The server looks up the position, because the stream may have been created again since it was returned.
         return {"from": self._start} | ({} if self._consumer is None else {"consumer": self._consumer.name})

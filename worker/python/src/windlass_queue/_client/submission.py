@@ -51,7 +51,7 @@ class Submission:
     """
 
     def __init__(self, app: Client, tx: object = None) -> None:
-        self._app, self._backend, self._tx = app, app.backend, tx
+        self._app, self._backend, self._tx = app, app._backend, tx
         self._callers: CallersTransaction | None = None
         self._results: list[Any] = []
         #: The values of `tx` that the jobs have had so far, by their ids.
@@ -166,7 +166,6 @@ class Submission:
         self._app._origin.warn_if_foreign(original.kind, original._origin)
         # The caller may enqueue the same object again, so the hooks and the id change only a copy.
         job = original._copy()
-        job._defaults = job._defaults or self._app.defaults
         self._transactions[id(job.tx)] = job.tx
         if self._tx is not None:
             if job.tx is not None and job.tx is not self._tx:
@@ -187,8 +186,8 @@ class Submission:
             if not isinstance(self._backend, (Server, Spread)) and not is_plain_queue(job.queue):
                 raise undeclared_queue(job.queue)
         is_marked = marks_id and job.id is not None and isinstance(self._backend, Server)
-        job.id = job.choose_id()
-        body = job.body()
+        job.id = job._choose_id()
+        body = job._body()
         _warn_of_missing_values(job)
         if job.unique is not None:
             check_unique_paths(names(job.unique.by), body["payload"])
@@ -214,7 +213,7 @@ class Submission:
         self._span_of[job], added = self._spans.enqueue(job, self._backend.flows().urls)
         job.headers = {**(own or {}), **added}
         try:
-            return job.body()
+            return job._body()
         except ValueError:
             # The job has no room for more headers, and tracing must not fail an enqueue.
             job.headers = own
@@ -243,7 +242,7 @@ class Submission:
                     kinds,
                     receipt.deferred,
                     _strict=self._app.strict_values,
-                    _awaits_row=receipt.deferred and self._app.defaults is not None,
+                    _awaits_row=receipt.deferred,
                 )
                 callers = running.get()
                 if receipt.after_commit is not None:
@@ -313,13 +312,13 @@ class Template(NamedTuple):
             raise
 
     def _prepare(self, app: Client, kind: str, payload: Any, unset: Unset) -> tuple[Server, bytes] | None:
-        # An application can assign these attributes after it has declared the job type.
-        if kind != self.job.kind or app.defaults != self.job._defaults:
+        # An application can assign the kind after it has declared the job type.
+        if kind != self.job.kind:
             return None
         has_hooks = app.before_enqueue or app.after_enqueue
-        if has_hooks or type(server := app.backend) is not Server or running.get() or current_spans() or resolve(None):
+        if has_hooks or type(server := app._backend) is not Server or running.get() or current_spans() or resolve(None):
             return None
-        body = {"id": self.job.choose_id(), **self.body, "payload": payload}
+        body = {"id": self.job._choose_id(), **self.body, "payload": payload}
         _warn_of_missing_values(self.job)
         data = encode_json(with_defaults(body, unset) if unset else body)
         return (server, data) if len(data) <= PAYLOAD_BYTES_MAX else None

@@ -20,7 +20,7 @@ _SMALL_JOBS_MAX = 200
 _HOLDS = (25.0, 1.0, 0.2, 0.05)
 #: How long the server holds the last free request. It takes turns among the jobs that the others have no room for.
 _LAST_HOLD = 0.5
-#: How long callers poll after the server has refused a request, in seconds. It may be upgraded meanwhile.
+#: How long callers poll after a request was refused, for example by a proxy, in seconds.
 _REFUSAL_SECONDS = 60.0
 _ID = re.compile(r"[0-9a-f]{8}(?:-[0-9a-f]{4}){3}-[0-9a-f]{12}")
 
@@ -56,7 +56,7 @@ class Watcher:
         self._refused_until = 0.0
 
     def watch(self, id: str, queue: str | None, is_async: bool) -> Watch | None:
-        """Returns `None` if the caller has to poll, as with a server that lacks `POST /jobs/wait`."""
+        """Returns `None` if the caller has to poll."""
         # Another spelling of an id would not be recognised in the response, or would fail the whole request.
         if time.monotonic() < self._refused_until or not _ID.fullmatch(id):
             return None

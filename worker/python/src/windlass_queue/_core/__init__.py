@@ -19,7 +19,6 @@ from .options import (
     DEFAULT_EXCHANGE,
     DEFAULT_QUEUE,
     DEFAULT_STOP_TIMEOUT,
-    DEFAULTS,
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,
     ON_CANCEL_HEADER,
@@ -43,7 +42,6 @@ from .options import (
     refuse_unknown,
     unchanged,
     without_none,
-    wrong_defaults,
 )
 from .origin import Origin
 from .rules import (
@@ -68,7 +66,7 @@ from .running_job import (
     worker_loops,
 )
 from .series import UnreadSignals, gap_test, number_in, place_in_series, positions_in
-from .subprocesses import ISOLATED_MARK_VARIABLE, has_subprocesses, kill_marked, kill_trees, marking, stat
+from .subprocesses import ISOLATED_MARK_VARIABLE, kill_marked, kill_trees, marking, stat
 from .threads import async_form, awaited_methods, in_daemon_thread, in_thread, must_be_awaited, start_thread
 from .unsent import unsent_error, unsent_jobs
 from .unset_fields import (

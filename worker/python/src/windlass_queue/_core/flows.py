@@ -79,8 +79,8 @@ class Flows(Protocol):
     def check_waits(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> dict[str, Any]:
         """Registers waits without suspending the job. The response has `ended`, and perhaps `cancelled`."""
 
-    def now_ms(self) -> int | None:
-        """Returns the server's time, or `None` if the server is older than 0.1.3."""
+    def now_ms(self) -> int:
+        """Returns the server's time."""
 
     def wake_on_cancel(self, job: Leased) -> None: ...
 

@@ -73,8 +73,8 @@ class Unique:
     Waiting jobs that were enqueued in another form keep their unique keys.
     """
 
-    def body(self) -> dict[str, Any]:
-        """@private Returns the option in its form in the HTTP API."""
+    def _body(self) -> dict[str, Any]:
+        """Returns the option in its form in the HTTP API."""
         check_flag("normalize of Unique", self.normalize)
         if self.normalize and self.key is not None:
             raise ValueError("normalize of Unique applies to the payload, so it cannot be combined with key")
@@ -153,7 +153,7 @@ class Options(JobOptions, MessageOptions, total=False):
     | `group` | the customer or account of the job, up to 128 bytes | none |
     | `priority` | -128 to 127; higher runs first | 0 |
     | `max_attempts` | 1 to 10,000, including the first | 20 |
-    | `redeliver` | whether a lost or stopped worker uses no attempt | off; with `defaults`, on for several attempts |
+    | `redeliver` | whether a lost or stopped worker uses no attempt | on, unless `max_attempts` is 1 |
     | `backoff` | `"fixed:5s"`, `"exp:1s:2:1h~20"` or `"list:1s,5s,1m"` | 2 s, doubling up to 2 days |
     | `delay` | a `Duration` until the job is due | none |
     | `expires_in` | a `Duration` after which the job does not start | never |
@@ -216,15 +216,6 @@ def refuse_tx(tx: object, method: str) -> None:
 
 def without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
-
-
-#: The values of the option `defaults`. Each includes the earlier ones.
-DEFAULTS = (2027, 2028)
-
-
-def wrong_defaults(value: object) -> str:
-    meant = next((version for version in DEFAULTS if value == str(version)), DEFAULTS[-1])
-    return f"defaults must be the number {meant}, not {value!r}"
 
 
 def has_defaults(chosen: int | None, version: int) -> bool:
@@ -297,8 +288,6 @@ class OutgoingJob(Generic[R_co]):
     _run_at_name: str = dataclasses.field(default="run_at", repr=False)
 
     _unset: Unset = dataclasses.field(default=(), repr=False)
-    #: The option `defaults` of the client.
-    _defaults: int | None = dataclasses.field(default=None, repr=False)
 
     def __post_init__(self) -> None:
         if (type(self.needs), type(self.tags), type(self.headers)) != (list, list, dict):
@@ -317,8 +306,8 @@ class OutgoingJob(Generic[R_co]):
         copy.__post_init__()
         return copy
 
-    def choose_id(self) -> str:
-        """@private Returns the id that was given or that follows from the idempotency key, or else a new one."""
+    def _choose_id(self) -> str:
+        """Returns the id that was given or that follows from the idempotency key, or else a new one."""
         key = self.idempotency_key
         if self.id is not None:
             if key is not None:
@@ -338,8 +327,8 @@ class OutgoingJob(Generic[R_co]):
             return derived_id(f"key {self.queue} 0 {key}")
         return derived_id(f"key of {self.exchange or DEFAULT_EXCHANGE} {self.topic} {key}")
 
-    def body(self) -> dict[str, Any]:
-        """@private Returns the body of `POST /jobs` without `id`, and checks the options. A message has no `queue`."""
+    def _body(self) -> dict[str, Any]:
+        """Returns the body of `POST /jobs` without `id`, and checks the options. A message has no `queue`."""
         if self.unique is not None and not isinstance(self.unique, Unique):
             raise TypeError(f'unique must be a Unique, such as Unique(by=["account"]), not {self.unique!r}')
         if self.delay is not None and self.run_at is not None:
@@ -347,7 +336,7 @@ class OutgoingJob(Generic[R_co]):
         for name in "redeliver", "keep_expiry", "live_log":
             if (flag := getattr(self, name)) not in (None, True, False):
                 raise TypeError(f"{name} must be True or False, not {flag!r}")
-        redeliver = self._defaults and self.max_attempts != 1 if self.redeliver is None else self.redeliver
+        redeliver = self.max_attempts != 1 if self.redeliver is None else self.redeliver
         headers = {**(self.headers or {}), REDELIVER_HEADER: "1"} if redeliver else self.headers or {}
         if self.live_log:
             headers = {**headers, LIVE_LOG_HEADER: "1"}
@@ -361,7 +350,7 @@ class OutgoingJob(Generic[R_co]):
             "needs": names(self.needs) or None,
             "tags": names(self.tags) or None,
             "headers": {**headers, KEEP_EXPIRY_HEADER: "1"} if self.keep_expiry else headers or None,
-            "unique": self.unique and self.unique.body(),
+            "unique": self.unique and self.unique._body(),
         }
         for name in ("delay", "expires_in", "timeout", "retention"):
             if (duration := getattr(self, name)) is not None:

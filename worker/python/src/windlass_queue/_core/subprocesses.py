@@ -45,13 +45,6 @@ def kill_marked(mark: str, variable: str = MARK_VARIABLE) -> None:
     _kill(lambda pid: entry in _read(pid, "environ").split(b"\0"))
 
 
-def has_subprocesses() -> bool:
-    """Whether this isolated process has living descendants, including orphans. Outside Linux it assumes so."""
-    own, entry = os.getpid(), f"{ISOLATED_MARK_VARIABLE}={os.environ.get(ISOLATED_MARK_VARIABLE)}".encode()
-    found = _find(lambda pid: stat(pid)[2:3] == [b"%d" % own] or entry in _read(pid, "environ").split(b"\0"))
-    return own not in found or any(map(start_time, found - {own}))
-
-
 def kill_trees(pids: Collection[int]) -> None:
     """Kills these processes and their descendants."""
     _kill(pids.__contains__)

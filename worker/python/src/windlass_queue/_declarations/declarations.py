@@ -269,4 +269,4 @@ def _scheduled(job: object) -> dict[str, Any]:
                 # Django's `using` ignores `None`.
                 raise ValueError(f"a scheduled task cannot have {job._run_at_name}; pass the task without it")
             raise ValueError(f"a scheduled job cannot have {option}; remove it with using({option}=None)")
-    return job.body()
+    return job._body()

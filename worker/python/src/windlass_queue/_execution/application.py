@@ -11,8 +11,8 @@ from .._values import signature_of
 
 
 class Application(Client, Protocol):
-    handlers: Registry
-    declarations: Declarations
+    _handlers: Registry
+    _declarations: Declarations
     around: list[Around]
     lifespan: Callable[..., AbstractAsyncContextManager[Any]] | None
 

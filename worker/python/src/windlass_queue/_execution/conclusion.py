@@ -129,7 +129,7 @@ def _log(jobs: list[RunningJob], outcome: Outcome) -> None:
         log.warning("%s %s and returns to its queue without using an attempt", subject, outcome.event)
     elif outcome.action == "snooze" and outcome.error is not None and not isinstance(outcome.error, Snooze):
         text = "%s is snoozed for %.0f s, because its handler has raised %s"
-        log.warning(text, subject, outcome.body["delay_ms"] / 1000, outcome.reason)
+        log.warning(text, subject, outcome.body["delay_ms"] / 1000, outcome.body["reason"])
 
 
 def _log_failure(subject: str, job: RunningJob, outcome: Outcome) -> None:

@@ -22,7 +22,6 @@ from .._core import (
     UNSET_HEADER,
     RunningJob,
     ending_forks,
-    has_defaults,
     log,
     run_blocking,
     running,
@@ -105,7 +104,7 @@ class _Call:
         self._spans = spans = current_spans()
         self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
         self._app, self.checks = app, checks(jobs[0].kind if jobs else "")
-        self._branch, self._has_2028 = current_branch(), has_defaults(app.defaults, 2028)
+        self._branch = current_branch()
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
         if "windlass_queue.django.apps" in sys.modules:  # Only Django's application sends jobs after a commit.
@@ -126,7 +125,7 @@ class _Call:
         with self.guard():
             async with contextlib.AsyncExitStack() as stack:
                 await self._enter_hooks(stack)
-                if self._app.around and self._has_2028 and not self._handler.many:
+                if self._app.around and not self._handler.many:
                     stack.enter_context(self._ending_as_reported(self.jobs[0]))
                 await self._prepare_replay(self.jobs[0])
                 with self.until_suspended(), self.checks.around_handler():
@@ -303,7 +302,7 @@ class _Call:
                 errors := [e for it in result if (e := _unfinished(handler, it))]
             ):
                 raise errors[0]
-            self._outcomes.update({job: success(job, result, handler, is_strict, self._has_2028) for job in self.jobs})
+            self._outcomes.update({job: success(job, result, handler, is_strict) for job in self.jobs})
             return
         if not isinstance(result, (list, tuple)) or len(result) != len(self.jobs):
             found = f"{len(result)} outcomes" if isinstance(result, (list, tuple)) else f"a {type(result).__name__}"
@@ -311,7 +310,7 @@ class _Call:
             raise TypeError(f"{handler.name} returned {found} for {len(self.jobs)} jobs; {advice}")
         for job, value in zip(self.jobs, result, strict=True):
             if (error := _as_error(handler, value)) is None:
-                self._outcomes[job] = success(job, value, handler, is_strict, self._has_2028)
+                self._outcomes[job] = success(job, value, handler, is_strict)
             else:
                 self._outcomes.update(outcomes_of([job], error))
 

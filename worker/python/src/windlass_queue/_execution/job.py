@@ -122,7 +122,7 @@ class Job:
         self.headers: dict[str, str] = {name: it for name, it in run.headers.items() if name not in _HIDDEN_HEADERS}
         """The job's headers, including those that the server adds."""
         self.throttles: int = int(count) if (count := run.headers.get(THROTTLES_HEADER, "")).isdecimal() else 0
-        """How many earlier runs have ended with `Throttle`. It is always 0 with a server before 0.1.3."""
+        """How many earlier runs have ended with `Throttle`."""
 
     @property
     def attempt(self) -> int:
@@ -141,7 +141,7 @@ class Job:
         """Returns whether a failure now makes the job dead.
 
         Once it has returned true, the steps and waits of this run no longer restore the job's attempts, so the handler
-        can undo its work in steps and then fail. Steps need a server of version 0.1.3 for that, and waits 0.1.4.
+        can undo its work in steps and then fail.
         """
         self._run.keeps_attempts |= self.attempt >= self.max_attempts
         return self._run.keeps_attempts
@@ -202,7 +202,7 @@ class Job:
         self._run.add_log(log_entry("INFO", safe_text(message)))
 
     def emit(self, value: object) -> None:
-        """Appends a value to the job's output, which `Handle.follow` reads as plain JSON. It needs server 0.1.3.
+        """Appends a value to the job's output, which `Handle.follow` reads as plain JSON.
 
         It never blocks or raises. The worker sends values in the background, and stores them before the job's next
         step, wait or end. It drops a value that JSON cannot carry or that exceeds 64 KiB, and any value while 8 MiB
@@ -309,8 +309,8 @@ class Job:
 
         The function may use steps and waits. Call this once, before the first step that may have to be undone.
 
-        A cancellation then lets the running steps finish, and ends the run at the next step or wait. With
-        `defaults=2028`, a handler that is in no step is also asked to `stop`.
+        A cancellation then lets the running steps finish, and ends the run at the next step or wait. A
+        handler that is in no step is also asked to `stop`.
 
         The run after a cancellation starts the handler from the top. When it reaches this call, and the job's
         earlier children have ended, it calls the function and then ends with `Suspended`. The code after this
@@ -390,12 +390,8 @@ class Job:
         return self._await(sleep_until, name, time)
 
     def now(self) -> datetime:
-        """Returns the server's time in UTC, which follows the test clock. It is not saved, so each run gets another.
-
-        With a server before 0.1.3, it is the worker's time.
-        """
-        ms = self._run.flows.now_ms()
-        return datetime.now(timezone.utc) if ms is None else datetime.fromtimestamp(ms / 1000, timezone.utc)
+        """Returns the server's time in UTC, which follows the test clock. It is not saved, so each run gets another."""
+        return datetime.fromtimestamp(self._run.flows.now_ms() / 1000, timezone.utc)
 
     anow = async_form(now)
 
@@ -412,7 +408,7 @@ class Job:
         return self._await(Steps.patched, name)
 
     def close_series(self, name: str) -> None:
-        """Makes the server refuse further values for a series. It needs a server of version 0.1.3 or later.
+        """Makes the server refuse further values for a series.
 
         `receive` then returns the unread values, and after them `TIMED_OUT` at once.
         """

@@ -59,9 +59,6 @@ class Outcome(NamedTuple):
     error: BaseException | None = None
     #: Whether a subprocess has caused the failure.
     is_from_subprocess: bool = False
-
-    #: The cause of a snooze. An older server refuses this member, and the report is then sent without it.
-    reason: str = ""
     #: The result as JSON that also has the defaults of unset fields, with marks. If it is not empty, it is
     #: sent instead of the result in `body`.
     full_result: bytes = b""
@@ -77,9 +74,6 @@ class Outcome(NamedTuple):
             return encode_json(self.body | members)
         return b'{"result":%b%b' % (self.full_result, b"," + encode_json(members)[1:] if members else b"}")
 
-    def optional(self) -> dict[str, str]:
-        return {"reason": self.reason} if self.reason else {}
-
     def with_log_of(self, job: RunningJob) -> Outcome:
         """Appends the job's log lines to the error of a failure."""
         if self.action != "fail":
@@ -88,14 +82,12 @@ class Outcome(NamedTuple):
 
     def fallback(self, refusal: str) -> Outcome | None:
         """Returns a simpler report to send after the server has refused this one, if there is any."""
-        if self.reason:
-            return self._replace(reason="")
         if "result" in self.body:
             return _without_result(refusal)
-        if self.action == "snooze":
-            return Outcome("snooze", {"delay_ms": self.body["delay_ms"]}) if "throttle" in self.body else RELEASED
-        essential = {name: value for name, value in self.body.items() if name == "outcome"}
-        return None if essential == self.body else Outcome(self.action, essential)
+        essential = {name: it for name, it in self.body.items() if name in ("outcome", "delay_ms", "throttle")}
+        if essential != self.body:
+            return Outcome(self.action, essential)
+        return RELEASED if self.action == "snooze" else None
 
 
 RELEASED = Outcome("release", {})
@@ -106,7 +98,7 @@ STOPPED = Outcome("fail", {"error": "the handler was stopped"})
 SUCCEEDED = Outcome("ack", {})
 
 
-def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool, with_defaults: bool) -> Outcome:
+def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool) -> Outcome:
     """Returns the outcome of a handler that has returned `result`.
 
     The job succeeds even if its result cannot be stored, unless the result contains unfinished work.
@@ -123,7 +115,7 @@ def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool, wit
         if plain is None:
             return SUCCEEDED
         if size <= _RESULT_BYTES_MAX:
-            full = encode_marked(plain, unset) if unset and with_defaults else b""
+            full = encode_marked(plain, unset) if unset else b""
             if 0 < len(full) <= _RESULT_BYTES_MAX:
                 return Outcome("ack", {"result": loads_marked(full)}, full_result=full)
             return Outcome("ack", {"result": plain})
@@ -150,7 +142,7 @@ def outcomes_of(jobs: list[RunningJob], error: BaseException) -> dict[RunningJob
     error = unwrapped(error)
     waiting = [job for job in jobs if waits_for_room(job, error)]
     outcomes = {
-        job: Outcome("snooze", {"delay_ms": room_delay_ms(job)}, error, reason=_summary(error)) for job in waiting
+        job: Outcome("snooze", {"delay_ms": room_delay_ms(job), "reason": _summary(error)}, error) for job in waiting
     }
     if others := [job for job in jobs if job not in outcomes]:
         outcomes.update(dict.fromkeys(others, failure(others[0], error)))
@@ -167,8 +159,8 @@ def failure(job: RunningJob, error: BaseException) -> Outcome:
     It also removes the frames before the application's code from the exception's traceback.
     """
     if isinstance(error, Snooze):
-        throttle = {"throttle": True} if isinstance(error, Throttle) else {}
-        return Outcome("snooze", {"delay_ms": error.delay_ms, **throttle}, error, reason=_summary(error.__cause__))
+        more = {"throttle": isinstance(error, Throttle) or None, "reason": _summary(error.__cause__) or None}
+        return Outcome("snooze", without_none({"delay_ms": error.delay_ms, **more}), error)
     while (trace := error.__traceback__) and trace.tb_next and _is_callers(trace.tb_frame):
         BaseException.with_traceback(error, trace.tb_next)
     if isinstance(error, asyncio.CancelledError) and job.stop.is_set():

@@ -11,7 +11,7 @@ from .._core import Leftovers, leftovers
 from . import installer
 
 
-def track_branches(loop: asyncio.AbstractEventLoop, owner: Leftovers, *, cancel: bool) -> None:
+def track_branches(loop: asyncio.AbstractEventLoop, owner: Leftovers) -> None:
     """Adds the branches that a call has left behind to its leftovers. Any thread may call it."""
     for task in asyncio.all_tasks(loop) if installer.is_enabled else ():
         # A handler may gather a task that it has not created. Before Python 3.12, that cannot be detected.
@@ -21,8 +21,6 @@ def track_branches(loop: asyncio.AbstractEventLoop, owner: Leftovers, *, cancel:
             owner.branches.append(task)
             if not getattr(gather, "_cancel_requested", False):
                 owner.uncancelled.append(task)
-    if cancel:
-        owner.cancel_branches()
 
 
 def _ended_gather(branch: asyncio.Future[Any], owner: Leftovers) -> asyncio.Future[Any] | None:

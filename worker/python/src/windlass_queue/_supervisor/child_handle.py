@@ -13,7 +13,7 @@ import uuid
 from .._core import kill_marked, log, marking, start_thread, stat
 from .._errors import WindlassError, is_from_proxy, is_transient
 from .._execution import RELEASED, Outcome, endings
-from .._transport import Connection, with_optional
+from .._transport import Connection
 from .._worker.connection import WorkerConnection, announce, heartbeat, leave
 from .._worker.fetcher import FETCH_WAIT
 from .._worker.leases import TICK
@@ -107,8 +107,7 @@ class ChildHandle:
 
     def _end_leases(self, namespace: int, code: int) -> None:
         server = self._servers[namespace]
-        # If a request fails, or the server is too old for the route `lost`, the remaining leases expire by
-        # themselves.
+        # If a request fails, the remaining leases expire by themselves.
         with contextlib.suppress(WindlassError):
             for lease in self._leases(namespace):
                 if (outcome := self._outcome_after_exit(lease)) is not None:
@@ -120,8 +119,7 @@ class ChildHandle:
                 # List the jobs that had started. The child's last fetch may have been given further jobs that
                 # it never recorded.
                 started = [lease.id for lease in self._leases(namespace) if lease.phase != "waiting"]
-                path = f"/workers/{self._worker_id}/lost"
-                with_optional({"started": started}, lambda it: server.request("POST", path, {"reason": reason, **it}))
+                server.request("POST", f"/workers/{self._worker_id}/lost", {"reason": reason, "started": started})
 
     def _outcome_after_exit(self, lease: SharedLease) -> Outcome | None:
         """Returns the outcome to report for a job whose child process has exited.

@@ -17,13 +17,11 @@ import multiprocessing
 import os
 import queue
 import signal
-import sys
 import threading
 import time
 from collections.abc import Coroutine, Mapping, Sequence
 from concurrent.futures import Future, wait
 from multiprocessing.connection import Connection
-from types import FrameType
 from typing import Any, NamedTuple
 
 from .._app import Windlass
@@ -33,7 +31,6 @@ from .._core import (
     RunningJob,
     StopReason,
     ending_forks,
-    has_subprocesses,
     leftovers,
     run_blocking,
     start_thread,
@@ -149,7 +146,7 @@ class _Process:
         self._kill_delay = min(STOP_GRACE, options.stuck_timeout)
         self._checks, self._options = load_checks(options.checks), options
         self._flows = [ServerFlows(WorkerConnection(server.settings)) for server in apps[0]._servers()]
-        self._app_of = {handler: app for app in apps for handler in app.handlers.all()}
+        self._app_of = {handler: app for app in apps for handler in app._handlers.all()}
         self._handlers = Registry(self._app_of)
         self._calls: queue.SimpleQueue[_Call | None] = queue.SimpleQueue()
         self._call: _Call | None = None
@@ -181,7 +178,6 @@ class _Process:
         self._worker.send({handler.kinds for handler in self._app_of})
         while (call := self._calls.get()) is not None:
             call.has_started = True
-            earlier = self._activities()
             self._send_state(call, None)
             try:
                 outcomes = self._execute(call)
@@ -189,20 +185,18 @@ class _Process:
             except asyncio.CancelledError:  # It was raised just outside the handler.
                 outcomes, call.has_returned = [STOPPED] * len(call.jobs), True
             signal.alarm(0)  # An alarm that the handler has left must not hit the next job.
-            self._finish(call, outcomes, earlier)
+            self._finish(call, outcomes)
         sentry.flush()
 
-    def _finish(self, call: _Call, own: list[Outcome], earlier: set[object]) -> None:
+    def _finish(self, call: _Call, own: list[Outcome]) -> None:
         run_blocking(until_stop_is_noticed(call.jobs, own))
         if any(outcome.is_from_subprocess for outcome in own):
             self._wait_for_stop_order(call.jobs[0])
         outcomes = [decide(job, outcome) for job, outcome in zip(call.jobs, own, strict=True)]
         announce(zip(call.jobs, outcomes, strict=True))
-        actions, has_defaults = {outcome.action for outcome in own}, self._app_of[call.handler].defaults is not None
+        actions = {outcome.action for outcome in own}
         if call.task is not None and actions & {"fail", "snooze"}:
-            track_branches(self._loop, call.leftovers, cancel=not has_defaults)
-        if "fail" in actions:
-            call.is_unclean = not has_defaults or self._has_work_since(earlier) or self._left_behind(call)[0]
+            track_branches(self._loop, call.leftovers)
         # The process of an interrupted job is killed once it has reported, so Sentry must be flushed now.
         # Otherwise Sentry sends in the background, which takes no time from this job's timeout or the next
         # one's.
@@ -212,7 +206,7 @@ class _Process:
                 sentry.flush()
         flushes = [sent for it in self._flows for job in call.jobs if (sent := it.output.flush(job))]
         has_branches = call.leftovers.has_branches() and not is_interrupted
-        call.is_unclean |= has_branches
+        call.is_unclean = has_branches or "fail" in actions
         call.is_finishing = has_branches or bool(flushes)
         # An exception may be impossible to pickle, and the worker does not need it.
         self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
@@ -235,16 +229,6 @@ class _Process:
         deadline = self._signalled_at + _STOP_RELAY_TIME
         while not (job.is_worker_stopping or job.stop.is_set()) and time.monotonic() < deadline:
             time.sleep(POLL)
-
-    def _activities(self) -> set[object]:
-        """Returns the tasks and the threads, except those of this package and those that are idle in a pool."""
-        idle = {ident for ident, frame in sys._current_frames().items() if _waits_for_work(frame)}
-        threads = (it for it in threading.enumerate() if it.ident not in idle and not it.name.startswith("windlass"))
-        return {*threads, *asyncio.all_tasks(self._loop)}
-
-    def _has_work_since(self, earlier: set[object]) -> bool:
-        time.sleep(POLL)  # A thread of a pool needs a moment to take new work, and to become idle.
-        return bool(self._activities() - earlier) or has_subprocesses()
 
     async def _keep_loop(self) -> None:
         """Keeps the event loop running until the last call has finished, even if the lifespan ends earlier."""
@@ -372,10 +356,6 @@ class _Process:
         threads = [it for it in threading.enumerate() if it not in self._first_threads and not _is_pooled(it)]
         has_leftovers = any(not thread.daemon for thread in threads) or bool(call.leftovers.describe())
         return has_leftovers, next((thread.name for thread in threads), "")
-
-
-def _waits_for_work(frame: FrameType) -> bool:
-    return (frame.f_globals.get("__name__"), frame.f_code.co_name) == ("concurrent.futures.thread", "_worker")
 
 
 def _is_pooled(thread: threading.Thread) -> bool:

@@ -2,8 +2,7 @@
 
 A process is replaced in these cases:
 
-- A job fails. With `defaults`, on Linux, that counts only if it leaves a thread, task or subprocess, which must not run
-  beside the retry.
+- A job fails, because its threads, tasks, subprocesses and open transactions must end before the retry.
 - A success leaves a thread, which has `--stuck-timeout` to end. Daemon threads and tasks may stay, because libraries
   keep those.
 - It reaches `--max-jobs`, or a job leaves it with more than half of `--max-memory`, not counting subprocesses.
@@ -131,7 +130,8 @@ class Pool:
             log.error("%s cannot be isolated, and its jobs return to their queue: %s", handler.name, error)
             with self._lock:
                 self.is_broken |= not any(handler.kinds in it.kinds for it in self._all)
-            return [_NO_PROCESS._replace(reason=f"no process could be started: {error}") for _ in begin(False)]
+            body = _NO_PROCESS.body | {"reason": f"no process could be started: {error}"}
+            return [_NO_PROCESS._replace(body=body) for _ in begin(False)]
         jobs = begin(True)
         try:
             outcomes = self._follow(process, jobs) if jobs else []

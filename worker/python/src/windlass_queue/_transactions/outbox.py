@@ -40,7 +40,7 @@ def row_of(job: OutgoingJob[Any], namespace: str | None) -> Row:
     if uuid.UUID(str(job.id)).version == 7:
         advice = "pass it as idempotency_key instead of id"
         raise ValueError(f"the outbox refuses the id {job.id}, because it is a UUID of version 7; {advice}")
-    body = job.body() if namespace is None else with_namespace(job.body(), namespace)
+    body = job._body() if namespace is None else with_namespace(job._body(), namespace)
     body |= without_none({"publish": job.topic, "exchange": job.exchange})
     return Row(str(job.id), encode_json(body).decode())
 

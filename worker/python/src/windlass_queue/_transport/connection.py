@@ -76,7 +76,7 @@ class Connection:
         wait: float = 0,
         since: float | None = None,
         headers: Headers = None,
-        may_repeat: Callable[[WindlassError], bool] | None = None,
+        may_repeat: Callable[[WindlassError], bool] = is_outage,
     ) -> Any:
         """Sends a request to a path below `/api/v1`, and repeats it after transient errors until the timeout.
 
@@ -84,21 +84,14 @@ class Connection:
         is the monotonic time at which the request began to wait for a thread. That wait counts towards the timeout
         only while no other request gets a response.
         """
-        return self._repeat(
-            lambda timeout: self.send(method, path, body, timeout, headers, wait), since, may_repeat or self.may_repeat
-        )
+        return self._repeat(lambda timeout: self.send(method, path, body, timeout, headers, wait), since, may_repeat)
 
     #: `request`, even if a subclass makes that wait for a free connection.
     request_at_once = request
 
     def request_once(self, method: str, path: str, body: Any = None, *, wait: float = 0) -> Any:
         """Like `request`, but repeats the request only while it cannot have taken effect."""
-        return self.request(
-            method, path, body, wait=wait, may_repeat=lambda it: it.effect == "none" and self.may_repeat(it)
-        )
-
-    def may_repeat(self, error: WindlassError) -> bool:
-        return is_transient(error) if self.settings.waits_for_room else is_outage(error)
+        return self.request(method, path, body, wait=wait, may_repeat=lambda it: it.effect == "none" and is_outage(it))
 
     def download(self, path: str, write: Callable[[bytes], object]) -> None:
         """Passes a binary response to `write` in chunks. The request is repeated only until the response begins."""
@@ -142,15 +135,7 @@ class Connection:
     ) -> bytes:
         """Sends a request once and returns the body of the response."""
         data = body if body is None or isinstance(body, bytes) else encode_json(body)
-        request = _Request(method, path, data, timeout, headers, wait)
-        if (protected := protect_names(path)) != path:
-            try:
-                return self._exchange(request._replace(path=protected))
-            except WindlassError as error:
-                # An older server lacks the route. After any other error, a decoded name could reach another route.
-                if error.status != 405 and error.reason != "unknown_route":
-                    raise
-        return self._exchange(request)
+        return self._exchange(_Request(method, protect_names(path), data, timeout, headers, wait))
 
     def _exchange(self, request: _Request) -> bytes:
         """Repeats the request once if the token was refused and its file has a new one."""

@@ -1,10 +1,9 @@
 """Converts failed connections and error responses to exceptions."""
 
 import json
-import re
 import ssl
 
-from .._classification import classify
+from .._classification import OUTAGE_STATUSES, classify
 from .._errors import QueueFull, StoreFull, Unreachable, WindlassError
 from .response import Response
 
@@ -42,14 +41,14 @@ def response_error(url: str, response: Response, data: bytes) -> WindlassError:
     except (ValueError, KeyError, TypeError, RecursionError):
         text = data[:200].decode(errors="replace").strip()
         code, detail, problem = "http", f"{url} responded with status {response.status}: {text}", {}
-    # A server without namespaces names the unknown route. That must not be taken for a missing job.
-    if code == "not_found" and re.search(r" /n/[^/]+/api/v1/", detail):
-        code, detail = "unsupported", f"{detail}; the server may be too old for namespaces"
+    # An unknown route must not be taken for a missing job.
+    if problem.get("reason") == "unknown_route":
+        code, detail = "unsupported", f"{detail}; check the URL and the version of the server"
     if response.status == 401:
         detail += " (the token is read from WINDLASS_ACCESS_TOKEN or WINDLASS_ACCESS_TOKEN_FILE)"
     # The code `timeout` is the regular response to a wait for a job that has not ended.
-    is_unreachable = response.status in (502, 503, 504) and code != "timeout"
+    is_unreachable = response.status in OUTAGE_STATUSES and code != "timeout"
     error_type = (StoreFull if code == "store_full" else Unreachable) if is_unreachable else WindlassError
     error = error_type(detail, code, response.status, retry_after)
-    error.reason, error.effect, error.retry = classify(code, response.status, detail, problem)
+    error.reason, error.effect, error.retry = classify(code, response.status, problem)
     return error

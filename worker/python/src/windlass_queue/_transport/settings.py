@@ -29,9 +29,6 @@ class Settings:
     #: Whether this is one of the namespaces in `spread`, so that the file may list a token for each.
     is_spread: bool = False
 
-    #: Whether a request is repeated at a quota or on a low disk.
-    waits_for_room: bool = True
-
     @property
     def namespace(self) -> str | None:
         """The namespace that all URLs name, or else the token. Without one, a proxy may select any namespace."""

@@ -202,7 +202,7 @@ class Calls:
         """
         has_failed = call.stopped_at is not None or any(outcome.action == "fail" for outcome in outcomes)
         if call.cancel is not None and (has_failed or any(outcome.action == "snooze" for outcome in outcomes)):
-            track_branches(self._loop, call.leftovers, cancel=self._apps[call.handler].defaults is None)
+            track_branches(self._loop, call.leftovers)
         if not (has_failed or call.leftovers.branches) or not call.leftovers.describe():
             return
         deadline = max((job.deadline for job in call.jobs), default=0)

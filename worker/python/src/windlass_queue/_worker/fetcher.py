@@ -8,7 +8,6 @@ from typing import Any
 
 from pydantic_core import to_json
 
-from .._classification import unknown_member
 from .._core import encode_json, log
 from .._errors import WindlassError, is_from_proxy, malformed
 from .._execution import RELEASED, Handler, Outcome, Registry, announce, decide, failure, runs_alone
@@ -51,7 +50,7 @@ _BURST_PAUSE = 0.02
 _TOKEN_CHANGE_TIME = 10.0
 #: The outcome of a job for which this worker has no handler. The job is snoozed for five seconds, after which
 #: another worker may take it.
-_NO_HANDLER = Outcome("snooze", {"delay_ms": 5_000}, reason="the worker has no handler for this kind")
+_NO_HANDLER = Outcome("snooze", {"delay_ms": 5_000, "reason": "the worker has no handler for this kind"})
 
 
 @dataclasses.dataclass
@@ -98,8 +97,6 @@ class Fetcher:
         self._has_fetched = self.status is not None and self.status.has_fetched
         #: The most jobs that the next fetch asks for, if the worker has several processes.
         self._share = 1
-        #: Whether the server takes the member `free_slots`, which came with version 0.1.4.
-        self._sends_free_slots = True
 
     def run(self, may_fetch: Callable[[], bool]) -> None:
         """Returns when the worker stops or has used its allowance. Raises if the server refuses the worker."""
@@ -150,8 +147,7 @@ class Fetcher:
         if self.options.processes == 1:
             return self._fetch(self.request, count, wait)
         asked = min(count, self._share)
-        request = {**self.request, "free_slots": count} if self._sends_free_slots else self.request
-        arrived = self._fetch(request, asked, wait if asked == 1 else 0)
+        arrived = self._fetch({**self.request, "free_slots": count}, asked, wait if asked == 1 else 0)
         self._share = min(self._share + 1, _FETCH_JOBS_MAX) if arrived == asked else 1
         if arrived == asked < count:
             time.sleep(_BURST_PAUSE)
@@ -243,9 +239,6 @@ class Fetcher:
     def _on_error(self, error: WindlassError) -> None:
         if self.calls.is_closed:
             return
-        if unknown_member(str(error)) == "free_slots":
-            self._sends_free_slots = False
-            return
         # Before the first successful fetch, any permanent refusal stops the worker. After it, only the
         # server's own refusal of the access token does.
         is_refusal = 300 <= error.status < 500 and error.retry == "never"
@@ -284,8 +277,8 @@ class Fetcher:
         if gathering is None:
             deadline = time.monotonic() + handler.many.max_wait
             gathering = self._gatherings[handler] = _Gathering(call, handler.many.max_jobs, deadline)
-        # Limit how long a job waits for the call. Older servers count that time towards its timeout, and
-        # newer ones let a job exceed its timeout only by a limited time.
+        # Limit how long a job waits for the call, because the server lets it exceed its timeout only by a limited
+        # time.
         half_timeout = time.monotonic() + (job.timeout_ms or math.inf) / 2000
         gathering.latest = min(gathering.latest, half_timeout, job.start_by - START_WAIT_MAX / 2)
         gathering.deadline = min(gathering.deadline, gathering.latest)

@@ -18,9 +18,6 @@ from .leases import LeasedJob, Leases
 #: The limits of one request. The worker also fetches no jobs while this much is unreported.
 REPORTS_MAX = 1_000
 REPORTS_BYTES_MAX = 8 * 1024 * 1024
-#: How long reports are sent one by one after the server has not known `/reports`, in seconds. The route is
-#: then tried again, because the server may have been upgraded.
-_SINGLE_ROUTES_TIME = 60.0
 _REQUEST_TIMEOUT = 30.0
 #: No proxy has a size limit below this. If a smaller report gets status 413, the cause is not its size, and
 #: it is repeated as after any other error of a proxy.
@@ -62,14 +59,13 @@ class Reporter:
         #: The number and size of the reports that are waiting or in flight.
         self._count = self._bytes = 0
         self._is_closed = False
-        self._single_routes_until = 0.0
 
     def submit(self, job: LeasedJob, outcome: Outcome, since: float | None = None) -> None:
         if outcome.action == "suspended":
             self._leases.remove([job])
             return
         head = encode_json({"id": job.id, "lease": job.lease})[:-1]
-        data = b'%b,"%b":%b}' % (head, outcome.action.encode(), outcome.encode(**outcome.optional()))
+        data = b'%b,"%b":%b}' % (head, outcome.action.encode(), outcome.encode())
         report = _Report(job, outcome, data, time.monotonic() if since is None else since)
         with self._changed:
             self._count += 1
@@ -126,28 +122,21 @@ class Reporter:
 
     def _send(self, batch: list[_Report]) -> list[WindlassError | None]:
         """Returns the error of each report, or `None` if it was recorded."""
-        if time.monotonic() >= self._single_routes_until:
-            body = b'{"reports":[%b]}' % b",".join([report.data for report in batch])
-            try:
-                response = self._server.send("POST", "/reports", Repeatable(body), _REQUEST_TIMEOUT)
-                entries = entries_of(response, "reports", len(batch), "code")
-            except WindlassError as error:
-                if _should_retry(error):
-                    return [error] * len(batch)
-                if error.status in (404, 405) and not is_from_proxy(error):
-                    self._single_routes_until = time.monotonic() + _SINGLE_ROUTES_TIME
-            else:
-                return [
-                    None if entry["code"] == "recorded" else WindlassError(entry.get("detail", ""), entry["code"], 400)
-                    for entry in entries
-                ]
-        # The server is older, or the request was refused as a whole, for example by a proxy with a size limit.
-        return self._send_singly(batch)
+        body = b'{"reports":[%b]}' % b",".join([report.data for report in batch])
+        try:
+            response = self._server.send("POST", "/reports", Repeatable(body), _REQUEST_TIMEOUT)
+            entries = entries_of(response, "reports", len(batch), "code")
+        except WindlassError as error:
+            # A proxy may refuse the whole request, for example because of its size.
+            return [error] * len(batch) if _should_retry(error) else self._send_singly(batch)
+        return [
+            None if it["code"] == "recorded" else WindlassError(it.get("detail", ""), it["code"], 400) for it in entries
+        ]
 
     def _send_singly(self, batch: list[_Report]) -> list[WindlassError | None]:
         errors: list[WindlassError | None] = []
         for job, outcome, *_ in batch:
-            body = outcome.encode(lease=job.lease, **outcome.optional())
+            body = outcome.encode(lease=job.lease)
             try:
                 self._server.send("POST", f"/jobs/{job.id}/{outcome.action}", body, _REQUEST_TIMEOUT)
                 errors.append(None)

@@ -1,6 +1,5 @@
 """Fetches from one of several namespaces that share the worker's slots."""
 
-import math
 import time
 
 from .call import Call
@@ -51,8 +50,7 @@ class SpreadFetcher(Fetcher):
         if call.jobs:
             return super()._add(job, call)
         if self._reserved == 0:
-            # Wait at most a tenth of the job's timeout, because older servers count the wait towards it.
-            self._free_slots(min(SLOT_WAIT_MAX, (job.timeout_ms or math.inf) / 10_000))
+            self._free_slots(SLOT_WAIT_MAX)
         if self._reserved == 0 or not super()._add(job, call):
             return False
         self._served_at = time.monotonic()

@@ -75,7 +75,7 @@ class Worker:
         self._status = None if supervision is None else supervision.status
         self._servers = [WorkerConnection(server.settings) for server in apps[0]._servers()]
         self._declares = declare
-        self._app_of = {handler: app for app in apps for handler in app.handlers.all()}
+        self._app_of = {handler: app for app in apps for handler in app._handlers.all()}
         self._handlers = Registry(self._app_of)
         for handler in self._app_of:
             if handler.check is not None:
@@ -127,7 +127,7 @@ class Worker:
             for app in self._apps:
                 await stack.enter_async_context(open_lifespan(app))
             self._check_memory()
-            declared = [app.declarations for app in self._apps]
+            declared = [app._declarations for app in self._apps]
             self._declarers = [
                 Declarer(server, declared, n == 0, self._declares) for n, server in enumerate(self._servers)
             ]

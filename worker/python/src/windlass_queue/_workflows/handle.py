@@ -184,7 +184,7 @@ class WorkflowHandle(Generic[R]):
             found["job"],
             found["queues"][0],
             False,
-            self._app.backend,
+            self._app._backend,
             decode,
             [found["kind"]],
             _strict=self._app.strict_values,

@@ -10,7 +10,17 @@ from functools import partial
 from typing import Any, NamedTuple
 
 from .._client import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Client, Submission, call_hook, halves
-from .._core import Flows, Member, OutgoingJob, RunningJob, drop_forwarded_unique, encode_json, offload
+from .._core import (
+    REDELIVER_HEADER,
+    Flows,
+    Member,
+    OutgoingJob,
+    RunningJob,
+    drop_forwarded_unique,
+    encode_json,
+    offload,
+    running,
+)
 from .._errors import WindlassError, ignoring
 from .._transport import persist
 
@@ -62,7 +72,7 @@ class Hooks(Submission):
         for hook in self._app.before_enqueue:
             call_hook(hook, job)
         drop_forwarded_unique(job)
-        body = check_member(job).body()
+        body = check_member(job)._body()
         return job, self._trace(job) or body
 
 
@@ -77,7 +87,10 @@ class ContentKeys:
         self._seen: collections.Counter[str] = collections.Counter()
 
     def __call__(self, contents: Contents) -> Keys:
-        current, released = _digest(sorted_json, contents), _digest(encode_json, contents)
+        current = released = _digest(sorted_json, contents)
+        # A job with this header is newer than the unsorted keys, so it does not pay for the look-up.
+        if any(REDELIVER_HEADER not in job.headers for job in running.get()):
+            released = _digest(encode_json, contents)
         return Keys(self._next(current), None if released == current else self._next(released))
 
     def _next(self, digest: str) -> str:
@@ -108,7 +121,7 @@ class Addition:
         #: The jobs of the next request, and their size.
         self._jobs: list[OutgoingJob[Any]] = []
         self._contents: Contents = []
-        self._size = self._sent_jobs = self._sent_requests = 0
+        self._size = self._sent_jobs = 0
 
     def send(self, jobs: Jobs) -> None:
         for job in _iterable(jobs):
@@ -151,19 +164,14 @@ class Addition:
             members = [Member(job, encode_json(body)) for job, body in map(hooks.prepare, self._jobs)]
             yield partial(self._post, members, keys)
         hooks.notify_all(self.handle)
-        self._sent_jobs, self._sent_requests = self._sent_jobs + len(members), self._sent_requests + 1
+        self._sent_jobs += len(members)
         self._jobs, self._contents, self._size = [], [], 0
 
     def _post(self, members: list[Member], keys: Keys | None) -> None:
-        try:
-            if keys is None:
-                self._put(members, None, self._sent_jobs)
-            elif keys.released is None or not self._is_used(keys.released, members[0]):
-                self._put(members, keys.current, None)
-        except WindlassError as error:
-            if error.reason != "unknown_route":
-                raise
-            self._post_to_old_server(members, keys.released or keys.current if keys else f"part-{self._sent_requests}")
+        if keys is None:
+            self._put(members, None, self._sent_jobs)
+        elif keys.released is None or not self._is_used(keys.released, members[0]):
+            self._put(members, keys.current, None)
 
     def _is_used(self, key: str, member: Member) -> bool:
         """Stores nothing: with an unused key, position 1 would leave a gap, which the server refuses."""
@@ -180,13 +188,6 @@ class Addition:
             first, second = halves(members, error)
             self._put(first, key, offset or 0)
             self._put(second, key, (offset or 0) + len(first))
-
-    def _post_to_old_server(self, members: list[Member], key: str) -> None:
-        try:
-            self._add(members, key, None)
-        except WindlassError as error:
-            for half, suffix in zip(halves(members, error), "ab", strict=True):
-                self._post_to_old_server(half, key + suffix)
 
     def _add(self, members: list[Member], key: str | None, offset: int | None) -> None:
         add = partial(self.flows.add, self.workflow, self.node, members, key, offset)

@@ -172,7 +172,7 @@ class Workflow(Graph, Generic[R]):
         `transaction.on_commit(flow.start)` there. The enqueue hooks then run at the commit. If they read context
         variables, such as a tenant, pass `functools.partial(contextvars.copy_context().run, flow.start)` instead.
         """
-        hooks, flows = Hooks(self._app), self._app.backend.flows(self.name)
+        hooks, flows = Hooks(self._app), self._app._backend.flows(self.name)
         with hooks:
             started = flows.start(*self._prepare(hooks.prepare, self.name))
         return self._confirm(hooks, started)
@@ -180,7 +180,7 @@ class Workflow(Graph, Generic[R]):
     @must_be_awaited
     async def astart(self) -> WorkflowHandle[R]:
         """Like `start`, without blocking the event loop."""
-        hooks, flows = Hooks(self._app), self._app.backend.flows(self.name)
+        hooks, flows = Hooks(self._app), self._app._backend.flows(self.name)
         with hooks:
             started = await in_thread(flows.start, *self._prepare(hooks.prepare, self.name))
         return self._confirm(hooks, started)
@@ -189,7 +189,7 @@ class Workflow(Graph, Generic[R]):
         """Returns the key `workflow` of a schedule. Like a scheduled job, it passes through no hook."""
         if self._is_named:
             raise ValueError(f"a schedule names the workflows that it starts; remove the name {self.name!r}")
-        body, _ = self._prepare(lambda job: (job, job.body()), None)
+        body, _ = self._prepare(lambda job: (job, job._body()), None)
         self._is_scheduled = True
         return body
 
@@ -215,7 +215,7 @@ class Workflow(Graph, Generic[R]):
         # The server can know a random name only from an earlier try of this same request.
         duplicate = started["duplicate"] and (self._is_named or self._has_started)
         self._has_started = True
-        flows = self._app.backend.flows(self.name)
+        flows = self._app._backend.flows(self.name)
         handle: WorkflowHandle[R] = WorkflowHandle(
             self._app, flows, started["name"], duplicate, self, _id=started["id"]
         )

@@ -159,7 +159,7 @@ class Backend(BaseTaskBackend):
 
     def _read_server(self, id: str) -> Mapping[str, Any]:
         try:
-            job = windlass_of(self._entry).backend.get(id, None)
+            job = windlass_of(self._entry)._backend.get(id, None)
         except WindlassError as error:
             if error.code == "not_found":
                 raise TaskResultDoesNotExist(f"there is no task {id}, or its transaction has not committed") from None
@@ -181,7 +181,7 @@ def handle(task: Task[..., Any], id: str | uuid.UUID) -> Handle[Any]:
     if not isinstance(task, Task):
         raise TypeError(f"expected a function with Django's @task, not {type(task).__name__}")
     app, id = windlass_of(entry_for(task.backend)), str(id).strip()
-    found: Handle[Any] = Handle(id, task.queue_name, False, app.backend, unchanged, (task.module_path,))
+    found: Handle[Any] = Handle(id, task.queue_name, False, app._backend, unchanged, (task.module_path,))
     # The outbox takes no UUID of version 7.
     found._any_queue, found._strict, found._awaits_row = True, app.strict_values, id[14:15] != "7"
     return found

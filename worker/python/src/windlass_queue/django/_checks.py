@@ -17,7 +17,7 @@ _ENTRY_CHECKS: dict[str, Callable[[Entry], object]] = {
     "windlass.E002": Entry.queues,
     "windlass.E003": Entry.job_options,
     "windlass.E004": lambda entry: (entry.outbox(), entry.always_outbox()),
-    "windlass.E005": lambda entry: windlass_of(entry).backend,
+    "windlass.E005": lambda entry: windlass_of(entry)._backend,
 }
 
 

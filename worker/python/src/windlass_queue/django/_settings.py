@@ -87,7 +87,7 @@ class Entry:
 def find_problem(options: Mapping[str, Any]) -> str | None:
     """Returns what is wrong with these values of `JOB_OPTIONS`."""
     try:
-        OutgoingJob("task", None, **options).body()
+        OutgoingJob("task", None, **options)._body()
     except (TypeError, ValueError) as error:
         return str(error)
     return None

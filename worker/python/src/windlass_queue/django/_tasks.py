@@ -73,7 +73,7 @@ def _of_running_job(task: AnyTask) -> AnyTask:
     job = running.get()[0]
     if task.takes_context:
         try:
-            stored = persist(job, lambda: windlass_of(entry_for(task.backend)).backend.get(job.id, job.queue))
+            stored = persist(job, lambda: windlass_of(entry_for(task.backend))._backend.get(job.id, job.queue))
         except WindlassError as error:
             log.warning("the context of job %s lacks its priority and run_after: %s", job.id, error)
         else:

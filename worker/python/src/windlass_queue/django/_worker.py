@@ -56,7 +56,7 @@ def add_task_handlers() -> None:
     from ._tasks import handler_for, imported
 
     for task in list(imported.values()):
-        handlers = by_alias.get(task.backend, next(iter(by_alias.values()))).handlers
+        handlers = by_alias.get(task.backend, next(iter(by_alias.values())))._handlers
         if handlers.find("", task.module_path) is None:
             handlers.add(handler_for(task))
 
@@ -67,7 +67,7 @@ def find_windlass_objects() -> list[Windlass]:
     if urls := getattr(settings, "ROOT_URLCONF", None):
         importlib.import_module(urls)
     add_task_handlers()
-    servers = {_urls(jobs) for jobs in instances if jobs.handlers.all()}
+    servers = {_urls(jobs) for jobs in instances if jobs._handlers.all()}
     if not servers:
         raise ImproperlyConfigured(
             "the project has no jobs; declare them with @task or @jobs.job in the module `tasks` of an installed "
@@ -80,7 +80,7 @@ def find_windlass_objects() -> list[Windlass]:
         )
     found = [jobs for jobs in instances if _urls(jobs) in servers]
     # The worker uses the token of the first object, so that one must not be a mere producer.
-    return sorted(found, key=lambda jobs: not jobs.handlers.all())
+    return sorted(found, key=lambda jobs: not jobs._handlers.all())
 
 
 def _urls(jobs: Windlass) -> tuple[str, ...]:

@@ -41,7 +41,7 @@ class Fake(Runner):
     """A replacement for the server that keeps jobs in memory. `Runner.run_all` runs them.
 
     - It passes payloads and results through JSON, and delivers messages to subscribers.
-    - It records a job at the call and does not use its `tx`, so a rollback changes nothing. With `defaults`, a
+    - It records a job at the call and does not use its `tx`, so a rollback changes nothing. Only a
       rollback of Django's transaction or savepoint removes the job.
     - It supports delays, workflows, batches, steps, `find`, `update`, `retry`, `purge`, `list_jobs`, `count_jobs`,
       `pause` and `resume`.
@@ -117,7 +117,7 @@ class Store:
         with self.lock:
             receipts = [self.record(job, id, data) for job, id, data, _ in batch]
             for (job, id, *_), receipt in zip(batch, receipts, strict=True):
-                if job._defaults and isinstance(job.tx, CustomTransaction) and not receipt.duplicate:
+                if isinstance(job.tx, CustomTransaction) and not receipt.duplicate:
                     framework.current.on_rollback(partial(self._discard, self._jobs[job.queue, id]), in_tests=True)
             return receipts
 

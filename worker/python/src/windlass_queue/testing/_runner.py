@@ -52,7 +52,7 @@ class Handlers:
         """Returns the topics and the filter of each queue that has subscribers."""
         merged: dict[str, dict[str, Any]] = {}
         for app in self.apps():
-            for name, declared in app.declarations.subscriptions.items():
+            for name, declared in app._declarations.subscriptions.items():
                 topics = {*merged.get(name, declared)["topics"], *declared["topics"]}
                 merged[name] = {"topics": sorted(topics), "filter": declared["filter"]}
         return dict(sorted(merged.items()))
@@ -67,7 +67,7 @@ class Handlers:
         return matches[0] if matches else None
 
     def _matches(self, queue: str, kind: str) -> list[tuple[Windlass, Handler]]:
-        matches = [(app, handler) for app in self.apps() if (handler := app.handlers.find(queue, kind))]
+        matches = [(app, handler) for app in self.apps() if (handler := app._handlers.find(queue, kind))]
         return [(app, handler) for app, handler in matches if handler.queue == queue] or matches
 
 

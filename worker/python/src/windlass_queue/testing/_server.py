@@ -13,7 +13,6 @@ import tempfile
 import threading
 import time
 from collections.abc import Iterable, Iterator, Sequence
-from functools import partial
 from importlib import metadata
 from pathlib import Path
 from typing import Any
@@ -23,7 +22,7 @@ from .._core import OutgoingJob, RunningJob, in_thread
 from .._errors import Unreachable, ignoring
 from .._execution import RELEASED, Outcome, runs_alone
 from .._quantities import Duration, milliseconds
-from .._transport import Settings, segment, with_optional
+from .._transport import Settings, segment
 from ._outbox import OutboxTable
 from ._runner import NOT_RUN, Call, Handlers, Runner
 from ._server_flows import LocalFlows
@@ -108,8 +107,7 @@ def _read_url(process: subprocess.Popen[bytes], binary: str) -> str:
     try:
         return f"http://{json.loads(process.stdout.readline())['http']}"
     except (ValueError, KeyError, TypeError):
-        advice = "its standard error has the reason, and version 0.1.0 has no `server --test`"
-        raise RuntimeError(f"{binary} did not start; {advice}") from None
+        raise RuntimeError(f"{binary} did not start; its standard error has the reason") from None
     finally:
         deadline.cancel()
 
@@ -173,7 +171,7 @@ class LocalServer(Runner):
             time.sleep(_OUTBOX_POLL)
 
     def _take_ready(self, handlers: Handlers) -> Call | None:
-        known = [handler for app in handlers.apps() for handler in app.handlers.all()]
+        known = [handler for app in handlers.apps() for handler in app._handlers.all()]
         for queue in (queue["name"] for queue in self.request("GET", "/queues")):
             kinds = [kind for it in known if it.queue == queue or not it.is_subscriber for kind in it.kinds]
             for first in self._fetch(queue, kinds, 1):
@@ -210,11 +208,10 @@ class LocalServer(Runner):
         return []
 
     def _report(self, job: RunningJob, outcome: Outcome) -> None:
-        path, encode = f"/jobs/{job.id}/{outcome.action}", partial(outcome.encode, lease=job.lease)
         job.flows.flush(job)
         # The job has timed out or was deleted while it ran, and the server has recorded that.
         with ignoring("stale_lease"):
-            with_optional(outcome.optional(), lambda optional: self.request("POST", path, encode(**optional)))
+            self.request("POST", f"/jobs/{job.id}/{outcome.action}", outcome.encode(lease=job.lease))
 
 
 class _Backend(Server):

@@ -39,7 +39,7 @@ class Command(BaseCommand):
         if options["queues"] is None and not options["strict"]:
             # `using(queue_name=...)` can send a task to any of the allowed queues.
             allowed = {queue for entry in _settings.entries() for queue in entry.queues()}
-            options["queues"] = sorted(allowed | {handler.queue for jobs in found for handler in jobs.handlers.all()})
+            options["queues"] = sorted(allowed | {handler.queue for jobs in found for handler in jobs._handlers.all()})
             options["has_configured_queues"] = True
         # The supervisor would keep a connection that was opened during the imports for as long as it runs.
         connections.close_all()
