@@ -32,9 +32,8 @@ class Script:
     """Applies the incidents of a scenario. Subclasses run the jobs and move the clock."""
 
     def __init__(self, scenario, form, caplog, url=None):
-        defaults = {"defaults": version} if (version := scenario.data.get("defaults")) else {}
         self.scenario, self.caplog, self.queue = scenario, caplog, uuid.uuid4().hex
-        self.app = Windlass(url, timeout=DEADLINE, **defaults)
+        self.app = Windlass(url, timeout=DEADLINE)
         self.program = Program(self.app, self.queue, scenario.data["handler"], form == "async")
         self.handle = self.program.main.using(**scenario.data.get("job", {})).enqueue()
 
@@ -143,7 +142,8 @@ class ServerScript(Script):
         super().check(incident, handle, options, *arguments)
         if "steps" in options:
             steps = self.server.request("GET", f"/jobs/{handle.id}/steps")["steps"]
-            expect(incident, sorted(step["name"] for step in steps), options["steps"])
+            names = [step["name"] for step in steps if not step["name"].startswith("windlass:")]
+            expect(incident, sorted(names), options["steps"])
 
     def stop(self):
         self.worker.close()

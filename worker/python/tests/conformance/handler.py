@@ -13,7 +13,6 @@ from windlass_queue import (
     Retry,
     Signal,
     Snooze,
-    StepFailed,
     Throttle,
     ValueNotSaved,
     current_job,
@@ -75,7 +74,7 @@ def text_of(value):
 class Scope:
     program: Program
     turns: tuple[int, ...] = ()
-    error: str | None = None
+    error: Exception | None = None
 
     def call(self, method, *arguments, **options):
         return self.program.call(current_job(), method, *arguments, **options)
@@ -128,11 +127,12 @@ class Scope:
                 try:
                     return await self.evaluate(body[0])
                 except Exception as error:  # noqa: BLE001  A suspension must pass through such a handler.
-                    caught = f"{error.name}: {error.error}" if isinstance(error, StepFailed) else None
-                    caught = f"{error.name}: unsaved" if isinstance(error, ValueNotSaved) else caught
-                    return await Scope(self.program, self.turns, caught).sequence(body[1:])
+                    return await Scope(self.program, self.turns, error).sequence(body[1:])
             case "error":
-                return self.error
+                text = "unsaved" if isinstance(self.error, ValueNotSaved) else self.error.error
+                return f"{self.error.name}: {text}"
+            case "rethrow":
+                raise self.error
             case "throw" | "dead" | "snooze" | "throttle":
                 raise {"throw": Error, "dead": Dead, "snooze": Snooze, "throttle": Throttle}[operation](*arguments)
             case "retry_after":
@@ -210,6 +210,7 @@ class Scope:
                 assert first is TIMED_OUT or isinstance(first, Signal)
                 return "timeout" if first is TIMED_OUT else f"{first.name}={text_of(first.value)}"
             case "run_all":
-                children = [self.program.child.job(json.dumps(code)) for code in body]
+                child = self.program.child.using(**{key: options[key] for key in options.keys() & {"idempotency_key"}})
+                children = [child.job(json.dumps(code)) for code in body]
                 return await self.call(operation, name, children, on=options.get("on", "success"))
         raise ValueError(f"unknown instruction {operation}")
