@@ -64,10 +64,6 @@ rabbitmq *args:
 budget *args:
     tests/checks/budget/check {{args}}
 
-# Checks that programs written against a release still compile. The default is the newest one.
-semver release="":
-    .ci/semver {{release}}
-
 # Counts the lines of the product's Rust sources at a commit, without tests.
 lines commit="HEAD":
     @git grep -I '' {{commit}} -- 'core/src/*.rs' 'worker/*src/*.rs' 'scheduler/*src/*.rs' 'dashboard/src/*.rs' ':!*_test.rs' ':!*/tests.rs' | awk -F: \

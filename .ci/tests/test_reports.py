@@ -6,14 +6,10 @@ import unittest
 from pathlib import Path
 
 CI = Path(__file__).resolve().parents[1]
-NEW_REQUEST = """--- failure enum_variant_added: enum variant added on exhaustive enum ---
-Failed in:
-  variant Request:Call in core/src/requests/request.rs:700
-"""
 
 
-def run(*command, stdin=""):
-    return subprocess.run(command, input=stdin, capture_output=True, encoding="utf-8", check=False)
+def run(*command):
+    return subprocess.run(command, capture_output=True, encoding="utf-8", check=False)
 
 
 class Summary(unittest.TestCase):
@@ -52,22 +48,6 @@ class Summary(unittest.TestCase):
         self.assertIn("test a ... FAILED", done.stdout)
 
     def test_step_that_has_not_run_fails_the_run(self):
-        done = self.summary("semver")
+        done = self.summary("docs")
         self.assertEqual(done.returncode, 1)
-        self.assertRegex(done.stdout, "semver .* NOT RUN")
-
-
-class AllowVariants(unittest.TestCase):
-    def test_new_request_is_allowed(self):
-        self.assertEqual(run(CI / "allow-variants", stdin=NEW_REQUEST).returncode, 0)
-
-    def test_any_other_failure_is_refused(self):
-        reports = [
-            NEW_REQUEST + "  variant JobState:Paused in core/src/job/state.rs:9\n",
-            NEW_REQUEST + "  variant Request:Other in scheduler/src/faktory.rs:9\n",
-            NEW_REQUEST + "--- failure function_missing: pub fn removed or renamed ---\n",
-            NEW_REQUEST.replace("  variant Request:Call", "another format"),
-            "error: unsupported rustdoc format\n",
-        ]
-        for report in reports:
-            self.assertEqual(run(CI / "allow-variants", stdin=report).returncode, 1, report)
+        self.assertRegex(done.stdout, "docs .* NOT RUN")

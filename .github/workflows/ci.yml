@@ -27,7 +27,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          # The step `semver` needs the commits of the releases.
+          # The steps `manual`, `versions` and `upgrade` need the commit of the last release.
           fetch-depth: 0
       - run: |
           version=$(sed -n 's/^rust=//p' .ci/run)

@@ -23,10 +23,6 @@ mod pages {
 /// Timeout for anything that an example waits for. It is only reached if something is broken.
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
-#[doc(hidden)]
-#[deprecated(note = "renamed to TIMEOUT")]
-pub const PATIENCE: Duration = TIMEOUT;
-
 /// The Windlass server that an example connects to.
 pub struct Server {
     address: String,

@@ -3,7 +3,6 @@
 //!
 //! - [`dependencies`]: the allowed dependencies of each crate.
 //! - [`layers`]: the order of the folders in the server and in the store.
-//! - [`released_paths`]: the old paths of the items that have moved to another crate.
 //! - [`shape`]: module comments, and the lengths of files and functions.
 //! - [`ownership`]: the numbers of fields and methods of the largest types.
 //! - [`banned`]: calls that lose messages, grow without bound or read the clock implicitly.
@@ -18,7 +17,6 @@ mod exceptions;
 mod layers;
 mod lexer;
 mod ownership;
-mod released_paths;
 mod shape;
 mod tree;
 mod wording;

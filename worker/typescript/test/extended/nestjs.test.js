@@ -9,7 +9,7 @@ import { launch, server, temporaryFolder, TIMEOUT_MS, until } from "../support/s
 
 it("the NestJS example passes its tests in Jest, runs a job, and stops at SIGTERM", async (t) => {
   const folder = temporaryFolder(t);
-  cpSync(join(REPOSITORY, "examples/nestjs"), folder, {
+  cpSync(process.env.NESTJS_EXAMPLE ?? join(REPOSITORY, "examples/nestjs"), folder, {
     recursive: true,
     dereference: true,
     filter: (path) => !/nestjs.(node_modules|dist)$/.test(path),
