@@ -23,4 +23,4 @@ images:
   # Set this to the registry to which you pushed the image built from deploy/docker/Dockerfile.
   - name: windlass
     newName: registry.example/windlass
-    newTag: "0.1.4"
+    newTag: "0.2.0"

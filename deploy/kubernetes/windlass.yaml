@@ -53,7 +53,7 @@ spec:
       initContainers:
         # Creates or upgrades the tables. If it fails, the update stops, and the other nodes go on.
         - name: migrate
-          image: windlass:0.1.4
+          image: windlass:0.2.0
           args: [store, migrate]
           env:
             - { name: WINDLASS_STORE_FILE, value: /etc/windlass/migration/store }
@@ -69,7 +69,7 @@ spec:
             - { name: migration, mountPath: /etc/windlass/migration, readOnly: true }
       containers:
         - name: windlass
-          image: windlass:0.1.4
+          image: windlass:0.2.0
           args:
             - server
             - --name=$(POD_NAME)

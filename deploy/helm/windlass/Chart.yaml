@@ -2,6 +2,6 @@ apiVersion: v2
 name: windlass
 description: A job queue, task scheduler and message broker, with its workers
 type: application
-version: 0.1.4
-appVersion: "0.1.4"
+version: 0.2.0
+appVersion: "0.2.0"
 kubeVersion: ">=1.30.0-0"
