@@ -24,7 +24,7 @@
  * import { Windlass } from "windlass-queue";
  * import { z } from "zod";
  *
- * export const jobs = new Windlass({ name: "shop", defaults: 2028 });
+ * export const jobs = new Windlass({ name: "shop" });
  * export const sendReceipt = jobs.define("send_receipt", {
  *   payload: z.object({ order: z.number() }),
  *   result: z.object({ id: z.string() }),

@@ -78,7 +78,7 @@ export async function work(
   if (options.signal?.aborted) return;
   options.signal?.addEventListener("abort", stop);
   const { log, options: own } = windlass.producer;
-  const stopListening = options.handleSignals === false ? undefined : listenForSignals(worker, log, !!own.defaults);
+  const stopListening = options.handleSignals === false ? undefined : listenForSignals(worker, log);
   try {
     await worker.run();
   } catch (error) {

@@ -92,7 +92,7 @@ describe("additions", { concurrency: 2 }, () => {
       headers,
       body: '[{"kind":"echo","payload":{"b":1,"a":2}}]',
     });
-    await run.add("all", [echo.job({ b: 1, a: 2 })], { idempotencyKey: "old" });
+    await jobs.getWorkflow(run.name).add("all", [echo.job({ b: 1, a: 2 })], { idempotencyKey: "old" });
     assert.equal(await total(), 2);
   });
 

@@ -22,27 +22,19 @@ it("a step after isLastAttempt() does not revive the job, but one before it does
   assert.deepEqual(answers, [false, false, true]);
 });
 
-for (const isOlder of [false, true]) {
-  it(`a throttle ${isOlder ? "and a last step work with a server that refuses their new members" : "stores its cause"}`, async (t) => {
-    const site = await server(t);
-    const front = await proxy(t, site, ({ body }, forward) => {
-      const key = isOlder && /"(reason|keep_attempts)"/.exec(body)?.[0];
-      return key
-        ? { status: 422, body: JSON.stringify({ code: "invalid", detail: `there is no key ${key}` }) }
-        : forward();
-    });
-    const jobs = site.client({ url: front.url });
-    const main = jobs.define("main", { maxAttempts: 1 });
-    const cause = new Error("fetch failed", { cause: new Error("status 429") });
-    startWorker(t, jobs, [
-      main.handle((_, job) =>
-        job.step(`last ${job.isLastAttempt()}`, () => {}).then(() => new Throttle("3600", { cause })),
-      ),
-    ]);
-    const job = await site.state(await main.enqueue(), "scheduled");
-    assert.deepEqual([JSON.stringify(job.attempts).includes("status 429"), site.logged.slice(1)], [!isOlder, []]);
-  });
-}
+it("a throttle stores its cause", async (t) => {
+  const site = await server(t);
+  const jobs = site.client();
+  const main = jobs.define("main", { maxAttempts: 1 });
+  const cause = new Error("fetch failed", { cause: new Error("status 429") });
+  startWorker(t, jobs, [
+    main.handle((_, job) =>
+      job.step(`last ${job.isLastAttempt()}`, () => {}).then(() => new Throttle("3600", { cause })),
+    ),
+  ]);
+  const job = await site.state(await main.enqueue(), "scheduled");
+  assert.deepEqual([JSON.stringify(job.attempts).includes("status 429"), site.logged.slice(1)], [true, []]);
+});
 
 it("a throttle stores only the status of a response", async (t) => {
   const site = await server(t);

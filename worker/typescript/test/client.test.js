@@ -187,6 +187,23 @@ describe("client", { concurrency: 4 }, () => {
     }
   });
 
+  it("retries the outage statuses of Cloudflare", async (t) => {
+    const site = await server(t);
+    const statuses = [520, 521, 522, 523, 524];
+    const { url } = await proxy(t, site, (_, forward) =>
+      statuses.length > 0 ? { status: statuses.pop() } : forward(),
+    );
+    await site.client({ url }).define("send").enqueue(1);
+    assert.deepEqual([statuses, (await site.list()).length], [[], 1]);
+  });
+
+  it("names the package in the header User-Agent", async (t) => {
+    const site = await server(t);
+    const { url, requests } = await proxy(t, site);
+    await site.client({ url }).define("send").enqueue(1);
+    assert.equal(requests[0].agent, "windlass-queue-typescript");
+  });
+
   it("names the HTTP port if the URL has the native one", async () => {
     const send = (url) =>
       new Connection({ urls: [url], headers: {} }, () => Promise.reject(new Error("closed"))).send(

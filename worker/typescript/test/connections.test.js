@@ -28,9 +28,9 @@ function connectionsTo(t, url) {
   return seen;
 }
 
-/** A proxy that plays a server without `POST /jobs/wait`. */
-const olderServer = (t, site) =>
-  proxy(t, site, ({ path }, forward) => (path === "/jobs/wait" ? problem(405, "method_not_allowed") : forward()));
+/** A proxy that plays a firewall that refuses `POST /jobs/wait`. */
+const firewall = (t, site) =>
+  proxy(t, site, ({ path }, forward) => (path === "/jobs/wait" ? { status: 403, body: "" } : forward()));
 
 const sizeOf = ({ path, body }) => (path === "/jobs/batch" ? JSON.parse(body).length : 1);
 
@@ -224,11 +224,11 @@ describe("merged waits", { concurrency: 3 }, () => {
     assert.deepEqual([await Promise.all(handles.map((handle) => handle.result(WAIT))), refusals], [range(20), []]);
   });
 
-  it("take turns on few connections with an older server", async (t) => {
+  it("take turns on few connections if a proxy refuses shared waits", async (t) => {
     const site = await server(t);
-    const older = await olderServer(t, site);
-    const seen = connectionsTo(t, older.url);
-    const jobs = site.client({ url: older.url });
+    const front = await firewall(t, site);
+    const seen = connectionsTo(t, front.url);
+    const jobs = site.client({ url: front.url });
     const [held, released] = [jobs.define("held"), gate()];
     const handles = await jobs.enqueueMany([
       ...range(100).map((n) => held.job(n, { queue: "held" })),
@@ -241,10 +241,7 @@ describe("merged waits", { concurrency: 3 }, () => {
     assert.equal(await results.pop(), "quick");
     released.open();
     assert.deepEqual(await Promise.all(results), range(100));
-    assert.deepEqual(
-      [seen.most <= 64, older.requests.filter(({ path }) => path === "/jobs/wait").length < 5],
-      [true, true],
-    );
+    assert.ok(seen.most <= 64);
   });
 });
 

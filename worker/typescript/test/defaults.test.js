@@ -1,35 +1,33 @@
-// The option `defaults`, and the options that it turns on.
+// The safe behaviour that a client has without any option.
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { ResultGone, RunEnded, StoreFull, Windlass } from "windlass-queue";
 import { work } from "windlass-queue/worker";
-import { gate, problem, proxy, server, startWorker } from "./support/server.js";
+import { DATABASE_OUTAGE, gate, problem, proxy, server, startWorker } from "./support/server.js";
 
-const defaults = 2027;
 const startOnce = (jobs) =>
   work(jobs, [jobs.define("main").handle(() => {})], { untilEmpty: true, handleSignals: false });
 
-describe("the defaults of 2027", { concurrency: 4 }, () => {
-  it("refuse converted values unless strictJson is off, and are the only version", () => {
+describe("the defaults", { concurrency: 4 }, () => {
+  it("refuse converted values unless strictJson is off, whatever the option defaults says", () => {
     const send = (options) => new Windlass(options).define("main").job(new Date());
-    assert.throws(() => send({ defaults }), /strictJson/);
-    send({ defaults, strictJson: false });
-    assert.throws(() => send({ defaults: "2027" }), /defaults must be 2027, not "2027"/);
+    for (const defaults of [undefined, 2027, 2028]) assert.throws(() => send({ defaults }), /strictJson/);
+    send({ strictJson: false });
+    assert.throws(() => send({ defaults: 2029 }), /defaults has no effect/);
   });
 
   it("redeliver jobs with several attempts, whatever header a handler passes on", async (t) => {
     const site = await server(t);
     const headers = { "windlass-redeliver": "1" };
     const cases = [
-      [{ defaults }, {}, true],
-      [{ defaults }, { maxAttempts: 1, headers }, false],
-      [{ defaults }, { redeliver: false }, false],
-      [{}, { headers }, false],
-      [{}, { maxAttempts: 1, redeliver: true }, true],
+      [{}, true],
+      [{ maxAttempts: 1, headers }, false],
+      [{ redeliver: false }, false],
+      [{ maxAttempts: 1, redeliver: true }, true],
     ];
-    for (const [client, options, expected] of cases) {
-      const jobs = site.client(client);
+    for (const [options, expected] of cases) {
+      const jobs = site.client();
       const request = jobs.define("main", options).job();
       await jobs.putSchedule("yearly", request, { every: "365d" });
       const stored = [
@@ -43,7 +41,7 @@ describe("the defaults of 2027", { concurrency: 4 }, () => {
 
   it("unwind a suspended handler, and a stop releases a job with redeliver and one attempt", async (t) => {
     const site = await server(t);
-    const jobs = site.client({ defaults });
+    const jobs = site.client();
     const [main, started, ended] = [jobs.define("main", { maxAttempts: 1, redeliver: true }), gate(), gate()];
     const [, hanging] = await jobs.enqueueMany([main.job(true), main.job(false)]);
     const stop = startWorker(t, jobs, [
@@ -58,26 +56,26 @@ describe("the defaults of 2027", { concurrency: 4 }, () => {
     const site = await server(t);
     const responses = [];
     const front = await proxy(t, site, (_, forward) => responses.shift() ?? forward());
-    const jobs = site.client({ url: front.url, defaults });
+    const jobs = site.client({ url: front.url });
     const main = jobs.define("main");
     for (const call of [() => main.enqueue(), () => jobs.publish("news"), () => jobs.chain(main.job()).start()]) {
       responses.push(problem(503, "store_full"));
       await assert.rejects(call(), StoreFull);
-      responses.push({ status: 503, body: JSON.stringify({ code: "store_full", detail: "away", outage: true }) });
+      responses.push(DATABASE_OUTAGE);
       await call();
     }
   });
 
   it("let a group inherit its limits, and without them a lost order is logged", async (t) => {
     const site = await server(t);
-    const jobs = site.client({ defaults });
+    const jobs = site.client();
     jobs.limit("a", { group: "gold/x", atOnce: 1 });
     jobs.limit("a", { group: "gold/*", weight: 3 });
     jobs.limit("a", { group: "*", inOrder: true, deadBlocks: true, rate: "10/s" });
     await startOnce(jobs);
-    await site.client({ defaults }).putLimit("a", { group: "acme", rate: "100/s" });
+    await site.client().putLimit("a", { group: "acme", rate: "100/s" });
     await jobs.putLimit("a", { group: "bulk", inOrder: false });
-    await site.client().putLimit("a", { group: 7, weight: 2 });
+    await site.client().putLimit("a", { group: 7, weight: 2, inherit: false });
     const { limits } = await site.api("GET", "/queues/a/groups");
     assert.deepEqual(limits.map((it) => [it.groups, it.in_order, it.rate?.starts, it.weight].join()).sort(), [
       "*,true,10,",
@@ -93,7 +91,7 @@ describe("the defaults of 2027", { concurrency: 4 }, () => {
   it("keep an operator's limit at the start of a worker, until apply()", async (t) => {
     const site = await server(t);
     const deploy = async (atOnce, store) => {
-      const jobs = site.client({ defaults });
+      const jobs = site.client();
       jobs.limit("a", { atOnce });
       await store(jobs);
       return (await site.api("GET", "/queues/a/limits")).at_once;
@@ -127,7 +125,7 @@ describe("the defaults of 2027", { concurrency: 4 }, () => {
     const front = await proxy(t, site, ({ path }, forward) =>
       forward().finally(() => path.endsWith("?") && missed.open()),
     );
-    const jobs = site.client({ url: front.url, defaults });
+    const jobs = site.client({ url: front.url });
     const main = jobs.define("main");
     const { id, job } = await jobs.row(main.job());
     const [{ state }] = await Promise.all([

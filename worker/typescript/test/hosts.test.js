@@ -119,7 +119,7 @@ describe("a worker in an application", { concurrency: 3 }, () => {
     assert.deepEqual([await worker.ended, worker.lines], [[0, null], ["flushed"]]);
   });
 
-  it("says what keeps the process alive, and ends it later without defaults", async (t) => {
+  it("says what keeps the process alive, and ends it later", async (t) => {
     const { handle, worker, logged } = await application(
       t,
       `setInterval(() => {}, 1_000); await work(jobs, [main.handle(() => {})]); setTimeout(console.log, 8_000, "flushed");`,

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 import { describe, it } from "node:test";
 import fc from "fast-check";
-import { segment, withoutBase64 } from "../dist/transport/names.js";
+import { segment } from "../dist/transport/names.js";
 import { NGINX, nginx } from "./support/nginx.js";
 import { REPOSITORY } from "./support/project.js";
 import { proxy, range, server, startWorker, TIMEOUT_MS } from "./support/server.js";
@@ -80,24 +80,11 @@ describe("behind nginx", { concurrency: 3, skip: !NGINX }, () => {
 });
 
 describe("names in Base64", () => {
-  it("fall back to percent-encoding with an older server", async (t) => {
-    const site = await server(t);
-    const unknown = (path) => ({
-      status: 404,
-      body: JSON.stringify({
-        code: "not_found",
-        detail: `there is nothing at /api/v1${path}; /docs/api lists the routes`,
-      }),
-    });
-    const older = await proxy(t, site, ({ path }, forward) => (path.includes("/+base64/") ? unknown(path) : forward()));
-    await checkNames(t, site, older.url);
-  });
-
-  it("can be converted back for any name", () => {
+  it("keep any name", () => {
     const property = fc.property(fc.string({ unit: "grapheme" }), fc.constantFrom("/", "%", "?"), (text, fragile) => {
       const path = `/steps/${segment(text + fragile)}/wait`;
       assert.match(path, /^\/steps\/\+base64\/[\w-]+\/wait$/);
-      assert.equal(withoutBase64(path), `/steps/${encodeURIComponent(text + fragile)}/wait`);
+      assert.equal(Buffer.from(path.split("/")[3], "base64url").toString(), text + fragile);
     });
     fc.assert(property, { seed: 53 });
   });

@@ -66,7 +66,7 @@ for (const [name, start] of Object.entries(HELPERS)) {
     });
 
     await t.test("converts results and output despite strictJson, and warns once for each", async () => {
-      const strict = new Windlass({ logger, defaults: 2027 }).define("strict", { retention: "1h" });
+      const strict = new Windlass({ logger }).define("strict", { retention: "1h" });
       const [row, arrived] = [{ at: new Date(0) }, { at: new Date(0).toJSON() }];
       const handle = await strict.enqueue();
       await runAll([strict.handle((_, job) => ([row, row].forEach(job.emit), [row, "cut \ud83d"]))]);
@@ -168,21 +168,6 @@ describe("output", { concurrency: 2 }, () => {
     });
     await (await main.enqueue()).result();
     assert.deepEqual([[...sent.values()].reduce((sum, count) => sum + count), sent.get(140)], [139, 0]);
-  });
-
-  it("is dropped with one warning on an older server, which still gets the progress", async (t) => {
-    const missing = () => problem(405, "method_not_allowed");
-    const { main, site } = await setUp(t, missing, async (_, job) => {
-      job.emit("a");
-      await job.progress(5, "old", {});
-      job.emit("b");
-      return (await main.byId(job.id).status()).progress;
-    });
-    const handle = await main.enqueue();
-    assert.deepEqual(await handle.result(), { percent: 5, message: "old" });
-    assert.equal(site.logged.filter((line) => line.includes("emit() needs")).length, 1);
-    const { url } = await proxy(t, site, missing);
-    await assert.rejects(all(site.client({ url }).define("main").byId(handle.id).follow()), { code: "unsupported" });
   });
 
   it("arrives from blocked handlers, also in an isolated process", async (t) => {

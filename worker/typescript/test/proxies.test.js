@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { work } from "windlass-queue/worker";
-import { gate, problem, proxy, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
+import { DATABASE_OUTAGE, gate, problem, proxy, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
 
 const WAIT = { timeout: TIMEOUT_MS };
 const RESPONSES = {
@@ -100,10 +100,7 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
         .enqueue()
         .then(() => "stored");
     // These last longer than `giveUpAfter`.
-    const outage = Array(7).fill({
-      status: 503,
-      body: JSON.stringify({ code: "store_full", detail: "away", outage: true }),
-    });
+    const outage = Array(7).fill(DATABASE_OUTAGE);
     assert.equal(await callInHandler(t, site, outage, enqueue), "stored");
     assert.match(await callInHandler(t, site, [...FULL], enqueue), /^StoreFull/);
     for (const status of [500, 504])

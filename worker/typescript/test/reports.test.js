@@ -62,16 +62,13 @@ describe("reports", () => {
     assert.equal(site.logged.filter((line) => line.includes("cannot report")).length, 1);
   });
 
-  it("use the single routes of a server without /reports", async (t) => {
+  it("use the single routes if a proxy refuses /reports", async (t) => {
     const { jobs, echo, count } = await setUp(t, ({ path }, forward) =>
-      path === "/reports" ? problem(404, "not_found") : forward(),
+      path === "/reports" ? { status: 404 } : forward(),
     );
     const handles = await jobs.enqueueMany([1, null, 3].map((n) => echo.job(n)));
     await work(jobs, [echo.handle((n) => n ?? undefined)], { ...ONCE, concurrency: 1 });
-    assert.deepEqual(
-      [await Promise.all(handles.map((handle) => handle.result())), count("/reports"), count("/ack")],
-      [[1, null, 3], 1, 3],
-    );
+    assert.deepEqual([await Promise.all(handles.map((handle) => handle.result())), count("/ack")], [[1, null, 3], 3]);
   });
 
   it("lose their content but not their outcome if they are refused", async (t) => {

@@ -97,10 +97,10 @@ test("a rollback during a call with tx", async (t) => {
     await assert.rejects(call(drizzle(pool)), /tx is a pool/);
   });
 
-  await t.test("removes the job from the fake with the defaults of 2027", async (t) => {
+  await t.test("removes the job from the fake", async (t) => {
     const queue = fake();
     t.after(queue.restore);
-    const main = client({ defaults: 2027 }).define("main");
+    const main = client().define("main");
     for (const end of ["COMMIT", "ROLLBACK", "ROLLBACK TO early", "SAVEPOINT late; ROLLBACK TO late"]) {
       await tx.query("BEGIN; SAVEPOINT early");
       await main.enqueue(end, { tx });

@@ -5,7 +5,7 @@ import { describe, it } from "node:test";
 import { Dead, PartlyEnqueued, StoreFull, Unreachable, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
 import { WAIT } from "./support/rules.js";
-import { gate, problem, proxy, server, startWorker, until } from "./support/server.js";
+import { DATABASE_OUTAGE, gate, problem, proxy, server, startWorker, until } from "./support/server.js";
 
 const full = () => new StoreFull("the quota is reached");
 const raise = (error) => Promise.reject(error);
@@ -135,10 +135,7 @@ describe("a starting worker", { concurrency: 2 }, () => {
   });
 
   it("waits for the end of an outage of the database", async (t) => {
-    const { site, state, ran } = await start(t, {
-      status: 503,
-      body: JSON.stringify({ code: "store_full", detail: "away", outage: true }),
-    });
+    const { site, state, ran } = await start(t, DATABASE_OUTAGE);
     await until(() => site.logged.some((line) => line.endsWith("retrying")));
     state.refusal = undefined;
     assert.equal(await ran, undefined);

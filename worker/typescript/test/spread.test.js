@@ -89,13 +89,12 @@ describe("spread", { concurrency: 3 }, () => {
     assert.ok(all.requests.every(({ path }) => path.startsWith("/n/")));
   });
 
-  it("does not take a server without namespaces for one without the job", async (t) => {
-    const body = JSON.stringify({ code: "not_found", detail: "there is nothing at /n/orders-0/api/v1/jobs/find" });
+  it("does not take an unknown route for a missing job", async (t) => {
+    const body = JSON.stringify({ code: "not_found", detail: "there is nothing here", reason: "unknown_route" });
     const { url } = await proxy(t, {}, () => ({ status: 404, body }));
-    await assert.rejects(
-      new Windlass({ url, spread: NAMES, giveUpAfter: TIMEOUT_MS }).define("ship").findByKey("a"),
-      /too old for namespaces/,
-    );
+    await assert.rejects(new Windlass({ url, spread: NAMES, giveUpAfter: TIMEOUT_MS }).define("ship").findByKey("a"), {
+      code: "unsupported",
+    });
   });
 
   it("keeps groups together and handles in order", async (t) => {

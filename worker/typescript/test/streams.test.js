@@ -50,18 +50,12 @@ describe("streams", { concurrency: 3 }, () => {
     await assert.rejects(collect(orders.read()), { code: "not_found" });
   });
 
-  it("sets, keeps and removes the expiry of consumers, and explains an older server", async (t) => {
-    const { site, orders } = await setUp(t);
+  it("sets, keeps and removes the expiry of consumers", async (t) => {
+    const { orders } = await setUp(t);
     assert.equal((await orders.get()).consumerExpiry, null);
     assert.equal((await orders.set({ consumerExpiry: "1h" })).consumerExpiry, 3_600_000);
     assert.equal((await orders.set({ maxAge: "2h" })).consumerExpiry, 3_600_000);
     assert.equal((await orders.set({ consumerExpiry: null })).consumerExpiry, null);
-    const body = JSON.stringify({ code: "invalid", detail: 'there is no key "consumer_expiry_ms"' });
-    const { url } = await proxy(t, site, () => ({ status: 400, body }));
-    await assert.rejects(site.client({ url }).stream("orders").set({ consumerExpiry: null }), {
-      code: "unsupported",
-      message: /consumerExpiry .*0\.1\.2/,
-    });
   });
 
   it("says why a subscription waits and what is wrong", async (t) => {

@@ -1,13 +1,12 @@
 // The operations that the client needs from a server. The fake of `windlass-queue/testing` also implements them.
 
-import { canShareRequests, hasCode, ifCode, sharedValue, sum, withPayload } from "../common.js";
+import { canShareRequests, ifCode, sharedValue, sum, withPayload } from "../common.js";
 import type { ScheduleJson } from "../declarations/pruning.js";
 import {
   Connection,
   type Endpoint,
   fetchTransport,
   foreignResponse,
-  lacksRoute,
   outlastOutage,
   Pool,
   type Request,
@@ -47,8 +46,6 @@ export interface EncodedJob {
   /** The payload as JSON. */
   payload: string;
   outgoing: OutgoingJob;
-  /** The options of the client. */
-  rules?: WindlassOptions | undefined;
 }
 
 /** The body of `POST /jobs/find`, or the changes to a job. */
@@ -131,14 +128,6 @@ const encode = ({ fields, payload }: Fields): string =>
 
 function jobPath(id: string, action: string, queue: string | undefined, query: Record<string, string> = {}): string {
   return `/jobs/${segment(id)}${action}?${new URLSearchParams({ ...(queue !== undefined && { queue }), ...query })}`;
-}
-
-/** Returns a handler of errors that gives `value` if the server has no such queue or schedule. */
-function ifMissing<Value>(value: Value): (error: unknown) => Value {
-  return (error) => {
-    if (hasCode(error, "not_found") && !lacksRoute(error)) return value;
-    throw error;
-  };
 }
 
 const sharedBackends = new Map<string, ServerBackend>();
@@ -315,21 +304,19 @@ export class ServerBackend implements Backend {
     return this.call("POST", jobPath(id, `/series/${segment(name)}`, queue), "duplicate", {
       body: json,
       idempotencyKey: key,
-      feature: "send()",
       mayRace: true,
       reportsDuplicate: true,
     });
   }
 
   async terminate(id: string, queue: string | undefined): Promise<void> {
-    await this.call("POST", jobPath(id, "/terminate", queue), "state", { feature: "terminate()" });
+    await this.call("POST", jobPath(id, "/terminate", queue), "state");
   }
 
   /** Deletes a step, or a wait with its signal. */
   async reset(id: string, queue: string | undefined, table: "steps" | "signals", name: string): Promise<void> {
     await this.call("DELETE", jobPath(id, `/${table}/${segment(name)}`, queue), "count", {
       isOnceOnly: true,
-      feature: "resetting a step or wait",
     });
   }
 
@@ -359,11 +346,11 @@ export class ServerBackend implements Backend {
       limit: String(PAGE_JOBS),
       ...(cursor !== null && { cursor }),
     });
-    return this.call<JobPage>("GET", `/jobs?${query}`, "jobs").catch(ifMissing({ jobs: [], next: null }));
+    return this.call<JobPage>("GET", `/jobs?${query}`, "jobs").catch(ifCode("not_found", { jobs: [], next: null }));
   }
 
   count(search: Search): Promise<number> {
-    return this.#scan(search).catch(ifMissing(0));
+    return this.#scan(search).catch(ifCode("not_found", 0));
   }
 
   async #scan(search: Search): Promise<number> {
@@ -390,15 +377,13 @@ export class ServerBackend implements Backend {
 
   /** Returns whether the schedule existed. */
   deleteSchedule(name: string): Promise<boolean> {
-    return this.call("DELETE", `/schedules/${segment(name)}`, "count").then(() => true, ifMissing(false));
+    return this.call("DELETE", `/schedules/${segment(name)}`, "count").then(() => true, ifCode("not_found", false));
   }
 
   /** Returns whether the server reads any outbox. It asks only once, and briefly. */
   async hasOutbox(): Promise<boolean> {
-    const list = (path: string) =>
-      this.#connection.send<unknown[]>({ method: "GET", path, isList: true }, OUTBOX_QUESTION_MS);
-    // Older servers have only the second route, which producers may not use.
-    return (await list("/outboxes/databases").catch(() => list("/outboxes"))).body.length > 0;
+    const request = { method: "GET", path: "/outboxes/databases", isList: true };
+    return (await this.#connection.send<unknown[]>(request, OUTBOX_QUESTION_MS)).body.length > 0;
   }
 
   backup(signal: AbortSignal | undefined): Promise<ReadableStream<Uint8Array>> {

@@ -93,7 +93,7 @@ export class Draft {
   fieldsWith(options: MergedOptions): Record<string, unknown> {
     const fields = encodeOptions(options);
     fields.kind = this.kind;
-    const redelivers = flag("redeliver", options.redeliver ?? (!!this.rules?.defaults && options.maxAttempts !== 1));
+    const redelivers = flag("redeliver", options.redeliver ?? options.maxAttempts !== 1);
     // Only the option decides, so that a handler does not pass the header on with the others of its job.
     const keepsExpiry = flag("keepExpiry", options.keepExpiry ?? false);
     const hasLiveLog = flag("liveLog", options.liveLog ?? false);

@@ -121,7 +121,7 @@ export interface JobChanges<Payload = unknown> {
   maxAttempts?: number | undefined;
 }
 
-/** The options of {@link JobHandle.signal}. They need a server of version 0.1.3 or later. */
+/** The options of {@link JobHandle.signal}. */
 export interface SignalOptions {
   /** A signal with the same name and key is a `duplicate`, also in a later turn. By default each call has its own. */
   idempotencyKey?: string | undefined;
@@ -272,8 +272,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
    * Yields the job's output and progress after `offset`, and then its end. It outlasts outages of the server, and waits
    * for a job in the outbox as {@link result} does. The followers of a client share a few connections.
    *
-   * @throws {@link WindlassError} with the code `not_found` if the server does not know the job, or `unsupported` if
-   * its version is below 0.1.3.
+   * @throws {@link WindlassError} with the code `not_found` if the server does not know the job.
    * @throws `RangeError` if a value has an integer that a `number` would round.
    */
   async *follow<Value = unknown>(

@@ -136,7 +136,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   /**
    * Returns this job type with the types that arrive: a `Date` is a `string` for the handler and in `result()`. Use it
    * after `define<Payload, Result>`; with a schema, its output already is the right type. It changes only the types:
-   * with `strictJson`, which `defaults` turns on, `enqueue` still refuses a payload with a `Date`.
+   * `enqueue` takes a payload with a `Date` only if the client has `strictJson: false`.
    */
   asJson(): JobType<Payload, Delivered<Result>, Delivered<Parsed>, Returned> {
     return this as unknown as JobType<Payload, Delivered<Result>, Delivered<Parsed>, Returned>;
@@ -176,14 +176,14 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
    * for the job in the queue of this type, and then in all queues.
    *
    * With `outbox`, its methods wait about 3 s for an unknown job, which may be a committed row that the server has not
-   * read yet. It defaults to `false`, and with `defaults` to whether the id can be that of a row.
+   * read yet. It defaults to whether the id can be that of a row.
    */
   @optionsLast(2)
   byId(id: string, options: { queue?: string; outbox?: boolean } = {}): JobHandle<Result, Payload> {
     checkKeys("byId()", options, ["queue", "outbox"]);
     const { backends, options: rules } = this.#producer;
     // A row never has an id of version 7.
-    const mayBeRow = flag("outbox", options.outbox ?? (!!rules.defaults && id?.[14] !== "7"));
+    const mayBeRow = flag("outbox", options.outbox ?? id?.[14] !== "7");
     const source = {
       backends,
       type: this.source,

@@ -1,7 +1,7 @@
 // Reads the events of many jobs with few requests.
 
 import { canShareRequests, stringifyExactly, WindlassError } from "../common.js";
-import { isTransient, lacksRoute, type Pool, type Request, tooOld } from "../transport.js";
+import { isTransient, type Pool, type Request } from "../transport.js";
 import type { EventPage, Position } from "./events.js";
 import { CANONICAL_ID, type Group, SharedPolls } from "./shared-polls.js";
 
@@ -22,7 +22,7 @@ export class MergedFollows {
 
   /** Implements `Backend.events`. */
   async read(position: Position): Promise<EventPage> {
-    return pageOf((await this.#pool.call<{ jobs: Entry[] }>(requestFor([position], 0)).catch(explain)).jobs[0]);
+    return pageOf((await this.#pool.call<{ jobs: Entry[] }>(requestFor([position], 0))).jobs[0]);
   }
 
   /** Implements `Backend.follow`. */
@@ -32,7 +32,7 @@ export class MergedFollows {
       signal?.throwIfAborted();
       const outcome = mayShare ? await this.#polls.join(position, Infinity, signal) : "alone";
       if (typeof outcome === "object") return "job" in outcome ? pageOf(outcome.job) : Promise.reject(outcome.error);
-      const [entry] = await this.#poll([position], signal).catch(explain);
+      const [entry] = await this.#poll([position], signal);
       if (entry) return pageOf(entry);
     }
   }
@@ -62,8 +62,4 @@ function pageOf(entry: Entry): EventPage {
   if (!("error" in entry)) return entry;
   const { code, message } = entry.error;
   throw new WindlassError(code, message, { status: { not_found: 404, denied: 403 }[code] ?? 400 });
-}
-
-function explain(error: unknown): never {
-  throw lacksRoute(error) ? new WindlassError("unsupported", tooOld("the output of a job", "0.1.3")) : error;
 }

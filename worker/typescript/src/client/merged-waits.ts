@@ -1,14 +1,12 @@
 // Waits for many jobs with few requests.
 
-import { canShareRequests, copyOf, deadlineIn, hasCode, Unreachable, WindlassError } from "../common.js";
+import { canShareRequests, copyOf, deadlineIn, Unreachable, WindlassError } from "../common.js";
 import { isTransient, type Pool } from "../transport.js";
 import type { JobJson } from "./backend.js";
 import { CANONICAL_ID, type Group, type Outcome, SharedPolls, type Waiter } from "./shared-polls.js";
 
 /** The server's limit for `POST /jobs/wait`. */
 const JOBS_PER_REQUEST_MAX = 1_000;
-/** How long jobs are awaited singly after a server or a proxy has not known the route. */
-const FALLBACK_MS = 60_000;
 /** A wait that times out asks for the state of its job, unless this many are already doing so. */
 const LAST_LOOKS_MAX = 100;
 
@@ -33,7 +31,6 @@ export class MergedWaits {
   readonly #pool: Pool;
   readonly #waitAlone: WaitForJob;
   readonly #polls = new SharedPolls<Key, JobJson>((group) => this.#send(group), JOBS_PER_REQUEST_MAX);
-  #fallbackUntil = 0;
   #lastLooks = 0;
 
   constructor(pool: Pool, waitAlone: WaitForJob) {
@@ -45,8 +42,7 @@ export class MergedWaits {
   async wait(id: string, queue: string | undefined, waitMs: number, signal: AbortSignal | undefined): Promise<JobJson> {
     signal?.throwIfAborted();
     const leftMs = deadlineIn(waitMs);
-    if (!canShareRequests || waitMs === 0 || performance.now() < this.#fallbackUntil || !CANONICAL_ID.test(id))
-      return this.#waitAlone(id, queue, waitMs, signal);
+    if (!canShareRequests || waitMs === 0 || !CANONICAL_ID.test(id)) return this.#waitAlone(id, queue, waitMs, signal);
     const outcome = await this.#polls.join({ id, queue }, waitMs, signal);
     if (outcome === "alone") return this.#waitAlone(id, queue, leftMs(), signal);
     if (outcome !== "late") return "job" in outcome ? outcome.job : Promise.reject(outcome.error);
@@ -74,9 +70,6 @@ export class MergedWaits {
       );
     } catch (error) {
       const outcome = isTransient(error) ? { error } : "alone";
-      if (outcome === "alone" && hasCode(error, "not_found", "method_not_allowed", "http")) {
-        this.#fallbackUntil = performance.now() + FALLBACK_MS;
-      }
       for (const waiter of group.waiters) waiter.settle(outcome);
     }
   }

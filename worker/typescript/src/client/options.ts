@@ -34,8 +34,7 @@ export interface JobDefaults<Payload = unknown> {
   maxAttempts?: number | undefined;
   /**
    * Whether a run uses no attempt if its worker is lost or is stopped. Even a job with one attempt can then start
-   * twice. Three lost workers still make it dead. Defaults to `false`, and with `defaults` to whether the job has
-   * several attempts.
+   * twice. Three lost workers still make it dead. Defaults to whether the job has several attempts.
    */
   redeliver?: boolean | undefined;
   /** Whether the lines of `job.log` also go to the job's followers and the dashboard. Defaults to `false`. */

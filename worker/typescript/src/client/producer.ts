@@ -116,10 +116,8 @@ export class Producer {
   #namespaces: string[] | undefined;
 
   constructor({ token, ...options }: WindlassOptions) {
-    if (options.defaults) {
-      options.strictJson ??= true;
-      options.failIfFull ??= true;
-    }
+    options.strictJson ??= true;
+    options.failIfFull ??= true;
     this.options = options;
     this.#token = token;
     this.name = optional(trimmedName, "name", options.name);
@@ -455,11 +453,11 @@ export class Producer {
       Object.assign(fields, this.#trace(draft, outgoing, id));
       const namespace = query && this.#namespace;
       if (namespace) fields.headers = headersOfRow(fields, namespace);
-      const { json: payload, type, rules } = draft;
+      const { json: payload, type } = draft;
       const { backends } = this;
       // The server decides which namespace a row reaches.
       const member = query ? backends.members[0] : backends.memberFor({ fields, payload }, id);
-      return andThen(member, (backend: Backend) => ({ id, fields, payload, outgoing, type, rules, backend, backends }));
+      return andThen(member, (backend: Backend) => ({ id, fields, payload, outgoing, type, backend, backends }));
     });
   }
 

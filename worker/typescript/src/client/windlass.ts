@@ -12,7 +12,6 @@ import {
   type Logger,
   optionsLast,
   type Schema,
-  shown,
   sum,
   tagOf,
   text,
@@ -56,18 +55,11 @@ import { type JobQuery, type ListedJob, listJobs, searchOf } from "./search.js";
 
 /** The options of `new Windlass(…)`. The client reads the environment variables at its first use. */
 export interface WindlassOptions extends JsonOptions {
-  /**
-   * Selects the defaults that are recommended for new applications. `2027` turns on `strictJson` and `failIfFull`,
-   * `unwind` of handlers, `redeliver` of jobs with several attempts, `inherit` of limits and `outbox` of `byId`, and a
-   * starting worker then keeps the limits that an operator has set for a queue. An explicit option takes precedence.
-   *
-   * `2028` is the latest version. With it, a cancellation also stops a handler that has called `onCancel` and is in no
-   * step, and `next()` of the hook `around` rejects with the reason if a stop has ended the attempt.
-   */
+  /** @hidden It has no effect. */
   defaults?: 2027 | 2028 | undefined;
   /**
    * Throws {@link StoreFull} at once at a quota or on a low disk, instead of retrying for `giveUpAfter`. Defaults to
-   * `false`.
+   * `true`.
    */
   failIfFull?: boolean | undefined;
   /**
@@ -229,10 +221,7 @@ export class Windlass {
       ...FLAGS,
       ...FUNCTIONS,
     ]);
-    if (![undefined, 2027, 2028].includes(options.defaults))
-      throw new TypeError(
-        `defaults must be ${Number(options.defaults) === 2027 ? 2027 : 2028}, not ${shown(options.defaults)}`,
-      );
+    if (![undefined, 2027, 2028].includes(options.defaults)) throw new TypeError("defaults has no effect; remove it");
     for (const name of FLAGS) flag(name, options[name] ?? false);
     texts("declaredQueues", options.declaredQueues ?? []);
     const wrong = FUNCTIONS.find((name) => options[name] !== undefined && typeof options[name] !== "function");

@@ -19,7 +19,7 @@ export class WindlassError extends Error {
   /**
    * A stable code, such as `denied`, `not_found` or `conflict`. The manual's page on the HTTP API lists those of the
    * server. Each subclass names its own. The package also uses `http` for a response that is not from a Windlass
-   * server, `unsupported` if the server lacks a feature, `other_kind` in `update`, and `batch_failed` in `runAll`.
+   * server, `unsupported` if the server lacks a route, `other_kind` in `update`, and `batch_failed` in `runAll`.
    */
   readonly code: string;
   /** The HTTP status, or 0 if the error is not a response of the server. */
@@ -55,8 +55,8 @@ export class Unreachable extends WindlassError {
 
 /**
  * The server has no room for new work, and has stored nothing of the request. The namespace has reached its quota, the
- * disk is low, or the database takes no writes. The client has retried for `giveUpAfter`; with `defaults` it does
- * so only for the database. The code is `unreachable`.
+ * disk is low, or the database takes no writes. The client retries for `giveUpAfter` only for the database, or
+ * with `failIfFull: false`. The code is `unreachable`.
  *
  * If this error or {@link QueueFull} escapes from a handler, the job is snoozed for a quarter of its age, from 5 s to
  * 10 minutes, and uses no attempt. That includes an `AggregateError` of only such errors, and the `cause` of
@@ -156,7 +156,7 @@ export class WorkflowFailed extends WindlassError {
  *
  * - The job ended too long ago. The option `retention` keeps results for longer.
  * - The result was over 1 MiB or was not JSON, and so was never stored.
- * - The handle is from `byId` without the option `outbox`, and the job has not arrived from the outbox yet.
+ * - The handle is from `byId`, and the job has not arrived from the outbox in time.
  */
 export class ResultGone extends WindlassError {
   static {

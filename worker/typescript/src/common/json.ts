@@ -5,7 +5,7 @@ export interface JsonOptions {
   /**
    * Refuses the values that JSON would convert: a `Date` or another object with `toJSON`, an instance of a class, `-0`,
    * half of a surrogate pair, a large `number` whose last digits JSON would round, and properties that JSON leaves out.
-   * Defaults to `false`.
+   * Defaults to `true`.
    *
    * `NaN`, infinities, `Map`, `Set`, binary data, functions, cycles, and `undefined` in an array are always refused.
    * If a handler or a step returns an array, as `Promise.all` does, its `undefined` elements become `null`.
@@ -79,7 +79,7 @@ function refuse({ path }: Walk, what: string): never {
 
 function refuseConversion({ path }: Walk, what: string, becomes: string): never {
   throw new TypeError(
-    `${path.join(".")} is ${what}, which would arrive ${becomes}; convert it yourself, because strictJson is set`,
+    `${path.join(".")} is ${what}, which would arrive ${becomes}; convert it yourself, or set strictJson: false`,
   );
 }
 

@@ -73,7 +73,7 @@ export interface LimitOptions {
   deadBlocks?: boolean;
   /**
    * With `group`: absent options are copied from the nearest wider pattern, such as `"*"`, when the limits are stored.
-   * Defaults to `false`, and with `defaults` to `true`.
+   * Defaults to `true`.
    */
   inherit?: boolean;
 }

@@ -5,7 +5,7 @@ import type { Backend } from "../client/backend.js";
 import { warnIfForeign } from "../client/origin.js";
 import type { Windlass } from "../client/windlass.js";
 import { hasCode, warningsOnce, WindlassError } from "../common.js";
-import { isTransient, lacksKey, lacksRoute, type Request } from "../transport.js";
+import { isTransient, type Request } from "../transport.js";
 import type { Declaration } from "./declarations.js";
 
 type Retention = Record<string, number | null | undefined>;
@@ -45,8 +45,7 @@ export class StoredSettings {
   async put({ name, path, body, checkPayloads, drafts = [] }: Declaration): Promise<void> {
     await checkPayloads?.();
     for (const draft of drafts) warnIfForeign(draft, this.#client.producer);
-    const feature = checkPayloads && `the deadline or onFailure() in ${name}`;
-    await this.#send(name, "PUT", path, { body, feature });
+    await this.#send(name, "PUT", path, { body });
   }
 
   /** Stores a declaration for `apply()`. */
@@ -100,7 +99,7 @@ export class StoredSettings {
    */
   async #declare({ name, path, body }: Declaration): Promise<boolean> {
     const [, queue, route] = QUEUE_ROUTE.exec(path) ?? [];
-    if (!this.#client.producer.options.defaults || !["limits", "length"].includes(route)) return false;
+    if (!["limits", "length"].includes(route)) return false;
     const limits = { ...(route === "limits" && { at_once: null, rate: null }), ...JSON.parse(body) };
     try {
       const stored = await this.#send<Limits>(name, "PATCH", `${queue}/settings`, {
@@ -113,7 +112,6 @@ export class StoredSettings {
       if (overridden && this.#isWorker) this.#warn(`${name} keeps an operator's ${overridden}; apply() stores it`);
       return true;
     } catch (error) {
-      if (lacksKey(error) || lacksRoute(error)) return false;
       throw error;
     }
   }
@@ -157,7 +155,7 @@ export class StoredSettings {
    * apply to it now (`current`), and those of the nearest `wider` pattern, whether it is declared or stored.
    */
   async #limitsOf(
-    { body, inherits = !!this.#client.producer.options.defaults }: Declaration,
+    { body, inherits = true }: Declaration,
     path: string,
   ): Promise<{ declared: Limits; own?: Limits; current?: Limits; wider?: Limits }> {
     const declared: Limits = JSON.parse(body);
@@ -198,7 +196,7 @@ export class StoredSettings {
   async #read<Response>(path: string): Promise<Response | undefined> {
     if (!this.#responses.has(path)) {
       const ifUnreadable = (error: unknown): unknown =>
-        hasCode(error, "denied", "not_found") || lacksRoute(error) ? undefined : Promise.reject(error);
+        hasCode(error, "denied", "not_found") ? undefined : Promise.reject(error);
       this.#responses.set(path, await this.#backend.setting("GET", path).catch(ifUnreadable));
     }
     return this.#responses.get(path) as Response | undefined;

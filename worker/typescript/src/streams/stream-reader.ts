@@ -35,8 +35,7 @@ interface Page<Payload> {
   next: number;
   end: number;
   missed: number;
-  /** Absent with a server before 0.1.2. */
-  incarnation?: number;
+  incarnation: number;
 }
 
 interface Settings {

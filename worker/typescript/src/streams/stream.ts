@@ -168,8 +168,7 @@ export class Stream<Payload = unknown> {
       max_bytes: nullable(bytes, "maxBytes", maxBytes),
       consumer_expiry_ms: nullable(milliseconds, "consumerExpiry", consumerExpiry),
     });
-    const feature = consumerExpiry === undefined ? undefined : "consumerExpiry";
-    return statusOf(await this.#call({ method: "PUT", path: this.#path, body, expects: "end", feature }));
+    return statusOf(await this.#call({ method: "PUT", path: this.#path, body, expects: "end" }));
   }
 
   /** Returns the stream's status, or throws an error with the code `not_found`. */

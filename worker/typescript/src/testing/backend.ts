@@ -147,11 +147,11 @@ export class MemoryBackend implements Backend {
     throw new Error("streams need a real server, but fake() is active; use startServer()");
   }
 
-  /** With `defaults`, a rollback on a connection of `pg` removes the jobs. */
+  /** A rollback on a connection of `pg` removes the jobs. */
   async insert(jobs: EncodedJob[], { connection }: Query & { connection?: Messages }): Promise<void> {
     const added = jobs.filter(({ id }) => !this.entries.has(id));
     await this.enqueue(jobs);
-    if (!connection || !jobs[0].rules?.defaults) return;
+    if (!connection) return;
     const call = {
       onEnd: (isCommitted: boolean): void => {
         callsOf(connection).delete(call);

@@ -41,7 +41,7 @@ export interface Recorded extends OutgoingJob {
  * Records jobs and messages instead of sending them. {@link fake} returns it.
  *
  * - It passes payloads and results through JSON, and records a job at the call, also with `tx`. A repeated
- *   `idempotencyKey` records no second job. With `defaults`, a rollback through `pg` removes the job again.
+ *   `idempotencyKey` records no second job. A rollback through `pg` removes the job again.
  * - It runs workflows, batches and steps. The job of a node is recorded when the node starts.
  * - It keeps output and progress. `follow()` throws after the last event of a waiting job, unless a job is running.
  * - It supports `find`, `update`, `retry`, `purge`, `pause`, and `list` and `count` without a filter.

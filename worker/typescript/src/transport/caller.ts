@@ -6,9 +6,8 @@ import { classify, isForeign, isTransient } from "./classify.js";
 import type { Connection } from "./connection.js";
 import { retry } from "./retry.js";
 
-/** @internal The running call of a handler. One from an older copy of the package lacks `waitForResult`. */
-type Caller = Pick<CallContext, "jobs" | "isServedBy" | "isRunning" | "waitForServer"> &
-  Partial<Pick<CallContext, "waitForResult">>;
+/** @internal The running call of a handler. */
+type Caller = Pick<CallContext, "jobs" | "isServedBy" | "isRunning" | "waitForServer" | "waitForResult">;
 
 /**
  * A proxy that refuses a request for this long probably has a rule against it, and the job's timeout would never end
@@ -29,7 +28,7 @@ const runningCall = (): Caller | undefined => callerFinders.map((find) => find()
 
 /** Returns `wait`. Inside a handler it lets the worker notice that its slots wait for jobs that need these slots. */
 export function noteResultWait<Value>(queue: string, wait: Promise<Value>): Promise<Value> {
-  return runningCall()?.waitForResult?.(queue, wait) ?? wait;
+  return runningCall()?.waitForResult(queue, wait) ?? wait;
 }
 
 /** Returns the running call, if its jobs come from this server. A job must not wait for ever for another server. */

@@ -1,4 +1,4 @@
-// Decides what the error of a request means. No other file knows the statuses of proxies or the texts of older servers.
+// Decides what the error of a request means. No other file knows the statuses of proxies.
 
 import { hasCode, type Meaning, QueueFull, Unreachable, WindlassError } from "../common.js";
 import type { Reply, Request } from "./request.js";
@@ -8,13 +8,8 @@ const CONNECT_ERRORS = ["ECONNREFUSED", "ENOTFOUND", "EAI_AGAIN", "UND_ERR_CONNE
 /** The title of a proxy's error page often names the cause, and is expected within this many characters. */
 const TITLE_SEARCH_LENGTH = 2_000;
 
-/** Servers before 0.1.3 state no reason, so it is read from the code and the message. */
-const REASONS = Object.entries({
-  unknown_route: /^(method_not_allowed|unsupported|not_found .*\/api\/v1\/)/,
-  queue_full: /^busy .* is full$/,
-  token_ended: /^denied .*expired or was revoked/,
-  foreign_worker: /^denied this worker id belongs/,
-});
+/** A gateway cannot reach the server. Cloudflare uses the statuses from 520 on. */
+const OUTAGE_STATUSES = [502, 503, 504, 520, 521, 522, 523, 524];
 
 /**
  * Returns the meaning that the server has stated, or else derives it. The reason is `foreign` if another program, such
@@ -22,16 +17,16 @@ const REASONS = Object.entries({
  */
 export function classify(error: unknown): Meaning {
   if (!(error instanceof WindlassError)) return { reason: "internal", effect: "unknown", retry: "never" };
-  if (error.meaning) return error.meaning;
-  const { code, status, message } = error;
-  let reason = REASONS.find(([, pattern]) => pattern.test(`${code} ${message}`))?.[0] ?? code;
-  if (code === "http") reason = status === 413 ? "too_large" : "foreign";
+  const { code, status, meaning } = error;
+  if (meaning?.retry) return meaning;
+  const reason = meaning?.reason ?? (code !== "http" ? code : status === 413 ? "too_large" : "foreign");
+  if (reason === "database_unavailable") return { reason, effect: "none", retry: "after_outage" };
   if (reason === "queue_full" || reason === "store_full") return { reason, effect: "none", retry: "after_room" };
 
   const wasRefused = status >= 300 && status < 500 && code !== "stale_lease";
   const effect = wasRefused || CONNECT_ERRORS.includes(networkError(error.cause).code) ? "none" : "unknown";
   if ([408, 429].includes(status) || code === "timeout") return { reason, effect, retry: "soon" };
-  const isOutage = [502, 503, 504].includes(status) || ["unreachable", "store_failed", "unavailable"].includes(code);
+  const isOutage = OUTAGE_STATUSES.includes(status) || ["unreachable", "store_failed", "unavailable"].includes(code);
   return { reason, effect, retry: isOutage ? "after_outage" : code === "busy" ? "soon" : "never" };
 }
 
@@ -43,16 +38,6 @@ export function isTransient(error: unknown): boolean {
 export const isForeign = (error: unknown): boolean => classify(error).reason === "foreign";
 
 export const isTooLarge = (error: unknown): boolean => classify(error).reason === "too_large";
-
-export const lacksRoute = (error: unknown): boolean => classify(error).reason === "unknown_route";
-
-/** Whether an older server has refused a member of the body that it does not know, or a digest of today's length. */
-export function lacksKey(error: unknown): boolean {
-  return hasCode(error, "invalid") && /there is no key "|unknown field|a digest .*may have/.test(error.message);
-}
-
-export const tooOld = (what: string, version = "0.1.2"): string =>
-  `${what} needs a Windlass server of version ${version} or later`;
 
 /** Returns the error of the network behind that of a transport. `fetch` wraps it. */
 function networkError(failure: unknown): { code: string; message: string } {
@@ -74,16 +59,12 @@ function portHint(url: string): string {
 /** Converts a response that is not the expected one to its error. */
 export function responseError(url: string, { status, text }: Reply): WindlassError {
   try {
-    const { code, detail, reason, effect, retry, outage, ...limit } = JSON.parse(text);
+    const { code, detail, reason, effect, retry, ...limit } = JSON.parse(text);
     if (code === "queue_full") return new QueueFull(detail, limit);
-    // A server without namespaces names the unknown route. That must not be taken for a missing job.
-    if (code === "not_found" && / \/n\/[^/]+\/api\/v1\//.test(detail)) {
-      return new WindlassError("unsupported", `${detail}; the server may be too old for namespaces`, { status });
-    }
     if (typeof code === "string" && typeof detail === "string") {
-      const error = new WindlassError(code, detail, { status });
-      if (retry) error.meaning = { reason, effect, retry };
-      else if (outage) error.meaning = { reason: "database_unavailable", effect: "none", retry: "after_outage" };
+      // An unknown route must not be taken for a missing job.
+      const error = new WindlassError(reason === "unknown_route" ? "unsupported" : code, detail, { status });
+      error.meaning = { reason, effect, retry };
       return error;
     }
   } catch {

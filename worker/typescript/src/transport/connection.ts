@@ -1,9 +1,8 @@
 // Sends requests to the nodes of one namespace.
 
-import { Countdown, hasCode, messageOf, StoreFull, Unreachable, WindlassError } from "../common.js";
-import { classify, isTransient, lacksKey, lacksRoute, tooOld } from "./classify.js";
+import { Countdown, hasCode, messageOf, StoreFull, Unreachable, type WindlassError } from "../common.js";
+import { classify, isTransient } from "./classify.js";
 import { type Endpoint, reloadToken } from "./endpoint.js";
-import { withoutBase64 } from "./names.js";
 import { Race } from "./race.js";
 import type { Answer, Request, Transport } from "./request.js";
 import { retry, unconfirmed } from "./retry.js";
@@ -64,18 +63,11 @@ export class Connection {
     );
   }
 
-  /** Makes one try. It sends the request again only in another form: for an older server, or with a rotated token. */
+  /** Makes one try. It sends the request again only with a rotated token. */
   send<Body>(request: Request, timeoutMs: number, mayReloadToken = true): Promise<Answer<Body>> {
     const { authorization } = this.endpoint.headers;
     const recover = async (error: WindlassError): Promise<Answer<Body>> => {
       request.signal?.throwIfAborted();
-      const { olderBody, feature } = request;
-      const path = withoutBase64(request.path);
-      if (lacksRoute(error) && path !== request.path) return this.send({ ...request, path }, timeoutMs);
-      if (lacksKey(error) && olderBody)
-        return this.send({ ...request, body: olderBody, olderBody: undefined }, timeoutMs);
-      if (feature && (lacksKey(error) || lacksRoute(error)))
-        throw new WindlassError("unsupported", tooOld(feature), error);
       const isStale = error.status === 401 || (!request.isOnceOnly && classify(error).reason === "token_ended");
       if (!isStale || !mayReloadToken) throw error;
       try {

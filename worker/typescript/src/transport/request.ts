@@ -5,10 +5,6 @@ export interface Request {
   /** The path below `/api/v1`, with its query. */
   path: string;
   body?: string;
-  /** The body without its optional members. It is sent if an older server refuses one of them. */
-  olderBody?: string;
-  /** Names the feature in the error with the code `unsupported`, if the server is too old for the request. */
-  feature?: string;
   /**
    * Whether a copy may be sent while the first connection is silent. Either may arrive after the caller's next request,
    * so the request must not replace a value. Defaults to true for `GET`.

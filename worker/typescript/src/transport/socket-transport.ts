@@ -45,6 +45,8 @@ const sendOnSocket: Transport = ({ method, path, body = "" }, flight) =>
     while (reused?.socket.destroyed) reused = idle.pop();
 
     let head = `${method} ${api.pathname}${path} HTTP/1.1\r\nhost: ${api.host}\r\ncontent-length: ${Buffer.byteLength(body)}\r\n`;
+    // Web application firewalls refuse requests without this header.
+    head += "user-agent: windlass-queue-typescript\r\n";
     for (const name in headers) head += `${name}: ${headers[name]}\r\n`;
     const write = (): void => {
       flight.state = "sent";

@@ -5,11 +5,6 @@ import { TIMER_MS_MAX } from "../common.js";
 import { measureBlocking, totalBlockedMs } from "./blocking.js";
 import { OutageClock } from "./outage-clock.js";
 
-/**
- * A cancellation counts as the job's timeout if less than this time is left. An older server announces a
- * timeout as a cancellation, and its timer starts earlier than the worker's.
- */
-const SKEW_MS = 1_000;
 /** The shortest time between two checks of a timeout that is being postponed. */
 const POSTPONED_CHECK_MS = 100;
 /**
@@ -52,23 +47,11 @@ export class JobTimeout {
   }
 
   get leftMs(): number {
-    return this.#started ? this.#leftSince(this.#started.at) : this.#ms;
-  }
-
-  /**
-   * Whether an older server would now consider the job timed out. Such a server announces that as a
-   * cancellation.
-   */
-  get isDueOnServer(): boolean {
-    return this.#leftSince(this.#arrivedAt) < SKEW_MS;
+    return this.#started ? this.#ms - (performance.now() - this.#started.at) + this.#excusedMs : this.#ms;
   }
 
   get #excusedMs(): number {
     return this.outages.totalMs + Math.min(this.blockedByOthersMs, EXCUSED_BLOCKING_MS_MAX);
-  }
-
-  #leftSince(at: number): number {
-    return this.#ms - (performance.now() - at) + this.#excusedMs;
   }
 
   start(): void {

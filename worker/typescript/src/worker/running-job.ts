@@ -421,7 +421,6 @@ export class RunningJob implements JobContext {
     if (state === "lost" && this.isWaitInFlight) return this.suspend();
     if (state === "lost") this.abort(new LeaseLost("the worker has lost the job's lease"));
     else if (state === "unconfirmed") this.abort(new Unconfirmed());
-    else if (this.#timeout?.isDueOnServer) this.timeOut();
     else this.abort(new Cancelled());
   }
 

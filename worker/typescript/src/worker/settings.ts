@@ -112,9 +112,8 @@ export interface WorkOptions {
    * Whether the worker stops at SIGTERM and SIGINT, and in Node at a SIGHUP for which the application has no listener.
    * With `false`, it installs no listeners for them. Defaults to `true`.
    *
-   * The worker raises the signal again 5 s after its stop if an interrupted handler is still running. With `defaults`,
-   * it also does so if a job's subprocess is left or the process still listens on a port. Without `defaults`, it ends any
-   * other process after 20 s. Add your own listener to prevent that.
+   * The worker raises the signal again 5 s after its stop if an interrupted handler is still running, and
+   * otherwise after 20 s. Add your own listener to prevent that.
    */
   handleSignals?: boolean | undefined;
   /**

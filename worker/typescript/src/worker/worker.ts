@@ -354,11 +354,7 @@ export class Worker {
    * its queue, because another worker may be idle.
    */
   async #reserveOrRelease(lane: Lane, job: RunningJob): Promise<number> {
-    // Wait at most a tenth of the job's timeout, because an older server counts the wait towards it.
-    const reserved = await lane.slots.reserve(
-      1,
-      Math.max(0, Math.min(SLOT_WAIT_MS_MAX, (job.halfTimeAt - performance.now()) / 5)),
-    );
+    const reserved = await lane.slots.reserve(1, SLOT_WAIT_MS_MAX);
     if (reserved === 0) this.#dispatcher.release(job);
     return reserved;
   }

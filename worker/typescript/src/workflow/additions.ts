@@ -3,15 +3,15 @@
 import { checkPayload, type Draft, draftOf, type JobRequest } from "../client/draft.js";
 import { BATCH_BYTES_MAX, BATCH_JOBS_MAX, type Producer } from "../client/producer.js";
 import { derivedId, hasCode } from "../common.js";
-import { isTooLarge, lacksRoute } from "../transport.js";
+import { isTooLarge } from "../transport.js";
 import type { Addition, NodeJob, WorkflowBackend } from "./backend.js";
 import { canonicalJson } from "./canonical-json.js";
 
 /** The jobs for a batch: any iterable, also an asynchronous one, of the values that {@link JobType.job} returns. */
 export type JobSource<Result = unknown> = Iterable<JobRequest<Result>> | AsyncIterable<JobRequest<Result>>;
 
-/** `oldKey` is the idempotency key that versions before 0.1.2 give the request. It is also used with their servers. */
-type Identity = Addition & { oldKey: string };
+/** `oldKey` is the idempotency key that versions before 0.1.2 gave the request, if they may have filled the batch. */
+type Identity = Addition & { oldKey?: string };
 
 /** Returns the identity of the next request, which has these jobs. */
 export type Keys = (drafts: Draft[]) => Identity | Promise<Identity>;
@@ -23,20 +23,15 @@ export interface Destination {
   /** The workflow's name, if `workflow` is its id. */
   name?: string;
   node: string;
-  /** Whether the server is known to have no offsets. */
-  isOldServer?: boolean;
 }
 
 /**
  * Derives keys from `scope` and the jobs themselves. A key that only counted the requests would drop new jobs when a
  * repeated run skips some requests, as it does behind a saved step or cursor.
  */
-export function keysByContent(scope: string): Keys {
+export function keysByContent(scope: string, mayBeOld: boolean): Keys {
   const [current, old] = [contentKeys(scope, canonicalJson), contentKeys(scope, (json) => json)];
-  return async (drafts) => {
-    const [key, oldKey] = await Promise.all([current(drafts), old(drafts)]);
-    return { key, oldKey };
-  };
+  return async (drafts) => ({ key: await current(drafts), ...(mayBeOld && { oldKey: await old(drafts) }) });
 }
 
 function contentKeys(scope: string, encode: (json: string) => string): (drafts: Draft[]) => Promise<string> {
@@ -54,11 +49,8 @@ function contentKeys(scope: string, encode: (json: string) => string): (drafts: 
 
 /** Identifies jobs by their position, for a batch that has only one source. */
 export function keysByPosition(): Keys {
-  let [requests, jobs] = [0, 0];
-  return ({ length }) => {
-    jobs += length;
-    return { offset: jobs - length, oldKey: `addition-${requests++}` };
-  };
+  let jobs = 0;
+  return ({ length }) => ({ offset: (jobs += length) - length });
 }
 
 /** Returns the job of a request after checking its payload. */
@@ -107,13 +99,12 @@ export async function addAll(
  * second position adds nothing: it is a duplicate if the batch knows the key, and otherwise leaves a gap.
  */
 async function wasAddedWithOldKey(to: Destination, jobs: NodeJob[], { key, oldKey }: Identity): Promise<boolean> {
-  if (key === undefined || key === oldKey || to.isOldServer) return false;
+  if (oldKey === undefined || key === oldKey) return false;
   try {
     await to.backend.add(to.workflow, to.node, jobs.slice(0, 1), { key: oldKey, offset: 1 });
     return true;
   } catch (error) {
-    if (lacksRoute(error)) to.isOldServer = true;
-    else if (!hasCode(error, "conflict", "queue_full")) throw error;
+    if (!hasCode(error, "conflict", "queue_full")) throw error;
     return false;
   }
 }
@@ -122,18 +113,13 @@ async function wasAddedWithOldKey(to: Destination, jobs: NodeJob[], { key, oldKe
  * Halves a request that could never be accepted, because of its size or of a queue's length limit. The halves keep the
  * key and have offsets, so another run may split the same jobs differently.
  */
-async function addInParts(to: Destination, jobs: NodeJob[], identity: Identity): Promise<void> {
-  const { key, offset, oldKey } = identity;
+async function addInParts(to: Destination, jobs: NodeJob[], { key, offset }: Addition): Promise<void> {
   try {
-    await to.backend.add(to.workflow, to.node, jobs, to.isOldServer ? { key: oldKey } : { key, offset });
+    await to.backend.add(to.workflow, to.node, jobs, { key, offset });
   } catch (error) {
-    if (!to.isOldServer && offset !== undefined && lacksRoute(error)) {
-      to.isOldServer = true;
-      return addInParts(to, jobs, identity);
-    }
     if (jobs.length === 1 || !isTooLarge(error)) throw error;
     const half = jobs.length >> 1;
-    await addInParts(to, jobs.slice(0, half), { key, offset: offset ?? 0, oldKey: `${oldKey}a` });
-    await addInParts(to, jobs.slice(half), { key, offset: (offset ?? 0) + half, oldKey: `${oldKey}b` });
+    await addInParts(to, jobs.slice(0, half), { key, offset: offset ?? 0 });
+    await addInParts(to, jobs.slice(half), { key, offset: (offset ?? 0) + half });
   }
 }

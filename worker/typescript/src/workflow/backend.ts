@@ -1,8 +1,8 @@
 // The requests about workflows. The fake of `windlass-queue/testing` also implements them.
 
 import type { EncodedJob } from "../client/backend.js";
-import { WindlassError, withMember, withPayload } from "../common.js";
-import { lacksRoute, type Pool, type Request, segment, tooOld } from "../transport.js";
+import { withMember, withPayload } from "../common.js";
+import { type Pool, type Request, segment } from "../transport.js";
 import type { NodeStatus, WorkflowState } from "./handle.js";
 import type { EdgeKind } from "./nodes.js";
 
@@ -98,12 +98,9 @@ export async function allPages<Item>(
   return items;
 }
 
-/** Returns the server's time in milliseconds, or undefined before version 0.1.3. */
-export function serverTime(call: Call): Promise<number | undefined> {
-  return call<{ now_ms: number }>({ method: "GET", path: "/time", expects: "now_ms" }).then(
-    ({ now_ms }) => now_ms,
-    (error) => (lacksRoute(error) ? undefined : Promise.reject(error)),
-  );
+/** Returns the server's time in milliseconds. */
+export async function serverTime(call: Call): Promise<number> {
+  return (await call<{ now_ms: number }>({ method: "GET", path: "/time", expects: "now_ms" })).now_ms;
 }
 
 /** A checked signal with its idempotency key. */
@@ -115,14 +112,12 @@ export interface Signal {
 }
 
 /** Sends a signal to the job or node that has the path `owner`. */
-export async function postSignal(
+export function postSignal(
   call: Call,
   owner: string,
   { name, json, key, turn }: Signal,
   queue?: string,
 ): Promise<{ duplicate: boolean }> {
-  // An older server would ignore the turn.
-  if (turn && !(await serverTime(call))) throw new WindlassError("unsupported", tooOld("the option turn", "0.1.3"));
   const query = new URLSearchParams({ ...(queue && { queue }), ...(turn && { turn }) });
   return call({
     method: "POST",
@@ -172,7 +167,6 @@ export class ServerWorkflows implements WorkflowBackend {
       expects: "id",
       mayRace: true,
       reportsDuplicate: true,
-      feature: rest.parent ? undefined : "a deadline or onFailure()",
     });
   }
 
@@ -197,22 +191,11 @@ export class ServerWorkflows implements WorkflowBackend {
   }
 
   async terminate(workflow: string): Promise<void> {
-    await this.#call({
-      method: "POST",
-      path: `${pathOf(workflow)}/terminate`,
-      expects: "state",
-      feature: "terminate()",
-    });
+    await this.#call({ method: "POST", path: `${pathOf(workflow)}/terminate`, expects: "state" });
   }
 
   async delete(workflow: string): Promise<void> {
-    await this.#call({
-      method: "DELETE",
-      path: pathOf(workflow),
-      expects: "count",
-      isOnceOnly: true,
-      feature: "delete()",
-    });
+    await this.#call({ method: "DELETE", path: pathOf(workflow), expects: "count", isOnceOnly: true });
   }
 
   signal(workflow: string, node: string, signal: Signal): Promise<{ duplicate: boolean }> {

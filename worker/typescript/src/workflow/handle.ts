@@ -15,9 +15,8 @@ import {
   withoutOptions,
   WorkflowFailed,
 } from "../common.js";
-import { lacksRoute, tooOld } from "../transport.js";
 import { addAll, type JobSource, keysByContent } from "./additions.js";
-import type { NodeJson, Signal, WorkflowJson } from "./backend.js";
+import type { NodeJson, WorkflowJson } from "./backend.js";
 import { type BatchCounts, BatchNode, Dependency, JobNode, WorkflowNode } from "./nodes.js";
 
 /**
@@ -187,9 +186,7 @@ export class WorkflowHandle<Final = unknown> {
     options?: SignalOptions,
   ): Promise<{ duplicate: boolean }> {
     const [own, signal] = [this.#nameOf(node), await encodeSignal(name, value, options, this.#producer.options)];
-    return this.#backend.workflows
-      .signal(this.#address, own, signal)
-      .catch((error) => (lacksRoute(error) && !signal.turn ? this.#signalJobOf(own, signal) : Promise.reject(error)));
+    return this.#backend.workflows.signal(this.#address, own, signal);
   }
 
   /**
@@ -230,17 +227,6 @@ export class WorkflowHandle<Final = unknown> {
     await this.#backend.workflows.close(this.#address, this.#nameOf(batch));
   }
 
-  /** Servers before 0.1.2 take signals only for jobs. */
-  async #signalJobOf(node: string, signal: Signal): Promise<{ duplicate: boolean }> {
-    const { job, queues, state, batch } = this.#find(await this.#backend.workflows.get(this.#address), node);
-    if (job !== null) return this.#backend.signal(job, queues[0], signal);
-    const hint = state === "held" ? `; ${tooOld("an early signal")}` : "";
-    throw new WindlassError(
-      "conflict",
-      `the node ${node} has no job that could get the signal, because it is ${batch ? "a batch" : state}${hint}`,
-    );
-  }
-
   #add(batch: BatchNode | string, jobs: JobSource, scope: string): Promise<number> {
     return addAll(
       {
@@ -251,7 +237,7 @@ export class WorkflowHandle<Final = unknown> {
         node: this.#nameOf(batch),
       },
       jobs,
-      keysByContent(scope),
+      keysByContent(scope, this.duplicate || this.#address === this.name),
     );
   }
 

@@ -5,7 +5,7 @@ import { Windlass } from "windlass-queue";
 import { work } from "windlass-queue/worker";
 
 const { ledger, turns, fatalTurns } = JSON.parse(process.argv[2]);
-const jobs = new Windlass({ defaults: 2027 });
+const jobs = new Windlass();
 const agent = jobs.define("agent");
 
 function callTool(key, approval, isFatal) {

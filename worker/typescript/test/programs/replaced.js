@@ -24,7 +24,7 @@ for (const [owner, path] of owners) {
 
 const { Windlass } = await import("windlass-queue");
 const { work } = await import("windlass-queue/worker");
-const jobs = new Windlass({ defaults: 2027 });
+const jobs = new Windlass();
 const handler = jobs.define("main").handle(async (_, job) => {
   await job.step("a", () => 1);
   process.on("SIGTERM", () => {}).kill(process.pid);

@@ -140,7 +140,7 @@ export async function proxy(t, site, intercept = (_, forward) => forward()) {
   const requests = [];
   const listener = http.createServer(async (incoming, outgoing) => {
     const request = { path: incoming.url.replace("/api/v1", ""), body: String(await buffer(incoming).catch(() => "")) };
-    requests.push(request);
+    requests.push(Object.defineProperty(request, "agent", { value: incoming.headers["user-agent"] }));
     const forward = async () => {
       const url = site.namespaces
         ? incoming.url.replace(/^\/n\/([^/]+)/, (_, name) => site.namespaces[name].url)
@@ -165,6 +165,17 @@ export async function proxy(t, site, intercept = (_, forward) => forward()) {
 }
 
 export const problem = (status, code) => ({ status, body: JSON.stringify({ code, detail: `injected ${code}` }) });
+
+export const DATABASE_OUTAGE = {
+  status: 503,
+  body: JSON.stringify({
+    code: "store_full",
+    detail: "away",
+    reason: "database_unavailable",
+    effect: "none",
+    retry: "after_outage",
+  }),
+};
 
 /** A promise with its `resolve` as the method `open`. */
 export function gate() {

@@ -5,14 +5,14 @@ import { postponeOwnSignals, stoppingWorkers } from "../../patches/own-signals.j
 import { SIGNAL_REPEAT_MS, STOP_SIGNALS } from "../protocol.js";
 import type { Worker } from "../worker.js";
 import { addSharedListener, hasOtherListener } from "./process-events.js";
-import { hasLeftSubprocesses, killLeftSubprocesses } from "./subprocesses.js";
+import { killLeftSubprocesses } from "./subprocesses.js";
 
 /**
- * How long after a signal has stopped the worker the process logs what keeps it alive. If that would never
- * end by itself, the process then ends.
+ * How long after a signal has stopped the worker the process logs what keeps it alive. If that is a handler
+ * that was interrupted, the process then ends.
  */
 const CHECK_DELAY_MS = 5_000;
-/** Without `defaults`, the process ends after this time in any case, unless the application listens for the signal. */
+/** The process ends after this time in any case, unless the application listens for the signal. */
 const EXIT_DELAY_MS = 20_000;
 
 /** The entries of `getActiveResourcesInfo` in plain words. */
@@ -34,7 +34,7 @@ const SIGNALS = IS_BUN ? STOP_SIGNALS : ([...STOP_SIGNALS, "SIGHUP"] as const);
  * The first signal stops the worker gracefully. The second interrupts its jobs at once. Call the returned function when
  * the worker has stopped: it lets the signal end a process that would not end by itself.
  */
-export function listenForSignals(worker: Worker, log: Log, hasDefaults: boolean): () => void {
+export function listenForSignals(worker: Worker, log: Log): () => void {
   let last: { signal: NodeJS.Signals; at: number } | undefined;
   let isForced = false;
   let isHandledByApplication = false;
@@ -73,11 +73,7 @@ export function listenForSignals(worker: Worker, log: Log, hasDefaults: boolean)
       // The application's own shutdown may take any time. The process still ends if that shutdown has raised
       // the signal again, or if handlers of released jobs are running, which the application cannot stop.
       if (wasRaisedAgain || worker.hasReleasedJobs) return raise();
-      if (isHandledByApplication) return;
-      if (!hasDefaults) return void setTimeout(raise, EXIT_DELAY_MS - CHECK_DELAY_MS).unref();
-      // The code after `work` may take any time, but a listening port or a job's subprocess would keep the
-      // process alive for ever.
-      if (IS_BUN || alive.includes("TCPServerWrap") || hasLeftSubprocesses()) raise();
+      if (!isHandledByApplication) setTimeout(raise, EXIT_DELAY_MS - CHECK_DELAY_MS).unref();
     };
     setTimeout(isForced ? raise : check, isForced ? 0 : CHECK_DELAY_MS).unref();
   };

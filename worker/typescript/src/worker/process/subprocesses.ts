@@ -150,8 +150,6 @@ function idOf({ pid, exitCode, signalCode }: ChildProcess): number[] {
   return pid !== undefined && exitCode === null && signalCode === null ? [pid] : [];
 }
 
-export const hasLeftSubprocesses = (): boolean => known.size > 0;
-
 /**
  * Kills the remaining subprocesses of all calls. Call this only when the process is about to end, because
  * until then the application may use a subprocess that a job has started.

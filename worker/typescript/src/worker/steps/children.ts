@@ -8,6 +8,7 @@ import {
   checkKeys,
   flag,
   hasCode,
+  REDELIVER_HEADER,
   shellWord,
   STEP_NAME_BYTES_MAX,
   stepName,
@@ -87,7 +88,9 @@ export async function addToBatch(run: StepRun, operation: Operation, jobs: JobSo
     job.headers["windlass-workflow"]?.split("/") ?? run.refuse("addToBatch() needs a job that is a member of a batch");
   const scope = `job ${job.id} ${operation.inside?.label ?? ""}${operation.turn?.suffix ?? ""}`;
   const { batchKeys } = operation.turn ?? run.names;
-  const keys = batchKeys.get(scope) ?? keysByContent(scope);
+  // The versions that derived other keys did not have this header.
+  const mayHaveOldKeys = !(REDELIVER_HEADER in job.headers);
+  const keys = batchKeys.get(scope) ?? keysByContent(scope, mayHaveOldKeys);
   batchKeys.set(scope, keys);
   return run.work(operation, () => addAll({ producer, backend: backend.workflows, workflow, node }, jobs, keys));
 }

@@ -113,7 +113,7 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
       const body = JSON.stringify({ lease, name });
       return call({ method: "POST", path: `/jobs/${id}/wake`, body, expects: "count", outlivesLease: true });
     },
-    now: async () => (await serverTime(call)) ?? Date.now(),
+    now: () => serverTime(call),
     wakeOnCancel: () => post("wake-on-cancel", "count"),
     async isCancelRequested() {
       const path = `/jobs/${id}?queue=${encodeURIComponent(queue)}`;

@@ -40,9 +40,9 @@ export class OutputBuffer {
   index = 0;
   /**
    * The route by which the entries are sent. A run uses `progress` until it needs `output`, because only the
-   * response to `progress` shows a cancellation. `older` means that the server lacks the route for output.
+   * response to `progress` shows a cancellation.
    */
-  route: "progress" | "output" | "older" = "progress";
+  route: "progress" | "output" = "progress";
   isSendingProgress = false;
   /** How often the lease had been renewed when a proxy first refused the events. */
   renewalsAtRefusal: number | undefined;
@@ -52,10 +52,6 @@ export class OutputBuffer {
   constructor(id: string, lease: string) {
     this.id = id;
     this.lease = lease;
-  }
-
-  useOutputRoute(): void {
-    if (this.route === "progress") this.route = "output";
   }
 
   /** Adds an event, or returns false if the buffer is full. */

@@ -2,7 +2,7 @@
 // while a handler blocks the event loop.
 
 import { hasCode, type Log, messageOf, sleep, warningsOnce, withMember } from "../../common.js";
-import { classify, type Connection, isForeign, isTransient, lacksRoute, pauseMs, tooOld } from "../../transport.js";
+import { classify, type Connection, isForeign, isTransient, pauseMs } from "../../transport.js";
 import type { LeaseState } from "../protocol.js";
 import { BUFFER_BYTES_MAX, type OutputBuffer } from "./output-buffer.js";
 import { RENEWALS_MAX } from "./reporter.js";
@@ -45,7 +45,7 @@ export class OutputSender {
   }
 
   emit(buffer: OutputBuffer, event: string | undefined): void {
-    buffer.useOutputRoute();
+    buffer.route = "output";
     if (event === undefined) {
       buffer.addGap();
     } else if (!buffer.add(event)) {
@@ -59,7 +59,7 @@ export class OutputSender {
    * Sends a progress report. It resolves after the first try, so that an outage does not hold up the handler.
    */
   async progress(buffer: OutputBuffer, percent: number, message: string, data?: string): Promise<LeaseState> {
-    if (data) buffer.useOutputRoute();
+    if (data) buffer.route = "output";
     const report = data ? withMember({ percent, message }, "data", data) : JSON.stringify({ percent, message });
     const response = buffer.addProgress(`{"progress":${report}}`, percent, message);
     this.#plan(buffer);
@@ -74,11 +74,6 @@ export class OutputSender {
   }
 
   async #sendProgress(buffer: OutputBuffer): Promise<void> {
-    this.#due.delete(buffer);
-    // Events other than progress can be here only if the server is too old for output. They are dropped.
-    const first = buffer.entries.findIndex(({ progress }) => progress);
-    if (first !== 0) this.#warnOnce(`output is dropped: ${tooOld("emit()", "0.1.3")}`);
-    buffer.remove(first < 0 ? Infinity : first);
     const [entry] = buffer.entries;
     if (!entry?.progress) return;
     const { percent, message, respond } = entry.progress;
@@ -88,9 +83,9 @@ export class OutputSender {
       const request = { method: "POST", path: `/jobs/${buffer.id}/progress`, body, expects: "state" };
       buffer.remove(1, (await this.#connection.send<{ state: LeaseState }>(request, PROGRESS_TIMEOUT_MS)).body.state);
     } catch (error) {
-      if (isTransient(error) && buffer.route !== "older") {
+      if (isTransient(error)) {
         // Leave the retry to the shared request to `/output`.
-        buffer.useOutputRoute();
+        buffer.route = "output";
         respond("held");
       } else {
         buffer.remove(1, hasCode(error, "stale_lease") ? "lost" : "held");
@@ -166,10 +161,6 @@ export class OutputSender {
 
   #settleRefusal(part: Part, error: unknown): boolean {
     const { buffer } = part;
-    if (lacksRoute(error)) {
-      buffer.route = "older";
-      return true;
-    }
     const renewals = this.#renewalsOf(buffer.lease);
     if (isForeign(error) && renewals - (buffer.renewalsAtRefusal ??= renewals) < RENEWALS_MAX) return false;
     this.#warnOnce(`output of job ${buffer.id} is dropped: ${messageOf(error)}`, classify(error).reason);

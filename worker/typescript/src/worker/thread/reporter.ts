@@ -1,6 +1,6 @@
 // Sends the outcomes of jobs, many in one request, and retries until the server has responded to each.
 
-import { chunksOf, hasCode, type Log, messageOf, sleep, WindlassError } from "../../common.js";
+import { chunksOf, type Log, messageOf, sleep, WindlassError } from "../../common.js";
 import { type Connection, isTransient, pauseMs } from "../../transport.js";
 import { RELEASE, type Report, RESULT_NOT_KEPT } from "../protocol.js";
 
@@ -56,7 +56,6 @@ export class Reporter {
   readonly #entries = new Set<Entry>();
   #length = 0;
   #isSending = false;
-  #hasReportsRoute = true;
   #waiting: (() => void)[] = [];
 
   constructor(connection: Connection, log: Log, leases: Leases) {
@@ -120,27 +119,23 @@ export class Reporter {
     let length = 0;
     for (const entry of this.#entries) {
       length += entry.body.length;
-      if (entries.length >= (this.#hasReportsRoute ? REPORTS_MAX : SINGLE_REQUESTS_MAX) || length > LENGTH_MAX) break;
+      if (entries.length >= REPORTS_MAX || length > LENGTH_MAX) break;
       entries.push(entry);
     }
     return entries;
   }
 
   async #send(entries: Entry[]): Promise<Receipt[]> {
-    if (this.#hasReportsRoute) {
-      const reports = entries.map(
-        ({ id, lease, action, body }) => `{"id":"${id}","lease":${JSON.stringify(lease)},"${action}":${body}}`,
-      );
-      try {
-        return (await this.#post<{ reports: Receipt[] }>("/reports", `{"reports":[${reports.join(",")}]}`, "reports"))
-          .reports;
-      } catch (error) {
-        if (shouldRetry(error)) return entries.map(() => receiptOf(error));
-        // Send the reports one by one. An older server lacks the route, and any other refusal, such as a
-        // proxy's size limit, may concern only one report.
-        if (hasCode(error, "not_found")) this.#hasReportsRoute = false;
-      }
+    const reports = entries.map(
+      ({ id, lease, action, body }) => `{"id":"${id}","lease":${JSON.stringify(lease)},"${action}":${body}}`,
+    );
+    try {
+      return (await this.#post<{ reports: Receipt[] }>("/reports", `{"reports":[${reports.join(",")}]}`, "reports"))
+        .reports;
+    } catch (error) {
+      if (shouldRetry(error)) return entries.map(() => receiptOf(error));
     }
+    // A refusal, such as a proxy's size limit, may concern only one report.
     const receipts: Receipt[] = [];
     for (const chunk of chunksOf(entries, SINGLE_REQUESTS_MAX)) {
       receipts.push(...(await Promise.all(chunk.map((entry) => this.#sendAlone(entry)))));
@@ -150,19 +145,12 @@ export class Reporter {
 
   #sendAlone({ id, lease, action, body }: Entry): Promise<Receipt> {
     const withLease = `{"lease":${JSON.stringify(lease)}${body === "{}" ? "" : ","}${body.slice(1)}`;
-    const olderBody = action === "snooze" ? JSON.stringify({ ...JSON.parse(withLease), reason: undefined }) : undefined;
-    return this.#post(`/jobs/${id}/${action}`, withLease, "count", olderBody).then(
-      () => ({ code: "recorded" }),
-      receiptOf,
-    );
+    return this.#post(`/jobs/${id}/${action}`, withLease, "count").then(() => ({ code: "recorded" }), receiptOf);
   }
 
-  async #post<Body>(path: string, body: string, expects: string, olderBody?: string): Promise<Body> {
+  async #post<Body>(path: string, body: string, expects: string): Promise<Body> {
     return (
-      await this.#connection.send<Body>(
-        { method: "POST", path, body, olderBody, expects, mayRace: true },
-        REPORT_TIMEOUT_MS,
-      )
+      await this.#connection.send<Body>({ method: "POST", path, body, expects, mayRace: true }, REPORT_TIMEOUT_MS)
     ).body;
   }
 

@@ -333,7 +333,7 @@ export class Session {
     // List the jobs that this worker has received. A pending fetch may be given further jobs until the server
     // has this request.
     const started = [...this.#leases.values()].map(({ id }) => id);
-    await this.notify("lost", JSON.stringify({ reason, started }), JSON.stringify({ reason }));
+    await this.notify("lost", JSON.stringify({ reason, started }));
   }
 
   /**
@@ -347,10 +347,10 @@ export class Session {
   /**
    * Sends an event for each worker id. Errors are ignored, because the server ends the leases in any case.
    */
-  notify(event: string, body?: string, olderBody?: string): Promise<unknown> {
+  notify(event: string, body?: string): Promise<unknown> {
     return Promise.allSettled(
       [...this.#workers].map((id) =>
-        this.#connection.send({ method: "POST", path: `/workers/${id}/${event}`, body, olderBody }, LEAVE_TIMEOUT_MS),
+        this.#connection.send({ method: "POST", path: `/workers/${id}/${event}`, body }, LEAVE_TIMEOUT_MS),
       ),
     );
   }
