@@ -1,10 +1,8 @@
 """Each job of a batch is added once, and a changed list of children is detected."""
 
 import dataclasses
-import re
 
 import pytest
-from support import DEADLINE, running_worker, until
 
 import windlass_queue._workflows.members as _members
 from windlass_queue import StepFailed, Windlass, WindlassError, WorkflowFailed, current_job
@@ -208,15 +206,6 @@ def test_digest_is_bounded_and_agrees_with_that_of_an_older_version():
     assert (len(digest), digests_agree("0" * 64, digest), digests_agree(None, digest)) == (1_023, True, True)
 
 
-def test_children_start_on_a_server_that_refuses_a_long_digest(proxy):
-    refusal = 422, {"code": "invalid", "detail": "a digest needs a parent, and may have 128 bytes"}
-    proxy.fault = lambda path, body: refusal if path == "/workflows" and "digest" in body["parent"] else None
-    rows = Rows(Windlass(proxy.url, timeout=DEADLINE))
-    rows.list = [1]
-    with running_worker(rows.jobs):
-        assert rows.parent.enqueue().result(DEADLINE) == [1]
-
-
 def test_order_of_keys_is_no_change_of_the_children(runner, rows):
     rows.list = [{"a": 1, "b": 2}]
     rows.jobs.before_enqueue.append(lambda job: job.queue == "rows" and setattr(rows, "list", [{"b": 2, "a": 1}]))
@@ -232,61 +221,6 @@ def test_sets_in_a_payload_have_the_same_order_in_every_process():
     names = [f"name-{n:02}" for n in range(20)]
     payload = label.job(set(names), {"a": [Labels(frozenset(names))]}).payload
     assert payload == {"names": names, "nested": {"a": [{"names": names}]}}
-
-
-def refuse_as_version_0_1_1(path, body):
-    """Responds as that version does to the keys and routes that it lacks."""
-    keys = {*body, *body.get("parent", ())} if isinstance(body, dict) else set()
-    for key in keys & {"digest", "forget", "signals", "deadline_ms", "on_failure"}:
-        return 422, {"code": "invalid", "detail": f'there is no key "{key}" (line 1 column 9); the keys are lease'}
-    if re.search(r"/nodes/\w+/(jobs/\d+|signals/\w+)$|/wake-on-cancel$|/waits$|/terminate\b|/series/", path):
-        return 404, {"code": "not_found", "detail": f"there is nothing at /api/v1{path}; /docs/api lists the routes"}
-    return None
-
-
-def test_older_server_runs_children_and_steps_with_retries(proxy):
-    proxy.fault = refuse_as_version_0_1_1
-    rows, errors = Rows(Windlass(proxy.url, timeout=DEADLINE)), [OSError()]
-    rows.list = [1, 2]
-
-    def flaky():
-        if errors:
-            raise errors.pop()
-        return 7
-
-    tried = rows.jobs.job(kind="tried")(lambda: current_job().try_step("x", flaky, attempts=2, backoff=0))
-    with running_worker(rows.jobs):
-        assert [it.enqueue().result(DEADLINE) for it in (rows.parent, tried)] == [[1, 2], 7]
-        assert open_batch(rows).fill("all", [rows.row.job({"b": 1, "a": 2})]) == 1
-        until(lambda: len(rows.ran) == 3)
-
-
-def test_new_calls_name_the_version_that_an_older_server_lacks(proxy):
-    proxy.fault = refuse_as_version_0_1_1
-    rows = Rows(Windlass(proxy.url, timeout=DEADLINE))
-    run = open_batch(rows)
-
-    @rows.jobs.job
-    def modern() -> None:
-        job = current_job()
-        for call in (
-            lambda: job.on_cancel(int),
-            lambda: job.receive("x"),
-            lambda: job.loop("x", lambda _: job.step("y", lambda: None), 0),
-            lambda: modern.handle(job.id).send("x"),
-            modern.handle(job.id).terminate,
-            rows.jobs.chain(modern.job(), deadline="1h").start,
-            lambda: run.signal("all", "x"),
-            run.terminate,
-        ):
-            try:
-                call()
-            except WindlassError as error:
-                rows.ran.append((error.code, "version 0.1.2" in str(error)))
-
-    with running_worker(rows.jobs):
-        modern.using(max_attempts=1).enqueue().result(DEADLINE)
-    assert rows.ran == [("unsupported", True)] * 8
 
 
 def define_parent_of_unusable_results(app, options, is_async=False):

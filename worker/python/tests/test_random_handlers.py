@@ -67,8 +67,8 @@ class Network:
 class Trial:
     """One job. The seed fixes its handler, while the timing differs between runs."""
 
-    def __init__(self, seed, defaults):
-        self.rng, self.app = random.Random(seed), Windlass(defaults=defaults)
+    def __init__(self, seed):
+        self.rng, self.app = random.Random(seed), Windlass()
         self.tree = generate(self.rng, map(str, itertools.count()))
         self.unsent = waits_in(self.tree)
         #: For each run, the outcomes in the order in which the handler has got them.
@@ -155,14 +155,15 @@ class Trial:
 def test_every_run_takes_the_branches_of_the_earlier_ones(runner):
     # A run takes much longer with a server, so that gets fewer seeds, and other ones.
     for seed in range(SEEDS, SEEDS + SEEDS // 4) if hasattr(runner, "url") else range(SEEDS):
-        (trial := Trial(seed, 2028)).finish(runner)
+        (trial := Trial(seed)).finish(runner)
         assert not trial.deviations(), f"seed {seed} has ended with {trial.traces[-1]}"
 
 
-def test_runs_take_other_branches_under_the_earlier_defaults(windlass_fake):
+def test_runs_take_other_branches_without_the_order(windlass_fake, monkeypatch):
     """Shows that the generated handlers can detect a wrong order. Most seeds do, so the search ends early."""
+    monkeypatch.setattr("windlass_queue._steps.waits.Waits._keeps_order", lambda _: False)
     for seed in range(100):
-        (trial := Trial(seed, 2027)).finish(windlass_fake)
+        (trial := Trial(seed)).finish(windlass_fake)
         if trial.deviations():
             return
     pytest.fail("all runs have taken the same branches")

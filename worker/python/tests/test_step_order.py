@@ -1,4 +1,4 @@
-"""With `defaults=2028`, waits end while steps run, and every run gets the outcomes in the stored order."""
+"""Waits end while steps run, and every run gets the outcomes in the stored order."""
 
 import asyncio
 import contextvars
@@ -13,14 +13,14 @@ from windlass_queue import TIMED_OUT, StepFailed, Windlass, current_job
 
 @pytest.fixture
 def app():
-    return Windlass(defaults=2028)
+    return Windlass()
 
 
 async def after_save_of(name):
     """The function of a step that ends after another one."""
     while name and await current_job().asaved(name) is None:
         await asyncio.sleep(0.005)
-    # Under the earlier defaults, the other step needs this time to return.
+    # In an unordered run, the other step needs this time to return.
     await asyncio.sleep(0.05)
     return True
 
@@ -234,7 +234,7 @@ def test_wait_in_a_thread_ends_while_a_step_runs(runner, app):
 
 
 def test_wait_times_out_while_a_step_runs(server):
-    app = Windlass(server.url, defaults=2028, timeout=DEADLINE)
+    app = Windlass(server.url, timeout=DEADLINE)
 
     @app.job
     async def tool():
@@ -258,13 +258,13 @@ def test_isolated_job_has_live_waits(server, jobs, start_worker):
     assert handle.result(DEADLINE) == "enough"
 
 
-@pytest.mark.parametrize(("first", "second", "replayed"), [(2028, 2027, "ba"), (2027, 2028, "ab")])
-def test_job_keeps_its_rule_when_the_defaults_change(runner, first, second, replayed):
+@pytest.mark.parametrize(("is_ordered", "replayed"), [(True, "ba"), (False, "ab")])
+def test_job_that_was_stored_without_an_order_is_replayed_without_one(runner, app, monkeypatch, is_ordered, replayed):
     orders = []
 
     async def collect():
         job, order = current_job(), []
-        # This loads the steps, so that under the earlier rule the others return in the order of the calls.
+        # This loads the steps, so that in an unordered run the others return in the order of the calls.
         await job.astep("first", int)
 
         async def note(name, after):
@@ -274,12 +274,13 @@ def test_job_keeps_its_rule_when_the_defaults_change(runner, first, second, repl
         orders.append("".join(order))
         await job.await_for("resume")
 
-    old, new = Windlass(defaults=first), Windlass(defaults=second)
-    handle = old.job(collect).enqueue()
-    new.job(collect)
-    runner.run_all(old)
+    handle = app.job(collect).enqueue()
+    with monkeypatch.context() as patch:
+        if not is_ordered:
+            patch.setattr("windlass_queue._steps.order.Order.request", lambda _, send, __: send({}))
+        runner.run_all(app)
     handle.signal("resume")
-    runner.run_all(new)
+    runner.run_all(app)
     assert orders[1:] == [replayed]
 
 
@@ -287,7 +288,7 @@ def test_job_keeps_its_rule_when_the_defaults_change(runner, first, second, repl
 def test_jobs_behind_a_shared_semaphore_all_ask_before_their_suspension(server, monkeypatch, waiter):
     monkeypatch.setattr("windlass_queue._steps.waits._WORK_TIME", 0.05)
     monkeypatch.setattr("windlass_queue._steps.waits._LOCK_TIME", DEADLINE)
-    app, limit, asked = Windlass(server.url, defaults=2028, timeout=DEADLINE), asyncio.Semaphore(2), []
+    app, limit, asked = Windlass(server.url, timeout=DEADLINE), asyncio.Semaphore(2), []
 
     async def ask(job):
         has_queued = limit.locked()
@@ -333,7 +334,7 @@ def step_requests(proxy, handle):
 
 
 def test_lone_wait_and_steps_without_waits_send_no_further_request(server, proxy):
-    app = Windlass(proxy.url, defaults=2028, timeout=DEADLINE)
+    app = Windlass(proxy.url, timeout=DEADLINE)
 
     @app.job
     async def order():
@@ -354,7 +355,7 @@ def test_lone_wait_and_steps_without_waits_send_no_further_request(server, proxy
 
 def test_replay_sends_no_request_for_each_suspended_branch(server, proxy, monkeypatch):
     monkeypatch.setattr("windlass_queue._steps.waits._POLL_TIME", DEADLINE)
-    app, ended = Windlass(proxy.url, defaults=2028, timeout=DEADLINE), []
+    app, ended = Windlass(proxy.url, timeout=DEADLINE), []
 
     async def branch(number):
         await current_job().astep(f"ask-{number}", int)
@@ -406,34 +407,6 @@ def test_signal_during_a_replay_follows_the_loaded_steps_although_the_clock_stan
     handle.retry()
     pause_and_resume(runner, app, handle)
     assert traces[2:] == [["first", "note"]] * 2
-
-
-@pytest.mark.parametrize("first_request", ["save", "check", "suspension"])
-def test_older_server_is_asked_once_in_a_run(server, proxy, first_request):
-    app, refused = Windlass(proxy.url, defaults=2028, timeout=DEADLINE), []
-
-    def refuse(path, body):
-        if member := next((it for it in ("suspend", "not_before_ms") if it in (body or {})), None):
-            refused.append(path)
-            return 422, {"code": "invalid", "detail": f'there is no key "{member}"'}
-        return None
-
-    @app.job
-    async def order():
-        job = current_job()
-        if first_request == "save":
-            await job.astep("first", int)
-        beside = [] if first_request == "suspension" else [job.astep("beside", until, lambda: bool(refused))]
-        await asyncio.gather(job.await_for("paid"), *beside)
-        return await job.astep("last", lambda: "shipped")
-
-    proxy.fault = refuse
-    with running_worker(app):
-        handle = order.enqueue()
-        until(lambda: server.job(handle)["state"] == "scheduled")
-        assert len(refused) == 1
-        handle.signal("paid")
-        assert handle.result(DEADLINE) == "shipped"
 
 
 def test_failure_passes_the_steps_of_another_loop_which_later_runs_skip(runner, app):

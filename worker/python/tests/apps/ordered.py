@@ -4,7 +4,7 @@ import asyncio
 
 from windlass_queue import Windlass, current_job
 
-jobs = Windlass(defaults=2028)
+jobs = Windlass()
 
 
 @jobs.job(kind="listen", isolate=True)

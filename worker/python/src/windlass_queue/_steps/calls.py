@@ -21,7 +21,6 @@ from .._core import (
     safe_text,
     warn_once,
 )
-from .._errors import ignoring
 from .._quantities import Duration, milliseconds
 from .._values import Codec, check_function, encode, is_built_in, refuse_async, result_codec, try_read_iterators, unwrap
 from .branches import current_branch
@@ -157,11 +156,7 @@ class StepCall:
         # so the end of the turn could not delete them.
         if self._scope.turns and not self._failure.get("wait"):
             forget |= self._scope.used
-        with ignoring("unsupported"):
-            return self._steps.store(self._key, plain, forget or None)
-        # An older server does not support `forget`. The function has had its effect, so save its result
-        # without deleting anything.
-        self._steps.store(self._key, plain)
+        self._steps.store(self._key, plain, forget or None)
 
 
 def with_timeout(function: F, timeout: Duration) -> F:

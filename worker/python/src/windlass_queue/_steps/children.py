@@ -6,7 +6,7 @@ from typing import Any
 
 from .._core import check_flag, offload
 from .._errors import WorkflowFailed, ignoring
-from .._transport import persist, with_optional
+from .._transport import persist
 from .._values import NAME_BYTES_MAX
 from .._workflows import Addition, Jobs, WorkflowHandle, check_member
 from .children_digest import digest_of, digests_agree
@@ -29,9 +29,9 @@ async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool
     # The server names the children after the wait, so each turn of a loop needs another name.
     key, digest = Key("waits", _fitting(name + steps.scope().turns)), digest_of(jobs)
 
-    def start(optional: dict[str, str]) -> dict[str, Any]:
-        parent = {"job": job.id, "lease": job.lease, "step": key.name, "node": _NODE, "on": on}
-        return flows.start({"parent": parent | optional, "nodes": {_NODE: {"batch": {"results": results}}}}, {})
+    def start() -> dict[str, Any]:
+        parent = {"job": job.id, "lease": job.lease, "step": key.name, "node": _NODE, "on": on, "digest": digest}
+        return flows.start({"parent": parent, "nodes": {_NODE: {"batch": {"results": results}}}}, {})
 
     with steps.claim(key):
         with await steps.run.working():
@@ -43,7 +43,7 @@ async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool
                 if not jobs:
                     return [] if results else None
                 steps.check_not_cancelled(name)
-                batch = await offload(steps.request, name, lambda: with_optional({"digest": digest}, start))
+                batch = await offload(steps.request, name, start)
                 handle = WorkflowHandle(steps.app, flows, batch["name"], _id=batch["id"])
                 with ignoring("conflict"):  # The batch has ended, which the wait reports.
                     await Addition(steps.app, flows, batch["id"], _NODE, None, handle, job).asend(jobs)

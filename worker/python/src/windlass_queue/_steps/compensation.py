@@ -8,7 +8,7 @@ import threading
 from collections.abc import Callable
 from typing import Any
 
-from .._core import ON_CANCEL_HEADER, has_defaults, offload, start_thread
+from .._core import ON_CANCEL_HEADER, offload, start_thread
 from .._errors import WindlassError
 from .._values import check_function
 from .calls import call_in
@@ -48,9 +48,8 @@ async def on_cancel(steps: Steps, function: Callable[[], Any], own_names: bool) 
         run.end("compensated", "on_cancel")
     run.check_alive()
     job.may_compensate = True
-    if has_defaults(steps.app.defaults, 2028):
-        steps.on_finish = (finished := threading.Event()).set
-        start_thread("cancellation", _stop_when_cancelled, steps, finished)
+    steps.on_finish = (finished := threading.Event()).set
+    start_thread("cancellation", _stop_when_cancelled, steps, finished)
 
 
 def _stop_when_cancelled(steps: Steps, finished: threading.Event) -> None:

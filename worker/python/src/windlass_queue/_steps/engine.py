@@ -16,7 +16,6 @@ from .._core import (
     ON_CANCEL_HEADER,
     RunningJob,
     encode_json,
-    has_defaults,
     has_event_loop,
     offload,
     running,
@@ -70,7 +69,7 @@ class Steps:
 
     def __init__(self, job: RunningJob, app: Client, checks: Checks, handler: Branch) -> None:
         self.job, self.app, self.flows, self.checks = job, app, job.flows, checks
-        self.run, self.table = Run(job, handler), StepTable(job, has_defaults(app.defaults, 2028))
+        self.run, self.table = Run(job, handler), StepTable(job)
         self.order, self.scope = Order(self.run, self.table), self.run.root.current
         self.waits = Waits(self.run, self.table, self.order, self.request)
         job.uses_steps, job.expects_lost_lease, job.on_stop = True, self.run.expects_lost_lease, self.run.notify

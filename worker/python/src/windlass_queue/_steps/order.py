@@ -6,8 +6,6 @@ import threading
 from collections.abc import Callable, Iterator
 from typing import Any, TypeVar
 
-from .._classification import unknown_member
-from .._errors import WindlassError
 from .run import Run
 from .table import Key, StepTable
 
@@ -58,18 +56,5 @@ class Order:
         return self.request(send, self._table.latest + self._has_branches)
 
     def request(self, send: Callable[[dict[str, Any]], T], not_before_ms: float) -> T:
-        """Calls `send` with the members that an ordered run adds to the request's body.
-
-        If the server is too old for them, this calls `send` again without them, and the run continues
-        unordered.
-        """
-        if self._table.is_ordered:
-            try:
-                return send({"not_before_ms": not_before_ms})
-            except WindlassError as error:
-                if error.reason != "unknown_route" and unknown_member(str(error)) not in ("not_before_ms", "suspend"):
-                    raise
-            with self._run:
-                self._table.is_ordered = False
-                self.saving.clear()
-        return send({})
+        """Calls `send` with the members that an ordered run adds to the request's body."""
+        return send({"not_before_ms": not_before_ms} if self._table.is_ordered else {})

@@ -52,12 +52,12 @@ class StepTable:
     Only the entries that were loaded from earlier runs have the time `at`. Those of this run have `ended_at`.
     """
 
-    def __init__(self, job: RunningJob, prefers_order: bool) -> None:
+    def __init__(self, job: RunningJob) -> None:
         self._job, self._lock = job, threading.RLock()
         self.is_loaded = "windlass-steps" not in job.headers
-        #: Whether steps and waits return in the order of their stored times. This is decided when a job
-        #: stores its first record, and does not change if the worker's `defaults` do.
-        self.is_ordered = prefers_order or STEP_ORDER_HEADER in job.headers
+        #: Whether steps and waits return in the order of their stored times. They do not for a job that has
+        #: records without the header: its earlier runs may have taken other branches than that order gives.
+        self.is_ordered = True
         #: The highest time of the known entries, except for the signals that no wait of this run has asked for.
         self.latest: float = 0
         #: The value of `latest` when the entries were loaded.

@@ -367,8 +367,6 @@ class Waits:
 
     def _send(self, waits: list[_Wait]) -> None:
         run, job, table, ended = self._run, self._job, self._table, []
-        # An older server gets only the first wait, so put the waits whose signals have arrived first.
-        waits.sort(key=lambda it: not any(table.end_of(Key("waits", name)) for name in it.body.get("signals", ())))
         send = partial(job.flows.wait, job, [it.body for it in waits])
         with self._order.changing_waits:
             try:
@@ -398,14 +396,12 @@ class Waits:
             if not (waits and self._keeps_order()):
                 return
 
-            def send(members: dict[str, Any]) -> dict[str, Any] | None:
-                return job.flows.check_waits(job, [it.body for it in waits], members) if members else None
-
+            send = partial(job.flows.check_waits, job, [it.body for it in waits])
             name, latest = waits[0].key.name, self._table.latest
-            if answer := self._request(name, lambda: order.request(send, latest)):
-                if answer.get("cancelled"):
-                    self._run.end("released", name)
-                self._record(waits, answer["ended"], latest)
+            answer = self._request(name, lambda: order.request(send, latest))
+            if answer.get("cancelled"):
+                self._run.end("released", name)
+            self._record(waits, answer["ended"], latest)
 
     def _record(self, waits: list[_Wait], ended: list[dict[str, Any]], not_before_ms: float) -> None:
         """Records the server's response about `waits`.
