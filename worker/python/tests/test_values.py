@@ -38,7 +38,7 @@ from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict
 
 from windlass_queue import JobFailed, ResultGone, Windlass, current_job
-from windlass_queue._core.options import encode_json
+from windlass_queue._core import encode_json
 from windlass_queue._values.codec import Codec
 
 

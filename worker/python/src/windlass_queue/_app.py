@@ -159,7 +159,6 @@ class Windlass(CeleryHints):
         - `lifespan`, `around`, `before_enqueue`, `after_enqueue`: the hooks, which the attributes of the same names
           describe. The last three take a function or a list, and their attributes are lists that can be extended later.
         """
-        self.defaults = 2028
         check_flag("strict_values", strict_values)
         self.strict_values = strict_values
         """Whether values that would be converted are refused. See "Values" on the manual's page "Python".
@@ -853,6 +852,7 @@ def _handler(function: Callable[..., Any], signature: Signature, kinds: list[str
         decode_arguments=signature.decode_arguments,
         encode_result=lambda result: signature.result.encode_with_unset(result),
         convert_result=lambda result: signature.lax_result.encode_with_unset(result),
+        declares_result=lambda: signature.declares_result,
         check=signature.check,
         **more,
     )
@@ -867,7 +867,7 @@ def _messages(
             raise TypeError(f"each message needs its own {name}; write it as (topic, payload, {{{name!r}: ...}})")
     for message in messages:
         if not isinstance(message, tuple) or len(message) not in (2, 3) or not isinstance(message[0], str):
-            raise TypeError(f"a message must be (topic, payload) or (topic, payload, options), not {message!r:.80}")
+            raise TypeError("a message must be (topic, payload) or (topic, payload, options)")
         own = message[2] if len(message) == 3 else {}
         yield _message(app, message[0], message[1], {**options, **own})
 
@@ -884,7 +884,7 @@ def _resolve(settings: tuple[Any, ...]) -> Settings:
 def _message(app: Windlass, topic: str, payload: object, options: Mapping[str, Any]) -> OutgoingJob[Any]:
     refuse_unknown(options, PublishOptions)
     codec = codec_for(payload, app.strict_values, "message")
-    payload, unset = codec.encode_payload(payload, normalized_paths(options))
+    payload, unset, randomised = codec.encode_payload(payload, normalized_paths(options))
     if not (topic := topic.strip()):
         raise ValueError("the topic is empty")
-    return OutgoingJob(topic, payload, queue="", topic=topic, _unset=unset, **options)
+    return OutgoingJob(topic, payload, queue="", topic=topic, _unset=unset, _randomised=randomised, **options)

@@ -1,6 +1,5 @@
 """Decides what the error of a request means."""
 
-import re
 from collections.abc import Mapping
 from typing import NamedTuple
 
@@ -34,9 +33,3 @@ def classify(code: str, status: int, stated: Mapping[str, object]) -> Meaning:
     is_refusal = code in ("store_full", "tls") or (400 <= status < 500 and code != "stale_lease")
     derived = {"reason": reason, "effect": "none" if is_refusal else "unknown", "retry": retry}
     return Meaning(*(str(stated.get(name, value)) for name, value in derived.items()))
-
-
-def unknown_member(detail: str) -> str | None:
-    """Returns the member of a request's body that the server is too old for."""
-    found = re.search(r'there is no key "(\w+)"|^a (digest) needs a parent', detail)
-    return (found[1] or found[2]) if found else None

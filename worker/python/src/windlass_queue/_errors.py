@@ -21,6 +21,9 @@ class WindlassError(Exception):
     - `retry` says when another try may succeed: `"soon"`, `"after_outage"`, `"after_room"` or `"never"`.
     """
 
+    handle: Any = None
+    """With the code `idempotency_key_reused`, the `Handle` of the job that has the key."""
+
     def __init__(self, detail: str, code: str = "", status: int = 0, retry_after: float | None = None) -> None:
         super().__init__(detail)
         self.code, self.status = code, status
@@ -164,7 +167,7 @@ class Retry(Exception):
     def __init__(self, reason: str = "the handler asked for a retry", *, after: Duration | None = None) -> None:
         """`reason` becomes the attempt's error. `after` replaces the job's backoff; a number is in seconds."""
         if not isinstance(reason, str):
-            raise TypeError(f"the reason must be a string; for a delay, write Retry(after={reason!r})")
+            raise TypeError("the reason must be a string; for a delay, write Retry(after=...)")
         super().__init__(reason)
         self.after_ms = None if after is None else milliseconds(after, "after", clamp=True)
 

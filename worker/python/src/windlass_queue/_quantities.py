@@ -34,7 +34,7 @@ def milliseconds(value: Duration, name: str, *, clamp: bool = False) -> int:
     elif isinstance(value, (int, float)) and not isinstance(value, bool):
         ms = value * 1000
     else:
-        raise TypeError(f'{name} must be seconds, a timedelta or a string such as "2m", not {value!r}')
+        raise TypeError(f'{name} must be seconds, a timedelta or a string such as "2m", not {type(value).__name__}')
     if not math.isfinite(ms) or (ms < 0 and not clamp):
         raise ValueError(f"{name} must be finite and not negative, but is {value!r}")
     # Rounding first keeps 1.1 seconds from becoming 1,101 ms.
@@ -58,7 +58,7 @@ def _parse_duration(text: str, name: str) -> float:
 def timestamp_ms(value: datetime, name: str) -> int:
     """Converts an aware `datetime` to milliseconds since the epoch."""
     if not isinstance(value, datetime):
-        raise TypeError(f"{name} must be a datetime, not {value!r}")
+        raise TypeError(f"{name} must be a datetime, not {type(value).__name__}")
     if value.utcoffset() is None:
         raise ValueError(f"{name} has no time zone; use an aware datetime, such as datetime.now(timezone.utc)")
     return math.ceil(round(value.timestamp() * 1000, 3))

@@ -1,39 +1,36 @@
-"""Refuses steps inside transactions, uncommitted writes, and calls without `await`."""
+"""Refuses steps inside transactions, and uncommitted writes."""
 
 import contextlib
 import functools
 import importlib
 from collections.abc import Callable, Iterator
 
+from .._core import UnstartedCalls
 from .._errors import Dead
 from .._steps import ROLLBACK_RISK, Checks, uses_django
 from . import driver_blocks, sqlalchemy_blocks
-from .unawaited import UnstartedCalls
 from .writes import Writes, current_writes, follow_thread_pools, watching
 
 
 class DevelopmentChecks(Checks):
-    is_strict = True
-
     def __init__(self, kind: str) -> None:
         super().__init__(kind)
         #: The transactions that were open before the handler began, such as one around a test.
         self._outer = _list_open()
-        self._calls = UnstartedCalls()
 
     @contextlib.contextmanager
     def around_handler(self) -> Iterator[None]:
-        with self._calls.tracking(), _watching_writes():
+        with self._calls, _watching_writes():
             yield
 
     @contextlib.contextmanager
     def around_work(self, subject: str) -> Iterator[Callable[[], None]]:
         def check() -> None:
-            self.check_awaited()
+            calls.check()
             if written.are_uncommitted():
                 raise Dead(f"{subject} has not committed its writes, and {ROLLBACK_RISK}; commit in its function")
 
-        with _watching_writes() as written:
+        with (calls := UnstartedCalls()), _watching_writes() as written:
             yield check
 
     def before_step(self, name: str) -> None:
@@ -48,9 +45,6 @@ class DevelopmentChecks(Checks):
             raise RuntimeError(
                 f"save({name!r}) follows writes that are not committed, and {ROLLBACK_RISK}; commit first"
             )
-
-    def check_awaited(self) -> None:
-        self._calls.check()
 
 
 @contextlib.contextmanager

@@ -13,7 +13,6 @@ from .foreign import ForeignTask, is_task, task_adapter
 from .handle import RESULT_NOT_KEPT, Handle, Published, PublishedMany
 from .job_type import Enqueueable, JobDecorator, JobType, ManyDecorator, ManyJobType
 from .polling import Polling, View
-from .rendezvous import unique_key
 from .search import ListedJob, Search, SearchOptions, listed
 from .spread import Spread, namespace_names, open_backend
 from .stream import Stream, StreamStatus, status_of

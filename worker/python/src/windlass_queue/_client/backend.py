@@ -65,18 +65,22 @@ class Receipt(NamedTuple):
     deferred: bool = False
     #: The kind of the job that already has the idempotency key, if it is another kind.
     other_kind: str | None = None
+    #: Whether the job that already has the idempotency key has another payload.
+    other_payload: bool = False
     #: Gets the server's receipt, if this process sends the job after the commit.
     after_commit: Future[Receipt] | None = None
 
     def error_for(self, job: OutgoingJob[Any]) -> WindlassError | None:
-        """Returns the error if the job was not stored because its idempotency key belongs to another kind."""
-        if self.other_kind is None or self.other_kind in job.aliases:
+        """Returns the error if the job was not stored because its idempotency key belongs to a different job."""
+        if self.other_kind is not None and self.other_kind not in job.aliases:
+            other, advice = f"of the kind {self.other_kind}", "keys are shared within a queue, so add the kind"
+        elif self.other_payload and job._digest != "*":
+            other, advice = "with another payload", "give each distinct job its own key"
+        else:
             return None
-        key = "the id" if job.idempotency_key is None else f"the idempotency key {job.idempotency_key!r}"
-        problem = f"{key} belongs to job {self.id} of the kind {self.other_kind}, so {job.kind} was not enqueued"
-        return WindlassError(
-            f"{problem}; keys are shared within a queue, so add the kind", "idempotency_key_reused", 422
-        )
+        key = "the id" if job.idempotency_key is None else "the idempotency key"
+        problem = f"{key} belongs to job {self.id} {other}, so {job.kind} was not enqueued"
+        return WindlassError(f"{problem}; {advice}", "idempotency_key_reused", 422)
 
 
 class Backend(Protocol):
@@ -343,7 +347,12 @@ class Server(Connection):
 
 
 def _receipt(entry: Entry) -> Receipt:
-    return Receipt(entry["id"], "duplicate_of" in entry, other_kind=entry.get("other_kind"))
+    return Receipt(
+        entry["id"],
+        "duplicate_of" in entry,
+        other_kind=entry.get("other_kind"),
+        other_payload=entry.get("other_payload", False),
+    )
 
 
 def _routing_query(message: OutgoingJob[Any]) -> str:

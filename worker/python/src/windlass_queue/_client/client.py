@@ -13,7 +13,6 @@ AfterEnqueue = Callable[[OutgoingJob[Any], Any], object]
 
 class Client(Protocol):
     strict_values: bool
-    defaults: int
     before_enqueue: list[BeforeEnqueue]
     after_enqueue: list[AfterEnqueue]
     _origin: Origin

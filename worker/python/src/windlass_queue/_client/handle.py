@@ -16,6 +16,7 @@ from .._core import (
     async_form,
     in_thread,
     log,
+    must_be_awaited,
     refuse_tx,
     refuse_unknown,
     warn_if_blocking_worker,
@@ -168,6 +169,7 @@ class Handle(CeleryHints, Generic[R_co]):
         warn_if_blocking_worker()
         return self._result_of(self._polling(timeout).run(partial(self._request, self._backend.get)))
 
+    @must_be_awaited
     async def aresult(self, timeout: Duration | None = None) -> R_co:
         """Like `result`. It holds no thread, and concurrent calls share their requests."""
         return self._result_of(await self._polling(timeout).arun(self._await_end))

@@ -14,22 +14,22 @@ from .._core import (
     CeleryHints,
     Options,
     OutgoingJob,
+    Randomised,
     Unique,
     Unset,
     check_string,
     check_unique_paths,
-    dropped_unique_fields,
     in_thread,
     must_be_awaited,
     normalized_paths,
     queue_name,
     refuse_tx,
     refuse_unknown,
-    warn_once,
 )
 from .._quantities import names
 from .._transactions import Row, framework, wait_for_inserts
-from .._values import MessageSignature, Signature
+from .._values import Encoded, MessageSignature, Signature
+from .backend import Receipt
 from .client import Client
 from .handle import Handle
 from .submission import Submission, Template
@@ -102,7 +102,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
                     raise ValueError(f"the unique path {path!r} must begin with a parameter of {self.kind}: {known}")
 
     def using(self, **options: Unpack[Options]) -> Self:
-        """Returns this job type with other `Options`. `headers` are merged, and all other options are replaced.
+        """Returns this job type with other `Options`. `headers` and `unique` are merged, and the others are replaced.
 
         ```python
         async def after_payment(order: int) -> None:
@@ -116,23 +116,17 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         for given, replaced in (("run_at", "delay"), ("delay", "run_at")):
             if options.get(given) is not None and replaced not in options:
                 merged.pop(replaced, None)
+        if isinstance(unique := options.get("unique"), Unique) and (earlier := self._options.get("unique")):
+            merged["unique"] = unique._over(earlier)
         changed = copy.copy(self)
         changed._set_options(merged)
-        if dropped := dropped_unique_fields(self._options.get("unique"), options.get("unique")):
-            advice = "repeat them in the new Unique, or state the values that you want"
-            warn_once(
-                self.kind,
-                "%s: using(unique=...) replaces the whole option and drops %s; %s",
-                ", ".join(dropped),
-                advice,
-            )
         return changed
 
     def job(self, /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
         """Checks the arguments and returns a job for `enqueue_many`, `schedule`, `chain`, a batch or `run_all`."""
         return self._job_with(*self._signature.encode_arguments(args, kwargs, normalized_paths(self._options)))
 
-    def _job_with(self, payload: Any, unset: Unset = ()) -> OutgoingJob[R]:
+    def _job_with(self, payload: Any, unset: Unset = (), randomised: Randomised = ()) -> OutgoingJob[R]:
         decode, origin = self._signature.decode_result, self.app._origin
         return OutgoingJob(
             self.kind,
@@ -141,6 +135,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
             aliases=self.aliases,
             _origin=origin,
             _unset=unset,
+            _randomised=randomised,
             **self._options,
         )
 
@@ -155,10 +150,10 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         - `Unreachable` after the timeout of the `Windlass`, 5 s by default. The job may or may not exist.
         - `WindlassError` for another refusal, such as the code `idempotency_key_reused`.
         """
-        payload, unset = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
-        if self._template and (receipt := self._template.send(self.app, self.kind, payload, unset)):
-            return self._handle(receipt.id, any_queue=False, duplicate=receipt.duplicate)
-        handle: Handle[R] = self.app.enqueue_many([self._job_with(payload, unset)])[0]
+        encoded = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
+        if self._template and (receipt := self._template.send(self.app, self.kind, encoded)):
+            return self._confirmed(self._template, receipt)
+        handle: Handle[R] = self.app.enqueue_many([self._job_with(*encoded)])[0]
         return handle
 
     @must_be_awaited
@@ -168,16 +163,16 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         template = self._template if getattr(self.job, "__func__", None) is _ORIGINAL_JOB else None
         try:
             if template:
-                payload, unset = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
+                encoded = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
             else:
                 job = self.job(*args, **kwargs)
         except Exception:
             await wait_for_inserts([self._options.get("tx")])
             raise
         if template:
-            if receipt := await template.asend(self.app, self.kind, payload, unset):
-                return self._handle(receipt.id, any_queue=False, duplicate=receipt.duplicate)
-            job = self._job_with(payload, unset)
+            if receipt := await template.asend(self.app, self.kind, encoded):
+                return self._confirmed(template, receipt)
+            job = self._job_with(*encoded)
         handle: Handle[R] = (await self.app.aenqueue_many([job]))[0]
         return handle
 
@@ -233,18 +228,21 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         if (unique := self._options.get("unique")) is None:
             raise TypeError(f"{self.kind} has no unique key; set the option unique, or use find_by_key")
         return self._lookup_with(
-            unique, *self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
+            unique, self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
         )
 
     def _lookup_by_key(self, key: str) -> dict[str, Any]:
         check_string("the unique key", key)
         unique = self._options.get("unique") or Unique()
-        return self._lookup_with(dataclasses.replace(unique, key=key, by=(), normalize=False), None)
+        return self._lookup_with(dataclasses.replace(unique, key=key, by=(), normalize=False), Encoded(None))
 
-    def _lookup_with(self, unique: Unique, payload: Any, unset: Unset = ()) -> dict[str, Any]:
+    def _lookup_with(self, unique: Unique, encoded: Encoded) -> dict[str, Any]:
         """Returns the body of `POST /jobs/find`."""
         refuse_tx(self._options.get("tx"), "find")
-        body = OutgoingJob(self.kind, payload, queue=self.queue, unique=unique, _unset=unset)._body()
+        payload, unset, randomised = encoded
+        body = OutgoingJob(
+            self.kind, payload, queue=self.queue, unique=unique, _unset=unset, _randomised=randomised
+        )._body()
         body.pop("headers", None)
         check_unique_paths(names(unique.by), body["payload"])
         return body
@@ -258,6 +256,15 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         await framework.current.await_outbox(self.queue)
         id = await in_thread(self.app._backend.find, lookup)
         return None if id is None else self._handle(id, any_queue=False)
+
+    def _confirmed(self, template: Template, receipt: Receipt) -> Handle[R]:
+        # The server can know a generated id only from an earlier try of this same request.
+        is_chosen = template.job.id is not None or template.job.idempotency_key is not None
+        handle = self._handle(receipt.id, any_queue=False, duplicate=receipt.duplicate and is_chosen)
+        if (error := receipt.error_for(template.job)) is not None:
+            error.handle = handle
+            raise error
+        return handle
 
     def _handle(self, id: str, *, any_queue: bool, duplicate: bool = False) -> Handle[R]:
         app, decode, kinds = self.app, self._signature.decode_result, (self.kind, *self.aliases)

@@ -1,14 +1,11 @@
 """Chooses the namespace of a job by rendezvous hashing, in the same way as the Rust and TypeScript libraries."""
 
-import hashlib
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from .._core import encode_json, stored_name
+from .._core import stored_name, unique_key
 
 _MASK = 0xFFFF_FFFF
-#: The server ignores further values at one path of a unique key.
-_VALUES_MAX = 10_000
 
 
 class Rendezvous:
@@ -38,37 +35,6 @@ def job_bytes(body: Mapping[str, Any], id: str) -> bytes:
     if "unique" in body:
         return unique_key(stored_name(body["kind"]), body["unique"], body["payload"])
     return id_bytes(id)
-
-
-def unique_key(kind: str, unique: Mapping[str, Any], payload: Any) -> bytes:
-    """Computes the key as `Unique::key_of` of the server does, so that conflicting jobs always meet."""
-    parts = [b"" if unique.get("per") == "queue" else kind.encode()]
-    if "key" in unique:
-        parts += [b"key", unique["key"].encode()]
-    elif "by" not in unique:
-        parts += [b"payload", encode_json(payload)]
-    for path in unique.get("by", ()):
-        values, used = _select(payload, path), path
-        if not values and path.startswith(("args.", "payload.", "$.")):
-            used = path.partition(".")[2]
-            values = _select(payload, used)
-        parts += [used.encode(), b",".join(map(encode_json, values)) or b"null"]
-    return hashlib.sha256(b"".join(len(part).to_bytes(8, "big") + part for part in parts)).digest()[:16]
-
-
-def _select(payload: Any, path: str) -> list[Any]:
-    found = [payload]
-    for part in path.split("."):
-        found = [child for value in found for child in _children(value, part)][:_VALUES_MAX]
-    return found
-
-
-def _children(value: Any, part: str) -> Sequence[Any]:
-    if not isinstance(value, (list, tuple)):
-        value = [value]
-    elif part.isascii() and part.removeprefix("+").isdecimal():
-        return value[int(part) : int(part) + 1]
-    return [item[part] for item in value if isinstance(item, dict) and part in item]
 
 
 def _hash(data: bytes) -> int:

@@ -1,9 +1,13 @@
 """Takes outgoing jobs through the hooks and to the backend, in batches."""
 
 import dataclasses
+import hashlib
 import inspect
+import json
+import math
 import re
-from collections.abc import Callable, Iterable, Iterator, Sequence
+import time
+from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from functools import partial
 from typing import Any, NamedTuple
@@ -12,7 +16,6 @@ from .._core import (
     PAYLOAD_BYTES_MAX,
     OutgoingJob,
     RunningJob,
-    Unset,
     check_unique_paths,
     drop_forwarded_unique,
     encode_json,
@@ -21,13 +24,16 @@ from .._core import (
     log,
     queue_name,
     running,
+    sorted_json,
     undeclared_queue,
+    unique_key,
     warn_once,
     with_defaults,
 )
 from .._errors import QueueFull, StoreFull, WindlassError
 from .._quantities import names
 from .._transactions import CallersTransaction, CustomTransaction, Row, framework, resolve, row_of, wait_for_inserts
+from .._values import Encoded
 from .backend import Prepared, Receipt, Server
 from .client import Client
 from .handle import Handle, Published, PublishedMany
@@ -113,10 +119,12 @@ class Submission:
             if (job.exchange, job.must_route) != (first.exchange, first.must_route):
                 raise ValueError("all messages of publish_many must have the same exchange and must_route")
             earlier = by_id.setdefault(batch[-1].id, job)
-            if (earlier.topic, earlier.payload) != (job.topic, job.payload):
-                if job.idempotency_key is None:
-                    raise ValueError(f"two different messages have the id {job.id}; give each message its own id")
-                log.warning("only the first message with the idempotency key %r is published", job.idempotency_key)
+            # In a handler, a reused idempotency key is a duplicate, as it is for a job.
+            if (earlier.topic, earlier._passed()) != (job.topic, job._passed()) and not (
+                job.idempotency_key and running.get()
+            ):
+                name = "id" if job.idempotency_key is None else "idempotency key"
+                raise ValueError(f"two different messages have the same {name}; give each message its own")
             size += len(batch[-1].data) + len('"topic":,,') + len(encode_json(job.topic))
             if len(batch) > _MESSAGES_MAX or size > _MESSAGES_BYTES_MAX:
                 limits = f"{_MESSAGES_MAX:,} messages and {_MESSAGES_BYTES_MAX >> 20} MiB"
@@ -186,11 +194,16 @@ class Submission:
             if not isinstance(self._backend, (Server, Spread)) and not is_plain_queue(job.queue):
                 raise undeclared_queue(job.queue)
         is_marked = marks_id and job.id is not None and isinstance(self._backend, Server)
-        job.id = job._choose_id()
+        job.id, job._digest = job._choose_id(), _payload_digest(job)
         body = job._body()
         _warn_of_missing_values(job)
         if job.unique is not None:
             check_unique_paths(names(job.unique.by), body["payload"])
+            # The outbox and the fake do not report a duplicate.
+            if job.tx is not None or not isinstance(self._backend, (Server, Spread)):
+                for caller in running.get():
+                    if _holds_key(caller, body):
+                        raise _own_key_error(caller)
         body = self._trace(job) or body
         if is_marked:
             # A stream would take a chosen UUIDv7 for a generated one, and recognise only the whole batch.
@@ -220,14 +233,11 @@ class Submission:
             return None
 
     def _confirm(self, batch: list[Prepared], receipts: list[Receipt]) -> None:
-        """Raises for a reused idempotency key, but only after the other jobs of the batch have their handles."""
+        """Raises for a job that was dropped by mistake, but only after the other jobs of the batch have their handles."""
         errors = []
         for (job, sent_id, _, backend), receipt in zip(batch, receipts, strict=True):
             index, is_generated = self._unconfirmed.pop(job)
-            if (error := receipt.error_for(job)) is not None:
-                errors.append(error)
-                self._notify(job, error)
-                continue
+            error = receipt.error_for(job)
             result: Handle[Any] | Published
             if job.topic is None:
                 # The server can know a generated id only from an earlier try of this same request.
@@ -244,13 +254,19 @@ class Submission:
                     _strict=self._app.strict_values,
                     _awaits_row=receipt.deferred,
                 )
-                callers = running.get()
                 if receipt.after_commit is not None:
-                    receipt.after_commit.add_done_callback(partial(_follow_holder, result, callers))
+                    receipt.after_commit.add_done_callback(partial(_follow_holder, result))
+                elif error is not None:
+                    error.handle = result
                 elif receipt.id != sent_id:
-                    _warn_if_own_key(result, callers)
+                    holders = (it for it in running.get() if (it.id, it.queue) == (receipt.id, job.queue))
+                    error = next(map(_own_key_error, holders), None)
             else:
                 result = Published(receipt.id, receipt.queues)
+            if error is not None:
+                errors.append(error)
+                self._notify(job, error)
+                continue
             self._results[index] = result
             _note_in_callers(job, is_duplicate=isinstance(result, Handle) and result.duplicate)
             self._notify(job, result)
@@ -288,32 +304,33 @@ class Template(NamedTuple):
     job: OutgoingJob[Any]
     body: dict[str, Any]
 
-    def send(self, app: Any, kind: str, payload: Any, unset: Unset) -> Receipt | None:
+    def send(self, app: Any, kind: str, encoded: Encoded) -> Receipt | None:
         # A subclass, mock or wrapper of `enqueue_many` must see every job.
-        if app.enqueue_many != app._enqueue_many or not (prepared := self._prepare(app, kind, payload, unset)):
+        if app.enqueue_many != app._enqueue_many or not (prepared := self._prepare(app, kind, encoded)):
             return None
         server, data = prepared
         try:
-            return self._confirm(server.store_one(self.job.queue, data))
+            return server.store_one(self.job.queue, data)
         except (QueueFull, StoreFull) as error:
             error.handles = [None]
             raise
 
-    async def asend(self, app: Any, kind: str, payload: Any, unset: Unset) -> Receipt | None:
+    async def asend(self, app: Any, kind: str, encoded: Encoded) -> Receipt | None:
         # With a framework, the thread that waits for this coroutine may have a transaction.
         is_observed = app.aenqueue_many != app._aenqueue_many or type(framework.current) is not framework.Framework
-        if is_observed or not (prepared := self._prepare(app, kind, payload, unset)):
+        if is_observed or not (prepared := self._prepare(app, kind, encoded)):
             return None
         server, data = prepared
         try:
-            return self._confirm(await server.astore_one(self.job.queue, data))
+            return await server.astore_one(self.job.queue, data)
         except (QueueFull, StoreFull) as error:
             error.handles = [None]
             raise
 
-    def _prepare(self, app: Client, kind: str, payload: Any, unset: Unset) -> tuple[Server, bytes] | None:
+    def _prepare(self, app: Client, kind: str, encoded: Encoded) -> tuple[Server, bytes] | None:
+        payload, unset, randomised = encoded
         # An application can assign the kind after it has declared the job type.
-        if kind != self.job.kind:
+        if kind != self.job.kind or randomised:
             return None
         has_hooks = app.before_enqueue or app.after_enqueue
         if has_hooks or type(server := app._backend) is not Server or running.get() or current_spans() or resolve(None):
@@ -323,18 +340,11 @@ class Template(NamedTuple):
         data = encode_json(with_defaults(body, unset) if unset else body)
         return (server, data) if len(data) <= PAYLOAD_BYTES_MAX else None
 
-    def _confirm(self, receipt: Receipt) -> Receipt:
-        if (error := receipt.error_for(self.job)) is not None:
-            raise error
-        # The server can know a generated id only from an earlier try of this same request.
-        is_own = receipt.duplicate and self.job.id is None and self.job.idempotency_key is None
-        return Receipt(receipt.id) if is_own else receipt
-
 
 def _warn_of_missing_values(job: OutgoingJob[Any]) -> None:
     """Only warns, because the application may intend a text such as `None`."""
-    unique_key = job.unique.key if job.unique else None
-    for name, text in (("idempotency_key", job.idempotency_key), ("the unique key", unique_key), ("group", job.group)):
+    key = job.unique.key if job.unique else None
+    for name, text in (("idempotency_key", job.idempotency_key), ("the unique key", key), ("group", job.group)):
         if text is not None and (missing := _MISSING_VALUE.search(str(text))):
             effect = "if a value is missing there, unrelated jobs share this text"
             warn_once(job.kind, f"%s: {name} contains {missing[0]!r}; {effect}")
@@ -354,19 +364,45 @@ def _note_in_callers(job: OutgoingJob[Any], *, is_duplicate: bool) -> None:
             caller.has_enqueued = True
 
 
-def _follow_holder(handle: Handle[Any], callers: Sequence[RunningJob], sent: Future[Receipt]) -> None:
+def _follow_holder(handle: Handle[Any], sent: Future[Receipt]) -> None:
     """A job whose unique key was held at the commit is never stored, so its handle moves to the job that holds it."""
     if (id := sent.result().id) != handle.id:
         handle.id, handle.duplicate = id, True
-        _warn_if_own_key(handle, callers)
 
 
-def _warn_if_own_key(duplicate: Handle[Any], callers: Sequence[RunningJob]) -> None:
-    """Only warns, because the application may rely on the key to end a recursion."""
-    for job in callers:
-        if (job.id, job.queue) == (duplicate.id, duplicate.queue):
-            advice = 'to enqueue a successor, declare the job with Unique(rerun=True) or Unique(until="start")'
-            warn_once(job.kind, "%s has enqueued its own unique key, so no job was created; %s", advice)
+def _payload_digest(job: OutgoingJob[Any]) -> str | None:
+    if job.idempotency_key is None or job.topic is not None:
+        return None
+    if running.get():
+        return "*"  # A retry of the handler may compute another payload.
+    return (
+        hashlib.sha256(sorted_json([str(job.idempotency_key), job._passed()])).hexdigest()[:32]
+        if job._randomised
+        else None
+    )
+
+
+def _holds_key(caller: RunningJob, body: dict[str, Any]) -> bool:
+    """Whether the server would drop the job with this body because the running job has its unique key."""
+    own, new = (
+        caller.delivery.get("unique") or json.loads(caller.headers.get("windlass-unique", "null")),
+        body["unique"],
+    )
+    if own is None or own.get("until") == "start" or new.get("rerun") or new.get("on_conflict", "skip") != "skip":
+        return False
+    if (
+        caller.queue != body.get("queue")
+        or caller.delivery["enqueued_at"] + own.get("for_ms", math.inf) < time.time() * 1000
+    ):
+        return False
+    return unique_key(caller.kind, own, caller.payload) == unique_key(body["kind"], new, body["payload"])
+
+
+def _own_key_error(caller: RunningJob) -> WindlassError:
+    advice = 'to enqueue a successor, declare the job with Unique(rerun=True) or Unique(until="start")'
+    return WindlassError(
+        f"{caller.kind} has enqueued its own unique key, so no job was created; {advice}", "own_unique_key", 409
+    )
 
 
 def halves(batch: list[Any], error: WindlassError) -> list[list[Any]]:

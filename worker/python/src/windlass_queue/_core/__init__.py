@@ -6,6 +6,7 @@
 
 from .attempt_log import MARK, class_path, log_entry, safe_text
 from .blocking import has_event_loop, offload, pause, run_blocking, wait_for_future
+from .encoding import encode_json, sorted_json
 from .flows import Flows, Leased, Member, OutgoingSignal
 from .forks import ending_forks
 from .handler_errors import is_from_subprocess, is_snooze, room_delay_ms, unwrapped, waits_for_room
@@ -22,6 +23,7 @@ from .options import (
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,
     ON_CANCEL_HEADER,
+    PAYLOAD_DIGEST_HEADER,
     PROGRESS_HEADER,
     REDELIVER_HEADER,
     STEP_ORDER_HEADER,
@@ -33,10 +35,8 @@ from .options import (
     Options,
     OutgoingJob,
     PublishOptions,
+    Randomised,
     Unique,
-    dropped_unique_fields,
-    encode_json,
-    has_defaults,
     normalized_paths,
     refuse_tx,
     refuse_unknown,
@@ -67,7 +67,9 @@ from .running_job import (
 )
 from .series import UnreadSignals, gap_test, number_in, place_in_series, positions_in
 from .subprocesses import ISOLATED_MARK_VARIABLE, kill_marked, kill_trees, marking, stat
-from .threads import async_form, awaited_methods, in_daemon_thread, in_thread, must_be_awaited, start_thread
+from .threads import async_form, in_daemon_thread, in_thread, start_thread
+from .unawaited import UnstartedCalls, must_be_awaited
+from .unique_keys import unique_key
 from .unsent import unsent_error, unsent_jobs
 from .unset_fields import (
     UNSET_HEADER,

@@ -12,7 +12,8 @@ from typing import Any, Generic, Literal, TypedDict, TypeVar
 from .._quantities import Duration, milliseconds, names, timestamp_ms
 from .ids import derived_id, time_ordered_id
 from .origin import Origin
-from .rules import check_body, check_flag, queue_name
+from .rules import check_body, check_flag, queue_name, stored_name, with_header
+from .unique_keys import HASH_PREFIX, unique_key
 from .unset_fields import Unset, with_defaults
 
 R_co = TypeVar("R_co", covariant=True)
@@ -30,7 +31,11 @@ ON_CANCEL_HEADER = "windlass-on-cancel"
 PROGRESS_HEADER = "windlass-progress"
 CANCELLED_AT_HEADER = "windlass-cancelled-at"
 STEP_ORDER_HEADER = "windlass-step-order"
-_ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"))
+#: The server compares this header in place of the payloads of two jobs with one idempotency key. `*` matches all.
+PAYLOAD_DIGEST_HEADER = "windlass-payload-digest"
+
+#: The JSON of each part of a payload that its serialiser writes differently each time, with the caller's value.
+Randomised = Sequence[tuple[str, Any]]
 
 
 @dataclasses.dataclass(frozen=True, kw_only=True)
@@ -47,7 +52,11 @@ class Unique:
     The attributes are keyword arguments. Without `by` and `key`, the key is the payload. The manual's page "Unique
     jobs" explains each value.
 
-    A running job holds its unique key, so use `rerun=True` if it enqueues its own successor.
+    A running job holds its unique key, so use `rerun=True` if it enqueues its own successor. Without that, the enqueue
+    raises `WindlassError` with the code `own_unique_key`.
+
+    If a serialiser writes a value of the key differently each time, as Fernet does, the key is a SHA-256 hash of the
+    values that the caller passed.
     """
 
     by: Sequence[str] = ()
@@ -62,9 +71,9 @@ class Unique:
     """Whether only jobs of the same `kind` (the default) can conflict, or all jobs of the `queue`."""
     on_conflict: Literal["skip", "refuse", "replace", "reschedule", "debounce"] | None = None
     """What happens if another job holds the key. The default is `skip`."""
-    rerun: bool = False
+    rerun: bool | None = None
     """Whether a request during a run creates one waiting job, which starts when that run has ended."""
-    normalize: bool = False
+    normalize: bool | None = None
     """Whether equal values give the same key even if they are written differently.
 
     The values that form the key are then sent, and arrive, in one form: an aware `datetime` in UTC, and a `Decimal`
@@ -73,26 +82,25 @@ class Unique:
     Waiting jobs that were enqueued in another form keep their unique keys.
     """
 
+    def _over(self, earlier: Unique) -> Unique:
+        """Returns this option with the fields of `earlier` that it neither gives nor contradicts."""
+        kept = dict(vars(earlier))
+        if self.by or self.key is not None:
+            kept |= {"by": self.by, "key": None, "normalize": earlier.normalize and self.key is None}
+        if self.rerun:
+            kept |= {"until": None, "for_": None}
+        elif self.for_ is not None or self.until not in (None, "start"):
+            kept["rerun"] = None
+        return Unique(**kept | {name: it for name, it in vars(self).items() if it is not None and name != "by"})
+
     def _body(self) -> dict[str, Any]:
         """Returns the option in its form in the HTTP API."""
-        check_flag("normalize of Unique", self.normalize)
+        check_flag("normalize of Unique", self.normalize or False)
         if self.normalize and self.key is not None:
             raise ValueError("normalize of Unique applies to the payload, so it cannot be combined with key")
         for_ms = None if self.for_ is None else milliseconds(self.for_, "for_")
         fields = {"key": self.key, "until": self.until, "per": self.per, "on_conflict": self.on_conflict}
         return without_none({"by": names(self.by) or None, "for_ms": for_ms, "rerun": self.rerun or None, **fields})
-
-
-def dropped_unique_fields(earlier: Unique | None, new: Unique | None) -> list[str]:
-    """Returns the fields that `new` resets to their defaults without naming them, apart from those of the key."""
-    if earlier is None or new is None:
-        return []
-    defaults: dict[str, object] = {"per": "kind", "on_conflict": "skip"}
-    # These three describe one lifetime, so any of them is a deliberate replacement of all.
-    if new.until is None and new.for_ is None and not new.rerun:
-        defaults |= {"until": "end", "for_": None, "rerun": False}
-    changed = (name for name, default in defaults.items() if getattr(earlier, name) not in (None, default))
-    return [name for name in changed if not getattr(new, name)]
 
 
 def normalized_paths(options: Mapping[str, Any]) -> list[str] | None:
@@ -164,14 +172,15 @@ class Options(JobOptions, MessageOptions, total=False):
     | `tags` | a list of strings for searching | none |
     | `needs` | a list of the labels that a worker must have | none |
     | `headers` | a dict of strings; `using` adds to those of the decorator | none |
-    | `unique` | a `Unique` | none |
+    | `unique` | a `Unique`; `using` changes only the fields that it gives | none |
 
     The decorator does not take the following options:
 
     - `run_at`: a `datetime` with a time zone, in place of `delay`.
     - `idempotency_key` (any text) or `id` (a UUID): the same value in the same queue creates no second job. If a job of
       another kind has used the key, or an id that is not of version 7, `enqueue` raises `WindlassError` with the code
-      `idempotency_key_reused`. An empty string and a missing value, such as NaN or `pandas.NA`, raise `ValueError`.
+      `idempotency_key_reused` and that job's `handle`. Outside a handler, so does a key whose job has another payload.
+      An empty string and a missing value, such as NaN or `pandas.NA`, raise `ValueError`.
     - `tx`: a database session or connection whose transaction the job joins. `None` means no transaction, and `False`
       also ignores Django's `atomic()`. In a transaction, an `id` of version 7 raises `ValueError` because the outbox
       refuses it; pass it as `idempotency_key`. See "Transactions" on the manual's page "Python".
@@ -216,14 +225,6 @@ def refuse_tx(tx: object, method: str) -> None:
 
 def without_none(fields: Mapping[str, Any]) -> dict[str, Any]:
     return {name: value for name, value in fields.items() if value is not None}
-
-
-def has_defaults(chosen: int | None, version: int) -> bool:
-    return chosen is not None and chosen >= version
-
-
-def encode_json(value: object) -> bytes:
-    return _ENCODER.encode(value).encode()
 
 
 def _is_missing(value: object) -> bool:
@@ -288,13 +289,16 @@ class OutgoingJob(Generic[R_co]):
     _run_at_name: str = dataclasses.field(default="run_at", repr=False)
 
     _unset: Unset = dataclasses.field(default=(), repr=False)
+    _randomised: Randomised = dataclasses.field(default=(), repr=False)
+    #: The value of `PAYLOAD_DIGEST_HEADER`, if the job needs it.
+    _digest: str | None = dataclasses.field(default=None, repr=False)
 
     def __post_init__(self) -> None:
         if (type(self.needs), type(self.tags), type(self.headers)) != (list, list, dict):
             for name, expected in (("needs", Iterable), ("tags", Iterable), ("headers", Mapping)):
                 if not isinstance(value := getattr(self, name), expected):
                     form = "dict" if name == "headers" else "list"
-                    raise TypeError(f"{name} must be a {form} of strings, not {value!r}")
+                    raise TypeError(f"{name} must be a {form} of strings, not {type(value).__name__}")
         # Copy the collections, so that a hook cannot change the defaults of other jobs.
         self.needs, self.tags, self.headers = names(self.needs), names(self.tags), dict(self.headers)
 
@@ -306,6 +310,10 @@ class OutgoingJob(Generic[R_co]):
         copy.__post_init__()
         return copy
 
+    def _passed(self) -> Any:
+        """Returns the payload in a form that is equal for equal arguments. It may have secrets, so send only a hash."""
+        return _replaced(self.payload, dict(self._randomised))
+
     def _choose_id(self) -> str:
         """Returns the id that was given or that follows from the idempotency key, or else a new one."""
         key = self.idempotency_key
@@ -315,7 +323,7 @@ class OutgoingJob(Generic[R_co]):
             try:
                 return str(uuid.UUID(str(self.id).strip()))
             except ValueError:
-                raise ValueError(f"id must be a UUID, not {self.id!r}; idempotency_key takes any text") from None
+                raise ValueError("id must be a UUID; idempotency_key takes any text") from None
         if key is None:
             # A row of the outbox can be read again much later, and the server remembers random ids for longer.
             return time_ordered_id() if self.tx is None else str(uuid.uuid4())
@@ -330,7 +338,9 @@ class OutgoingJob(Generic[R_co]):
     def _body(self) -> dict[str, Any]:
         """Returns the body of `POST /jobs` without `id`, and checks the options. A message has no `queue`."""
         if self.unique is not None and not isinstance(self.unique, Unique):
-            raise TypeError(f'unique must be a Unique, such as Unique(by=["account"]), not {self.unique!r}')
+            raise TypeError(
+                f'unique must be a Unique, such as Unique(by=["account"]), not {type(self.unique).__name__}'
+            )
         if self.delay is not None and self.run_at is not None:
             raise ValueError("give delay or run_at, not both")
         for name in "redeliver", "keep_expiry", "live_log":
@@ -360,4 +370,19 @@ class OutgoingJob(Generic[R_co]):
             check_body(body)
         except ValueError as error:
             raise ValueError(str(error).replace("run_at", self._run_at_name)) from None
-        return with_defaults(body, self._unset) if self._unset else body
+        body = with_defaults(body, self._unset) if self._unset else body
+        if self._randomised and (unique := body.get("unique")) is not None:
+            key = unique_key(stored_name(self.kind), unique, _replaced(body["payload"], dict(self._randomised)))
+            if key != unique_key(stored_name(self.kind), unique, body["payload"]):
+                body["unique"] = without_none(unique | {"by": None, "key": HASH_PREFIX + key.hex()})
+        return (self._digest and with_header(body, PAYLOAD_DIGEST_HEADER, self._digest)) or body
+
+
+def _replaced(plain: Any, parts: Mapping[str, Any]) -> Any:
+    if not parts:
+        return plain
+    if (text := json.dumps(plain)) in parts:
+        return parts[text]
+    if isinstance(plain, dict):
+        return {key: _replaced(item, parts) for key, item in plain.items()}
+    return [_replaced(item, parts) for item in plain] if isinstance(plain, list) else plain

@@ -110,7 +110,7 @@ def _lacks(value: object, path: str) -> bool:
 
 def check_string(what: str, value: object) -> str:
     if not isinstance(value, str):
-        raise TypeError(f"{what} must be a string, not {value!r}")
+        raise TypeError(f"{what} must be a string, not {type(value).__name__}")
     return value
 
 
@@ -127,7 +127,7 @@ def stored_name(text: str) -> str:
 def _name(what: str, value: object) -> str:
     name = stored_name(check_string(what, value))
     if not name.isascii() and any(hidden in name for hidden in _HIDDEN):
-        raise ValueError(f"{what} contains an invisible character: {name!r}")
+        raise ValueError(f"{what} contains an invisible character")
     return name
 
 
@@ -139,7 +139,7 @@ def _sized(what: str, text: str, least: int, most: int) -> str:
 
 def _printable(what: str, text: str) -> str:
     if _CONTROL.search(text):
-        raise ValueError(f"{what} must not contain control characters: {text!r}")
+        raise ValueError(f"{what} must not contain control characters")
     return text
 
 

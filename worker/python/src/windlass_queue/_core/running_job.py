@@ -11,9 +11,10 @@ from contextvars import ContextVar
 from typing import Any, Literal
 
 from .attempt_log import AttemptLog
+from .encoding import encode_json
 from .flows import Flows
 from .logs import log
-from .options import LIVE_LOG_HEADER, ON_CANCEL_HEADER, REDELIVER_HEADER, encode_json
+from .options import LIVE_LOG_HEADER, ON_CANCEL_HEADER, REDELIVER_HEADER
 from .outage_clock import OutageClock
 
 StopReason = Literal["cancelled", "timed_out", "worker_stopping", "lease_lost"]

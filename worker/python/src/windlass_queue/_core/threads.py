@@ -9,12 +9,11 @@ from collections.abc import Callable, Coroutine
 from concurrent.futures import Future, ThreadPoolExecutor
 from typing import Any, ParamSpec, TypeVar
 
+from .unawaited import must_be_awaited
+
 P = ParamSpec("P")
 T = TypeVar("T")
-F = TypeVar("F", bound=Callable[..., Any])
 
-#: The async methods that the development checks have yet to wrap, in order to find calls without `await`.
-awaited_methods: list[Callable[..., Any]] = []
 #: The number of threads that send the requests of coroutines.
 THREADS_MAX = 32
 _executors: dict[int, ThreadPoolExecutor] = {}
@@ -26,12 +25,6 @@ async def in_thread(function: Callable[..., T], *args: Any) -> T:
     executor = _executors.get(pid) or _executors.setdefault(pid, ThreadPoolExecutor(THREADS_MAX, "windlass-request"))
     # `run_in_executor` would make a failed job wait for the request, as it does for the handler's own threads.
     return await asyncio.wrap_future(executor.submit(contextvars.copy_context().run, function, *args))
-
-
-def must_be_awaited(method: F) -> F:
-    """Registers an async method for the development checks, and returns it unchanged."""
-    awaited_methods.append(method)
-    return method
 
 
 def async_form(method: Callable[P, T]) -> Callable[P, Coroutine[Any, Any, T]]:

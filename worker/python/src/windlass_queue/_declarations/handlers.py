@@ -35,6 +35,8 @@ class Handler:
     encode_result: Callable[[Any], tuple[Any, Unset]]
     #: Like `encode_result`, without `strict_values`.
     convert_result: Callable[[Any], tuple[Any, Unset]] | None = None
+    #: Whether callers expect a result, so that the job must not succeed without it.
+    declares_result: Callable[[], bool] = bool
     #: Gets the reported `Outcome` in a thread of its own, unless its fate is the job's `signalled_fate`.
     on_report: Callable[[RunningJob, Any], None] | None = None
     #: Called when a worker starts. It raises if the handler cannot work.

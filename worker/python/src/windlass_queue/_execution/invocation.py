@@ -35,7 +35,7 @@ from .._errors import Snooze, Suspended
 from .._patches.started_work import track_unsent_jobs
 from .._steps import Checks, Ending, Steps, current_branch, describe_unfinished, track_tasks
 from .._values import Arguments
-from . import sentry
+from . import endings, sentry
 from .application import Application
 from .conclusion import decide
 from .job import Job, visible_jobs
@@ -292,17 +292,24 @@ class _Call:
 
     def _record_results(self) -> None:
         handler, result = self._handler, self.result
-        is_strict = self._app.strict_values or self.checks.is_strict
         if (error := _as_error(handler, result)) is not None:
             raise error
         if handler.many and result is None and any(job.watches_stop and job.stop.is_set() for job in self.jobs):
-            _share_noticed_stop(handler, self.jobs)
-        if not handler.many or result is None:
+            # The handler may have left its loop when it noticed the stop, so no job of the call counts as done.
+            for job in self.jobs:
+                job.watches_stop = True
+                cause = "its handler has returned after another job of the call was stopped"
+                self._outcomes[job] = STOPPED if job.stop.is_set() else endings.interrupted(job.is_repeatable, cause)
+            return
+        if result is None and (handler.many or self._has_unwound or self.jobs[0].stop.is_set()):
+            self._outcomes.update(dict.fromkeys(self.jobs, SUCCEEDED))
+            return
+        if not handler.many:
             if isinstance(result, (list, tuple)) and (
                 errors := [e for it in result if (e := _unfinished(handler, it))]
             ):
                 raise errors[0]
-            self._outcomes.update({job: success(job, result, handler, is_strict) for job in self.jobs})
+            self._outcomes[self.jobs[0]] = success(self.jobs[0], result, handler)
             return
         if not isinstance(result, (list, tuple)) or len(result) != len(self.jobs):
             found = f"{len(result)} outcomes" if isinstance(result, (list, tuple)) else f"a {type(result).__name__}"
@@ -310,7 +317,7 @@ class _Call:
             raise TypeError(f"{handler.name} returned {found} for {len(self.jobs)} jobs; {advice}")
         for job, value in zip(self.jobs, result, strict=True):
             if (error := _as_error(handler, value)) is None:
-                self._outcomes[job] = success(job, value, handler, is_strict)
+                self._outcomes[job] = success(job, value, handler)
             else:
                 self._outcomes.update(outcomes_of([job], error))
 
@@ -320,18 +327,6 @@ class _Call:
             for job, span in self._span_of.items():
                 self._spans.end(span, self._failure_of(job))
         return [self._outcomes[job] for job in self._all_jobs]
-
-
-def _share_noticed_stop(handler: Handler, jobs: Sequence[RunningJob]) -> None:
-    """Treats all stopped jobs of a call as unfinished.
-
-    The handler has noticed the stop of one of them, and may have left its loop at that point.
-    """
-    for job in jobs:
-        job.watches_stop = True
-    if not all(job.stop.is_set() for job in jobs):
-        advice = "if the handler skips them too, it must return one outcome for each job"
-        log.warning("%s: a job of the call was stopped, and the others count as done; %s", handler.name, advice)
 
 
 def _is_suspension(error: BaseException) -> bool:

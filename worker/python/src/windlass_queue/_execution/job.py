@@ -12,6 +12,7 @@ from .._core import (
     CANCELLED_AT_HEADER,
     KEEP_EXPIRY_HEADER,
     LIVE_LOG_HEADER,
+    PAYLOAD_DIGEST_HEADER,
     PROGRESS_HEADER,
     REDELIVER_HEADER,
     THROTTLES_HEADER,
@@ -61,6 +62,7 @@ _HIDDEN_HEADERS = (
     CANCELLED_AT_HEADER,
     "windlass-waits",
     "windlass-output",
+    PAYLOAD_DIGEST_HEADER,
     PROGRESS_HEADER,
 )
 

@@ -65,6 +65,8 @@ class Outcome(NamedTuple):
     #: How the worker has ended the attempt, in the words of the log, such as `timed out`. It is empty if the
     #: outcome is the handler's own.
     event: str = ""
+    #: Whether the job is dead if the server refuses its result.
+    needs_result: bool = False
     #: Set by `decide`.
     fate: Fate | None = None
 
@@ -83,7 +85,7 @@ class Outcome(NamedTuple):
     def fallback(self, refusal: str) -> Outcome | None:
         """Returns a simpler report to send after the server has refused this one, if there is any."""
         if "result" in self.body:
-            return _without_result(refusal)
+            return _without_result(refusal, self.needs_result)
         essential = {name: it for name, it in self.body.items() if name in ("outcome", "delay_ms", "throttle")}
         if essential != self.body:
             return Outcome(self.action, essential)
@@ -98,13 +100,15 @@ STOPPED = Outcome("fail", {"error": "the handler was stopped"})
 SUCCEEDED = Outcome("ack", {})
 
 
-def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool) -> Outcome:
+def success(job: RunningJob, result: Any, handler: Handler) -> Outcome:
     """Returns the outcome of a handler that has returned `result`.
 
-    The job succeeds even if its result cannot be stored, unless the result contains unfinished work.
+    If the result cannot be stored, the job succeeds only if nothing depends on the result.
     """
-    if result is None:
+    is_declared = handler.declares_result()
+    if result is None and not is_declared:
         return SUCCEEDED
+    needs_result = is_declared or "windlass-workflow" in job.headers
     try:
         plain, unset, size = encode_or_convert(
             result,
@@ -117,15 +121,16 @@ def success(job: RunningJob, result: Any, handler: Handler, is_strict: bool) -> 
         if size <= _RESULT_BYTES_MAX:
             full = encode_marked(plain, unset) if unset else b""
             if 0 < len(full) <= _RESULT_BYTES_MAX:
-                return Outcome("ack", {"result": loads_marked(full)}, full_result=full)
-            return Outcome("ack", {"result": plain})
+                return Outcome("ack", {"result": loads_marked(full)}, full_result=full, needs_result=needs_result)
+            return Outcome("ack", {"result": plain}, needs_result=needs_result)
         problem = f"it has {size} bytes, and the limit is {_RESULT_BYTES_MAX}"
     except Exception as error:  # noqa: BLE001  A custom serialiser can raise anything.
-        if (work := find_unfinished(result, is_strict=is_strict)) is not None:
+        if (work := find_unfinished(result)) is not None:
             return failure(job, TypeError(f"the result of {job.kind} is or contains {work}"))
         problem = safe_text(error)
-    log.warning("%s succeeded, but %s: %s", job, RESULT_NOT_KEPT, problem)
-    return _without_result(problem)
+    if not needs_result:
+        log.warning("%s succeeded, but %s: %s", job, RESULT_NOT_KEPT, problem)
+    return _without_result(problem, needs_result)
 
 
 def _with_size(encode: Callable[[Any], tuple[Any, Unset]], result: Any) -> tuple[Any, Unset, int]:
@@ -133,7 +138,11 @@ def _with_size(encode: Callable[[Any], tuple[Any, Unset]], result: Any) -> tuple
     return plain, unset, len(encode_json(plain))
 
 
-def _without_result(problem: str) -> Outcome:
+def _without_result(problem: str, needs_result: bool) -> Outcome:
+    if needs_result:
+        # An automatic retry would repeat the work, and probably return the same result.
+        error = f"the handler has finished, but its result cannot be stored: {problem}"[:_SUMMARY_CHARACTERS_MAX]
+        return Outcome("fail", {"error": error, "outcome": "dead"}, Dead(error))
     return Outcome("ack", {"note": f"{RESULT_NOT_KEPT}: {problem}"[:_SUMMARY_CHARACTERS_MAX]})
 
 

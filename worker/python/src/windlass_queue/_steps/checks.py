@@ -9,7 +9,7 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Any
 
-from .._core import warn_once
+from .._core import UnstartedCalls, warn_once
 
 ROLLBACK_RISK = "a rollback would undo the work, but not the record that it is done"
 
@@ -20,19 +20,18 @@ _written: ContextVar[weakref.WeakSet[Any]] = ContextVar("windlass_written")
 class Checks:
     """The checks of one call of a handler in production. The development checks override them."""
 
-    is_strict = False
-
     def __init__(self, kind: str) -> None:
-        self.kind = kind
+        self.kind, self._calls = kind, UnstartedCalls()
 
     def around_handler(self) -> AbstractContextManager[object]:
-        return contextlib.nullcontext()
+        return self._calls
 
     @contextlib.contextmanager
     def around_work(self, subject: str) -> Iterator[Callable[[], None]]:
         """Surrounds a step's or turn's function, and yields a check to call before its result is saved."""
 
         def check() -> None:
+            calls.check()
             if any(transaction.is_active for transaction in written):
                 warn_once(self.kind, "%s: %s has not committed its writes, and %s", subject, ROLLBACK_RISK)
 
@@ -41,7 +40,8 @@ class Checks:
         written: weakref.WeakSet[Any] = weakref.WeakSet()
         token = _written.set(written)
         try:
-            yield check
+            with (calls := UnstartedCalls()):
+                yield check
         finally:
             _written.reset(token)
 
@@ -53,7 +53,7 @@ class Checks:
         pass
 
     def check_awaited(self) -> None:
-        pass
+        self._calls.check()
 
 
 def uses_django() -> bool:

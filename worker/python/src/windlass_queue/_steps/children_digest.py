@@ -11,8 +11,7 @@ import hashlib
 from collections.abc import Iterator, Sequence
 from typing import Any
 
-from .._core import OutgoingJob
-from .._workflows import sorted_json
+from .._core import OutgoingJob, sorted_json
 
 #: The number of payload paths that get a pair. Together with the pairs for the number and the kinds of the
 #: jobs, they fill the 1,024 bytes that the server accepts.

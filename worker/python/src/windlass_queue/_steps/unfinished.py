@@ -39,7 +39,7 @@ def describe_unfinished(value: Any) -> str | None:
     return None
 
 
-def find_unfinished(result: Any, *, is_strict: bool = True) -> str | None:
+def find_unfinished(result: Any) -> str | None:
     """Like `describe_unfinished`, but also searches the parts of the value at any depth.
 
     The search can be slow, and is meant for a result that could not be encoded.
@@ -47,7 +47,7 @@ def find_unfinished(result: Any, *, is_strict: bool = True) -> str | None:
     found = None
     for value in _walk(result):
         # The search goes on, so that every coroutine is closed.
-        found = describe_unfinished(value) or _describe_lazy(value) or (is_strict and _describe_mistake(value)) or found
+        found = describe_unfinished(value) or _describe_lazy(value) or _describe_mistake(value) or found
     return found
 
 
@@ -90,10 +90,7 @@ def _describe_lazy(value: Any) -> str | None:
 
 
 def _describe_mistake(value: Any) -> str | None:
-    """Describes a value that is probably returned by mistake, such as an exception or a running thread.
-
-    A correct program may also return these values, so by default the job only loses its result.
-    """
+    """Describes a value that is probably returned by mistake, such as an exception or a running thread."""
     name, module = type(value).__name__, type(value).__module__
     if isinstance(value, BaseException):
         return f"the exception {name}, so a part of the work has failed; raise it, or return its text"

@@ -14,4 +14,3 @@ from .response_keys import entries_of
 from .retries import PAUSE_MAX, Retries
 from .settings import Settings
 from .tokens import Secret, token_for
-from .versions import with_optional

@@ -4,7 +4,7 @@
 # The names that other folders use.
 # mypy: implicit-reexport
 
-from .codec import Codec
+from .codec import Codec, Encoded
 from .comparison import is_built_in
 from .iterables import Unreadable, is_validating, try_read_iterators
 from .signatures import Arguments, ManySignature, MessageSignature, Placeholder, Signature, signature_of

@@ -8,26 +8,32 @@ from collections.abc import Mapping, Sequence
 from decimal import Decimal
 from functools import cached_property
 from pathlib import PurePath
-from typing import Any
+from typing import Any, NamedTuple
 
 import pydantic
 import pydantic_core
 
-from .._core import Unset, has_marks, without_marked
-from .comparison import Comparison, at, check_validated, fingerprint, is_built_in
+from .._core import Randomised, Unset, has_marks, without_marked
+from .comparison import SECRETS, Comparison, at, check_validated, fingerprint, is_built_in
 from .iterables import read_iterators, with_lists
 from .models import Omitted, adjust, locate
 from .normal_forms import normalize, sort_sets
 from .positions import Position
+from .randomised import randomised_parts
 
-#: A payload, and the defaults that it lacks.
-Encoded = tuple[Any, Unset]
 CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
 #: The maximum number of invalid fields that one error message names.
 _ERRORS_SHOWN_MAX = 5
 #: The texts that pydantic writes in place of NaN, infinity, secrets and the lone surrogates of keys.
 _LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b'"None":', b"**********", "\ufffd".encode())
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
+
+
+class Encoded(NamedTuple):
+    payload: Any
+    #: The defaults that the payload lacks.
+    unset: Unset = ()
+    randomised: Randomised = ()
 
 
 class Codec:
@@ -40,7 +46,7 @@ class Codec:
     def __init__(self, annotation: Any, subject: str, *, strict: bool = False, for_others: bool = False) -> None:
         self._subject, self._strict, self._for_others = subject, strict, for_others and not strict
         self._comparison = Comparison(strict)
-        annotation = with_lists(annotation)
+        self.annotation = annotation = with_lists(annotation)
         try:
             # The tuple lets the configuration apply to models and dataclasses too, which refuse one of their own.
             self._adapter: pydantic.TypeAdapter[Any] = pydantic.TypeAdapter(tuple[annotation], config=CONFIG)
@@ -52,31 +58,37 @@ class Codec:
         """Validates a value and converts it to plain JSON values. Refuses one that `decode` would not restore."""
         return self.encode_with_unset(value)[0]
 
-    def encode_with_unset(self, value: Any) -> Encoded:
+    def encode_with_unset(self, value: Any) -> tuple[Any, Unset]:
         omitted: Omitted = {}
-        valid, plain = self._encode(value, False, omitted)
+        valid, plain, _ = self._encode(value, False, omitted)
         plain = sort_sets(valid, plain) if self._has_sets else plain
         return plain, list(locate(plain, omitted)) if omitted else ()
 
     def encode_payload(self, value: Any, normalized: Sequence[str] | None) -> Encoded:
         """Like `encode`, but also refuses a used iterator. `normalized` is the result of `normalized_paths`."""
         omitted: Omitted = {}
-        valid, plain = self._encode(value, True, omitted)
+        valid, plain, data = self._encode(value, True, omitted)
         if normalized is not None:
             plain = normalize(valid, plain, normalized)
         if self._has_sets:
             sort_sets(valid, plain)
-        return plain, list(locate(plain, omitted)) if omitted else ()
+        randomised: Randomised = ()
+        if self._has_serialisers and (again := self._dump((valid,))) != data:
+            randomised = list(randomised_parts(valid, *(pydantic_core.from_json(it)[0] for it in (data, again))))
+        return Encoded(plain, list(locate(plain, omitted)) if omitted else (), randomised)
 
-    def _encode(self, value: Any, refuses_used: bool, omitted: Omitted) -> tuple[Any, Any]:
-        """Returns the validated value too."""
+    def _dump(self, valid: tuple[Any]) -> bytes:
+        return self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings=False)
+
+    def _encode(self, value: Any, refuses_used: bool, omitted: Omitted) -> tuple[Any, Any, bytes]:
+        """Returns the validated value, its plain form, and the JSON that pydantic has written."""
         try:
             if not self._strict and not is_built_in(value):
                 value = read_iterators(value, refuses_used=refuses_used)
             valid = self._adapter.validate_python((value,))
             if not self._strict and self._has_iterators:
                 valid = read_iterators(valid)
-            data = self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings=False)
+            data = self._dump(valid)
             plain = pydantic_core.from_json(data)[0]
             if not self._is_plain(value, data):
                 if any(mark in data for mark in _LOSSY_MARKS):
@@ -87,7 +99,7 @@ class Codec:
                 if not self._strict:
                     check_validated(value, valid[0], self._position)
                 plain = self._checked(value if self._strict else valid[0], valid[0], plain, data, omitted)
-            return valid[0], plain
+            return valid[0], plain, data
         except ValueError as error:
             raise self._invalid(error) from None
 
@@ -136,6 +148,10 @@ class Codec:
         return _mentions(self._adapter.core_schema, "generator")
 
     @cached_property
+    def _has_serialisers(self) -> bool:
+        return _mentions(self._adapter.core_schema, "function-plain", "function-wrap")
+
+    @cached_property
     def _has_sets(self) -> bool:
         return _mentions(self._adapter.core_schema, "set", "frozenset")
 
@@ -159,19 +175,26 @@ class Codec:
     def _invalid(self, error: ValueError) -> TypeError:
         if not isinstance(error, pydantic.ValidationError):
             return TypeError(f"invalid {self._subject}: {error}")
-        problems = [at(problem["loc"][1:], problem["msg"]) for problem in error.errors()[:_ERRORS_SHOWN_MAX]]
+        problems = [at(problem["loc"][1:], _without_input(problem)) for problem in error.errors()[:_ERRORS_SHOWN_MAX]]
         return TypeError(f"invalid {self._subject}: {'; '.join(problems)}")
+
+
+def _without_input(problem: pydantic_core.ErrorDetails) -> str:
+    """Some of pydantic's messages quote the value, or a part of it."""
+    if problem["type"] == "union_tag_invalid":
+        return f"the tag is none of {problem['ctx']['expected_tags']}"
+    return problem["msg"].partition(",")[0] if problem["type"].endswith("_parsing") else problem["msg"]
 
 
 def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
     if (isinstance(value, float) and not math.isfinite(value)) or (isinstance(value, Decimal) and value.is_nan()):
         raise ValueError(at(path, f"JSON cannot represent {value}"))
-    if isinstance(value, (pydantic.SecretStr, pydantic.SecretBytes, pydantic.Secret)):
+    if isinstance(value, SECRETS):
         raise ValueError(at(path, "a secret would arrive as asterisks; let the handler look it up"))  # noqa: TRY004
     if isinstance(value, (dict, list, tuple, set, frozenset, collections.deque)):
         for key, item in value.items() if isinstance(value, dict) else enumerate(value):
             if isinstance(key, (str, PurePath)) and _SURROGATE.search(str(key)):
-                raise ValueError(at(path, f"the key {key!r} has a lone surrogate, which UTF-8 cannot represent"))
+                raise ValueError(at(path, "a key has a lone surrogate, which UTF-8 cannot represent"))
             _refuse_lossy(key, path)
             _refuse_lossy(item, (*path, key))
 

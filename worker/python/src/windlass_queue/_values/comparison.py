@@ -8,7 +8,7 @@ import io
 import marshal
 import numbers
 import operator
-import reprlib
+import re
 from collections.abc import Collection, Iterator, Mapping, Sequence
 from collections.abc import Set as AbstractSet
 from datetime import datetime, time
@@ -22,6 +22,7 @@ from .positions import Position
 
 Path = tuple[object, ...]
 
+SECRETS = (pydantic.SecretStr, pydantic.SecretBytes, pydantic.Secret)
 _LISTS = (list, tuple, collections.deque)
 _SCALARS = (str, int, float, bool, type(None))
 #: The values that pydantic may convert to the annotated type without a loss.
@@ -30,8 +31,13 @@ _CONVERTIBLE = (str, int, float, Decimal, dict, set, frozenset, *_LISTS)
 _MARSHAL_VERSION = 2
 
 
+def shown_key(key: object) -> str:
+    """Hides a key that is no index or plain name, such as an email address, because errors are stored and logged."""
+    return str(key) if type(key) in (int, str) and re.fullmatch(r"[^\W\d]\w{0,63}|\d{1,4}", str(key)) else "*"
+
+
 def at(path: Sequence[object], problem: str) -> str:
-    return f"{'.'.join(map(str, path))}: {problem}" if path else problem
+    return f"{'.'.join(map(shown_key, path))}: {problem}" if path else problem
 
 
 def fingerprint(value: object) -> bytes | None:
@@ -144,7 +150,7 @@ class Comparison:
     ) -> None:
         if (self._strict or len(arrived) < len(sent)) and (repeated := _repeated_keys(sent)):
             advice = "pass a dict, with lists as values"
-            raise ValueError(at(path, f"only one of the values of the key {repeated[0]!r} would arrive; {advice}"))
+            raise ValueError(at((*path, repeated[0]), f"only one of the values of this key would arrive; {advice}"))
         if len(arrived) < len(sent):
             raise _lost_key(sent, arrived, position, path)
         if len(arrived) > len(sent):
@@ -153,7 +159,7 @@ class Comparison:
             if key in arrived and (isinstance(key, str) or not self._strict):
                 other_key = key
             else:
-                self.check(key, other_key, position.keys(), (*path, f"the key {key}"))
+                self.check(key, other_key, position.keys(), (*path, "key"))
             self.check(item, arrived[other_key], position.child(key), (*path, key))
 
     def _check_list(self, sent: Sequence[Any], arrived: Sequence[Any], position: Position, path: Path) -> None:
@@ -298,10 +304,12 @@ def _advice(sent: Any, arrived: Any, position: Position) -> str:
 
 
 def _changed(sent: Any, arrived: Any, path: Path, advice: str) -> ValueError:
-    return ValueError(at(path, f"{reprlib.repr(sent)} would arrive as {reprlib.repr(arrived)}; {advice}"))
+    own, other = type(sent).__name__, type(arrived).__name__
+    change = "with another value" if own == other else f"as {other}"
+    return ValueError(at(path, f"a value of the type {own} would arrive {change}; {advice}"))
 
 
 def _lost_key(sent: Mapping[Any, Any], arrived: Mapping[Any, Any], position: Position, path: Path) -> ValueError:
     key = next(key for key in sent if key not in arrived)
     cause = "the TypedDict does not declare it" if position.is_typed_dict else "two keys have the same form in JSON"
-    return ValueError(at(path, f"the key {key!r} would be lost, because {cause}"))
+    return ValueError(at((*path, key), f"the key would be lost, because {cause}"))

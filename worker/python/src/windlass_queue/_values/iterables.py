@@ -51,7 +51,9 @@ class Unreadable:
         raise self.refusal() from self.error
 
     def refusal(self) -> ValueError:
-        cause = f"{type(self.error).__name__}: {self.error}"
+        # The text of pydantic's error quotes the item.
+        text = self.error.errors()[0]["type"] if isinstance(self.error, pydantic.ValidationError) else self.error
+        cause = f"{type(self.error).__name__}: {text}"
         return ValueError(f"reading the {type(self.source).__name__} failed with {cause}")
 
     def has_invalid_item(self) -> bool:

@@ -16,7 +16,7 @@ from typing_extensions import NotRequired, TypedDict
 
 from .._core import log
 from .codec import CONFIG, Codec, Encoded
-from .comparison import at, class_of
+from .comparison import at, class_of, shown_key
 from .iterables import with_lists
 from .models import validation_paths
 
@@ -152,6 +152,10 @@ class Signature:
     def lax_result(self) -> Codec:
         return self._result_codec(False)
 
+    @cached_property
+    def declares_result(self) -> bool:
+        return self.result.annotation not in (Any, object, type(None))
+
     def _result_codec(self, strict: bool) -> Codec:
         subject, annotation = f"result of {self._name}", self._result_type()
         try:
@@ -228,7 +232,7 @@ class Signature:
         for key in keys:
             if key in self._aliases:
                 continue
-            problem = f"the payload has the key {key!r:.100}, which no parameter of {self._name} takes"
+            problem = f"the payload has the key {shown_key(key)!r}, which no parameter of {self._name} takes"
             if self._strict:
                 raise TypeError(f"{problem}; keep a renamed parameter until its jobs have ended")
             if key not in self._logged_keys and len(self._logged_keys) < _WARNINGS_MAX:
@@ -277,7 +281,7 @@ class MessageSignature(Signature):
 
     def encode_around_placeholders(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> tuple[Encoded, Inputs]:
         if len(args) == 1 and not kwargs and isinstance(args[0], Placeholder):
-            return (None, ()), {None: args[0]}
+            return Encoded(None), {None: args[0]}
         return self.encode_arguments(args, kwargs), {}
 
     def decode_arguments(self, payload: Any) -> Arguments:

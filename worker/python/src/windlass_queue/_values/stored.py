@@ -48,7 +48,9 @@ TIMED_OUT: Final = TimedOut.TIMED_OUT
 
 def check_name(name: object) -> None:
     if not isinstance(name, str):
-        raise TypeError(f'the first argument must be a name, as in step("charge", charge, order), not {name!r}')
+        raise TypeError(
+            f'the first argument must be a name, as in step("charge", charge, order), not {type(name).__name__}'
+        )
     if not 1 <= len(name.encode()) <= NAME_BYTES_MAX or name in (".", "..") or re.search("[\0-\x1f\x7f-\x9f]", name):
         raise ValueError(
             f"the name {name!r} must have 1 to {NAME_BYTES_MAX} bytes, no control characters, and not be . or .."
@@ -102,7 +104,7 @@ def encode_signal(name: str, value: object, strict: bool, key: str | None, turn:
     check_name(name)
     key = uuid.uuid4().hex if key is None else key
     if not (isinstance(key, str) and key):
-        raise ValueError(f"idempotency_key must be a string that is not empty, not {key!r}")
+        raise ValueError("idempotency_key must be a string that is not empty")
     if not (key.isascii() and key.isprintable() and key == key.strip() and len(key) <= _KEY_BYTES_MAX):
         key = hashlib.sha256(key.encode(errors="surrogatepass")).hexdigest()  # A header cannot carry it unchanged.
     return OutgoingSignal(name, encode_json(encode(codec_for(value, strict), value)), key, turn)

@@ -281,6 +281,8 @@ class Fetcher:
         # time.
         half_timeout = time.monotonic() + (job.timeout_ms or math.inf) / 2000
         gathering.latest = min(gathering.latest, half_timeout, job.start_by - START_WAIT_MAX / 2)
+        if not job.is_repeatable:
+            gathering.latest = 0  # If the worker died during the wait, the job would be dead without having run.
         gathering.deadline = min(gathering.deadline, gathering.latest)
         gathering.expects_more = True
         gathering.size += _size(job.payload)

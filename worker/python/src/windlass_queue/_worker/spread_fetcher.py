@@ -50,7 +50,8 @@ class SpreadFetcher(Fetcher):
         if call.jobs:
             return super()._add(job, call)
         if self._reserved == 0:
-            self._free_slots(SLOT_WAIT_MAX)
+            # A job with one attempt is never held, because it would die with the worker.
+            self._free_slots(SLOT_WAIT_MAX if job.is_repeatable else 0)
         if self._reserved == 0 or not super()._add(job, call):
             return False
         self._served_at = time.monotonic()

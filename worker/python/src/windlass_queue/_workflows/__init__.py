@@ -5,5 +5,5 @@
 # mypy: implicit-reexport
 
 from .handle import WorkflowHandle
-from .members import Addition, AnyJobs, ContentKeys, Jobs, check_member, sorted_json
+from .members import Addition, AnyJobs, ContentKeys, Jobs, check_member
 from .workflow import Link, Workflow

@@ -98,6 +98,7 @@ class WorkflowHandle(Generic[R]):
         """
         return _status(self._wait(timeout))
 
+    @must_be_awaited
     async def await_(self, timeout: Duration | None = None) -> WorkflowStatus:
         """Like `wait`, without blocking the event loop."""
         return _status(await self._await(timeout))
@@ -122,6 +123,7 @@ class WorkflowHandle(Generic[R]):
     async def aresult(self, node: Node[T], *, timeout: Duration | None = None) -> T: ...
     @overload
     async def aresult(self, node: str, *, timeout: Duration | None = None) -> Any: ...
+    @must_be_awaited
     async def aresult(self, node: Node[Any] | str | None = None, *, timeout: Duration | None = None) -> Any:
         """Like `result`, without blocking the event loop."""
         name = None if node is None else self._name_of(node)
@@ -241,7 +243,7 @@ class WorkflowHandle(Generic[R]):
         if isinstance(node, str):
             return node
         if not isinstance(node, Node):
-            raise TypeError(f"expected a node or its name, not {node!r}; pass a time limit as timeout=...")
+            raise TypeError(f"expected a node or its name, not {type(node).__name__}; pass a time limit as timeout=...")
         if node._workflow.name != self.name:
             raise ValueError(f"{node!r} belongs to the workflow {node._workflow.name}, not to {self.name}")
         return node._name

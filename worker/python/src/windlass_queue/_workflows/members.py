@@ -4,7 +4,6 @@ import collections
 import contextlib
 import dataclasses
 import hashlib
-import json
 from collections.abc import AsyncIterable, Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
@@ -20,6 +19,7 @@ from .._core import (
     encode_json,
     offload,
     running,
+    sorted_json,
 )
 from .._errors import WindlassError, ignoring
 from .._transport import persist
@@ -28,8 +28,6 @@ Jobs = Iterable[OutgoingJob[Any]]
 AnyJobs = Jobs | AsyncIterable[OutgoingJob[Any]]
 #: The kind, queue, group and payload of each job of a request, before the hooks.
 Contents = list[list[Any]]
-
-_SORTING_ENCODER = json.JSONEncoder(allow_nan=False, ensure_ascii=False, separators=(",", ":"), sort_keys=True)
 
 
 class Keys(NamedTuple):
@@ -41,11 +39,6 @@ class Keys(NamedTuple):
 
 
 NextKey = Callable[[Contents], Keys]
-
-
-def sorted_json(value: object) -> bytes:
-    """Encodes equal values as equal bytes, whatever the order of their keys."""
-    return _SORTING_ENCODER.encode(value).encode()
 
 
 def check_member(job: object) -> OutgoingJob[Any]:
@@ -142,7 +135,7 @@ class Addition:
 
     def _gather(self, job: OutgoingJob[Any]) -> bool:
         """Returns whether a request is full. It ignores what hooks add, so that every run has the same requests."""
-        self._contents.append([check_member(job).kind, job.queue, job.group, job.payload])
+        self._contents.append([check_member(job).kind, job.queue, job.group, job._passed()])
         self._jobs.append(job)
         self._size += len(encode_json(self._contents[-1]))
         return len(self._jobs) >= BATCH_JOBS_MAX or self._size >= BATCH_BYTES_MAX

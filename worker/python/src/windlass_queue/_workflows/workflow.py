@@ -41,7 +41,7 @@ class Workflow(Graph, Generic[R]):
         self, app: Client, name: str | None, retention: Duration | None, deadline: Duration | None = None
     ) -> None:
         if name is not None and not isinstance(name, str):
-            raise TypeError(f"the name of a workflow must be a string, not {name!r}")
+            raise TypeError(f"the name of a workflow must be a string, not {type(name).__name__}")
         self.name = str(uuid.uuid4()) if name is None else name
         """The given name, or a random one."""
         self._app, self._is_named = app, name is not None

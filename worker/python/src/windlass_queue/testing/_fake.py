@@ -64,7 +64,7 @@ class Fake(Runner):
         kind = job_type.kind if isinstance(job_type, Enqueueable) else getattr(job_type, "module_path", job_type)
         if not isinstance(kind, str):
             raise TypeError(
-                f"expected a job type, a Django task or a kind, not {job_type!r}; for messages, published()"
+                f"expected a job type, a Django task or a kind, not {type(job_type).__name__}; for messages, published()"
             )
         return [job.payload for job in self.jobs if job.topic is None and job.kind == kind]
 
@@ -137,7 +137,12 @@ class Store:
     def record(self, job: OutgoingJob[Any], id: str, data: bytes) -> Receipt:
         if (known := self._jobs.get((job.queue, id))) is not None:
             is_reused = job.topic is None and uuid.UUID(id).version != 7 and known.view["kind"] != job.kind
-            return Receipt(id, duplicate=True, other_kind=known.view["kind"] if is_reused else None)
+            has_key = job.topic is None and job.idempotency_key is not None and known.record.unique is None
+            differs = (
+                has_key
+                and known.record._passed() != dataclasses.replace(job, payload=json.loads(data)["payload"])._passed()
+            )
+            return Receipt(id, True, other_kind=known.view["kind"] if is_reused else None, other_payload=differs)
         body, now_ms = json.loads(data), _now_ms()
         self.recorded.append(dataclasses.replace(job, payload=body["payload"]))
         view = {"id": id, "queue": job.queue, "kind": job.kind, "payload": body["payload"], "enqueued_at": now_ms}

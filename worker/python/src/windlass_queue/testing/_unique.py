@@ -3,7 +3,7 @@
 from collections.abc import Mapping
 from typing import Any
 
-from .._client import unique_key
+from .._core import unique_key
 
 #: The states in which a job holds its key, for each value of `until`. With `time` it does so in every state.
 _HOLDING_STATES = {"start": ("ready",), "end": ("ready", "running"), "success": ("ready", "running", "dead")}
