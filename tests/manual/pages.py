@@ -12,6 +12,10 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 DIST = Path(os.environ["WINDLASS_DIST"]).resolve()
+# The folder in which `check` has installed the packages, and the folders of their commands.
+PROJECT = Path(os.environ["WINDLASS_PROJECT"]).resolve()
+COMMANDS = [PROJECT / "venv/bin", PROJECT / "node_modules/.bin"]
+RUST_PROGRAMS = Path(os.environ["WINDLASS_RUST_PROGRAMS"]).resolve()
 # Only a failing test waits this long.
 DEADLINE_S = 120
 

@@ -3,21 +3,11 @@
 The program must print the page's `text` block. The page's `sh` blocks run too, in their order; `console` blocks do not.
 """
 
-import contextlib
 import json
-import os
-import sys
-import tempfile
-from pathlib import Path
 
 import pytest
-from pages import ROOT, Shell, blocks, until
+from pages import COMMANDS, ROOT, RUST_PROGRAMS, Shell, blocks, until
 
-sys.path.append(str(ROOT / "tests/drills"))
-from servers import Postgres
-
-# The folder in which `check` has installed the packages.
-PROJECT = Path(os.environ["WINDLASS_PROJECT"]).resolve()
 GUIDES = sorted(ROOT.glob("docs/guides/*.md"))
 # test_live.py runs the recipe that needs a browser.
 LIVE = set(ROOT.glob("docs/recipes/live-*.md"))
@@ -38,22 +28,6 @@ def cases():
         yield from (pytest.param(page, name, id=f"{page.stem}-{name}") for name in runnable or ["sh"])
 
 
-@pytest.fixture
-def folder():
-    """A folder from which the installed npm packages are found."""
-    with tempfile.TemporaryDirectory(dir=PROJECT) as path:
-        yield Path(path)
-
-
-def start_database(stack, shell):
-    directory = Path(stack.enter_context(tempfile.TemporaryDirectory()))
-    directory.chmod(0o755)
-    database = Postgres(directory)
-    database.start()
-    stack.callback(database.kill)
-    shell.env |= {"DATABASE_URL": database.url, "WINDLASS_OUTBOX": database.url}
-
-
 def count_jobs(shell, states):
     return len(json.loads(shell.run(f"windlass job list --json 'state:{states}'"))["jobs"])
 
@@ -72,7 +46,7 @@ def run_program(shell, page, block):
         (shell.folder / "app.ts").write_text(block.text)
         started = [shell.start("tsx app.ts")]
     else:
-        started = [shell.start(f"{os.environ['WINDLASS_GUIDE']} {page.stem}")]
+        started = [shell.start(f"{RUST_PROGRAMS}/guide {page.stem}")]
     (expected,) = (block.text for block in blocks(page) if block.language == "text")
 
     def log():
@@ -92,11 +66,10 @@ def run_program(shell, page, block):
 
 
 @pytest.mark.parametrize(("page", "language"), list(cases()))
-def test_page_prints_what_it_says(page, language, folder):
-    with contextlib.ExitStack() as stack:
-        shell = stack.enter_context(Shell(folder, [PROJECT / "venv/bin", PROJECT / "node_modules/.bin"]))
+def test_page_prints_what_it_says(page, language, folder, start_database):
+    with Shell(folder, COMMANDS) as shell:
         if "DATABASE_URL" in page.read_text("utf-8"):
-            start_database(stack, shell)
+            shell.env |= dict.fromkeys(["DATABASE_URL", "WINDLASS_OUTBOX"], start_database())
         shell.start("windlass dev --ephemeral", shell.http)
         if language == "sh":
             shell.run("windlass job enqueue send_code --queue mail")
@@ -130,5 +103,5 @@ def test_programs_pass_the_type_checker(language, command, folder):
             (folder / name).write_text(block.text)
     for block in (block for page in LIVE for block in blocks(page) if block.language == language):
         (folder / block.file).write_text(block.text)
-    with Shell(folder, [PROJECT / "venv/bin", PROJECT / "node_modules/.bin"]) as shell:
+    with Shell(folder, COMMANDS) as shell:
         shell.run(command)

@@ -1,6 +1,5 @@
 """Runs the recipe for live output in a browser, in each language, and kills its server and its worker."""
 
-import os
 import secrets
 import signal
 import tempfile
@@ -8,9 +7,8 @@ from pathlib import Path
 
 import pytest
 from browser import Browser
-from pages import ROOT, Shell, blocks, free_port, until
+from pages import PROJECT, ROOT, Shell, blocks, free_port, until
 
-PROJECT = Path(os.environ["WINDLASS_PROJECT"]).resolve()
 RECIPE = ROOT / "docs/recipes/live-output.md"
 # The commands of the worker and the web application.
 COMMANDS = {

@@ -26,7 +26,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
             "windlass-features",
         ],
     ),
-    ("tests/manual", &["windlass-features", "windlass-worker"]),
+    ("tests/manual", &["windlass-core", "windlass-features", "windlass-scheduler", "windlass-worker"]),
     ("tests/simulation", &["windlass-core"]),
     (
         "tests",

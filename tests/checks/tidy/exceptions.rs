@@ -23,6 +23,7 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "scheduler/src/queue.rs",
         "renewals and ends of leases must not be dropped, and the number of leases limits them",
     ),
+    ("#[allow(", "tests/manual/src/released.rs", "the lints that fire depend on the release"),
     ("#[allow(", "worker/src/tls.rs", "only newer versions of rustls warn, and the application chooses one"),
     ("SystemTime", "core/src/time.rs", "only a conversion, which does not read the clock"),
     // Do not add to these imports. Move the type down, or move the rule up.
