@@ -435,22 +435,49 @@ def test_producer_token_is_enough_for_the_warning(database, create_database, sta
     until(lambda: f"reads the outbox of {read.rpartition('/')[2].partition('?')[0]}, and not of" in caplog.text)
 
 
-def test_tx_without_a_transaction_gets_one_warning(database, server, caplog):
+def test_tx_without_a_transaction_is_refused(database, server):
+    jobs, refused = Windlass(server.url), pytest.raises(ValueError, match="tx is in autocommit mode")
     engine = sqlalchemy.create_engine(
         engine_url(database, "psycopg2"), poolclass=sqlalchemy.NullPool, isolation_level="AUTOCOMMIT"
     )
-    with psycopg.connect(database, autocommit=True) as connection, orm.Session(engine) as session:
-        for tx in (connection, session):
-            jobs = Windlass(server.url)
-            jobs.publish("orders.paid", tx=tx)
-            jobs.publish("orders.paid", tx=tx)
 
     async def main():
         async with open_asyncpg(database) as (tx, _):
-            await Windlass(server.url).apublish("orders.paid", tx=tx)
+            with refused:
+                await jobs.apublish("orders.paid", tx=tx)
+        async with await psycopg.AsyncConnection.connect(database, autocommit=True) as tx:
+            with refused:
+                await jobs.apublish("orders.paid", tx=tx)
 
     asyncio.run(main())
-    assert caplog.text.count("tx is in autocommit mode") == 3
+    with psycopg.connect(database, autocommit=True) as connection, orm.Session(engine) as session:
+        for tx in (connection, session):
+            with refused:
+                jobs.publish("orders.paid", tx=tx)
+        assert connection.execute("SELECT count(*) FROM windlass_outbox").fetchone() == (0,)
+        with connection.transaction():
+            jobs.publish("orders.paid", tx=connection)
+    with contextlib.closing(psycopg2.connect(database)) as connection:
+        connection.autocommit = True
+        with connection:
+            jobs.publish("orders.paid", tx=connection)
+
+
+def test_tx_none_is_refused(runner):
+    jobs = Windlass()
+    send = jobs.job(kind="send")(lambda: None)
+    for call in (
+        lambda: send.using(tx=None),
+        lambda: jobs.enqueue_many([send.job()], tx=None),
+        lambda: asyncio.run(jobs.aenqueue_many([send.job()], tx=None)),
+        lambda: jobs.publish("paid", tx=None),
+        lambda: asyncio.run(jobs.apublish("paid", tx=None)),
+        lambda: jobs.publish_many([("paid", 1)], tx=None),
+    ):
+        with pytest.raises(TypeError, match="tx is None; pass the connection"):
+            call()
+    assert jobs.count_jobs() == 0
+    assert send.using(tx=False).enqueue().status().state == "ready"
 
 
 def test_step_inside_a_block_of_sqlalchemy_is_refused(windlass_fake):

@@ -462,7 +462,7 @@ class Windlass(CeleryHints):
 
         return declare
 
-    def enqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
+    def enqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = ...) -> list[Handle[R]]:
         """Enqueues the jobs of any iterable, and returns their handles in order.
 
         ```python
@@ -484,7 +484,7 @@ class Windlass(CeleryHints):
     _enqueue_many = enqueue_many
 
     @must_be_awaited
-    async def aenqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = None) -> list[Handle[R]]:
+    async def aenqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = ...) -> list[Handle[R]]:
         """Like `enqueue_many`, without blocking the event loop."""
         return await Submission(self, tx).asend(jobs)
 

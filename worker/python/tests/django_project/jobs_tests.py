@@ -3,6 +3,7 @@
 import asyncio
 import contextlib
 import contextvars
+import json
 import os
 import re
 import subprocess
@@ -21,10 +22,12 @@ from shop.jobs import jobs
 from shop.tasks import async_database_process, count_groups, database_process, echo
 from support import DEADLINE, ServerProcess, until
 
-from windlass_queue import JobFailed, QueueFull, Unique, Windlass, WindlassError, current_job
+from windlass_queue import QueueFull, Unique, Windlass, WindlassError, current_job
+from windlass_queue.django import _unsent
 from windlass_queue.django._checks import check_outbox
 from windlass_queue.django._outbox import watching_outboxes
 from windlass_queue.django._worker import _Connections
+from windlass_queue.django.models import UnsentJob
 
 pytestmark = pytest.mark.django_db(transaction=True, databases=["default", "other"])
 
@@ -59,7 +62,7 @@ def test_only_committed_jobs_and_messages_are_sent(outbox, server):
     assert not {it.id for it in rolled_back} & {job["id"] for job in server.jobs("orders") + server.jobs("billing")}
 
 
-def test_full_queue_raises_outside_a_transaction_and_refuses_jobs_after_a_commit(outbox, server, caplog):
+def test_job_of_a_commit_waits_for_room_in_a_full_queue(outbox, server):
     queue = f"limited-{outbox}"
     limited = echo.using(queue=queue)
     server.request("PUT", f"/queues/{queue}/length", {"max_length": 2})
@@ -67,13 +70,37 @@ def test_full_queue_raises_outside_a_transaction_and_refuses_jobs_after_a_commit
     with transaction.atomic():
         jobs.enqueue_many([limited.job("second"), limited.job("third")])
     if not outbox:
-        assert len(server.jobs(queue)) == 2
-        assert caplog.text.count("could not be sent after the commit") == 1
+        assert (len(server.jobs(queue)), UnsentJob.objects.count()) == (2, 1)
         with pytest.raises(QueueFull):
             limited.enqueue("fourth")
     server.request("PUT", f"/queues/{queue}/length", {"max_length": None})
-    until(lambda: outbox_rows() == 0)
-    assert len(server.jobs(queue)) == (3 if outbox else 2)
+    until(lambda: outbox_rows() == UnsentJob.objects.count() == 0)
+    assert len(server.jobs(queue)) == 3
+
+
+def test_job_of_a_group_does_not_overtake_an_unsent_one(server, monkeypatch):
+    monkeypatch.setattr("windlass_queue.django._commit.resend_soon", lambda *_: None)
+    ordered = echo.using(queue="in-order", group="acme")
+    ordered.using(group="other").enqueue("fills the queue")
+    for text, max_length in (("first", 1), ("second", None)):
+        server.request("PUT", "/queues/in-order/length", {"max_length": max_length})
+        with transaction.atomic():
+            ordered.enqueue(text)
+    assert (len(server.jobs("in-order")), UnsentJob.objects.count()) == (1, 2)
+    sent, request = [], jobs.server.request
+    monkeypatch.setattr(jobs.server, "request", lambda *args: (sent.append(args[2]), request(*args))[1])
+    assert _unsent._resend("default", [jobs.server])
+    assert [json.loads(body)["payload"]["text"] for body in sent] == ["first", "second"]
+
+
+def test_late_job_counts_its_delay_and_expiry_from_the_enqueue(server, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("windlass_queue.django._commit.DeferredBatch.send", lambda _: None)
+        patch.setattr("windlass_queue.django._commit.now_ms", lambda: _unsent.now_ms() - 7_200_000)
+        with transaction.atomic():
+            due, expired = echo.using(delay="1h").enqueue("due"), echo.using(expires_in="1h").enqueue("expired")
+    assert _unsent._resend("default", [jobs.server])
+    assert (due.status().state, exists(expired), UnsentJob.objects.count()) == ("ready", False, 0)
 
 
 def test_job_is_sent_at_once_outside_a_transaction_or_with_tx_false(outbox):
@@ -82,14 +109,30 @@ def test_job_is_sent_at_once_outside_a_transaction_or_with_tx_false(outbox):
         assert exists(echo.using(tx=False).enqueue("inside"))
 
 
-def test_job_waits_for_the_transactions_of_all_databases():
-    for roll_back in (True, False):
-        with transaction.atomic(using="other"):
-            with transaction.atomic():
-                handle = echo.enqueue("two databases")
-            assert not exists(handle)
-            transaction.set_rollback(roll_back, using="other")
-        assert exists(handle) != roll_back
+@pytest.mark.parametrize(("outer", "inner"), [("default", "other"), ("other", "default")])
+@pytest.mark.parametrize("rolled_back", [None, "default", "other"])
+def test_job_waits_for_the_transactions_of_all_databases(outer, inner, rolled_back):
+    with transaction.atomic(using=outer):
+        with transaction.atomic(using=inner):
+            handle = echo.enqueue("two databases")
+            transaction.set_rollback(rolled_back == inner, using=inner)
+        assert not exists(handle)
+        transaction.set_rollback(rolled_back == outer, using=outer)
+    assert exists(handle) == (rolled_back is None)
+    assert UnsentJob.objects.count() == UnsentJob.objects.using("other").count() == 0
+
+
+def test_row_is_in_the_database_that_has_the_transaction():
+    with transaction.atomic(using="other"):
+        handle = echo.enqueue("other database")
+        assert (UnsentJob.objects.count(), UnsentJob.objects.using("other").count()) == (0, 1)
+    assert (exists(handle), UnsentJob.objects.using("other").count()) == (True, 0)
+
+
+def test_job_that_the_server_will_never_take_stays_as_a_refused_row(caplog):
+    with transaction.atomic():
+        jobs.publish("nobody.subscribes", must_route=True)
+    assert UnsentJob.objects.get().refused in caplog.text
 
 
 def test_refused_job_does_not_keep_the_others_from_being_sent(caplog):
@@ -100,12 +143,14 @@ def test_refused_job_does_not_keep_the_others_from_being_sent(caplog):
         with pytest.raises(WindlassError, match="after its transaction has committed"):
             handles[0].cancel()
     assert [exists(handle) for handle in handles] == [False, False, True, True]
-    assert [f"job {it.id} of the kind echo could not be sent" in caplog.text for it in handles] == [1, 1, 0, 0]
+    assert [f"job {it.id} was refused" in caplog.text for it in handles] == [1, 1, 0, 0]
+    assert not UnsentJob.objects.exists()
 
 
 def test_commit_retries_an_unreachable_server_only_for_its_first_job(caplog, monkeypatch):
     stopped = ServerProcess()
     stopped.kill()
+    monkeypatch.setattr("windlass_queue.django._commit.resend_soon", lambda *_: None)
     app, tries = Windlass(stopped.url, timeout=1), []
     send = app.server.send
     monkeypatch.setattr(app.server, "send", lambda *args, **more: (tries.append(args[2]), send(*args, **more))[1])
@@ -113,8 +158,10 @@ def test_commit_retries_an_unreachable_server_only_for_its_first_job(caplog, mon
         with transaction.atomic():
             handles = [app.enqueue_many([echo.job("x")])[0] for _ in range(3)]
         first, *others = (sum(handle.id.encode() in body for body in tries) for handle in handles)
-        assert (first > 1, others) == (True, [1, 1])
+        assert (first > 1, others) == (True, [0, 0])
         assert all(handle.id in caplog.text for handle in handles)
+    # The project's server must not get the jobs of another one.
+    assert not _unsent._resend("default", [jobs.server]) and UnsentJob.objects.count() == 6
 
 
 @pytest.fixture(params=["set_autocommit", "AUTOCOMMIT"])
@@ -150,11 +197,20 @@ def test_manual_transaction_without_the_outbox_is_refused(autocommit_off):
     assert exists(asyncio.run(echo.aenqueue("at once")))
 
 
+def test_transaction_of_raw_sql_is_refused():
+    connection.cursor().execute("BEGIN")
+    with pytest.raises(transaction.TransactionManagementError):
+        echo.enqueue("x")
+    connection.cursor().execute("ROLLBACK")
+
+
 def test_tx_takes_djangos_connections_and_cursors():
     with transaction.atomic(), connection.cursor() as cursor:
         handles = [echo.using(tx=tx).enqueue("explicit") for tx in (connection, connections["default"], cursor)]
         assert outbox_rows() == 3
     until(lambda: all(map(exists, handles)))
+    with pytest.raises(ValueError, match="autocommit mode"):
+        echo.using(tx=connection).enqueue("x")
     with pytest.raises(TypeError, match="not to sqlite"):
         echo.using(tx=connections["other"]).enqueue("x")
 
@@ -469,32 +525,12 @@ def test_other_threads_of_a_job_replace_broken_connections(worker):
             cursor.execute("SELECT pg_terminate_backend(%s, 5000)", [job.enqueue().result(DEADLINE)])
 
 
-def test_job_is_dead_if_a_job_of_its_commit_is_refused(worker, server):
+def test_handler_succeeds_and_its_job_waits_if_the_queue_is_full_at_the_commit(worker, server):
     echo.using(queue="no-room").enqueue("first")
     server.request("PUT", "/queues/no-room/length", {"max_length": 1})
-    with pytest.raises(JobFailed, match=r"has committed .* could not be sent: .* is full"):
-        tasks.enqueue_on_commit.enqueue("no-room").result(DEADLINE)
-
-
-def test_refused_job_of_a_commit_is_not_forgotten_in_a_thread_or_later_run(worker, server):
-    echo.using(queue="still-no-room").enqueue("first")
-    server.request("PUT", "/queues/still-no-room/length", {"max_length": 1})
-    shared, isolated = tasks.enqueue_and_go_on, tasks.enqueue_and_go_on_isolated
-    cases = [(shared, then) for then in ("thread", "pool", "pool", "step", "sleep", "fail", "snooze")]
-    cases += [(it.using(timeout="3s"), "time out") for it in (shared, isolated)]
-    handles = [job.enqueue("still-no-room", then) for job, then in cases]
-    for handle in [*handles, tasks.enqueue_and_sleep.enqueue("still-no-room")]:
-        with pytest.raises(JobFailed, match=r"has committed .* could not be sent: .* is full"):
-            handle.result(DEADLINE)
-        assert len(server.history(handle)) == 1
-    assert shared.enqueue("with-room", "pool").result(DEADLINE) is None
-
-
-@pytest.mark.parametrize("start", ["thread", "pool"])
-def test_job_does_not_die_of_a_refusal_in_a_shared_thread_that_it_has_started(worker, server, start):
-    echo.using(queue=f"full-{start}").enqueue("first")
-    server.request("PUT", f"/queues/full-{start}/length", {"max_length": 1})
-    assert tasks.start_shared_thread.enqueue(f"full-{start}", start).result(DEADLINE) is None
+    assert tasks.enqueue_on_commit.enqueue("no-room").result(DEADLINE) is None
+    server.request("PUT", "/queues/no-room/length", {"max_length": None})
+    until(lambda: len(server.jobs("no-room")) == 2)
 
 
 def test_job_can_be_cancelled_right_after_its_commit(outbox):

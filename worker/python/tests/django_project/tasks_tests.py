@@ -84,6 +84,16 @@ def test_row_in_the_outbox_is_a_ready_task(set_options):
     assert (result.status, result.args, result.kwargs) == ("READY", [1], {"b": 2})
 
 
+def test_unsent_task_is_ready(monkeypatch):
+    monkeypatch.setattr("windlass_queue.django._commit.DeferredBatch.send", lambda _: None)
+    with transaction.atomic():
+        id = tasks.add.enqueue(1, b=2).id
+    result = tasks.add.get_result(id)
+    assert (result.status, result.args, result.kwargs) == ("READY", [1], {"b": 2})
+    with pytest.raises(TimeoutError, match="windlass_unsent"):
+        handle_of(tasks.add, id).result(0)
+
+
 def test_handle_waits_while_its_row_is_in_the_outbox(set_options, server, monkeypatch):
     monkeypatch.setattr("windlass_queue._client.handle.KEEP_ALIVE", 0.01)
     set_options(outbox="default")
@@ -235,7 +245,7 @@ def test_retry_shows_in_the_context_the_signals_and_the_result(windlass_server):
     events = []
 
     def record(signal, task_result, **kwargs):
-        events.append((names[signal], task_result.status))
+        events.append((names[signal], task_result.status, len(task_result.errors)))
 
     names = {signals.task_enqueued: "enqueued", signals.task_started: "started", signals.task_finished: "finished"}
     for signal in names:
@@ -250,8 +260,8 @@ def test_retry_shows_in_the_context_the_signals_and_the_result(windlass_server):
 
     assert (finished(result).return_value, result.attempts) == (result.id, 2)
     assert [error.exception_class for error in result.errors] == [ValueError]
-    attempt = [("started", "RUNNING")]
-    assert events == [("enqueued", "READY"), *attempt, ("finished", "READY"), *attempt, ("finished", "SUCCESSFUL")]
+    first = [("enqueued", "READY", 0), ("started", "RUNNING", 0), ("finished", "READY", 1)]
+    assert events == [*first, ("started", "RUNNING", 1), ("finished", "SUCCESSFUL", 1)]
 
 
 def test_result_does_not_exist_for_other_ids(windlass_server):

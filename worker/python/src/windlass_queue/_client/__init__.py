@@ -4,7 +4,7 @@
 # The names that other folders use.
 # mypy: implicit-reexport
 
-from .backend import WAIT_MAX, Backend, Prepared, Receipt, Server, redirect, redirected
+from .backend import WAIT_MAX, Backend, Prepared, Receipt, Server, path_of, redirect, redirected
 from .backup import save_backup
 from .client import AfterEnqueue, BeforeEnqueue, Client
 from .flows import ServerFlows

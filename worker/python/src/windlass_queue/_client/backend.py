@@ -18,13 +18,11 @@ from .._core import (
     encode_json,
     in_thread,
     is_plain_queue,
-    log,
     undeclared_queue,
-    unsent_jobs,
 )
-from .._errors import WindlassError, ignoring, is_transient
-from .._transactions import ADVICE, CustomTransaction, Destination, ainsert, insert, inserting, warn_about
-from .._transport import Connection, Repeatable, Settings, aoutlast, outlast, query, segment
+from .._errors import WindlassError, ignoring
+from .._transactions import ADVICE, CustomTransaction, ainsert, insert, inserting, warn_about
+from .._transport import Connection, Repeatable, aoutlast, outlast, query, segment
 from .flows import ServerFlows
 from .following import Feed, Followers
 from .merger import Entry, Merger, post_jobs
@@ -144,11 +142,6 @@ class Server(Connection):
     #: How to make the server read an outbox.
     outbox_advice = ADVICE
 
-    def __init__(self, settings: Settings) -> None:
-        super().__init__(settings)
-        #: `at` is the time at which this thread last gave up retrying after a commit.
-        self._gave_up = threading.local()
-
     def _start_in_this_process(self) -> None:
         # A cycle of references would keep the connections and threads of an unused client until a collection.
         server = weakref.proxy(self)
@@ -167,12 +160,11 @@ class Server(Connection):
     def enqueue(self, batch: Sequence[Prepared]) -> list[Receipt]:
         tx = batch[0].job.tx
         if tx is None:
-            return outlast(self, lambda: self._store(batch))
+            return outlast(self, lambda: self.store(batch))
         if _has_unusual_queue(batch):
             self._require_queue(batch[0].job.queue)
         if isinstance(tx, CustomTransaction):
-            later: list[Future[Receipt]] = [Future() for _ in batch]
-            tx.defer(partial(self._post_after_commit, batch, later, time.monotonic()))
+            later = tx.defer(self, batch)
             return [Receipt(it.id, deferred=True, after_commit=sent) for it, sent in zip(batch, later, strict=True)]
         self._check_outbox(batch, insert(tx, (it.job for it in batch), self._namespace_of(batch)))
         return [Receipt(prepared.id, deferred=True) for prepared in batch]
@@ -193,11 +185,12 @@ class Server(Connection):
         """The rows of a client with `spread` may reach any of its namespaces."""
         return self.settings.namespace if batch[0].backend is self else None
 
-    def _check_outbox(self, batch: Sequence[Prepared], destination: Destination) -> None:
+    def _check_outbox(self, batch: Sequence[Prepared], database: str | None) -> None:
         # If the jobs are spread, any of the namespaces may read the outbox.
-        warn_about(destination, self, self.outbox_advice, asks_server=batch[0].backend is self)
+        if batch[0].backend is self:
+            warn_about(database, self, self.outbox_advice)
 
-    def _store(self, batch: Sequence[Prepared]) -> list[Receipt]:
+    def store(self, batch: Sequence[Prepared]) -> list[Receipt]:
         if len(batch) > 1 or batch[0].job.topic is not None:
             return self._post(batch, self.request)
         return [self.store_one(batch[0].job.queue, batch[0].data)]
@@ -232,38 +225,10 @@ class Server(Connection):
             if error.code == "not_found":
                 raise undeclared_queue(queue) from None
 
-    def _post_after_commit(
-        self, batch: Sequence[Prepared], later: Sequence[Future[Receipt]], deferred_at: float
-    ) -> None:
-        """Logs errors, because an exception would cancel the remaining jobs and callbacks of the commit."""
-        # A failure after this batch was deferred belongs to the same commit, which waits for the timeout only once.
-        has_waited = getattr(self._gave_up, "at", 0.0) > deferred_at
-        try:
-            if has_waited:
-                receipts = self._post(batch, partial(self.send, timeout=_SINGLE_TRY_TIMEOUT))
-            else:
-                receipts = outlast(self, lambda: self._store(batch))
-            errors = [receipt.error_for(prepared.job) for prepared, receipt in zip(batch, receipts, strict=True)]
-            for sent, receipt in zip(later, receipts, strict=True):
-                sent.set_result(receipt)
-        except WindlassError as error:
-            if is_transient(error):
-                self._gave_up.at = time.monotonic()
-            elif len(batch) > 1:
-                # The server refuses a whole batch because of one job.
-                for prepared, sent in zip(batch, later, strict=True):
-                    self._post_after_commit([prepared], [sent], deferred_at)
-                return
-            errors = [error] * len(batch)
-        for (job, id, *_), problem in zip(batch, errors, strict=True):
-            if problem is not None:
-                log.error("job %s of the kind %s could not be sent after the commit: %s", id, job.kind, problem)
-                unsent_jobs.get([]).append(f"job {id} of the kind {job.kind} could not be sent: {problem}")
-
     def _post(self, batch: Sequence[Prepared], request: Callable[[str, str, bytes], Any]) -> list[Receipt]:
         job, data = batch[0].job, batch[0].data
         if job.topic is not None:
-            message = request("POST", f"/messages/{segment(job.topic)}{_routing_query(job)}", Repeatable(data))
+            message = request("POST", path_of(job), Repeatable(data))
             return [Receipt(message["id"], queues=message["queues"])]
         return [_receipt(entry) for entry in post_jobs(request, [prepared.data for prepared in batch])]
 
@@ -353,6 +318,11 @@ def _receipt(entry: Entry) -> Receipt:
         other_kind=entry.get("other_kind"),
         other_payload=entry.get("other_payload", False),
     )
+
+
+def path_of(job: OutgoingJob[Any]) -> str:
+    """Returns the route that takes a single job or message."""
+    return "/jobs" if job.topic is None else f"/messages/{segment(job.topic)}{_routing_query(job)}"
 
 
 def _routing_query(message: OutgoingJob[Any]) -> str:

@@ -404,7 +404,7 @@ class Handle(CeleryHints, Generic[R_co]):
         # The server enqueues a row before it deletes it, so in this order a job on its way is not missed.
         if self._awaits_row and framework.current.has_row(self.id):
             waiting = WindlassError(
-                f"job {self.id} is still in the outbox; see `windlass outbox list`", "not_found", 404
+                f"job {self.id} is still in the outbox or in the table windlass_unsent", "not_found", 404
             )
             waiting.retry = "soon"
             raise waiting from None

@@ -16,6 +16,7 @@ from .._core import (
     PAYLOAD_BYTES_MAX,
     OutgoingJob,
     RunningJob,
+    check_tx,
     check_unique_paths,
     drop_forwarded_unique,
     encode_json,
@@ -56,8 +57,9 @@ class Submission:
     As a context manager, it passes an exception to the `after_enqueue` hooks of the unconfirmed jobs.
     """
 
-    def __init__(self, app: Client, tx: object = None) -> None:
-        self._app, self._backend, self._tx = app, app._backend, tx
+    def __init__(self, app: Client, tx: object = ...) -> None:
+        check_tx(tx)
+        self._app, self._backend, self._tx = app, app._backend, None if tx is ... else tx
         self._callers: CallersTransaction | None = None
         self._results: list[Any] = []
         #: The values of `tx` that the jobs have had so far, by their ids.

@@ -12,6 +12,7 @@ from .forks import ending_forks
 from .handler_errors import is_from_subprocess, is_snooze, room_delay_ms, unwrapped, waits_for_room
 from .headers import drop_forwarded_unique, with_namespace
 from .hints import CeleryHints
+from .ids import derived_id
 from .leftovers import LEFTOVER_POLL, Leftovers
 from .logs import log, warn_once
 from .options import (
@@ -37,6 +38,7 @@ from .options import (
     PublishOptions,
     Randomised,
     Unique,
+    check_tx,
     normalized_paths,
     refuse_tx,
     refuse_unknown,
@@ -70,7 +72,6 @@ from .subprocesses import ISOLATED_MARK_VARIABLE, kill_marked, kill_trees, marki
 from .threads import async_form, in_daemon_thread, in_thread, start_thread
 from .unawaited import UnstartedCalls, must_be_awaited
 from .unique_keys import unique_key
-from .unsent import unsent_error, unsent_jobs
 from .unset_fields import (
     UNSET_HEADER,
     KeyedDefaults,

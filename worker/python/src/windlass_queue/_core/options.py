@@ -181,9 +181,10 @@ class Options(JobOptions, MessageOptions, total=False):
       another kind has used the key, or an id that is not of version 7, `enqueue` raises `WindlassError` with the code
       `idempotency_key_reused` and that job's `handle`. Outside a handler, so does a key whose job has another payload.
       An empty string and a missing value, such as NaN or `pandas.NA`, raise `ValueError`.
-    - `tx`: a database session or connection whose transaction the job joins. `None` means no transaction, and `False`
-      also ignores Django's `atomic()`. In a transaction, an `id` of version 7 raises `ValueError` because the outbox
-      refuses it; pass it as `idempotency_key`. See "Transactions" on the manual's page "Python".
+    - `tx`: a database session or connection whose transaction the job joins. `False` sends the job at once, also inside
+      Django's `atomic()`. `None` raises `TypeError`, and a connection in autocommit mode `ValueError`. So does an `id`
+      of version 7, because the outbox refuses it; pass it as `idempotency_key`. See "Transactions" on the manual's page
+      "Python".
 
     A handler may pass on `current_job().headers`. The running job's header `windlass-unique` is then left out, unless
     the new job has the same kind and no `unique` of its own.
@@ -212,9 +213,18 @@ class Changes(TypedDict, total=False):
 
 
 def refuse_unknown(options: Mapping[str, object], allowed: Any) -> None:
-    """Raises `TypeError` if `options` has a key that the `TypedDict` `allowed` lacks."""
+    """Raises `TypeError` if `options` has a key that the `TypedDict` `allowed` lacks, or has `tx=None`."""
     for name in options.keys() - allowed.__optional_keys__:
         raise TypeError(f"{name!r} is not an option here; use {', '.join(sorted(allowed.__optional_keys__))}")
+    check_tx(options.get("tx", False))
+
+
+def check_tx(tx: object) -> None:
+    """Raises `TypeError` for `None`, with which the job would be sent at once although its transaction may roll back."""
+    if tx is None:
+        cause = "`async with connection.transaction() as tx` of asyncpg and Django's atomic() yield None"
+        advice = "pass the connection or session, omit tx, or pass tx=False to send the job at once"
+        raise TypeError(f"tx is None; {advice} ({cause})")
 
 
 def refuse_tx(tx: object, method: str) -> None:

@@ -67,8 +67,6 @@ class RunningJob:
         self.has_enqueued = False
         #: The kinds for which this run has repeated an idempotency key.
         self.repeated_kinds: set[str] = set()
-        #: Describes the jobs that could not be sent after the handler's commit.
-        self.unsent: list[str] = []
         #: Has an entry for each call of `result` in which the handler waits.
         self.result_waits: list[None] = []
 

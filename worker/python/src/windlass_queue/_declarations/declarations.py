@@ -264,9 +264,10 @@ def _scheduled(job: object) -> dict[str, Any]:
     if not isinstance(job, OutgoingJob):
         raise TypeError(f"a schedule takes a job such as report.job(...) or a workflow, not {type(job).__name__}")
     for option in ("delay", "run_at", "expires_in", "id", "idempotency_key", "tx"):
-        if getattr(job, option) is not None:
+        if getattr(job, option) is not None and getattr(job, option) is not False:
             if option == "run_at" and job._run_at_name != option:
                 # Django's `using` ignores `None`.
                 raise ValueError(f"a scheduled task cannot have {job._run_at_name}; pass the task without it")
-            raise ValueError(f"a scheduled job cannot have {option}; remove it with using({option}=None)")
+            unset = False if option == "tx" else None
+            raise ValueError(f"a scheduled job cannot have {option}; remove it with using({option}={unset})")
     return job._body()

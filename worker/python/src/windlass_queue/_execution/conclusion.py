@@ -10,10 +10,10 @@ import math
 from asyncio import CancelledError
 from collections.abc import Iterable, Sequence
 
-from .._core import REDELIVER_HEADER, Fate, RunningJob, log, offload, pause, safe_text, unsent_error
+from .._core import REDELIVER_HEADER, Fate, RunningJob, log, offload, pause, safe_text
 from .._errors import Dead, Retry, Snooze, WindlassError
 from . import endings, sentry
-from .outcome import FAILURES, OF_ATTEMPT, RELEASED, STOPPED, Outcome, failure
+from .outcome import FAILURES, OF_ATTEMPT, RELEASED, STOPPED, Outcome
 
 #: How long the worker waits for a stop signal after a subprocess has failed, in seconds. If both get the
 #: signal, the subprocess may react first.
@@ -60,8 +60,6 @@ def decide(job: RunningJob, own: Outcome, *, may_be_partial: bool = True) -> Out
     It has no side effects.
     """
     outcome = own if own.action == "suspended" else _overrule(job, own, may_be_partial)
-    if job.unsent and outcome.action != "suspended" and outcome.body.get("outcome") != "dead":
-        outcome = failure(job, unsent_error(job.unsent))
     return outcome._replace(fate=_fate(job, outcome))
 
 

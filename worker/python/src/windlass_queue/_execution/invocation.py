@@ -10,7 +10,6 @@ import contextlib
 import decimal
 import inspect
 import os
-import sys
 import threading
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
@@ -26,13 +25,10 @@ from .._core import (
     run_blocking,
     running,
     timeout_error,
-    unsent_error,
-    unsent_jobs,
     without_defaults,
 )
 from .._declarations import Handler
 from .._errors import Snooze, Suspended
-from .._patches.started_work import track_unsent_jobs
 from .._steps import Checks, Ending, Steps, current_branch, describe_unfinished, track_tasks
 from .._values import Arguments
 from . import endings, sentry
@@ -107,10 +103,7 @@ class _Call:
         self._branch = current_branch()
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
-        if "windlass_queue.django.apps" in sys.modules:  # Only Django's application sends jobs after a commit.
-            track_unsent_jobs()
         for job in jobs:
-            job.unsent = jobs[0].unsent
             try:
                 self._arguments.append(
                     handler.decode_arguments(without_defaults(job.payload, job.headers.get(UNSET_HEADER)))
@@ -237,7 +230,6 @@ class _Call:
         running.set(self.jobs)
         track_tasks()
         visible_jobs.set(([Job(job, self._open_steps) for job in self.jobs], self._handler.many is not None))
-        unsent_jobs.set(self.jobs[0].unsent)
         with sentry.scope_of(self.jobs), self._traced(self._spans) if self._spans else contextlib.nullcontext():
             try:
                 # Each call needs its own decimal context, because copies of the context variables would share
@@ -257,18 +249,6 @@ class _Call:
                 job.on_stop()
                 if self._steps and self._steps.run.ending is not None:
                     self._record_suspension(job, self._steps.run.ending)
-                if job.unsent and self._outcomes[job].action != "suspended":
-                    self._record_unsent(job)
-
-    def _record_unsent(self, job: RunningJob) -> None:
-        """Makes the job dead, because jobs that its handler has enqueued were not sent.
-
-        The job must neither succeed nor run again as if they had been.
-        """
-        error, own = unsent_error(job.unsent), self._outcomes[job].error
-        if own is None or own.args != error.args:
-            error.__cause__ = own
-            self._outcomes.update(outcomes_of(self.jobs, error))
 
     @contextlib.contextmanager
     def _traced(self, spans: Spans) -> Iterator[None]:

@@ -1,15 +1,14 @@
 """Attributes subprocesses and work in thread pools to the handler that has started them. Python has no hook for that."""
 
 import asyncio
-import concurrent.futures
 import contextlib
 import functools
 import subprocess
 from collections.abc import Callable
-from concurrent.futures import Executor, Future, ThreadPoolExecutor
+from concurrent.futures import Executor, Future
 from typing import Any
 
-from .._core import leftovers, unsent_jobs
+from .._core import leftovers
 from .installer import patch
 
 #: Wraps each function that a handler runs in the loop's default executor. Django's worker sets it.
@@ -54,29 +53,3 @@ def _run_unless_cancelled(work: Future[None], function: Callable[[], Any]) -> An
             return function()
     finally:
         work.set_result(None)
-
-
-def track_unsent_jobs() -> None:
-    """Reports the unsent jobs of a call in a thread pool, which has no context, to the handler that has submitted it.
-
-    Plain threads are not tracked, because a thread that one job has started may work for others.
-    """
-    patch(ThreadPoolExecutor, "submit", _submit)
-
-
-def _submit(original: Any, pool: Executor, function: Callable[..., Any], /, *args: Any, **kwargs: Any) -> Any:
-    # Another interpreter cannot take a local function.
-    if isinstance(pool, getattr(concurrent.futures, "InterpreterPoolExecutor", ())):
-        return original(pool, function, *args, **kwargs)
-    unsent = unsent_jobs.get([])
-
-    def run() -> Any:
-        token = unsent_jobs.set([])
-        try:
-            return function(*args, **kwargs)
-        finally:
-            # Only a finished call counts, because one that outlives the handler may be serving other jobs.
-            unsent.extend(unsent_jobs.get())
-            unsent_jobs.reset(token)
-
-    return original(pool, run)

@@ -19,7 +19,6 @@ from .._core import (
     has_event_loop,
     offload,
     running,
-    unsent_error,
     warn_once,
     without_none,
 )
@@ -335,8 +334,6 @@ class Steps:
         self.table.is_replay_over = True
         if job.has_lost_subprocesses:
             raise asyncio.CancelledError
-        if job.unsent:
-            raise unsent_error(job.unsent)  # A later run would not know about that job.
         if self.table.bytes_after(key, len(data), removed) > STEP_BYTES_MAX:
             raise TooLarge(f"the steps of a job may have at most {STEP_BYTES_MAX} bytes; store large data elsewhere")
         if forget is not None:

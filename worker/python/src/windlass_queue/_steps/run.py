@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import Future
 from typing import Literal, NamedTuple
 
-from .._core import RunningJob, unsent_error, wait_for_future
+from .._core import RunningJob, wait_for_future
 from .._errors import Suspended
 from .branches import Branch, current_branch
 from .scopes import Scope
@@ -142,8 +142,6 @@ class Run:
         Raises if the run has ended or failed.
         """
         self.check_alive()
-        if self.job.unsent:
-            raise unsent_error(self.job.unsent)
         self.check_not_failed()
         return not self.is_asking
 

@@ -81,7 +81,7 @@ class Orders(NamedTuple):
 
 
 #: The attributes of a job that this process copies to the worker's process.
-_SHARED = ("attempt", "is_announced", "result_waits", "signalled_fate", "unsent", "will_compensate")
+_SHARED = ("attempt", "is_announced", "result_waits", "signalled_fate", "will_compensate")
 
 
 class State(NamedTuple):

@@ -6,5 +6,5 @@
 
 from .framework import CallersTransaction, CustomTransaction, note_change, resolve
 from .inserts_in_flight import inserting, wait_for_inserts
-from .outbox import Destination, Row, ainsert, insert, row_of
+from .outbox import Row, ainsert, insert, row_of
 from .readers import ADVICE, find_problem, warn_about

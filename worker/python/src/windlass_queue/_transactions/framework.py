@@ -1,8 +1,10 @@
 """Lets a framework tie jobs to its own transactions. The Django application replaces `current`."""
 
-from collections.abc import Awaitable, Callable
+import threading
+from collections.abc import Awaitable, Callable, Sequence
+from concurrent.futures import Future
 from functools import partial
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 from .._core import log
 
@@ -10,8 +12,9 @@ from .._core import log
 class CustomTransaction:
     """A value of `tx` that is not a database connection. This base class never sends its jobs."""
 
-    def defer(self, send: Callable[[], object]) -> None:
-        """Calls `send` after the commit."""
+    def defer(self, server: Any, batch: Any) -> Sequence[Future[Any]]:
+        """Sends the batch after the commit, and returns a future for the receipt of each job."""
+        return [Future() for _ in batch]
 
 
 class CallersTransaction(NamedTuple):
@@ -38,8 +41,11 @@ class Framework:
         """Like `wait_for_outbox`."""
 
     def has_row(self, id: str) -> bool:
-        """Whether the job is a committed row of the outbox that the server has not refused."""
+        """Whether the job is a committed row that the server has neither taken nor refused."""
         return False
+
+    def resend(self, finished: threading.Event, servers: Any) -> None:
+        """Starts to send the committed jobs that other processes have not sent, until the worker has finished."""
 
     def on_rollback(self, function: Callable[[], object], *, in_tests: bool) -> None:
         """Calls the function if the open transaction or savepoint is rolled back. `in_tests` includes that of a test."""

@@ -24,15 +24,6 @@ class Row(NamedTuple):
     """The job, as JSON text."""
 
 
-class Destination(NamedTuple):
-    """Where rows were inserted."""
-
-    #: The name of the database, if the driver reports it.
-    database: str | None = None
-    #: Whether the connection is known to have committed the rows at once.
-    is_autocommit: bool = False
-
-
 def row_of(job: OutgoingJob[Any], namespace: str | None) -> Row:
     """Returns the row for a job or message that has its id."""
     if job.must_route:
@@ -74,50 +65,70 @@ def _statement_for(cursor: object) -> str:
     return _INSERT.format("$1", "$2") if is_raw else _INSERT.format("%s", "%s")
 
 
-def _destination(connection: Any) -> Destination:
-    """Describes the connection of a driver after the insertion. It sends no statement."""
+def _is_idle(connection: Any) -> bool:
+    """Whether a driver's connection would commit a statement at once. It sends none."""
     if hasattr(connection, "is_in_transaction"):
-        # asyncpg has no public attribute for the name.
-        database = getattr(getattr(connection, "_params", None), "database", None)
-        return Destination(database, not connection.is_in_transaction())
-    info = getattr(connection, "info", None)
-    return Destination(getattr(info, "dbname", None), getattr(info, "transaction_status", None) == _IDLE)
+        return not connection.is_in_transaction()
+    status = getattr(getattr(connection, "info", None), "transaction_status", _IDLE)
+    return bool(getattr(connection, "autocommit", False)) and status == _IDLE
 
 
-def _psycopg(connection: Any, columns: _Columns) -> Destination:
+def _in_transaction(connection: Any, columns: _Columns) -> Iterator[_Columns]:
+    """Yields the parameters of each statement to run, and raises instead of inserting outside a transaction."""
+    if _is_idle(connection):
+        yield [], []  # SQLAlchemy and psycopg 2 begin a transaction only with its first statement.
+        if _is_idle(connection):
+            problem = "tx is in autocommit mode and has no open transaction, so a rollback could not remove the job"
+            raise ValueError(f"{problem}; begin a transaction, or pass tx=False to send the job at once")
+    yield columns
+
+
+def _database(connection: Any) -> str | None:
+    """Returns the name of the database, if the driver reports it. asyncpg has no public attribute for it."""
+    name = getattr(getattr(connection, "info", None), "dbname", None)
+    return name or getattr(getattr(connection, "_params", None), "database", None)
+
+
+def _psycopg(connection: Any, columns: _Columns) -> str | None:
     with connection.cursor() as cursor:
-        cursor.execute(_statement_for(cursor), columns)
-    return _destination(connection)
+        for values in _in_transaction(connection, columns):
+            cursor.execute(_statement_for(cursor), values)
+    return _database(connection)
 
 
-async def _async_psycopg(connection: Any, columns: _Columns) -> Destination:
+async def _async_psycopg(connection: Any, columns: _Columns) -> str | None:
     async with connection.cursor() as cursor:
-        await cursor.execute(_statement_for(cursor), columns)
-    return _destination(connection)
+        for values in _in_transaction(connection, columns):
+            await cursor.execute(_statement_for(cursor), values)
+    return _database(connection)
 
 
-async def _asyncpg(connection: Any, columns: _Columns) -> Destination:
-    await connection.execute(_INSERT.format("$1", "$2"), *columns)
-    return _destination(connection)
+async def _asyncpg(connection: Any, columns: _Columns) -> str | None:
+    for values in _in_transaction(connection, columns):
+        await connection.execute(_INSERT.format("$1", "$2"), *values)
+    return _database(connection)
 
 
-def _django(connection: Any, columns: _Columns) -> Destination:
+def _django(connection: Any, columns: _Columns) -> None:
+    """Returns no name, because Django's checks compare the database."""
     _require_postgresql(connection.vendor)
-    _psycopg(connection, columns)
-    # Django's checks compare the database, and `always_outbox` inserts outside a transaction on purpose.
-    return Destination()
+    with connection.cursor() as cursor:
+        is_intended = hasattr(connection, "may_autocommit")  # With the option `always_outbox`.
+        for values in [columns] if is_intended else _in_transaction(connection.connection, columns):
+            cursor.execute(_statement_for(cursor), values)
 
 
-def _sqlalchemy(connection: Any, columns: _Columns) -> Destination:
+def _sqlalchemy(connection: Any, columns: _Columns) -> str | None:
     from sqlalchemy import text
 
     _require_postgresql(connection.dialect.name)
-    ids, jobs = columns
-    connection.execute(text(_INSERT.format(":ids", ":jobs")), {"ids": ids, "jobs": jobs})
-    return _destination(connection.connection.driver_connection)
+    driver = connection.connection.driver_connection
+    for ids, jobs in _in_transaction(driver, columns):
+        connection.execute(text(_INSERT.format(":ids", ":jobs")), {"ids": ids, "jobs": jobs})
+    return _database(driver)
 
 
-def _session(session: Any, columns: _Columns) -> Destination:
+def _session(session: Any, columns: _Columns) -> str | None:
     from sqlalchemy import table
     from sqlalchemy.exc import UnboundExecutionError
 
@@ -250,17 +261,17 @@ def _columns(jobs: Iterable[OutgoingJob[Any]], namespace: str | None) -> _Column
     return [row.id for row in rows], [row.job for row in rows]
 
 
-def insert(tx: object, jobs: Iterable[OutgoingJob[Any]], namespace: str | None) -> Destination:
-    """Inserts the jobs in order, in the transaction that is open on `tx`. Nothing is committed."""
+def insert(tx: object, jobs: Iterable[OutgoingJob[Any]], namespace: str | None) -> str | None:
+    """Inserts the jobs in order, in the transaction that is open on `tx`. Returns the name of the database."""
     driver, connection = _find_driver(tx, is_async=False)
     with _explaining_missing_table():
-        destination: Destination = driver(connection, _columns(jobs, namespace))
-    return destination
+        database: str | None = driver(connection, _columns(jobs, namespace))
+    return database
 
 
-async def ainsert(tx: object, jobs: Iterable[OutgoingJob[Any]], namespace: str | None) -> Destination:
+async def ainsert(tx: object, jobs: Iterable[OutgoingJob[Any]], namespace: str | None) -> str | None:
     """Like `insert`, for an asynchronous session or connection."""
     driver, connection = _find_driver(tx, is_async=True)
     with _explaining_missing_table():
-        destination: Destination = await driver(connection, _columns(jobs, namespace))
-    return destination
+        database: str | None = await driver(connection, _columns(jobs, namespace))
+    return database

@@ -5,15 +5,14 @@ import weakref
 from .._core import log, start_thread
 from .._errors import WindlassError
 from .._transport import Connection
-from .outbox import Destination
 
 #: How long the server may take to list its outboxes, in seconds.
 _TIMEOUT = 1.0
-#: The destinations that are checked for one server. An application may have a database for each tenant.
+#: The databases that are checked for one server. An application may have a database for each tenant.
 _CHECKED_MAX = 100
 ADVICE = "start the server with --outbox and the URL of that database"
 
-_checked: weakref.WeakKeyDictionary[Connection, set[Destination]] = weakref.WeakKeyDictionary()
+_checked: weakref.WeakKeyDictionary[Connection, set[str | None]] = weakref.WeakKeyDictionary()
 #: The server logs each denied request, and Django's worker checks once a minute.
 _denied: weakref.WeakSet[Connection] = weakref.WeakSet()
 
@@ -51,19 +50,14 @@ def find_problem(server: Connection, database: str | None = None, advice: str = 
     return f"{subject} cannot read the outbox: {own[0]}" if all(own) else None
 
 
-def warn_about(destination: Destination, server: Connection, advice: str, *, asks_server: bool) -> None:
-    """Warns once if rows were written outside a transaction, or to a database that the server does not read."""
+def warn_about(database: str | None, server: Connection, advice: str) -> None:
+    """Warns once if rows were written to a database that the server does not read."""
 
     def check() -> None:
-        if (problem := find_problem(server, destination.database, advice)) is not None:
+        if (problem := find_problem(server, database, advice)) is not None:
             log.warning("a job was written to the table windlass_outbox, but %s", problem)
 
     checked = _checked.setdefault(server, set())
-    if destination in checked or len(checked) >= _CHECKED_MAX:
-        return
-    checked.add(destination)
-    if destination.is_autocommit:
-        log.warning("tx is in autocommit mode and has no open transaction, so a rollback will not remove its jobs")
-    if asks_server:
-        # The caller's transaction must not depend on the server.
-        start_thread("outbox", check)
+    if database not in checked and len(checked) < _CHECKED_MAX:
+        checked.add(database)
+        start_thread("outbox", check)  # The caller's transaction must not depend on the server.

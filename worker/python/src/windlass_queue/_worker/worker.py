@@ -23,6 +23,7 @@ from .._execution import Application, Handler, Registry, endings, open_lifespan
 from .._patches import installer
 from .._patches.started_work import track_executors
 from .._quantities import Duration
+from .._transactions import framework
 from .._transport import CLIENT_NAME
 from .allowance import Allowance
 from .call import Call
@@ -215,6 +216,7 @@ class Worker:
         allowance = Allowance(options, is_replaceable=self._supervision is not None)
         self._fetch_threads = [self._serve(namespace, request, allowance) for namespace in range(len(self._servers))]
         start_thread("control", self._control)
+        framework.current.resend(self.finished, self._apps[0]._servers())
 
     def _own_handlers(self) -> list[Handler]:
         """Returns the handlers whose kinds this process fetches.

@@ -1,4 +1,4 @@
-"""The Django application: a backend for `django.tasks`, the command `windlass_worker`, and the outbox table.
+"""The Django application: a backend for `django.tasks`, the command `windlass_worker`, and two tables for jobs.
 
 ```python
 INSTALLED_APPS += ["windlass_queue.django"]
@@ -8,14 +8,9 @@ TASKS = {"default": {"BACKEND": "windlass_queue.django.Backend"}}
 While the application is installed, a job that is enqueued inside `atomic()` exists only if the transaction commits.
 `Backend`, `handle` and `job` need Django 6.0 or later. The manual's page "Django" has the settings and the worker.
 
-**Without the outbox,** a job is sent when the open transactions of all databases have committed, even if an earlier
-`on_commit` callback raises. The first job of a commit is retried for 5 s, and if the server is unreachable, each
-further job is tried once for up to 0.5 s. Inside a running task, the call waits for the server instead.
-
-If a task's job cannot be sent, the task becomes dead at its end or at its next step or wait, and a running step is not
-saved. It is not retried, because its transaction has committed. This covers `sync_to_async`, `asyncio.to_thread` and
-finished calls in a `ThreadPoolExecutor`. Any other thread or process may be working for another task, so the loss is
-only logged; give a thread the task's context with `contextvars.copy_context().run`.
+**Without the outbox,** a job is a row of `windlass_unsent` until the server has confirmed it. It is sent when the open
+transactions of all databases have committed, even if an earlier `on_commit` callback raises. A commit waits for an
+unreachable server only once, for the timeout of the `Windlass`.
 
 **The outbox** of a `Windlass` is that of the `default` entry in `TASKS`, or else of the first entry with this backend.
 Pass `tx=False` for a `Windlass` of another server. If the outbox's database is in a transaction, only that transaction

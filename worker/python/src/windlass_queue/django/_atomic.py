@@ -4,18 +4,23 @@ from __future__ import annotations
 
 import functools
 import weakref
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
+from concurrent.futures import Future
 
 from asgiref.sync import AsyncToSync, sync_to_async
 from django.db import DEFAULT_DB_ALIAS, connections
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.transaction import Atomic, TransactionManagementError
+from django.utils.connection import ConnectionProxy
 
-from .._client import redirected
+from .._client import Prepared, Receipt, Server, redirected
 from .._core import has_event_loop
 from .._patches.commit_hooks import on_commit
 from .._transactions import CallersTransaction, CustomTransaction
+from ._commit import DeferredBatch
+from ._open_transactions import is_driver_in_transaction
 from ._settings import Entry, entries
+from ._unsent import writable_aliases
 
 
 def _open_transactions() -> list[BaseDatabaseWrapper]:
@@ -35,18 +40,27 @@ def open_blocks() -> list[object]:
 class _OnCommit(CustomTransaction):
     """Sends jobs when the transactions that are open in this thread have all committed."""
 
-    def defer(self, send: Callable[[], object]) -> None:
+    def defer(self, server: Server, batch: Sequence[Prepared]) -> Sequence[Future[Receipt]]:
         transactions = _open_transactions()
         uncommitted = len(transactions)
+        # One database has the rows, because two aliases may name the same one, and would then wait for each other.
+        aliases = [it.alias for it in transactions if it.alias in writable_aliases()]
+        alias = DEFAULT_DB_ALIAS if DEFAULT_DB_ALIAS in aliases or not aliases else aliases[0]
+        others = [it for it in transactions if it.alias != alias]
+        # A worker must never send the job of a test to the project's server.
+        deferred = DeferredBatch(server, batch, alias if redirected() is None else None, is_undecided=bool(others))
 
         def committed() -> None:
             nonlocal uncommitted
             uncommitted -= 1
             if uncommitted == 0:
-                send()
+                deferred.send()
 
         for connection in transactions:
             on_commit(connection, committed)
+        for connection in others if redirected() is None else ():
+            _on_rollback_of(connection, deferred.discard)
+        return deferred.receipts
 
 
 # Jobs are sent in one batch only if they have the same `tx` object.
@@ -84,6 +98,18 @@ def _is_manual(connection: BaseDatabaseWrapper) -> bool:
     return not connection.autocommit
 
 
+def _has_raw_transaction(connection: BaseDatabaseWrapper) -> bool:
+    return not connection.in_atomic_block and bool(is_driver_in_transaction(connection))
+
+
+@functools.cache
+def _outside_transactions(alias: str) -> object:
+    """Returns the `tx` for `always_outbox`, which alone may insert in autocommit mode."""
+    proxy = ConnectionProxy(connections, alias)
+    vars(proxy)["may_autocommit"] = True
+    return proxy
+
+
 def current_transaction(entry: Entry | None) -> object:
     """Returns the `tx` for a job that is enqueued now, or `None` if the job is to be sent at once."""
     outbox = None if entry is None else entry.outbox()
@@ -91,13 +117,14 @@ def current_transaction(entry: Entry | None) -> object:
         connection = connections[outbox]
         # The server of a test fixture does not read the project's outbox, so it receives the jobs on commit, or at
         # once if Django does not report the commit.
-        if _is_manual(connection):
+        if _is_manual(connection) or _has_raw_transaction(connection):
             return connection if redirected() is None else None
         if connection.in_atomic_block and redirected() is None:
             return connection
     for connection in (connections[DEFAULT_DB_ALIAS], *connections.all(initialized_only=True)):
         # Another database that is configured without autocommit counts only while it is in use.
-        if (connection.alias == DEFAULT_DB_ALIAS or connection.connection is not None) and _is_manual(connection):
+        is_used = connection.alias == DEFAULT_DB_ALIAS or connection.connection is not None
+        if is_used and (_is_manual(connection) or _has_raw_transaction(connection)):
             raise TransactionManagementError(
                 f"autocommit is off for the database {connection.alias!r}, so a job cannot be sent on commit; "
                 f"set the option 'outbox' in TASKS to {connection.alias!r}, or use atomic() with autocommit on. "
@@ -106,7 +133,7 @@ def current_transaction(entry: Entry | None) -> object:
     if _open_transactions():
         return _ON_COMMIT
     uses_outbox = entry is not None and entry.always_outbox() and redirected() is None
-    return connections[outbox] if uses_outbox and outbox is not None else None
+    return _outside_transactions(outbox) if uses_outbox and outbox is not None else None
 
 
 def transaction_for_jobs() -> object:

@@ -16,14 +16,14 @@ from django.tasks.signals import task_enqueued
 
 from .._client import Handle, redirected
 from .._core import unchanged
-from .._errors import WindlassError
+from .._errors import ignoring
 from ._atomic import current_transaction
 from ._client import windlass_of
 from ._jobs import AnyTask, decode_arguments, outgoing, own_options
-from ._outbox import read_job
-from ._results import AnyResult, Result, enqueue_time, result_of, update
+from ._outbox import read_job, read_unsent_job
+from ._results import AnyResult, Result, as_enqueued, enqueue_time, result_of, update
 from ._settings import JOB_OPTIONS, Entry, entry_for, find_problem
-from ._tasks import WindlassTask, as_enqueued, imported
+from ._tasks import WindlassTask, imported
 from ._worker import import_tasks
 
 P = ParamSpec("P")
@@ -66,6 +66,8 @@ class Backend(BaseTaskBackend):
 
         With the application installed, `manage.py check` also reports wrong `QUEUES` (`E002`), an unknown or wrong
         option (`E003`), an unusable `outbox` (`E004`), and a wrong `windlass` or server address (`E005`).
+
+        It warns (`W002`) about a database that lacks the table `windlass_unsent`.
 
         With `outbox`, it asks the server for up to 1 s, and warns (`W001`) if the server does not read that database.
         With `--database`, it also warns about a row that has waited for a minute. The worker makes both checks once a
@@ -123,10 +125,10 @@ class Backend(BaseTaskBackend):
 
         | status | state of the job |
         |---|---|
-        | `READY` | `scheduled`, `ready`, `retrying`, or still in the outbox |
+        | `READY` | `scheduled`, `ready`, `retrying`, or still a row in the database |
         | `RUNNING` | `running` |
         | `SUCCESSFUL` | `succeeded` |
-        | `FAILED` | `dead`, `cancelled`, `expired`, or a row of the outbox that the server has refused |
+        | `FAILED` | `dead`, `cancelled`, `expired`, or a row that the server has refused |
 
         - `return_value` raises `windlass_queue.ResultGone` if the value was larger than 1 MiB.
         - `errors` has an entry for each failed attempt. If there is no traceback, as after a lost worker, a
@@ -134,7 +136,7 @@ class Backend(BaseTaskBackend):
         - The result's `task` has the job's priority and `run_after`. A `run_after` that was less than ten
           minutes ahead is kept in the header `windlass-run-after`; otherwise it is the time at which the job
           was last due. `context.task_result.task` has both too, at the cost of one request for each attempt.
-          In the signals of a task without `takes_context`, both are the declared values.
+          In the signals of a task without `takes_context`, both are the declared values in the first attempt.
 
         Raises `TaskResultDoesNotExist` after the retention, and before the commit that sends the task. If the database
         role may not `SELECT` from `windlass_outbox`, it is also raised while the task is still in that table.
@@ -146,6 +148,9 @@ class Backend(BaseTaskBackend):
         # The server enqueues a row before it deletes it, so in this order a job on its way is not missed.
         outbox = self._entry.outbox() if redirected() is None else None
         job = (outbox and read_job(outbox, id)) or self._read_server(id)
+        # A task that is in neither place may have been sent in between.
+        if not (job := job or read_unsent_job(id) or self._read_server(id)):
+            raise TaskResultDoesNotExist(f"there is no task {id}, or its transaction has not committed")
         if not job["kind"]:
             raise TaskResultDoesNotExist(f"the task {id} has ended, and its retention is over")
         if job["kind"] not in imported:
@@ -157,15 +162,10 @@ class Backend(BaseTaskBackend):
             raise TaskResultDoesNotExist(f"the job {id} ({job['kind']}) is not a task of this project") from None
         return result_of(as_enqueued(task, job, backend=self.alias), job)
 
-    def _read_server(self, id: str) -> Mapping[str, Any]:
-        try:
-            job = windlass_of(self._entry)._backend.get(id, None)
-        except WindlassError as error:
-            if error.code == "not_found":
-                raise TaskResultDoesNotExist(f"there is no task {id}, or its transaction has not committed") from None
-            raise
-        assert job is not None
-        return job
+    def _read_server(self, id: str) -> Mapping[str, Any] | None:
+        with ignoring("not_found"):
+            return windlass_of(self._entry)._backend.get(id, None)
+        return None
 
 
 def handle(task: Task[..., Any], id: str | uuid.UUID) -> Handle[Any]:

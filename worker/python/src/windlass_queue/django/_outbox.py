@@ -18,6 +18,7 @@ from .._core import in_daemon_thread, log, start_thread
 from .._transactions import ADVICE, find_problem
 from ._client import windlass_of
 from ._settings import Entry, entries
+from ._unsent import enqueued_ms, find_row
 
 #: A row that has waited this long is reported, and the worker looks for one at this interval, in seconds.
 _ROW_AGE_MAX = _WATCH_INTERVAL = 60
@@ -42,13 +43,23 @@ def read_job(alias: str, id: str) -> dict[str, Any] | None:
     if row is None:
         return None
     body, at, refused = row
+    return _as_job(id, body, at.timestamp() * 1000, refused)
+
+
+def read_unsent_job(id: str) -> dict[str, Any] | None:
+    """Like `read_job`, for the table `windlass_unsent`."""
+    row = find_row(id)
+    return row and _as_job(id, bytes(row.body), enqueued_ms(row), row.refused)
+
+
+def _as_job(id: str, body: str | bytes, enqueued_at: float, refused: str | None) -> dict[str, Any]:
     defaults = {"kind": "", "payload": None, "queue": "default", "priority": 0}
     job: dict[str, Any] = defaults | json.loads(body)
     return job | {
         "id": id,
         "state": "ready" if refused is None else "dead",
         "reason": refused or "",
-        "enqueued_at": at.timestamp() * 1000,
+        "enqueued_at": enqueued_at,
         "ended_at": None,
         "attempts": [],
         "result": None,
@@ -62,6 +73,8 @@ def has_row(id: str) -> bool:
         with contextlib.closing(connections[alias]):
             return _select(alias, "SELECT 1 FROM windlass_outbox WHERE id = %s AND refused IS NULL", [id])
 
+    if (row := find_row(id)) is not None:
+        return row.refused is None
     aliases = {alias for entry in entries() if (alias := entry.outbox())}
     return redirected() is None and in_daemon_thread(lambda: any(map(read, aliases))).result()
 

@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import builtins
+import contextlib
+import copy
 import re
 import uuid
 from collections.abc import Mapping
@@ -17,7 +19,7 @@ from django.utils import timezone
 from .._client import RESULT_NOT_KEPT
 from .._core import MARK
 from .._errors import ResultGone
-from ._jobs import decode_arguments
+from ._jobs import RUN_AFTER, AnyTask, decode_arguments
 
 if TYPE_CHECKING:
     AnyResult = TaskResult[..., Any]
@@ -72,13 +74,33 @@ def enqueue_time(id: str, received_ms: int) -> datetime | None:
     return time_of(created_ms if is_plausible else received_ms)
 
 
+def with_options(task: AnyTask, **options: Any) -> AnyTask:
+    """Like `using`, but without validation, because an existing job may be in a queue that is no longer allowed."""
+    changed = copy.copy(task)
+    update(changed, **options)
+    return changed
+
+
+def as_enqueued(task: AnyTask, job: Mapping[str, Any], **options: Any) -> AnyTask:
+    """Returns the task with the options that `using` has given to a job of the HTTP API."""
+    run_at = job.get("run_at")
+    run_after = None if run_at == job["enqueued_at"] else time_of(run_at)
+    with contextlib.suppress(KeyError, ValueError):
+        run_after = local_time(datetime.fromisoformat(dict(job["headers"])[RUN_AFTER]))
+    return with_options(task, queue_name=job["queue"], priority=job["priority"], run_after=run_after, **options)
+
+
+def errors_of(attempts: list[Any]) -> list[TaskError]:
+    failed = [attempt for attempt in attempts if attempt["outcome"] in ("failed", "lost")]
+    return [task_error(attempt["error"].partition(MARK)[0] or "the worker was lost") for attempt in failed]
+
+
 def result_of(task: Task[..., Any], job: Mapping[str, Any]) -> Result:
     status = _STATUSES.get(job["state"], TaskResultStatus.READY)
     attempts = [attempt for attempt in job["attempts"] if attempt["outcome"] not in ("snoozed", "released")]
-    failed = [attempt for attempt in attempts if attempt["outcome"] in ("failed", "lost")]
-    errors = [attempt["error"].partition(MARK)[0] or "the worker was lost" for attempt in failed]
+    errors = errors_of(attempts)
     if status == TaskResultStatus.FAILED and (job["state"] != "dead" or not errors):
-        errors.append(f"the job is {job['state']}{': ' if job['reason'] else ''}{job['reason']}")
+        errors.append(task_error(f"the job is {job['state']}{': ' if job['reason'] else ''}{job['reason']}"))
     args, kwargs = decode_arguments(job["payload"])
     result = Result(
         task=task,
@@ -91,7 +113,7 @@ def result_of(task: Task[..., Any], job: Mapping[str, Any]) -> Result:
         args=list(args),
         kwargs=dict(kwargs),
         backend=task.backend,
-        errors=[task_error(error) for error in errors],
+        errors=errors,
         worker_ids=[attempt["worker"] for attempt in attempts],
     )
     is_gone = job["result"] is None and job["reason"].startswith(RESULT_NOT_KEPT)

@@ -17,10 +17,14 @@ from django.tasks.base import TaskError
 from django.tasks.signals import task_finished, task_started
 from django.utils import timezone
 
-from .._core import Fate, RunningJob, has_event_loop
+from .._core import Fate, RunningJob, has_event_loop, log
+from .._errors import WindlassError
 from .._execution import FAILURES, OF_ATTEMPT, AttemptFailed, Outcome, decide, until_stop_is_noticed
+from .._transport import persist
+from ._client import windlass_of
 from ._jobs import AnyTask, decode_arguments
-from ._results import enqueue_time, task_error, update
+from ._results import as_enqueued, enqueue_time, errors_of, task_error, time_of, update, with_options
+from ._settings import entry_for
 
 #: The statuses that `get_result` has after a report. With any other fate the task runs again.
 _STATUSES: dict[Fate | None, TaskResultStatus] = {
@@ -38,23 +42,33 @@ _finishing: ContextVar[Outcome] = ContextVar("windlass_finishing")
 class Attempt:
     """The `TaskResult` of a running task, for its context and for signals."""
 
-    def __init__(self, task: AnyTask, job: RunningJob, args: Sequence[Any], kwargs: Mapping[str, Any]) -> None:
+    def __init__(
+        self,
+        task: AnyTask,
+        job: RunningJob,
+        stored: Mapping[str, Any] | None,
+        args: Sequence[Any],
+        kwargs: Mapping[str, Any],
+    ) -> None:
+        """`stored` is the job as the server had it during this attempt."""
         self._job, self._sender = job, type(task.get_backend())
         now = timezone.now()
+        earlier = [it for it in (stored["attempts"] if stored else ()) if it["outcome"] in ("failed", "lost")]
+        # Django counts the attempts by the list of workers.
+        workers = [""] * job.attempt + [it["worker"] for it in earlier] + [f"{socket.gethostname()}:{os.getpid()}"]
         self.result: TaskResult[..., Any] = TaskResult(
-            task=task,
+            task=as_enqueued(task, stored) if stored else with_options(task, queue_name=job.queue),
             id=job.id,
             status=TaskResultStatus.RUNNING,
             enqueued_at=enqueue_time(job.id, job.delivery["enqueued_at"]),
-            started_at=now,
+            started_at=time_of(earlier[0]["started_at"]) if earlier else now,
             last_attempted_at=now,
             finished_at=None,
             args=list(args),
             kwargs=dict(kwargs),
             backend=task.backend,
-            errors=[],
-            # Django counts the attempts by this list. A delivery does not name the workers of earlier attempts.
-            worker_ids=[""] * (job.attempt - 1) + [f"{socket.gethostname()}:{os.getpid()}"],
+            errors=errors_of(earlier),
+            worker_ids=workers[-job.attempt :],
         )
 
     async def start(self) -> None:
@@ -92,6 +106,14 @@ class Attempt:
             _finishing.reset(token)
 
 
+def read_stored(task: AnyTask, job: RunningJob) -> Mapping[str, Any] | None:
+    try:
+        return persist(job, lambda: windlass_of(entry_for(task.backend))._backend.get(job.id, job.queue))
+    except WindlassError as error:
+        log.warning("the TaskResult of job %s lacks its priority, run_after and earlier errors: %s", job.id, error)
+        return None
+
+
 def correct_signal(task: AnyTask, job: RunningJob, reported: Outcome) -> None:
     """Sends `task_finished` if the handler has not, as after a crash, or if a hook has changed the status since."""
     if job.signalled_fate is not None and _status_of(job.signalled_fate) == _status_of(reported.fate):
@@ -100,7 +122,8 @@ def correct_signal(task: AnyTask, job: RunningJob, reported: Outcome) -> None:
         arguments = decode_arguments(job.payload)
     except (TypeError, ValueError):
         arguments = (), {}
-    attempt = Attempt(task, job, *arguments)
+    attempt = Attempt(task, job, read_stored(task, job) if job.attempt > 1 else None, *arguments)
+    del attempt.result.errors[job.attempt - 1 :]  # The server may already have the error of this attempt.
     try:
         with attempt._finished(reported):
             task_finished.send_robust(attempt._sender, task_result=attempt.result)

@@ -3,29 +3,23 @@
 from __future__ import annotations
 
 import asyncio
-import contextlib
-import copy
 import dataclasses
 import functools
 import inspect
 from collections.abc import Mapping
-from datetime import datetime
 from typing import Any
 
 from django.tasks import TaskContext
 from django.utils.json import normalize_json
 
-from .._core import RunningJob, in_thread, log, must_be_awaited, run_blocking, running, timeout_error
-from .._errors import Suspended, WindlassError
+from .._core import RunningJob, in_thread, must_be_awaited, run_blocking, running, timeout_error
+from .._errors import Suspended
 from .._execution import SUCCEEDED, SUSPENDED, Handler, outcomes_of
 from .._quantities import Duration
 from .._steps import refuse_unfinished
-from .._transport import persist
-from ._client import windlass_of
-from ._jobs import RUN_AFTER, AnyTask, decode_arguments, with_distinct_keys
-from ._results import local_time, time_of, update
-from ._settings import entry_for
-from ._signals import Attempt, correct_signal
+from ._jobs import AnyTask, decode_arguments, with_distinct_keys
+from ._results import update
+from ._signals import Attempt, correct_signal, read_stored
 
 
 @dataclasses.dataclass(frozen=True, slots=True, kw_only=True)
@@ -52,39 +46,15 @@ class WindlassTask(AnyTask):
 imported: dict[str, AnyTask] = {}
 
 
-def with_options(task: AnyTask, **options: Any) -> AnyTask:
-    """Like `using`, but without validation, because an existing job may be in a queue that is no longer allowed."""
-    changed = copy.copy(task)
-    update(changed, **options)
-    return changed
-
-
-def as_enqueued(task: AnyTask, job: Mapping[str, Any], **options: Any) -> AnyTask:
-    """Returns the task with the options that `using` has given to a job of the HTTP API."""
-    run_at = job.get("run_at")
-    run_after = None if run_at == job["enqueued_at"] else time_of(run_at)
-    with contextlib.suppress(KeyError, ValueError):
-        run_after = local_time(datetime.fromisoformat(dict(job["headers"])[RUN_AFTER]))
-    return with_options(task, queue_name=job["queue"], priority=job["priority"], run_after=run_after, **options)
-
-
-def _of_running_job(task: AnyTask) -> AnyTask:
-    """A delivery lacks the priority and the time, so they are requested for a task that takes its context."""
-    job = running.get()[0]
-    if task.takes_context:
-        try:
-            stored = persist(job, lambda: windlass_of(entry_for(task.backend))._backend.get(job.id, job.queue))
-        except WindlassError as error:
-            log.warning("the context of job %s lacks its priority and run_after: %s", job.id, error)
-        else:
-            return task if stored is None else as_enqueued(task, stored)
-    return with_options(task, queue_name=job.queue)
+def _needs_request(task: AnyTask) -> bool:
+    """A delivery lacks the priority, the time and the earlier attempts."""
+    return task.takes_context or running.get()[0].attempt > 1
 
 
 def handler_for(task: AnyTask) -> Handler:
-    async def call(enqueued: AnyTask, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
+    async def call(stored: Mapping[str, Any] | None, args: tuple[Any, ...], kwargs: dict[str, Any]) -> Any:
         job = running.get()[0]
-        attempt, outcome = Attempt(enqueued, job, args, kwargs), SUCCEEDED
+        attempt, outcome = Attempt(task, job, stored, args, kwargs), SUCCEEDED
         await attempt.start()
         try:
             value = task.func(
@@ -101,11 +71,11 @@ def handler_for(task: AnyTask) -> Handler:
             await attempt.finish(outcome)
 
     def run(*args: Any, **kwargs: Any) -> Any:
-        return run_blocking(call(_of_running_job(task), args, kwargs))
+        return run_blocking(call(read_stored(task, running.get()[0]) if _needs_request(task) else None, args, kwargs))
 
     async def arun(*args: Any, **kwargs: Any) -> Any:
-        enqueued = await in_thread(_of_running_job, task) if task.takes_context else _of_running_job(task)
-        return await call(enqueued, args, kwargs)
+        stored = await in_thread(read_stored, task, running.get()[0]) if _needs_request(task) else None
+        return await call(stored, args, kwargs)
 
     is_async = inspect.iscoroutinefunction(task.func)
     return Handler(
@@ -114,7 +84,7 @@ def handler_for(task: AnyTask) -> Handler:
         function=functools.wraps(task.func)(arun if is_async else run),
         decode_arguments=decode_arguments,
         encode_result=lambda result: (with_distinct_keys(result), ()),
-        on_report=lambda job, outcome: correct_signal(with_options(task, queue_name=job.queue), job, outcome),
+        on_report=functools.partial(correct_signal, task),
         isolate=isinstance(task, WindlassTask) and task.isolate,
     )
 

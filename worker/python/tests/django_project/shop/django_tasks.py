@@ -36,6 +36,7 @@ def parse(text):
 def succeed_in_second_attempt(context):
     if context.attempt < 2:
         raise ValueError("first: line\n\nsecond line")
+    assert [error.exception_class for error in context.task_result.errors] == [ValueError]
     return context.task_result.id
 
 
