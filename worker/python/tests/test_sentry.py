@@ -45,12 +45,16 @@ import json, logging, os, sentry_sdk
 from sentry_sdk.integrations.logging import LoggingIntegration
 from windlass_queue import Windlass
 
+class NoTransport(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        pass
+
 def keep(event, _hint):
     with open("trace", "a") as file:
         file.write(json.dumps(event, default=str) + "\\n")
 
 options = json.loads(os.environ["OPTIONS"]) | {"integrations": [LoggingIntegration(event_level=logging.ERROR)]}
-sentry_sdk.init("http://key@127.0.0.1:1/1", before_send=keep, attach_stacktrace=True, **options)
+sentry_sdk.init(transport=NoTransport(), before_send=keep, attach_stacktrace=True, **options)
 jobs = Windlass()
 
 @jobs.job

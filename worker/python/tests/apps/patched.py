@@ -9,6 +9,7 @@ import types
 import django
 from asgiref.sync import sync_to_async
 from django.conf import settings
+from django.core.management import call_command
 from django.db import connections, transaction
 
 from windlass_queue import Windlass, current_job
@@ -37,6 +38,7 @@ BEFORE = functions()
 
 
 def publish():
+    call_command("migrate", verbosity=0)
     with transaction.atomic():
         jobs.publish("news")
     return connections["default"]

@@ -14,6 +14,11 @@ from windlass_queue import Dead, Snooze, Windlass, current_job
 jobs = Windlass()
 
 
+class NoTransport(sentry_sdk.Transport):
+    def capture_envelope(self, envelope):
+        pass
+
+
 def keep(event, _hint):
     error = event.get("exception", {"values": [{}]})["values"][-1]
     crumbs = [it["message"] for it in event["breadcrumbs"]["values"] if it.get("category") == "shop"]
@@ -25,9 +30,7 @@ def keep(event, _hint):
 
 if "SENTRY_EVENTS" in os.environ:
     integrations = [LoggingIntegration(event_level=logging.ERROR)]
-    sentry_sdk.init(
-        "http://key@127.0.0.1:1/1", before_send=keep, integrations=integrations, auto_session_tracking=False
-    )
+    sentry_sdk.init(transport=NoTransport(), before_send=keep, integrations=integrations, auto_session_tracking=False)
     logging.config.dictConfig({"version": 1})
 
 

@@ -42,6 +42,10 @@ def _process_event(event: Any, hint: Any) -> Any:
     if hasattr((hint or {}).get("log_record"), "windlass_attempt"):
         return None  # `capture` sends its own event for a failed attempt.
     if ("windlass.kind" in event.get("tags", ()) or event.get("logger") == log.name) and not _allows_variables():
+        sdk = sys.modules["sentry_sdk"]
+        if sdk.get_client().options["attach_stacktrace"] and not event.keys() & {"exception", "threads"}:
+            # The SDK would add this stack after the processors have run.
+            event["threads"] = {"values": [{"stacktrace": sdk.utils.current_stacktrace(), "current": True}]}
         for part in "exception", "threads":
             for value in event.get(part, {}).get("values", ()):
                 for frame in (value.get("stacktrace") or {}).get("frames", ()):
