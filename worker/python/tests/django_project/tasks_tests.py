@@ -241,6 +241,12 @@ def test_return_value_that_was_not_stored_is_an_error(either):
         _ = result.return_value
 
 
+def test_task_fails_if_its_declared_result_cannot_be_stored(either):
+    result = tasks.declare_too_much.enqueue()
+    either.run_all(raise_errors=False)
+    assert finished(result).status == "FAILED"
+
+
 def test_retry_shows_in_the_context_the_signals_and_the_result(windlass_server):
     events = []
 

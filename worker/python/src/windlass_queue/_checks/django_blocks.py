@@ -18,8 +18,7 @@ from django.db import Error
 from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
 
-from ..django._atomic import open_blocks
-from ..django._open_transactions import is_driver_in_transaction
+from ..django._open_transactions import is_driver_in_transaction, open_blocks
 from .driver_blocks import is_in_handler
 from .observed import AfterCall, observe
 from .writes import current_writes

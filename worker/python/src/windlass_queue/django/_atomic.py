@@ -18,30 +18,16 @@ from .._core import has_event_loop
 from .._patches.commit_hooks import on_commit
 from .._transactions import CallersTransaction, CustomTransaction
 from ._commit import DeferredBatch
-from ._open_transactions import is_driver_in_transaction
+from ._open_transactions import is_driver_in_transaction, is_manual, open_blocks, open_transactions
 from ._settings import Entry, entries
 from ._unsent import writable_aliases
-
-
-def _open_transactions() -> list[BaseDatabaseWrapper]:
-    return [connection for connection in connections.all(initialized_only=True) if connection.in_atomic_block]
-
-
-def open_blocks() -> list[object]:
-    """Returns the open `atomic()` blocks of this thread, except those in which a `TestCase` runs.
-
-    A connection counts too after `set_autocommit(False)`, which is the other way to open a transaction.
-    """
-    manual = [it for it in connections.all(initialized_only=True) if it.settings_dict["AUTOCOMMIT"] and _is_manual(it)]
-    blocks = [block for connection in _open_transactions() for block in connection.atomic_blocks]
-    return [*manual, *(block for block in blocks if not getattr(block, "_from_testcase", False))]
 
 
 class _OnCommit(CustomTransaction):
     """Sends jobs when the transactions that are open in this thread have all committed."""
 
     def defer(self, server: Server, batch: Sequence[Prepared]) -> Sequence[Future[Receipt]]:
-        transactions = _open_transactions()
+        transactions = open_transactions()
         uncommitted = len(transactions)
         # One database has the rows, because two aliases may name the same one, and would then wait for each other.
         aliases = [it.alias for it in transactions if it.alias in writable_aliases()]
@@ -68,14 +54,14 @@ _ON_COMMIT = _OnCommit()
 
 
 def on_rollback(function: Callable[[], object], *, in_tests: bool) -> None:
-    blocks = [block for connection in _open_transactions() for block in connection.atomic_blocks]
+    blocks = [block for connection in open_transactions() for block in connection.atomic_blocks]
     # A `TestCase` always rolls back.
     if not blocks or (not in_tests and any(getattr(block, "_from_testcase", False) for block in blocks)):
         return
 
     # The first rollback counts, even while the transaction of another database is still open.
     once = functools.cache(function)
-    for connection in _open_transactions():
+    for connection in open_transactions():
         _on_rollback_of(connection, once)
 
 
@@ -87,15 +73,6 @@ def _on_rollback_of(connection: BaseDatabaseWrapper, function: Callable[[], obje
     finalizer = weakref.finalize(committed, function)
     finalizer.atexit = False
     on_commit(connection, committed)
-
-
-def _is_manual(connection: BaseDatabaseWrapper) -> bool:
-    """Whether autocommit is off, so that the application commits by itself."""
-    if connection.in_atomic_block:
-        return not connection.commit_on_exit
-    if connection.connection is None:
-        return not connection.settings_dict["AUTOCOMMIT"]
-    return not connection.autocommit
 
 
 def _has_raw_transaction(connection: BaseDatabaseWrapper) -> bool:
@@ -117,20 +94,20 @@ def current_transaction(entry: Entry | None) -> object:
         connection = connections[outbox]
         # The server of a test fixture does not read the project's outbox, so it receives the jobs on commit, or at
         # once if Django does not report the commit.
-        if _is_manual(connection) or _has_raw_transaction(connection):
+        if is_manual(connection) or _has_raw_transaction(connection):
             return connection if redirected() is None else None
         if connection.in_atomic_block and redirected() is None:
             return connection
     for connection in (connections[DEFAULT_DB_ALIAS], *connections.all(initialized_only=True)):
         # Another database that is configured without autocommit counts only while it is in use.
         is_used = connection.alias == DEFAULT_DB_ALIAS or connection.connection is not None
-        if is_used and (_is_manual(connection) or _has_raw_transaction(connection)):
+        if is_used and (is_manual(connection) or _has_raw_transaction(connection)):
             raise TransactionManagementError(
                 f"autocommit is off for the database {connection.alias!r}, so a job cannot be sent on commit; "
                 f"set the option 'outbox' in TASKS to {connection.alias!r}, or use atomic() with autocommit on. "
                 "A @jobs.job function can also be sent at once with using(tx=False)"
             )
-    if _open_transactions():
+    if open_transactions():
         return _ON_COMMIT
     uses_outbox = entry is not None and entry.always_outbox() and redirected() is None
     return _outside_transactions(outbox) if uses_outbox and outbox is not None else None
@@ -139,7 +116,7 @@ def current_transaction(entry: Entry | None) -> object:
 def transaction_for_jobs() -> object:
     """Returns the `tx` for `@jobs.job` functions and messages, which use the outbox of the first backend."""
     # Django has no transactions in async code.
-    if has_event_loop() and not _open_transactions():
+    if has_event_loop() and not open_transactions():
         return None
     return current_transaction(next(iter(entries()), None))
 

@@ -130,7 +130,8 @@ class Backend(BaseTaskBackend):
         | `SUCCESSFUL` | `succeeded` |
         | `FAILED` | `dead`, `cancelled`, `expired`, or a row that the server has refused |
 
-        - `return_value` raises `windlass_queue.ResultGone` if the value was larger than 1 MiB.
+        - `return_value` raises `windlass_queue.ResultGone` if the value was larger than 1 MiB. A task with a
+          return annotation fails instead.
         - `errors` has an entry for each failed attempt. If there is no traceback, as after a lost worker, a
           cancellation, `Retry` or `Dead`, its class is `windlass_queue.JobFailed`.
         - The result's `task` has the job's priority and `run_after`. A `run_after` that was less than ten

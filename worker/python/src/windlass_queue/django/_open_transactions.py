@@ -1,4 +1,4 @@
-"""Ends the transactions that a job has left open. The next job of the thread would join them and lose its writes."""
+"""Finds open transactions, and ends those that a job has left. The next job would join them and lose its writes."""
 
 from __future__ import annotations
 
@@ -11,6 +11,29 @@ from .._core import log, running
 
 #: The statuses that libpq reports inside a transaction, before and after an error.
 _IN_TRANSACTION, _IN_ERROR = 2, 3
+
+
+def open_transactions() -> list[BaseDatabaseWrapper]:
+    return [connection for connection in connections.all(initialized_only=True) if connection.in_atomic_block]
+
+
+def open_blocks() -> list[object]:
+    """Returns the open `atomic()` blocks of this thread, except those in which a `TestCase` runs.
+
+    A connection counts too after `set_autocommit(False)`, which is the other way to open a transaction.
+    """
+    manual = [it for it in connections.all(initialized_only=True) if it.settings_dict["AUTOCOMMIT"] and is_manual(it)]
+    blocks = [block for connection in open_transactions() for block in connection.atomic_blocks]
+    return [*manual, *(block for block in blocks if not getattr(block, "_from_testcase", False))]
+
+
+def is_manual(connection: BaseDatabaseWrapper) -> bool:
+    """Whether autocommit is off, so that the application commits by itself."""
+    if connection.in_atomic_block:
+        return not connection.commit_on_exit
+    if connection.connection is None:
+        return not connection.settings_dict["AUTOCOMMIT"]
+    return not connection.autocommit
 
 
 def close_open_transactions(*, has_returned: bool) -> None:

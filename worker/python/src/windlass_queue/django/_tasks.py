@@ -17,6 +17,7 @@ from .._errors import Suspended
 from .._execution import SUCCEEDED, SUSPENDED, Handler, outcomes_of
 from .._quantities import Duration
 from .._steps import refuse_unfinished
+from .._values import signature_of
 from ._jobs import AnyTask, decode_arguments, with_distinct_keys
 from ._results import update
 from ._signals import Attempt, correct_signal, read_stored
@@ -41,6 +42,8 @@ class WindlassTask(AnyTask):
         """Like Django's method. The development checks report a call without `await`."""
         return await AnyTask.aenqueue(self, *args, **kwargs)
 
+
+_NO_RESULT = (inspect.Signature.empty, None, "None")
 
 #: The tasks by their `module_path`. The kind of a job is only looked up here, and never imported.
 imported: dict[str, AnyTask] = {}
@@ -84,6 +87,7 @@ def handler_for(task: AnyTask) -> Handler:
         function=functools.wraps(task.func)(arun if is_async else run),
         decode_arguments=decode_arguments,
         encode_result=lambda result: (with_distinct_keys(result), ()),
+        declares_result=lambda: signature_of(task.func).return_annotation not in _NO_RESULT,
         on_report=functools.partial(correct_signal, task),
         isolate=isinstance(task, WindlassTask) and task.isolate,
     )

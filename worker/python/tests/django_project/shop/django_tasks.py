@@ -52,6 +52,11 @@ def return_too_much():
 
 
 @task
+def declare_too_much() -> str:
+    return "x" * 2_000_000
+
+
+@task
 def return_a_set():
     return {1}
 
