@@ -2,6 +2,7 @@
 
 export * from "./common/abort.js";
 export * from "./common/brand.js";
+export * from "./common/canonical-json.js";
 export * from "./common/check.js";
 export * from "./common/countdown.js";
 export * from "./common/duration.js";
@@ -16,3 +17,4 @@ export * from "./common/outcomes.js";
 export * from "./common/runtime.js";
 export * from "./common/schema.js";
 export * from "./common/size.js";
+export * from "./common/stored-form.js";

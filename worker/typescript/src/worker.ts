@@ -34,7 +34,8 @@ export type { WorkOptions };
  *
  * While the server is unreachable, the worker keeps the outcomes of its jobs and retries. Once it has reached a server,
  * it treats a proxy's own responses, such as 403 or 404, in the same way. If a proxy refuses a report with 413, or for
- * 15 s while it passes heartbeats, the worker sends the outcome without its result or error text.
+ * 15 s while it passes heartbeats, the worker sends the outcome without its result or error text. A job that
+ * needs its result is then dead.
  *
  * A job's timeout is extended by up to 45 s for time in which other jobs block the event loop for 50 ms or
  * more.

@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import fc from "fast-check";
 import { derivedId } from "../dist/common/ids.js";
-import { canonicalJson } from "../dist/workflow/canonical-json.js";
+import { canonicalJson } from "../dist/common/canonical-json.js";
 import { problem, proxy, range, server, startWorker, TIMEOUT_MS } from "./support/server.js";
 
 const WAIT = { timeout: TIMEOUT_MS };

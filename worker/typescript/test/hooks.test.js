@@ -128,11 +128,13 @@ describe("hooks", { concurrency: 4 }, () => {
     for (const duplicate of [false, true]) assert.equal((await jobs.enqueueMany([request]))[0].duplicate, duplicate);
   });
 
-  it("cause one warning for each change that is not sent", async (t) => {
+  it("may not change the payload, and cause one warning for an unknown option", async (t) => {
     const site = await server(t);
-    const send = site.client({ beforeEnqueue: (job) => (job.attempts = job.payload.tenant = 1) }).define("send");
+    const sendWith = (beforeEnqueue) => site.client({ beforeEnqueue }).define("send");
+    await assert.rejects(sendWith((job) => void delete job.payload.card).enqueue({ card: 1 }), /payload is read only/);
+    const send = sendWith((job) => (job.attempts = 1));
     await Promise.all([send.enqueue({}), send.enqueue({})]);
-    assert.match(site.logged.join("\n"), /^.*sent without the change.*\n.*job\.attempts.*$/);
+    assert.match(site.logged.join("\n"), /^.*job\.attempts.*$/);
   });
 
   it("do not encode a payload again unless they read it", async (t) => {

@@ -10,7 +10,7 @@ import { defer, proxy, range, server, until } from "./support/server.js";
 const REUSED = {
   code: "idempotency_key_reused",
   status: 422,
-  message: /"order-7" belongs to a job of the kind receipt .* invoice was not enqueued/,
+  message: /invoice was not enqueued, because .* has the kind receipt/,
 };
 
 async function checkReusedKeys(jobs, failed) {

@@ -1,33 +1,65 @@
 // The unique keys, idempotency keys and groups of a job.
 
 import assert from "node:assert/strict";
+import { randomUUID } from "node:crypto";
 import { it } from "node:test";
 import { Windlass } from "windlass-queue";
-import { fake } from "windlass-queue/testing";
+import { fake, startServer } from "windlass-queue/testing";
+import { z } from "zod";
+import { server, startWorker } from "./support/server.js";
 
 /** Returns a client whose warnings go to `logged`. */
 const loggingTo = (logged) => new Windlass({ logger: { info() {}, warn: (line) => logged.push(line), error() {} } });
 
-it("the option unique of a job replaces that of its type, with a warning if it leaves out a setting", async (t) => {
-  const queue = fake();
-  t.after(queue.restore);
+it("the option unique of a job keeps the other members of its type's", async () => {
   const hourly = { by: ["shop"], until: "time", for: "1h", onConflict: "refuse" };
-  for (const [n, [unique, dropped]] of [
-    [{ key: "a" }, "onConflict, until, for"],
-    [{ key: "b", rerun: true }, "onConflict"],
-    [{ key: "c", until: "end", onConflict: undefined }],
-    [{ ...hourly, for: "2h" }],
-    [true],
-  ].entries()) {
-    const logged = [];
-    await loggingTo(logged).define("sync", { unique: hourly }).enqueue({ shop: n }, { unique });
-    assert.deepEqual(queue.recorded.at(-1).unique, unique);
-    assert.deepEqual(
-      logged.map((line) => /repeat (.*) in it/.exec(line)[1]),
-      dropped ? [dropped] : [],
-    );
+  const [by, time, on_conflict] = [["shop"], { until: "time", for_ms: 3_600_000 }, "refuse"];
+  for (const [ofType, unique, expected] of [
+    [hourly, { key: "a" }, { key: "a", ...time, on_conflict }],
+    [hourly, { rerun: true }, { by, on_conflict, rerun: true }],
+    [hourly, { until: "end", onConflict: undefined }, { by, until: "end" }],
+    [hourly, { for: "2h" }, { by, ...time, for_ms: 7_200_000, on_conflict }],
+    [hourly, true, { ...time, on_conflict }],
+    [hourly, false, undefined],
+    [{ rerun: true }, { key: "a" }, { key: "a", rerun: true }],
+  ]) {
+    const jobs = new Windlass();
+    const { job } = await jobs.row(jobs.define("sync", { unique: ofType }).job({ shop: 1 }, { unique }));
+    assert.deepEqual(JSON.parse(job).unique, expected);
   }
 });
+
+it("a handler cannot enqueue the unique key that its own job holds, unless it has rerun", async (t) => {
+  const site = await server(t);
+  const jobs = site.client();
+  const page = jobs.define("page");
+  const next = (unique) => page.enqueue(null, { unique, delay: "1h" }).catch((error) => error);
+  startWorker(t, jobs, [page.handle((unique) => next(unique).then(({ code, handle }) => [code, handle?.id]))]);
+  const start = (unique) => page.enqueue(unique, { unique });
+  const holder = await start({ key: "a" });
+  assert.deepEqual(await holder.result(), ["own_unique_key", holder.id]);
+  assert.deepEqual(await (await start({ key: "b", rerun: true })).result(), [null, null]);
+});
+
+for (const name of ["fake", "server"]) {
+  it(`an idempotency key with another payload is an error of the ${name}, except inside a handler`, async (t) => {
+    const helper = name === "fake" ? fake() : await startServer();
+    t.after(() => (name === "fake" ? helper.restore() : helper.stop()));
+    const jobs = new Windlass();
+    const payload = z.object({ sum: z.number(), to: z.string(), token: z.string().default(randomUUID) });
+    for (const pay of [jobs.define("plain"), jobs.define("checked", { payload })]) {
+      const options = { idempotencyKey: pay.kind };
+      const { id } = await pay.enqueue({ sum: 10, to: "ada" }, options);
+      assert.ok((await pay.enqueue({ to: "ada", sum: 10 }, options)).duplicate);
+      const other = () => pay.enqueue({ sum: 999, to: "ada" }, options);
+      await assert.rejects(other(), ({ code, handle }) => code === "idempotency_key_reused" && handle.id === id);
+      const main = jobs.define("main");
+      const parent = await main.enqueue();
+      await helper.runAll([main.handle(async () => (await other()).duplicate)]);
+      assert.equal(await parent.result(), true);
+    }
+  });
+}
 
 it("a missing unique key causes a warning", async (t) => {
   t.after(fake().restore);

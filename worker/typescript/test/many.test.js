@@ -180,15 +180,34 @@ describe("handleMany", { concurrency: 4 }, () => {
     assert.deepEqual([await states(), await handles[1].result()], [["cancelled", "succeeded"], false]);
   });
 
-  it("lets no stopped job succeed if the handler has noticed one of the stops, and warns about the others", async (t) => {
-    const { site, jobs, index, handles, states } = await setUp(t, range(3));
-    const handler = async (_, [first, second]) => {
+  it("lets no stopped job succeed if the handler has noticed one of the stops, and releases the others", async (t) => {
+    const { jobs, index, handles, states } = await setUp(t, range(3));
+    const handler = async (payloads, [first, second]) => {
+      if (payloads.length === 1) return [first.attempt];
       await handles[1].cancel().then(() => second.progress(1));
       await Promise.all([once(first.signal, "abort"), handles[0].cancel()]);
     };
     await work(jobs, [index.handleMany(handler)], ONCE);
     assert.deepEqual(await states(), ["cancelled", "cancelled", "succeeded"]);
-    assert.match(site.logged.join(), /the others count as done/);
+    assert.equal(await handles[2].result(), 1);
+  });
+
+  it("releases the others if the handler throws the reason of one job, unless they may start only once", async (t) => {
+    const { jobs, index, handles, states } = await setUp(t, range(2));
+    handles.push(await index.enqueue(2, { maxAttempts: 1 }));
+    const handler = async (payloads, [first]) => {
+      if (payloads.length === 1) return [first.attempt];
+      await Promise.all([once(first.signal, "abort"), handles[0].cancel()]);
+      first.signal.throwIfAborted();
+    };
+    await work(jobs, [index.handleMany(handler)], ONCE);
+    assert.deepEqual([await states(), await handles[1].result()], [["cancelled", "succeeded", "dead"], 1]);
+  });
+
+  it("does not hold a job with one attempt while it gathers", async (t) => {
+    const { site, jobs, index, handles } = await setUp(t, [1], { maxAttempts: 1 });
+    startWorker(t, jobs, [index.handleMany(() => {}, { maxWait: "1h" })]);
+    await site.state(handles[0], "succeeded");
   });
 
   it("runs as many calls at once as its own concurrency allows", async (t) => {

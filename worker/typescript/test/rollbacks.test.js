@@ -1,5 +1,6 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
+import pg from "pg";
 import postgresJs from "postgres";
 import { Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
@@ -11,9 +12,7 @@ test("a rollback during a call with tx", async (t) => {
   const { url, pool } = await postgres(t);
   const tx = await pool.connect();
   defer(t, () => tx.release());
-  const logged = [];
-  const client = (options) =>
-    new Windlass({ logger: { info() {}, warn: (line) => logged.push(line), error() {} }, ...options });
+  const client = (options) => new Windlass({ logger: { info() {}, warn() {}, error() {} }, ...options });
   const takeRows = async () => (await tx.query("DELETE FROM windlass_outbox")).rowCount;
   const callsOf = (jobs, payload = z.number()) => {
     const [a, b] = ["a", "b"].map((queue) => jobs.define(queue, { queue, payload }));
@@ -126,10 +125,15 @@ test("a rollback during a call with tx", async (t) => {
     }
   });
 
-  await t.test("is impossible without BEGIN, which causes one warning", async () => {
-    for (const call of callsOf(client())) await call(tx);
-    assert.equal(await takeRows(), 5);
-    assert.match(logged.join("\n"), /^tx has no open transaction.*$/);
+  await t.test("is impossible without BEGIN, so the call is refused", async () => {
+    const old = new pg.Client(url);
+    await old.connect();
+    defer(t, () => old.end());
+    old.getTransactionStatus = undefined;
+    for (const own of [tx, old])
+      for (const call of callsOf(client())) await assert.rejects(call(own), /tx has no open transaction/);
+    await Promise.all([tx.query("BEGIN"), callsOf(client())[0](tx), tx.query("COMMIT")]);
+    assert.equal(await takeRows(), 1);
   });
 });
 

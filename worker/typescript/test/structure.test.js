@@ -42,11 +42,11 @@ for (const [name, options, env, replaced, state] of [
   ["replaces exactly the functions that the manual lists", {}, {}, listed, "succeeded"],
   ["replaces nothing without patches", { patches: false }, {}, [], "succeeded"],
   [
-    "observes the driver and refuses a returned function with WINDLASS_CHECKS",
+    "observes the driver with WINDLASS_CHECKS",
     { patches: false },
     { WINDLASS_CHECKS: "1" },
     ["module.prototype.require", "pg.Client.prototype.query"],
-    "dead",
+    "succeeded",
   ],
 ]) {
   it(`a worker ${name}`, async (t) => {

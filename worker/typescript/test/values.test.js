@@ -10,7 +10,7 @@ import { Dead, Windlass } from "windlass-queue";
 import { z } from "zod";
 import { parseResponse, parseValue, toJson } from "../dist/common/json.js";
 import { incidents } from "./support/incidents.js";
-import { server, startWorker } from "./support/server.js";
+import { proxy, server, startWorker } from "./support/server.js";
 
 const SEED = 53;
 const LARGE = "1234567890123456789";
@@ -159,7 +159,7 @@ describe("a value", { concurrency: 3 }, () => {
       start();
       assert.match(
         await errorOf(site, { ...handle, queue: "default" }),
-        /^RangeError: payload\.1\.id is 1234567890123456789, .* bigint/,
+        /^RangeError: payload\.1\.id is an integer that a number cannot hold exactly; .* bigint/,
       );
     });
   }
@@ -171,11 +171,11 @@ describe("a value", { concurrency: 3 }, () => {
     startWorker(t, jobs, [waiter.handle((_, job) => job.waitFor("go"))]);
     const handle = await waiter.enqueue();
     await post(site, `/jobs/${handle.id}/signals/go`, `{"id":${LARGE}}`);
-    assert.match(await errorOf(site, handle), /^RangeError: go: value\.id is 1234567890123456789/);
+    assert.match(await errorOf(site, handle), /^RangeError: go: value\.id is an integer that/);
 
     startWorker(t, exact, [exact.define("count").handle(() => ({ id: BigInt(LARGE) }))]);
     const counted = await jobs.define("count").enqueue();
-    await assert.rejects(counted.result(), /^RangeError: .*result\.id is 1234567890123456789/);
+    await assert.rejects(counted.result(), /^RangeError: .*result\.id is an integer that/);
     assert.deepEqual(await exact.define("count").byId(counted.id).result(), { id: BigInt(LARGE) });
   });
 
@@ -198,7 +198,7 @@ describe("a value", { concurrency: 3 }, () => {
     );
   });
 
-  it("that result() will refuse is logged, and strictJson stores no key that the schema removes", async (t) => {
+  it("that misses its schema makes the job dead, and has no key that the schema removes", async (t) => {
     const site = await server(t);
     const [jobs, strict] = [site.client(), site.client({ strictJson: true })];
     const dated = jobs.define("dated", { result: z.object({ at: z.date() }) });
@@ -209,13 +209,31 @@ describe("a value", { concurrency: 3 }, () => {
       user.handle(() => ({ name: "ada", at: new Date(0), password: "secret" })),
       doubled.handle(() => 1),
     ]);
-    await site.state(await dated.enqueue(), "succeeded");
-    assert.match(site.logged.join("\n"), /result\(\) will throw.*result\.at/);
+    const dead = await site.state(await dated.enqueue(), "dead");
+    assert.deepEqual([dead.attempt, /not kept.*result\.at/.test(dead.reason)], [1, true]);
     assert.deepEqual((await site.state(await user.enqueue(), "succeeded")).result, {
       name: "ada",
       at: new Date(0).toJSON(),
     });
     assert.equal(await (await doubled.enqueue()).result(), 2);
+  });
+
+  it("that cannot be stored makes a job of a workflow dead at once, so that a retry can repair it", async (t) => {
+    const site = await server(t);
+    const front = await proxy(t, site, ({ body }, forward) =>
+      body.includes("refused text") ? { status: 413 } : forward(),
+    );
+    const jobs = site.client({ url: front.url });
+    const [first, second] = [jobs.define("first"), jobs.define("second")];
+    let result;
+    startWorker(t, jobs, [first.handle(() => result), second.handle((value) => value)]);
+    for (result of [NaN, new Map(), "x".repeat(1024 * 1024), "refused text"]) {
+      const run = await jobs.chain(first.job(), second).start();
+      await assert.rejects(run.result(), { node: "first", state: "dead", reason: /the result was not kept/ });
+      result = "repaired";
+      await run.retry();
+      assert.equal(await run.result(), "repaired");
+    }
   });
 });
 

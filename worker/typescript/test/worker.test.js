@@ -5,7 +5,8 @@ import { setTimeout as sleep } from "node:timers/promises";
 import { Dead, JobFailed, ResultGone, Retry, Snooze, Throttle, TimeoutError } from "windlass-queue";
 import { work } from "windlass-queue/worker";
 import { z } from "zod";
-import { gate, range, server, startWorker, until } from "./support/server.js";
+import { project } from "./support/project.js";
+import { gate, launch, problem, proxy, range, server, startWorker, until } from "./support/server.js";
 
 const ONCE = { untilEmpty: true, handleSignals: false };
 
@@ -291,4 +292,25 @@ describe("worker", { concurrency: 4 }, () => {
     await assert.rejects(work(jobs, [handler], { queue: "mail" }), /no option queue/);
     await assert.rejects(work(jobs, [handler], { handleSignals: false }), { code: "unauthenticated" });
   });
+});
+
+it("a job without the development checks does not succeed before the work that it has not awaited", async (t) => {
+  const site = await server(t);
+  const front = await proxy(t, site, async ({ path, body }, forward) => {
+    if (path === "/jobs") await sleep(200);
+    return path === "/jobs" && body.includes("refused") ? problem(403, "denied") : forward();
+  });
+  const main = site.client().define("main");
+  const app = `
+    import { Windlass } from "windlass-queue";
+    import { work } from "windlass-queue/worker";
+    const jobs = new Windlass();
+    const child = jobs.define("child");
+    await work(jobs, [jobs.define("main").handle((name) => (name === "map" ? [1].map(async () => {}) : void child.enqueue(name)))]);`;
+  launch(t, process.execPath, ["app.js"], { cwd: project(t, { "app.js": app }), env: { WINDLASS_URL: front.url } });
+  const result = async (name) => (await main.enqueue(name, { maxAttempts: 1 })).result();
+  await assert.rejects(result("map"), { reason: /result\.0 is a promise/ });
+  await result("stored");
+  assert.equal((await site.list("kind:child")).length, 1);
+  await assert.rejects(result("refused"), { reason: /injected denied/ });
 });

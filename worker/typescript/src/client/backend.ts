@@ -77,6 +77,8 @@ export interface StoredJob {
   duplicate_of?: string;
   /** The kind of the existing job, if it has the same idempotency key and another kind. */
   other_kind?: string;
+  /** Whether the existing job has the same idempotency key and another payload. */
+  other_payload?: boolean;
 }
 
 interface JobPage {

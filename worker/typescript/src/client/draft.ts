@@ -1,15 +1,16 @@
 // A job or message that has not been sent yet.
 
 import {
+  andThen,
   brand,
   byteLength,
   type Eager,
   flag,
   LIVE_LOG_HEADER,
-  parseValue,
+  PAYLOAD_DIGEST_HEADER,
   REDELIVER_HEADER,
+  storedForm,
   toJson,
-  validateEagerly,
 } from "../common.js";
 import type { HandleType } from "./handle.js";
 import { encodeOptions, type MergedOptions, withHeader } from "./options.js";
@@ -56,6 +57,8 @@ export class Draft {
   readonly kind: string;
   readonly payload: unknown;
   /** The payload is encoded at once, so that later changes to the object do not affect the job. */
+  readonly callerJson: string;
+  /** The payload to store. In a draft from `checked`, the schema may have removed or added keys. */
   readonly json: string;
   readonly payloadBytes: number;
   readonly options: MergedOptions;
@@ -79,7 +82,7 @@ export class Draft {
     this.rules = rules;
     this.kind = kind;
     this.payload = payload;
-    this.json = toJson(`${kind}: payload`, payload, rules);
+    this.json = this.callerJson = toJson(`${kind}: payload`, payload, rules);
     this.payloadBytes = byteLength(this.json);
     this.options = options;
     if (this.payloadBytes > PAYLOAD_BYTES_MAX) {
@@ -87,6 +90,18 @@ export class Draft {
         `${kind}: the payload has ${this.payloadBytes} bytes, but the limit is 4 MiB; store the data elsewhere`,
       );
     }
+  }
+
+  /** Validates the payload, and returns the draft to send. Each call gets its own defaults from the schema. */
+  checked({ fixesDefaults = true } = {}): Eager<Draft> {
+    const { type, callerJson, kind, rules } = this;
+    if (!type.payloadSchema) return this;
+    const stored = storedForm(type.payloadSchema, callerJson, { kind, part: "payload", rules, fixesDefaults });
+    return andThen(stored, (json: string) => this.withJson(json));
+  }
+
+  withJson(json: string): Draft {
+    return json === this.json ? this : Object.assign(Object.create(Draft.prototype), this, { json });
   }
 
   /** Checks the final options, after a hook or a schedule has changed them, and returns the keys of the HTTP API. */
@@ -100,6 +115,7 @@ export class Draft {
     if (redelivers || keepsExpiry || hasLiveLog || fields.headers) {
       let headers = withHeader(options.headers, REDELIVER_HEADER, redelivers ? "1" : undefined);
       headers = withHeader(headers, LIVE_LOG_HEADER, hasLiveLog ? "1" : undefined);
+      headers = withHeader(headers, PAYLOAD_DIGEST_HEADER);
       fields.headers = withHeader(headers, "windlass-keep-expiry", keepsExpiry ? "1" : undefined);
     }
     return fields;
@@ -125,14 +141,4 @@ export function draftOf(request: JobRequest | MessageRequest): Draft {
   // An assignment would throw if the application has frozen the request.
   Reflect.set(request, "isUsed", true);
   return request;
-}
-
-/** Validates the payload as the worker will receive it, so that a `Date` is already a string. */
-export function checkPayload({
-  type: { payloadSchema },
-  json,
-  kind,
-  rules,
-}: Pick<Draft, "type" | "json" | "kind" | "rules">): Eager<unknown> {
-  return payloadSchema && validateEagerly(payloadSchema, parseValue(`${kind}: payload`, json, rules), kind, "payload");
 }

@@ -22,7 +22,6 @@ import {
   stepName,
   stepValue,
   TimeoutError,
-  toJson,
   trimmedName,
   Unreachable,
   validate,
@@ -32,7 +31,7 @@ import {
 import { classify, noteResultWait, retry } from "../transport.js";
 import type { Signal } from "../workflow/backend.js";
 import type { Backend, JobJson } from "./backend.js";
-import { checkPayload } from "./draft.js";
+import { Draft } from "./draft.js";
 import {
   currentValues,
   type EventOffset,
@@ -44,7 +43,7 @@ import {
   offsetOf,
   serverSentEvents,
 } from "./events.js";
-import { encodeOptions } from "./options.js";
+import { encodeOptions, mergeOptions } from "./options.js";
 import type { Namespaces } from "./spread.js";
 
 /** How long the methods other than `result()` wait for a job to arrive from the outbox. */
@@ -407,8 +406,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   async #checkedPayload(payload: Payload): Promise<string> {
     const { kinds } = this.#source.type;
     const { rules, type } = this.#source;
-    const json = toJson(`${kinds[0]}: payload`, payload, rules);
-    await checkPayload({ kind: kinds[0], type, json, rules });
+    const { json } = await new Draft(kinds[0], payload, mergeOptions({}, {}), type, rules).checked();
     // The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
     const { kind } = await this.#onceArrived((backend, queue) => backend.get(this.id, queue));
     if (kind !== "" && !kinds.includes(kind))

@@ -1,20 +1,14 @@
 // Job types and subscriptions, which connect a name with the types of its payload and result.
 
 import { brand, checkKeys, checkUniquePaths, flag, optionsLast, text, trimmedName } from "../common.js";
-import { checkPayload, Draft, type JobRequest } from "./draft.js";
+import { Draft, type JobRequest } from "./draft.js";
 import { ARRIVAL_MS_MAX, JobHandle } from "./handle.js";
 import { Handler, type JobContext, type ManyOptions, type SingleOptions, type Source } from "./handler.js";
-import {
-  droppedUniqueMembers,
-  encodeOptions,
-  JOB_KEYS,
-  type JobDefaults,
-  type JobOptions,
-  mergeOptions,
-} from "./options.js";
+import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, mergeOptions } from "./options.js";
 import type { TransactionOption } from "./outbox.js";
 import type { Producer } from "./producer.js";
 import type { Delivered } from "./steps.js";
+import { withCallersKey } from "./unique-key.js";
 
 const ENQUEUE_KEYS = [...JOB_KEYS, "tx"];
 
@@ -45,10 +39,13 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * Creates a handler for `work`. The return value of `run` is the job's result. An error fails the attempt, also a
    * returned one; {@link Retry}, {@link Dead}, {@link Snooze} and {@link Throttle} choose another outcome.
    *
-   * With the development checks, returning unfinished work also fails the attempt. This is a promise, generator, open
-   * stream, running subprocess, pending timer, function, workflow that was not started, or job or message that was not
-   * sent, also inside an array, plain object, `Map`, `Set` or instance of a class without methods. A promise that is
-   * the whole return value is awaited.
+   * Returning unfinished work also fails the attempt. This is a promise, generator, open stream, running subprocess,
+   * pending timer, function, workflow that was not started, or job or message that was not sent, also inside an array,
+   * plain object, `Map`, `Set` or instance of a class without methods. A promise that is the whole return value is
+   * awaited, and so is an enqueue that the handler has not awaited.
+   *
+   * If the result is over 1 MiB, is not JSON or does not fit its schema, a job with a `result` schema or in a workflow
+   * is dead. Any other job succeeds without a result, and the worker logs a warning.
    *
    * An absent payload arrives as `null`, or as the default value of the parameter if that has one.
    */
@@ -72,9 +69,10 @@ export class Subscription<Payload = unknown, Returned = unknown> {
    * - A handler that reorders its arrays, as with `sort`, and returns differing outcomes fails the attempt. Sort a
    *   copy, and return the outcomes in the original order.
    * - A call starts at `maxJobs`, at about 16 MiB of payloads, or `maxWait` after the first job. It starts earlier if a
-   *   job would wait for more than half of its `timeout`.
+   *   job would wait for more than half of its `timeout`, and at once with a job that has only one attempt.
    * - A job whose payload does not fit, or that is cancelled before the call, is left out. During the call each job has
-   *   its own `signal`.
+   *   its own `signal`. If the handler has used that of a stopped job, and returns nothing or throws its reason, the
+   *   other jobs return to the queue without using an attempt.
    * - The methods for steps and waits, and `addToBatch`, throw a `TypeError`.
    * - Each such handler appears as a worker of its own in `windlass worker list`.
    *
@@ -152,7 +150,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
    * @throws {@link StoreFull} at a quota or on a low disk.
    * @throws {@link Unreachable} if no server accepts the job in time. The job may exist nevertheless.
    * @throws {@link WindlassError} if the server refuses the job. A single job over the queue's `maxBytes` has the code
-   * `too_large`.
+   * `too_large`. The code is `own_unique_key` if the job whose handler makes the call holds the unique key.
    */
   @optionsLast(2)
   async enqueue(
@@ -204,12 +202,11 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     options: Pick<JobOptions<Payload>, "queue" | "unique"> = {},
   ): Promise<JobHandle<Result, Payload> | undefined> {
     checkKeys("find()", options, ["queue", "unique"]);
-    const draft = this.#draft(payload, options);
+    const draft = await this.#draft(payload, options).checked();
     const { unique } = draft.options;
     if (!unique) throw new TypeError(`${this.kind} has no unique key; set the option unique, or use findByKey()`);
-    await checkPayload(draft);
-    if (unique !== true && unique.by) checkUniquePaths(unique.by, draft.json);
-    return this.#find(options.queue, unique, draft.json);
+    if (unique !== true && unique.by) checkUniquePaths(unique.by, draft.callerJson);
+    return this.#find(options.queue, unique, draft);
   }
 
   /**
@@ -242,31 +239,25 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
         by: [],
         key: text("the unique key", key),
       },
-      "null",
+      { json: "null", callerJson: "null" },
     );
   }
 
   async #find(
     givenQueue: string | undefined,
     unique: JobOptions["unique"],
-    payload: string,
+    payload: Pick<Draft, "json" | "callerJson">,
   ): Promise<JobHandle<Result, Payload> | undefined> {
     const queue = trimmedName("queue", givenQueue ?? this.queue);
     const id = await this.#producer.backends.find({
-      fields: { kind: this.kind, ...encodeOptions({ queue, unique }) },
-      payload,
+      fields: await withCallersKey({ kind: this.kind, ...encodeOptions({ queue, unique }) }, payload),
+      payload: payload.json,
     });
     return id === undefined ? undefined : this.byId(id, { queue });
   }
 
   #draft(payload: Payload, options: JobOptions<Payload>): Draft {
     const queue = trimmedName("queue", options.queue ?? this.queue);
-    const dropped = droppedUniqueMembers(this.#defaults, options as JobOptions);
-    if (dropped.length > 0) {
-      this.#producer.warnOnce(
-        `${this.kind}: the option unique of a job replaces that of its type; repeat ${dropped.join(", ")} in it, or set them to undefined`,
-      );
-    }
     return new Draft(
       this.kind,
       payload,

@@ -80,8 +80,7 @@ export interface JobDefaults<Payload = unknown> {
   headers?: Readonly<Record<string, string>> | undefined;
   /**
    * Allows only one job at a time with the same unique key. With `true` the unique key is the whole payload. The option
-   * of one job replaces that of its type as a whole; an object that leaves out a member such as `until` causes a
-   * warning.
+   * of one job keeps the members of its type's that it does not mention.
    */
   unique?: Unique<Payload> | boolean | undefined;
 }
@@ -97,7 +96,8 @@ export interface JobOptions<Payload = unknown> extends JobDefaults<Payload> {
   expiresAt?: Date | undefined;
   /**
    * Any text. A second job with the same idempotency key in the same queue is not created, and its handle has
-   * `duplicate`. If a job of another kind has used the key, the error has the code `idempotency_key_reused`.
+   * `duplicate`. If that job has another kind, or outside of a handler another payload, the error has the code
+   * `idempotency_key_reused`, and the job's `handle`.
    */
   idempotencyKey?: string | undefined;
 }
@@ -190,6 +190,8 @@ export function mergeOptions(defaults: JobDefaults, options: JobOptions & Messag
   for (const [key, value] of Object.entries(options)) {
     if (value !== undefined) (merged as Record<string, unknown>)[key] = copyOf(value);
   }
+  if (options.unique && typeof defaults.unique === "object")
+    merged.unique = mergeUnique(defaults.unique, merged.unique as Unique | true);
   merged.tags = options.tags
     ? [...new Set([...(defaults.tags ?? []), ...texts("tags", options.tags)])]
     : (defaults.tags ?? []);
@@ -200,17 +202,18 @@ export function mergeOptions(defaults: JobDefaults, options: JobOptions & Messag
   return merged as MergedOptions;
 }
 
-/**
- * Returns the members of a type's option `unique` that a job's object does not mention, although they do not define the
- * key.
- */
-export function droppedUniqueMembers({ unique: ofType }: JobDefaults, { unique: own }: JobDefaults): string[] {
-  if (typeof ofType !== "object" || typeof own !== "object" || !ofType || !own) return [];
-  const lifetime = ["until", "for", "rerun"] as const;
-  const names = lifetime.some((name) => name in own)
-    ? (["per", "onConflict"] as const)
-    : (["per", "onConflict", ...lifetime] as const);
-  return names.filter((name) => ofType[name] !== undefined && !(name in own));
+/** Keeps the members of a type's option `unique` that a job's own option neither sets nor excludes. */
+function mergeUnique(ofType: Unique, own: Unique | true): Unique {
+  const { key, by, until, for: time, rerun, ...rest } = { ...ofType };
+  if (own === true) return { ...rest, until, for: time, rerun };
+  // `encodeOptions` refuses an option that is not an object.
+  if (tagOf(own) !== "Object") return own;
+  return {
+    ...rest,
+    ...(!("key" in own || "by" in own) && (key === undefined ? { by } : { key })),
+    ...(!("until" in own || own.rerun) && { until, for: time, rerun: own.for === undefined ? rerun : undefined }),
+    ...own,
+  };
 }
 
 function plainHeaders(headers: JobDefaults["headers"] = {}): Readonly<Record<string, string>> {

@@ -51,7 +51,7 @@ export interface TransactionOption {
    * for an idempotency key. If a client of `pg` gets a COMMIT or ROLLBACK meanwhile, the call throws a `TypeError`. Any
    * other `tx` must refuse such a late statement itself, as Prisma does.
    *
-   * If a client of `pg` reports that it has no open transaction, the row is inserted, and a warning is logged once.
+   * A client of `pg` without an open transaction is a `TypeError`.
    *
    * If a URL is configured, the client asks the server once whether it reads an outbox, and logs a warning if not. The
    * row is written in any case.
@@ -59,8 +59,8 @@ export interface TransactionOption {
    * If the client's URL or token names a namespace, so does the row, and an outbox that feeds another namespace refuses
    * it.
    *
-   * Only the server can detect an unknown `exchange`, or an idempotency key of another kind. `windlass outbox list`
-   * shows the rows that it has refused.
+   * Only the server can detect an unknown `exchange`, or an idempotency key of another kind or payload.
+   * `windlass outbox list` shows the rows that it has refused.
    */
   tx?: Transaction | undefined;
 }

@@ -3,11 +3,13 @@
 import {
   andThen,
   byteLength,
+  canonicalJson,
   checkQueue,
   checkUniquePaths,
   copyOf,
   derivedId,
   type Eager,
+  hexOf,
   type Log,
   logTo,
   messageOf,
@@ -15,6 +17,8 @@ import {
   optional,
   parseValue,
   PartlyEnqueued,
+  PAYLOAD_DIGEST_HEADER,
+  sha256,
   text,
   timeOrderedId,
   toJson,
@@ -24,17 +28,26 @@ import {
   WindlassError,
 } from "../common.js";
 import { type Span, Spans } from "../telemetry/spans.js";
-import { callingJobs, type Endpoint, findEndpoint, inNamespace, isTooLarge, namespaceOf } from "../transport.js";
+import {
+  awaitedByCaller,
+  callingJobs,
+  type Endpoint,
+  findEndpoint,
+  inNamespace,
+  isTooLarge,
+  namespaceOf,
+} from "../transport.js";
 import type { RunningJob } from "../worker/running-job.js";
 import type { NodeJob } from "../workflow/backend.js";
 import { type Backend, type EncodedJob, messageBodyOf, redirects, serverBackend, type StoredJob } from "./backend.js";
-import { checkPayload, Draft, draftOf, type JobRequest, type MessageRequest } from "./draft.js";
+import { Draft, draftOf, type JobRequest, type MessageRequest } from "./draft.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { JOB_KEYS, type MergedOptions, mergeOptions, MESSAGE_KEYS, withHeader } from "./options.js";
 import { warnIfForeign } from "./origin.js";
 import { headersOfRow, type OutboxRow, type Query, rowOf, type Transaction, warnIfUnread } from "./outbox.js";
 import { namespaceNames, Namespaces } from "./spread.js";
 import { inTransaction } from "./transaction.js";
+import { withCallersKey } from "./unique-key.js";
 import type { WindlassOptions } from "./windlass.js";
 
 /**
@@ -211,7 +224,7 @@ export class Producer {
    * overtake the INSERT, which the guard cannot see for every driver.
    */
   #withQuery<Value>(tx: Transaction | undefined, run: (query: Query | undefined) => Eager<Value>): Eager<Value> {
-    return tx === undefined ? run(undefined) : inTransaction(tx, this.warnOnce, run);
+    return awaitedByCaller(tx === undefined ? run(undefined) : inTransaction(tx, run));
   }
 
   #sendOne(job: Prepared, query: Query | undefined): Promise<JobHandle | Published> {
@@ -386,20 +399,11 @@ export class Producer {
       }
       if (Reflect.get(outgoing, "tx") !== undefined)
         throw new TypeError("beforeEnqueue cannot set tx; pass it to enqueue()");
-      if (this.options.beforeEnqueue) this.#warnAboutIgnoredChanges(draft, outgoing, read?.payload);
+      if (read && this.options.beforeEnqueue && !isPayloadOf(draft, read.payload)) refuseNewPayload();
+      for (const key of Object.keys(outgoing).filter((key) => !OUTGOING_KEYS.has(key)))
+        this.warnOnce(`beforeEnqueue has set job.${key}, which is not an option and is not sent`);
       return dropForwardedUnique(outgoing);
     });
-  }
-
-  #warnAboutIgnoredChanges(draft: Draft, job: OutgoingJob, readPayload: unknown): void {
-    if (readPayload !== undefined && !isPayloadOf(draft, readPayload))
-      this.warnOnce(
-        "a payload was changed during beforeEnqueue, but is sent without the change; use job.headers, or change it before the call",
-      );
-    for (const key of Object.keys(job)) {
-      if (!OUTGOING_KEYS.has(key))
-        this.warnOnce(`beforeEnqueue has set job.${key}, which is not an option and is not sent`);
-    }
   }
 
   /** The application has already turned the value into text, and may mean that text, so it cannot be refused. */
@@ -425,8 +429,9 @@ export class Producer {
     }
   }
 
-  #prepare(draft: Draft, query: Query | undefined): Eager<Prepared> {
-    const hooked = andThen(checkPayload(draft), () => this.#beforeEnqueue(draft));
+  #prepare(request: Draft, query: Query | undefined): Eager<Prepared> {
+    let draft: Draft;
+    const hooked = andThen(request.checked(), (checked: Draft) => this.#beforeEnqueue((draft = checked)));
     return andThen(hooked, (outgoing: OutgoingJob) => {
       const fail = async (error: unknown): Promise<never> => {
         await this.#afterEnqueue(outgoing, { error });
@@ -447,17 +452,20 @@ export class Producer {
     const fields = draft.fieldsWith(outgoing);
     this.#warnOfMissingValues(outgoing);
     if (outgoing.queue !== undefined) checkQueue(outgoing.queue, this.options.declaredQueues);
-    if (typeof outgoing.unique === "object" && outgoing.unique.by) checkUniquePaths(outgoing.unique.by, draft.json);
+    if (typeof outgoing.unique === "object" && outgoing.unique.by)
+      checkUniquePaths(outgoing.unique.by, draft.callerJson);
     // The server remembers random ids for long enough to recognise a row that it reads a second time.
     return andThen(idFromKey(outgoing) ?? (query ? crypto.randomUUID() : timeOrderedId()), (id: string) => {
       Object.assign(fields, this.#trace(draft, outgoing, id));
-      const namespace = query && this.#namespace;
-      if (namespace) fields.headers = headersOfRow(fields, namespace);
-      const { json: payload, type } = draft;
-      const { backends } = this;
-      // The server decides which namespace a row reaches.
-      const member = query ? backends.members[0] : backends.memberFor({ fields, payload }, id);
-      return andThen(member, (backend: Backend) => ({ id, fields, payload, outgoing, type, backend, backends }));
+      return andThen(withCallersPayload(fields, draft, outgoing), (fields: Prepared["fields"]) => {
+        const namespace = query && this.#namespace;
+        if (namespace) fields.headers = headersOfRow(fields, namespace);
+        const { json: payload, type } = draft;
+        const { backends } = this;
+        // The server decides which namespace a row reaches.
+        const member = query ? backends.members[0] : backends.memberFor({ fields, payload }, id);
+        return andThen(member, (backend: Backend) => ({ id, fields, payload, outgoing, type, backend, backends }));
+      });
     });
   }
 
@@ -514,22 +522,20 @@ export class Producer {
     if (outgoing.queue === undefined) return [{ handle: { id, queues: receipts[0].queues } }];
     const backends = query || all.members.length === 1 ? all : new Namespaces([backend]);
     return jobs.map((job, index) => {
-      const { id, duplicate_of, other_kind } = receipts[index];
-      if (other_kind !== undefined && !job.type.kinds.includes(other_kind))
-        return { error: keyReused(job.outgoing, other_kind) };
-      // If the server already knows an id that was generated for this call, only a response was lost.
-      const duplicate = duplicate_of !== undefined && (id !== job.id || job.outgoing.idempotencyKey !== undefined);
+      const { id, duplicate_of, other_kind, other_payload } = receipts[index];
       const { idempotencyKey, kind, queue } = job.outgoing;
+      // If the server already knows an id that was generated for this call, only a response was lost.
+      const duplicate = duplicate_of !== undefined && (id !== job.id || idempotencyKey !== undefined);
+      const reused = (what: string): Error => keyReused(kind, handle, what);
       const otherKindError =
-        query && idempotencyKey !== undefined ? keyReused.bind(undefined, { idempotencyKey, queue, kind }) : undefined;
-      return {
-        handle: new JobHandle(
-          { backends, type: job.type, rules: this.options, arrivalMs: query ? Infinity : 0, otherKindError },
-          id,
-          queue as string,
-          duplicate,
-        ),
-      };
+        query && idempotencyKey !== undefined ? (other: string) => reused(`the kind ${other}`) : undefined;
+      const source = { backends, type: job.type, rules: this.options, arrivalMs: query ? Infinity : 0, otherKindError };
+      const handle: JobHandle = new JobHandle(source, id, queue as string, duplicate);
+      if (other_kind !== undefined && !job.type.kinds.includes(other_kind))
+        return { error: reused(`the kind ${other_kind}`) };
+      if (other_payload) return { error: reused("another payload") };
+      const isOwn = id !== job.id && callingJobs().some((caller) => caller.id === id);
+      return isOwn ? { error: ownKey(kind, handle) } : { handle };
     });
   }
 
@@ -558,16 +564,33 @@ export class Producer {
   }
 }
 
-function keyReused(
-  { idempotencyKey, queue, kind }: Pick<OutgoingJob, "idempotencyKey" | "queue" | "kind">,
-  otherKind: string,
-): WindlassError {
-  const message = `the idempotency key ${JSON.stringify(idempotencyKey)} belongs to a job of the kind ${otherKind} in the queue ${queue}`;
-  return new WindlassError(
-    "idempotency_key_reused",
-    `${message}, so ${kind} was not enqueued; make the kind part of the key`,
-    { status: 422 },
-  );
+function keyReused(kind: string, handle: JobHandle, what: string): WindlassError {
+  const problem = `its idempotency key belongs to job ${handle.id} in the queue ${handle.queue}, which has ${what}`;
+  const message = `${kind} was not enqueued, because ${problem}; give each job its own key`;
+  return Object.assign(new WindlassError("idempotency_key_reused", message, { status: 422 }), { handle });
+}
+
+function ownKey(kind: string, handle: JobHandle): WindlassError {
+  const message = `${kind} was not enqueued, because the running job ${handle.id} holds its unique key; set unique.rerun, or use another key`;
+  return Object.assign(new WindlassError("own_unique_key", message), { handle });
+}
+
+/** Makes the server compare the job's unique key and idempotency key by the payload as the caller has passed it. */
+function withCallersPayload(
+  fields: Prepared["fields"],
+  draft: Draft,
+  { idempotencyKey }: OutgoingJob,
+): Eager<Prepared["fields"]> {
+  if (idempotencyKey === undefined) return withCallersKey(fields, draft);
+  let digest: Eager<string> | undefined;
+  // The next attempt of a handler may compute another payload, which must stay a duplicate.
+  if (callingJobs().length > 0) digest = "*";
+  else if (draft.type.payloadSchema)
+    digest = andThen(sha256(`${idempotencyKey}\n${canonicalJson(draft.callerJson)}`), hexOf);
+  return andThen(digest, (value?: string) => {
+    if (value) fields.headers = withHeader(fields.headers as OutgoingJob["headers"], PAYLOAD_DIGEST_HEADER, value);
+    return withCallersKey(fields, draft);
+  });
 }
 
 /** Refuses the options with which a queue may not take a job. Its node would then never end. */
@@ -593,9 +616,9 @@ function dropForwardedUnique(job: OutgoingJob): OutgoingJob {
 }
 
 /** Returns whether `payload` still has the JSON that is sent. */
-function isPayloadOf({ json, rules }: Draft, payload: unknown): boolean {
+function isPayloadOf({ callerJson, rules }: Draft, payload: unknown): boolean {
   try {
-    return typeof payload !== "object" || toJson("payload", payload, rules) === json;
+    return typeof payload !== "object" || toJson("payload", payload, rules) === callerJson;
   } catch {
     return false;
   }
@@ -605,7 +628,7 @@ function isPayloadOf({ json, rules }: Draft, payload: unknown): boolean {
 function sentPayload(draft: Draft): unknown {
   return isPayloadOf(draft, draft.payload)
     ? copyOf(draft.payload)
-    : parseValue(`${draft.kind}: payload`, draft.json, draft.rules);
+    : parseValue(`${draft.kind}: payload`, draft.callerJson, draft.rules);
 }
 
 function refuseNewPayload(): never {

@@ -1,18 +1,8 @@
 // Chooses the namespace of a job by rendezvous hashing, in the same way as the Rust and Python libraries.
 
-import { resolvePath, storedName } from "../common.js";
+import { storedName } from "../common.js";
 import type { Fields } from "./backend.js";
-
-/** The server ignores further values at one path of a unique key. */
-const VALUES_MAX = 10_000;
-
-/** The keys of `POST /jobs` that decide a job's namespace. */
-interface Deciding {
-  kind: string;
-  group?: string;
-  headers?: Record<string, string>;
-  unique?: { key?: string; by?: string[]; per?: string };
-}
+import { uniqueKey } from "./unique-key.js";
 
 const utf8 = (text: string): Uint8Array => new TextEncoder().encode(text);
 
@@ -34,41 +24,20 @@ export class Rendezvous {
   }
 }
 
-/** Returns the 16 bytes of a UUID. */
+/** Returns the 16 bytes of a UUID or a unique key. */
 export function idBytes(id: string): Uint8Array {
   return Uint8Array.from(id.match(/[\da-f]{2}/gi) ?? [], (pair) => parseInt(pair, 16));
 }
 
 /** Returns the job's group, else its unique key, else its id. */
-export async function jobBytes({ fields, payload = "null" }: Fields, id: string): Promise<Uint8Array> {
-  const { kind, group, headers, unique } = fields as unknown as Deciding;
+export async function jobBytes(job: Fields, id: string): Promise<Uint8Array> {
+  const { group, headers, unique } = job.fields as {
+    group?: string;
+    headers?: Record<string, string>;
+    unique?: object;
+  };
   const name = storedName(group ?? headers?.["windlass-group"] ?? "");
-  return name ? utf8(name) : unique ? uniqueKey(kind, unique, payload) : idBytes(id);
-}
-
-/** Computes the key as `Unique::key_of` of the server does, so that conflicting jobs always meet. */
-async function uniqueKey(
-  kind: string,
-  { key, by, per }: NonNullable<Deciding["unique"]>,
-  payload: string,
-): Promise<Uint8Array> {
-  const texts = [per === "queue" ? "" : kind];
-  if (key !== undefined) texts.push("key", key);
-  else if (!by) texts.push("payload", payload);
-  const parsed: unknown = by && JSON.parse(payload);
-  for (const given of by ?? []) {
-    const { path, values } = resolvePath(parsed, given);
-    texts.push(path, JSON.stringify(values.slice(0, VALUES_MAX)).slice(1, -1) || "null");
-  }
-  const parts = texts.map(utf8);
-  const joined = new Uint8Array(parts.reduce((sum, part) => sum + 8 + part.length, 0));
-  let at = 0;
-  for (const part of parts) {
-    new DataView(joined.buffer).setBigUint64(at, BigInt(part.length));
-    joined.set(part, at + 8);
-    at += 8 + part.length;
-  }
-  return new Uint8Array(await crypto.subtle.digest("SHA-256", joined), 0, 16);
+  return name ? utf8(name) : idBytes(unique ? await uniqueKey(job) : id);
 }
 
 /** Returns the 32-bit FNV-1a hash, mixed because its low bits are weak for short inputs. */

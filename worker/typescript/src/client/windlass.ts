@@ -120,7 +120,8 @@ export interface WindlassOptions extends JsonOptions {
   declaredQueues?: readonly string[] | undefined;
   /**
    * Runs once for each job and message, in the caller's context, and may be asynchronous. It may change all options
-   * except `queue`, in place; returning another object is a `TypeError`. An error aborts the enqueue.
+   * except `queue`, in place; changing the payload or returning another object is a `TypeError`.
+   * An error aborts the enqueue.
    *
    * It also runs for `enqueueMany`, `publish`, `tx`, `row` and the fake, but not for the jobs of schedules. For the
    * jobs of a workflow it runs when the workflow is started or a batch is filled, and `job.payload` lacks the results
@@ -146,15 +147,16 @@ export interface WindlassOptions extends JsonOptions {
 export interface DefineOptions<Payload, Result, Parsed, Returned> extends JobDefaults<NoInfer<Payload>> {
   /**
    * The schema of the payload. `enqueue` throws a {@link SchemaError} if the payload does not fit. The worker checks it
-   * again; there a mismatch is a failed attempt, because a newer worker may be able to read the payload. The payload is
-   * stored as you passed it, including keys that the schema removes, and the handler gets the schema's output. By
-   * default nothing is checked.
+   * again; there a mismatch is a failed attempt, because a newer worker may be able to read the payload. By default
+   * nothing is checked.
+   *
+   * The keys that the schema removes are not stored, and the defaults that it adds are. Transforms are not stored: the
+   * worker applies them. The client may call the schema several times to tell these apart.
    */
   payload?: Schema<Payload, Parsed>;
   /**
-   * The schema of the result. If a result does not fit, the worker logs a warning, and `result()` throws a
-   * {@link SchemaError}. With `strictJson`, the worker does not store the keys that the schema removes. By default
-   * nothing is checked.
+   * The schema of the result. If a result does not fit, the job is dead. The keys that the schema removes are not
+   * stored. By default nothing is checked.
    */
   result?: Schema<Returned, Result>;
   /**

@@ -24,6 +24,8 @@ export class WindlassError extends Error {
   readonly code: string;
   /** The HTTP status, or 0 if the error is not a response of the server. */
   readonly status: number;
+  /** With the codes `idempotency_key_reused` and `own_unique_key`: the job that has the key. */
+  declare readonly handle?: JobHandle;
   /** @internal Read it with `classify`, which derives it if it is absent. */
   declare meaning?: Meaning;
 
@@ -155,7 +157,7 @@ export class WorkflowFailed extends WindlassError {
  * The server does not have the job's result. The code is `result_gone`. There are three causes:
  *
  * - The job ended too long ago. The option `retention` keeps results for longer.
- * - The result was over 1 MiB or was not JSON, and so was never stored.
+ * - The job has no `result` schema, and its result was over 1 MiB or was not JSON.
  * - The handle is from `byId`, and the job has not arrived from the outbox in time.
  */
 export class ResultGone extends WindlassError {

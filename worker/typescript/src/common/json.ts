@@ -11,7 +11,7 @@ export interface JsonOptions {
    * If a handler or a step returns an array, as `Promise.all` does, its `undefined` elements become `null`.
    *
    * Results, output and the values of steps are converted with a warning, because their work is done. If that is
-   * impossible, the job succeeds without a result, the output is dropped, or the step throws `ValueNotSaved`.
+   * impossible, the output is dropped, the step throws `ValueNotSaved`, and a result is treated as `handle` describes.
    */
   strictJson?: boolean | undefined;
   /**
@@ -146,7 +146,7 @@ function checkNumber(value: number | bigint, walk: Walk): void {
     if (Math.abs(value) <= Number.MAX_SAFE_INTEGER) return;
     if (bigint) walk.hasLargeIntegers = true;
     else if (strictJson && isWrittenRounded(value))
-      refuseConversion(walk, `the number ${BigInt(value)}`, `in other languages as ${value}`);
+      refuseConversion(walk, "a number above 2^53", "in other languages with rounded digits");
     return;
   }
   if (!bigint)
@@ -204,8 +204,8 @@ export function parseResponse<Response>(json: string): Response {
 }
 
 /**
- * Returns a value of `parseResponse` as the application gets it. Throws a `RangeError` that names an integer that would
- * be rounded.
+ * Returns a value of `parseResponse` as the application gets it. Throws a `RangeError` that names the field of an
+ * integer that would be rounded.
  */
 export function received(name: string, value: unknown, options: JsonOptions = {}): unknown {
   const path = [name];
@@ -216,7 +216,7 @@ export function received(name: string, value: unknown, options: JsonOptions = {}
       // This is how JavaScript itself writes a large number.
       if (String(Number(member)) === String(member)) return Number(member);
       throw new RangeError(
-        `${path.join(".")} is ${member}, which a number cannot hold exactly; send it as a string, or set the option bigint`,
+        `${path.join(".")} is an integer that a number cannot hold exactly; send it as a string, or set the option bigint`,
       );
     }
     if (typeof member !== "object" || member === null) return member;

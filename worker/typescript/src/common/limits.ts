@@ -23,6 +23,7 @@ const SERIES_NAME_BYTES_MAX = 100;
 const STEP_VALUE_BYTES_MAX = 4 * 1024 * 1024;
 
 export const REDELIVER_HEADER = "windlass-redeliver";
+export const PAYLOAD_DIGEST_HEADER = "windlass-payload-digest";
 export const LIVE_LOG_HEADER = "windlass-live-log";
 
 const BLANK = String.raw`[\s\x85\xad\u200b-\u200f\u202a-\u202e\u2060]`;

@@ -30,7 +30,7 @@ interface Issue {
 /** The maximum number of issues in the message of a `SchemaError`. */
 const ISSUES_SHOWN_MAX = 10;
 
-/** A payload, a result or a signal does not fit its schema. The message names the fields. */
+/** A payload, a result or a signal does not fit its schema. The message names the fields, but no values. */
 export class SchemaError extends TypeError {
   static {
     brand(this, "SchemaError");
@@ -40,14 +40,28 @@ export class SchemaError extends TypeError {
   /** The issues as the schema library reported them. */
   readonly issues: readonly Issue[];
 
-  constructor(kind: string, part: "payload" | "result" | "signal", issues: readonly Issue[]) {
+  constructor(kind: string, part: "payload" | "result" | "signal", issues: readonly Issue[], value?: unknown) {
     const describe = ({ path = [], message }: Issue): string => {
       const keys = Array.from(path, (step) => String(typeof step === "object" ? step.key : step));
-      return `${[part, ...keys].join(".")}: ${message}`;
+      const field = keys.reduce((parent, key) => Object(parent)[key], value);
+      return `${[part, ...keys].join(".")}: ${withoutValues(message, field)}`;
     };
     super(`${kind}: ${issues.slice(0, ISSUES_SHOWN_MAX).map(describe).join("; ")}`);
     this.issues = issues;
   }
+}
+
+/** Most schema libraries quote the value that they refuse, and the message is stored with the job and logged. */
+function withoutValues(message: string, value: unknown): string {
+  if (typeof value === "object" && value !== null) return Object.values(value).reduce(withoutValues, message);
+  if (!["string", "number", "bigint"].includes(typeof value) || value === "") return message;
+  return [String(value), JSON.stringify(String(value)).slice(1, -1)].reduce((rest, text) => {
+    if (!rest.includes(text)) return rest;
+    // A short value may also be a part of a word or of a limit.
+    const isPart = (at: number): boolean =>
+      /[\w<>=]/.test(rest[at - 1] ?? "") || /\w/.test(rest[at + text.length] ?? "");
+    return rest.replaceAll(text, (_, at: number) => (text.length < 4 && isPart(at) ? text : "…"));
+  }, message);
 }
 
 /** Returns the schema's output for a value that was decoded from JSON, or throws a `SchemaError`. */
@@ -71,7 +85,7 @@ export function validateEagerly(
     if (!checked.issues) return checked.value;
     // JSON has turned `undefined` into `null`, which schemas for optional values refuse.
     return andThen(value === null ? schema["~standard"].validate(undefined) : checked, (absent: Validated<unknown>) => {
-      if (absent.issues) throw new SchemaError(kind, part, checked.issues);
+      if (absent.issues) throw new SchemaError(kind, part, checked.issues, value);
       return absent.value;
     });
   });

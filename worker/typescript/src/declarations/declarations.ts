@@ -1,8 +1,9 @@
 // Collects the subscriptions, schedules, limits and retention of an application as the requests that store them.
 
-import { checkPayload, Draft } from "../client/draft.js";
+import { Draft } from "../client/draft.js";
 import { instant } from "../client/options.js";
 import { publishFields } from "../client/outbox.js";
+import { withCallersKey } from "../client/unique-key.js";
 import {
   bytes,
   checkKeys,
@@ -111,8 +112,8 @@ export interface Declaration {
   name: string;
   path: string;
   body: string;
-  /** Only a schedule has it. It validates the payloads before they are stored. */
-  checkPayloads?: () => Promise<void>;
+  /** Only a schedule has it. It validates the payloads, and returns the body to store. */
+  checkedBody?: () => Promise<string>;
   /** The jobs that a schedule enqueues. */
   drafts?: Draft[];
   /** The option `inherit` of a group's limits. */
@@ -135,7 +136,7 @@ export class Declarations {
       body: JSON.stringify(body),
     }));
     return [...subscriptions, ...this.#others.values()].filter(
-      ({ checkPayloads }: Declaration) => isFirstNamespace || !checkPayloads,
+      ({ checkedBody }: Declaration) => isFirstNamespace || !checkedBody,
     );
   }
 
@@ -270,16 +271,21 @@ export function scheduleRequest(
     from: optional(instant, "from", from),
     until: optional(instant, "until", until),
   };
-  const isJob = work instanceof Draft;
-  return {
-    name: `the schedule ${name}`,
-    path: `/schedules/${segment(name)}`,
-    body: isJob
-      ? withPayload({ ...scheduledJob(name, work, declared?.owner), ...timing }, work.json)
-      : withMember(timing, "workflow", work.encodeForSchedule(!!declared)),
-    checkPayloads: async () => void (await (isJob ? checkPayload(work) : work.checkPayloads())),
-    drafts: isJob ? [work] : work.drafts,
+  const request = { name: `the schedule ${name}`, path: `/schedules/${segment(name)}` };
+  // A stored default, such as a random id, would be the same for all firings.
+  const perFiring = { fixesDefaults: false };
+  if (!(work instanceof Draft)) {
+    const encode = (drafts?: Draft[]): string =>
+      withMember(timing, "workflow", work.encodeForSchedule(!!declared, drafts));
+    const checkedBody = async (): Promise<string> => encode(await work.checkedDrafts(perFiring));
+    return { ...request, body: encode(), checkedBody, drafts: work.drafts };
+  }
+  const fields = { ...scheduledJob(name, work, declared?.owner), ...timing };
+  const checkedBody = async (): Promise<string> => {
+    const draft = await work.checked(perFiring);
+    return withPayload(await withCallersKey(fields, draft), draft.json);
   };
+  return { ...request, body: withPayload(fields, work.json), checkedBody, drafts: [work] };
 }
 
 /** Returns the keys that describe the job of a schedule, except its payload. */

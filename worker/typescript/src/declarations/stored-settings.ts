@@ -42,8 +42,8 @@ export class StoredSettings {
   }
 
   /** Stores a declaration as it is. */
-  async put({ name, path, body, checkPayloads, drafts = [] }: Declaration): Promise<void> {
-    await checkPayloads?.();
+  async put({ name, path, body, checkedBody, drafts = [] }: Declaration): Promise<void> {
+    body = (await checkedBody?.()) ?? body;
     for (const draft of drafts) warnIfForeign(draft, this.#client.producer);
     await this.#send(name, "PUT", path, { body });
   }

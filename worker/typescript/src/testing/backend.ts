@@ -7,7 +7,8 @@ import type { Query } from "../client/outbox.js";
 import type { OutgoingJob } from "../client/producer.js";
 import type { ListedJson, Search } from "../client/search.js";
 import { callsOf, type Messages } from "../client/transaction.js";
-import { copyOf, milliseconds, sleep } from "../common.js";
+import { uniqueKey } from "../client/unique-key.js";
+import { canonicalJson, copyOf, milliseconds, PAYLOAD_DIGEST_HEADER, sleep } from "../common.js";
 import type { ScheduleJson } from "../declarations/pruning.js";
 import type { StepBackend, StepJson } from "../worker/steps/step-backend.js";
 import type { Signal } from "../workflow/backend.js";
@@ -24,6 +25,8 @@ const FOLLOW_POLL_MS = 5;
 
 export interface Entry {
   recorded: Recorded;
+  /** The request that has created the job. */
+  sent: Fields;
   job: JobJson;
   enqueuedAt: number;
   /** The time on the fake's clock from which the job no longer starts for the first time. */
@@ -35,6 +38,13 @@ export interface Entry {
   output: MemoryOutput;
   /** The header `windlass-workflow`. */
   membership: string | undefined;
+}
+
+function hasOtherPayload(known: Fields, next: Fields): boolean {
+  const [old, own] = [known, next].map(({ fields }) => Object(fields.headers)[PAYLOAD_DIGEST_HEADER]);
+  if (known.fields.unique) return false;
+  if (own) return old !== undefined && old !== own && ![old, own].includes("*");
+  return canonicalJson(known.payload ?? "") !== canonicalJson(next.payload ?? "");
 }
 
 export class MemoryBackend implements Backend {
@@ -50,13 +60,14 @@ export class MemoryBackend implements Backend {
 
   async enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
     return jobs.map((job) => {
-      const kind = this.entries.get(job.id)?.job.kind;
-      if (kind === undefined) return { id: this.record(job).recorded.id };
-      return { id: job.id, duplicate_of: job.id, ...(kind !== job.outgoing.kind && { other_kind: kind }) };
+      const known = this.entries.get(job.id);
+      if (!known) return { id: this.record(job).recorded.id };
+      const other_kind = known.job.kind === job.outgoing.kind ? undefined : known.job.kind;
+      return { id: job.id, duplicate_of: job.id, other_kind, other_payload: hasOtherPayload(known.sent, job) };
     });
   }
 
-  record({ id, payload, outgoing }: EncodedJob, membership?: string): Entry {
+  record({ id, fields, payload, outgoing }: EncodedJob, membership?: string): Entry {
     const job: JobJson = { kind: outgoing.kind, state: "ready", attempt: 0, reason: "", result: null, progress: null };
     const { expiresIn, expiresAt } = outgoing;
     // A date is fixed, and the fake's clock is ahead of the real one by `now`.
@@ -66,6 +77,7 @@ export class MemoryBackend implements Backend {
         : this.now + milliseconds("expiresIn", expiresIn);
     const entry = {
       recorded: { ...(copyOf({ ...outgoing, payload: null }) as OutgoingJob), id, payload: decode(payload) },
+      sent: { fields, payload },
       job,
       membership,
       expiry,
@@ -238,11 +250,18 @@ export class MemoryBackend implements Backend {
   }
 
   /** Several jobs can have the key, because the fake refuses none. The newest one is returned. */
-  async find({ fields, payload = "null" }: Fields): Promise<string | undefined> {
-    const wanted = { ...(fields as Pick<OutgoingJob, "kind" | "queue" | "unique">), payload: decode(payload) };
-    return [...this.entries.values()].findLast(
-      ({ recorded, job, isPurged }) => !isPurged && holdsKey(recorded, job.state, wanted),
-    )?.recorded.id;
+  async find(wanted: Fields): Promise<string | undefined> {
+    const key = await uniqueKey(wanted);
+    for (const {
+      recorded: { id, queue, unique },
+      sent,
+      job,
+      isPurged,
+    } of [...this.entries.values()].reverse()) {
+      if (isPurged || !unique || queue !== wanted.fields.queue) continue;
+      if (holdsKey(unique, job.state) && (await uniqueKey(sent)) === key) return id;
+    }
+    return undefined;
   }
 
   async purge(queue: string, all: boolean): Promise<number> {

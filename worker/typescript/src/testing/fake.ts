@@ -19,7 +19,6 @@ import {
 import { useChecks, wantsChecks } from "../development.js";
 import { attempt } from "../worker/attempt.js";
 import { NoRoom } from "../worker/no-room.js";
-import { encodeResult } from "../worker/results.js";
 import { Router, topicMatches } from "../worker/router.js";
 import { RunningJob } from "../worker/running-job.js";
 import { checkHandlers } from "../worker/settings.js";
@@ -31,7 +30,7 @@ import * as allChecks from "../checks.js";
 /** `runAll` gives up after this many jobs, because a job that enqueues itself would never let it end. */
 const RUN_JOBS_MAX = 100_000;
 
-/** A job or message with its options, after the hook `beforeEnqueue`. Its payload has passed through JSON. */
+/** A job or message with its options, after the hook `beforeEnqueue`. Its payload is the one that would be stored. */
 export interface Recorded extends OutgoingJob {
   /** The id of the job or message. */
   readonly id: string;
@@ -172,7 +171,7 @@ async function run(backend: MemoryBackend, handler: Handler, entries: Entry[]): 
     if (outcome.ok && steps?.onCancel === "woken") {
       Object.assign(job, { state: "cancelled", reason: "" });
     } else if (outcome.ok) {
-      const { json, note } = encodeResult(running, outcome.result, handler.source.producer.log);
+      const { json = "null", note = "" } = outcome.stored ?? {};
       Object.assign(job, { state: "succeeded", result: decode(wellFormedJson(json)), reason: note });
     } else {
       // The fake imitates no snoozes, so a test gets the handler's own error.

@@ -1,13 +1,13 @@
 // Lets a request that a handler makes outlast an outage, so that the job does not lose an attempt to it.
 
-import { deadlineIn, messageOf, sharedValue, Unreachable } from "../common.js";
+import { deadlineIn, messageOf, type Eager, sharedValue, Unreachable } from "../common.js";
 import type { CallContext } from "../worker/call-context.js";
 import { classify, isForeign, isTransient } from "./classify.js";
 import type { Connection } from "./connection.js";
 import { retry } from "./retry.js";
 
 /** @internal The running call of a handler. */
-type Caller = Pick<CallContext, "jobs" | "isServedBy" | "isRunning" | "waitForServer" | "waitForResult">;
+type Caller = Pick<CallContext, "jobs" | "isServedBy" | "isRunning" | "waitForServer" | "waitForResult" | "track">;
 
 /**
  * A proxy that refuses a request for this long probably has a rule against it, and the job's timeout would never end
@@ -31,6 +31,11 @@ export function noteResultWait<Value>(queue: string, wait: Promise<Value>): Prom
   return runningCall()?.waitForResult(queue, wait) ?? wait;
 }
 
+/** Returns `call`. Inside a handler, the attempt does not end before it, even if the handler forgets to await it. */
+export function awaitedByCaller<Value>(call: Eager<Value>): Eager<Value> {
+  return call instanceof Promise ? (runningCall()?.track(call) ?? call) : call;
+}
+
 /** Returns the running call, if its jobs come from this server. A job must not wait for ever for another server. */
 function callerAt(urls: readonly string[]): Caller | undefined {
   const caller = runningCall();
@@ -52,7 +57,7 @@ export function outlastOutage<Value>(
   // A full store may need this job's slot to get room.
   const when = (error: unknown): boolean =>
     caller.isRunning() && (mayPass(error) || (isTransient(error) && classify(error).reason !== "store_full"));
-  return caller.waitForServer(retry(send, { isOnceOnly, when }));
+  return caller.track(caller.waitForServer(retry(send, { isOnceOnly, when })));
 }
 
 /**

@@ -1,20 +1,21 @@
 // Runs a handler, and determines the outcome of each job.
 
 import type { Handler } from "../client/handler.js";
-import { Dead, errorIn, type Log, received, Retry, Snooze, validate } from "../common.js";
+import { Dead, errorIn, received, Retry, Snooze, validate } from "../common.js";
 import { checks } from "../development.js";
 import { runAs } from "./blocking.js";
-import { CallContext, subjectOf } from "./call-context.js";
+import { CallContext } from "./call-context.js";
+import { causesOf } from "./causes.js";
 import type { Dispatcher } from "./dispatcher.js";
 import { NoRoom, waitsForRoom } from "./no-room.js";
-import { checkResult } from "./results.js";
+import { outcomeWith, type StoredResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
-import { Cancelled, EndedByStop, Interrupted, LeaseLost, TimedOut } from "./stop-reasons.js";
+import { Cancelled, EndedByStop, Interrupted, LeaseLost, Released, TimedOut } from "./stop-reasons.js";
 import { Telemetry } from "./telemetry.js";
 import { rejectionsReported } from "./turns.js";
 import { isWatchingUncaught } from "./uncaught.js";
 
-export type Outcome = { ok: true; result: unknown } | { ok: false; error: unknown };
+export type Outcome = { ok: true; result: unknown; stored?: StoredResult } | { ok: false; error: unknown };
 
 /**
  * Calls a handler once, and passes the outcome of each job to `report`. A job is left out of the call if its
@@ -56,10 +57,12 @@ export async function attempt(
     const call = (): unknown => runAs(context, () => handler.call(payloads, jobs, (run) => asReported(jobs[0], run)));
     const returned = await (telemetry ? telemetry.inside(jobs, call) : call());
     outcomes = handler.many ? outcomesOfMany(returned, jobs) : [{ ok: true, result: returned }];
+    // The handler may have left its loop at the job that was stopped.
     if (handler.many && returned === undefined && jobs.some((job) => job.canNoticeStop && job.stopReason))
-      outcomes = afterNoticedStop(jobs, producer.log);
+      outcomes = releaseOthers(jobs);
   } catch (error) {
-    outcomes = jobs.map(() => ({ ok: false, error }));
+    const isStop = handler.many && jobs.some(({ stopReason }) => stopReason && causesOf(error).includes(stopReason));
+    outcomes = isStop ? releaseOthers(jobs) : jobs.map(() => ({ ok: false, error }));
   }
   for (const job of jobs) job.markReturned();
   if (outcomes.some(isFailure))
@@ -70,13 +73,14 @@ export async function attempt(
     if (!job.stopReason && endsAtWorkerStop(outcomes[index], jobs)) job.abort(new EndedByStop());
   // Node reports a promise that the handler has left rejected only after the pending microtasks.
   if (isWatchingUncaught() && outcomes.some(({ ok }) => ok)) await rejectionsReported();
+  while (context.pending?.size && context.isRunning() && outcomes.some(({ ok }) => ok))
+    await Promise.allSettled(context.pending).then(rejectionsReported);
   context.end();
   outcomes = jobs.map((job, index) => afterStop(job, outcomes[index]));
-  if (resultSchema) {
+  for (const [index, outcome] of outcomes.entries()) {
     // A compensation has no result.
-    for (const [index, outcome] of outcomes.entries())
-      if (outcome.ok && !jobs[index].isInterrupted)
-        outcome.result = await checkResult(jobs[index], outcome.result, resultSchema, producer);
+    if (outcome.ok && (resultSchema || outcome.result !== undefined) && !jobs[index].isInterrupted)
+      outcomes[index] = await outcomeWith(jobs[index], outcome.result, handler.source);
   }
   // Leftover work is aborted only while uncaught errors are caught. Under the fake server for tests they are
   // not, and an error that the abort causes would end the process.
@@ -145,16 +149,11 @@ function outcomesOfMany(returned: unknown, jobs: RunningJob[]): Outcome[] {
   return Array.from(returned, outcomeOfEntry);
 }
 
-/**
- * Fails all stopped jobs of a call whose handler has returned nothing and may have noticed a stop. The
- * handler may have left its loop at that point.
- */
-function afterNoticedStop(jobs: RunningJob[], log: Log): Outcome[] {
-  const others = jobs.filter(({ stopReason }) => !stopReason);
-  const advice = "if the handler skips them too, it must return one outcome for each job";
-  if (others.length > 0)
-    log("warn", `${subjectOf(others)}: a job of the call was stopped, and the others count as done; ${advice}`);
-  return jobs.map(({ firstStopReason: error }) => (error ? { ok: false, error } : { ok: true, result: undefined }));
+/** Ends a call that a stop has cut short. The jobs that were not stopped may be unprocessed, and have not failed. */
+function releaseOthers(jobs: RunningJob[]): Outcome[] {
+  const errorOf = ({ startsOnlyOnce }: RunningJob): Error =>
+    startsOnlyOnce ? new Dead("another job has stopped the call, and this job has only one attempt") : new Released();
+  return jobs.map((job) => ({ ok: false, error: job.firstStopReason ?? errorOf(job) }));
 }
 
 function outcomeOfEntry(entry: unknown): Outcome {

@@ -35,6 +35,8 @@ export class CallContext {
   subprocesses: Subprocesses | undefined;
   /** The pending waits for results of other jobs that have lasted `LONG_WAIT_MS`. */
   readonly longWaits = new Set<{ queue: string }>();
+  /** The calls of the client that the handler has begun and that have not ended. */
+  pending: Set<Promise<unknown>> | undefined;
   readonly #number = ++begunCalls;
 
   constructor(jobs: RunningJob[], producer: Producer, owner: Dispatcher | undefined) {
@@ -66,6 +68,12 @@ export class CallContext {
 
   waitForServer<Value>(request: Promise<Value>): Promise<Value> {
     return this.jobs.reduce((waiting, job) => job.waitForServer(waiting), request);
+  }
+
+  track<Value>(call: Promise<Value>): Promise<Value> {
+    const pending = (this.pending ??= new Set()).add(call);
+    // The new promise is an unhandled rejection if the handler does not await it.
+    return call.finally(() => pending.delete(call));
   }
 
   waitForResult<Value>(queue: string, wait: Promise<Value>): Promise<Value> {

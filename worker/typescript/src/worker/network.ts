@@ -72,8 +72,8 @@ export class Network {
   }
 
   /** The thread sends the report, and retries it until the server has responded. */
-  report(lease: string, { action, body }: Report): void {
-    this.#thread.postMessage({ type: "report", lease, action, body } satisfies ToThread);
+  report(lease: string, report: Report): void {
+    this.#thread.postMessage({ type: "report", lease, ...report } satisfies ToThread);
   }
 
   /**

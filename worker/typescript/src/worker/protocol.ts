@@ -77,6 +77,8 @@ export interface FetchResult {
 export interface Report {
   action: "ack" | "fail" | "snooze" | "release";
   body: string;
+  /** Whether the job is dead if its result is refused. */
+  needsResult?: boolean | undefined;
 }
 
 export const RELEASE: Report = { action: "release", body: "{}" };

@@ -6,7 +6,7 @@ import { subjectOf } from "./call-context.js";
 import { describe, summarise } from "./describe.js";
 import { NoRoom } from "./no-room.js";
 import { RELEASE, type Report } from "./protocol.js";
-import { encodeResult } from "./results.js";
+import type { StoredResult } from "./results.js";
 import type { RunningJob } from "./running-job.js";
 import { Cancelled, Interrupted, Released, TimedOut } from "./stop-reasons.js";
 
@@ -16,7 +16,7 @@ import { Cancelled, Interrupted, Released, TimedOut } from "./stop-reasons.js";
  */
 export function conclude(job: RunningJob, outcome: Outcome, log: Log, note?: string): Report | undefined {
   if (job.isSuspended) return undefined;
-  if (outcome.ok) return success(job, outcome.result, log);
+  if (outcome.ok) return success(outcome.stored);
   const { error } = outcome;
   if (error instanceof Released) return RELEASE;
   if (error instanceof NoRoom) {
@@ -79,8 +79,8 @@ function fate(job: RunningJob, what: string, isDead: boolean): string {
   return isDead ? `${event} and is dead` : `will be retried after it ${event}`;
 }
 
-function success(job: RunningJob, result: unknown, log: Log): Report {
-  if (result === undefined) return { action: "ack", body: "{}" };
-  const { json, note } = encodeResult(job, result, log);
-  return { action: "ack", body: note ? JSON.stringify({ note }) : `{"result":${json}}` };
+function success(stored: StoredResult | undefined): Report {
+  if (!stored) return { action: "ack", body: "{}" };
+  const { json, note, isNeeded } = stored;
+  return { action: "ack", body: note ? JSON.stringify({ note }) : `{"result":${json}}`, needsResult: isNeeded };
 }

@@ -1,23 +1,13 @@
-// Checks and encodes the result and the output of a job. The job succeeds even if they cannot be stored.
+// Checks and encodes the result and the output of a job.
 
-import type { Producer } from "../client/producer.js";
-import {
-  encodeLeniently,
-  isPlain,
-  type Log,
-  messageOf,
-  parseValue,
-  type Schema,
-  SchemaError,
-  tagOf,
-  toJson,
-  validate,
-  withNulls,
-} from "../common.js";
+import type { Source } from "../client/handler.js";
+import { Dead, encodeLeniently, messageOf, storedForm, toJson, withNulls } from "../common.js";
+import type { Outcome } from "./attempt.js";
 import { subjectOf } from "./call-context.js";
 import { ERROR_LENGTH_MAX } from "./describe.js";
 import { RESULT_NOT_KEPT } from "./protocol.js";
 import type { RunningJob } from "./running-job.js";
+import { unfinishedIn } from "./unfinished.js";
 
 /** The server's limit for a result. Checking it here also bounds the size of a request with many reports. */
 const RESULT_BYTES_MAX = 1024 * 1024;
@@ -35,17 +25,40 @@ function convert(job: RunningJob, name: string, value: unknown): string {
   );
 }
 
-/** Encodes a result. If it cannot be stored, `note` says why, and otherwise it is empty. */
-export function encodeResult(job: RunningJob, result: unknown, log: Log): { json: string; note: string } {
+/** A result as it is reported. */
+export interface StoredResult {
+  json: string;
+  /** Why the result is not stored, if it is not. */
+  note?: string;
+  /** Whether the job must not succeed without it. */
+  isNeeded?: boolean;
+}
+
+/** Returns the outcome of a job whose handler has returned `result`. */
+export async function outcomeWith(job: RunningJob, result: unknown, source: Source): Promise<Outcome> {
+  const { resultSchema, producer } = source;
+  const isNeeded = resultSchema !== undefined || "windlass-workflow" in job.headers;
   try {
-    const json = convert(job, "result", withNulls(result));
+    let json: string;
+    try {
+      json = toJson("result", withNulls(result), { bigint: producer.options.bigint, strictJson: true });
+    } catch {
+      // Unfinished work is never plain data, so other results need not be searched.
+      const error = unfinishedIn("result", result);
+      if (error) return { ok: false, error };
+      json = convert(job, "result", withNulls(result));
+    }
+    const subject = { kind: job.kind, part: "result", rules: producer.options, fixesDefaults: false } as const;
+    if (resultSchema) json = await storedForm(resultSchema, json, subject);
     const bytes = Buffer.byteLength(json);
     if (bytes > RESULT_BYTES_MAX) throw new Error(`it has ${bytes} bytes, which is more than 1 MiB`);
-    return { json, note: "" };
+    return { ok: true, result, stored: { json, isNeeded } };
   } catch (error) {
     const note = `${RESULT_NOT_KEPT}: ${messageOf(error).slice(0, ERROR_LENGTH_MAX).toWellFormed()}`;
-    log("warn", `${subjectOf([job])} succeeded, but ${note}`);
-    return { json: "null", note };
+    // Another attempt would repeat the finished work, and probably return the same result.
+    if (isNeeded) return { ok: false, error: new Dead(`the handler has finished, but ${note}`) };
+    producer.log("warn", `${subjectOf([job])} succeeded, but ${note}`);
+    return { ok: true, result, stored: { json: "null", note } };
   }
 }
 
@@ -61,44 +74,4 @@ export function encodeOutput(job: RunningJob, name: string, value: unknown, byte
     producer?.warnOnce(`${subjectOf([job])}: ${name} is dropped: ${messageOf(error)}`, `${name}:${job.kind}`);
     return undefined;
   }
-}
-
-/**
- * Warns if `result()` will refuse a result, and returns the value to store. With `strictJson`, that value
- * omits the keys that the schema removes.
- */
-export async function checkResult(
-  job: RunningJob,
-  result: unknown,
-  schema: Schema,
-  { options, log }: Producer,
-): Promise<unknown> {
-  try {
-    const json = convert(job, "result", withNulls(result));
-    const output = await validate(schema, parseValue("result", json, options), job.kind, "result");
-    return options.strictJson && isPartOf(output, parseValue("result", json, options)) ? output : result;
-  } catch (error) {
-    if (error instanceof SchemaError)
-      log(
-        "warn",
-        `${subjectOf([job])} succeeded, but result() will throw, because its result does not fit the schema as JSON: ${error.message}`,
-      );
-    return result;
-  }
-}
-
-/**
- * Returns whether the schema has done no more than remove keys and restore dates. Otherwise the original
- * value must be stored, because `result()` applies the schema again.
- */
-function isPartOf(part: unknown, whole: unknown): boolean {
-  if (tagOf(part) === "Date") return (part as Date).toJSON() === whole;
-  if (typeof part !== "object" || part === null || typeof whole !== "object" || whole === null) return part === whole;
-  if (
-    !isPlain(part) ||
-    Array.isArray(part) !== Array.isArray(whole) ||
-    (Array.isArray(part) && part.length !== (whole as unknown[]).length)
-  )
-    return false;
-  return Object.entries(part).every(([key, member]) => isPartOf(member, (whole as Record<string, unknown>)[key]));
 }

@@ -2,7 +2,16 @@
 
 import type { Job, JobContext } from "../client/handler.js";
 import type { Producer } from "../client/producer.js";
-import { LIVE_LOG_HEADER, type Logger, parseResponse, RunEnded, sleep, Snooze, withMember } from "../common.js";
+import {
+  LIVE_LOG_HEADER,
+  type Logger,
+  parseResponse,
+  REDELIVER_HEADER,
+  RunEnded,
+  sleep,
+  Snooze,
+  withMember,
+} from "../common.js";
 import { AttemptLog } from "./attempt-log.js";
 import { type CallContext, currentCall } from "./call-context.js";
 import { causesOf } from "./causes.js";
@@ -143,6 +152,11 @@ export class RunningJob implements JobContext {
 
   get payload(): unknown {
     return this.#delivery.payload;
+  }
+
+  /** Whether the job is dead if this worker is lost, even before its handler has started. */
+  get diesWithWorker(): boolean {
+    return this.attempt >= this.maxAttempts && !(REDELIVER_HEADER in this.headers);
   }
 
   /** Whether the job is dead after an interruption. */

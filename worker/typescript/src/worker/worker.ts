@@ -354,7 +354,7 @@ export class Worker {
    * its queue, because another worker may be idle.
    */
   async #reserveOrRelease(lane: Lane, job: RunningJob): Promise<number> {
-    const reserved = await lane.slots.reserve(1, SLOT_WAIT_MS_MAX);
+    const reserved = await lane.slots.reserve(1, job.diesWithWorker ? 0 : SLOT_WAIT_MS_MAX);
     if (reserved === 0) this.#dispatcher.release(job);
     return reserved;
   }
@@ -385,6 +385,7 @@ export class Worker {
     const { jobs } = first;
     let { length } = first;
     while (jobs.length < maxJobs && length < GATHERED_LENGTH_MAX && !this.#isStopping) {
+      if (jobs.some((job) => job.diesWithWorker)) break;
       // Gather for at most half of a job's timeout, because the server takes back a job that is still
       // unreported long after its timeout.
       const latest = Math.min(...jobs.map((job) => (job.stopReason ? Infinity : job.halfTimeAt)));

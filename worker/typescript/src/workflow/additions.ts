@@ -1,11 +1,10 @@
 // Adds any number of jobs to a batch, in requests that can be repeated.
 
-import { checkPayload, type Draft, draftOf, type JobRequest } from "../client/draft.js";
+import { type Draft, draftOf, type JobRequest } from "../client/draft.js";
 import { BATCH_BYTES_MAX, BATCH_JOBS_MAX, type Producer } from "../client/producer.js";
-import { derivedId, hasCode } from "../common.js";
+import { canonicalJson, derivedId, hasCode } from "../common.js";
 import { isTooLarge } from "../transport.js";
 import type { Addition, NodeJob, WorkflowBackend } from "./backend.js";
-import { canonicalJson } from "./canonical-json.js";
 
 /** The jobs for a batch: any iterable, also an asynchronous one, of the values that {@link JobType.job} returns. */
 export type JobSource<Result = unknown> = Iterable<JobRequest<Result>> | AsyncIterable<JobRequest<Result>>;
@@ -38,7 +37,8 @@ function contentKeys(scope: string, encode: (json: string) => string): (drafts: 
   const seen = new Map<string, number>();
   return async (drafts) => {
     const lines = drafts.map(
-      ({ options, kind, json }) => `\n${JSON.stringify([options.queue, options.group, kind])}${encode(json)}`,
+      ({ options, kind, callerJson }) =>
+        `\n${JSON.stringify([options.queue, options.group, kind])}${encode(callerJson)}`,
     );
     const digest = await derivedId(JSON.stringify(scope) + lines.join(""));
     const count = (seen.get(digest) ?? 0) + 1;
@@ -57,8 +57,7 @@ export function keysByPosition(): Keys {
 export async function checkedJob(request: JobRequest): Promise<Draft> {
   const draft = draftOf(request);
   if (draft.options.queue === undefined) throw new TypeError("a batch takes jobs; send a message with publish()");
-  await checkPayload(draft);
-  return draft;
+  return draft.checked();
 }
 
 /** Returns the number of jobs in `source`. `check` may be replaced if the jobs have already been checked. */

@@ -1,6 +1,6 @@
 // Builds a workflow in memory, and starts it with one request.
 
-import { checkPayload, type Draft, draftOf, type JobRequest, UNSENT } from "../client/draft.js";
+import { type Draft, draftOf, type JobRequest, UNSENT } from "../client/draft.js";
 import { JobType } from "../client/job-type.js";
 import { JOB_KEYS, type JobOptions } from "../client/options.js";
 import { checkNodeOptions, type Producer } from "../client/producer.js";
@@ -13,7 +13,7 @@ import {
   milliseconds,
   nodeName,
   optional,
-  SchemaError,
+  storedPart,
   tagOf,
   text,
   withoutOptions,
@@ -257,9 +257,9 @@ export class Workflow<Final = unknown> {
    */
   @withoutOptions(0)
   async start(): Promise<WorkflowHandle<Final>> {
-    const { drafts } = this;
-    const isFirstStart = ++this.#starts === 1;
-    await this.checkPayloads();
+    // An empty workflow is refused, and may still be changed.
+    const isFirstStart = this.#nodes.size > 0 && ++this.#starts === 1;
+    const drafts = await this.checkedDrafts();
     const backend = this.#producer.backends.memberForWorkflow(this.name);
     const { id, duplicate } = await this.#producer.sendToWorkflow(this.name, drafts, (jobs) =>
       backend.workflows.start({ name: this.name, ...this.#settings(), nodes: this.#specs(jobs) }),
@@ -288,10 +288,10 @@ export class Workflow<Final = unknown> {
   /**
    * @internal Returns the JSON for the key `workflow` of a schedule. Like a scheduled job, it passes through no hook.
    */
-  encodeForSchedule(isDeclared: boolean): string {
+  encodeForSchedule(isDeclared: boolean, drafts = this.drafts): string {
     if (!this.#hasRandomName)
       throw new TypeError(`a schedule names the workflows that it starts; remove the name ${this.name}`);
-    const jobs = this.drafts.map((draft) => {
+    const jobs = drafts.map((draft) => {
       checkNodeOptions(draft.kind, draft.options);
       return {
         fields: draft.fieldsWith(markedBy(isDeclared ? this.#producer.name : undefined, draft.options)),
@@ -303,8 +303,10 @@ export class Workflow<Final = unknown> {
   }
 
   /** @internal */
-  async checkPayloads(): Promise<void> {
-    for (const node of this.#jobNodes()) await checkKnownFields(node);
+  async checkedDrafts(options?: { fixesDefaults: boolean }): Promise<Draft[]> {
+    const drafts: Draft[] = [];
+    for (const node of this.#jobNodes()) drafts.push(await checkKnownFields(node, options));
+    return drafts;
   }
 
   /** @internal */
@@ -361,19 +363,13 @@ export class Workflow<Final = unknown> {
 }
 
 /** Validates the part of a payload that no other node gives. The worker validates all of it. */
-async function checkKnownFields({ draft, hasPayload, edges }: JobNode): Promise<void> {
-  if (!hasPayload) return;
+async function checkKnownFields(
+  { draft, hasPayload, edges }: JobNode,
+  options?: { fixesDefaults: boolean },
+): Promise<Draft> {
+  const { type, kind, rules, json } = draft;
+  if (!hasPayload || !type.payloadSchema) return draft;
   const later = edges.flatMap((edge) => edge.as ?? []);
-  try {
-    await checkPayload(draft);
-  } catch (error) {
-    if (later.length === 0) throw error;
-    // A schema's own code may fail because of the absent fields, and so may a rule about the whole payload.
-    if (!(error instanceof SchemaError)) return;
-    const issues = error.issues.filter(
-      ({ path: [step] = [] }) =>
-        step !== undefined && !later.includes(String(typeof step === "object" ? step.key : step)),
-    );
-    if (issues.length > 0) throw new SchemaError(draft.kind, "payload", issues);
-  }
+  if (later.length === 0) return draft.checked(options);
+  return draft.withJson(await storedPart(type.payloadSchema, json, { kind, part: "payload", rules }, later));
 }

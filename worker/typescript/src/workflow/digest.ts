@@ -20,9 +20,9 @@ export function digestOf(drafts: readonly Draft[]): string {
   const kinds = drafts.map(({ kind }) => kind);
   const ranks = new Map([...new Set(kinds)].map((kind, rank) => [kind, rank]));
   const paths = new Map<string, Hash>();
-  for (const [index, { kind, json }] of drafts.entries()) {
+  for (const [index, { kind, callerJson }] of drafts.entries()) {
     const scalars = new Map<string, string[]>();
-    visitScalars(parseValue("the payload", json, { bigint: true }), String(ranks.get(kind)), (path, text) => {
+    visitScalars(parseValue("the payload", callerJson, { bigint: true }), String(ranks.get(kind)), (path, text) => {
       if (!paths.has(path) && paths.size < PATHS_MAX) paths.set(path, newHash());
       if (!paths.has(path)) return;
       if (!scalars.has(path)) scalars.set(path, []);

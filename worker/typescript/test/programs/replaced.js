@@ -30,6 +30,5 @@ const handler = jobs.define("main").handle(async (_, job) => {
   process.on("SIGTERM", () => {}).kill(process.pid);
   await once(job.stopping, "abort");
   for (const { owner, key, value, name } of functions) if (owner[key] !== value) console.log(name);
-  return () => {};
 });
 await work(jobs, [handler], JSON.parse(process.argv[2]));

@@ -113,13 +113,14 @@ async function startChildren(
   drafts: Draft[],
   results: boolean,
 ): Promise<void> {
-  for (const draft of drafts) await checkedJob(draft);
+  const checked: Draft[] = [];
+  for (const draft of drafts) checked.push(await checkedJob(draft));
   const nodes = [{ name: NODE, batch: { results } }];
   const { id } = await backend.start({ parent, nodes }).catch((error) => {
     throw hasCode(error, "conflict") ? new OtherChildren(error.message, { cause: error }) : error;
   });
   try {
-    await addAll({ producer, backend, workflow: id, node: NODE }, drafts, keysByPosition(), draftOf);
+    await addAll({ producer, backend, workflow: id, node: NODE }, checked, keysByPosition(), draftOf);
     await backend.close(id, NODE);
   } catch (error) {
     // A conflict means that the batch has already ended or was cancelled. The wait's signal reports which.

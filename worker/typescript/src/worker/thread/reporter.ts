@@ -68,8 +68,8 @@ export class Reporter {
     return this.#entries.size;
   }
 
-  add(id: string, lease: string, { action, body }: Report): void {
-    this.#entries.add({ id, lease, action, body });
+  add(id: string, lease: string, { action, body, needsResult }: Report): void {
+    this.#entries.add({ id, lease, action, body, needsResult });
     this.#length += body.length;
     if (this.#isSending) return;
     this.#isSending = true;
@@ -196,12 +196,14 @@ function receiptOf(error: unknown): Receipt {
 }
 
 /** Returns a report with less content, so that a refusal does not make finished work run again. */
-function simplify({ action, body }: Report, refusal: string): Report | undefined {
+function simplify({ action, body, needsResult }: Report, refusal: string): Report | undefined {
   const { result, error, outcome, retry_in_ms, delay_ms, throttle, reason } = JSON.parse(body);
   const report = (fields: object): Report => ({ action, body: JSON.stringify(fields) });
   if (reason !== undefined) return report({ delay_ms, throttle });
   if (action === "snooze") return throttle ? report({ delay_ms }) : RELEASE;
-  if (result !== undefined) return report({ note: `${RESULT_NOT_KEPT}: ${refusal}` });
+  const note = `${RESULT_NOT_KEPT}: ${refusal}`;
+  if (result !== undefined)
+    return needsResult ? { action: "fail", body: JSON.stringify({ error: note, outcome: "dead" }) } : report({ note });
   if (action === "fail")
     return error === undefined ? undefined : report(retry_in_ms === undefined ? { outcome } : { error });
   return body === "{}" ? undefined : report({});

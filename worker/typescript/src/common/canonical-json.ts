@@ -1,6 +1,6 @@
 // Rewrites JSON so that equal values have equal text, for hashes that must not depend on the order of keys.
 
-import { parseValue } from "../common.js";
+import { parseValue } from "./json.js";
 
 /** Returns the JSON with the keys of each object sorted. */
 export function canonicalJson(json: string): string {
