@@ -49,7 +49,7 @@ class Box(BaseModel, Generic[T]):
 def job_type(annotation):
     def take(value: annotation): ...
 
-    return Windlass().job(take)
+    return Windlass(strict_values=False).job(take)
 
 
 @pytest.mark.parametrize(

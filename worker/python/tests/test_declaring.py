@@ -95,7 +95,7 @@ def test_wrong_declarations_and_calls_are_refused(app):
         "weight applies only to groups": lambda: app.limit("other", weight=2),
         "declared twice": lambda: app.limit("mail", at_once=2),
         "'queue' is not an option here": lambda: app.publish("a", queue="b"),
-        r"write Retry\(after=30\)": lambda: Retry(30),
+        r"write Retry\(after=\.\.\.\)": lambda: Retry(30),
         "no job is running": current_job,
     }
     for message, mistake in mistakes.items():

@@ -12,7 +12,7 @@ from uuid import UUID
 import pydantic
 import pytest
 
-from windlass_queue import ResultGone, Windlass
+from windlass_queue import JobFailed, Windlass
 
 
 class Invoice(pydantic.BaseModel):
@@ -104,8 +104,8 @@ def test_other_edges_are_accepted(result, parameter):
     jobs.chain(first._job_with({}), second)
 
 
-def test_changed_result_is_logged_once_by_default(caplog):
-    jobs = Windlass()
+def test_changed_result_is_logged_once_without_strict_values(caplog):
+    jobs = Windlass(strict_values=False)
 
     @jobs.job
     def price() -> Decimal: ...
@@ -121,7 +121,7 @@ def test_changed_result_is_logged_once_by_default(caplog):
 
 
 @pytest.mark.parametrize("is_strict", [False, True])
-def test_subclass_of_the_return_type_is_not_kept(windlass_fake, is_strict):
+def test_subclass_of_the_return_type_makes_the_job_dead(windlass_fake, is_strict):
     jobs = Windlass(strict_values=is_strict)
 
     @jobs.job
@@ -129,6 +129,6 @@ def test_subclass_of_the_return_type_is_not_kept(windlass_fake, is_strict):
         return TaxedInvoice(net=100, vat=19)
 
     handle = invoice.enqueue()
-    windlass_fake.run_all(jobs)
-    with pytest.raises(ResultGone, match="TaxedInvoice would arrive as"):
+    windlass_fake.run_all(jobs, raise_errors=False)
+    with pytest.raises(JobFailed, match="TaxedInvoice would arrive as"):
         handle.result(0)

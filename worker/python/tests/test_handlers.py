@@ -60,9 +60,11 @@ def test_jobs_of_other_producers_run_by_alias_and_a_wrong_payload_fails_the_atte
         return greet.handle(server.request("POST", "/jobs", body)["id"])
 
     wrong, deep = post(b'{"name":7}'), post(b"[" * 200_000 + b"]" * 200_000)
-    extra, empty = post(b'{"name":"Ada","newer":1}'), post(b"null")
+    extra, named, empty = post(b'{"name":"Ada","newer":1}'), post(b'{"name":"Ada"}'), post(b"null")
     with running_worker(jobs):
-        assert (extra.result(DEADLINE), empty.result(DEADLINE)) == ("hello Ada", "hello you")
+        assert (named.result(DEADLINE), empty.result(DEADLINE)) == ("hello Ada", "hello you")
+        with pytest.raises(JobFailed, match="the key 'newer', which no parameter"):
+            extra.result(DEADLINE)
         with pytest.raises(JobFailed, match="name: Input should be a valid string"):
             wrong.result(DEADLINE)
         until(

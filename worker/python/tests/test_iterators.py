@@ -151,13 +151,17 @@ def test_result_fails_the_attempt_only_if_its_generator_has_not_finished(windlas
 
     handles = [bill.enqueue(index) for index in range(6)]
     windlass_fake.run_all(jobs, raise_errors=False)
-    assert [it.status().state for it in handles] == ["dead"] * 2 + ["succeeded"] * 4
+    assert [it.status().state for it in handles] == ["dead"] * 2 + ["succeeded", "dead", "succeeded", "dead"]
+    assert ["result cannot be stored" in it.status().reason for it in handles] == [False] * 3 + [True, False, True]
     assert strict or "database away" in handles[0].status().reason
 
 
 @pytest.mark.parametrize("is_async", [False, True])
 def test_error_of_a_generator_is_an_error_of_the_step(windlass_fake, is_async):
-    jobs, values = Windlass(), [Invoice(lines=failing(1)), Invoice(lines=[1, 2]), Invoice(lines=(it for it in "x"))]
+    jobs, values = (
+        Windlass(strict_values=False),
+        [Invoice(lines=failing(1)), Invoice(lines=[1, 2]), Invoice(lines=(it for it in "x"))],
+    )
 
     def load() -> Invoice:
         return values.pop(0)
@@ -179,7 +183,7 @@ def test_error_of_a_generator_is_an_error_of_the_step(windlass_fake, is_async):
 
 
 def test_payload_whose_items_are_gone_is_refused(windlass_fake):
-    jobs = Windlass()
+    jobs = Windlass(strict_values=False)
     for send in (jobs.job(kind="k")(lambda value: None).enqueue, lambda value: jobs.publish("a", value)):
         shared, generator = Invoice(lines=[1]), (it for it in [1])
         send([shared.model_copy(), generator])

@@ -78,38 +78,20 @@ def test_normalized_unique_key_is_the_same_for_equal_times_and_decimals(runner, 
 def test_normalized_message_keeps_its_values(windlass_fake):
     long = "1." + "1" * 40
     values = [*map(Decimal, ["-0.0", "1E+2", "-0.0100", f"{long}0", "10E+999"]), "1.10", NOON.replace(tzinfo=None)]
-    Windlass().publish("prices", values, unique=Unique(normalize=True))
+    Windlass(strict_values=False).publish("prices", values, unique=Unique(normalize=True))
     assert windlass_fake.published() == [["0", "100", "-0.01", long, "1E+1000", "1.10", "2030-01-01T12:00:00"]]
 
 
-@pytest.mark.parametrize("rerun", [False, True])
-def test_job_that_enqueues_its_own_unique_key_needs_rerun_or_gets_a_warning(windlass_server, caplog, rerun):
+def test_job_with_rerun_enqueues_its_own_successor(windlass_server):
     app = Windlass()
 
-    @app.job(kind=f"poll-{rerun}", unique=Unique(by=["feed"], rerun=rerun))
+    @app.job(unique=Unique(by=["feed"], rerun=True))
     def poll(feed: str, page: int) -> None:
         if page < 3:
             poll.enqueue(feed, page + 1)
 
     poll.enqueue("news", 1)
-    assert (windlass_server.run_all(app), "its own unique key" in caplog.text) == ((3, False) if rerun else (1, True))
-
-
-@pytest.mark.parametrize(
-    ("declared", "given", "dropped"),
-    [
-        ({"until": "start", "per": "queue", "on_conflict": "refuse"}, {}, "per, on_conflict, until"),
-        ({"rerun": True}, {}, "rerun"),
-        ({"until": "time", "for_": 60, "per": "queue"}, {"until": "end"}, "per"),
-        ({"until": "start", "on_conflict": "refuse"}, {"until": "end", "on_conflict": "skip"}, None),
-        ({"until": "end", "per": "kind", "on_conflict": "skip"}, {}, None),
-    ],
-)
-def test_unique_of_one_job_replaces_the_declared_one_with_a_warning(caplog, declared, given, dropped):
-    sync = Windlass().job(kind=f"sync-{uuid.uuid4()}", unique=Unique(**declared))(lambda: None)
-    for key in "ab":
-        assert sync.using(unique=Unique(key=key, **given)).job().unique == Unique(key=key, **given)
-    assert [f"drops {dropped};" in message for message in caplog.messages] == ([True] if dropped else [])
+    assert windlass_server.run_all(app) == 3
 
 
 @pytest.mark.parametrize("word", ["nan", "NaN", "NaT", "None", "<NA>"])

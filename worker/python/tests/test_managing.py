@@ -130,7 +130,7 @@ def test_idempotency_key_of_another_kind_is_refused(runner):
         lambda: asyncio.run(reused.aenqueue(7)),
         lambda: jobs.enqueue_many([reused.job(7), ship.job(8)]),
     ]:
-        with pytest.raises(WindlassError, match="'order-7' belongs to .* receipt, so ship was not") as refusal:
+        with pytest.raises(WindlassError, match="idempotency key belongs to .* receipt, so ship was not") as refusal:
             enqueue()
         assert refusal.value.code == "idempotency_key_reused"
     assert outcomes == [Handle, WindlassError, WindlassError, WindlassError, Handle]

@@ -135,16 +135,29 @@ def test_coroutine_is_cancelled_only_when_all_its_jobs_are(jobs):
         until(lambda: first.status().state == second.status().state == "cancelled")
 
 
-def test_cancelled_job_that_the_handler_has_noticed_does_not_succeed_with_the_others(jobs, caplog):
-    @jobs.many(max_jobs=2, max_wait="1h")
-    def export(items: list[int]) -> None:
-        export.handle(current_jobs()[0].id).cancel()
-        current_jobs()[0].stop.wait(DEADLINE)
+def test_jobs_that_a_handler_has_skipped_after_a_cancellation_run_again(jobs, server):
+    done = []
 
-    handles = jobs.enqueue_many([export.job(1), export.job(2)])
+    @jobs.many(max_jobs=3, max_wait=0)
+    def export(items: list[int]) -> None:
+        if items[0] == 1:
+            export.handle(current_jobs()[0].id).cancel()
+            current_jobs()[0].stop.wait(DEADLINE)
+        else:
+            done.extend(items)
+
+    handles = jobs.enqueue_many(export.job(it) for it in (1, 2, 3))
     with running_worker(jobs):
-        until(lambda: [it.status().state for it in handles] == ["cancelled", "succeeded"])
-    assert "the others count as done" in caplog.text
+        until(lambda: [it.status().state for it in handles] == ["cancelled", "succeeded", "succeeded"])
+    assert (sorted(done), [it.status().attempt for it in handles[1:]]) == ([2, 3], [1, 1])
+    assert [outcome for outcome, _ in server.history(handles[1])] == ["released", "succeeded"]
+
+
+def test_job_with_one_attempt_does_not_wait_for_others(jobs):
+    count = jobs.many(kind="count", max_wait="1h")(lambda items: [len(items)] * len(items))
+    with running_worker(jobs):
+        wait_until_running(count.enqueue(1))
+        assert count.using(max_attempts=1).enqueue(2).result(DEADLINE) == 2
 
 
 def test_call_starts_when_its_payloads_reach_the_size_limit(jobs, monkeypatch):
@@ -155,7 +168,7 @@ def test_call_starts_when_its_payloads_reach_the_size_limit(jobs, monkeypatch):
 
 
 def test_call_starts_when_a_job_has_waited_for_half_of_its_timeout(jobs):
-    count = jobs.many(kind="count", max_wait="1h", max_attempts=1)(lambda items: [len(items)] * len(items))
+    count = jobs.many(kind="count", max_wait="1h")(lambda items: [len(items)] * len(items))
     with running_worker(jobs):
         first = count.enqueue(1)
         wait_until_running(first)
@@ -207,10 +220,10 @@ def test_gathered_job_does_not_start_after_its_lease_has_run_out(server, proxy):
     def index(items: list[int]) -> None:
         seen.extend(items)
 
-    handle = index.using(max_attempts=1).enqueue(1)
+    handle = index.using(max_attempts=2, redeliver=False, backoff="fixed:1h").enqueue(1)
     proxy.fault = lambda path, _: (502, b"") if path == "/heartbeat" else None
     with running_worker(app, lease="1s"):
-        until(lambda: handle.status().state == "dead")
+        until(lambda: handle.status().state == "retrying")
         time.sleep(1)
     assert seen == []
 

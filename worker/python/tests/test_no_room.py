@@ -103,7 +103,7 @@ def test_job_that_must_stop_is_not_snoozed():
     [
         ([Snooze(1), Snooze(9), QueueFull("full")], {"delay_ms": 9_000}),
         ([Snooze(9), Throttle(2)], {"delay_ms": 2_000, "throttle": True}),
-        ([StoreFull("quota")], {"delay_ms": 5_000}),
+        ([StoreFull("quota")], {"delay_ms": 5_000, "reason": "StoreFull: quota"}),
         ([Retry("later"), Snooze(1)], {"error": "later"}),
         ([Retry(), Dead("why")], {"error": "why", "outcome": "dead"}),
         ([Dead("why"), OSError()], None),

@@ -2,6 +2,7 @@
 
 import asyncio
 import contextlib
+import math
 import threading
 from concurrent.futures import Future
 from unittest import mock
@@ -121,9 +122,10 @@ def test_around_can_replace_an_error(jobs):
         handle.result(DEADLINE)
 
 
-@pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
+@pytest.mark.parametrize("checks", ["0", "1"])
 @pytest.mark.parametrize("is_in_step", [False, True])
-def test_dropped_aenqueue_fails_every_attempt(windlass_fake, is_in_step):
+def test_dropped_aenqueue_fails_every_attempt(windlass_fake, monkeypatch, is_in_step, checks):
+    monkeypatch.setenv("WINDLASS_CHECKS", checks)
     app = Windlass()
 
     async def forget() -> None:
@@ -138,6 +140,59 @@ def test_dropped_aenqueue_fails_every_attempt(windlass_fake, is_in_step):
         with pytest.raises(TypeError, match=r"never awaited aenqueue\("):
             windlass_fake.run_all(app)
         handle.retry()
+
+
+def test_call_that_is_cancelled_or_awaited_after_a_step_is_not_dropped(windlass_fake):
+    app = Windlass()
+    other = app.job(kind="other")(lambda: None)
+
+    @app.job
+    async def patient() -> None:
+        (task := asyncio.create_task(other.aenqueue())).cancel()
+        await asyncio.wait([task])
+        later = other.aenqueue()
+        await current_job().astep("first", int)
+        await later
+
+    patient.enqueue()
+    assert windlass_fake.run_all(app) == 2
+
+
+@pytest.mark.parametrize("result", ["x" * 2**20, math.nan, None], ids=["large", "NaN", "missing"])
+def test_job_that_declares_a_result_is_dead_without_it(runner, result):
+    app = Windlass()
+
+    @app.job
+    def measure() -> str | float:
+        return result
+
+    handle = measure.enqueue()
+    runner.run_all(app, raise_errors=False)
+    with pytest.raises(JobFailed, match="is dead: .*its result cannot be stored"):
+        handle.result(0)
+    assert handle.status().attempt == 1
+
+
+def test_node_without_a_storable_result_is_dead_and_can_be_retried(runner):
+    app, results = Windlass(), [7, math.nan]
+    first = app.job(kind="first")(lambda: results.pop())
+    flow = app.chain(first.job(), app.job(kind="second")(lambda value: value + 1)).start()
+    runner.run_all(app, raise_errors=False)
+    assert flow.retry() == 1
+    runner.run_all(app)
+    assert flow.result(timeout=0) == 8
+
+
+def test_declared_result_that_a_proxy_refuses_makes_the_job_dead(proxy):
+    app = Windlass(proxy.url, timeout=DEADLINE)
+    proxy.fault = lambda _, body: (413, b"too large") if len(str(body)) > 5_000 else None
+
+    @app.job
+    def render() -> str:
+        return "x" * 10_000
+
+    with running_worker(app), pytest.raises(JobFailed, match="its result cannot be stored"):
+        render.enqueue().result(DEADLINE)
 
 
 def test_aenqueue_may_be_left_to_a_task(windlass_fake):

@@ -25,12 +25,11 @@ def test_step_inside_a_transaction_succeeds_and_a_write_gets_one_warning(jobs, c
     assert caplog.text.count("has not committed") == statement.count("INSERT")
 
 
-@pytest.mark.parametrize(("checks", "state"), [(None, "succeeded"), (True, "dead")])
-def test_exception_inside_a_result_fails_only_with_the_checks(jobs, server, checks, state):
+def test_exception_inside_a_result_fails_the_attempt(jobs, server):
     handle = jobs.job(kind="mail", max_attempts=1)(lambda: [1, OSError()]).enqueue()
-    with running_worker(jobs, checks=checks):
+    with running_worker(jobs):
         until(lambda: server.job(handle)["ended_at"])
-    assert handle.status().state == state
+    assert handle.status().state == "dead"
 
 
 def test_history_has_the_cause_of_a_throttle_in_the_last_attempt(jobs, server):

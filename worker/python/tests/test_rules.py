@@ -88,7 +88,7 @@ def accepts(action, argument, errors):
 
 
 def test_verdicts_are_those_of_a_real_server(jobs, server, monkeypatch):
-    outgoing = [OutgoingJob(**{"kind": "k", "payload": PAYLOAD} | case) for case in CASES]
+    outgoing = [OutgoingJob(**{"kind": "k", "payload": PAYLOAD, "redeliver": False} | case) for case in CASES]
     with windlass_fake():
         ours = [accepts(jobs.enqueue_many, [job], (TypeError, ValueError)) for job in outgoing]
     monkeypatch.setattr(_options, "check_body", lambda body: None)
@@ -109,7 +109,7 @@ def test_options_are_checked_at_the_declaration_and_after_the_hooks(jobs):
         job_type.using(queue="a b").row(1)
     jobs.before_enqueue.append(lambda job: setattr(job, "group", 7))
     for call in (lambda: job_type.row(1), lambda: jobs.message_row("news"), lambda: asyncio.run(job_type.aenqueue(1))):
-        with pytest.raises(TypeError, match="group must be a string, not 7"):
+        with pytest.raises(TypeError, match="group must be a string, not int"):
             call()
 
 

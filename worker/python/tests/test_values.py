@@ -8,6 +8,7 @@ import math
 import numbers
 import re
 import sys
+import traceback
 import uuid
 from collections.abc import Iterable, Sequence
 from dataclasses import InitVar, dataclass, field
@@ -37,7 +38,7 @@ from pydantic import (
 from pydantic.alias_generators import to_camel
 from typing_extensions import TypedDict
 
-from windlass_queue import JobFailed, ResultGone, Windlass, current_job
+from windlass_queue import JobFailed, Windlass, current_job
 from windlass_queue._core import encode_json
 from windlass_queue._values.codec import Codec
 
@@ -221,27 +222,27 @@ def test_value_arrives_with_the_same_type_and_set_fields(annotation, value, stri
 @pytest.mark.parametrize(
     ("annotation", "value", "message"),
     [
-        (str | bytes, b"hello", "value: b'hello' would arrive as 'aGVsbG8='; JSON cannot tell"),
-        (bytes | str, "abcd", "value: 'abcd' would arrive as b'i"),
-        (str | datetime, NOW, "would arrive as '2030"),
-        (str | Color, Color.RED, "would arrive as 'red'"),
-        (dict[int | str, int], {1: 1}, "1 would arrive as '1'"),
-        (set[str | bytes], {b"hello"}, "would arrive as {'aGVsbG8='}"),
-        (list[Row], [Row(1, body=b"hello")], "value.0.body: b'hello' would"),
-        (Price, Price(cents=5), "value.cents: 500 would arrive as 50000; the receiver runs validators"),
-        (Doubling, Doubling(1), "value.n: 2 would arrive as 4"),
-        (Annotated[int, AfterValidator(lambda n: n * 100)], 5, "would arrive as 50000"),
-        (float, 2**62 + 1, "4611686018427387905 would arrive as 4.6"),
-        (set[float], {2**62 + 1}, "would arrive as {?4.6"),
-        (bytes, "abcd", "'abcd' would arrive as b'i"),
+        (str | bytes, b"hello", "value: .* bytes would arrive as str; JSON cannot tell"),
+        (bytes | str, "abcd", "value: .* str would arrive as bytes"),
+        (str | datetime, NOW, "datetime would arrive as str"),
+        (str | Color, Color.RED, "Color would arrive as str"),
+        (dict[int | str, int], {1: 1}, "value.key: .* int would arrive as str"),
+        (set[str | bytes], {b"hello"}, "set would arrive with another value"),
+        (list[Row], [Row(1, body=b"hello")], "value.0.body: .* bytes would"),
+        (Price, Price(cents=5), "value.cents: .* with another value; the receiver runs validators"),
+        (Doubling, Doubling(1), "value.n: .* with another value"),
+        (Annotated[int, AfterValidator(lambda n: n * 100)], 5, "int would arrive with another value"),
+        (float, 2**62 + 1, "int would arrive as float"),
+        (set[float], {2**62 + 1}, "int would arrive as float|set would arrive with another"),
+        (bytes, "abcd", "str would arrive as bytes"),
         (Any, {math.nan: 1}, "JSON cannot represent nan"),
-        (list[float], [Decimal("0.12345678901234567890123")], "value.0: Decimal.* would arrive as 0.12"),
+        (list[float], [Decimal("0.12345678901234567890123")], "value.0: .* Decimal would arrive as float"),
         (Row, Row(1.5), "value.id: Input should be a valid integer"),
-        (Address, {"city": "Rome", "zip": 1, "street": "a"}, "the key 'street' would be lost"),
-        (Any, [{1: "a", "1": "b"}], "value.0: the key 1 would be lost"),
-        (re.Pattern, re.compile("a", re.IGNORECASE), "would arrive as re.compile"),
+        (Address, {"city": "Rome", "zip": 1, "street": "a"}, "value.street: the key would be lost"),
+        (Any, [{1: "a", "1": "b"}], "value.0.1: the key would be lost"),
+        (re.Pattern, re.compile("a", re.IGNORECASE), "Pattern would arrive with another value"),
         (Report, Report(day=date(2030, 1, 2)), "value.day: Input should be a valid date"),
-        (Patch, Patch().model_copy(update={"shop_id": "x"}), "value.shop_id: 'x' would arrive as 0|valid integer"),
+        (Patch, Patch().model_copy(update={"shop_id": "x"}), "value.shop_id: .* str would arrive as int|valid integer"),
         (time, time(3, tzinfo=ZoneInfo("Europe/Berlin")), "pass the zone as an argument"),
         (Any, io.BytesIO(b"a\nb"), "value: a file would arrive as a list of lines"),
         (BaseModel, Cat(), "a Cat would arrive as a BaseModel"),
@@ -252,11 +253,35 @@ def test_value_that_would_change_is_refused(annotation, value, message, strict):
         send(annotation, value, strict)
 
 
+class Tagged(BaseModel):
+    kind: Literal["tagged"]
+
+
+@pytest.mark.parametrize("strict", [False, True])
+@pytest.mark.parametrize(
+    ("annotation", "value"),
+    [
+        (str | bytes, b"078-05-1120"),
+        (Annotated[str, AfterValidator(lambda it: it * 2)], "078-05-1120"),
+        (dict[str, int], {"078-05-1120": "x"}),
+        (dict[str, float], {"078-05-1120": math.nan}),
+        (Address, {"city": "Rome", "zip": 1, "078-05-1120": 1}),
+        (Annotated[Cat | Tagged, Field(discriminator="kind")], {"kind": "078-05-1120"}),
+        (Any, {"078-05-1120\ud800": 1}),
+        (uuid.UUID, "078-05-1120"),
+    ],
+)
+def test_refusal_does_not_quote_the_value(annotation, value, strict):
+    with pytest.raises(TypeError) as raised:
+        send(annotation, value, strict)
+    assert "078-05" not in "".join(traceback.format_exception(raised.value, limit=0))
+
+
 def test_integer_of_another_library_is_not_rounded():
     try:
         assert send(int, Int64(2**62 + 1)) == 2**62 + 1
     except TypeError as refusal:
-        assert "would arrive as 4611686018427387904" in str(refusal)
+        assert "Int64 would arrive as int" in str(refusal)
     assert send(int, Int64(7)) == 7
 
 
@@ -282,7 +307,7 @@ def test_integer_of_another_library_is_not_rounded():
         (dict[str, str], Query(repeated="last"), {"repeated": "last"}),
     ],
 )
-def test_stated_conversion_is_the_default_and_is_refused_with_strict_values(annotation, value, arrived):
+def test_stated_conversion_happens_only_without_strict_values(annotation, value, arrived):
     assert send(annotation, value) == arrived
     with pytest.raises(TypeError, match="would arrive|would be lost"):
         send(annotation, value, strict=True)
@@ -364,9 +389,9 @@ def test_payload_keeps_what_other_languages_read():
 
     order, patch = Order(id=1), Patch(shop_id=7)
     patch.tags.append("changed in place")
-    assert Windlass().job(take).job(order, patch).payload == {
+    assert Windlass().job(take).job(order, patch)._body()["payload"] == {
         "order": {"id": 1, "currency": "EUR", "nonce": str(order.nonce)},
-        "patch": {"tags": ["changed in place"], "shopId": 7, "shop_id": 7},
+        "patch": {"active": True, "tags": ["changed in place"], "shopId": 7, "shop_id": 7},
     }
     assert send(Order, order, strict=True).model_fields_set == {"id", "nonce"}
 
@@ -461,7 +486,7 @@ def test_plain_json_needs_no_recursion_in_python(monkeypatch):
     assert send(dict[str, Any], {"a": [1, None, {"b": math.pi}]}) == {"a": [1, None, {"b": math.pi}]}
 
 
-def test_result_that_would_change_is_not_kept(runner):
+def test_result_that_would_change_makes_the_job_dead(runner):
     jobs = Windlass()
 
     @jobs.job
@@ -477,8 +502,8 @@ def test_result_that_would_change_is_not_kept(runner):
         return Report(day=date(2030, 1, 2))
 
     handles = body.enqueue(), patch.enqueue(), report.enqueue()
-    runner.run_all(jobs)
-    with pytest.raises(ResultGone, match="b'hello' would arrive as 'aGVsbG8='"):
+    runner.run_all(jobs, raise_errors=False)
+    with pytest.raises(JobFailed, match="is dead: .* bytes would arrive as str"):
         handles[0].result()
     assert handles[1].result().model_dump(exclude_unset=True) == {"shop_id": 7}
     # Programs in other languages can read this result.
@@ -511,7 +536,7 @@ def test_step_that_would_change_makes_the_job_dead(windlass_fake):
     assert run_step(windlass_fake, lambda: Decimal("1.50")) == "'1.50'"
     assert run_step(windlass_fake, lambda: Decimal("1.50"), strict=True) == "'1.50'"
     for function in (price, unknown):
-        with pytest.raises(JobFailed, match="is dead: the step 'step' has run.* would arrive as"):
+        with pytest.raises(JobFailed, match="is dead: the step 'step' has run.* would arrive"):
             run_step(windlass_fake, function)
 
 
@@ -529,7 +554,7 @@ def test_strict_values_covers_messages_signals_and_saved_values(windlass_fake):
         current_job().save("changed", [NOW])
 
     for handle in (work.enqueue(), work.handle(windlass_fake.jobs[0].id)):
-        with pytest.raises(TypeError, match="at: datetime.* would arrive as"):
+        with pytest.raises(TypeError, match="at: .* datetime would arrive as str"):
             handle.signal("go", {"at": NOW})
     with pytest.raises(TypeError, match="invalid message: at: datetime"):
         jobs.publish("news", {"at": NOW})

@@ -177,7 +177,7 @@ class Windlass(CeleryHints):
 
         **Steps, results and output** come from work that is done, so they are converted even with this option, and a
         lone surrogate in plain JSON becomes U+FFFD. The worker warns once about a value that it would otherwise refuse.
-        If no conversion is possible, a step raises `ValueNotSaved`, a result is not kept, and output is dropped.
+        If no conversion is possible, a step raises `ValueNotSaved`, and output is dropped. For a result, see `job`.
 
         **Messages, signals and `save`** have no annotation. A model is checked against its own class, and with this
         option every value is.
@@ -309,7 +309,8 @@ class Windlass(CeleryHints):
 
         | the handler | the job |
         |---|---|
-        | returns | succeeds, even if its result cannot be stored because it is over 1 MiB or refused |
+        | returns | succeeds |
+        | returns a result that is over 1 MiB or is refused | is dead if it has a return type or is part of a workflow |
         | raises `Retry` | runs again, and uses an attempt |
         | raises `Dead` | is dead at once |
         | raises `Snooze` or `Throttle` | runs again later, and uses no attempt |
@@ -318,13 +319,14 @@ class Windlass(CeleryHints):
         | raises anything else | is retried with backoff |
         | returns an exception or its class | ends as if the handler had raised it |
 
+        Any other job succeeds without such a result. `Any` and a class that JSON cannot carry are no return type.
+
         The attempt also fails and is retried with backoff in these cases, because the work may not be done:
 
         - The handler returns a generator, a future, an awaitable or a lazy `map`, also inside a list, dict or model.
-        - It has dropped a call such as `astep` without awaiting it. The development checks also find `aenqueue`.
-        - With `strict_values` or the development checks, its result contains an exception, as from
-          `gather(return_exceptions=True)`, a running thread, a job such as `reindex.job(1)`, an unstarted workflow or
-          an unentered `@contextmanager`. Otherwise the job succeeds without its result, and a warning is logged.
+        - It has dropped a call such as `astep` or `aenqueue` without awaiting it.
+        - Its result contains an exception, as from `gather(return_exceptions=True)`, a running thread, a job such as
+          `reindex.job(1)`, an unstarted workflow or an unentered `@contextmanager`.
 
         A `timeout` excludes the time for which another job blocks the event loop. With `windlass-worker` on Linux, it
         also excludes the time for which another job holds the GIL, unless both are `async def`.
@@ -376,6 +378,7 @@ class Windlass(CeleryHints):
 
         - A call starts when it has `max_jobs` jobs (1 to 1,000), `max_wait` after its first job (100 ms by default), or
           when its payloads reach 16 MiB. It starts early if a job would wait for more than half of its `timeout`.
+        - A job with `max_attempts=1` never waits for further jobs, because it would die with the worker.
         - The last retry of a job gets a call of its own, so that one bad item does not make the other jobs dead.
         - Jobs that fail with the same exception share one Sentry event.
         - A call takes one slot of the worker, from its first job on. A backlog fills the call, whatever the worker's
@@ -383,7 +386,8 @@ class Windlass(CeleryHints):
         - The function returns a list with a result or an exception for each job, in order, or `None` if all succeeded.
           An exception that it raises applies to all jobs, and a list of the wrong length fails all jobs.
         - `current_jobs` returns the jobs in the order of the items. They have no steps. A coroutine is cancelled only
-          when all of its jobs should stop.
+          when all of its jobs should stop. If the function notices the `stop` of one job and returns `None`, the other
+          jobs run again without using an attempt, and those with only one attempt are dead. To avoid that, return a list.
         """
         if not isinstance(max_jobs, int) or not 1 <= max_jobs <= MANY_JOBS_MAX:
             raise ValueError(f"max_jobs must be from 1 to {MANY_JOBS_MAX}, not {max_jobs!r}")

@@ -103,8 +103,8 @@ class QueueFull(WindlassError):
 class ResultGone(WindlassError):
     """The server no longer has the job or its result, or could not store the result.
 
-    To keep results longer, set the option `retention`. A result is not stored if it is over 1 MiB or would not arrive
-    equal.
+    To keep results longer, set the option `retention`. A job without a return type succeeds without its result if
+    that is over 1 MiB or would not arrive equal.
 
     Without a retention, a queue keeps up to about 24 MiB of recent results in memory, until a restart.
     """

@@ -148,7 +148,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         - `QueueFull` at a length limit.
         - `StoreFull` at a quota or on a low disk.
         - `Unreachable` after the timeout of the `Windlass`, 5 s by default. The job may or may not exist.
-        - `WindlassError` for another refusal, such as the code `idempotency_key_reused`.
+        - `WindlassError` for another refusal, such as the codes `idempotency_key_reused` and `own_unique_key`.
         """
         encoded = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
         if self._template and (receipt := self._template.send(self.app, self.kind, encoded)):

@@ -50,7 +50,8 @@ class Unique:
     ```
 
     The attributes are keyword arguments. Without `by` and `key`, the key is the payload. The manual's page "Unique
-    jobs" explains each value.
+    jobs" explains each value. In `using`, the given attributes replace those of the job type, and `Unique()` makes the
+    payload the key.
 
     A running job holds its unique key, so use `rerun=True` if it enqueues its own successor. Without that, the enqueue
     raises `WindlassError` with the code `own_unique_key`.
@@ -85,7 +86,8 @@ class Unique:
     def _over(self, earlier: Unique) -> Unique:
         """Returns this option with the fields of `earlier` that it neither gives nor contradicts."""
         kept = dict(vars(earlier))
-        if self.by or self.key is not None:
+        # `Unique()` can only mean that the whole payload is the key.
+        if self.by or self.key is not None or self == Unique():
             kept |= {"by": self.by, "key": None, "normalize": earlier.normalize and self.key is None}
         if self.rerun:
             kept |= {"until": None, "for_": None}
