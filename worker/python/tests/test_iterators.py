@@ -151,8 +151,8 @@ def test_result_fails_the_attempt_only_if_its_generator_has_not_finished(windlas
 
     handles = [bill.enqueue(index) for index in range(6)]
     windlass_fake.run_all(jobs, raise_errors=False)
-    assert [it.status().state for it in handles] == ["dead"] * 2 + ["succeeded", "dead", "succeeded", "dead"]
-    assert ["result cannot be stored" in it.status().reason for it in handles] == [False] * 3 + [True, False, True]
+    assert [it.status().state == "dead" for it in handles] == [True, True, strict, True, strict, True]
+    assert ["cannot be stored" in it.status().reason for it in handles] == [False, False, strict, True, strict, True]
     assert strict or "database away" in handles[0].status().reason
 
 

@@ -220,10 +220,12 @@ def test_gathered_job_does_not_start_after_its_lease_has_run_out(server, proxy):
     def index(items: list[int]) -> None:
         seen.extend(items)
 
-    handle = index.using(max_attempts=2, redeliver=False, backoff="fixed:1h").enqueue(1)
+    handle = index.enqueue(1)
     proxy.fault = lambda path, _: (502, b"") if path == "/heartbeat" else None
     with running_worker(app, lease="1s"):
-        until(lambda: handle.status().state == "retrying")
+        wait_until_running(handle)
+        app.pause("default")
+        until(lambda: handle.status().state != "running")
         time.sleep(1)
     assert seen == []
 

@@ -556,7 +556,7 @@ def test_strict_values_covers_messages_signals_and_saved_values(windlass_fake):
     for handle in (work.enqueue(), work.handle(windlass_fake.jobs[0].id)):
         with pytest.raises(TypeError, match="at: .* datetime would arrive as str"):
             handle.signal("go", {"at": NOW})
-    with pytest.raises(TypeError, match="invalid message: at: datetime"):
+    with pytest.raises(TypeError, match="invalid message: at: .* datetime"):
         jobs.publish("news", {"at": NOW})
     with pytest.raises(TypeError, match="0: datetime.* would arrive as"):
         windlass_fake.run_all(jobs)

@@ -16,7 +16,15 @@ from functools import partial
 from typing import Any, Literal, NoReturn
 
 from .._client import Enqueueable, Feed, Prepared, Receipt, Search, redirect
-from .._core import DEFAULT_EXCHANGE, KEEP_EXPIRY_HEADER, OutgoingJob, OutgoingSignal, RunningJob, encode_json
+from .._core import (
+    DEFAULT_EXCHANGE,
+    KEEP_EXPIRY_HEADER,
+    OutgoingJob,
+    OutgoingSignal,
+    RunningJob,
+    encode_json,
+    loads_marked,
+)
 from .._errors import WindlassError
 from .._execution import Outcome, topic_matches
 from .._quantities import Duration, milliseconds
@@ -206,7 +214,7 @@ class Store:
                 return  # The fake was cleared while the job ran.
             if stored.view["state"] != "running":
                 return  # A step has ended the run of a cancelled job.
-            body = json.loads(json.dumps(outcome.body))
+            body = loads_marked(outcome.encode())
             if stored.is_cancelling and outcome.action != "ack":
                 self.end_cancelled_run(stored)
                 return
