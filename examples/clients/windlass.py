@@ -15,13 +15,14 @@
 How the worker behaves:
 
 - The outcome of a job is reported even if the server is unreachable for a while. If the result cannot be stored (over 1
-  MiB, or not JSON), the job still succeeds, with a note that explains why it has no result.
+  MiB, or not JSON), the job still succeeds, with a note that explains why it has no result. A job of a workflow is dead
+  instead, because the next job needs its result.
 - A handler may compute for any length of time. While it holds the GIL, a small helper process sends the heartbeats. If
   no process can be started, set `lease=600` to allow 600 seconds without a heartbeat.
 - After SIGTERM or `stop()`, running jobs have `stop_timeout` seconds to finish; keep it below your supervisor's kill
-  timeout. Unfinished jobs then return to the queue without using an attempt. A second signal terminates the process
-  immediately.
-- A job whose kind has no handler returns to the queue and is delivered again later, possibly to a newer worker.
+  timeout. Unfinished jobs then return to the queue without using an attempt. One that has only one attempt and no
+  `redeliver` is dead instead. A second signal terminates the process immediately.
+- The worker gets only the kinds for which it has a handler.
 
 Copy this file into your project and change it as you like.
 """
@@ -29,6 +30,7 @@ Copy this file into your project and change it as you like.
 from __future__ import annotations
 
 import asyncio
+import concurrent.futures
 import contextlib
 import hashlib
 import http.client
@@ -59,9 +61,10 @@ HEARTBEAT_LEASES_MAX = 1_000
 REPORT_PAUSE_MAX = 1.0
 #: How long a stopped worker waits for reports in flight, in seconds.
 REPORT_GRACE = 5.0
-#: Delay, in seconds, before a job without a handler is delivered again. Newer servers never deliver such a job to this
-#: worker.
+#: Delay, in seconds, before a job without a handler is delivered again.
 NO_HANDLER_WAIT = 5.0
+#: The note of a job that has succeeded with a result that cannot be stored begins with this text.
+NOT_KEPT = "the result was not kept"
 
 #: Maximum length of an idempotency key in a header.
 KEY_BYTES_MAX = 255
@@ -83,8 +86,8 @@ class WindlassError(Exception):
 
     @property
     def is_passing(self) -> bool:
-        """Whether the same request may succeed later."""
-        return self.status in (0, 429, 502, 503, 504)
+        """Whether the same request may succeed later. Cloudflare reports outages as 520 to 524."""
+        return self.status in (0, 408, 429, 502, 503, 504) or 520 <= self.status <= 524
 
 
 class StaleLease(WindlassError):
@@ -92,16 +95,16 @@ class StaleLease(WindlassError):
 
 
 class ResultLost(WindlassError):
-    """The job has succeeded, but the server no longer has its result."""
+    """The job has succeeded, but its result could not be stored or is no longer kept."""
 
 
 class _JobWithoutResult(dict[str, Any]):
-    """A job whose result is no longer kept. Only reading the result fails, since many callers need just the state."""
+    """A job whose result is not kept. Only reading the result fails, since many callers need just the state."""
 
     def __getitem__(self, key: str) -> Any:
         if key == "result":
-            advice = "enqueue with retention_ms to keep it longer"
-            raise ResultLost(410, "result_lost", f"job {self['id']} succeeded, but its result is gone; {advice}")
+            cause = self["reason"] if self["kind"] else "its result is gone; enqueue with retention_ms to keep it longer"
+            raise ResultLost(410, "result_lost", f"job {self['id']} succeeded, but {cause}")
         return super().__getitem__(key)
 
     def get(self, key: str, default: Any = None) -> Any:
@@ -154,19 +157,24 @@ class Client:
         With `needs=["gpu"]` only workers with these labels get it.
         With `unique={"by": ["customer.id"], "until": "start"}`, the id may be that of an existing job with the same unique key.
         The same `key` (any text) in the same queue creates no second job. Without one, a random key makes the retries of
-        this call safe. A payload that is not JSON, such as NaN, raises TypeError or ValueError immediately.
+        this call safe. A payload that would not arrive equal, such as NaN or a dict with integer keys, raises TypeError
+        or ValueError immediately. A tuple arrives as a list.
         """
-        headers = {} if "id" in options else _key_header(key)
-        body = {"kind": kind, "payload": payload, **options}
-        return str(self.request("POST", "/jobs", body, headers)["id"])
+        if key is not None and options.get("id") is not None:
+            raise ValueError("give id or key, not both")
+        headers = _key_header(key) if options.get("id") is None else {}
+        body = {"kind": kind, "payload": _checked(payload), **options}
+        return _id_of(self.request("POST", "/jobs", body, headers))
 
     def enqueue_many(self, jobs: Iterable[Mapping[str, Any]], *, key: str | None = None) -> list[str]:
         """Enqueues a list of jobs, as dicts with the keys of the API, into one queue: all or none. Returns their ids."""
         batch, headers = list(jobs), _key_header(key)
+        _checked([job.get("payload") for job in batch])
         if any("id" in job for job in batch):
-            # The server accepts either job ids or an idempotency key, so give every job an id instead of the key.
-            batch, headers = [{"id": str(uuid.uuid4()), **job} for job in batch], {}
-        return [job["id"] for job in self.request("POST", "/jobs/batch", {"jobs": batch}, headers)["jobs"]]
+            # The server accepts either job ids or an idempotency key, so derive the missing ids from the key.
+            base = uuid.uuid5(uuid.NAMESPACE_OID, headers.pop("Idempotency-Key"))
+            batch = [{"id": str(uuid.uuid5(base, str(n))), **job} for n, job in enumerate(batch)]
+        return [_id_of(job) for job in self.request("POST", "/jobs/batch", {"jobs": batch}, headers)["jobs"]]
 
     def publish(
         self,
@@ -194,7 +202,8 @@ class Client:
             tag=_names(tags),
             header=[f"{name}={value}" for name, value in (headers or {}).items()],
         )
-        published: dict[str, Any] = self.request("POST", f"/publish/{_quote(topic)}{query}", payload, _key_header(key))
+        path = f"/publish/{_quote(topic)}{query}"
+        published: dict[str, Any] = self.request("POST", path, _checked(payload), _key_header(key))
         return published
 
     def subscribe(
@@ -212,7 +221,7 @@ class Client:
     def job(self, id: str, queue: str | None = None) -> dict[str, Any]:
         """The job with its history. Name the `queue` if several have this id, as with a published message.
 
-        Reading `["result"]` raises `ResultLost` if the server no longer has it.
+        Reading `["result"]` raises `ResultLost` if the server does not have it.
         """
         return _guard_result(self.request("GET", f"/jobs/{_quote(id)}{_query(queue=queue)}"))
 
@@ -221,7 +230,7 @@ class Client:
         query = {"filter": filter, "limit": limit or 100}
         while True:
             page = self.request("GET", "/jobs?" + urllib.parse.urlencode(query))
-            yield from page["jobs"]
+            yield from map(_guard_result, page["jobs"])
             if page["next"] is None:
                 return
             query["cursor"] = page["next"]
@@ -296,6 +305,8 @@ class Client:
             said = json.loads(text) if text else None
         except ValueError:
             said = None
+            if 200 <= answer.status < 300:
+                raise WindlassError(502, "http", "the response is not JSON, so it is not from the server") from None
         if 200 <= answer.status < 300:
             return said
         said = said if isinstance(said, dict) else {}
@@ -323,6 +334,8 @@ class Job:
         #: Whether this worker has lost the job's lease.
         self.lost = False
         self._ended = False
+        #: The task of an `async def` handler.
+        self._task: concurrent.futures.Future[Any] | None = None
 
     def progress(self, percent: float, message: str = "") -> None:
         """Reports progress, if the server is reachable. Raises `StaleLease` if the lease was lost."""
@@ -343,6 +356,8 @@ class Job:
         if state != "held":
             self.lost = self.lost or state == "lost"
             self.stop.set()
+        if self.lost and self._task is not None:
+            self._task.cancel()  # It must not run beside the next attempt.
 
     def _say(self, verb: str, body: Mapping[str, Any], timeout: float = 30.0) -> Any:
         return self._client.request(
@@ -438,7 +453,7 @@ class Worker:
             job = Job(self.client, given)
             if self._stopping.is_set():
                 # The worker was stopped during the fetch.
-                self._release(job)
+                self._abandon(job, ("release", {}))
                 return
             with self._lock:
                 self._running[job._lease] = job
@@ -484,31 +499,34 @@ class Worker:
             return any(job._ended for job in self._running.values())
 
     def _give_back(self) -> None:
-        """Returns running jobs to the queue without using an attempt. Their handlers' outcomes are ignored."""
+        """Returns running jobs to the queue, unless they must not run twice. Their handlers' outcomes are ignored."""
         with self._lock:
             jobs = [job for job in self._running.values() if not job._ended]
             for job in jobs:
                 job.lost = True
         for job in jobs:
-            _log(f"job {job.id} has not ended within {self.stop_timeout} s and returns to the queue")
-            self._release(job)
+            if job.max_attempts > 1 or "windlass-redeliver" in job.headers:
+                _log(f"job {job.id} has not ended within {self.stop_timeout} s and returns to the queue")
+                self._abandon(job, ("release", {}))
+            else:
+                error = "the worker stopped before the job finished, and the job has only one attempt"
+                _log(f"job {job.id} is dead: {error}", logging.ERROR)
+                self._abandon(job, ("fail", {"error": error, "outcome": "dead"}))
 
     @staticmethod
-    def _release(job: Job) -> None:
+    def _abandon(job: Job, word: Word) -> None:
+        job._heard("lost")
         try:
-            job._say("release", {}, timeout=5.0)
+            job._say(*word, timeout=5.0)
         except WindlassError:
-            pass  # The job then returns to the queue when its lease expires.
-        job.stop.set()
+            pass  # The server then ends the attempt when its lease expires.
 
     def _fetch(self) -> Mapping[str, Any] | None:
         # Use a short wait, so that the worker notices a stop soon.
         body = {
             "queues": self.queues, "count": 1, "wait_ms": 2_000, "worker": self._id, "name": self.name,
             "host": socket.gethostname(), "pid": os.getpid(), "client": VERSION, "kinds": sorted(self._handlers),
-            "lease_ms": None if self.lease is None else int(self.lease * 1000),
-            # Omit empty labels, because older servers reject the key.
-            **({"labels": self.labels} if self.labels else {}),
+            "lease_ms": None if self.lease is None else int(self.lease * 1000), "labels": self.labels,
         }  # fmt: skip
         try:
             fetched = self.client.request("POST", "/fetch", body, patience=0)
@@ -553,13 +571,11 @@ class Worker:
         try:
             result = handler(job.payload, job)
             if inspect.iscoroutine(result):
-                result = asyncio.run_coroutine_threadsafe(result, self._loop or _SharedLoop.get()).result()
-            if inspect.isgenerator(result) or inspect.isasyncgen(result):
-                raise TypeError("the handler is a generator, so its body never ran; use return instead of yield")
+                job._task = asyncio.run_coroutine_threadsafe(result, self._loop or _SharedLoop.get())
+                result = job._task.result()
+            _refuse_unfinished(result)
         except Snooze as snooze:
-            alone: list[Word] = [("snooze", {"delay_ms": snooze.delay_ms}), ("release", {})]
-            throttle = ("snooze", {"delay_ms": snooze.delay_ms, "throttle": True})
-            return [throttle, *alone] if isinstance(snooze, Throttle) else alone
+            return [("snooze", {"delay_ms": snooze.delay_ms, "throttle": isinstance(snooze, Throttle)}), ("release", {})]
         except Dead as error:
             _log(f"job {job.id} ({job.kind}) failed and will not be retried: {_text(error)}", logging.ERROR)
             return [("fail", {"error": _text(error)[:8_000], "outcome": "dead"}), ("fail", {"outcome": "dead"})]
@@ -570,11 +586,14 @@ class Worker:
             attempt = f"attempt {job.attempt} of {job.max_attempts}"
             _log(f"job {job.id} ({job.kind}) failed in {attempt}:\n{trace.rstrip()}", logging.ERROR)
             return [("fail", {"error": f"{said}\n\n{trace}"}), ("fail", {})]
-        without: list[Word] = [("ack", {"note": "the result was not kept"}), ("ack", {})]
+        without: list[Word] = [("ack", {"note": NOT_KEPT}), ("ack", {"note": NOT_KEPT})]
+        member = "note"
+        if "windlass-workflow" in job.headers:
+            member, without = "error", [("fail", {"error": NOT_KEPT, "outcome": "dead"}), ("fail", {"outcome": "dead"})]
         try:
             _encode(result)
         except (TypeError, ValueError, RuntimeError) as error:
-            without[0][1]["note"] += f": {type(error).__name__}: {_text(error)}"[:4_000]
+            without[0][1][member] += f": {type(error).__name__}: {_text(error)}"[:4_000]
             return without
         return [("ack", {"result": result}), *without]
 
@@ -582,8 +601,8 @@ class Worker:
         """Reports the outcome. Retries while the server is unreachable, and tries the fallbacks if it refuses."""
         refusal = ""
         for verb, body in words:
-            if refusal and "note" in body:
-                body["note"] += refusal
+            if refusal and (member := next((it for it in ("note", "error") if it in body), None)):
+                body[member] += refusal[:1_000]
             pause = 0.1
             while not job.lost:
                 try:
@@ -680,7 +699,9 @@ def _query(**values: object) -> str:
 
 def _key_header(key: object) -> dict[str, str]:
     """Sends a key that does not fit into a header as its hash, in the same way as the TypeScript client."""
-    if key is None or key in ("", b""):
+    if key in ("", b""):
+        raise ValueError("the key is empty; pass None for a job without one")
+    if key is None:
         key = uuid.uuid4()
     text = key.decode("latin-1") if isinstance(key, bytes) else str(key)
     if not re.fullmatch(r"[\t -~]+", text) or not 0 < len(text.strip()) <= KEY_BYTES_MAX:
@@ -690,7 +711,41 @@ def _key_header(key: object) -> dict[str, str]:
 
 def _guard_result(job: dict[str, Any]) -> dict[str, Any]:
     # A job has no kind once the server keeps only its final state.
-    return _JobWithoutResult(job) if job["state"] == "succeeded" and not job["kind"] else job
+    is_lost = not job["kind"] or job.get("reason", "").startswith(NOT_KEPT)
+    return _JobWithoutResult(job) if job["state"] == "succeeded" and is_lost else job
+
+
+def _id_of(taken: Mapping[str, Any]) -> str:
+    if taken.get("other_kind") or taken.get("other_payload"):
+        raise WindlassError(422, "idempotency_key_reused", f"the id {taken['id']} belongs to another job")
+    return str(taken["id"])
+
+
+def _parts(value: Any) -> Iterator[Any]:
+    """Yields a value and everything in its containers."""
+    pending, seen = [value], set()
+    while pending:
+        yield (part := pending.pop())
+        if isinstance(part, (dict, list, tuple, set)) and id(part) not in seen:
+            seen.add(id(part))
+            pending += part.values() if isinstance(part, dict) else part
+
+
+def _checked(payload: Any) -> Any:
+    for part in _parts(payload):
+        if isinstance(part, dict) and not all(isinstance(key, str) for key in part):
+            raise TypeError("the payload has a dict whose keys would arrive as strings; convert them with str()")
+    return payload
+
+
+def _refuse_unfinished(result: Any) -> None:
+    """A job must not succeed while its work has not run."""
+    for part in _parts(result):
+        is_future = isinstance(part, (asyncio.Future, concurrent.futures.Future))
+        if not part.done() if is_future else inspect.isawaitable(part):
+            raise TypeError(f"the handler has returned a {type(part).__name__}; wait for it before returning")
+        if inspect.isgenerator(part) or inspect.isasyncgen(part) or isinstance(part, (map, filter)):
+            raise TypeError("the handler has returned a generator, whose body never ran; return a value or a list")
 
 
 def _topic_matches(pattern: str, topic: str) -> bool:

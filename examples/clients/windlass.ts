@@ -15,14 +15,15 @@
  * How the worker behaves:
  *
  * - The outcome of a job is reported even if the server is unreachable for a while. If the result cannot be stored
- *   (over 1 MiB, or not JSON), the job still succeeds, with a note that explains why it has no result.
+ *   (over 1 MiB, or not JSON), the job still succeeds, with a note that explains why it has no result. A job of a
+ *   workflow is dead instead, because the next job needs its result.
  * - A handler may compute for any length of time. While it blocks the event loop, a helper thread sends the heartbeats.
  *   If `node:worker_threads` is not available, set `leaseMs: 600_000` to allow ten minutes without a heartbeat.
  * - After a signal or `stop()`, running jobs have `stopTimeoutMs` to finish; keep it below your supervisor's kill
- *   timeout. Unfinished jobs then return to the queue without using an attempt. A second signal has the effect that it
- *   would have without a worker. So does the first, if the process is still alive 5 s after the worker has stopped.
- *   `signals: false` installs no signal handlers.
- * - A job whose kind has no handler returns to the queue and is delivered again later, possibly to a newer worker.
+ *   timeout. Unfinished jobs then return to the queue without using an attempt. One that has only one attempt and no
+ *   `redeliver` is dead instead. A second signal has the effect that it would have without a worker. So does the first,
+ *   if the process is still alive 5 s after the worker has stopped. `signals: false` installs no signal handlers.
+ * - The worker gets only the kinds for which it has a handler.
  *
  * Copy this file into your project and change it as you like. It only uses TypeScript syntax that type stripping
  * supports.
@@ -37,8 +38,11 @@ const HEARTBEAT_LEASES_MAX = 1_000;
 const REPORT_PAUSE_MS_MAX = 1_000;
 /** How long a stopped worker waits for reports in flight. */
 const REPORT_GRACE_MS = 5_000;
-/** Delay before a job without a handler is delivered again. Newer servers never deliver such a job to this worker. */
+/** Delay before a job without a handler is delivered again. */
 const NO_HANDLER_WAIT_MS = 5_000;
+/** The note of a job that has succeeded with a result that cannot be stored begins with this text. */
+const NOT_KEPT = "the result was not kept";
+const INEXACT = "an integer beyond 2^53, which JavaScript would round; send it as a string";
 /** Signals within this interval count as one, because tools that forward a signal can cause it to arrive twice. */
 const ECHO_MS = 500;
 /**
@@ -114,9 +118,9 @@ export class WindlassError extends Error {
     this.retryAfterMs = retryAfterMs;
   }
 
-  /** Whether the same request may succeed later. */
+  /** Whether the same request may succeed later. Cloudflare reports outages as 520 to 524. */
   get isPassing(): boolean {
-    return [0, 429, 502, 503, 504].includes(this.status);
+    return [0, 408, 429, 502, 503, 504, 520, 521, 522, 523, 524].includes(this.status);
   }
 
   /** Whether the lease has ended, so that another worker may have the job and this attempt's outcome is ignored. */
@@ -125,7 +129,7 @@ export class WindlassError extends Error {
   }
 }
 
-/** The job has succeeded, but the server no longer has its result. */
+/** The job has succeeded, but its result could not be stored or is no longer kept. */
 export class ResultLost extends WindlassError {}
 
 /** Thrown by a handler to fail the job permanently, without further attempts. */
@@ -182,12 +186,64 @@ function queryOf(values: Record<string, unknown>): string {
   return String(query) && `?${query}`;
 }
 
-function checkPayload(payload: unknown): void {
-  if (JSON.stringify(payload) === undefined) throw new TypeError(`the payload must be JSON, not a ${typeof payload}`);
+/** Throws if JSON would change the value. A result comes from finished work, so it may have dates and instances of classes. */
+function checkJson(whole: unknown, subject: "payload" | "result"): void {
+  JSON.stringify(whole, function (this: any, key: string, value: unknown) {
+    const original = subject === "payload" ? this[key] : value;
+    let problem: string | undefined;
+    if (typeof original === "number") {
+      // From 1e21, a number is written with an exponent, so no reader takes it for an exact integer.
+      if (Math.abs(original) > Number.MAX_SAFE_INTEGER && Math.abs(original) < 1e21) problem = INEXACT;
+      if (!Number.isFinite(original)) problem = "NaN or an infinite number, which JSON lacks";
+    } else if (typeof original === "function" || typeof original === "symbol") {
+      problem = `a ${typeof original}, which JSON lacks`;
+    } else if (original === undefined && Array.isArray(this)) {
+      problem = "undefined in an array; use null";
+    } else if (typeof original === "object" && original !== null && !Array.isArray(original)) {
+      if (tagOf(original) !== "Object" || (subject === "payload" && (!isPlain(original) || original !== value))) {
+        problem = `a ${original.constructor?.name}, which would not arrive as one; convert it to plain JSON`;
+      }
+    }
+    if (problem) throw new TypeError(`the ${subject} has ${problem}`);
+    return value;
+  });
+}
+
+const tagOf = (value: unknown): string => Object.prototype.toString.call(value).slice(8, -1);
+const isPlain = (value: unknown): value is object =>
+  tagOf(value) === "Object" && Object.getPrototypeOf(Object.getPrototypeOf(value) ?? Object.prototype) === null;
+
+/** Whether the value or anything in its containers passes the test. */
+function some(value: unknown, test: (part: any) => boolean): boolean {
+  const parts = new Set([value]);
+  for (const part of parts) {
+    if (test(part)) return true;
+    if (Array.isArray(part) || part instanceof Map || part instanceof Set) part.forEach((inner: unknown) => parts.add(inner));
+    else if (isPlain(part)) Object.values(part).forEach((inner) => parts.add(inner));
+  }
+  return false;
+}
+
+const isUnfinished = (part: any): boolean => typeof part?.then === "function" || /Generator$|Iterator Helper$/.test(tagOf(part));
+const isInexact = (part: unknown): boolean => part === Infinity;
+
+/** Parses a response. An integer that would be rounded becomes `Infinity`, so that `isInexact` can find it. */
+function parse(text: string): any {
+  if (!/\d{16}/.test(text)) return JSON.parse(text);
+  const mark = (token: string): string => (/^-?\d+$/.test(token) && !Number.isSafeInteger(Number(token)) ? "1e999" : token);
+  return JSON.parse(text.replace(/"[^"\\]*(?:\\.[^"\\]*)*"|-?\d[\d.eE+-]*/g, mark));
+}
+
+/** Throws unless the response confirms this job or message. After a redirect, it may be that of a GET. */
+function confirmed(taken: any): any {
+  if (typeof taken?.id !== "string") throw new WindlassError(502, "http", "the response has no id; check whether the URL redirects");
+  if (taken.other_kind || taken.other_payload) throw new WindlassError(422, "idempotency_key_reused", `the id ${taken.id} belongs to another job`);
+  return taken;
 }
 
 /** Sends a key that does not fit into a header as its hash, in the same way as the Python client. */
 async function keyHeader(key: string | undefined): Promise<Record<string, string>> {
+  if (key === "") throw new TypeError("the key is empty; omit it for a job without one");
   let text = String(key ?? crypto.randomUUID());
   if (/[^\t -~]|^\s+$/.test(text) || text.trim().length > KEY_BYTES_MAX) {
     const hash = new Uint8Array(await crypto.subtle.digest("SHA-256", new TextEncoder().encode(text)));
@@ -196,15 +252,23 @@ async function keyHeader(key: string | undefined): Promise<Record<string, string
   return { "Idempotency-Key": text };
 }
 
-/** Makes `result` throw if the server no longer has it. The rest stays readable, since many callers need just the state. */
+/** Makes a lost or rounded `result` or `payload` throw. The rest stays readable, since many callers need just the state. */
 function guardResult(job: any): any {
-  // A job has no kind once the server keeps only its final state.
-  if (job.state !== "succeeded" || job.kind) return job;
-  const get = (): never => {
-    const detail = `job ${job.id} succeeded, but its result is gone; enqueue with retention_ms to keep it longer`;
-    throw new ResultLost(410, "result_lost", detail);
+  const refuse = (member: string, error: Error): void => {
+    const get = (): never => {
+      throw error;
+    };
+    Object.defineProperty(job, member, { get, enumerable: false });
   };
-  return Object.defineProperty(job, "result", { get, enumerable: false });
+  for (const member of ["payload", "result"]) {
+    if (some(job[member], isInexact)) refuse(member, new TypeError(`the ${member} of job ${job.id} has ${INEXACT}`));
+  }
+  // A job has no kind once the server keeps only its final state.
+  if (job.state === "succeeded" && (!job.kind || job.reason?.startsWith(NOT_KEPT))) {
+    const cause = job.kind ? job.reason : "its result is gone; enqueue with retention_ms to keep it longer";
+    refuse("result", new ResultLost(410, "result_lost", `job ${job.id} succeeded, but ${cause}`));
+  }
+  return job;
 }
 
 function topicMatches(pattern: string, topic: string): boolean {
@@ -232,7 +296,7 @@ export class Client {
 
   constructor(url = "http://127.0.0.1:7420", options: { patienceMs?: number; headers?: Record<string, string> } = {}) {
     this.#base = new URL(url).href.replace(/\/$/, "") + "/api/v1";
-    this.#headers = { "Content-Type": "application/json", ...options.headers };
+    this.#headers = { "Content-Type": "application/json", "User-Agent": VERSION, ...options.headers };
     for (const [name, value] of Object.entries(this.#headers)) {
       // `fetch` removes white space at the ends, such as the line end of a token file.
       const bad = /[^\t\x20-\xff]/u.exec(String(value).replace(/^[\r\n]+|[\r\n]+$/g, ""));
@@ -243,22 +307,24 @@ export class Client {
 
   /**
    * Enqueues a job and returns its id once it is stored durably. The same `key` (any text) in the same queue creates no second job.
-   * Without one, a random key makes the retries of this call safe. A payload that is not JSON, such as a BigInt,
-   * throws a TypeError immediately.
+   * Without one, a random key makes the retries of this call safe. A payload that would not arrive equal, such as a
+   * Map, a Date, NaN or an integer beyond 2^53, throws a TypeError immediately.
    */
   async enqueue(kind: string, payload: unknown = null, options: JobOptions & { key?: string } = {}): Promise<string> {
-    checkPayload(payload);
+    checkJson(payload, "payload");
     const { key, ...rest } = options;
+    if (rest.id && key !== undefined) throw new TypeError("give id or key, not both");
     const headers = rest.id ? {} : await keyHeader(key);
-    return (await this.request("POST", "/jobs", { kind, payload, ...rest }, { headers })).id;
+    return confirmed(await this.request("POST", "/jobs", { kind, payload, ...rest }, { headers })).id;
   }
 
   /** Publishes a message to all queues that have subscribed to its topic. Returns its id and the number of queues. */
   async publish(topic: string, payload: unknown = null, options: PublishOptions = {}): Promise<{ id: string; queues: number }> {
-    checkPayload(payload);
+    checkJson(payload, "payload");
     const { key, tags, headers = {}, ...rest } = options;
     const query = queryOf({ ...rest, tag: tags, header: Object.entries(headers).map((pair) => pair.join("=")) });
-    return this.request("POST", `/publish/${encodeURIComponent(topic)}${query}`, payload, { headers: await keyHeader(key) });
+    const path = `/publish/${encodeURIComponent(topic)}${query}`;
+    return confirmed(await this.request("POST", path, payload, { headers: await keyHeader(key) }));
   }
 
   /**
@@ -271,7 +337,7 @@ export class Client {
 
   /**
    * The job with its history. Name the `queue` if several have this id, as with a published message. Reading `result` throws
-   * `ResultLost` if the server no longer has it.
+   * `ResultLost` if the server does not have it.
    */
   async job(id: string, options: { queue?: string } = {}): Promise<any> {
     return guardResult(await this.request("GET", `/jobs/${encodeURIComponent(id)}${queryOf({ queue: options.queue })}`));
@@ -283,7 +349,7 @@ export class Client {
     do {
       const query = new URLSearchParams({ filter, limit: String(limit), ...(cursor ? { cursor } : {}) });
       const page: any = await this.request("GET", `/jobs?${query}`);
-      yield* page.jobs;
+      yield* page.jobs.map(guardResult);
       cursor = page.next;
     } while (cursor);
   }
@@ -345,9 +411,9 @@ export class Client {
     }
     let said: any;
     try {
-      said = text ? JSON.parse(text) : undefined;
+      said = text ? parse(text) : undefined;
     } catch {
-      said = undefined;
+      if (answer.ok) throw new WindlassError(502, "http", "the response is not JSON, so it is not from the server");
     }
     if (answer.ok) return said;
     const after = Number(answer.headers.get("Retry-After"));
@@ -476,11 +542,8 @@ export class Worker {
   #name: string;
   #stopTimeoutMs: number;
   #leaseMs: number | undefined;
-  /**
-   * The worker only gets jobs whose required labels are all in this list. `undefined` is not sent, because older
-   * servers reject the key.
-   */
-  #labels: string[] | undefined;
+  /** The worker only gets jobs whose required labels are all in this list. */
+  #labels: string[];
   #signals: boolean;
   #id = crypto.randomUUID();
   #handlers = new Map<string, Handler>();
@@ -514,7 +577,7 @@ export class Worker {
     this.#name = options.name ?? "typescript";
     this.#stopTimeoutMs = options.stopTimeoutMs ?? 25_000;
     this.#leaseMs = options.leaseMs;
-    this.#labels = options.labels?.length ? names(options.labels) : undefined;
+    this.#labels = names(options.labels ?? []);
     this.#signals = options.signals ?? true;
   }
 
@@ -551,7 +614,7 @@ export class Worker {
         const jobs = (await this.#fetch(this.#concurrency - runs.size)).map((given) => new Job(this.client, given));
         if (this.#stop.signal.aborted) {
           // The worker was stopped during the fetch.
-          await Promise.all(jobs.map((job) => this.#release(job)));
+          await Promise.all(jobs.map((job) => this.#abandon(job, ["release", {}])));
           break;
         }
         for (const job of jobs) {
@@ -602,19 +665,24 @@ export class Worker {
     };
   }
 
-  /** Returns running jobs to the queue without using an attempt. Their handlers' outcomes are ignored. */
+  /** Returns running jobs to the queue, unless they must not run twice. Their handlers' outcomes are ignored. */
   async #giveBack(): Promise<void> {
     const jobs = [...this.#running.values()].filter((job) => !job.ended);
     this.#hasGivenBack = jobs.length > 0;
-    for (const job of jobs) console.error(`windlass: job ${job.id} has not ended within ${this.#stopTimeoutMs} ms and returns to the queue`);
-    await Promise.all(jobs.map((job) => this.#release(job)));
+    const error = "the worker stopped before the job finished, and the job has only one attempt";
+    const giveBack = (job: Job): Promise<void> => {
+      const mayRepeat = job.maxAttempts > 1 || "windlass-redeliver" in job.headers;
+      const fate = mayRepeat ? `has not ended within ${this.#stopTimeoutMs} ms and returns to the queue` : `is dead: ${error}`;
+      console.error(`windlass: job ${job.id} ${fate}`);
+      return this.#abandon(job, mayRepeat ? ["release", {}] : ["fail", { error, outcome: "dead" }]);
+    };
+    await Promise.all(jobs.map(giveBack));
   }
 
-  async #release(job: Job): Promise<void> {
-    job.lost = true;
-    // If the request fails, the job comes back when its lease ends.
-    await job.say("release", {}, { timeoutMs: 5_000, patienceMs: 0 }).catch(() => {});
+  async #abandon(job: Job, word: Word): Promise<void> {
     job.heard("lost");
+    // If the request fails, the server ends the attempt when its lease expires.
+    await job.say(...word, { timeoutMs: 5_000, patienceMs: 0 }).catch(() => {});
   }
 
   async #fetch(count: number): Promise<any[]> {
@@ -671,12 +739,12 @@ export class Worker {
     }
     let result: unknown;
     try {
+      if (some(job.payload, isInexact)) throw new TypeError(`the payload has ${INEXACT}`);
       result = (await handler(job.payload, job)) ?? null;
+      if (some(result, isUnfinished)) throw new TypeError("the handler has returned a promise or generator whose work may not have ended; await it");
     } catch (error) {
       if (error instanceof Snooze) {
-        const alone: Word[] = [["snooze", { delay_ms: error.delayMs }], ["release", {}]];
-        const throttle: Word = ["snooze", { delay_ms: error.delayMs, throttle: true }];
-        return error instanceof Throttle ? [throttle, ...alone] : alone;
+        return [["snooze", { delay_ms: error.delayMs, throttle: error instanceof Throttle }], ["release", {}]];
       }
       if (error instanceof Dead) {
         console.error(`windlass: job ${job.id} (${job.kind}) failed and will not be retried: ${textOf(error.message)}`);
@@ -685,20 +753,21 @@ export class Worker {
       console.error(`windlass: job ${job.id} (${job.kind}) failed in attempt ${job.attempt} of ${job.maxAttempts}:\n${textOf(error)}`);
       return [["fail", { error: textOf(error) }], ["fail", {}]];
     }
-    const note = "the result was not kept";
+    const without = (note: string): Word =>
+      "windlass-workflow" in job.headers ? ["fail", { error: note, outcome: "dead" }] : ["ack", { note }];
     try {
-      JSON.stringify(result);
+      checkJson(result, "result");
     } catch (error) {
-      return [["ack", { note: `${note}: ${textOf(error).split("\n")[0]}` }], ["ack", {}]];
+      return [without(`${NOT_KEPT}: ${textOf(error).split("\n")[0]}`), without(NOT_KEPT)];
     }
-    return [["ack", { result }], ["ack", { note }], ["ack", {}]];
+    return [["ack", { result }], without(NOT_KEPT)];
   }
 
   /** Reports the outcome. Retries while the server is unreachable, and tries the fallbacks if it refuses. */
   async #report(job: Job, words: Word[]): Promise<void> {
     let refusal = "";
     for (const [verb, body] of words) {
-      if (refusal && typeof body.note === "string") body.note += refusal;
+      for (const member of ["note", "error"]) if (member in body) body[member] += refusal.slice(0, 1_000);
       for (let pause = 100; !job.lost; pause = Math.min(pause * 2, REPORT_PAUSE_MS_MAX)) {
         try {
           await job.say(verb, body, { patienceMs: 0 });

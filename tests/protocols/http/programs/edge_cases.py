@@ -2,12 +2,14 @@
 
 import asyncio
 import hashlib
+import http.server
 import json
 import logging
 import multiprocessing
 import sys
 import threading
 import time
+import uuid
 
 sys.path.insert(0, sys.argv[2])
 import windlass
@@ -63,6 +65,34 @@ assert ids[0] == client.enqueue("k", queue="keys", key="sha256:" + hashlib.sha25
 assert "Authorization" in str(raised(ValueError, lambda: windlass.Client(url, headers={"Authorization": "wl_…"})))
 assert raised(windlass.WindlassError, lambda: client.wait(ids[0], 0.05)).code == "timeout"
 
+# A call that would change or drop something is refused.
+raised(TypeError, lambda: client.enqueue("k", [{1: "a"}]))
+raised(TypeError, lambda: client.enqueue_many([{"kind": "k", "payload": {None: 1}}]))
+raised(TypeError, lambda: client.publish("news", {1: "a"}))
+raised(ValueError, lambda: client.enqueue("k", key=""))
+raised(ValueError, lambda: client.enqueue("k", key="a", id=str(uuid.uuid4())))
+taken = client.enqueue("k", id=str(uuid.uuid4()))
+assert raised(windlass.WindlassError, lambda: client.enqueue("other", id=taken)).code == "idempotency_key_reused"
+batch = [{"kind": "k", "id": taken}, {"kind": "k"}]
+assert client.enqueue_many(batch, key="batch") == client.enqueue_many(batch, key="batch")
+
+
+# Cloudflare's statuses for an outage, and the page of a proxy, are retried.
+class Proxy(http.server.BaseHTTPRequestHandler):
+    def do_POST(self):
+        self.rfile.read(int(self.headers["Content-Length"]))
+        status, body = responses.pop(0)
+        self.send_response(status)
+        self.end_headers()
+        self.wfile.write(body)
+
+
+responses = [(520, b""), (524, b""), (200, b"<html>"), (201, b'{"id":"stored"}')]
+with http.server.HTTPServer(("127.0.0.1", 0), Proxy) as proxy:
+    threading.Thread(target=proxy.serve_forever, daemon=True).start()
+    assert windlass.Client(f"http://127.0.0.1:{proxy.server_port}").enqueue("k") == "stored"
+    proxy.shutdown()
+
 worker = windlass.Worker(url, queues="mail")
 loops, order = set(), []
 
@@ -84,12 +114,21 @@ def slow(payload, job):
     order.append(f"end {payload}")
 
 
+worker.handle("unfinished")(lambda payload, job: {"sent": [asyncio.sleep(0)]})
+worker.handle("no json")(lambda payload, job: {1, 2})
 thread = start(worker)
 
 # Async handlers share an event loop, which must survive a handler that exits. The failure is logged.
 ends = [client.wait(client.enqueue("async", it, queue="mail", max_attempts=1)) for it in (1, "exit", 2)]
 assert [job["state"] for job in ends] == ["succeeded", "dead", "succeeded"] and len(loops) == 1, ends
 assert "queues: mail;" in logged[0] and any("Traceback" in line and "gone" in line for line in logged), logged
+
+# A job does not succeed with work that has not run, and a result that cannot be stored is not taken for `None`.
+assert "coroutine" in client.wait(client.enqueue("unfinished", queue="mail", max_attempts=1))["reason"]
+unstored = client.wait(client.enqueue("no json", queue="mail"))
+assert "not kept" in str(raised(windlass.ResultLost, lambda: unstored["result"]))
+client.request("POST", "/workflows", {"name": "w", "nodes": {"a": {"kind": "no json", "queue": "mail"}}})
+until(lambda: list(client.jobs('state:dead error:"not kept"')))
 
 # A result that is no longer kept is an error only for callers that read it.
 client.request("PUT", "/queues/mail/retention", {"finished_max": 1})
@@ -107,6 +146,29 @@ client.wait(client.enqueue("slow", 2, queue="mail", group="g"))
 assert order == ["start 1", "end 1", "start 2", "end 2"] and client.job(first)["state"] == "dead", order
 worker.stop()
 thread.join(60)
+
+
+# A stop cancels async handlers, and repeats a job with one attempt only if it has `redeliver`.
+worker, cancelled = windlass.Worker(url, queues="once", stop_timeout=0), []
+
+
+@worker.handle("endless")
+async def endless(payload, job):
+    order.append(job.id)
+    try:
+        await asyncio.sleep(600)
+    finally:
+        cancelled.append(job.id)
+
+
+ids = [client.enqueue("endless", queue="once", max_attempts=1, headers=it) for it in ({}, {"windlass-redeliver": "1"})]
+thread = start(worker)
+until(lambda: set(ids) <= set(order))
+worker.stop()
+thread.join(60)
+assert [client.job(id)["state"] for id in ids] == ["dead", "ready"]
+until(lambda: len(cancelled) == 2)
+del order[4:]
 
 
 # A job that arrives after the stop is released without being started.
