@@ -315,7 +315,7 @@ impl Message {
         // still get the original value, which stays in the message's properties.
         let fits = |text: &String| (1..=limits::CONTENT_TYPE_BYTES_MAX).contains(&text.len());
         let content_type =
-            Some(properties.content_type).filter(fits).unwrap_or_else(|| amqp::UNTYPED.to_owned());
+            Some(properties.content_type).filter(fits).unwrap_or_else(|| default_type(&self.body).to_owned());
         let payload = Payload { content_type, data: self.body.clone() };
         let kind = [properties.headers.text("task").unwrap_or_default(), &properties.kind, &self.routing_key];
         let kind = kind.into_iter().find(|text| !text.is_empty()).unwrap_or(KIND);
@@ -369,6 +369,14 @@ impl<'a> DeliveredJob<'a> {
         let properties = original.map_or_else(|| Properties::of_job(job), Bytes::from);
         DeliveredJob { exchange, routing_key, properties, body: &job.payload.data }
     }
+}
+
+/// Returns the content type for a body without one. Many clients send JSON in that way. Text such as `42` is
+/// valid JSON too, but it would then reach handlers in another form than other text does.
+fn default_type(body: &[u8]) -> &'static str {
+    let is_json = matches!(body.trim_ascii_start().first(), Some(b'{' | b'['))
+        && serde_json::from_slice::<&serde_json::value::RawValue>(body).is_ok();
+    if is_json { "" } else { amqp::UNTYPED }
 }
 
 #[cfg(test)]
@@ -461,10 +469,17 @@ mod tests {
     }
 
     #[test]
-    fn message_without_properties_gets_the_octet_stream_content_type() {
-        let bare = Message { properties: Bytes::from_static(&[0, 0]), ..message("") };
-        let spec = bare.to_job(&QueueSettings::default(), NOW).unwrap();
-        assert_eq!((&*spec.kind, &*spec.payload.content_type), ("orders.new", amqp::UNTYPED));
+    fn message_without_a_content_type_is_json_if_it_is_an_object_or_a_list() {
+        for (body, is_json) in
+            [(" {\"a\": 1}\n", true), ("[1]", true), ("42", false), ("{a}", false), ("", false)]
+        {
+            let bare = Message { properties: Bytes::from_static(&[0, 0]), body: body.into(), ..message("") };
+            let spec = bare.to_job(&QueueSettings::default(), NOW).unwrap();
+            let expected = if is_json { "application/json" } else { amqp::UNTYPED };
+            assert_eq!((&*spec.kind, spec.payload.mime()), ("orders.new", expected));
+            let delivered = Message::of_job(&job(spec), &"mail".parse().unwrap());
+            assert_eq!((delivered.properties, delivered.body), (bare.properties, bare.body));
+        }
     }
 
     #[test]
