@@ -41,7 +41,8 @@ pub struct StepRecord {
     pub(crate) value: Option<Payload>,
     pub(crate) at: Timestamp,
     /// The time at which an open wait times out. A signal has a deadline only if it was sent for one turn of
-    /// a loop, and such a signal ends with that turn.
+    /// a loop, and such a signal ends with that turn. A wait that was over before it began has the real time
+    /// of its end here.
     pub(crate) deadline: Option<Timestamp>,
 }
 
@@ -63,7 +64,7 @@ impl StepRecord {
     }
 
     pub(crate) fn into_view(self, name: String) -> StepView {
-        let deadline = self.deadline.filter(|_| self.state == StepState::Suspended);
+        let deadline = self.deadline.filter(|at| self.state == StepState::Suspended || *at < self.at);
         StepView { name, state: self.state, value: self.value, at: self.at, deadline }
     }
 }

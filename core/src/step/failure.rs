@@ -8,7 +8,8 @@ use crate::requests::{StepState, StepView};
 /// The failure of a step.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct StepFailure {
-    /// The number of failed tries.
+    /// The number of failed tries. It is 0 if a handler has caught the error and then raised it after all, so
+    /// that the step runs again.
     pub failures: u32,
     /// The text of the last error.
     pub error: String,
@@ -54,6 +55,7 @@ impl StepView {
     /// Returns whether this is a step that has failed in all of its attempts.
     #[must_use]
     pub fn has_failed(&self) -> bool {
-        self.failure().is_some_and(|failure| failure.wait.is_none() && !failure.unsaved)
+        self.failure()
+            .is_some_and(|failure| failure.failures > 0 && failure.wait.is_none() && !failure.unsaved)
     }
 }

@@ -20,36 +20,53 @@ use crate::wire::Verdict;
 /// The end of a wait. The fields are in the order by which ends are sorted.
 #[derive(PartialEq, Eq, PartialOrd, Ord)]
 struct End<'a> {
-    at: Timestamp,
+    /// The time by which the end is ordered. It is before `at` if the wait was over when it began.
+    place: Timestamp,
     is_signalled: bool,
     name: &'a str,
+    /// The time at which the end is stored. A library takes an earlier one for the end of an earlier wait.
+    at: Timestamp,
     /// The first of several signals, whose value the wait must copy.
     first: Option<&'a str>,
 }
 
 impl Steps {
-    /// Returns the end of a wait, or `None` if the wait is still open.
-    fn end_of<'a>(&self, now: Timestamp, records: &Records, wait: &'a OpenWait) -> Option<End<'a>> {
-        let end = |at, is_signalled, first| End { at, is_signalled, name: &wait.name, first };
+    /// Returns the end of a wait, or `None` if the wait is still open. With `has_passed_deadline`, it is
+    /// ordered by the real time of its signal or deadline, even if that is before its beginning.
+    fn end_of<'a>(
+        &self,
+        now: Timestamp,
+        records: &Records,
+        wait: &'a OpenWait,
+        has_passed_deadline: bool,
+    ) -> Option<End<'a>> {
+        let name = &wait.name;
         let (began, deadline, latest) = match self.find_step(records, &wait.name, StepKind::Wait) {
             Some(StepRecord { state: StepState::Suspended, at, deadline, .. }) => (at, deadline, deadline),
-            Some(ended) => return Some(end(ended.at, ended.state == StepState::Signalled, None)),
+            Some(StepRecord { state, at, deadline, .. }) => {
+                let (place, is_signalled) = (deadline.unwrap_or(at), state == StepState::Signalled);
+                return Some(End { place, is_signalled, name, at, first: None });
+            }
             // A wait that begins now takes every signal that is stored.
             None => (records.time(now), wait.deadline(now), None),
+        };
+        let end = |time: Timestamp, is_signalled, first| {
+            let at = time.max(began);
+            End { place: if has_passed_deadline { time } else { at }, is_signalled, name, at, first }
         };
         let arrived =
             wait.signals.iter().filter_map(|it| Some((it, self.find_step(records, it, StepKind::Wait)?)));
         let in_time =
             arrived.filter(|(_, it)| it.state == StepState::Signalled && latest.is_none_or(|at| it.at <= at));
         match in_time.min_by_key(|(_, signal)| signal.at) {
-            Some((first, signal)) => Some(end(signal.at.max(began), true, Some(first))),
+            Some((first, signal)) => Some(end(signal.at, true, Some(first))),
             None => {
                 // No further signal can arrive in a closed series.
                 let closed_at = |signal: &String| {
                     Some(self.step_record(records, &names::closed_for(signal)?)?.at.max(began))
                 };
                 let closed = wait.signals.iter().map(closed_at).min().flatten();
-                deadline.filter(|at| *at <= now).or(closed).map(|at| end(at.max(began), false, None))
+                deadline.filter(|at| *at <= now).or(closed).map(|at| end(at, false, None))
             }
         }
     }
@@ -107,8 +124,10 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) -> (Vec<StepView>, Option<Timestamp>) {
         let id = records.owner.job;
+        // A signal that came after a deadline must lose against it, also if the job waits only after both.
+        let has_passed = waits.iter().any(|wait| wait.until_ms.is_some_and(|until| until < now));
         let mut ends: Vec<_> =
-            waits.iter().filter_map(|wait| self.steps.end_of(now, records, wait)).collect();
+            waits.iter().filter_map(|wait| self.steps.end_of(now, records, wait, has_passed)).collect();
         ends.sort_unstable();
         let (mut ended, mut bytes) = (Vec::new(), 0);
         for end in ends {
@@ -119,7 +138,7 @@ impl Queue {
             }
         }
         // The worker will return everything up to this time, so the other waits must end later.
-        let passed = ended.last().map(|last| last.at).max(records.not_before);
+        let passed = ended.iter().map(|step| step.at).max().max(records.not_before);
         if let Some(passed) = passed {
             self.steps.order_signals_after(id, passed, now);
         }
@@ -135,7 +154,8 @@ impl Queue {
                 Some(first_signal(first, &self.steps.find_step(records, first, StepKind::Wait)?.value?))
             };
             let state = if end.is_signalled { StepState::Signalled } else { StepState::TimedOut };
-            let step = StepRecord::new(state, end.first.and_then(copy), end.at);
+            let deadline = (end.place < end.at).then_some(end.place);
+            let step = StepRecord { deadline, ..StepRecord::new(state, end.first.and_then(copy), end.at) };
             self.put_step(records, end.name, step.clone(), fx);
             step
         })

@@ -141,11 +141,10 @@ impl OpenWait {
         OpenWait { name, timeout_ms, until_ms: None, signals }
     }
 
-    /// Returns the deadline of the wait if it begins `now`.
+    /// Returns the deadline of the wait if it begins `now`. It may have passed.
     #[must_use]
     pub fn deadline(&self, now: Timestamp) -> Option<Timestamp> {
-        let until = self.until_ms.map(|until| until.max(now));
-        self.timeout_ms.map(|ms| now.plus_ms(ms)).into_iter().chain(until).min()
+        self.timeout_ms.map(|ms| now.plus_ms(ms)).into_iter().chain(self.until_ms).min()
     }
 }
 

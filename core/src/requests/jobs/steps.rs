@@ -73,7 +73,8 @@ pub struct StepView {
     pub value: Option<Payload>,
     /// When the step reached its state.
     pub at: Timestamp,
-    /// When the wait times out. Null unless the state is `suspended` and the wait has a timeout.
+    /// When a `suspended` wait times out. For a wait that was over before it began, it is the time of its
+    /// deadline or signal, by which it is ordered instead of by `at`. Otherwise it is null.
     pub deadline: Option<Timestamp>,
 }
 

@@ -42,6 +42,10 @@ impl StepRow {
         if self.view.state == StepState::Saved { "step" } else { "wait" }
     }
 
+    pub(super) fn open_until(&self) -> Option<windlass_core::time::Timestamp> {
+        self.view.deadline.filter(|_| self.view.state == StepState::Suspended)
+    }
+
     pub(super) fn class(&self) -> &'static str {
         self.names().0
     }

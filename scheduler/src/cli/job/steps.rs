@@ -4,7 +4,9 @@
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Membership, steps_in};
 use windlass_core::requests::calls::{FailuresReset, Recipient, ResetFailures, SendSignal};
-use windlass_core::requests::{JobView, Request, SignalSent, StepKind, StepPage, StepView, WorkflowView};
+use windlass_core::requests::{
+    JobView, Request, SignalSent, StepKind, StepPage, StepState, StepView, WorkflowView,
+};
 use windlass_core::time::Timestamp;
 
 use super::by_key;
@@ -210,7 +212,7 @@ fn table(mut rows: Vec<(Timestamp, Vec<TableCell>)>, out: Output) -> Result<(), 
 fn row(step: &StepView) -> (Timestamp, Vec<TableCell>) {
     let now = value::now();
     let failure = step.failure();
-    let state = match (&failure, step.deadline) {
+    let state = match (&failure, step.deadline.filter(|_| step.state == StepState::Suspended)) {
         (Some(failure), _) => if failure.unsaved { "value not saved" } else { "failed" }.to_owned(),
         (None, Some(deadline)) => format!("{} until {}", step.state.name(), deadline.to_rfc3339()),
         (None, None) => step.state.name().to_owned(),
