@@ -52,6 +52,10 @@ pub const JSON: &str = "application/json";
 #[doc(hidden)]
 pub const SHELL_KIND: &str = "shell";
 
+/// The header with a digest of the value that a caller has enqueued under an idempotency key. A library sends
+/// it if equal values can give different payloads. The digest `*` matches every value.
+pub const PAYLOAD_DIGEST: &str = "windlass-payload-digest";
+
 /// The content type of a [note](Payload::note), which explains why a job's result was not stored.
 const NOTE: &str = "text/x-windlass-note";
 /// The maximum length of the header [`OUTPUT`], which holds two numbers.
@@ -97,6 +101,13 @@ impl Payload {
     pub(crate) fn as_json(&self) -> Option<&str> {
         let json: &serde_json::value::RawValue = serde_json::from_slice(&self.data).ok()?;
         self.is_json().then(|| json.get())
+    }
+
+    /// Returns whether two payloads are equal, apart from the spacing of JSON and the order of its keys.
+    pub(crate) fn is_equivalent(&self, other: &Payload) -> bool {
+        let value = |it: &Payload| serde_json::from_slice(&it.data).ok().filter(|_| it.is_json());
+        (self.mime(), &self.data) == (other.mime(), &other.data)
+            || value(self).is_some_and(|own: serde_json::Value| Some(own) == value(other))
     }
 
     /// Whether the content type is JSON, such as `application/json; charset=utf-8` or

@@ -29,6 +29,9 @@ use crate::time::{Timestamp, millis};
 
 /// The name of the job header that holds the [`Unique`] option as JSON.
 pub const HEADER: &str = "windlass-unique";
+/// A key with this prefix and 32 hexadecimal digits is the [`UniqueKey`] itself. A library computes it from
+/// the value that the caller has passed, if a schema or a serialiser has changed that value in the payload.
+const HASH_PREFIX: &str = "windlass:hash:";
 
 /// Specifies a job's unique key, how long the job holds it, and what happens to another job with the same
 /// key.
@@ -261,6 +264,12 @@ impl Unique {
     /// Computes the unique key of a job with this kind and payload.
     #[must_use]
     pub fn key_of(&self, kind: &str, payload: &Payload) -> UniqueKey {
+        let digits = self.key.as_ref().and_then(|key| key.strip_prefix(HASH_PREFIX));
+        if let Some(hash) =
+            digits.filter(|it| it.len() == 32).and_then(|it| u128::from_str_radix(it, 16).ok())
+        {
+            return UniqueKey(hash.to_be_bytes());
+        }
         let mut hash = Sha256::new();
         let mut add = |part: &[u8]| {
             hash.update((part.len() as u64).to_be_bytes());
@@ -364,6 +373,13 @@ mod tests {
 
     fn key(unique: &Unique, payload: &str) -> UniqueKey {
         unique.key_of("send", &Payload::json(payload.to_owned()))
+    }
+
+    #[test]
+    fn hash_that_a_library_has_computed_matches_the_key_of_the_same_payload() {
+        let key = Unique::payload().key_of("send", &Payload::json(r#"{"a":1}"#));
+        let hashed = Unique::key(format!("{HASH_PREFIX}{:032x}", u128::from_be_bytes(key.0)));
+        assert_eq!(hashed.key_of("send", &Payload::json(r#"{"a":1,"id":"random"}"#)), key);
     }
 
     #[test]

@@ -49,6 +49,9 @@ pub(crate) struct Taken {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     other_kind: Option<String>,
+    /// Present if the existing job with such an id has another payload, which is probably a mistake too.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    other_payload: bool,
 }
 
 /// The ids of the enqueued jobs, in the order of the request.
@@ -159,13 +162,18 @@ impl SentUnderKey {
 
 impl From<&Enqueued> for Taken {
     fn from(entry: &Enqueued) -> Taken {
-        Taken { id: entry.id, duplicate_of: entry.duplicate.then_some(entry.id), other_kind: None }
+        Taken {
+            id: entry.id,
+            duplicate_of: entry.duplicate.then_some(entry.id),
+            other_kind: None,
+            other_payload: false,
+        }
     }
 }
 
 impl From<&Published> for Taken {
     fn from(message: &Published) -> Taken {
-        Taken { id: message.id, duplicate_of: None, other_kind: None }
+        Taken { id: message.id, duplicate_of: None, other_kind: None, other_payload: false }
     }
 }
 
@@ -227,7 +235,7 @@ pub(crate) async fn enqueue_batch(
     Ok(json(if is_repeated { StatusCode::OK } else { StatusCode::CREATED }, &TakenAll { jobs }))
 }
 
-/// Enqueues jobs, and marks those whose chosen id belongs to a job of another kind.
+/// Enqueues jobs, and marks those whose chosen id belongs to a job with another kind or payload.
 async fn take(
     dashboard: &Dashboard,
     queue: QueueName,
@@ -235,15 +243,18 @@ async fn take(
     key: Option<IdempotencyKey>,
 ) -> Result<Vec<Taken>, Problem> {
     let chosen = |(index, job): (usize, &JobSpec)| {
-        job.id.filter(|id| id.time().is_none()).map(|id| (index, id, job.kind.clone()))
+        job.id.filter(|id| id.time().is_none()).map(|id| (index, id, job.clone()))
     };
     let mut chosen: Vec<_> = jobs.iter().enumerate().filter_map(chosen).collect();
     let entries = submit_once(dashboard, queue.clone(), jobs, key).await?;
     let mut taken: Vec<_> = entries.iter().map(Taken::from).collect();
     chosen.retain(|(index, id, _)| taken[*index].duplicate_of == Some(*id));
-    for (index, id, kind) in chosen {
+    for (index, id, job) in chosen {
         match dashboard.ask::<Box<JobView>>(JobAct::Get.on(id, Some(queue.clone()))).await {
-            Ok(known) => taken[index].other_kind = known.kind_other_than(&kind).map(str::to_owned),
+            Ok(known) => {
+                taken[index].other_kind = known.kind_other_than(&job.kind).map(str::to_owned);
+                taken[index].other_payload = known.has_other_payload_than(&job);
+            }
             Err(error) if error.code != ErrorCode::NotFound => {
                 return Err(Problem::from(error).after_part(has_new(&entries)));
             }

@@ -31,7 +31,7 @@ const OMITTED: [(&str, &[&str]); 17] = [
     // A schedule that starts a workflow has no job.
     ("Schedule", &["queue", "kind", "priority", "group", "needs", "unique"]),
     ("SourcedSetting", &["overridden"]),
-    ("Taken", &["duplicate_of", "other_kind"]),
+    ("Taken", &["duplicate_of", "other_kind", "other_payload"]),
     ("WaitError", &["queue"]),
 ];
 

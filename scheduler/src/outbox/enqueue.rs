@@ -165,7 +165,7 @@ impl RowPage<'_> {
         self.settle(messages, published);
     }
 
-    /// Confirms enqueued rows, except those whose idempotency key a job of another kind has used.
+    /// Confirms enqueued rows, except those whose idempotency key a job with another kind or payload has used.
     async fn confirm(&mut self, queue: &QueueName, entries: Vec<Entry>, answers: &[Enqueued]) {
         for (entry, answer) in entries.into_iter().zip(answers) {
             let is_known_key = answer.duplicate && answer.id == entry.key.id && answer.id.is_derived();
@@ -173,11 +173,13 @@ impl RowPage<'_> {
                 Some(queue) => queue.job(answer.id).await,
                 None => Ok(None),
             };
-            match known.as_ref().ok().and_then(|known| known.as_ref()?.kind_other_than(&entry.job.kind)) {
-                Some(kind) => {
-                    self.refuse(entry.key, &format!("a job of the kind {kind} has used the idempotency key"));
-                }
-                None => self.settle(vec![entry], known.map(drop)),
+            let job = known.as_ref().ok().and_then(Option::as_ref);
+            if let Some(kind) = job.and_then(|job| job.kind_other_than(&entry.job.kind)) {
+                self.refuse(entry.key, &format!("a job of the kind {kind} has used the idempotency key"));
+            } else if job.is_some_and(|job| job.has_other_payload_than(&entry.job)) {
+                self.refuse(entry.key, "a job with another payload has used the idempotency key");
+            } else {
+                self.settle(vec![entry], known.map(drop));
             }
         }
     }

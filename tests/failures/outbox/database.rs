@@ -149,18 +149,19 @@ fn row_that_cannot_be_converted_to_utf8_is_refused_and_later_rows_are_relayed() 
 }
 
 #[test]
-fn row_with_the_idempotency_key_of_another_kind_is_refused() -> Result<()> {
+fn row_with_the_idempotency_key_of_another_kind_or_payload_is_refused() -> Result<()> {
     let Some(postgres) = database()? else { return Ok(()) };
     let _node = Node::start(&["--outbox", &postgres.url()])?;
-    for kind in ["receipt", "receipt", "invoice"] {
-        let job = json!({"kind": kind, "queue": "q"});
+    for (kind, payload) in [("receipt", 1), ("receipt", 1), ("invoice", 1), ("receipt", 2)] {
+        let job = json!({"kind": kind, "queue": "q", "payload": payload});
         postgres.sql(&format!(
             "INSERT INTO windlass_outbox (id, job) VALUES ('01890a5d-ac96-874b-bcce-b302099a8057', '{job}')"
         ))?;
         wait_for_pending(&postgres, 0);
     }
-    let refused = postgres.sql("SELECT refused FROM windlass_outbox")?;
-    assert_eq!(refused, "a job of the kind receipt has used the idempotency key");
+    let refused = postgres.sql("SELECT string_agg(refused, '; ' ORDER BY refused) FROM windlass_outbox")?;
+    let causes = ["of the kind receipt", "with another payload"];
+    assert_eq!(refused, causes.map(|it| format!("a job {it} has used the idempotency key")).join("; "));
     Ok(())
 }
 

@@ -98,6 +98,59 @@ fn name_in_base64_reaches_the_same_queue_as_a_percent_encoded_one() {
 }
 
 #[test]
+fn passed_deadline_is_ordered_before_a_later_signal_and_after_an_earlier_one() {
+    let site = Site::open();
+    for (signal_first, wait) in [json!({"name": "paid"}), json!({"name": "first", "signals": ["paid"]})]
+        .into_iter()
+        .flat_map(|wait| [(true, wait.clone()), (false, wait)])
+    {
+        let id = site.enqueue(json!({"kind": "order"}));
+        let steps = format!("/api/v1/jobs/{id}/steps");
+        site.post(&format!("/api/v1/jobs/{id}/signals/paid"), json!(1));
+        let paid_at = site.get(&steps)["steps"][0]["at"].as_u64().expect("a time");
+        let lease = site.fetch(json!({"queues": ["default"]}))["jobs"][0]["lease"].take();
+        let until = if signal_first { paid_at + 1 } else { paid_at - 1 };
+        while site.get("/api/v1/time")["now_ms"].as_u64() <= Some(paid_at + 1) {}
+        let waits = json!({"lease": lease, "waits": [wait, {"name": "deadline", "until_ms": until}]});
+        let ended = site.post(&format!("/api/v1/jobs/{id}/waits"), waits).json()["ended"].take();
+        let deadline = &ended[usize::from(signal_first)];
+        assert_eq!(
+            (&deadline["name"], &deadline["deadline"]),
+            (&json!("deadline"), &json!(until)),
+            "{ended}"
+        );
+        // A later run finds the same times.
+        assert!(site.get(&steps)["steps"].as_array().expect("a list").contains(deadline));
+    }
+}
+
+#[test]
+fn duplicate_says_whether_its_idempotency_key_was_used_with_another_payload() {
+    let site = Site::open();
+    let cases = [
+        ((json!({"a": 1}), None), (json!({"a": 1}), None), false),
+        ((json!({"a": 1}), None), (json!({"a": 2}), None), true),
+        ((json!(1), Some("x")), (json!(2), Some("x")), false),
+        ((json!(1), Some("x")), (json!(1), Some("y")), true),
+        ((json!(1), None), (json!(2), Some("x")), false),
+        ((json!(1), Some("x")), (json!(2), Some("*")), false),
+        ((json!(1), Some("*")), (json!(2), None), false),
+    ];
+    for (n, (first, second, differs)) in cases.into_iter().enumerate() {
+        let id = format!("01890a5d-ac96-874b-bcce-b302099a805{n}");
+        let [_, again] = [first, second].map(|(payload, digest): (_, Option<&str>)| {
+            let headers = digest.map_or(json!({}), |digest| json!({"windlass-payload-digest": digest}));
+            site.post(
+                "/api/v1/jobs",
+                json!({"kind": "pay", "id": id, "payload": payload, "headers": headers}),
+            )
+        });
+        assert_eq!(again.json()["duplicate_of"], id);
+        assert_eq!(again.json()["other_payload"] == true, differs, "case {n}");
+    }
+}
+
+#[test]
 fn duplicate_names_the_other_kind_that_has_used_a_chosen_id() {
     let site = Site::open();
     for id in ["01890a5d-ac96-874b-bcce-b302099a8057", "01890a5d-ac96-474b-bcce-b302099a8057"] {
