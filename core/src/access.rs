@@ -123,7 +123,7 @@ pub enum Need {
     Manage,
     /// Read the messages of streams, and the demand for workers.
     Replay,
-    /// Store positions in streams, and subscribe queues to them.
+    /// Store positions in streams, subscribe queues to them, and compare declarations.
     Consume,
 }
 

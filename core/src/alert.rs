@@ -10,6 +10,7 @@ mod deaths;
 #[doc(hidden)]
 pub mod facts;
 mod message;
+mod missing_limits;
 mod notifier;
 #[cfg(test)]
 mod notifier_test;
@@ -22,6 +23,7 @@ pub use deaths::Deaths;
 #[doc(hidden)]
 pub use message::{Message, Service};
 #[doc(hidden)]
+pub use missing_limits::MissingLimits;
 pub use notifier::{CauseAlert, Notice, Notifier};
 
 use crate::id::QueueName;

@@ -138,7 +138,11 @@ macro_rules! request {
 /// Defines the route of a call. Its arguments are the path segments and the members of the body.
 macro_rules! call {
     ($verb:ident $path:literal => $name:ident, $doc:expr) => {
-        Route::new(RouteMethod::$verb, Gate::Needs(Operation::$name.need()), $path, || {
+        call!($verb $name $path => $name, $doc)
+    };
+    // `$least` is the operation that a caller with a lesser role performs instead.
+    ($verb:ident $least:ident $path:literal => $name:ident, $doc:expr) => {
+        Route::new(RouteMethod::$verb, Gate::Needs(Operation::$least.need()), $path, || {
             api::operations::call(Operation::$name)
         })
         .doc($doc.returns::<<calls::$name as calls::Callable>::Output>())
@@ -420,6 +424,8 @@ pub const ROUTES: &[Route] = &[
         doc("overview", "route.clock_accept").optional_body::<calls::AcceptClock>()),
     call!(Put "/api/v1/queues/{queue}/alerts" => SetQueueAlerts,
         doc("queues", "route.queue_alerts").optional_body::<calls::SetQueueAlerts>().errors(&[409])),
+    call!(Post CompareDeclarations "/api/v1/queues/{queue}/declarations" => DeclareQueue,
+        doc("queues", "route.queue_declare").body::<calls::DeclareQueue>().errors(&[409])),
     route!(Get Read "/api/v1/series" => insights::series,
         doc("overview", "route.series").query(query::SERIES).returns::<SeriesView>().errors(&[422])),
     route!(Post Enqueue "/api/v1/annotations" => insights::annotate,

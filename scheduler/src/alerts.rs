@@ -8,7 +8,7 @@ use std::sync::{Arc, Mutex};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use windlass_core::alert::{AlertRules, Deaths};
+use windlass_core::alert::{AlertRules, Deaths, MissingLimits};
 use windlass_core::id::QueueName;
 use windlass_core::requests::ApiError;
 use windlass_core::requests::calls::Accepted;
@@ -41,6 +41,7 @@ pub(crate) struct Alerts {
     /// The error of the last request to each URL that fails, by the name of its setting.
     pub(crate) errors: Mutex<BTreeMap<&'static str, String>>,
     pub(crate) deaths: Mutex<BTreeMap<QueueName, Deaths>>,
+    pub(crate) missing_limits: Mutex<MissingLimits>,
 }
 
 impl Alerts {

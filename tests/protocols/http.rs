@@ -5,6 +5,7 @@ mod calls;
 mod clients;
 mod copies;
 mod curl_worker;
+mod declarations;
 mod events;
 mod failures;
 mod firings;

@@ -89,12 +89,14 @@ impl Operation {
     }
 
     /// Returns the operation that a caller with this role performs when it asks for `self`. A role that may
-    /// enqueue jobs but not manage them can cancel or change only jobs that have never been delivered.
+    /// enqueue jobs but not manage them can cancel or change only jobs that have never been delivered, and
+    /// a worker can only compare its declarations.
     #[must_use]
     pub fn for_role(self, role: Role) -> Operation {
         let limited = match self {
             Operation::CancelJob => Operation::CancelUnstarted,
             Operation::UpdateJob => Operation::UpdateUnstarted,
+            Operation::DeclareQueue => Operation::CompareDeclarations,
             _ => return self,
         };
         if !role.allows(self.need()) && role.allows(limited.need()) { limited } else { self }

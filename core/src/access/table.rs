@@ -332,4 +332,7 @@ operations! {
         "Begin waits without suspending their job.";
     ReportLateCall "step.late" Work (ReportLateCall -> JobWoken, Repeat)
         "Wake a job that was suspended before one of its calls.";
+    DeclareQueue "queue.declare" Steer (DeclareQueue -> QueueDeclared, Repeat) [Broadcast]
+        "Store the limits and the retention that an application declares.";
+    CompareDeclarations "queue.declare.compare" Consume "Compare declared limits with the stored ones.";
 }

@@ -108,6 +108,13 @@ impl Facts {
     fn waiting_work(&self, rules: &AlertRules) -> Vec<KeyedAlert> {
         let mut alerts = Vec::from_iter(self.waiting.iter().filter_map(|queue| queue.alert(rules, self.now)));
         alerts.sort_by_cached_key(|alert| (alert.known_code() != AlertCode::Paused, alert.known_code()));
+        alerts.extend(self.missing_limits.iter().map(|(queue, limit)| {
+            let text = format!(
+                "a worker takes no jobs from queue {queue}, because {limit} is not stored; apply the \
+                 application's declarations with an operator's token"
+            );
+            about(queue, AlertCode::NoWorker, text).keyed(format!("{}:limits", queue.as_str()))
+        }));
         alerts.extend(self.schedule_warnings.iter().cloned());
         alerts.extend(self.stream_alerts());
         alerts

@@ -31,6 +31,8 @@ pub struct Facts {
     pub full_queues: Vec<QueueName>,
     /// The queues with ready jobs, except temporary ones, longest first.
     pub waiting: Vec<WaitingQueue>,
+    /// The queues from which a worker takes no jobs, each with the declared limit that is not stored.
+    pub missing_limits: Vec<(QueueName, String)>,
     /// The job of each queue that has run for the longest time.
     pub running: Vec<RunningJob>,
     /// The queues with dead jobs, except those that forward them.

@@ -146,6 +146,7 @@ impl Command {
                 | Command::Delete { .. }
                 | Command::DeleteDead { .. }
                 | Command::ChangeSettings { .. }
+                | Command::Declare { .. }
                 | Command::ChangeRetention { .. }
                 | Command::SetPaused { .. }
                 | Command::Loaded { from: History { .. } | Kept { .. }, .. }

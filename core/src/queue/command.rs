@@ -435,6 +435,13 @@ pub enum Command {
         /// The rules.
         how: Ending,
     },
+    /// Stores the declarations of an application in one commit. The reply says what was stored.
+    Declare {
+        /// The request to answer.
+        reply: RequestId,
+        /// The declarations.
+        declarations: Box<super::Declarations>,
+    },
 }
 
 /// How [`Command::End`] differs from an ordinary cancellation.
@@ -481,6 +488,7 @@ impl Command {
             | Command::Purge { reply, .. }
             | Command::SetEvents { reply, .. }
             | Command::ChangeSettings { reply, .. }
+            | Command::Declare { reply, .. }
             | Command::SetGroupLimits { reply, .. }
             | Command::SetKindLimits { reply, .. }
             | Command::SetGroupBy { reply, .. } => Some(*reply),

@@ -348,20 +348,17 @@ impl Queue {
             Command::Purge { reply, step, found } => self.purge(reply, *step, found, fx),
             Command::Watch { reply, id, known } => self.watch(reply, id, known, fx)?,
             Command::Unwatch { reply, id } => self.watchers.remove(&id, reply),
-            Command::SetGroupLimits { reply, groups, limits } => {
-                self.set_group_limits(reply, &groups, limits, fx)?;
-            }
-            Command::SetKindLimits { reply, kind, limits } => {
-                self.set_kind_limits(reply, &kind, limits, fx)?;
-            }
+            Command::Declare { reply, declarations } => declarations.store(self, now, reply, fx)?,
             change @ (Command::ChangeSettings { .. }
+            | Command::SetGroupLimits { .. }
+            | Command::SetKindLimits { .. }
             | Command::SetPaused { .. }
             | Command::SetRetention { .. }
             | Command::ChangeRetention { .. }
             | Command::SetLimits { .. }
             | Command::SetLengthLimits { .. }
             | Command::SetEvents { .. }
-            | Command::SetGroupBy { .. }) => self.apply_settings(now, change, fx),
+            | Command::SetGroupBy { .. }) => self.apply_settings(now, change, fx)?,
             Command::SetDefaults(defaults) => self.set_defaults(*defaults),
             Command::SetDeclared(declared) => self.admission.declared = declared,
             Command::SetShortage(shortage) => self.shortage.set(shortage, &self.steps.sizes),
@@ -376,10 +373,15 @@ impl Queue {
         Ok(())
     }
 
-    fn apply_settings(&mut self, now: Now, change: Command, fx: &mut EffectsBuilder) {
-        if let Some((reply, change)) = change.into_settings() {
-            self.change_settings(now, reply, change, fx);
+    fn apply_settings(&mut self, now: Now, change: Command, fx: &mut EffectsBuilder) -> Result<(), Refusal> {
+        let Some(reply) = change.request() else { return Ok(()) };
+        match change {
+            Command::SetGroupLimits { groups, limits, .. } => self.set_group_limits(&groups, limits, fx)?,
+            Command::SetKindLimits { kind, limits, .. } => self.set_kind_limits(&kind, limits, fx)?,
+            other => self.change_settings(now, other.into_settings().unwrap_or_default(), fx),
         }
+        fx.reply(reply, super::Reply::Done(1));
+        Ok(())
     }
 
     /// Makes rate limits and throttles act as if `ms` milliseconds had passed, but not leases. This is for

@@ -3,30 +3,24 @@
 //! The others remain because they are part of the public API.
 
 use super::command::Command;
-use crate::id::RequestId;
 use crate::requests::{RetentionChange, SettingsChange};
 
 impl Command {
-    /// Returns the request and the equivalent change, or `None` if the command has no such equivalent.
-    pub(super) fn into_settings(self) -> Option<(RequestId, SettingsChange)> {
+    /// Returns the equivalent change, or `None` if the command has no such equivalent.
+    pub(super) fn into_settings(self) -> Option<SettingsChange> {
         let unchanged = SettingsChange::default();
         Some(match self {
-            Command::ChangeSettings { reply, change } => (reply, *change),
-            Command::SetPaused { reply, paused } => {
-                (reply, SettingsChange { paused: Some(Some(paused)), ..unchanged })
-            }
-            Command::SetRetention { reply, finished_max } => (
-                reply,
+            Command::ChangeSettings { change, .. } => *change,
+            Command::SetPaused { paused, .. } => SettingsChange { paused: Some(Some(paused)), ..unchanged },
+            Command::SetRetention { finished_max, .. } => {
                 RetentionChange { finished_max: Some(Some(finished_max)), ..RetentionChange::default() }
-                    .into(),
-            ),
-            Command::ChangeRetention { reply, change } => (reply, (*change).into()),
-            Command::SetLimits { reply, limits } => (reply, limits.into()),
-            Command::SetLengthLimits { reply, limits } => (reply, limits.into()),
-            Command::SetEvents { reply, events } => (reply, events.into()),
-            Command::SetGroupBy { reply, path } => {
-                (reply, SettingsChange { group_by: Some(path), ..unchanged })
+                    .into()
             }
+            Command::ChangeRetention { change, .. } => (*change).into(),
+            Command::SetLimits { limits, .. } => limits.into(),
+            Command::SetLengthLimits { limits, .. } => limits.into(),
+            Command::SetEvents { events, .. } => events.into(),
+            Command::SetGroupBy { path, .. } => SettingsChange { group_by: Some(path), ..unchanged },
             _ => return None,
         })
     }

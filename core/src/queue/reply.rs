@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 
 use super::Reply;
 use crate::job::Payload;
-use crate::requests::calls::{CheckedWaits, StepSaved};
+use crate::requests::calls::{CheckedWaits, QueueDeclared, StepSaved};
 use crate::requests::{ApiError, Enqueued, ErrorCode, JobView, StepState, StepView};
 use crate::time::Timestamp;
 use crate::wire::ReportResult;
@@ -83,6 +83,15 @@ impl TryFrom<Reply> for Vec<StepView> {
 
 /// Converts the reply to [`StepCommand::check_waits`](crate::step::StepCommand::check_waits).
 impl TryFrom<Reply> for CheckedWaits {
+    type Error = ApiError;
+
+    fn try_from(reply: Reply) -> Result<Self, ApiError> {
+        reply.into_call()
+    }
+}
+
+/// Converts the reply to [`Command::Declare`](super::Command::Declare).
+impl TryFrom<Reply> for QueueDeclared {
     type Error = ApiError;
 
     fn try_from(reply: Reply) -> Result<Self, ApiError> {

@@ -4,9 +4,9 @@
 use bytes::Bytes;
 use serde::Serialize;
 
-use super::effect::{Refusal, Reply};
+use super::effect::Refusal;
 use super::machine::{EffectsBuilder, Queue};
-use crate::id::{JobId, RequestId, WorkerId};
+use crate::id::{JobId, WorkerId};
 use crate::job::{JobOptions, JobSpec, payload_path};
 use crate::requests::{
     GroupLimits, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, RetentionSettings,
@@ -53,13 +53,7 @@ impl Queue {
     }
 
     /// Applies a valid change in one commit.
-    pub(super) fn change_settings(
-        &mut self,
-        now: Now,
-        reply: RequestId,
-        mut change: SettingsChange,
-        fx: &mut EffectsBuilder,
-    ) {
+    pub(super) fn change_settings(&mut self, now: Now, mut change: SettingsChange, fx: &mut EffectsBuilder) {
         let no = self.record.no;
         let is_declaration = change.as_declaration;
         if is_declaration {
@@ -98,12 +92,10 @@ impl Queue {
             }
             self.ready.set_group_by(path);
         }
-        fx.reply(reply, Reply::Done(1));
     }
 
     pub(super) fn set_group_limits(
         &mut self,
-        reply: RequestId,
         groups: &str,
         limits: GroupLimits,
         fx: &mut EffectsBuilder,
@@ -111,7 +103,6 @@ impl Queue {
         let set = self.ready.set_group_limits(groups, limits, self.record.no, &mut fx.writes);
         set.map_err(Refusal::BadGroups)?;
         self.move_misplaced(fx);
-        fx.reply(reply, Reply::Done(1));
         Ok(())
     }
 
@@ -162,7 +153,6 @@ impl Queue {
 
     pub(super) fn set_kind_limits(
         &mut self,
-        reply: RequestId,
         kind: &str,
         limits: QueueLimits,
         fx: &mut EffectsBuilder,
@@ -171,7 +161,6 @@ impl Queue {
         let set = self.ready.set_kind_limits(kind, limits, running, self.record.no, &mut fx.writes);
         set.map_err(Refusal::BadGroups)?;
         self.move_misplaced(fx);
-        fx.reply(reply, Reply::Done(1));
         Ok(())
     }
 

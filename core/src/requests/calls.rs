@@ -3,6 +3,7 @@
 
 pub(crate) mod alerts;
 mod clock;
+mod declarations;
 mod encoding;
 mod output;
 mod runs;
@@ -15,6 +16,9 @@ use std::collections::BTreeMap;
 pub use super::SignalSent;
 pub use alerts::{AlertStatus, GetAlerts, SetQueueAlerts, SilenceAlert, TestAlerts};
 pub use clock::{AcceptClock, HeldData};
+pub use declarations::{
+    DeclarationOutcome, DeclarationResult, DeclareQueue, GroupDeclaration, KindDeclaration, QueueDeclared,
+};
 pub use encoding::{CallOutput, UnknownCall};
 pub use output::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
 pub use runs::{AnnounceStop, ExplainDelay, GetTime, ServerTime};

@@ -77,6 +77,7 @@ fn body_of(operation: &str) -> Value {
         "copy" => json!({"changes": {"priority": 7}, "delete": true}),
         "alert_silence" => json!({"key": "wait", "for_ms": 5}),
         "clock_accept" => json!({"dry_run": true}),
+        "queue_declare" => json!({"limits": {"at_once": 1}}),
         "queue_alerts" => json!({"off": true}),
         _ => workflow_body_of(operation),
     }

@@ -26,6 +26,7 @@ use windlass_core::store::Room;
 
 pub(super) use self::queues::acceptable_delays;
 use super::DispatcherParts;
+use crate::mutex::lock;
 
 /// How long the alerts wait for one queue. They must not wait longer, because they may explain why the queue
 /// does not respond.
@@ -141,6 +142,10 @@ impl<'a> Gathering<'a> {
     async fn add_waiting_work(&mut self, queues: &[QueueView]) {
         let (router, grant) = (&self.parts.router, self.grant);
         self.add_waiting(queues).await;
+        self.facts.missing_limits = lock(&self.parts.history.alerts.missing_limits)
+            .current(self.facts.now)
+            .filter(|(queue, _)| grant.covers(queue))
+            .collect();
         self.facts.schedule_warnings = self.parts.schedules.warnings(grant).await;
         self.facts.streams = router.describe_streams(grant).collect();
         let Some(no) = router.starved_stream() else { return };

@@ -1,14 +1,17 @@
 //! Reads and changes the settings of a queue. The requests for single settings are conversions to a change of
 //! the whole document.
 
+use windlass_core::access::{Caller, Operation};
 use windlass_core::id::{QueueName, RequestId};
-use windlass_core::queue::{Command, Queue};
+use windlass_core::queue::{Command, Declarations, Queue};
+use windlass_core::requests::calls::{DeclareQueue, QueueDeclared};
 use windlass_core::requests::{
     ApiError, GroupLimits, QueueDefaults, QueueDefaultsChange, QueueLimits, Response, SettingsChange,
 };
 
 use super::DispatcherParts;
 use crate::definitions::policy_changes::sources_of;
+use crate::mutex::lock;
 use crate::queue::{QueueHandle, QueueRegistry, no_queue};
 use crate::routing::Router;
 
@@ -69,13 +72,25 @@ pub(super) async fn set_group_by(registry: &QueueRegistry, queue: &QueueName, pa
     groups_of(&change_settings(registry, queue, change).await?).await
 }
 
+pub(super) async fn declare(parts: &DispatcherParts, caller: &Caller, call: DeclareQueue) -> Reply {
+    let (name, may_store) = (call.queue.clone(), caller.grant.role.allows(Operation::DeclareQueue.need()));
+    let declarations = Box::new(Declarations::new(call, may_store)?);
+    let queue = open(&parts.registry, &name).await?;
+    let result: QueueDeclared = queue.request(|reply| Command::Declare { reply, declarations }).await?;
+    lock(&parts.history.alerts.missing_limits).note(&name, &result, parts.clock.now().wall);
+    Ok(Response::of_call(result))
+}
+
+async fn open(registry: &QueueRegistry, queue: &QueueName) -> Result<QueueHandle, ApiError> {
+    registry.open(std::slice::from_ref(queue)).await?.pop().ok_or_else(|| no_queue(queue))
+}
+
 async fn set(
     registry: &QueueRegistry,
     queue: &QueueName,
     command: impl FnOnce(RequestId) -> Command,
 ) -> Result<QueueHandle, ApiError> {
-    let opened = registry.open(std::slice::from_ref(queue)).await?.pop();
-    let opened = opened.ok_or_else(|| no_queue(queue))?;
+    let opened = open(registry, queue).await?;
     opened.request::<u64>(command).await?;
     Ok(opened)
 }

@@ -152,6 +152,7 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("POST /api/v1/alerts/silence", NOTHING, NOTHING, &[r#"{"key":"wait","for_ms":0}"#]),
     ("POST /api/v1/alerts/test", NOTHING, NOTHING, NOTHING),
     ("POST /api/v1/clock/accept", NOTHING, NOTHING, NOTHING),
+    ("POST /api/v1/queues/{queue}/declarations", QUEUES, NOTHING, NOTHING),
     ("PUT /api/v1/queues/{queue}/alerts", QUEUES, NOTHING, NOTHING),
     ("GET /api/v1/schedules/{name}/runs", PLANS, NOTHING, NOTHING),
     ("GET /api/v1/schedule-runs", NOTHING, NOTHING, NOTHING),

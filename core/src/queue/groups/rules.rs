@@ -114,8 +114,13 @@ impl Rules {
     }
 }
 
-/// Refuses a name that looks like a pattern but would match no group.
-fn check_pattern(groups: &str) -> Result<(), String> {
+/// Refuses an invalid name, and one that looks like a pattern but would match no group.
+pub(in crate::queue) fn check_pattern(groups: &str, limits: GroupLimits) -> Result<(), String> {
+    validate_group(groups).map_err(|error| error.0)?;
+    // An older version may have stored an invalid pattern, whose limits can still be removed.
+    if limits.is_empty() {
+        return Ok(());
+    }
     if groups.strip_suffix(ANY).unwrap_or(groups).contains(ANY) {
         return Err(format!(
             "{groups} is not a valid group pattern; * is allowed only at the end, as in gold/*"
@@ -153,12 +158,7 @@ impl Groups {
         queue: QueueNo,
         writes: &mut Vec<Write>,
     ) -> Result<(), String> {
-        validate_group(groups).map_err(|error| error.0)?;
-        // Skip the check when limits are removed, because an older version may have stored an invalid
-        // pattern.
-        if !limits.is_empty() {
-            check_pattern(groups)?;
-        }
+        check_pattern(groups, limits)?;
         let limits = self.rules.keep_order_in_pause(groups, limits);
         let key = keys::group_limits_key(queue, groups);
         let count = self.rules.patterns.len() + self.rules.exact.len();

@@ -4,14 +4,16 @@
 //! declared one or the default comes from an operator. This also holds for a change by an older version,
 //! which knows no declarations.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use serde::{Deserialize, Serialize};
 use serde_json::{Map, Value, json};
 
 use crate::limits::FINISHED_JOBS_DEFAULT;
 use crate::names::named_enum;
-use crate::requests::{QueueDefaults, Retention, RetentionSettings, SettingsChange, SettingsView};
+use crate::requests::{
+    GroupLimits, QueueDefaults, Retention, RetentionSettings, SettingsChange, SettingsView,
+};
 
 named_enum! {
     /// Where the value of a queue's setting comes from.
@@ -69,6 +71,12 @@ pub(crate) struct DeclaredSettings {
     /// The settings that a declaration has left to an operator, even if it had the same value. The rollback
     /// of a deployment would otherwise undo a repair that was copied into the application.
     overridden: BTreeSet<String>,
+    /// The last declared limits of each kind.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) kinds: BTreeMap<String, GroupLimits>,
+    /// The last declared limits of each group and pattern.
+    #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
+    pub(crate) groups: BTreeMap<String, GroupLimits>,
 }
 
 impl DeclaredSettings {
@@ -91,16 +99,14 @@ impl DeclaredSettings {
     /// Records a declaration, and returns the part of it that overwrites no setting of an operator.
     pub(crate) fn declare(&mut self, change: &SettingsChange, current: &[SourcedSetting]) -> SettingsChange {
         let mut applied = json!({});
-        let mut defaults = default_values(Retention::default());
         for (name, value) in changed_values(change) {
             if current.iter().any(|it| it.name == name && it.source != SettingSource::Operator) {
-                *name.split('.').fold(&mut applied, |object, member| &mut object[member]) = value.clone();
+                *name.split('.').fold(&mut applied, |object, member| &mut object[member]) = value;
             } else {
-                self.overridden.insert(name.clone());
+                self.overridden.insert(name);
             }
-            let value = defaults.remove(&name).filter(|_| value.is_null()).unwrap_or(value);
-            self.values.insert(name, value);
         }
+        self.values.extend(change.resulting_values());
         serde_json::from_str(&applied.to_string()).expect("the members come from a change")
     }
 
@@ -110,6 +116,17 @@ impl DeclaredSettings {
         let (before, changed) = (self.overridden.len(), changed_values(change));
         self.overridden.retain(|name| !changed.contains_key(name));
         self.overridden.len() < before
+    }
+}
+
+impl SettingsChange {
+    /// Returns the values that the changed settings will have, by name.
+    pub(crate) fn resulting_values(&self) -> Map<String, Value> {
+        let (mut changed, mut defaults) = (changed_values(self), default_values(Retention::default()));
+        for (name, value) in changed.iter_mut().filter(|(_, value)| value.is_null()) {
+            *value = defaults.remove(name).unwrap_or_default();
+        }
+        changed
     }
 }
 

@@ -57,6 +57,9 @@ pub(super) fn http(world: &mut World) -> Result<()> {
     let wait = json!({"jobs": [{"id": job.id}], "timeout_ms": 0});
     http::send(world, &Call::new("POST /api/v1/jobs/follow", &[]).json(&wait))?;
     change_alerts(world, &job.queue)?;
+    // Limits that no job reaches, so that every queue can still be drained.
+    let declared = json!({"apply": world.dice.chance(0.5), "kinds": [{"kind": "unused", "at_once": 1}]});
+    http::send(world, &Call::new("POST /api/v1/queues/{queue}/declarations", &[&job.queue]).json(&declared))?;
     http::send(world, &Call::new("POST /api/v1/jobs/wait", &[]).json(&wait)).map(drop)
 }
 

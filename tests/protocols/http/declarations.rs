@@ -1,0 +1,160 @@
+//! Tests which declarations of an application the server stores, and when a worker may take jobs.
+
+use serde_json::{Value, json};
+use windlass_core::access::Role;
+
+use crate::access::support::{post, server_with_tokens};
+use crate::http::support::Site;
+
+const QUEUE: &str = "/api/v1/queues/mail";
+const DECLARE: &str = "/api/v1/queues/mail/declarations";
+
+fn outcomes_in(response: &Value) -> String {
+    let all = response["declarations"].as_array().unwrap_or_else(|| panic!("{response}"));
+    let has_warning = |it: &Value| it["warning"].is_string();
+    assert!(all.iter().all(|it| has_warning(it) == (it["outcome"] == "kept" || it["outcome"] == "missing")));
+    assert_eq!(response["may_work"], all.iter().all(|it| it["outcome"] != "missing"));
+    Vec::from_iter(all.iter().filter_map(|it| it["outcome"].as_str())).join(" ")
+}
+
+#[track_caller]
+fn declare(site: &Site, body: Value) -> String {
+    outcomes_in(&site.post(DECLARE, body).json())
+}
+
+#[track_caller]
+fn put(site: &Site, resource: &str, body: Value) {
+    let answer = site.ask("PUT", &format!("{QUEUE}/{resource}"), &body);
+    assert_eq!(answer.status, 200, "{}", answer.body);
+}
+
+/// Returns `at_once` and `in_order` of each group and pattern that has limits.
+fn groups(site: &Site) -> Value {
+    let all = site.get(&format!("{QUEUE}/groups"))["limits"].take();
+    let all = all.as_array().expect("a list").iter();
+    all.map(|it| (it["groups"].as_str().expect("a name"), json!([it["at_once"], it["in_order"]]))).collect()
+}
+
+fn everything(n: u64, apply: bool) -> Value {
+    json!({
+        "apply": apply,
+        "limits": {"at_once": n},
+        "length": {"max_length": n},
+        "retention": {"succeeded_ms": n * 1_000},
+        "kinds": [{"kind": "export", "at_once": n}],
+        "groups": [{"groups": "*", "at_once": n}],
+    })
+}
+
+#[test]
+fn only_apply_replaces_the_values_of_an_operator_even_after_a_restart() {
+    let mut site = Site::open();
+    let all = |outcome: &str| [outcome; 5].join(" ");
+    assert_eq!(declare(&site, everything(2, false)), all("stored"));
+    site.server.kill().unwrap();
+    site.server.restart().unwrap();
+    assert_eq!(declare(&site, everything(2, false)), all("unchanged"));
+    assert_eq!(declare(&site, everything(3, false)), all("stored"));
+
+    let mut by_operator = everything(1, true);
+    by_operator["as_declaration"] = false.into();
+    assert_eq!(declare(&site, by_operator), all("stored"));
+    assert_eq!(declare(&site, everything(4, false)), all("kept"));
+    assert_eq!(
+        (groups(&site), &site.get(&format!("{QUEUE}/limits"))["at_once"]),
+        (json!({"*": [1, false]}), &json!(1))
+    );
+
+    assert_eq!(declare(&site, everything(4, true)), all("stored"));
+    assert_eq!(declare(&site, everything(5, false)), all("stored"));
+}
+
+#[test]
+fn starting_worker_undoes_no_setting_that_protects_jobs() {
+    let site = Site::open();
+    let protective = json!({
+        "length": {"max_length": 0},
+        "retention": {"succeeded_ms": 5_000},
+        "kinds": [{"kind": "export", "at_once": 0}],
+        "groups": [{"groups": "*", "at_once": 2, "in_order": true}],
+    });
+    assert_eq!(declare(&site, protective), "stored stored stored stored");
+    assert_eq!(declare(&site, everything(1, false)), "stored kept kept kept kept");
+    assert_eq!(groups(&site), json!({"*": [2, true]}));
+    assert_eq!(declare(&site, everything(1, true)), "unchanged stored stored stored stored");
+}
+
+#[test]
+fn first_retention_of_dead_jobs_is_stored_only_while_there_are_none() {
+    let site = Site::open();
+    let retention = json!({"retention": {"dead_ms": 60_000}});
+    assert_eq!(
+        outcomes_in(&site.post("/api/v1/queues/new/declarations", retention.clone()).json()),
+        "stored"
+    );
+    site.failed("mail", "send", "broken", "dead");
+    assert_eq!(declare(&site, retention), "kept");
+    assert_eq!(site.get(&format!("{QUEUE}/retention"))["dead_ms"], Value::Null);
+}
+
+#[test]
+fn group_inherits_from_the_wider_pattern_but_keeps_no_copy_of_its_pause() {
+    let site = Site::open();
+    let declared = |n: u64| {
+        json!({"groups": [
+            {"groups": "a/1", "weight": n, "inherit": true},
+            {"groups": "a/*", "at_once": 3, "inherit": true},
+            {"groups": "*", "in_order": true},
+        ]})
+    };
+    assert_eq!(declare(&site, declared(1)), "stored stored stored");
+    assert_eq!(groups(&site), json!({"*": [null, true], "a/*": [3, true], "a/1": [3, true]}));
+    put(&site, "groups", json!({"groups": "a/*", "at_once": 0}));
+    assert_eq!(declare(&site, declared(2)), "unchanged kept stored");
+    assert_eq!(groups(&site), json!({"*": [null, true], "a/*": [0, true], "a/1": [3, true]}));
+    assert_eq!(declare(&site, json!({"groups": [{"groups": "a/2", "inherit": true}]})), "kept");
+}
+
+#[test]
+fn new_limit_is_added_to_the_values_of_an_operator() {
+    let site = Site::open();
+    put(&site, "groups", json!({"groups": "*", "at_once": 7}));
+    assert_eq!(declare(&site, json!({"groups": [{"groups": "*", "at_once": 1, "in_order": true}]})), "kept");
+    assert_eq!(groups(&site), json!({"*": [7, true]}));
+}
+
+#[test]
+fn invalid_declaration_stores_none_of_the_others() {
+    let site = Site::open();
+    assert_eq!(declare(&site, json!({"limits": {"at_once": 1}})), "stored");
+    for invalid in [json!({"groups": "a*b", "at_once": 1}), json!({"groups": "a", "dead_blocks": true})] {
+        let body = json!({"limits": {"at_once": 2}, "groups": [{"groups": "*", "at_once": 1}, invalid]});
+        assert_eq!(site.post(DECLARE, body).status, 422);
+    }
+    assert_eq!((groups(&site), &site.get(&format!("{QUEUE}/limits"))["at_once"]), (json!({}), &json!(1)));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn worker_that_cannot_store_a_limit_waits_and_raises_an_alert_until_there_is_a_value() {
+    let (server, tokens) = server_with_tokens(false).await;
+    let at = server.node().http_addr().expect("the port is enabled");
+    let secret = |role| &tokens.iter().find(|it| it.0 == role).expect("every role has a token").1.secret;
+    let send = |role, body| post(at, secret(role), "/queues/mail/declarations", body);
+    let alerts = || {
+        let authorization = format!("Bearer {}", secret(Role::Viewer));
+        let headers = [("Authorization", authorization.as_str())];
+        windlass_tests::http::send(at, "GET", "/api/v1/alerts", &headers, b"").unwrap().body
+    };
+    let as_worker = |body| outcomes_in(&send(Role::Worker, body).json());
+    assert_eq!(as_worker(everything(2, false)), "missing kept kept missing missing");
+    assert!(alerts().contains("because the limit of the queue mail is not stored"), "{}", alerts());
+    assert_eq!(send(Role::Worker, everything(2, true)).status, 403);
+
+    assert_eq!(send(Role::Operator, everything(9, true)).status, 200);
+    assert_eq!(as_worker(everything(2, false)), "kept kept kept kept kept");
+    assert_eq!(alerts(), "[]");
+    assert_eq!(as_worker(everything(9, false)), ["unchanged"; 5].join(" "));
+    // Each kind of limit needs a value of its own. A wider pattern can supply it.
+    let narrower = json!({"groups": [{"groups": "a", "at_once": 1}, {"groups": "b", "in_order": true}]});
+    assert_eq!(as_worker(narrower), "kept missing");
+}
