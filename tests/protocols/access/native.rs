@@ -344,6 +344,7 @@ async fn each_role_may_send_only_its_permitted_native_requests() {
         others,
         [
             "greet",
+            "queue.declare.compare",
             "fetch",
             "report",
             "heartbeat",
