@@ -1,16 +1,11 @@
-// Holds the development checks once they have been loaded. They then apply to the whole process.
+// The development checks, which search every result for unfinished work. They apply to the whole process.
 
 import { flag, variable } from "./common.js";
 
 /** @internal */
-export let checks: typeof import("./checks.js") | undefined;
+export let hasChecks = false;
 
-/** Returns `option`, or else the value of `WINDLASS_CHECKS`, or else `byDefault`. */
-export function wantsChecks(option: boolean | undefined, byDefault: boolean): boolean {
-  return flag("checks", option ?? { 0: false, 1: true }[variable("WINDLASS_CHECKS") ?? ""] ?? byDefault);
-}
-
-/** @internal */
-export function useChecks(loaded: typeof checks): void {
-  checks = loaded;
+/** Turns the checks on if `option` says so, or else `WINDLASS_CHECKS`, or else `byDefault`. */
+export function chooseChecks(option: boolean | undefined, byDefault: boolean): void {
+  if (flag("checks", option ?? { 0: false, 1: true }[variable("WINDLASS_CHECKS") ?? ""] ?? byDefault)) hasChecks = true;
 }

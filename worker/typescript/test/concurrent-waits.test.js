@@ -165,7 +165,7 @@ it("a step converts its value despite strictJson, and aborts its signal at its t
   let given;
   const handler = main.handle(async (_, job) => {
     await job.step("cut", () => ["\\ud83d 😀".slice(0, -1), new Date(0)]);
-    await job.step("slow", (signal) => new Promise(() => (given = signal)), { timeout: 1 });
+    await job.step("slow", (signal) => sleep(60_000, null, { signal: (given = signal) }), { timeout: 1 });
   });
   await assert.rejects(runAll([handler]), (error) => error === given.reason);
   assert.deepEqual(await handle.steps(), [

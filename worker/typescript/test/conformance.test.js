@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { randomUUID } from "node:crypto";
 import { it } from "node:test";
 import { isDeepStrictEqual } from "node:util";
-import { Windlass } from "windlass-queue";
+import { Snooze, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
 import { Program } from "./conformance/handler.js";
 import { milliseconds, parse, SCENARIOS } from "./conformance/scenarios.js";
@@ -89,19 +89,25 @@ class Script {
 class FakeScript extends Script {
   fake = fake();
 
-  advance(duration) {
-    return this.fake.advance(duration);
+  async advance(duration) {
+    await this.fake.advance(duration);
+    this.snoozeMs -= milliseconds(duration);
+    if (this.snoozeMs <= 0) await this.handle.retry().then(() => (this.snoozeMs = undefined));
   }
 
   run() {
     // The fake stops at each error of a handler.
     const { runs, handlers } = this.program;
-    return this.fake.runAll(handlers).catch((error) => (this.program.runs > runs ? this.run() : Promise.reject(error)));
+    return this.fake.runAll(handlers).catch((error) => {
+      if (error instanceof Snooze) this.snoozeMs = error.delayMs;
+      return this.program.runs > runs ? this.run() : Promise.reject(error);
+    });
   }
 
   check(incident, handle, options, [state, ...effects]) {
-    // The fake has no automatic retries, so each failed attempt leaves the job dead.
-    return super.check(incident, handle, options, [state === "retrying" ? "dead" : state, ...effects]);
+    // The fake has no automatic retries, so each failed attempt and each snooze leaves the job dead.
+    const isDead = state === "retrying" || (state === "scheduled" && this.snoozeMs > 0);
+    return super.check(incident, handle, options, [isDead ? "dead" : state, ...effects]);
   }
 }
 
@@ -154,7 +160,7 @@ class ServerScript extends Script {
     await super.check(incident, handle, options, args);
     if (!options.steps) return;
     const { steps } = await this.site.api("GET", `/jobs/${handle.id}/steps`);
-    expect(incident, steps.map(({ name }) => name).sort(), options.steps);
+    expect(incident, steps.flatMap(({ name }) => (name.startsWith("windlass:") ? [] : name)).sort(), options.steps);
   }
 
   leaseEnded() {

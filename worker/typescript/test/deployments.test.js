@@ -99,6 +99,10 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         [pay.job({}), mail.job({})],
         [mail.job({}), pay.job({})],
       ],
+      "order of groups": [
+        ["a", "b"],
+        ["b", "a"],
+      ].map((groups) => groups.map((group) => pay.job({}, { group }))),
       "value in another job": [
         [pay.job({ a: 1 }), pay.job({})],
         [pay.job({}), pay.job({ a: 1 })],

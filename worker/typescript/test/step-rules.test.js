@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { Dead, Windlass } from "windlass-queue";
+import { Dead, RunEnded, Windlass } from "windlass-queue";
 import { z } from "zod";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
 import { range } from "./support/server.js";
@@ -165,7 +165,10 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         ],
         [
           /without waiting for tryStep\("a"\)/,
-          (job) => Promise.race([job.tryStep("a", () => raise(new Error("down")), { attempts: 2 }), 1]),
+          async (job) =>
+            [job].forEach(
+              async () => await job.tryStep("a", () => raise(new Error("down")), { attempts: 2 }).catch(() => {}),
+            ),
         ],
         [
           /rename its key windlass_failed/,
@@ -189,7 +192,11 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         [/onCancel\(\) is inside step/, (job) => job.step("a", () => job.onCancel(() => {}))],
       ];
       const handles = await jobs.enqueueMany(cases.map((_, index) => main.job(index, { maxAttempts: 5 })));
-      await runAll([main.handle((index, job) => cases[index][1](job).catch(() => reached.push(index)))]);
+      await runAll([
+        main.handle((index, job) =>
+          cases[index][1](job).catch((error) => error instanceof RunEnded || reached.push(index)),
+        ),
+      ]);
       for (const [index, [reason]] of cases.entries())
         await assert.rejects(handles[index].result(WAIT), { state: "dead", reason });
       assert.deepEqual(reached, []);

@@ -50,13 +50,35 @@ test("steps and database transactions", async (t) => {
           ),
         ),
       ],
-      { checks: true },
+      { checks: false },
     );
     await site.state(await own.enqueue(), "succeeded").finally(() => client.release(true));
     assert.match(site.logged.join("\n"), /step\("a"\) seems to leave its database transaction open/);
   });
 
+  await t.test(
+    "a production worker rolls back and makes the job dead, even if the handler catches errors",
+    async (t) => {
+      const site = await server(t);
+      const jobs = site.client();
+      const own = jobs.define("main");
+      const write = (job) => transaction((client) => job.step("a", () => client.query("CREATE TABLE lost ()")));
+      startWorker(t, jobs, [own.handle((_, job) => write(job).catch(() => {}))], { checks: false });
+      await assert.rejects((await own.enqueue()).result(WAIT), /step\("a"\) is inside a database transaction/);
+      await assert.rejects(pool.query("TABLE lost"), /does not exist/);
+    },
+  );
+
   for (const [helper, start] of Object.entries(HELPERS)) {
+    await t.test(`the result of a query is saved without its functions in the ${helper}`, async (t) => {
+      const { runAll } = await start(t);
+      const handle = await main.enqueue();
+      const types = { getTypeParser: () => Number };
+      await runAll([main.handle((_, job) => job.step("a", () => pool.query({ text: "SELECT 7 AS n", types })))]);
+      const { rows, rowCount } = await handle.result(WAIT);
+      assert.deepEqual([rows, rowCount], [[{ n: 7 }], 1]);
+    });
+
     await t.test(`a step that uses an older transaction is refused in the ${helper}`, async (t) => {
       const { runAll } = await start(t);
       const handle = await main.enqueue();

@@ -46,15 +46,15 @@ for (const [helper, start] of Object.entries(HELPERS)) {
       assert.ok(hasWarned('waitFor("b") began after the suspension'));
     });
 
-    it("a try that succeeds after its timeout gets a warning", async (t) => {
+    it("a try that returns because of its timeout gets a warning", async (t) => {
       const [{ runAll }, { main, hasWarned }] = [await start(t), application()];
       await main.enqueue();
       const late = (signal) => once(signal, "abort");
       const stopped = (signal) => late(signal).then(() => signal.throwIfAborted());
       const tryBoth = (job) => [late, stopped].map((work) => job.tryStep(work.name, work, { timeout: 1 }));
       await runAll([main.handle(async (_, job) => void (await Promise.allSettled(tryBoth(job))))]);
-      assert.ok(hasWarned('tryStep("late") has succeeded after its timeout'));
-      assert.ok(!hasWarned('tryStep("stopped") has succeeded'));
+      assert.ok(hasWarned('tryStep("late") has returned after its timeout'));
+      assert.ok(!hasWarned('tryStep("stopped") has returned'));
     });
 
     it("the error for a wrong signal names its repair", async (t) => {

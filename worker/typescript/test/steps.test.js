@@ -121,7 +121,7 @@ describe("steps", { concurrency: 3 }, () => {
       ),
     ]);
     const handle = await main.enqueue();
-    await until(() => site.logged.some((line) => line.includes("Promise.race")));
+    await until(() => site.logged.some((line) => line.includes("race only steps and waits")));
     await site.state(handle, "scheduled");
   });
 
@@ -161,21 +161,6 @@ describe("steps", { concurrency: 3 }, () => {
     const logged = () => site.logged.flatMap((line) => /failed in attempt[^:]*/.exec(line) ?? []);
     await until(() => logged().length === 5);
     assert.deepEqual(logged(), [...Array(4).fill("failed in attempt 1 of 2"), "failed in attempt 2 of 2 and is dead"]);
-  });
-
-  it("warn once for each kind if a caught error would be repeated after a wait", async (t) => {
-    const site = await server(t);
-    const jobs = site.client();
-    const main = jobs.define("main");
-    startWorker(t, jobs, [
-      main.handle((_, job) => job.step("card", () => assert.fail()).catch(() => job.sleep("pause", "1d"))),
-    ]);
-    for (const handle of await jobs.enqueueMany([main.job(), main.job()])) await site.state(handle, "scheduled");
-    await until(() => warnings(site).length > 0);
-    assert.deepEqual(
-      warnings(site).map((line) => /step\("card"\).*use tryStep/.test(line)),
-      [true],
-    );
   });
 
   it("are refused in a handler for many jobs", async (t) => {

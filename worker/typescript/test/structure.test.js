@@ -8,7 +8,7 @@ import { build } from "esbuild";
 import { node, PACKAGE, REPOSITORY } from "./support/project.js";
 import { server } from "./support/server.js";
 
-it("the modules have no import cycle, and only the test helpers import the development checks", async () => {
+it("the modules have no import cycle", async () => {
   const entryPoints = ["dist/index.js", "dist/worker.js", "dist/testing.js"];
   const { metafile } = await build({
     absWorkingDir: PACKAGE,
@@ -27,13 +27,10 @@ it("the modules have no import cycle, and only the test helpers import the devel
     for (const next of metafile.inputs[file].imports)
       if (!next.external && next.kind !== "dynamic-import") visit(next.path, [...path, file]);
   };
-  const loadsChecks = entryPoints.map(
-    (entry) => (visit(entry, []), [...visited].some((file) => file.startsWith("dist/checks"))),
-  );
-  assert.deepEqual(loadsChecks, [false, false, true]);
+  for (const entry of entryPoints) visit(entry, []);
 });
 
-const section = /^## Patches\n[^#]*/m.exec(
+const section = /^## Patches\n[^]*?^## /m.exec(
   readFileSync(join(REPOSITORY, "docs/reference/typescript-worker.md"), "utf8"),
 )[0];
 const listed = [...section.matchAll(/^\| `(\S+)`/gm)].map(([, name]) => name);
@@ -41,13 +38,6 @@ const listed = [...section.matchAll(/^\| `(\S+)`/gm)].map(([, name]) => name);
 for (const [name, options, env, replaced, state] of [
   ["replaces exactly the functions that the manual lists", {}, {}, listed, "succeeded"],
   ["replaces nothing without patches", { patches: false }, {}, [], "succeeded"],
-  [
-    "observes the driver with WINDLASS_CHECKS",
-    { patches: false },
-    { WINDLASS_CHECKS: "1" },
-    ["module.prototype.require", "pg.Client.prototype.query"],
-    "succeeded",
-  ],
 ]) {
   it(`a worker ${name}`, async (t) => {
     const site = await server(t);

@@ -10,7 +10,7 @@ use serde_json::{Map, Value, json};
 use windlass_worker::{Defaults, Error, Job, JobHandle, SignalOptions, StepKind};
 
 /// The number of pairs of a scenario and a library or fake in `differences.json`. Never raise it.
-const DIFFERENCES_MAX: usize = 15;
+const DIFFERENCES_MAX: usize = 13;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../worker/conformance");
 

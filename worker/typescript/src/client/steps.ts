@@ -86,7 +86,11 @@ export interface WaitOptions<Value = unknown> {
 
 /** The options of {@link JobContext.step}. */
 export interface StepOptions {
-  /** The time after which a call of the function fails with {@link TimeoutError}. By default there is no limit. */
+  /**
+   * The time after which the function's signal is aborted. The call fails with {@link TimeoutError} when the function
+   * has ended, or after the worker's `stuckTimeout`. If the function has never used the signal and succeeds until then,
+   * its value is saved instead. By default there is no limit.
+   */
   timeout?: Duration | undefined;
 }
 
@@ -135,11 +139,9 @@ type Results<Jobs, Failed> = {
  *   `job.signal`, the step that was running throws it too and is not saved, because it may have stopped early.
  * - **A stopping worker begins no further step.** It lets the running steps finish, including the steps inside them,
  *   and releases the job without using an attempt. The run ends as at a suspension.
- * - **Open a transaction inside a step,** and commit it there. A rollback around a step undoes its work but not its
- *   record, so the next attempt skips the work. With the development checks, a step that has used an older, still open
- *   transaction of `pg` or of `sql.begin` in postgres.js 4, also through a library, throws a {@link Dead} error instead
- *   of being saved. A wait beside an open transaction logs a warning. Other drivers, and a `pg` inside a bundle, cannot
- *   be observed.
+ * - **Open a transaction inside a step,** and commit it there. A rollback around a step would undo its work but not its
+ *   record. The worker refuses such a step for `pg` and for `sql.begin` of postgres.js 4, also through a library. Other
+ *   drivers, and a `pg` inside a bundle, cannot be observed.
  *
  * The following mistakes make the job dead at once, with an error that explains them, because further attempts would
  * only repeat its side effects. Correct the handler and retry the job; its steps are kept.
@@ -155,6 +157,8 @@ type Results<Jobs, Failed> = {
  * | a wait in a turn with the name of one that began or timed out before the turn | use another name, or reset the wait |
  * | `waitForFirst` takes a signal that has the name of a wait outside of the turn, and the loop goes on | use a series, or another name |
  * | a step or wait that has lost its async context, during a loop beside other steps | wrap the callback of the limiter in `AsyncResource.bind` |
+ * | a step or turn that uses a transaction which began outside of it | open the transaction inside its function |
+ * | a child job with `unique` or `idempotencyKey` | remove the option |
  * | a value that is unfinished work | await the work |
  *
  * @example
@@ -181,7 +185,10 @@ type Results<Jobs, Failed> = {
 export interface StepMethods {
   /**
    * Returns the value that is saved under `name`, or calls `run` and saves its value durably. The value always passes
-   * through JSON, so a `Date` becomes a string. An error is not saved; see {@link FlowMethods.tryStep}.
+   * through JSON, so a `Date` becomes a string, and functions inside it are left out.
+   *
+   * If the handler catches an error of `run` and goes on to other steps or waits, the error is saved, and later runs
+   * get a copy of it. The step runs again if the handler throws that error, or another one with it as its `cause`.
    */
   step<Value>(name: string, run: () => Value): Promise<Stored<Awaited<Value>>>;
   /**
@@ -215,7 +222,7 @@ export interface StepMethods {
    *
    * Pass the same jobs in the same order in every run, or the attempt fails. If they depend on data that may change,
    * read that data in a step. A deployment may add or remove a member of the payloads, rename a kind, or change a
-   * queue, but must not change the values that the jobs get.
+   * queue, but must not change the groups or the values that the jobs get.
    */
   runAll<const Jobs extends readonly JobRequest[]>(
     name: string,

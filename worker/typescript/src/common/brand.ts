@@ -9,7 +9,7 @@ export function brand(type: { prototype: object }, name: string): void {
   Object.defineProperty(type.prototype, key, { value: true });
   Object.defineProperty(type, Symbol.hasInstance, {
     value(this: unknown, value: unknown): boolean {
-      if (this !== type) return Function.prototype[Symbol.hasInstance].call(this, value);
+      if (this !== type) return Object.getPrototypeOf(type)[Symbol.hasInstance].call(this, value);
       return typeof value === "object" && value !== null && key in value;
     },
   });

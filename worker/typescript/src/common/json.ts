@@ -20,6 +20,8 @@ export interface JsonOptions {
    * integer that a `number` would round is a `RangeError`.
    */
   bigint?: boolean | undefined;
+  /** @internal Leaves out the functions inside a value, as `JSON.stringify` does. */
+  omitsFunctions?: boolean;
 }
 
 /** Converting digits to a `bigint` takes more than linear time. */
@@ -125,6 +127,7 @@ function check(given: unknown, walk: Walk): void {
   for (const [key, member] of Array.isArray(value) ? value.entries() : Object.entries(value as object)) {
     // An undefined property is left out, and reads the same afterwards. In an array it would become null.
     if (member === undefined && type === "Object") continue;
+    if (typeof member === "function" && walk.options.omitsFunctions) continue;
     walk.path.push(key);
     check(member, walk);
     walk.path.pop();

@@ -5,10 +5,10 @@ import type { Log } from "../common.js";
 /** The worker's option `patches` sets this for the whole process. */
 export const patches = { areAllowed: true };
 
-const installed = new Set<string>();
+const installed = new Set<PropertyKey>();
 
 /** Wraps a function once. The wrapper is never removed, because another library may wrap it in turn. */
-export function patch<Owner extends object, Name extends keyof Owner & string>(
+export function patch<Owner extends object, Name extends keyof Owner>(
   owner: Owner,
   name: Name,
   log: Log,
@@ -16,5 +16,6 @@ export function patch<Owner extends object, Name extends keyof Owner & string>(
 ): void {
   if (!patches.areAllowed || installed.has(name)) return;
   installed.add(name);
-  if (!Reflect.set(owner, name, wrap(owner[name]))) log("warn", `cannot wrap ${name}; see "Patches" in the manual`);
+  if (!Reflect.defineProperty(owner, name, { value: wrap(owner[name]), writable: true, configurable: true }))
+    log("warn", `cannot wrap ${String(name)}; see "Patches" in the manual`);
 }

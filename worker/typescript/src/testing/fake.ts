@@ -16,7 +16,7 @@ import {
   withoutOptions,
   wellFormedJson,
 } from "../common.js";
-import { useChecks, wantsChecks } from "../development.js";
+import { chooseChecks } from "../development.js";
 import { attempt } from "../worker/attempt.js";
 import { NoRoom } from "../worker/no-room.js";
 import { Router, topicMatches } from "../worker/router.js";
@@ -25,7 +25,6 @@ import { checkHandlers } from "../worker/settings.js";
 import { LATE_CALLS_HEADER, ON_CANCEL_HEADER, ORDER_HEADER } from "../worker/steps/step-backend.js";
 import { type Entry, MemoryBackend } from "./backend.js";
 import { decode } from "./steps.js";
-import * as allChecks from "../checks.js";
 
 /** `runAll` gives up after this many jobs, because a job that enqueues itself would never let it end. */
 const RUN_JOBS_MAX = 100_000;
@@ -245,6 +244,6 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
 export function fake(): Fake;
 export function fake(extra?: unknown): Fake {
   noOptions("fake()", extra);
-  if (wantsChecks(undefined, true)) useChecks(allChecks);
+  chooseChecks(undefined, true);
   return new Fake();
 }

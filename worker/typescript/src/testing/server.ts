@@ -7,12 +7,11 @@ import { once } from "node:events";
 import { createRequire } from "node:module";
 import { dirname, join } from "node:path";
 import { createInterface } from "node:readline";
-import * as allChecks from "../checks.js";
 import { redirect, ServerBackend } from "../client/backend.js";
 import type { Handler } from "../client/handler.js";
 import { Windlass } from "../client/windlass.js";
 import { checkKeys, type Duration, messageOf, milliseconds } from "../common.js";
-import { useChecks, wantsChecks } from "../development.js";
+import { chooseChecks } from "../development.js";
 import { findEndpoint } from "../transport.js";
 import { readSettings, type WorkOptions } from "../worker/settings.js";
 import { Worker } from "../worker/worker.js";
@@ -104,7 +103,7 @@ export class TestServer {
  */
 export async function startServer(options: ServerOptions = {}): Promise<TestServer> {
   checkKeys("startServer()", options, ["binary", "args"]);
-  if (wantsChecks(undefined, true)) useChecks(allChecks);
+  chooseChecks(undefined, true);
   const [command, ...prefix] = findCommand(options.binary ?? process.env.WINDLASS_BINARY?.trim());
   // The developer's own settings, such as a token or an outbox, must not reach this server.
   const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("WINDLASS_")));

@@ -3,7 +3,7 @@
 import type { JobJson } from "../client/backend.js";
 import { parseValue, WindlassError, withMember } from "../common.js";
 import { loopIn } from "../worker/steps/records.js";
-import { type SaveOptions, type StepJson, timeoutIn, type WaitJson } from "../worker/steps/step-backend.js";
+import { type SaveOptions, type StepJson, type WaitJson } from "../worker/steps/step-backend.js";
 import type { Signal } from "../workflow/backend.js";
 import type { Entry } from "./backend.js";
 
@@ -18,6 +18,8 @@ interface Step {
   /** The signals that end a suspended wait, beside the one with its own name. */
   signals?: string[] | undefined;
   at: number;
+  /** The time of the signal or deadline that has ended a wait, if that is earlier than the wait itself. */
+  causedAt?: number | undefined;
   /** The turn for which a signal was sent. */
   turn?: string;
   /** The signal that has ended a wait for several. */
@@ -29,11 +31,12 @@ export const conflict = (message: string): WindlassError => new WindlassError("c
 /** Keeps large integers, as a response of the server does. */
 export const decode = (json: string): unknown => parseValue("the value", json, { bigint: true });
 
-const view = (name: string, { state, json, at }: Step): StepJson => ({
+const view = (name: string, { state, json, at, causedAt }: Step): StepJson => ({
   name,
   state,
   value: decode(json),
   at,
+  deadline: causedAt,
 });
 
 export const staleLease = (): WindlassError =>
@@ -110,8 +113,8 @@ export class MemorySteps {
     this.hasOrder ||= notBefore !== undefined;
     const [{ now }, at] = [this.#clock, this.#stamp()];
     const ended = waits.flatMap((request) => {
-      const { name, signals } = request;
-      const deadline = now + (timeoutIn(request, Date.now() + now) ?? Infinity);
+      const { name, signals, timeout_ms, until_ms } = request;
+      const deadline = until_ms === undefined ? now + (timeout_ms ?? Infinity) : until_ms - Date.now();
       // A later run may wait for another signal of a series.
       const wait: Step = { state: "suspended", json: "null", at, deadline, ...this.#waits.get(name), signals };
       const end = this.#endOf(wait);
@@ -214,8 +217,17 @@ export class MemorySteps {
     const latest = Math.max(at, deadline);
     for (const [name, signal] of signals ? this.#waits : [])
       if (signal.state === "signalled" && signal.at <= latest && signals?.includes(name))
-        return endedBy(name, signal.json, Math.max(at, signal.at));
-    if (deadline <= this.#clock.now) return { ...wait, state: "timed_out", at: latest };
+        return {
+          ...endedBy(name, signal.json, Math.max(at, signal.at)),
+          causedAt: signal.at < at ? signal.at : undefined,
+        };
+    if (deadline <= this.#clock.now)
+      return {
+        ...wait,
+        state: "timed_out",
+        at: latest,
+        causedAt: deadline < this.#clock.now && deadline < at ? deadline : undefined,
+      };
     if (signals?.every((signal) => this.#isClosed(placeInSeries(signal)[0])))
       return { ...wait, state: "timed_out", at: this.#writtenAt };
   }

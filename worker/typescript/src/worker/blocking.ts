@@ -1,7 +1,8 @@
 // Measures which calls block the event loop, so that the timeout of a job does not count the blocking of other code.
 
 import { type AsyncHook, createHook } from "node:async_hooks";
-import { checks } from "../development.js";
+import { watchRaces } from "../patches/races.js";
+import { watchTransactions } from "../patches/transactions.js";
 import { type CallContext, currentCall } from "./call-context.js";
 
 /** A callback counts as blocking only if it runs at least this long. */
@@ -37,7 +38,8 @@ export function stopMeasuringBlocking(): void {
  * could see, so it is timed here.
  */
 export function runAs<Value>(call: CallContext, run: () => Value): Value {
-  checks?.watchTransactions();
+  watchTransactions();
+  watchRaces(call.producer.log);
   if (!hook) return currentCall.run(call, run);
   enter(call);
   try {

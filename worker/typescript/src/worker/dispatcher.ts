@@ -63,6 +63,7 @@ export class Dispatcher {
     this.#link = {
       ...linkTo(call),
       releaseOnStop: settings.releaseOnStop,
+      stuckTimeoutMs: settings.stuckTimeoutMs,
       emit: (lease, event) => network.emit(lease, event),
     };
     this.#pool = settings.isolation && new Pool(settings.isolation, settings.releaseOnStop, call, log);

@@ -33,10 +33,14 @@ const PROGRESS_LENGTH_MAX = 500;
 /** The server's limits for the data of a progress report, and for an emitted value. */
 const PROGRESS_DATA_BYTES_MAX = 1024;
 const VALUE_BYTES_MAX = 64 * 1024;
+const EARLY_RACES_MAX = 256;
+/** The default of the option `stuckTimeout`, for the fake and for isolated jobs. */
+const STUCK_TIMEOUT_MS = 30_000;
 
 /** How a running job reaches the server. */
 export interface JobLink {
   releaseOnStop: boolean;
+  stuckTimeoutMs?: number;
   /** `event` is the JSON of an event of the HTTP API, or undefined for one that was dropped. */
   emit(lease: string, event: string | undefined): void;
   /** `data` is JSON. */
@@ -124,6 +128,8 @@ export class RunningJob implements JobContext {
   /** Set once a handler of single jobs runs. */
   #run: { producer: Producer; end(ending: Ending): void } | undefined;
   #steps: StepRun | undefined;
+  /** The latest races of a handler that has not called a step or wait yet. */
+  #earlyRaces: WeakRef<Promise<unknown>>[] | undefined;
   #interruption: Ending | undefined;
 
   constructor(delivery: Delivery, link: JobLink) {
@@ -157,6 +163,11 @@ export class RunningJob implements JobContext {
   /** Whether the job is dead if this worker is lost, even before its handler has started. */
   get diesWithWorker(): boolean {
     return this.attempt >= this.maxAttempts && !(REDELIVER_HEADER in this.headers);
+  }
+
+  /** How long a step may go on after its timeout. */
+  get stuckTimeoutMs(): number {
+    return this.#link.stuckTimeoutMs ?? STUCK_TIMEOUT_MS;
   }
 
   /** Whether the job is dead after an interruption. */
@@ -307,16 +318,24 @@ export class RunningJob implements JobContext {
       throw new TypeError(
         `${method}() works only inside a function of handle(), not in handleMany() or before next() in a hook`,
       );
-    return (this.#steps ??= new StepRun(this, this.#run.producer, this.#link.steps(this)));
+    const steps = (this.#steps ??= new StepRun(this, this.#run.producer, this.#link.steps(this)));
+    for (const race of this.#earlyRaces?.splice(0).map((race) => race.deref()) ?? []) if (race) steps.races.watch(race);
+    return steps;
+  }
+
+  /** A race is watched only in a job with steps, because that marks its rejection as handled. */
+  noteRace(race: Promise<unknown>, members: unknown): void {
+    if (this.#steps) this.#steps.races.watch(race, members);
+    else if ((this.#earlyRaces ??= []).push(new WeakRef(race)) > EARLY_RACES_MAX) this.#earlyRaces.shift();
   }
 
   get turn(): string | undefined {
-    return this.#steps?.calls.currentTurn?.suffix.slice(1);
+    return this.#steps?.calls.currentTurn?.path.slice(1);
   }
 
   get stepKey(): string | undefined {
     const step = this.#steps?.calls.place().inside;
-    return step && `${this.id}:${step.name}${step.turn?.suffix ?? ""}`;
+    return step && `${this.id}:${step.givenName}${step.turn?.suffix ?? ""}`;
   }
 
   /** Runs a handler that may use steps. The promise also rejects if the job is suspended. */
@@ -339,28 +358,28 @@ export class RunningJob implements JobContext {
         }, UNWIND_MS);
       };
       [this.#steps, this.#run] = [undefined, { producer, end }];
-      const onEnd = (hasReturned: boolean, conclude: () => void): void => {
+      const onEnd = (failure: { error: unknown } | undefined, conclude: () => void): void => {
         isRunning = false;
         clearTimeout(timer);
         // Unwind the other branches of a `Promise.all` too, because they may still hold locks or connections.
         this.#steps?.unwinding.begin();
-        if (hasReturned && this.isSuspended)
+        if (!failure && this.isSuspended)
           warn(
             "went on after the job was suspended; throw RunEnded again where it is caught, and race only steps and waits",
           );
         if (this.#interruption) settle(this.#interruption);
-        else if (this.#steps) this.#steps.finish(hasReturned).then(conclude, reject);
+        else if (this.#steps) this.#steps.finish(failure).then(conclude, reject);
         else conclude();
       };
       const onError = (error: unknown): void => {
         if (this.#interruption && !(error instanceof RunEnded) && error !== this.stopReason)
           warn(`has failed after the end of its run: ${describe(error)}`);
-        onEnd(false, () => reject(error));
+        onEnd({ error }, () => reject(error));
       };
       // Load the steps before the handler starts. `progress` needs them to recognise a replayed report, and
       // cannot load them itself, because a handler need not await it.
       const running = this.#mayReplayProgress ? this.#stepsFor("progress").values.load().then(run, run) : run();
-      running.then((result) => onEnd(true, () => resolve(result)), onError);
+      running.then((result) => onEnd(undefined, () => resolve(result)), onError);
     });
   }
 

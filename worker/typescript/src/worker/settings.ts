@@ -122,9 +122,8 @@ export interface WorkOptions {
    */
   untilEmpty?: boolean | undefined;
   /**
-   * Loads the development checks, which refuse a step inside a database transaction and a result that is unfinished
-   * work. They then apply to the whole process. Defaults to `WINDLASS_CHECKS` (`1` or `0`), then to whether the program
-   * runs with `--watch`.
+   * Turns on the development checks for the whole process. They search every result for unfinished work, not only one
+   * that cannot be encoded. Defaults to `WINDLASS_CHECKS` (`1` or `0`), then to whether `--watch` is on.
    */
   checks?: boolean | undefined;
   /** With `false`, the package wraps no function of the runtime in this process. Defaults to `true`. */

@@ -23,7 +23,11 @@ const FUNCTION_DEPTH_MAX = 1;
  * plain objects, maps, sets, their iterators (which it uses up) and instances without methods, because the internals of
  * other classes say nothing about the job.
  */
-export function unfinishedIn(name: string, value: unknown): TypeError | undefined {
+export function unfinishedIn(
+  name: string,
+  value: unknown,
+  functionDepthMax = FUNCTION_DEPTH_MAX,
+): TypeError | undefined {
   if (Object(value) !== value) return undefined;
   let first: string | undefined;
   // `depth` counts the objects around a value, without arrays and sets.
@@ -31,7 +35,7 @@ export function unfinishedIn(name: string, value: unknown): TypeError | undefine
   // The iterator of a map also visits the entries that are added meanwhile.
   for (const [item, { path, depth }] of found) {
     try {
-      const kind = kindOfWork(item as object, depth);
+      const kind = kindOfWork(item as object, depth <= functionDepthMax);
       if (kind)
         first ??= `${path} is ${kind}, so the work may not be done; wait for its end before you return, for example with Promise.all`;
       const unsent = kind ? undefined : (item as { [UNSENT]?: unknown })[UNSENT];
@@ -71,8 +75,8 @@ function isRecord(value: object): boolean {
   return Reflect.ownKeys(prototype).every((key) => key === "constructor") && isRecord(prototype);
 }
 
-function kindOfWork(value: object, depth: number): string | undefined {
-  if (typeof value === "function") return depth <= FUNCTION_DEPTH_MAX ? "a function" : undefined;
+function kindOfWork(value: object, isShallow: boolean): string | undefined {
+  if (typeof value === "function") return isShallow ? "a function" : undefined;
   const members = value as Record<string | symbol, unknown>;
   const has = (method: string | symbol): boolean => typeof members[method] === "function";
   if (has("then")) return "a promise";

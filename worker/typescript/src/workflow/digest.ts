@@ -7,19 +7,21 @@ import { createHash, type Hash } from "node:crypto";
 import type { Draft } from "../client/draft.js";
 import { parseValue } from "../common.js";
 
-/** With the pairs for the number and the kinds, a digest then stays within the server's 1,024 bytes. */
-const PATHS_MAX = 62;
+/** With the pairs for the number, the kinds and the queues, a digest then stays within the server's 1,024 bytes. */
+const PATHS_MAX = 61;
 const NAME_DIGITS = 6;
 const VALUE_DIGITS = 8;
 
 /** The salt keeps the digests of different languages from being compared, because they encode payloads differently. */
 const newHash = (): Hash => createHash("sha256").update("ts");
 
-/** Returns pairs for the number of jobs, the order of their kinds, and each path to a scalar in the payloads. */
+/** Returns pairs for the number of jobs, their kinds, queues and groups, and each path to a scalar in the payloads. */
 export function digestOf(drafts: readonly Draft[]): string {
   const kinds = drafts.map(({ kind }) => kind);
   const ranks = new Map([...new Set(kinds)].map((kind, rank) => [kind, rank]));
+  const [queues, groups] = [drafts.map(({ options }) => options.queue), drafts.map(({ options }) => options.group)];
   const paths = new Map<string, Hash>();
+  if (groups.some((group) => group)) paths.set("groups", newHash().update(JSON.stringify(groups)));
   for (const [index, { kind, callerJson }] of drafts.entries()) {
     const scalars = new Map<string, string[]>();
     visitScalars(parseValue("the payload", callerJson, { bigint: true }), String(ranks.get(kind)), (path, text) => {
@@ -34,6 +36,7 @@ export function digestOf(drafts: readonly Draft[]): string {
   const parts: [string, Hash][] = [
     ["count", newHash().update(String(drafts.length))],
     [`kinds${JSON.stringify([...ranks.keys()].sort())}`, newHash().update(JSON.stringify(kinds))],
+    [`queues${JSON.stringify([...new Set(queues)].sort())}`, newHash().update(JSON.stringify(queues))],
     ...paths,
   ];
   // If the short names of two parts collide, only one stays. Otherwise the digest would disagree with itself.
@@ -47,7 +50,7 @@ export function digestOf(drafts: readonly Draft[]): string {
 }
 
 /**
- * Returns whether every name that both digests have has the same value. The digest of an older version has no pairs.
+ * Returns whether every name that both digests have has the same value. A stored digest may have no pairs.
  */
 export function digestsAgree(stored: string, current: string): boolean {
   const values = new Map(pairsOf(current));

@@ -32,7 +32,8 @@ export class Program {
 const textOf = (value) => (typeof value === "string" ? value : JSON.stringify(value));
 const orTimeout = (value) => (value === undefined ? "timeout" : value);
 const sequence = async (scope, body) => (await values(scope, body)).at(-1) ?? null;
-const work = (scope, name, body) => () => (body.length > 0 ? sequence(scope, body) : effect(scope, [name]));
+const work = (scope, name, body) => (signal) =>
+  body.length > 0 ? sequence({ ...scope, signal }, body) : effect(scope, [name]);
 
 async function values(scope, body) {
   const results = [];
@@ -71,11 +72,12 @@ const INSTRUCTIONS = {
       if (caught instanceof RunEnded) throw caught;
       const unsaved = caught instanceof ValueNotSaved ? `${caught.step}: unsaved` : null;
       const error = caught instanceof StepFailed ? `${caught.step}: ${caught.error}` : unsaved;
-      return sequence({ ...scope, error }, body.slice(1));
+      return sequence({ ...scope, error, caught }, body.slice(1));
     }),
   error: ({ scope }) => scope.error,
 
   throw: (_, text) => Promise.reject(new Error(text)),
+  rethrow: ({ scope }) => Promise.reject(scope.caught),
   dead: (_, text) => Promise.reject(new Dead(text)),
   retryAfter: (_, after) => Promise.reject(new Retry({ after })),
   snooze: (_, delay) => Promise.reject(new Snooze(delay)),
@@ -106,7 +108,8 @@ const INSTRUCTIONS = {
   turn: ({ job }) => job.turn,
   stepKey: ({ job }) => job.stepKey.replace(job.id, "ID"),
   tooLarge: () => "x".repeat(4 << 20),
-  hang: () => new Promise(() => {}),
+  hang: ({ scope: { signal } }) =>
+    new Promise((_, reject) => signal?.addEventListener("abort", () => reject(signal.reason))),
   patched: ({ job }, name) => job.patched(name),
   closeSeries: ({ job }, name) => job.closeSeries(name),
   sleepUntil: async ({ job }, name, duration) =>
@@ -128,8 +131,8 @@ const INSTRUCTIONS = {
     const first = await job.waitForFirst(name, options.of, { timeout });
     return orTimeout(first && `${first.name}=${textOf(first.value)}`);
   },
-  runAll({ program, job, body, options: { on } }, name) {
-    const children = body.map((code) => program.child.job(JSON.stringify(code)));
+  runAll({ program, job, body, options: { on, idempotency_key: idempotencyKey } }, name) {
+    const children = body.map((code) => program.child.job(JSON.stringify(code), { idempotencyKey }));
     return job.runAll(name, children, { on });
   },
 };

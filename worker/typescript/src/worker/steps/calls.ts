@@ -120,28 +120,31 @@ export class Calls {
 
   /** Returns the loops and calls of `tryStep` that have lost a race, and the calls inside them. */
   lostWork(): Set<Operation> {
-    const lost = [...this.pending].filter(({ method, promise }) => LOSING_METHODS.includes(method) && promise?.hasLost);
+    const lost = [...this.pending].filter((call) => LOSING_METHODS.includes(call.method) && hasLost(call));
     return new Set([...this.pending].filter((call) => lost.some((outer) => call === outer || isWithin(call, outer))));
   }
 
   /**
    * Returns an error message if a function has returned without waiting for one of its calls. `isOwn` selects
    * the function's calls. It need not wait for a wait that has lost a race or has only `then` listeners, nor
-   * for a step that has lost a race and is already saved.
+   * for a step that has lost a race.
    */
   forgottenBy(subject: string, isOwn: (operation: Operation) => boolean): string | undefined {
     const isOptional = (call: Operation): boolean =>
       call.hasFailed ||
       call.method === "saved" ||
       isLoser(call) ||
-      !!(call.isWait ? call.promise?.hasOnlyListeners : call.promise?.hasLost && this.#run.order.holds(call));
+      (hasLost(call) && !LOSING_METHODS.includes(call.method)) ||
+      !!(call.isWait && call.promise?.hasOnlyListeners);
     const call = [...this.unawaited, ...[...this.pending].filter((call) => !isOptional(call))].find(isOwn);
     return (
       call &&
-      `${subject} returned without waiting for ${call.label}; await it, also after a race; to catch the errors of concurrent steps, use Promise.allSettled`
+      `${subject} returned without waiting for ${call.label}; await it; to catch the errors of concurrent steps, use Promise.allSettled`
     );
   }
 }
+
+export const hasLost = ({ wasInRace, promise }: Operation): boolean => !!(wasInRace || promise?.hasLost);
 
 /** Returns whether this is a wait that the handler may no longer be awaiting. */
 export const isLoser = ({ isWait, mayHaveLost, promise }: Operation): boolean =>

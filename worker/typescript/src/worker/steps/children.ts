@@ -3,6 +3,7 @@
 
 import { createHash } from "node:crypto";
 import { type Draft, draftOf, type JobRequest } from "../../client/draft.js";
+import { checkNodeOptions } from "../../client/producer.js";
 import {
   byteLength,
   checkKeys,
@@ -92,7 +93,23 @@ export async function addToBatch(run: StepRun, operation: Operation, jobs: JobSo
   const mayHaveOldKeys = !(REDELIVER_HEADER in job.headers);
   const keys = batchKeys.get(scope) ?? keysByContent(scope, mayHaveOldKeys);
   batchKeys.set(scope, keys);
-  return run.work(operation, () => addAll({ producer, backend: backend.workflows, workflow, node }, jobs, keys));
+  return run.work(operation, async () => {
+    await run.goOn(operation);
+    return addAll({ producer, backend: backend.workflows, workflow, node }, jobs, keys, (job) =>
+      checkedChild(run, job),
+    );
+  });
+}
+
+/** Makes the parent dead if the child has options that no batch accepts. */
+function checkedChild(run: StepRun, request: JobRequest): Promise<Draft> {
+  const draft = draftOf(request);
+  const { options, kind } = draft;
+  run.checked(() => {
+    draft.fieldsWith(options);
+    checkNodeOptions(kind, options);
+  });
+  return checkedJob(draft);
 }
 
 /** The server names the children after the wait, so each turn of each loop needs another name. */
@@ -107,14 +124,10 @@ function waitNameOf(name: string, { turn }: Operation): string {
  * Creates, fills and closes the batch. Each request is idempotent, so after a crash the next run can repeat
  * them all.
  */
-async function startChildren(
-  { producer, backend: { workflows: backend } }: StepRun,
-  parent: Parent,
-  drafts: Draft[],
-  results: boolean,
-): Promise<void> {
+async function startChildren(run: StepRun, parent: Parent, drafts: Draft[], results: boolean): Promise<void> {
+  const [{ producer }, backend] = [run, run.backend.workflows];
   const checked: Draft[] = [];
-  for (const draft of drafts) checked.push(await checkedJob(draft));
+  for (const draft of drafts) checked.push(await checkedChild(run, draft));
   const nodes = [{ name: NODE, batch: { results } }];
   const { id } = await backend.start({ parent, nodes }).catch((error) => {
     throw hasCode(error, "conflict") ? new OtherChildren(error.message, { cause: error }) : error;
@@ -123,6 +136,7 @@ async function startChildren(
     await addAll({ producer, backend, workflow: id, node: NODE }, checked, keysByPosition(), draftOf);
     await backend.close(id, NODE);
   } catch (error) {
+    if (hasCode(error, "invalid")) run.refuse(error.message);
     // A conflict means that the batch has already ended or was cancelled. The wait's signal reports which.
     if (!hasCode(error, "conflict")) throw error;
   }

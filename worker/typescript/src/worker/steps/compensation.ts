@@ -67,7 +67,7 @@ async function compensate(run: StepRun, operation: Operation, undo: () => unknow
     await run.values.passHandler(Number(run.job.headers["windlass-cancelled-at"] ?? 0));
     const error = errorIn(await run.calls.within(operation, { isCompensation: true }, undo));
     if (error) throw error;
-    await run.finish(true, true);
+    await run.finish(undefined, true);
   } catch (error) {
     if (error === RUN_HAS_ENDED) throw error;
     return run.fail(error);

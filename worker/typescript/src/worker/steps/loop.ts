@@ -1,7 +1,8 @@
 // Runs a loop that saves its state after each turn, and deletes the turn's steps and waits in the same commit.
 
 import { errorIn, quote, stringifyExactly, withMember } from "../../common.js";
-import { checks } from "../../development.js";
+import { watchStep } from "../../patches/transactions.js";
+import { hasLost } from "./calls.js";
 import { BIND_ADVICE, Turn } from "./names.js";
 import { isWithin, type Operation } from "./place.js";
 import { loopIn, type LoopPosition } from "./records.js";
@@ -23,7 +24,13 @@ export async function loop(run: StepRun, operation: Operation, work: TurnFunctio
   if (!json) {
     // This record stores the initial state. Its time also marks the start of the first turn, so that earlier
     // steps do not count as part of that turn.
-    json = toJson({ turn: 0, done: false, series: {}, state: encodeState(run, name, start) });
+    json = toJson({
+      turn: 0,
+      done: false,
+      series: {},
+      own_names: needsOwnNames(run, operation) || undefined,
+      state: encodeState(run, name, start),
+    });
     run.checkMayWork(operation);
     await store(run, operation, name, json);
   }
@@ -35,19 +42,32 @@ export async function loop(run: StepRun, operation: Operation, work: TurnFunctio
   return run.decode(name, progress.state);
 }
 
+/** Returns whether the names in a new loop could collide with those in another one, which is running or stored. */
+function needsOwnNames({ calls, values }: StepRun, operation: Operation): boolean {
+  const others = new Set([...calls.loops].map(({ name }) => name));
+  for (const [name, { json }] of values.steps) if (loopIn(json)?.done === false) others.add(name);
+  others.delete(operation.name);
+  for (let { turn } = operation; turn; turn = turn.outer) others.delete(turn.loop.name);
+  return others.size > 0 || !!operation.turn?.hasOwnNames;
+}
+
 async function runTurn(run: StepRun, operation: Operation, work: TurnFunction, before: Progress): Promise<Progress> {
   const { name } = operation;
   run.checkMayWork(operation);
-  const turn = new Turn(operation, name, before.turn, run.values.steps.get(name)?.at);
+  const turn = new Turn(operation, before.turn, !!before.own_names, run.values.steps.get(name)?.at);
   const isOwn = (call: Operation): boolean => isWithin(call, operation);
-  const checkTransactions = checks?.watchStep(run, operation, turn);
+  const checkTransactions = watchStep(run, operation, turn);
   const given = run.decode(name, before.state);
   let next: unknown;
   run.calls.turns.add(turn);
   try {
     next = await run.calls.within(operation, { turn }, async () => work(given));
     if (errorIn(next)) throw errorIn(next);
-    checkTransactions?.();
+    checkTransactions();
+    // The losers of a race are saved first, so that the turn can delete them.
+    const hasLosers = (): boolean =>
+      [...run.calls.pending].some((call) => call.method === "step" && call.turn === turn && hasLost(call));
+    if (hasLosers()) await run.until(() => !hasLosers());
   } catch (error) {
     // The handler may catch the error, and the enclosing turn must then delete these names.
     for (const table of ["steps", "waits"] as const)
@@ -78,7 +98,8 @@ async function runTurn(run: StepRun, operation: Operation, work: TurnFunction, b
   const series = Object.fromEntries(
     [...Object.keys(before.series), ...turn.series].map((own) => [own, run.names.positionOf(own)]),
   );
-  const after = { turn: before.turn + 1, done, series, state };
+  const after = { ...before, turn: before.turn + 1, done, series, state };
+  run.caught.forget(operation);
   const { steps, waits } = turn.used;
   // The server counts a save with `forget` as progress, even if the lists are empty.
   const forget = { steps: [...steps], waits: [...waits].filter((wait) => !losers.includes(wait)) };

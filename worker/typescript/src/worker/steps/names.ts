@@ -1,6 +1,7 @@
 // Records which names a run has used, and which of them belong to a turn of a loop.
 
-import { quote, stepName } from "../../common.js";
+import { createHash } from "node:crypto";
+import { byteLength, quote, STEP_NAME_BYTES_MAX, stepName } from "../../common.js";
 import type { Keys } from "../../workflow/additions.js";
 import type { Operation } from "./place.js";
 import type { Reader } from "./series.js";
@@ -12,6 +13,13 @@ const TURN_NAMES_MAX = 1_000;
 export const BIND_ADVICE =
   "if a limiter or queue calls it, wrap that callback in AsyncResource.bind() of node:async_hooks";
 
+/** Joins two parts of a name, or uses their hash if they are too long. */
+export function shortened(prefix: string, name: string): string {
+  const whole = prefix + name;
+  if (byteLength(whole) <= STEP_NAME_BYTES_MAX) return whole;
+  return prefix.slice(0, 16).toWellFormed() + createHash("sha256").update(whole).digest("hex");
+}
+
 /** One call of the function of `loop`. */
 export class Turn {
   readonly loop: Operation;
@@ -21,6 +29,9 @@ export class Turn {
    * `@pages:3`.
    */
   readonly suffix: string;
+  /** Like `suffix`, but with the stored names of the loops. */
+  readonly path: string;
+  readonly hasOwnNames: boolean;
   /** The names that are deleted at the end of the turn. */
   readonly used: Record<Table, Set<string>> = { steps: new Set(), waits: new Set() };
   /** The series whose positions the loop must save. */
@@ -35,11 +46,17 @@ export class Turn {
    * `beganAt` is the time at which the loop's record was saved. It is omitted if this run has saved the
    * record, because the turn is then newer than all loaded entries.
    */
-  constructor(loop: Operation, name: string, number: number, beganAt = Infinity) {
+  constructor(loop: Operation, number: number, hasOwnNames: boolean, beganAt = Infinity) {
     this.loop = loop;
     this.outer = loop.turn;
     this.#beganAt = beganAt;
-    this.suffix = `${this.outer?.suffix ?? ""}@${name}:${number}`;
+    this.suffix = `${this.outer?.suffix ?? ""}@${loop.givenName}:${number}`;
+    this.path = `${this.outer?.path ?? ""}@${loop.name}:${number}`;
+    this.hasOwnNames = hasOwnNames;
+  }
+
+  storedName(name: string): string {
+    return this.hasOwnNames ? shortened(`${this.loop.name}/`, name) : name;
   }
 
   /**
@@ -78,8 +95,6 @@ export class Names {
    */
   readonly batchKeys = new Map<string, Keys>();
   readonly readers = new Map<string, Reader>();
-  /** The steps whose last call has thrown an error into the handler. */
-  readonly failed = new Set<string>();
   /** The prefix of the names in the compensation. It is set by `onCancel`. */
   undoPrefix: string | undefined;
   readonly #series = new Map<string, SeriesPosition>();
@@ -95,7 +110,7 @@ export class Names {
     const earlier = this.#methods[table].get(stepName(name));
     if (earlier !== undefined && !(earlier === "save" && method === "save")) {
       throw new TypeError(
-        `the name ${quote(name)} is used twice in one run; give steps and waits different names, also in concurrent loops, as in \`${name}-\${n}\`${isDuringLoop ? `; ${BIND_ADVICE}` : ""}`,
+        `the name ${quote(name)} is used twice in one run; give steps and waits different names, as in \`${name}-\${n}\`${isDuringLoop ? `; ${BIND_ADVICE}` : ""}`,
       );
     }
     this.#methods[table].set(name, method);

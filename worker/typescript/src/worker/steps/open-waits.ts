@@ -4,7 +4,7 @@
 // a stored order, the outcomes of steps take their places between them, and waits also end while steps run.
 
 import { clearRealTimeout, quote, setRealTimeout, stringifyExactly } from "../../common.js";
-import { checks } from "../../development.js";
+import { warnIfInTransaction } from "../../patches/transactions.js";
 import { currentCall } from "../call-context.js";
 import { DOUBT_MS_MAX, OtherWork, WORK_MS_MAX } from "./other-work.js";
 import type { Operation } from "./place.js";
@@ -16,6 +16,8 @@ import type { Known } from "./values.js";
 const WAITS_MAX = 256;
 /** How often a job with a stored order asks for the ends of its waits while it is not suspended. */
 const CHECK_INTERVAL_MS = 500;
+/** How long a replay waits for the call of the step that has won a race. */
+const WINNER_MS_MAX = 10_000;
 
 interface OpenWait {
   operation: Operation;
@@ -34,11 +36,12 @@ interface OpenWait {
   reject(error: unknown): void;
 }
 
+const endTime = ({ end }: OpenWait): number => Number(end?.deadline ?? end?.at);
+
 /** Compares two ended waits as the server does: by time, then timeouts before signals, then by name. */
 function endsBefore(one: OpenWait, other: OpenWait): boolean {
-  const [a, b] = [one.end, other.end] as Required<Known>[];
-  if (a.at !== b.at) return a.at < b.at;
-  return a.state === b.state ? one.request.name < other.request.name : a.state === "timed_out";
+  if (endTime(one) !== endTime(other)) return endTime(one) < endTime(other);
+  return one.end?.state === other.end?.state ? one.request.name < other.request.name : one.end?.state === "timed_out";
 }
 
 export class OpenWaits {
@@ -134,7 +137,7 @@ export class OpenWaits {
     let first: OpenWait | undefined;
     for (const wait of waits) if (wait.end && (!first || endsBefore(wait, first))) first = wait;
     const step = order.first;
-    if (step && !(first && Number(first.end?.at) <= step.at && this.#mayReturn(first)))
+    if (step && !(first && endTime(first) <= step.at && this.#mayReturn(first)))
       return this.#isNext(step.at, step.savesBefore, waits) && order.releaseFirst();
     if (!first) return waits.length > 0 && this.#suspendIfIdle(waits);
 
@@ -160,6 +163,15 @@ export class OpenWaits {
   #isNext(at: number, savesBefore: number, waits: OpenWait[]): boolean {
     if (!this.#run.order.isOn) return true;
     if (this.#run.order.isSaving(savesBefore)) return false;
+    const winner = this.#run.races.missedWinner(at);
+    if (winner && this.#hasPassed(WINNER_MS_MAX)) {
+      const advice =
+        "if a lock or limiter delays it, use that inside the step; if it was removed or renamed, restore it";
+      this.#run.endWith(
+        new Error(`the step ${quote(winner)} has won a race, but this run has not reached it; ${advice}`),
+      );
+    }
+    if (winner) return false;
     const doubtful = waits.filter(({ end, openUntil }) => !end && openUntil < at);
     if (doubtful.length > 0 && !this.checking) this.#check(doubtful);
     return doubtful.length === 0;
@@ -215,7 +227,12 @@ export class OpenWaits {
       wait.checkAt = performance.now() + CHECK_INTERVAL_MS;
       const step = ended.find(({ name }) => name === wait.request.name);
       if (!step || !this.#open.has(wait)) continue;
-      wait.end = { state: step.state, json: stringifyExactly(step.value ?? null), at: step.at };
+      wait.end = {
+        state: step.state,
+        json: stringifyExactly(step.value ?? null),
+        at: step.at,
+        deadline: step.deadline,
+      };
       wait.savesBefore = order.saveCount;
       values.noteTime(step.at);
       values.set(step.name, { ...wait.end, at: undefined });
@@ -264,7 +281,7 @@ export class OpenWaits {
     const [{ operation, end }] = waits;
     if (!end) {
       run.checkMayWait(operation);
-      checks?.warnIfInTransaction(run, operation, "which a suspension rolls back; wait between transactions");
+      warnIfInTransaction(run, operation, "which a suspension rolls back; wait between transactions");
     }
     const requests = waits.map(({ request }) => request);
     const ask = async (): Promise<boolean> => {
@@ -279,12 +296,6 @@ export class OpenWaits {
 
   #warnAtSuspension(waits: OpenWait[]): void {
     const run = this.#run;
-    const [failed] = run.names.failed;
-    if (failed)
-      run.warnOnce(
-        "caught error",
-        `the handler has caught an error of step(${quote(failed)}), so that step runs again after the wait; use tryStep(), which saves the error`,
-      );
     const finished = run.values.unreached("steps");
     if (finished && !run.isWoken && !waits.some(({ request }) => run.values.waits.has(request.name)))
       run.warnOnce(

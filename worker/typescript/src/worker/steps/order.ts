@@ -4,7 +4,7 @@
 
 import { isWithin, type Operation } from "./place.js";
 import type { StepRun } from "./run.js";
-import { ORDER_HEADER } from "./step-backend.js";
+import { ORDER_HEADER, type SaveOptions } from "./step-backend.js";
 
 const ORDERED_METHODS = ["step", "tryStep", "loop"];
 
@@ -28,12 +28,13 @@ const laterFirst = (a: Outcome, b: Outcome): number => b.at - a.at || (a.operati
 export class StepOrder {
   /** The number of saves that have begun in this run. */
   saveCount = 0;
+  /** Whether each save needs a later time than the one before, because the order of their outcomes is not fixed. */
+  hasBranches = false;
   readonly #run: StepRun;
   readonly #queue: Outcome[] = [];
   #isSorted = true;
   /** The numbers of the saves that are in flight, in ascending order. */
   readonly #saving = new Set<number>();
-  #hasBranches = false;
 
   constructor(run: StepRun) {
     this.#run = run;
@@ -53,9 +54,14 @@ export class StepOrder {
     return this.#queue.at(-1);
   }
 
+  /** Whether an outcome is on its way to the handler, or a race may depend on the next one. */
+  get isBusy(): boolean {
+    return this.#queue.length + this.#saving.size > 0 || this.#run.races.isOpen;
+  }
+
   noteCall(operation: Operation): void {
-    if (this.#hasBranches || !hasOrder(operation)) return;
-    for (const other of this.#run.calls.pending) this.#hasBranches ||= hasOrder(other) && !isWithin(operation, other);
+    if (this.hasBranches || !hasOrder(operation)) return;
+    for (const other of this.#run.calls.pending) this.hasBranches ||= hasOrder(other) && !isWithin(operation, other);
   }
 
   /**
@@ -73,20 +79,21 @@ export class StepOrder {
   }
 
   /**
-   * Saves a record. If it is the outcome of a call that has concurrent calls, the caller must await `pass`
-   * immediately afterwards, so that no later outcome returns first.
+   * Saves a record, and returns its time. If it is the outcome of a call that has concurrent calls, the caller must
+   * await `pass` immediately afterwards, so that no later outcome returns first.
    */
-  async save<Saved extends { at?: number }>(
-    operation: Operation,
-    request: (notBefore?: number) => Promise<Saved>,
-  ): Promise<Saved> {
+  async save(operation: Operation, name: string, json: string, options: SaveOptions): Promise<number | undefined> {
+    const run = this.#run;
     const number = ++this.saveCount;
     if (hasOrder(operation)) this.#saving.add(number);
     // Consecutive steps may share a millisecond. Otherwise their times would run ahead of the server's clock.
-    const notBefore = this.isOn ? this.#run.values.latest + (this.#hasBranches ? 1 : 0) : undefined;
-    const saved = await request(notBefore).finally(() => this.#saving.delete(number));
-    this.#run.values.noteTime(saved.at);
-    return saved;
+    const notBefore = this.isOn ? run.values.latest + Number(this.hasBranches || run.races.isOpen) : undefined;
+    const { at, cancelled, expired } = await run.backend
+      .save(name, json, { ...options, notBefore })
+      .finally(() => this.#saving.delete(number));
+    run.values.noteTime(at);
+    if (cancelled || expired) void run.enter(cancelled ? "cancelled" : "expired");
+    return at;
   }
 
   /**
@@ -99,10 +106,6 @@ export class StepOrder {
     this.#run.notify();
     const savesBefore = this.saveCount;
     return new Promise((resolve, reject) => this.#queue.push({ operation, at, savesBefore, resolve, reject }));
-  }
-
-  holds(operation: Operation): boolean {
-    return this.#queue.some((outcome) => outcome.operation === operation);
   }
 
   rejectAll(error: unknown): void {

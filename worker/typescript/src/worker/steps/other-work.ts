@@ -30,6 +30,8 @@ export class OtherWork {
    * continues an existing one, as `then` and `await` do.
    */
   readonly #pending = new Map<object, boolean>();
+  /** The promises that the handler has created since it last resumed. */
+  #recent: object[] = [];
 
   constructor(call: unknown, onChange: () => void) {
     this.#call = call;
@@ -42,6 +44,18 @@ export class OtherWork {
     return this.#pending.size > 0 ? DOUBT_MS_MAX : 0;
   }
 
+  /**
+   * Returns a function for the end of a race that has just begun. Its losers, such as the timer of a timeout helper,
+   * may never settle, and are then no proof of work.
+   */
+  noteRace(): () => void {
+    const members = this.#recent.splice(0);
+    return () => {
+      for (const promise of members) if (this.#pending.has(promise)) this.#pending.set(promise, false);
+      this.#onChange();
+    };
+  }
+
   observe(): void {
     observers.set(this.#call, this);
     try {
@@ -51,6 +65,11 @@ export class OtherWork {
           if (!work || currentPlace.getStore()?.inside) return;
           owners.set(promise, work);
           work.#pending.set(promise, !parent);
+          work.#recent.push(promise);
+        },
+        before(promise) {
+          const work = owners.get(promise);
+          if (work) work.#recent = [];
         },
         settled(promise) {
           const work = owners.get(promise);
@@ -69,6 +88,7 @@ export class OtherWork {
    */
   stop(): void {
     this.#pending.clear();
+    this.#recent = [];
     observers.delete(this.#call);
     if (observers.size > 0) return;
     removeHook?.();

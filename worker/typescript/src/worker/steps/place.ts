@@ -24,6 +24,8 @@ export interface Place {
 export interface Operation extends Place {
   method: string;
   /** The name that the handler has passed. In a compensation with its own names, it includes the prefix. */
+  givenName: string;
+  /** The name in the store. In a loop with its own names, it begins with the name of that loop. */
   name: string;
   isWait: boolean;
   /** The promise that the handler has got. */
@@ -41,6 +43,8 @@ export interface Operation extends Place {
    * was open. Either can settle a `Promise.race` or `Promise.all`.
    */
   mayHaveLost?: boolean;
+  /** Whether a race was decided while this call was pending, or the call follows one to which that applies. */
+  wasInRace?: boolean | undefined;
   /** The names of the steps inside this one, at any depth. */
   inner?: Set<string>;
   /**

@@ -1,6 +1,7 @@
 // The records that loops and failed steps save in place of a value. All Windlass libraries use these formats.
 
 import { isPosition, type SeriesPosition } from "./names.js";
+import type { StoredError } from "./stored-error.js";
 
 /** The record of a loop, without its member `state`. */
 export interface LoopPosition {
@@ -8,14 +9,16 @@ export interface LoopPosition {
   turn: number;
   done: boolean;
   series: Record<string, SeriesPosition>;
+  /** Whether the names in its turns begin with the name of the loop. */
+  own_names?: true | undefined;
 }
 
 export function loopIn(json: string | undefined): LoopPosition | undefined {
   // This cheap test avoids parsing the values of ordinary steps, which may be large.
   if (!json?.includes('"series":{')) return undefined;
-  const { turn, done, series, ...others } = JSON.parse(json);
+  const { turn, done, series, own_names, ...others } = JSON.parse(json);
   const isRecord = Number.isInteger(turn) && typeof done === "boolean" && Object.keys(others).join() === "state";
-  return isRecord && series && Object.values(series).every(isPosition) ? { turn, done, series } : undefined;
+  return isRecord && series && Object.values(series).every(isPosition) ? { turn, done, series, own_names } : undefined;
 }
 
 export interface Failure {
@@ -27,6 +30,8 @@ export interface Failure {
   due?: number | undefined;
   /** Whether the step's function has succeeded, and only its value could not be saved. */
   unsaved?: boolean;
+  /** The error that the handler has caught from a `step`. The first `failures` calls of a run throw it. */
+  caught?: StoredError | undefined;
 }
 
 export const encodeFailure = (failure: Failure): string => JSON.stringify({ windlass_failed: failure });
@@ -35,10 +40,10 @@ export const encodeFailure = (failure: Failure): string => JSON.stringify({ wind
 export function failureIn(json: string | undefined): Failure | undefined {
   if (!json?.startsWith('{"windlass_failed":')) return undefined;
   const { windlass_failed: record, ...others } = JSON.parse(json);
-  const { failures, error, wait, due, unsaved } = Object(record);
+  const { failures, error, wait, due, unsaved, caught } = Object(record);
   const isRecord =
     Number.isInteger(failures) && typeof error === "string" && (wait === null || typeof wait === "string");
   return isRecord && Object.keys(others).length === 0
-    ? { failures, error, wait, unsaved, due: Number.isInteger(due) ? due : undefined }
+    ? { failures, error, wait, unsaved, caught, due: Number.isInteger(due) ? due : undefined }
     : undefined;
 }

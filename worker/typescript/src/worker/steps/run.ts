@@ -10,11 +10,14 @@ import { subjectOf } from "../call-context.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, LeaseLost } from "../stop-reasons.js";
 import { Calls } from "./calls.js";
+import { CaughtFailures } from "./caught.js";
+import { DeferredRecords } from "./deferred.js";
 import { LateCalls } from "./late-calls.js";
 import { Names } from "./names.js";
 import { OpenWaits } from "./open-waits.js";
 import { StepOrder } from "./order.js";
 import type { Operation } from "./place.js";
+import { Races } from "./races.js";
 import { ON_CANCEL_HEADER, type StepBackend } from "./step-backend.js";
 import { Unwinding } from "./unwinding.js";
 import { StepValues, type Table } from "./values.js";
@@ -54,6 +57,8 @@ const WAIT_METHODS = ["sleep", "sleepUntil", "waitFor", "waitForFirst", "receive
  * because applications send signals to them.
  */
 const PREFIXED_METHODS = ["step", "tryStep", "loop", "sleep", "sleepUntil", "runAll"];
+/** These methods get the prefix of a loop with its own names. */
+const TURN_METHODS = [...PREFIXED_METHODS, "patched", "waitForFirst"];
 
 export class StepRun {
   readonly job: RunningJob;
@@ -64,6 +69,9 @@ export class StepRun {
   readonly lateCalls: LateCalls;
   readonly order = new StepOrder(this);
   readonly unwinding = new Unwinding();
+  readonly deferred = new DeferredRecords(this);
+  readonly caught = new CaughtFailures(this);
+  readonly races = new Races(this);
   readonly names = new Names();
   readonly calls = new Calls(this);
   /** The header `windlass-on-cancel`, or `compensating` once only the function of `onCancel` may run. */
@@ -95,6 +103,10 @@ export class StepRun {
     return this.onCancelState === "woken" || this.onCancelState === "compensating";
   }
 
+  get isMisused(): boolean {
+    return this.#phase === "misused";
+  }
+
   readonly isIdle = (): boolean => this.calls.running.size === 0;
 
   readonly notify = (): void => {
@@ -102,7 +114,7 @@ export class StepRun {
   };
 
   #advance(): void {
-    this.#tick = undefined;
+    this.#tick = this.races.settled = undefined;
     for (const [resume, isMet] of this.#conditions) {
       if (!this.job.isInterrupted && !isMet()) continue;
       this.#conditions.delete(resume);
@@ -169,7 +181,9 @@ export class StepRun {
     if (hasName && place.isCompensation && PREFIXED_METHODS.includes(method)) name = this.names.undoPrefix + name;
     const operation: Operation = {
       method,
-      name,
+      givenName: name,
+      name: (hasName && name && TURN_METHODS.includes(method) && this.calls.currentTurn?.storedName(name)) || name,
+      wasInRace: this.races.settled?.wasInRace,
       label: `${method}(${hasName ? quote(name) : ""})`,
       isWait: WAIT_METHODS.includes(method),
       ...place,
@@ -222,6 +236,7 @@ export class StepRun {
     this.notify();
     if (operation.inside || this.job.isInterrupted) return;
     this.waits.noteResumed();
+    this.races.settled = operation;
     // Calls with the same label do not count as rivals, because concurrent calls of `receive` for one series
     // each get a signal.
     if (mayDecideRace)
@@ -252,6 +267,12 @@ export class StepRun {
       this.calls.running.delete(operation);
       this.notify();
     }
+  }
+
+  /** Await this before new work begins or is stored, while the operation is running. */
+  async goOn(operation: Operation): Promise<void> {
+    await this.caught.goOn(operation);
+    if (!this.job.stopReason) await this.deferred.flush();
   }
 
   /** Call this with the error of a request, which may show that the lease has ended. */
@@ -342,31 +363,40 @@ export class StepRun {
    * Call this when the handler has ended, or, with `isCompensation`, when the function of `onCancel` has. It
    * lets the running steps finish, so that the next attempt does not repeat them.
    */
-  async finish(hasReturned: boolean, isCompensation = false): Promise<void> {
+  async finish(failure: { error: unknown } | undefined, isCompensation = false): Promise<void> {
     this.#hasHandlerEnded = true;
     this.notify();
     const subject = isCompensation ? "the function of onCancel()" : "the handler";
     const lost = this.calls.lostWork();
     const isOwn = (call: Operation): boolean => !lost.has(call) && (call.isCompensation || !isCompensation);
-    const forgotten = hasReturned && this.calls.forgottenBy(subject, isOwn);
+    const forgotten = !failure && this.calls.forgottenBy(subject, isOwn);
+    this.deferred.drop();
     if (!this.isIdle()) await this.until(this.isIdle);
+    if (!failure) this.caught.forget();
+    // If this request fails, the next run replays the failure and withdraws it then.
+    else if (!this.job.isInterrupted) await this.caught.withdraw(failure.error).catch(() => {});
     if (this.#phase === "cancelled") this.job.release();
     // The server does not interrupt a job with a compensation, so a failed handler may have been cancelled
     // without knowing it. The server then runs the compensation instead of a retry.
-    const mayBeCancelled = !hasReturned && this.onCancelState && !this.isWoken && !this.job.isInterrupted;
+    const mayBeCancelled = failure && this.onCancelState && !this.isWoken && !this.job.isInterrupted;
     if (mayBeCancelled && (await this.backend.isCancelRequested().catch(() => false))) this.job.abort(new Cancelled());
     if (this.#verdict) throw this.#verdict;
     if (forgotten) throw new Dead(forgotten);
   }
 
   /**
-   * Makes the job dead because of a misuse. The handler cannot catch this error, because it might then undo
-   * work that has not failed.
+   * Ends the run because of a misuse. A text makes the job dead. The handler cannot catch the error, because it
+   * might then undo work that has not failed.
    */
-  refuse(message: string): never {
-    if (this.#phase !== "misused") this.#verdict = new Dead(message);
-    void this.enter("misused");
+  refuse(error: string | Error): never {
+    this.endWith(typeof error === "string" ? new Dead(error) : error);
     throw RUN_HAS_ENDED;
+  }
+
+  /** Ends the run with an error that the handler cannot catch. */
+  endWith(error: Error): void {
+    if (this.#phase !== "misused") this.#verdict = error;
+    void this.enter("misused");
   }
 
   /** Returns the value of `check`, or refuses with its error. */
@@ -380,7 +410,7 @@ export class StepRun {
 
   /** Fails the attempt after the running steps have finished. The handler cannot catch this error. */
   async fail(error: unknown): Promise<never> {
-    await this.finish(false).catch((earlier) => (error = earlier));
+    await this.finish({ error }).catch((earlier) => (error = earlier));
     this.job.interrupt(error);
     throw RUN_HAS_ENDED;
   }

@@ -1,10 +1,13 @@
 // Runs steps, and saves and reads their values.
 
+import { getEventListeners } from "node:events";
 import type { StepOptions } from "../../client/steps.js";
 import {
   boundedDuration,
   byteLength,
-  encodeLeniently,
+  Dead,
+  Retry,
+  Snooze,
   hasCode,
   messageOf,
   onAbort,
@@ -19,7 +22,10 @@ import {
   withNulls,
   wellFormedJson,
 } from "../../common.js";
-import { checks } from "../../development.js";
+import { warnIfInTransaction, watchStep } from "../../patches/transactions.js";
+import { EndedByStop } from "../stop-reasons.js";
+import { unfinishedIn } from "../unfinished.js";
+import { shortened } from "./names.js";
 import type { Operation } from "./place.js";
 import { encodeFailure, failureIn, loopIn } from "./records.js";
 import { RUN_HAS_ENDED, type StepRun } from "./run.js";
@@ -41,14 +47,14 @@ export async function step(run: StepRun, operation: Operation, given: Work, opti
     const json = await run.work(operation, async () => {
       const saved = await savedStep(run, operation);
       const failure = failureIn(saved);
-      return saved && (!failure || failure.unsaved) ? saved : runStep(run, operation, work);
+      if (saved && (!failure || failure.unsaved)) return saved;
+      run.caught.replay(operation, failure);
+      return runStep(run, operation, work, (error) => run.caught.fail(operation, error));
     });
-    run.names.failed.delete(name);
-    return valueOf(run, name, json);
+    return valueOf(run, operation, json);
   } catch (error) {
     // The handler may catch the error and try the step again.
     run.names.free("steps", [name]);
-    if (!operation.inside && !(error instanceof ValueNotSaved)) run.names.failed.add(name);
     throw error;
   }
 }
@@ -56,13 +62,15 @@ export async function step(run: StepRun, operation: Operation, given: Work, opti
 export async function save(run: StepRun, operation: Operation, value: unknown): Promise<void> {
   run.claim(operation, "steps");
   const json = encode(run, operation.name, value);
-  checks?.warnIfInTransaction(run, operation, "whose rollback would not undo it; save after the commit");
+  warnIfInTransaction(run, operation, "whose rollback would not undo it; save after the commit");
   await store(run, operation, operation.name, json);
 }
 
-export async function saved(run: StepRun, { name }: Operation): Promise<unknown> {
-  run.checked(() => stepName(name));
+export async function saved(run: StepRun, operation: Operation): Promise<unknown> {
+  const names = [run.checked(() => stepName(operation.name))];
+  for (let { turn } = operation; turn; turn = turn.outer) names.splice(-1, 0, turn.storedName(operation.name));
   await run.values.load();
+  const name = names.find((name) => run.values.steps.has(name)) ?? operation.name;
   run.values.isReplayOver = true;
   const json = run.values.steps.get(name)?.json;
   if (!json || failureIn(json)) return undefined;
@@ -71,7 +79,10 @@ export async function saved(run: StepRun, { name }: Operation): Promise<unknown>
 }
 
 export async function patched(run: StepRun, operation: Operation): Promise<boolean> {
-  const name = PATCH_PREFIX + run.checked(() => stepName(operation.name));
+  const name = shortened(
+    PATCH_PREFIX,
+    run.checked(() => stepName(operation.name)),
+  );
   const isRepeated = run.names.has("steps", name);
   if (!isRepeated) run.claim(operation, "steps", name);
   const known = await replayed(run, { name, turn: isRepeated ? undefined : operation.turn });
@@ -94,20 +105,31 @@ export function claimStep(run: StepRun, operation: Operation, work: Work, option
   if (typeof work !== "function")
     run.refuse(`${label} needs a function, as in ${method}("charge", () => charge(order))`);
   const timeoutMs = run.checked(() => optional(boundedDuration, "timeout", options?.timeout));
-  if (timeoutMs === undefined) return work;
-  return async () => {
-    const controller = new AbortController();
-    const result = Promise.resolve(work(controller.signal));
-    const stopListening = onAbort(run.job.signal, () => controller.abort(run.job.signal.reason));
-    if (await within(result, timeoutMs).finally(stopListening)) return result;
-    controller.abort(new TimeoutError(`${label} has exceeded its timeout of ${timeoutMs} ms`));
-    result.then(
-      () =>
-        run.warn(`${label} has succeeded after its timeout, and its value is not saved; pass its signal to the work`),
-      () => {},
-    );
-    throw controller.signal.reason;
-  };
+  return timeoutMs === undefined ? work : () => callWithTimeout(run, label, work, timeoutMs);
+}
+
+/** After the timeout it waits for the function's end, so that the handler cannot undo work that then succeeds. */
+async function callWithTimeout(run: StepRun, label: string, work: Work, timeoutMs: number): Promise<unknown> {
+  const controller = new AbortController();
+  const { signal } = controller;
+  let mayBeCutShort = false;
+  Object.defineProperty(signal, "aborted", {
+    get: () => ((mayBeCutShort = true), Reflect.get(AbortSignal.prototype, "aborted", signal)),
+  });
+  const result = Promise.resolve(work(signal));
+  const stopListening = onAbort(run.job.signal, () => controller.abort(run.job.signal.reason));
+  if (await within(result, timeoutMs).finally(stopListening)) return result;
+  const hasUsedSignal = mayBeCutShort || getEventListeners(signal, "abort").length > 0;
+  controller.abort(new TimeoutError(`${label} has exceeded its timeout of ${timeoutMs} ms`));
+  mayBeCutShort = hasUsedSignal;
+  // The value of a function that has seen the signal may be incomplete.
+  if ((await within(result, run.job.stuckTimeoutMs).catch(() => false)) && !mayBeCutShort) return result;
+  result.then(
+    () =>
+      run.warn(`${label} has returned after its timeout, and its value is not saved; throw if its signal is aborted`),
+    () => {},
+  );
+  throw signal.reason;
 }
 
 /**
@@ -141,29 +163,30 @@ export async function savedStep(run: StepRun, operation: Operation): Promise<str
 }
 
 /** Decodes the record of a step whose function has returned. */
-export function valueOf(run: StepRun, name: string, json: string): unknown {
+export function valueOf(run: StepRun, { name, givenName }: Operation, json: string): unknown {
   const failure = failureIn(json);
-  if (failure) throw new ValueNotSaved(name, failure.error);
+  if (failure) throw Object.assign(new ValueNotSaved(name, failure.error), { step: givenName });
   return run.decode(name, json);
 }
 
-/** Calls the function of a step, and saves and returns its record. `onError` may return a record instead of throwing. */
+/** Calls the function of a step, and saves and returns its record. `onError` throws, or returns a record. */
 export async function runStep(
   run: StepRun,
   operation: Operation,
   work: Work,
-  onError?: (error: unknown) => string,
+  onError: (error: unknown) => string | Promise<never>,
 ): Promise<string> {
   const { job, values } = run;
   const { name } = operation;
-  const retryWait = failureIn(values.steps.get(name)?.json)?.wait;
+  await run.goOn(operation);
+  const earlier = failureIn(values.steps.get(name)?.json);
   run.checked(() => values.checkRoom("steps", name));
   run.checkMayWork(operation);
   values.isReplayOver = true;
   let value: unknown;
   let failure: string | undefined;
   const stepTry = { hasEnded: false, hasEmitted: false };
-  const checkTransactions = checks?.watchStep(run, operation);
+  const checkTransactions = watchStep(run, operation);
   try {
     // The function is async so that its result is awaited inside the step. A query builder such as that of
     // Knex runs only when it is awaited.
@@ -172,34 +195,39 @@ export async function runStep(
     stepTry.hasEnded = true;
     // Discard the output of the failed try. A job that is being stopped keeps its partial output.
     if (stepTry.hasEmitted && !job.stopReason) job.sendEvent(JSON.stringify({ discard: name }));
-    if (!onError || operation.wasAbandoned) throw error;
+    if (operation.wasAbandoned) throw error;
     await job.awaitStopSignal(error);
-    failure = onError(error);
+    // If the worker's stop has caused the error, abort the job, so that a handler that catches the error
+    // cannot continue as if the step had failed.
+    const isChosen = error instanceof Dead || error instanceof Retry || error instanceof Snooze;
+    if (!job.stopReason && !isChosen && job.isCausedByStopping(error)) job.abort(new EndedByStop());
+    // A stop or a lost lease ends the run, and does not count as a failure of the step.
+    if (job.stopReason || hasCode(error, "stale_lease")) throw error;
+    await run.caught.withdraw(error, operation);
+    if (run.isMisused) throw RUN_HAS_ENDED;
+    failure = await onError(error);
   }
   stepTry.hasEnded = true;
   if (operation.wasAbandoned) throw RUN_HAS_ENDED;
-  if (!failure) checkTransactions?.();
+  if (!failure) checkTransactions();
+  run.caught.forget(operation);
   // The function may have returned early because of the stop, and later attempts would take its value as complete.
   if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();
-  checkFinished(run, name, value);
 
   // Delete the inner steps with this save. A later run skips them and never learns their names, so the turn
   // could not delete them, and the next turn would reuse their values.
   const steps = operation.turn && !failureIn(failure)?.wait ? [...(operation.inner ?? [])] : [];
-  const forget = retryWait || steps.length > 0 ? { steps, waits: retryWait ? [retryWait] : [] } : undefined;
+  // With `forget`, a value that replaces a failure counts as progress.
+  const waits = earlier?.wait ? [earlier.wait] : [];
+  const forget = earlier?.caught || waits.length + steps.length > 0 ? { steps, waits } : undefined;
   try {
-    return await write(run, operation, name, failure ?? encodeResult(run, name, value), { forget });
+    return await write(run, operation, name, failure ?? encodeResult(run, name, withNulls(value)), { forget });
   } catch (error) {
     if (!(error instanceof Refused)) throw error;
     if (failure) run.refuse(error.message);
     const loss = encodeFailure({ failures: 1, error: error.message, wait: null, unsaved: true });
     return write(run, operation, name, loss, { forget }).catch(refuseFor(run));
   }
-}
-
-function checkFinished(run: StepRun, name: string, value: unknown): void {
-  const unfinished = checks?.unfinishedIn(`${name}: value`, value);
-  if (unfinished) run.refuse(unfinished.message);
 }
 
 function toRecord(...args: Parameters<typeof stepValue>): string {
@@ -213,29 +241,34 @@ function toRecord(...args: Parameters<typeof stepValue>): string {
 }
 
 function encode(run: StepRun, name: string, value: unknown): string {
-  checkFinished(run, name, value);
   return run.checked(() => toRecord(name, value, run.producer.options));
 }
 
 export function encodeState(run: StepRun, name: string, state: unknown): string {
-  checkFinished(run, name, state);
-  return run.checked(() => convert(run, name, state));
-}
-
-function encodeResult(run: StepRun, name: string, value: unknown): string {
   try {
-    return convert(run, name, withNulls(value));
+    return encodeResult(run, name, state);
   } catch (error) {
-    throw new Refused(messageOf(error));
+    if (error instanceof Refused) run.refuse(error.message);
+    throw error;
   }
 }
 
-function convert(run: StepRun, name: string, value: unknown): string {
-  return encodeLeniently(
-    (rules) => toRecord(name, value, rules),
-    run.producer.options,
-    (refusal) => run.warnOnce("conversion", `the value of a step was converted: ${messageOf(refusal)}`),
-  );
+/** The work is done, so a conversion is better than the loss of the value. A driver's result has functions. */
+function encodeResult(run: StepRun, name: string, value: unknown): string {
+  const { options } = run.producer;
+  try {
+    return toRecord(name, value, { ...options, strictJson: true });
+  } catch (refusal) {
+    const unfinished = unfinishedIn(`${name}: value`, value, 0);
+    if (unfinished) run.refuse(unfinished.message);
+    try {
+      const json = toRecord(name, value, { ...options, strictJson: false, omitsFunctions: true });
+      if (options.strictJson) run.warnOnce("conversion", `the value of a step was converted: ${messageOf(refusal)}`);
+      return json;
+    } catch (error) {
+      throw new Refused(messageOf(error));
+    }
+  }
 }
 
 const refuseFor = (run: StepRun) => (error: unknown) =>
@@ -251,6 +284,7 @@ export function store(
 ): Promise<string> {
   return run.work(operation, async () => {
     await run.values.reach("steps", name);
+    await run.goOn(operation);
     return write(run, operation, name, json, options).catch(refuseFor(run));
   });
 }
@@ -279,11 +313,8 @@ async function write(
   try {
     // A check of the open waits that is in flight could register a wait again after this save has deleted it.
     if (forget) await run.waits.checking;
-    const saved = await run.order.save(operation, (notBefore) =>
-      run.backend.save(name, json, { ...options, keepsAttempts: job.keepsAttempts, mayRace, notBefore }),
-    );
-    if (saved.cancelled || saved.expired) void run.enter(saved.cancelled ? "cancelled" : "expired");
-    at = saved.at;
+    while (!run.deferred.isEmpty) await run.deferred.flush();
+    at = await run.order.save(operation, name, json, { ...options, keepsAttempts: job.keepsAttempts, mayRace });
   } catch (error) {
     throw hasCode(error, "http", "too_large")
       ? new Refused(
@@ -294,6 +325,7 @@ async function write(
   if (isProgress) job.hasEnqueued = false;
   if (forget) values.forget({ steps: forget.steps, waits: [...forget.waits, ...abandon] });
   values.set(name, { state: "saved", json });
-  if (name === operation.name && run.calls.hasOthers(operation)) await run.order.pass(operation, at);
+  if (name === operation.name && (run.calls.hasOthers(operation) || run.races.isOpen))
+    await run.order.pass(operation, at);
   return json;
 }

@@ -7,7 +7,6 @@ import {
   Dead,
   deadlineIn,
   DELAY_MS_MAX,
-  hasCode,
   Retry,
   Snooze,
   StepFailed,
@@ -16,7 +15,6 @@ import {
 } from "../../common.js";
 import { describe, summarise } from "../describe.js";
 import { waitsForRoom } from "../no-room.js";
-import { EndedByStop } from "../stop-reasons.js";
 import { isWithin, type Operation } from "./place.js";
 import { encodeFailure, failureIn } from "./records.js";
 import { SIBLINGS_WAIT_MS, type StepRun } from "./run.js";
@@ -47,12 +45,6 @@ export async function tryStep(
   /** The delay after the last failure, if that was in this run. */
   let delayMs: number | undefined;
   const record = (failures: number, error: unknown): string => {
-    // If the worker's stop has caused the error, abort the job, so that a handler that catches the error
-    // cannot continue as if the step had failed.
-    const isChosen = error instanceof Dead || error instanceof Retry || error instanceof Snooze;
-    if (!run.job.stopReason && !isChosen && run.job.isCausedByStopping(error)) run.job.abort(new EndedByStop());
-    // A stop or a lost lease ends the run, and does not count as a failure of the step.
-    if (run.job.stopReason || hasCode(error, "stale_lease")) throw error;
     if (error instanceof Snooze || waitsForRoom(run.job, error)) {
       run.keepSnooze(operation, error);
       throw error;
@@ -68,14 +60,15 @@ export async function tryStep(
   let json = await run.work(operation, () => savedStep(run, operation));
   for (;;) {
     const failure = failureIn(json);
-    if (json && (!failure || failure.unsaved)) return valueOf(run, operation.name, json);
-    if (failure?.wait === null) {
+    if (json && (!failure || failure.unsaved)) return valueOf(run, operation, json);
+    // A record without failures is that of a `step` whose failure was withdrawn.
+    if (failure?.wait === null && failure.failures > 0) {
       if (!operation.inside) await awaitSiblings(run, operation);
-      throw new StepFailed(operation.name, failure.error, run.job.id);
+      throw Object.assign(new StepFailed(operation.name, failure.error, run.job.id), { step: operation.givenName });
     }
     // A step inside another one cannot wait, so it is retried at once. Its record has a backoff only if a
     // deployment has moved it there.
-    if (failure && !operation.inside) {
+    if (failure?.wait && !operation.inside) {
       const dueMs = failure.due === undefined ? backoffAfter(failure.failures) : failure.due - Date.now();
       const leftMs = deadlineIn(delayMs ?? Math.min(dueMs, DELAY_MS_MAX));
       // The job cannot be suspended while other steps run, and they may be waiting for this one. The backoff

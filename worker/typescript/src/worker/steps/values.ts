@@ -8,6 +8,8 @@ const STEPS_MAX = 10_000;
 const STEPS_BYTES_MAX = 64 * 1024 * 1024;
 
 export const PATCH_PREFIX = "windlass:patch:";
+/** The prefix of the records that name the winner of a race. */
+export const WON_PREFIX = "windlass:won:";
 
 /** The two name spaces of a job. Steps have their own, and waits share theirs with signals. */
 export type Table = keyof Forget;
@@ -21,7 +23,8 @@ export interface Known {
   json: string;
   /** When the entry was written. It is set only if the entry was loaded and this run has not replaced it. */
   at?: number;
-  deadline?: number | null;
+  /** When an open wait times out. An ended wait has it if its cause is earlier than the wait itself. */
+  deadline?: number | null | undefined;
 }
 
 /**
@@ -50,6 +53,8 @@ export class StepValues {
   latestLoaded = 0;
   /** Like `latestLoaded`, but including the saves of this run and the ends of its waits. */
   latest = 0;
+  /** The steps that have won a race in an earlier run. */
+  readonly winners: string[] = [];
   readonly #backend: StepBackend;
   readonly #wokenBy: string | undefined;
   /** The entries of earlier runs that this run has not reached. */
@@ -77,9 +82,10 @@ export class StepValues {
         const known = { ...rest, json: stringifyExactly(value) };
         this.set(name, known);
         if (known.state !== "signalled") this.noteTime((this.latestLoaded = Math.max(this.latestLoaded, known.at)));
+        if (name.startsWith(WON_PREFIX)) this.winners.push(String(value));
         // A signal proves that an earlier run has reached its wait only if it has woken the job. Other
         // signals may have arrived early.
-        if (known.state !== "signalled" || name === this.#wokenBy) this.#ahead.add(known);
+        else if (known.state !== "signalled" || name === this.#wokenBy) this.#ahead.add(known);
       }
     }));
   }
@@ -98,7 +104,7 @@ export class StepValues {
     // them in the code: the answer of `patched`, and an ended wait, which may have lost a race.
     const isInOrder = table === "steps" ? !name.startsWith(PATCH_PREFIX) : known.state === "suspended";
     if (!isInOrder) this.#awaited.add(known);
-    else if (!this.#isPassed(known)) this.#reached = known;
+    else if (!this.isPassed(known)) this.#reached = known;
     return known;
   }
 
@@ -107,7 +113,7 @@ export class StepValues {
    * wait has come in between, because the handler has then continued without this one.
    */
   passWait(end: Known | undefined): void {
-    if (end && this.#awaited.has(end) && !this.#isPassed(end)) this.#reached = end;
+    if (end && this.#awaited.has(end) && !this.isPassed(end)) this.#reached = end;
     this.#awaited.clear();
   }
 
@@ -124,15 +130,30 @@ export class StepValues {
 
   /** Returns the name of an entry which shows that an earlier run has come further than this one. */
   unreached(table: Table): string | undefined {
-    for (const [name, known] of this[table]) if (this.#ahead.has(known) && !this.#isPassed(known)) return name;
+    for (const [name, known] of this[table]) if (this.#ahead.has(known) && !this.isPassed(known)) return name;
   }
 
-  get isReplaying(): boolean {
-    if (!this.isReplayOver) for (const known of this.#ahead) if (!this.#isPassed(known)) return true;
+  isUnreachedBefore(step: string, at: number): boolean {
+    const known = this.steps.get(step);
+    return !!known && this.#ahead.has(known) && Number(known.at) < at;
+  }
+
+  hasUnreachedAfter(earlier: Known, table?: "waits"): boolean {
+    for (const known of this.#ahead)
+      if (isBefore(earlier, known) && !this.isPassed(known) && !(table && known.state === "saved")) return true;
     return false;
   }
 
-  #isPassed(known: Known): boolean {
+  hasAnyAfter(earlier: Known): boolean {
+    return [...this.steps.values(), ...this.waits.values()].some((known) => isBefore(earlier, known));
+  }
+
+  get isReplaying(): boolean {
+    if (!this.isReplayOver) for (const known of this.#ahead) if (!this.isPassed(known)) return true;
+    return false;
+  }
+
+  isPassed(known: Known): boolean {
     return !!this.#reached && isBefore(known, this.#reached);
   }
 

@@ -58,12 +58,12 @@ export async function waitForFirst(
   given: readonly string[],
   options: WaitOptions = {},
 ): Promise<unknown> {
-  const { name, label } = operation;
+  const { name, givenName, label } = operation;
   run.claim(operation, "waits");
   const signals = run.checked(() => [...new Set(texts("the signals of waitForFirst()", given).map(stepName))]);
   if (signals.length < 1 || signals.length > SIGNALS_MAX)
     run.refuse(`${label} takes 1 to ${SIGNALS_MAX} signals, not ${signals.length}`);
-  if (signals.includes(name))
+  if (signals.includes(givenName))
     run.refuse(`${label} has the name of one of its signals; give the wait a name of its own`);
   const first = await firstOf(run, operation, name, signals, options);
   if (!first) return undefined;
@@ -90,6 +90,11 @@ export async function outcomeOf(
   if (isLeftOver) await deleteLeftOver(run, operation, name, known);
   const end = isLeftOver || known?.state === "suspended" ? undefined : known;
   run.checked(() => run.values.checkRoom("waits", name));
+  // The copy is no wait, so that other outcomes can show the handler to be on its branch. None may return during
+  // the saves, because this wait may already have an earlier end.
+  if (!end && !run.caught.isEmpty)
+    await run.track({ ...operation, isWait: false }, async () => run.caught.goOn(operation));
+  if (!end && !run.deferred.isEmpty && !run.job.stopReason) await run.track(operation, () => run.deferred.flush());
   if (prepare && !end) {
     run.checkMayWait(operation);
     await run.work(operation, prepare);

@@ -6,11 +6,11 @@
 
 import { subscribe } from "node:diagnostics_channel";
 import { createRequire, Module } from "node:module";
-import { Dead } from "../common.js";
 import { type CallContext, currentCall } from "../worker/call-context.js";
 import type { Turn } from "../worker/steps/names.js";
 import { currentPlace, type Operation, type Place } from "../worker/steps/place.js";
 import type { StepRun } from "../worker/steps/run.js";
+import { patches } from "./install.js";
 
 interface Client {
   query(...args: unknown[]): unknown;
@@ -55,7 +55,7 @@ const wrapped = new Set<Client>();
 
 /** Starts to record transactions as soon as the application has loaded the driver. */
 export function watchTransactions(): void {
-  if (wrapped.size > 0 || performance.now() - searchedAt < SEARCH_EVERY_MS) return;
+  if (wrapped.size > 0 || !patches.areAllowed || performance.now() - searchedAt < SEARCH_EVERY_MS) return;
   if (searchedAt === -Infinity) {
     watchLoading();
     watchPostgresJs();
@@ -153,9 +153,8 @@ function watch(client: Client, last: Origin): Session {
 }
 
 /**
- * Call this before the function of a step or turn. The result throws if that has used an older transaction, which is
- * still open. Unlike other misuses, this one throws into the handler, because the transaction would otherwise stay open
- * for ever.
+ * Call this before the function of a step or turn. The result makes the job dead if that has used an older
+ * transaction, which is still open.
  */
 export function watchStep(run: StepRun, operation: Operation, turn?: Turn): () => void {
   const [used, number] = [new Map<Session, Origin>(), ++begunSteps];
@@ -166,17 +165,18 @@ export function watchStep(run: StepRun, operation: Operation, turn?: Turn): () =
     const cause = "a rollback would undo its work, but not the record that it is done";
     // A newer transaction may belong to another job, whose callback a limiter has run in this step.
     if (left.every(([, transaction]) => transaction.begunSteps >= number))
-      return run.warn(
+      return run.warnOnce(
+        "open transaction",
         `${operation.label} seems to leave its database transaction open, and ${cause}; commit inside it`,
       );
-    throw new Dead(
+    run.refuse(
       `${operation.label} is inside a database transaction, and ${cause}; open the transaction inside the function of each ${turn ? "turn" : "step"}`,
     );
   };
 }
 
 /** Warns if a transaction is open that has begun in the context of this run. It may belong to another job. */
-export function warnIfInTransaction(run: StepRun, { label }: Operation, consequence: string): void {
+export function warnIfInTransaction(run: StepRun, { label, method }: Operation, consequence: string): void {
   if ([...open].some(({ transaction }) => transaction?.call === run.job.context))
-    run.warn(`${label} seems to be inside a database transaction, ${consequence}`);
+    run.warnOnce(method, `${label} seems to be inside a database transaction, ${consequence}`);
 }
