@@ -27,8 +27,8 @@ export type { WorkOptions };
  * jobs instead, and never resolves.
  *
  * If the server has no room for a declaration, the worker logs a warning, takes jobs, and stores it later.
- * Unlike `apply()`, the worker does not remove topics or lower a stored retention. Nor does it end the pause
- * of a kind or group, the ordering of a group, or the draining of a queue.
+ * Unlike `apply()`, the worker does not remove topics, lower a stored retention or replace an operator's values. It
+ * takes no jobs of a queue while a limit that it declares has no stored value, and begins when there is one.
  *
  * The worker logs its start, each failure with its stack, each timeout, and the loss and return of the server.
  *

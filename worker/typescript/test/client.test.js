@@ -105,7 +105,10 @@ describe("client", { concurrency: 4 }, () => {
       typed.enqueue({ order: { id: "7" } }),
       (error) => error instanceof SchemaError && /typed: payload\.order\.id: /.test(error.message),
     );
-    await assert.rejects(jobs.define("dated", { payload: z.date() }).enqueue(new Date()), /received string/);
+    await assert.rejects(
+      site.client({ strictJson: false }).define("dated", { payload: z.date() }).enqueue(new Date()),
+      /received string/,
+    );
     assert.throws(() => jobs.define("a", { timeout: "soon" }), /timeout is "soon"/);
     assert.throws(() => jobs.define("a", { payload: { order: z.number() } }), /Standard Schema/);
     assert.throws(() => jobs.define("orders.*"), /pattern/);

@@ -126,14 +126,14 @@ describe("declarations", { concurrency: 4 }, () => {
     await assert.rejects(jobs.putSchedule("nightly", report.job("acme"), { every: "1h" }), /nightly is declared/);
   });
 
-  it("cause one warning with a worker's token, and are stored with an operator's", async (t) => {
+  it("cause warnings with a worker's token, and are stored with an operator's", async (t) => {
     const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: "an-admin-token-for-this-test" } });
     await site.api("POST", "/tokens", { name: "admin", role: "admin" });
     const application = async (role) => {
       const jobs = site.client({ token: (await site.api("POST", "/tokens", { name: role, role })).secret });
       const report = jobs.define("report");
       jobs.schedule("nightly", report.job(), { cron: "0 0 1 1 *" });
-      jobs.limit("default", { atOnce: 5 });
+      jobs.limit("other", { atOnce: 5 });
       return { jobs, report };
     };
     const { jobs, report } = await application("worker");
@@ -142,11 +142,11 @@ describe("declarations", { concurrency: 4 }, () => {
     assert.equal(await handle.result(), "ran");
     assert.match(
       site.logged.join("\n"),
-      /^this token may not store the schedule nightly, the limit of the queue default; call apply\(\).*$/,
+      /^.*queue other.*\nthis token may not store the schedule nightly; call apply\(\).*$/,
     );
     await assert.rejects(jobs.apply(), { code: "denied" });
     await (await application("operator")).jobs.apply();
-    assert.equal((await site.api("GET", "/queues/default/limits")).at_once, 5);
+    assert.equal((await site.api("GET", "/queues/other/limits")).at_once, 5);
   });
 
   it("are refused with their name if they are wrong", async (t) => {

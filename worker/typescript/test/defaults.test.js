@@ -85,7 +85,7 @@ describe("the defaults", { concurrency: 4 }, () => {
       "gold/*,true,10,3",
       "gold/x,true,10,3",
     ]);
-    assert.match(site.logged.join("\n"), /^the limit of the group 7 .* does not inherit inOrder.*$/);
+    assert.match(site.logged.join("\n"), /^the limit of the group 7 .* does not inherit the order.*$/);
   });
 
   it("keep an operator's limit at the start of a worker, until apply()", async (t) => {
@@ -102,7 +102,7 @@ describe("the defaults", { concurrency: 4 }, () => {
       [await deploy(6, startOnce), await deploy(7, (jobs) => jobs.apply()), await deploy(8, startOnce)],
       [1, 7, 8],
     );
-    assert.match(site.logged.join("\n"), /^.* keeps an operator's at_once.*$/);
+    assert.match(site.logged.join("\n"), /^.* an operator has set another value.*$/);
   });
 
   it("keep the wait for a row until an outage has ended", async (t) => {

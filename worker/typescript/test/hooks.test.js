@@ -42,7 +42,8 @@ describe("hooks", { concurrency: 4 }, () => {
     assert.deepEqual(after.sort(), results.map(({ id }, index) => [index < 4 ? "a" : "b", id]).sort());
     for (const { group, tags } of await Promise.all(results.slice(0, 3).map(site.job)))
       assert.deepEqual([group, tags], ["a", ["own", "traced"]]);
-    for (const row of [inserted[1], results[5].job]) assert.deepEqual(JSON.parse(row).headers, { tenant: "b" });
+    for (const row of [inserted[1], results[5].job])
+      assert.deepEqual(JSON.parse(row).headers, { tenant: "b", "windlass-redeliver": "1" });
   });
 
   it("abort an enqueue from beforeEnqueue, but not from afterEnqueue", async (t) => {
@@ -119,7 +120,10 @@ describe("hooks", { concurrency: 4 }, () => {
       await Promise.resolve().then(() => (own.to.tenant = "b"));
       job.group = `${to.tenant}${at.getTime()}`;
     };
-    assert.equal((await site.job(await site.client({ beforeEnqueue }).define("send").enqueue(own))).group, "a0");
+    assert.equal(
+      (await site.job(await site.client({ beforeEnqueue, strictJson: false }).define("send").enqueue(own))).group,
+      "a0",
+    );
   });
 
   it("leave no change in a request that is sent again", async (t) => {
@@ -141,7 +145,10 @@ describe("hooks", { concurrency: 4 }, () => {
     const site = await server(t);
     const encodings = async (hooks) => {
       const toJSON = t.mock.fn(() => 1);
-      await site.client(hooks).define("main").enqueue({ toJSON });
+      await site
+        .client({ ...hooks, strictJson: false })
+        .define("main")
+        .enqueue({ toJSON });
       return toJSON.mock.callCount();
     };
     assert.equal(

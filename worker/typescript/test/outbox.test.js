@@ -101,8 +101,11 @@ test("outbox", async (t) => {
 
   await t.test("an idempotency key gives the same job with and without a transaction", async () => {
     const direct = await echo.enqueue("once", { idempotencyKey: "order-7" });
+    await tx.query("BEGIN");
     assert.equal((await echo.enqueue("once", { idempotencyKey: "order-7", tx })).id, direct.id);
-    await (await echo.enqueue("last", { tx })).result();
+    const last = await echo.enqueue("last", { tx });
+    await tx.query("COMMIT");
+    await last.result();
     assert.deepEqual(ran, ["once", "last"]);
   });
 

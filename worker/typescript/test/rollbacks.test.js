@@ -12,7 +12,9 @@ test("a rollback during a call with tx", async (t) => {
   const { url, pool } = await postgres(t);
   const tx = await pool.connect();
   defer(t, () => tx.release());
-  const client = (options) => new Windlass({ logger: { info() {}, warn() {}, error() {} }, ...options });
+  const logged = [];
+  const client = (options) =>
+    new Windlass({ logger: { info() {}, warn: (line) => logged.push(line), error() {} }, ...options });
   const takeRows = async () => (await tx.query("DELETE FROM windlass_outbox")).rowCount;
   const callsOf = (jobs, payload = z.number()) => {
     const [a, b] = ["a", "b"].map((queue) => jobs.define(queue, { queue, payload }));

@@ -15,7 +15,7 @@ import { range, server, until } from "./support/server.js";
 
 test("the fake records jobs and messages, after validation and hooks, until it is restored", async (t) => {
   const site = await server(t);
-  const jobs = site.client({ beforeEnqueue: (job) => (job.group = "acme") });
+  const jobs = site.client({ beforeEnqueue: (job) => (job.group = "acme"), strictJson: false });
   const send = jobs.define("send", { payload: z.object({ at: z.string() }) });
   await send.enqueue({ at: "before" });
   const queue = fake();

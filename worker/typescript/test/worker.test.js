@@ -13,7 +13,7 @@ const ONCE = { untilEmpty: true, handleSignals: false };
 describe("worker", { concurrency: 4 }, () => {
   it("gives the handler the parsed payload and the job, and the caller the parsed result", async (t) => {
     const site = await server(t);
-    const jobs = site.client();
+    const jobs = site.client({ strictJson: false });
     const payload = z.object({ at: z.coerce.date(), n: z.number().transform((n) => n + 1) });
     const send = jobs.define("send", { payload, result: z.coerce.date(), queue: "mail", aliases: ["old"] });
     const bare = jobs.define("bare", { payload: z.void(), result: z.void() });

@@ -16,12 +16,12 @@ for (const [helper, start] of Object.entries(HELPERS)) {
   const basics = [echo.handle((payload) => payload), fail.handle(() => new Dead("broken"))];
 
   describe(`workflows in the ${helper}`, () => {
-    it("make the node behind a result that is too large dead without a job", async (t) => {
+    it("make a node dead whose result is too large", async (t) => {
       const { runAll } = await start(t);
       const run = await jobs.chain(main.job(), echo).start();
-      await runAll([...basics, main.handle(() => "x".repeat(1_100_000))]);
-      await assert.rejects(run.result(WAIT), /cannot be passed on/);
-      await assert.rejects(run.retry(), { code: "conflict" });
+      await runAll([...basics, main.handle(() => "x".repeat(1_100_000))], /not kept/);
+      await assert.rejects(run.result(WAIT), { node: "main", reason: /not kept/ });
+      assert.equal(await run.retry(), 1);
     });
 
     it("pass results as fields, as whole payloads and along a chain", async (t) => {
@@ -258,28 +258,18 @@ for (const [helper, start] of Object.entries(HELPERS)) {
 
     it("only wait for the children with results: false, also if their batch began without it", async (t) => {
       const { runAll } = await start(t);
-      const child = jobs.define("child", { result: z.number() });
-      const VALUES = { misfit: () => "text", map: () => new Map(), large: () => "x".repeat(1_000_000) };
-      const children = child.handle((name) => VALUES[name]());
+      const child = jobs.define("child");
+      const children = child.handle(() => "x".repeat(1_000_000));
+      const all = () => range(5).map(() => child.job());
       const parent = (results) =>
-        main.handle((name, job) =>
-          job
-            .runAll(
-              "all",
-              range(name === "large" ? 5 : 1).map(() => child.job(name)),
-              { results },
-            )
-            .then((value) => value ?? "done"),
-        );
-      for (const name of Object.keys(VALUES)) {
-        const old = await main.enqueue(name, { maxAttempts: 1 });
-        await runAll([children, parent(undefined)], /no results|expected number/);
-        await assert.rejects(old.result(WAIT), name === "misfit" ? /expected number/ : /pass \{ results: false \}/);
-        await old.retry();
-        const fresh = await main.enqueue(name);
-        await runAll([children, parent(false)]);
-        assert.deepEqual([await old.result(WAIT), await fresh.result(WAIT)], ["done", "done"]);
-      }
+        main.handle((_, job) => job.runAll("all", all(), { results }).then((value) => value ?? "done"));
+      const old = await main.enqueue(null, { maxAttempts: 1 });
+      await runAll([children, parent(undefined)], /no results/);
+      await assert.rejects(old.result(WAIT), /pass \{ results: false \}/);
+      await old.retry();
+      const fresh = await main.enqueue();
+      await runAll([children, parent(false)]);
+      assert.deepEqual([await old.result(WAIT), await fresh.result(WAIT)], ["done", "done"]);
     });
 
     it("keep a parent waiting for a dead child, and throw if its batch is cancelled", async (t) => {

@@ -395,23 +395,8 @@ export class ServerBackend implements Backend {
     );
   }
 
-  /** Reads or stores a setting. The fake has none, and returns undefined. */
-  setting<Response>(method: string, path: string, more?: Partial<Request>): Promise<Response | undefined> {
-    return this.call(method, path, memberOfSetting(path), more);
+  /** Stores a setting. The fake has none, and returns undefined. */
+  setting<Response>(request: Request): Promise<Response | undefined> {
+    return this.#call(request);
   }
-}
-
-/** Returns a member of the server's response about a setting, so that the JSON page of a proxy is not taken for it. */
-function memberOfSetting(path: string): string | undefined {
-  const [, collection, , route = collection] = path.split("/");
-  return {
-    schedules: "name",
-    subscriptions: "count",
-    queues: "queue",
-    limits: "at_once",
-    groups: "limits",
-    kinds: "kinds",
-    length: "max_length",
-    retention: "dead_ms",
-  }[route];
 }

@@ -29,7 +29,7 @@ import {
   type ScheduleOptions,
   scheduleRequest,
 } from "../declarations/declarations.js";
-import { StoredSettings } from "../declarations/stored-settings.js";
+import { store } from "../declarations/store.js";
 import { listStreams, Stream, type StreamStatus } from "../streams/stream.js";
 import type { Sentry } from "../telemetry/sentry.js";
 import type { OpenTelemetry } from "../telemetry/spans.js";
@@ -410,7 +410,7 @@ export class Windlass {
 
   /**
    * Declares that a queue receives the messages of these topics, in which `*` matches one word and `#` any number. A
-   * starting worker adds the topics to those of the queue, so that a worker of an older release removes none.
+   * starting worker adds the topics to those of the queue, so that a worker of an earlier deployment removes none.
    * {@link apply} replaces the topics of the queue with the declared ones.
    *
    * If a message matches several topics of a queue, only one handler runs: that with the exact name, or else that with
@@ -498,7 +498,7 @@ export class Windlass {
         `the schedule ${exact} is declared, so a starting worker would replace it again; use another name`,
       );
     const work = request instanceof Workflow ? request : draftOf(request);
-    await new StoredSettings(this, this.producer.members[0]).put(scheduleRequest(exact, work, options));
+    await store(this.producer, this.producer.members[0], scheduleRequest(exact, work, options), "operator");
   }
 
   /**
@@ -518,10 +518,9 @@ export class Windlass {
    * {@link apply} stores the declaration. Throws a `TypeError` if the limits of the same queue, kind or group are
    * already declared differently.
    *
-   * Only `apply()` ends the pause of a kind or group whose stored `atOnce` is 0, or turns off a stored `inOrder` or
-   * `deadBlocks`; a starting worker logs a warning instead. This includes a new group pattern whose groups are paused
-   * or ordered by a wider one. A starting worker also skips the unchanged limits of a group, because storing them ends
-   * a throttle. It logs a warning if it removes a stored limit that the declaration lacks, such as a rate.
+   * A starting worker keeps the limits that an operator has set, and ends no pause or order; it logs a warning, and
+   * `apply()` stores them. It takes no jobs of the queue while a declared limit has no stored value at all, as when its
+   * token may not store it.
    */
   limit(queue: string, options: LimitOptions): void {
     this.declarations.limit(trimmedName("the queue", queue), options);
@@ -529,7 +528,7 @@ export class Windlass {
 
   /**
    * Replaces the limits of a queue, a kind or groups at once, as when a customer changes plans. It needs an operator's
-   * token. An absent limit is removed, unless a group has the option `inherit`. Throws a `TypeError` if this client
+   * token. An absent limit is removed, or for a group inherited. Throws a `TypeError` if this client
    * declares the same limits with {@link limit}. The fake stores no limits.
    *
    * For an exact group name it also ends that group's throttle, which `apply()` does only if the limits have changed.
@@ -541,14 +540,14 @@ export class Windlass {
       throw new TypeError(
         `${request.name} is declared, so a starting worker would replace it again; remove the call of limit()`,
       );
-    for (const backend of this.producer.members) await new StoredSettings(this, backend).replace(request);
+    for (const backend of this.producer.members) await store(this.producer, backend, request, "operator");
   }
 
   /**
    * Declares how many jobs, and how many bytes, may wait in a queue. A starting worker or {@link apply} stores the
    * declaration. It sets both limits, so a limit that you omit is removed. At a limit, an enqueue throws
-   * {@link QueueFull}. Only `apply()` raises or removes a stored `maxLength` of 0, which drains the queue; a starting
-   * worker logs a warning instead.
+   * {@link QueueFull}. Only `apply()` replaces a value that an operator has set; a starting worker logs a
+   * warning instead.
    *
    * @example
    * ```ts
@@ -584,10 +583,12 @@ export class Windlass {
 
   /**
    * Stores the declared subscriptions, schedules, limits and retention on the server. A worker does this when it
-   * starts. If the server has tokens, all except subscriptions need an operator's token, and a worker only warns; call
-   * this with such a token when you deploy. It deletes nothing whose declaration was removed. Unlike a worker, it also
-   * removes the other topics of a subscribed queue, lowers a stored retention, and ends the pause of a kind or group,
-   * the order of a group, and the drain of a queue.
+   * starts. If the server has tokens, all except subscriptions need an operator's token; call this with such a token
+   * when you deploy.
+   *
+   * It deletes nothing whose declaration was removed. Unlike a worker, it also
+   * removes the other topics of a subscribed queue, lowers a stored retention, replaces an operator's values, and ends
+   * the pause of a kind or group, the order of a group, and the drain of a queue.
    */
   apply(): Promise<void>;
   /**

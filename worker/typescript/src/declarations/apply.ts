@@ -2,7 +2,7 @@
 
 import type { Windlass } from "../client/windlass.js";
 import { ownersOf } from "./pruning.js";
-import { StoredSettings } from "./stored-settings.js";
+import { store } from "./store.js";
 
 /**
  * The clients of this process that have declared each schedule of an application. The references are strong, so that
@@ -46,8 +46,8 @@ export async function applyDeclarations(client: Windlass, prune: boolean): Promi
       );
   }
   for (const [index, member] of members.entries()) {
-    const stored = new StoredSettings(client, member);
-    for (const declaration of client.declarations.list(index === 0)) await stored.apply(declaration);
+    for (const declaration of client.declarations.list(index === 0))
+      await store(client.producer, member, declaration, "apply");
   }
   if (!prune || name === undefined) return;
   for (const schedule of await members[0].schedules()) {

@@ -106,7 +106,7 @@ export interface RetentionOptions {
 
 const ENDED_STATES = ["succeeded", "cancelled", "expired", "dead"] as const;
 
-/** A request that stores a setting, by default with `PUT`. */
+/** A request that stores a subscription, a schedule or settings of a queue. */
 export interface Declaration {
   /** Describes it in messages, such as `the schedule nightly`. */
   name: string;
@@ -116,8 +116,10 @@ export interface Declaration {
   checkedBody?: () => Promise<string>;
   /** The jobs that a schedule enqueues. */
   drafts?: Draft[];
-  /** The option `inherit` of a group's limits. */
-  inherits?: boolean | undefined;
+  /** Only the settings of a queue have it. */
+  queue?: string;
+  /** Whether it has limits without which the queue's jobs must not run. */
+  hasLimits?: boolean;
 }
 
 export class Declarations {
@@ -135,9 +137,18 @@ export class Declarations {
       path: `/subscriptions/${segment(queue)}`,
       body: JSON.stringify(body),
     }));
-    return [...subscriptions, ...this.#others.values()].filter(
-      ({ checkedBody }: Declaration) => isFirstNamespace || !checkedBody,
-    );
+    const others = [...this.#others.values()];
+    const schedules = others.filter(({ queue }) => isFirstNamespace && queue === undefined);
+    // The settings of a queue are stored together, because its groups inherit from each other.
+    const queues = [...new Set(others.flatMap(({ queue }) => queue ?? []))].map((queue) => {
+      const settings: Record<string, object> = {};
+      for (const { body } of others.filter((other) => other.queue === queue)) {
+        for (const [key, value] of Object.entries<object>(JSON.parse(body)))
+          settings[key] = Array.isArray(value) ? [settings[key] ?? [], value].flat() : value;
+      }
+      return queueRequest("the settings of ", queue, settings);
+    });
+    return [...subscriptions, ...queues, ...schedules];
   }
 
   /** A request replaces all topics of its queue, so the topics of one queue are stored together. */
@@ -178,11 +189,7 @@ export class Declarations {
       max_length: nullable(wholeNumber, "maxLength", maxLength),
       max_bytes: nullable(bytes, "maxBytes", maxBytes),
     };
-    this.#add({
-      name: `the length limit of the queue ${queue}`,
-      path: `/queues/${segment(queue)}/length`,
-      body: JSON.stringify(body),
-    });
+    this.#add(queueRequest("the length limit of ", queue, { length: body }));
   }
 
   retain(queue: string, options: RetentionOptions): void {
@@ -191,9 +198,9 @@ export class Declarations {
     const ages = Object.fromEntries(
       ENDED_STATES.map((state) => [`${state}_ms`, nullable(milliseconds, state, options[state])]),
     );
-    const body = JSON.stringify({ ...ages, max_bytes: nullable(bytes, "maxBytes", options.maxBytes) });
-    if (body === "{}") throw new TypeError(`retain() needs one of ${keys.join(", ")}`);
-    this.#add({ name: `the retention of the queue ${queue}`, path: `/queues/${segment(queue)}/retention`, body });
+    const retention = { ...ages, max_bytes: nullable(bytes, "maxBytes", options.maxBytes) };
+    if (JSON.stringify(retention) === "{}") throw new TypeError(`retain() needs one of ${keys.join(", ")}`);
+    this.#add(queueRequest("the retention of ", queue, { retention }));
   }
 
   #add(declaration: Declaration): void {
@@ -202,6 +209,16 @@ export class Declarations {
     if (known && known.body !== declaration.body) throw new TypeError(`${declaration.name} is declared twice`);
     this.#others.set(declaration.name, declaration);
   }
+}
+
+function queueRequest(subject: string, queue: string, settings: object): Declaration {
+  return {
+    name: `${subject}the queue ${queue}`,
+    path: `/queues/${segment(queue)}/declarations`,
+    body: JSON.stringify(settings),
+    queue,
+    hasLimits: ["limits", "kinds", "groups"].some((key) => key in settings),
+  };
 }
 
 /** Returns the request that stores limits. `method` is for error messages. */
@@ -219,24 +236,21 @@ export function limitRequest(queue: string, options: LimitOptions, method: strin
     at_once: nullable(wholeNumber, "atOnce", atOnce),
     rate: rate === undefined ? undefined : { ...parseRate(rate), burst: nullable(wholeNumber, "burst", burst) },
   };
-  const request = (of: string, route: string, body: object): Declaration => ({
-    name: `the limit of ${of}the queue ${queue}`,
-    path: `/queues/${segment(queue)}/${route}`,
-    body: JSON.stringify(body),
-    inherits: optional(flag, "inherit", options.inherit),
-  });
   if (group !== undefined) {
-    return request(`the group ${group} in `, "groups", {
+    const own = {
       groups: Number.isInteger(group) ? String(group) : text("group", group),
       ...limits,
       weight: nullable(wholeNumber, "weight", weight),
       in_order: inOrder,
       dead_blocks: deadBlocks,
-    });
+      inherit: flag("inherit", options.inherit ?? true),
+    };
+    return queueRequest(`the limit of the group ${group} in `, queue, { groups: [own] });
   }
-  return kind === undefined
-    ? request("", "limits", limits)
-    : request(`the kind ${kind} in `, "kinds", { kind: trimmedName("kind", kind), ...limits });
+  if (kind === undefined) return queueRequest("the limit of ", queue, { limits });
+  return queueRequest(`the limit of the kind ${kind} in `, queue, {
+    kinds: [{ kind: trimmedName("kind", kind), ...limits }],
+  });
 }
 
 /** Returns the request that stores a schedule. Only a `declared` one is marked with the name of its application. */

@@ -6,7 +6,8 @@ import type { Backend } from "../client/backend.js";
 import { type Handler, type ManyLimits, runsAlone } from "../client/handler.js";
 import type { Windlass } from "../client/windlass.js";
 import { hasCode, type Log, messageOf, parseResponse, sleep, Snooze, warningsOnce, within } from "../common.js";
-import { StoredSettings } from "../declarations/stored-settings.js";
+import type { Declaration } from "../declarations/declarations.js";
+import { store } from "../declarations/store.js";
 import { patches } from "../patches/install.js";
 import { classify, isForeign, isTransient, retry } from "../transport.js";
 import { stopMeasuringBlocking } from "./blocking.js";
@@ -44,7 +45,7 @@ const REPORT_GRACE_MS = 5_000;
 const NO_HANDLER_DELAY_MS = 5_000;
 /** How long a job waits for a slot that a job of another namespace has taken. */
 const SLOT_WAIT_MS_MAX = 1_000;
-/** The pause before a declaration for which the server had no room is sent again. */
+/** The pause before a declaration is sent again that had no room, or whose limits are missing. */
 const DECLARE_AGAIN_MS = 5_000;
 
 /**
@@ -99,6 +100,8 @@ export class Worker {
    * declarations.
    */
   readonly #restoring = new Map<number, Promise<void>>();
+  /** For each namespace, by index: the queues whose declared limits are not known to be stored. */
+  readonly #withheld: Set<string>[] = [];
   #hasBeenServed = false;
   #failure: unknown;
 
@@ -258,45 +261,54 @@ export class Worker {
    * Stores the declarations in one namespace, and waits for the server if necessary. Declarations for which
    * the server has no room are retried in the background, because only running jobs may free that room. With
    * `wasDeleted`, it also waits until the namespace exists again.
+   *
+   * A queue is not served while one of its declared limits has no stored value. Repeating its declaration
+   * keeps the server's alert alive, and shows when an operator has stored it.
    */
   #declare(backend: Backend, namespace: number, wasDeleted = false): Promise<void> {
     const { signal } = this.#stopping;
     const warn = warningsOnce(this.#log);
     const when = (error: unknown): boolean => {
       const isAway =
-        isTransient(error) ||
+        (isTransient(error) && classify(error).retry !== "after_room") ||
         (this.#hasBeenServed && isForeign(error)) ||
         (wasDeleted && hasCode(error, "unknown_namespace"));
       if (isAway) warn(`${messageOf(error)}; retrying`, "retrying");
       return isAway;
     };
-    const store = async (only?: string[]): Promise<void> => {
-      const stored = new StoredSettings(this.#windlass, backend, warn);
-      const denied: string[] = [];
-      const refused: string[] = [];
-      for (const declaration of this.#windlass.declarations.list(namespace === 0)) {
-        const { name } = declaration;
-        if (signal.aborted || only?.includes(name) === false) continue;
-        const onRefusal = (error: unknown): void => {
-          if (hasCode(error, "denied")) denied.push(name);
-          else if (classify(error).retry === "after_room") refused.push(name);
-          else throw error;
-        };
+    const { producer, declarations } = this.#windlass;
+    const all = declarations.list(namespace === 0);
+    const served = all.flatMap(({ queue = "", hasLimits }) =>
+      hasLimits && this.#settings.fetch.queues.includes(queue) ? queue : [],
+    );
+    const withheld = (this.#withheld[namespace] = new Set(served));
+    const storeAll = async (pending: Declaration[]): Promise<void> => {
+      const [denied, again]: Declaration[][] = [[], []];
+      for (const declaration of pending) {
+        const { name, queue = "" } = declaration;
+        // A deleted namespace gets all declarations anew.
+        if (signal.aborted || this.#withheld[namespace] !== withheld) return;
         try {
-          await retry(() => stored.storeSafely(declaration).catch(onRefusal), { when, signal });
-          this.#hasBeenServed = true;
+          if (await retry(() => store(producer, backend, declaration, "worker", warn), { when, signal }))
+            withheld.delete(queue);
+          else if (withheld.has(queue)) again.push(declaration);
         } catch (error) {
-          // If the namespace was deleted meanwhile, all declarations are stored when it exists again.
-          return signal.aborted || (only && hasCode(error, "unknown_namespace")) ? undefined : this.#fail(error);
+          if (hasCode(error, "denied") && !withheld.has(queue)) denied.push(declaration);
+          else if (classify(error).retry === "after_room") {
+            warn(`the server has no room for ${name}; the worker stores it when there is room`);
+            again.push(declaration);
+          } else
+            return signal.aborted || (pending !== all && hasCode(error, "unknown_namespace"))
+              ? undefined
+              : this.#fail(error);
         }
+        this.#hasBeenServed = true;
       }
-      if (denied.length > 0)
-        warn(`this token may not store ${denied.join(", ")}; call apply() with an operator's token when you deploy`);
-      for (const name of refused)
-        warn(`the server has no room for ${name}; the worker takes jobs, and stores it when there is room`);
-      if (refused.length > 0) void sleep(DECLARE_AGAIN_MS, signal).then(() => store(refused));
+      const names = denied.map(({ name }) => name).join(", ");
+      if (names) warn(`this token may not store ${names}; call apply() with an operator's token when you deploy`);
+      if (again.length > 0) void sleep(DECLARE_AGAIN_MS, signal).then(() => storeAll(again));
     };
-    return store();
+    return storeAll(all);
   }
 
   /** Fetches only for free slots, so that a worker with slow jobs holds no jobs that other workers could run. */
@@ -361,7 +373,13 @@ export class Worker {
 
   /** Returns undefined if the fetch has failed. Releases the jobs that arrive after a stop. */
   async #fetch(feed: Feed, count: number, waitMs: number): Promise<Fetched | undefined> {
-    const request = { ...feed.request, count: Math.min(count, FETCH_JOBS_MAX), wait_ms: waitMs };
+    const isServed = (queue: string): boolean => !this.#withheld[feed.namespace].has(queue);
+    const queues = this.#settings.fetch.queues.filter(isServed);
+    if (queues.length === 0) return sleep(waitMs, this.#stopping.signal).then(() => ({ jobs: [], length: 0 }));
+    const weights = Object.fromEntries(
+      Object.entries(this.#settings.fetch.weights).filter(([queue]) => isServed(queue)),
+    );
+    const request = { ...feed.request, queues, weights, count: Math.min(count, FETCH_JOBS_MAX), wait_ms: waitMs };
     const options = { gatherMs: feed.lane.many?.maxWaitMs ?? 0, hasBeenServed: this.#hasBeenServed };
     const result = await this.#network.call("fetch", request, options, feed.namespace).catch((error) => {
       // A foreign response is not fatal if another namespace has responded since this fetch began.

@@ -288,10 +288,10 @@ export class Workflow<Final = unknown> {
   /**
    * @internal Returns the JSON for the key `workflow` of a schedule. Like a scheduled job, it passes through no hook.
    */
-  encodeForSchedule(isDeclared: boolean, drafts = this.drafts): string {
+  encodeForSchedule(isDeclared: boolean, checked?: Draft[]): string {
     if (!this.#hasRandomName)
       throw new TypeError(`a schedule names the workflows that it starts; remove the name ${this.name}`);
-    const jobs = drafts.map((draft) => {
+    const jobs = (checked ?? this.drafts).map((draft) => {
       checkNodeOptions(draft.kind, draft.options);
       return {
         fields: draft.fieldsWith(markedBy(isDeclared ? this.#producer.name : undefined, draft.options)),
