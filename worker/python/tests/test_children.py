@@ -197,12 +197,12 @@ def test_children_may_get_another_name_queue_and_parameter(runner, limit, is_hal
     ],
 )
 def test_digests_compare_only_their_common_parts(first, second, agree):
-    first, second = (digest_of([OutgoingJob(*job) for job in jobs]) for jobs in (first, second))
+    first, second = (digest_of([OutgoingJob(*job) for job in jobs], "") for jobs in (first, second))
     assert digests_agree(first, second) == agree
 
 
-def test_digest_is_bounded_and_agrees_with_that_of_an_older_version():
-    digest = digest_of([OutgoingJob("a", {f"field-{n}": n for n in range(500)})])
+def test_digest_is_bounded_and_agrees_with_a_stored_one_without_pairs():
+    digest = digest_of([OutgoingJob("a", {f"field-{n}": n for n in range(500)})], "")
     assert (len(digest), digests_agree("0" * 64, digest), digests_agree(None, digest)) == (1_023, True, True)
 
 
@@ -224,7 +224,7 @@ def test_sets_in_a_payload_have_the_same_order_in_every_process():
 
 
 def define_parent_of_unusable_results(app, options, is_async=False):
-    """The first child's result is too large to be stored. `options` may change between runs."""
+    """The results are too large for the parent together. `options` may change between runs."""
     ran = []
 
     @app.job
@@ -233,10 +233,10 @@ def define_parent_of_unusable_results(app, options, is_async=False):
         return "x" * size
 
     def parent():
-        return current_job().run_all("pages", [render.job(2 << 20), render.job(1)], **options) is None
+        return current_job().run_all("pages", [render.job(1_000_000)] * 5, **options) is None
 
     async def async_parent():
-        return await current_job().arun_all("pages", [render.job(2 << 20), render.job(1)], **options) is None
+        return await current_job().arun_all("pages", [render.job(1_000_000)] * 5, **options) is None
 
     return app.job(kind="parent")(async_parent if is_async else parent), ran
 
@@ -247,7 +247,7 @@ def test_unusable_result_does_not_fail_a_parent_that_needs_no_results(runner, is
     parent, ran = define_parent_of_unusable_results(app, {"results": False, "on": on}, is_async)
     handle = parent.enqueue()
     runner.run_all(app)
-    assert (handle.result(), len(ran)) == (True, 2)
+    assert (handle.result(), len(ran)) == (True, 5)
 
 
 def test_parent_that_failed_on_a_result_continues_without_results(runner):
@@ -259,7 +259,7 @@ def test_parent_that_failed_on_a_result_continues_without_results(runner):
     options["results"] = False
     handle.retry()
     runner.run_all(app)
-    assert (handle.result(), len(ran)) == (True, 2)
+    assert (handle.result(), len(ran)) == (True, 5)
 
 
 @pytest.mark.parametrize(

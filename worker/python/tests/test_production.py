@@ -1,5 +1,6 @@
 """The behaviour of a worker without the development checks."""
 
+import contextlib
 import email.utils
 import time
 
@@ -10,19 +11,27 @@ from support import DEADLINE, running_worker, until
 from windlass_queue import Throttle, current_job
 
 
-@pytest.mark.parametrize("statement", ["SELECT 7", "INSERT INTO t VALUES (1)"])
-def test_step_inside_a_transaction_succeeds_and_a_write_gets_one_warning(jobs, caplog, statement):
+@pytest.mark.parametrize(
+    ("has_block", "statement", "error"),
+    [
+        (True, "SELECT 7", "is inside a database transaction"),
+        (False, "INSERT INTO t VALUES (1)", "has not committed its writes"),
+        (False, "SELECT 7", ""),
+    ],
+)
+def test_step_that_a_rollback_could_undo_is_not_saved(jobs, has_block, statement, error):
     @jobs.job(max_attempts=1)
     def charge() -> None:
         engine = sqlalchemy.create_engine("sqlite://", poolclass=sqlalchemy.NullPool)
-        with sqlalchemy.orm.Session(engine) as session, session.begin():
+        with sqlalchemy.orm.Session(engine) as session, session.begin() if has_block else contextlib.nullcontext():
             session.execute(sqlalchemy.text("CREATE TABLE t (a)"))
-            for name in "ab":
-                current_job().step(name, lambda: session.execute(sqlalchemy.text(statement)).close())
+            current_job().step("a", lambda: session.execute(sqlalchemy.text(statement)).close())
 
+    handle = charge.enqueue()
     with running_worker(jobs):
-        charge.enqueue().result(DEADLINE)
-    assert caplog.text.count("has not committed") == statement.count("INSERT")
+        until(lambda: handle.status().state in ("succeeded", "dead"))
+    status = handle.status()
+    assert (status.state, error in (status.reason or "")) == ("dead" if error else "succeeded", True)
 
 
 def test_exception_inside_a_result_fails_the_attempt(jobs, server):

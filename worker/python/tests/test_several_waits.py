@@ -28,13 +28,13 @@ async def waited(branch):
 
 
 async def grouped(branch):
-    async with asyncio.timeout(DEADLINE), asyncio.TaskGroup() as group:
+    async with asyncio.TaskGroup() as group:
         for name in "ab":
             group.create_task(branch(name))
 
 
 async def completed(branch):
-    for task in asyncio.as_completed([branch("a"), asyncio.wait_for(branch("b"), DEADLINE)]):
+    for task in asyncio.as_completed([branch("a"), asyncio.wait_for(branch("b"), None)]):
         await task
 
 
@@ -57,9 +57,9 @@ async def in_generator(branch):
     return [it async for it in outcomes()]
 
 
-def approve_in_reverse(runner, app, handle, effects, caplog):
+def approve_in_reverse(runner, app, handle, effects, caplog, *other_waits):
     runner.run_all(app)
-    assert {(it.name, it.state) for it in handle.steps()} == {("a", "suspended"), ("b", "suspended")}
+    assert {(it.name, it.state) for it in handle.steps()} == {(it, "suspended") for it in ("a", "b", *other_waits)}
     handle.signal("b")
     runner.run_all(app)
     assert effects == ["b"]
@@ -110,7 +110,8 @@ def test_each_thread_continues_after_its_own_signal(windlass_fake, app, caplog, 
         "own loop": lambda: asyncio.run(to_thread()),
         "decorated": lambda: to_thread(),
     }
-    approve_in_reverse(windlass_fake, app, app.job(kind="both")(forms[form]).enqueue(), effects, caplog)
+    handle = app.job(kind="both")(forms[form]).enqueue()
+    approve_in_reverse(windlass_fake, app, handle, effects, caplog, "windlass:resume")
 
 
 @pytest.mark.parametrize(("wait", "send"), [("await_for", "signal"), ("areceive", "send")])

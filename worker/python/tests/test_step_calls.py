@@ -93,20 +93,6 @@ def test_try_step_retries_with_a_doubling_backoff(runner, app, declare):
     assert (counts, handle.result()) == ([1, 1, 2, 2, 3], [5, ["charge"]])
 
 
-def test_caught_error_of_a_plain_step_is_logged_once(windlass_fake, app, caplog, monkeypatch):
-    monkeypatch.setattr(_step_warnings, "_warned", set())
-
-    @app.job
-    def careless():
-        with contextlib.suppress(ZeroDivisionError):
-            current_job().step("card", lambda: 1 / 0)
-        current_job().sleep("pause", 1)
-
-    app.enqueue_many([careless.job(), careless.job()])
-    windlass_fake.run_all(app)
-    assert ["'card'" in message and "try_step" in message for message in caplog.messages] == [True]
-
-
 @pytest.fixture
 def effects():
     return []
@@ -405,7 +391,8 @@ def test_step_that_still_runs_ends_before_the_success(windlass_fake, app, effect
 
 
 @pytest.mark.parametrize(
-    ("value", "saved"), [(Receipt(date(2030, 1, 2)), {"day": "2030-01-02"}), (["ok \ud83d"], ["ok \ufffd"])]
+    ("value", "saved"),
+    [({"a": Receipt(date(2030, 1, 2))}, {"a": {"day": "2030-01-02"}}), (["ok \ud83d"], ["ok \ufffd"])],
 )
 def test_value_of_a_step_is_converted_despite_strict_values(windlass_fake, caplog, monkeypatch, value, saved):
     monkeypatch.setattr(_step_warnings, "_warned", set())

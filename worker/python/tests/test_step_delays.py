@@ -95,16 +95,6 @@ def test_pool_around_a_queue_is_suspended_without_an_error(windlass_fake, app, c
     assert (handle.status().state, caplog.messages) == ("succeeded", [])
 
 
-def test_asyncio_wait_for_around_a_wait_is_reported(windlass_fake, app, caplog):
-    @app.job
-    async def limited():
-        await asyncio.wait_for(current_job().await_for("approved"), 60)
-
-    limited.enqueue()
-    windlass_fake.run_all(app)
-    assert "asyncio.wait_for does not limit await_for('approved')" in caplog.text
-
-
 def test_reader_of_an_anyio_memory_stream_does_not_delay_a_wait():
     async def main():
         sender, receiver = anyio.create_memory_object_stream()

@@ -309,25 +309,6 @@ def test_jobs_behind_a_shared_semaphore_all_ask_before_their_suspension(server, 
     assert sorted(asked) == sorted(it.id for it in handles)
 
 
-def test_semaphore_that_the_job_holds_itself_delays_only_a_real_suspension(runner, app, monkeypatch, caplog):
-    is_fake = not hasattr(runner, "url")
-    monkeypatch.setattr("windlass_queue._steps.waits._LOCK_TIME", DEADLINE if is_fake else 0.1)
-
-    @app.job(kind=f"naps-{is_fake}")
-    async def naps():
-        limit = asyncio.Semaphore()
-
-        async def nap(name):
-            async with limit:
-                await current_job().asleep(name, "1h")
-
-        await asyncio.gather(nap("a"), nap("b"))
-
-    handle = naps.enqueue()
-    runner.run_all(app)
-    assert (handle.status().state, "waits for a lock" in caplog.text) == ("scheduled", not is_fake)
-
-
 def step_requests(proxy, handle):
     prefix = f"/jobs/{handle.id}/"
     return [(path.removeprefix(prefix), body) for path, body in proxy.requests if path.startswith(prefix) and body]

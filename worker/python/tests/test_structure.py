@@ -62,4 +62,5 @@ def test_manual_lists_the_functions_that_a_worker_replaces(jobs, server, start_w
     section = page.partition("## Patches")[2].partition("\n## ")[0]
     assert has_checks == ("Cursor.execute" in replaced) == (flag == "--checks")
     if not has_checks:
-        assert replaced == ([] if flag == "--no-patches" else sorted(re.findall(r"(?m)^\| `([\w.]+)` \|", section)))
+        listed = re.findall(r"`([\w.]+)`", "".join(re.findall(r"(?m)^\| `[^|]*", section)))
+        assert replaced == ([] if flag == "--no-patches" else sorted(listed))

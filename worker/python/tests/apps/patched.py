@@ -55,4 +55,4 @@ async def replaced() -> tuple[list[str], bool]:
         for key, it in after.items()
         if BEFORE.get(key, it) is not it or "windlass_queue" in str(getattr(it, "__code__", ""))
     }
-    return sorted(names), "windlass_queue._checks" in sys.modules
+    return sorted(names), "windlass_queue._checks.development" in sys.modules

@@ -144,6 +144,7 @@ class Scope:
             case "too_large":
                 return "x" * (4 << 20)
             case "hang":
+                current_job()._run.stuck_timeout = 0
                 await asyncio.Event().wait() if self.program.is_async else threading.Event().wait()
             case "is_last_attempt":
                 return current_job().is_last_attempt()

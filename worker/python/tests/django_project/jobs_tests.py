@@ -594,9 +594,9 @@ def test_fake_follows_savepoints(windlass_fake):
     assert runs == [it["text"] for it in windlass_fake.enqueued(note)] == ["kept"]
 
 
-def test_step_inside_atomic_gets_one_warning_in_production(windlass_fake, monkeypatch, caplog):
+def test_step_inside_atomic_is_refused_in_production(windlass_fake, monkeypatch):
     monkeypatch.setenv("WINDLASS_CHECKS", "0")
     app = Windlass()
     app.job(kind="atomic")(transaction.atomic(lambda: [current_job().step(it, int) for it in "ab"])).enqueue()
-    windlass_fake.run_all(app)
-    assert caplog.text.count("is inside atomic()") == 1
+    with pytest.raises(RuntimeError, match="'a' is inside a database transaction"):
+        windlass_fake.run_all(app)

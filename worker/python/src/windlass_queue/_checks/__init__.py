@@ -1,1 +1,1 @@
-"""Development checks, which look for mistakes in handlers. A production worker never imports this package."""
+"""Finds transactions around steps, and with the development checks also uncommitted writes."""

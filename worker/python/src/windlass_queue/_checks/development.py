@@ -1,44 +1,34 @@
-"""Refuses steps inside transactions, and uncommitted writes."""
+"""Also finds uncommitted writes, for which it wraps the statements of the database drivers."""
 
 import contextlib
 import functools
 import importlib
 from collections.abc import Callable, Iterator
 
-from .._core import UnstartedCalls
-from .._errors import Dead
-from .._steps import ROLLBACK_RISK, Checks, uses_django
+from .._steps import ROLLBACK_RISK, Checks
 from . import driver_blocks, sqlalchemy_blocks
-from .writes import Writes, current_writes, follow_thread_pools, watching
+from .blocks import list_open, observe_blocks, uses_django
+from .writes import current_writes, follow_thread_pools, watching
 
 
 class DevelopmentChecks(Checks):
-    def __init__(self, kind: str) -> None:
-        super().__init__(kind)
+    def __init__(self) -> None:
+        super().__init__()
         #: The transactions that were open before the handler began, such as one around a test.
         self._outer = _list_open()
 
     @contextlib.contextmanager
     def around_handler(self) -> Iterator[None]:
-        with self._calls, _watching_writes():
+        with self._calls, self._watching_writes():
             yield
 
     @contextlib.contextmanager
-    def around_work(self, subject: str) -> Iterator[Callable[[], None]]:
-        def check() -> None:
-            calls.check()
-            if written.are_uncommitted():
-                raise Dead(f"{subject} has not committed its writes, and {ROLLBACK_RISK}; commit in its function")
+    def _watching_writes(self) -> Iterator[Callable[[], bool]]:
+        with watching(current_writes.get()) as written, sqlalchemy_blocks.watching_objects() as written.has_unflushed:
+            yield written.are_uncommitted
 
-        with (calls := UnstartedCalls()), _watching_writes() as written:
-            yield check
-
-    def before_step(self, name: str) -> None:
-        if any(it not in self._outer for it in _list_open()):
-            advice = "open the transaction inside the function of each step, or make it read-only (psycopg, asyncpg)"
-            raise RuntimeError(
-                f"the step or wait {name!r} is inside a database transaction, and {ROLLBACK_RISK}; {advice}"
-            )
+    def _is_in_transaction(self) -> bool:
+        return any(it not in self._outer for it in _list_open())
 
     def before_save(self, name: str) -> None:
         if (written := current_writes.get()) and written.are_uncommitted():
@@ -47,20 +37,12 @@ class DevelopmentChecks(Checks):
             )
 
 
-@contextlib.contextmanager
-def _watching_writes() -> Iterator[Writes]:
-    with watching(current_writes.get()) as written, sqlalchemy_blocks.watching_objects() as written.has_unflushed:
-        yield written
-
-
 def _list_open() -> list[object]:
-    """Returns an object for each transaction that the application has explicitly opened in this thread or task."""
-    blocks = [*sqlalchemy_blocks.open_blocks(), *driver_blocks.open_blocks.get()]
     if not uses_django():
-        return blocks
-    from . import django_blocks
+        return list_open()
+    from .django_blocks import blocks_of_callers
 
-    return [*django_blocks.list_open(), *blocks]
+    return [*blocks_of_callers.get(), *list_open()]
 
 
 @functools.cache
@@ -69,4 +51,5 @@ def observe_drivers() -> None:
     for name, observe in {**driver_blocks.OBSERVERS, "sqlalchemy.orm": sqlalchemy_blocks.listen}.items():
         with contextlib.suppress(ImportError):
             observe(importlib.import_module(name))
+    observe_blocks(is_forced=True)
     follow_thread_pools()

@@ -32,7 +32,7 @@ class _Identity:
 
 
 #: The open blocks of the threads that wait for this context in `async_to_sync`.
-_blocks_of_callers: ContextVar[Sequence[object]] = ContextVar("windlass_django_blocks", default=())
+blocks_of_callers: ContextVar[Sequence[object]] = ContextVar("windlass_django_blocks", default=())
 #: The connections whose autocommit a handler has turned off, and not the `atomic()` of a test.
 _manual: weakref.WeakSet[BaseDatabaseWrapper] = weakref.WeakSet()
 #: An object for the present transaction of each connection, or `None` if no handler has begun it.
@@ -50,11 +50,6 @@ class _Transaction(NamedTuple):
         if (connection := self.connection()) is None or self.identity is None:
             return False
         return _begun.get(connection) is self.identity and not _is_idle(connection)
-
-
-def list_open() -> list[object]:
-    """Returns the blocks that enclose the caller."""
-    return [*_blocks_of_callers.get(), *open_blocks()]
 
 
 def _is_idle(connection: BaseDatabaseWrapper) -> bool:
@@ -121,11 +116,11 @@ def _observe() -> None:
     def call_inside_blocks(self: Any, /, *args: Any, **kwargs: Any) -> Any:
         if not is_in_handler():
             return call(self, *args, **kwargs)
-        token = _blocks_of_callers.set(list_open())
+        token = blocks_of_callers.set([*blocks_of_callers.get(), *open_blocks()])
         try:
             return call(self, *args, **kwargs)
         finally:
-            _blocks_of_callers.reset(token)
+            blocks_of_callers.reset(token)
 
     AsyncToSync.__call__ = call_inside_blocks  # type: ignore[method-assign, assignment]
 

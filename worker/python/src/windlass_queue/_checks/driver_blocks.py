@@ -117,23 +117,30 @@ def _is_called_by_framework() -> bool:
     return False
 
 
-def _observe_psycopg(psycopg: Any) -> None:
+def _observe_psycopg_blocks(psycopg: Any) -> None:
     for block, prefix in (psycopg.Transaction, ""), (psycopg.AsyncTransaction, "a"):
         observe(block, f"__{prefix}enter__", _enter)
         observe(block, f"__{prefix}exit__", _leave)
+
+
+def _observe_asyncpg_blocks(asyncpg: Any) -> None:
+    observe(asyncpg.transaction.Transaction, "start", _enter)
+    observe(asyncpg.transaction.Transaction, "__aexit__ commit rollback", _leave)
+
+
+def _observe_psycopg(psycopg: Any) -> None:
     for cursor in psycopg.Cursor, psycopg.AsyncCursor:
         observe(cursor, "execute executemany copy stream", _execute)
 
 
 def _observe_asyncpg(asyncpg: Any) -> None:
     queries = "executemany fetch fetchrow fetchval"
-    observe(asyncpg.transaction.Transaction, "start", _enter)
-    observe(asyncpg.transaction.Transaction, "__aexit__ commit rollback", _leave)
     observe(asyncpg.Connection, f"execute {queries}", _send)
     observe(asyncpg.Connection, "copy_to_table copy_records_to_table", _copy)
     observe(asyncpg.prepared_stmt.PreparedStatement, queries, _send_prepared)
 
 
+BLOCK_OBSERVERS = {"psycopg": _observe_psycopg_blocks, "asyncpg": _observe_asyncpg_blocks}
 OBSERVERS: dict[str, Callable[[Any], None]] = {
     "psycopg": _observe_psycopg,
     "asyncpg": _observe_asyncpg,

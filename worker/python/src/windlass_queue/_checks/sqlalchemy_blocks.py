@@ -10,7 +10,6 @@ from contextvars import ContextVar
 from typing import Any
 
 from .._core import running
-from .._steps import is_autocommit
 from .writes import current_writes
 
 #: The sessions and connections that have begun or continued a transaction in this thread or task.
@@ -31,6 +30,15 @@ def open_blocks() -> list[object]:
     # SQLAlchemy has no public way to tell a block from an implicit transaction of a connection.
     blocks = (getattr(owner(), "_trans_context_manager", None) for owner in _begun.get())
     return [block for block in blocks if block is not None and block.is_active and not _is_autocommit(block)]
+
+
+def is_autocommit(connection: Any) -> bool:
+    """Whether the driver's connection is in autocommit mode.
+
+    This asks the driver, because SQLAlchemy has a transaction object in that mode too.
+    """
+    driver = getattr(connection.connection, "dbapi_connection", None)
+    return getattr(driver, "autocommit", None) is True or getattr(driver, "in_transaction", None) is False
 
 
 def _is_autocommit(block: Any) -> bool:
@@ -99,12 +107,18 @@ def _record_write(connection: Any, cursor: Any, statement: str, *_: Any) -> None
     writes.record(reference, _is_open, statement, has_no_rows=cursor.rowcount == 0, with_definitions=with_definitions)
 
 
+def listen_to_connections(engine: Any) -> None:
+    sys.modules["sqlalchemy.event"].listen(engine.Engine, "begin", _record)
+
+
+def listen_to_sessions(orm: Any) -> None:
+    sys.modules["sqlalchemy.event"].listen(orm.Session, "after_transaction_create", _record)
+
+
 def listen(orm: Any) -> None:
     from sqlalchemy import Engine, event
 
-    event.listen(Engine, "begin", _record)
     event.listen(Engine, "after_cursor_execute", _record_write)
-    event.listen(orm.Session, "after_transaction_create", _record)
     # The application's own listeners may change objects before a flush.
     event.listen(orm.Session, "before_flush", _record_flush, insert=True)
     for name in "after_attach", "loaded_as_persistent":

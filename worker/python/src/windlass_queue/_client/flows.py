@@ -91,7 +91,7 @@ class ServerFlows:
 
     def save(self, job: Leased, name: str, value: bytes, members: dict[str, Any]) -> dict[str, Any]:
         body = {"lease": job.lease, **members, "abandon": members.get("abandon") or None}
-        rest = encode_json(without_none(body | {"keep_attempts": job.keeps_attempts or None}))[1:]
+        rest = encode_json(without_none({"keep_attempts": job.keeps_attempts or None} | body))[1:]
         return dict(
             self._server.request("PUT", f"/jobs/{job.id}/steps/{segment(name)}", b'{"value":%b,%b' % (value, rest))
         )

@@ -71,7 +71,7 @@ class Flows(Protocol):
     def steps(self, job: Leased) -> list[dict[str, Any]]: ...
 
     def save(self, job: Leased, name: str, value: bytes, members: dict[str, Any]) -> dict[str, Any]:
-        """Saves an encoded JSON value. `members` may have `forget`, `abandon`, `close` and `not_before_ms`."""
+        """Saves an encoded JSON value. `members` may have `forget`, `abandon`, `close`, `keep_attempts` and `not_before_ms`."""
 
     def wait(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> list[dict[str, Any]]:
         """Returns the waits that have ended. If there is none, the job is suspended."""

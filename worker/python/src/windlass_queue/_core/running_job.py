@@ -25,6 +25,9 @@ Fate = Literal["succeeded", "continues", "retried", "dead", "cancelled", "compen
 class RunningJob:
     """One run of a job. The worker, the steps and the client share this state, and a handler sees it through `Job`."""
 
+    #: How long a function that cannot be interrupted may run beyond its timeout, in seconds.
+    stuck_timeout: float = 30
+
     def __init__(self, delivery: Mapping[str, Any], flows: Flows) -> None:
         self.delivery, self.flows = delivery, flows
         self.id: str = delivery["id"]
@@ -100,7 +103,8 @@ class RunningJob:
         if LIVE_LOG_HEADER in self.headers:
             self.send_output(encode_json({"log": entry.decode()}))
 
-    def start_timeout(self) -> None:
+    def start_timeout(self, stuck_timeout: float) -> None:
+        self.stuck_timeout = stuck_timeout
         if self.timeout_ms is not None:
             self.first_deadline = time.monotonic() + self.timeout_ms / 1000
 

@@ -15,6 +15,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import AbstractAsyncContextManager, AbstractContextManager
 from typing import TYPE_CHECKING, Any
 
+from .._checks.blocks import observe_blocks
 from .._client import current_spans
 from .._core import (
     PROGRESS_HEADER,
@@ -51,6 +52,7 @@ _creating_steps = threading.Lock()
 
 def load_checks(is_development: bool) -> type[Checks]:
     if not is_development:
+        observe_blocks()
         return Checks
     from .._checks.development import DevelopmentChecks, observe_drivers
 
@@ -99,7 +101,7 @@ class _Call:
         self._outcomes: dict[RunningJob, Outcome] = {}
         self._spans = spans = current_spans()
         self._span_of = {job: spans.process(job) for job in jobs} if spans else {}
-        self._app, self.checks = app, checks(jobs[0].kind if jobs else "")
+        self._app, self.checks = app, checks()
         self._branch = current_branch()
         #: Created at first use, so that jobs without steps do not pay for it.
         self._steps: Steps | None = None
@@ -129,8 +131,8 @@ class _Call:
                             self.result = run_coroutine(self.result)
                         if self._steps and self._steps.run.ending is None:
                             self._steps.check_awaited()
-                    except (Exception, Suspended):
-                        await self.finish_steps()
+                    except (Exception, Suspended) as error:
+                        await self.finish_steps(error)
                         raise
                     await self.finish_steps()
         return self.finish()
@@ -184,9 +186,9 @@ class _Call:
         args, kwargs = self._arguments[0]
         return self._handler.function(*args, **kwargs)
 
-    async def finish_steps(self) -> None:
+    async def finish_steps(self, error: BaseException | None = None) -> None:
         if self._steps:
-            await self._steps.finish()
+            await self._steps.finish(error)
 
     @contextlib.contextmanager
     def until_suspended(self) -> Iterator[None]:

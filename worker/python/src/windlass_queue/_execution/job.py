@@ -102,9 +102,8 @@ class Job:
       suspended once every branch waits, and any of the waits wakes it. Cancel the losers of a race.
     - A wait inside a step makes the job dead.
 
-    **Open and commit a transaction inside a step's function**, because a rollback does not undo the record of a step.
-
-    The development checks on the manual's page "The Python worker" find most violations of this rule.
+    Open and commit a transaction inside a step's function. A step inside a transaction is refused, because a rollback
+    would not undo its record.
     """
 
     def __init__(self, run: RunningJob, durable: Callable[[], Steps]) -> None:
@@ -227,11 +226,12 @@ class Job:
     def step(self, name: str, function: Callable[P, T], /, *args: P.args, **kwargs: P.kwargs) -> T:
         """Returns the value saved under `name`, or else calls the function and saves its result durably.
 
-        An exception is not saved. To enqueue in a step, return the handle's `id`.
+        If the function raises, the step runs again in the next attempt. If the handler catches the error and goes on to
+        other steps or waits, later runs raise it again instead, with its class and its simple attributes.
 
-        The value always passes through JSON, and gets the function's return type. Without an annotation, as for a
-        `lambda` or `datetime.now`, it is plain JSON, whatever mypy infers. If the annotation cannot be evaluated, the
-        value must already be plain JSON.
+        The value always passes through JSON, and gets the function's return type. `lambda: ask(1)` has that of `ask`.
+        Without a type, a model or dataclass keeps its class, and any other value is plain JSON, whatever mypy infers.
+        To enqueue in a step, return the handle's `id`.
 
         A value that cannot be saved raises `ValueNotSaved`. To limit the function's time, use `with_timeout`.
         """
@@ -270,7 +270,7 @@ class Job:
         An error that snoozes the job, such as `Snooze` or `StoreFull`, is not saved. The job snoozes even if the
         handler catches it, and later steps and waits raise it again.
 
-        To pass arguments, prefer `functools.partial`, which keeps the function's return type. A `lambda` does not.
+        To pass arguments, use a `lambda` or `functools.partial`.
         """
         return cast("T", self._block(try_step, name, function, attempts, backoff, timeout))
 
@@ -432,7 +432,7 @@ class Job:
         It is the same in every try and run, and differs between the turns of a loop.
         """
         scope = self._durable().scope() if self._run.uses_steps else None
-        return f"{self.id}:{scope.step}{scope.turns}" if scope and scope.step else None
+        return f"{self.id}:{scope.step.removeprefix(scope.prefix)}{scope.turns}" if scope and scope.step else None
 
     @overload
     def wait_for(self, name: str, *, timeout: Duration | None = None) -> Any: ...
@@ -448,9 +448,7 @@ class Job:
         Until then it suspends the job, as `sleep` does. `Handle.signal` sends the value. Without `of`, the value is
         plain JSON. The first call fixes the deadline, and without `timeout` there is none.
 
-        If other branches of the handler are working outside steps, the suspension is delayed by at most 2 s,
-        or by 60 s if the wait may have lost a race. That work is then interrupted. The worker knows of a
-        thread only once it has called a step or wait, and before Python 3.12 the same can apply to a task.
+        A timeout of asyncio around the wait makes the job dead, because it cannot fire while the job is suspended.
         The end of a turn cancels its open waits, and keeps their signals for the next turn.
         """
         return self._block(wait_for, name, *_type_and_timeout(of, timeout))
@@ -558,8 +556,9 @@ class Job:
         does not fail this job.
 
         Every run must pass the same jobs in the same order, or the attempt fails. Their number, the order of their
-        kinds, and the values of up to 62 fields of their payloads are compared. A deployment may add or remove a field,
-        rename a kind or change a queue, but must not change a value. The order within a list or dict does not count.
+        kinds and queues, their groups, and up to 60 fields of their payloads are compared. A deployment may add or
+        remove a field, rename a kind or change a queue, but must not change a value. The order within a list or dict
+        does not count.
         """
         return self._block(run_all, name, jobs, on, results)
 

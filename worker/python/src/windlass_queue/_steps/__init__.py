@@ -13,7 +13,7 @@ events came first.
 
 from .branches import current_branch
 from .calls import step, with_timeout
-from .checks import ROLLBACK_RISK, Checks, is_autocommit, uses_django
+from .checks import ROLLBACK_RISK, Checks
 from .children import run_all
 from .children_digest import digests_agree
 from .compensation import on_cancel

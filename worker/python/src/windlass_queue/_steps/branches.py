@@ -9,7 +9,8 @@ import gc
 import inspect
 import sys
 import threading
-from types import FrameType
+from collections.abc import Collection
+from types import CoroutineType, FrameType, ModuleType
 from typing import Any, TypeAlias
 
 from .._core import has_event_loop, log
@@ -19,6 +20,8 @@ Branch: TypeAlias = "asyncio.Task[Any] | threading.Thread"
 #: A branch whose innermost frame is in one of these modules is waiting for another branch.
 _JOINS = ("asyncio.task", "asyncio.locks", "asyncio.queues", "threading", "concurrent.futures", "queue")
 _LOCKS = ("asyncio.locks", "anyio.")
+#: `depends_on` looks at variables, their items or attributes, and the items of those, but not into these types.
+_VARIABLE_DEPTH, _OPAQUE = 3, (ModuleType, asyncio.Future, asyncio.AbstractEventLoop, CoroutineType)
 #: How long the consumers of a queue may clean up after a suspension, in seconds.
 _QUEUE_TIME = 1.0
 
@@ -36,7 +39,7 @@ def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
     if isinstance(branch, threading.Thread):
         frame = branch.is_alive() and sys._current_frames().get(branch.ident or 0)
         joins = (*_JOINS, "selectors") if has_waiting_thread else _JOINS
-        return bool(frame and not frame.f_globals.get("__name__", "").startswith(joins))
+        return bool(frame and not module_of(frame).startswith(joins))
     frames, future = _awaited_by(branch)
     if future is None or future.done():
         return not branch.done()
@@ -44,7 +47,7 @@ def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
     # `Future`, and the future of `shield` is recognised by the callback in its `repr`.
     if type(future) is not asyncio.Future or not frames or "shield." in repr(future):
         return False
-    modules = [it.f_globals.get("__name__", "") for it in frames]
+    modules = [module_of(it) for it in frames]
     if any(_is_exit_of_anyio_group(it) for it in frames):
         return False
     if not modules[-1].startswith(_JOINS):
@@ -58,8 +61,7 @@ def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
 def is_queued_at_lock(task: asyncio.Task[Any]) -> bool:
     """Whether a task waits for a lock or semaphore, which another job may hold."""
     return any(
-        it.f_code.co_name.startswith("acquire") and it.f_globals.get("__name__", "").startswith(_LOCKS)
-        for it in _awaited_by(task)[0]
+        it.f_code.co_name.startswith("acquire") and module_of(it).startswith(_LOCKS) for it in _awaited_by(task)[0]
     )
 
 
@@ -68,36 +70,86 @@ def joins_queue(branch: Branch) -> bool:
     return any(it.f_code is asyncio.Queue.join.__code__ for it in frames)
 
 
-def is_in_wait_for(coroutine: Any) -> bool:
-    """Whether this running coroutine was passed to `asyncio.wait_for`.
+def joined_by(branch: Branch) -> list[Any]:
+    """Returns the unfinished tasks and futures that a task is waiting for, also through `gather` or a group."""
+    frames, future = _awaited_by(branch) if isinstance(branch, asyncio.Task) else ([], None)
+    futures: list[Any] = [future]
+    for frame in frames[-2:]:
+        if module_of(frame) in ("asyncio.tasks", "asyncio.taskgroups") or _is_exit_of_anyio_group(frame):
+            local = frame.f_locals
+            futures = [*local.get("fs", getattr(local.get("self"), "_tasks", [local.get("fut", future)]))]
+    found = []
+    for it in filter(asyncio.isfuture, futures):
+        futures += (parts := getattr(it, "_children", None) or _shielded_by(it))
+        found += [] if parts or it.done() else [it]
+    return found
 
-    Before Python 3.12, `wait_for` runs the coroutine in a new task. Later versions await it directly.
-    """
-    task, caller = asyncio.current_task(), coroutine.cr_frame.f_back
-    if task and task.get_coro() is coroutine:
-        return "_release_waiter" in repr(task)
-    return bool(caller and caller.f_code is asyncio.wait_for.__code__)
+
+def _shielded_by(outer: asyncio.Future[Any]) -> list[Any]:
+    callbacks = (it for it in gc.get_referents(outer) if inspect.isfunction(it) and "shield." in it.__qualname__)
+    inner = (inspect.getclosurevars(it).nonlocals.get("inner") for it in callbacks)
+    return [it for it in inner if it is not None]
+
+
+def waits_for_others(branch: Branch, own: set[Branch], has_waiting_thread: bool) -> bool:
+    """Whether a branch works, or waits for anything but the job's `own` branches, such as a shared pool."""
+    if is_working(branch, has_waiting_thread):
+        return True
+    frames = _awaited_by(branch)[0] if isinstance(branch, asyncio.Task) else []
+    # `as_completed` waits for its tasks at a queue, and a plain future may stand for the waiting thread.
+    if any(it.f_code.co_name == "_wait_for_one" for it in frames):
+        return False
+    is_joining = bool(frames) and module_of(frames[-1]).startswith(_JOINS)
+    return (is_joining or not has_waiting_thread) and not own.issuperset(joined_by(branch))
+
+
+def depends_on(branch: Branch, others: Collection[Branch]) -> bool:
+    """Whether a task awaits a future, event or queue that one of `others` has in a variable, and so may set."""
+    frames, future = _awaited_by(branch) if isinstance(branch, asyncio.Task) else ([], None)
+    if future is None or future.done():
+        return False
+    awaited = frames[-1].f_locals.get("self") if frames and module_of(frames[-1]).startswith(_JOINS) else future
+    stacks = (_awaited_by(it)[0] for it in others if isinstance(it, asyncio.Task))
+    own = ("windlass_queue.", "asyncio.")
+    values = [it for stack in stacks for f in stack if not module_of(f).startswith(own) for it in f.f_locals.values()]
+    for _ in range(_VARIABLE_DEPTH):
+        if awaited is not None and any(it is awaited for it in values):
+            return True
+        values = gc.get_referents(*(it for it in values if not (callable(it) or issubclass(type(it), _OPAQUE))))
+    return False
+
+
+def module_of(frame: FrameType) -> str:
+    return str(frame.f_globals.get("__name__", ""))
+
+
+def frame_of(coroutine: Any) -> Any:
+    return getattr(coroutine, "ag_frame" if inspect.isasyncgen(coroutine) else "cr_frame", None)
 
 
 def _is_exit_of_anyio_group(frame: FrameType) -> bool:
-    return frame.f_globals.get("__name__") == "anyio._backends._asyncio" and frame.f_code.co_name == "__aexit__"
+    return module_of(frame) == "anyio._backends._asyncio" and frame.f_code.co_name == "__aexit__"
 
 
 def _awaited_by(task: asyncio.Task[Any]) -> tuple[list[FrameType], asyncio.Future[Any] | None]:
     """Returns the frames of a task, and the future that the innermost one awaits."""
-    frames = []
+    coroutines, future = coroutines_of(task)
+    return [*map(frame_of, coroutines)], future
+
+
+def coroutines_of(task: asyncio.Task[Any]) -> tuple[list[Any], asyncio.Future[Any] | None]:
+    coroutines = []
     awaited: Any = task.get_coro()
     while awaited is not None and not asyncio.isfuture(awaited):
-        kind = "ag" if inspect.isasyncgen(awaited) else "cr"
-        if frame := getattr(awaited, f"{kind}_frame", None):
-            frames.append(frame)
-            awaited = getattr(awaited, f"{kind}_await")
+        if frame_of(awaited):
+            coroutines.append(awaited)
+            awaited = awaited.ag_await if inspect.isasyncgen(awaited) else awaited.cr_await
         else:
             # `await` wraps a future or an async generator in an iterator without attributes.
             awaited = next(
                 (it for it in gc.get_referents(awaited) if asyncio.isfuture(it) or inspect.isasyncgen(it)), None
             )
-    return frames, awaited
+    return coroutines, awaited
 
 
 def join_of(branch: Branch) -> object:
@@ -138,7 +190,7 @@ def _group_fails(task: asyncio.Task[Any]) -> bool:
     that cancellation would stay pending.
     """
     return any(
-        it.f_globals.get("__name__") == "asyncio.taskgroups" and "errors=" in repr(it.f_locals.get("self"))
+        module_of(it) == "asyncio.taskgroups" and "errors=" in repr(it.f_locals.get("self"))
         for it in _awaited_by(task)[0]
     )
 

@@ -3,7 +3,7 @@
 import asyncio
 import contextlib
 import inspect
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Awaitable, Callable, Iterator, Sequence
 from concurrent import futures
 from functools import partial, wraps
 from typing import Any, TypeVar, cast
@@ -14,6 +14,8 @@ from .._core import (
     ending_forks,
     has_event_loop,
     in_daemon_thread,
+    in_thread,
+    is_snooze,
     log,
     offload,
     run_blocking,
@@ -22,58 +24,121 @@ from .._core import (
     warn_once,
 )
 from .._quantities import Duration, milliseconds
-from .._values import Codec, check_function, encode, is_built_in, refuse_async, result_codec, try_read_iterators, unwrap
+from .._values import check_function, is_built_in, refuse_async, try_read_iterators, unwrap
 from .branches import current_branch
 from .engine import Steps, TooLarge
+from .saved_errors import ERROR_CHARACTERS_MAX
 from .scopes import Scope, current_step
+from .step_types import StepType
 from .table import FAILED, Key
+from .timers import timed_tasks
 from .unfinished import encode_or_convert, find_unfinished
 
 F = TypeVar("F", bound=Callable[..., Any])
 
-ERROR_CHARACTERS_MAX = 2_000
 #: A function that turns the error of a step's function into the record to save.
 OnError = Callable[[Exception], dict[str, Any]]
 
 
 async def step(steps: Steps, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
     check_function(function, f"step({name!r}, charge, order)")
-    key, codec = Key("steps", steps.own_name(name)), result_codec(function, steps.app.strict_values)
+    key, of = Key("steps", steps.own_name(name)), StepType(function, steps.app.strict_values)
     with steps.claim(key), steps.order.calling(key), steps.run.counting(steps.undecided), await steps.run.working(name):
         await steps.reach(key)
-        if not steps.has(key) or ((failure := steps.failure(key)) and not failure.unsaved):
-            await steps.waits.wait_for_replay()
-            await StepCall(steps, key, codec, partial(function, *args, **kwargs)).run()
+        if (failure := steps.failure(key)) and steps.caught.is_replayed(key, failure):
+            await steps.waits.deliver(key)
+            raise steps.caught.replay(key, failure)
+        if not steps.has(key) or (failure and not failure.unsaved):
+            await steps.waits.wait_for_replay(key)
+            call = StepCall(steps, key, of, partial(function, *args, **kwargs))
+            try:
+                await call.run()
+            except (Exception, asyncio.CancelledError) as error:
+                await _keep_failure(steps, key, error, call)
+                raise
         await steps.waits.deliver(key)
-        return steps.result(key, codec)
+        return steps.result(key, of)
+
+
+async def _keep_failure(steps: Steps, key: Key, error: BaseException, call: "StepCall") -> None:
+    """Makes later runs fail in the same way, in case the handler catches the error and goes on."""
+    job, run = steps.job, steps.run
+    if job.stop.is_set() or run.error or run.ending:
+        return
+    if error is call.error and isinstance(error, Exception) and not is_snooze(job, error):
+        steps.caught.record(key, error, error)
+    elif isinstance(error, asyncio.CancelledError) and await _has_expired_timer(steps):
+        steps.caught.record(key, asyncio.TimeoutError(), error)
+        steps.unsaved.discard(key.name)
+    if error is call.error and key in steps.table.deferred and steps.waits.has_others() and not run.is_in_step():
+        # The failure needs its place in the order before the handler gets it.
+        await steps.save_deferred()
+        await steps.waits.deliver(key)
+
+
+async def _has_expired_timer(steps: Steps) -> bool:
+    """Whether `asyncio.timeout` or `asyncio.wait_for` has cancelled the current task."""
+    return current_branch() in await timed_tasks(steps.job, steps.run.root.owner, expired=True)
 
 
 class StepCall:
     """One call of a step's function. The caller must be inside `Steps.claim` and `Run.working`."""
 
     def __init__(
-        self, steps: Steps, key: Key, codec: Codec, function: Callable[[], Any], on_error: OnError | None = None
+        self, steps: Steps, key: Key, of: StepType, function: Callable[[], Any], on_error: OnError | None = None
     ) -> None:
-        steps.check_not_cancelled(key.name)
-        steps.table.is_replay_over = True
         self._steps, self._key, self._function, self._on_error = steps, key, function, on_error
-        self._codec, self._scope = codec, steps.scope().for_step(key.name)
+        self._type, self._scope = of, steps.scope().for_step(key.name)
         self._value: Any = None
         self._failure: dict[str, Any] = {}
+        #: The exception that the function has raised.
+        self.error: Exception | None = None
 
     async def run(self) -> None:
         steps, is_async = self._steps, has_event_loop() and inspect.iscoroutinefunction(unwrap(self._function))
+        await steps.begin(self._key)
+        steps.table.is_replay_over = True
         if not steps.run.is_in_step():
             steps.unsaved.add(self._key.name)
+        try:
+            await self._run(is_async)
+        except Exception as error:
+            steps.unsaved.discard(self._key.name)
+            if error is not self.error:
+                raise
+            await steps.withdraw(error, self._scope)
+            # A retry calls the function again, and its inner steps then use the same names.
+            steps.free(self._scope.used)
+            if self._on_error is None:
+                raise
+            self._value, self._failure = None, self._on_error(error)
+            await offload(self._save)
+
+    async def _run(self, is_async: bool) -> None:
         if not has_event_loop():
             with self._calling():
                 self._value = self._function()
             refuse_async(self._value, "atry_step" if self._on_error else "astep")
             self._save()
-        elif is_async or not await asyncio.to_thread(self._run_plain):
+            return
+        if is_async or not await self._outlast_timer(asyncio.to_thread(self._run_plain)):
             with self._calling():
                 self._value = await (self._function() if is_async else self._value)
-            await offload(self._save)
+            await self._outlast_timer(in_thread(self._save))
+
+    async def _outlast_timer(self, call: Awaitable[Any]) -> Any:
+        """Awaits a thread. A timeout of asyncio cannot stop it, and so must not report a step that then succeeds."""
+        thread = asyncio.ensure_future(call)
+        try:
+            return await asyncio.shield(thread)
+        except asyncio.CancelledError:
+            if await _has_expired_timer(self._steps):
+                await asyncio.wait([thread], timeout=self._steps.job.stuck_timeout)
+                if thread.done():
+                    return thread.result()
+            raise
+        finally:
+            thread.cancel()
 
     def _run_plain(self) -> bool:
         """Runs and saves the step in a thread, which goes on if its task is cancelled.
@@ -109,15 +174,13 @@ class StepCall:
                 # before it begins.
                 if steps.table.is_ordered and steps.waits.last_outcome[0] > began_in:
                     steps.unsaved.discard(self._key.name)
-                raise
-            # A retry calls the function again, and its inner steps then use the same names.
-            steps.free(self._scope.used)
-            if self._on_error is None:
-                raise
-            self._value, self._failure = None, self._on_error(error)
+            else:
+                self.error = error
+            raise
         else:
             # Later runs skip the function, so a step must not be saved while a part of its work is undone.
-            check()
+            if not inspect.isawaitable(self._value):
+                check()
 
     def _save(self) -> None:
         self._steps.unsaved.discard(self._key.name)
@@ -145,8 +208,8 @@ class StepCall:
     def _encode(self) -> Any:
         return encode_or_convert(
             self._value,
-            partial(encode, self._codec),
-            lambda value: encode(result_codec(self._function), value),
+            self._type.encode,
+            self._type.convert,
             partial(warn_once, self._steps.job.kind, "%s: the value of the step %r was converted: %s", self._key.name),
         )
 
@@ -156,14 +219,18 @@ class StepCall:
         # so the end of the turn could not delete them.
         if self._scope.turns and not self._failure.get("wait"):
             forget |= self._scope.used
-        self._steps.store(self._key, plain, forget or None)
+        self._steps.caught.forget(self._scope.used)
+        # A success counts as progress also if it replaces a failure.
+        is_progress = forget or (self._steps.table.failure(self._key) and not self._failure)
+        self._steps.store(self._key, plain, forget if is_progress else None)
 
 
 def with_timeout(function: F, timeout: Duration) -> F:
     """Limits the time of a step's function, as in `job.step("charge", with_timeout(charge, "30s"), order)`.
 
-    The step raises `TimeoutError` after `timeout`; a number is in seconds. An async function is then cancelled. Any
-    other runs in a thread of its own and cannot be interrupted, so give its effect the idempotency key `Job.step_key`.
+    After `timeout` (a number is in seconds), an async function is cancelled, and the step raises `TimeoutError`. Any
+    other function cannot be interrupted, so the step waits for it up to the worker's stuck timeout. If it succeeds in
+    that time, so does the step. Otherwise it may still have its effect, so give that the key `Job.step_key`.
     """
     seconds = milliseconds(timeout, "timeout") / 1000
     message = f"the step ran longer than its timeout of {seconds:g} s"
@@ -181,8 +248,12 @@ def with_timeout(function: F, timeout: Duration) -> F:
         if inspect.iscoroutinefunction(unwrap(function)):
             return await_limited(function(*args, **kwargs))
         if not futures.wait([call := in_daemon_thread(partial(function, *args, **kwargs))], seconds).done:
-            call.add_done_callback(partial(_log_late_success, running.get(), current_step()))
-            raise TimeoutError(message)
+            jobs = running.get()
+            if not futures.wait([call], (jobs[0] if jobs else RunningJob).stuck_timeout).done:
+                call.add_done_callback(partial(_log_late_success, jobs, current_step()))
+                raise TimeoutError(message)
+            if isinstance(error := call.exception(), Exception):
+                raise TimeoutError(message) from error
         return await_limited(value) if inspect.isawaitable(value := call.result()) else value
 
     return cast("F", limited)

@@ -1,4 +1,4 @@
-"""Warns about steps whose work a rollback could undo. It uses only public hooks of Django and SQLAlchemy."""
+"""Refuses steps whose work a rollback could undo."""
 
 import contextlib
 import functools
@@ -9,7 +9,10 @@ from contextlib import AbstractContextManager
 from contextvars import ContextVar
 from typing import Any
 
-from .._core import UnstartedCalls, warn_once
+from .._checks.blocks import list_open, observe_blocks
+from .._checks.sqlalchemy_blocks import is_autocommit
+from .._core import UnstartedCalls
+from .._errors import Dead
 
 ROLLBACK_RISK = "a rollback would undo the work, but not the record that it is done"
 
@@ -20,8 +23,8 @@ _written: ContextVar[weakref.WeakSet[Any]] = ContextVar("windlass_written")
 class Checks:
     """The checks of one call of a handler in production. The development checks override them."""
 
-    def __init__(self, kind: str) -> None:
-        self.kind, self._calls = kind, UnstartedCalls()
+    def __init__(self) -> None:
+        self._calls = UnstartedCalls()
 
     def around_handler(self) -> AbstractContextManager[object]:
         return self._calls
@@ -32,47 +35,39 @@ class Checks:
 
         def check() -> None:
             calls.check()
-            if any(transaction.is_active for transaction in written):
-                warn_once(self.kind, "%s: %s has not committed its writes, and %s", subject, ROLLBACK_RISK)
+            if are_uncommitted():
+                raise Dead(f"{subject} has not committed its writes, and {ROLLBACK_RISK}; commit in its function")
 
+        with self._watching_writes() as are_uncommitted, (calls := UnstartedCalls()):
+            yield check
+
+    @contextlib.contextmanager
+    def _watching_writes(self) -> Iterator[Callable[[], bool]]:
         if hasattr(sys.modules.get("sqlalchemy"), "Engine"):
             _listen()
         written: weakref.WeakSet[Any] = weakref.WeakSet()
         token = _written.set(written)
         try:
-            with (calls := UnstartedCalls()):
-                yield check
+            yield lambda: any(transaction.is_active for transaction in written)
         finally:
             _written.reset(token)
 
     def before_step(self, name: str) -> None:
-        if uses_django() and any(it.in_atomic_block for it in sys.modules["django.db"].connections.all(True)):
-            warn_once(self.kind, "%s: the step or wait %r is inside atomic(), and %s", name, ROLLBACK_RISK)
+        if self._is_in_transaction():
+            advice = "open the transaction inside the function of each step, or make it read-only (psycopg, asyncpg)"
+            raise RuntimeError(
+                f"the step or wait {name!r} is inside a database transaction, and {ROLLBACK_RISK}; {advice}"
+            )
+
+    def _is_in_transaction(self) -> bool:
+        observe_blocks()
+        return bool(list_open())
 
     def before_save(self, name: str) -> None:
         pass
 
     def check_awaited(self) -> None:
         self._calls.check()
-
-
-def uses_django() -> bool:
-    """Whether Django is set up in this process.
-
-    This does not look for Windlass in `INSTALLED_APPS`, because a handler may use Django's models without it.
-    """
-    is_ready = getattr(getattr(sys.modules.get("django.apps"), "apps", None), "ready", False)
-    # Versions before 4.1 cannot list the existing connections without creating the others.
-    return bool(is_ready and "django.db" in sys.modules and sys.modules["django"].VERSION >= (4, 1))
-
-
-def is_autocommit(connection: Any) -> bool:
-    """Whether the driver's connection is in autocommit mode.
-
-    This asks the driver, because SQLAlchemy has a transaction object in that mode too.
-    """
-    driver = getattr(connection.connection, "dbapi_connection", None)
-    return getattr(driver, "autocommit", None) is True or getattr(driver, "in_transaction", None) is False
 
 
 @functools.cache

@@ -1,13 +1,14 @@
 """Runs `run_all`, which starts jobs as a batch and waits for their results."""
 
-import hashlib
+import contextlib
 import re
+from collections.abc import Iterator
 from typing import Any
 
 from .._core import check_flag, offload
-from .._errors import WorkflowFailed, ignoring
+from .._errors import Dead, WorkflowFailed, ignoring
 from .._transport import persist
-from .._values import NAME_BYTES_MAX
+from .._values import fitting_name
 from .._workflows import Addition, Jobs, WorkflowHandle, check_member
 from .children_digest import digest_of, digests_agree
 from .engine import Steps
@@ -22,12 +23,15 @@ _UNUSABLE_RESULTS = re.compile(r"the result of \S+ cannot be passed on|the resul
 
 async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool) -> list[Any] | None:
     name = steps.own_name(name)
-    if on not in ("success", "end"):
-        raise ValueError(f'on must be "success" or "end", not {on!r}')
-    check_flag("results", results)
-    job, flows, jobs = steps.job, steps.flows, [check_member(it) for it in members]
+    job, flows, jobs = steps.job, steps.flows, list(members)
+    with _refusing(name):
+        if on not in ("success", "end"):
+            raise ValueError(f'on must be "success" or "end", not {on!r}')
+        check_flag("results", results)
+        for child in jobs:
+            check_member(child)
     # The server names the children after the wait, so each turn of a loop needs another name.
-    key, digest = Key("waits", _fitting(name + steps.scope().turns)), digest_of(jobs)
+    key, digest = Key("waits", fitting_name(name + steps.scope().turns)), digest_of(jobs, job.id)
 
     def start() -> dict[str, Any]:
         parent = {"job": job.id, "lease": job.lease, "step": key.name, "node": _NODE, "on": on, "digest": digest}
@@ -42,7 +46,7 @@ async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool
             if not (wait := steps.table.get(key)) or (wait["state"] == "suspended" and steps.is_compensating()):
                 if not jobs:
                     return [] if results else None
-                steps.check_not_cancelled(name)
+                await steps.begin(key)
                 batch = await offload(steps.request, name, start)
                 handle = WorkflowHandle(steps.app, flows, batch["name"], _id=batch["id"])
                 with ignoring("conflict"):  # The batch has ended, which the wait reports.
@@ -57,6 +61,18 @@ async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool
     return [
         None if it is None and on == "end" else child.decode_result(it) for child, it in zip(jobs, values, strict=True)
     ]
+
+
+class InvalidChildren(Dead, TypeError, ValueError):
+    """`run_all` has got an argument that no further attempt would accept."""
+
+
+@contextlib.contextmanager
+def _refusing(name: str) -> Iterator[None]:
+    try:
+        yield
+    except (TypeError, ValueError) as error:
+        raise InvalidChildren(f"run_all({name!r}) cannot start its jobs: {error}") from None
 
 
 def _read(signal: dict[str, Any], name: str, total: int, digest: str, wants_results: bool, reset: str) -> Any:
@@ -87,10 +103,3 @@ def _read(signal: dict[str, Any], name: str, total: int, digest: str, wants_resu
         other_cause = "if a deployment has changed the values that the children get, restore them for this job"
         raise ValueError(f"run_all({name!r}) was started with other jobs; {_ADVICE}; {other_cause}")
     return results
-
-
-def _fitting(name: str) -> str:
-    if len(data := name.encode()) <= NAME_BYTES_MAX:
-        return name
-    end = f"@{hashlib.sha256(data).hexdigest()[:32]}"
-    return data[: NAME_BYTES_MAX - len(end)].decode(errors="ignore") + end

@@ -13,9 +13,9 @@ from typing import Any
 
 from .._core import OutgoingJob, sorted_json
 
-#: The number of payload paths that get a pair. Together with the pairs for the number and the kinds of the
-#: jobs, they fill the 1,024 bytes that the server accepts.
-_PATHS_MAX = 62
+#: The number of payload paths that get a pair. Together with the pairs for the number, kinds, queues and groups
+#: of the jobs, they fill the 1,024 bytes that the server accepts.
+_PATHS_MAX = 60
 #: The libraries of other languages may encode the same jobs differently. The salt gives their pairs other
 #: names, so that they are not compared with these.
 _SALT = b"py"
@@ -25,22 +25,24 @@ _SALT = b"py"
 _Path = tuple[object, ...]
 
 
-def digest_of(jobs: Sequence[OutgoingJob[Any]]) -> str:
+def digest_of(jobs: Sequence[OutgoingJob[Any]], parent: str) -> str:
     ranks: dict[str, int] = {}
     by_path: dict[_Path, hashlib._Hash] = {}
     for index, job in enumerate(jobs):
-        texts: dict[_Path, list[str]] = collections.defaultdict(list)
-        for path, scalar in _scalars((ranks.setdefault(job.kind, len(ranks)),), _with_named_arguments(job.payload)):
-            if path not in by_path and len(by_path) < _PATHS_MAX:
-                by_path[path] = hashlib.sha256(_SALT)
-            if path in by_path:
-                texts[path].append(sorted_json(scalar).decode())
-        for path, found in texts.items():
-            # An array may come from a set, whose order differs between processes.
-            by_path[path].update(sorted_json([index, sorted(found)]))
+        root = (ranks.setdefault(job.kind, len(ranks)),)
+        stored = _texts(root, job.payload)
+        for path, texts in (stored if (passed := job._passed()) is job.payload else _texts(root, passed)).items():
+            # A value that is serialised differently each time, as by encryption, has a pair with another name.
+            # The parent's id keeps equal values of different parents from being recognised.
+            name, found = (path, texts) if stored.get(path) == texts else ((*path, None), [parent, *texts])
+            if name in by_path or len(by_path) < _PATHS_MAX:
+                by_path.setdefault(name, hashlib.sha256(_SALT)).update(sorted_json([index, found]))
+    queues, groups = [job.queue for job in jobs], [job.group for job in jobs]
     pairs = {
         _hash(["count"])[:6]: _hash(len(jobs)),
         _hash(["kinds", sorted(ranks)])[:6]: _hash([job.kind for job in jobs]),
+        _hash(["queues", sorted({*queues})])[:6]: _hash(queues),
+        _hash(["groups", any(groups)])[:6]: _hash(groups),
         **{_hash(path)[:6]: value.hexdigest() for path, value in by_path.items()},
     }
     return ",".join(f"{name}:{value[:8]}" for name, value in pairs.items())
@@ -49,7 +51,7 @@ def digest_of(jobs: Sequence[OutgoingJob[Any]]) -> str:
 def digests_agree(stored: str | None, new: str) -> bool:
     """Whether the two digests have the same values for the names that they share.
 
-    A batch that an older version has started has no digest, or one without pairs, and agrees with any digest.
+    A stored batch without a digest, or with one that has no pairs, agrees with any digest.
     """
     values = _pairs(stored or "")
     return all(values.get(name, value) == value for name, value in _pairs(new).items())
@@ -61,6 +63,14 @@ def _pairs(digest: str) -> dict[str, str]:
 
 def _hash(value: object) -> str:
     return hashlib.sha256(_SALT + sorted_json(value)).hexdigest()
+
+
+def _texts(root: _Path, payload: Any) -> dict[_Path, list[str]]:
+    texts: dict[_Path, list[str]] = collections.defaultdict(list)
+    for path, scalar in _scalars(root, _with_named_arguments(payload)):
+        texts[path].append(sorted_json(scalar).decode())
+    # An array may come from a set, whose order differs between processes.
+    return {path: sorted(found) for path, found in texts.items()}
 
 
 def _with_named_arguments(payload: Any) -> Any:

@@ -8,11 +8,13 @@ import contextlib
 import inspect
 import math
 import shlex
+import threading
 from collections.abc import Callable, Collection, Coroutine, Iterator
 from typing import Any, TypeVar
 
 from .._client import Client
 from .._core import (
+    CANCELLED_AT_HEADER,
     ON_CANCEL_HEADER,
     RunningJob,
     encode_json,
@@ -24,21 +26,24 @@ from .._core import (
 )
 from .._errors import Dead, StepFailed, Suspended, ValueNotSaved, WindlassError, ignoring
 from .._transport import persist
-from .._values import Codec, check_name, check_series_name, codec_for, codec_of, decode, encode
+from .._values import check_name, check_series_name, codec_for, codec_of, encode, fitting_name
 from .._workflows import Addition, ContentKeys, WorkflowHandle
 from .branches import (
     Branch,
     current_branch,
-    is_in_wait_for,
     is_working,
     joins_queue,
     pass_on_suspension,
     retrieve_suspension,
 )
+from .caught import CaughtFailures
 from .checks import Checks
 from .order import Order
+from .races import Races
 from .run import Calls, Run
-from .table import PATCH, Failure, Key, StepTable
+from .scopes import Scope
+from .step_types import StepType, decode_saved
+from .table import FAILED, PATCH, Failure, Key, StepTable
 from .tasks import tasks_of
 from .waits import Waits
 
@@ -70,7 +75,10 @@ class Steps:
         self.job, self.app, self.flows, self.checks = job, app, job.flows, checks
         self.run, self.table = Run(job, handler), StepTable(job)
         self.order, self.scope = Order(self.run, self.table), self.run.root.current
-        self.waits = Waits(self.run, self.table, self.order, self.request)
+        self.waits = Waits(self.run, self.table, self.order, self.request, self.store, self._flush)
+        self.caught, self.races = CaughtFailures(self.run, self.table, self.waits.branches), Races(self.run, self.table)
+        #: Held while deferred values are saved, so that no other save passes them.
+        self._flushing = threading.Lock()
         job.uses_steps, job.expects_lost_lease, job.on_stop = True, self.run.expects_lost_lease, self.run.notify
         #: The names that this run has used, and whether `save` used them.
         self.claimed: dict[Key, bool] = {}
@@ -80,9 +88,10 @@ class Steps:
         self.tried: Calls = {}
         #: The running turns of loops. A loop in a thread that lacks the handler's context is not included.
         self.turns: Calls = {}
+        #: The names of the loops that are running, oldest first.
+        self.loops: dict[str, None] = {}
         self.unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
-        #: The names of the steps whose function was called, but has not produced a record because it raised
-        #: an error or was cancelled.
+        #: The names of the steps whose function was cancelled, and has no record.
         self.unsaved: set[str] = set()
         #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
         self.series: dict[str, tuple[int, int]] = {}
@@ -101,9 +110,6 @@ class Steps:
             try:
                 return await start()
             except Suspended:
-                if call.startswith(("await_for", "areceive")) and is_in_wait_for(coroutine):
-                    message = "%s: asyncio.wait_for does not limit %s while the job is suspended; pass it a timeout"
-                    warn_once(self.job.kind, message, call)
                 # Let the running steps finish first. The end of the run would cancel them, perhaps halfway
                 # through an effect.
                 await self.run.until(lambda: not self.run.running or self.run.is_in_step(), _BRANCH_WAIT)
@@ -134,6 +140,7 @@ class Steps:
     def check_awaited(self) -> None:
         """Raises `TypeError` if the handler has returned without awaiting one of its calls."""
         self.run.root.has_returned = True
+        self._check_branch()
         unstarted, self.unstarted = self.unstarted.values(), {}
         if calls := {it: call for call, it in unstarted if inspect.getcoroutinestate(it) == inspect.CORO_CREATED}:
             # Closing them prevents Python's own warning, which would appear later and not name the call.
@@ -142,23 +149,93 @@ class Steps:
             call = next(iter(calls.values()))
             raise TypeError(f"the handler never awaited {call}, so that call did nothing; write await before it")
 
-    async def finish(self) -> None:
+    async def finish(self, error: BaseException | None = None) -> None:
         """Refuses new steps after the handler has ended, and waits for the running ones.
 
         A step that outlived its handler would be repeated by the next attempt, or act after the job's
-        success.
+        success. `error` is the exception that has left the handler.
         """
         run = self.run
         run.close()
         self.on_finish()
-        await run.until(lambda: not (run.running or run.is_asking) or self.job.stop.is_set())
+        try:
+            await self.withdraw(None if run.ending else error, run.root)
+        finally:
+            await run.until(lambda: not (run.running or run.is_asking) or self.job.stop.is_set())
         if self.unsaved and run.ending and run.ending.cause == "suspended":
-            message = "%s has cancelled the step %r or caught its error, so later runs repeat it; use try_step"
+            message = "%s has cancelled the step %r for a reason that is not stored, so later runs repeat it"
             warn_once(self.job.kind, message, min(self.unsaved))
 
+    async def withdraw(self, error: BaseException | None, scope: Scope) -> None:
+        """Lets the steps run again whose failure has left the handler, or the function of this scope."""
+        if error and (unhandled := self.caught.find_unhandled(error, scope)):
+            self.run.fail(dead := self._not_handled(unhandled.key))
+            raise dead from error
+        if keys := [*self.caught.withdraw(error, scope)]:
+            await offload(self._withdraw, keys)
+
+    def _withdraw(self, keys: list[Key]) -> None:
+        # The server refuses saves after a suspension. The handler's own error matters more.
+        with self._flushing, contextlib.suppress(Suspended):
+            for key in keys:
+                if (failure := self.table.failure(key)) and failure.caught is not None and failure.failures:
+                    withdrawn = {"failures": 0, "error": failure.error, "wait": None, "caught": {}}
+                    self._put(key, {FAILED: withdrawn}, None, {})
+
+    def _not_handled(self, key: Key) -> Dead:
+        problem = "an earlier run has caught that error and gone on, but this run has not handled it in the same way"
+        return self._failed(key, f"; {problem}")
+
+    def _failed(self, key: Key, note: str = "") -> StepFailed:
+        error, retry = self.table.get(key)["value"][FAILED]["error"], f"windlass job retry {self.job.id}"
+        name = key.name.removeprefix(self.scope().prefix)
+        advice = f"to try it again, run `{retry} --reset-failure`, or run {self.reset_command(key)} and retry"
+        return StepFailed(f"the step '{key.name}' has failed with {error}{note}; {advice}", name, error)
+
+    def _check_branch(self) -> None:
+        """Stops a replay that has left the branch of the earlier runs, before it has an effect."""
+        error: Exception
+        if raised := self.caught.find_other_branch():
+            error = self._not_handled(raised.key)
+        elif self.races.has_skipped_winner():
+            problem = "a lock has kept this run from the step that has won a race in an earlier run"
+            error = RuntimeError(f"{problem}; use a lock or limiter inside a step, and not around it")
+        else:
+            return
+        self.run.fail(error)
+        raise error
+
+    async def begin(self, key: Key) -> None:
+        """Call it before new work: the function of a step, a wait that has not ended, or children."""
+        self.check_not_cancelled(key.name)
+        self._check_branch()
+        if self.table.deferred.keys() - {key}:
+            await self.save_deferred(key)
+
+    async def save_deferred(self, skipped: Key | None = None) -> None:
+        with await self.run.working():
+            await offload(self._flush, skipped)
+
+    def _flush(self, skipped: Key | None = None) -> None:
+        """Saves the deferred values. They are no progress, because a failing handler may produce them."""
+        with self._flushing:
+            for key, value in self.table.deferred.copy().items():
+                if key != skipped and key in self.table.deferred:
+                    # The records that follow must have later times, to show that the handler has gone on.
+                    self.order.is_strict = True
+                    self._put(key, value, None, {"keep_attempts": True})
+                    with self.run:
+                        self.order.saving.pop(key, None)
+                        if self.table.deferred.get(key) is value:
+                            del self.table.deferred[key]
+
     def own_name(self, name: str) -> str:
+        """Returns the name under which a call is stored."""
         check_name(name)
-        return f"undo:{name}" if self.has_own_names else name
+        return self.name_in_loop(name if self.scope().prefix or not self.has_own_names else f"undo:{name}")
+
+    def name_in_loop(self, name: str) -> str:
+        return fitting_name(prefix + name) if (prefix := self.scope().prefix) else name
 
     def reset_command(self, key: Key) -> str:
         return f"`windlass job reset {self.job.id} --{key.space[:-1]} {shlex.quote(key.name)}`"
@@ -185,7 +262,7 @@ class Steps:
             raise error
         with run.lock:
             if key in self.claimed and not (by_save and self.claimed[key]):
-                advice = f'give steps and waits different names, also in concurrent loops, such as f"{name}-{{n}}"'
+                advice = f'give steps and waits different names, such as f"{name}-{{n}}"'
                 # The job becomes dead, because a retry would find the first call's record and could succeed
                 # without doing the second call's work.
                 raise Dead(f"the name {name!r} is used twice in this job; {advice}")
@@ -195,8 +272,10 @@ class Steps:
             if not scope.step:
                 self.waits.branches.add(branch)
             scope.add_active(1)
+            self.caught.note_call(branch)
         try:
-            yield
+            with contextlib.nullcontext() if scope.step or by_save else self.races.entering(key, scope):
+                yield
         except BaseException:
             self.claimed.pop(key, None)
             raise
@@ -210,6 +289,7 @@ class Steps:
 
     def free(self, keys: set[Key]) -> None:
         """Allows names to be used again."""
+        self.caught.forget(keys)
         with self.run.lock:
             for key in keys:
                 self.claimed.pop(key, None)
@@ -234,24 +314,28 @@ class Steps:
         return self.table.is_older(key, self.scope().began_at)
 
     def has(self, key: Key) -> bool:
-        return bool(self.table.get(key)) and not self.is_stale(key)
+        if not self.table.get(key) or self.is_stale(key):
+            return False
+        if (failure := self.table.failure(key)) is None or failure.caught is None:
+            return True
+        # A compensation tries a step itself that has failed in the handler.
+        cancelled_at = float(self.job.headers.get(CANCELLED_AT_HEADER, 0)) if self.is_compensating() else 0
+        return bool(failure.failures) and not self.table.is_older(key, math.nextafter(cancelled_at, math.inf))
 
     def failure(self, key: Key) -> Failure | None:
         return self.table.failure(key) if self.has(key) else None
 
-    def result(self, key: Key, codec: Codec) -> Any:
+    def result(self, key: Key, of: StepType) -> Any:
         name = key.name
         if failure := self.failure(key):
-            advice = f"run {self.reset_command(key)} and retry"
             if failure.unsaved:
-                detail = f"{failure.error}; to try it again, {advice}"
-                raise ValueNotSaved(f"the step '{name}' has run, but its value was not saved: {detail}", name)
-            retry = f"`windlass job retry {self.job.id} --reset-failure`"
-            detail = f"{failure.error}; to try it again, run {retry}, or {advice}"
-            raise StepFailed(f"the step '{name}' has failed with {detail}", name, failure.error)
+                detail = f"{failure.error}; to try it again, run {self.reset_command(key)} and retry"
+                detail = f"the step '{name}' has run, but its value was not saved: {detail}"
+                raise ValueNotSaved(detail, name.removeprefix(self.scope().prefix))
+            raise self._failed(key)
         if self.table.is_loop(key) and self.table.is_older(key, math.inf):
             raise Dead(f"the job has saved {name!r} as a loop and not as a step; give the step another name")
-        return decode(name, codec, self.table.get(key)["value"])
+        return of.decode(name, self.table.get(key)["value"])
 
     async def save(self, name: str, value: object, close: str | None = None) -> None:
         with self.claim(key := Key("steps", name), by_save=True):
@@ -259,6 +343,7 @@ class Steps:
             with await self.run.working():
                 await self.reach(key)
                 if not (close and self.table.get(key)):
+                    self._check_branch()
                     plain = encode(codec_for(value, self.app.strict_values), value)
                     await offload(lambda: self.store(key, plain, close=close))
 
@@ -266,9 +351,11 @@ class Steps:
         check_name(name)
         await self.load()
         self.table.is_replay_over = True
-        if not (step := self.table.get(key := Key("steps", name))) or self.table.failure(key):
+        own = [Key("steps", fitting_name(it.prefix + name)) for it in self.scope().chain() if it.prefix]
+        key = next(filter(self.table.get, own), Key("steps", name))
+        if not (step := self.table.get(key)) or self.table.failure(key):
             return None
-        return decode(name, codec_of(of), step["value"]["state"] if self.table.is_loop(key) else step["value"])
+        return decode_saved(name, codec_of(of), step["value"]["state"] if self.table.is_loop(key) else step["value"])
 
     async def close_series(self, name: str) -> None:
         check_series_name(name)
@@ -276,7 +363,7 @@ class Steps:
 
     async def patched(self, name: str) -> bool:
         check_name(name)
-        await self.reach(key := Key("steps", PATCH + name))
+        await self.reach(key := Key("steps", PATCH + self.name_in_loop(name)))
         await self.run.until(lambda: key not in self.claimed or self.has(key))
         if key not in self.claimed:
             with self.claim(key):
@@ -330,6 +417,12 @@ class Steps:
 
         With `forget`, even an empty one, the server counts the save as progress. `members` are added to the request.
         """
+        if self.table.deferred:
+            self._flush(key)
+            self.table.deferred.pop(key, None)
+        self._put(key, plain, forget, members)
+
+    def _put(self, key: Key, plain: Any, forget: Collection[Key] | None, members: dict[str, Any]) -> None:
         job, data, removed = self.job, encode_json(plain), forget or ()
         self.table.is_replay_over = True
         if job.has_lost_subprocesses:
@@ -353,7 +446,7 @@ class Steps:
         if answer.get("cancelled"):
             self.run.end("released", key.name)
         job.has_expired = bool(answer.get("expired"))
-        if not self.table.get(key) or forget is not None:
+        if (not self.table.get(key) or forget is not None) and "keep_attempts" not in members:
             if not job.keeps_attempts:
                 job.attempt = 1  # This is progress, so the server no longer counts the earlier failures.
             job.has_enqueued = False
@@ -388,8 +481,8 @@ class Steps:
             advice = f"reach the wait in every run of a turn, give it another name, or run {self.reset_command(key)}"
             raise Dead(f"the wait {key.name!r} began before this turn of its loop; {advice} and retry")
         if not self.table.end_of(key):
-            self.check_not_cancelled(key.name)
+            await self.begin(key)
         # The wait for a backoff is not claimed. It belongs to a `try_step`, so it gets the handler's scope,
         # where the end of a turn does not cancel it.
-        scope = self.scope() if key in self.claimed else self.run.root
-        return await self.waits.wait(without_none({"name": key.name, **members}), scope)
+        scope = self.run.root if (is_backoff := key not in self.claimed) else self.scope()
+        return await self.waits.wait(without_none({"name": key.name, **members}), scope, is_backoff)

@@ -2,8 +2,9 @@
 
 import collections
 import contextlib
+import itertools
 import math
-from collections.abc import Callable
+from collections.abc import Callable, Iterator
 from typing import Any
 
 from .._core import running
@@ -12,22 +13,28 @@ from .._values import check_function, decode, encode, result_codec
 from .calls import call_in
 from .engine import Steps
 from .scopes import Scope
+from .step_types import StepType
 from .table import Key
 from .unfinished import refuse_unfinished
 
 
 async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: Any) -> Any:
     check_function(function, f"loop({name!r}, turn, 0)")
-    key, codec = Key("steps", name := steps.own_name(name)), result_codec(function, steps.app.strict_values)
+    key, codec = Key("steps", name := steps.own_name(name)), StepType(function, steps.app.strict_values).codec
+    try:
+        encode(codec, start)
+    except TypeError:
+        # The type that was inferred for a `lambda` need not include the start.
+        codec = result_codec(function, steps.app.strict_values)
     # The member `series` stores how far the finished turns have read each series of signals.
     record: Any = {"turn": 0, "state": encode(codec, start), "done": False, "series": {}}
-    with steps.claim(key), steps.order.calling(key):
+    with steps.claim(key), steps.order.calling(key), _running(steps, name):
         await steps.reach(key)
         if not steps.has(key):
             # The time of this record marks the start of the first turn, so that earlier steps do not count as
             # part of that turn.
-            steps.check_not_cancelled(name)
-            await steps.commit(key, record)
+            await steps.begin(key)
+            await steps.commit(key, record | ({"own_names": True} if _has_neighbour(steps, name) else {}))
         await steps.waits.deliver(key)
         if not isinstance(stored := steps.table.get(key)["value"], dict) or not stored.keys() >= record.keys():
             raise TypeError(f"the job has saved {name!r} as a step and not as a loop; give the loop another name")
@@ -36,15 +43,16 @@ async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: A
             known = codec.encode(codec.decode(known))
         for series, position in record["series"].items():
             steps.advance_series(series, *position)
+        prefix = f"{name}/" if record.get("own_names") else ""
         while not record["done"]:
-            scope = steps.scope().for_turn(name, record["turn"], steps.table.get(key).get("at", math.inf))
+            scope = steps.scope().for_turn(name, record["turn"], steps.table.get(key).get("at", math.inf), prefix)
             following = await _run_turn(steps, name, scope, function, state := decode(name, codec, record["state"]))
             try:
                 plain = encode(codec, state if following is None else following)
             except TypeError:
                 refuse_unfinished(following, f"the result of a turn of {name!r}")
                 raise
-            record = {
+            record = record | {
                 "turn": record["turn"] + 1,
                 "state": _with_unknown_fields(plain, record["state"], known),
                 "done": following is None,
@@ -56,12 +64,29 @@ async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: A
     return decode(name, codec, record["state"])
 
 
+@contextlib.contextmanager
+def _running(steps: Steps, name: str) -> Iterator[None]:
+    steps.loops[name] = None
+    try:
+        yield
+    finally:
+        del steps.loops[name]
+
+
+def _has_neighbour(steps: Steps, name: str) -> bool:
+    """Whether a new loop needs its own names, because the turns of another one may use the same."""
+    # Of the loops that begin together, the first keeps the plain names.
+    earlier = itertools.takewhile(lambda it: it != name, steps.loops.copy())
+    others = {*earlier, *steps.table.unfinished_loops()} - {name, *(it.loop for it in steps.scope().chain())}
+    return bool(others or steps.scope().prefix)
+
+
 async def _run_turn(steps: Steps, name: str, scope: Scope, function: Callable[[Any], Any], state: Any) -> Any:
     with await steps.run.working(name):
         # Only a turn that an earlier run began must wait here. If this run has saved the loop's record, the
         # loaded outcomes have already returned before it.
         if scope.began_at < math.inf:
-            await steps.waits.wait_for_replay(is_turn=True)
+            await steps.waits.wait_for_replay(Key("steps", name), is_turn=True)
         steps.check_not_cancelled(name)
     # Do not count a loop in a thread that lacks the handler's context. `Steps.claim` would otherwise refuse
     # the loop's own steps, and those of loops in other such threads.
@@ -88,6 +113,7 @@ async def _save_turn(steps: Steps, key: Key, scope: Scope, record: Any) -> None:
     for loser in scope.losers.keys() - abandoned:
         table.unread.restore(table.get(loser).get("value"))
     forget = (scope.used - abandoned) | table.backoffs(scope.used)
+    steps.caught.forget(scope.used)
     await steps.commit(key, record, forget, abandon=[it.name for it in abandoned])
     table.remove(abandoned)
     steps.free(scope.used)

@@ -18,10 +18,10 @@ class Order:
         #: Held during a request about waits, and during a save that deletes waits. If the two overlapped, the
         #: request could register a deleted wait again.
         self.changing_waits = threading.Lock()
-        #: The unfinished calls of steps and loops, without those inside a step. `_has_branches` says whether
-        #: two of them have ever run concurrently.
+        #: The unfinished calls of steps and loops, without those inside a step.
         self._calls: set[Key] = set()
-        self._has_branches = False
+        #: Whether each save needs a time of its own, as it does once two calls have run concurrently.
+        self.is_strict = False
         #: The calls that have sent a save and have not queued its outcome yet, oldest first. The value is the
         #: version of the run at which the save was sent.
         self.saving: dict[Key, int] = {}
@@ -31,7 +31,7 @@ class Order:
         """Counts a step or loop as unfinished while the enclosed code runs."""
         with self._run.lock:
             if (scope := self._run.root.current()).step is None:
-                self._has_branches |= len(self._calls) > len([*scope.chain()])
+                self.is_strict |= len(self._calls) > len([*scope.chain()])
                 self._calls.add(key)
         try:
             yield
@@ -53,7 +53,7 @@ class Order:
                 self.saving.setdefault(key, self._run.version)
         # Sequential steps may share a millisecond. Otherwise fast steps would push the times ahead of the
         # server's clock.
-        return self.request(send, self._table.latest + self._has_branches)
+        return self.request(send, self._table.latest + self.is_strict)
 
     def request(self, send: Callable[[dict[str, Any]], T], not_before_ms: float) -> T:
         """Calls `send` with the members that an ordered run adds to the request's body."""

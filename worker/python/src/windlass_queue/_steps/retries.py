@@ -5,13 +5,15 @@ import time
 from collections.abc import Callable
 from typing import Any
 
-from .._core import is_snooze, log, pause, safe_text, unwrapped
+from .._core import is_snooze, log, pause, unwrapped
 from .._errors import Dead, Retry
 from .._quantities import Duration, milliseconds
-from .._values import check_function, result_codec
-from .calls import ERROR_CHARACTERS_MAX, StepCall, with_timeout
+from .._values import check_function
+from .calls import StepCall, with_timeout
 from .engine import Steps, WaitInStep
 from .run import Calls
+from .saved_errors import error_text
+from .step_types import StepType
 from .table import Key
 
 #: The backoff stops doubling at this delay. A longer delay that the handler has asked for is kept.
@@ -28,7 +30,7 @@ async def try_step(
     if not isinstance(attempts, int) or isinstance(attempts, bool) or attempts < 1:
         raise ValueError(f"attempts must be a whole number from 1 on, not {attempts!r}")
     job, run, key = steps.job, steps.run, Key("steps", steps.own_name(name))
-    codec, backoff_ms = result_codec(function, steps.app.strict_values), milliseconds(backoff, "backoff")
+    of, backoff_ms = StepType(function, steps.app.strict_values), milliseconds(backoff, "backoff")
     call = function if timeout is None else with_timeout(function, timeout)
 
     def backoff_after(failures: int) -> int:
@@ -41,8 +43,7 @@ async def try_step(
             raise raised
         error, number = unwrapped(raised), failure.failures + 1 if failure else 1
         log.warning("the step %r of %s failed in try %d of %d", name, job, number, attempts, exc_info=error)
-        text = f"{type(error).__name__}: {safe_text(error)}"[:ERROR_CHARACTERS_MAX]
-        record = {"failures": number, "error": text, "wait": None}
+        record = {"failures": number, "error": error_text(error), "wait": None}
         if number >= attempts or isinstance(error, Dead):
             return record
         delay_ms = error.after_ms if isinstance(error, Retry) and error.after_ms is not None else backoff_after(number)
@@ -59,9 +60,9 @@ async def try_step(
                 if failure and failure.wait:
                     await _back_off(steps, failure.wait, failure.due or _now_ms() + backoff_after(failure.failures))
                 with await run.working(name):
-                    await steps.waits.wait_for_replay()
+                    await steps.waits.wait_for_replay(key)
                     try:
-                        await StepCall(steps, key, codec, call, record_of).run()
+                        await StepCall(steps, key, of, call, record_of).run()
                     except Exception as error:
                         await pause(0)  # The steps that were gathered with this one begin first.
                         # A snooze leaves the step without an outcome. The run must end even if the handler
@@ -72,7 +73,7 @@ async def try_step(
                     await steps.waits.deliver(key)
         if failure and not run.is_in_step():
             await _wait_for_siblings(steps, place)
-    return steps.result(key, codec)
+    return steps.result(key, of)
 
 
 async def _back_off(steps: Steps, name: str, due_ms: int) -> None:

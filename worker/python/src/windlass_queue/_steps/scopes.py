@@ -43,6 +43,10 @@ class Scope:
     #: The waits of a turn that have not returned, which at the turn's end have lost a race. The flag says
     #: whether applications send signals to the wait's own name.
     losers: dict[Key, bool] = dataclasses.field(default_factory=dict)
+    #: The unfinished calls of this scope, each with the last call of another branch that has ended beside it.
+    winners: dict[Key, Key | None] = dataclasses.field(default_factory=dict)
+    #: What the stored names begin with, if the innermost loop has its own names.
+    prefix: str = ""
     #: The series that were read here and in inner scopes.
     series: set[str] = dataclasses.field(default_factory=set)
     #: A signal that this scope or an inner one has received but cannot delete, because a wait outside this
@@ -73,10 +77,10 @@ class Scope:
         return inner if inner is not None and root is self else self
 
     def for_step(self, name: str) -> Scope:
-        return Scope(self.owner, self, name, self.turns, self.began_at)
+        return Scope(self.owner, self, name, self.turns, self.began_at, prefix=self.prefix)
 
-    def for_turn(self, loop: str, turn: int, began_at: float) -> Scope:
-        return Scope(self.owner, self, self.step, f"{self.turns}@{loop}:{turn}", began_at, loop=loop)
+    def for_turn(self, loop: str, turn: int, began_at: float, prefix: str) -> Scope:
+        return Scope(self.owner, self, self.step, f"{self.turns}@{loop}:{turn}", began_at, loop=loop, prefix=prefix)
 
     def record_output(self) -> dict[str, str] | None:
         """Notes that the scope has emitted output, and returns the JSON members that name its source.

@@ -58,6 +58,8 @@ async def wait_for_first(steps: Steps, name: str, signals: Iterable[str], codec:
         raise ValueError(f"wait_for_first takes 1 to {_SIGNALS_MAX} signals, not {len(signals)}")
     if name in signals:
         raise ValueError(f"the wait {name!r} has the name of one of its signals; give the wait another name")
+    check_name(name)
+    name = steps.name_in_loop(name)
     if (first := await _wait(steps, name, False, timeout_ms=timeout_ms, signals=signals)) is TIMED_OUT:
         return first
     signal = _take(steps, name, first)

@@ -1,5 +1,6 @@
 """Keeps one run's copy of the steps, waits and signals that the server has stored for a job."""
 
+import math
 import re
 import threading
 from collections.abc import Iterable
@@ -21,7 +22,11 @@ from .._transport import persist
 FAILED = "windlass_failed"
 #: The prefix of the steps that hold the answers of `patched`.
 PATCH = "windlass:patch:"
-_LOOP_MEMBERS = {"turn", "state", "done", "series"}
+#: The prefix of the steps that list the losers of a race.
+WON = "windlass:won:"
+#: The wait that wakes a job for a branch that its suspension has interrupted, and the step that deletes it.
+RESUME = "windlass:resume"
+_LOOP_MEMBERS = {"turn", "state", "done", "series", "own_names"}
 #: The states of finished entries, in the order in which outcomes with the same time return.
 _ENDS = ("timed_out", "signalled", "saved")
 
@@ -34,7 +39,7 @@ class Key(NamedTuple):
 
 
 class Failure(NamedTuple):
-    """The last failure of a `try_step`."""
+    """The last failure of a step."""
 
     failures: int
     error: str
@@ -44,6 +49,8 @@ class Failure(NamedTuple):
     due: int | None = None
     #: Whether the function has returned a value that could not be saved.
     unsaved: bool = False
+    #: Describes the error of a `step` that the handler has caught.
+    caught: dict[str, Any] | None = None
 
 
 class StepTable:
@@ -69,6 +76,10 @@ class StepTable:
         #: Each entry with the size that counts towards the job's limit.
         self._entries: dict[Key, tuple[dict[str, Any], int]] = {}
         self._bytes = 0
+        #: The values that must be saved before the run begins or stores anything else.
+        self.deferred: dict[Key, Any] = {}
+        #: For each call that has lost a race in an earlier run, the calls that have won against it.
+        self._winners: dict[Key, list[Key]] = {}
         #: The number of entries that count towards the job's limit. Like `_bytes`, it omits the signals of
         #: series, because a backlog of them must not stop the job that reads them.
         self.count = 0
@@ -96,6 +107,11 @@ class StepTable:
                 if entry["state"] != "signalled":
                     self.is_ordered &= STEP_ORDER_HEADER in job.headers
                     self.note_time(entry["at"])
+                for pair in entry["value"] if key.name.startswith(WON) else ():
+                    self._winners.setdefault(Key(*pair[:2]), []).append(Key(*pair[2:]))
+                # The handler gets no outcome from these records.
+                if key.name.startswith((WON, RESUME)) or self.is_withdrawn(key):
+                    continue
                 if entry["state"] in _ENDS:
                     self.unreached_ends[key] = entry["at"]
                 # A signal proves that an earlier run has reached its wait only if it has woken the job. Other
@@ -145,6 +161,20 @@ class StepTable:
         """Returns the entries which show that an earlier run has come further than this one."""
         return [key for key, place in self._unvisited.copy().items() if place >= self._reached]
 
+    def has_passed(self, key: Key) -> bool:
+        """Whether an earlier run has gone on from this step to an entry that this run has not reached."""
+        after = self.get(key).get("at", math.inf), False
+        return any(it > after and it >= self._reached for it in self._unvisited.copy().values())
+
+    def has_stopped_at(self, key: Key) -> bool:
+        """Like `has_passed`, if this run has reached no later entry at all."""
+        return self.has_passed(key) and self._reached <= (self.get(key)["at"], False)
+
+    def unreached_winner(self, loser: Key, end: tuple[Any, ...]) -> Key | None:
+        """Returns a call that must return before the loser's outcome with this place in the order."""
+        unreached = (it for it in self._winners.get(loser, ()) if it in self.unreached_ends)
+        return next((it for it in unreached if (self.end_of(it) or end) < end), None)
+
     def is_replaying(self) -> bool:
         return not self.is_replay_over and any(it >= self._reached for it in self._unvisited.copy().values())
 
@@ -164,7 +194,9 @@ class StepTable:
         The server sorts outcomes in the same way.
         """
         if (entry := self.get(key)).get("state") in _ENDS:
-            return entry.get("at") or entry["ended_at"], _ENDS.index(entry["state"]), key.name
+            # A wait that began after its deadline or signal has that earlier time in `deadline`.
+            at = entry.get("at") or entry["ended_at"]
+            return min(at, entry.get("deadline") or at), _ENDS.index(entry["state"]), key.name
         return None
 
     def put_end(self, wait: dict[str, Any]) -> None:
@@ -179,16 +211,23 @@ class StepTable:
     def failure(self, key: Key) -> Failure | None:
         value = self.get(key).get("value")
         failure = isinstance(value, dict) and len(value) == 1 and value.get(FAILED)
-        if isinstance(failure, dict) and failure.keys() | {"due", "unsaved"} == set(Failure._fields):
+        if isinstance(failure, dict) and failure.keys() | {"due", "unsaved", "caught"} == set(Failure._fields):
             return Failure(**failure)
         return None
+
+    def is_withdrawn(self, key: Key) -> bool:
+        return (failure := self.failure(key)) is not None and not failure.failures
 
     def backoffs(self, steps: Iterable[Key]) -> set[Key]:
         return {Key("waits", it.wait) for it in map(self.failure, steps) if it and it.wait}
 
     def is_loop(self, key: Key) -> bool:
         value = self.get(key).get("value")
-        return isinstance(value, dict) and value.keys() == _LOOP_MEMBERS and isinstance(value["series"], dict)
+        return isinstance(value, dict) and {*value, "own_names"} == _LOOP_MEMBERS and isinstance(value["series"], dict)
+
+    def unfinished_loops(self) -> set[str]:
+        with self._lock:
+            return {key.name for key in self._entries if self.is_loop(key) and not self.get(key)["value"]["done"]}
 
     def series_positions(self) -> dict[str, tuple[int, int]]:
         """Returns the position of each series according to the stored loops and waits.

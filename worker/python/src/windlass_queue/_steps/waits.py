@@ -11,6 +11,7 @@ import contextlib
 import dataclasses
 import itertools
 import math
+import secrets
 import threading
 import time
 import weakref
@@ -20,14 +21,15 @@ from functools import partial
 from typing import Any
 
 from .._core import has_event_loop, offload, pause, wait_for_future, warn_once
-from .._errors import Suspended, ignoring
+from .._errors import Dead, Suspended, ignoring
 from .._transport import persist
-from .branches import Branch, current_branch, is_queued_at_lock, is_working, join_of
+from .branches import Branch, current_branch, depends_on, is_queued_at_lock, is_working, join_of, waits_for_others
 from .order import Order
 from .run import Calls, Run
 from .scopes import Scope
-from .table import Key, StepTable
+from .table import RESUME, Key, StepTable
 from .tasks import can_list_tasks, tasks_of
+from .timers import timed_tasks
 
 #: The server's limit for the waits of one request.
 _WAITS_MAX = 256
@@ -42,11 +44,15 @@ _POLL_TIME = 0.5
 #: How long a wait is delayed while other branches work outside steps, in seconds. The longer time applies if
 #: the wait may have lost a race.
 _WORK_TIME, _WORK_TIME_AFTER_RACE = 2.0, 60.0
-#: How long a task that has queued at a lock delays the suspension of an ordered run, in seconds.
+#: How long a task that has queued at a lock delays the suspension, in seconds.
 _LOCK_TIME = 30.0
+#: When a job wakes for a branch that its suspension has interrupted. The delay grows by the factor while the
+#: job makes no progress, because the branch may be a background task that never ends.
+_RESUME_MS_MIN, _RESUME_FACTOR, _RESUME_MS_MAX = 5_000, 4, 86_400_000
 #: The key under which a new step or turn waits in the queue before it begins. Such an entry has no record
 #: yet, so its `deadline` holds its position in the order.
 _UNSAVED = Key("steps", "")
+_RESUME = Key("waits", RESUME)
 
 
 @dataclasses.dataclass(eq=False)
@@ -61,6 +67,9 @@ class _Wait:
     #: The version of the run at which this entry was queued.
     since: int
     deadline: float = math.inf
+    is_backoff: bool = dataclasses.field(default=False, kw_only=True)
+    #: The step that is about to begin, if `key` is `_UNSAVED`.
+    step: Key | None = dataclasses.field(default=None, kw_only=True)
     #: The future that the owner of the scope was awaiting when this wait was opened.
     join: object = None
     #: `asked_at` is the monotonic time of the last response about this wait. `open_until` is the server's
@@ -86,9 +95,24 @@ async def _settle(iterations: int = _SETTLE_ITERATIONS) -> None:
         await asyncio.sleep(0)
 
 
+def _may_have_other_threads(wait: _Wait) -> bool:
+    """A handler that waits in a thread of its own may have others, which are unknown until they call a step."""
+    return isinstance(wait.branch, threading.Thread) and wait.branch is not wait.scope.owner
+
+
 class Waits:
-    def __init__(self, run: Run, table: StepTable, order: Order, request: Callable[..., Any]) -> None:
+    def __init__(
+        self,
+        run: Run,
+        table: StepTable,
+        order: Order,
+        request: Callable[..., Any],
+        store: Callable[..., None],
+        flush: Callable[[], None],
+    ) -> None:
+        """The functions are the methods of `Steps`."""
         self._run, self._job, self._table, self._order, self._request = run, run.job, table, order, request
+        self._store, self._flush = store, flush
         self._queue: list[_Wait] = []
         #: The number of changes to the queue. Unlike `Run.version`, it does not change when a step begins or
         #: ends.
@@ -119,7 +143,7 @@ class Waits:
         #: The version of the run at which the handler last got an outcome, and the branch that got it.
         self.last_outcome = 0, run.root.owner
 
-    async def wait(self, body: dict[str, Any], scope: Scope) -> dict[str, Any]:
+    async def wait(self, body: dict[str, Any], scope: Scope, is_backoff: bool) -> dict[str, Any]:
         """Waits until the wait has ended and may return, and returns its entry.
 
         Raises `CancelledError` if `scope` is a turn whose function returns first.
@@ -127,7 +151,9 @@ class Waits:
         run, key = self._run, Key("waits", body["name"])
         deadline = body.get("until_ms", time.time() * 1000 + body.get("timeout_ms", math.inf))
         deadline = (stored := self._table.get(key)).get("deadline") or deadline
-        wait = _Wait(key, body, scope, current_branch(), run.version, deadline, join_of(scope.owner))
+        wait = _Wait(
+            key, body, scope, current_branch(), run.version, deadline, join_of(scope.owner), is_backoff=is_backoff
+        )
         # A signal would have replaced this entry, so the wait was still open when the steps were loaded. A
         # replay of many branches thus needs no request for each of their waits.
         if self._has_asked and stored.get("state") == "suspended" and "signals" not in body:
@@ -146,7 +172,11 @@ class Waits:
         if self._keeps_order() and (scope := self._run.root.current()).step is None:
             await self._pass_queue(_Wait(key, {}, scope, current_branch(), self._run.version))
 
-    async def wait_for_replay(self, is_turn: bool = False) -> None:
+    def has_others(self) -> bool:
+        """Whether an outcome is pending, whose order with a new one matters."""
+        return bool(self._queue or self._order.saving)
+
+    async def wait_for_replay(self, key: Key, is_turn: bool = False) -> None:
         """Holds back a new step or turn until the handler has reacted to the outcomes of earlier runs.
 
         The step may have lost a race against one of them, and the handler then cancels it before it begins.
@@ -163,7 +193,7 @@ class Waits:
         # return before the later outcomes.
         unreached = table.unreached_ends.copy().values() if is_turn else ()
         place = math.nextafter(min(unreached), -math.inf) if unreached else table.last_loaded_end
-        await self._pass_queue(_Wait(_UNSAVED, {}, scope, branch, run.version, place))
+        await self._pass_queue(_Wait(_UNSAVED, {}, scope, branch, run.version, place, step=key))
         run.is_active()  # This raises if the run has ended in the meantime.
 
     async def _pass_queue(self, wait: _Wait) -> None:
@@ -236,6 +266,8 @@ class Waits:
             await wait_for_future(wait.woken)
         elif not may_act:
             await run.until(lambda: run.version != version)
+        elif end and (winner := self._table.unreached_winner(wait.step or wait.key, end)) and await self._others():
+            await self._wait_for_winner(winner, version)
         elif wait.key == _UNSAVED:
             if self._is_reacting and await self._is_next(wait, -math.inf, changes):
                 self._is_reacting = False
@@ -245,7 +277,10 @@ class Waits:
         elif end and self._table.is_ordered:
             return await self._is_next(wait, end[0], changes)
         else:
+            if not end:
+                await self._refuse_timers()
             await self._let_branches_run(wait, has_ended := bool(end), version)
+            resumes = not has_ended and (bool(self._outside()) or _may_have_other_threads(wait))
             with run.lock:
                 if run.version != version:
                     return False
@@ -256,8 +291,49 @@ class Waits:
                     return True
                 run.is_asking = True
             # `_send` resets `is_asking`, so it must run even if this task is cancelled.
-            await offload(self._send, [wait, *others][:_WAITS_MAX], shielded=True)
+            await offload(self._send, [wait, *others][: _WAITS_MAX - resumes], resumes, shielded=True)
         return False
+
+    async def _others(self) -> bool:
+        """Whether another branch may still reach a stored call. If none can, a deployment has removed the call."""
+        if not has_event_loop():
+            return True
+        await _settle()
+        return bool(self._outside()) or not can_list_tasks()
+
+    async def _wait_for_winner(self, winner: Key, version: int) -> None:
+        """Holds back the loser of a race until the run changes, and fails the attempt if it does not."""
+        run = self._run
+        is_busy = not has_event_loop() or any(is_working(it) or is_queued_at_lock(it) for it in self._outside())
+        if not await run.until(lambda: run.version != version, _LOCK_TIME if is_busy else _WORK_TIME):
+            problem = f"{winner.name!r} has won a race in an earlier run, but this run has not reached it in time"
+            run.fail(error := RuntimeError(f"{problem}; use a lock or limiter inside a step, and not around it"))
+            raise error
+
+    async def _refuse_timers(self) -> None:
+        """Makes the job dead if a timer of asyncio limits a new wait, because the suspension would end that timer."""
+        new = [it for it in self._open_waits() if not self._table.get(it.key) and not it.is_backoff]
+        timed = await timed_tasks(self._job, self._run.root.owner) if new else ()
+        if wait := next((it for it in new if it.branch in timed), None):
+            problem = f"a timeout of asyncio around the wait {wait.key.name!r} cannot fire while the job is suspended"
+            self._run.fail(error := Dead(f"{problem}; pass the timeout to the wait, or race it against asleep"))
+            raise error
+
+    def _outside(self) -> set[Any]:
+        """Returns the branches that a suspension would interrupt at something other than a step or wait."""
+        with self._run.lock:
+            waiting, own = self._waiting(), {*self.branches} | tasks_of(self._job)
+        has_thread = any(isinstance(it, threading.Thread) for it in waiting)
+        return {it for it in own - waiting - {threading.current_thread()} if waits_for_others(it, own, has_thread)}
+
+    def _waiting(self) -> set[Branch]:
+        return {*self._run.blocked, *(it.branch for it in self._queue)}
+
+    def _last_resume_ms(self) -> float:
+        """Returns the delay after which the job was to resume a branch, or 0 if it has made progress since."""
+        table = self._table
+        at, deadline = (table.get(_RESUME).get(it) or 0 for it in ("at", "deadline"))
+        return max(deadline - at, 0) if at >= table.last_loaded_end and table.latest == table.latest_loaded else 0
 
     async def _is_next(self, head: _Wait, at: float, changes: int) -> bool:
         """Returns whether `head`, whose outcome has the time `at`, may return now.
@@ -316,10 +392,12 @@ class Waits:
                     self._sort()
                 return False
             if (elapsed := time.monotonic() - began) >= min(limit, (self._job.deadline - began) / 2):
-                if limit == _LOCK_TIME:
-                    warn_once(self._job.kind, "%s is suspended at %r while its task waits for a lock", wait.key.name)
-                elif limit > _WORK_TIME and not has_ended:
-                    warn_once(self._job.kind, "%s works outside a step beside the wait %r; use a step", wait.key.name)
+                if limit > _WORK_TIME and not has_ended:
+                    warn_once(
+                        self._job.kind,
+                        "%s is suspended at %r while a branch is outside steps; use a step",
+                        wait.key.name,
+                    )
                 return True
             # Poll, because work outside steps causes no transition when it ends, unless a step or wait
             # follows it.
@@ -333,10 +411,15 @@ class Waits:
     def _time_for_locks(self) -> float:
         # The fake server for tests, which has no URLs, runs one job at a time, so no other job could release
         # a lock.
-        if not (self._table.is_ordered and self._job.flows.urls):
+        if not self._job.flows.urls:
             return 0
+        with self._run.lock:
+            waiting = self._waiting()
+        # A run that the job was woken for gives every interrupted branch this time.
+        if self._last_resume_ms() and not all(depends_on(it, waiting) for it in self._outside()):
+            return _LOCK_TIME
         tasks = tasks_of(self._job) - {current_branch()}
-        self._lock_users |= (queued := set(filter(is_queued_at_lock, tasks)))
+        self._lock_users |= (queued := {it for it in tasks if is_queued_at_lock(it) and not depends_on(it, waiting)})
         return _LOCK_TIME if queued or any(is_working(it) for it in tasks if it in self._lock_users) else 0
 
     def _time_for_work(self, wait: _Wait, has_ended: bool) -> float:
@@ -349,7 +432,7 @@ class Waits:
         with run.lock:
             # A step that is saved and has not returned counts as running.
             in_steps, known = {it.branch for it in self._queue if it.is_step}, set(self.branches)
-            waiting = {*run.blocked, *(it.branch for it in self._queue)} - in_steps
+            waiting = self._waiting() - in_steps
         has_thread = any(isinstance(it, threading.Thread) for it in waiting)
         has_gone_on = (
             may_have_lost
@@ -360,31 +443,42 @@ class Waits:
             return 0
         branches = (known if run.root.owner in waiting else known | tasks_of(self._job)) - {threading.current_thread()}
         if working := in_steps | {
-            it for it in branches - waiting if is_working(it, has_thread and not (has_gone_on and it is owner))
+            it
+            for it in branches - waiting
+            if is_working(it, has_thread and not (has_gone_on and it is owner)) and not depends_on(it, waiting)
         }:
             return _WORK_TIME_AFTER_RACE if may_have_lost and working - (self._older_tasks - known) else _WORK_TIME
         return _WORK_TIME if has_gone_on and not can_list_tasks() else 0
 
-    def _send(self, waits: list[_Wait]) -> None:
+    def _send(self, waits: list[_Wait], resumes: bool) -> None:
+        """With `resumes`, a suspended job also wakes for the branches that were interrupted."""
         run, job, table, ended = self._run, self._job, self._table, []
-        send = partial(job.flows.wait, job, [it.body for it in waits])
-        with self._order.changing_waits:
-            try:
+        bodies = [it.body for it in waits]
+        try:
+            if resumes:
+                delay_ms = min(max(self._last_resume_ms() * _RESUME_FACTOR, _RESUME_MS_MIN), _RESUME_MS_MAX)
+                bodies.append({"name": RESUME, "timeout_ms": round(delay_ms)})
+                if table.get(_RESUME):
+                    # The server deletes records only as part of a save with a new value.
+                    self._store(Key("steps", RESUME), secrets.token_hex(8), {_RESUME})
+                table.put(_RESUME, {"state": "suspended", "value": None})
+            self._flush()
+            with self._order.changing_waits:
                 latest = table.latest
                 # An earlier try of this request may have suspended the job, which ends its lease.
                 with ignoring("stale_lease"):
-                    ended = persist(job, lambda: self._order.request(send, latest))
+                    ended = persist(job, lambda: self._order.request(partial(job.flows.wait, job, bodies), latest))
                 self._record(waits, ended, latest)
                 if not ended:
                     table.warn_if_new([it.key for it in waits])
                     run.end("suspended", waits[0].key.name)
-            finally:
-                with run:
-                    run.is_asking = False
-                    # Wake all waits now, so that every branch gets `Suspended` before the first of them ends
-                    # the handler.
-                    for wait in self._queue:
-                        wait.wake()
+        finally:
+            with run:
+                run.is_asking = False
+                # Wake all waits now, so that every branch gets `Suspended` before the first of them ends the
+                # handler.
+                for wait in self._queue:
+                    wait.wake()
 
     def _check(self) -> None:
         """Sends the open waits to the server and records their ends, without suspending the job."""

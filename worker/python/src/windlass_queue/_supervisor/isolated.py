@@ -271,7 +271,7 @@ class _Process:
             return asyncio.run_coroutine_threadsafe(cancellable(coroutine), self._loop).result()
 
         for job in call.jobs:
-            job.start_timeout()
+            job.start_timeout(self._options.stuck_timeout)
         app, context = self._app_of[call.handler], self._context.copy()
         context.run(leftovers.current.set, call.leftovers)
         if call.handler.is_async:

@@ -9,7 +9,6 @@ from .comparison import is_built_in
 from .iterables import Unreadable, is_validating, try_read_iterators
 from .signatures import Arguments, ManySignature, MessageSignature, Placeholder, Signature, signature_of
 from .stored import (
-    NAME_BYTES_MAX,
     TIMED_OUT,
     TimedOut,
     check_function,
@@ -20,7 +19,9 @@ from .stored import (
     decode,
     encode,
     encode_signal,
+    fitting_name,
     refuse_async,
     result_codec,
+    return_type,
     unwrap,
 )

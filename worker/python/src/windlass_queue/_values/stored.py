@@ -57,6 +57,14 @@ def check_name(name: object) -> None:
         )
 
 
+def fitting_name(name: str) -> str:
+    """Shortens a name that the library has composed, and keeps it distinct."""
+    if len(data := name.encode()) <= NAME_BYTES_MAX:
+        return name
+    end = f"@{hashlib.sha256(data).hexdigest()[:32]}"
+    return data[: NAME_BYTES_MAX - len(end)].decode(errors="ignore") + end
+
+
 def check_series_name(name: str) -> None:
     check_name(name)
     if len(name.encode()) > _SERIES_BYTES_MAX:
@@ -143,7 +151,7 @@ def result_codec(function: Callable[..., Any], strict: bool = False) -> Codec:
     """Returns the codec of the function's return annotation, or that of plain JSON if it has no usable one."""
     function = unwrap(function)
     try:
-        annotation = function if inspect.isclass(function) else _return_type(function)
+        annotation = return_type(function)
     except Exception:  # noqa: BLE001  The annotations of other libraries can raise anything.
         # The caller expects a type that cannot be restored, so only a value that needs no conversion may pass.
         return Codec(Any, "value, whose return annotation cannot be evaluated", strict=True)
@@ -153,7 +161,9 @@ def result_codec(function: Callable[..., Any], strict: bool = False) -> Codec:
         return codec_of(Any, strict)
 
 
-def _return_type(function: Callable[..., Any]) -> Any:
+def return_type(function: Callable[..., Any]) -> Any:
+    if inspect.isclass(function):
+        return function
     if not inspect.isfunction(function):
         return _evaluate_return_type(function)
     if function not in _return_types:

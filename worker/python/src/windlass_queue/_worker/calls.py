@@ -236,7 +236,7 @@ class Calls:
                 for job in jobs:
                     job.thread = threading.get_native_id()
                     job.is_repeatable |= self._options.release_on_stop
-                    job.start_timeout()
+                    job.start_timeout(self._options.stuck_timeout)
                 self._leases.share(jobs)
                 # The supervisor releases a job that it sees still waiting after `start_by`. Reading the time
                 # only after sharing the start ensures that no job is both released there and started here.

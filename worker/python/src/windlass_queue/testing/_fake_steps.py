@@ -55,7 +55,7 @@ class FakeSteps:
             if self.get(wait)["state"] != "signalled" or self.get(wait).get("turn"):
                 self.entries.pop(Key("waits", wait), None)
         self.entries[Key("steps", name)] = {"state": "saved", "value": value, "at": self._time(now_ms)}
-        return is_progress
+        return is_progress and "keep_attempts" not in members
 
     def reset(self, key: Key) -> None:
         if key not in self.entries:
@@ -80,7 +80,7 @@ class FakeSteps:
             at, first = min(arrived, default=(math.inf, ""))
             if first and (wait is begun or at < wait["deadline"]):
                 value = {"signal": first, "value": self.get(first)["value"]}
-                wait.update(state="signalled", value=value, taken=first, at=max(at, wait["at"]))
+                wait.update(state="signalled", value=value, taken=first, at=max(at, wait["at"]), deadline=at)
             elif wait["deadline"] <= now_ms or (signals and all(map(self._is_closed, signals))):
                 wait.update(state="timed_out", at=max(min(wait["deadline"], now_ms), wait.get("open_at", wait["at"])))
             elif self.is_ordered:
