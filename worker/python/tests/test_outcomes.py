@@ -173,8 +173,9 @@ def test_job_that_declares_a_result_is_dead_without_it(runner, result):
     assert handle.status().attempt == 1
 
 
-def test_node_without_a_storable_result_is_dead_and_can_be_retried(runner):
-    app, results = Windlass(), [7, math.nan]
+@pytest.mark.parametrize("result", ["x" * 2**20, math.nan], ids=["large", "NaN"])
+def test_node_without_a_storable_result_is_dead_and_can_be_retried(runner, result):
+    app, results = Windlass(), [7, result]
     first = app.job(kind="first")(lambda: results.pop())
     flow = app.chain(first.job(), app.job(kind="second")(lambda value: value + 1)).start()
     runner.run_all(app, raise_errors=False)

@@ -458,6 +458,6 @@ def test_chosen_uuid7_is_recognised_in_another_batch(jobs, orders):
 def test_one_id_on_different_messages_of_a_batch_is_refused(jobs):
     options = {"id": "01890a5d-ac96-474b-bcce-000000000001"}
     for other in (("b", 1, options), ("a", 2, options)):
-        with pytest.raises(ValueError, match="two different messages have the id"):
+        with pytest.raises(ValueError, match="two different messages have the same id"):
             jobs.publish_many([("a", 1, options), other])
     jobs.publish_many([("a", 1, options)] * 2)

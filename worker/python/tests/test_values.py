@@ -558,7 +558,7 @@ def test_strict_values_covers_messages_signals_and_saved_values(windlass_fake):
             handle.signal("go", {"at": NOW})
     with pytest.raises(TypeError, match="invalid message: at: .* datetime"):
         jobs.publish("news", {"at": NOW})
-    with pytest.raises(TypeError, match="0: datetime.* would arrive as"):
+    with pytest.raises(TypeError, match="0: .* datetime would arrive as"):
         windlass_fake.run_all(jobs)
     jobs.publish("news", Row(1))
     Windlass().publish("news", Patch(name="Ada"))

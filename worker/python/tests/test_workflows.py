@@ -437,21 +437,3 @@ def test_fill_continues_when_a_full_queue_has_room_again(jobs):
         run.fill(batch, map(shop.add.job, range(10)))
         run.wait(DEADLINE)
     assert sorted(shop.ran) == list(range(10))
-
-
-def test_node_behind_a_result_that_is_too_large_is_dead_without_a_job(runner):
-    app = Windlass()
-
-    @app.job
-    def large() -> str:
-        return "x" * 1_100_000
-
-    @app.job
-    def after(text: str) -> None: ...
-
-    run = app.chain(large.job(), after).start()
-    runner.run_all(app)
-    with pytest.raises(WorkflowFailed, match="cannot be passed on"):
-        run.result()
-    with pytest.raises(WindlassError, match="no job to retry"):
-        run.retry()

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Generator, Mapping
 from datetime import datetime, timedelta, timezone
 from typing import Any, NamedTuple
 
-from .._core import in_daemon_thread, in_thread, log
+from .._core import REDELIVER_HEADER, in_daemon_thread, in_thread, log
 from .._errors import WindlassError, is_transient
 from .._transport import Connection, Retries, segment
 
@@ -195,4 +195,5 @@ class Reader:
 
 def _message_of(view: Mapping[str, Any]) -> StreamMessage:
     fields = {key: view[key] for key in ("offset", "id", "exchange", "topic", "kind", "payload", "headers")}
+    fields["headers"].pop(REDELIVER_HEADER, None)  # The package has added it, and it must not reach other jobs.
     return StreamMessage(time=time_of(view["time"]), **fields)
