@@ -65,6 +65,7 @@ REPORT_GRACE = 5.0
 NO_HANDLER_WAIT = 5.0
 #: The note of a job that has succeeded with a result that cannot be stored begins with this text.
 NOT_KEPT = "the result was not kept"
+RESULT_BYTES_MAX = 1024 * 1024
 
 #: Maximum length of an idempotency key in a header.
 KEY_BYTES_MAX = 255
@@ -591,7 +592,7 @@ class Worker:
         if "windlass-workflow" in job.headers:
             member, without = "error", [("fail", {"error": NOT_KEPT, "outcome": "dead"}), ("fail", {"outcome": "dead"})]
         try:
-            _encode(result)
+            _check_size(result)
         except (TypeError, ValueError, RuntimeError) as error:
             without[0][1][member] += f": {type(error).__name__}: {_text(error)}"[:4_000]
             return without
@@ -711,7 +712,8 @@ def _key_header(key: object) -> dict[str, str]:
 
 def _guard_result(job: dict[str, Any]) -> dict[str, Any]:
     # A job has no kind once the server keeps only its final state.
-    is_lost = not job["kind"] or job.get("reason", "").startswith(NOT_KEPT)
+    # The second note is the server's own, for a result that is too large.
+    is_lost = not job["kind"] or job.get("reason", "").startswith((NOT_KEPT, "the result has"))
     return _JobWithoutResult(job) if job["state"] == "succeeded" and is_lost else job
 
 
@@ -762,6 +764,12 @@ def _topic_matches(pattern: str, topic: str) -> bool:
 
 def _encode(value: Any) -> bytes:
     return json.dumps(value, allow_nan=False).encode()
+
+
+def _check_size(result: Any) -> None:
+    size = len(json.dumps(result, allow_nan=False, ensure_ascii=False, separators=(",", ":")).encode())
+    if size > RESULT_BYTES_MAX:
+        raise ValueError(f"it has {size} bytes, which is more than {RESULT_BYTES_MAX}")
 
 
 def _text(value: object) -> str:

@@ -42,6 +42,7 @@ const REPORT_GRACE_MS = 5_000;
 const NO_HANDLER_WAIT_MS = 5_000;
 /** The note of a job that has succeeded with a result that cannot be stored begins with this text. */
 const NOT_KEPT = "the result was not kept";
+const RESULT_BYTES_MAX = 1024 * 1024;
 const INEXACT = "an integer beyond 2^53, which JavaScript would round; send it as a string";
 /** Signals within this interval count as one, because tools that forward a signal can cause it to arrive twice. */
 const ECHO_MS = 500;
@@ -186,9 +187,12 @@ function queryOf(values: Record<string, unknown>): string {
   return String(query) && `?${query}`;
 }
 
-/** Throws if JSON would change the value. A result comes from finished work, so it may have dates and instances of classes. */
-function checkJson(whole: unknown, subject: "payload" | "result"): void {
-  JSON.stringify(whole, function (this: any, key: string, value: unknown) {
+/**
+ * Returns the value as JSON, or throws if that would change it. A result comes from finished work, so it may have dates
+ * and instances of classes.
+ */
+function checkJson(whole: unknown, subject: "payload" | "result"): string {
+  return JSON.stringify(whole, function (this: any, key: string, value: unknown) {
     const original = subject === "payload" ? this[key] : value;
     let problem: string | undefined;
     if (typeof original === "number") {
@@ -756,7 +760,8 @@ export class Worker {
     const without = (note: string): Word =>
       "windlass-workflow" in job.headers ? ["fail", { error: note, outcome: "dead" }] : ["ack", { note }];
     try {
-      checkJson(result, "result");
+      const size = new TextEncoder().encode(checkJson(result, "result")).length;
+      if (size > RESULT_BYTES_MAX) throw new RangeError(`it has ${size} bytes, which is more than ${RESULT_BYTES_MAX}`);
     } catch (error) {
       return [without(`${NOT_KEPT}: ${textOf(error).split("\n")[0]}`), without(NOT_KEPT)];
     }

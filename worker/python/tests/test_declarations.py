@@ -113,7 +113,7 @@ def test_worker_token_warns_once_and_apply_stores_with_an_operator_token(start_s
 
     worker = start("worker", "--processes", "2")
     until(lambda: worker.log().count("started; server") == 2)
-    assert worker.log().count("may not store the schedule nightly, the limit of the queue default; run") == 1
+    assert worker.log().count("may not store the schedule nightly; run") == 1
     denied, applied, refused = start("worker", "--apply"), start("operator", "--apply"), start("operator")
     assert (denied.wait(), applied.wait(), refused.wait()) == (1, 0, 1)
     assert "cannot store the schedule nightly" in denied.log()
@@ -200,14 +200,6 @@ def test_zone_of_a_schedule_may_be_a_zoneinfo(jobs, server):
     report = jobs.job(kind="report")(lambda: None)
     jobs.put_schedule("morning", report.job(), cron="0 8 * * *", zone=ZoneInfo("Europe/Berlin"))
     assert server.request("GET", "/schedules/morning")["zone"] == "Europe/Berlin"
-
-
-def test_apply_does_not_store_an_unchanged_limit_of_a_group_which_would_end_its_throttle(proxy):
-    for rate in ("5/min", "5/min", "6/min"):
-        jobs = Windlass(proxy.url)
-        jobs.limit("api", group="acme", rate=rate)
-        assert jobs.apply() == ["the limit of the group acme in api"]
-    assert [body["rate"]["starts"] for body in proxy.bodies("/queues/api/groups") if body] == [5, 6]
 
 
 def test_throttle_without_a_delay_lasts_a_second():

@@ -33,7 +33,7 @@ def test_worker_takes_jobs_while_a_declaration_has_no_room(app, proxy, server, m
         proxy.fault = lambda path, body: None
         until(lambda: server.request("GET", "/schedules"))
     assert caplog.text.count("no room for the schedule nightly") == 1
-    assert proxy.bodies("/queues/mail/limits") == [None, {"at_once": 3}]
+    assert proxy.bodies("/queues/mail/declarations") == [{"limits": {"at_once": 3}}]
 
 
 def test_worker_waits_for_its_declarations_while_the_database_is_away(proxy):
@@ -47,110 +47,64 @@ def test_worker_waits_for_its_declarations_while_the_database_is_away(proxy):
         assert not proxy.bodies("/fetch")
 
 
-@pytest.mark.parametrize(
-    ("declared", "expected"),
-    [
-        ({"succeeded": 1, "cancelled": None, "dead": 1, "max_bytes": "1MiB"}, [5_000, 5_000, 5_000, 2**30]),
-        ({"succeeded": 9, "cancelled": 1, "dead": None, "max_bytes": None}, [9_000, 5_000, None, None]),
-    ],
-)
-def test_only_apply_lowers_a_retention(app, server, caplog, declared, expected):
+def test_only_apply_undoes_the_settings_that_protect_jobs(app, server, caplog):
     def stored():
-        retention = server.request("GET", "/queues/mail/retention")
-        return [retention[name] for name in names]
+        settings, groups = (server.request("GET", f"/queues/mail/{it}") for it in ("settings", "groups"))
+        limits = groups["kinds"][0]["at_once"], bool(groups["limits"][0].get("in_order"))
+        return settings["retention"]["succeeded_ms"], settings["max_length"], *limits
 
-    names = ["succeeded_ms", "cancelled_ms", "dead_ms", "max_bytes"]
-    server.request("PUT", "/queues/mail/retention", dict.fromkeys(names, 5_000) | {"max_bytes": 2**30})
-    app.retain("mail", **declared)
-    start(app)
-    assert stored() == expected
-    assert "does not store cancelled_ms in the retention of the queue mail" in caplog.text
-    app.apply()
-    assert stored()[1] != 5_000
-
-
-def test_only_apply_limits_an_unlimited_retention_with_jobs(app, server, caplog):
-    def stored():
-        retentions = [server.request("GET", f"/queues/{queue}/retention") for queue in queues]
-        return [(it["dead_ms"], it["max_bytes"]) for it in retentions]
-
-    queues = ["dead", "stored", "empty"]
-    for queue in queues:
-        server.request("PUT", f"/queues/{queue}/retention", {"succeeded_ms": 900_000})
-    dies = app.job(kind="dies", queue="dead", max_attempts=1)(lambda: 1 / 0).enqueue()
-    succeeds = app.job(kind="succeeds", queue="stored")(lambda: None).enqueue()
-    with running_worker(app):
-        until(lambda: (dies.status().state, succeeds.status().state) == ("dead", "succeeded"))
-    for queue in queues:
-        app.retain(queue, dead=900, max_bytes=2**30)
-    start(app)
-    assert stored() == [(None, 2**30), (900_000, None), (900_000, 2**30)]
-    assert caplog.text.count("the stored value is unlimited") == 2
-    app.apply()
-    assert stored() == [(900_000, 2**30)] * 3
-
-
-@pytest.mark.parametrize(("old", "declared", "expected"), [(0, 5, 0), (0, None, 0), (0, 0, 0), (1, 5, 5)])
-def test_only_apply_ends_a_drain(app, server, caplog, old, declared, expected):
-    server.request("PUT", "/queues/mail/length", {"max_length": old})
-    app.limit_length("mail", max_length=declared)
-    start(app)
-    assert server.request("GET", "/queues/mail/length")["max_length"] == expected
-    assert ("draining queue" in caplog.text) == (declared != expected)
-    app.apply()
-    assert server.request("GET", "/queues/mail/length")["max_length"] == declared
-
-
-def test_only_apply_turns_off_the_order_of_a_group(app, proxy, server, caplog):
-    def sent():
-        return [body["groups"] for body in proxy.bodies("/queues/mail/groups") if body]
-
-    for group in "abc":
-        server.request("PUT", "/queues/mail/groups", {"groups": group, "in_order": True, "dead_blocks": group != "a"})
-    app.limit("mail", group="a", at_once=5)
-    app.limit("mail", group="b", in_order=True)
-    app.limit("mail", group="c", in_order=True, dead_blocks=True, weight=2)
-    start(app)
-    assert sent() == ["c"]
-    assert "would turn off in_order;" in caplog.text
-    assert "would turn off dead_blocks;" in caplog.text
-    app.apply()
-    assert sent() == ["c", "a", "b"]
-
-
-def test_only_apply_ends_a_pause(app, proxy, server, caplog):
-    def stored():
-        groups = server.request("GET", "/queues/mail/groups")
-        return [it["at_once"] for it in groups["kinds"] + groups["limits"]]
-
+    server.request("PUT", "/queues/mail/retention", {"succeeded_ms": 5_000})
+    server.request("PUT", "/queues/mail/length", {"max_length": 0})
     server.request("PUT", "/queues/mail/kinds", {"kind": "send", "at_once": 0})
-    for group in "ab":
-        server.request("PUT", "/queues/mail/groups", {"groups": group, "at_once": 0})
-    app.limit("mail", kind="send", rate="5/s")
-    app.limit("mail", group="a", at_once=2)
-    app.limit("mail", group="b", at_once=0, weight=2)
+    server.request("PUT", "/queues/mail/groups", {"groups": "a", "in_order": True})
+    app.retain("mail", succeeded=1)
+    app.limit_length("mail", max_length=5)
+    app.limit("mail", kind="send", at_once=2)
+    app.limit("mail", group="a", weight=2)
     start(app)
-    assert (stored(), caplog.text.count("would end a pause")) == ([0, 0, 0], 2)
-    assert proxy.bodies("/queues/mail/groups") == [None, {"groups": "b", "at_once": 0, "weight": 2}]
-    app.apply()
-    assert stored() == [None, 2, 0]
+    assert (stored(), caplog.text.count("a starting worker does not store")) == ((5_000, 0, 0, True), 4)
+    assert len(app.apply()) == 4
+    assert stored() == (1_000, 5, 2, False)
 
 
-def test_unchanged_group_limit_is_not_stored_again(app, proxy, caplog):
-    app.limit("mail", group="a", rate="100/min", in_order=True)
-    app.limit("mail", group="b", rate="100/min", burst=3, at_once=2, weight=1)
-    start(app)
-    start(app)
-    assert [body and body["groups"] for body in proxy.bodies("/queues/mail/groups")] == [None, "a", "b", None]
-    assert "does not store" not in caplog.text
+def test_queue_with_limits_waits_while_they_have_no_room(app, proxy, monkeypatch):
+    monkeypatch.setattr("windlass_queue._worker.declarer.DECLARE_PAUSE", 0.02)
+    limited, other = app.job(kind="limited", queue="mail")(lambda: 1), app.job(kind="other")(lambda: 2)
+    app.limit("mail", group="*", in_order=True)
+    proxy.fault = lambda path, body: (503, FULL) if path.endswith("/declarations") else None
+    waiting = limited.enqueue()
+    with running_worker(app):
+        assert other.enqueue().result(DEADLINE) == 2
+        assert {queue for body in proxy.bodies("/fetch") for queue in body["queues"]} == {"default"}
+        proxy.fault = lambda path, body: None
+        assert waiting.result(DEADLINE) == 1
 
 
-@pytest.mark.parametrize("status", [403, 404, 405])
-def test_settings_that_cannot_be_read_are_stored(app, proxy, server, status):
-    app.retain("mail", dead=1)
-    proxy.fail_once("/queues/mail/retention", (status, {"code": "other", "detail": ""}))
-    start(app)
-    assert server.request("GET", "/queues/mail/retention")["dead_ms"] == 1_000
+LIMITED = """
+from windlass_queue import Windlass
+jobs = Windlass()
+jobs.job(kind="send", queue="mail")(lambda: None)
+jobs.job(kind="report")(lambda: None)
+jobs.limit("mail", at_once=5)
+"""
+
+
+def test_no_process_takes_jobs_of_a_queue_until_its_limit_is_stored(start_server, start_worker, tmp_path):
+    def state(job):
+        return server.request("GET", f"/jobs/{job['id']}")["state"]
+
+    server = start_server(env={"WINDLASS_ADMIN_TOKEN": "the-admin-token-of-this-test-server"})
+    token = server.request("POST", "/tokens", {"name": "worker", "role": "worker"})["secret"]
+    (tmp_path / "app.py").write_text(LIMITED)
+    held = server.request("POST", "/jobs", {"kind": "send", "queue": "mail", "payload": {}})
+    worker = start_worker(server, "app:jobs", "--processes", "2", cwd=tmp_path, WINDLASS_ACCESS_TOKEN=token)
+    until(lambda: len(server.request("GET", "/workers")) == 2)
+    other = server.request("POST", "/jobs", {"kind": "report", "payload": {}})
+    until(lambda: state(other) == "succeeded")
+    assert (state(held), worker.log().count("takes no jobs of that queue")) == ("ready", 1)
+    assert "the limit of the queue mail" in str(server.request("GET", "/alerts"))
+    server.request("PUT", "/queues/mail/limits", {"at_once": 1})
+    until(lambda: state(held) == "succeeded")
 
 
 def test_only_apply_removes_a_topic(app, server, caplog):
@@ -174,30 +128,3 @@ def test_subscribers_with_overlapping_topics_in_one_queue_get_a_warning(caplog):
     assert not caplog.text
     app.subscribe("*.paid.#")(lambda message: None)
     assert caplog.text.count("can match the same message in the queue default") == 2
-
-
-@pytest.mark.parametrize("setting", [{"at_once": 0}, {"in_order": True}])
-def test_new_pattern_does_not_end_the_pause_or_order_of_a_wider_one(app, proxy, server, caplog, setting):
-    server.request("PUT", "/queues/mail/groups", {"groups": "*", **setting})
-    server.request("PUT", "/queues/mail/groups", {"groups": "free/*", "at_once": 9})
-    for group in ("gold/*", "acme", "free/a"):
-        app.limit("mail", group=group, at_once=5)
-    app.limit("mail", group="same", weight=2, **setting)
-    start(app)
-    assert [body["groups"] for body in proxy.bodies("/queues/mail/groups") if body] == ["free/a", "same"]
-    assert caplog.text.count("does not store") == 2
-
-
-def test_removed_member_of_a_limit_is_logged(app, server, caplog):
-    old = {"at_once": 2, "rate": {"starts": 10, "per_ms": 1_000}}
-    for resource, key in {"limits": {}, "kinds": {"kind": "send"}, "groups": {"groups": "a"}}.items():
-        server.request("PUT", f"/queues/mail/{resource}", key | old)
-    server.request("PUT", "/queues/mail/length", {"max_length": 1, "max_bytes": 4_096})
-    for key in ({}, {"kind": "send"}, {"group": "a"}):
-        app.limit("mail", at_once=5, **key)
-    app.limit_length("mail", max_length=7)
-    start(app)
-    start(app)
-    assert caplog.text.count("it was at_once=2, rate=10/1000ms and is now at_once=5") == 3
-    assert "it was max_length=1, max_bytes=4096 and is now max_length=7" in caplog.text
-    assert caplog.text.count("has removed") == 4

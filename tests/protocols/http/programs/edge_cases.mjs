@@ -64,6 +64,7 @@ const worker = new Worker(url, { queues: "mail" })
   .handle("answer", () => 42)
   .handle("fails", () => assert.fail("broken handler"))
   .handle("unfinished", () => ({ sent: [1].map(async () => {}) }))
+  .handle("large", () => "x".repeat(1_100_000))
   .handle("no json", () => new Map([[1, 2]]))
   .handle("slow", slow);
 const running = worker.run();
@@ -78,7 +79,7 @@ assert.match(logged[1], /broken handler\n +at /);
 assert.match((await client.wait(await enqueue("unfinished"))).reason, /promise/);
 const unstored = await client.wait(await enqueue("no json"));
 assert.throws(() => unstored.result, /not kept.*Map/);
-await client.request("POST", "/workflows", { name: "w", nodes: { a: { kind: "no json", queue: "mail" } } });
+await client.request("POST", "/workflows", { name: "w", nodes: { a: { kind: "large", queue: "mail" } } });
 for (let tries = 0; (await client.jobs('state:dead error:"not kept"').next()).done; tries++) {
   assert.ok(tries < 3_000);
   await sleep(20);

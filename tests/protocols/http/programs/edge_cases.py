@@ -116,6 +116,7 @@ def slow(payload, job):
 
 worker.handle("unfinished")(lambda payload, job: {"sent": [asyncio.sleep(0)]})
 worker.handle("no json")(lambda payload, job: {1, 2})
+worker.handle("large")(lambda payload, job: "x" * 1_100_000)
 thread = start(worker)
 
 # Async handlers share an event loop, which must survive a handler that exits. The failure is logged.
@@ -127,7 +128,7 @@ assert "queues: mail;" in logged[0] and any("Traceback" in line and "gone" in li
 assert "coroutine" in client.wait(client.enqueue("unfinished", queue="mail", max_attempts=1))["reason"]
 unstored = client.wait(client.enqueue("no json", queue="mail"))
 assert "not kept" in str(raised(windlass.ResultLost, lambda: unstored["result"]))
-client.request("POST", "/workflows", {"name": "w", "nodes": {"a": {"kind": "no json", "queue": "mail"}}})
+client.request("POST", "/workflows", {"name": "w", "nodes": {"a": {"kind": "large", "queue": "mail"}}})
 until(lambda: list(client.jobs('state:dead error:"not kept"')))
 
 # A result that is no longer kept is an error only for callers that read it.

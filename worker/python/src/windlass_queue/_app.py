@@ -651,9 +651,8 @@ class Windlass(CeleryHints):
           stored. With `False`, they are off for this group.
 
         The limits are stored when a worker starts, or by `apply`. A call without any limit removes the stored ones.
-        Only `apply` ends the pause of a kind or group whose stored `at_once` is 0, or turns off a stored `in_order` or
-        `dead_blocks`. A new pattern for some of the groups of such a setting counts as the same change. A starting
-        worker logs a warning if it removes any other stored value.
+        Only `apply` replaces an operator's value, ends a pause, or turns off a stored `in_order` or `dead_blocks`. While
+        a declared limit has no stored value, as with a token that may not store it, a worker takes no jobs of the queue.
         """
         kind = kind.kind if isinstance(kind, Enqueueable) else kind
         limits = {"at_once": at_once, "weight": weight, "in_order": in_order, "dead_blocks": dead_blocks}
@@ -668,7 +667,7 @@ class Windlass(CeleryHints):
 
         `max_bytes` is a number of bytes or a string. The call sets both limits, so one that you omit is removed. The
         limits are stored when a worker starts, or by `apply`. Only `apply` raises or removes a stored `max_length`
-        of 0, which drains the queue. A starting worker logs a warning if it removes another stored limit.
+        of 0, which drains the queue.
         """
         self._declarations.limit_length(queue, max_length, max_bytes)
 

@@ -4,6 +4,5 @@
 # The names that other folders use.
 # mypy: implicit-reexport
 
-from .declarations import Declarations, Retention, Timing, prune_schedules, refusal_of, schedule_name
+from .declarations import Declaration, Declarations, Retention, Timing, prune_schedules, refusal_of, schedule_name
 from .handlers import Around, Handler, Many, Registry, runs_alone, topic_matches
-from .stored_settings import StoredSettings

@@ -16,7 +16,6 @@ from .._errors import WindlassError, ignoring, is_transient, malformed
 from .._quantities import Duration, encode_settings, milliseconds, start_rate, timestamp_ms
 from .._transport import Connection, segment
 from .._workflows import Workflow
-from .stored_settings import StoredSettings, specificity
 
 #: The header with the name of the application that has declared a schedule. In a workflow, each job has it.
 _DECLARED_BY = "windlass-declared-by"
@@ -57,8 +56,15 @@ def schedule_name(name: str) -> str:
 
 
 class Declaration(NamedTuple):
+    """One request. The limits and the retention of a queue share one."""
+
+    descriptions: list[str]
     path: str
     body: dict[str, Any]
+    queue: str | None = None
+
+    def restricts_jobs(self) -> bool:
+        return not self.body.keys().isdisjoint(["limits", "kinds", "groups"])
 
 
 class Declarations:
@@ -71,7 +77,7 @@ class Declarations:
         self._origin = origin
         #: They are compared with `_origin` only when they are stored, because the environment may be loaded late.
         self._scheduled_jobs: list[OutgoingJob[Any]] = []
-        #: The key describes the declaration in messages.
+        #: The key is the path.
         self._declared: dict[str, Declaration] = {}
         #: The topics and the filter of each queue that has subscribers.
         self.subscriptions: dict[str, dict[str, Any]] = {}
@@ -81,15 +87,22 @@ class Declarations:
         if self.name is None:
             raise ValueError('pruning needs a name that marks the schedules of the application: Windlass(name="shop")')
 
-    def _add(self, description: str, path: str, body: dict[str, Any]) -> None:
-        if description in self._declared:
+    def _add(self, description: str, path: str, queue: str | None = None) -> dict[str, Any]:
+        """Returns the body of the request that stores the declaration."""
+        declaration = self._declared.setdefault(path, Declaration([], path, {}, queue))
+        if description in declaration.descriptions:
             raise ValueError(f"{description} is declared twice")
-        self._declared[description] = Declaration(path, body)
+        declaration.descriptions.append(description)
+        return declaration.body
+
+    def _add_to_queue(self, description: str, queue: str) -> dict[str, Any]:
+        return self._add(description, f"/queues/{segment(queue)}/declarations", queue)
 
     def subscribe(self, queue: str, topics: list[str], filter: str) -> None:
         # The server keeps one list of topics and one filter for each queue.
-        first = Declaration(f"/subscriptions/{segment(queue)}", {"topics": [], "filter": filter})
-        body = self._declared.setdefault(f"the subscription of the queue {queue}", first).body
+        if (body := self.subscriptions.get(queue)) is None:
+            body = self._add(f"the subscription of the queue {queue}", f"/subscriptions/{segment(queue)}")
+            body.update(topics=[], filter=filter)
         if body["filter"] != filter:
             raise ValueError(f"all subscribers of the queue {queue} must have the same filter; use another queue")
         body["topics"] += topics
@@ -102,7 +115,7 @@ class Declarations:
         if self.name is not None:
             for marked in _jobs_of(body):
                 marked["headers"] = {**marked.get("headers", {}), _DECLARED_BY: self.name}
-        self._add(f"the schedule {name}", f"/schedules/{segment(name)}", body)
+        self._add(f"the schedule {name}", f"/schedules/{segment(name)}").update(body)
         self._scheduled_jobs += _outgoing_jobs(job)
 
     def put_schedule(self, server: Connection, name: str, job: object, timing: Mapping[str, object]) -> None:
@@ -131,57 +144,59 @@ class Declarations:
             raise ValueError(f'{misplaced[0]} applies only to groups; add group="*" or the name of a group')
         if rate is not None:
             body["rate"] = start_rate(rate) | without_none({"burst": burst})
-        path = f"/queues/{segment(queue)}"
+        queue = queue_name(queue)
         if group is not None:
             if group != "*" and (limits or rate) and inherit:
                 body |= limits | {"inherit": True}
-            self._add(f"the limit of the group {group} in {queue}", f"{path}/groups", {"groups": group, **body})
+            declared = self._add_to_queue(f"the limit of the group {group} in {queue}", queue)
+            declared.setdefault("groups", []).append({"groups": group, **body})
         elif kind is not None:
-            self._add(f"the limit of the kind {kind} in {queue}", f"{path}/kinds", {"kind": kind, **body})
+            declared = self._add_to_queue(f"the limit of the kind {kind} in {queue}", queue)
+            declared.setdefault("kinds", []).append({"kind": kind, **body})
         else:
-            self._add(f"the limit of the queue {queue}", f"{path}/limits", body)
+            self._add_to_queue(f"the limit of the queue {queue}", queue)["limits"] = body
 
     def limit_length(self, queue: str, max_length: int | None, max_bytes: int | str | None) -> None:
         if max_length is not None:
             check_range("max_length", max_length, 0, 2**64 - 1)
         body = {"max_length": max_length, **encode_settings({"max_bytes": max_bytes})}
         queue = queue_name(queue)
-        self._add(f"the length limit of the queue {queue}", f"/queues/{segment(queue)}/length", body)
+        self._add_to_queue(f"the length limit of the queue {queue}", queue)["length"] = body
 
     def retain(self, queue: str, retention: Mapping[str, Any]) -> None:
         refuse_unknown(retention, Retention)
         if not retention:
             raise TypeError(f"retain needs at least one of {', '.join(sorted(Retention.__optional_keys__))}")
         queue = queue_name(queue)
-        self._add(
-            f"the retention of the queue {queue}", f"/queues/{segment(queue)}/retention", encode_settings(retention)
-        )
+        body = encode_settings(retention)
+        self._add_to_queue(f"the retention of the queue {queue}", queue)["retention"] = body
 
-    def listed(self, is_first: bool) -> list[tuple[str, Declaration]]:
+    def listed(self, is_first: bool) -> list[Declaration]:
         """A schedule must fire only once, so it is stored only in the first of an application's namespaces."""
         for job in self._scheduled_jobs:
             self._origin.warn_if_foreign(job.kind, job._origin)
-        listed = [it for it in self._declared.items() if is_first or not it[1].path.startswith("/schedules/")]
-        # A limit that inherits is stored after the wider patterns.
-        return sorted(listed, key=lambda it: specificity(it[1].body["groups"]) if "inherit" in it[1].body else -1)
+        return [it for it in self._declared.values() if is_first or not it.path.startswith("/schedules/")]
 
     def store(self, server: Connection, *, is_first: bool) -> list[str]:
-        """Stores the declarations and returns their descriptions."""
-        stored, settings = [], StoredSettings(server, log.warning)
+        """Stores the declarations as an operator would, and returns their descriptions."""
         if is_first:
             self.warn_about_foreign_schedules(server)
-        for description, (path, body) in self.listed(is_first):
+        for declaration in (listed := self.listed(is_first)):
             try:
-                settings.apply(description, path, body)
-                stored.append(description)
+                if declaration.queue is None:
+                    server.request("PUT", declaration.path, declaration.body)
+                    continue
+                for it in server.request("POST", declaration.path, declaration.body | {"apply": True})["declarations"]:
+                    if it.get("warning"):
+                        log.warning("%s", it["warning"])
             except WindlassError as error:
                 if is_transient(error):
                     raise
-                raise refusal_of(description, error) from None
-        return stored
+                raise refusal_of(declaration, error) from None
+        return [description for it in listed for description in it.descriptions]
 
     def warn_about_foreign_schedules(self, server: Connection) -> None:
-        paths = {path for path, _ in self._declared.values() if path.startswith("/schedules/")}
+        paths = {path for path in self._declared if path.startswith("/schedules/")}
         if self.name is None or not paths:
             return
         # The token may not be allowed to read schedules, and the next request reports any other error.
@@ -193,8 +208,8 @@ class Declarations:
                     log.warning(text, schedule["name"], others.pop(), self.name)
 
 
-def refusal_of(description: str, error: WindlassError) -> WindlassError:
-    return WindlassError(f"cannot store {description}: {error}", error.code, error.status)
+def refusal_of(declaration: Declaration, error: WindlassError) -> WindlassError:
+    return WindlassError(f"cannot store {', '.join(declaration.descriptions)}: {error}", error.code, error.status)
 
 
 def _schedules_in(response: Any) -> list[dict[str, Any]]:
@@ -215,7 +230,7 @@ def prune_schedules(server: Connection, declarations: Sequence[Declarations]) ->
     owners = {it.name for it in declarations} - {None}
     gc.collect()  # An object that the application has replaced may still be in a reference cycle.
     namesakes = [it for it in _instances if it.name in owners and it._origin.may_overlap(declarations[0]._origin)]
-    declared = {path for it in (*declarations, *namesakes) for path, _ in it._declared.values()}
+    declared = {path for it in (*declarations, *namesakes) for path in it._declared}
     deleted = []
     for schedule in _schedules_in(server.request("GET", "/schedules")):
         path = f"/schedules/{segment(schedule['name'])}"

@@ -40,10 +40,11 @@ class ChildHandle:
     `seat` is the child's number among the children. Its replacement gets the same number.
     """
 
-    def __init__(self, plan: Plan, seat: int, declare: bool, has_fetched: bool) -> None:
+    def __init__(self, plan: Plan, seat: int, declare: bool, has_declared: bool, has_fetched: bool) -> None:
         self.seat, self.declares, self._options = seat, declare, plan.options
         self.status: SharedStatus = processes.RawValue(SharedStatus)
         self.status.has_fetched, self.status.withheld_slots = has_fetched, plan.options.concurrency
+        self.status.has_declared = has_declared
         self.spawned_at = time.monotonic()
         #: A connection for each namespace. The list is empty until the child has imported the application.
         self._servers: list[Connection] = []

@@ -109,7 +109,7 @@ class Supervisor:
                 # Only one child stores the declarations. If a replacement stored them again, it would undo an
                 # operator's changes.
                 declare = not self._has_declared and not any(child.declares for child in self._children)
-                self._children.append(ChildHandle(plan, seat, declare, self._has_fetched))
+                self._children.append(ChildHandle(plan, seat, declare, self._has_declared, self._has_fetched))
 
     def _assign_slots(self) -> None:
         """Tells each child how many of its slots it must leave empty.

@@ -29,6 +29,8 @@ class WorkerConnection(Connection):
         self.was_deleted = False
         #: The monotonic time until which the server may hold a lease from a fetch whose response has not arrived.
         self.in_doubt_until = 0.0
+        #: The queues whose jobs the worker must not take, because their declared limits are not stored.
+        self.held_queues: set[str] = set()
         #: Whether the last fetch has succeeded.
         self.is_serving = False
 

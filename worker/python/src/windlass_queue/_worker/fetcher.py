@@ -97,6 +97,7 @@ class Fetcher:
         self._has_fetched = self.status is not None and self.status.has_fetched
         #: The most jobs that the next fetch asks for, if the worker has several processes.
         self._share = 1
+        self._weights, self._held = self.request["weights"], set[str]()
 
     def run(self, may_fetch: Callable[[], bool]) -> None:
         """Returns when the worker stops or has used its allowance. Raises if the server refuses the worker."""
@@ -104,12 +105,19 @@ class Fetcher:
             while not self.calls.is_closed:
                 for handler in [handler for handler, gathering in self._gatherings.items() if gathering.is_due()]:
                     self.calls.start([self._gatherings.pop(handler).call])
-                if self.calls.stalls.is_blocked or not may_fetch():
+                if self.calls.stalls.is_blocked or not may_fetch() or not self._select_queues():
                     time.sleep(TICK)
                 elif not self._step():
                     return
         finally:
             self.calls.start([gathering.call for gathering in self._gatherings.values()])
+
+    def _select_queues(self) -> bool:
+        """Leaves the held queues out of the request, and returns whether any queue remains."""
+        if self._held != (held := self.server.held_queues):
+            weights = {queue: weight for queue, weight in self._weights.items() if queue not in held}
+            self._held, self.request = held, {**self.request, "queues": list(weights), "weights": weights}
+        return bool(self.request["queues"])
 
     def _step(self) -> bool:
         """Fetches at most once. Returns `False` if the allowance is used."""

@@ -58,6 +58,7 @@ class SharedStatus(ctypes.Structure):
         # The monotonic time at which the child's control thread last ran. That thread sends no requests.
         ("ticked_at", ctypes.c_double),
         ("has_started", ctypes.c_bool),
+        # Whether the child's declarations are stored. The supervisor sets it at the start if all of them are.
         ("has_declared", ctypes.c_bool),
         # Whether the child leaves the isolated kinds to another process.
         ("omits_isolated_kinds", ctypes.c_bool),

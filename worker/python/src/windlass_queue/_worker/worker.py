@@ -128,10 +128,7 @@ class Worker:
             for app in self._apps:
                 await stack.enter_async_context(open_lifespan(app))
             self._check_memory()
-            declared = [app._declarations for app in self._apps]
-            self._declarers = [
-                Declarer(server, declared, n == 0, self._declares) for n, server in enumerate(self._servers)
-            ]
+            self._declarers = [self._declarer(namespace) for namespace in range(len(self._servers))]
             # The caller may publish as soon as this returns, so its subscriptions should exist by then.
             for namespace in range(len(self._servers)):
                 await in_thread(self._declare, namespace)
@@ -166,6 +163,18 @@ class Worker:
     async def wait(self) -> None:
         """Waits until the worker has stopped."""
         await asyncio.wrap_future(self._result)
+
+    def _declarer(self, namespace: int) -> Declarer:
+        declared = [app._declarations for app in self._apps]
+        queues = self._options.queues or {handler.queue for handler in self._app_of}
+        is_stored = self._status is not None and self._status.has_declared
+        return Declarer(
+            self._servers[namespace],
+            declared,
+            queues,
+            is_first=namespace == 0,
+            pending="all" if self._declares else "none" if is_stored else "limits",
+        )
 
     def _declare(self, namespace: int) -> bool:
         """Stores the pending declarations of one namespace, and returns whether the worker may fetch from it."""
@@ -334,7 +343,7 @@ class Worker:
 
     def _report_health(self) -> None:
         is_blocked = self._calls.stalls.is_blocked
-        is_ready = not self._calls.is_closed and any(server.is_serving for server in self._servers)
+        is_ready = not self._calls.is_closed and any(it.is_serving and not it.held_queues for it in self._servers)
         self._health = "blocked" if is_blocked else "ok" if is_ready else "not ready"
         if self._status is not None:
             self._status.is_blocked, self._status.is_ready = is_blocked, is_ready
