@@ -55,7 +55,7 @@ def test_limit_of_a_group_inherits(app, server, caplog):
     limits = server.request("GET", "/queues/mail/groups")["limits"]
     found = {it["groups"]: (bool(it.get("in_order")), bool(it["rate"])) for it in limits}
     assert found == {"*": (True, True), "acme": (True, True), "free": (False, False), "fast": (False, True)}
-    assert "turns off the in_order" in caplog.text
+    assert "does not inherit the order" in caplog.text
 
 
 def test_worker_keeps_the_limit_of_an_operator(app, work, server, caplog):
@@ -66,7 +66,7 @@ def test_worker_keeps_the_limit_of_an_operator(app, work, server, caplog):
     with running_worker(app):
         stored = server.request("GET", "/queues/mail/settings")
     assert (stored["at_once"], stored["rate"]["starts"], stored["max_length"]) == (1, 10, 9)
-    assert stored["retention"]["succeeded_ms"] == 60_000 and "an operator has set it to 1" in caplog.text
+    assert stored["retention"]["succeeded_ms"] == 60_000 and "an operator has set another value" in caplog.text
 
 
 def test_handle_from_an_id_waits_for_the_outbox(work, proxy):
