@@ -122,12 +122,15 @@ def test_worker_token_warns_once_and_apply_stores_with_an_operator_token(start_s
     assert server.request("GET", "/schedules/nightly")["zone"] == "Europe/Berlin"
 
 
-def test_replacing_the_schedule_of_another_application_logs_a_warning(server, caplog):
-    for name in ("a", "a", "b"):
-        app = Windlass(server.url, name=name)
+def test_schedule_of_another_application_is_not_replaced(server):
+    own, again, other = apps = [Windlass(server.url, name=name) for name in "aab"]
+    for app in apps:
         app.schedule("cleanup", app.job(kind="clean")(lambda: None).job(), every="1d")
-        app.apply()
-    assert caplog.text.count("is replaced") == caplog.text.count("application a is replaced by that of b") == 1
+    assert own.apply() == again.apply() == ["the schedule cleanup"]
+    with pytest.raises(WindlassError, match="belongs to the application a"):
+        other.apply()
+    with pytest.raises(WindlassError, match="belongs to the application a"), running_worker(other):
+        pass
 
 
 def test_list_yields_each_job_once_although_the_loop_postpones_them(server):

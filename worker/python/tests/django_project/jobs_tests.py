@@ -464,7 +464,7 @@ def test_always_outbox_also_takes_the_jobs_of_async_code(set_options):
         until(lambda id=handle.id: exists(echo.handle(id)))
 
 
-def test_find_waits_for_committed_rows_of_the_outbox(set_options, monkeypatch, caplog):
+def test_find_waits_for_committed_rows_of_the_outbox(set_options, monkeypatch):
     monkeypatch.setattr("windlass_queue.django._outbox._ARRIVAL_WAIT", 10)
     set_options(outbox="default")
     remind = echo.using(delay="1d", unique=Unique(by=["text"]))
@@ -473,7 +473,18 @@ def test_find_waits_for_committed_rows_of_the_outbox(set_options, monkeypatch, c
             handle = remind.enqueue(f"find \u0000 {n}")
             assert find(f"find \u0000 {n}") is None
         assert find(f"find \u0000 {n}").id == handle.id
-    assert "may miss" not in caplog.text
+
+
+def test_find_raises_while_the_job_may_be_in_the_outbox(set_options, server):
+    set_options(outbox="default")
+    remind = echo.using(queue="draining", unique=Unique(by=["text"]))
+    server.request("PUT", "/queues/draining/length", {"max_length": 0})
+    with transaction.atomic():
+        remind.enqueue("waits")
+    with pytest.raises(WindlassError, match="still in the outbox"):
+        remind.find("waits")
+    server.request("PUT", "/queues/draining/length", {"max_length": None})
+    until(lambda: outbox_rows() == 0)
 
 
 def test_entry_whose_backend_cannot_be_imported_does_not_affect_jobs(settings):
@@ -546,18 +557,26 @@ def test_change_that_outlasts_a_rollback_gets_a_warning(caplog, rolls_back):
     direct, deferred = (echo.using(delay="1d").enqueue("reminder") for _ in range(2))
     flow = jobs.workflow()
     batch = flow.batch("all")
+    started = flow.start()
     with transaction.atomic():
         direct.cancel()
         transaction.on_commit(deferred.cancel)
-        flow.start().fill(batch, [])
+        started.fill(batch, [])
         deferred.status()
         transaction.set_rollback(rolls_back)
-    changes = [
-        f"change of job {direct.id} (echo)",
-        *(f"{it} of the workflow {flow.name}" for it in ("change", "start")),
-    ]
+    changes = [f"change of job {direct.id} (echo)", f"change of the workflow {flow.name}"]
     assert sorted(re.findall("rolled back, but the (.*) stays", caplog.text)) == (changes if rolls_back else [])
     assert deferred.status().state == ("scheduled" if rolls_back else "cancelled")
+
+
+def test_workflow_starts_only_after_the_commit():
+    flow = jobs.chain(echo.job("first"))
+    with transaction.atomic():
+        for start in (flow.start, async_to_sync(flow.astart)):
+            with pytest.raises(transaction.TransactionManagementError, match="on_commit"):
+                start()
+        transaction.on_commit(flow.start)
+    assert flow.start().duplicate
 
 
 def test_async_to_sync_follows_the_transaction_of_its_caller(outbox, server):

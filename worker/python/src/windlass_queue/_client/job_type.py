@@ -26,6 +26,7 @@ from .._core import (
     refuse_tx,
     refuse_unknown,
 )
+from .._errors import WindlassError
 from .._quantities import names
 from .._transactions import Row, framework, wait_for_inserts
 from .._values import Encoded, MessageSignature, Signature
@@ -208,7 +209,8 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         `TypeError` without the option `unique`, and `ValueError` with the option `tx`.
 
         With Django's option `outbox`, it waits up to 1 s for the server to take the committed rows of its queue, and
-        warns if one is left. That needs the right to read the table, and the isolation level `READ COMMITTED`.
+        raises `WindlassError` if one is left and it finds no job. That needs the right to read the table, and the
+        isolation level `READ COMMITTED`.
         """
         return self._find(self._lookup(args, kwargs))
 
@@ -248,13 +250,17 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         return body
 
     def _find(self, lookup: dict[str, Any]) -> Handle[R] | None:
-        framework.current.wait_for_outbox(self.queue)
-        id = self.app._backend.find(lookup)
-        return None if id is None else self._handle(id, any_queue=False)
+        has_row = framework.current.wait_for_outbox(self.queue)
+        return self._found(self.app._backend.find(lookup), has_row)
 
     async def _afind(self, lookup: dict[str, Any]) -> Handle[R] | None:
-        await framework.current.await_outbox(self.queue)
-        id = await in_thread(self.app._backend.find, lookup)
+        has_row = await framework.current.await_outbox(self.queue)
+        return self._found(await in_thread(self.app._backend.find, lookup), has_row)
+
+    def _found(self, id: str | None, has_row: bool | None) -> Handle[R] | None:
+        if id is None and has_row:
+            problem = f"the job may be among the rows for the queue {self.queue} that are still in the outbox"
+            raise WindlassError(f"{problem}; try again later, and see `windlass outbox list`", "timeout")
         return None if id is None else self._handle(id, any_queue=False)
 
     def _confirmed(self, template: Template, receipt: Receipt) -> Handle[R]:

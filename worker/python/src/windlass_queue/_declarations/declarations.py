@@ -180,7 +180,7 @@ class Declarations:
     def store(self, server: Connection, *, is_first: bool) -> list[str]:
         """Stores the declarations as an operator would, and returns their descriptions."""
         if is_first:
-            self.warn_about_foreign_schedules(server)
+            self.refuse_foreign_schedules(server)
         for declaration in (listed := self.listed(is_first)):
             try:
                 if declaration.queue is None:
@@ -195,17 +195,19 @@ class Declarations:
                 raise refusal_of(declaration, error) from None
         return [description for it in listed for description in it.descriptions]
 
-    def warn_about_foreign_schedules(self, server: Connection) -> None:
-        paths = {path for path in self._declared if path.startswith("/schedules/")}
-        if self.name is None or not paths:
+    def refuse_foreign_schedules(self, server: Connection) -> None:
+        """Raises if a declared schedule would replace that of another application."""
+        if self.name is None or not any(path.startswith("/schedules/") for path in self._declared):
             return
+        stored = []
         # The token may not be allowed to read schedules, and the next request reports any other error.
         with contextlib.suppress(WindlassError):
-            for schedule in _schedules_in(server.send("GET", "/schedules")):
-                others = _owners_of(schedule) - {None, self.name}
-                if others and f"/schedules/{segment(schedule['name'])}" in paths:
-                    text = "the schedule %s of the application %s is replaced by that of %s; rename one of them"
-                    log.warning(text, schedule["name"], others.pop(), self.name)
+            stored = _schedules_in(server.send("GET", "/schedules"))
+        for schedule in stored:
+            others = _owners_of(schedule) - {None, self.name}
+            if others and f"/schedules/{segment(schedule['name'])}" in self._declared:
+                problem = f"the schedule {schedule['name']} belongs to the application {others.pop()}"
+                raise WindlassError(f"{problem}; rename yours, or delete that one first", "conflict", 409)
 
 
 def refusal_of(declaration: Declaration, error: WindlassError) -> WindlassError:

@@ -43,7 +43,7 @@ def _process_event(event: Any, hint: Any) -> Any:
         return None  # `capture` sends its own event for a failed attempt.
     if ("windlass.kind" in event.get("tags", ()) or event.get("logger") == log.name) and not _allows_variables():
         sdk = sys.modules["sentry_sdk"]
-        if sdk.get_client().options["attach_stacktrace"] and not event.keys() & {"exception", "threads"}:
+        if sdk.get_client().options["attach_stacktrace"] and not event.keys() & {"exception", "threads", "type"}:
             # The SDK would add this stack after the processors have run.
             event["threads"] = {"values": [{"stacktrace": sdk.utils.current_stacktrace(), "current": True}]}
         for part in "exception", "threads":

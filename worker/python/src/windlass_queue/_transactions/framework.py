@@ -34,10 +34,13 @@ class Framework:
     async def callers_transaction(self) -> CallersTransaction | None:
         """Like `transaction`, for a coroutine."""
 
-    def wait_for_outbox(self, queue: str) -> None:
-        """Waits until the server has taken the queue's committed rows that have unique keys."""
+    def refuse_workflow(self) -> None:
+        """Raises inside a transaction, whose rollback could not undo the start of a workflow."""
 
-    async def await_outbox(self, queue: str) -> None:
+    def wait_for_outbox(self, queue: str) -> bool | None:
+        """Waits until the server has taken the queue's committed rows that have unique keys. True if one is left."""
+
+    async def await_outbox(self, queue: str) -> bool | None:
         """Like `wait_for_outbox`."""
 
     def has_row(self, id: str) -> bool:

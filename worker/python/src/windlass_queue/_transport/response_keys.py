@@ -14,12 +14,7 @@ _ROUTES = {
     "state": "POST (jobs/(update|retry|steps/wait)|(jobs|workflows)/(cancel|terminate))",
     "next": "GET (jobs/steps|workflows/nodes/results)",
     "name": "PUT schedules",
-    "queue": "GET queues",
-    "at_once": "(GET|PUT) queues/limits|PATCH queues/settings",
-    "limits": "(GET|PUT) queues/groups",
-    "kinds": "(GET|PUT) queues/kinds",
-    "max_length": "(GET|PUT) queues/length",
-    "dead_ms": "(GET|PUT) queues/retention",
+    "may_work": "POST queues/declarations",
     "end": "(GET|PUT) streams",
     "offset": "PUT streams/consumers",
 }

@@ -73,7 +73,7 @@ class Declarer:
 
     def _store_pending(self) -> None:
         for owner in () if self._has_started else self._owners:
-            owner.warn_about_foreign_schedules(self._server)
+            owner.refuse_foreign_schedules(self._server)
         denied = []
         for declaration in list(self.pending):
             try:

@@ -14,7 +14,7 @@ from typing_extensions import ParamSpec, TypeVar
 from .._client import Client, Enqueueable, ForeignTask, is_task, task_adapter
 from .._core import OutgoingJob, in_thread, must_be_awaited, without_none
 from .._quantities import Duration, milliseconds
-from .._transactions import note_change
+from .._transactions import framework
 from .edge_types import check_edge
 from .handle import WorkflowHandle
 from .members import Hooks, check_member
@@ -168,10 +168,11 @@ class Workflow(Graph, Generic[R]):
 
         If a workflow with this name is kept, nothing is started and the handle refers to that one.
 
-        A workflow cannot join a transaction, and starts at once even inside Django's `atomic()`. Use
+        A workflow cannot join a transaction, so inside Django's `atomic()` this raises `TransactionManagementError`. Use
         `transaction.on_commit(flow.start)` there. The enqueue hooks then run at the commit. If they read context
         variables, such as a tenant, pass `functools.partial(contextvars.copy_context().run, flow.start)` instead.
         """
+        framework.current.refuse_workflow()
         hooks, flows = Hooks(self._app), self._app._backend.flows(self.name)
         with hooks:
             started = flows.start(*self._prepare(hooks.prepare, self.name))
@@ -180,6 +181,8 @@ class Workflow(Graph, Generic[R]):
     @must_be_awaited
     async def astart(self) -> WorkflowHandle[R]:
         """Like `start`, without blocking the event loop."""
+        if (callers := await framework.current.callers_transaction()) is not None:
+            await callers.run(framework.current.refuse_workflow)
         hooks, flows = Hooks(self._app), self._app._backend.flows(self.name)
         with hooks:
             started = await in_thread(flows.start, *self._prepare(hooks.prepare, self.name))
@@ -220,8 +223,6 @@ class Workflow(Graph, Generic[R]):
             self._app, flows, started["name"], duplicate, self, _id=started["id"]
         )
         hooks.notify_all(handle)
-        if not duplicate:
-            note_change(f"the start of the workflow {self.name}")
         return handle
 
 

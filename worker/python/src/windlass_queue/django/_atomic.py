@@ -14,7 +14,7 @@ from django.db.transaction import Atomic, TransactionManagementError
 from django.utils.connection import ConnectionProxy
 
 from .._client import Prepared, Receipt, Server, redirected
-from .._core import has_event_loop
+from .._core import has_event_loop, running
 from .._patches.commit_hooks import on_commit
 from .._transactions import CallersTransaction, CustomTransaction
 from ._commit import DeferredBatch
@@ -135,9 +135,19 @@ async def transaction_of_caller() -> CallersTransaction | None:
     return None if tx is None else CallersTransaction(tx, lambda function: sync_to_async(function)())
 
 
+def refuse_workflow() -> None:
+    # The block around a handler that a test fixture runs belongs to the test.
+    if _is_in_block() and not (running.get() and redirected()):
+        advice = "use transaction.on_commit(flow.start), or enqueue a job that starts it"
+        raise TransactionManagementError(f"a workflow cannot start inside atomic(), which may roll back; {advice}")
+
+
+def _is_in_block() -> bool:
+    return any(isinstance(it, Atomic) for it in open_blocks())
+
+
 def _transaction_of_block() -> object:
-    is_in_block = any(isinstance(it, Atomic) for it in open_blocks())
-    return transaction_for_jobs() if is_in_block or _always_uses_outbox() else None
+    return transaction_for_jobs() if _is_in_block() or _always_uses_outbox() else None
 
 
 def _always_uses_outbox() -> bool:

@@ -84,10 +84,10 @@ def _outbox_of_jobs() -> str | None:
     return None if entry is None or redirected() is not None else entry.outbox()
 
 
-def wait_for_unique_rows(queue: str) -> None:
+def wait_for_unique_rows(queue: str) -> bool:
     """Delays `find`, because the server knows the unique key of a job only once it has taken the row."""
     if (alias := _outbox_of_jobs()) is None:
-        return
+        return False
     # The text is searched because PostgreSQL's JSON operators fail on a payload with \u0000. The caller's own rows are
     # newer than its transaction. At a higher isolation level, the caller would never see a row disappear.
     newest = (
@@ -101,14 +101,13 @@ def wait_for_unique_rows(queue: str) -> None:
         while row is not None and time.monotonic() < deadline:
             time.sleep(_ARRIVAL_WAIT / 40)
             row = _select(alias, "SELECT seq FROM windlass_outbox WHERE seq = %s AND refused IS NULL", [row[0]])
-        if row is not None:
-            log.warning("find may miss a job, because row %d for the queue %s is still in the outbox", row[0], queue)
+        return row is not None
+    return False
 
 
-async def await_unique_rows(queue: str) -> None:
+async def await_unique_rows(queue: str) -> bool:
     """Like `wait_for_unique_rows`, in the thread that has Django's connection."""
-    if _outbox_of_jobs() is not None:
-        await sync_to_async(wait_for_unique_rows)(queue)
+    return _outbox_of_jobs() is not None and await sync_to_async(wait_for_unique_rows)(queue)
 
 
 def find_unread(entry: Entry, *, reads_table: bool) -> str | None:

@@ -6,7 +6,7 @@ from django.apps import AppConfig
 from django.core import checks
 
 from .._transactions import framework
-from ._atomic import on_rollback, transaction_for_jobs, transaction_of_caller
+from ._atomic import on_rollback, refuse_workflow, transaction_for_jobs, transaction_of_caller
 from ._checks import check_outbox, check_settings, check_table
 from ._outbox import await_unique_rows, has_row, wait_for_unique_rows
 from ._unsent import start_resending
@@ -18,6 +18,7 @@ class _Django(framework.Framework):
     wait_for_outbox = staticmethod(wait_for_unique_rows)
     await_outbox = staticmethod(await_unique_rows)
     has_row = staticmethod(has_row)
+    refuse_workflow = staticmethod(refuse_workflow)
     resend = staticmethod(start_resending)
     on_rollback = staticmethod(on_rollback)
 
