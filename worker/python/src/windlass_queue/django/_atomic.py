@@ -29,7 +29,7 @@ class _OnCommit(CustomTransaction):
     def defer(self, server: Server, batch: Sequence[Prepared]) -> Sequence[Future[Receipt]]:
         transactions = open_transactions()
         uncommitted = len(transactions)
-        # One database has the rows, because two aliases may name the same one, and would then wait for each other.
+        # Only one database gets the rows, because two aliases of the same one would wait for each other.
         aliases = [it.alias for it in transactions if it.alias in writable_aliases()]
         alias = DEFAULT_DB_ALIAS if DEFAULT_DB_ALIAS in aliases or not aliases else aliases[0]
         others = [it for it in transactions if it.alias != alias]

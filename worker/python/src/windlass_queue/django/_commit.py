@@ -20,8 +20,8 @@ from ._client import windlass_of
 from ._settings import entry_for
 from ._unsent import address, is_final, missing_table, now_ms, refuse, resend_soon, rows_of
 
-#: How long other processes leave a new row to the process that has written it, in milliseconds. The second value
-#: applies while the transaction of another database may still roll back.
+#: How long other processes leave a new row to the process that has written it, in milliseconds. The second
+#: value applies while the transaction of another database may still roll back.
 _OWN_MS, _UNDECIDED_MS = 5_000, 600_000
 
 _numbers = itertools.count()
@@ -78,7 +78,7 @@ class DeferredBatch:
             log.warning("the table windlass_unsent could not be updated, so its jobs are sent again: %s", error)
 
     def _send(self, part: range) -> None:
-        # A failure after this batch was deferred belongs to the same commit, which waits for the timeout only once.
+        # A failure since the enqueue belongs to the same commit, which waits for the timeout only once.
         if self._alias and (_gave_up.get(address(self._server), 0) > self._since or self._would_overtake(part)):
             return self._postpone(part, "earlier jobs are waiting")
         try:
