@@ -9,7 +9,6 @@
 import type { Handler } from "./client/handler.js";
 import type { Windlass } from "./client/windlass.js";
 import { flag, noMoreOptions } from "./common.js";
-import { chooseChecks } from "./development.js";
 import { patches } from "./patches/install.js";
 import { checkSentry } from "./telemetry/sentry.js";
 import { isForeign } from "./transport.js";
@@ -70,9 +69,6 @@ export async function work(
   checkSentry(windlass.producer.options.sentry);
   const worker = new Worker(windlass, handlers, readSettings(handlers, options));
   patches.areAllowed &&= flag("patches", options.patches ?? true);
-  // Node passes `--watch` to the program as this variable, and Bun as a flag.
-  const isWatched = "WATCH_REPORT_DEPENDENCIES" in process.env || process.execArgv.includes("--watch");
-  chooseChecks(options.checks, isWatched);
   const assignment = readAssignment();
   if (assignment) return serveWorker(assignment, handlers);
   const stop = (): void => worker.stop();

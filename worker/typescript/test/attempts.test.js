@@ -4,7 +4,7 @@ import assert from "node:assert/strict";
 import { it } from "node:test";
 import { Throttle, Windlass } from "windlass-queue";
 import { HELPERS, quiet } from "./support/rules.js";
-import { proxy, server, startWorker } from "./support/server.js";
+import { server, startWorker } from "./support/server.js";
 
 it("a step after isLastAttempt() does not revive the job, but one before it does", async (t) => {
   const site = await server(t);

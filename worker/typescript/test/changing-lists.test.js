@@ -1,6 +1,7 @@
 import assert from "node:assert/strict";
 import { test } from "node:test";
 import { Windlass } from "windlass-queue";
+import { work } from "windlass-queue/worker";
 import { range, server, startWorker } from "./support/server.js";
 
 test("list yields each job once although the loop postpones them", async (t) => {
@@ -33,15 +34,17 @@ test("a pool of another library and an expiry before the start are refused", asy
   await assert.rejects(send.enqueue(1, { delay: "1h", expiresAt: new Date(Date.now() + 1_000) }), /could never run/);
 });
 
-test("replacing the schedule of another application logs a warning", async (t) => {
-  const [site, warnings] = [await server(t), []];
-  for (const name of ["a", "a", "b"]) {
-    const jobs = site.client({ name, logger: { info() {}, warn: (text) => warnings.push(text), error() {} } });
-    jobs.schedule("cleanup", jobs.define("clean").job(), { every: "1d" });
-    await jobs.apply();
-  }
-  assert.deepEqual(
-    warnings.map((text) => /application a is replaced by that of b/.test(text)),
-    [true],
-  );
+test("neither apply() nor a worker replaces the schedule of another application", async (t) => {
+  const site = await server(t);
+  const application = (name) => {
+    const jobs = site.client({ name });
+    jobs.schedule("cleanup", jobs.define(name).job(), { every: "1d" });
+    return jobs;
+  };
+  for (const name of ["a", "a"]) await application(name).apply();
+  const other = application("b");
+  const refusal = { code: "conflict", message: /belongs to the application a/ };
+  await assert.rejects(other.apply(), refusal);
+  await assert.rejects(work(other, [other.define("b").handle(() => {})], { handleSignals: false }), refusal);
+  assert.equal((await site.api("GET", "/schedules/cleanup")).kind, "a");
 });

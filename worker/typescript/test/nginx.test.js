@@ -8,7 +8,7 @@ import fc from "fast-check";
 import { segment } from "../dist/transport/names.js";
 import { NGINX, nginx } from "./support/nginx.js";
 import { REPOSITORY } from "./support/project.js";
-import { proxy, range, server, startWorker, TIMEOUT_MS } from "./support/server.js";
+import { range, server, startWorker, TIMEOUT_MS } from "./support/server.js";
 
 const WAIT = { timeout: TIMEOUT_MS };
 const DEFAULTS = "server { listen 8080; location /queue/ { proxy_pass http://127.0.0.1:7420/; } }";

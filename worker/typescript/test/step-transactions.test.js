@@ -37,21 +37,16 @@ test("steps and database transactions", async (t) => {
     const [site, client] = [await server(t), await pool.connect()];
     const jobs = site.client();
     const own = jobs.define("main");
-    startWorker(
-      t,
-      jobs,
-      [
-        own.handle((_, job) =>
-          job.step("a", () =>
-            client
-              .query("BEGIN")
-              .then(() => client.query("SELECT 1"))
-              .then(() => 1),
-          ),
+    startWorker(t, jobs, [
+      own.handle((_, job) =>
+        job.step("a", () =>
+          client
+            .query("BEGIN")
+            .then(() => client.query("SELECT 1"))
+            .then(() => 1),
         ),
-      ],
-      { checks: false },
-    );
+      ),
+    ]);
     await site.state(await own.enqueue(), "succeeded").finally(() => client.release(true));
     assert.match(site.logged.join("\n"), /step\("a"\) seems to leave its database transaction open/);
   });
@@ -63,7 +58,7 @@ test("steps and database transactions", async (t) => {
       const jobs = site.client();
       const own = jobs.define("main");
       const write = (job) => transaction((client) => job.step("a", () => client.query("CREATE TABLE lost ()")));
-      startWorker(t, jobs, [own.handle((_, job) => write(job).catch(() => {}))], { checks: false });
+      startWorker(t, jobs, [own.handle((_, job) => write(job).catch(() => {}))]);
       await assert.rejects((await own.enqueue()).result(WAIT), /step\("a"\) is inside a database transaction/);
       await assert.rejects(pool.query("TABLE lost"), /does not exist/);
     },

@@ -299,16 +299,11 @@ describe("unfinished work", { concurrency: 2 }, () => {
     await Promise.all([flow.start(), jobs.enqueueMany(requests), jobs.publishMany(messages)]);
     const run = (name) => (unfinished[name] ?? finished[name])();
     const [single, many, stepped] = ["single", "many", "stepped"].map((kind) => jobs.define(kind, KEPT));
-    startWorker(
-      t,
-      jobs,
-      [
-        single.handle(run),
-        many.handleMany((names) => Promise.all(names.map(run))),
-        stepped.handle((name, job) => job.step("a", () => run(name))),
-      ],
-      { checks: true },
-    );
+    startWorker(t, jobs, [
+      single.handle(run),
+      many.handleMany((names) => Promise.all(names.map(run))),
+      stepped.handle((name, job) => job.step("a", () => run(name))),
+    ]);
     const [bad, good] = [Object.keys(unfinished), Object.keys(finished)];
     for (const type of [single, many, stepped]) {
       const names = type === stepped ? bad : [...bad, ...good];

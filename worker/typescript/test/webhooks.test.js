@@ -182,7 +182,7 @@ describe("a webhook service", { concurrency: 4 }, () => {
     const { site, jobs, send, ends } = await setUp(t, 1);
     const request = http.request((await proxy(t, site, gate)).url).on("error", () => {});
     await once(request.end(), "finish");
-    startWorker(t, jobs, [send.handle(() => request)], { checks: true });
+    startWorker(t, jobs, [send.handle(() => request)]);
     assert.deepEqual(await ends(), ["retrying 1"]);
   });
 });

@@ -294,7 +294,7 @@ describe("worker", { concurrency: 4 }, () => {
   });
 });
 
-it("a job without the development checks does not succeed before the work that it has not awaited", async (t) => {
+it("a job does not succeed before the work that it has not awaited", async (t) => {
   const site = await server(t);
   const front = await proxy(t, site, async ({ path, body }, forward) => {
     if (path === "/jobs") await sleep(200);

@@ -12,9 +12,7 @@ import {
   type Schema,
   wholeNumber,
 } from "../common.js";
-import { hasChecks } from "../development.js";
 import type { RunningJob } from "../worker/running-job.js";
-import { unfinishedIn } from "../worker/unfinished.js";
 import type { Producer } from "./producer.js";
 import type { FlowMethods, StepMethods, StepOptions, Stored } from "./steps.js";
 
@@ -215,7 +213,7 @@ export class Handler {
     // A returned error is thrown here, so that the hook sees it as an error too.
     const run = async (payload: unknown, job: Job | Job[]): Promise<unknown> => {
       const returned = await own(payload, job);
-      const error = errorIn(returned) ?? (hasChecks && !this.many ? unfinishedIn("result", returned) : undefined);
+      const error = errorIn(returned);
       if (error) throw error;
       return returned;
     };

@@ -452,8 +452,8 @@ export class Windlass {
 
   /**
    * Declares a schedule, which enqueues the job, publishes the message or starts the workflow each time it fires. A
-   * starting worker or {@link apply} stores the declaration. For a schedule that is created at run time, use
-   * {@link putSchedule}.
+   * starting worker or {@link apply} stores the declaration. Both throw an error with the code `conflict` if an
+   * application with another `name` has stored it. For a schedule that is created at run time, use {@link putSchedule}.
    *
    * Throws a `TypeError` if the workflow has a name, if the schedule is already declared differently, or if the job or
    * message has `delay`, `runAt`, `expiresIn`, `expiresAt`, `idempotencyKey` or `mustRoute`.

@@ -36,15 +36,6 @@ export async function applyDeclarations(client: Windlass, prune: boolean): Promi
   const { name, log, members } = client.producer;
   if (prune && name === undefined)
     throw new TypeError('prune needs the name of the application, as in new Windlass({ name: "shop" })');
-  // The token may not be allowed to read schedules, and the next request reports any other error.
-  for (const schedule of name === undefined ? [] : await members[0].schedules().catch(() => [])) {
-    const other = ownersOf(schedule).find((owner) => owner !== name);
-    if (other && client.declarations.hasSchedule(schedule.name))
-      log(
-        "warn",
-        `the schedule ${schedule.name} of the application ${other} is replaced by that of ${name}; rename one of them`,
-      );
-  }
   for (const [index, member] of members.entries()) {
     for (const declaration of client.declarations.list(index === 0))
       await store(client.producer, member, declaration, "apply");

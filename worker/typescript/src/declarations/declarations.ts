@@ -114,6 +114,8 @@ export interface Declaration {
   body: string;
   /** Only a schedule has it. It validates the payloads, and returns the body to store. */
   checkedBody?: () => Promise<string>;
+  /** The name of the application that declares a schedule. */
+  owner?: string | undefined;
   /** The jobs that a schedule enqueues. */
   drafts?: Draft[];
   /** Only the settings of a queue have it. */
@@ -285,7 +287,7 @@ export function scheduleRequest(
     from: optional(instant, "from", from),
     until: optional(instant, "until", until),
   };
-  const request = { name: `the schedule ${name}`, path: `/schedules/${segment(name)}` };
+  const request = { name: `the schedule ${name}`, path: `/schedules/${segment(name)}`, owner: declared?.owner };
   // A stored default, such as a random id, would be the same for all firings.
   const perFiring = { fixesDefaults: false };
   if (!(work instanceof Draft)) {

@@ -3,9 +3,10 @@
 import type { Backend } from "../client/backend.js";
 import { warnIfForeign } from "../client/origin.js";
 import type { Producer } from "../client/producer.js";
-import { WindlassError } from "../common.js";
+import { hasCode, WindlassError } from "../common.js";
 import { isTransient, type Request } from "../transport.js";
 import type { Declaration } from "./declarations.js";
+import { ownersOf, type ScheduleJson } from "./pruning.js";
 
 /** The sender of a declaration: a starting worker, `apply()`, or a call that changes a setting at run time. */
 type Sender = "worker" | "apply" | "operator";
@@ -19,7 +20,7 @@ interface Outcomes {
 export async function store(
   producer: Producer,
   backend: Backend,
-  { name, path, body, queue, checkedBody, drafts = [] }: Declaration,
+  { name, path, body, queue, owner, checkedBody, drafts = [] }: Declaration,
   sender: Sender,
   warn = (message: string): void => producer.log("warn", message),
 ): Promise<boolean> {
@@ -37,6 +38,17 @@ export async function store(
     return outcomes?.may_work ?? true;
   }
   if (checkedBody) {
+    const read = (): Promise<ScheduleJson | undefined> =>
+      send<ScheduleJson>({ method: "GET", path, expects: "name" }).catch((error) =>
+        hasCode(error, "not_found", "denied") ? undefined : Promise.reject(error),
+      );
+    const stored = owner === undefined ? undefined : await read();
+    const other = stored && ownersOf(stored).find((name) => name !== owner);
+    if (other)
+      throw new WindlassError(
+        "conflict",
+        `${name} belongs to the application ${other}; rename yours, or delete that one first`,
+      );
     for (const draft of drafts) warnIfForeign(draft, producer);
     await send({ method: "PUT", path, body: await checkedBody(), expects: "name" });
   } else if (sender === "worker") {

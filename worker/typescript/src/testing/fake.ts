@@ -16,7 +16,6 @@ import {
   withoutOptions,
   wellFormedJson,
 } from "../common.js";
-import { chooseChecks } from "../development.js";
 import { attempt } from "../worker/attempt.js";
 import { NoRoom } from "../worker/no-room.js";
 import { Router, topicMatches } from "../worker/router.js";
@@ -244,6 +243,5 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
 export function fake(): Fake;
 export function fake(extra?: unknown): Fake {
   noOptions("fake()", extra);
-  chooseChecks(undefined, true);
   return new Fake();
 }

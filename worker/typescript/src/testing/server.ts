@@ -11,7 +11,6 @@ import { redirect, ServerBackend } from "../client/backend.js";
 import type { Handler } from "../client/handler.js";
 import { Windlass } from "../client/windlass.js";
 import { checkKeys, type Duration, messageOf, milliseconds } from "../common.js";
-import { chooseChecks } from "../development.js";
 import { findEndpoint } from "../transport.js";
 import { readSettings, type WorkOptions } from "../worker/settings.js";
 import { Worker } from "../worker/worker.js";
@@ -103,7 +102,6 @@ export class TestServer {
  */
 export async function startServer(options: ServerOptions = {}): Promise<TestServer> {
   checkKeys("startServer()", options, ["binary", "args"]);
-  chooseChecks(undefined, true);
   const [command, ...prefix] = findCommand(options.binary ?? process.env.WINDLASS_BINARY?.trim());
   // The developer's own settings, such as a token or an outbox, must not reach this server.
   const env = Object.fromEntries(Object.entries(process.env).filter(([name]) => !name.startsWith("WINDLASS_")));

@@ -2,7 +2,6 @@
 
 import type { Handler } from "../client/handler.js";
 import { Dead, errorIn, received, Retry, Snooze, validate } from "../common.js";
-import { hasChecks } from "../development.js";
 import { runAs } from "./blocking.js";
 import { CallContext } from "./call-context.js";
 import { causesOf } from "./causes.js";
@@ -14,7 +13,6 @@ import { Cancelled, EndedByStop, Interrupted, LeaseLost, Released, TimedOut } fr
 import { Telemetry } from "./telemetry.js";
 import { rejectionsReported } from "./turns.js";
 import { isWatchingUncaught } from "./uncaught.js";
-import { unfinishedIn } from "./unfinished.js";
 
 export type Outcome = { ok: true; result: unknown; stored?: StoredResult } | { ok: false; error: unknown };
 
@@ -160,7 +158,7 @@ function releaseOthers(jobs: RunningJob[]): Outcome[] {
 function outcomeOfEntry(entry: unknown): Outcome {
   if (isSettled(entry) && entry.status === "rejected") return { ok: false, error: entry.reason };
   const result = isSettled(entry) && entry.status === "fulfilled" ? entry.value : entry;
-  const error = errorIn(result) ?? (hasChecks ? unfinishedIn("result", result) : undefined);
+  const error = errorIn(result);
   return error ? { ok: false, error } : { ok: true, result };
 }
 

@@ -12,10 +12,10 @@ import { unfinishedIn } from "./unfinished.js";
 /** The server's limit for a result. Checking it here also bounds the size of a request with many reports. */
 const RESULT_BYTES_MAX = 1024 * 1024;
 
-function convert(job: RunningJob, name: string, value: unknown): string {
+function convert(job: RunningJob, name: string, value: unknown, omitsFunctions = false): string {
   const producer = job.context?.producer;
   return encodeLeniently(
-    (rules) => toJson(name, value, rules),
+    (rules) => toJson(name, value, { ...rules, omitsFunctions: omitsFunctions && !rules.strictJson }),
     producer?.options ?? {},
     (refusal) =>
       producer?.warnOnce(
@@ -46,7 +46,8 @@ export async function outcomeWith(job: RunningJob, result: unknown, source: Sour
       // Unfinished work is never plain data, so other results need not be searched.
       const error = unfinishedIn("result", result);
       if (error) return { ok: false, error };
-      json = convert(job, "result", withNulls(result));
+      // The result of a database driver has functions, which must not make the job dead.
+      json = convert(job, "result", withNulls(result), isNeeded);
     }
     const subject = { kind: job.kind, part: "result", rules: producer.options, fixesDefaults: false } as const;
     if (resultSchema) json = await storedForm(resultSchema, json, subject);

@@ -121,10 +121,7 @@ export interface WorkOptions {
    * back only if its token may read queues, which the role `worker` may not. Defaults to `false`.
    */
   untilEmpty?: boolean | undefined;
-  /**
-   * Turns on the development checks for the whole process. They search every result for unfinished work, not only one
-   * that cannot be encoded. Defaults to `WINDLASS_CHECKS` (`1` or `0`), then to whether `--watch` is on.
-   */
+  /** @hidden It has no effect, because the worker always looks for unfinished work and open transactions. */
   checks?: boolean | undefined;
   /** With `false`, the package wraps no function of the runtime in this process. Defaults to `true`. */
   patches?: boolean | undefined;
