@@ -161,7 +161,7 @@ def test_job_that_holds_the_gil_is_not_killed_for_a_neighbour_and_uses_up_no_wai
 
 def test_crash_names_the_signal_kills_subprocesses_and_spares_jobs_that_had_not_started(server, start_worker, trace):
     start_worker(server, SAMPLE)
-    gathered = sample.gather.using(max_attempts=1).enqueue(1)
+    gathered = sample.gather.enqueue(1)
     until(lambda: gathered.status().state == "running")
     crash = sample.crash.using(max_attempts=1).enqueue(trace)
     with pytest.raises(JobFailed, match="its process was ended by signal 11"):
