@@ -11,6 +11,7 @@ from typing import Any
 
 import pydantic
 
+from .._core import warn_once
 from .._values import Codec, codec_of, decode, encode, result_codec, return_type, unwrap
 from .saved_errors import class_name, find_class
 
@@ -53,10 +54,12 @@ def decode_saved(name: str, codec: Codec, plain: Any, is_strict: bool = False) -
     match plain:
         case {"windlass_typed": [str(of), value]}:
             plain = value
-            if codec is codec_of(Any, is_strict):
-                if not _is_record(found := find_class(of, pydantic.BaseModel) or find_class(of, object)):
-                    raise TypeError(f"the class {of} of the step {name!r} is not loaded; annotate the step's function")
+            is_untyped = codec is codec_of(Any, is_strict)
+            if is_untyped and _is_record(found := find_class(of, pydantic.BaseModel) or find_class(of, object)):
                 codec = _record_codec(found, isinstance(value, list) and not issubclass(found, pydantic.RootModel))
+            elif is_untyped:
+                # The step's function may have imported the class itself, and many handlers ignore the value.
+                warn_once(of, "%s is not loaded, so the step %r returns plain JSON; annotate its function", name)
     return decode(name, codec, plain)
 
 
