@@ -1,8 +1,6 @@
 //! Holds the access token of a connection, and reads its file again after a server has refused it.
 
-use std::fmt;
 use std::path::{Path, PathBuf};
-use std::sync::{Mutex, PoisonError};
 
 use windlass_core::access::AccessTokenText;
 use windlass_core::namespace::NamespaceName;
@@ -10,6 +8,7 @@ use windlass_core::text;
 
 use crate::error::Error;
 use crate::log;
+use crate::mutex::Mutex;
 
 /// Maximum size of a token file. A larger file is probably the wrong file.
 const TOKEN_FILE_BYTES_MAX: u64 = 64 * 1024;
@@ -52,7 +51,7 @@ impl AccessToken {
     }
 
     pub(crate) fn get(&self) -> Option<String> {
-        self.current.lock().unwrap_or_else(PoisonError::into_inner).clone()
+        self.current.lock().clone()
     }
 
     pub(crate) fn has_file(&self) -> bool {
@@ -66,7 +65,7 @@ impl AccessToken {
         let Some(file) = self.file.as_deref().filter(|file| file.is_file()) else { return false };
         let read = token_in(file)
             .and_then(|text| token_for(self.namespace.as_ref(), &text).map_err(|error| error.to_string()));
-        let mut current = self.current.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut current = self.current.lock();
         let old_namespace = current.as_deref().and_then(AccessTokenText::namespace_of);
         let why = match read {
             Ok(new) if current.as_ref() == Some(&new) => return false,
@@ -83,11 +82,7 @@ impl AccessToken {
     }
 }
 
-impl fmt::Debug for AccessToken {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.debug_struct("AccessToken").field("file", &self.file).finish_non_exhaustive()
-    }
-}
+crate::log::opaque_debug!(AccessToken);
 
 fn token_in(file: &Path) -> Result<String, String> {
     let size = std::fs::metadata(file).map_err(|e| format!("cannot be read: {e}"))?.len();

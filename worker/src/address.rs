@@ -4,8 +4,8 @@
 use std::fmt;
 use std::net::{IpAddr, Ipv6Addr, SocketAddr};
 use std::path::Path;
+use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use rustls::pki_types::ServerName;
 use windlass_core::limits::{NODE_ADDRESS_BYTES_MAX, NODES_TOLD_MAX};
@@ -14,6 +14,7 @@ use windlass_core::wire::Nodes;
 
 use crate::error::Error;
 use crate::log;
+use crate::mutex::Mutex;
 use crate::tls::Tls;
 
 /// Maximum number of addresses in one list. A longer list is treated as a configuration error.
@@ -126,7 +127,7 @@ impl Addresses {
 
     fn learnt(&self) -> Option<MutexGuard<'_, LearntNodes>> {
         // The lock guards plain data that stays usable after a panic, so poisoning is ignored.
-        self.learnt.as_ref().map(|learnt| learnt.lock().unwrap_or_else(PoisonError::into_inner))
+        self.learnt.as_ref().map(|learnt| learnt.lock())
     }
 
     /// Returns each address once, in the order in which to try them: first the node that was last known to
@@ -289,9 +290,7 @@ fn host(part: &str) -> Result<&str, Error> {
         return Err(bad());
     }
     let bare = host.strip_prefix('[').and_then(|host| host.strip_suffix(']'));
-    Ok(bare
-        .filter(|bare| bare.parse::<Ipv6Addr>().is_ok_and(|ip| IpAddr::from(ip).is_ipv6()))
-        .unwrap_or(host))
+    Ok(bare.filter(|bare| bare.parse::<Ipv6Addr>().is_ok()).unwrap_or(host))
 }
 
 impl fmt::Display for Address {

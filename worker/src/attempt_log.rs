@@ -4,7 +4,7 @@
 mod layer;
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 
 #[cfg(feature = "attempt-log")]
 pub use layer::AttemptLogLayer;
@@ -15,6 +15,7 @@ use windlass_core::wire;
 
 use crate::context::JobCtx;
 use crate::job::now;
+use crate::mutex::Mutex;
 
 /// A longer message loses its middle, so that it does not displace all other lines.
 const MESSAGE_BYTES_MAX: usize = 2 * 1024;
@@ -38,7 +39,7 @@ struct Entries {
 impl AttemptLog {
     /// Adds the result of [`entry`], and drops the oldest entries that no longer fit.
     pub(crate) fn push(&self, entry: String) {
-        let mut log = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut log = self.0.lock();
         log.bytes += entry.len() + 1;
         log.entries.push_back(entry);
         while log.bytes > LOG_BYTES_MAX
@@ -49,7 +50,7 @@ impl AttemptLog {
     }
 
     fn text(&self) -> String {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner).entries.make_contiguous().join("\n")
+        self.0.lock().entries.make_contiguous().join("\n")
     }
 
     /// Appends the lines to the error if the attempt has failed.

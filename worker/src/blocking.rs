@@ -5,6 +5,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, LazyLock, Weak};
 use std::time::Duration;
 
+use futures_util::future::OptionFuture;
 use tokio::runtime::{Builder, Handle, Runtime};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
@@ -115,15 +116,10 @@ impl BlockingPool {
         let handle = self.runtime.as_ref().map(|runtime| runtime.handle().spawn_blocking(work));
         async move {
             let _waiting = waiting;
-            match handle {
-                Some(handle) => match handle.await {
-                    Ok(verdict) => verdict,
-                    Err(e) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
-                    Err(_) => Verdict::retry(
-                        "the worker stopped before a thread became available for the blocking handler",
-                    ),
-                },
-                None => Verdict::retry(
+            match OptionFuture::from(handle).await {
+                Some(Ok(verdict)) => verdict,
+                Some(Err(e)) if e.is_panic() => std::panic::resume_unwind(e.into_panic()),
+                _ => Verdict::retry(
                     "the worker stopped before a thread became available for the blocking handler",
                 ),
             }

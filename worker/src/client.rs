@@ -27,7 +27,6 @@ mod spread;
 mod workflow_handle;
 
 use std::net::SocketAddr;
-use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Weak};
 use std::time::Duration;
 
@@ -61,7 +60,6 @@ use crate::log;
 use crate::spans::Span;
 use builder::not_connected;
 use calls::{ReturnedJobs, Submit};
-use duplicate::ExpectedJob;
 use pending_limit::PendingLimit;
 use spread::Spread;
 
@@ -86,7 +84,7 @@ const CALL_BYTES: usize = 256;
 /// response.
 const WAIT_SLACK: Duration = Duration::from_secs(5);
 
-/// Timeout for fetching a job's details in order to add them to an error or a warning.
+/// Timeout for fetching a job's details in order to add them to an error.
 const LOOKUP_TIMEOUT: Duration = Duration::from_millis(500);
 /// The maximum number of jobs that are read at a time to explain a timeout.
 const LOOKUPS_MAX: usize = 64;
@@ -179,11 +177,7 @@ impl EventSink {
     }
 }
 
-impl std::fmt::Debug for EventSink {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.0.is_some() { "EventSink(set)" } else { "EventSink(none)" })
-    }
-}
+crate::log::opaque_debug!(EventSink);
 
 /// A connection to a Windlass server. Cloning is cheap, and all clones share the connection.
 ///
@@ -212,8 +206,6 @@ struct Shared {
     connection: Arc<watch::Sender<Connection>>,
     /// Whether this client uses a worker's connection, which only the worker can close.
     is_workers: bool,
-    /// Whether an existing job is being fetched in order to compare it with a newly enqueued duplicate.
-    is_comparing: AtomicBool,
     /// Limits the waits that read their job after a timeout, because thousands can time out together.
     lookups: Semaphore,
     /// Lets a thread outside any runtime start a task.
@@ -234,7 +226,6 @@ impl Client {
             pending_limit,
             connection,
             is_workers,
-            is_comparing: AtomicBool::default(),
             lookups: Semaphore::new(LOOKUPS_MAX),
             runtime: tokio::runtime::Handle::try_current().ok(),
             outbox: outbox_checks::OutboxChecks::new(),
@@ -283,7 +274,7 @@ impl Client {
     /// method waits for it, by default for a minute (see [`ClientBuilder::give_up_after`]).
     ///
     /// If a job with the same id or idempotency key exists, the new job is not stored and
-    /// [`Enqueued::duplicate`] is `true`. A warning is logged if the existing job has a different payload.
+    /// [`Enqueued::duplicate`] is `true`.
     ///
     /// # Cancel safety
     ///
@@ -292,7 +283,9 @@ impl Client {
     /// [idempotency key](crate::Job::idempotency_key), which makes a retry safe in either case.
     ///
     /// # Errors
-    /// - [`Error::Invalid`] if the job is invalid.
+    /// - [`Error::Invalid`] if the job is invalid, or a handler enqueues the unique key that its job holds.
+    /// - [`Error::OtherPayload`] if a job with another payload has used its idempotency key. Inside a handler
+    ///   that is a duplicate, because a retry may compute another payload.
     /// - [`Error::IdempotencyKeyReused`] if a job of another kind has used its idempotency key.
     /// - [`Error::Hook`] if a [hook](Client::before_enqueue) refuses the job.
     /// - [`Error::Unreachable`] if the server stays unreachable.
@@ -301,29 +294,25 @@ impl Client {
     /// - [`Error::Server`] if the server rejects the job.
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, Error> {
         let (queue, mut spec) = self.hooks.apply(job)?.into_parts()?;
-        let expected = ExpectedJob::of(&queue, &spec);
-        let keyed = duplicate::keyed(&spec);
+        let (keyed, is_generated) = (duplicate::keyed(&spec), spec.id.is_none());
+        let has_unique_key = duplicate::has_unique_key(&spec);
         let id = *spec.id.get_or_insert_with(new_id);
         let member = &self.members()[self.member_of(&spec)];
         let span = Span::enqueue(queue.as_str(), &mut spec);
         let answers = self.submit_to(member, &queue, vec![spec]).await.map_err(|returned| returned.error);
         span.end(answers.as_ref().err());
-        let mut answer = answers?.first().copied().ok_or(Error::UnexpectedAnswer("enqueue"))?;
-        match expected {
-            Some(expected) if answer.duplicate && answer.id == id => {
-                member.check_kind(&expected.queue, keyed.as_ref(), answer).await?;
-                member.compare_duplicate(expected);
-            }
-            Some(_) => {}
-            None => answer = answer.for_generated(id),
+        let answer = answers?.first().copied().ok_or(Error::UnexpectedAnswer("enqueue"))?;
+        let answer = self.check_not_own(has_unique_key, answer)?;
+        match keyed {
+            Some(job) => self.check_duplicate(member, &queue, &job, answer).await,
+            None => Ok(if is_generated { answer.for_generated(id) } else { answer }),
         }
-        Ok(answer)
     }
 
     /// Sends one of the [calls](windlass_core::requests::calls), and returns its result.
     ///
     /// # Errors
-    /// Fails like [`call`](Client::call). A server before 0.1.3 does not support this.
+    /// Fails like [`call`](Client::call).
     pub async fn invoke<C: Callable>(&self, call: C) -> Result<C::Output, Error> {
         self.call(call.into_request()).await?.output().ok_or(Error::UnexpectedAnswer("call"))
     }
@@ -372,10 +361,9 @@ impl Client {
                 }
                 _ => (1, CALL_BYTES),
             },
-            Request::AppendSignal { value, .. }
-            | Request::SaveAndForget { value, .. }
-            | Request::SaveStep { value, .. }
-            | Request::SignalJob { value, .. } => (1, CALL_BYTES + value.data.len()),
+            Request::AppendSignal { value, .. } | Request::SignalJob { value, .. } => {
+                (1, CALL_BYTES + value.data.len())
+            }
             _ => (1, CALL_BYTES),
         };
         let hold = self.shared.pending_limit.hold(jobs, bytes, &self.shared.connection).await?;

@@ -102,36 +102,6 @@ async fn unanswered_enqueue_is_resent_with_the_same_job_id_after_a_reconnect() {
 }
 
 #[tokio::test]
-async fn warning_is_logged_if_a_job_id_is_reused_with_a_different_payload() {
-    crate::log_test::listen();
-    let peer = MockServer::bind().await;
-    let (client, mut conn) = connect_to(&peer).await;
-    for (number, known, is_logged) in [(1, "{\"b\":2, \"a\":1}", false), (2, "{\"a\":1}", true)] {
-        let id = JobId([number; 16]);
-        let job = Job::new("compared", &serde_json::json!({"a": 1, "b": 2})).expect("JSON").id(id);
-        let serve = async {
-            let (request, _, jobs) = conn.enqueue().await;
-            conn.reply(request, Ok(Response::Enqueued(vec![Enqueued { id, duplicate: true }]))).await;
-            let (request, _) = conn.call().await;
-            let mut view = crate::peer_test::view(&jobs[0]);
-            view.payload = Payload::json(known.as_bytes().to_vec());
-            conn.reply(request, Ok(Response::Job(Box::new(view)))).await;
-        };
-        let (enqueued, ()) = tokio::join!(client.enqueue(job), serve);
-        assert!(enqueued.expect("taken").duplicate);
-        let logged =
-            || crate::log_test::lines(&id.to_string()).iter().any(|line| line.contains("another kind"));
-        within(async {
-            while client.shared.is_comparing.load(std::sync::atomic::Ordering::Acquire) {
-                tokio::time::sleep(Duration::from_millis(1)).await;
-            }
-        })
-        .await;
-        assert_eq!(logged(), is_logged);
-    }
-}
-
-#[tokio::test]
 async fn enqueue_many_returns_ids_in_input_order() {
     let peer = MockServer::bind().await;
     let (client, mut conn) = connect_to(&peer).await;
@@ -491,11 +461,10 @@ fn view(id: JobId, state: JobState, result: Option<&'static [u8]>) -> JobView {
 async fn first_outbox_row_warns_if_the_server_reads_no_outbox() {
     crate::log_test::listen();
     let peer = MockServer::bind().await;
-    let server = windlass_core::wire::Welcome { protocol: 4, ..crate::peer_test::welcome() };
-    let (client, mut conn) = tokio::join!(Client::connect(peer.address()), peer.accept_with(server));
+    let (client, mut conn) = tokio::join!(Client::connect(peer.address()), peer.accept());
     let _row = client.as_ref().unwrap().outbox_row(job(1)).unwrap();
     let (request, _) = conn.call().await;
-    conn.reply(request, Ok(Response::Outboxes(Vec::new()))).await;
+    conn.reply(request, Ok(Response::Names(Vec::new()))).await;
     within(async {
         while crate::log_test::lines("reads no outbox").is_empty() {
             tokio::task::yield_now().await;

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{Payload, THROTTLES};
+use windlass_core::job::{Payload, THROTTLES, redeliver_in};
 use windlass_core::output::JobProgress;
 use windlass_core::requests::Enqueued;
 use windlass_core::requests::calls::ExplainDelay;
@@ -24,12 +24,12 @@ pub(crate) use self::output::Output;
 use crate::attempt_log::{self, AttemptLog};
 use crate::client::Client;
 use crate::job::IntoJob;
-use crate::json::strict::Strictness;
 use crate::room::JobClient;
 use crate::slots::Slots;
 use crate::steps::Steps;
 use crate::stop::{Stop, StopLevel};
 use crate::verdict::Verdict;
+use crate::worker::WorkerSettings;
 
 /// The context of a running job. Any handler can take it as an argument, and it is cheap to clone.
 ///
@@ -81,6 +81,31 @@ impl ProgressNote {
 impl JobCtx {
     pub(crate) fn new(running: Arc<RunningJob>) -> JobCtx {
         JobCtx(running)
+    }
+
+    /// Creates the context of a job from the namespace with the position `member`.
+    pub(crate) fn of_delivery(
+        delivery: Delivery,
+        settings: &WorkerSettings,
+        progress: mpsc::Sender<ProgressNote>,
+        client: Client,
+        slots: Option<Arc<Slots>>,
+        member: usize,
+    ) -> JobCtx {
+        let (output, stop, log, job_client) = Default::default();
+        let (states, steps) = (Arc::clone(&settings.states), Steps::in_namespace(member));
+        JobCtx(Arc::new(RunningJob {
+            delivery,
+            stop,
+            log,
+            states,
+            progress,
+            client,
+            job_client,
+            slots,
+            steps,
+            output,
+        }))
     }
 
     pub(crate) fn running(&self) -> &RunningJob {
@@ -137,6 +162,11 @@ impl JobCtx {
     pub(crate) fn has_no_attempt_left(&self) -> bool {
         let attempt = if self.0.steps.has_reset_attempts() { 1 } else { self.attempt() };
         attempt >= self.max_attempts()
+    }
+
+    /// Returns whether the job would be dead if this worker were lost now.
+    pub(crate) fn dies_with_worker(&self) -> bool {
+        self.attempt() >= self.max_attempts() && !redeliver_in(self.headers())
     }
 
     /// Returns how many earlier runs of the job have ended in a [throttle](JobCtx::throttle). They use no
@@ -196,7 +226,8 @@ impl JobCtx {
     }
 
     /// Runs blocking work on another thread. If the attempt fails, times out or is cancelled, the job keeps
-    /// its lease while the work runs, for up to 30 s, so that its retry does not run at the same time.
+    /// its lease while the work runs, for up to 30 s, so that its retry does not run at the same time. A
+    /// wait suspends the job only after the work has ended.
     ///
     /// Unlike [`tokio::task::spawn_blocking`], the work ends with `main`, so it does not go on beside the job
     /// that a stopped worker has released. In a process that outlives its worker, call [`JobCtx::check`].
@@ -211,7 +242,9 @@ impl JobCtx {
     /// # Panics
     /// Panics if `work` panics.
     pub async fn blocking<T: Send + 'static>(&self, work: impl FnOnce() -> T + Send + 'static) -> T {
-        let (guards, span) = (crate::many::thread_guards(self), tracing::Span::current());
+        // The future keeps a clone, so that its caller can go on to the next step before a suspension.
+        let working = crate::steps::threads::Working::begin(self).await;
+        let (guards, span) = (Arc::clone(&working), tracing::Span::current());
         let work = attempt_log::inherit(crate::steps::threads::inherit(work));
         let done = crate::blocking::spawn_detached(move || {
             let _guards = guards;
@@ -270,12 +303,7 @@ impl JobCtx {
     }
 
     pub(crate) fn job_client(&self) -> &JobClient {
-        self.0.job_client.get_or_init(|| Box::new(JobClient::new(self.bind(&self.0.client))))
-    }
-
-    /// Returns a copy of `client` whose requests wait through an outage while this job runs.
-    pub(crate) fn bind(&self, client: &Client) -> Client {
-        client.of_job(&self.0)
+        self.0.job_client.get_or_init(|| Box::new(JobClient::new(self.0.client.of_job(self))))
     }
 
     /// Reports the progress of this attempt as a percentage from 0 to 100 and a short message. The last
@@ -418,8 +446,7 @@ impl JobCtx {
     }
 
     /// Gives the reason for the snooze or [throttle](JobCtx::throttle) that the handler is about to return.
-    /// The job's history shows its first 512 bytes. It is dropped if the server is unreachable or older than
-    /// 0.1.3.
+    /// The job's history shows its first 512 bytes. It is dropped if the server is unreachable.
     pub async fn explain_delay(&self, reason: impl Display) {
         let call = ExplainDelay::new(lease_of(&self.0.delivery), format!("{reason:#}"));
         let client = self.own_client();
@@ -464,7 +491,13 @@ impl From<StopLevel> for StopReason {
 }
 
 /// The error that [`JobCtx::check`] returns when the handler should stop.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
+#[error("{}", match .0 {
+    StopReason::Cancelled => "the job was cancelled",
+    StopReason::WorkerStops => "the worker is stopping",
+    StopReason::TimedOut => "the attempt ran out of time",
+    StopReason::LeaseLost => "the worker has lost the job's lease",
+})]
 pub struct Stopped(StopReason);
 
 impl Stopped {
@@ -475,19 +508,6 @@ impl Stopped {
     }
 }
 
-impl Display for Stopped {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(match self.0 {
-            StopReason::Cancelled => "the job was cancelled",
-            StopReason::WorkerStops => "the worker is stopping",
-            StopReason::TimedOut => "the attempt ran out of time",
-            StopReason::LeaseLost => "the worker has lost the job's lease",
-        })
-    }
-}
-
-impl std::error::Error for Stopped {}
-
 /// An `on_error` callback. It returns the verdict for a handler's error, or `None` if it does not handle that
 /// error.
 type ErrorCallback = Box<dyn Fn(&(dyn Error + 'static), &JobCtx) -> Option<Verdict> + Send + Sync>;
@@ -497,7 +517,6 @@ type ErrorCallback = Box<dyn Fn(&(dyn Error + 'static), &JobCtx) -> Option<Verdi
 pub(crate) struct StateMap {
     values: HashMap<TypeId, Box<dyn Any + Send + Sync>>,
     error_callbacks: Vec<ErrorCallback>,
-    pub(crate) strictness: Strictness,
 }
 
 impl StateMap {
@@ -529,8 +548,4 @@ impl StateMap {
     }
 }
 
-impl std::fmt::Debug for StateMap {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "States({})", self.values.len())
-    }
-}
+crate::log::opaque_debug!(StateMap);

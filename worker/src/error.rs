@@ -76,8 +76,7 @@ pub enum Error {
          you retry it"
     )]
     AnswerLost,
-    /// The job succeeded, but its result is not available: it was too large, could not be serialised, or is
-    /// no longer kept.
+    /// The job succeeded, but its result was not stored or is no longer kept.
     #[error("job {id} has succeeded, but its result is not available: {reason}")]
     ResultLost {
         /// The job's id.
@@ -188,6 +187,12 @@ pub enum Error {
         id: JobId,
         /// The kind of the existing job.
         other_kind: String,
+    },
+    /// A job with another payload has used the idempotency key in this queue. The new job was not stored.
+    #[error("the idempotency key already belongs to job {id}, which has another payload; use another key")]
+    OtherPayload {
+        /// The id of the existing job.
+        id: JobId,
     },
     /// The function of a [`try_step`](crate::JobCtx::try_step) has failed for the last time, in this run or
     /// an earlier one.
@@ -302,7 +307,7 @@ mod tests {
             let code = if body["code"] == "queue_full" { json!("busy") } else { body["code"].clone() };
             // The native protocol has no proxies or routes, and derives each meaning from the error.
             let Ok(code) = serde_json::from_value(code) else { continue };
-            if body["reason"].is_null() && expected["reason"] != "unknown_route" {
+            if body["retry"].is_null() && expected["reason"] != "unknown_route" {
                 let error = ApiError::new(code, body["detail"].as_str().unwrap());
                 let (meaning, retry) = (error.meaning(), Error::of_response(error).retry());
                 assert_eq!(

@@ -7,7 +7,7 @@
 use std::any::Any;
 use std::collections::HashMap;
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::FutureExt;
@@ -21,6 +21,7 @@ use crate::attempt_log::capture;
 use crate::context::JobCtx;
 use crate::handler::JobService;
 use crate::log;
+use crate::mutex::Mutex;
 use crate::spans::Span;
 use crate::stop::StopLevel;
 use crate::verdict::Verdict;
@@ -84,7 +85,7 @@ impl HandlerRegistry {
     /// kind.
     fn without_handler(&self, kind: &str) -> Duration {
         let now = Instant::now();
-        let mut unknown = self.unknown.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut unknown = self.unknown.lock();
         if unknown.len() >= UNKNOWN_KINDS_MAX && !unknown.contains_key(kind) {
             unknown.clear();
         }
@@ -231,7 +232,7 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
 
 /// Runs the handler until it returns, times out, or exceeds the grace period of a stop request.
 async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> Ending {
-    let called = AssertUnwindSafe(crate::room::watch(async {
+    let called = AssertUnwindSafe(crate::room::watch(Some(job.id()), async {
         job.prepare_replay().await;
         service.call_once(job.clone()).await
     }));
@@ -254,7 +255,7 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     let ending = tokio::select! {
         biased;
         result = called.catch_unwind() => Ending::Returned(match result {
-            Ok(Ok(verdict)) => job.running().steps.review(verdict).await,
+            Ok(Ok(verdict)) => job.review(verdict).await,
             // A tower layer that wraps the handler returned an error.
             Ok(Err(e)) => Verdict::retry(e),
             Err(panic) => panicked(&*panic),
@@ -374,7 +375,7 @@ fn cancelled(verdict: Verdict) -> Verdict {
     }
 }
 
-/// Logs a failed attempt, a cancellation or a dropped result, and returns the verdict unchanged.
+/// Logs a failed attempt or a cancellation, and returns the verdict unchanged.
 fn log_outcome(job: &JobCtx, verdict: wire::Verdict) -> wire::Verdict {
     match &verdict {
         wire::Verdict::Dead { error } => {
@@ -387,11 +388,6 @@ fn log_outcome(job: &JobCtx, verdict: wire::Verdict) -> wire::Verdict {
             log::warning!(in job, error, "the attempt failed; the job will be retried");
         }
         wire::Verdict::Cancelled { reason } => tracing::info!(reason, "the job was cancelled"),
-        wire::Verdict::Done(Some(result)) => {
-            if let Some(note) = result.as_note() {
-                log::warning!(note, "the job succeeded, but its result could not be stored");
-            }
-        }
         _ => {}
     }
     verdict
@@ -419,17 +415,8 @@ pub(crate) fn without_thread() -> Verdict {
 
 /// Returns the verdict for a handler that panicked.
 pub(crate) fn panicked(panic: &(dyn Any + Send)) -> Verdict {
-    Verdict::retry(format!("the handler panicked: {}", panic_text(panic)))
-}
-
-fn panic_text(panic: &(dyn Any + Send)) -> String {
-    if let Some(text) = panic.downcast_ref::<&str>() {
-        (*text).to_owned()
-    } else if let Some(text) = panic.downcast_ref::<String>() {
-        text.clone()
-    } else {
-        "(no text)".to_owned()
-    }
+    let text = panic.downcast_ref::<&str>().copied().or(panic.downcast_ref().map(String::as_str));
+    Verdict::retry(format!("the handler panicked: {}", text.unwrap_or("(no text)")))
 }
 
 #[cfg(test)]

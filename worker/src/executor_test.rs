@@ -227,7 +227,7 @@ async fn stopped(reason: StopLevel, reaction: Reaction) -> Option<wire::Verdict>
         handlers: HashMap::from([("k".to_owned(), handler)]),
         cancel_grace: if reaction == Reaction::Ignores { Duration::ZERO } else { TIMEOUT },
         blocking_grace: TIMEOUT,
-        unknown: Mutex::default(),
+        unknown: crate::mutex::Mutex::default(),
     };
     let (outcomes, mut ends) = mpsc::channel(1);
     let job = running_job();
@@ -350,7 +350,7 @@ async fn jobs_without_a_handler_are_delayed_and_cause_only_one_warning() {
         handlers: HashMap::new(),
         cancel_grace: TIMEOUT,
         blocking_grace: TIMEOUT,
-        unknown: Mutex::default(),
+        unknown: crate::mutex::Mutex::default(),
     });
     for _ in 0..3 {
         let (outcomes, mut ends) = mpsc::channel(1);
@@ -379,7 +379,7 @@ async fn failed_attempt_logs_a_warning_but_a_failed_last_attempt_logs_an_error()
     assert!(crate::log_test::line("first-of-two").contains("WARN"));
     assert!(crate::log_test::line("only-one").contains("ERROR"));
     verdict(builder().handle("k", async || Ok::<_, String>(vec![0_u8; 1 << 20])), job(())).await;
-    assert!(crate::log_test::line("succeeded, but its result could not be stored").contains("WARN"));
+    assert!(crate::log_test::line("has finished, but its result").contains("ERROR"));
 }
 
 #[tokio::test]

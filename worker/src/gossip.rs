@@ -5,7 +5,6 @@
 use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::pin::Pin;
-use std::sync::Mutex;
 use std::time::Duration;
 
 use chitchat::transport::{Socket, Transport, UdpTransport};
@@ -19,6 +18,7 @@ use windlass_core::wire::Welcome;
 
 use crate::job::now;
 use crate::log;
+use crate::mutex::Mutex;
 use crate::worker::{WorkerSettings, gossip_id, hex};
 
 /// Time between two rounds of gossip.
@@ -208,7 +208,7 @@ impl Transport for Opened {
         'a: 'b,
         Self: 'b,
     {
-        let socket = self.0.lock().map_or(None, |mut socket| socket.take());
+        let socket = self.0.lock().take();
         Box::pin(async move { socket.ok_or_else(|| anyhow::anyhow!("the gossip socket was already taken")) })
     }
 }

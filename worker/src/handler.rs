@@ -61,9 +61,11 @@ pub struct State<S>(pub S);
 pub struct RawPayload(pub Payload);
 
 /// Marker type for handler arguments that are deserialised from the payload.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct ViaPayload;
 /// Marker type for handler arguments that are extracted from the [`JobCtx`].
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct ViaContext;
 
@@ -122,7 +124,7 @@ impl<T: DeserializeOwned> FromJob<ViaPayload> for T {
                 payload.mime()
             ));
         }
-        crate::json::payload(job.kind(), &payload.data)
+        crate::json::payload(&payload.data)
             .map_err(|e| format!("the payload cannot be deserialised as the handler's argument type: {e}"))
     }
 
@@ -205,12 +207,11 @@ macro_rules! handlers {
             $($argument: FromJob<$via> + Send,)*
         {
             async fn run(self, job: JobCtx) -> Verdict {
-                let _ = &job;
                 $(let $value = match $argument::from_job(&job) {
                     Ok(value) => value,
                     Err(e) => return Verdict::retry(e),
                 };)*
-                self($($value),*).await.into_verdict_of(&job)
+                self($($value),*).await.into_verdict(&job)
             }
 
             fn check(probe: &Probe<'_>) -> Result<(), String> {
@@ -227,12 +228,11 @@ macro_rules! handlers {
             $($argument: FromJob<$via>,)*
         {
             fn run(self, job: &JobCtx) -> Verdict {
-                let _ = job;
                 $(let $value = match $argument::from_job(job) {
                     Ok(value) => value,
                     Err(e) => return Verdict::retry(e),
                 };)*
-                self($($value),*).into_verdict_of(job)
+                self($($value),*).into_verdict(job)
             }
 
             fn check(probe: &Probe<'_>) -> Result<(), String> {
@@ -335,10 +335,10 @@ impl JobService {
     }
 
     pub(crate) fn from_async<M: 'static, H: Handler<M>>(handler: H) -> JobService {
-        JobService(Arc::new(move |job| {
+        JobService::from_fn(move |job| {
             let handler = handler.clone();
-            Box::pin(async move { Ok(handler.run(job).await) })
-        }))
+            async move { Ok(handler.run(job).await) }
+        })
     }
 
     pub(crate) fn from_blocking<M: 'static, H: BlockingHandler<M>>(
@@ -352,7 +352,7 @@ impl JobService {
                 let _thread = crate::stop::ThreadGuard::new(job.clone());
                 job.running().stop.request_grace();
                 if start.claim_after_wait() {
-                    crate::room::watch_blocking(|| handler.run(&job))
+                    crate::room::watch_blocking(Some(job.id()), || handler.run(&job))
                 } else {
                     not_started()
                 }
@@ -398,11 +398,7 @@ impl JobService {
     }
 }
 
-impl std::fmt::Debug for JobService {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("JobService")
-    }
-}
+crate::log::opaque_debug!(JobService);
 
 impl Service<JobCtx> for JobService {
     type Response = Verdict;

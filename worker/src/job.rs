@@ -12,7 +12,6 @@ use windlass_core::retry::Backoff;
 use windlass_core::time::{Timestamp, millis};
 use windlass_core::unique::{Unique, UniqueOption};
 
-use crate::defaults::Defaults;
 use crate::error::Error;
 
 /// A job to be enqueued. Every option has a default. Invalid options are reported when the job is enqueued.
@@ -40,8 +39,10 @@ pub struct Job {
     problem: Option<String>,
     /// Whether the caller gave a payload. If not, a job in a workflow gets the results of earlier nodes.
     has_payload: bool,
-    /// Whether the caller has turned `redeliver` on or off, which takes precedence over [`Defaults`].
+    /// Whether the caller has turned `redeliver` on or off.
     has_chosen_redeliver: bool,
+    /// A second encoding of the payload, if a handler has created the job and the two differ.
+    other_encoding: Option<Box<[u8]>>,
 }
 
 impl Job {
@@ -51,10 +52,14 @@ impl Job {
     /// unique key. An untagged enum arrives as the first variant that fits.
     ///
     /// # Errors
-    /// Returns [`Error::Encode`] if the payload cannot be serialised as JSON, or contains NaN or infinity.
+    /// Returns [`Error::Encode`] if the payload cannot be serialised as JSON, or contains NaN, infinity or
+    /// `Some(None)`.
     pub fn new<T: Serialize + ?Sized>(kind: impl Into<String>, payload: &T) -> Result<Job, Error> {
         let data = crate::json::to_vec(payload).map_err(Error::Encode)?;
-        Ok(Job::raw(kind, Payload::json(data)))
+        // `run_all` compares its jobs between runs, and must know which fields a serialiser randomises.
+        let again = crate::room::is_in_handler().then(|| crate::json::to_vec(payload).ok()).flatten();
+        let other_encoding = again.filter(|again| *again != data).map(Vec::into_boxed_slice);
+        Ok(Job { other_encoding, ..Job::raw(kind, Payload::json(data)) })
     }
 
     /// Like [`new`](Job::new), but reads the JSON back to check that a handler would get an equal value.
@@ -84,6 +89,10 @@ impl Job {
     /// Like [`of_kind`](Job::of_kind), with the kind, the queue and the options of the payload type `J`.
     pub fn of_type<J: JobKind>() -> Job {
         J::with_defaults(Job::of_kind(J::KIND).queue(J::QUEUE))
+    }
+
+    pub(crate) fn other_encoding(&self) -> Option<&[u8]> {
+        self.other_encoding.as_deref()
     }
 
     pub(crate) fn has_payload(&self) -> bool {
@@ -209,17 +218,19 @@ impl Job {
 
     /// Sets whether the job runs again without using an attempt if its worker is lost, or a stop interrupts
     /// it. A job with one attempt then survives a deployment, but can run twice. A job that crashes three
-    /// workers still becomes dead. Off by default, except with [`Defaults`].
+    /// workers still becomes dead. On by default, unless the job has only one attempt.
     pub fn redeliver(mut self, redeliver: bool) -> Job {
         self.spec.set_redeliver(redeliver);
         self.has_chosen_redeliver = true;
         self
     }
 
-    pub(crate) fn apply_defaults(&mut self, defaults: Defaults) {
-        if !self.has_chosen_redeliver && defaults.redelivers(&self.spec) {
+    pub(crate) fn with_default_redeliver(mut self) -> Job {
+        let has_one_attempt = self.spec.options.as_ref().is_some_and(|it| it.max_attempts == Some(1));
+        if !self.has_chosen_redeliver && !has_one_attempt {
             self.spec.set_redeliver(true);
         }
+        self
     }
 
     /// Sets the delay between attempts. By default it starts at 2 s and doubles up to 2 days, with 20 %
@@ -259,7 +270,7 @@ impl Job {
     /// Sets a unique key with which at most one job runs and at most one waits. A job that is enqueued during
     /// a run starts when that run has ended. If the run fails while such a job waits, it is not retried.
     ///
-    /// The job is refused if `unique` lasts until success or for a time. Servers before 0.1.1 refuse it too.
+    /// The job is refused if `unique` lasts until success or for a time.
     ///
     /// ```
     /// use windlass_worker::{Job, Unique};
@@ -311,7 +322,15 @@ impl Job {
     }
 
     pub(crate) fn from_parts(queue: QueueName, spec: JobSpec) -> Job {
-        Job { queue, spec, key: None, problem: None, has_payload: true, has_chosen_redeliver: false }
+        Job {
+            queue,
+            spec,
+            key: None,
+            problem: None,
+            has_payload: true,
+            has_chosen_redeliver: false,
+            other_encoding: None,
+        }
     }
 
     /// Validates the job, and returns its queue and the form that is sent to the server.
@@ -331,7 +350,11 @@ impl Job {
         self.key.as_deref()
     }
 
-    fn set_problem(&mut self, problem: String) {
+    pub(crate) fn into_problem(self) -> Option<String> {
+        self.problem
+    }
+
+    pub(crate) fn set_problem(&mut self, problem: String) {
         self.problem.get_or_insert(problem);
     }
 }
@@ -360,9 +383,6 @@ pub trait JobKind: Serialize + DeserializeOwned {
     /// Former names of this job kind. [`register`](crate::WorkerBuilder::register) registers the handler
     /// under these names too.
     const ALIASES: &'static [&'static str] = &[];
-    /// Whether the type has `#[job(strict)]`.
-    #[doc(hidden)]
-    const HAS_STRICT_VALUES: bool = false;
 
     /// Applies the default options of this type to a new job. The provided implementation sets none.
     fn with_defaults(job: Job) -> Job {

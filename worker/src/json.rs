@@ -1,121 +1,84 @@
 //! Converts the application's values to and from JSON, and finds those that would change on the way.
 
-mod inspector;
-mod sorted;
 pub(crate) mod strict;
 pub(crate) mod unknown;
+mod writer;
 
 use std::any::type_name;
-use std::collections::BTreeSet;
-use std::sync::{Mutex, PoisonError};
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde::ser::Error as _;
 
-use self::inspector::{Finding, Inspector};
-use self::sorted::Sorted;
-use crate::context::JobCtx;
-use crate::log;
+use self::writer::{Checked, Rules};
 
-/// The maximum number of unused keys that a process warns about.
-const WARNED_KEYS_MAX: usize = 1_000;
-
-/// Like `serde_json::to_vec`, but sorts hash tables, and refuses NaN and infinity, which would be `null`.
+/// Like `serde_json::to_vec`, but sorts hash tables, and refuses NaN, infinity and `Some(None)`, which would
+/// be read as `None`.
 pub(crate) fn to_vec<T: Serialize + ?Sized>(value: &T) -> Result<Vec<u8>, serde_json::Error> {
-    let json = serde_json::to_vec(&Sorted(value))?;
-    if contains(&json, b"null") {
-        match Inspector::numbers(value) {
-            Err(finding @ Finding::NotFinite(_)) => return Err(serde_json::Error::custom(finding)),
-            Ok(true) => warn_of_nested_none(type_name::<T>()),
-            _ => {}
-        }
-    }
-    Ok(json)
+    serde_json::to_vec(&Checked(value, Rules::default()))
 }
 
-/// `Some(None)` is not refused, because a type with its own `Deserialize` can restore it.
-#[cold]
-fn warn_of_nested_none(of_type: &'static str) {
-    static WARNED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
-    if WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(of_type) {
-        log::warning!(
-            of_type,
-            "a value contains Some(None), which is written as null and normally arrives as None; use an enum, \
-             or serde_with::rust::double_option"
-        );
-    }
+/// Like `serde_json::from_slice`, with errors that quote no value.
+pub(crate) fn from_slice<T: DeserializeOwned>(json: &[u8]) -> Result<T, serde_json::Error> {
+    serde_json::from_slice(json).map_err(without_value)
 }
 
-/// Returns the [hidden error](hidden_error) in a value of a strict job. For other jobs it is data, and gets
-/// one warning for each type.
-pub(crate) fn failure_in<T: Serialize + ?Sized>(job: &JobCtx, value: &T, json: &[u8]) -> Option<String> {
-    static WARNED: Mutex<BTreeSet<&str>> = Mutex::new(BTreeSet::new());
-    let error = hidden_error(value, json)?;
-    if job.running().states.strictness.covers(job.kind()) {
-        return Some(error);
+/// Removes the value from an error such as `invalid type: string "secret", expected u32`.
+pub(crate) fn without_value(error: serde_json::Error) -> serde_json::Error {
+    let text = error.to_string();
+    let quotes = ["invalid type", "invalid value", "unknown variant"].iter().any(|it| text.starts_with(it));
+    let Some(start) = text.find(['"', '`']).filter(|_| quotes) else { return error };
+    let end = text.rfind(", expected ").unwrap_or(text.len());
+    if end < start {
+        return error;
     }
-    if WARNED.lock().unwrap_or_else(PoisonError::into_inner).insert(type_name::<T>()) {
-        log::warning!(in job, error, "a value with an error counts as a success, because the job is not strict");
-    }
-    None
+    serde_json::Error::custom(format!("{}{}", text[..start].trim_end(), &text[end..]))
 }
 
 /// Returns an error message if `value`, whose JSON is `json`, is a `Result::Err` or a list with one. This is
 /// what a missing `?` after `timeout`, `spawn` or `join_all` leaves. Fields of structs and maps are data.
-fn hidden_error<T: Serialize + ?Sized>(value: &T, json: &[u8]) -> Option<String> {
-    if !contains(json, b"{\"Err\":") {
-        return None;
-    }
-    let Err(Finding::Error(error)) = Inspector::errors(value) else { return None };
+pub(crate) fn hidden_error<T: Serialize + ?Sized>(value: &T, json: &[u8]) -> Option<String> {
+    // The search for text is much faster than a second pass over the value.
+    str::from_utf8(json).ok().filter(|json| json.contains("{\"Err\":"))?;
+    let error = serde_json::to_vec(&Checked(value, Rules::WITHOUT_ERRORS)).err()?;
     Some(format!(
         "{error} (this error was returned inside `Ok`; add `?`, or put it into a struct to keep it)"
     ))
 }
 
-fn contains(json: &[u8], part: &[u8]) -> bool {
-    // The search for text is much faster than a comparison at every position.
-    str::from_utf8(json).ok().zip(str::from_utf8(part).ok()).is_some_and(|(json, part)| json.contains(part))
-}
-
-/// Reads the payload of a job of this kind, and warns once about each key that `T` does not use.
+/// Reads the payload of a job. A key that `T` does not use is an error, because its value would be lost.
 ///
 /// `null` and `{}` both stand for "no arguments". A unit struct ignores the result of an earlier node.
-pub(crate) fn payload<T: DeserializeOwned>(kind: &str, json: &[u8]) -> Result<T, serde_json::Error> {
+pub(crate) fn payload<T: DeserializeOwned>(json: &[u8]) -> Result<T, serde_json::Error> {
     let read = |json: &[u8]| {
-        let mut reader = serde_json::Deserializer::from_slice(json);
-        let value = serde_ignored::deserialize(&mut reader, |path| warn_of_unused_key(kind, &path))?;
-        reader.end().map(|()| value)
+        let (mut reader, mut unused) = (serde_json::Deserializer::from_slice(json), None);
+        let value = serde_ignored::deserialize(&mut reader, |path| {
+            if let serde_ignored::Path::Map { key, .. } = path {
+                unused.get_or_insert(key);
+            }
+        })?;
+        let Some(key) = unused else { return reader.end().map(|()| value) };
+        Err(serde_json::Error::custom(format!(
+            "the type has no field {:?}; add the field, or `#[serde(alias)]` if it was renamed",
+            windlass_core::job::clip(key, 100)
+        )))
     };
-    read(json).or_else(|error| {
-        let is_unit_struct = size_of::<T>() == 0 && type_name::<T>() != "()";
-        match json.trim_ascii() {
-            b"null" => read(b"{}"),
-            other if other == b"{}" || is_unit_struct => read(b"null"),
-            _ => return Err(error),
-        }
-        .map_err(|_| error)
-    })
-}
-
-#[cold]
-fn warn_of_unused_key(kind: &str, path: &serde_ignored::Path<'_>) {
-    static WARNED: Mutex<BTreeSet<(String, String)>> = Mutex::new(BTreeSet::new());
-    let serde_ignored::Path::Map { key, .. } = path else { return };
-    let mut warned = WARNED.lock().unwrap_or_else(PoisonError::into_inner);
-    let key = windlass_core::job::clip(key.clone(), 100);
-    if warned.len() < WARNED_KEYS_MAX && warned.insert((kind.to_owned(), key.clone())) {
-        log::warning!(
-            kind,
-            key,
-            "the payload has a key that the handler's type ignores; was a field renamed?"
-        );
-    }
+    read(json)
+        .or_else(|error| {
+            let is_unit_struct = size_of::<T>() == 0 && type_name::<T>() != "()";
+            match json.trim_ascii() {
+                b"null" => read(b"{}"),
+                other if other == b"{}" || is_unit_struct => read(b"null"),
+                _ => return Err(error),
+            }
+            .map_err(|_| error)
+        })
+        .map_err(without_value)
 }
 
 #[cfg(test)]
 mod tests {
-    use std::collections::BTreeMap;
+    use std::collections::{BTreeMap, BTreeSet};
 
     use rand::{Rng, SeedableRng};
     use serde::Deserialize;
@@ -134,8 +97,7 @@ mod tests {
         for float in
             floats.chain([-0.0, f64::INFINITY, f64::NAN]).chain((0..1_000).map(|n| f64::from(n) / 7.0))
         {
-            let arrived =
-                to_vec(&[Some(float), None]).ok().map(|json| payload::<[Option<f64>; 2]>("k", &json));
+            let arrived = to_vec(&[Some(float), None]).ok().map(|json| payload::<[Option<f64>; 2]>(&json));
             let bits = arrived.map(|floats| floats.unwrap().map(|float| float.map(f64::to_bits)));
             assert_eq!(bits, float.is_finite().then_some([Some(float.to_bits()), None]), "{float}");
         }
@@ -157,12 +119,33 @@ mod tests {
     }
 
     #[test]
-    fn only_none_directly_inside_some_is_reported() {
-        assert!(Inspector::numbers(&Report { value: [Some(None::<u8>)] }).unwrap());
-        assert!(!Inspector::numbers(&Some(Report { value: None::<u8> })).unwrap());
-        assert!(Inspector::numbers(&Some(serde_json::Value::Null)).unwrap());
-        assert!(!Inspector::numbers(&Some([None::<u8>])).unwrap());
-        assert!(to_vec(&(Some(None::<u8>), f64::NAN)).is_err());
+    fn only_none_directly_inside_some_is_refused() {
+        assert!(to_vec(&Report { value: [Some(None::<u8>)] }).is_err());
+        assert!(to_vec(&Some(serde_json::Value::Null)).is_err());
+        assert!(to_vec(&Some(Report { value: None::<u8> })).is_ok() && to_vec(&Some([None::<u8>])).is_ok());
+    }
+
+    #[test]
+    fn key_that_the_type_does_not_use_is_refused() {
+        #[derive(Debug, Deserialize)]
+        struct Mail {
+            cc: Option<Box<Mail>>,
+        }
+        assert!(payload::<Mail>(br#"{"cc":{}}"#).unwrap().cc.is_some());
+        for json in [r#"{"copy":{}}"#, r#"{"cc":{"copy":{}}}"#] {
+            assert!(payload::<Mail>(json.as_bytes()).unwrap_err().to_string().contains("no field \"copy\""));
+        }
+    }
+
+    #[test]
+    fn errors_name_types_but_no_values() {
+        for (error, start) in [
+            (payload::<u8>(br#""078, expected 078""#).unwrap_err(), "invalid type: string, expected u8"),
+            (from_slice::<u8>(b"1078").unwrap_err(), "invalid value: integer, expected u8"),
+            (from_slice::<Result<(), ()>>(br#""078""#).unwrap_err(), "unknown variant, expected `Ok`"),
+        ] {
+            assert!(error.to_string().starts_with(start) && !error.to_string().contains("078"), "{error}");
+        }
     }
 
     #[test]
@@ -185,9 +168,9 @@ mod tests {
         struct Options {
             limit: Option<u8>,
         }
-        assert!(payload::<Cleanup>("k", b"{}").is_ok() && payload::<Cleanup>("k", b"\"result\"").is_ok());
-        assert_eq!(payload::<Options>("k", b"null").unwrap().limit, None);
-        assert!(payload::<()>("k", b"7").is_err() && payload::<u8>("k", b"1 2").is_err());
-        assert!(payload::<u8>("k", b"null").unwrap_err().to_string().contains("null"));
+        assert!(payload::<Cleanup>(b"{}").is_ok() && payload::<Cleanup>(b"\"result\"").is_ok());
+        assert_eq!(payload::<Options>(b"null").unwrap().limit, None);
+        assert!(payload::<()>(b"7").is_err() && payload::<u8>(b"1 2").is_err());
+        assert!(payload::<u8>(b"null").unwrap_err().to_string().contains("null"));
     }
 }

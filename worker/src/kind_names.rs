@@ -1,28 +1,23 @@
-//! Reports two payload types that get the same kind from their names, such as `user::Delete` and
-//! `draft::Delete`. The handler of one would run the jobs of the other.
+//! Refuses the second of two payload types that get the same kind from their names, such as `user::Delete`
+//! and `draft::Delete`. The handler of one would run the jobs of the other.
 
 use std::collections::BTreeMap;
-use std::sync::{Mutex, PoisonError};
+use std::sync::OnceLock;
 
 use crate::job::{Job, JobKind};
-use crate::log;
+use crate::mutex::Mutex;
 
-/// Records the kind of a type that is registered with a worker.
-pub(crate) fn note_kind<J: JobKind>() {
-    // The derived `with_defaults` calls `note_derived_kind`.
-    drop(Job::of_type::<J>());
-}
-
-/// Records that a type uses a kind, and warns if another type has done so. `#[derive(Job)]` calls this once.
+/// Makes a job of type `J` invalid if another type has used its kind first. `owner` caches that type's name.
 #[doc(hidden)]
-pub fn note_derived_kind(kind: &'static str, type_name: &'static str) {
+pub fn check_derived_kind<J: JobKind>(mut job: Job, owner: &OnceLock<Option<&'static str>>) -> Job {
     static TYPES: Mutex<BTreeMap<&str, &str>> = Mutex::new(BTreeMap::new());
-    let other = *TYPES.lock().unwrap_or_else(PoisonError::into_inner).entry(kind).or_insert(type_name);
-    if other != type_name {
-        log::warning!(
-            kind,
-            "{other} and {type_name} have the same job kind, so one handler would get the jobs of both; \
-             rename one with #[job(kind = \"…\")]"
-        );
+    let this = std::any::type_name::<J>();
+    let first = || *TYPES.lock().entry(J::KIND).or_insert(this);
+    if let Some(other) = owner.get_or_init(|| Some(first()).filter(|first| *first != this)) {
+        job.set_problem(format!(
+            "{other} and {this} have the same job kind, so one handler would get the jobs of both; give one \
+             of them a kind with #[job(kind = \"…\")]"
+        ));
     }
+    job
 }

@@ -188,13 +188,13 @@ mod kind_names;
 mod log;
 mod many;
 mod message;
+mod mutex;
 mod namespaces;
 mod outage_clock;
 pub mod outbox;
 #[doc(hidden)]
 pub mod platform;
 mod redirect;
-mod renamed;
 mod room;
 mod slots;
 mod spans;
@@ -229,17 +229,17 @@ pub use defaults::Defaults;
 pub use error::Error;
 pub use handler::{
     BlockingHandler, BlockingJobHandler, BoxError, FromJob, Handler, JobHandler, JobService, RawPayload,
-    State, ViaContext, ViaPayload,
+    State,
 };
 pub use job::{HasResult, IntoJob, Job, JobKind};
 pub use json::strict::Strict;
 #[doc(hidden)]
-pub use kind_names::note_derived_kind;
+pub use kind_names::check_derived_kind;
 pub use many::{FromJobs, IntoVerdicts, Many, ManyHandler};
 pub use message::{Message, Tail};
 pub use steps::{FirstSignal, StepRetries};
 pub use stream::{StreamHandle, StreamReader};
-pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, ViaVerdict, ViaVerdictError};
+pub use verdict::{IntoVerdict, Verdict};
 /// Derives [`JobKind`] and [`IntoJob`] for a payload type. Values of the type can then be enqueued, and its
 /// handler can be passed to [`WorkerBuilder::register`]. The type must also derive serde's `Serialize` and
 /// `Deserialize`.
@@ -270,7 +270,6 @@ pub use verdict::{IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaSendError, Vi
 /// | `delay`, `expires_in`, `timeout`, `retention`: `"90s"`, `"1h 30m"` or a `Duration` | none |
 /// | `tags("a", "b")`, `needs("gpu")` | none |
 /// | `strict`: [refuse](Job::strict) a payload that would not arrive equal; needs `PartialEq` | off |
-/// | `strict` also makes a registered handler [fail](IntoVerdict) for an `Err` inside `Ok` | |
 /// | `result = Receipt`: the type that [`Client::result_of`] returns | none |
 /// | `crate = "path"`: the path of this crate, if it is renamed | `::windlass_worker` |
 ///
@@ -323,10 +322,3 @@ pub use windlass_core::schedule::Overlap;
 pub use windlass_core::time::Timestamp;
 pub use windlass_core::unique::{OnConflict, Unique, UniqueScope, UniqueUntil};
 pub use windlass_core::wire::Token;
-
-#[doc(hidden)]
-pub use renamed::*;
-
-#[doc(hidden)]
-#[expect(deprecated, reason = "kept for programs written against released versions")]
-pub use renamed::surroundings;

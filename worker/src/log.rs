@@ -6,10 +6,11 @@
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 
 use tracing::Dispatch;
 use tracing::subscriber::NoSubscriber;
+
+use crate::mutex::Mutex;
 
 static HAS_WORKER: AtomicBool = AtomicBool::new(false);
 
@@ -26,7 +27,7 @@ impl WarnedKinds {
 
     /// Returns whether to log the warning for this kind now.
     pub(crate) fn is_first(&self, kind: &str) -> bool {
-        let mut kinds = self.0.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut kinds = self.0.lock();
         kinds.len() < WARNED_KINDS_MAX && !kinds.contains(kind) && kinds.insert(kind.to_owned())
     }
 }
@@ -75,4 +76,15 @@ macro_rules! error {
     ($($fields:tt)+) => { $crate::log::event!(ERROR, @ $($fields)+) };
 }
 
-pub(crate) use {error, event, text, warning};
+/// Implements `Debug` with only the name of a type, whose fields are closures or secrets.
+macro_rules! opaque_debug {
+    ($type:ident) => {
+        impl std::fmt::Debug for $type {
+            fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+                f.write_str(stringify!($type))
+            }
+        }
+    };
+}
+
+pub(crate) use {error, event, opaque_debug, text, warning};

@@ -9,7 +9,7 @@ mod handler;
 
 use std::time::Duration;
 
-pub(crate) use gather::{jobs_of_call, service, thread_guards};
+pub(crate) use gather::{jobs_of_call, service};
 pub use handler::{FromJobs, IntoVerdicts, ManyHandler};
 
 /// The largest allowed value of [`Many::max_jobs`].

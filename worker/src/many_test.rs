@@ -124,7 +124,13 @@ async fn timeout_fails_only_its_own_job() {
     }
     let worker = builder().handle_many("k", FULL_ONLY, outlast);
     let done = verdicts(worker, [job(1).timeout(Duration::from_millis(500)), job(2)]).await;
-    assert_eq!(done, [Verdict::retry("the attempt took longer than its timeout of 500ms"), Verdict::done()]);
+    assert_eq!(
+        done,
+        [
+            Verdict::retry("the attempt took longer than its timeout of 500ms"),
+            Verdict::Snooze(Duration::ZERO)
+        ]
+    );
 }
 
 #[tokio::test(start_paused = true)]
@@ -182,14 +188,14 @@ async fn blocking_work_of_a_call_holds_back_the_retries_of_all_its_jobs() {
 }
 
 #[tokio::test]
-async fn no_stopped_job_succeeds_if_the_handler_has_seen_one_of_the_stops() {
+async fn no_job_succeeds_if_the_handler_has_seen_one_of_the_stops() {
     async fn export(_: Vec<u8>, jobs: Vec<JobCtx>) {
         jobs[..2].iter().for_each(|job| job.running().stop.raise(crate::stop::StopLevel::Cancelled));
         jobs[0].cancelled().await;
     }
     let done = verdicts(builder().handle_many("k", FULL_ONLY, export), (0..3).map(job)).await;
     assert_eq!(done[..2], twice(Verdict::cancel("cancelled while it ran")));
-    assert_eq!(done[2], Verdict::done());
+    assert_eq!(done[2], Verdict::Snooze(Duration::ZERO));
 }
 
 #[tokio::test]
@@ -229,7 +235,7 @@ async fn connected(
     let server = MockServer::bind().await;
     let worker =
         configure(Worker::builder(server.address()).gossip(false)).build().start().expect("it starts");
-    let mut conn = server.accept_with(wire::Welcome { protocol: 3, ..crate::peer_test::welcome() }).await;
+    let mut conn = server.accept().await;
     conn.expect_credit().await;
     (worker, conn)
 }
@@ -354,4 +360,18 @@ async fn single_job_does_not_start_while_a_call_occupies_the_only_slot() {
     // Its timeout has not begun, so it keeps its position in the queue.
     assert_eq!(outcomes(&mut conn, 1).await, [(2, wire::Verdict::Released)]);
     assert_eq!(conn.credit, 2, "a worker without a free slot must not request jobs");
+}
+
+#[tokio::test]
+async fn job_with_one_attempt_waits_neither_for_more_jobs_nor_for_a_slot() {
+    let (_worker, mut conn) = connected(|worker| {
+        let worker = worker.state(Arc::new(Semaphore::new(0))).concurrency(1);
+        worker.handle_many("k", FULL_ONLY, held)
+    })
+    .await;
+    let once = |delivery| ServerFrame::Deliver(vec![Delivery { max_attempts: 1, ..delivery }]);
+    conn.send(once(numbered(1))).await;
+    call_begun(&mut conn).await;
+    conn.send(once(numbered(2))).await;
+    assert_eq!(outcomes(&mut conn, 1).await, [(2, wire::Verdict::Released)]);
 }

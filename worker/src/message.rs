@@ -125,7 +125,7 @@ impl Client {
         message.job.id.get_or_insert_with(new_id);
         let span = Span::enqueue(&message.routing_key, &mut message.job);
         let request = Request::Publish(Box::new(message));
-        let published = self.ask_to_publish(request, "publish").await;
+        let published = self.ask_to_publish(request).await;
         span.end(published.as_ref().err());
         published
     }
@@ -163,7 +163,7 @@ impl Client {
         if many.jobs.is_empty() {
             return Ok(PublishedMany::default());
         }
-        let published = self.ask_to_publish(Request::PublishMany(Box::new(many)), "publish_many").await;
+        let published = self.ask_to_publish(Request::PublishMany(Box::new(many))).await;
         spans.into_iter().for_each(|span| span.end(published.as_ref().err()));
         published
     }
@@ -196,7 +196,7 @@ impl Client {
     ) -> Result<(), Error> {
         let (queue, topics) = (QueueName::new(queue)?, topics.into_iter().map(Into::into).collect());
         let wanted = Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None };
-        self.ask::<u64>(Request::Subscribe(wanted), "subscribe").await.map(drop)
+        self.execute(Request::Subscribe(wanted)).await
     }
 
     /// Like [`Client::subscribe_where`], but the queue keeps its other topics, whose number is returned. Use
@@ -212,7 +212,7 @@ impl Client {
     ) -> Result<u64, Error> {
         let (queue, topics) = (QueueName::new(queue)?, topics.into_iter().map(Into::into).collect());
         let wanted = Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None };
-        self.ask(Request::AddTopics(wanted), "add_topics").await
+        self.ask(Request::AddTopics(wanted)).await
     }
 }
 

@@ -1,9 +1,10 @@
 //! Measures how long a job has waited for an unavailable server. That time postpones its timeout.
 
-use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::time::Instant;
+
+use crate::mutex::Mutex;
 
 /// A request may take this long before the wait counts as an outage.
 const ANSWER_TIME_MAX: Duration = Duration::from_secs(1);
@@ -28,28 +29,24 @@ impl State {
 }
 
 impl OutageClock {
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.0.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     pub(crate) fn total(&self) -> Duration {
-        self.state().total()
+        self.0.lock().total()
     }
 
     /// Postpones the timeout by a wait for something other than the server.
     pub(crate) fn add(&self, wait: Duration) {
-        self.state().past += wait;
+        self.0.lock().past += wait;
     }
 
     /// Notes a request, which lasts until [`end_request`](OutageClock::end_request).
     pub(crate) fn begin_request(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.requests += 1;
         state.silent_since.get_or_insert_with(Instant::now);
     }
 
     pub(crate) fn end_request(&self) {
-        let mut state = self.state();
+        let mut state = self.0.lock();
         state.past = state.total();
         state.requests -= 1;
         state.silent_since = (state.requests > 0).then(Instant::now);

@@ -19,10 +19,10 @@ use std::collections::BTreeMap;
 
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
-use windlass_core::id::{JobId, QueueName};
+use serde_json::{Map, Value, json};
+use windlass_core::id::JobId;
 use windlass_core::job::{GROUP, JobOptions, JobSpec, NEEDS, Payload, RunAt};
 use windlass_core::requests::{ROUTING_KEY_BYTES_MAX, body};
-use windlass_core::retry::Backoff;
 use windlass_core::unique::{self, UniqueOption};
 
 use crate::client::{Client, Hooks};
@@ -86,12 +86,11 @@ pub trait IntoRow {
 impl<J: IntoJob> IntoRow for J {
     fn into_row(self, client: Option<&Client>) -> Result<Row, Error> {
         let (queue, mut spec) = client.map_or(&Hooks::default(), Client::hooks).apply(self)?.into_parts()?;
+        Client::allow_other_payload(client, &mut spec);
         if let Some(client) = client {
             client.prepare_row(&mut spec);
         }
-        traced_row(queue.as_str(), &mut spec, |spec| {
-            Body { queue: Some(&queue), ..Body::of(spec)? }.to_json()
-        })
+        traced_row(queue.as_str(), &mut spec, json!({"queue": queue}))
     }
 }
 
@@ -109,21 +108,16 @@ impl IntoRow for Message {
             let text = format!("a topic or exchange must be at most {ROUTING_KEY_BYTES_MAX} bytes long");
             return Err(Error::Invalid(text));
         }
-        let to_json = |spec: &JobSpec| Body { publish, exchange, ..Body::of(spec)? }.to_json();
-        traced_row(&message.routing_key, &mut message.job, to_json)
+        traced_row(&message.routing_key, &mut message.job, json!({"publish": publish, "exchange": exchange}))
     }
 }
 
 /// Builds a row inside the job's `enqueue` span. The span cannot cover the insert, which the caller runs.
-fn traced_row(
-    destination: &str,
-    spec: &mut JobSpec,
-    to_json: impl FnOnce(&JobSpec) -> Result<String, Error>,
-) -> Result<Row, Error> {
+fn traced_row(destination: &str, spec: &mut JobSpec, members: Value) -> Result<Row, Error> {
     let id = row_id(spec.id)?;
     spec.id = Some(id);
     let span = Span::enqueue(destination, spec);
-    let job = to_json(spec);
+    let job = row_json(spec, members);
     span.end(job.as_ref().err());
     Ok(Row { id: id.to_string(), job: job? })
 }
@@ -139,111 +133,46 @@ fn inexpressible(what: &str) -> Error {
     Error::Invalid(format!("an outbox row cannot have {what}"))
 }
 
-/// The body of `POST /jobs` without `id`, and the destination of a message.
+/// The JSON of a row, which has the form of a request to the HTTP API.
 #[derive(Serialize)]
-struct Body<'a> {
-    kind: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    queue: Option<&'a QueueName>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    publish: Option<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    exchange: Option<&'a str>,
-    payload: Box<RawValue>,
-    #[serde(skip_serializing_if = "str::is_empty")]
-    content_type: &'a str,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    priority: Option<i8>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    delay_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    run_at: Option<String>,
+struct Body {
     #[serde(flatten)]
-    options: Option<Options<'a>>,
+    members: Map<String, Value>,
+    payload: Box<RawValue>,
 }
 
-#[derive(Serialize)]
-struct Options<'a> {
-    #[serde(skip_serializing_if = "Option::is_none")]
-    expires_in_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    timeout_ms: Option<u64>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    max_attempts: Option<u32>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    backoff: Option<&'a Backoff>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    retention_ms: Option<u64>,
-    #[serde(skip_serializing_if = "<[_]>::is_empty")]
-    tags: &'a [String],
-    #[serde(skip_serializing_if = "BTreeMap::is_empty")]
-    headers: BTreeMap<&'a str, &'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    group: Option<&'a str>,
-    #[serde(skip_serializing_if = "Vec::is_empty")]
-    needs: Vec<&'a str>,
-    #[serde(skip_serializing_if = "Option::is_none")]
-    unique: Option<UniqueOption>,
-}
-
-impl<'a> Body<'a> {
-    fn of(spec: &'a JobSpec) -> Result<Body<'a>, Error> {
-        // The patterns name every field, so that a new option does not compile until it is added here.
-        let JobSpec { id: _, kind, payload, priority, run_at, options } = spec;
-        let (delay_ms, run_at) = match *run_at {
-            RunAt::Now => (None, None),
-            RunAt::AfterMs(ms) => (Some(ms), None),
-            RunAt::At(at) => (None, Some(at.to_rfc3339())),
-        };
-        Ok(Body {
-            kind,
-            queue: None,
-            publish: None,
-            exchange: None,
-            payload: payload_json(payload)?,
-            content_type: &payload.content_type,
-            priority: Some(*priority).filter(|priority| *priority != 0),
-            delay_ms,
-            run_at,
-            options: options.as_deref().map(Options::of).transpose()?,
-        })
-    }
-
-    /// Returns the JSON if the server's parser accepts it. The server reads the row after the commit, when
-    /// its refusal would no longer reach the application.
-    fn to_json(&self) -> Result<String, Error> {
-        let json = serde_json::to_string(self).map_err(Error::Encode)?;
-        body::job_or_message(json.as_bytes(), now()).map_err(|e| Error::Invalid(e.to_string()))?;
-        Ok(json)
-    }
-}
-
-impl<'a> Options<'a> {
-    fn of(options: &'a JobOptions) -> Result<Options<'a>, Error> {
-        let JobOptions { expires_at, timeout_ms, max_attempts, backoff, retention_ms, tags, headers } =
-            options;
-        let mut by_name = BTreeMap::new();
-        for (name, value) in headers {
-            if by_name.insert(name.as_str(), value.as_str()).is_some() {
-                return Err(inexpressible(&format!("two headers with the name {name:?}")));
-            }
+/// Returns the JSON of a job that goes to the queue or topic in `destination`.
+fn row_json(spec: &JobSpec, destination: Value) -> Result<String, Error> {
+    // The patterns name every field, so that a new one cannot be forgotten here.
+    let JobSpec { id: _, kind, payload, priority, run_at, options } = spec;
+    let options = options.as_deref().cloned().unwrap_or_default();
+    let JobOptions { expires_at, timeout_ms, max_attempts, backoff, retention_ms, tags, headers } = &options;
+    let mut by_name = BTreeMap::new();
+    for (name, value) in headers {
+        if by_name.insert(name.as_str(), value).is_some() {
+            return Err(inexpressible(&format!("two headers with the name {name:?}")));
         }
-        // These headers store options that have their own keys in JSON.
-        by_name.retain(|name, _| ![GROUP, NEEDS, unique::HEADER].contains(name));
-        Ok(Options {
-            // `Job::expires_in` stores a duration in this field.
-            expires_in_ms: expires_at.map(|within| within.0),
-            timeout_ms: *timeout_ms,
-            max_attempts: *max_attempts,
-            backoff: backoff.as_ref(),
-            retention_ms: *retention_ms,
-            tags,
-            headers: by_name,
-            group: options.group(),
-            needs: options.needs().collect(),
-            unique: UniqueOption::of(headers),
-        })
     }
+    by_name.retain(|name, _| ![GROUP, NEEDS, unique::HEADER].contains(name));
+    let start = match *run_at {
+        RunAt::Now => Value::Null,
+        RunAt::AfterMs(ms) => json!({"delay_ms": ms}),
+        RunAt::At(at) => json!({"run_at": at.to_rfc3339()}),
+    };
+    let job = json!({
+        "kind": kind, "content_type": Some(&*payload.content_type).filter(|it| !it.is_empty()),
+        "priority": Some(priority).filter(|it| **it != 0), "expires_in_ms": expires_at.map(|within| within.0),
+        "timeout_ms": timeout_ms, "max_attempts": max_attempts, "backoff": backoff, "retention_ms": retention_ms,
+        "tags": tags, "headers": Some(by_name).filter(|it| !it.is_empty()), "group": options.group(), "needs": Vec::from_iter(options.needs()),
+        "unique": UniqueOption::of(headers),
+    });
+    let parts = [job, destination, start].into_iter().filter_map(|part| part.as_object().cloned());
+    let is_set = |(_, value): &(String, Value)| ![Value::Null, json!([])].contains(value);
+    let body = Body { members: parts.flatten().filter(is_set).collect(), payload: payload_json(payload)? };
+    let json = serde_json::to_string(&body).map_err(Error::Encode)?;
+    // The server reads the row after the commit, when the caller can no longer get an error.
+    body::job_or_message(json.as_bytes(), now()).map_err(|e| Error::Invalid(e.to_string()))?;
+    Ok(json)
 }
 
 /// Returns a JSON payload unchanged, and any other payload as a string.

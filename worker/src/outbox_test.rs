@@ -5,6 +5,7 @@ use std::time::{Duration, UNIX_EPOCH};
 use serde_json::{Value, json};
 
 use super::*;
+use crate::Backoff;
 use crate::Unique;
 use crate::job::{Job, new_id};
 use crate::testing::Fake;
@@ -22,7 +23,7 @@ fn assert_survives(job: Job) {
     let (row, now) = (row(job.clone()).expect("a row"), now());
     let parsed = body::job_or_message(row.job.as_bytes(), now).expect("the server accepts the row");
     let body::JobOrMessage::Job(read_queue, mut read) = parsed else { panic!("not a job: {}", row.job) };
-    let (queue, mut sent) = job.into_parts().expect("a good job");
+    let (queue, mut sent) = job.with_default_redeliver().into_parts().expect("a good job");
     sent.settle_expiry(now);
     sent.options_mut().headers.sort();
     read.options_mut().headers.sort();
@@ -83,12 +84,12 @@ fn message_row_has_a_topic_instead_of_a_queue() {
     assert_eq!(keyed.id, "8d35cdaa-61db-8f4c-8424-4aa6ccf674f9");
     assert_eq!(
         json(keyed),
-        json!({"kind": "orders.eu.created", "publish": "orders.eu.created", "payload": 7})
+        json!({"kind": "orders.eu.created", "publish": "orders.eu.created", "payload": 7, "headers": {"windlass-redeliver": "1"}})
     );
     let message = Message::of("a.b", job().queue("ignored").priority(2)).exchange("shop");
     assert_eq!(
         json(row(message).expect("a row")),
-        json!({"kind": "k", "publish": "a.b", "exchange": "shop", "payload": 1, "priority": 2})
+        json!({"kind": "k", "publish": "a.b", "exchange": "shop", "payload": 1, "priority": 2, "headers": {"windlass-redeliver": "1"}})
     );
 }
 
@@ -118,7 +119,7 @@ fn job_that_a_row_cannot_express_is_an_error() {
 async fn rows_from_a_client_pass_through_its_hooks() {
     let client = Fake::new().client().before_enqueue(|job| Ok(job.header("tenant", "acme")));
     for row in [client.outbox_row(job()), client.outbox_row(Message::of("a", job()))] {
-        assert!(row.expect("a row").job.contains(r#""headers":{"tenant":"acme"}"#));
+        assert!(row.expect("a row").job.contains(r#""headers":{"tenant":"acme","#));
     }
 }
 
@@ -128,4 +129,10 @@ async fn rows_name_the_namespace_of_their_client() {
     for row in [client.outbox_row(job()), client.outbox_row(Message::of("a", job()))] {
         assert!(row.unwrap().job.contains(r#""windlass-namespace":"shop""#));
     }
+}
+
+#[test]
+fn keyed_row_of_a_handler_matches_any_payload() {
+    let matches_any = || row(job().idempotency_key("a")).expect("a row").job.contains(r#"digest":"*""#);
+    assert!(!matches_any() && crate::room::watch_blocking(None, matches_any));
 }

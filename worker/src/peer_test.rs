@@ -67,7 +67,7 @@ impl MockServer {
 
 pub(crate) fn welcome() -> Welcome {
     Welcome {
-        protocol: 1,
+        protocol: windlass_core::wire::PROTOCOL,
         server: "peer/0".to_owned(),
         node: "peer".to_owned(),
         gossip_addr: String::new(),

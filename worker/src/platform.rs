@@ -38,11 +38,7 @@ impl Conn {
     }
 }
 
-impl std::fmt::Debug for Conn {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Conn").field("local", &self.local).field("peer", &self.peer).finish_non_exhaustive()
-    }
-}
+crate::log::opaque_debug!(Conn);
 
 /// A simulated network and random number generator.
 pub trait SimulatedPlatform: Send + Sync + 'static {
@@ -57,11 +53,7 @@ pub trait SimulatedPlatform: Send + Sync + 'static {
 #[derive(Clone, Default)]
 pub(crate) struct Platform(Option<Arc<dyn SimulatedPlatform>>);
 
-impl std::fmt::Debug for Platform {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str(if self.0.is_some() { "Platform(simulated)" } else { "Platform(real)" })
-    }
-}
+crate::log::opaque_debug!(Platform);
 
 impl Platform {
     pub(crate) fn simulated(machine: Arc<dyn SimulatedPlatform>) -> Platform {

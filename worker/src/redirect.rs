@@ -105,13 +105,7 @@ impl Redirect {
         let Some((owner, cluster)) = self.route.addresses.owner() else { return };
         self.failures = self.failures.saturating_add(1);
         let name = owner.name.clone();
-        if self.logged_owner.replace(name.clone()).as_ref() == Some(&name) {
-            tracing::debug!(
-                owner = name,
-                why,
-                "still cannot move to the owner of the queues; staying connected through the standby"
-            );
-        } else {
+        if self.logged_owner.replace(name.clone()).as_ref() != Some(&name) {
             tracing::info!(
                 owner = name,
                 why,

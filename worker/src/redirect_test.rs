@@ -10,11 +10,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
-use windlass_core::wire::{ClientFrame, NodeAt, Nodes, PROTOCOL_NODES, ServerFrame, Welcome};
+use windlass_core::wire::{ClientFrame, NodeAt, Nodes, ServerFrame};
 
 use crate::client::{Client, Connection};
 use crate::job::Job;
-use crate::peer_test::{MockConnection, MockServer, TIMEOUT, delivery, lease, welcome};
+use crate::peer_test::{MockConnection, MockServer, TIMEOUT, delivery, lease};
 use crate::platform::{Conn, SimulatedPlatform};
 use crate::worker::Worker;
 
@@ -35,10 +35,9 @@ fn nodes(cluster: [u8; 16], owner: &str, others: &[&str]) -> ServerFrame {
     })
 }
 
-/// Accepts the next connection with protocol version 2, and advertises these nodes.
+/// Accepts the next connection and advertises these nodes.
 async fn greet(peer: &MockServer, cluster: [u8; 16], owner: &str, others: &[&str]) -> MockConnection {
-    let mut conn = peer.accept_with(Welcome { protocol: 2, ..welcome() }).await;
-    assert!(conn.hello.protocol >= PROTOCOL_NODES);
+    let mut conn = peer.accept().await;
     conn.send(nodes(cluster, owner, others)).await;
     conn
 }
@@ -172,13 +171,9 @@ async fn client_does_not_move_to_the_owner_if_node_discovery_is_disabled() {
 /// uses an advertised address only if the server there belongs to the same cluster.
 #[tokio::test]
 async fn client_fails_over_to_an_advertised_address_only_within_the_same_cluster() {
-    let (given, stranger, old, other) = (
-        MockServer::bind().await,
-        MockServer::bind().await,
-        MockServer::bind().await,
-        MockServer::bind().await,
-    );
-    let others = [stranger.address(), old.address(), other.address()];
+    let (given, stranger, other) =
+        (MockServer::bind().await, MockServer::bind().await, MockServer::bind().await);
+    let others = [stranger.address(), other.address()];
     let others: Vec<&str> = others.iter().map(String::as_str).collect();
     let at = given.address();
     let (client, mut conn) = connect(&at, greet(&given, CLUSTER, &at, &others)).await;
@@ -187,9 +182,7 @@ async fn client_fails_over_to_an_advertised_address_only_within_the_same_cluster
     let (_, _, jobs) = conn.enqueue().await;
     drop((conn, given));
     let _stranger = within(greet(&stranger, [8; 16], "127.0.0.1:1", &[])).await;
-    // A server with protocol version 1 does not send a cluster id, so it is skipped too.
-    let _old = within(old.accept()).await;
-    let mut conn = within(greet(&other, CLUSTER, others[2], &[])).await;
+    let mut conn = within(greet(&other, CLUSTER, others[1], &[])).await;
     let (request, _, again) = conn.enqueue().await;
     assert_eq!(again, jobs, "the unanswered enqueue is resent within the same cluster");
     conn.accept_jobs(request, &again).await;
@@ -230,7 +223,7 @@ async fn worker_moves_from_a_standby_to_the_owner_without_losing_jobs() {
         }
     });
     let run = tokio::spawn(worker.build().run_until(std::future::pending()));
-    let mut relayed = relay.accept_with(Welcome { protocol: 2, ..welcome() }).await;
+    let mut relayed = relay.accept().await;
     let id = relayed.hello.worker.as_ref().expect("a worker").id;
     relayed.expect_credit().await;
     let jobs = [delivery(1, "long", "null"), delivery(2, "long", "null")];
@@ -276,7 +269,7 @@ async fn worker_stopped_while_moving_to_the_owner_sends_goodbye_on_the_old_conne
     let run = tokio::spawn(worker.build().run_until(async move {
         let _ = stopped.await;
     }));
-    let mut relayed = relay.accept_with(Welcome { protocol: 2, ..welcome() }).await;
+    let mut relayed = relay.accept().await;
     relayed.expect_credit().await;
     relayed.send(nodes(CLUSTER, &at, &[])).await;
     let _probe = within(greet(&owner, CLUSTER, &at, &[])).await;

@@ -7,9 +7,9 @@
 use std::cell::Cell;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
 use std::time::Duration;
 
+use windlass_core::id::JobId;
 use windlass_core::job::JobSpec;
 use windlass_core::requests::{Enqueued, ErrorCode};
 
@@ -17,28 +17,35 @@ use crate::client::Client;
 use crate::context::JobCtx;
 use crate::error::Error;
 use crate::job::now;
+use crate::mutex::Mutex;
 
 const DELAY_MIN: Duration = Duration::from_secs(5);
 const DELAY_MAX: Duration = Duration::from_secs(600);
 
 tokio::task_local! {
     /// Whether the running handler has enqueued or published something since its last saved step.
-    static HAS_ENQUEUED: Cell<bool>;
+    /// The id is that of its job, unless it runs many.
+    static HANDLER: (Cell<bool>, Option<JobId>);
 }
 
 /// Notes the enqueues of a handler's future.
-pub(crate) fn watch<F: Future>(handler: F) -> impl Future<Output = F::Output> {
-    HAS_ENQUEUED.scope(Cell::new(false), handler)
+pub(crate) fn watch<F: Future>(id: Option<JobId>, handler: F) -> impl Future<Output = F::Output> {
+    HANDLER.scope((Cell::new(false), id), handler)
 }
 
 /// Notes the enqueues of a blocking handler.
-pub(crate) fn watch_blocking<R>(handler: impl FnOnce() -> R) -> R {
-    HAS_ENQUEUED.sync_scope(Cell::new(false), handler)
+pub(crate) fn watch_blocking<R>(id: Option<JobId>, handler: impl FnOnce() -> R) -> R {
+    HANDLER.sync_scope((Cell::new(false), id), handler)
 }
 
 /// Returns whether the caller runs in the handler's own task or thread.
 pub(crate) fn is_in_handler() -> bool {
-    HAS_ENQUEUED.try_with(|_| ()).is_ok()
+    HANDLER.try_with(|_| ()).is_ok()
+}
+
+/// Returns the id of the job in whose task or thread the caller runs.
+pub(crate) fn current_job() -> Option<JobId> {
+    HANDLER.try_with(|(_, id)| *id).ok().flatten()
 }
 
 /// The client of a job, and what it has done in any task or thread.
@@ -68,8 +75,7 @@ pub(crate) fn note_enqueue(job: Option<&JobCtx>, outcome: Result<bool, &Error>) 
     match (outcome, job) {
         (Ok(true), _) => set_has_enqueued(job, true),
         (Err(error), Some(job)) if is_full(error) => {
-            *job.job_client().refusal.lock().unwrap_or_else(PoisonError::into_inner) =
-                Some(error.to_string());
+            *job.job_client().refusal.lock() = Some(error.to_string());
         }
         _ => {}
     }
@@ -84,7 +90,7 @@ pub(crate) fn keyed_kind(jobs: &[JobSpec]) -> Option<String> {
 
 /// Returns whether a duplicate in this run has shown that the idempotency keys of a kind are not random.
 pub(crate) fn repeats_keys(job: &JobCtx, kind: String, answers: &[Enqueued]) -> bool {
-    let mut kinds = job.job_client().repeated_kinds.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut kinds = job.job_client().repeated_kinds.lock();
     if answers.iter().any(|answer| answer.duplicate) {
         kinds.insert(kind);
         return true;
@@ -93,7 +99,7 @@ pub(crate) fn repeats_keys(job: &JobCtx, kind: String, answers: &[Enqueued]) -> 
 }
 
 pub(crate) fn set_has_enqueued(job: Option<&JobCtx>, has_enqueued: bool) {
-    let _ = HAS_ENQUEUED.try_with(|cell| cell.set(has_enqueued));
+    let _ = HANDLER.try_with(|(cell, _)| cell.set(has_enqueued));
     job.inspect(|job| job.job_client().has_enqueued.store(has_enqueued, Ordering::Release));
 }
 
@@ -113,7 +119,7 @@ pub(crate) fn delay_after(error: &(dyn std::error::Error + 'static), job: &JobCt
 
 /// Like [`delay_after`], for an error that `?` has converted into the text of a verdict.
 pub(crate) fn delay_after_text(error: &str, job: &JobCtx) -> Option<Duration> {
-    let refusal = job.job_client().refusal.lock().unwrap_or_else(PoisonError::into_inner);
+    let refusal = job.job_client().refusal.lock();
     error.contains(refusal.as_deref()?).then(|| delay(job))?
 }
 
@@ -122,7 +128,7 @@ pub(crate) fn delay_after_text(error: &str, job: &JobCtx) -> Option<Duration> {
 fn delay(job: &JobCtx) -> Option<Duration> {
     let delivery = &job.running().delivery;
     let waits = delivery.max_attempts > 1
-        && HAS_ENQUEUED.try_with(Cell::get).ok() == Some(false)
+        && HANDLER.try_with(|(cell, _)| cell.get()).ok() == Some(false)
         && !job.job_client().has_enqueued.load(Ordering::Acquire);
     let age = || Duration::from_millis(now().since_ms(delivery.enqueued_at));
     waits.then(|| (age() / 4).clamp(DELAY_MIN, DELAY_MAX))

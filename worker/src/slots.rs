@@ -7,11 +7,13 @@
 //! - A call of a handler for many jobs can take a slot for which a job is already on its way. It occupies one
 //!   slot however many jobs it has, and jobs that are still being gathered occupy none.
 //!
+//! A job that would die with the worker never waits here, but returns to its queue at once.
+//!
 //! Each busy slot is one task, which takes the next work when its own has ended. A task for each waiting job
 //! would not keep the order, because the runtime polls tasks in any order.
 
 use std::collections::VecDeque;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
@@ -20,6 +22,7 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::executor::{HandlerRegistry, WorkerSlot, execute};
+use crate::mutex::Mutex;
 use crate::worker::WorkerSettings;
 
 /// How long a job waits for a slot. Then it is returned to its queue, because another worker may be idle.
@@ -85,31 +88,26 @@ pub(crate) struct Slots {
     /// The runtime on which the handlers run.
     app: Handle,
     wait_max: Duration,
+    /// Whether jobs can be returned to a queue, which the test helpers do not have.
+    has_queue: bool,
     state: Mutex<State>,
     usage: watch::Sender<Usage>,
     is_flushing: watch::Sender<bool>,
 }
 
-impl std::fmt::Debug for Slots {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("Slots").finish_non_exhaustive()
-    }
-}
+crate::log::opaque_debug!(Slots);
 
 impl Slots {
-    pub(crate) fn new(settings: &WorkerSettings, app: Handle) -> Arc<Slots> {
+    pub(crate) fn new(settings: &WorkerSettings, app: Handle, has_queue: bool) -> Arc<Slots> {
         Arc::new(Slots {
             registry: Arc::clone(&settings.registry),
             app,
+            has_queue,
             wait_max: if settings.prefetch { PREFETCH_WAIT_MAX } else { WAIT_MAX },
             state: Mutex::new(State { free: settings.concurrency, waiting: VecDeque::new() }),
             usage: watch::Sender::default(),
             is_flushing: watch::Sender::default(),
         })
-    }
-
-    fn state(&self) -> MutexGuard<'_, State> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Runs each job as soon as it gets a slot.
@@ -118,36 +116,44 @@ impl Slots {
         self.add(jobs.into_iter().map(|job| Work::Job(job, start_by)));
     }
 
-    /// Runs a call of a handler for many jobs as soon as it gets a slot.
-    pub(crate) fn add_call(self: &Arc<Slots>, call: BoxFuture<'static, ()>) {
-        self.add(std::iter::once(Work::Call(call)));
+    /// Runs a call of a handler for many jobs as soon as it gets a slot. Returns whether it has to wait.
+    pub(crate) fn add_call(self: &Arc<Slots>, call: BoxFuture<'static, ()>) -> bool {
+        self.add(std::iter::once(Work::Call(call))) == 0 && self.has_queue
     }
 
-    fn add(self: &Arc<Slots>, mut works: impl Iterator<Item = Work>) {
-        let mut state = self.state();
+    /// Returns the number of works that have got a slot.
+    fn add(self: &Arc<Slots>, mut works: impl Iterator<Item = Work>) -> usize {
+        let mut state = self.state.lock();
         let starting: Vec<_> = works.by_ref().take(state.free as usize).collect();
         state.free -= u32::try_from(starting.len()).expect("it is at most `free`");
-        state.waiting.extend(works);
+        for work in works {
+            match work {
+                Work::Job(job, _) if job.job().dies_with_worker() => job.skip(),
+                work => state.waiting.push_back(work),
+            }
+        }
         // A runtime that has shut down drops the task at once, and that takes the lock.
         drop(state);
+        let count = starting.len();
         for work in starting {
             self.app.spawn(Runner { slots: Arc::clone(self), has_slot: true }.run(work));
         }
+        count
     }
 
     /// Returns the time at which [`Slots::release_if_late`] must be called.
     pub(crate) fn deadline(&self) -> Option<Instant> {
-        self.state().deadline()
+        self.state.lock().deadline()
     }
 
     /// Returns the waiting jobs to their queues if one of them has waited too long.
     pub(crate) fn release_if_late(&self, now: Instant) {
-        self.state().release_if_late(now);
+        self.state.lock().release_if_late(now);
     }
 
     /// Returns the waiting jobs to their queues.
     pub(crate) fn release_jobs(&self) {
-        self.state().release_jobs();
+        self.state.lock().release_jobs();
     }
 
     /// Returns a receiver for the sum of all shares.
@@ -197,7 +203,7 @@ impl Runner {
 
     /// Returns the next work, or frees the slot. One lock covers both, so nothing waits while a slot is free.
     fn next(&mut self) -> Option<Work> {
-        let mut state = self.slots.state();
+        let mut state = self.slots.state.lock();
         // After the process was suspended, this runs before the connection's timer does.
         state.release_if_late(Instant::now());
         let next = state.waiting.pop_front();
@@ -213,7 +219,7 @@ impl Drop for Runner {
         if !self.has_slot {
             return;
         }
-        let mut state = self.slots.state();
+        let mut state = self.slots.state.lock();
         state.free += 1;
         state.release_jobs();
         let calls = std::mem::take(&mut state.waiting);

@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use tokio::sync::Semaphore;
 use windlass_core::namespace::no_namespace;
-use windlass_core::wire::{ClientFrame, PROTOCOL, ServerFrame, Verdict as WireVerdict, Welcome};
+use windlass_core::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
 
-use crate::peer_test::{MockConnection, MockServer, TIMEOUT, delivery, view, welcome};
+use crate::peer_test::{MockConnection, MockServer, TIMEOUT, delivery, view};
 use crate::{ApiError, Client, Error, ErrorCode, Job, JobCtx, JobId, Request, Response, Worker};
 
 const NAMES: [&str; 2] = ["orders-0", "orders-1"];
@@ -15,8 +15,7 @@ const GROUPS: [&str; 2] = ["globex", "acme"];
 
 /// Accepts a connection for each of `NAMES`, and returns them in that order.
 async fn accept_both(server: &MockServer) -> [MockConnection; 2] {
-    let current = || Welcome { protocol: PROTOCOL, ..welcome() };
-    let mut both = [server.accept_with(current()).await, server.accept_with(current()).await];
+    let mut both = [server.accept().await, server.accept().await];
     both.sort_by(|one, other| one.namespace.cmp(&other.namespace));
     assert_eq!(
         both.each_ref().map(|conn| conn.namespace.as_ref().map(|name| name.as_str())),
@@ -42,21 +41,6 @@ fn failure(code: ErrorCode) -> Result<Response, ApiError> {
 
 fn job_of(group: &str, number: usize) -> Job {
     Job::new("ship", &number).expect("a number is JSON").group(group)
-}
-
-#[tokio::test]
-async fn server_that_does_not_know_namespaces_is_reported_as_too_old() {
-    let server = MockServer::bind().await;
-    let refuse = async {
-        let mut conn = server.accept_silent().await;
-        assert_eq!(conn.namespace.as_ref().map(|name| name.as_str()), Some("shop"));
-        let text = "the first frame has to be a Hello of the Windlass protocol; HTTP is on another port";
-        conn.send(ServerFrame::Refused(ApiError::new(ErrorCode::Invalid, text))).await;
-    };
-    let (client, ()) = tokio::join!(Client::connect(format!("{}/shop", server.address())), refuse);
-    let error = client.expect_err("the server refuses");
-    assert_eq!(error.code(), Some(ErrorCode::Unsupported));
-    assert!(error.to_string().contains("too old for namespaces"), "{error}");
 }
 
 #[tokio::test]

@@ -5,6 +5,7 @@
 //! it. In an *ordered* run, steps and waits return in the order of the times of their records.
 
 mod activity;
+mod caught;
 mod children;
 mod digest;
 mod failures;
@@ -12,6 +13,7 @@ mod loops;
 mod open_waits;
 mod order;
 mod ordered;
+mod races;
 mod replay;
 mod run_state;
 mod series;
@@ -27,8 +29,8 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use windlass_core::id::JobId;
 use windlass_core::job::{Payload, STEP_ORDER, WOKEN_BY, steps_in};
-use windlass_core::requests::calls::{SaveValue, StepSaved};
-use windlass_core::requests::{ErrorCode, Request, StepKind, StepState};
+use windlass_core::requests::calls::SaveValue;
+use windlass_core::requests::{ErrorCode, Forgotten, StepKind, StepState};
 use windlass_core::step::StepFailure;
 
 pub use failures::StepRetries;
@@ -38,13 +40,12 @@ pub use waits::FirstSignal;
 
 use crate::client::Client;
 use crate::context::{JobCtx, lease_of};
-use crate::defaults::Defaults;
 use crate::error::Error;
 use crate::handler::BoxError;
 use crate::job::{derived_id, now};
 use crate::json;
-use crate::log;
 use crate::stop::StopLevel;
+use crate::verdict::{Verdict, explain};
 
 /// How long a wait stays pending after the job was suspended. The executor drops the handler's future long
 /// before that. Only a caller that it cannot drop, such as a blocking handler, gets [`Error::Suspended`].
@@ -64,9 +65,9 @@ tokio::task_local! {
 /// requested type, and the errors of [`Client::call`]. If the handler passes on an error for a broken rule,
 /// the job becomes dead.
 ///
-/// With [`Defaults::V2028`], concurrent steps, loops and waits return one at a time, in the order in which
-/// the server has stored their outcomes. A `select!` or `FuturesUnordered` of them therefore has the same
-/// winner in every run. A step that loses is dropped, and does not start again in later runs.
+/// Concurrent steps, loops and waits return one at a time, in the order in which the server has stored their
+/// outcomes. A `select!` or `FuturesUnordered` of them therefore has the same winner in every run. A step
+/// that loses is dropped, and does not start again in later runs.
 impl JobCtx {
     /// Returns the value that is saved under `name`. If there is none, runs `work`, saves its value durably
     /// as JSON and returns it. If the worker crashes before the value is saved, `work` runs again. A worker
@@ -88,11 +89,16 @@ impl JobCtx {
     ///
     /// # Errors
     /// Returns [`Error::Step`] if `work` fails. Its source is the error of `work`, which
-    /// [`on_error`](crate::WorkerBuilder::on_error) can match. Errors are not saved, and the name can be used
-    /// again. In a [strict](crate::IntoVerdict) job, a value that is itself a `Result::Err`, or a list with
-    /// one, counts as such an error. Concurrent steps can finish before the error is returned. To end the job
-    /// from a step, return [`Verdict::into_error`](crate::Verdict::into_error). Returns
-    /// [`Error::ValueNotSaved`] if `work` has succeeded with a value that is too large or is not JSON.
+    /// [`on_error`](crate::WorkerBuilder::on_error) can match. A value that is itself a `Result::Err`, or a
+    /// list with one, counts as such an error. Concurrent steps can finish before the error is returned. To
+    /// end the job from a step, return [`Verdict::into_error`].
+    ///
+    /// If the handler passes the error on, the step runs again in the next attempt. If it goes on to other
+    /// steps or waits, later runs get the error again, with its text and its [`std::io::ErrorKind`] but not
+    /// with a type of the application. The handler can call a failed step again under the same name.
+    ///
+    /// Returns [`Error::ValueNotSaved`] if `work` has succeeded with a value that is too large or is not
+    /// JSON.
     pub async fn step<T, E, F>(&self, name: &str, work: impl FnOnce() -> F) -> Result<T, Error>
     where
         T: Serialize + DeserializeOwned,
@@ -102,8 +108,8 @@ impl JobCtx {
         self.step_with_timeout(name, Duration::MAX, work).await
     }
 
-    /// Like [`step`](JobCtx::step), but drops `work` if it takes longer than `timeout`. The step then
-    /// waits up to 30 s for its [blocking work](JobCtx::blocking).
+    /// Like [`step`](JobCtx::step), but drops `work` if it takes longer than `timeout`. Its running
+    /// [blocking work](JobCtx::blocking) first gets 30 s more, and a value that `work` then returns is saved.
     ///
     /// # Errors
     /// See [`step`](JobCtx::step). The timeout is an [`Error::Step`].
@@ -120,26 +126,35 @@ impl JobCtx {
     {
         let name = self.own_name(name);
         let (state, name) = (self.run_state().await?, &*loops::name_of_step(&name));
-        let _call = state.begin_call(name);
-        let claim = state.claim(name, StepKind::Step)?;
-        loops::forget_if_older_than_turn(state, name);
-        let value = match state.finished(name) {
-            Some(value) => {
+        let call = async {
+            let _call = state.begin_call(name);
+            let claim = state.claim(name, StepKind::Step)?;
+            loops::forget_if_older_than_turn(state, name);
+            let value = if let Some(replayed) =
+                state.finished(name).map(Ok).or_else(|| state.replay_failure(name).map(Err))
+            {
                 self.replay_in_order(state, name).await;
-                value
-            }
-            None => {
-                self.run_step(state, name, async {
+                replayed?
+            } else {
+                let outcome = self.run_step(state, name, async {
                     let value = call(self, name, timeout, work).await?;
                     self.check_not_stopped_early()?;
-                    self.store_in_order(state, self.new_save(name, value.clone())).await.map(|()| value)
-                })
-                .await?
-            }
+                    let mut save = self.new_save(name, value.clone());
+                    // A value that replaces a failure is progress.
+                    save.forget = state.saved(name).map(|_| Forgotten::default());
+                    self.store_in_order(state, save).await.map(|()| value)
+                });
+                let outcome = outcome.await;
+                if let Err(error) = &outcome {
+                    Box::pin(self.note_failure(state, name, error)).await?;
+                }
+                outcome?
+            };
+            claim.keep();
+            // The first run also decodes the value from JSON, so that it gets the same value as later runs.
+            outcome_in(state, name, &value)
         };
-        claim.keep();
-        // The first run also decodes the value from JSON, so that it gets the same value as all later runs.
-        outcome_in(state, name, &value)
+        self.contend(state, (name, StepKind::Step), Box::pin(call)).await
     }
 
     /// Returns an idempotency key for the service that the current step calls, or `None` outside a step. It
@@ -159,18 +174,16 @@ impl JobCtx {
         work: impl Future<Output = Result<T, Error>>,
     ) -> Result<T, Error> {
         self.check_not_cancelled(state, name)?;
-        state.replay().is_over = true;
+        state.replay.lock().is_over = true;
         self.yield_if(state, &state.is_cancelled).await?;
         // A stopping worker returns the job instead of beginning a step that it might have to interrupt.
         self.yield_if(state, &self.running().stop.is_draining).await?;
         let outcome = state.activity.run_step(name, is_inside_step(), async {
             state.let_earlier_outcomes_return().await;
+            Box::pin(self.commit_branch(state, name)).await?;
             self.check_lease()?;
             state.check_room(name, 0)?;
-            let mut unsaved = UnsavedStep(Some((self, name)));
-            let outcome = work.await;
-            unsaved.0 = None;
-            outcome
+            work.await
         });
         let outcome = outcome.await;
         if outcome.is_err() && !is_inside_step() {
@@ -205,8 +218,9 @@ impl JobCtx {
     /// Returns [`Error::Value`] if the value does not have this type.
     pub async fn saved<T: DeserializeOwned>(&self, name: &str) -> Result<Option<T>, Error> {
         let state = self.run_state().await?;
-        state.replay().is_over = true;
-        state.finished(name).map(|value| outcome_in(state, name, &loops::without_cursor(value))).transpose()
+        state.replay.lock().is_over = true;
+        let value = state.finished(&loops::name_in_loop(name)).or_else(|| state.finished(name));
+        value.map(|value| outcome_in(state, name, &loops::without_cursor(value))).transpose()
     }
 
     /// Returns a cancelled job to its queue, but only if no step is running. A running step may need the
@@ -223,6 +237,7 @@ impl JobCtx {
             return Ok(());
         }
         let _alone = state.activity.begin_wait().await;
+        Box::pin(self.commit_branch(state, "")).await?;
         stop.is_between_steps.store(true, Ordering::Release);
         stop.raise(StopLevel::Now);
         tokio::time::sleep(DROP_WAIT).await;
@@ -233,24 +248,26 @@ impl JobCtx {
         SaveValue::new(lease_of(&self.running().delivery), name.to_owned(), value)
     }
 
-    async fn store(&self, state: &RunState, mut save: SaveValue) -> Result<(), Error> {
+    async fn store(&self, state: &RunState, save: SaveValue) -> Result<(), Error> {
+        Box::pin(self.commit_branch(state, &save.name)).await?;
+        self.write(state, save).await
+    }
+
+    async fn write(&self, state: &RunState, mut save: SaveValue) -> Result<(), Error> {
         self.check_lease()?;
         state.check_room(&save.name, save.value.data.len())?;
-        state.replay().is_over = true;
-        let is_progress = save.forget.is_some() || state.saved(&save.name).is_none();
-        save.keep_attempts = is_progress && *state.keeps_attempts.get_or_init(|| false);
+        state.replay.lock().is_over = true;
+        let is_progress = !save.keep_attempts && (save.forget.is_some() || state.saved(&save.name).is_none());
+        save.keep_attempts |= is_progress && *state.keeps_attempts.get_or_init(|| false);
         if save.forget.is_some() {
             // A check of the open waits that is in flight could register a wait again after this save has
             // deleted it.
             Box::pin(state.finish_check()).await;
         }
         save.not_before_ms = state.order(|order| order.next_save());
-        let saved = self.note_lost_lease(Box::pin(self.send_save(save.clone())).await)?;
-        match saved.at {
-            Some(at) => state.order(|order| order.latest = order.latest.map(|latest| latest.max(at))),
-            None if save.not_before_ms.is_some() => state.activity.change_waits(|open| open.order.stop()),
-            None => {}
-        }
+        self.flush_output().await;
+        let saved = self.note_lost_lease(Box::pin(self.invoke(save.clone())).await)?;
+        state.order(|order| order.latest = order.latest.map(|latest| latest.max(saved.at.unwrap_or(latest))));
         state.is_cancelled.fetch_or(saved.cancelled, Ordering::Release);
         self.running().stop.is_draining.fetch_or(saved.expired, Ordering::Release);
         if is_progress {
@@ -263,29 +280,6 @@ impl JobCtx {
             Stored { state: StepState::Saved, value, at, deadline: None, is_loaded: false },
         );
         Ok(())
-    }
-
-    async fn send_save(&self, mut save: SaveValue) -> Result<StepSaved, Error> {
-        self.flush_output().await;
-        if save.not_before_ms.is_some() {
-            match self.invoke(save.clone()).await {
-                Err(error) if ordered::is_refusal(&error) => save.not_before_ms = None,
-                saved => return saved,
-            }
-        }
-        if save.has_options() {
-            match self.invoke(save.clone()).await {
-                // A server before 0.1.3 has none of the options, but the step must still be saved.
-                Err(error) if error.code() == Some(ErrorCode::Unsupported) && save.close.is_none() => {}
-                saved => return saved,
-            }
-        }
-        self.ask(save.without_options(), "save").await.map(StepSaved::of_count)
-    }
-
-    async fn ask_under_lease(&self, request: Request, what: &'static str) -> Result<u64, Error> {
-        self.flush_output().await;
-        self.note_lost_lease(Box::pin(self.ask(request, what)).await)
     }
 
     fn note_lost_lease<T>(&self, answer: Result<T, Error>) -> Result<T, Error> {
@@ -327,11 +321,9 @@ impl JobCtx {
                 let job = client.job(self.id()).in_queue(self.queue().as_str());
                 records = Box::pin(self.outlast_outage(|| job.steps())).await?;
             }
-            // Whether a job's runs are ordered is decided when it stores its first record, and does not
-            // change if the worker's defaults do.
+            // A job that has stored steps or waits without an order could take other branches with one.
             if self.header(STEP_ORDER).is_some()
-                || self.running().client.hooks().defaults >= Some(Defaults::V2028)
-                    && records.iter().all(|record| record.state == StepState::Signalled)
+                || records.iter().all(|record| record.state == StepState::Signalled)
             {
                 state.order(|order| order.start(&records));
             }
@@ -339,6 +331,23 @@ impl JobCtx {
         };
         state.load_once(self.header(WOKEN_BY), load).await?;
         Ok(state)
+    }
+
+    /// Corrects a handler's verdict, and withdraws the failures of steps that it has passed on.
+    pub(crate) async fn review(&self, verdict: Verdict) -> Verdict {
+        let Some(state) = self.running().steps.used() else { return verdict };
+        let checks = async {
+            let branch = self.check_branch(state, false).await;
+            let error = match &verdict {
+                Verdict::Done(_) => None,
+                Verdict::Retry { error, .. } | Verdict::Dead { error } => Some(error.as_str()),
+                Verdict::Snooze(_) | Verdict::Cancel { .. } => Some(""),
+            };
+            let error = error.map(|text| format!("{text} {}", state.error.get().map_or("", String::as_str)));
+            self.end_failures(None, error.as_deref()).await.and(branch)
+        };
+        let checked = Box::pin(checks).await;
+        state.review(checked.map_or_else(Verdict::retry, |()| verdict)).await
     }
 
     /// Returns a client for the namespace of this job.
@@ -359,20 +368,6 @@ fn is_inside_step() -> bool {
     CURRENT_STEP.try_with(|_| ()).is_ok()
 }
 
-/// Warns if a step is dropped before it has ended, unless the worker is stopping the handler.
-struct UnsavedStep<'a>(Option<(&'a JobCtx, &'a str)>);
-
-impl Drop for UnsavedStep<'_> {
-    fn drop(&mut self) {
-        if let Some((job, step)) = self.0
-            && job.running().stop.reason().is_none()
-            && job.running().steps.state().finished(step).is_none()
-        {
-            log::warning!(step, "the step was dropped before it was saved, so its effect may be repeated");
-        }
-    }
-}
-
 /// Calls the function of a step, and encodes its value.
 async fn call<T, E, F>(
     job: &JobCtx,
@@ -389,13 +384,17 @@ where
     // The function's future is boxed. Otherwise each enclosing future would hold a copy of it, and nested
     // steps would overflow the stack.
     let work = CURRENT_STEP.scope(name.to_owned(), async { Box::pin(work()).await });
-    let source = match threads::with_timeout(timeout, work).await {
-        Ok(Ok(value)) => return encode_outcome(job, name, &value),
-        Ok(Err(error)) => boxed(error),
-        Err(_) => format!("the step took longer than its timeout of {timeout:?}").into(),
+    let outcome = match threads::with_timeout(timeout, work).await {
+        Some(Ok(value)) => encode_outcome(job, name, &value),
+        Some(Err(error)) => Err(boxed(error)),
+        None => Err(format!("the step took longer than its timeout of {timeout:?}").into()),
     };
-    job.discard_output(name);
-    Err(Error::Step { name: name.to_owned(), source })
+    let error = outcome.as_ref().err().map(|error| explain(&**error));
+    Box::pin(job.end_failures(Some(name), error.as_deref())).await?;
+    outcome.map_err(|source| {
+        job.discard_output(name);
+        Error::Step { name: name.to_owned(), source }
+    })
 }
 
 fn encode<T: Serialize + ?Sized>(state: &RunState, name: &str, value: &T) -> Result<Payload, Error> {
@@ -406,14 +405,14 @@ fn encode<T: Serialize + ?Sized>(state: &RunState, name: &str, value: &T) -> Res
 
 /// Encodes the value of a step's function. A value that cannot be saved or read is replaced with the
 /// reason, because the function has had its effect and must not run again.
-fn encode_outcome<T>(job: &JobCtx, name: &str, value: &T) -> Result<Payload, Error>
+fn encode_outcome<T>(job: &JobCtx, name: &str, value: &T) -> Result<Payload, BoxError>
 where
     T: Serialize + DeserializeOwned,
 {
     let state = job.running().steps.state();
     let encoded = encode(state, name, value);
-    if let Some(error) = encoded.as_ref().ok().and_then(|it| json::failure_in(job, value, &it.data)) {
-        return Err(Error::Step { name: name.to_owned(), source: error.into() });
+    if let Some(error) = encoded.as_ref().ok().and_then(|it| json::hidden_error(value, &it.data)) {
+        return Err(error.into());
     }
     let checked = encoded.and_then(|encoded| {
         state.check_room(name, encoded.data.len())?;
@@ -434,7 +433,7 @@ fn outcome_in<T: DeserializeOwned>(state: &RunState, name: &str, value: &Payload
 }
 
 fn decode<T: DeserializeOwned>(name: &str, value: Option<&Payload>) -> Result<T, Error> {
-    serde_json::from_slice(value.map_or(&b"null"[..], |value| &value.data))
+    json::from_slice(value.map_or(&b"null"[..], |value| &value.data))
         .map_err(|source| Error::Value { what: format!("the value of step {name:?}"), source })
 }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ErrorCode, IncarnationPage, Request, StreamChange, StreamConsumer, StreamMessage, StreamPage, StreamRead,
-    StreamStart, StreamSubscription, StreamView,
+    IncarnationPage, Request, StreamChange, StreamConsumer, StreamMessage, StreamRead, StreamStart,
+    StreamSubscription, StreamView,
 };
 use windlass_core::time::millis;
 
@@ -48,7 +48,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the token may not read lists.
     pub async fn streams(&self) -> Result<Vec<StreamView>, Error> {
-        self.ask(Request::ListStreams, "streams").await
+        self.ask(Request::ListStreams).await
     }
 }
 
@@ -121,7 +121,7 @@ impl StreamHandle {
     /// Also fails if a queue has this name, or if the limits would change and the token is no operator's.
     pub async fn set(&self, change: StreamChange) -> Result<StreamView, Error> {
         let request = Request::put_stream(self.name()?, change);
-        self.client.ask::<Box<StreamView>>(request, "set").await.map(|view| *view)
+        self.client.ask_view(request).await
     }
 
     /// Returns the stream's offsets, size and readers.
@@ -129,10 +129,7 @@ impl StreamHandle {
     /// # Errors
     /// See [`StreamHandle`].
     pub async fn get(&self) -> Result<StreamView, Error> {
-        self.client
-            .ask::<Box<StreamView>>(Request::GetStream { stream: self.name()? }, "get")
-            .await
-            .map(|view| *view)
+        self.client.ask_view(Request::GetStream { stream: self.name()? }).await
     }
 
     /// Deletes the stream with its messages, consumers and subscriptions. Returns the number of messages.
@@ -140,7 +137,7 @@ impl StreamHandle {
     /// # Errors
     /// See [`StreamHandle`].
     pub async fn delete(&self) -> Result<u64, Error> {
-        self.client.ask(Request::DeleteStream { stream: self.name()? }, "delete").await
+        self.client.ask(Request::DeleteStream { stream: self.name()? }).await
     }
 
     /// Moves a consumer. Stop its readers first, because they would overwrite the position.
@@ -159,7 +156,7 @@ impl StreamHandle {
     ) -> Result<StreamConsumer, Error> {
         let (stream, consumer) = (self.name()?, consumer.to_owned());
         let request = Request::SetStreamConsumer { stream, consumer, position, if_new };
-        self.client.ask::<Box<StreamConsumer>>(request, "seek").await.map(|consumer| *consumer)
+        self.client.ask_view(request).await
     }
 
     /// Deletes the position of a consumer.
@@ -168,7 +165,7 @@ impl StreamHandle {
     /// Also fails if there is no such consumer.
     pub async fn delete_consumer(&self, consumer: &str) -> Result<(), Error> {
         let request = Request::DeleteStreamConsumer { stream: self.name()?, consumer: consumer.to_owned() };
-        self.client.ask::<u64>(request, "delete_consumer").await.map(drop)
+        self.client.execute(request).await
     }
 
     /// Makes each selected message a job in `queue`, in place of the queue's topics.
@@ -180,7 +177,7 @@ impl StreamHandle {
         let StreamRead { from, topics, filter, .. } = self.read.clone();
         let (queue, stream) = (QueueName::new(queue)?, self.name()?);
         let wanted = StreamSubscription { queue, stream, topics, filter, from, restart: false };
-        self.client.ask::<u64>(Request::SubscribeToStream(Box::new(wanted)), "subscribe").await.map(drop)
+        self.client.execute(Request::SubscribeToStream(Box::new(wanted))).await
     }
 }
 
@@ -253,7 +250,9 @@ impl StreamReader {
             skip_deleted: self.stored.is_some(),
             ..self.handle.read.clone()
         };
-        let mut page = self.read_page(Box::new(read)).await?;
+        let request = Request::ReadIncarnation { read: Box::new(read), incarnation: self.incarnation };
+        let IncarnationPage { mut page, incarnation } = self.handle.client.ask(request).await?;
+        self.incarnation = Some(incarnation);
         if page.missed > 0 {
             log::warning!(
                 stream = self.handle.name,
@@ -271,23 +270,6 @@ impl StreamReader {
         Ok(true)
     }
 
-    async fn read_page(&mut self, read: Box<StreamRead>) -> Result<StreamPage, Error> {
-        let client = &self.handle.client;
-        // A first page without an incarnation shows that the server is too old.
-        if self.incarnation.is_some() || self.end.is_none() {
-            let request = Request::ReadIncarnation { read: read.clone(), incarnation: self.incarnation };
-            match client.ask(request, "read").await {
-                Ok(IncarnationPage { page, incarnation }) => {
-                    self.incarnation = Some(incarnation);
-                    return Ok(page);
-                }
-                Err(error) if error.code() == Some(ErrorCode::Unsupported) => self.incarnation = None,
-                Err(error) => return Err(error),
-            }
-        }
-        client.ask(Request::ReadStream(read), "read").await
-    }
-
     /// Stores the consumer's position after the messages that [`next`](StreamReader::next) has returned. Call
     /// this before dropping a reader, or the next one repeats up to a second of messages. It does nothing
     /// without a consumer name.
@@ -296,18 +278,14 @@ impl StreamReader {
     /// Returns [`Error::Server`] if the position cannot be stored.
     pub async fn commit(&mut self) -> Result<(), Error> {
         let offset = self.messages.front().map(|message| message.offset).or(self.next);
-        if let (Some(consumer), Some(offset), Some((stored, _))) =
-            (&self.handle.read.consumer, offset, self.stored)
+        if let (Some(consumer), Some(offset), Some((stored, _)), Some(incarnation)) =
+            (&self.handle.read.consumer, offset, self.stored, self.incarnation)
             && offset != stored
         {
             let (stream, position) = (self.handle.name()?, StreamStart::Offset(offset));
-            let request = match (consumer.clone(), self.incarnation) {
-                (consumer, Some(incarnation)) => {
-                    Request::StorePosition { stream, consumer, position, incarnation }
-                }
-                (consumer, None) => Request::SetStreamConsumer { stream, consumer, position, if_new: false },
-            };
-            self.handle.client.ask::<Box<StreamConsumer>>(request, "commit").await?;
+            let request =
+                Request::StorePosition { stream, consumer: consumer.clone(), position, incarnation };
+            self.handle.client.ask::<Box<StreamConsumer>>(request).await?;
             self.stored = Some((offset, Instant::now()));
         }
         Ok(())

@@ -41,14 +41,12 @@ use windlass_core::wire::{self, Delivery, Token};
 
 pub use fake::Fake;
 
-use crate::attempt_log::AttemptLog;
-use crate::context::{JobCtx, Output, RunningJob};
+use crate::context::{JobCtx, ProgressNote};
 use crate::error::Error;
 use crate::executor::{FinishedAttempt, WorkerSlot, execute};
 use crate::job::{IntoJob, new_id, now};
 use crate::slots::{Slots, Usage};
-use crate::steps::Steps;
-use crate::stop::{Stop, StopLevel};
+use crate::stop::StopLevel;
 use crate::verdict::Verdict;
 use crate::worker::{Worker, WorkerSettings};
 
@@ -76,7 +74,7 @@ impl Performed {
             return Err(Error::Invalid(format!("the attempt did not succeed: {:?}", self.verdict)));
         };
         let data = result.as_ref().map_or(&b"null"[..], |payload| &payload.data);
-        serde_json::from_slice(data)
+        crate::json::from_slice(data)
             .map_err(|e| Error::Invalid(format!("the result does not have the expected type: {e}")))
     }
 }
@@ -136,7 +134,7 @@ async fn perform_all(
     if let Some((_, spec)) = jobs.iter().find(|(_, spec)| settings.registry.resolve(&spec.kind).is_none()) {
         return Err(Error::Setup(format!("it has no handler for the kind {:?}", spec.kind)));
     }
-    let (slots, count) = (&Slots::new(settings, tokio::runtime::Handle::current()), jobs.len());
+    let (slots, count) = (&Slots::new(settings, tokio::runtime::Handle::current(), false), jobs.len());
     let runs = jobs.into_iter().map(|(queue, spec)| async move {
         let performed = run_to_end(settings, queue, spec, attempt, fake, slots).await;
         // Count a finished job like a gathered one, because no call needs to wait for it.
@@ -177,10 +175,7 @@ async fn run_to_end(
     let mut progress = Vec::new();
     loop {
         if fake.has_steps(delivery.id) && delivery.headers.iter().all(|(name, _)| name != STEPS) {
-            delivery.headers.push((STEPS.to_owned(), String::new()));
-        }
-        if fake.is_ordered(delivery.id) && delivery.headers.iter().all(|(name, _)| name != STEP_ORDER) {
-            delivery.headers.push((STEP_ORDER.to_owned(), String::new()));
+            delivery.headers.extend([STEPS, STEP_ORDER].map(|name| (name.to_owned(), String::new())));
         }
         match run(settings, delivery.clone(), fake, slots, &mut progress).await {
             Some(FinishedAttempt { verdict: Some(verdict), job }) => {
@@ -210,40 +205,21 @@ async fn run(
     fake.with_output(id, fake_output::FakeOutput::begin_run);
     let (progress, mut notes) = mpsc::channel(PROGRESS_KEPT);
     let (outcomes, mut ends) = mpsc::channel(1);
-    let (states, slots) = (Arc::clone(&settings.states), Some(Arc::clone(slots)));
-    let running = Arc::new(RunningJob {
-        output: Output::default(),
-        delivery,
-        stop: Stop::default(),
-        log: AttemptLog::default(),
-        states,
-        progress,
-        client: fake.client().with_hooks(&settings.hooks),
-        job_client: std::sync::OnceLock::new(),
-        slots,
-        steps: Steps::default(),
-    });
-    let work = tokio::spawn(execute(
-        Arc::clone(&settings.registry),
-        WorkerSlot::new(JobCtx::new(running), outcomes),
-    ));
+    let client = fake.client().with_hooks(&settings.hooks);
+    let job = JobCtx::of_delivery(delivery, settings, progress, client, Some(Arc::clone(slots)), 0);
+    tokio::spawn(execute(Arc::clone(&settings.registry), WorkerSlot::new(job, outcomes)));
+    let mut record = |note: ProgressNote| {
+        fake.with_output(id, |output| output.set_progress(note.percent, note.message.clone()));
+        updates.extend((updates.len() < PROGRESS_KEPT).then_some((note.percent, note.message)));
+    };
     let finished = loop {
         tokio::select! {
-                    Some(note) = notes.recv() => {
-                        fake.with_output(id, |output| output.set_progress(note.percent, note.message.clone()));
-        if updates.len() < PROGRESS_KEPT {
-                            updates.push((note.percent, note.message));
-                        }
-                    }
-                    finished = ends.recv() => break finished,
-                }
+            biased;
+            Some(note) = notes.recv() => record(note),
+            finished = ends.recv() => break finished,
+        }
     };
-    // The task has already sent its outcome, even if it panicked, so its result can be ignored.
-    let _ = work.await;
-    while let Ok(note) = notes.try_recv() {
-        fake.with_output(id, |output| output.set_progress(note.percent, note.message.clone()));
-        updates.push((note.percent, note.message));
-    }
+    std::iter::from_fn(|| notes.try_recv().ok()).for_each(record);
     fake.with_output(id, |output| updates.append(&mut output.progress));
     finished
 }

@@ -29,11 +29,7 @@ pub(crate) struct Tls {
     ca: Option<PathBuf>,
 }
 
-impl std::fmt::Debug for Tls {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("Tls")
-    }
-}
+crate::log::opaque_debug!(Tls);
 
 impl Tls {
     /// Trusts only the CAs in the file `ca`, or the system's root certificates if there is no file. The

@@ -11,8 +11,8 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::wire::{
-    ClientFrame, FrameError, Hello, Nodes, PROTOCOL, PROTOCOL_NODES, ServerFrame, Welcome, WorkerHello,
-    decode_known, encode_frame, next_frame, other_port,
+    ClientFrame, FrameError, Hello, Nodes, PROTOCOL, ServerFrame, Welcome, WorkerHello, decode_known,
+    encode_frame, next_frame, other_port,
 };
 
 use crate::access_token::AccessToken;
@@ -42,8 +42,6 @@ const OWNER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(1);
 pub(crate) const OUT_BYTES_HIGH: usize = 1024 * 1024;
 /// Free space kept in the read buffer.
 const READ_BYTES: usize = 64 * 1024;
-/// The start of the message with which every server version refuses a first frame that it does not know.
-const NOT_A_HELLO: &str = "the first frame ";
 
 /// Everything needed to connect to a server: the addresses, the `Hello` frame and the platform.
 #[derive(Clone)]
@@ -77,20 +75,6 @@ impl ServerRoute {
         match self.addresses.namespace() {
             Some(namespace) => ClientFrame::HelloIn { namespace: namespace.clone(), hello },
             None => ClientFrame::Hello(hello),
-        }
-    }
-
-    /// Replaces the refusal of a server that does not know the frame `HelloIn`.
-    fn explain_refusal(&self, error: ApiError) -> ApiError {
-        match self.addresses.namespace() {
-            Some(namespace) if error.code == ErrorCode::Invalid && error.message.starts_with(NOT_A_HELLO) => {
-                let text = format!(
-                    "the server is too old for namespaces; upgrade it, or connect without the namespace \
-                     {namespace}"
-                );
-                ApiError::new(ErrorCode::Unsupported, text)
-            }
-            _ => error,
         }
     }
 }
@@ -273,13 +257,8 @@ fn hello(worker: Option<WorkerHello>) -> Hello {
 /// accepts. [`Addresses::round`] defines the order. A server that refuses because it is shutting down or has
 /// no owner is skipped like an unreachable server.
 pub(crate) async fn connect(route: &ServerRoute) -> Result<FramedStream, ConnectError> {
-    let mut failed: Option<ConnectError> = None;
-    let mut fail = |error: ConnectError| {
-        failed = Some(match failed.take() {
-            Some(earlier) => earlier.or(error),
-            None => error,
-        });
-    };
+    let mut failures = Vec::new();
+    let mut fail = |error| failures.push(error);
     let round = route.addresses.round();
     for candidate in &round {
         let resolved = match lookup(&candidate.address.name).await {
@@ -313,7 +292,9 @@ pub(crate) async fn connect(route: &ServerRoute) -> Result<FramedStream, Connect
             }
         }
     }
-    Err(failed
+    Err(failures
+        .into_iter()
+        .reduce(ConnectError::or)
         .unwrap_or_else(|| ConnectError::Unreachable("there is no server address to connect to".to_owned())))
 }
 
@@ -385,7 +366,7 @@ async fn reach(
         };
         let greeted = handshake(server, conn, cluster, &route.first_frame()).await;
         greeted.map_err(|e| match e {
-            TransportError::Refused(e) => ConnectError::Refused(route.explain_refusal(e)),
+            TransportError::Refused(e) => ConnectError::Refused(e),
             TransportError::OtherPort(port) => ConnectError::OtherPort(format!("{address}: {port}")),
             e => unreachable(format!("the handshake failed: {e}")),
         })
@@ -420,11 +401,12 @@ async fn handshake(
             return Err(FrameError::Garbled(text).into());
         }
     };
+    if welcome.protocol < PROTOCOL {
+        let text = format!("the server {} is too old for this client; upgrade the server", welcome.server);
+        return Err(TransportError::Refused(ApiError::new(ErrorCode::Unsupported, text)));
+    }
     let mut nodes = None;
     if let Some(cluster) = cluster {
-        if welcome.protocol < PROTOCOL_NODES {
-            return Err(TransportError::OtherCluster);
-        }
         match reader.next().await? {
             ServerFrame::Nodes(advertised) if advertised.cluster == cluster => nodes = Some(advertised),
             ServerFrame::Refused(e) => return Err(TransportError::Refused(e)),
@@ -436,21 +418,8 @@ async fn handshake(
 }
 
 /// Returns the name of a frame for log and error messages.
-pub(crate) fn frame_name(frame: &ServerFrame) -> &'static str {
-    match frame {
-        ServerFrame::Welcome(_) => "Welcome",
-        ServerFrame::Refused(_) => "Refused",
-        ServerFrame::Reply { .. } => "Reply",
-        ServerFrame::Resumed { .. } => "Resumed",
-        ServerFrame::Deliver(_) => "Deliver",
-        ServerFrame::Reported { .. } => "Reported",
-        ServerFrame::CancelJob(_) => "CancelJob",
-        ServerFrame::LeaseLost(_) => "LeaseLost",
-        ServerFrame::HeartbeatAck { .. } => "HeartbeatAck",
-        ServerFrame::Draining => "Draining",
-        ServerFrame::Nodes(_) => "Nodes",
-        ServerFrame::Moved { .. } => "Moved",
-    }
+pub(crate) fn frame_name(frame: &ServerFrame) -> String {
+    format!("{frame:?}").chars().take_while(char::is_ascii_alphabetic).collect()
 }
 
 #[cfg(test)]

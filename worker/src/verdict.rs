@@ -73,16 +73,13 @@ impl Verdict {
 
     /// Returns a success with `value` as the job's result, serialised as JSON.
     ///
-    /// If the result exceeds 1 MiB or cannot be serialised, the job still succeeds, so that finished work is
-    /// not repeated. A [note](Payload::note) then replaces the result, and
-    /// [`Client::wait`](crate::Client::wait) returns [`Error::ResultLost`](crate::Error::ResultLost).
+    /// If the result exceeds 1 MiB or cannot be serialised, the job is dead. It is not retried, because its
+    /// work is done.
     pub fn result<T: Serialize + ?Sized>(value: &T) -> Verdict {
         match json::to_vec(value) {
             Ok(data) if data == b"null" => Verdict::Done(None),
             Ok(data) => Verdict::Done(Some(Payload::json(data))),
-            Err(e) => {
-                Verdict::Done(Some(Payload::note(format!("the result cannot be written as JSON: {e}"))))
-            }
+            Err(e) => Verdict::dead(unusable(&format!("cannot be written as JSON: {e}"))),
         }
     }
 
@@ -103,7 +100,7 @@ impl Verdict {
 
     /// Returns a failure that is retried after `wait`. Equivalent to `Verdict::retry(error).after(wait)`.
     pub fn retry_in(wait: Duration, error: impl Display) -> Verdict {
-        Verdict::Retry { error: format!("{error:#}"), retry_in: Some(wait) }
+        Verdict::retry(error).after(wait)
     }
 
     /// Returns a permanent failure. The job becomes `dead`, even if it has attempts left.
@@ -127,7 +124,10 @@ impl Verdict {
     pub(crate) fn into_wire(self) -> wire::Verdict {
         let short = |text: String| failure::clip(text, limits::ERROR_BYTES_MAX);
         match self {
-            Verdict::Done(result) => wire::Verdict::Done(result.map(limit_result)),
+            Verdict::Done(result) => match result.as_ref().and_then(excess_of) {
+                Some(excess) => wire::Verdict::Dead { error: unusable(&excess) },
+                None => wire::Verdict::Done(result),
+            },
             Verdict::Retry { error, retry_in } => {
                 wire::Verdict::Retry { error: short(error), retry_in_ms: retry_in.map(millis) }
             }
@@ -139,10 +139,10 @@ impl Verdict {
 }
 
 /// Returns the verdict for the value in a handler's `Ok`.
-fn returned<T: Serialize>(value: &T, job: &JobCtx) -> Verdict {
+fn returned<T: Serialize>(value: &T) -> Verdict {
     let verdict = Verdict::result(value);
     let Verdict::Done(Some(result)) = &verdict else { return verdict };
-    json::failure_in(job, value, &result.data).map_or(verdict, Verdict::retry)
+    json::hidden_error(value, &result.data).map_or(verdict, Verdict::retry)
 }
 
 /// The error of [`Verdict::into_error`].
@@ -160,24 +160,20 @@ pub(crate) fn verdict_in(error: Option<&(dyn Error + 'static)>) -> Option<Verdic
     causes.find_map(<dyn Error>::downcast_ref).map(|VerdictError(verdict)| verdict.clone())
 }
 
-/// Returns the result unchanged if it is within the server's limits, or else a note that explains why it was
-/// dropped.
-fn limit_result(result: Payload) -> Payload {
-    let (bytes, kind_bytes) = (result.data.len(), result.content_type.len());
-    if bytes > limits::RESULT_BYTES_MAX {
-        return Payload::note(format!(
-            "the result has {bytes} bytes, but the limit is {}; store large data elsewhere and return \
-             a reference to it",
-            limits::RESULT_BYTES_MAX
+/// Describes how a result exceeds the server's limits.
+fn excess_of(result: &Payload) -> Option<String> {
+    let (bytes, most) = (result.data.len(), limits::RESULT_BYTES_MAX);
+    if bytes > most {
+        return Some(format!(
+            "has {bytes} bytes, but the limit is {most}; store large data elsewhere and return a reference to it"
         ));
     }
-    if kind_bytes > limits::CONTENT_TYPE_BYTES_MAX {
-        let most = limits::CONTENT_TYPE_BYTES_MAX;
-        return Payload::note(format!(
-            "the result's content type has {kind_bytes} bytes, but the limit is {most}"
-        ));
-    }
-    result
+    let (bytes, most) = (result.content_type.len(), limits::CONTENT_TYPE_BYTES_MAX);
+    (bytes > most).then(|| format!("has a content type of {bytes} bytes, but the limit is {most}"))
+}
+
+fn unusable(reason: &str) -> String {
+    format!("the handler has finished, but its result {reason}")
 }
 
 /// Converts any error or string into [`Verdict::Retry`].
@@ -189,11 +185,17 @@ impl<'e, E: Into<Box<dyn Error + 'e>>> From<E> for Verdict {
 
 /// Returns a `Retry` whose message contains the error and its causes.
 fn retried(error: &(dyn Error + '_)) -> Verdict {
-    verdict_in(error.source()).unwrap_or_else(|| Verdict::Retry { error: explain(error), retry_in: None })
+    // The whole text names the step that has failed.
+    match verdict_in(error.source()) {
+        None => Verdict::retry(explain(error)),
+        Some(Verdict::Retry { retry_in, .. }) => Verdict::Retry { error: explain(error), retry_in },
+        Some(Verdict::Dead { .. }) => Verdict::dead(explain(error)),
+        Some(verdict) => verdict,
+    }
 }
 
 /// Formats an error followed by its causes.
-fn explain(error: &(dyn Error + '_)) -> String {
+pub(crate) fn explain(error: &(dyn Error + '_)) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
     while let Some(cause) = source {
@@ -210,10 +212,11 @@ fn explain(error: &(dyn Error + '_)) -> String {
 
 /// Returns the verdict for a handler's error: the verdict of a matching `on_error` callback, or else `Retry`.
 pub(crate) fn failed(error: &(dyn Error + 'static), job: &JobCtx) -> Verdict {
+    let whole = explain(error);
+    job.running().steps.note_error(&whole);
     if let Some(verdict) = verdict_in(Some(error)) {
         return verdict;
     }
-    let whole = explain(error);
     match job.running().states.verdict_for(error, job) {
         // The `on_error` callback sees only one error in the chain of causes, but the job's history should
         // show the whole chain.
@@ -257,10 +260,8 @@ where
 /// - `Result<T, E>`, where `T` implements `Serialize` and `E` is any error or string
 /// - `Result<Verdict, E>` or `Result<T, Verdict>`
 ///
-/// If `T` is itself a `Result::Err`, or a list or tuple with one, it is the job's result, and a warning is
-/// logged. It fails the attempt if the job is *strict*: if its type has `#[job(strict)]` and is
-/// [registered](crate::WorkerBuilder::register), or the worker has [`Defaults`](crate::Defaults). To keep it
-/// in any case, return [`Verdict::result`].
+/// If `T` is itself a `Result::Err`, or a list or tuple with one, the attempt fails. To keep it as the job's
+/// result, return [`Verdict::result`].
 ///
 /// `Via` only distinguishes the implementations and is always inferred.
 #[diagnostic::on_unimplemented(
@@ -272,105 +273,77 @@ where
         Display, add `impl std::error::Error for E {{}}`"
 )]
 pub trait IntoVerdict<Via> {
-    /// Converts this value into a verdict.
-    fn into_verdict(self) -> Verdict;
-
-    /// Like `into_verdict`, but also applies the worker's `on_error` callbacks.
+    /// Converts this value into a verdict, and applies the worker's `on_error` callbacks.
     #[doc(hidden)]
-    fn into_verdict_of(self, job: &JobCtx) -> Verdict
-    where
-        Self: Sized,
-    {
-        let _ = job;
-        self.into_verdict()
-    }
+    fn into_verdict(self, job: &JobCtx) -> Verdict;
 }
 
 /// Marker type for `()`, [`Verdict`] and `Result<Verdict, E>`.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct ViaVerdict;
 /// Marker type for `Result<T, E>`.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct ViaResult;
 /// Marker type for `Result<T, Verdict>`.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct ViaVerdictError;
 /// Marker type for results whose error is a [`BoxError`], which does not implement `Error` itself.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct ViaBoxError;
 /// Marker type for results whose error is a `Box<dyn Error + Send>`.
+#[doc(hidden)]
 #[derive(Debug)]
 pub struct ViaSendError;
 
 impl IntoVerdict<ViaVerdict> for () {
-    fn into_verdict(self) -> Verdict {
+    fn into_verdict(self, _: &JobCtx) -> Verdict {
         Verdict::done()
     }
 }
 
 impl IntoVerdict<ViaVerdict> for Verdict {
-    fn into_verdict(self) -> Verdict {
+    fn into_verdict(self, _: &JobCtx) -> Verdict {
         self
     }
 }
 
 impl<E: Into<Box<dyn Error>> + 'static> IntoVerdict<ViaVerdict> for Result<Verdict, E> {
-    fn into_verdict(self) -> Verdict {
-        self.unwrap_or_else(Verdict::from)
-    }
-
-    fn into_verdict_of(self, job: &JobCtx) -> Verdict {
+    fn into_verdict(self, job: &JobCtx) -> Verdict {
         self.unwrap_or_else(|e| with_error(e, |e| failed(e, job)))
     }
 }
 
 impl<T: Serialize, E: Into<Box<dyn Error>> + 'static> IntoVerdict<ViaResult> for Result<T, E> {
-    fn into_verdict(self) -> Verdict {
-        self.map_or_else(Verdict::from, |value| Verdict::result(&value))
-    }
-
-    fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|e| with_error(e, |e| failed(e, job)), |value| returned(&value, job))
+    fn into_verdict(self, job: &JobCtx) -> Verdict {
+        self.map_or_else(|e| with_error(e, |e| failed(e, job)), |value| returned(&value))
     }
 }
 
 impl<T: Serialize> IntoVerdict<ViaVerdictError> for Result<T, Verdict> {
-    fn into_verdict(self) -> Verdict {
-        self.map_or_else(|verdict| verdict, |value| Verdict::result(&value))
-    }
-
-    fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|verdict| failed_with(verdict, job), |value| returned(&value, job))
+    fn into_verdict(self, job: &JobCtx) -> Verdict {
+        self.map_or_else(|verdict| failed_with(verdict, job), |value| returned(&value))
     }
 }
 
 impl IntoVerdict<ViaBoxError> for Result<Verdict, BoxError> {
-    fn into_verdict(self) -> Verdict {
-        self.unwrap_or_else(|e| retried(&*e))
-    }
-
-    fn into_verdict_of(self, job: &JobCtx) -> Verdict {
+    fn into_verdict(self, job: &JobCtx) -> Verdict {
         self.unwrap_or_else(|e| failed(&*e, job))
     }
 }
 
 impl<T: Serialize> IntoVerdict<ViaBoxError> for Result<T, BoxError> {
-    fn into_verdict(self) -> Verdict {
-        self.map_or_else(|e| retried(&*e), |value| Verdict::result(&value))
-    }
-
-    fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|e| failed(&*e, job), |value| returned(&value, job))
+    fn into_verdict(self, job: &JobCtx) -> Verdict {
+        self.map_or_else(|e| failed(&*e, job), |value| returned(&value))
     }
 }
 
 impl<T: Serialize> IntoVerdict<ViaSendError> for Result<T, Box<dyn Error + Send>> {
-    fn into_verdict(self) -> Verdict {
-        self.map_or_else(|e| retried(&*e), |value| Verdict::result(&value))
-    }
-
-    fn into_verdict_of(self, job: &JobCtx) -> Verdict {
-        self.map_or_else(|e| failed(&*e, job), |value| returned(&value, job))
+    fn into_verdict(self, job: &JobCtx) -> Verdict {
+        self.map_or_else(|e| failed(&*e, job), |value| returned(&value))
     }
 }
 

@@ -104,9 +104,10 @@ async fn on_error_callback_decides_the_outcome_for_every_handler_return_type() {
 }
 
 #[test]
-fn job_result_that_cannot_be_stored_is_replaced_by_an_explanatory_note() {
+fn job_whose_result_cannot_be_stored_is_dead() {
     let note = |verdict: Verdict| match verdict.into_wire() {
-        wire::Verdict::Done(Some(result)) => result.as_note().map(str::to_owned),
+        wire::Verdict::Dead { error } => Some(error),
+        wire::Verdict::Done(Some(_)) => None,
         other => panic!("the work was done, and is reported as {other:?}"),
     };
     let long = Verdict::result(&"x".repeat(limits::RESULT_BYTES_MAX));

@@ -76,7 +76,7 @@ impl WorkerSettings {
     /// Creates the slots for one run of the worker, unless it never gets a job without a free slot.
     pub(crate) fn slots(&self, app: &Handle) -> Option<Arc<Slots>> {
         let jobs_may_wait = self.prefetch || self.targets.len() > 1 || !self.many_kinds.is_empty();
-        jobs_may_wait.then(|| Slots::new(self, app.clone()))
+        jobs_may_wait.then(|| Slots::new(self, app.clone(), true))
     }
 
     /// Whether the jobs of this kind go to a handler for many jobs.

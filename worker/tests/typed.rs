@@ -141,3 +141,24 @@ fn strict_type_refuses_a_payload_that_would_not_arrive_equal() {
         assert!(error.contains(expected), "{error}");
     }
 }
+
+#[test]
+fn second_type_with_the_same_derived_kind_is_refused() {
+    mod user {
+        #[derive(serde::Serialize, serde::Deserialize, windlass_worker::Job)]
+        pub(super) struct Delete;
+    }
+    #[derive(Serialize, Deserialize, Job)]
+    struct Delete;
+
+    assert!(user::Delete.job().into_parts().is_ok());
+    assert!(Delete.job().into_parts().unwrap_err().to_string().contains("have the same job kind"));
+}
+
+#[test]
+fn schedule_refuses_options_that_its_jobs_cannot_have() {
+    for job in [Job::of_kind("k").idempotency_key("a"), Job::of_kind("k").delay(Duration::from_secs(1))] {
+        let schedule = windlass_worker::Schedule::cron("s", "@daily", job);
+        assert!(matches!(windlass_worker::IntoSchedule::into_spec(schedule), Err(Error::Invalid(_))));
+    }
+}

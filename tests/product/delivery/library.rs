@@ -94,10 +94,8 @@ async fn worker_shutdown_requeues_the_job_without_consuming_an_attempt() {
     running.stop().await.expect("the worker stops cleanly");
 }
 
-/// The job must not become dead, because retrying dead jobs would then repeat work that has already
-/// succeeded.
 #[tokio::test]
-async fn job_succeeds_even_if_its_result_cannot_be_stored() {
+async fn job_whose_result_cannot_be_stored_is_dead_without_a_retry() {
     let server = TestServer::start();
     let client = client(&server).await;
     let running = start(
@@ -108,10 +106,12 @@ async fn job_succeeds_even_if_its_result_cannot_be_stored() {
     for (kind, reason) in [("large", "1048576"), ("no_json", "cannot be written as JSON")] {
         let id = client.enqueue(Job::new(kind, &())).await.expect("the request succeeds").id;
         let lost = client.wait::<String>(id, TIMEOUT).await.expect_err("there is no result");
-        assert!(matches!(&lost, Error::ResultLost { reason: text, .. } if text.contains(reason)), "{lost}");
-        assert_eq!(client.wait_end(id, TIMEOUT).await.expect("the job ends").state, JobState::Succeeded);
+        assert!(
+            matches!(&lost, Error::JobFailed { state: JobState::Dead, reason: text, .. } if text.contains(reason)),
+            "{lost}"
+        );
+        assert_eq!(client.wait_end(id, TIMEOUT).await.expect("the job ends").attempt, 1);
     }
-    assert_eq!(client.retry_dead("default", None).await.expect("the request succeeds"), 0);
     running.stop().await.expect("the worker stops cleanly");
 }
 

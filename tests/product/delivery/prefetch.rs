@@ -39,7 +39,7 @@ fn prefetching(server: &TestServer, calls: &Arc<Calls>) -> WorkerBuilder {
 }
 
 async fn enqueue(client: &Client, kind: &str, queue: &str, count: u32) {
-    let jobs = (0..count).map(|n| Job::new(kind, &n).expect("JSON").queue(queue).max_attempts(1));
+    let jobs = (0..count).map(|n| Job::new(kind, &n).expect("JSON").queue(queue));
     client.enqueue_many(jobs).ids().await.expect("the jobs are stored");
 }
 
@@ -98,6 +98,30 @@ async fn worker_that_becomes_slow_returns_its_prefetched_jobs_without_using_an_a
     let mut other = Peer::worker_of(server.native_addr(), 1, "default", 1_000).await;
     let returned = other.jobs(200 - SLOTS as usize).await;
     assert!(returned.iter().all(|job| job.attempt == 1));
+}
+
+#[tokio::test]
+async fn jobs_with_one_attempt_are_not_prefetched() {
+    let (server, calls) = (TestServer::start(), Arc::default());
+    let client = client(&server).await;
+    let jobs = (0..3_000).map(|_| Job::of_kind("count").max_attempts(1));
+    client.enqueue_many(jobs).await.expect("the jobs are stored");
+    let (held, counted) = (Arc::new(AtomicU32::new(0)), Arc::<Calls>::clone(&calls));
+    let most = Arc::clone(&held);
+    let count = move |job: windlass_worker::JobCtx| {
+        let (most, counted) = (Arc::clone(&most), Arc::clone(&counted));
+        async move {
+            if counted.finished.fetch_add(1, Ordering::SeqCst) % 100 == 0 {
+                let workers = job.client().list_workers().await?;
+                most.fetch_max(workers[0].running_count, Ordering::SeqCst);
+            }
+            Ok::<_, Error>(())
+        }
+    };
+    let _running = start(prefetching(&server, &calls).handle("count", count));
+    finished(&calls, 3_000).await;
+    // Jobs that have ended count until the server has their reports.
+    assert!((1..=2 * SLOTS).contains(&held.load(Ordering::SeqCst)), "{held:?}");
 }
 
 #[tokio::test]

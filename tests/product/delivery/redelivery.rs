@@ -6,19 +6,18 @@ use std::time::Duration;
 use tokio::sync::Notify;
 use windlass_core::job::{JobState, redeliver_in};
 use windlass_scheduler::testing::TestServer;
-use windlass_worker::{Client, Defaults, Job, JobCtx, JobKind, Schedule, Verdict};
+use windlass_worker::{Job, JobCtx, JobKind, Schedule, Verdict};
 
 use super::library::{TIMEOUT, client, start, wait_until, worker};
 
 #[tokio::test]
-async fn defaults_turn_redeliver_on_for_several_attempts_unless_the_job_has_chosen() {
+async fn redeliver_is_on_for_several_attempts_unless_the_job_has_chosen() {
     #[derive(serde::Serialize, serde::Deserialize, Job)]
     #[job(redeliver, max_attempts = 1)]
     struct Export;
 
     let server = TestServer::start();
-    let client =
-        Client::builder(server.native_addr().to_string()).defaults(Defaults::V2027).connect().await.unwrap();
+    let client = client(&server).await;
     for (job, expected) in [
         (Job::of_kind("k"), true),
         (Job::of_kind("k").max_attempts(1), false),

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use futures_util::{StreamExt, stream};
 use windlass_scheduler::testing::TestServer;
-use windlass_worker::{Defaults, Error, Job, JobCtx, JobState, State, StepRetries, Workflow};
+use windlass_worker::{Error, Job, JobCtx, JobState, State, StepRetries, Workflow};
 
 use super::library::{TIMEOUT, client, start};
 use super::workflows::{Log, Outcome, basic, echo, retried_at_once, suspended};
@@ -47,7 +47,7 @@ async fn blocking_work_belongs_to_its_step() -> Outcome {
             std::thread::sleep(10 * SHORT);
             shipped.send(()).map_err(|()| "nobody listens")
         };
-        job.step_with_timeout("ship", SHORT, || job.blocking(slow)).await.ok();
+        job.step_with_timeout("ship", SHORT, || job.blocking(slow)).await?;
         let (own, has_ended) = (job.clone(), !news.is_empty());
         let key = job.step("key", || job.blocking(move || Ok::<_, Error>(own.step_key()))).await?;
         Ok((has_ended, key))
@@ -130,7 +130,7 @@ async fn failed_step_lets_its_sibling_finish_and_a_wait_names_a_step_that_is_not
         };
         let mut sent = stream::iter(0..2).map(send).buffered(2);
         sent.next().await;
-        job.sleep("pause", SHORT).await
+        job.sleep("pause", Duration::MAX).await
     }
     let (server, log) = (server(), Log::default());
     let client = client(&server).await;
@@ -298,7 +298,7 @@ async fn cancellation_stops_a_handler_with_a_compensation_only_outside_steps() -
     }
     for (in_step, first) in [(false, "stopped"), (true, "worked")] {
         let (server, log) = (server(), Log::default());
-        let builder = basic(&server, &log).defaults(Defaults::V2028).handle("export", export);
+        let builder = basic(&server, &log).handle("export", export);
         let (client, _worker) = (client(&server).await, start(builder));
         let id = client.enqueue(Job::new("export", &in_step)?).await?.id;
         assert_eq!(client.job(id).wait_end(TIMEOUT).await?.state, JobState::Cancelled);

@@ -13,18 +13,14 @@ use tokio::net::{TcpListener, TcpStream};
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::testing::perform;
 use windlass_worker::{
-    BoxError, Client, Defaults, Error, Job, JobCtx, JobId, JobState, State, Verdict, Worker, WorkerBuilder,
+    BoxError, Client, Error, Job, JobCtx, JobId, JobState, State, Verdict, Worker, WorkerBuilder,
 };
 
 use super::library::{TIMEOUT, client, start, wait_until, worker};
 use super::sagas::{SHORT, server};
-use super::workflows::{Log, Outcome, basic, suspended};
+use super::workflows::{Outcome, suspended};
 
 const NEVER: Duration = Duration::MAX;
-
-fn ordered(server: &TestServer) -> WorkerBuilder {
-    worker(server).defaults(Defaults::V2028)
-}
 
 async fn step(job: &JobCtx, name: &str, ms: u64) -> Result<String, Error> {
     job.step(name, async || {
@@ -73,7 +69,7 @@ async fn select_of_two_steps_has_one_winner_in_all_runs() -> Outcome {
         check_in_later_runs(&job, winner).await
     }
     let server = server();
-    let _worker = start(ordered(&server).handle("race", race));
+    let _worker = start(worker(&server).handle("race", race));
     run_jobs::<String>(&client(&server).await, "race", 45).await.map(drop)
 }
 
@@ -92,7 +88,7 @@ async fn select_of_a_step_and_a_signal_has_one_winner_in_all_runs() -> Outcome {
         check_in_later_runs(&job, winner).await
     }
     let server = server();
-    let _worker = start(ordered(&server).handle("race", race));
+    let _worker = start(worker(&server).handle("race", race));
     run_jobs::<String>(&client(&server).await, "race", 40).await.map(drop)
 }
 
@@ -105,7 +101,7 @@ async fn sleep_wins_against_a_step_that_never_ends() -> Outcome {
         }
     }
     let server = server();
-    let _worker = start(ordered(&server).handle("race", race));
+    let _worker = start(worker(&server).handle("race", race));
     run_jobs::<()>(&client(&server).await, "race", 1).await.map(drop)
 }
 
@@ -131,7 +127,7 @@ async fn step_does_not_begin_in_a_race_against_a_wait_that_has_ended() -> Outcom
         }
     }
     let (server, calls) = (server(), Arc::new(AtomicUsize::new(0)));
-    let _worker = start(ordered(&server).state(Arc::clone(&calls)).handle("race", race));
+    let _worker = start(worker(&server).state(Arc::clone(&calls)).handle("race", race));
     run_jobs::<()>(&client(&server).await, "race", 8).await?;
     assert_eq!(calls.load(Ordering::Relaxed), 0);
     Ok(())
@@ -152,7 +148,7 @@ async fn step_that_has_lost_a_race_does_not_begin_again_in_later_runs() -> Outco
         check_in_later_runs(&job, String::new()).await
     }
     let (server, calls) = (server(), Arc::new(AtomicUsize::new(0)));
-    let _worker = start(ordered(&server).state(Arc::clone(&calls)).handle("race", race));
+    let _worker = start(worker(&server).state(Arc::clone(&calls)).handle("race", race));
     run_jobs::<String>(&client(&server).await, "race", 1).await?;
     assert_eq!(calls.load(Ordering::Relaxed), 1);
     Ok(())
@@ -173,7 +169,7 @@ async fn store_as_completed(number: u64, job: JobCtx) -> Result<String, BoxError
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn paused_stream_holds_back_no_step_and_has_one_order_in_all_runs() -> Outcome {
     let server = server();
-    let _worker = start(ordered(&server).handle("store", store_as_completed));
+    let _worker = start(worker(&server).handle("store", store_as_completed));
     run_jobs::<String>(&client(&server).await, "store", 12).await.map(drop)
 }
 
@@ -186,7 +182,7 @@ async fn job_is_suspended_beside_an_ended_wait_that_is_not_polled() -> Outcome {
         job.wait_for::<()>("deployed", NEVER).await.map(drop)
     }
     let server = server();
-    let (client, _worker) = (client(&server).await, start(ordered(&server).handle("k", pause)));
+    let (client, _worker) = (client(&server).await, start(worker(&server).handle("k", pause)));
     let id = start_suspended_job(&client).await?;
     wait_until(&client, id, |job| job.state == JobState::Scheduled).await;
     client.job(id).signal("deployed", &()).await?;
@@ -201,7 +197,7 @@ async fn checks_do_not_hide_a_step_that_is_not_polled() -> Outcome {
         job.sleep("nap", NEVER).await
     }
     let server = server();
-    let (client, _worker) = (client(&server).await, start(ordered(&server).handle("k", pause)));
+    let (client, _worker) = (client(&server).await, start(worker(&server).handle("k", pause)));
     let job = client.job(client.enqueue(Job::of_kind("k")).await?.id).wait_end(TIMEOUT).await?;
     assert!(job.state == JobState::Dead && job.reason.contains("paused"), "{}", job.reason);
     Ok(())
@@ -216,7 +212,7 @@ async fn many_concurrent_steps_have_one_order_in_all_runs() -> Outcome {
         check_in_later_runs(job, names.join(" ")).await
     }
     let server = server();
-    let _worker = start(ordered(&server).handle("fan-out", fan_out));
+    let _worker = start(worker(&server).handle("fan-out", fan_out));
     run_jobs::<String>(&client(&server).await, "fan-out", 1).await.map(drop)
 }
 
@@ -235,29 +231,11 @@ async fn saved_loser_of_a_race_does_not_win_in_the_next_turn() -> Outcome {
         .await
     }
     let server = server();
-    let _worker = start(ordered(&server).handle("turns", turns));
+    let _worker = start(worker(&server).handle("turns", turns));
     assert_eq!(run_jobs::<u64>(&client(&server).await, "turns", 1).await?, [10]);
-    let worker = ordered(&server).handle("turns", turns).build();
+    let worker = worker(&server).handle("turns", turns).build();
     assert_eq!(perform(&worker, Job::of_kind("turns")).await?.result::<u64>()?, 10);
     Ok(())
-}
-
-/// Returns whether a signal that is sent during a step has returned before that step.
-async fn is_ordered(State(log): State<Log>, job: JobCtx) -> Result<bool, Error> {
-    // A job whose only records are signals has not chosen a rule.
-    job.sleep("start", SHORT).await?;
-    job.wait_for::<()>("deployed", NEVER).await?;
-    let send = async || job.client().job(job.id()).signal("go", &()).await.map(drop);
-    let wait = async {
-        job.wait_for::<()>("go", NEVER).await?;
-        log.add("signal").await
-    };
-    let work = async {
-        job.step("send", send).await?;
-        log.add("step").await
-    };
-    tokio::try_join!(wait, work)?;
-    Ok(log.entries()[0] == "signal")
 }
 
 async fn start_suspended_job(client: &Client) -> anyhow::Result<JobId> {
@@ -265,24 +243,8 @@ async fn start_suspended_job(client: &Client) -> anyhow::Result<JobId> {
     suspended(client, id, "deployed").await.map(|()| id)
 }
 
-#[tokio::test]
-async fn job_keeps_its_rule_when_the_defaults_change() -> Outcome {
-    for (before, after) in [(Defaults::V2027, Defaults::V2028), (Defaults::V2028, Defaults::V2027)] {
-        let (server, log) = (server(), Log::default());
-        let deploy = |defaults| start(basic(&server, &log).defaults(defaults).handle("k", is_ordered));
-        let (client, first) = (client(&server).await, deploy(before));
-        let id = start_suspended_job(&client).await?;
-        first.stop().await?;
-        let _second = deploy(after);
-        client.job(id).signal("deployed", &()).await?;
-        assert_eq!(client.job(id).wait::<bool>(TIMEOUT).await?, before == Defaults::V2028);
-    }
-    Ok(())
-}
-
-/// Returns a worker behind a proxy, and the number of its requests with `not_before_ms`. For an older server,
-/// the proxy gives that member a name that the server does not know.
-async fn proxied(server: &TestServer, is_older: bool) -> anyhow::Result<(WorkerBuilder, Arc<AtomicUsize>)> {
+/// Returns a worker behind a proxy, and the number of its requests with `not_before_ms`.
+async fn proxied(server: &TestServer) -> anyhow::Result<(WorkerBuilder, Arc<AtomicUsize>)> {
     const MEMBER: &[u8] = b"not_before_ms";
     let (listener, count) = (TcpListener::bind("127.0.0.1:0").await?, Arc::new(AtomicUsize::new(0)));
     let worker = Worker::builder(listener.local_addr()?.to_string()).gossip(false).follow(false);
@@ -296,7 +258,6 @@ async fn proxied(server: &TestServer, is_older: bool) -> anyhow::Result<(WorkerB
             for at in 0..bytes.len() {
                 if bytes[at..].starts_with(MEMBER) {
                     counted.fetch_add(1, Ordering::AcqRel);
-                    bytes[at] = if is_older { b'x' } else { b'n' };
                 }
             }
             to_server.write_all(&bytes).await?;
@@ -304,7 +265,7 @@ async fn proxied(server: &TestServer, is_older: bool) -> anyhow::Result<(WorkerB
         }
         anyhow::Ok(())
     });
-    Ok((worker.defaults(Defaults::V2028), count))
+    Ok((worker, count))
 }
 
 #[tokio::test]
@@ -315,38 +276,11 @@ async fn steps_and_a_lone_wait_send_one_request_each() -> Outcome {
         step(&job, "c", 0).await
     }
     let server = server();
-    let (client, (worker, requests)) = (client(&server).await, proxied(&server, false).await?);
+    let (client, (worker, requests)) = (client(&server).await, proxied(&server).await?);
     let _worker = start(worker.handle("k", sequential));
     let id = start_suspended_job(&client).await?;
     client.job(id).signal("deployed", &()).await?;
     client.job(id).wait::<String>(TIMEOUT).await?;
     assert_eq!(requests.load(Ordering::Acquire), 4);
-    Ok(())
-}
-
-#[tokio::test]
-async fn job_follows_the_earlier_rule_after_the_first_refusal_of_an_older_server() -> Outcome {
-    async fn begin(first: String, log: State<Log>, job: JobCtx) -> Result<bool, Error> {
-        match first.as_str() {
-            "save" => drop(step(&job, "a", 0).await?),
-            "check" => drop(tokio::try_join!(job.sleep("nap", SHORT), step(&job, "a", 100))?),
-            _ => {}
-        }
-        is_ordered(log, job).await
-    }
-    for first in ["save", "check", "suspension"] {
-        let server = server();
-        let (client, (worker, requests)) = (client(&server).await, proxied(&server, true).await?);
-        let _worker = start(worker.state(Log::default()).handle("k", begin));
-        let id = client.enqueue(Job::new("k", first)?.max_attempts(1)).await?.id;
-        suspended(&client, id, "deployed").await?;
-        client.job(id).signal("deployed", &()).await?;
-        assert!(!client.job(id).wait::<bool>(TIMEOUT).await?, "{first}");
-        // The save may have been sent before the check was refused.
-        assert!(
-            (1..=1 + usize::from(first == "check")).contains(&requests.load(Ordering::Acquire)),
-            "{first}"
-        );
-    }
     Ok(())
 }

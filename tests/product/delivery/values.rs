@@ -6,7 +6,7 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use windlass_core::job::JobState;
 use windlass_scheduler::testing::TestServer;
-use windlass_worker::{BoxError, Defaults, Error, Job, JobCtx, JobView, Many, Verdict, WorkerBuilder};
+use windlass_worker::{BoxError, Error, Job, JobCtx, JobView, Many, Unique, Verdict, WorkerBuilder};
 
 use super::library::{TIMEOUT, client, start, wait_until, worker};
 
@@ -19,24 +19,13 @@ async fn first_attempt(add_handler: impl FnOnce(WorkerBuilder) -> WorkerBuilder)
 }
 
 #[tokio::test]
-async fn error_inside_ok_is_data_unless_the_job_is_strict() {
-    #[derive(PartialEq, serde::Serialize, serde::Deserialize, Job)]
-    #[job(strict, kind = "k")]
-    struct Pay;
-
+async fn error_inside_ok_fails_the_attempt() {
     let declined = async || anyhow::Ok(Err::<u32, _>("card declined".to_owned()));
     let in_step = async move |job: JobCtx| job.step("pay", declined).await.map(|paid| [paid]);
     let dropped = async move |job: JobCtx| in_step(job).await.map(drop);
-    for (job, result) in [
-        (first_attempt(|worker| worker.handle("k", declined)).await, r#"{"Err":"card declined"}"#),
-        (first_attempt(|worker| worker.handle("k", in_step)).await, r#"[{"Err":"card declined"}]"#),
-    ] {
-        assert_eq!(job.result.unwrap().data, result);
-    }
     for job in [
-        first_attempt(|worker| worker.defaults(Defaults::V2027).handle("k", declined)).await,
-        first_attempt(|worker| worker.defaults(Defaults::V2027).handle("k", dropped)).await,
-        first_attempt(|worker| worker.register(async move |_: Pay| declined().await)).await,
+        first_attempt(|worker| worker.handle("k", declined)).await,
+        first_attempt(|worker| worker.handle("k", dropped)).await,
     ] {
         assert_eq!(job.state, JobState::Retrying);
         assert!(job.attempts[0].error.contains("card declined"), "{}", job.attempts[0].error);
@@ -116,4 +105,43 @@ async fn fake_refuses_an_idempotency_key_of_another_kind() {
     assert!(!enqueue("charge").await.unwrap().duplicate);
     assert!(matches!(enqueue("refund").await, Err(Error::IdempotencyKeyReused { .. })));
     assert!(enqueue("charge").await.unwrap().duplicate);
+}
+
+#[tokio::test]
+async fn idempotency_key_with_another_payload_is_refused_outside_handlers() {
+    let (server, fake) = (TestServer::start(), windlass_worker::testing::Fake::new());
+    let pay = |sum: u32| Job::new("pay", &sum).unwrap().queue("bank").idempotency_key("order-7");
+    for client in [client(&server).await, fake.client()] {
+        let first = client.enqueue(pay(10)).await.unwrap().id;
+        assert!(client.enqueue(pay(10)).await.unwrap().duplicate);
+        assert!(matches!(client.enqueue(pay(999)).await, Err(Error::OtherPayload { id }) if id == first));
+        let error = client.enqueue_many([pay(10), pay(999)]).await.unwrap_err();
+        assert_eq!((error.index, error.summary.duplicates), (1, 1));
+    }
+    let retry = async move |job: JobCtx| {
+        job.enqueue(pay(10)).await?;
+        job.enqueue(pay(999)).await.map(|enqueued| enqueued.duplicate)
+    };
+    assert_eq!(first_attempt(|worker| worker.handle("k", retry)).await.result.unwrap().data, "true");
+}
+
+#[tokio::test]
+async fn handler_cannot_enqueue_the_unique_key_that_its_job_holds() {
+    let page = |number: u8| Job::new("k", &[number]).unwrap().unique(Unique::key("pages"));
+    let server = TestServer::start();
+    let client = client(&server).await;
+    let other = client.clone();
+    let next = move |job: JobCtx| {
+        let other = other.clone();
+        async move {
+            let many = job.client().enqueue_many([page(2)]).await.map_err(|error| error.first).map(drop);
+            let errors = [many, other.enqueue(page(2)).await.map(drop)];
+            Ok::<_, Error>(
+                errors.map(|it| it.is_err_and(|error| error.to_string().contains("holds this unique"))),
+            )
+        }
+    };
+    let _worker = start(worker(&server).handle("k", next));
+    let id = client.enqueue(page(1)).await.unwrap().id;
+    assert_eq!(client.wait::<[bool; 2]>(id, TIMEOUT).await.unwrap(), [true; 2]);
 }

@@ -386,7 +386,7 @@ async fn misuse_of_steps_is_explained() -> Outcome {
         "Fake::signal",
     ] {
         let verdict = perform(&worker, Job::new("misuse", hint)).await?.verdict;
-        let is_permanent = matches!(hint, "page-{n}" | "not a step name" | "store large data elsewhere");
+        let is_permanent = !matches!(hint, "expected type" | "Fake::signal");
         let error = match &verdict {
             Verdict::Dead { error } if is_permanent => error,
             Verdict::Retry { error, .. } if !is_permanent => error,

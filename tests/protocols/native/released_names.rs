@@ -98,8 +98,6 @@ fn deprecated_type_names_of_other_crates_still_refer_to_the_same_types() {
         windlass_scheduler::store::postgres::seat::Move => windlass_scheduler::store::postgres::leader_row::OwnerChange;
         windlass_scheduler::store::postgres::seat::Presence => windlass_scheduler::store::postgres::leader_row::NodeAddresses;
         windlass_scheduler::store::postgres::seat::SeatRow => windlass_scheduler::store::postgres::leader_row::ShardRow;
-        windlass_worker::BulkError => windlass_worker::EnqueueManyError;
-        windlass_worker::BulkSummary => windlass_worker::EnqueueSummary;
         windlass_dashboard::Answer => windlass_dashboard::ResponseFuture;
         windlass_dashboard::Verb => windlass_dashboard::RouteMethod;
         windlass_dashboard::WorkAnswer => windlass_dashboard::WorkResponseFuture;
@@ -122,5 +120,4 @@ mod functions {
     use windlass_scheduler::cluster::keep_pulse as _f5;
     use windlass_scheduler::cluster::roster as _f6;
     use windlass_scheduler::door::Begun;
-    use windlass_worker::surroundings::Simulated as _f7;
 }

@@ -22,8 +22,8 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
     // A kind that the user has chosen may be shared on purpose.
     let note = kind.is_none().then(|| {
         quote! {
-            static NOTED: ::std::sync::Once = ::std::sync::Once::new();
-            NOTED.call_once(|| #library::note_derived_kind(<Self as #library::JobKind>::KIND, ::core::any::type_name::<Self>()));
+            static OWNER: ::std::sync::OnceLock<::core::option::Option<&'static str>> = ::std::sync::OnceLock::new();
+            let job = #library::check_derived_kind::<Self>(job, &OWNER);
         }
     });
     let kind = kind.map_or_else(
@@ -33,8 +33,6 @@ pub(crate) fn job(input: &DeriveInput) -> Result<TokenStream> {
     let queue = queue.map(|queue| quote!(const QUEUE: &'static str = #queue;));
     let strict = is_strict.then(|| {
         quote! {
-            const HAS_STRICT_VALUES: bool = true;
-
             fn job_without_defaults(&self) -> ::core::result::Result<#library::Job, #library::Error> {
                 #library::Job::strict(<Self as #library::JobKind>::KIND, self)
             }

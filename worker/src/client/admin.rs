@@ -2,7 +2,9 @@
 
 use std::time::{Duration, SystemTime};
 
+use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::RunAt;
 use windlass_core::requests::{
     Enqueued, FiringList, JobPage, JobQuery, JobSummary, JobView, Overview, QueueView, Request, Response,
     ScheduleView, SummaryQuery, TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body,
@@ -10,11 +12,9 @@ use windlass_core::requests::{
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
 
-use super::{Client, Hooks};
-use crate::defaults::Defaults;
+use super::Client;
 use crate::error::Error;
 use crate::job::{IntoJob, Job, timestamp};
-use crate::log;
 
 /// Management of jobs, queues, workers and schedules.
 ///
@@ -23,15 +23,24 @@ use crate::log;
 impl Client {
     /// Sends a request and converts the response to `T`. `what` names the request in the error for a response
     /// of another type.
-    pub(crate) async fn ask<T>(&self, request: Request, what: &'static str) -> Result<T, Error>
+    pub(crate) async fn ask<T>(&self, request: Request) -> Result<T, Error>
     where
         T: TryFrom<Response>,
     {
-        self.call(request).await?.try_into().map_err(|_| Error::UnexpectedAnswer(what))
+        let name = Operation::of(&request).name();
+        self.call(request).await?.try_into().map_err(|_| Error::UnexpectedAnswer(name))
     }
 
-    pub(super) async fn execute(&self, request: Request, what: &'static str) -> Result<(), Error> {
-        self.ask::<u64>(request, what).await.map(drop)
+    /// Like [`Client::ask`], for a response whose value is boxed.
+    pub(crate) async fn ask_view<T>(&self, request: Request) -> Result<T, Error>
+    where
+        Box<T>: TryFrom<Response>,
+    {
+        self.ask::<Box<T>>(request).await.map(|view| *view)
+    }
+
+    pub(crate) async fn execute(&self, request: Request) -> Result<(), Error> {
+        self.ask::<u64>(request).await.map(drop)
     }
 
     /// Cancels a job that has not ended yet. If the job is running, its handler is asked to stop.
@@ -63,7 +72,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the cursor or the limit is invalid.
     pub async fn list_jobs(&self, query: JobQuery) -> Result<JobPage, Error> {
-        self.ask(Request::ListJobs(query), "list jobs").await
+        self.ask(Request::ListJobs(query)).await
     }
 
     /// Returns the number of jobs that match a [filter](windlass_core::filter), such as
@@ -75,8 +84,7 @@ impl Client {
         let query = Box::new(SummaryQuery { filter: filter.to_owned(), ..SummaryQuery::default() });
         loop {
             // Each request waits for the scan, which continues in the background.
-            let summary: Box<JobSummary> =
-                self.ask(Request::SummarizeJobs(query.clone()), "count jobs").await?;
+            let summary: Box<JobSummary> = self.ask(Request::SummarizeJobs(query.clone())).await?;
             if summary.scan.complete {
                 return Ok(summary.counts.values().sum());
             }
@@ -88,7 +96,7 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn list_queues(&self) -> Result<Vec<QueueView>, Error> {
-        self.ask(Request::ListQueues, "list queues").await
+        self.ask(Request::ListQueues).await
     }
 
     /// Pauses a queue, so that its jobs are no longer delivered to workers. The queue stays paused after a
@@ -98,7 +106,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn pause_queue(&self, queue: &str) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
-        self.execute(Request::PauseQueue { queue }, "pause queue").await
+        self.execute(Request::PauseQueue { queue }).await
     }
 
     /// Resumes the delivery of jobs from a paused queue.
@@ -107,7 +115,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn resume_queue(&self, queue: &str) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
-        self.execute(Request::ResumeQueue { queue }, "resume queue").await
+        self.execute(Request::ResumeQueue { queue }).await
     }
 
     /// Deletes the waiting jobs of a queue, and returns their number. If `all` is `true`, dead and finished
@@ -118,7 +126,7 @@ impl Client {
     /// is lost. The server continues the purge in that case.
     pub async fn purge_queue(&self, queue: &str, all: bool) -> Result<u64, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::PurgeQueue { queue, all }, "purge queue").await
+        self.ask(Request::PurgeQueue { queue, all }).await
     }
 
     /// Deletes a queue with all its jobs, and returns the number of deleted jobs. Running jobs are only
@@ -130,7 +138,7 @@ impl Client {
     pub async fn delete_queue(&self, queue: &str, running: bool) -> Result<u64, Error> {
         let queue = QueueName::new(queue)?;
         let request = Request::DeleteQueue { queue, if_empty: false, running };
-        self.ask(request, "delete queue").await
+        self.ask(request).await
     }
 
     /// Makes the dead jobs of a queue ready to run again, and returns their number. If `kind` is given, only
@@ -140,7 +148,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn retry_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
-        self.ask(Request::RetryDead { queue, kind }, "retry dead jobs").await
+        self.ask(Request::RetryDead { queue, kind }).await
     }
 
     /// Like [`retry_dead`](Client::retry_dead), but the jobs get all their attempts again.
@@ -149,7 +157,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn reset_and_retry_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
-        self.ask(Request::ResetAndRetryDead { queue, kind }, "retry dead jobs").await
+        self.ask(Request::ResetAndRetryDead { queue, kind }).await
     }
 
     /// Deletes the dead jobs of a queue, and returns their number. If `kind` is given, only jobs of that kind
@@ -159,7 +167,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn delete_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
-        self.ask(Request::DeleteDead { queue, kind }, "delete dead jobs").await
+        self.ask(Request::DeleteDead { queue, kind }).await
     }
 
     /// Returns all worker processes, sorted by name.
@@ -167,7 +175,7 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn list_workers(&self) -> Result<Vec<WorkerView>, Error> {
-        self.ask(Request::ListWorkers, "list workers").await
+        self.ask(Request::ListWorkers).await
     }
 
     /// Returns the node's job totals, rates and recent history.
@@ -175,7 +183,7 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn overview(&self) -> Result<Overview, Error> {
-        self.ask::<Box<_>>(Request::GetOverview, "overview").await.map(|overview| *overview)
+        self.ask_view(Request::GetOverview).await
     }
 
     /// Creates a schedule, or replaces the schedule with the same name.
@@ -184,8 +192,8 @@ impl Client {
     /// Returns [`Error::Invalid`] if the schedule's job is invalid, and [`Error::Server`] if the cron
     /// expression or the time zone is invalid.
     pub async fn put_schedule(&self, schedule: impl IntoSchedule) -> Result<ScheduleView, Error> {
-        let spec = schedule.into_spec_with_defaults(self.hooks().defaults)?;
-        self.ask::<Box<_>>(Request::PutSchedule(spec), "put schedule").await.map(|view| *view)
+        let spec = schedule.into_spec()?;
+        self.ask_view(Request::PutSchedule(spec)).await
     }
 
     /// Returns all schedules, sorted by name.
@@ -193,7 +201,7 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn list_schedules(&self) -> Result<Vec<ScheduleView>, Error> {
-        self.ask(Request::ListSchedules, "list schedules").await
+        self.ask(Request::ListSchedules).await
     }
 
     /// Returns the schedule with this name.
@@ -202,7 +210,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn get_schedule(&self, name: &str) -> Result<ScheduleView, Error> {
         let name = name.to_owned();
-        self.ask::<Box<_>>(Request::GetSchedule { name }, "get schedule").await.map(|view| *view)
+        self.ask_view(Request::GetSchedule { name }).await
     }
 
     /// Pauses a schedule, so that it does not fire until it is resumed.
@@ -211,7 +219,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn pause_schedule(&self, name: &str) -> Result<ScheduleView, Error> {
         let name = name.to_owned();
-        self.ask::<Box<_>>(Request::PauseSchedule { name }, "pause schedule").await.map(|view| *view)
+        self.ask_view(Request::PauseSchedule { name }).await
     }
 
     /// Resumes a paused schedule. The firings that it missed while it was paused are skipped.
@@ -220,7 +228,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn resume_schedule(&self, name: &str) -> Result<ScheduleView, Error> {
         let name = name.to_owned();
-        self.ask::<Box<_>>(Request::ResumeSchedule { name }, "resume schedule").await.map(|view| *view)
+        self.ask_view(Request::ResumeSchedule { name }).await
     }
 
     /// Fires a schedule now, in addition to its regular firings.
@@ -229,9 +237,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist or its [`Overlap`] forbids a firing, and
     /// [`Error::AnswerLost`] if the connection was lost before the response arrived.
     pub async fn trigger_schedule(&self, name: &str) -> Result<Enqueued, Error> {
-        let name = name.to_owned();
-        let answers: Vec<Enqueued> = self.ask(Request::TriggerSchedule { name }, "trigger").await?;
-        answers.first().copied().ok_or(Error::UnexpectedAnswer("trigger"))
+        self.trigger(Request::TriggerSchedule { name: name.to_owned() }).await
     }
 
     /// Fires a schedule for one of its past times. The job gets the id of the planned firing.
@@ -240,9 +246,11 @@ impl Client {
     /// The same as for [`trigger_schedule`](Client::trigger_schedule), and [`Error::Server`] if `nominal` is
     /// not a past time of the schedule.
     pub async fn trigger_schedule_for(&self, name: &str, nominal: Timestamp) -> Result<Enqueued, Error> {
-        let request = Request::TriggerScheduleFor { name: name.to_owned(), nominal };
-        let answers: Vec<Enqueued> = self.ask(request, "trigger").await?;
-        answers.first().copied().ok_or(Error::UnexpectedAnswer("trigger"))
+        self.trigger(Request::TriggerScheduleFor { name: name.to_owned(), nominal }).await
+    }
+
+    async fn trigger(&self, request: Request) -> Result<Enqueued, Error> {
+        self.ask::<Vec<_>>(request).await?.pop().ok_or(Error::UnexpectedAnswer("trigger"))
     }
 
     /// Returns when a schedule fired and why it skipped a time, in up to 200 lines, newest first.
@@ -250,7 +258,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn list_firings(&self, name: &str) -> Result<FiringList, Error> {
-        self.ask(Request::ListFirings { name: name.to_owned() }, "list firings").await
+        self.ask(Request::ListFirings { name: name.to_owned() }).await
     }
 
     /// Deletes a schedule. The jobs that it has already enqueued are kept.
@@ -259,7 +267,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn delete_schedule(&self, name: &str) -> Result<(), Error> {
         let name = name.to_owned();
-        self.execute(Request::DeleteSchedule { name }, "delete schedule").await
+        self.execute(Request::DeleteSchedule { name }).await
     }
 }
 
@@ -311,11 +319,7 @@ impl Schedule {
         expression: impl Into<String>,
         workflow: WorkflowSpec,
     ) -> Schedule {
-        Schedule::new(
-            name.into(),
-            When::Cron(expression.into()),
-            Work::Workflow(Box::new((workflow, WorkflowOptions::default()))),
-        )
+        Schedule::workflow_with(name, expression, (workflow, WorkflowOptions::default()))
     }
 
     /// Like [`workflow`](Schedule::workflow), for the [parts](crate::Workflow::into_parts) of a
@@ -368,8 +372,7 @@ impl Schedule {
         self
     }
 
-    /// Like [`Overlap::Skip`], but a due time starts the last job if that waits for its next attempt. It
-    /// needs server 0.1.3.
+    /// Like [`Overlap::Skip`], but a due time starts the last job if that waits for its next attempt.
     pub fn overlap_retry(mut self) -> Schedule {
         (self.options.overlap, self.options.starts_retry) = (Overlap::Skip, true);
         self
@@ -416,16 +419,6 @@ pub trait IntoSchedule {
     /// # Errors
     /// Returns [`Error::Invalid`] if the schedule's job is invalid.
     fn into_spec(self) -> Result<ScheduleSpec, Error>;
-
-    /// Like `into_spec`, and applies the client's defaults to the jobs.
-    #[doc(hidden)]
-    fn into_spec_with_defaults(self, defaults: Option<Defaults>) -> Result<ScheduleSpec, Error>
-    where
-        Self: Sized,
-    {
-        let _ = defaults;
-        self.into_spec()
-    }
 }
 
 impl IntoSchedule for ScheduleSpec {
@@ -436,22 +429,16 @@ impl IntoSchedule for ScheduleSpec {
 
 impl IntoSchedule for Schedule {
     fn into_spec(self) -> Result<ScheduleSpec, Error> {
-        self.into_spec_with_defaults(None)
-    }
-
-    fn into_spec_with_defaults(self, defaults: Option<Defaults>) -> Result<ScheduleSpec, Error> {
-        let hooks = Hooks::of_defaults(defaults);
         let ((queue, mut job), workflow) = match self.work {
-            Work::Job(job) => (hooks.apply(*job)?.into_parts()?, None),
+            Work::Job(job) => (job.with_default_redeliver().into_parts()?, None),
             Work::Workflow(_) if self.topic.is_some() => {
                 return Err(Error::Invalid("a schedule with a workflow cannot publish a message".to_owned()));
             }
             Work::Workflow(workflow) => ((QueueName::default(), body::blank()), Some(workflow)),
         };
-        if job.id.is_some() || job.run_at != windlass_core::job::RunAt::Now {
-            let text =
-                "a schedule ignores the id, the idempotency key, the delay and the start time of its job";
-            log::warning!(schedule = self.name, "{text}");
+        if job.id.is_some() || !matches!(job.run_at, RunAt::Now | RunAt::AfterMs(0)) {
+            let text = "the job of a schedule cannot have an id, an idempotency key, a delay or a start time";
+            return Err(Error::Invalid(text.to_owned()));
         }
         if let Some(topic) = &self.topic {
             job.publish_to(self.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE), topic);

@@ -34,7 +34,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the token lacks the right or two backups are already in progress.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        let view = self.ask(Request::StartBackup, "backup").await?;
+        let view = self.ask(Request::StartBackup).await?;
         Ok(Backup { client: self.clone(), view, offset: 0, is_complete: false })
     }
 }
@@ -80,7 +80,7 @@ impl Backup {
             return Ok(None);
         }
         let request = Request::ReadBackup { id: self.view.id, offset: self.offset };
-        let BackupPart { data, is_last, .. } = self.client.ask(request, "backup").await?;
+        let BackupPart { data, is_last, .. } = self.client.ask(request).await?;
         self.offset += data.len() as u64;
         self.is_complete = is_last;
         Ok(Some(data))

@@ -62,7 +62,7 @@ impl JobCtx {
             return Err(Error::Invalid(format!("job {} does not belong to a batch", self.id())));
         };
         let node = NodeRef { workflow: workflow.to_string(), node: node.to_string() };
-        Ok(BatchHandle::new(self.bind(&self.own_client()), node, Some(self.clone())))
+        Ok(BatchHandle::new(self.own_client().of_job(self), node, Some(self.clone())))
     }
 }
 
@@ -119,7 +119,7 @@ impl BatchHandle {
     /// # Errors
     /// Returns [`Error::Server`] if the batch does not exist.
     pub async fn close(&self) -> Result<u64, Error> {
-        self.client.ask_with_retries(Request::CloseBatch(self.node.clone()), "close").await
+        self.client.ask_with_retries(Request::CloseBatch(self.node.clone())).await
     }
 
     async fn add_all(
@@ -161,8 +161,8 @@ impl BatchHandle {
         let addition = BatchAddition { to: self.node.clone(), jobs, key: Some(key.to_string()) };
         let request = Request::AddToBatch(Box::new(addition));
         let added = match &self.parent {
-            Some(parent) => parent.ask::<BatchAdded>(request, "add").await,
-            None => self.client.ask_with_retries(request, "add").await,
+            Some(parent) => parent.ask::<BatchAdded>(request).await,
+            None => self.client.ask_with_retries(request).await,
         };
         spans.into_iter().for_each(|span| span.end(added.as_ref().err()));
         added.map(|_| count)

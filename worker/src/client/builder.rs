@@ -10,7 +10,7 @@ use tracing::Instrument;
 
 use super::{
     BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Client, Connection, ConnectionEvent, EventSink,
-    GIVE_UP_AFTER_DEFAULT, Hooks, PendingLimit,
+    GIVE_UP_AFTER_DEFAULT, PendingLimit,
 };
 use crate::access_token::TokenOptions;
 use crate::address::Addresses;
@@ -38,7 +38,6 @@ impl Client {
             buffer_jobs: BUFFER_JOBS_DEFAULT,
             buffer_bytes: BUFFER_BYTES_DEFAULT,
             lazy: false,
-            defaults: None,
             follow: true,
             give_up_after: None,
             events: EventSink::default(),
@@ -58,7 +57,6 @@ pub struct ClientBuilder {
     buffer_jobs: usize,
     buffer_bytes: usize,
     lazy: bool,
-    defaults: Option<Defaults>,
     follow: bool,
     give_up_after: Option<Duration>,
     events: EventSink,
@@ -82,9 +80,9 @@ impl ClientBuilder {
         self
     }
 
-    /// Turns on the recommended options of this version. By default none is on.
-    pub fn defaults(mut self, defaults: Defaults) -> ClientBuilder {
-        self.defaults = Some(defaults);
+    /// Has no effect.
+    #[doc(hidden)]
+    pub fn defaults(self, _: Defaults) -> ClientBuilder {
         self
     }
 
@@ -217,7 +215,7 @@ impl ClientBuilder {
         let targets = self.namespaces.targets(addresses, &self.token)?;
         let connecting: Vec<_> = targets.iter().map(|target| self.connect_to(target)).collect();
         let members = try_join_all(connecting).await?;
-        Ok(Client::of_members(&targets, members).with_hooks(&Hooks::of_defaults(self.defaults)))
+        Ok(Client::of_members(&targets, members))
     }
 
     async fn connect_to(&self, target: &Target) -> Result<Client, Error> {

@@ -15,13 +15,13 @@ use tokio::time::Instant;
 use windlass_core::access::{Flag, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, QueueFull, Request, Response};
-use windlass_core::wire::{ClientFrame, PREFIX_BYTES, PROTOCOL_EXPIRY, Welcome, encode_frame};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, QueueFull, Request, Response};
+use windlass_core::wire::{ClientFrame, PREFIX_BYTES, Welcome, encode_frame};
 
 use self::merged_waits::SINGLE_WAITS_MAX;
 use super::pending_limit::PendingPermit;
 use crate::error::Error;
-use crate::job::{now, wire_bytes};
+use crate::job::wire_bytes;
 
 /// The maximum number of jobs in a frame that combines the enqueues of several callers. It is large enough to
 /// amortise the cost of a frame, and small enough that one frame does not occupy the queue for long.
@@ -169,8 +169,8 @@ impl Calls {
         self.unsent.retain(|number| self.waiting.contains_key(number));
     }
 
-    /// Encodes unsent calls until `out` holds `bytes_high` bytes or no call is left. Each call is adapted to
-    /// the protocol version in `welcome`. A call fails if its frame exceeds the server's size limit.
+    /// Encodes unsent calls until `out` holds `bytes_high` bytes or no call is left. A call fails if its
+    /// frame exceeds the server's size limit.
     pub(crate) fn write(&mut self, out: &mut BytesMut, bytes_high: usize, welcome: &Welcome) {
         let frame_bytes_max = welcome.frame_bytes_max as usize;
         let mut to_merge = Vec::new();
@@ -191,32 +191,17 @@ impl Calls {
                     self.parked.push_back(number);
                     continue;
                 }
-                if self.waits_in_flight.len() >= SINGLE_WAITS_MAX
-                    && welcome.protocol
-                        >= (Request::WaitJobs { jobs: Vec::new(), timeout_ms: 0 }).first_protocol()
-                    && waiting.awaited_job().is_some()
-                {
+                if self.waits_in_flight.len() >= SINGLE_WAITS_MAX && waiting.awaited_job().is_some() {
                     to_merge.push(number);
                     continue;
                 }
                 self.waits_in_flight.insert(number);
             }
-            if welcome.protocol < PROTOCOL_EXPIRY {
-                let now = now();
-                waiting.jobs().iter_mut().for_each(|job| job.settle_expiry(now));
-            }
             let start = out.len();
             match waiting {
-                PendingCall::Call { body, .. } if welcome.protocol >= body.first_protocol() => {
+                PendingCall::Call { body, .. } => {
                     **body = encode_call(out, number, std::mem::replace(body, Request::ListExchanges));
                 }
-                PendingCall::Call { body, .. } => match for_older_server(body, welcome.protocol) {
-                    Ok(body) => encode_frame(out, &ClientFrame::Call { request: number, body }),
-                    Err(error) => {
-                        self.finish(number, Err(error));
-                        continue;
-                    }
-                },
                 PendingCall::Enqueue { queue, jobs, .. } => {
                     if self.open.get(queue) == Some(&number) {
                         self.open.remove(queue);
@@ -288,7 +273,10 @@ impl Calls {
             }
             Some(PendingCall::Enqueue { jobs, parts, .. }) => match result {
                 Ok(Response::Enqueued(answers)) if answers.len() == jobs.len() => {
-                    send_results(parts, answers);
+                    for (part, own) in split_by_part(parts, answers) {
+                        drop(part.hold);
+                        let _ = part.reply.send(Ok(own));
+                    }
                 }
                 Ok(_) => return_jobs(jobs, parts, || Error::UnexpectedAnswer("enqueue")),
                 Err(e) => return_jobs(jobs, parts, || Error::of_response(e.clone())),
@@ -410,17 +398,6 @@ impl PendingCall {
         matches!(self, PendingCall::Call { body, .. } if Operation::of(body).has(Flag::Waits))
     }
 
-    /// Returns the jobs that this call enqueues.
-    fn jobs(&mut self) -> &mut [JobSpec] {
-        match self {
-            PendingCall::Enqueue { jobs, .. } => jobs,
-            PendingCall::Call { body, .. } => match &mut **body {
-                Request::Enqueue { jobs, .. } => jobs,
-                _ => &mut [],
-            },
-        }
-    }
-
     /// Returns whether any caller is still waiting for the response. Also removes the jobs of callers that
     /// have stopped waiting.
     fn is_wanted(&mut self) -> bool {
@@ -456,25 +433,6 @@ fn encode_call(out: &mut BytesMut, request: u64, body: Request) -> Request {
     body
 }
 
-/// Returns an equivalent request that a server with the older `protocol` supports, or an `Unsupported` error
-/// if there is none. The original request must not be sent, because the server would close the connection
-/// every time it received it.
-fn for_older_server(request: &Request, protocol: u16) -> Result<Request, ApiError> {
-    // An older server does not accept a queue name in a request about one job, so omit the name. The server
-    // then searches all queues and may find another job with the same id, which is acceptable only for
-    // read-only requests.
-    if let Request::JobOf { id, act: act @ (JobAct::Get | JobAct::Wait { .. }), .. } = request {
-        return Ok(act.on(*id, None));
-    }
-    let text = format!(
-        "the server is older than this client: it speaks protocol {protocol}, but this {} request \
-         needs protocol {}; upgrade the server first",
-        Operation::of(request).name(),
-        request.first_protocol()
-    );
-    Err(ApiError::new(ErrorCode::Unsupported, text))
-}
-
 /// Returns whether the server is overloaded or hands over its queues, which usually passes within seconds.
 pub(super) fn is_busy(error: &ApiError) -> bool {
     matches!(error.code, ErrorCode::Busy | ErrorCode::Unavailable)
@@ -497,13 +455,6 @@ fn split_by_part<T>(parts: Vec<FramePart>, all: Vec<T>) -> impl Iterator<Item = 
         };
         (part, own)
     })
-}
-
-fn send_results(parts: Vec<FramePart>, answers: Vec<Enqueued>) {
-    for (part, own) in split_by_part(parts, answers) {
-        drop(part.hold);
-        let _ = part.reply.send(Ok(own));
-    }
 }
 
 fn return_jobs(jobs: Vec<JobSpec>, parts: Vec<FramePart>, error: impl Fn() -> Error) {

@@ -3,7 +3,6 @@
 use super::*;
 use crate::client::Connection;
 use crate::client::pending_limit::PendingLimit;
-use crate::job::Job;
 use crate::peer_test::welcome;
 use tokio::sync::watch;
 use windlass_core::id::JobId;
@@ -183,7 +182,7 @@ async fn requests_that_could_take_effect_twice_are_not_resent() {
         Request::UnbindQueue(parsed(r#"{"exchange":"shop","queue":"a"}"#)),
         Request::DrainNode { node: None, hold_ms: 1 },
     ];
-    let server = Welcome { protocol: windlass_core::wire::PROTOCOL, ..welcome() };
+    let server = welcome();
     for request in requests {
         let mut bench = Bench::new();
         let mut answer = bench.call(request.clone()).await;
@@ -276,63 +275,14 @@ async fn enqueue_frames_respect_the_limits_on_job_count_and_size() {
     );
 }
 
-/// An older server closes the connection on a request that it cannot decode, and the client would resend that
-/// request forever.
 #[tokio::test]
-async fn older_server_receives_only_requests_that_it_supports() {
-    let (id, queue) = (JobId([1; 16]), QueueName::new("mail").expect("a name"));
-    let of = |act| Request::JobOf { queue: queue.clone(), id, act };
-    let mut bench = Bench::new();
-    let _get = bench.call(of(JobAct::Get)).await;
-    let mut refused = [
-        bench.call(of(JobAct::Delete)).await,
-        bench.call(Request::DeleteQueue { queue: queue.clone(), if_empty: false, running: false }).await,
-    ];
-    let frames = bench.written_to(&Welcome { protocol: 2, ..welcome() });
-    let asked: Vec<_> = frames.into_iter().map(|(_, body)| body).collect();
-    assert_eq!(asked, [Request::GetJob { id }]);
-    for answer in &mut refused {
-        let error = answer.try_recv().expect("answered").expect_err("refused");
-        assert_eq!(error.code(), Some(ErrorCode::Unsupported));
-    }
-}
-
-/// Older servers read every expiry as a time since the Unix epoch, never as a duration.
-#[tokio::test]
-async fn job_expiry_is_encoded_for_the_protocol_version_of_the_server() {
-    for (protocol, is_span) in [(1, false), (2, false), (PROTOCOL_EXPIRY, true)] {
-        let mut bench = Bench::new();
-        let job = Job::new("k", &1).expect("JSON").id(JobId([1; 16])).expires_in(Duration::from_secs(60));
-        let (queue, spec) = job.into_parts().expect("a good job");
-        let _call = bench.call(Request::Enqueue { queue: queue.clone(), jobs: vec![spec.clone()] }).await;
-        let hold = bench.budget.hold(1, 100, &bench.connection).await.expect("room");
-        let (reply, _answer) = oneshot::channel();
-        bench.calls.accept(Submit::Enqueue { queue, jobs: vec![spec], reply, hold });
-        let frames = bench.written_to(&Welcome { protocol, ..welcome() });
-        assert_eq!(frames.len(), 2);
-        for (_, frame) in frames {
-            let Request::Enqueue { jobs, .. } = frame else { panic!("an enqueue") };
-            let expiry = jobs[0]
-                .options
-                .as_ref()
-                .and_then(|options| options.expires_at)
-                .expect("the job has an expiry");
-            assert_eq!(expiry.0 == 60_000, is_span, "protocol {protocol}: {expiry:?}");
-            assert!(is_span || expiry > now(), "protocol {protocol}: {expiry:?}");
-        }
-    }
-}
-
-#[tokio::test]
-async fn many_waits_share_requests_unless_the_server_is_too_old() {
+async fn many_waits_share_requests() {
     let (mut bench, mut answers) = (Bench::new(), Vec::new());
     for n in 0..SINGLE_WAITS_MAX + limits::WAIT_JOBS_MAX + 2 {
         let id = JobId((n as u128).to_be_bytes());
         answers.push(bench.call(Request::WaitJob { id, timeout_ms: 5_000 }).await);
     }
-    assert_eq!(bench.written_to(&Welcome { protocol: 4, ..welcome() }).len(), answers.len());
-    bench.calls.disconnected();
-    let server = Welcome { protocol: 5, ..welcome() };
+    let server = welcome();
     let mut frames = bench.written_to(&server);
     assert_eq!(frames.len(), SINGLE_WAITS_MAX + 2);
     // The last job is unknown. The wait before it is sent again, and times out.
@@ -350,7 +300,7 @@ async fn many_waits_share_requests_unless_the_server_is_too_old() {
 #[tokio::test(start_paused = true)]
 async fn waits_that_begin_one_after_the_other_share_requests() {
     let (mut bench, mut answers, mut frames) = (Bench::new(), Vec::new(), 0);
-    let server = Welcome { protocol: 5, ..welcome() };
+    let server = welcome();
     for n in 0..2_000_u128 {
         answers.push(bench.call(Request::WaitJob { id: JobId(n.to_be_bytes()), timeout_ms: 5_000 }).await);
         frames += bench.written_to(&server).len();

@@ -11,7 +11,7 @@ use windlass_core::requests::Enqueued;
 
 use super::Client;
 use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX, ReturnedJobs, is_about_one_job};
-use super::duplicate::keyed;
+use super::duplicate::{has_unique_key, keyed};
 use crate::error::Error;
 use crate::job::{IntoJob, new_id, wire_bytes};
 use crate::spans::Span;
@@ -165,7 +165,7 @@ where
     }
 }
 
-/// The number of duplicates in a frame whose kinds are looked up at a time.
+/// The number of duplicates in a frame that are looked up at a time.
 const COMPARED_AT_ONCE: usize = 32;
 
 /// A queue, and the index of the client's member that enqueues into it.
@@ -185,7 +185,8 @@ struct SentJob {
     /// The job's id if the client generated it, or `None` if the caller chose it.
     generated: Option<JobId>,
     span: Span,
-    /// Set if the job is a duplicate of a job of another kind.
+    has_unique_key: bool,
+    /// Set if the job is a duplicate of a job with another kind or payload.
     refusal: Option<Box<Error>>,
 }
 
@@ -275,8 +276,14 @@ impl<'c> EnqueueRun<'c> {
             self.send_largest();
         }
         let group = self.groups.entry((queue, self.client.member_of(&spec))).or_default();
+        group.marks.push(SentJob {
+            index,
+            generated,
+            span,
+            has_unique_key: has_unique_key(&spec),
+            refusal: None,
+        });
         group.specs.push(spec);
-        group.marks.push(SentJob { index, generated, span, refusal: None });
         group.bytes += bytes;
         self.jobs += 1;
         self.bytes += bytes;
@@ -318,7 +325,7 @@ impl<'c> EnqueueRun<'c> {
                 let Ok(answers) = &result else { break };
                 let checks: Vec<_> = part
                     .iter()
-                    .map(|(at, job)| member.check_kind(&destination.0, Some(job), answers[*at]))
+                    .map(|(at, job)| client.check_duplicate(member, &destination.0, job, answers[*at]))
                     .collect();
                 for ((at, _), checked) in part.iter().zip(join_all(checks).await) {
                     marks[*at].refusal = checked.err().map(Box::new);
@@ -362,7 +369,10 @@ impl<'c> EnqueueRun<'c> {
             Ok(answers) => {
                 for (mut mark, answer) in marks.into_iter().zip(answers) {
                     let answer = mark.generated.map_or(answer, |id| answer.for_generated(id));
-                    let result = mark.refusal.take().map_or(Ok(answer), |error| Err(*error));
+                    let result = mark.refusal.take().map_or_else(
+                        || self.client.check_not_own(mark.has_unique_key, answer),
+                        |error| Err(*error),
+                    );
                     self.finish(mark, result);
                 }
             }

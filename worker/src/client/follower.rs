@@ -87,7 +87,7 @@ impl JobHandle<'_> {
             tracing::warn!(job = %self.id, "the output has a gap; `follow` shows where and why");
         }
         let values = events.iter().filter_map(|event| match &event.content {
-            OutputContent::Output { value, .. } => Some(value.parse()),
+            OutputContent::Output { value, .. } => Some(value.parse().map_err(crate::json::without_value)),
             _ => None,
         });
         values
@@ -98,7 +98,7 @@ impl JobHandle<'_> {
 
 async fn read(client: &Client, position: &FollowedJob) -> Result<Option<OutputPage>, Error> {
     let request = FollowJobs::from(position.clone()).into_request();
-    let response: Response = client.ask_with_retries(request, "follow").await?;
+    let response: Response = client.ask_with_retries(request).await?;
     response.output::<OutputPages>().ok_or(Error::UnexpectedAnswer("follow"))?.single().map_err(Error::Server)
 }
 

@@ -1,10 +1,8 @@
 //! Hooks that change or refuse each job before it is enqueued.
 
-use std::panic::AssertUnwindSafe;
 use std::sync::Arc;
 
 use super::Client;
-use crate::defaults::Defaults;
 use crate::error::Error;
 use crate::handler::BoxError;
 use crate::job::{IntoJob, Job};
@@ -14,36 +12,22 @@ type Hook = dyn Fn(Job) -> Result<Job, BoxError> + Send + Sync;
 /// The changes that a client makes to each job.
 #[derive(Clone, Default)]
 pub(crate) struct Hooks {
-    // The wrapper keeps the auto traits of `Client` independent of the closures.
-    in_order: Vec<Arc<AssertUnwindSafe<Box<Hook>>>>,
-    pub(crate) defaults: Option<Defaults>,
+    in_order: Vec<Arc<Hook>>,
 }
 
 impl Hooks {
-    pub(crate) fn of_defaults(defaults: Option<Defaults>) -> Hooks {
-        Hooks { in_order: Vec::new(), defaults }
-    }
-
     pub(crate) fn add(&mut self, hook: impl Fn(Job) -> Result<Job, BoxError> + Send + Sync + 'static) {
-        self.in_order.push(Arc::new(AssertUnwindSafe(Box::new(hook))));
+        self.in_order.push(Arc::new(hook));
     }
 
     /// Converts a value into a job, and passes it through all hooks.
     pub(crate) fn apply(&self, job: impl IntoJob) -> Result<Job, Error> {
-        let mut job =
-            self.in_order.iter().try_fold(job.into_job()?, |job, hook| (hook.0)(job)).map_err(Error::Hook)?;
-        if let Some(defaults) = self.defaults {
-            job.apply_defaults(defaults);
-        }
-        Ok(job)
+        let job = self.in_order.iter().try_fold(job.into_job()?, |job, hook| hook(job));
+        job.map(Job::with_default_redeliver).map_err(Error::Hook)
     }
 }
 
-impl std::fmt::Debug for Hooks {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(f, "Hooks({})", self.in_order.len())
-    }
-}
+crate::log::opaque_debug!(Hooks);
 
 impl Client {
     /// Adds a hook that receives every outgoing job and returns the job to enqueue, for example with a tenant
@@ -148,13 +132,12 @@ mod tests {
         let publishing = tokio::spawn(async move { client.publish("a.b", &1).await });
         let mut sent = Vec::new();
         for _ in 0..2 {
-            let welcome = windlass_core::wire::Welcome { protocol: 3, ..crate::peer_test::welcome() };
-            let (_, request) = server.accept_with(welcome).await.call().await;
+            let (_, request) = server.accept().await.call().await;
             let Request::Publish(message) = request else { panic!("expected a message, got {request:?}") };
             sent.push(message.job);
         }
         publishing.abort();
         assert_eq!(sent[0], sent[1]);
-        assert!(sent[0].id.is_some() && sent[0].options_mut().headers.len() == 1, "{sent:?}");
+        assert!(sent[0].id.is_some() && sent[0].options_mut().headers.len() == 2, "{sent:?}");
     }
 }

@@ -41,18 +41,12 @@ pub(super) const OUTBOX_POLL: Duration = Duration::from_millis(50);
 /// client.job(id).in_queue("billing").retry().await?;
 /// # Ok(()) }
 /// ```
-#[derive(Clone)]
+#[derive(Debug, Clone)]
 #[must_use = "a job handle sends no request until one of its methods is awaited"]
 pub struct JobHandle<'a> {
     pub(super) client: &'a Client,
     pub(super) id: JobId,
     queue: Option<String>,
-}
-
-impl std::fmt::Debug for JobHandle<'_> {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("JobHandle").field("id", &self.id).field("queue", &self.queue).finish_non_exhaustive()
-    }
 }
 
 impl Client {
@@ -98,7 +92,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if `job` is invalid, and [`Error::Server`] if it has no unique key.
     pub async fn find(&self, job: impl IntoJob) -> Result<Option<JobView>, Error> {
         let (queue, job) = job.into_job()?.into_parts()?;
-        if_found(self.ask(Request::FindJob { queue, job: Box::new(job) }, "find").await)
+        if_found(self.ask(Request::FindJob { queue, job: Box::new(job) }).await)
     }
 }
 
@@ -114,8 +108,8 @@ impl JobHandle<'_> {
         Ok(self.queue.as_deref().map(QueueName::new).transpose()?)
     }
 
-    async fn ask<T: TryFrom<Response>>(&self, act: JobAct, what: &'static str) -> Result<T, Error> {
-        self.client.ask(act.on(self.id, self.queue()?), what).await
+    async fn ask<T: TryFrom<Response>>(&self, act: JobAct) -> Result<T, Error> {
+        self.client.ask(act.on(self.id, self.queue()?)).await
     }
 
     /// Returns the current state of the job, or `None` if the job does not exist or is no longer kept.
@@ -123,7 +117,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn status(&self) -> Result<Option<JobView>, Error> {
-        if_found(self.ask(JobAct::Get, "status").await)
+        if_found(self.ask(JobAct::Get).await)
     }
 
     /// Cancels the job. A running handler is asked to stop.
@@ -131,7 +125,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or has already ended.
     pub async fn cancel(&self) -> Result<JobView, Error> {
-        self.ask::<Box<JobView>>(JobAct::Cancel, "cancel").await.map(|job| *job)
+        self.client.ask_view(JobAct::Cancel.on(self.id, self.queue()?)).await
     }
 
     /// Makes a dead, cancelled, expired or waiting job ready to run immediately.
@@ -139,7 +133,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or cannot be retried in its current state.
     pub async fn retry(&self) -> Result<JobView, Error> {
-        self.ask::<Box<JobView>>(JobAct::Retry, "retry").await.map(|job| *job)
+        self.client.ask_view(JobAct::Retry.on(self.id, self.queue()?)).await
     }
 
     /// Like [`retry`](JobHandle::retry), but the job gets all its attempts again. Its history stays.
@@ -148,7 +142,7 @@ impl JobHandle<'_> {
     /// Returns [`Error::Server`] if the job does not exist or cannot be retried in its current state.
     pub async fn reset_and_retry(&self) -> Result<JobView, Error> {
         let request = Request::ResetAndRetryJob { id: self.id, queue: self.queue()? };
-        self.client.ask::<Box<JobView>>(request, "retry").await.map(|job| *job)
+        self.client.ask_view(request).await
     }
 
     /// Changes a waiting job, and returns the changed job.
@@ -166,7 +160,7 @@ impl JobHandle<'_> {
     pub async fn update(&self, update: JobUpdate) -> Result<JobView, Error> {
         update.validate(now())?;
         let request = Request::UpdateJob { id: self.id, queue: self.queue()?, update: Box::new(update) };
-        self.client.ask::<Box<JobView>>(request, "update").await.map(|job| *job)
+        self.client.ask_view(request).await
     }
 
     /// Deletes the job with its history.
@@ -174,7 +168,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or is running.
     pub async fn delete(&self) -> Result<(), Error> {
-        self.ask::<u64>(JobAct::Delete, "delete").await.map(drop)
+        self.ask::<u64>(JobAct::Delete).await.map(drop)
     }
 
     /// Sends a signal to a job that [waits for it](crate::JobCtx::wait_for) or will do so later, and returns
@@ -221,7 +215,7 @@ impl JobHandle<'_> {
         let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
         let (name, key) = (series.to_owned(), Some(key.into()));
         let request = Request::AppendSignal { id: self.id, queue: self.queue()?, name, value, key };
-        self.client.ask_with_retries(request, "send").await
+        self.client.ask_with_retries(request).await
     }
 
     /// Like [`cancel`](JobHandle::cancel), but the job's [compensation](crate::JobCtx::on_cancel) does not
@@ -231,7 +225,7 @@ impl JobHandle<'_> {
     /// Returns [`Error::Server`] if the job does not exist or has ended.
     pub async fn terminate(&self) -> Result<JobView, Error> {
         let request = Request::TerminateJob { id: self.id, queue: self.queue()? };
-        self.client.ask::<Box<JobView>>(request, "terminate").await.map(|job| *job)
+        self.client.ask_view(request).await
     }
 
     /// Deletes a step, wait or signal, so that the job's next run repeats it.
@@ -240,7 +234,7 @@ impl JobHandle<'_> {
     /// Returns [`Error::Server`] unless the job is waiting or dead and has such a step.
     pub async fn reset(&self, kind: StepKind, name: &str) -> Result<(), Error> {
         let request = Request::ResetStep { id: self.id, queue: self.queue()?, name: name.to_owned(), kind };
-        self.client.ask::<u64>(request, "reset").await.map(drop)
+        self.client.ask::<u64>(request).await.map(drop)
     }
 
     /// Returns the job's saved steps, waits and signals, sorted by name. They are deleted when the job ends,
@@ -252,7 +246,7 @@ impl JobHandle<'_> {
         let (mut all, mut cursor) = (Vec::new(), None);
         loop {
             let request = Request::ListSteps { id: self.id, queue: self.queue()?, cursor, limit: None };
-            let StepPage { steps, next } = self.client.ask_with_retries(request, "steps").await?;
+            let StepPage { steps, next } = self.client.ask_with_retries(request).await?;
             all.extend(steps);
             if next.is_none() {
                 return Ok(all);
@@ -282,7 +276,7 @@ impl JobHandle<'_> {
             return Err(Error::ResultLost { id, reason: job.reason });
         }
         let data = job.result.as_ref().map_or(&b"null"[..], |payload| &payload.data);
-        serde_json::from_slice(data).map_err(|source| Error::Decode { id, source })
+        crate::json::from_slice(data).map_err(|source| Error::Decode { id, source })
     }
 
     /// Waits until the job has reached any final state, and returns the job.
@@ -298,7 +292,7 @@ impl JobHandle<'_> {
         loop {
             let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, part_ms);
             let limit = timeout.saturating_sub(began.elapsed()).saturating_add(WAIT_SLACK);
-            let asked = self.ask::<Box<JobView>>(JobAct::Wait { timeout_ms }, "wait");
+            let asked = self.ask::<Box<JobView>>(JobAct::Wait { timeout_ms });
             let answer = tokio::select! {
                 biased;
                 answer = tokio::time::timeout(limit, asked) => answer,
@@ -331,9 +325,7 @@ impl JobHandle<'_> {
             let _turn = self.client.shared.lookups.acquire().await;
             match self.status().await? {
                 // Unlike the status, a wait shows an end only once it is durable.
-                Some(job) if job.state.is_final() => {
-                    if_found(self.ask(JobAct::Wait { timeout_ms: 1 }, "wait").await)
-                }
+                Some(job) if job.state.is_final() => if_found(self.ask(JobAct::Wait { timeout_ms: 1 }).await),
                 job => Ok(job),
             }
         };
@@ -362,7 +354,7 @@ impl JobHandle<'_> {
 }
 
 /// Turns the error for an unknown job into `None`.
-fn if_found(result: Result<Box<JobView>, Error>) -> Result<Option<JobView>, Error> {
+pub(super) fn if_found<T>(result: Result<Box<T>, Error>) -> Result<Option<T>, Error> {
     match result {
         Ok(job) => Ok(Some(*job)),
         Err(e) if e.code() == Some(ErrorCode::NotFound) => Ok(None),

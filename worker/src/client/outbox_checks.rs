@@ -47,14 +47,8 @@ impl Client {
 
     /// Errors are ignored, because rows are written without a server.
     async fn warn_without_outbox(self) {
-        let is_unread = match self.call(Request::ListOutboxDatabases).await {
-            Ok(Response::Names(all)) => all.is_empty(),
-            // Older servers have only this request, which producers may not send.
-            _ => {
-                matches!(self.call(Request::ListOutboxes).await, Ok(Response::Outboxes(all)) if all.is_empty())
-            }
-        };
-        if is_unread {
+        if matches!(self.call(Request::ListOutboxDatabases).await, Ok(Response::Names(all)) if all.is_empty())
+        {
             log::warning!(
                 "the server reads no outbox, so its rows will not become jobs; start it with --outbox"
             );

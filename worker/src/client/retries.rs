@@ -1,6 +1,5 @@
 //! Repeats requests while the server is busy, and those of a running job for as long as an outage lasts.
 
-use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::TryFutureExt;
@@ -12,7 +11,7 @@ use windlass_core::requests::{Enqueued, Request, Response, RetryAdvice};
 
 use super::Client;
 use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS, ReturnedJobs, is_busy};
-use crate::context::{JobCtx, RunningJob};
+use crate::context::JobCtx;
 use crate::error::Error;
 use crate::room::{keyed_kind, note_enqueue, repeats_keys};
 
@@ -75,20 +74,21 @@ impl Retries {
 
 impl Client {
     /// Like [`Client::ask`], for a request that can be repeated without harm.
-    pub(crate) async fn ask_with_retries<T>(&self, request: Request, what: &'static str) -> Result<T, Error>
+    pub(crate) async fn ask_with_retries<T>(&self, request: Request) -> Result<T, Error>
     where
         T: TryFrom<Response>,
     {
         let retries = Retries { busy_timeout: BUSY_RETRY_TIMEOUT, ..self.retries() };
-        retries.run(|| self.ask(request.clone(), what)).await
+        retries.run(|| self.ask(request.clone())).await
     }
 
     fn retries(&self) -> Retries {
         Retries { job: self.job.upgrade().map(JobCtx::new), ..Retries::default() }
     }
 
-    pub(crate) fn of_job(&self, job: &Arc<RunningJob>) -> Client {
-        Client { job: Arc::downgrade(job), ..self.clone() }
+    /// Returns a copy of this client whose requests wait through an outage while `job` runs.
+    pub(crate) fn of_job(&self, job: &JobCtx) -> Client {
+        Client { job: job.downgrade(), ..self.clone() }
     }
 
     /// Enqueues jobs through one of this client's members.
@@ -115,15 +115,11 @@ impl Client {
     }
 
     /// Sends messages. They must have ids, which make the request safe to repeat.
-    pub(crate) async fn ask_to_publish<T: TryFrom<Response>>(
-        &self,
-        request: Request,
-        what: &'static str,
-    ) -> Result<T, Error> {
+    pub(crate) async fn ask_to_publish<T: TryFrom<Response>>(&self, request: Request) -> Result<T, Error> {
         let retries = self.retries();
         let answer = match retries.job {
-            Some(_) => retries.run(|| self.ask(request.clone(), what)).await,
-            None => self.ask(request, what).await,
+            Some(_) => retries.run(|| self.ask(request.clone())).await,
+            None => self.ask(request).await,
         };
         note_enqueue(retries.job.as_ref(), answer.as_ref().map(|_| true));
         answer
@@ -164,11 +160,11 @@ impl JobCtx {
     }
 
     /// Sends a request about this job's steps; see [`JobCtx::outlast_outage`].
-    pub(crate) async fn ask<T>(&self, request: Request, what: &'static str) -> Result<T, Error>
+    pub(crate) async fn ask<T>(&self, request: Request) -> Result<T, Error>
     where
         T: TryFrom<Response>,
     {
         let client = self.own_client();
-        self.outlast_outage(|| client.ask(request.clone(), what)).await
+        self.outlast_outage(|| client.ask(request.clone())).await
     }
 }

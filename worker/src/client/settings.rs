@@ -17,7 +17,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn set_retention(&self, queue: &str, finished_max: u32) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
-        self.execute(Request::SetRetention { queue, finished_max }, "set retention").await
+        self.execute(Request::SetRetention { queue, finished_max }).await
     }
 
     /// Changes how long a queue keeps its ended jobs on disk, and returns the resulting retention. The change
@@ -43,7 +43,7 @@ impl Client {
         change: RetentionChange,
     ) -> Result<RetentionView, Error> {
         let request = Request::ChangeRetention { queue: QueueName::new(queue)?, change: Box::new(change) };
-        self.ask::<Box<RetentionView>>(request, "change retention").await.map(|view| *view)
+        self.ask_view(request).await
     }
 
     /// Returns the retention of a queue, and the number and size of the stored jobs that it applies to.
@@ -53,7 +53,7 @@ impl Client {
     /// queue.
     pub async fn retention(&self, queue: &str) -> Result<RetentionView, Error> {
         let request = Request::GetRetention { queue: QueueName::new(queue)? };
-        self.ask::<Box<RetentionView>>(request, "get retention").await.map(|view| *view)
+        self.ask_view(request).await
     }
 
     /// Makes a queue publish an event whenever one of its jobs ends in one of `states`. An empty list
@@ -71,7 +71,7 @@ impl Client {
     ) -> Result<(), Error> {
         let events = QueueEvents { states: states.into_iter().collect() };
         let request = Request::SetQueueEvents { queue: QueueName::new(queue)?, events };
-        self.ask::<QueueEvents>(request, "set queue events").await.map(drop)
+        self.ask::<QueueEvents>(request).await.map(drop)
     }
 
     /// Sets the concurrency limit and the rate limit of a queue. [`QueueLimits::default`] removes both.
@@ -82,7 +82,7 @@ impl Client {
     pub async fn set_queue_limits(&self, queue: &str, limits: QueueLimits) -> Result<QueueLimitsView, Error> {
         let queue = QueueName::new(queue)?;
         let request = Request::SetQueueLimits { queue, limits };
-        self.ask(request, "set queue limits").await
+        self.ask(request).await
     }
 
     /// Returns the limits of a queue and their current usage.
@@ -91,7 +91,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn queue_limits(&self, queue: &str) -> Result<QueueLimitsView, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::GetQueueLimits { queue }, "queue limits").await
+        self.ask(Request::GetQueueLimits { queue }).await
     }
 
     /// Limits the number and size of the jobs that wait in a queue. Beyond these limits, an enqueue fails
@@ -101,7 +101,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn set_queue_length(&self, queue: &str, limits: LengthLimits) -> Result<LengthView, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::SetQueueLength { queue, limits }, "set queue length").await
+        self.ask(Request::SetQueueLength { queue, limits }).await
     }
 
     /// Returns the number and size of the jobs that wait in a queue, and its length limits.
@@ -110,16 +110,16 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn queue_length(&self, queue: &str) -> Result<LengthView, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::GetQueueLength { queue }, "queue length").await
+        self.ask(Request::GetQueueLength { queue }).await
     }
 
     /// Returns all settings of a queue.
     ///
     /// # Errors
-    /// Returns [`Error::Invalid`] if the queue name is invalid. A server before 0.1.2 does not support this.
+    /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn queue_settings(&self, queue: &str) -> Result<Box<SettingsView>, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::GetQueueSettings { queue }, "queue settings").await
+        self.ask(Request::GetQueueSettings { queue }).await
     }
 
     /// Changes settings of a queue in one commit, and returns all of them. The other settings stay as they
@@ -133,15 +133,15 @@ impl Client {
         change: impl Into<SettingsChange>,
     ) -> Result<Box<SettingsView>, Error> {
         let (queue, change) = (QueueName::new(queue)?, change.into().to_json());
-        self.ask(Request::ChangeQueueSettings { queue, change }, "change queue settings").await
+        self.ask(Request::ChangeQueueSettings { queue, change }).await
     }
 
     /// Returns the size of the namespace and of its queues, its quota, and the free disk space.
     ///
     /// # Errors
-    /// Fails if the token may not read the namespace. A server before 0.1.2 does not support this.
+    /// Fails if the token may not read the namespace.
     pub async fn usage(&self) -> Result<Box<Usage>, Error> {
-        self.ask(Request::GetUsage, "usage").await
+        self.ask(Request::GetUsage).await
     }
 
     /// Sets the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`).
@@ -158,7 +158,7 @@ impl Client {
     ) -> Result<GroupsView, Error> {
         let (queue, groups) = (QueueName::new(queue)?, groups.into());
         let request = Request::SetGroupLimits { queue, groups, limits };
-        self.ask(request, "set group limits").await
+        self.ask(request).await
     }
 
     /// Sets the concurrency limit and the rate limit for one kind of job in a queue. `at_once: Some(0)`
@@ -175,7 +175,7 @@ impl Client {
     ) -> Result<GroupsView, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.into());
         let request = Request::SetKindLimits { queue, kind, limits };
-        self.ask(request, "set kind limits").await
+        self.ask(request).await
     }
 
     /// Groups the jobs of a queue by the value at `path` in their payload, such as `customer.id`. This
@@ -186,7 +186,7 @@ impl Client {
     /// if the path is invalid.
     pub async fn set_group_by(&self, queue: &str, path: Option<&str>) -> Result<GroupsView, Error> {
         let (queue, path) = (QueueName::new(queue)?, path.map(str::to_owned));
-        self.ask(Request::SetGroupBy { queue, path }, "set group by").await
+        self.ask(Request::SetGroupBy { queue, path }).await
     }
 
     /// Returns the groups of a queue and their limits.
@@ -195,6 +195,6 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn groups(&self, queue: &str) -> Result<GroupsView, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::ListGroups { queue }, "groups").await
+        self.ask(Request::ListGroups { queue }).await
     }
 }

@@ -3,14 +3,13 @@
 use serde::Serialize;
 use windlass_core::job::Payload;
 use windlass_core::requests::calls::{Callable, Recipient, SendSignal};
-use windlass_core::requests::{ErrorCode, Response, SignalSent};
+use windlass_core::requests::{Response, SignalSent};
 
 use super::Client;
 use crate::error::Error;
 use crate::job::random_id;
 
-/// The options of [`JobHandle::signal_with`](crate::JobHandle::signal_with). They need a server of version
-/// 0.1.3 or later.
+/// The options of [`JobHandle::signal_with`](crate::JobHandle::signal_with).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 #[must_use]
 pub struct SignalOptions {
@@ -40,15 +39,10 @@ impl Client {
         options: SignalOptions,
     ) -> Result<SignalSent, Error> {
         let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
-        let is_plain = options == SignalOptions::default();
         let key = options.key.unwrap_or_else(|| random_id().to_string());
         let mut signal = SendSignal::new(to, name.to_owned(), value, Some(key));
         signal.turn = options.turn;
-        match self.ask_with_retries::<Response>(signal.clone().into_request(), "signal").await {
-            Err(error) if is_plain && error.code() == Some(ErrorCode::Unsupported) => {
-                self.ask_with_retries(signal.without_options(), "signal").await
-            }
-            sent => sent?.output().ok_or(Error::UnexpectedAnswer("signal")),
-        }
+        let sent = self.ask_with_retries::<Response>(signal.into_request()).await?;
+        sent.output().ok_or(Error::UnexpectedAnswer("signal"))
     }
 }

@@ -100,7 +100,6 @@ impl Spread {
             | Request::CancelWorkflow { workflow }
             | Request::RetryWorkflow { workflow }
             | Request::TerminateWorkflow { workflow }
-            | Request::SignalNode { node: NodeRef { workflow, .. }, .. }
             | Request::DeleteWorkflow { workflow }
             | Request::MeasureWorkflow { workflow }
             | Request::ListResults { node: NodeRef { workflow, .. }, .. }
@@ -157,7 +156,7 @@ impl Spread {
         while let Some(result) = calls.next().await {
             match result {
                 Err(error) if !is_from_holder(&error) => {
-                    last = last.filter(|last| !is_not_found(last)).or(Some(error));
+                    last = last.filter(|last| last.code() != Some(ErrorCode::NotFound)).or(Some(error));
                 }
                 result => return result,
             }
@@ -198,12 +197,11 @@ async fn enqueue_part(
     if jobs.is_empty() {
         return Ok(Vec::new());
     }
-    let response = member.call_directly(Request::Enqueue { queue: queue.clone(), jobs }).await?;
-    response.try_into().map_err(|_| Error::UnexpectedAnswer("enqueue"))
-}
-
-fn is_not_found(error: &Error) -> bool {
-    matches!(error, Error::Server(error) if error.code == ErrorCode::NotFound)
+    member
+        .call_directly(Request::Enqueue { queue: queue.clone(), jobs })
+        .await?
+        .try_into()
+        .map_err(|_| Error::UnexpectedAnswer("enqueue"))
 }
 
 /// Whether the error shows that this namespace has the job.

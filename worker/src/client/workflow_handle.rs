@@ -16,6 +16,7 @@ use windlass_core::requests::{
 };
 use windlass_core::time::millis;
 
+use super::job_handle::if_found;
 use super::{BatchHandle, Client, LOOKUP_TIMEOUT, WAIT_SLACK};
 use crate::context::JobCtx;
 use crate::error::Error;
@@ -63,7 +64,7 @@ impl Client {
                 spans.push(Span::enqueue(queue.as_str(), job));
             }
         }
-        let started = self.ask_with_retries(Request::start_workflow(spec, options), "start").await;
+        let started = self.ask_with_retries(Request::start_workflow(spec, options)).await;
         spans.into_iter().for_each(|span| span.end(started.as_ref().err()));
         let WorkflowStarted { name, duplicate, .. } = started?;
         Ok(WorkflowHandle { is_duplicate: duplicate && is_named, ..self.workflow(name) })
@@ -80,7 +81,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the cursor or the limit is invalid.
     pub async fn list_workflows(&self, query: WorkflowQuery) -> Result<WorkflowPage, Error> {
-        self.ask(Request::ListWorkflows(query), "list_workflows").await
+        self.ask(Request::ListWorkflows(query)).await
     }
 }
 
@@ -131,10 +132,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn status(&self) -> Result<Option<WorkflowView>, Error> {
-        match self.view(Request::GetWorkflow { workflow: self.name.clone() }, "status").await {
-            Err(e) if e.code() == Some(ErrorCode::NotFound) => Ok(None),
-            found => found.map(Some),
-        }
+        if_found(self.client.ask(Request::GetWorkflow { workflow: self.name.clone() }).await)
     }
 
     /// Cancels the workflow for good. Its jobs are cancelled in the background, and then only its failure
@@ -143,7 +141,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] with the code `conflict` if the workflow has succeeded.
     pub async fn cancel(&self) -> Result<WorkflowView, Error> {
-        self.view(Request::CancelWorkflow { workflow: self.name.clone() }, "cancel").await
+        self.client.ask_view(Request::CancelWorkflow { workflow: self.name.clone() }).await
     }
 
     /// Like [`cancel`](WorkflowHandle::cancel), but neither the failure node nor the compensation of a job
@@ -152,7 +150,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// The same.
     pub async fn terminate(&self) -> Result<WorkflowView, Error> {
-        self.view(Request::TerminateWorkflow { workflow: self.name.clone() }, "terminate").await
+        self.client.ask_view(Request::TerminateWorkflow { workflow: self.name.clone() }).await
     }
 
     /// Sends a [signal](crate::JobHandle::signal) to the job of a node. While the node is held, its signals
@@ -176,7 +174,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] with the code `conflict` if the workflow was cancelled.
     pub async fn retry(&self) -> Result<u64, Error> {
-        self.client.ask(Request::RetryWorkflow { workflow: self.name.clone() }, "retry").await
+        self.client.ask(Request::RetryWorkflow { workflow: self.name.clone() }).await
     }
 
     /// Deletes the workflow and its results before its retention ends. Its name can then be used again.
@@ -185,10 +183,7 @@ impl WorkflowHandle<'_> {
     /// Returns [`Error::Server`] with the code `conflict` if the workflow is running or dead, or if its
     /// parent can still run.
     pub async fn delete(&self) -> Result<(), Error> {
-        self.client
-            .ask::<u64>(Request::DeleteWorkflow { workflow: self.name.clone() }, "delete")
-            .await
-            .map(drop)
+        self.client.execute(Request::DeleteWorkflow { workflow: self.name.clone() }).await
     }
 
     /// Waits until the workflow has succeeded, is dead or was cancelled, and returns it.
@@ -201,7 +196,8 @@ impl WorkflowHandle<'_> {
         loop {
             let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, limits::WAIT_MS_MAX);
             let limit = Duration::from_millis(timeout_ms).saturating_add(WAIT_SLACK);
-            let asked = self.view(Request::WaitWorkflow { workflow: self.name.clone(), timeout_ms }, "wait");
+            let asked =
+                self.client.ask_view(Request::WaitWorkflow { workflow: self.name.clone(), timeout_ms });
             match tokio::time::timeout(limit, asked).await {
                 Ok(Ok(workflow)) => return Ok(workflow),
                 Ok(Err(e)) if e.code() != Some(ErrorCode::Timeout) => return Err(e),
@@ -279,7 +275,7 @@ impl WorkflowHandle<'_> {
         let first = Some(Request::ListResults { node: node.clone(), cursor: None, limit: None });
         let pages = stream::try_unfold((first, node), move |(request, node)| async move {
             let Some(request) = request else { return Ok::<_, Error>(None) };
-            let NodeResults { results, next } = self.client.ask(request, "results").await?;
+            let NodeResults { results, next } = self.client.ask(request).await?;
             let next =
                 next.map(|next| Request::ListResults { node: node.clone(), cursor: Some(next), limit: None });
             Ok(Some((stream::iter(results).map(Ok::<_, Error>), (next, node))))
@@ -290,14 +286,10 @@ impl WorkflowHandle<'_> {
     fn node(&self, node: &str) -> NodeRef {
         NodeRef { workflow: self.name.clone(), node: node.to_owned() }
     }
-
-    async fn view(&self, request: Request, what: &'static str) -> Result<WorkflowView, Error> {
-        self.client.ask::<Box<WorkflowView>>(request, what).await.map(|workflow| *workflow)
-    }
 }
 
 fn decode<R: DeserializeOwned>(node: &str, json: serde_json::Result<Vec<u8>>) -> Result<R, Error> {
-    json.and_then(|json| serde_json::from_slice(&json))
+    json.and_then(|json| crate::json::from_slice(&json))
         .map_err(|source| Error::Value { what: format!("the result of node {node:?}"), source })
 }
 

@@ -160,11 +160,7 @@ impl ConnectionLoop {
                     return Err(Error::Refused(e));
                 }
                 Err(e) => {
-                    next = self
-                        .pending_redirect
-                        .take()
-                        .and_then(|pending_redirect| pending_redirect.link)
-                        .map(|link| *link);
+                    next = self.pending_redirect.take().and_then(|pending| pending.link).map(|link| *link);
                     self.lost(&e, &here);
                 }
             }
@@ -381,7 +377,7 @@ impl ConnectionLoop {
     /// Returns the earliest deadline at which the loop must wake up without any I/O.
     fn next_timer(&self) -> Option<Instant> {
         let jobs = self.jobs.as_ref().and_then(WorkerJobs::next_wake);
-        let pending_redirect = self.pending_redirect.as_ref().map(|pending_redirect| pending_redirect.until);
+        let pending_redirect = self.pending_redirect.as_ref().map(|pending| pending.until);
         [self.calls.next_retry(), self.close_by, jobs, pending_redirect].into_iter().flatten().min()
     }
 

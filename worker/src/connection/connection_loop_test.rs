@@ -7,14 +7,11 @@ use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
-use windlass_core::wire::{
-    ClientFrame, PROTOCOL, PROTOCOL_LABELS, ServerFrame, Verdict as WireVerdict, Welcome,
-};
+use windlass_core::wire::{ClientFrame, PROTOCOL, ServerFrame, Verdict as WireVerdict, Welcome};
 
 use super::*;
 use crate::context::JobCtx;
 use crate::job::Job;
-use crate::log_test;
 use crate::peer_test::{MockConnection, MockServer, TIMEOUT, delivery, lease, welcome};
 use crate::worker::{Worker, WorkerBuilder};
 
@@ -82,33 +79,31 @@ async fn worker_connects_runs_the_delivered_jobs_and_stops_gracefully() {
 }
 
 #[tokio::test]
-async fn worker_sends_labels_and_throttle_outcomes_only_to_servers_that_support_them() {
-    log_test::listen();
-    let wait = Duration::from_secs(9);
-    for (protocol, reported) in [
-        (PROTOCOL_LABELS, WireVerdict::Throttle { ms: 9_000 }),
-        (PROTOCOL_LABELS - 1, WireVerdict::Snooze { ms: 9_000 }),
-    ] {
-        let peer = MockServer::bind().await;
-        let busy = async move |job: JobCtx| job.throttle(wait);
-        let _running = builder(&peer).label("eu").label("gpu").handle("busy", busy).build().start();
-        let mut conn = peer.accept_with(Welcome { protocol, ..welcome() }).await;
-        if protocol == PROTOCOL_LABELS {
-            let labels = vec!["eu".to_owned(), "gpu".to_owned()];
-            assert_eq!(conn.next().await, ClientFrame::Labels(labels), "before the subscription");
-        }
-        conn.expect_credit().await;
-        conn.send(ServerFrame::Deliver(vec![delivery(1, "busy", "null")])).await;
-        assert_eq!(conn.record().await[0].verdict, reported);
-    }
-    assert!(log_test::line("does not support labels").contains("gpu"));
+async fn worker_sends_its_labels_and_throttle_outcomes() {
+    let peer = MockServer::bind().await;
+    let busy = async move |job: JobCtx| job.throttle(Duration::from_secs(9));
+    let _running = builder(&peer).label("eu").label("gpu").handle("busy", busy).build().start();
+    let mut conn = peer.accept().await;
+    let labels = vec!["eu".to_owned(), "gpu".to_owned()];
+    assert_eq!(conn.next().await, ClientFrame::Labels(labels), "before the subscription");
+    conn.expect_credit().await;
+    conn.send(ServerFrame::Deliver(vec![delivery(1, "busy", "null")])).await;
+    assert_eq!(conn.record().await[0].verdict, WireVerdict::Throttle { ms: 9_000 });
+}
+
+#[tokio::test]
+async fn server_with_an_older_protocol_is_refused() {
+    let peer = MockServer::bind().await;
+    let older = peer.accept_with(Welcome { protocol: PROTOCOL - 1, ..welcome() });
+    let (client, _conn) = tokio::join!(crate::Client::connect(peer.address()), older);
+    assert_eq!(client.expect_err("it is refused").code(), Some(ErrorCode::Unsupported));
 }
 
 #[tokio::test]
 async fn fast_worker_with_prefetch_grants_extra_credit_and_revokes_it_when_it_is_idle() {
     let peer = MockServer::bind().await;
     let _running = builder(&peer).concurrency(1).prefetch(true).handle("short", async || ()).build().start();
-    let mut conn = peer.accept_with(Welcome { protocol: PROTOCOL, ..welcome() }).await;
+    let mut conn = peer.accept().await;
     let mut credit = conn.expect_credit().await;
     within(async {
         while credit <= 1 {
@@ -125,23 +120,13 @@ async fn fast_worker_with_prefetch_grants_extra_credit_and_revokes_it_when_it_is
     assert_eq!(conn.next_non_heartbeat().await, ClientFrame::Credit { add: 1 });
 }
 
-#[tokio::test]
-async fn worker_warns_that_an_older_server_does_not_support_prefetch() {
-    log_test::listen();
-    let peer = MockServer::bind().await;
-    let _running = builder(&peer).prefetch(true).handle("short", async || ()).build().start();
-    let mut conn = peer.accept_with(Welcome { protocol: PROTOCOL_LABELS, ..welcome() }).await;
-    assert_eq!(conn.expect_credit().await, 4);
-    assert!(log_test::line("does not support prefetch").contains("upgrade the server"));
-}
-
 /// Without the retry, the queue would miss messages until the worker is restarted.
 #[tokio::test]
 async fn topic_subscription_is_retried_if_the_server_is_unavailable() {
     let peer = MockServer::bind().await;
     let builder = builder(&peer).subscription("bills", ["orders.*"]).handle("orders.*", async || ());
     let _running = builder.build().start();
-    let mut conn = peer.accept_with(Welcome { protocol: PROTOCOL, ..welcome() }).await;
+    let mut conn = peer.accept().await;
     conn.expect_credit().await;
     for answer in
         [Err(ApiError::new(ErrorCode::Unavailable, "shutting down")), Ok(Response::Done { count: 1 })]

@@ -5,13 +5,14 @@
 //! with a backlog use their credit within that time, and so get the free slots in turns. An idle namespace
 //! can later deliver a job when no slot is free; that job waits in [`crate::slots`].
 
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use super::leases::room;
+use crate::mutex::Mutex;
 use crate::slots::Usage;
 
 /// How long unused credit reserves a slot. It is longer than a round trip with a commit usually takes.
@@ -113,10 +114,6 @@ impl CreditShare {
         (0..connections).map(|index| CreditShare { pool: Arc::clone(&pool), index }).collect()
     }
 
-    fn ledger(&self) -> MutexGuard<'_, Ledger> {
-        self.pool.ledger.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
     /// Records the state of this connection, and assigns the free slots to all connections.
     pub(super) fn update(&self, load: Load, usage: Usage, now: Instant) {
         let notify = |index: usize| {
@@ -124,7 +121,7 @@ impl CreditShare {
                 self.pool.changes[index].notify_one();
             }
         };
-        let mut ledger = self.ledger();
+        let mut ledger = self.pool.ledger.lock();
         let was_idle = ledger.is_idle();
         ledger.record(self.index, load);
         ledger.distribute(usage, now, notify);
@@ -135,7 +132,7 @@ impl CreditShare {
 
     /// Returns the credit that this connection should send, and records it as granted.
     pub(super) fn take_due(&self) -> u32 {
-        let mut ledger = self.ledger();
+        let mut ledger = self.pool.ledger.lock();
         let account = &mut ledger.accounts[self.index];
         account.load.granted += account.due;
         std::mem::take(&mut account.due)
@@ -143,14 +140,14 @@ impl CreditShare {
 
     /// Returns the time at which [`CreditShare::update`] must be called, because a reservation ends.
     pub(super) fn next_wake(&self) -> Option<Instant> {
-        let ledger = self.ledger();
+        let ledger = self.pool.ledger.lock();
         let account = &ledger.accounts[self.index];
         account.reserved_until.filter(|_| account.reserved > 0)
     }
 
     /// Whether no connection has a job or accepts one.
     pub(super) fn is_idle(&self) -> bool {
-        self.ledger().is_idle()
+        self.pool.ledger.lock().is_idle()
     }
 
     /// Waits until this connection has credit to send or the pool has become idle.

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Arc, Mutex, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
@@ -15,6 +15,7 @@ use windlass_core::requests::worker_to_text;
 use crate::client::Client;
 use crate::error::Error;
 use crate::log;
+use crate::mutex::Mutex;
 use crate::worker::WorkerSettings;
 
 const ANNOUNCE_INTERVAL: Duration = Duration::from_secs(1);
@@ -37,7 +38,7 @@ pub(super) struct Port {
 
 impl Port {
     fn workers(&self) -> Vec<Arc<[Health]>> {
-        let mut workers = self.workers.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut workers = self.workers.lock();
         workers.retain(|health| health.strong_count() > 0);
         workers.iter().filter_map(Weak::upgrade).collect()
     }
@@ -45,7 +46,7 @@ impl Port {
 
 pub(super) fn bind(address: &str) -> Result<Arc<Port>, Error> {
     static PORTS: Mutex<BTreeMap<String, Weak<Port>>> = Mutex::new(BTreeMap::new());
-    let mut ports = PORTS.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut ports = PORTS.lock();
     if let Some(port) = ports.get(address).and_then(Weak::upgrade) {
         return Ok(port);
     }
@@ -72,7 +73,7 @@ pub(super) fn start(
             loop {
                 sleep(ANNOUNCE_INTERVAL).await;
                 if is_blocked(&health) {
-                    // This only changes the list of workers, and an older server refuses it.
+                    // This only changes the list of workers, so an error is ignored.
                     let _ = timeout(ANNOUNCE_INTERVAL, member.invoke(call.clone())).await;
                 }
             }
@@ -92,7 +93,7 @@ fn is_blocked(health: &[Health]) -> bool {
 }
 
 async fn serve(listener: TcpListener, port: Arc<Port>, health: Arc<[Health]>) {
-    port.workers.lock().unwrap_or_else(PoisonError::into_inner).push(Arc::downgrade(&health));
+    port.workers.lock().push(Arc::downgrade(&health));
     let mut probes = JoinSet::new();
     loop {
         if probes.len() == PROBES_MAX {

@@ -12,10 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use windlass_core::job::redeliver_in;
 use windlass_core::limits;
-use windlass_core::wire::{
-    ClientFrame, Delivery, PROTOCOL_CREDIT_AFTER_QUIET, PROTOCOL_LABELS, ServerFrame, Verdict, Welcome,
-    encode_frame,
-};
+use windlass_core::wire::{ClientFrame, Delivery, ServerFrame, Verdict, Welcome, encode_frame};
 
 use super::Control;
 use super::credit_pool::{CreditShare, Load};
@@ -24,15 +21,13 @@ use super::heartbeat::Heartbeat;
 use super::leases::WorkerLeases;
 use super::prefetch::Prefetch;
 use super::watchdog::Watchdog;
-use crate::attempt_log::AttemptLog;
 use crate::client::Client;
-use crate::context::{JobCtx, Output, ProgressNote, RunningJob};
+use crate::context::{JobCtx, ProgressNote};
 use crate::executor::{FinishedAttempt, WorkerSlot, execute, spawn_all};
 use crate::gossip::WorkerGossip;
 use crate::log;
 use crate::slots::{Slots, Usage};
-use crate::steps::Steps;
-use crate::stop::{Stop, StopLevel};
+use crate::stop::StopLevel;
 use crate::transport::{OUT_BYTES_HIGH, frame_name};
 use crate::worker::WorkerSettings;
 
@@ -90,7 +85,7 @@ pub(crate) struct WorkerJobs {
     usage: Option<watch::Receiver<Usage>>,
     /// The source of credit, if the worker has several namespaces.
     credit: Option<CreditShare>,
-    /// Set if the worker prefetches and the server supports it.
+    /// Set if the worker prefetches.
     prefetch: Option<Prefetch>,
     /// Set if the connection has its own thread.
     watchdog: Option<Watchdog>,
@@ -110,8 +105,6 @@ pub(crate) struct WorkerJobs {
     quiet_beat: Option<u64>,
     /// Whether this worker has been connected before, so that it must resume its leases.
     is_known: bool,
-    /// Whether the warning about a server that does not support labels has been logged.
-    warned_of_labels: bool,
     reported_at: Instant,
 }
 
@@ -167,7 +160,6 @@ impl WorkerJobs {
             stopping: None,
             quiet_beat: None,
             is_known: false,
-            warned_of_labels: false,
             reported_at: Instant::now(),
         }
     }
@@ -230,49 +222,19 @@ impl WorkerJobs {
         peer: SocketAddr,
     ) {
         self.gossip.follow(&self.settings, welcome, local, peer);
-        self.leases.connected(welcome.protocol);
-        self.start_prefetch(welcome);
+        let slots = self.settings.concurrency;
+        self.prefetch = self.settings.prefetch.then(|| Prefetch::new(slots, Instant::now()));
+        self.leases.set_slots(slots);
         if self.is_known {
             encode_frame(out, &ClientFrame::Resume(self.leases.leases()));
             self.leases.write_reports(out, usize::MAX);
         }
         (self.is_known, self.is_connected) = (true, true);
         if self.stopping.is_none() {
-            self.send_labels(out, welcome);
+            if !self.settings.labels.is_empty() {
+                encode_frame(out, &ClientFrame::Labels(self.settings.labels.clone()));
+            }
             encode_frame(out, &ClientFrame::Subscribe(self.settings.subscription.clone()));
-        }
-    }
-
-    /// Starts to measure the worker's rate, if it prefetches and the server lets it revoke unused credit.
-    fn start_prefetch(&mut self, welcome: &Welcome) {
-        let is_supported = welcome.protocol >= PROTOCOL_CREDIT_AFTER_QUIET;
-        if self.settings.prefetch && !is_supported {
-            log::warning!(
-                server = welcome.server,
-                "this server does not support prefetch; upgrade the server"
-            );
-        }
-        let slots = self.settings.concurrency;
-        self.prefetch =
-            (self.settings.prefetch && is_supported).then(|| Prefetch::new(slots, Instant::now()));
-        self.leases.set_slots(slots);
-    }
-
-    /// Sends the worker's labels, if it has any.
-    fn send_labels(&mut self, out: &mut BytesMut, welcome: &Welcome) {
-        let labels = &self.settings.labels;
-        if labels.is_empty() {
-            return;
-        }
-        if welcome.protocol >= PROTOCOL_LABELS {
-            encode_frame(out, &ClientFrame::Labels(labels.clone()));
-        } else if !std::mem::replace(&mut self.warned_of_labels, true) {
-            let server = &welcome.server;
-            log::warning!(
-                server,
-                ?labels,
-                "this server does not support labels, so any worker may get any job; upgrade the server"
-            );
         }
     }
 
@@ -364,20 +326,9 @@ impl WorkerJobs {
     }
 
     fn admit(&mut self, batch: Vec<Delivery>) -> Vec<JobCtx> {
-        let (states, progress, client) = (&self.settings.states, &self.progress_in, &self.client);
         self.leases.deliver(batch, |delivery| {
-            JobCtx::new(Arc::new(RunningJob {
-                output: Output::default(),
-                delivery,
-                stop: Stop::default(),
-                log: AttemptLog::default(),
-                states: Arc::clone(states),
-                progress: progress.clone(),
-                client: client.clone(),
-                job_client: std::sync::OnceLock::new(),
-                slots: self.slots.clone(),
-                steps: Steps::in_namespace(self.member),
-            }))
+            let (progress, client) = (self.progress_in.clone(), self.client.clone());
+            JobCtx::of_delivery(delivery, &self.settings, progress, client, self.slots.clone(), self.member)
         })
     }
 
@@ -385,6 +336,12 @@ impl WorkerJobs {
     fn launch(&mut self, batch: Vec<Delivery>) {
         let jobs = self.admit(batch).into_iter();
         let mut slots = jobs.map(|job| WorkerSlot::new(job, self.outcomes_in.clone())).collect::<Vec<_>>();
+        if let Some(prefetch) = &mut self.prefetch
+            && slots.iter().any(|slot| slot.job().dies_with_worker())
+        {
+            prefetch.pause(Instant::now());
+            self.leases.set_slots(self.settings.concurrency);
+        }
         if let Some(shared) = &self.slots {
             let single;
             (slots, single) = slots.into_iter().partition(|slot| self.settings.gathers(slot.job().kind()));

@@ -14,8 +14,7 @@ use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
 use windlass_core::wire::{
-    ClientFrame, Delivery, LeaseRef, Outcome, PROTOCOL_LABELS, Report, ReportResult, Token, Verdict,
-    encode_frame,
+    ClientFrame, Delivery, LeaseRef, Outcome, Report, ReportResult, Token, Verdict, encode_frame,
 };
 
 use super::credit_pool::Load;
@@ -41,20 +40,13 @@ const BACKLOG_BYTES_MAX: usize = 64 * 1024 * 1024;
 const BUSY_WAIT: Duration = Duration::from_millis(250);
 
 /// The map key that identifies a lease.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
-struct LeaseKey {
-    queue: QueueName,
-    id: JobId,
-    token: Token,
+type LeaseKey = (QueueName, JobId, Token);
+
+fn key_of(lease: LeaseRef) -> LeaseKey {
+    (lease.queue, lease.id, lease.token)
 }
 
-impl From<LeaseRef> for LeaseKey {
-    fn from(lease: LeaseRef) -> LeaseKey {
-        LeaseKey { queue: lease.queue, id: lease.id, token: lease.token }
-    }
-}
-
-#[derive(Debug)]
+#[derive(Debug, Default)]
 pub(crate) struct WorkerLeases {
     slots: u32,
     /// How the handlers for many jobs use the slots.
@@ -65,8 +57,6 @@ pub(crate) struct WorkerLeases {
     taking: bool,
     /// Whether the application's runtime is blocked, so that no job could start.
     is_blocked: bool,
-    /// Whether the server supports [`Verdict::Throttle`].
-    can_throttle: bool,
     running: HashMap<LeaseKey, JobCtx, foldhash::fast::RandomState>,
     /// Outcomes that have not been sent yet.
     finished: VecDeque<Outcome>,
@@ -82,20 +72,7 @@ pub(crate) struct WorkerLeases {
 
 impl WorkerLeases {
     pub(crate) fn new(slots: u32) -> WorkerLeases {
-        WorkerLeases {
-            slots,
-            usage: Usage::default(),
-            granted: 0,
-            taking: true,
-            is_blocked: false,
-            can_throttle: true,
-            running: HashMap::default(),
-            finished: VecDeque::new(),
-            unanswered: BTreeMap::new(),
-            delayed: VecDeque::new(),
-            last_report: 0,
-            backlog: (0, 0),
-        }
+        WorkerLeases { slots, taking: true, ..WorkerLeases::default() }
     }
 
     /// Records the delivered jobs and returns those that should run, each converted by `admit`. Jobs that
@@ -118,7 +95,7 @@ impl WorkerLeases {
                 continue;
             }
             let job = admit(delivery);
-            self.running.insert(lease.into(), job.clone());
+            self.running.insert(key_of(lease), job.clone());
             admitted.push(job);
         }
         admitted
@@ -127,7 +104,7 @@ impl WorkerLeases {
     /// Frees the slot of a finished attempt and queues its outcome for the next report.
     pub(crate) fn finish(&mut self, finished: FinishedAttempt) {
         let lease = lease_of(&finished.job.running().delivery);
-        if self.running.remove(&lease.clone().into()).is_some()
+        if self.running.remove(&key_of(lease.clone())).is_some()
             && let Some(verdict) = finished.verdict
         {
             // The lines are appended only here, so that spans, hooks and test helpers see the plain error.
@@ -154,7 +131,7 @@ impl WorkerLeases {
                     break;
                 }
                 bytes += more;
-                outcomes.extend(self.finished.pop_front().map(|outcome| self.downgrade(outcome)));
+                outcomes.extend(self.finished.pop_front());
             }
             self.last_report += 1;
             // Move the outcomes into the frame to encode it, then move them back out to wait for the
@@ -164,21 +141,6 @@ impl WorkerLeases {
             if let ClientFrame::Report(report) = frame {
                 self.unanswered.insert(report.request, report.outcomes);
             }
-        }
-    }
-
-    /// Records the protocol version of a new connection.
-    pub(crate) fn connected(&mut self, protocol: u16) {
-        self.can_throttle = protocol >= PROTOCOL_LABELS;
-    }
-
-    /// Converts `Throttle` to `Snooze` if the server does not support it.
-    fn downgrade(&self, outcome: Outcome) -> Outcome {
-        match outcome.verdict {
-            Verdict::Throttle { ms } if !self.can_throttle => {
-                Outcome { verdict: Verdict::Snooze { ms }, ..outcome }
-            }
-            _ => outcome,
         }
     }
 
@@ -298,8 +260,7 @@ impl WorkerLeases {
     pub(crate) fn leases(&self) -> Vec<LeaseRef> {
         let running = self.in_order().into_iter();
         let running = running.filter(|(_, job)| job.running().stop.reason() < Some(StopLevel::LeaseLost));
-        let running =
-            running.map(|(key, _)| LeaseRef { queue: key.queue.clone(), id: key.id, token: key.token });
+        let running = running.map(|(_, job)| lease_of(&job.running().delivery));
         let ended = self.finished.iter().chain(self.delayed.iter().map(|(_, outcome)| outcome));
         let ended = ended.map(|o| LeaseRef { queue: o.queue.clone(), id: o.id, token: o.token });
         running.chain(ended).collect()
@@ -307,7 +268,7 @@ impl WorkerLeases {
 
     /// Asks the handler that holds `lease` to stop.
     pub(crate) fn stop(&self, lease: LeaseRef, reason: StopLevel) {
-        if let Some(job) = self.running.get(&lease.into()) {
+        if let Some(job) = self.running.get(&key_of(lease)) {
             job.running().stop.raise(reason);
         }
     }

@@ -12,6 +12,8 @@ use tokio::time::Instant;
 const WINDOW: Duration = Duration::from_millis(20);
 /// Maximum number of extra jobs. More would not raise the rate.
 const PREFETCH_JOBS_MAX: u32 = 8_192;
+/// How long prefetch stays off after the delivery of a job that must not be held.
+const PAUSE: Duration = Duration::from_secs(10);
 
 /// The recent rate of a worker, and the number of extra jobs that follows from it.
 #[derive(Debug)]
@@ -21,16 +23,23 @@ pub(super) struct Prefetch {
     /// The number of jobs that have finished since `window_start`.
     finished: u32,
     extra: u32,
+    paused_until: Instant,
 }
 
 impl Prefetch {
     pub(super) fn new(slots: u32, now: Instant) -> Prefetch {
-        Prefetch { slots, window_start: now, finished: 0, extra: 0 }
+        Prefetch { slots, window_start: now, finished: 0, extra: 0, paused_until: now }
     }
 
     /// Counts a finished job.
     pub(super) fn count(&mut self) {
         self.finished = self.finished.saturating_add(1);
+    }
+
+    /// Requests no extra jobs for a while, because they would be returned at once.
+    pub(super) fn pause(&mut self, now: Instant) {
+        self.paused_until = now + PAUSE;
+        self.extra = 0;
     }
 
     /// Starts a new window if the current one has ended.
@@ -42,7 +51,8 @@ impl Prefetch {
         let per_window = u128::from(self.finished) * WINDOW.as_micros() / elapsed.as_micros();
         // Each slot can finish one job in a window even if that job took an hour, so do not count it.
         let extra = u32::try_from(per_window).unwrap_or(u32::MAX).saturating_sub(self.slots);
-        (self.window_start, self.finished, self.extra) = (now, 0, extra.min(PREFETCH_JOBS_MAX));
+        let most = if now < self.paused_until { 0 } else { PREFETCH_JOBS_MAX };
+        (self.window_start, self.finished, self.extra) = (now, 0, extra.min(most));
     }
 
     /// Returns the number of jobs to hold beyond the slots.
@@ -74,6 +84,14 @@ mod tests {
         assert_eq!(after(&mut prefetch, 16, WINDOW), 100);
         assert_eq!(after(&mut prefetch, 116, WINDOW * 2), 42);
         assert_eq!(after(&mut prefetch, 100_000, WINDOW), PREFETCH_JOBS_MAX);
+    }
+
+    #[test]
+    fn pause_ends_prefetch_for_a_while() {
+        let mut prefetch = Prefetch::new(16, Instant::now());
+        prefetch.pause(prefetch.window_start);
+        assert_eq!(after(&mut prefetch, 116, WINDOW), 0);
+        assert_eq!(after(&mut prefetch, 58_000, PAUSE), 100);
     }
 
     #[test]

@@ -5,14 +5,10 @@ use std::any::type_name;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 
-use crate::job::JobKind;
-
 /// A value that fails to serialise unless it is read back equal from its JSON.
 ///
 /// It does for results, steps, signals and messages what [`Job::strict`](crate::Job::strict) does for a
 /// payload. The JSON is that of `T`, so the reader needs no wrapper.
-///
-/// A job whose result is refused still succeeds, and a wait for that result returns an error.
 ///
 /// ```
 /// use windlass_worker::Strict;
@@ -38,31 +34,12 @@ pub(crate) fn check_unchanged<T: DeserializeOwned + PartialEq>(
     value: &T,
     json: &[u8],
 ) -> serde_json::Result<()> {
-    let problem = match serde_json::from_slice::<T>(json) {
+    let problem = match super::from_slice::<T>(json) {
         Ok(arrived) if arrived == *value => return Ok(()),
-        Ok(_) => "would arrive changed; look for Some(None), skipped fields and untagged enums".to_owned(),
+        Ok(_) => "would arrive changed; look for skipped fields and untagged enums".to_owned(),
         Err(error) => format!("cannot be read from its own JSON: {error}"),
     };
     Err(serde::ser::Error::custom(format!("this {} {problem}", type_name::<T>())))
-}
-
-/// The kinds of jobs for which an `Err` inside the value of a handler or step is a failure.
-#[derive(Debug, Default)]
-pub(crate) struct Strictness {
-    pub(crate) covers_all: bool,
-    kinds: Vec<&'static str>,
-}
-
-impl Strictness {
-    pub(crate) fn add<J: JobKind>(&mut self) {
-        if J::HAS_STRICT_VALUES {
-            self.kinds.extend([J::KIND].iter().chain(J::ALIASES));
-        }
-    }
-
-    pub(super) fn covers(&self, kind: &str) -> bool {
-        self.covers_all || self.kinds.contains(&kind)
-    }
 }
 
 #[cfg(test)]
@@ -72,10 +49,16 @@ mod tests {
     use super::*;
     use crate::json::to_vec;
 
+    #[derive(PartialEq, Serialize, Deserialize)]
+    struct Skipping {
+        #[serde(skip)]
+        field: u8,
+    }
+
     #[test]
     fn value_is_written_as_usual_or_refused_with_its_type() {
         assert_eq!(to_vec(&Strict((0..9).collect::<HashSet<u8>>())).unwrap(), b"[0,1,2,3,4,5,6,7,8]");
-        let error = to_vec(&Strict(Some(None::<u8>))).unwrap_err().to_string();
-        assert!(error.contains("<u8>> would arrive changed"), "{error}");
+        let error = to_vec(&Strict(Skipping { field: 1 })).unwrap_err().to_string();
+        assert!(error.contains("Skipping would arrive changed"), "{error}");
     }
 }

@@ -15,7 +15,8 @@ impl UnknownFields {
             if let Path::Map { parent, key } = path {
                 places.extend(pointer_to(parent).map(|object| (object, key)));
             }
-        })?;
+        })
+        .map_err(super::without_value)?;
         let whole = if places.is_empty() { Value::Null } else { serde_json::from_str(json)? };
         let fields = places.into_iter().filter_map(|(object, key)| {
             let value = whole.pointer(&object)?.get(&key)?.clone();

@@ -1,7 +1,7 @@
 //! Gathers jobs into calls, runs each call, and passes each verdict back to the task of its job.
 
 use std::panic::AssertUnwindSafe;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError, Weak};
+use std::sync::{Arc, Weak};
 
 use futures_util::FutureExt;
 use tokio::sync::{Notify, oneshot};
@@ -13,9 +13,10 @@ use crate::attempt_log::capture;
 use crate::context::JobCtx;
 use crate::executor::{not_started, panicked};
 use crate::handler::JobService;
+use crate::mutex::Mutex;
 use crate::slots::{Share, Slots, Usage};
 use crate::spans::Span;
-use crate::stop::{StartGuard, StartPermit, ThreadGuard};
+use crate::stop::{StartGuard, StartPermit, StopLevel, ThreadGuard};
 use crate::verdict::Verdict;
 
 /// Maximum total size of the payloads in one call. Any single payload is smaller.
@@ -24,11 +25,6 @@ const CALL_BYTES_MAX: usize = 16 * 1024 * 1024;
 tokio::task_local! {
     /// The jobs of the call that the current task runs.
     static CALL: Vec<JobCtx>;
-}
-
-/// Returns the guards for blocking work that `job` starts. In a call, that work may be for any of its jobs.
-pub(crate) fn thread_guards(job: &JobCtx) -> Vec<ThreadGuard> {
-    jobs_of_call(job).into_iter().map(ThreadGuard::new).collect()
 }
 
 /// Returns `job`, and the jobs of the call that the current task runs, if any.
@@ -58,6 +54,8 @@ struct CallState<T> {
     bytes: usize,
     due: Instant,
     stage: Stage,
+    /// Whether the call has found no free slot.
+    is_queued: bool,
     share: Share,
 }
 
@@ -71,6 +69,13 @@ enum Stage {
 }
 
 impl<T> CallState<T> {
+    /// Returns the jobs that would die with the worker to their queues, if the call must wait for a slot.
+    fn release_fragile(&self) {
+        for member in self.members.iter().filter(|it| self.is_queued && it.job.dies_with_worker()) {
+            member.job.running().stop.raise(StopLevel::Now);
+        }
+    }
+
     fn advance(&mut self, stage: Stage) {
         self.stage = self.stage.max(stage);
         self.share.set(Usage { calls: 1, ..Usage::default() });
@@ -80,34 +85,40 @@ impl<T> CallState<T> {
 impl<T> Call<T> {
     fn new(limits: Many, slots: &Arc<Slots>) -> Call<T> {
         let (due, share) = (Instant::now() + limits.max_wait, slots.share(Usage::default()));
-        let state = CallState { members: Vec::new(), bytes: 0, due, stage: Stage::Gathering, share };
+        let state = CallState {
+            members: Vec::new(),
+            bytes: 0,
+            due,
+            stage: Stage::Gathering,
+            is_queued: false,
+            share,
+        };
         Call { state: Mutex::new(state), is_due_earlier: Notify::new() }
-    }
-
-    fn state(&self) -> MutexGuard<'_, CallState<T>> {
-        self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Adds a job, or returns it if the call has no room for it.
     fn add(&self, member: Member<T>, limits: Many) -> Option<Member<T>> {
-        let (mut state, now) = (self.state(), Instant::now());
+        let (mut state, now) = (self.state.lock(), Instant::now());
         let bytes = state.bytes + member.job.payload().data.len();
         if state.stage == Stage::Closed || (bytes > CALL_BYTES_MAX && !state.members.is_empty()) {
             self.close(&mut state);
             return Some(member);
         }
         // The job must not time out while it is gathered, so the call starts after half of the time left.
+        // A job that would die with the worker is not held at all.
         let latest = member.job.running().deadline().map(|deadline| now + deadline.duration_since(now) / 2);
+        let latest = member.job.dies_with_worker().then_some(now).or(latest);
         if let Some(latest) = latest.filter(|latest| *latest < state.due) {
             state.due = latest;
             self.is_due_earlier.notify_one();
         }
         state.members.push(member);
         state.bytes = bytes;
+        state.release_fragile();
         let jobs = u32::try_from(state.members.len()).unwrap_or(u32::MAX);
         if jobs >= limits.max_jobs {
             self.close(&mut state);
-        } else if state.stage == Stage::Gathering {
+        } else if state.stage == Stage::Gathering && state.due > now {
             // Doubling fills a call in a few round trips, and requests little if jobs are rare or large.
             state.share.set(Usage { wanted: jobs.min(limits.max_jobs - jobs), ..Usage::default() });
         }
@@ -123,7 +134,7 @@ impl<T> Call<T> {
     /// Waits until the call should start.
     async fn due(&self, slots: &Slots) {
         loop {
-            let due = self.state().due;
+            let due = self.state.lock().due;
             if due <= Instant::now() {
                 return;
             }
@@ -138,7 +149,7 @@ impl<T> Call<T> {
 
     /// Closes the call and returns its jobs in order of delivery.
     fn take(&self) -> Vec<Member<T>> {
-        let mut state = self.state();
+        let mut state = self.state.lock();
         state.advance(Stage::Closed);
         // Jobs of different deliveries can overtake each other. The token counts the deliveries of a queue.
         state.members.sort_by_key(|member| member.job.token());
@@ -183,7 +194,7 @@ fn join<M: 'static, H: ManyHandler<M>>(
     member: Member<H::Item>,
     slots: &Arc<Slots>,
 ) {
-    let mut open = gatherer.open.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut open = gatherer.open.lock();
     // The jobs of a failed call are retried at the same time, so one bad job would make all of them dead.
     let runs_alone = member.job.attempt() > 1 && member.job.has_no_attempt_left();
     let left_over = match open.upgrade().filter(|_| !runs_alone) {
@@ -195,15 +206,19 @@ fn join<M: 'static, H: ManyHandler<M>>(
     // An empty call has room for any job.
     call.add(member, gatherer.limits);
     if runs_alone {
-        call.close(&mut call.state());
+        call.close(&mut call.state.lock());
     } else {
         *open = Arc::downgrade(&call);
     }
     let (handler, slots) = (gatherer.handler.clone(), Arc::clone(slots));
     tokio::spawn(async move {
         call.due(&slots).await;
-        call.state().advance(Stage::Due);
-        slots.add_call(Box::pin(run_call(handler, call)));
+        call.state.lock().advance(Stage::Due);
+        if slots.add_call(Box::pin(run_call(handler, Arc::clone(&call)))) {
+            let mut state = call.state.lock();
+            state.is_queued = true;
+            state.release_fragile();
+        }
     });
 }
 
@@ -218,7 +233,7 @@ async fn run_call<M, H: ManyHandler<M>>(handler: H, call: Arc<Call<H::Item>>) {
     let batch = Span::batch(&first.running().delivery, &spans);
     let span = batch.in_scope(|| tracing::error_span!("jobs", kind = first.kind(), count = jobs.len()));
     let called =
-        capture(&jobs, AssertUnwindSafe(crate::room::watch(handler.run(items, &jobs))).catch_unwind());
+        capture(&jobs, AssertUnwindSafe(crate::room::watch(None, handler.run(items, &jobs))).catch_unwind());
     let called = CALL.scope(jobs.clone(), batch.around(called.instrument(span)));
     // The executor ends a job that has timed out or does not stop. The call is dropped with its last job.
     let all_ended = async {

@@ -1,12 +1,12 @@
 //! The arguments and return types of handlers for many jobs.
 
 use std::error::Error;
+use std::time::Duration;
 
 use windlass_core::time::millis;
 
 use crate::context::JobCtx;
 use crate::handler::{BoxError, FromJob, Probe, State};
-use crate::log;
 use crate::verdict::{
     IntoVerdict, Verdict, ViaBoxError, ViaResult, ViaVerdict, ViaVerdictError, failed, with_error,
 };
@@ -147,11 +147,7 @@ impl IntoVerdicts<ViaVerdict> for Verdict {
             Verdict::Snooze(wait) if jobs.iter().any(|j| j.running().stop.is_throttled_for(millis(wait))) => {
                 jobs.iter().map(|job| job.throttle(wait)).collect()
             }
-            Verdict::Done(_) if jobs.iter().any(|job| job.running().stop.may_have_stopped_early()) => {
-                share_seen_stop(jobs);
-                vec![self; jobs.len()]
-            }
-            verdict => vec![verdict; jobs.len()],
+            verdict => for_all(jobs, |_| verdict.clone()),
         }
     }
 }
@@ -159,8 +155,9 @@ impl IntoVerdicts<ViaVerdict> for Verdict {
 impl<V, R: IntoVerdict<V>> IntoVerdicts<Vec<V>> for Vec<R> {
     fn into_verdicts(self, jobs: &[JobCtx]) -> Vec<Verdict> {
         let verdict = |(index, outcome): (usize, R)| match jobs.get(index) {
-            Some(job) => outcome.into_verdict_of(job),
-            None => outcome.into_verdict(),
+            Some(job) => outcome.into_verdict(job),
+            // The surplus makes all jobs fail.
+            None => Verdict::done(),
         };
         self.into_iter().enumerate().map(verdict).collect()
     }
@@ -185,17 +182,15 @@ impl<V, R: IntoVerdicts<V>> IntoVerdicts<(ViaVerdictError, V)> for Result<R, Ver
 }
 
 fn all_failed(error: &(dyn Error + 'static), jobs: &[JobCtx]) -> Vec<Verdict> {
-    jobs.iter().map(|job| failed(error, job)).collect()
+    for_all(jobs, |job| failed(error, job))
 }
 
-/// A handler that has seen one stop request may have left its loop, so no job that should stop has succeeded.
-fn share_seen_stop(jobs: &[JobCtx]) {
-    let others = jobs.iter().filter(|job| job.running().stop.observe().is_none()).count();
-    if others > 0 {
-        log::warning!(
-            others,
-            "a job of the call was stopped, and the others count as done; if the handler skips them too, it \
-             must return one outcome for each job"
-        );
-    }
+/// Gives each job the verdict of the whole call. A handler that has seen the stop request of one job may have
+/// left its loop, so the other jobs then run again without using an attempt.
+fn for_all(jobs: &[JobCtx], verdict: impl Fn(&JobCtx) -> Verdict) -> Vec<Verdict> {
+    let has_stopped = jobs.iter().any(|job| job.running().stop.may_have_stopped_early());
+    let is_cut_short = |job: &JobCtx| has_stopped && job.running().stop.observe().is_none();
+    jobs.iter()
+        .map(|job| if is_cut_short(job) { Verdict::Snooze(Duration::ZERO) } else { verdict(job) })
+        .collect()
 }

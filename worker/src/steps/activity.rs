@@ -2,8 +2,8 @@
 //! steps, because it would otherwise interrupt a step between its effect and its save.
 
 use std::pin::{Pin, pin};
+use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
 use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
@@ -12,6 +12,8 @@ use windlass_core::requests::calls::OpenWait;
 use windlass_core::time::Timestamp;
 
 use super::open_waits::{Move, OpenWaits};
+
+use crate::mutex::Mutex;
 
 /// The interval at which a wait checks whether it has ended, and whether the steps are still being polled.
 pub(super) const CHECK_INTERVAL: Duration = Duration::from_millis(500);
@@ -29,6 +31,8 @@ pub(super) struct Activity(watch::Sender<InProgress>);
 #[derive(Debug, Default)]
 pub(super) struct InProgress {
     steps: Vec<Arc<RunningStep>>,
+    /// The number of running calls of [`JobCtx::blocking`](crate::JobCtx::blocking).
+    threads: isize,
     waits: OpenWaits,
     /// Whether a request about waits is in flight.
     is_waiting: bool,
@@ -42,7 +46,7 @@ impl InProgress {
     }
 
     fn next_move(&self, wait: &str) -> Option<Move> {
-        self.waits.next_move(wait, self.is_idle()).filter(|_| !self.is_waiting)
+        self.waits.next_move(wait, self.is_idle() && self.threads == 0).filter(|_| !self.is_waiting)
     }
 }
 
@@ -62,7 +66,7 @@ struct RunningStep {
 impl Wake for RunningStep {
     fn wake(self: Arc<Self>) {
         self.is_woken.store(true, Ordering::Release);
-        self.task.lock().unwrap_or_else(PoisonError::into_inner).as_ref().inspect(|task| task.wake_by_ref());
+        self.task.lock().as_ref().inspect(|task| task.wake_by_ref());
     }
 }
 
@@ -70,7 +74,7 @@ impl RunningStep {
     async fn run<F: Future>(self: &Arc<Self>, mut work: Pin<&mut F>) -> F::Output {
         let waker = Waker::from(Arc::clone(self));
         std::future::poll_fn(|context| {
-            *self.task.lock().unwrap_or_else(PoisonError::into_inner) = Some(context.waker().clone());
+            *self.task.lock() = Some(context.waker().clone());
             self.is_woken.store(false, Ordering::Release);
             self.polls.fetch_add(1, Ordering::Relaxed);
             work.as_mut().poll(&mut Context::from_waker(&waker))
@@ -127,6 +131,10 @@ impl Activity {
         Ok(Active(self, |now: &mut InProgress| now.is_waiting = false))
     }
 
+    pub(super) fn count_threads(&self, change: isize) {
+        self.0.send_modify(|now| now.threads += change);
+    }
+
     pub(super) fn change_waits(&self, change: impl FnOnce(&mut OpenWaits)) {
         self.0.send_modify(|now| change(&mut now.waits));
     }
@@ -158,7 +166,10 @@ impl Activity {
         is_checking: &watch::Sender<bool>,
     ) -> Option<(Vec<OpenWait>, Timestamp)> {
         self.quietly(|now| {
-            let check = now.waits.to_check(!now.steps.is_empty(), is_due).filter(|_| !now.is_waiting);
+            let check = now
+                .waits
+                .to_check(!now.steps.is_empty() || now.threads > 0, is_due)
+                .filter(|_| !now.is_waiting);
             check.inspect(|_| _ = is_checking.send_replace(true))
         })
     }

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use windlass_core::requests::{
-    EdgeKind, ErrorCode, NodeRef, NodeSpec, NodeWork, ParentSpec, Request, StepKind, WorkflowOptions,
-    WorkflowSpec, WorkflowStarted,
+    ApiError, EdgeKind, ErrorCode, NodeRef, NodeSpec, NodeWork, ParentSpec, Request, StepKind,
+    WorkflowOptions, WorkflowSpec, WorkflowStarted,
 };
 use windlass_core::workflow::digests_agree;
 
@@ -45,8 +45,8 @@ impl JobCtx {
     ///
     /// # Errors
     /// Returns [`Error::Step`] if one of the jobs was cancelled or deleted, the results are too large or
-    /// the jobs differ from those of an earlier run, and
-    /// the errors of [`wait_for`](JobCtx::wait_for) and [`BatchHandle::add`].
+    /// the jobs differ from those of an earlier run, [`Error::Invalid`] if a job is invalid, and the other
+    /// errors of [`wait_for`](JobCtx::wait_for) and [`BatchHandle::add`].
     pub fn run_all<R, I>(&self, name: &str, jobs: I) -> impl Future<Output = Result<Vec<R>, Error>> + Send
     where
         R: DeserializeOwned,
@@ -78,29 +78,38 @@ impl JobCtx {
         on: EdgeKind,
         jobs: impl Iterator<Item: IntoJob> + Send,
     ) -> Result<Vec<R>, Error> {
-        check_outside_step(name)?;
-        let jobs = jobs.map(IntoJob::into_job).collect::<Result<Vec<_>, _>>()?;
+        check_outside_step(self, name)?;
+        let state = self.run_state().await?;
+        // Every attempt would pass the same invalid job.
+        let refused = |error: Error| match error {
+            Error::Invalid(_)
+            | Error::Encode(_)
+            | Error::Server(ApiError { code: ErrorCode::Invalid | ErrorCode::TooLarge, .. }) => {
+                state.misuse(format!("the jobs of {name:?} cannot be started: {error}"))
+            }
+            error => error,
+        };
+        let jobs = jobs.map(IntoJob::into_job).collect::<Result<Vec<_>, _>>().map_err(refused)?;
         // The server names the children after the wait, and keeps them after the turn of a loop has ended.
         // Each turn therefore needs a different name.
         let (name, digest) = (&name_in_turn(&self.own_name(name)), digest_of(&jobs));
-        let state = self.run_state().await?;
         let claim = state.claim(name, StepKind::Wait)?;
         if state.ended_wait(name).is_none() {
             self.check_not_cancelled(state, name)?;
             // Another wait must not suspend the job while the batch is half filled.
-            state
-                .activity
-                .run_step(name, false, async {
-                    state.check_room(name, 0)?;
-                    let batch = self.start_children(name, on, &digest).await?;
-                    match batch.add_once(CHILDREN, jobs).await {
-                        Ok(_) => self.outlast_outage(|| batch.close()).await.map(drop),
-                        // The batch was cancelled. The wait below gets a signal that reports this.
-                        Err(error) if error.code() == Some(ErrorCode::Conflict) => Ok(()),
-                        Err(error) => Err(error),
-                    }
-                })
-                .await?;
+            let start = state.activity.run_step(name, false, async {
+                state.let_earlier_outcomes_return().await;
+                self.commit_branch(state, name).await?;
+                state.check_room(name, 0)?;
+                let batch = self.start_children(name, on, &digest).await?;
+                match batch.add_once(CHILDREN, jobs).await {
+                    Ok(_) => self.outlast_outage(|| batch.close()).await.map(drop),
+                    // The batch was cancelled. The wait below gets a signal that reports this.
+                    Err(error) if error.code() == Some(ErrorCode::Conflict) => Ok(()),
+                    Err(error) => Err(refused(error)),
+                }
+            });
+            self.contend(state, (name, StepKind::Wait), Box::pin(start)).await?;
         }
         let ended = self.wait(state, within(name, Duration::MAX)).await?;
         claim.keep();
@@ -133,13 +142,7 @@ impl JobCtx {
             ..WorkflowSpec::default()
         };
         let options = WorkflowOptions { digest: Some(digest.to_owned()), ..WorkflowOptions::default() };
-        let started: WorkflowStarted =
-            match self.ask(Request::start_workflow(spec.clone(), options), "run_all").await {
-                Err(error) if error.code() == Some(ErrorCode::Unsupported) => {
-                    self.ask(Request::StartWorkflow(Box::new(spec)), "run_all").await?
-                }
-                started => started?,
-            };
+        let started: WorkflowStarted = self.ask(Request::start_workflow(spec, options)).await?;
         Ok(BatchHandle::of_parent(self, NodeRef { workflow: started.id.to_string(), node }))
     }
 }

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
+use windlass_core::job::GROUP;
 use windlass_core::workflow::DIGEST_BYTES_MAX;
 
 use crate::job::Job;
@@ -21,12 +22,19 @@ pub(super) fn digest_of(jobs: &[Job]) -> String {
     let kinds: BTreeSet<&str> = jobs.iter().map(Job::kind).collect();
     let order = parts.entry(format!("kinds {kinds:?}")).or_default();
     jobs.iter().for_each(|job| order.update(format!("{:?}", job.kind())));
-    let mut ranks = BTreeMap::new();
+    let places = parts.entry("queues and groups".to_owned()).or_default();
+    for job in jobs {
+        let group = job.headers().iter().find(|(name, _)| name == GROUP).map(|(_, group)| group);
+        places.update(format!("{:?} {group:?}", job.queue_name().as_str()));
+    }
+    let (mut ranks, mut unstable) = (BTreeMap::new(), BTreeSet::new());
     for (index, job) in jobs.iter().enumerate() {
-        let (data, next_rank) = (&job.payload().data, ranks.len());
-        let payload = serde_json::from_slice(data).unwrap_or_else(|_| hex(&Sha256::digest(data)).into());
-        let mut fields = BTreeMap::new();
-        collect(&payload, ranks.entry(job.kind()).or_insert(next_rank).to_string(), &mut fields);
+        let next_rank = ranks.len();
+        let rank = *ranks.entry(job.kind()).or_insert(next_rank);
+        let fields = fields_of(&job.payload().data, rank);
+        if let Some(again) = job.other_encoding().map(|data| fields_of(data, rank)) {
+            unstable.extend(fields.keys().filter(|path| fields.get(*path) != again.get(*path)).cloned());
+        }
         for (path, mut values) in fields {
             if parts.len() < PARTS_MAX || parts.contains_key(&path) {
                 // An array may come from a `HashSet`, whose order differs between runs.
@@ -35,12 +43,21 @@ pub(super) fn digest_of(jobs: &[Job]) -> String {
             }
         }
     }
+    // A field that is written differently each time, such as an encrypted one, cannot be compared.
+    parts.retain(|path, _| !unstable.contains(path));
     // The libraries of other languages encode values differently. The prefix keeps their parts from being
     // compared with these.
     let name = |path: &str| hex(&Sha256::digest(format!("rust {path}"))[..3]);
     let parts: BTreeMap<_, _> =
         parts.into_iter().map(|(path, hash)| (name(&path), hash.finalize())).collect();
     Vec::from_iter(parts.iter().map(|(name, hash)| format!("{name}:{}", hex(&hash[..4])))).join(",")
+}
+
+fn fields_of(data: &[u8], rank: usize) -> BTreeMap<String, Vec<String>> {
+    let payload = serde_json::from_slice(data).unwrap_or_else(|_| hex(&Sha256::digest(data)).into());
+    let mut fields = BTreeMap::new();
+    collect(&payload, rank.to_string(), &mut fields);
+    fields
 }
 
 /// Collects the scalars of a value by their paths, which omit the positions in arrays.
@@ -55,11 +72,7 @@ fn collect(value: &Value, path: String, fields: &mut BTreeMap<String, Vec<String
 }
 
 fn hex(bytes: &[u8]) -> String {
-    bytes
-        .iter()
-        .flat_map(|byte| [byte >> 4, byte & 15])
-        .filter_map(|it| char::from_digit(it.into(), 16))
-        .collect()
+    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
 }
 
 #[cfg(test)]
@@ -88,6 +101,33 @@ mod tests {
         ] {
             assert_eq!(digests_agree(&first, &digest(&jobs)), agrees, "{jobs}");
         }
+    }
+
+    #[test]
+    fn digest_covers_queues_and_groups() {
+        let digest = |queue: &str, groups: [&str; 2]| {
+            digest_of(&groups.map(|it| Job::of_kind("k").queue(queue).group(it)))
+        };
+        assert!(digests_agree(&digest("q", ["a", "b"]), &digest("q", ["a", "b"])));
+        assert!(!digests_agree(&digest("q", ["a", "b"]), &digest("q", ["b", "a"])));
+        assert!(!digests_agree(&digest("q", ["a", "b"]), &digest("r", ["a", "b"])));
+    }
+
+    #[test]
+    fn digest_skips_only_a_field_that_is_written_differently_each_time() {
+        #[derive(serde::Serialize)]
+        struct Contact {
+            id: u8,
+            #[serde(serialize_with = "seal")]
+            name: (),
+        }
+        fn seal<S: serde::Serializer>((): &(), out: S) -> Result<S::Ok, S::Error> {
+            out.serialize_u64(rand::random())
+        }
+        let job =
+            |id| crate::room::watch_blocking(None, || Job::new("k", &Contact { id, name: () }).unwrap());
+        assert!(digests_agree(&digest_of(&[job(1)]), &digest_of(&[job(1)])));
+        assert!(!digests_agree(&digest_of(&[job(1)]), &digest_of(&[job(2)])));
     }
 
     #[test]

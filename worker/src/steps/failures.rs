@@ -15,12 +15,11 @@ use windlass_core::requests::{Forgotten, Request, StepKind};
 use windlass_core::step::StepFailure;
 use windlass_core::time::{Timestamp, millis};
 
-use super::loops::{forget_if_older_than_turn, name_in_turn, name_of_step};
+use super::loops::{forget_if_older_than_turn, name_in_loop, name_in_turn, name_of_step};
 use super::run_state::RunState;
 use super::waits::{check_outside_step, within};
 use super::{call, is_inside_step, outcome_in};
 use crate::context::{JobCtx, RunningJob, lease_of};
-use crate::defaults::Defaults;
 use crate::error::Error;
 use crate::executor::panicked;
 use crate::handler::BoxError;
@@ -31,7 +30,7 @@ use crate::verdict::{Verdict, verdict_in};
 /// The delay at which a backoff stops doubling.
 const BACKOFF_MAX: Duration = Duration::from_secs(3_600);
 /// The maximum length of a saved error, in bytes.
-const ERROR_BYTES_MAX: usize = 2_000;
+pub(super) const ERROR_BYTES_MAX: usize = 2_000;
 /// How often a handler that is in no step asks whether its job was cancelled.
 const CANCELLATION_POLL: Duration = Duration::from_secs(1);
 
@@ -85,7 +84,13 @@ fn next_failure(error: Error, failures: u32, retries: StepRetries) -> Result<Ste
     let due =
         delay.filter(|_| failures < retries.attempts).map(|delay| now().0 + millis(delay).min(DELAY_MS_MAX));
     let wait = due.map(|_| format!("retry-{}", random_id()));
-    Ok(StepFailure { failures, error: clip(source.to_string(), ERROR_BYTES_MAX), wait, due, unsaved: false })
+    Ok(StepFailure {
+        failures,
+        error: clip(source.to_string(), ERROR_BYTES_MAX),
+        wait,
+        due,
+        ..StepFailure::default()
+    })
 }
 
 impl JobCtx {
@@ -100,7 +105,7 @@ impl JobCtx {
         &self,
         name: &str,
         retries: impl Into<StepRetries>,
-        mut work: impl FnMut() -> F,
+        work: impl FnMut() -> F,
     ) -> Result<T, Error>
     where
         T: Serialize + DeserializeOwned,
@@ -108,12 +113,29 @@ impl JobCtx {
         F: Future<Output = Result<T, E>>,
     {
         let retries = retries.into();
-        let rank = self.running().steps.state().tried_steps.fetch_add(1, Ordering::Relaxed);
+        let rank = self.running().steps.state().calls.fetch_add(1, Ordering::Relaxed);
         if retries.attempts > 1 {
-            check_outside_step(name)?;
+            check_outside_step(self, name)?;
         }
         let name = self.own_name(name);
         let (state, name) = (self.run_state().await?, &*name_of_step(&name));
+        let tries = Box::pin(self.try_until_final(state, name, retries, rank, work));
+        self.contend(state, (name, StepKind::Step), tries).await
+    }
+
+    async fn try_until_final<T, E, F>(
+        &self,
+        state: &RunState,
+        name: &str,
+        retries: StepRetries,
+        rank: u64,
+        mut work: impl FnMut() -> F,
+    ) -> Result<T, Error>
+    where
+        T: Serialize + DeserializeOwned,
+        E: Into<BoxError> + 'static,
+        F: Future<Output = Result<T, E>>,
+    {
         let _call = state.begin_call(name);
         let claim = state.claim(name, StepKind::Step)?;
         forget_if_older_than_turn(state, name);
@@ -122,7 +144,7 @@ impl JobCtx {
             let (mut failures, mut forgotten) = (1, None);
             match state.saved(name).map(|value| StepFailure::of(&value).filter(|it| !it.unsaved).ok_or(value))
             {
-                None => {}
+                None | Some(Ok(StepFailure { failures: 0, .. })) => {}
                 Some(Err(value)) => {
                     claim.keep();
                     return outcome_in(state, name, &value);
@@ -172,8 +194,8 @@ impl JobCtx {
     /// Asks to be woken if the job is cancelled. In the runs after a cancellation, it calls `undo`, and the
     /// job then ends as cancelled. Call it once, before the first step that may have to be undone.
     ///
-    /// A cancellation then lets the running steps finish, and takes effect at the next step or wait. With
-    /// [`Defaults::V2028`], it also [stops](JobCtx::check) a handler that is in no step.
+    /// A cancellation then lets the running steps finish, and takes effect at the next step or wait. It
+    /// also [stops](JobCtx::check) a handler that is in no step.
     ///
     /// `undo` may use steps and waits. A step may have had its effect without being saved, so `undo` should
     /// ask the other services what has happened.
@@ -211,7 +233,10 @@ impl JobCtx {
             return Err(state.misuse("call on_cancel once, and not inside a step or loop".to_owned()));
         }
         let lease = lease_of(&self.running().delivery);
-        let ask = self.ask_under_lease(Request::WakeOnCancel { lease }, "on_cancel");
+        let ask = async {
+            self.flush_output().await;
+            self.note_lost_lease(Box::pin(self.ask::<u64>(Request::WakeOnCancel { lease })).await)
+        };
         match OnCancel::of(self.headers()) {
             None => _ = ask.await?,
             Some(OnCancel::Wake | OnCancel::Requested) => {}
@@ -219,17 +244,14 @@ impl JobCtx {
                 // The server suspends the job until its earlier children have ended.
                 ask.await?;
                 let cancelled_at = self.header(CANCELLED_AT).and_then(|ms| ms.parse().ok());
-                state.replay().pass_handler(Timestamp(cancelled_at.unwrap_or(0)));
+                state.replay.lock().pass_handler(Timestamp(cancelled_at.unwrap_or(0)));
                 let outcome = undo().await;
                 state.compensation.get_or_init(|| outcome.is_ok());
                 return outcome.and(Err(Error::Cancelled));
             }
         }
-        let client = &self.running().client;
-        if client.hooks().defaults >= Some(Defaults::V2028) {
-            let runtime = client.runtime().unwrap_or_else(tokio::runtime::Handle::current);
-            runtime.spawn(stop_when_cancelled(self.downgrade()));
-        }
+        let runtime = self.running().client.runtime().unwrap_or_else(tokio::runtime::Handle::current);
+        runtime.spawn(stop_when_cancelled(self.downgrade()));
         Ok(())
     }
 
@@ -271,7 +293,11 @@ impl JobCtx {
 
     pub(super) fn own_name<'a>(&self, name: &'a str) -> Cow<'a, str> {
         let has_own_names = self.running().steps.state().has_own_names.load(Ordering::Acquire);
-        if has_own_names { format!("undo:{name}").into() } else { name.into() }
+        if has_own_names {
+            name_in_loop(&format!("undo:{name}")).into_owned().into()
+        } else {
+            name_in_loop(name)
+        }
     }
 
     /// Fails if a cancelled job reaches new work before it has called [`on_cancel`](JobCtx::on_cancel). That

@@ -2,7 +2,7 @@
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
@@ -21,6 +21,7 @@ use crate::context::JobCtx;
 use crate::error::Error;
 use crate::job::{derived_id, random_id};
 use crate::json::unknown::UnknownFields;
+use crate::mutex::Mutex;
 
 /// The step that a turn saves in order to delete a wait that an earlier turn has left.
 const CLEANUP_STEP: &str = "windlass:cleanup";
@@ -34,8 +35,9 @@ struct Turn {
     name: String,
     /// The loops and numbers of this turn and the enclosing ones, such as `@shops:3@pages:0`.
     suffix: String,
-    /// The number of loops in `suffix`.
-    depth: usize,
+    /// The names of the loops in `suffix`.
+    loops: Vec<String>,
+    has_own_names: bool,
     used: Mutex<Forgotten>,
     /// The waits that the turn has begun. The flag says whether a wait is for signals whose names differ from
     /// its own.
@@ -54,23 +56,21 @@ struct Cursor {
     state: Box<RawValue>,
     done: bool,
     series: Series,
+    /// Whether the names in the turn begin with that of the loop, because other loops run beside it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    own_names: bool,
 }
 
 /// Notes that the current turn, if there is one, has used a name.
 pub(super) fn note_used(name: &str, kind: StepKind) {
     let _ = TURN.try_with(|turn| {
-        let mut used = turn.used.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut used = turn.used.lock();
         if kind == StepKind::Step { &mut used.steps } else { &mut used.waits }.push(name.to_owned());
     });
 }
 
 pub(super) fn note_opened(wait: &OpenWait) {
-    let _ = TURN.try_with(|turn| {
-        turn.opened
-            .lock()
-            .unwrap_or_else(PoisonError::into_inner)
-            .insert(wait.name.clone(), !wait.signals.is_empty())
-    });
+    let _ = TURN.try_with(|turn| turn.opened.lock().insert(wait.name.clone(), !wait.signals.is_empty()));
 }
 
 /// Returns the loops and numbers of the current turn, such as `@shops:3@pages:0`, or an empty text.
@@ -80,7 +80,7 @@ pub(super) fn suffix() -> String {
 
 /// Returns the number of enclosing loops.
 pub(super) fn depth() -> usize {
-    TURN.try_with(|turn| turn.depth).unwrap_or(0)
+    TURN.try_with(|turn| turn.loops.len()).unwrap_or(0)
 }
 
 pub(super) fn current_name() -> Option<String> {
@@ -96,8 +96,8 @@ pub(super) fn without_cursor(value: Payload) -> Payload {
 impl Turn {
     /// Adds the names of this turn to the save that ends it, so that the next turn can use them.
     fn free_names(&self, state: &RunState, save: &mut SaveValue) -> Result<(), Error> {
-        let mut used = std::mem::take(&mut *self.used.lock().unwrap_or_else(PoisonError::into_inner));
-        let opened = std::mem::take(&mut *self.opened.lock().unwrap_or_else(PoisonError::into_inner));
+        let mut used = std::mem::take(&mut *self.used.lock());
+        let opened = std::mem::take(&mut *self.opened.lock());
         // A wait that has returned, or is still open, has its name claimed. The others have lost a race.
         for (name, has_signals) in
             opened.into_iter().filter(|(name, _)| !state.is_claimed(name, StepKind::Wait))
@@ -113,6 +113,8 @@ impl Turn {
             return Err(state.misuse(format!("a turn of loop {name:?} has more than {max} steps and waits")));
         }
         save.abandon.truncate(max);
+        state.raised.lock().retain(|name, _| used.steps.binary_search(name).is_err());
+        state.races.lock().forget(&used.steps);
         save.forget = Some(used);
         Ok(())
     }
@@ -125,7 +127,7 @@ pub(super) fn note_taken(state: &RunState, signal: &str) {
         return note_used(signal, StepKind::Wait);
     }
     let _ = TURN.try_with(|turn| {
-        if !turn.used.lock().unwrap_or_else(PoisonError::into_inner).waits.iter().any(|name| name == signal) {
+        if !turn.used.lock().waits.iter().any(|name| name == signal) {
             turn.kept_signal.get_or_init(|| signal.to_owned());
         }
     });
@@ -148,12 +150,39 @@ pub(super) fn forget_if_older_than_turn(state: &RunState, name: &str) {
     }
 }
 
+/// Returns the name that a step or sleep has in the current loop.
+pub(super) fn name_in_loop(name: &str) -> Cow<'_, str> {
+    let own = TURN.try_with(|turn| turn.has_own_names.then(|| shortened(format!("{}/{name}", turn.name))));
+    own.ok().flatten().map_or(name.into(), Cow::Owned)
+}
+
+fn shortened(name: String) -> String {
+    if name.len() > limits::STEP_NAME_BYTES_MAX { derived_id(&name).to_string() } else { name }
+}
+
+fn enclosing_loops() -> Vec<String> {
+    TURN.try_with(|turn| turn.loops.clone()).unwrap_or_default()
+}
+
+/// Returns whether a new loop needs names of its own.
+fn needs_own_names(state: &RunState) -> bool {
+    let enclosing = enclosing_loops();
+    TURN.try_with(|turn| turn.has_own_names).unwrap_or(false)
+        || has_parallel_loop(state)
+        || state.has_step(|name, step| {
+            let is_loop = step.value.as_ref().is_some_and(|value| value.data.starts_with(b"{\"turn\":"));
+            is_loop && !enclosing.contains(name) && step.read::<Cursor>().is_some_and(|cursor| !cursor.done)
+        })
+}
+
+/// Returns whether any loop runs besides the caller's and the enclosing ones.
+fn has_parallel_loop(state: &RunState) -> bool {
+    Arc::strong_count(&state.loops) > depth() + 2
+}
+
 /// Returns a name that is different in each turn of the enclosing loops.
 pub(super) fn name_in_turn(name: &str) -> String {
-    match TURN.try_with(|turn| format!("{name}{}", turn.suffix)) {
-        Ok(long) if long.len() > limits::STEP_NAME_BYTES_MAX => derived_id(&long).to_string(),
-        whole => whole.unwrap_or_else(|_| name.to_owned()),
-    }
+    TURN.try_with(|turn| shortened(format!("{name}{}", turn.suffix))).unwrap_or_else(|_| name.to_owned())
 }
 
 /// Returns the name under which a step is saved. A step inside another step gets a different name in each
@@ -203,7 +232,8 @@ impl JobCtx {
     /// Calls `turn` with a state until it returns `None`, and returns the last state. After each turn, the
     /// new state is saved, and the steps, waits and signals that the turn has used are deleted. The next turn
     /// can use the same names, and a later run continues with the current turn. Fields of the stored state
-    /// that `S` does not have are kept, so that a rollback of the code erases nothing.
+    /// that `S` does not have are kept, so that a rollback of the code erases nothing. Loops that run side by
+    /// side can use the same names, too.
     ///
     /// ```
     /// use std::time::Duration;
@@ -223,14 +253,28 @@ impl JobCtx {
     /// # Errors
     /// Returns the error of `turn`, and [`Error::Invalid`] if a turn uses more than 1,000 names.
     /// [`Error::other`] converts an error of the application.
-    pub async fn repeat<S, F>(&self, name: &str, start: S, mut turn: impl FnMut(S) -> F) -> Result<S, Error>
+    pub async fn repeat<S, F>(&self, name: &str, start: S, turn: impl FnMut(S) -> F) -> Result<S, Error>
     where
         S: Serialize + DeserializeOwned,
         F: Future<Output = Result<Option<S>, Error>>,
     {
-        check_outside_step(name)?;
+        check_outside_step(self, name)?;
         let (state, name) = (self.run_state().await?, &*self.own_name(name));
-        let _call = state.begin_call(name);
+        self.contend(state, (name, StepKind::Step), Box::pin(self.run_turns(state, name, start, turn))).await
+    }
+
+    async fn run_turns<S, F>(
+        &self,
+        state: &RunState,
+        name: &str,
+        start: S,
+        mut turn: impl FnMut(S) -> F,
+    ) -> Result<S, Error>
+    where
+        S: Serialize + DeserializeOwned,
+        F: Future<Output = Result<Option<S>, Error>>,
+    {
+        let (_call, _running) = (state.begin_call(name), Arc::clone(&state.loops));
         let claim = state.claim(name, StepKind::Step)?;
         let raw = |value: S| decode::<Box<RawValue>>(name, Some(&encode(state, name, &value)?));
         forget_if_older_than_turn(state, name);
@@ -239,7 +283,8 @@ impl JobCtx {
         let mut cursor = match state.saved(name) {
             Some(saved) => decode(name, Some(&saved))?,
             None => {
-                let first = Cursor { turn: 0, state: raw(start)?, done: false, series: Series::new() };
+                let (series, own_names) = (Series::new(), needs_own_names(state));
+                let first = Cursor { turn: 0, state: raw(start)?, done: false, series, own_names };
                 // This record stores the initial state. Its time also marks the start of the first turn, so
                 // that earlier steps do not count as part of that turn.
                 let value = encode(state, name, &first)?;
@@ -254,13 +299,17 @@ impl JobCtx {
             let (current, unknown) = UnknownFields::read(cursor.state.get())
                 .map_err(|source| Error::Value { what: format!("the state of loop {name:?}"), source })?;
             if cursor.done {
+                // The end of a loop never overtakes an error that waits for running steps. A replay does not
+                // know whether the loop's last save had begun by then.
+                state.activity.run_step(name, false, async {}).await;
                 claim.keep();
                 return Ok(current);
             }
             let scope = Arc::new(Turn {
                 name: name.to_owned(),
                 suffix: format!("{}@{name}:{}", suffix(), cursor.turn),
-                depth: depth() + 1,
+                loops: [enclosing_loops(), vec![name.to_owned()]].concat(),
+                has_own_names: cursor.own_names,
                 used: Mutex::default(),
                 opened: Mutex::default(),
                 began: std::mem::replace(&mut began, Timestamp::MAX),
@@ -283,6 +332,7 @@ impl JobCtx {
                 done: next.is_none(),
                 state: next.unwrap_or(cursor.state),
                 series: state.series(),
+                own_names: cursor.own_names || has_parallel_loop(state),
             };
             let mut save = self.new_save(name, encode(state, name, &cursor)?);
             scope.free_names(state, &mut save)?;

@@ -48,8 +48,14 @@ impl OpenWaits {
 
     pub(super) fn end(&mut self, name: &str, outcome: &Stored) {
         if self.undecided.remove(name).is_some() {
-            let end = (outcome.at, outcome.state == StepState::Signalled, name.to_owned());
-            self.order.place(name, if end.1 { Stage::Signalled } else { Stage::TimedOut }, outcome.at);
+            // A deadline or a signal from before the wait's beginning keeps its own place in the order.
+            let end = (
+                outcome.deadline.unwrap_or(outcome.at),
+                outcome.state == StepState::Signalled,
+                name.to_owned(),
+            );
+            self.order.place(name, if end.1 { Stage::Signalled } else { Stage::TimedOut }, end.0);
+            self.order.latest = self.order.latest.map(|latest| latest.max(outcome.at));
             self.unsent.remove(name);
             self.ends.insert(end.clone());
             self.ended.insert(name.to_owned(), end);
@@ -72,6 +78,10 @@ impl OpenWaits {
         }
         self.ends.clear();
         !std::mem::take(&mut self.ended).is_empty()
+    }
+
+    pub(super) fn has_open(&self) -> bool {
+        !self.undecided.is_empty() || !self.ended.is_empty()
     }
 
     pub(super) fn is_undecided(&self, name: &str) -> bool {

@@ -47,6 +47,11 @@ struct Caller {
 }
 
 impl Caller {
+    fn probe(&mut self) {
+        self.probed_at.get_or_insert_with(Instant::now);
+        self.waker.take().into_iter().for_each(Waker::wake);
+    }
+
     fn has_long_been_paused(&self) -> bool {
         self.probed_at.is_some_and(|at| at.elapsed() >= OTHER_TASK_WAIT)
     }
@@ -77,7 +82,7 @@ impl Order {
         self.loaded = records.iter().map(|record| record.at).max();
     }
 
-    /// Continues the run without an order, because the server does not support it.
+    /// Continues the run without an order, because the server refuses to check its waits.
     pub(super) fn stop(&mut self) {
         self.probe();
         (self.latest, self.queue, self.positions) = Default::default();
@@ -90,6 +95,11 @@ impl Order {
     pub(super) fn next_save(&self) -> Option<Timestamp> {
         let next = self.latest?.plus_ms(self.has_branches.into());
         Some(next).max(self.loaded.map(|at| at.plus_ms(1)))
+    }
+
+    /// Makes the next record later than all earlier ones.
+    pub(super) fn tick(&mut self) {
+        self.latest = self.latest.map(|latest| latest.plus_ms(1));
     }
 
     /// Adds a call to the queue, or moves it.
@@ -124,10 +134,23 @@ impl Order {
     /// Wakes all calls to find those that the handler does not poll, for example in a paused stream. They
     /// keep their positions, but hold back no other call until they are polled again.
     pub(super) fn probe(&mut self) {
-        for caller in self.queue.values_mut() {
-            caller.probed_at.get_or_insert_with(Instant::now);
-            caller.waker.take().into_iter().for_each(Waker::wake);
+        self.queue.values_mut().for_each(Caller::probe);
+    }
+
+    /// Probes only the open waits, and returns whether any wait is queued.
+    pub(super) fn probe_open_waits(&mut self) -> bool {
+        let waits = &self.positions[StepKind::Wait as usize];
+        for position in waits.values().filter(|it| it.1 == Stage::Open) {
+            self.queue.get_mut(position).into_iter().for_each(Caller::probe);
         }
+        !waits.is_empty()
+    }
+
+    /// Returns the waits of the current task that have not been polled since a probe.
+    pub(super) fn paused_waits(&self) -> Vec<String> {
+        let is_paused = |it: &Caller| it.probed_at.is_some() && it.task == task::try_id();
+        let waits = self.positions[StepKind::Wait as usize].iter();
+        waits.filter(|(_, position)| is_paused(&self.queue[*position])).map(|it| it.0.clone()).collect()
     }
 
     pub(super) fn note_poll(&mut self, name: &str, kind: StepKind, waker: &Waker) {

@@ -8,7 +8,7 @@ use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
 use windlass_core::requests::calls::{CheckWaits, OpenWait, SaveValue};
-use windlass_core::requests::{ErrorCode, RetryAdvice, StepKind};
+use windlass_core::requests::{RetryAdvice, StepKind};
 use windlass_core::time::Timestamp;
 
 use super::activity::{CHECK_INTERVAL, let_other_branches_run};
@@ -30,11 +30,6 @@ impl<F: FnMut()> Drop for OnDrop<F> {
     }
 }
 
-/// Returns whether an error may come from a server that does not know a member of the request.
-pub(super) fn is_refusal(error: &Error) -> bool {
-    matches!(error.code(), Some(ErrorCode::Invalid | ErrorCode::Unsupported))
-}
-
 impl RunState {
     pub(super) fn order<T>(&self, access: impl FnOnce(&mut Order) -> T) -> T {
         self.activity.with_waits(|waits| access(&mut waits.order))
@@ -42,7 +37,7 @@ impl RunState {
 
     /// Returns whether the caller's step takes part in the order. A step inside another step does not,
     /// because a later run may skip it.
-    fn is_ordered_here(&self) -> bool {
+    pub(super) fn is_ordered_here(&self) -> bool {
         !is_inside_step() && self.order(|order| order.latest.is_some())
     }
 

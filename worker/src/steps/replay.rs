@@ -10,7 +10,7 @@ use windlass_core::time::Timestamp;
 use windlass_core::workflow::END_SIGNAL_PREFIX;
 
 use super::decode;
-use super::loops::{forget_if_older_than_turn, name_of_step};
+use super::loops::{forget_if_older_than_turn, name_in_loop, name_of_step};
 use super::run_state::RunState;
 use crate::context::JobCtx;
 use crate::error::Error;
@@ -74,8 +74,17 @@ impl Replay {
         self.ahead.iter().flat_map(HashMap::values).any(|place| Some(*place) >= self.reached)
     }
 
-    fn any_ahead(&self, kind: StepKind) -> Option<String> {
-        self.ahead[kind as usize]
+    pub(super) fn is_ahead(&self, name: &str) -> bool {
+        self.ahead.iter().any(|names| names.contains_key(name))
+    }
+
+    /// Returns whether an earlier run has stored something after the last record that this run has reached.
+    pub(super) fn has_later(&self) -> bool {
+        self.ahead.iter().flat_map(HashMap::values).any(|place| Some(*place) > self.reached)
+    }
+
+    fn step_ahead(&self) -> Option<String> {
+        self.ahead[StepKind::Step as usize]
             .iter()
             .find(|(_, place)| Some(**place) >= self.reached)
             .map(|it| it.0.clone())
@@ -95,7 +104,7 @@ impl JobCtx {
     /// reports of this run are then only repetitions.
     pub(crate) fn is_replaying(&self) -> bool {
         self.header(PROGRESS).is_some() && {
-            let replay = self.running().steps.state().replay();
+            let replay = self.running().steps.state().replay.lock();
             !replay.is_over && replay.has_any_ahead()
         }
     }
@@ -115,13 +124,13 @@ impl JobCtx {
     /// # Errors
     /// Fails like a step.
     pub async fn patched(&self, name: &str) -> Result<bool, Error> {
-        let (state, name) = (self.run_state().await?, format!("{PATCH}{name}"));
+        let (state, name) = (self.run_state().await?, format!("{PATCH}{}", name_in_loop(name)));
         let name = &*name_of_step(&name);
         if !state.is_claimed(name, StepKind::Step) {
             let claim = state.claim(name, StepKind::Step)?;
             forget_if_older_than_turn(state, name);
             if state.saved(name).is_none() {
-                let is_new = !state.replay().has_any_ahead();
+                let is_new = !state.replay.lock().has_any_ahead();
                 self.store_as_step(state, self.new_save(name, Payload::json(is_new.to_string()))).await?;
             }
             claim.keep();
@@ -136,7 +145,7 @@ impl JobCtx {
         let (job, wait) = (self, &waits[0].name);
         if OnCancel::of(job.headers()) != Some(OnCancel::Woken)
             && waits.iter().all(|wait| state.get(&wait.name, StepKind::Wait).is_none())
-            && let Some(step) = state.replay().any_ahead(StepKind::Step)
+            && let Some(step) = state.replay.lock().step_ahead()
             && WARNED.is_first(job.kind())
         {
             log::warning!(in job, wait, step, "a new wait comes before a finished step; guard it with `patched`");

@@ -1,11 +1,11 @@
 //! Tracks the steps during one run of a job: their values, and the names in use.
 
-use std::collections::{HashMap, HashSet, VecDeque};
+use std::collections::{BTreeMap, HashMap, HashSet, VecDeque};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
-use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+use std::sync::{Arc, OnceLock};
 
 use serde::de::DeserializeOwned;
-use tokio::sync::{OnceCell, watch};
+use tokio::sync::{Notify, OnceCell, watch};
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
 use windlass_core::limits;
@@ -15,10 +15,13 @@ use windlass_core::time::Timestamp;
 
 use super::CURRENT_STEP;
 use super::activity::Activity;
+use super::caught::Raised;
 use super::loops::note_used;
+use super::races::{RACED_STEP, Races};
 use super::replay::Replay;
 use super::series::{Backlog, Series, numbered, positions};
 use crate::error::Error;
+use crate::mutex::Mutex;
 use crate::verdict::Verdict;
 
 /// The number of messages that [`RunState::misuse()`] remembers. The latest is not enough, because a handler
@@ -38,27 +41,13 @@ impl Steps {
         Steps { member, state: OnceLock::new() }
     }
 
-    /// Corrects a handler's verdict. An error that every retry would repeat makes the job dead. In a run with
-    /// a compensation, the result of the compensation decides. A handler that returns success while one of
-    /// its steps is still running is retried.
-    pub(crate) async fn review(&self, verdict: Verdict) -> Verdict {
-        let Some(state) = self.state.get() else { return verdict };
-        if matches!(verdict, Verdict::Done(_))
-            && let Some(step) = Box::pin(state.activity.leftover_step()).await
-        {
-            return Verdict::retry(format!(
-                "the handler returned while step {step:?} was running; await its task"
-            ));
-        }
-        let misuse = state.misuse.lock().unwrap_or_else(PoisonError::into_inner);
-        match (state.compensation.get(), verdict) {
-            (Some(true), _) => Verdict::Done(None),
-            (Some(false), Verdict::Done(_)) => Verdict::retry("the compensation has failed"),
-            (_, Verdict::Retry { error, .. }) if misuse.iter().any(|text| error.contains(text)) => {
-                Verdict::Dead { error }
-            }
-            (_, verdict) => verdict,
-        }
+    /// Records the error of a handler, whose text an `on_error` callback may replace.
+    pub(crate) fn note_error(&self, text: &str) {
+        self.used().inspect(|state| _ = state.error.set(text.to_owned()));
+    }
+
+    pub(super) fn used(&self) -> Option<&RunState> {
+        self.state.get().map(|state| &**state)
     }
 
     /// Keeps the later steps and waits of this run from resetting the job's attempts. It has no effect if a
@@ -68,15 +57,15 @@ impl Steps {
     }
 
     pub(crate) fn has_reset_attempts(&self) -> bool {
-        self.state.get().is_some_and(|state| state.keeps_attempts.get() == Some(&false))
+        self.used().is_some_and(|state| state.keeps_attempts.get() == Some(&false))
     }
 
     pub(super) fn has_compensation(&self) -> bool {
-        self.state.get().is_some_and(|state| state.has_on_cancel.load(Ordering::Acquire))
+        self.used().is_some_and(|state| state.has_on_cancel.load(Ordering::Acquire))
     }
 
     pub(super) fn has_running(&self) -> bool {
-        self.state.get().is_some_and(|state| state.activity.has_steps())
+        self.used().is_some_and(|state| state.activity.has_steps())
     }
 
     pub(super) fn state(&self) -> &RunState {
@@ -117,7 +106,7 @@ pub(super) struct RunState {
     loaded: OnceCell<()>,
     names: Mutex<Names>,
     pub(super) activity: Activity,
-    replay: Mutex<Replay>,
+    pub(super) replay: Mutex<Replay>,
     /// Whether the task that checks the open waits has been started.
     pub(super) has_watcher: AtomicBool,
     /// Whether a request of that task is in flight.
@@ -131,10 +120,20 @@ pub(super) struct RunState {
     /// Whether the server has reported that the job was cancelled. The job must then return to its queue, so
     /// that its compensation can run.
     pub(super) is_cancelled: AtomicBool,
-    /// The number of calls of `try_step`.
-    pub(super) tried_steps: AtomicU64,
     /// Whether the compensation has succeeded, once it has returned.
     pub(super) compensation: OnceLock<bool>,
+    /// The failures that steps have returned.
+    pub(super) raised: Mutex<BTreeMap<String, Raised>>,
+    pub(super) races: Mutex<Races>,
+    /// Held while failures and lost races are saved, so that no new work begins before that.
+    pub(super) committing: tokio::sync::Mutex<()>,
+    /// A counter that grows with each call of a step or wait, and the notification of each claim of a name.
+    pub(super) calls: AtomicU64,
+    pub(super) claimed: Notify,
+    /// Each running loop holds a clone.
+    pub(super) loops: Arc<()>,
+    /// The error that the handler has returned, with its causes.
+    pub(super) error: OnceLock<String>,
     /// The messages of the latest errors that another attempt would only repeat.
     misuse: Mutex<VecDeque<String>>,
 }
@@ -158,17 +157,31 @@ struct Names {
 }
 
 impl RunState {
-    fn names(&self) -> MutexGuard<'_, Names> {
-        self.names.lock().unwrap_or_else(PoisonError::into_inner)
+    /// Corrects a handler's verdict. An error that every retry would repeat makes the job dead. In a run with
+    /// a compensation, the result of the compensation decides. A handler that returns success while one of
+    /// its steps is still running is retried.
+    pub(super) async fn review(&self, verdict: Verdict) -> Verdict {
+        if matches!(verdict, Verdict::Done(_))
+            && let Some(step) = Box::pin(self.activity.leftover_step()).await
+        {
+            return Verdict::retry(format!(
+                "the handler returned while step {step:?} was running; await its task"
+            ));
+        }
+        let misuse = self.misuse.lock();
+        match (self.compensation.get(), verdict) {
+            (Some(true), _) => Verdict::Done(None),
+            (Some(false), Verdict::Done(_)) => Verdict::retry("the compensation has failed"),
+            (_, Verdict::Retry { error, .. }) if misuse.iter().any(|text| error.contains(text)) => {
+                Verdict::Dead { error }
+            }
+            (_, verdict) => verdict,
+        }
     }
 
-    pub(super) fn replay(&self) -> MutexGuard<'_, Replay> {
-        self.replay.lock().unwrap_or_else(PoisonError::into_inner)
-    }
-
-    /// Returns the error for a broken rule, and remembers it for [`Steps::review`].
+    /// Returns the error for a broken rule, and remembers it for [`RunState::review`].
     pub(super) fn misuse(&self, text: String) -> Error {
-        let mut latest = self.misuse.lock().unwrap_or_else(PoisonError::into_inner);
+        let mut latest = self.misuse.lock();
         latest.truncate(MISUSES_MAX - 1);
         latest.push_front(text.clone());
         Error::Invalid(text)
@@ -184,18 +197,21 @@ impl RunState {
             for step in load.await? {
                 // A signal proves that an earlier run has reached its wait only if it has woken the job.
                 // Other signals may have arrived early.
-                if step.state != StepState::Signalled || woken_by == Some(&step.name) {
-                    self.replay().expect(&step.name, step.state, step.at);
+                if step.name != RACED_STEP
+                    && (step.state != StepState::Signalled || woken_by == Some(&step.name))
+                {
+                    self.replay.lock().expect(&step.name, step.state, step.at);
                 }
                 self.insert(&step.name.clone(), Stored { is_loaded: true, ..step.into() });
             }
+            self.load_losses();
             Ok(())
         };
         self.loaded.get_or_try_init(|| init).await.copied()
     }
 
     pub(super) fn insert(&self, name: &str, step: Stored) -> Stored {
-        let mut names = self.names();
+        let mut names = self.names.lock();
         let replaced = names.stored[step.state.kind() as usize].insert(name.to_owned(), step.clone());
         if is_counted(name, &step) {
             names.count += usize::from(replaced.is_none());
@@ -205,7 +221,7 @@ impl RunState {
     }
 
     pub(super) fn get(&self, name: &str, kind: StepKind) -> Option<Stored> {
-        self.names().stored[kind as usize].get(name).cloned()
+        self.names.lock().stored[kind as usize].get(name).cloned()
     }
 
     /// Returns the value of a saved step.
@@ -218,6 +234,11 @@ impl RunState {
         self.saved(name).filter(|value| StepFailure::of(value).is_none_or(|it| it.unsaved))
     }
 
+    /// Returns whether any saved step has this property.
+    pub(super) fn has_step(&self, is_wanted: impl Fn(&String, &Stored) -> bool) -> bool {
+        self.names.lock().stored[StepKind::Step as usize].iter().any(|(name, step)| is_wanted(name, step))
+    }
+
     /// Returns a wait that has got its signal or has timed out.
     pub(super) fn ended_wait(&self, name: &str) -> Option<Stored> {
         self.get(name, StepKind::Wait).filter(|wait| wait.state != StepState::Suspended)
@@ -225,7 +246,7 @@ impl RunState {
 
     /// Fails if storing a value of this size under `name` would exceed a limit.
     pub(super) fn check_room(&self, name: &str, bytes: usize) -> Result<(), Error> {
-        let names = self.names();
+        let names = self.names.lock();
         let replaced = names.stored[StepKind::Step as usize].get(name).map(Stored::bytes);
         let text = if bytes > limits::STEP_VALUE_BYTES_MAX {
             format!(
@@ -261,20 +282,22 @@ impl RunState {
                 limits::STEP_NAME_BYTES_MAX
             )));
         }
-        if !self.names().claimed[kind as usize].insert(name.to_owned()) {
+        if !self.names.lock().claimed[kind as usize].insert(name.to_owned()) {
             return Err(self.misuse(format!(
                 "the name {name:?} is used twice in one run of the job; in a loop, number the steps, as in \
                  \"page-{{n}}\""
             )));
         }
-        self.replay().visit(name, kind);
+        self.replay.lock().visit(name, kind);
+        self.calls.fetch_add(1, Ordering::AcqRel);
+        self.claimed.notify_waiters();
         Ok(Claim { state: self, name: Some(name), kind })
     }
 
     /// Frees the names of the steps inside `outer`, whose function is about to be called again. That call
     /// repeats the inner steps, and gets their saved values.
     pub(super) fn free_nested(&self, outer: &str) {
-        let mut names = self.names();
+        let mut names = self.names.lock();
         for name in names.nested.remove(outer).unwrap_or_default() {
             names.claimed[StepKind::Step as usize].remove(&name);
         }
@@ -282,32 +305,32 @@ impl RunState {
 
     /// Counts an addition to a batch, and returns how often this run has made it.
     pub(super) fn count_addition(&self, addition: JobId) -> u64 {
-        *self.names().additions.entry(addition).and_modify(|count| *count += 1).or_insert(1)
+        *self.names.lock().additions.entry(addition).and_modify(|count| *count += 1).or_insert(1)
     }
 
     /// Returns how often this run has waited for a signal of the series, and how many it has received.
     pub(super) fn series(&self) -> Series {
-        self.names().series.clone()
+        self.names.lock().series.clone()
     }
 
     /// Returns the position of each series according to the stored waits and loops.
     pub(super) fn stored_series(&self) -> Series {
-        positions(&self.names().stored)
+        positions(&self.names.lock().stored)
     }
 
     /// Returns the number of the oldest unread signal of a series after number `received`.
     pub(super) fn next_signal(&self, series: &str, received: u64) -> u64 {
-        let Names { backlogs, stored, .. } = &mut *self.names();
+        let Names { backlogs, stored, .. } = &mut *self.names.lock();
         backlogs.entry(series.to_owned()).or_insert_with(|| Backlog::of(series, stored)).next_after(received)
     }
 
     pub(super) fn change_series<T>(&self, change: impl FnOnce(&mut Series) -> T) -> T {
-        change(&mut self.names().series)
+        change(&mut self.names.lock().series)
     }
 
     /// Drops steps and waits that the server has deleted, and frees their names.
     pub(super) fn forget(&self, forgotten: &Forgotten) {
-        let mut names = self.names();
+        let mut names = self.names.lock();
         for (name, kind) in forgotten.names() {
             names.claimed[kind as usize].remove(name);
             names.remove(name, kind);
@@ -317,7 +340,7 @@ impl RunState {
     /// Removes a wait that has lost a race. If the wait had received a signal of a series, that signal counts
     /// as unread again.
     pub(super) fn abandon(&self, name: &str) {
-        let mut names = self.names();
+        let mut names = self.names.lock();
         names.remove(name, StepKind::Wait);
         if let Some((series, _)) = numbered(name, '@') {
             names.backlogs.remove(series);
@@ -326,11 +349,11 @@ impl RunState {
 
     /// Makes this run treat a step as absent. The server keeps the record until the step is saved again.
     pub(super) fn ignore_step(&self, name: &str) {
-        self.names().remove(name, StepKind::Step);
+        self.names.lock().remove(name, StepKind::Step);
     }
 
     pub(super) fn is_claimed(&self, name: &str, kind: StepKind) -> bool {
-        self.names().claimed[kind as usize].contains(name)
+        self.names.lock().claimed[kind as usize].contains(name)
     }
 }
 
@@ -364,7 +387,7 @@ impl Claim<'_> {
         let Some(name) = self.name.take() else { return };
         note_used(name, self.kind);
         let _ = CURRENT_STEP.try_with(|outer| {
-            self.state.names().nested.entry(outer.clone()).or_default().push(name.to_owned());
+            self.state.names.lock().nested.entry(outer.clone()).or_default().push(name.to_owned());
         });
     }
 }
@@ -372,7 +395,7 @@ impl Claim<'_> {
 impl Drop for Claim<'_> {
     fn drop(&mut self) {
         if let Some(name) = self.name {
-            self.state.names().claimed[self.kind as usize].remove(name);
+            self.state.names.lock().claimed[self.kind as usize].remove(name);
         }
     }
 }

@@ -1,17 +1,16 @@
 //! Sends the open waits of a run to the server, and ends the run if that suspends the job.
 
 use windlass_core::requests::calls::{AwaitAny, OpenWait};
-use windlass_core::requests::{ErrorCode, Request, StepKind, StepState, StepView};
+use windlass_core::requests::{ErrorCode, StepKind, StepView};
 use windlass_core::time::Timestamp;
 
 use super::DROP_WAIT;
 use super::activity::run_wait;
 use super::loops::{note_opened, note_used};
-use super::ordered::is_refusal;
 use super::run_state::{RunState, Stored};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
-use crate::job::{derived_id, now};
+use crate::job::derived_id;
 use crate::stop::StopLevel;
 
 /// Keeps a wait open until it is dropped.
@@ -50,9 +49,12 @@ impl RunState {
 
 impl JobCtx {
     /// Returns the signal or the timeout of a wait, or suspends the job.
-    pub(super) async fn wait(&self, state: &RunState, mut wait: OpenWait) -> Result<Stored, Error> {
-        let name = &wait.name.clone();
+    pub(super) async fn wait(&self, state: &RunState, wait: OpenWait) -> Result<Stored, Error> {
+        self.contend(state, (&wait.name.clone(), StepKind::Wait), Box::pin(self.open_wait(state, wait))).await
+    }
 
+    async fn open_wait(&self, state: &RunState, mut wait: OpenWait) -> Result<Stored, Error> {
+        let name = &wait.name.clone();
         let ended = state.ended_wait(name);
         if ended.is_none() {
             self.check_not_cancelled(state, name)?;
@@ -61,8 +63,12 @@ impl JobCtx {
         if let Some(begun) = state.get(name, StepKind::Wait) {
             (wait.timeout_ms, wait.until_ms) = (None, begun.deadline);
         }
+        if ended.is_none() && state.has_unsaved_failure() {
+            // The failure must be stored before the wait can end.
+            Box::pin(self.commit_branch(state, name)).await?;
+        }
         note_opened(&wait);
-        state.replay().visit(name, StepKind::Wait);
+        state.replay.lock().visit(name, StepKind::Wait);
         state.activity.change_waits(|open| {
             open.open(wait);
             ended.inspect(|ended| open.end(name, ended));
@@ -84,16 +90,19 @@ impl JobCtx {
             Ok::<_, Error>(())
         });
         run_wait(std::pin::pin!(self.while_queued(name, StepKind::Wait, rest))).await?;
-        state.replay().pass_wait(name);
+        state.replay.lock().pass_wait(name);
         state.ended_wait(name).ok_or(Error::UnexpectedAnswer("wait_for"))
     }
 
     async fn send_waits(&self, state: &RunState, mut waits: Vec<OpenWait>) -> Result<(), Error> {
         self.warn_of_new_wait(state, &waits);
-        continue_joint_wait(state, &mut waits);
+        Box::pin(self.commit_branch(state, &waits[0].name)).await?;
         self.flush_output().await;
         state.finish_check().await;
         let latest = state.order(|order| order.latest);
+        if latest.is_none() {
+            continue_joint_wait(state, &mut waits);
+        }
         // The server ends the lease when it suspends the job, and the worker may learn of that before the
         // response arrives. A request that was sent again then fails with a stale lease. Both count as a
         // suspension.
@@ -121,37 +130,10 @@ impl JobCtx {
         waits: &[OpenWait],
         latest: Option<Timestamp>,
     ) -> Result<Vec<StepView>, Error> {
-        let lease = lease_of(&self.running().delivery);
-        let mut call = AwaitAny::new(lease.clone(), waits.to_vec());
+        let mut call = AwaitAny::new(lease_of(&self.running().delivery), waits.to_vec());
         call.keep_attempts = state.keeps_attempts.get() == Some(&true);
         call.not_before_ms = latest;
-        let mut answer = self.invoke(call.clone()).await;
-        if call.not_before_ms.take().is_some() && answer.as_ref().is_err_and(is_refusal) {
-            state.activity.change_waits(|open| open.order.stop());
-            answer = self.invoke(call.clone()).await;
-        }
-        // A server of version 0.1.3 refuses the option `keep_attempts`.
-        if call.keep_attempts && answer.as_ref().is_err_and(|it| it.code() == Some(ErrorCode::Invalid)) {
-            call.keep_attempts = false;
-            answer = self.invoke(call).await;
-        }
-        match answer {
-            Err(error) if error.code() == Some(ErrorCode::Unsupported) => {}
-            answer => return Ok(answer?.ended),
-        }
-        // A server before 0.1.3 accepts only one wait per request. Send a wait whose signal has arrived, or
-        // else the first one, which has the earliest deadline.
-        let has_signal = |wait: &&OpenWait| {
-            wait.signals.iter().chain([&wait.name]).any(|it| state.ended_wait(it).is_some())
-        };
-        let (first, now) = (waits.iter().find(has_signal).unwrap_or(&waits[0]), now());
-        let (name, timeout_ms) = (first.name.clone(), first.deadline(now).map(|at| at.since_ms(now)));
-        let request = match first.signals.clone() {
-            signals if signals.is_empty() => Request::AwaitSignal { lease, name, timeout_ms },
-            signals => Request::AwaitFirst { lease, name, signals, timeout_ms },
-        };
-        let step = *self.ask::<Box<StepView>>(request, "wait_for").await?;
-        Ok(Vec::from_iter((step.state != StepState::Suspended).then_some(step)))
+        Ok(self.invoke(call).await?.ended)
     }
 }
 

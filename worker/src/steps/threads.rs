@@ -1,22 +1,24 @@
 //! Ties the work of [`JobCtx::blocking`](crate::JobCtx::blocking) to the step that has started it.
 
+use std::pin::pin;
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::mpsc;
-use tokio::time::error::Elapsed;
 use tokio::time::timeout;
 
 use super::{CURRENT_STEP, loops};
 use crate::context::JobCtx;
 use crate::log::{self, WarnedKinds};
+use crate::many::jobs_of_call;
+use crate::stop::ThreadGuard;
 use crate::worker::BLOCKING_GRACE_DEFAULT;
 
 tokio::task_local! {
     /// The step and loop that have started the blocking work on this thread.
     static INHERITED: Place;
-    /// Each thread that a step with a timeout starts holds a clone, so the channel closes when all of them
-    /// have ended.
-    static THREADS: mpsc::Sender<()>;
+    /// The channel of a step with a timeout. It closes once the time is over and all threads have ended.
+    static THREADS: mpsc::WeakSender<()>;
 }
 
 /// The step and loop in which code runs.
@@ -37,7 +39,7 @@ impl Place {
         let place = Place::current();
         if place.step.is_none()
             && !crate::room::is_in_handler()
-            && INHERITED.try_with(|_| ()).is_err()
+            && !is_in_blocking_work()
             && job.running().steps.has_running()
             && WARNED.is_first(job.kind())
         {
@@ -58,25 +60,58 @@ impl Place {
     }
 }
 
-/// Makes work on another thread a part of the current step.
-pub(crate) fn inherit<R>(work: impl FnOnce() -> R) -> impl FnOnce() -> R {
-    let (place, running) = (Place::current(), THREADS.try_with(Clone::clone));
-    move || {
-        let _running = running;
-        INHERITED.sync_scope(place, work)
+/// Keeps the job from being suspended or retried, and its step from timing out, while blocking work runs.
+pub(crate) struct Working {
+    job: JobCtx,
+    _step: Option<mpsc::Sender<()>>,
+    /// In a call for many jobs, the work may be for any of them.
+    _attempts: Vec<ThreadGuard>,
+}
+
+impl Working {
+    /// Never returns in a step that has timed out, because that step is about to be dropped.
+    pub(crate) async fn begin(job: &JobCtx) -> Arc<Working> {
+        let step = match THREADS.try_with(mpsc::WeakSender::upgrade) {
+            Ok(None) => std::future::pending().await,
+            step => step.ok().flatten(),
+        };
+        job.running().steps.state().activity.count_threads(1);
+        let attempts = jobs_of_call(job).into_iter().map(ThreadGuard::new).collect();
+        Arc::new(Working { job: job.clone(), _step: step, _attempts: attempts })
     }
 }
 
-/// Drops `work` after `limit`, and then waits for its threads, so that they do not run beside the next try or
-/// a compensation.
-pub(super) async fn with_timeout<F: Future>(limit: Duration, work: F) -> Result<F::Output, Elapsed> {
+impl Drop for Working {
+    fn drop(&mut self) {
+        self.job.running().steps.state().activity.count_threads(-1);
+    }
+}
+
+pub(crate) fn is_in_blocking_work() -> bool {
+    INHERITED.try_with(|_| ()).is_ok()
+}
+
+/// Makes work on another thread a part of the current step.
+pub(crate) fn inherit<R>(work: impl FnOnce() -> R) -> impl FnOnce() -> R {
+    let place = Place::current();
+    move || INHERITED.sync_scope(place, work)
+}
+
+/// Drops `work` after `limit`. If its threads are running, it goes on until they have ended, because they can
+/// still succeed, and must not run beside the next try or a compensation.
+pub(super) async fn with_timeout<F: Future>(limit: Duration, work: F) -> Option<F::Output> {
     if limit == Duration::MAX {
-        return Ok(work.await);
+        return Some(work.await);
     }
     let (running, mut ended) = mpsc::channel(1);
-    let elapsed = match timeout(limit, THREADS.scope(running, work)).await {
-        Ok(output) => return Ok(output),
-        Err(elapsed) => elapsed,
-    };
-    timeout(BLOCKING_GRACE_DEFAULT, ended.recv()).await.and(Err(elapsed))
+    let mut work = pin!(THREADS.scope(running.downgrade(), work));
+    if let Ok(output) = timeout(limit, &mut work).await {
+        return Some(output);
+    }
+    drop(running);
+    tokio::select! {
+        biased;
+        _ = timeout(BLOCKING_GRACE_DEFAULT, ended.recv()) => None,
+        output = work => Some(output),
+    }
 }

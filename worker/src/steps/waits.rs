@@ -8,10 +8,10 @@ use serde::de::{DeserializeOwned, IgnoredAny};
 use windlass_core::job::{OnCancel, Payload};
 use windlass_core::limits;
 use windlass_core::requests::calls::{GetTime, OpenWait};
-use windlass_core::requests::{ErrorCode, StepKind, StepState};
+use windlass_core::requests::{StepKind, StepState};
 use windlass_core::time::millis;
 
-use super::loops::{is_older_than_turn, note_taken};
+use super::loops::{is_older_than_turn, name_in_loop, note_taken};
 use super::run_state::RunState;
 use super::series::{Series, numbered};
 use super::{CURRENT_STEP, decode};
@@ -41,9 +41,10 @@ pub(super) fn within(name: &str, timeout: Duration) -> OpenWait {
 
 /// Refuses a wait inside a step. A wait lets the running steps finish first, so it would wait for the
 /// enclosing step for ever.
-pub(super) fn check_outside_step(name: &str) -> Result<(), Error> {
+pub(super) fn check_outside_step(job: &JobCtx, name: &str) -> Result<(), Error> {
     let refusal = |step: &String| {
-        Error::Invalid(format!("the wait {name:?} is inside the step {step:?}; wait between steps instead"))
+        let text = format!("the wait {name:?} is inside the step {step:?}; wait between steps instead");
+        job.running().steps.state().misuse(text)
     };
     CURRENT_STEP.try_with(refusal).map_or(Ok(()), Err)
 }
@@ -69,15 +70,12 @@ impl JobCtx {
     }
 
     /// Returns the time of the server's clock, which a test can move. To get the same time in every run, call
-    /// it in a step. With a server before 0.1.3, it is the time of this machine.
+    /// it in a step.
     ///
     /// # Errors
     /// Returns the errors of [`Client::call`](crate::Client::call).
     pub async fn now(&self) -> Result<SystemTime, Error> {
-        match self.invoke(GetTime::default()).await {
-            Err(error) if error.code() == Some(ErrorCode::Unsupported) => Ok(SystemTime::now()),
-            time => Ok(UNIX_EPOCH + Duration::from_millis(time?.now_ms.0)),
-        }
+        Ok(UNIX_EPOCH + Duration::from_millis(self.invoke(GetTime::default()).await?.now_ms.0))
     }
 
     /// Returns the value of the [signal](crate::JobHandle::signal) `name`, or `None` if it has not arrived
@@ -87,8 +85,7 @@ impl JobCtx {
     /// occupies no slot. The handler later runs again from the top, with all its attempts. Each of several
     /// concurrent waits can wake the job, and they return in the order of their ends in every run.
     ///
-    /// With [`Defaults::V2028`](crate::Defaults::V2028), a wait also begins while steps run, and returns
-    /// within about 500 ms of its end. Otherwise it begins only when no step runs.
+    /// A wait also begins while steps run, and then returns within about 500 ms of its end.
     ///
     /// # Errors
     /// - [`Error::Invalid`] if it is called inside a step, or beside a step that the handler no longer polls.
@@ -110,7 +107,7 @@ impl JobCtx {
         is_signal: bool,
     ) -> Result<Option<T>, Error> {
         let name = &wait.name.clone();
-        check_outside_step(name)?;
+        check_outside_step(self, name)?;
         let state = self.run_state().await?;
         self.delete_left_over_wait(state, name, is_signal).await?;
         let claim = state.claim(name, StepKind::Wait)?;
@@ -125,6 +122,15 @@ impl JobCtx {
     /// # Errors
     /// See [`wait_for`](JobCtx::wait_for).
     pub async fn wait_for_first<T: DeserializeOwned>(
+        &self,
+        name: &str,
+        signals: &[&str],
+        timeout: Duration,
+    ) -> Result<Option<FirstSignal<T>>, Error> {
+        self.first_of(&name_in_loop(name), signals, timeout).await
+    }
+
+    async fn first_of<T: DeserializeOwned>(
         &self,
         name: &str,
         signals: &[&str],
@@ -162,7 +168,7 @@ impl JobCtx {
         let may_be_missed = following != unread && state.get(&following, StepKind::Wait).is_none();
         let signals = [&*unread, &following];
         let signals = &signals[..=usize::from(may_be_missed)];
-        let first = self.wait_for_first(&name_of(number), signals, timeout).await?;
+        let first = self.first_of(&name_of(number), signals, timeout).await?;
         let taken = first.as_ref().and_then(|first| numbered(&first.name, '#')).map_or(0, |it| it.1);
         state.change_series(|all| all.insert(series.to_owned(), (number, received.max(taken))));
         Ok(first.map(|first| first.value))
@@ -189,7 +195,7 @@ impl JobCtx {
     /// have arrived, and then `None` at once. Read them before the job ends, so that each is read or refused.
     ///
     /// # Errors
-    /// Fails like a step. A server before 0.1.3 does not support this.
+    /// Fails like a step.
     pub async fn close_series(&self, series: &str) -> Result<(), Error> {
         let (state, name) = (self.run_state().await?, format!("windlass:close:{series}"));
         let _claim = state.claim(&name, StepKind::Step)?;

@@ -1,21 +1,23 @@
 //! An in-memory client for tests.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::net::SocketAddr;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::Arc;
 
 use serde::Serialize;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, Request, Response};
+use windlass_core::queue::preview;
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, JobView, Request, Response, body};
 
 use super::fake_output::FakeOutput;
 use super::fake_steps::FakeSteps;
 use super::{Performed, perform_all, perform_one};
-use crate::client::calls::{ReturnedJobs, Submit};
+use crate::client::calls::Submit;
 use crate::client::{Client, Connection};
 use crate::error::Error;
 use crate::job::{IntoJob, Job, JobKind};
+use crate::mutex::Mutex;
 use crate::worker::Worker;
 
 /// Maximum number of jobs that [`Fake::run_all`] runs, in case handlers enqueue each other endlessly.
@@ -60,10 +62,9 @@ pub struct Fake {
 #[derive(Debug, Default)]
 struct FakeJobs {
     waiting: Vec<(QueueName, JobSpec)>,
-    /// The kind of each job.
-    known: HashMap<(QueueName, JobId), String>,
-    /// The first kind of each id that a job of another kind has used again. The client asks for it.
-    reused: HashMap<JobId, String>,
+    known: HashMap<(QueueName, JobId), JobSpec>,
+    /// The ids that were enqueued again. The client asks for these jobs.
+    reused: HashSet<JobId>,
     steps: FakeSteps,
 }
 
@@ -73,11 +74,11 @@ impl FakeJobs {
         for job in jobs {
             // The client has already assigned an id to every job.
             let id = job.id.unwrap_or(JobId([0; 16]));
-            let first = self.known.get(&(queue.clone(), id));
-            self.reused.extend(first.filter(|kind| **kind != job.kind).map(|kind| (id, kind.clone())));
-            let duplicate = first.is_some();
-            if !duplicate {
-                self.known.insert((queue.clone(), id), job.kind.clone());
+            let duplicate = self.known.contains_key(&(queue.clone(), id));
+            if duplicate {
+                self.reused.insert(id);
+            } else {
+                self.known.insert((queue.clone(), id), job.clone());
                 self.waiting.push((queue.clone(), job));
             }
             answers.push(Enqueued { id, duplicate });
@@ -124,7 +125,7 @@ impl Fake {
     /// Payloads that cannot be deserialised as `J` are skipped.
     #[must_use]
     pub fn enqueued<J: JobKind>(&self) -> Vec<J> {
-        let jobs = self.jobs();
+        let jobs = self.jobs.lock();
         let own = jobs.waiting.iter().filter(|(_, job)| job.kind == J::KIND);
         own.filter_map(|(_, job)| serde_json::from_slice(&job.payload.data).ok()).collect()
     }
@@ -136,19 +137,15 @@ impl Fake {
     /// Panics if the value cannot be serialised as JSON.
     pub fn signal<T: Serialize + ?Sized>(&self, name: &str, value: &T) {
         let json = serde_json::to_vec(value).expect("the value of a signal must be JSON");
-        self.jobs().steps.for_all.insert(name.to_owned(), Payload::json(json));
+        self.jobs.lock().steps.for_all.insert(name.to_owned(), Payload::json(json));
     }
 
     pub(super) fn with_output<T>(&self, id: JobId, change: impl FnOnce(&mut FakeOutput) -> T) -> T {
-        change(self.jobs().steps.outputs.entry(id).or_default())
+        change(self.jobs.lock().steps.outputs.entry(id).or_default())
     }
 
     pub(super) fn has_steps(&self, id: JobId) -> bool {
-        self.jobs().steps.has(id)
-    }
-
-    pub(super) fn is_ordered(&self, id: JobId) -> bool {
-        self.jobs().steps.ordered.contains(&id)
+        self.jobs.lock().steps.has(id)
     }
 
     /// Runs a job like [`perform`](super::perform), and stores the jobs that its handler enqueues in this
@@ -182,7 +179,7 @@ impl Fake {
     pub async fn run_all(&self, worker: &Worker) -> Result<Vec<Performed>, Error> {
         let mut done = Vec::new();
         loop {
-            let waiting = std::mem::take(&mut self.jobs().waiting);
+            let waiting = std::mem::take(&mut self.jobs.lock().waiting);
             if waiting.is_empty() {
                 return Ok(done);
             }
@@ -196,39 +193,28 @@ impl Fake {
             }
         }
     }
-
-    fn jobs(&self) -> MutexGuard<'_, FakeJobs> {
-        self.jobs.lock().unwrap_or_else(PoisonError::into_inner)
-    }
 }
 
 fn answer(kept: &Mutex<FakeJobs>, submit: Submit) {
-    let mut kept = kept.lock().unwrap_or_else(PoisonError::into_inner);
+    let mut kept = kept.lock();
     // Sending a response fails only if the caller has dropped its future, so errors are ignored.
     match submit {
         Submit::Enqueue { queue, jobs, reply, .. } => {
-            let answers: Result<_, ReturnedJobs> = Ok(kept.take(&queue, jobs));
-            let _ = reply.send(answers);
+            let _ = reply.send(Ok(kept.take(&queue, jobs)));
         }
         Submit::Call { body, reply, .. } => {
             let answer = match *body {
                 Request::Enqueue { queue, jobs } => Ok(Response::Enqueued(kept.take(&queue, jobs))),
-                Request::JobOf { id, act: JobAct::Get, .. } if kept.reused.contains_key(&id) => {
-                    let first = JobSpec::new(kept.reused[&id].clone(), Payload::json("null"));
-                    Ok(Response::Job(Box::new(windlass_core::queue::preview(first))))
+                Request::JobOf { queue, id, act: JobAct::Get } if kept.reused.contains(&id) => {
+                    let first = kept.known.get(&(queue, id)).cloned().unwrap_or_else(body::blank);
+                    Ok(Response::Job(Box::new(JobView { id, ..preview(first) })))
                 }
                 Request::ListSteps { id, .. } => Ok(kept.steps.list(id)),
-                Request::SaveStep { lease, name, value } => Ok(kept.steps.save(lease.id, name, value)),
-                Request::SaveAndForget { lease, name, value, forgotten } => {
-                    kept.steps.forget(lease.id, &forgotten);
-                    Ok(kept.steps.save(lease.id, name, value))
-                }
                 Request::AppendSignal { id, name, value, key, .. } => {
                     kept.steps.append(id, &name, value, key)
                 }
                 Request::Call(call) => kept.steps.call(*call),
                 Request::WakeOnCancel { .. } => Ok(Response::Done { count: 1 }),
-                Request::SignalJob { id, name, value, .. } => kept.steps.signal(id, name, value),
                 _ => {
                     let text = "the fake client can only enqueue and keep steps; use \
                         windlass_scheduler::testing::TestServer for other requests";

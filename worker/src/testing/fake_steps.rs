@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
 use windlass_core::requests::calls::{
-    Accepted, Call, CheckedWaits, EndedWaits, OpenWait, OutputPages, StepSaved,
+    Accepted, Call, CheckedWaits, EndedWaits, OpenWait, OutputPages, Recipient, SendSignal, ServerTime,
+    StepSaved,
 };
 use windlass_core::requests::{
     ApiError, ErrorCode, Forgotten, Response, SignalSent, StepKind, StepPage, StepState, StepView,
@@ -23,12 +24,10 @@ pub(super) struct FakeSteps {
     /// The number of signals in each series.
     series: HashMap<(JobId, String), u64>,
     closed: HashSet<(JobId, String)>,
-    /// The idempotency keys of each series.
+    /// The idempotency keys of each signal and series.
     keys: HashSet<(JobId, String, String)>,
     /// The time of the last record. Each has a later one, so that waits end in a fixed order.
     last_at: Timestamp,
-    /// The jobs that have asked for the stored order.
-    pub(super) ordered: HashSet<JobId>,
     /// The signals that any job gets when it waits for them.
     pub(super) for_all: HashMap<String, Payload>,
     pub(super) outputs: HashMap<JobId, FakeOutput>,
@@ -44,22 +43,17 @@ impl FakeSteps {
         Response::Steps(StepPage { steps, next: None })
     }
 
-    pub(super) fn save(&mut self, id: JobId, name: String, value: Payload) -> Response {
-        self.outputs.entry(id).or_default().save(&name, &value);
-        self.put(id, name, StepState::Saved, Some(value));
-        Response::Done { count: 1 }
-    }
-
     pub(super) fn call(&mut self, call: Call) -> Result<Response, ApiError> {
         match call {
             Call::SaveValue(save) => {
                 let id = save.lease.id;
                 self.closed.extend(save.close.map(|series| (id, series)));
                 self.forget(id, &save.forget.unwrap_or_default());
-                self.note_order(id, save.not_before_ms);
-                self.save(id, save.name, save.value);
+                self.last_at = self.last_at.max(save.not_before_ms.unwrap_or_default());
+                self.outputs.entry(id).or_default().save(&save.name, &save.value);
+                self.put(id, save.name, StepState::Saved, Some(save.value));
                 let mut saved = StepSaved::of_count(1);
-                saved.at = save.not_before_ms.and(Some(self.last_at));
+                saved.at = Some(self.last_at);
                 Ok(Response::of_call(saved))
             }
             Call::EmitOutput(call) => {
@@ -71,15 +65,22 @@ impl FakeSteps {
                 jobs: vec![self.outputs.entry(call.jobs[0].id).or_default().read(&call.jobs[0])],
             })),
             Call::CheckWaits(call) => {
-                self.note_order(call.lease.id, call.not_before_ms);
                 let mut checked = CheckedWaits::default();
                 checked.ended = self.check(call.lease.id, &call.waits);
                 Ok(Response::of_call(checked))
             }
             Call::AwaitAny(call) => {
-                self.note_order(call.lease.id, call.not_before_ms);
                 Ok(Response::of_call(EndedWaits { ended: self.wait(call.lease.id, &call.waits)? }))
             }
+            Call::SendSignal(SendSignal {
+                to: Recipient::Job(id, _), name, value, key, turn: None, ..
+            }) => {
+                let is_known = key.is_some_and(|key| !self.keys.insert((id, name.clone(), key)));
+                let sent =
+                    if is_known { SignalSent { duplicate: true } } else { self.signal(id, name, value)? };
+                Ok(Response::of_call(sent))
+            }
+            Call::GetTime(_) => Ok(Response::of_call(ServerTime { now_ms: now() })),
             _ => Err(ApiError::new(
                 ErrorCode::Unsupported,
                 "this needs windlass_scheduler::testing::TestServer",
@@ -87,12 +88,7 @@ impl FakeSteps {
         }
     }
 
-    fn note_order(&mut self, id: JobId, not_before: Option<Timestamp>) {
-        self.ordered.extend(not_before.map(|_| id));
-        self.last_at = self.last_at.max(not_before.unwrap_or_default());
-    }
-
-    pub(super) fn forget(&mut self, id: JobId, forgotten: &Forgotten) {
+    fn forget(&mut self, id: JobId, forgotten: &Forgotten) {
         let steps = self.jobs.entry(id).or_default();
         forgotten.names().for_each(|(name, kind)| _ = steps.remove(&(name.clone(), kind == StepKind::Step)));
     }
@@ -111,10 +107,10 @@ impl FakeSteps {
             return Ok(Response::SignalSent(SignalSent { duplicate: true }));
         }
         let number = *self.series.entry((id, series.to_owned())).and_modify(|count| *count += 1).or_insert(1);
-        self.signal(id, format!("{series}#{number}"), value)
+        self.signal(id, format!("{series}#{number}"), value).map(Response::SignalSent)
     }
 
-    pub(super) fn signal(&mut self, id: JobId, name: String, value: Payload) -> Result<Response, ApiError> {
+    fn signal(&mut self, id: JobId, name: String, value: Payload) -> Result<SignalSent, ApiError> {
         let duplicate = match self.get(id, &name).map(|step| step.state) {
             None => false,
             Some(StepState::Signalled) => true,
@@ -126,7 +122,7 @@ impl FakeSteps {
         if !duplicate {
             self.put(id, name, StepState::Signalled, Some(value));
         }
-        Ok(Response::SignalSent(SignalSent { duplicate }))
+        Ok(SignalSent { duplicate })
     }
 
     /// Ends the waits whose signals are there. A wait times out only when the job is suspended.

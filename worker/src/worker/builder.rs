@@ -4,7 +4,7 @@ mod handlers;
 
 use std::collections::HashMap;
 use std::path::PathBuf;
-use std::sync::{Arc, Mutex};
+use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
@@ -27,6 +27,7 @@ use crate::executor::HandlerRegistry;
 use crate::handler::{BoxError, JobService};
 use crate::job::Job;
 use crate::log;
+use crate::mutex::Mutex;
 use crate::namespaces::NamespaceOptions;
 use crate::platform::{Platform, SimulatedPlatform};
 
@@ -91,14 +92,7 @@ pub struct WorkerBuilder {
     problem: Option<String>,
 }
 
-impl std::fmt::Debug for WorkerBuilder {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.debug_struct("WorkerBuilder")
-            .field("server", &self.server)
-            .field("queues", &self.queues)
-            .finish_non_exhaustive()
-    }
-}
+log::opaque_debug!(WorkerBuilder);
 
 impl WorkerBuilder {
     pub(super) fn new(server: String) -> WorkerBuilder {
@@ -214,9 +208,9 @@ impl WorkerBuilder {
     /// the server. It fetches about as many as it has finished in the last 20 ms, and none if each job takes
     /// longer than that. A job that gets no slot within 100 ms returns to its queue without using an attempt.
     ///
-    /// Disabled by default, because the server counts a prefetched job as running: if the worker is lost, the
-    /// job uses an attempt although it has not started, and a returned job has still used a start of its rate
-    /// limit. A worker with [handlers for many jobs](WorkerBuilder::handle_many) or
+    /// Disabled by default, because the server counts a prefetched job as running: a returned job has still
+    /// used a start of its rate limit. A job that would die with the worker is never held, and turns prefetch
+    /// off for 10 s. A worker with [handlers for many jobs](WorkerBuilder::handle_many) or
     /// [several namespaces](WorkerBuilder::spread) cannot prefetch, and fails to start with [`Error::Setup`].
     ///
     /// Prefetched jobs start in order of delivery, and returned ones keep their positions. The server cannot
@@ -333,11 +327,9 @@ impl WorkerBuilder {
         self
     }
 
-    /// Turns on the recommended options of this version, also for the jobs that handlers enqueue. By default
-    /// none is on.
-    pub fn defaults(mut self, defaults: Defaults) -> WorkerBuilder {
-        self.hooks.defaults = Some(defaults);
-        self.states.strictness.covers_all = true;
+    /// Has no effect.
+    #[doc(hidden)]
+    pub fn defaults(self, _: Defaults) -> WorkerBuilder {
         self
     }
 

@@ -42,8 +42,11 @@ pub async fn stop_signal() {
 #[cfg(unix)]
 mod unix {
     use std::io;
+    use std::sync::Arc;
     use std::sync::atomic::{AtomicBool, Ordering};
-    use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+
+    use crate::mutex::Mutex;
+
     use std::time::Instant;
 
     use signal_hook::SigId;
@@ -82,7 +85,7 @@ mod unix {
                 };
                 if self.last_signal.is_none_or(|last_signal| last_signal.elapsed() > DEBOUNCE) {
                     self.last_signal = Some(Instant::now());
-                    listening().has_received = true;
+                    LISTENING.lock().has_received = true;
                     return name;
                 }
             }
@@ -113,7 +116,7 @@ mod unix {
 
     impl SignalGuard {
         fn begin() -> io::Result<SignalGuard> {
-            let mut listening = listening();
+            let mut listening = LISTENING.lock();
             let terminates = match &listening.terminates {
                 Some(terminates) => Arc::clone(terminates),
                 None => {
@@ -137,7 +140,7 @@ mod unix {
 
     impl Drop for SignalGuard {
         fn drop(&mut self) {
-            let mut listening = listening();
+            let mut listening = LISTENING.lock();
             listening.workers -= 1;
             let Some(terminates) = listening.terminates.clone().filter(|_| listening.workers == 0) else {
                 return;
@@ -152,10 +155,6 @@ mod unix {
             listening.arming_actions =
                 [SIGTERM, SIGINT].into_iter().filter_map(|signal| arm(signal).ok()).collect();
         }
-    }
-
-    fn listening() -> MutexGuard<'static, Listening> {
-        LISTENING.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
     /// Whether the process already handles or ignores `signal`. Always false on systems other than Linux.

@@ -14,7 +14,7 @@ const UNSUPPORTED: [&str; 8] =
     ["hold", "run_all", "cancel", "terminate", "reset_step", "reset_wait", "snooze", "throttle"];
 
 /// The fake also runs only first attempts, and has no moment at which a job is suspended. It has no clock,
-/// so a wait cannot time out while its job is dead.
+/// so a wait cannot time out while its job is dead, and no signal arrives after a deadline in the past.
 fn can_play(scenario: &Scenario) -> bool {
     let (mut is_suspended, mut is_dead) = (false, false);
     for incident in &scenario.script {
@@ -22,6 +22,7 @@ fn can_play(scenario: &Scenario) -> bool {
             ("run", "retrying") => return false,
             ("run", state) => (is_suspended, is_dead) = (state == "scheduled", state == "dead"),
             ("advance", _) if is_dead && scenario.uses("wait_for") => return false,
+            ("advance", _) if scenario.handler.iter().any(|it| it.source.contains("\"-")) => return false,
             ("advance", _) => {}
             _ if is_suspended => return false,
             _ => {}

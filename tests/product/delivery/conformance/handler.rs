@@ -2,14 +2,12 @@
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard};
-use std::time::Duration;
+use std::time::{Duration, SystemTime};
 
 use futures_util::future::{BoxFuture, select_all, try_join_all};
-use serde_json::{Value, json};
+use serde_json::Value;
 use windlass_core::limits::STEP_VALUE_BYTES_MAX;
-use windlass_worker::{
-    BoxError, Defaults, Error, Job, JobCtx, JobId, State, StepRetries, Verdict, WorkerBuilder,
-};
+use windlass_worker::{BoxError, Error, Job, JobCtx, JobId, State, StepRetries, Verdict, WorkerBuilder};
 
 use super::scenarios::{Instruction, Scenario, duration, text_of};
 
@@ -31,17 +29,12 @@ pub(super) struct Record {
 #[derive(Clone)]
 pub(super) struct Program {
     handler: Arc<[Instruction]>,
-    defaults: Option<Defaults>,
     record: Arc<Mutex<Record>>,
 }
 
 impl Program {
     pub(super) fn of(scenario: &Scenario) -> Program {
-        Program {
-            handler: scenario.handler.clone().into(),
-            defaults: scenario.defaults(),
-            record: Arc::default(),
-        }
+        Program { handler: scenario.handler.clone().into(), record: Arc::default() }
     }
 
     pub(super) fn record(&self) -> MutexGuard<'_, Record> {
@@ -49,7 +42,6 @@ impl Program {
     }
 
     pub(super) fn add_to(&self, worker: WorkerBuilder) -> WorkerBuilder {
-        let worker = self.defaults.into_iter().fold(worker, WorkerBuilder::defaults);
         worker.state(self.clone()).handle("main", run).handle("child", run)
     }
 }
@@ -57,24 +49,22 @@ impl Program {
 /// The payload of a child is its code.
 async fn run(code: Option<String>, State(program): State<Program>, job: JobCtx) -> Outcome {
     program.record().runs += 1;
-    let scope = Scope { program, job, turns: Vec::new(), error: None };
+    // A request for the time inside a race would let the other branch win meanwhile.
+    let now = job.now().await?;
+    let scope = Scope { program, job, now, turns: Vec::new(), error: Arc::default() };
     let Some(code) = code else { return scope.sequence(&scope.program.handler).await };
     scope.program.record().child = Some(scope.job.id());
     let instruction: Instruction = serde_json::from_str(&code)?;
     scope.evaluate(&instruction).await
 }
 
-/// Converts an error for a turn or a compensation, which must return the library's type.
-fn library_error(error: BoxError) -> Error {
-    error.downcast::<Error>().map_or_else(|source| Error::Step { name: String::new(), source }, |own| *own)
-}
-
 #[derive(Clone)]
 struct Scope {
     program: Program,
     job: JobCtx,
+    now: SystemTime,
     turns: Vec<u64>,
-    error: Option<String>,
+    error: Arc<Mutex<Option<Error>>>,
 }
 
 impl Scope {
@@ -88,6 +78,10 @@ impl Scope {
 
     async fn sequence(&self, body: &[Instruction]) -> Outcome {
         Ok(self.values(body).await?.pop().unwrap_or_default())
+    }
+
+    fn caught(&self) -> MutexGuard<'_, Option<Error>> {
+        self.error.lock().expect("not poisoned")
     }
 
     fn line(&self, parts: &[Value]) -> String {
@@ -141,15 +135,23 @@ impl Scope {
             "all" => try_join_all(self.branches(body)).await.map(Value::Array),
             "race" => select_all(self.branches(body)).await.0,
             "catch" => {
-                let error = match self.evaluate(&body[0]).await.map_err(library_error) {
-                    Err(Error::StepFailed { name, error }) => Some(format!("{name}: {error}")),
-                    Err(Error::ValueNotSaved { name, .. }) => Some(format!("{name}: unsaved")),
-                    Err(Error::Step { .. }) => None,
+                let error = match self.evaluate(&body[0]).await.map_err(Error::other) {
+                    Err(
+                        error @ (Error::Step { .. }
+                        | Error::StepFailed { .. }
+                        | Error::ValueNotSaved { .. }
+                        | Error::Other(_)),
+                    ) => error,
                     other => return Ok(other?),
                 };
-                Scope { error, ..self.clone() }.sequence(&body[1..]).await
+                Scope { error: Arc::new(Mutex::new(Some(error))), ..self.clone() }.sequence(&body[1..]).await
             }
-            "error" => Ok(json!(self.error)),
+            "error" => Ok(match &*self.caught() {
+                Some(Error::StepFailed { name, error }) => format!("{name}: {error}").into(),
+                Some(Error::ValueNotSaved { name, .. }) => format!("{name}: unsaved").into(),
+                _ => Value::Null,
+            }),
+            "rethrow" => Err(self.caught().take().expect("it is inside `catch`").into()),
             // The other libraries put the name of the error's class before its text.
             "throw" => Err(format!("Error: {name}").into()),
             "dead" => Err(Verdict::dead(format!("Dead: {name}")).into_error()),
@@ -191,7 +193,7 @@ impl Scope {
     async fn turn(&self, it: &Instruction, number: u64) -> Result<Option<u64>, Error> {
         let mut scope = self.clone();
         scope.turns.push(number);
-        let value = scope.sequence(&it.body).await.map_err(library_error)?;
+        let value = scope.sequence(&it.body).await.map_err(Error::other)?;
         let turns = it.options["turns"].as_u64().unwrap_or(1);
         let goes_on = it.options.get("until").map_or(number + 1 < turns, |last| value != *last);
         Ok(goes_on.then_some(number + 1))
@@ -210,7 +212,7 @@ impl Scope {
                 job.try_step(name, StepRetries::new(attempts, backoff).timeout(limit), || self.work(it)).await
             }
             "on_cancel" => {
-                let undo = || async { self.sequence(&it.body).await.map(drop).map_err(library_error) };
+                let undo = || async { self.sequence(&it.body).await.map(drop).map_err(Error::other) };
                 if options["own_names"] == true {
                     return job.on_cancel_with_own_names(undo).await.map(Value::from);
                 }
@@ -235,7 +237,11 @@ impl Scope {
                 Ok(Value::Null)
             }
             "sleep" => job.sleep(name, timeout()).await.map(Value::from),
-            "sleep_until" => job.sleep_until(name, job.now().await? + timeout()).await.map(Value::from),
+            "sleep_until" => {
+                let (now, past) = (self.now, it.arguments[1].as_str().and_then(|it| it.strip_prefix('-')));
+                let time = past.map_or_else(|| now + timeout(), |past| now - duration(past));
+                job.sleep_until(name, time).await.map(Value::from)
+            }
             "patched" => job.patched(name).await.map(Value::from),
             "close_series" => job.close_series(name).await.map(Value::from),
             "wait_for" => job.wait_for(name, timeout()).await.map(or_timeout),
@@ -249,7 +255,10 @@ impl Scope {
             "run_all" => {
                 let mut children = Vec::new();
                 for code in &it.body {
-                    children.push(Job::new("child", &code.source)?.queue(job.queue().as_str()));
+                    let child = Job::new("child", &code.source)?.queue(job.queue().as_str());
+                    children.push(
+                        options["idempotency_key"].as_str().into_iter().fold(child, Job::idempotency_key),
+                    );
                 }
                 if options["on"] == "end" {
                     job.run_all_to_end::<Value, _>(name, children).await.map(Value::from)

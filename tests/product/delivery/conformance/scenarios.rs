@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use windlass_worker::{Defaults, Error, Job, JobHandle, SignalOptions, StepKind};
+use windlass_worker::{Error, Job, JobHandle, SignalOptions, StepKind};
 
 /// The number of pairs of a scenario and a library or fake in `differences.json`. Never raise it.
-const DIFFERENCES_MAX: usize = 13;
+const DIFFERENCES_MAX: usize = 11;
 
 const FOLDER: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../worker/conformance");
 
@@ -128,7 +128,6 @@ struct Mismatch(String);
 pub(super) struct Scenario {
     pub(super) handler: Vec<Instruction>,
     pub(super) script: Vec<Instruction>,
-    defaults: Option<u32>,
     #[serde(default)]
     pub(super) job: Value,
     /// The title, without and with the case.
@@ -170,10 +169,6 @@ impl Scenario {
 
     pub(super) fn uses(&self, operation: &str) -> bool {
         self.handler.iter().chain(&self.script).any(|it| it.source.contains(&format!("[\"{operation}\"")))
-    }
-
-    pub(super) fn defaults(&self) -> Option<Defaults> {
-        self.defaults.map(|year| if year == 2027 { Defaults::V2027 } else { Defaults::V2028 })
     }
 
     pub(super) fn job(&self) -> Job {

@@ -13,7 +13,7 @@ use windlass_core::time::millis;
 use windlass_tests::api::{Api, TIMEOUT};
 use windlass_tests::process::Server;
 use windlass_tests::wait::until;
-use windlass_worker::{Client, ClientBuilder, JobId, JobQuery, JobState, QueueName, RunningWorker, Worker};
+use windlass_worker::{Client, JobId, JobQuery, JobState, QueueName, RunningWorker, Worker};
 
 use super::handler::Program;
 use super::scenarios::{Instruction, Scenario, duration};
@@ -148,15 +148,15 @@ impl Script<'_> {
             run.check_option("result", handle.wait::<Value>(TIMEOUT).await?)?;
         }
         if run.options["steps"].is_array() {
-            run.check_option("steps", Vec::from_iter(handle.steps().await?.into_iter().map(|it| it.name)))?;
+            let names = handle.steps().await?.into_iter().map(|it| it.name);
+            run.check_option("steps", Vec::from_iter(names.filter(|name| !name.starts_with("windlass:"))))?;
         }
         Ok(())
     }
 }
 
 async fn play(server: &Server, scenario: &Scenario, queue: QueueName) -> Result<()> {
-    let builder = Client::builder(server.native.to_string());
-    let client = scenario.defaults().into_iter().fold(builder, ClientBuilder::defaults).connect().await?;
+    let client = Client::connect(server.native.to_string()).await?;
     let id = client.enqueue(scenario.job().queue(queue.as_str())).await?.id;
     let (program, is_proxied) = (Program::of(scenario), scenario.uses("hold"));
     let mut script = Script { server, client, program, queue, id, is_proxied, proxy: None, worker: None };

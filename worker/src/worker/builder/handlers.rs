@@ -6,8 +6,7 @@ use windlass_core::id::QueueName;
 use super::WorkerBuilder;
 use crate::context::{JobCtx, StateMap};
 use crate::handler::{BlockingHandler, BlockingJobHandler, BoxError, Handler, JobHandler, JobService, Probe};
-use crate::job::JobKind;
-use crate::kind_names::note_kind;
+use crate::job::{Job, JobKind};
 use crate::many::{self, Many, ManyHandler};
 use crate::verdict::Verdict;
 
@@ -31,8 +30,7 @@ impl WorkerBuilder {
     ///
     /// The other arguments and the return type are the same as for [`WorkerBuilder::handle`].
     pub fn register<M: 'static, H: JobHandler<M>>(mut self, handler: H) -> WorkerBuilder {
-        note_kind::<H::Job>();
-        self.states.strictness.add::<H::Job>();
+        self.check_type::<H::Job>();
         for kind in std::iter::once(&H::Job::KIND).chain(H::Job::ALIASES) {
             self = self.add(kind, H::Job::QUEUE, handler.clone());
         }
@@ -42,8 +40,7 @@ impl WorkerBuilder {
     /// Like [`WorkerBuilder::register`], but for a function that may block. See
     /// [`WorkerBuilder::handle_blocking`].
     pub fn register_blocking<M: 'static, H: BlockingJobHandler<M>>(mut self, handler: H) -> WorkerBuilder {
-        note_kind::<H::Job>();
-        self.states.strictness.add::<H::Job>();
+        self.check_type::<H::Job>();
         for kind in std::iter::once(&H::Job::KIND).chain(H::Job::ALIASES) {
             self = self.add_blocking(kind, H::Job::QUEUE, handler.clone());
         }
@@ -101,8 +98,10 @@ impl WorkerBuilder {
     ///   apply to each job separately. The handler's future is dropped once all of its jobs have ended.
     /// - The call runs in its own task, so it does not see task-local values that a layer has set.
     /// - A stopping worker starts its calls without waiting for more jobs.
-    ///
-    /// `job.check()?` would fail the other jobs too, so put that error into the job's own outcome.
+    /// - If the handler has seen the stop request of one job and returns one outcome for the whole call, the
+    ///   other jobs run again without using an attempt.
+    /// - A job with one attempt does not wait for more jobs or for a slot, because it would die with the
+    ///   worker.
     ///
     /// A worker that also has handlers for single jobs requests at most `concurrency` jobs in each round
     /// trip. If calls do not fill within `max_wait` despite a backlog, raise either setting, or use a
@@ -123,8 +122,7 @@ impl WorkerBuilder {
         limits: Many,
         handler: H,
     ) -> WorkerBuilder {
-        note_kind::<H::Item>();
-        self.states.strictness.add::<H::Item>();
+        self.check_type::<H::Item>();
         let kinds = [&[H::Item::KIND], H::Item::ALIASES].concat();
         self.add_many(&kinds, H::Item::QUEUE, limits, handler)
     }
@@ -160,6 +158,10 @@ impl WorkerBuilder {
         let on_pool = |pool| JobService::from_blocking(handler, pool);
         self.blocking.push((kind.to_owned(), Box::new(on_pool)));
         self
+    }
+
+    fn check_type<J: JobKind>(&mut self) {
+        self.problem = self.problem.take().or(Job::of_type::<J>().into_problem());
     }
 
     fn claim(
