@@ -9,7 +9,7 @@ import { currentCall } from "../call-context.js";
 import { DOUBT_MS_MAX, OtherWork, WORK_MS_MAX } from "./other-work.js";
 import type { Operation } from "./place.js";
 import type { StepRun } from "./run.js";
-import { type StepJson, timeoutIn, type WaitJson } from "./step-backend.js";
+import { type StepJson, type WaitJson } from "./step-backend.js";
 import type { Known } from "./values.js";
 
 /** The server's limit for the number of waits in one request. */
@@ -269,7 +269,9 @@ export class OpenWaits {
     const { values } = this.#run;
     const urgency = ({ request }: OpenWait): number => {
       if (request.signals?.some((signal) => values.waits.get(signal)?.state === "signalled")) return -Infinity;
-      return values.waits.get(request.name)?.deadline ?? Date.now() + (timeoutIn(request) ?? Infinity);
+      return (
+        values.waits.get(request.name)?.deadline ?? request.until_ms ?? Date.now() + (request.timeout_ms ?? Infinity)
+      );
     };
     waits.sort((a, b) => urgency(a) - urgency(b));
     const sent = (ended ? [ended, ...waits] : waits).slice(0, WAITS_MAX);

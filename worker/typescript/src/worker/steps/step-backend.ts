@@ -35,10 +35,6 @@ export interface WaitJson {
   signals?: string[];
 }
 
-/** Returns the timeout of a wait that begins `now`. */
-export const timeoutIn = ({ timeout_ms, until_ms }: WaitJson, now = Date.now()): number | undefined =>
-  until_ms === undefined ? timeout_ms : Math.max(until_ms - now, 0);
-
 /** The names that a save deletes in the same commit. `waits` also names signals. */
 export interface Forget {
   steps: string[];

@@ -20,7 +20,7 @@ const MEMBERS_MAX = 50;
 const DEPTH_MAX = 3;
 /** The errors of HTTP and database clients carry their request, with its credentials and parameters. */
 const OMITTED =
-  /^(_|stack$|cause$)|config|options|request$|headers|^params$|auth|token|secret|password|cookie|api_?key/i;
+  /^(_|stack$|cause$)|config|options|request$|headers|^params$|auth$|authorization|token$|secret|password|cookie|api_?key/i;
 
 /** The prototypes of the errors that this process has stored, by the names of their classes. */
 const prototypes = new Map<string, object>();
