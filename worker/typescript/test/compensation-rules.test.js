@@ -2,7 +2,7 @@
 
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
-import { Dead, Windlass } from "windlass-queue";
+import { Dead, RunEnded, Windlass } from "windlass-queue";
 import { z } from "zod";
 import { HELPERS, quiet, statesOf, WAIT } from "./support/rules.js";
 import { gate, until } from "./support/server.js";
@@ -46,10 +46,9 @@ for (const [helper, start] of Object.entries(HELPERS)) {
             job.waitFor("approved").then(() => job.step("ship", () => effects.push("ship"))),
           ]);
           effects.push("after");
-        } catch {
-          effects.push("catch");
-        } finally {
-          effects.push("finally");
+        } catch (error) {
+          if (!(error instanceof RunEnded)) effects.push("catch");
+          throw error;
         }
       });
       const handle = await main.enqueue();
@@ -93,13 +92,16 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         await Promise.all([
           charge,
           job.step("stock", () => slow().then(() => effects.push(`stock ${job.signal.aborted}`))),
-        ]).catch(() => effects.push("catch"));
+        ]).catch((error) => effects.push(error.name));
         await job.step("ship", () => effects.push("ship"));
       });
       const handle = await typed.enqueue();
       await runAll([handler]);
       await assert.rejects(handle.result(WAIT), CANCELLED);
-      assert.deepEqual([effects, ends, logged], [["stock false", "refund r-1"], ["Released", "returned"], []]);
+      assert.deepEqual(
+        [effects, ends, logged],
+        [["stock false", "RunEnded", "refund r-1"], ["Released", "returned"], []],
+      );
     });
   });
 

@@ -79,10 +79,15 @@ for (const [name, start] of Object.entries(HELPERS)) {
       const [next, late] = [gate(), gate()];
       const handle = await main.enqueue();
       const events = all(handle.follow());
+      const write = (job) => (signal) => {
+        job.emit("early");
+        next.then(() => late.open(job.emit("late")));
+        return new Promise((_, reject) => signal.addEventListener("abort", reject));
+      };
       await runAll([
         main.handle((_, job) =>
           job
-            .step("write", () => (job.emit("early"), next.then(() => late.open(job.emit("late")))), { timeout: 1 })
+            .step("write", write(job), { timeout: 1 })
             .catch(() => job.step("write", () => (next.open(), late.then(() => job.emit("text"))))),
         ),
       ]);

@@ -165,10 +165,7 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         ],
         [
           /without waiting for tryStep\("a"\)/,
-          async (job) =>
-            [job].forEach(
-              async () => await job.tryStep("a", () => raise(new Error("down")), { attempts: 2 }).catch(() => {}),
-            ),
+          (job) => Promise.race([job.tryStep("a", () => raise(new Error("down")), { attempts: 2 }), 1]),
         ],
         [
           /rename its key windlass_failed/,

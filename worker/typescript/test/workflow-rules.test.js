@@ -4,7 +4,7 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setImmediate as nextTurn } from "node:timers/promises";
-import { Dead, Windlass } from "windlass-queue";
+import { Dead, RunEnded, Windlass } from "windlass-queue";
 import { startServer } from "windlass-queue/testing";
 import { z } from "zod";
 import { HELPERS, quiet, statesOf, WAIT } from "./support/rules.js";
@@ -320,7 +320,12 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         ],
       ];
       const handles = await jobs.enqueueMany(cases.map((_, index) => main.job(index)));
-      const handlers = [...basics, main.handle((index, job) => cases[index][1](job).catch(() => reached.push(index)))];
+      const handlers = [
+        ...basics,
+        main.handle((index, job) =>
+          cases[index][1](job).catch((error) => error instanceof RunEnded || reached.push(index)),
+        ),
+      ];
       await runAll(handlers);
       await advance("1h");
       await runAll(handlers);

@@ -34,7 +34,8 @@ export class Races {
     const end = (): void => {
       this.#open--;
       dismissLosers();
-      if (members || this.settled) for (const call of calls.pending) call.wasInRace = true;
+      // A timer or other I/O may win against a step, which is then awaited, but must not abandon a wait.
+      for (const call of calls.pending) call.wasInRace ||= !!this.settled || (!!members && call.method === "step");
       if (this.settled) this.#record(this.settled);
     };
     race.then(end, end);
