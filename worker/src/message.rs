@@ -77,6 +77,8 @@ impl Message {
     /// same key again does not create a second job in any queue. The HTTP API derives the same id from its
     /// `Idempotency-Key` header. This key replaces any id or key of the message's job. By default a message
     /// has no key.
+    ///
+    /// Outside a handler, the server refuses a key whose message is still in a queue with another payload.
     pub fn idempotency_key(mut self, key: impl Into<String>) -> Message {
         let key = key.into();
         // The job validates the key.
@@ -85,9 +87,9 @@ impl Message {
     }
 
     /// Runs the hooks on the message's job and validates it.
-    pub(crate) fn into_publish(self, hooks: &Hooks) -> Result<Publish, Error> {
+    pub(crate) fn into_publish(self, client: Option<&Client>) -> Result<Publish, Error> {
         let Message { exchange, topic: routing_key, job, must_route, key } = self;
-        let job = hooks.apply(job)?;
+        let job = client.map_or(&Hooks::default(), Client::hooks).apply(job)?;
         let key = key.or_else(|| job.key().map(str::to_owned));
         let (_, mut job) = job.into_parts()?;
         if let Some(key) = key {
@@ -95,6 +97,7 @@ impl Message {
             let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
             job.id = Some(derived_id(&format!("key of {exchange} {routing_key} {key}")));
         }
+        Client::allow_other_payload(client, &mut job);
         Ok(Publish { exchange, routing_key, job, must_route })
     }
 }
@@ -121,7 +124,7 @@ impl Client {
     /// Returns the errors of [`Client::publish`]. Also returns [`Error::Server`] if the exchange does not
     /// exist, or if [`must_route`](Message::must_route) is set and no queue gets the message.
     pub async fn publish_message(&self, message: Message) -> Result<Published, Error> {
-        let mut message = message.into_publish(self.hooks())?;
+        let mut message = message.into_publish(Some(self))?;
         message.job.id.get_or_insert_with(new_id);
         let span = Span::enqueue(&message.routing_key, &mut message.job);
         let request = Request::Publish(Box::new(message));
@@ -144,8 +147,7 @@ impl Client {
             PublishMany { exchange: None, routing_keys: Vec::new(), jobs: Vec::new(), must_route: false };
         let mut spans = Vec::new();
         for message in messages {
-            let Publish { exchange, routing_key, mut job, must_route } =
-                message.into_publish(self.hooks())?;
+            let Publish { exchange, routing_key, mut job, must_route } = message.into_publish(Some(self))?;
             if !many.jobs.is_empty() && exchange != many.exchange {
                 return Err(Error::Invalid(
                     "messages that are published together must have the same exchange".to_owned(),

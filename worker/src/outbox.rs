@@ -96,7 +96,7 @@ impl<J: IntoJob> IntoRow for J {
 
 impl IntoRow for Message {
     fn into_row(self, client: Option<&Client>) -> Result<Row, Error> {
-        let mut message = self.into_publish(client.map_or(&Hooks::default(), Client::hooks))?;
+        let mut message = self.into_publish(client)?;
         if message.must_route {
             return Err(inexpressible("must_route, because the message is routed after the commit"));
         }

@@ -135,4 +135,6 @@ async fn rows_name_the_namespace_of_their_client() {
 fn keyed_row_of_a_handler_matches_any_payload() {
     let matches_any = || row(job().idempotency_key("a")).expect("a row").job.contains(r#"digest":"*""#);
     assert!(!matches_any() && crate::room::watch_blocking(None, matches_any));
+    let message = || row(Message::of("a.b", job()).idempotency_key("a")).expect("a row").job;
+    assert!(crate::room::watch_blocking(None, message).contains(r#"digest":"*""#));
 }

@@ -162,8 +162,7 @@ impl JobCtx {
     /// run.
     #[must_use]
     pub fn step_key(&self) -> Option<String> {
-        let threads::Place { step, turns, .. } = threads::Place::of(self);
-        step.map(|step| format!("{}:{step}{turns}", self.id()))
+        threads::Place::of(self).key.map(|key| format!("{}:{key}", self.id()))
     }
 
     /// Runs the work of a step, including its save.

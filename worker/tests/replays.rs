@@ -182,3 +182,20 @@ async fn failed_try_step_and_a_loop_beside_it_return_in_the_same_order_in_every_
     }
     assert_eq!(play(1, both).await.1, ["failure", "loop", "failure", "loop"]);
 }
+
+#[tokio::test]
+async fn step_key_in_parallel_loops_has_the_plain_name() {
+    async fn both(job: JobCtx) -> Result<[String; 2], Error> {
+        let job = &job;
+        let key = move || async move {
+            Ok::<_, Error>(job.step_key().unwrap().split_once(':').unwrap().1.to_owned())
+        };
+        let turn = move |last: String| async move {
+            if last.is_empty() { job.step("pay", key).await.map(Some) } else { Ok(None) }
+        };
+        let keys =
+            tokio::try_join!(job.repeat("a", String::new(), turn), job.repeat("b", String::new(), turn))?;
+        Ok(keys.into())
+    }
+    assert_eq!(play(1, both).await.0, [Verdict::result(&["pay@a:0", "pay@b:0"])]);
+}

@@ -25,7 +25,7 @@ impl Client {
         room::is_in_handler() || self.job.strong_count() > 0 || is_in_blocking_work()
     }
 
-    /// Makes the outbox take a handler's row as a duplicate, whatever its payload is.
+    /// Makes the server take a handler's row or message as a duplicate, whatever its payload is.
     pub(crate) fn allow_other_payload(client: Option<&Client>, job: &mut JobSpec) {
         if job.id.is_some_and(|id| id.is_derived())
             && client.map_or_else(room::is_in_handler, Client::is_in_handler)

@@ -74,7 +74,7 @@ pub(super) fn note_opened(wait: &OpenWait) {
 }
 
 /// Returns the loops and numbers of the current turn, such as `@shops:3@pages:0`, or an empty text.
-pub(super) fn suffix() -> String {
+fn suffix() -> String {
     TURN.try_with(|turn| turn.suffix.clone()).unwrap_or_default()
 }
 
@@ -154,6 +154,13 @@ pub(super) fn forget_if_older_than_turn(state: &RunState, name: &str) {
 pub(super) fn name_in_loop(name: &str) -> Cow<'_, str> {
     let own = TURN.try_with(|turn| turn.has_own_names.then(|| shortened(format!("{}/{name}", turn.name))));
     own.ok().flatten().map_or(name.into(), Cow::Owned)
+}
+
+/// Returns the part of a step's idempotency key that follows the job's id. It is the same whether or not the
+/// loop has names of its own.
+pub(super) fn key_of(step: &str) -> String {
+    let plain = step.strip_prefix(&*name_in_loop("")).unwrap_or(step);
+    format!("{plain}{}", suffix())
 }
 
 fn shortened(name: String) -> String {

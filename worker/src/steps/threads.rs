@@ -27,8 +27,8 @@ pub(crate) struct Place {
     pub(crate) step: Option<String>,
     /// The innermost loop, if there is no step.
     pub(crate) in_loop: Option<String>,
-    /// The loops and their turns, as in a step's key.
-    pub(super) turns: String,
+    /// The step's name without that of its loop, followed by the loops and their turns.
+    pub(super) key: Option<String>,
 }
 
 impl Place {
@@ -56,7 +56,7 @@ impl Place {
         let step = CURRENT_STEP.try_with(String::clone).ok();
         let in_loop = loops::current_name().filter(|_| step.is_none());
         let inherited = INHERITED.try_with(Place::clone).ok().filter(|_| step.is_none() && in_loop.is_none());
-        inherited.unwrap_or_else(|| Place { step, in_loop, turns: loops::suffix() })
+        inherited.unwrap_or_else(|| Place { key: step.as_deref().map(loops::key_of), step, in_loop })
     }
 }
 
