@@ -98,6 +98,7 @@ impl Work {
             payload.extend_from_slice(b"\"}");
         }
         let mut job = Job::raw(KIND, Payload::json(payload))
+            .redeliver(false)
             .queue(&self.queue)
             .id(self.id)
             .max_attempts(self.max_attempts)

@@ -28,7 +28,7 @@ fn worker(server: &Server, name: &str, extra: &[&str]) -> Result<Process> {
 fn logging_job(file: &Path, seconds: f64) -> Result<Job> {
     let file = file.display();
     let command = format!("echo begin >> '{file}'; sleep {seconds}; echo end >> '{file}'");
-    Ok(Job::new("shell", &command)?)
+    Ok(Job::new("shell", &command)?.redeliver(false))
 }
 
 fn count(file: &Path, word: &str) -> usize {

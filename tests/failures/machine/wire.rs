@@ -72,7 +72,7 @@ impl Fixture {
         let command = format!(
             "echo begin $WINDLASS_ATTEMPT >> '{notes}'; sleep {seconds}; echo end $WINDLASS_ATTEMPT >> '{notes}'"
         );
-        Ok(self.client.enqueue(Job::new("shell", &command)?).await?.id)
+        Ok(self.client.enqueue(Job::new("shell", &command)?.redeliver(false)).await?.id)
     }
 
     async fn begun(&self, count: usize, limit: Duration) -> Result<Duration> {
