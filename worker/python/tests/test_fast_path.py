@@ -11,7 +11,7 @@ import pytest
 from proxy import CUT
 from support import DEADLINE
 
-from windlass_queue import Enqueueable, QueueFull, Windlass, WindlassError
+from windlass_queue import QueueFull, Windlass, WindlassError
 
 #: The most calls of the package's own functions for one job. Those of Python and pydantic depend on their versions.
 CALLS_MAX = {"plain": 61, "key": 93, "model": 100, "aenqueue": 75}
@@ -83,27 +83,8 @@ def test_full_queue_reports_one_missing_handle(jobs, enqueue):
     assert refusal.value.handles == [None]
 
 
-@pytest.mark.parametrize("on_class", [False, True])
-def test_wrapper_of_enqueue_many_sees_every_job(jobs, monkeypatch, method, enqueue, on_class):
-    target, seen, job_type = Windlass if on_class else jobs, [], jobs.job(change)
-    original = getattr(target, f"{method}_many")
-    monkeypatch.setattr(target, f"{method}_many", lambda *args: seen.extend(args[-1]) or original(*args))
-    enqueue(job_type)
-    enqueue(job_type.using(idempotency_key="a"))
-    assert [job.idempotency_key for job in seen] == [None, "a"]
-
-
 def test_kind_that_is_assigned_after_the_declaration_counts(proxy, enqueue):
     job_type = Windlass(proxy.url, timeout=DEADLINE).job(change).using(group="acme")
     job_type.kind = "renamed"
     enqueue(job_type)
     assert proxy.bodies("/jobs")[0]["kind"] == "renamed"
-
-
-@pytest.mark.parametrize("on_class", [False, True])
-def test_aenqueue_sends_what_a_replaced_job_method_returns(proxy, monkeypatch, on_class):
-    job_type = Windlass(proxy.url, timeout=DEADLINE).job(change)
-    other = job_type.using(group="acme").job(Patch())
-    monkeypatch.setattr(Enqueueable if on_class else job_type, "job", lambda *_: other)
-    asyncio.run(job_type.aenqueue(Patch()))
-    assert [body["group"] for body in proxy.bodies("/jobs")] == ["acme"]

@@ -11,6 +11,7 @@ import pytest
 
 from windlass_queue._declarations.handlers import topic_matches, topics_overlap
 from windlass_queue._quantities import comma_separated, milliseconds, size_bytes, start_rate
+from windlass_queue._transport import Secret
 from windlass_queue._transport.parsing import UNREADABLE_PAYLOAD, parse_response
 from windlass_queue._transport.settings import Settings
 from windlass_queue._worker.options import WorkerOptions
@@ -38,8 +39,21 @@ def test_random_text_is_parsed_or_refused_with_a_value_error():
         lambda text: milliseconds(text, "value"),
         lambda text: size_bytes(text, "value"),
         start_rate,
-        lambda text: Settings.resolve(text, "", None, 5),
-        lambda text: WorkerOptions.parse([text], False, 1, (), None, 1, None),
+        lambda text: Settings.resolve(text, Secret(""), None, 5),
+        lambda text: WorkerOptions.parse(
+            [text],
+            False,
+            1,
+            (),
+            1,
+            None,
+            False,
+            "",
+            name=None,
+            release_on_stop=False,
+            stop_unconfirmed=False,
+            patches=True,
+        ),
     ]
     for parse in parsers:
         accepted = 0

@@ -32,7 +32,6 @@ def test_modules_have_no_import_cycle():
 
 PRODUCER = """
 import sys
-import typing
 import windlass_queue
 
 jobs = windlass_queue.Windlass(sys.argv[1], timeout=60)
@@ -43,7 +42,6 @@ print(*sys.modules)
 from windlass_queue import *
 
 assert isinstance(jobs.worker(), Worker)
-assert typing.get_type_hints(Windlass.worker)["return"] is Worker
 """
 
 

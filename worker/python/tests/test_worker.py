@@ -1,7 +1,6 @@
 """How the worker fetches, reports and stops."""
 
 import asyncio
-import dataclasses
 import threading
 import time
 
@@ -374,7 +373,7 @@ def test_worker_whose_connections_are_refused_stops_at_once(jobs, proxy, echo, c
 
 def test_handler_that_never_returns_keeps_its_slot_only_for_a_limited_time(jobs, echo, monkeypatch):
     parse, gate = WorkerOptions.parse, threading.Event()
-    monkeypatch.setattr(WorkerOptions, "parse", lambda *args: dataclasses.replace(parse(*args), stuck_timeout=0.05))
+    monkeypatch.setattr(WorkerOptions, "parse", lambda *args, **more: parse(*args, **more, stuck_timeout=0.05))
     stuck = jobs.job(kind="hang", timeout="100ms", max_attempts=1)(lambda: gate.wait(DEADLINE)).enqueue()
     with running_worker(jobs, concurrency=1) as worker:
         until(lambda: stuck.status().state == "dead")

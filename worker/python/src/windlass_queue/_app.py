@@ -34,6 +34,7 @@ from ._client import (
     Submission,
     listed,
     namespace_names,
+    needs_one_namespace,
     open_backend,
     redirected,
     save_backup,
@@ -78,18 +79,7 @@ from ._values import ManySignature, MessageSignature, Signature, codec_for
 from ._workflows import Link, Workflow, WorkflowHandle
 
 if TYPE_CHECKING:
-    from ._worker import worker as _worker
-else:
-
-    class _WorkerModule:
-        """Imports the worker on first use, so that `typing.get_type_hints` finds it and a producer does not load it."""
-
-        def __getattr__(self, name: str) -> Any:
-            from ._worker import worker
-
-            return getattr(worker, name)
-
-    _worker = _WorkerModule()
+    from ._worker.worker import Worker
 
 P = ParamSpec("P")
 R = TypeVar("R")
@@ -225,9 +215,9 @@ class Windlass(CeleryHints):
         hook is only logged.
         """
         self._handlers = Registry()
-        self._settings = url, Secret(token), tls_ca, seconds(timeout, "timeout")
-        if self._settings[3] == 0:
+        if not (timeout := seconds(timeout, "timeout")):
             raise ValueError("timeout must be longer than zero")
+        self._settings = functools.partial(Settings.resolve, url, Secret(token), tls_ca, timeout)
         self._spread = None if spread is None else namespace_names(spread)
         self._origin = Origin(functools.partial(_namespaces, self._settings, self._spread))
         self._declarations = Declarations(name, self._origin)
@@ -240,7 +230,7 @@ class Windlass(CeleryHints):
         if (replacement := redirected()) is not None:
             return replacement
         if self._connection is None:
-            self._connection = open_backend(_resolve(self._settings), self._spread)
+            self._connection = open_backend(self._settings(), self._spread)
         return self._connection
 
     @property
@@ -253,8 +243,7 @@ class Windlass(CeleryHints):
         """
         first, *others = self._servers()
         if others:
-            advice = f"use Windlass({first.settings.urls[0]!r}) and so on"
-            raise TypeError(f"this concerns one namespace, but the jobs are spread over several; {advice}")
+            raise needs_one_namespace("this", first)
         return first
 
     def _servers(self) -> list[Server]:
@@ -485,14 +474,10 @@ class Windlass(CeleryHints):
         """
         return Submission(self, tx).send(jobs)
 
-    _enqueue_many = enqueue_many
-
     @must_be_awaited
     async def aenqueue_many(self, jobs: Iterable[OutgoingJob[R]], *, tx: object = ...) -> list[Handle[R]]:
         """Like `enqueue_many`, without blocking the event loop."""
         return await Submission(self, tx).asend(jobs)
-
-    _aenqueue_many = aenqueue_many
 
     def workflow(
         self, name: str | None = None, *, retention: Duration | None = None, deadline: Duration | None = None
@@ -536,8 +521,7 @@ class Windlass(CeleryHints):
 
         The errors are those of `Enqueueable.enqueue`.
         """
-        message = _message(self, topic, payload, options)
-        published: Published = Submission(self).send([message])[0]
+        published: Published = Submission(self).send([_message(self, topic, payload, options)])[0]
         return published
 
     @must_be_awaited
@@ -700,7 +684,7 @@ class Windlass(CeleryHints):
         checks: bool | None = None,
         patches: bool = True,
         probe: str | None = None,
-    ) -> _worker.Worker:
+    ) -> Worker:
         """Returns a `Worker` that runs inside the application: `async with jobs.worker(): ...`.
 
         The arguments are the flags of `windlass-worker`; see the manual's page "The Python worker". No supervisor
@@ -714,22 +698,23 @@ class Windlass(CeleryHints):
         """
         # A program that only enqueues should not load the worker.
         from ._worker.options import WorkerOptions
+        from ._worker.worker import Worker
 
         options = WorkerOptions.parse(
             queues,
             strict,
             concurrency,
             labels,
-            name,
             stop_timeout,
             lease,
-            release_on_stop,
-            stop_unconfirmed,
             checks,
-            patches,
             probe,
+            name=name,
+            release_on_stop=release_on_stop,
+            stop_unconfirmed=stop_unconfirmed,
+            patches=patches,
         )
-        return _worker.Worker([self], options)
+        return Worker([self], options)
 
     def apply(self, *, prune: bool = False) -> list[str]:
         """Stores the declared subscriptions, schedules, limits and retention, and returns a description of each.
@@ -875,13 +860,8 @@ def _messages(
         yield _message(app, message[0], message[1], {**options, **own})
 
 
-def _namespaces(settings: tuple[Any, ...], spread: list[str] | None) -> list[str]:
-    return spread or [_resolve(settings).namespace or "default"]
-
-
-def _resolve(settings: tuple[Any, ...]) -> Settings:
-    url, token, tls_ca, timeout = settings
-    return Settings.resolve(url, token.reveal(), tls_ca, timeout)
+def _namespaces(settings: Callable[[], Settings], spread: list[str] | None) -> list[str]:
+    return spread or [settings().namespace or "default"]
 
 
 def _message(app: Windlass, topic: str, payload: object, options: Mapping[str, Any]) -> OutgoingJob[Any]:

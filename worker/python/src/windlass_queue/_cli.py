@@ -1,7 +1,6 @@
 """The command `windlass-worker`. Other entry points, such as `manage.py`, use `add_arguments` and `run`."""
 
 import argparse
-import dataclasses
 import importlib.util
 import sys
 from collections.abc import Sequence
@@ -109,12 +108,18 @@ def _options(given: argparse.Namespace) -> WorkerOptions:
     memory = None if given.max_memory is None else size_bytes(given.max_memory, "--max-memory")
     if memory is not None and memory < 1024 * 1024:
         raise ValueError(f"--max-memory is only {memory} bytes; write it with a unit, such as 512MiB")
-    serving = given.queues, given.strict, given.concurrency, given.label or (), given.name
-    return dataclasses.replace(
-        WorkerOptions.parse(
-            *serving, given.stop_timeout, given.lease, given.release_on_stop, given.stop_unconfirmed, probe=given.probe
-        ),
+    return WorkerOptions.parse(
+        given.queues,
+        given.strict,
+        given.concurrency,
+        given.label or (),
+        given.stop_timeout,
+        given.lease,
         checks=given.checks or wants_checks(given.reload),
+        probe=given.probe,
+        name=given.name,
+        release_on_stop=given.release_on_stop,
+        stop_unconfirmed=given.stop_unconfirmed,
         patches=not given.no_patches,
         stuck_timeout=seconds(given.stuck_timeout, "--stuck-timeout"),
         processes=given.processes,

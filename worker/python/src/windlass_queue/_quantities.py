@@ -3,7 +3,7 @@
 import math
 import re
 from collections.abc import Iterable, Mapping
-from datetime import datetime, timedelta
+from datetime import datetime, timedelta, timezone
 from typing import Any
 
 #: Seconds, a `timedelta`, or a string such as `"250ms"`, `"2m"` or `"1h 30m"`.
@@ -21,6 +21,7 @@ _UNIT_MS = {
     ]
     for name in names.split()
 }
+_EPOCH = datetime.fromtimestamp(0, timezone.utc)
 _NUMBER = r"[0-9]{1,15}(?:\.[0-9]{1,15})?"
 _TERM = rf"({_NUMBER})\s*([a-z]+)\s*"
 
@@ -62,6 +63,11 @@ def timestamp_ms(value: datetime, name: str) -> int:
     if value.utcoffset() is None:
         raise ValueError(f"{name} has no time zone; use an aware datetime, such as datetime.now(timezone.utc)")
     return math.ceil(round(value.timestamp() * 1000, 3))
+
+
+def time_of(ms: float) -> datetime:
+    """Converts milliseconds since the epoch to a time in UTC."""
+    return _EPOCH + timedelta(milliseconds=ms)
 
 
 def size_bytes(value: int | str, name: str) -> int:

@@ -214,8 +214,7 @@ class Server(Connection):
         messages = (b'{"topic":%b,%b' % (encode_json(job.topic), data[1:]) for job, _, data, _ in batch)
         path = f"/publish{_routing_query(batch[0].job)}"
         data = Repeatable(b'{"messages":[%b]}' % b",".join(messages))
-        routed: int = outlast(self, lambda: self.request("POST", path, data))["routed"]
-        return routed
+        return int(outlast(self, lambda: self.request("POST", path, data))["routed"])
 
     def _require_queue(self, queue: str) -> None:
         """Raises if the server reports that the queue does not exist. A transaction must not depend on the server."""
@@ -277,9 +276,9 @@ class Server(Connection):
         self.request_once("POST", f"/jobs/{segment(id)}/retry{options}")
 
     def purge(self, queue: str, all: bool) -> int:
-        path = f"/queues/{segment(queue)}/purge"
-        count: int = self.request_once("POST", path, {"all": all}, wait=_PURGE_WAIT)["count"]
-        return count
+        return int(
+            self.request_once("POST", f"/queues/{segment(queue)}/purge", {"all": all}, wait=_PURGE_WAIT)["count"]
+        )
 
     def pages(self, search: Search) -> Iterator[list[dict[str, Any]]]:
         return search.pages(self)

@@ -5,7 +5,17 @@ from concurrent import futures
 from functools import partial
 from typing import Any
 
-from .._core import ON_CANCEL_HEADER, Leased, Member, OutgoingJob, OutgoingSignal, encode_json, gap_test, without_none
+from .._core import (
+    ON_CANCEL_HEADER,
+    Leased,
+    Member,
+    OutgoingJob,
+    OutgoingSignal,
+    encode_json,
+    gap_test,
+    with_member,
+    without_none,
+)
 from .._errors import Unreachable, ignoring
 from .._transport import Connection, Repeatable, outlast, query, segment
 from .output_sender import OutputSender
@@ -58,8 +68,7 @@ class ServerFlows:
         return int(self.repeat("GET", "/time")["now_ms"])
 
     def retry(self, name: str) -> int:
-        count: int = self._server.request_once("POST", f"{_path(name)}/retry", wait=_RETRY_WAIT)["count"]
-        return count
+        return int(self._server.request_once("POST", f"{_path(name)}/retry", wait=_RETRY_WAIT)["count"])
 
     def results(self, name: str, node: str) -> list[Any]:
         return self.pages(f"{_path(name, node)}/results", "results")
@@ -90,11 +99,9 @@ class ServerFlows:
         return entries
 
     def save(self, job: Leased, name: str, value: bytes, members: dict[str, Any]) -> dict[str, Any]:
-        body = {"lease": job.lease, **members, "abandon": members.get("abandon") or None}
-        rest = encode_json(without_none({"keep_attempts": job.keeps_attempts or None} | body))[1:]
-        return dict(
-            self._server.request("PUT", f"/jobs/{job.id}/steps/{segment(name)}", b'{"value":%b,%b' % (value, rest))
-        )
+        body = {"keep_attempts": job.keeps_attempts or None, "lease": job.lease, **members}
+        data = with_member(without_none(body | {"abandon": members.get("abandon") or None}), b"value", value)
+        return dict(self._server.request("PUT", f"/jobs/{job.id}/steps/{segment(name)}", data))
 
     def wait(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> list[dict[str, Any]]:
         self.flush(job)

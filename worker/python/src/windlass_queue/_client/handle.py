@@ -3,11 +3,11 @@
 import dataclasses
 import time
 from collections.abc import AsyncIterator, Callable, Iterator, Sequence
-from datetime import datetime, timezone
+from datetime import datetime
 from functools import partial
 from typing import Any, ClassVar, Generic, TypeVar
 
-from typing_extensions import Unpack
+from typing_extensions import Self, Unpack
 
 from .._core import (
     CeleryHints,
@@ -22,14 +22,14 @@ from .._core import (
     warn_if_blocking_worker,
 )
 from .._errors import JobFailed, ResultGone, WindlassError, ignoring
-from .._quantities import Duration
+from .._quantities import Duration, time_of
 from .._transactions import framework, note_change
 from .._transport import PAUSE_MAX, UNREADABLE_RESULT, Retries
 from .._values import check_name, check_series_name, encode_signal
 from .backend import Backend
 from .events import DiscardEvent, DroppedEvent, Event, OutputEvent, typed
 from .following import KEEP_ALIVE, Reader, as_sse
-from .polling import Polling, View, gone
+from .polling import Polling, View, describe_state, gone
 
 T = TypeVar("T")
 R_co = TypeVar("R_co", covariant=True)
@@ -175,11 +175,12 @@ class Handle(CeleryHints, Generic[R_co]):
         return self._result_of(await self._polling(timeout).arun(self._await_end))
 
     def _polling(self, timeout: Duration | None) -> Polling:
-        def describe() -> str:
-            status = self.status()
-            return f"; it is {status.state}{': ' if status.reason else ''}{status.reason}"
+        return Polling(f"job {self.id}", timeout, lambda: f"; it is {describe_state(self._view())}", self._deferred)
 
-        return Polling(f"job {self.id}", timeout, describe, self._deferred)
+    def _view(self) -> View:
+        job = self._request(self._backend.get)
+        assert job is not None
+        return job
 
     async def _await_end(self, wait: float) -> View | None:
         with ignoring("not_found"):
@@ -188,18 +189,20 @@ class Handle(CeleryHints, Generic[R_co]):
 
     def status(self) -> Status:
         """Returns the job's current state. Raises `WindlassError` with the code `not_found` for an unknown job."""
-        job = self._request(self._backend.get)
-        assert job is not None
+        job = self._view()
         progress, last = job.get("progress"), job.get("last_progress")
         return Status(
             job["state"],
             job["attempt"],
-            (progress[0], progress[1]) if progress else None,
+            tuple(progress) if progress else None,
             job["reason"],
             Progress(last["percent"], last["message"], last.get("data")) if last else None,
             job.get("payload"),
             job.get("group") or dict(job.get("headers", ())).get("windlass-group"),
-            [_attempt(it) for it in job.get("attempts", ())],
+            [
+                Attempt(it["worker"], time_of(it["started_at"]), it["outcome"], it["error"])
+                for it in job.get("attempts", ())
+            ],
         )
 
     astatus = async_form(status)
@@ -356,15 +359,19 @@ class Handle(CeleryHints, Generic[R_co]):
 
     areset_wait = async_form(reset_wait)
 
+    def _anywhere(self) -> Self:
+        """Makes the handle look for a job of which only the id is known, also in other queues and in the outbox."""
+        # The outbox takes no UUID of version 7.
+        self._any_queue, self._awaits_row = True, self.id[14:15] != "7"
+        return self
+
     def _checked_payload(self, job: OutgoingJob[Any]) -> Any:
         if not isinstance(job, OutgoingJob) or job.kind not in self._kinds:
             given = f"a job of {job.kind}" if isinstance(job, OutgoingJob) else type(job).__name__
             raise TypeError(f"payload must be a job such as {self._kinds[0]}.job(...), not {given}")
         refuse_tx(job.tx, "update")
         # The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
-        stored = self._request(self._backend.get)
-        assert stored is not None
-        self._check_kind(stored)
+        self._check_kind(self._view())
         return job.payload
 
     def _change(self, method: Callable[..., T], *args: object) -> T:
@@ -423,7 +430,7 @@ class Handle(CeleryHints, Generic[R_co]):
         self._check_kind(job)
         state, reason = job["state"], job["reason"]
         if state != "succeeded":
-            raise JobFailed(f"job {self.id} is {state}{': ' if reason else ''}{reason}", state, reason)
+            raise JobFailed(f"job {self.id} is {describe_state(job)}", state, reason)
         # A job has no kind once the server keeps only its final state.
         if not job["kind"]:
             raise gone(f"job {self.id} succeeded, but the server no longer has its result")
@@ -434,8 +441,3 @@ class Handle(CeleryHints, Generic[R_co]):
                 f"job {self.id} succeeded, but its result cannot be read: {cause}", "malformed_response"
             )
         return self._decode(job["result"])
-
-
-def _attempt(entry: View) -> Attempt:
-    started_at = datetime.fromtimestamp(entry["started_at"] / 1000, timezone.utc)
-    return Attempt(entry["worker"], started_at, entry["outcome"], entry["error"])

@@ -86,7 +86,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         return other
 
     def _set_options(self, options: Mapping[str, Any]) -> None:
-        self._options = options
+        self._options, self._normalized = options, normalized_paths(options)
         self.queue: str = queue_name(options.get("queue", DEFAULT_QUEUE))
         # Report a wrong value where it was written, and not at the first enqueue.
         job = self._job_with(None)
@@ -125,7 +125,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
 
     def job(self, /, *args: P.args, **kwargs: P.kwargs) -> OutgoingJob[R]:
         """Checks the arguments and returns a job for `enqueue_many`, `schedule`, `chain`, a batch or `run_all`."""
-        return self._job_with(*self._signature.encode_arguments(args, kwargs, normalized_paths(self._options)))
+        return self._job_with(*self._signature.encode_arguments(args, kwargs, self._normalized))
 
     def _job_with(self, payload: Any, unset: Unset = (), randomised: Randomised = ()) -> OutgoingJob[R]:
         decode, origin = self._signature.decode_result, self.app._origin
@@ -151,7 +151,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         - `Unreachable` after the timeout of the `Windlass`, 5 s by default. The job may or may not exist.
         - `WindlassError` for another refusal, such as the codes `idempotency_key_reused` and `own_unique_key`.
         """
-        encoded = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
+        encoded = self._signature.encode_arguments(args, kwargs, self._normalized)
         if self._template and (receipt := self._template.send(self.app, self.kind, encoded)):
             return self._confirmed(self._template, receipt)
         handle: Handle[R] = self.app.enqueue_many([self._job_with(*encoded)])[0]
@@ -160,21 +160,14 @@ class Enqueueable(CeleryHints, Generic[P, R]):
     @must_be_awaited
     async def aenqueue(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R]:
         """Like `enqueue`, without blocking the event loop."""
-        # A subclass, mock or wrapper of `job` may return any job, for which the template would be wrong.
-        template = self._template if getattr(self.job, "__func__", None) is _ORIGINAL_JOB else None
         try:
-            if template:
-                encoded = self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
-            else:
-                job = self.job(*args, **kwargs)
+            encoded = self._signature.encode_arguments(args, kwargs, self._normalized)
         except Exception:
             await wait_for_inserts([self._options.get("tx")])
             raise
-        if template:
-            if receipt := await template.asend(self.app, self.kind, encoded):
-                return self._confirmed(template, receipt)
-            job = self._job_with(*encoded)
-        handle: Handle[R] = (await self.app.aenqueue_many([job]))[0]
+        if self._template and (receipt := await self._template.asend(self.app, self.kind, encoded)):
+            return self._confirmed(self._template, receipt)
+        handle: Handle[R] = (await self.app.aenqueue_many([self._job_with(*encoded)]))[0]
         return handle
 
     def row(self, /, *args: P.args, **kwargs: P.kwargs) -> Row:
@@ -190,10 +183,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         The handle looks in this job type's queue first. In other queues it finds only jobs of this kind and its
         aliases.
         """
-        handle = self._handle(str(id).strip(), any_queue=True)
-        # The outbox takes no UUID of version 7.
-        handle._awaits_row = handle.id[14:15] != "7"
-        return handle
+        return self._handle(str(id).strip())._anywhere()
 
     def find(self, /, *args: P.args, **kwargs: P.kwargs) -> Handle[R] | None:
         """Returns the job that holds the unique key that these arguments would have, or `None`.
@@ -229,9 +219,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
     def _lookup(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
         if (unique := self._options.get("unique")) is None:
             raise TypeError(f"{self.kind} has no unique key; set the option unique, or use find_by_key")
-        return self._lookup_with(
-            unique, self._signature.encode_arguments(args, kwargs, normalized_paths(self._options))
-        )
+        return self._lookup_with(unique, self._signature.encode_arguments(args, kwargs, self._normalized))
 
     def _lookup_by_key(self, key: str) -> dict[str, Any]:
         check_string("the unique key", key)
@@ -261,25 +249,20 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         if id is None and has_row:
             problem = f"the job may be among the rows for the queue {self.queue} that are still in the outbox"
             raise WindlassError(f"{problem}; try again later, and see `windlass outbox list`", "timeout")
-        return None if id is None else self._handle(id, any_queue=False)
+        return None if id is None else self._handle(id)
 
     def _confirmed(self, template: Template, receipt: Receipt) -> Handle[R]:
         # The server can know a generated id only from an earlier try of this same request.
         is_chosen = template.job.id is not None or template.job.idempotency_key is not None
-        handle = self._handle(receipt.id, any_queue=False, duplicate=receipt.duplicate and is_chosen)
+        handle = self._handle(receipt.id, duplicate=receipt.duplicate and is_chosen)
         if (error := receipt.error_for(template.job)) is not None:
             error.handle = handle
             raise error
         return handle
 
-    def _handle(self, id: str, *, any_queue: bool, duplicate: bool = False) -> Handle[R]:
+    def _handle(self, id: str, *, duplicate: bool = False) -> Handle[R]:
         app, decode, kinds = self.app, self._signature.decode_result, (self.kind, *self.aliases)
-        return Handle(
-            id, self.queue, duplicate, app._backend, decode, kinds, _any_queue=any_queue, _strict=app.strict_values
-        )
-
-
-_ORIGINAL_JOB = vars(Enqueueable)["job"]
+        return Handle(id, self.queue, duplicate, app._backend, decode, kinds, _strict=app.strict_values)
 
 
 class JobType(Enqueueable[P, R], Generic[P, R, Returned]):

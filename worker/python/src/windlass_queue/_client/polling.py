@@ -4,13 +4,14 @@ import asyncio
 import contextlib
 import math
 import time
-from collections.abc import Awaitable, Callable, Iterator
-from typing import Any
+from collections.abc import Awaitable, Callable, Iterator, Mapping
+from typing import Any, TypeVar
 
 from .._core import in_thread, waiting_for_result
 from .._errors import ResultGone, WindlassError, is_transient
 from .._quantities import Duration, seconds
 
+T = TypeVar("T")
 View = dict[str, Any]
 
 #: The first and the longest interval between two polls, in seconds.
@@ -72,6 +73,16 @@ class Polling:
         with contextlib.suppress(WindlassError):
             self._cause = self._cause or self._describe()
         return TimeoutError(f"{self._subject} has not ended within {self._timeout:g} s{self._cause}")
+
+
+def from_view(of: type[T], view: Mapping[str, Any], **converted: Any) -> T:
+    """Creates a dataclass from the members of the same names in a response, and the `converted` ones."""
+    return of(**{name: view[name] for name in view.keys() & of.__annotations__.keys()} | converted)
+
+
+def describe_state(view: Mapping[str, Any]) -> str:
+    """Returns the state of a job or node, with its reason if it has one."""
+    return ": ".join(filter(None, (view["state"], view["reason"])))
 
 
 def gone(problem: str) -> ResultGone:

@@ -4,13 +4,15 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Iterator, Mapping
-from datetime import datetime, timezone
+from datetime import datetime
 from typing import Any, Literal, Protocol, TypedDict, get_args
 
 from .._core import queue_name, refuse_unknown
-from .._errors import WindlassError
+from .._errors import ignoring
+from .._quantities import time_of
 from .._transport import Connection, query, segment
 from .foreign import ForeignTask, is_task
+from .polling import from_view
 
 State = Literal["scheduled", "ready", "running", "retrying", "succeeded", "dead", "cancelled", "expired"]
 
@@ -63,9 +65,7 @@ class ListedJob:
 
 
 def listed(view: Mapping[str, Any]) -> ListedJob:
-    fields = {field.name: view[field.name] for field in dataclasses.fields(ListedJob)}
-    fields["enqueued_at"] = datetime.fromtimestamp(view["enqueued_at"] / 1000, timezone.utc)
-    return ListedJob(**fields)
+    return from_view(ListedJob, view, enqueued_at=time_of(view["enqueued_at"]))
 
 
 @dataclasses.dataclass(frozen=True)
@@ -121,12 +121,9 @@ class Search:
 
 def _get(server: Connection, path: str, wait: float = 0) -> Any:
     """Returns `None` for an unknown queue, because a queue exists only from its first job on."""
-    try:
+    with ignoring("not_found"):
         return server.request("GET", path, wait=wait)
-    except WindlassError as error:
-        if error.code == "not_found" and str(error).startswith("there is no queue"):
-            return None
-        raise
+    return None
 
 
 def _quoted(text: str) -> str:

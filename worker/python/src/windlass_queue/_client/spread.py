@@ -45,6 +45,11 @@ def open_backend(settings: Settings, spread: Sequence[str] | None) -> Server | S
     return Spread(servers) if len(servers) > 1 else servers[spread[0]]
 
 
+def needs_one_namespace(subject: str, first: Server) -> TypeError:
+    advice = f"use Windlass({first.settings.urls[0]!r}) and so on"
+    return TypeError(f"{subject} concerns one namespace, but the jobs are spread over several; {advice}")
+
+
 def _in_namespace(settings: Settings, name: str) -> Settings:
     for url in settings.urls:
         if re.search(r"[^/]/n/[^/]+$", url):
@@ -83,8 +88,7 @@ class Spread:
         return await self.servers[0].aenqueue(batch)
 
     def publish_many(self, batch: Sequence[Prepared]) -> int:
-        advice = f"use Windlass({self.servers[0].settings.urls[0]!r}) and so on"
-        raise TypeError(f"publish_many concerns one namespace, but the jobs are spread over several; {advice}")
+        raise needs_one_namespace("publish_many", self.servers[0])
 
     def _search(self, data: bytes, request: Callable[[Server], T]) -> T:
         """Raises `not_found` only if every namespace says so, so that a job is not taken for lost during an outage."""

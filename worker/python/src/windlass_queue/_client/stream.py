@@ -8,10 +8,11 @@ from typing import Any, TypedDict
 from typing_extensions import Unpack
 
 from .._core import async_form, check_flag, check_string, queue_name, refuse_unknown
-from .._quantities import Duration, encode_settings, milliseconds, names, timestamp_ms
+from .._quantities import Duration, encode_settings, milliseconds, names, time_of, timestamp_ms
 from .._transport import segment
 from .client import Client
-from .stream_reader import Consumer, Reader, StreamMessage, time_of
+from .polling import from_view
+from .stream_reader import Consumer, Reader, StreamMessage
 
 StreamStart = int | datetime | timedelta | str
 
@@ -129,15 +130,14 @@ class Stream:
 
     def delete(self) -> int:
         """Deletes the stream with its consumers and subscriptions, and returns the number of its messages."""
-        count: int = self._app.server.request_once("DELETE", self._path)["count"]
-        return count
+        return int(self._app.server.request_once("DELETE", self._path)["count"])
 
     adelete = async_form(delete)
 
     def seek(self, consumer: str, start: StreamStart) -> StreamConsumer:
         """Moves or creates a consumer. Stop its readers first, because they would overwrite the position."""
         body = {"offset": _position(start)}
-        return _consumer_of(self._app.server.request("PUT", self._consumer_path(consumer), body))
+        return from_view(StreamConsumer, self._app.server.request("PUT", self._consumer_path(consumer), body))
 
     aseek = async_form(seek)
 
@@ -232,20 +232,13 @@ def _position(start: StreamStart) -> int | str:
     return start
 
 
-def _consumer_of(view: Mapping[str, Any]) -> StreamConsumer:
-    return StreamConsumer(
-        **{key: view[key] for key in ("name", "is_queue", "offset", "lag", "missed")},
-        waits_because=view.get("waits_because", ""),
-        problem=view.get("problem", ""),
-    )
-
-
 def status_of(view: Mapping[str, Any]) -> StreamStatus:
-    return StreamStatus(
-        **{key: view[key] for key in ("name", "topics", "max_bytes", "first", "end", "bytes", "consumer_count")},
+    return from_view(
+        StreamStatus,
+        view,
         max_age=None if view["max_age_ms"] is None else timedelta(milliseconds=view["max_age_ms"]),
         oldest_at=None if view["oldest_at"] is None else time_of(view["oldest_at"]),
         newest_at=None if view["newest_at"] is None else time_of(view["newest_at"]),
-        consumers=[_consumer_of(consumer) for consumer in view["consumers"]],
+        consumers=[from_view(StreamConsumer, consumer) for consumer in view["consumers"]],
         consumer_expiry=None if (expiry := view.get("consumer_expiry_ms")) is None else timedelta(milliseconds=expiry),
     )

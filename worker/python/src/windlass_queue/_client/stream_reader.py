@@ -6,19 +6,20 @@ import time
 import urllib.parse
 from collections import deque
 from collections.abc import AsyncGenerator, Callable, Generator, Mapping
-from datetime import datetime, timedelta, timezone
+from datetime import datetime
 from typing import Any, NamedTuple
 
 from .._core import REDELIVER_HEADER, in_daemon_thread, in_thread, log
 from .._errors import WindlassError, is_transient
+from .._quantities import time_of
 from .._transport import Connection, Retries, segment
+from .polling import from_view
 
 #: The interval at which a consumer stores its position, in seconds.
 _STORE_INTERVAL = 1.0
 #: How long one request waits for a message, in seconds.
 _WAIT = 20.0
 _PAGE_MESSAGES = 1_000
-_EPOCH = datetime.fromtimestamp(0, timezone.utc)
 
 
 @dataclasses.dataclass(frozen=True, slots=True)
@@ -48,10 +49,6 @@ class Consumer(NamedTuple):
 
     name: str
     path: str
-
-
-def time_of(timestamp_ms: int) -> datetime:
-    return _EPOCH + timedelta(milliseconds=timestamp_ms)
 
 
 class Reader:
@@ -194,6 +191,5 @@ class Reader:
 
 
 def _message_of(view: Mapping[str, Any]) -> StreamMessage:
-    fields = {key: view[key] for key in ("offset", "id", "exchange", "topic", "kind", "payload", "headers")}
-    fields["headers"].pop(REDELIVER_HEADER, None)  # The package has added it, and it must not reach other jobs.
-    return StreamMessage(time=time_of(view["time"]), **fields)
+    view["headers"].pop(REDELIVER_HEADER, None)  # The package has added it, and it must not reach other jobs.
+    return from_view(StreamMessage, view, time=time_of(view["time"]))

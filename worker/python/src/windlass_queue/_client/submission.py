@@ -16,6 +16,7 @@ from .._core import (
     PAYLOAD_BYTES_MAX,
     OutgoingJob,
     RunningJob,
+    check_job,
     check_tx,
     check_unique_paths,
     drop_forwarded_unique,
@@ -171,11 +172,8 @@ class Submission:
         yield from batches.values()
 
     def _prepare(self, original: OutgoingJob[Any], *, marks_id: bool = False) -> Prepared:
-        if not isinstance(original, OutgoingJob):
-            raise TypeError(f"expected a job such as send_email.job(...), not {type(original).__name__}")
-        self._app._origin.warn_if_foreign(original.kind, original._origin)
         # The caller may enqueue the same object again, so the hooks and the id change only a copy.
-        job = original._copy()
+        job = check_job(original)._copy()
         self._transactions[id(job.tx)] = job.tx
         if self._tx is not None:
             if job.tx is not None and job.tx is not self._tx:
@@ -183,10 +181,7 @@ class Submission:
             job.tx = self._tx
         index = len(self._results)
         self._results.append(None)
-        self._unconfirmed[job] = (index, False)
-        for hook in self._app.before_enqueue:
-            call_hook(hook, job)
-        drop_forwarded_unique(job)
+        self._run_hooks(job, index)
         self._unconfirmed[job] = (index, job.id is None and job.idempotency_key is None)
         job.tx = self._callers.tx if job.tx is None and self._callers is not None else resolve(job.tx)
         self._transactions[id(job.tx)] = job.tx  # A hook may have set it.
@@ -219,6 +214,13 @@ class Submission:
         if isinstance(backend, Spread) and (job.tx is None or isinstance(job.tx, CustomTransaction)):
             backend = backend.server_for(body, job.id)
         return Prepared(job, job.id, data, backend)
+
+    def _run_hooks(self, job: OutgoingJob[Any], index: int = 0) -> None:
+        self._app._origin.warn_if_foreign(job.kind, job._origin)
+        self._unconfirmed[job] = (index, False)
+        for hook in self._app.before_enqueue:
+            _call_hook(hook, job)
+        drop_forwarded_unique(job)
 
     def _trace(self, job: OutgoingJob[Any]) -> dict[str, Any] | None:
         """Starts the span of a valid job that has no trace context. Returns the new body if it has added headers."""
@@ -293,7 +295,7 @@ class Submission:
             self._spans.end(span, outcome if isinstance(outcome, BaseException) else None)
         for hook in self._app.after_enqueue:
             try:
-                call_hook(hook, job, outcome)
+                _call_hook(hook, job, outcome)
             except Exception:
                 # Raising would make the caller believe that a stored job was not enqueued.
                 log.exception("an after_enqueue hook failed for a job of the kind %s", job.kind)
@@ -306,9 +308,8 @@ class Template(NamedTuple):
     job: OutgoingJob[Any]
     body: dict[str, Any]
 
-    def send(self, app: Any, kind: str, encoded: Encoded) -> Receipt | None:
-        # A subclass, mock or wrapper of `enqueue_many` must see every job.
-        if app.enqueue_many != app._enqueue_many or not (prepared := self._prepare(app, kind, encoded)):
+    def send(self, app: Client, kind: str, encoded: Encoded) -> Receipt | None:
+        if not (prepared := self._prepare(app, kind, encoded)):
             return None
         server, data = prepared
         try:
@@ -317,10 +318,9 @@ class Template(NamedTuple):
             error.handles = [None]
             raise
 
-    async def asend(self, app: Any, kind: str, encoded: Encoded) -> Receipt | None:
+    async def asend(self, app: Client, kind: str, encoded: Encoded) -> Receipt | None:
         # With a framework, the thread that waits for this coroutine may have a transaction.
-        is_observed = app.aenqueue_many != app._aenqueue_many or type(framework.current) is not framework.Framework
-        if is_observed or not (prepared := self._prepare(app, kind, encoded)):
+        if type(framework.current) is not framework.Framework or not (prepared := self._prepare(app, kind, encoded)):
             return None
         server, data = prepared
         try:
@@ -377,19 +377,15 @@ def _payload_digest(job: OutgoingJob[Any]) -> str | None:
         return None
     if running.get():
         return "*"  # A retry of the handler may compute another payload.
-    return (
-        hashlib.sha256(sorted_json([str(job.idempotency_key), job._passed()])).hexdigest()[:32]
-        if job._randomised
-        else None
-    )
+    if not job._randomised:
+        return None
+    return hashlib.sha256(sorted_json([str(job.idempotency_key), job._passed()])).hexdigest()[:32]
 
 
 def _holds_key(caller: RunningJob, body: dict[str, Any]) -> bool:
     """Whether the server would drop the job with this body because the running job has its unique key."""
-    own, new = (
-        caller.delivery.get("unique") or json.loads(caller.headers.get("windlass-unique", "null")),
-        body["unique"],
-    )
+    own = caller.delivery.get("unique") or json.loads(caller.headers.get("windlass-unique", "null"))
+    new = body["unique"]
     if own is None or own.get("until") == "start" or new.get("rerun") or new.get("on_conflict", "skip") != "skip":
         return False
     if (
@@ -415,7 +411,7 @@ def halves(batch: list[Any], error: WindlassError) -> list[list[Any]]:
     return [batch[:middle], batch[middle:]]
 
 
-def call_hook(hook: Callable[..., object], *args: object) -> None:
+def _call_hook(hook: Callable[..., object], *args: object) -> None:
     result = hook(*args)
     if inspect.iscoroutine(result):
         result.close()

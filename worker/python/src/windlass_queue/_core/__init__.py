@@ -6,7 +6,7 @@
 
 from .attempt_log import MARK, class_path, log_entry, safe_text
 from .blocking import has_event_loop, offload, pause, run_blocking, wait_for_future
-from .encoding import encode_json, sorted_json
+from .encoding import encode_json, sorted_json, with_member
 from .flows import Flows, Leased, Member, OutgoingSignal
 from .forks import ending_forks
 from .handler_errors import is_from_subprocess, is_snooze, room_delay_ms, unwrapped, waits_for_room
@@ -38,6 +38,7 @@ from .options import (
     PublishOptions,
     Randomised,
     Unique,
+    check_job,
     check_tx,
     normalized_paths,
     refuse_tx,

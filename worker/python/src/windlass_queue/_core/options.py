@@ -290,7 +290,7 @@ class OutgoingJob(Generic[R_co]):
     """The id. Unless the caller chose one, it is set after the `before_enqueue` hooks."""
     idempotency_key: str | None = None
     tx: object = None
-    live_log: bool | None = dataclasses.field(default=None, kw_only=True)
+    live_log: bool | None = None
     #: Converts the result from plain JSON values to the handler's return type.
     decode_result: Callable[[Any], R_co] = dataclasses.field(default=unchanged, repr=False)
     #: The other kinds whose results `decode_result` can read.
@@ -388,6 +388,12 @@ class OutgoingJob(Generic[R_co]):
             if key != unique_key(stored_name(self.kind), unique, body["payload"]):
                 body["unique"] = without_none(unique | {"by": None, "key": HASH_PREFIX + key.hex()})
         return (self._digest and with_header(body, PAYLOAD_DIGEST_HEADER, self._digest)) or body
+
+
+def check_job(job: object) -> OutgoingJob[Any]:
+    if not isinstance(job, OutgoingJob):
+        raise TypeError(f"expected a job such as send_email.job(...), not {type(job).__name__}")
+    return job
 
 
 def _replaced(plain: Any, parts: Mapping[str, Any]) -> Any:

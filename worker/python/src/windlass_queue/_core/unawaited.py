@@ -72,6 +72,5 @@ def _wrap(method: Callable[..., Any]) -> None:
     else:
         vars(call)["_is_coroutine"] = vars(asyncio.coroutines)["_is_coroutine"]
     owner = getattr(sys.modules[method.__module__], method.__qualname__.partition(".")[0])
-    # A test's mock stays in place. An alias is replaced too, because the fast path of `aenqueue` compares with one.
-    for name in [name for name, it in vars(owner).items() if it is method]:
-        setattr(owner, name, call)
+    if vars(owner).get(method.__name__) is method:  # A test's mock stays in place.
+        setattr(owner, method.__name__, call)

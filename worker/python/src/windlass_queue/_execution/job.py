@@ -5,7 +5,7 @@ from __future__ import annotations
 import threading
 from collections.abc import Awaitable, Callable, Coroutine, Iterable, Sequence
 from contextvars import ContextVar
-from datetime import datetime, timedelta, timezone
+from datetime import datetime, timedelta
 from typing import Any, Literal, ParamSpec, TypeVar, cast, overload
 
 from .._core import (
@@ -26,7 +26,7 @@ from .._core import (
     run_blocking,
     safe_text,
 )
-from .._quantities import Duration, milliseconds
+from .._quantities import Duration, milliseconds, time_of
 from .._steps import (
     Signal,
     Steps,
@@ -134,10 +134,6 @@ class Job:
         """
         return self._run.attempt
 
-    @attempt.setter
-    def attempt(self, number: int) -> None:
-        self._run.attempt = number
-
     def is_last_attempt(self) -> bool:
         """Returns whether a failure now makes the job dead.
 
@@ -159,10 +155,6 @@ class Job:
         """
         self._run.watches_stop = True
         return self._run.stop
-
-    @stop.setter
-    def stop(self, event: threading.Event) -> None:
-        self._run.stop = event
 
     @property
     def stop_reason(self) -> Literal["cancelled", "timed_out", "worker_stopping", "lease_lost"] | None:
@@ -189,7 +181,7 @@ class Job:
     @property
     def enqueued_at(self) -> datetime:
         """When the job was enqueued, in UTC."""
-        return datetime.fromtimestamp(self._run.delivery["enqueued_at"] / 1000, timezone.utc)
+        return time_of(self._run.delivery["enqueued_at"])
 
     def log(self, message: object) -> None:
         """Adds a line with the current time and the level `INFO` to the log of this attempt.
@@ -393,7 +385,7 @@ class Job:
 
     def now(self) -> datetime:
         """Returns the server's time in UTC, which follows the test clock. It is not saved, so each run gets another."""
-        return datetime.fromtimestamp(self._run.flows.now_ms() / 1000, timezone.utc)
+        return time_of(self._run.flows.now_ms())
 
     anow = async_form(now)
 

@@ -25,6 +25,7 @@ from .._core import (
     unwrapped,
     waits_for_room,
     warn_once,
+    with_member,
     without_none,
 )
 from .._declarations import Handler
@@ -74,7 +75,7 @@ class Outcome(NamedTuple):
         """Returns the JSON of the body with further members."""
         if not self.full_result:
             return encode_json(self.body | members)
-        return b'{"result":%b%b' % (self.full_result, b"," + encode_json(members)[1:] if members else b"}")
+        return with_member(members, b"result", self.full_result)
 
     def with_log_of(self, job: RunningJob) -> Outcome:
         """Appends the job's log lines to the error of a failure."""

@@ -4,7 +4,7 @@ from functools import partial
 
 import pydantic
 
-from .._core import RunningJob, encode_json, safe_text, warn_once
+from .._core import RunningJob, encode_json, safe_text, warn_once, with_member
 from .._steps import Scope, encode_or_convert
 from .._values import codec_for
 
@@ -18,7 +18,7 @@ def emit(job: RunningJob, scope: Scope | None, value: object) -> None:
     # handler and still be saved, and its output must then be complete.
     if source is not None and ("step" in source or not job.has_returned):
         data = _encode(job, value, _VALUE_BYTES_MAX, "%s: a value of emit is dropped: %s")
-        job.flows.emit(job, data and _with_member(source, b"value", data))
+        job.flows.emit(job, data and with_member(source, b"value", data))
 
 
 def report_progress(job: RunningJob, percent: float, message: str, data: object) -> None:
@@ -28,11 +28,7 @@ def report_progress(job: RunningJob, percent: float, message: str, data: object)
         percent = 0
     report = {"percent": percent, "message": safe_text(message).encode()[:_MESSAGE_BYTES_MAX].decode(errors="ignore")}
     encoded = None if data is None else _encode(job, data, _DATA_BYTES_MAX, "%s: the data of progress is left out: %s")
-    job.send_output(b'{"progress":%b}' % (_with_member(report, b"data", encoded) if encoded else encode_json(report)))
-
-
-def _with_member(others: object, name: bytes, value: bytes) -> bytes:
-    return b'{"%b":%b%b' % (name, value, b"," + encode_json(others)[1:] if others else b"}")
+    job.send_output(b'{"progress":%b}' % (with_member(report, b"data", encoded) if encoded else encode_json(report)))
 
 
 def _to_json(value: object) -> bytes:

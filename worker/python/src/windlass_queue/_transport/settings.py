@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from pathlib import Path
 
 from .._quantities import comma_separated
-from .tokens import namespace_of, read_token, token_for
+from .tokens import Secret, namespace_of, read_token, token_for
 
 DEFAULT_URL = "http://127.0.0.1:7420"
 
@@ -49,15 +49,16 @@ class Settings:
 
     @classmethod
     def resolve(
-        cls, url: str | Sequence[str] | None, token: str | None, tls_ca: str | os.PathLike[str] | None, timeout: float
+        cls, url: str | Sequence[str] | None, secret: Secret, tls_ca: str | os.PathLike[str] | None, timeout: float
     ) -> Settings:
         """Validates the arguments, and reads those that are `None` from the environment."""
         tls_ca = _variable("WINDLASS_TLS_CA") if tls_ca is None else os.fspath(tls_ca)
         addresses = comma_separated((_variable("WINDLASS_URL") or DEFAULT_URL) if url is None else url)
         if not addresses:
             raise ValueError(f"the URL of the server is empty; write it as {DEFAULT_URL}")
-        file = _variable("WINDLASS_ACCESS_TOKEN_FILE") if token is None else None
+        token, file = secret.reveal(), None
         if token is None:
+            file = _variable("WINDLASS_ACCESS_TOKEN_FILE")
             token = read_token(file) if file else _variable("WINDLASS_ACCESS_TOKEN")
         urls = tuple(_base_url(address, "https" if tls_ca else "http") for address in addresses)
         # Links are not resolved, because a rotation may replace one.

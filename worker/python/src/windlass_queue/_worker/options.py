@@ -5,6 +5,7 @@ from __future__ import annotations
 import dataclasses
 import math
 from collections.abc import Mapping, Sequence
+from typing import Any
 
 from .._execution import wants_checks
 from .._quantities import Duration, comma_separated, milliseconds, seconds
@@ -27,15 +28,15 @@ class WorkerOptions:
     strict: bool
     concurrency: int
     labels: Sequence[str]
-    name: str | None
     stop_timeout: float
     lease_ms: int | None
+    checks: bool
+    probe: tuple[str, int] | None
+    name: str | None
     release_on_stop: bool
     #: Whether a job is interrupted once the server has not confirmed its lease for the lease's duration.
-    stop_unconfirmed: bool = False
-    checks: bool = False
-    patches: bool = True
-    probe: tuple[str, int] | None = None
+    stop_unconfirmed: bool
+    patches: bool
     stuck_timeout: float = DEFAULT_STUCK_TIMEOUT
     #: The remaining options need the command `windlass-worker`.
     processes: int = 1
@@ -54,15 +55,13 @@ class WorkerOptions:
         strict: bool,
         concurrency: int,
         labels: Sequence[str],
-        name: str | None,
         stop_timeout: Duration,
         lease: Duration | None,
-        release_on_stop: bool = False,
-        stop_unconfirmed: bool = False,
-        checks: bool | None = None,
-        patches: bool = True,
-        probe: str | None = None,
+        checks: bool | None,
+        probe: str | None,
+        **others: Any,
     ) -> WorkerOptions:
+        """`others` are the attributes that need no conversion."""
         if not isinstance(concurrency, int) or not 1 <= concurrency <= CONCURRENCY_MAX:
             raise ValueError(f"concurrency must be from 1 to {CONCURRENCY_MAX}, not {concurrency!r}")
         weights = dict(map(_weighted, comma_separated(queues or ())))
@@ -72,9 +71,18 @@ class WorkerOptions:
             raise ValueError("a strict order needs a list of queues without weights")
         lease_ms = None if lease is None else milliseconds(lease, "the lease")
         timeout = stop_seconds(stop_timeout, "the stop timeout")
-        switches = release_on_stop, stop_unconfirmed, wants_checks(False) if checks is None else checks, patches
-        serving = weights, strict, concurrency, comma_separated(labels), name
-        return cls(*serving, timeout, lease_ms, *switches, probe_address(probe))
+        checks = wants_checks(False) if checks is None else checks
+        return cls(
+            weights,
+            strict,
+            concurrency,
+            comma_separated(labels),
+            timeout,
+            lease_ms,
+            checks,
+            probe_address(probe),
+            **others,
+        )
 
     def for_isolated_kinds(self) -> WorkerOptions:
         """Returns the options of the additional process that fetches the isolated kinds for all processes."""

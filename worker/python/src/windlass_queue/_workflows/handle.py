@@ -9,7 +9,7 @@ from typing import Any, Generic, overload
 
 from typing_extensions import TypeVar
 
-from .._client import WAIT_MAX, Client, Handle, Polling, View
+from .._client import WAIT_MAX, Client, Handle, Polling, View, describe_state
 from .._core import Flows, async_form, in_thread, must_be_awaited, unchanged
 from .._errors import WindlassError, WorkflowFailed, ignoring
 from .._quantities import Duration
@@ -313,7 +313,7 @@ def _status(view: dict[str, Any]) -> WorkflowStatus:
 
 
 def _describe(node: dict[str, Any]) -> str:
-    return f"{node['name']} is {node['state']}{': ' if node['reason'] else ''}{node['reason']}"
+    return f"{node['name']} is {describe_state(node)}"
 
 
 def _failure(view: dict[str, Any], wanted: dict[str, Any]) -> WorkflowFailed:

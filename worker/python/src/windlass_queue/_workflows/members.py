@@ -8,14 +8,14 @@ from collections.abc import AsyncIterable, Callable, Iterable, Iterator
 from functools import partial
 from typing import Any, NamedTuple
 
-from .._client import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Client, Submission, call_hook, halves
+from .._client import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Client, Submission, halves
 from .._core import (
     REDELIVER_HEADER,
     Flows,
     Member,
     OutgoingJob,
     RunningJob,
-    drop_forwarded_unique,
+    check_job,
     encode_json,
     offload,
     running,
@@ -43,8 +43,7 @@ NextKey = Callable[[Contents], Keys]
 
 def check_member(job: object) -> OutgoingJob[Any]:
     """Returns the job if it can be part of a workflow."""
-    if not isinstance(job, OutgoingJob):
-        raise TypeError(f"expected a job such as send_email.job(...), not {type(job).__name__}")
+    job = check_job(job)
     for option in ("id", "idempotency_key", "unique"):
         if getattr(job, option) is not None:
             advice = f"remove it with using({option}=None); the workflow's name prevents duplicates"
@@ -59,12 +58,7 @@ class Hooks(Submission):
 
     def prepare(self, original: OutgoingJob[Any]) -> tuple[OutgoingJob[Any], dict[str, Any]]:
         """Returns a copy of the job as the hooks have changed it, and its body."""
-        self._app._origin.warn_if_foreign(original.kind, original._origin)
-        job = original._copy()
-        self._unconfirmed[job] = (0, False)
-        for hook in self._app.before_enqueue:
-            call_hook(hook, job)
-        drop_forwarded_unique(job)
+        self._run_hooks(job := original._copy())
         body = check_member(job)._body()
         return job, self._trace(job) or body
 

@@ -19,7 +19,7 @@ from .._core import unchanged
 from .._errors import ignoring
 from ._atomic import current_transaction
 from ._client import windlass_of
-from ._jobs import AnyTask, decode_arguments, outgoing, own_options
+from ._jobs import AnyTask, check_task, decode_arguments, outgoing, own_options
 from ._outbox import read_job, read_unsent_job
 from ._results import AnyResult, Result, as_enqueued, enqueue_time, result_of, update
 from ._settings import JOB_OPTIONS, Entry, entry_for, find_problem
@@ -179,10 +179,8 @@ def handle(task: Task[..., Any], id: str | uuid.UUID) -> Handle[Any]:
     A view can pass `asse(request.headers.get("Last-Event-ID"))` to a `StreamingHttpResponse` with the content type
     `text/event-stream`. Under WSGI, use `sse`, which occupies a thread for each reader.
     """
-    if not isinstance(task, Task):
-        raise TypeError(f"expected a function with Django's @task, not {type(task).__name__}")
-    app, id = windlass_of(entry_for(task.backend)), str(id).strip()
-    found: Handle[Any] = Handle(id, task.queue_name, False, app._backend, unchanged, (task.module_path,))
-    # The outbox takes no UUID of version 7.
-    found._any_queue, found._strict, found._awaits_row = True, app.strict_values, id[14:15] != "7"
-    return found
+    check_task(task)
+    app, kinds = windlass_of(entry_for(task.backend)), (task.module_path,)
+    return Handle(
+        str(id).strip(), task.queue_name, False, app._backend, unchanged, kinds, _strict=app.strict_values
+    )._anywhere()

@@ -35,6 +35,11 @@ RUN_AFTER = "windlass-run-after"
 _ARRIVAL_TIME = timedelta(minutes=10)
 
 
+def check_task(task: object) -> None:
+    if not isinstance(task, Task):
+        raise TypeError(f"expected a function with Django's @task, not {type(task).__name__}")
+
+
 def own_options(task: AnyTask) -> dict[str, Any]:
     """A task that was declared for another backend has none of these attributes."""
     return {name: value for name in JOB_OPTIONS if (value := getattr(task, name, None)) is not None}
@@ -93,8 +98,7 @@ def job_around_nodes(
     task: AnyTask, args: Sequence[Any], kwargs: Mapping[str, Any]
 ) -> tuple[OutgoingJob[Any], dict[str, object]]:
     """Returns the job, and the arguments that are nodes by the key of the payload that gets their result."""
-    if not isinstance(task, Task):
-        raise TypeError(f"expected a function with Django's @task, not {type(task).__name__}")
+    check_task(task)
     try:
         signature_of(task.func).bind(*[None] * task.takes_context, *args, **kwargs)
     except TypeError as error:

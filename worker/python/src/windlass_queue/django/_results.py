@@ -16,7 +16,7 @@ from django.tasks import Task, TaskResult, TaskResultStatus
 from django.tasks.base import TaskError
 from django.utils import timezone
 
-from .._client import RESULT_NOT_KEPT
+from .._client import RESULT_NOT_KEPT, describe_state
 from .._core import MARK
 from .._errors import ResultGone
 from ._jobs import RUN_AFTER, AnyTask, decode_arguments
@@ -100,7 +100,7 @@ def result_of(task: Task[..., Any], job: Mapping[str, Any]) -> Result:
     attempts = [attempt for attempt in job["attempts"] if attempt["outcome"] not in ("snoozed", "released")]
     errors = errors_of(attempts)
     if status == TaskResultStatus.FAILED and (job["state"] != "dead" or not errors):
-        errors.append(task_error(f"the job is {job['state']}{': ' if job['reason'] else ''}{job['reason']}"))
+        errors.append(task_error(f"the job is {describe_state(job)}"))
     args, kwargs = decode_arguments(job["payload"])
     result = Result(
         task=task,

@@ -11,7 +11,7 @@ import threading
 import time
 import uuid
 from collections.abc import Iterator, Sequence
-from datetime import datetime, timedelta, timezone
+from datetime import timedelta
 from functools import partial
 from typing import Any, Literal, NoReturn
 
@@ -27,7 +27,7 @@ from .._core import (
 )
 from .._errors import WindlassError
 from .._execution import Outcome, topic_matches
-from .._quantities import Duration, milliseconds
+from .._quantities import Duration, milliseconds, time_of
 from .._steps import Key
 from .._transactions import CustomTransaction, framework
 from ._fake_flows import FakeFlows
@@ -373,7 +373,7 @@ class Store:
                 stored.due_ms = self._due_ms(changes)
                 delay, run_at = changes.get("delay_ms"), changes.get("run_at")
                 stored.record.delay = None if delay is None else timedelta(milliseconds=delay)
-                stored.record.run_at = None if run_at is None else datetime.fromtimestamp(run_at / 1000, timezone.utc)
+                stored.record.run_at = None if run_at is None else time_of(run_at)
 
     def retry(self, id: str, queue: str, reset_attempts: bool) -> None:
         with self.lock:
