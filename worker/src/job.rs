@@ -34,15 +34,15 @@ pub struct Job {
     queue: QueueName,
     spec: JobSpec,
     /// The idempotency key. The id is derived from this key and the queue name.
-    key: Option<String>,
+    pub(crate) key: Option<String>,
     /// The first validation error. Builder methods cannot fail, so it is returned when the job is enqueued.
-    problem: Option<String>,
+    pub(crate) problem: Option<String>,
     /// Whether the caller gave a payload. If not, a job in a workflow gets the results of earlier nodes.
-    has_payload: bool,
+    pub(crate) has_payload: bool,
     /// Whether the caller has turned `redeliver` on or off.
     has_chosen_redeliver: bool,
     /// A second encoding of the payload, if a handler has created the job and the two differ.
-    other_encoding: Option<Box<[u8]>>,
+    pub(crate) other_encoding: Option<Box<[u8]>>,
 }
 
 impl Job {
@@ -89,14 +89,6 @@ impl Job {
     /// Like [`of_kind`](Job::of_kind), with the kind, the queue and the options of the payload type `J`.
     pub fn of_type<J: JobKind>() -> Job {
         J::with_defaults(Job::of_kind(J::KIND).queue(J::QUEUE))
-    }
-
-    pub(crate) fn other_encoding(&self) -> Option<&[u8]> {
-        self.other_encoding.as_deref()
-    }
-
-    pub(crate) fn has_payload(&self) -> bool {
-        self.has_payload
     }
 
     /// Converts a value into a `Job`. If the conversion fails, the error is stored and returned when the job
@@ -344,14 +336,6 @@ impl Job {
         }
         self.spec.validate(now())?;
         Ok((self.queue, self.spec))
-    }
-
-    pub(crate) fn key(&self) -> Option<&str> {
-        self.key.as_deref()
-    }
-
-    pub(crate) fn into_problem(self) -> Option<String> {
-        self.problem
     }
 
     pub(crate) fn set_problem(&mut self, problem: String) {

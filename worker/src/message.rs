@@ -90,7 +90,7 @@ impl Message {
     pub(crate) fn into_publish(self, client: Option<&Client>) -> Result<Publish, Error> {
         let Message { exchange, topic: routing_key, job, must_route, key } = self;
         let job = client.map_or(&Hooks::default(), Client::hooks).apply(job)?;
-        let key = key.or_else(|| job.key().map(str::to_owned));
+        let key = key.or_else(|| job.key.clone());
         let (_, mut job) = job.into_parts()?;
         if let Some(key) = key {
             // This must match how the HTTP API derives the id of a message.

@@ -46,7 +46,7 @@ struct Node {
 
 #[derive(Debug, Clone)]
 enum Work {
-    Job(Job),
+    Job(Box<Job>),
     Batch { results: bool },
 }
 
@@ -86,7 +86,7 @@ impl Workflow {
     /// Adds a node that runs one job. It starts at once, unless it gets an edge with
     /// [`after`](Workflow::after) or a similar method.
     pub fn job(self, name: impl Into<String>, job: impl IntoJob) -> Workflow {
-        self.node(name.into(), Work::Job(Job::of(job)))
+        self.node(name.into(), Work::Job(Box::new(Job::of(job))))
     }
 
     /// Adds a job that starts when the previous node has succeeded. The node is named after the job's kind,
@@ -111,7 +111,7 @@ impl Workflow {
             .iter()
             .map(|node| node.name.clone())
             .rfind(|name| Some(name) != self.options.on_failure.as_ref());
-        self.node(name, Work::Job(job)).after(previous)
+        self.node(name, Work::Job(Box::new(job))).after(previous)
     }
 
     /// Adds a batch, which takes any number of jobs after the start; see
@@ -213,8 +213,8 @@ impl Node {
         let work = match work {
             Work::Batch { results } => NodeWork::Batch { results },
             Work::Job(job) => {
-                let job = hooks.apply(job)?;
-                let has_payload = job.has_payload();
+                let job = hooks.apply(*job)?;
+                let has_payload = job.has_payload;
                 let (queue, job) =
                     job.into_parts().map_err(|e| Error::Invalid(format!("node {name:?}: {e}")))?;
                 NodeWork::Job { queue, job, has_payload }

@@ -15,7 +15,7 @@ struct Effects(Arc<Mutex<Vec<&'static str>>>);
 impl Effects {
     /// Returns how often the effect has happened.
     fn add(&self, effect: &'static str) -> usize {
-        let mut all = self.0.lock().unwrap();
+        let mut all = self.0.lock().expect("no test panics");
         all.push(effect);
         all.iter().filter(|it| **it == effect).count()
     }
@@ -36,9 +36,11 @@ async fn play<M: 'static>(attempts: usize, handler: impl Handler<M>) -> (Vec<Ver
     let worker = Worker::builder("127.0.0.1:1").state(effects.clone()).handle("k", handler);
     let worker = worker.on_error(|_: &Busy, _| Some(Verdict::Snooze(DAY))).build();
     for _ in 0..attempts {
-        verdicts.push(fake.perform(&worker, Job::of_kind("k").idempotency_key("1")).await.unwrap().verdict);
+        verdicts.push(
+            fake.perform(&worker, Job::of_kind("k").idempotency_key("1")).await.expect("a good job").verdict,
+        );
     }
-    (verdicts, effects.0.lock().unwrap().clone())
+    (verdicts, effects.0.lock().expect("no test panics").clone())
 }
 
 #[derive(Debug, thiserror::Error)]
@@ -74,7 +76,7 @@ async fn replay_that_misses_the_type_of_an_error_has_no_further_effect() {
     async fn pay(passes_on: bool, effects: Effects, job: JobCtx) -> Result<(), Error> {
         match effects.card(&job, Declined.into()).await {
             Err(Error::Step { source, .. }) if source.is::<Declined>() => {
-                effects.step(&job, "invoice").await?
+                effects.step(&job, "invoice").await?;
             }
             Err(_) if !passes_on => effects.step(&job, "cancel order").await?,
             other => other?,

@@ -32,7 +32,7 @@ pub(super) fn digest_of(jobs: &[Job]) -> String {
         let next_rank = ranks.len();
         let rank = *ranks.entry(job.kind()).or_insert(next_rank);
         let fields = fields_of(&job.payload().data, rank);
-        if let Some(again) = job.other_encoding().map(|data| fields_of(data, rank)) {
+        if let Some(again) = job.other_encoding.as_deref().map(|data| fields_of(data, rank)) {
             unstable.extend(fields.keys().filter(|path| fields.get(*path) != again.get(*path)).cloned());
         }
         for (path, mut values) in fields {

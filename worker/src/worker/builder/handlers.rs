@@ -161,7 +161,7 @@ impl WorkerBuilder {
     }
 
     fn check_type<J: JobKind>(&mut self) {
-        self.problem = self.problem.take().or(Job::of_type::<J>().into_problem());
+        self.problem = self.problem.take().or(Job::of_type::<J>().problem);
     }
 
     fn claim(
