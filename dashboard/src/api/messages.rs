@@ -115,7 +115,7 @@ pub(crate) async fn publish_many(
         first.options_mut().headers.push((COMPARE.to_owned(), String::new()));
     }
     (messages.exchange, messages.must_route) = (exchange, must_route);
-    let is_compared = key.is_some() && messages.jobs.iter().all(|job| job.unique().is_none());
+    let is_compared = messages.jobs.iter().all(|job| job.unique().is_none());
     let published = dashboard.call(Request::PublishMany(Box::new(messages))).await;
     Ok(json(StatusCode::CREATED, &published.map_err(|error| problem_of(error, is_compared))?))
 }
@@ -143,8 +143,8 @@ async fn publish_once(dashboard: &Dashboard, req: &HttpRequest, mut message: Pub
     // Skip the idempotency comparison for a message with a unique key. The earlier job's payload may have
     // been replaced since, and a conflict error would be ambiguous, because it can also mean that another job
     // holds the unique key.
-    let is_compared = key.is_some() && message.job.unique().is_none();
-    if is_compared {
+    let is_compared = message.job.unique().is_none();
+    if is_compared && key.is_some() {
         message.job.options_mut().headers.push((COMPARE.to_owned(), String::new()));
     }
     // Validation is left to the backend, which also counts refused messages.

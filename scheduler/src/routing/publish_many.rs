@@ -12,7 +12,7 @@ use windlass_core::store::keys::QueueNo;
 use windlass_core::stream::request_id;
 
 use super::publish_request::{Refused, no_destination};
-use super::reused_keys::KeyedMessages;
+use super::reused_keys::{Comparison, KeyedMessages};
 use super::{MessageFacts, Outgoing, QueueSettings, Router, Targets};
 use crate::dropped::DropReason;
 use crate::queue::QueueHandle;
@@ -117,9 +117,8 @@ impl Router {
                 let (.., last) = gathered.queues.entry(queue.no()).or_insert_with(new);
                 *last = job.id;
             }
-            if has_key {
-                gathered.keyed.add(&job, &targets, request);
-            }
+            let comparison = if has_key { Comparison::Request(request) } else { Comparison::Payload };
+            gathered.keyed.add(&job, &targets, comparison);
             let copies = self.copies(&job, &targets.queues);
             gathered.outgoing.add_with_streams(job, copies, (&targets.streams, request));
             if gathered.outgoing.bytes() > COPIES_BYTES_MAX {

@@ -13,7 +13,7 @@ use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
 use super::publish_many::has_key;
-use super::reused_keys::KeyedMessages;
+use super::reused_keys::{Comparison, KeyedMessages};
 use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router, Targets, with_permits};
 use crate::dropped::DropReason;
 use crate::queue::{Permit, QueueHandle, busy, store_full};
@@ -70,7 +70,8 @@ impl Router {
         // No client can repeat an id that the server generates, so streams need not remember it.
         let request = if is_compared { self.keyed_request(std::slice::from_ref(&job)) } else { job.id };
         let id = *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.rng.u128()));
-        let queues = self.publish_counted(&job, request, Vec::new(), is_compared).await?;
+        let comparison = if is_compared { Comparison::Request(request) } else { Comparison::Payload };
+        let queues = self.publish_counted(&job, request, Vec::new(), comparison).await?;
         if queues == 0 && must_route {
             return Err(no_destination(exchange, &routing_key));
         }
@@ -95,19 +96,18 @@ impl Router {
     /// # Errors
     /// See [`publish_message`](Router::publish_message).
     pub(crate) async fn publish_job(&self, job: &JobSpec, alongside: Vec<Write>) -> Result<u32, ApiError> {
-        self.publish_counted(job, job.id, alongside, false).await
+        self.publish_counted(job, job.id, alongside, Comparison::None).await
     }
 
-    /// Publishes a job, and counts it as dropped if no queue receives it. If `is_compared` is set, the job is
-    /// refused when an earlier job has the same id but different content.
+    /// Publishes a job, and counts it as dropped if no queue receives it.
     async fn publish_counted(
         &self,
         job: &JobSpec,
         request: Option<JobId>,
         alongside: Vec<Write>,
-        is_compared: bool,
+        comparison: Comparison,
     ) -> Result<u32, ApiError> {
-        let published = self.try_publish(job, request, alongside, is_compared).await;
+        let published = self.try_publish(job, request, alongside, comparison).await;
         match &published {
             Ok(queues) => self.count_published(job, *queues > 0),
             Err((reason, error)) => {
@@ -123,12 +123,10 @@ impl Router {
         job: &JobSpec,
         request: Option<JobId>,
         alongside: Vec<Write>,
-        is_compared: bool,
+        comparison: Comparison,
     ) -> Result<u32, Refused> {
         let (targets, mut keyed) = (self.targets_of(job)?, KeyedMessages::default());
-        if is_compared {
-            keyed.add(job, &targets, request);
-        }
+        keyed.add(job, &targets, comparison);
         let Targets { queues, streams, .. } = targets;
         let count = u32::try_from(queues.len() + streams.len()).unwrap_or(u32::MAX);
         if count == 0 && alongside.is_empty() {

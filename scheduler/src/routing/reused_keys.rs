@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, Payload};
+use windlass_core::job::JobSpec;
 use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::stream::{StreamNo, keyed_request_id, request_id};
@@ -14,23 +14,40 @@ use crate::queue::QueueHandle;
 /// Maximum number of queues that are searched for an earlier version of one message.
 const COMPARED_QUEUES_MAX: usize = 8;
 
-/// The messages of a request with an idempotency key, and their destinations.
+/// How a message is compared with an earlier one that has its id.
+#[derive(Clone, Copy)]
+pub(super) enum Comparison {
+    /// It is not compared, because no publisher waits for the result.
+    None,
+    /// Like a job, if a library has derived the id from an idempotency key.
+    Payload,
+    /// Exactly, as a part of a request with an `Idempotency-Key`, which streams know by this id.
+    Request(Option<JobId>),
+}
+
+/// The messages with idempotency keys, and their destinations.
 #[derive(Default)]
 pub(super) struct KeyedMessages {
-    /// The id by which streams know the request.
+    /// The id by which streams know the request, if it has an `Idempotency-Key`.
     request: Option<JobId>,
-    contents: HashMap<JobId, (String, Payload)>,
+    contents: HashMap<JobId, JobSpec>,
     queues: BTreeMap<QueueName, (QueueHandle, Vec<JobId>)>,
     streams: BTreeSet<StreamNo>,
 }
 
 impl KeyedMessages {
-    pub(super) fn add(&mut self, job: &JobSpec, targets: &Targets, request: Option<JobId>) {
-        self.request = request;
-        self.streams.extend(&targets.streams);
+    pub(super) fn add(&mut self, job: &JobSpec, targets: &Targets, comparison: Comparison) {
+        match comparison {
+            Comparison::Request(request) => {
+                self.request = request;
+                self.streams.extend(&targets.streams);
+            }
+            Comparison::Payload if job.id.is_some_and(|id| id.is_derived()) => {}
+            Comparison::Payload | Comparison::None => return,
+        }
         // The payload of a unique job may have been replaced since.
         let Some(id) = job.id.filter(|_| job.unique().is_none()) else { return };
-        self.contents.insert(id, (job.kind.clone(), job.payload.clone()));
+        self.contents.insert(id, job.clone());
         for (queue, _) in targets.queues.iter().take(COMPARED_QUEUES_MAX) {
             self.queues.entry(queue.name().clone()).or_insert_with(|| (queue.clone(), Vec::new())).1.push(id);
         }
@@ -41,7 +58,6 @@ impl KeyedMessages {
     /// # Errors
     /// Returns `Conflict` if one differs, `Busy`, or the store's error.
     pub(super) async fn compare(mut self, router: &Router) -> Result<(), ApiError> {
-        let Some(request) = self.request else { return Ok(()) };
         for (queue, mut ids) in self.queues.into_values() {
             ids.retain(|id| self.contents.contains_key(id));
             let count = ids.len();
@@ -55,14 +71,18 @@ impl KeyedMessages {
                 let Some(known) = queue.job(id).await? else { continue };
                 // Without its content, only the other messages show that this is not the same batch.
                 let differs = match known.has_details() {
-                    true => self.contents.remove(&id).is_some_and(|sent| sent != (known.kind, known.payload)),
-                    false => has_new,
+                    true => self.contents.remove(&id).is_some_and(|sent| match self.request {
+                        Some(_) => (sent.kind, sent.payload) != (known.kind, known.payload),
+                        None => known.has_other_payload_than(&sent),
+                    }),
+                    false => has_new && self.request.is_some(),
                 };
                 if differs {
                     return Err(reused_key(&format!("a different message ({id})")));
                 }
             }
         }
+        let Some(request) = self.request else { return Ok(()) };
         let now = router.clock().now().wall;
         let is_reused =
             |stream| router.inner.streams.with_logs(|logs| logs.is_key_reused(stream, request, now));
@@ -88,6 +108,6 @@ impl Router {
 }
 
 fn reused_key(earlier: &str) -> ApiError {
-    let text = format!("the Idempotency-Key was already used for {earlier}; use a new key");
+    let text = format!("the idempotency key was already used for {earlier}; use a new key");
     ApiError::new(ErrorCode::Conflict, text)
 }

@@ -127,6 +127,7 @@ fn passed_deadline_is_ordered_before_a_later_signal_and_after_an_earlier_one() {
 #[test]
 fn duplicate_says_whether_its_idempotency_key_was_used_with_another_payload() {
     let site = Site::open();
+    assert_eq!(site.ask("PUT", "/api/v1/subscriptions/ledger", &json!({"topics": ["paid"]})).status, 200);
     let cases = [
         ((json!({"a": 1}), None), (json!({"a": 1}), None), false),
         ((json!({"a": 1}), None), (json!({"a": 2}), None), true),
@@ -138,15 +139,16 @@ fn duplicate_says_whether_its_idempotency_key_was_used_with_another_payload() {
     ];
     for (n, (first, second, differs)) in cases.into_iter().enumerate() {
         let id = format!("01890a5d-ac96-874b-bcce-b302099a805{n}");
-        let [_, again] = [first, second].map(|(payload, digest): (_, Option<&str>)| {
+        let jobs = [first, second].map(|(payload, digest): (_, Option<&str>)| {
             let headers = digest.map_or(json!({}), |digest| json!({"windlass-payload-digest": digest}));
-            site.post(
-                "/api/v1/jobs",
-                json!({"kind": "pay", "id": id, "payload": payload, "headers": headers}),
-            )
+            json!({"kind": "pay", "id": id, "payload": payload, "headers": headers})
         });
+        let [_, again] = jobs.clone().map(|job| site.post("/api/v1/jobs", job));
         assert_eq!(again.json()["duplicate_of"], id);
         assert_eq!(again.json()["other_payload"] == true, differs, "case {n}");
+
+        let [_, again] = jobs.map(|job| site.post("/api/v1/messages/paid", job));
+        assert_eq!(again.status, if differs { 422 } else { 201 }, "case {n}: {}", again.body);
     }
 }
 

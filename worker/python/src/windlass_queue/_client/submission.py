@@ -373,7 +373,7 @@ def _follow_holder(handle: Handle[Any], sent: Future[Receipt]) -> None:
 
 
 def _payload_digest(job: OutgoingJob[Any]) -> str | None:
-    if job.idempotency_key is None or job.topic is not None:
+    if job.idempotency_key is None:
         return None
     if running.get():
         return "*"  # A retry of the handler may compute another payload.
