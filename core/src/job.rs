@@ -330,6 +330,7 @@ impl JobOptions {
             (CANCELLED_AT, Some(u64::MAX.ilog10() as usize + 1)),
             (THROTTLES, Some(u32::MAX.ilog10() as usize + 1)),
             (COMPARE, Some(BY_ID.len())),
+            (PAYLOAD_DIGEST, Some(32)),
             (WORKFLOW, Some(Membership::BYTES_MAX)),
             (STREAM_OFFSET, Some(u64::MAX.ilog10() as usize + 1)),
             (STEPS, Some(limits::STEP_NAME_BYTES_MAX)),
