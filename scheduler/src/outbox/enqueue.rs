@@ -165,7 +165,7 @@ impl RowPage<'_> {
         self.settle(messages, published);
     }
 
-    /// Confirms enqueued rows, except those whose idempotency key a job with another kind or payload has used.
+    /// Confirms enqueued rows, except those whose idempotency key belongs to a different job.
     async fn confirm(&mut self, queue: &QueueName, entries: Vec<Entry>, answers: &[Enqueued]) {
         for (entry, answer) in entries.into_iter().zip(answers) {
             let is_known_key = answer.duplicate && answer.id == entry.key.id && answer.id.is_derived();
