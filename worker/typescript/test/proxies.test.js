@@ -42,7 +42,7 @@ describe("a worker behind a proxy", { concurrency: 3 }, () => {
       await until(async () => (await site.job(handle)).state === "scheduled");
       await handle.signal("go", "signalled");
       assert.deepEqual([await handle.result(WAIT), effect.mock.callCount()], [["kept", "signalled", false], 1]);
-      for (const route of ["ack", "effect", "progress", "reports", "steps", "wait"])
+      for (const route of ["ack", "effect", "progress", "reports", "steps", "waits"])
         assert.ok(refusals.has(route), route);
     });
   }

@@ -3,7 +3,7 @@
 import assert from "node:assert/strict";
 import { once } from "node:events";
 import { describe, it } from "node:test";
-import { Snooze } from "windlass-queue";
+import { Snooze, RunEnded } from "windlass-queue";
 import { gone, incidents, subprocessOf } from "./support/incidents.js";
 import { gate, proxy, server, startWorker, until, workerProcess } from "./support/server.js";
 
@@ -64,7 +64,8 @@ describe("a stopping worker", { concurrency: 4 }, () => {
           step("quick", () => once(job.stopping, "abort").then(() => 1)).then(() => step("next")),
           step("slow", () => mayEnd.then(() => step("inner"))),
         ]);
-      } catch {
+      } catch (error) {
+        if (error instanceof RunEnded) throw error;
         effects.push("undone");
       }
     });

@@ -131,7 +131,14 @@ describe("streams", { concurrency: 3 }, () => {
     );
     const time = (await orders.get()).newestAt;
     const routing = { exchange: "amq.topic", topic: "orders.us", kind: "orders.us" };
-    assert.deepEqual(messages[3], { offset: 3, id, time, ...routing, payload: { n: 3 }, headers: { tenant: "acme" } });
+    assert.deepEqual(messages[3], {
+      offset: 3,
+      id,
+      time,
+      ...routing,
+      payload: { n: 3 },
+      headers: { tenant: "acme", "windlass-redeliver": "1" },
+    });
     const starts = [
       [undefined, []],
       ["last", [3]],
