@@ -443,11 +443,12 @@ mod tests {
 
     #[test]
     fn group_pattern_that_can_never_match_is_refused() {
+        let limits = GroupLimits { at_once: Some(1), ..GroupLimits::default() };
         for bad in ["*-eu", "gold/*/x", "**", " acme", "gold/#", "#"] {
-            assert!(check_pattern(bad).is_err(), "{bad}");
+            assert!(check_pattern(bad, limits).is_err(), "{bad}");
         }
         for good in ["*", "gold/*", "acme inc", "C#"] {
-            assert_eq!(check_pattern(good), Ok(()));
+            assert_eq!(check_pattern(good, limits), Ok(()));
         }
     }
 
