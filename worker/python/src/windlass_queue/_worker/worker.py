@@ -343,7 +343,7 @@ class Worker:
 
     def _report_health(self) -> None:
         is_blocked = self._calls.stalls.is_blocked
-        is_ready = not self._calls.is_closed and any(it.is_serving and not it.held_queues for it in self._servers)
+        is_ready = not self._calls.is_closed and any(it.is_serving for it in self._servers)
         self._health = "blocked" if is_blocked else "ok" if is_ready else "not ready"
         if self._status is not None:
             self._status.is_blocked, self._status.is_ready = is_blocked, is_ready
