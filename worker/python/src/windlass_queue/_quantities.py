@@ -2,6 +2,7 @@
 
 import math
 import re
+import time
 from collections.abc import Iterable, Mapping
 from datetime import datetime, timedelta, timezone
 from typing import Any
@@ -63,6 +64,10 @@ def timestamp_ms(value: datetime, name: str) -> int:
     if value.utcoffset() is None:
         raise ValueError(f"{name} has no time zone; use an aware datetime, such as datetime.now(timezone.utc)")
     return math.ceil(round(value.timestamp() * 1000, 3))
+
+
+def now_ms() -> int:
+    return time.time_ns() // 10**6
 
 
 def time_of(ms: float) -> datetime:

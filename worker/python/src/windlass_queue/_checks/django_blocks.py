@@ -4,8 +4,6 @@ Django's connections belong to threads, and a step may use several of those. Its
 module is imported, and report to the context of the step.
 """
 
-from __future__ import annotations
-
 import functools
 import sys
 import weakref

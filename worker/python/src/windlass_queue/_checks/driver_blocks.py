@@ -3,8 +3,6 @@
 The drivers have no events, so a few of their public methods are wrapped.
 """
 
-from __future__ import annotations
-
 import inspect
 import weakref
 from collections.abc import Callable

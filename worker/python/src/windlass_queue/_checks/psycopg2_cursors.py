@@ -1,7 +1,5 @@
 """Observes the statements of psycopg2. Its classes cannot be changed, so new connections get subclasses."""
 
-from __future__ import annotations
-
 import functools
 from collections.abc import Callable
 from typing import Any

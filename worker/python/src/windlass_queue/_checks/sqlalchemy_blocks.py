@@ -1,7 +1,5 @@
 """Finds the `with ....begin()` blocks of SQLAlchemy that a handler is in, and the writes that it has not committed."""
 
-from __future__ import annotations
-
 import contextlib
 import sys
 import weakref

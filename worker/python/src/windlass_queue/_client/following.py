@@ -1,7 +1,5 @@
 """Reads the events of jobs. The readers of a process share long polls."""
 
-from __future__ import annotations
-
 import asyncio
 import math
 import time

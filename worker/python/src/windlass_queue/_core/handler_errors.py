@@ -15,13 +15,15 @@ _KILLED = (-9, 137)
 _PRECEDENCE = (Dead, Retry, Throttle, Snooze, StoreFull, QueueFull)
 
 
+def members_of(error: BaseException) -> tuple[BaseException, ...]:
+    """Returns the members of an exception group, and none for any other exception."""
+    # Python 3.10 has no `ExceptionGroup`, but libraries bring their own.
+    return members if isinstance(members := getattr(error, "exceptions", None), tuple) else ()
+
+
 def unwrapped(error: BaseException) -> BaseException:
     """Returns the deciding member of an exception group whose members all choose an outcome, or else the error."""
-    # Python 3.10 has no `ExceptionGroup`, but libraries bring their own.
-    grouped = getattr(error, "exceptions", None)
-    if not isinstance(grouped, tuple) or isinstance(error, _PRECEDENCE):
-        return error
-    members = [unwrapped(member) for member in grouped]
+    members = [] if isinstance(error, _PRECEDENCE) else [unwrapped(member) for member in members_of(error)]
     if not members or not all(isinstance(member, _PRECEDENCE) or _lacks_room(member) for member in members):
         return error
     return min(members, key=_rank)

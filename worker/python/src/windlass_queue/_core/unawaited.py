@@ -5,10 +5,11 @@ import contextlib
 import functools
 import inspect
 import sys
-from collections.abc import Callable
+from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from typing import Any, TypeVar
 
+T = TypeVar("T")
 F = TypeVar("F", bound=Callable[..., Any])
 
 #: The methods that are not wrapped yet. The first handler wraps them, so that a producer keeps plain coroutine functions.
@@ -21,8 +22,8 @@ def must_be_awaited(method: F) -> F:
     return method
 
 
-class UnstartedCalls(dict[object, Any]):
-    """Collects the coroutines of the calls that are made inside its `with` block, until they start."""
+class UnstartedCalls(dict[object, tuple[str, Any]]):
+    """Keeps calls with their coroutines until they start. Inside its `with` block, it gets all `must_be_awaited` ones."""
 
     def __enter__(self) -> None:
         while _methods:
@@ -33,17 +34,30 @@ class UnstartedCalls(dict[object, Any]):
     def __exit__(self, *_: object) -> None:
         _current.reset(self._token)
 
-    def check(self) -> None:
-        """Raises `TypeError` for a call that has not started, unless a task is about to start it."""
+    def track(self, call: str, start: Callable[[], Awaitable[T]]) -> Coroutine[Any, Any, T]:
+        """Returns a coroutine that awaits `start()`. `call` describes it in the error."""
+
+        async def run() -> T:
+            self.pop(key, None)
+            return await start()
+
+        key, coroutine = object(), run()
+        self[key] = call, coroutine
+        return coroutine
+
+    def check(self, *, accepts_tasks: bool = True) -> None:
+        """Raises `TypeError` for a call that has not started. With `accepts_tasks`, a task may be about to start it."""
         if not self:
             return
-        calls = set(self.copy().values())
+        calls = {it: call for call, it in self.copy().values() if inspect.getcoroutinestate(it) == inspect.CORO_CREATED}
+        dropped = calls.copy()
         with contextlib.suppress(RuntimeError):  # This thread has no event loop.
-            calls -= {task.get_coro() for task in asyncio.all_tasks()}
-        if dropped := [it for it in calls if inspect.getcoroutinestate(it) == inspect.CORO_CREATED]:
-            for coroutine in dropped:
-                coroutine.close()
-            call = f"{dropped[0].__name__}(...)"
+            for task in asyncio.all_tasks():
+                dropped.pop(task.get_coro(), None)
+        # Closing them prevents Python's own warning, which would appear later and not name the call.
+        for coroutine in dropped:
+            coroutine.close()
+        for call in (dropped if accepts_tasks else calls).values():
             raise TypeError(f"the handler never awaited {call}, so that call did nothing; write await before it")
 
 
@@ -56,14 +70,8 @@ def _wrap(method: Callable[..., Any]) -> None:
         if (unstarted := _current.get(None)) is None:
             return method(*args, **kwargs)
 
-        key = object()
-
-        async def run() -> Any:
-            del unstarted[key]
-            return await method(*args, **kwargs)
-
-        run.__name__ = run.__qualname__ = method.__name__
-        unstarted[key] = coroutine = run()
+        coroutine: Any = unstarted.track(f"{method.__name__}(...)", lambda: method(*args, **kwargs))
+        coroutine.__name__ = coroutine.__qualname__ = method.__name__
         return coroutine
 
     # Mocks and adapters such as `async_to_sync` must still recognise an async function.

@@ -23,6 +23,7 @@ from .._core import (
     RunningJob,
     ending_forks,
     log,
+    members_of,
     run_blocking,
     running,
     timeout_error,
@@ -317,9 +318,8 @@ def _is_suspension(error: BaseException) -> bool:
     That includes the exception group of a task group, and the `CancelledError` of a task that was cancelled
     meanwhile.
     """
-    grouped = getattr(error, "exceptions", None)
-    if isinstance(grouped, tuple):
-        return all(map(_is_suspension, grouped))
+    if members := members_of(error):
+        return all(map(_is_suspension, members))
     return isinstance(error, (Suspended, asyncio.CancelledError))
 
 

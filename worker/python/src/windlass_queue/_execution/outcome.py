@@ -6,7 +6,6 @@ import asyncio
 import traceback
 from collections.abc import Callable
 from functools import partial
-from types import FrameType
 from typing import Any, Literal, NamedTuple
 
 from .._client import RESULT_NOT_KEPT
@@ -30,7 +29,7 @@ from .._core import (
 )
 from .._declarations import Handler
 from .._errors import Dead, Retry, Snooze, Throttle
-from .._steps import encode_or_convert, find_unfinished
+from .._steps import encode_or_convert, find_unfinished, module_of
 
 #: The server's limit for a result.
 _RESULT_BYTES_MAX = 1024 * 1024
@@ -171,7 +170,7 @@ def failure(job: RunningJob, error: BaseException) -> Outcome:
     if isinstance(error, Snooze):
         more = {"throttle": isinstance(error, Throttle) or None, "reason": _summary(error.__cause__) or None}
         return Outcome("snooze", without_none({"delay_ms": error.delay_ms, **more}), error)
-    while (trace := error.__traceback__) and trace.tb_next and _is_callers(trace.tb_frame):
+    while (trace := error.__traceback__) and trace.tb_next and module_of(trace.tb_frame).partition(".")[0] in _CALLERS:
         BaseException.with_traceback(error, trace.tb_next)
     if isinstance(error, asyncio.CancelledError) and job.stop.is_set():
         return STOPPED._replace(error=error)
@@ -182,10 +181,6 @@ def failure(job: RunningJob, error: BaseException) -> Outcome:
         return Outcome("fail", without_none({"error": message, "retry_in_ms": error.after_ms}), error)
     # Lists of jobs show only the first line of the error.
     return Outcome("fail", {"error": f"{_summary(error)}\n\n{_trace(error)}"}, error, is_from_subprocess(error))
-
-
-def _is_callers(frame: FrameType) -> bool:
-    return str(frame.f_globals.get("__name__")).partition(".")[0] in _CALLERS
 
 
 def _trace(error: BaseException) -> str:

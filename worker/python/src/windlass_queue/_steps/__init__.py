@@ -11,7 +11,7 @@ events came first.
 # The names that other folders use.
 # mypy: implicit-reexport
 
-from .branches import current_branch
+from .branches import current_branch, frames_of, module_of
 from .calls import step, with_timeout
 from .checks import ROLLBACK_RISK, Checks
 from .children import run_all

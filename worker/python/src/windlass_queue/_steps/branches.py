@@ -60,19 +60,16 @@ def is_working(branch: Branch, has_waiting_thread: bool = False) -> bool:
 
 def is_queued_at_lock(task: asyncio.Task[Any]) -> bool:
     """Whether a task waits for a lock or semaphore, which another job may hold."""
-    return any(
-        it.f_code.co_name.startswith("acquire") and module_of(it).startswith(_LOCKS) for it in _awaited_by(task)[0]
-    )
+    return any(it.f_code.co_name.startswith("acquire") and module_of(it).startswith(_LOCKS) for it in frames_of(task))
 
 
 def joins_queue(branch: Branch) -> bool:
-    frames = _awaited_by(branch)[0] if isinstance(branch, asyncio.Task) else ()
-    return any(it.f_code is asyncio.Queue.join.__code__ for it in frames)
+    return any(it.f_code is asyncio.Queue.join.__code__ for it in frames_of(branch))
 
 
 def joined_by(branch: Branch) -> list[Any]:
     """Returns the unfinished tasks and futures that a task is waiting for, also through `gather` or a group."""
-    frames, future = _awaited_by(branch) if isinstance(branch, asyncio.Task) else ([], None)
+    frames, future = _awaited_by(branch)
     futures: list[Any] = [future]
     for frame in frames[-2:]:
         if module_of(frame) in ("asyncio.tasks", "asyncio.taskgroups") or _is_exit_of_anyio_group(frame):
@@ -95,7 +92,7 @@ def waits_for_others(branch: Branch, own: set[Branch], has_waiting_thread: bool)
     """Whether a branch works, or waits for anything but the job's `own` branches, such as a shared pool."""
     if is_working(branch, has_waiting_thread):
         return True
-    frames = _awaited_by(branch)[0] if isinstance(branch, asyncio.Task) else []
+    frames = frames_of(branch)
     # `as_completed` waits for its tasks at a queue, and a plain future may stand for the waiting thread.
     if any(it.f_code.co_name == "_wait_for_one" for it in frames):
         return False
@@ -105,11 +102,11 @@ def waits_for_others(branch: Branch, own: set[Branch], has_waiting_thread: bool)
 
 def depends_on(branch: Branch, others: Collection[Branch]) -> bool:
     """Whether a task awaits a future, event or queue that one of `others` has in a variable, and so may set."""
-    frames, future = _awaited_by(branch) if isinstance(branch, asyncio.Task) else ([], None)
+    frames, future = _awaited_by(branch)
     if future is None or future.done():
         return False
     awaited = frames[-1].f_locals.get("self") if frames and module_of(frames[-1]).startswith(_JOINS) else future
-    stacks = (_awaited_by(it)[0] for it in others if isinstance(it, asyncio.Task))
+    stacks = map(frames_of, others)
     own = ("windlass_queue.", "asyncio.")
     values = [it for stack in stacks for f in stack if not module_of(f).startswith(own) for it in f.f_locals.values()]
     for _ in range(_VARIABLE_DEPTH):
@@ -131,9 +128,13 @@ def _is_exit_of_anyio_group(frame: FrameType) -> bool:
     return module_of(frame) == "anyio._backends._asyncio" and frame.f_code.co_name == "__aexit__"
 
 
-def _awaited_by(task: asyncio.Task[Any]) -> tuple[list[FrameType], asyncio.Future[Any] | None]:
-    """Returns the frames of a task, and the future that the innermost one awaits."""
-    coroutines, future = coroutines_of(task)
+def frames_of(branch: Branch) -> list[FrameType]:
+    return _awaited_by(branch)[0]
+
+
+def _awaited_by(branch: Branch) -> tuple[list[FrameType], asyncio.Future[Any] | None]:
+    """Returns the frames of a task, and the future that the innermost one awaits. A thread has neither."""
+    coroutines, future = coroutines_of(branch) if isinstance(branch, asyncio.Task) else ([], None)
     return [*map(frame_of, coroutines)], future
 
 
@@ -157,7 +158,7 @@ def join_of(branch: Branch) -> object:
 
     A different result later shows that the task has continued.
     """
-    return _awaited_by(branch)[1] if isinstance(branch, asyncio.Task) else None
+    return _awaited_by(branch)[1]
 
 
 def pass_on_suspension(parent: Branch, tasks: set[Any]) -> None:
@@ -190,8 +191,7 @@ def _group_fails(task: asyncio.Task[Any]) -> bool:
     that cancellation would stay pending.
     """
     return any(
-        module_of(it) == "asyncio.taskgroups" and "errors=" in repr(it.f_locals.get("self"))
-        for it in _awaited_by(task)[0]
+        module_of(it) == "asyncio.taskgroups" and "errors=" in repr(it.f_locals.get("self")) for it in frames_of(task)
     )
 
 

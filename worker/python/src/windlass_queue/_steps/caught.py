@@ -10,6 +10,7 @@ import dis
 import traceback
 from collections.abc import Collection, Iterator
 
+from .._core import members_of
 from .._errors import Dead, Retry, Snooze, StepFailed, ValueNotSaved
 from .branches import Branch, current_branch, joined_by
 from .run import Run
@@ -110,9 +111,8 @@ class CaughtFailures:
             yield from (found := [raised for raised in self._raised if raised.error is it])
             # The failure of a later step does not stand for the one whose `except` clause it is in.
             if it is not None and not found and not isinstance(it, (StepFailed, ValueNotSaved)):
-                members = getattr(it, "exceptions", None)
                 context = it.__context__ if with_any_context or _replaces_context(it) else None
-                parts = (it.__cause__, context, *(members if isinstance(members, tuple) else ()))
+                parts = (it.__cause__, context, *members_of(it))
                 errors += [part for part in parts if all(part is not known for known in errors)]
 
 

@@ -1,8 +1,6 @@
 """Runs `run_all`, which starts jobs as a batch and waits for their results."""
 
-import contextlib
 import re
-from collections.abc import Iterator
 from typing import Any
 
 from .._core import check_flag, offload
@@ -24,12 +22,14 @@ _UNUSABLE_RESULTS = re.compile(r"the result of \S+ cannot be passed on|the resul
 async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool) -> list[Any] | None:
     name = steps.own_name(name)
     job, flows, jobs = steps.job, steps.flows, list(members)
-    with _refusing(name):
+    try:
         if on not in ("success", "end"):
             raise ValueError(f'on must be "success" or "end", not {on!r}')
         check_flag("results", results)
         for child in jobs:
             check_member(child)
+    except (TypeError, ValueError) as error:
+        raise InvalidChildren(f"run_all({name!r}) cannot start its jobs: {error}") from None
     # The server names the children after the wait, so each turn of a loop needs another name.
     key, digest = Key("waits", fitting_name(name + steps.scope().turns)), digest_of(jobs, job.id)
 
@@ -65,14 +65,6 @@ async def run_all(steps: Steps, name: str, members: Jobs, on: str, results: bool
 
 class InvalidChildren(Dead, TypeError, ValueError):
     """`run_all` has got an argument that no further attempt would accept."""
-
-
-@contextlib.contextmanager
-def _refusing(name: str) -> Iterator[None]:
-    try:
-        yield
-    except (TypeError, ValueError) as error:
-        raise InvalidChildren(f"run_all({name!r}) cannot start its jobs: {error}") from None
 
 
 def _read(signal: dict[str, Any], name: str, total: int, digest: str, wants_results: bool, reset: str) -> Any:

@@ -4,8 +4,6 @@ A digest is a list of `name:value` pairs, and only the names that two digests sh
 therefore add or remove a parameter, rename a kind or change a queue. The server compares in the same way.
 """
 
-from __future__ import annotations
-
 import collections
 import hashlib
 from collections.abc import Iterator, Sequence

@@ -37,7 +37,8 @@ async def on_cancel(steps: Steps, function: Callable[[], Any], own_names: bool) 
             finally:
                 run.is_asking = False
     if job.is_cancelled:
-        steps.unstarted, steps.has_own_names = {}, own_names
+        steps.unstarted.clear()
+        steps.has_own_names = own_names
         await steps.load()
         steps.table.pass_handler()
         await call_in(run.root, "aon_cancel", function)

@@ -5,7 +5,6 @@ The public methods are those of `Job`.
 
 import asyncio
 import contextlib
-import inspect
 import math
 import shlex
 import threading
@@ -17,8 +16,8 @@ from .._core import (
     CANCELLED_AT_HEADER,
     ON_CANCEL_HEADER,
     RunningJob,
+    UnstartedCalls,
     encode_json,
-    has_event_loop,
     offload,
     running,
     warn_once,
@@ -39,7 +38,7 @@ from .branches import (
 from .caught import CaughtFailures
 from .checks import Checks
 from .order import Order
-from .races import Races
+from .races import LOCK_ADVICE, Races
 from .run import Calls, Run
 from .scopes import Scope
 from .step_types import StepType, decode_saved
@@ -90,7 +89,7 @@ class Steps:
         self.turns: Calls = {}
         #: The names of the loops that are running, oldest first.
         self.loops: dict[str, None] = {}
-        self.unstarted: dict[object, tuple[str, Coroutine[Any, Any, Any]]] = {}
+        self.unstarted = UnstartedCalls()
         #: The names of the steps whose function was cancelled, and has no record.
         self.unsaved: set[str] = set()
         #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
@@ -106,7 +105,6 @@ class Steps:
         """Wraps a call in a coroutine, which `check_awaited` reports if the handler never starts it."""
 
         async def run() -> T:
-            self.unstarted.pop(key, None)
             try:
                 return await start()
             except Suspended:
@@ -116,9 +114,7 @@ class Steps:
                 self._spread_suspension()
                 raise
 
-        key, coroutine = object(), run()
-        self.unstarted[key] = call, coroutine
-        return coroutine
+        return self.unstarted.track(call, run)
 
     def _spread_suspension(self) -> None:
         """Prepares the handler's other tasks for the `Suspended` that the current task is about to raise."""
@@ -141,13 +137,8 @@ class Steps:
         """Raises `TypeError` if the handler has returned without awaiting one of its calls."""
         self.run.root.has_returned = True
         self._check_branch()
-        unstarted, self.unstarted = self.unstarted.values(), {}
-        if calls := {it: call for call, it in unstarted if inspect.getcoroutinestate(it) == inspect.CORO_CREATED}:
-            # Closing them prevents Python's own warning, which would appear later and not name the call.
-            for coroutine in calls.keys() - {it.get_coro() for it in (asyncio.all_tasks() if has_event_loop() else ())}:
-                coroutine.close()
-            call = next(iter(calls.values()))
-            raise TypeError(f"the handler never awaited {call}, so that call did nothing; write await before it")
+        unstarted, self.unstarted = self.unstarted, UnstartedCalls()
+        unstarted.check(accepts_tasks=False)
 
     async def finish(self, error: BaseException | None = None) -> None:
         """Refuses new steps after the handler has ended, and waits for the running ones.
@@ -169,8 +160,7 @@ class Steps:
     async def withdraw(self, error: BaseException | None, scope: Scope) -> None:
         """Lets the steps run again whose failure has left the handler, or the function of this scope."""
         if error and (unhandled := self.caught.find_unhandled(error, scope)):
-            self.run.fail(dead := self._not_handled(unhandled.key))
-            raise dead from error
+            raise self.run.fail(self._not_handled(unhandled.key)) from error
         if keys := [*self.caught.withdraw(error, scope)]:
             await offload(self._withdraw, keys)
 
@@ -194,16 +184,11 @@ class Steps:
 
     def _check_branch(self) -> None:
         """Stops a replay that has left the branch of the earlier runs, before it has an effect."""
-        error: Exception
         if raised := self.caught.find_other_branch():
-            error = self._not_handled(raised.key)
-        elif self.races.has_skipped_winner():
+            raise self.run.fail(self._not_handled(raised.key))
+        if self.races.has_skipped_winner():
             problem = "a lock has kept this run from the step that has won a race in an earlier run"
-            error = RuntimeError(f"{problem}; use a lock or limiter inside a step, and not around it")
-        else:
-            return
-        self.run.fail(error)
-        raise error
+            raise self.run.fail(RuntimeError(f"{problem}; {LOCK_ADVICE}"))
 
     async def begin(self, key: Key) -> None:
         """Call it before new work: the function of a step, a wait that has not ended, or children."""
@@ -258,8 +243,7 @@ class Steps:
             advice = "start the thread with contextvars.copy_context().run"
             raise Dead(f"the thread of {name!r} cannot tell whether it belongs to the running loop; {advice}")
         if scope.step and (may_wait or key.space == "waits"):
-            run.fail(error := WaitInStep(f"the step {scope.step!r} cannot wait for {name!r}; wait between steps"))
-            raise error
+            raise run.fail(WaitInStep(f"the step {scope.step!r} cannot wait for {name!r}; wait between steps"))
         with run.lock:
             if key in self.claimed and not (by_save and self.claimed[key]):
                 advice = f'give steps and waits different names, such as f"{name}-{{n}}"'

@@ -18,6 +18,8 @@ from .scopes import Scope
 from .table import WON, Key, StepTable
 from .tasks import tasks_of
 
+LOCK_ADVICE = "use a lock or limiter inside a step, and not around it"
+
 
 class Races:
     def __init__(self, run: Run, table: StepTable) -> None:

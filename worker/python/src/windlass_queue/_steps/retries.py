@@ -1,13 +1,12 @@
 """Runs `try_step`: a step that has retries of its own, and whose last error is saved."""
 
 import secrets
-import time
 from collections.abc import Callable
 from typing import Any
 
 from .._core import is_snooze, log, pause, unwrapped
 from .._errors import Dead, Retry
-from .._quantities import Duration, milliseconds
+from .._quantities import Duration, milliseconds, now_ms
 from .._values import check_function
 from .calls import StepCall, with_timeout
 from .engine import Steps, WaitInStep
@@ -49,7 +48,7 @@ async def try_step(
         delay_ms = error.after_ms if isinstance(error, Retry) and error.after_ms is not None else backoff_after(number)
         # The name is random, so that after a reset of the step the new wait does not find the outcome of an
         # old one.
-        return record | {"wait": f"retry-{secrets.token_hex(4)}", "due": _now_ms() + delay_ms}
+        return record | {"wait": f"retry-{secrets.token_hex(4)}", "due": now_ms() + delay_ms}
 
     with steps.claim(key, may_wait=attempts > 1), steps.order.calling(key), run.counting(steps.tried) as place:
         with run.counting(steps.undecided):
@@ -58,7 +57,7 @@ async def try_step(
                 await steps.waits.deliver(key)
             while failure.wait if (failure := steps.failure(key)) else not steps.has(key):
                 if failure and failure.wait:
-                    await _back_off(steps, failure.wait, failure.due or _now_ms() + backoff_after(failure.failures))
+                    await _back_off(steps, failure.wait, failure.due or now_ms() + backoff_after(failure.failures))
                 with await run.working(name):
                     await steps.waits.wait_for_replay(key)
                     try:
@@ -83,9 +82,9 @@ async def _back_off(steps: Steps, name: str, due_ms: int) -> None:
     passes in the worker.
     """
     if steps.table.get(key := Key("waits", name)) or await steps.run.until(
-        steps.run.is_idle, (due_ms - _now_ms()) / 1000
+        steps.run.is_idle, (due_ms - now_ms()) / 1000
     ):
-        await steps.wait(key, timeout_ms=max(due_ms - _now_ms(), 0))
+        await steps.wait(key, timeout_ms=max(due_ms - now_ms(), 0))
 
 
 async def _wait_for_siblings(steps: Steps, place: int) -> None:
@@ -102,7 +101,3 @@ async def _wait_for_siblings(steps: Steps, place: int) -> None:
     # Concurrent failures are raised in the order of their calls, so that every run catches the same one.
     await steps.run.until(lambda: first_of(steps.undecided) >= now and first_of(steps.tried) == place, _SIBLINGS_WAIT)
     steps.run.check_alive()
-
-
-def _now_ms() -> int:
-    return int(time.time() * 1000)

@@ -102,11 +102,12 @@ class Run:
             if self.ending is None or cause == "suspended":
                 self.ending = Ending(cause, name, time.monotonic())
 
-    def fail(self, error: Exception) -> None:
-        """Ends the attempt with this error even if the handler catches it."""
+    def fail(self, error: Exception) -> Exception:
+        """Ends the attempt with this error even if the handler catches it, and returns the error."""
         with self:
             if not self.is_closed:
                 self.error = self.error or error
+        return error
 
     def close(self) -> None:
         with self:

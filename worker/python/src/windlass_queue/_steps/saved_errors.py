@@ -6,7 +6,7 @@ import json
 from types import SimpleNamespace
 from typing import Any
 
-from .._core import safe_text
+from .._core import members_of, safe_text
 
 ERROR_CHARACTERS_MAX = 2_000
 #: The size up to which the JSON of one argument list or attribute is kept.
@@ -40,7 +40,6 @@ def describe_error(error: BaseException, depth: int = _NESTED_MAX) -> dict[str, 
     kept = {name: it for name, it in attributes if _is_simple(it)}
     # Handlers often test a number such as `error.response.status_code`. The object's texts may be secrets.
     objects = {name: found for name, it in attributes if name not in kept and (found := _numbers_of(it))}
-    members = getattr(error, "exceptions", None)
     return {
         "classes": [class_name(it) for it in type(error).__mro__ if issubclass(it, Exception)],
         "args": error.args if _is_simple(error.args) else [safe_text(error)[:ERROR_CHARACTERS_MAX]],
@@ -48,7 +47,7 @@ def describe_error(error: BaseException, depth: int = _NESTED_MAX) -> dict[str, 
         "objects": objects,
         "is_whole": len(kept) == len(attributes) and _is_simple(error.args),
         "cause": describe_error(error.__cause__, depth - 1) if depth and error.__cause__ else None,
-        "members": [describe_error(it, 0) for it in members[:depth]] if isinstance(members, tuple) else [],
+        "members": [describe_error(it, 0) for it in members_of(error)[:depth]],
     }
 
 

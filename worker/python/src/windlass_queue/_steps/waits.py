@@ -25,6 +25,7 @@ from .._errors import Dead, Suspended, ignoring
 from .._transport import persist
 from .branches import Branch, current_branch, depends_on, is_queued_at_lock, is_working, join_of, waits_for_others
 from .order import Order
+from .races import LOCK_ADVICE
 from .run import Calls, Run
 from .scopes import Scope
 from .table import RESUME, Key, StepTable
@@ -67,9 +68,9 @@ class _Wait:
     #: The version of the run at which this entry was queued.
     since: int
     deadline: float = math.inf
-    is_backoff: bool = dataclasses.field(default=False, kw_only=True)
+    is_backoff: bool = False
     #: The step that is about to begin, if `key` is `_UNSAVED`.
-    step: Key | None = dataclasses.field(default=None, kw_only=True)
+    step: Key | None = None
     #: The future that the owner of the scope was awaiting when this wait was opened.
     join: object = None
     #: `asked_at` is the monotonic time of the last response about this wait. `open_until` is the server's
@@ -151,9 +152,7 @@ class Waits:
         run, key = self._run, Key("waits", body["name"])
         deadline = body.get("until_ms", time.time() * 1000 + body.get("timeout_ms", math.inf))
         deadline = (stored := self._table.get(key)).get("deadline") or deadline
-        wait = _Wait(
-            key, body, scope, current_branch(), run.version, deadline, join_of(scope.owner), is_backoff=is_backoff
-        )
+        wait = _Wait(key, body, scope, current_branch(), run.version, deadline, is_backoff, join=join_of(scope.owner))
         # A signal would have replaced this entry, so the wait was still open when the steps were loaded. A
         # replay of many branches thus needs no request for each of their waits.
         if self._has_asked and stored.get("state") == "suspended" and "signals" not in body:
@@ -307,8 +306,7 @@ class Waits:
         is_busy = not has_event_loop() or any(is_working(it) or is_queued_at_lock(it) for it in self._outside())
         if not await run.until(lambda: run.version != version, _LOCK_TIME if is_busy else _WORK_TIME):
             problem = f"{winner.name!r} has won a race in an earlier run, but this run has not reached it in time"
-            run.fail(error := RuntimeError(f"{problem}; use a lock or limiter inside a step, and not around it"))
-            raise error
+            raise run.fail(RuntimeError(f"{problem}; {LOCK_ADVICE}"))
 
     async def _refuse_timers(self) -> None:
         """Makes the job dead if a timer of asyncio limits a new wait, because the suspension would end that timer."""
@@ -316,8 +314,7 @@ class Waits:
         timed = await timed_tasks(self._job, self._run.root.owner) if new else ()
         if wait := next((it for it in new if it.branch in timed), None):
             problem = f"a timeout of asyncio around the wait {wait.key.name!r} cannot fire while the job is suspended"
-            self._run.fail(error := Dead(f"{problem}; pass the timeout to the wait, or race it against asleep"))
-            raise error
+            raise self._run.fail(Dead(f"{problem}; pass the timeout to the wait, or race it against asleep"))
 
     def _outside(self) -> set[Any]:
         """Returns the branches that a suspension would interrupt at something other than a step or wait."""

@@ -6,8 +6,6 @@ that changes. It decides the outcomes of its handlers, and sends the steps and t
 to the server.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars
@@ -91,12 +89,12 @@ class State(NamedTuple):
     #: For each job: the `_SHARED` attributes, the log, and the seconds of outages.
     jobs: list[tuple[dict[str, Any], list[bytes], float]]
     #: `None` until the handler has ended.
-    outcomes: list[Outcome] | None
+    outcomes: list[Outcome] | None = None
     #: Whether this process has taken up the call. This is sent before the handler is called. If the process
     #: ends before that, the jobs use no attempt.
-    has_started: bool
+    has_started: bool = False
     #: Whether the process takes no further call, because its lifespan has failed.
-    is_ending: bool
+    is_ending: bool = False
     #: Whether the handler has left work running, such as a thread that is no daemon. The process is then
     #: replaced, because that work could crash the next job.
     has_leftovers: bool = False
@@ -127,9 +125,7 @@ class _Call:
     def __init__(self, handler: Handler, jobs: list[RunningJob]) -> None:
         self.handler, self.jobs = handler, jobs
         self.has_started = self.is_stopped = self.should_raise = False
-        self.has_returned = self.is_finishing = self.has_ended = False
-        #: Whether the handler has failed, and the process must end before the retry begins.
-        self.is_unclean = False
+        self.has_returned = self.has_ended = False
         #: The task of the handler's coroutine. Only the event loop uses it.
         self.task: asyncio.Task[Any] | None = None
         self.sent: State | None = None
@@ -178,7 +174,7 @@ class _Process:
         self._worker.send({handler.kinds for handler in self._app_of})
         while (call := self._calls.get()) is not None:
             call.has_started = True
-            self._send_state(call, None)
+            self._send_state(call)
             try:
                 outcomes = self._execute(call)
                 call.has_returned = True
@@ -206,11 +202,18 @@ class _Process:
                 sentry.flush()
         flushes = [sent for it in self._flows for job in call.jobs if (sent := it.output.flush(job))]
         has_branches = call.leftovers.has_branches() and not is_interrupted
-        call.is_unclean = has_branches or "fail" in actions
-        call.is_finishing = has_branches or bool(flushes)
-        # An exception may be impossible to pickle, and the worker does not need it.
-        self._send_state(call, [outcome._replace(error=None) for outcome in outcomes])
-        if call.is_finishing:
+        is_finishing = has_branches or bool(flushes)
+        threads = [it for it in threading.enumerate() if it not in self._first_threads and not _is_pooled(it)]
+        self._send_state(
+            call,
+            # An exception may be impossible to pickle, and the worker does not need it.
+            outcomes=[outcome._replace(error=None) for outcome in outcomes],
+            has_leftovers=any(not thread.daemon for thread in threads) or bool(call.leftovers.describe()),
+            resident=next((thread.name for thread in threads), ""),
+            is_unclean=has_branches or "fail" in actions,
+            is_finishing=is_finishing,
+        )
+        if is_finishing:
             wait(flushes)
             deadline = time.monotonic() + self._options.stuck_timeout
             while has_branches and call.leftovers.has_branches() and time.monotonic() < deadline:
@@ -283,7 +286,7 @@ class _Process:
         with contextlib.suppress(EOFError, OSError):
             while True:
                 if (call := self._call) is not None:
-                    self._send_state(call, None)
+                    self._send_state(call)
                 if self._worker.poll(None if call is None or call.has_ended else POLL):
                     self._receive(self._worker.recv())
         # The worker's process is gone, so the job is about to run elsewhere.
@@ -332,30 +335,21 @@ class _Process:
             call.are_statements_cancelled.wait(CANCEL_TIME)
             raise asyncio.CancelledError
 
-    def _send_state(self, call: _Call, outcomes: list[Outcome] | None) -> None:
+    def _send_state(self, call: _Call, **ending: Any) -> None:
+        """`ending` has the members of the state that are known once the handler has ended."""
         with self._sending:
             if call.has_ended:
                 return
-            call.has_ended = outcomes is not None
+            call.has_ended = bool(ending)
             jobs = [
                 ({it: copy.copy(getattr(job, it)) for it in _SHARED}, job.log.entries(), job.outages.total())
                 for job in call.jobs
             ]
             leases = [(job.id, job.lease) for job in call.jobs]
-            state = State(leases, jobs, outcomes, call.has_started, self._is_ending)
-            if outcomes is not None:
-                has_leftovers, resident = self._left_behind(call)
-                state = state._replace(has_leftovers=has_leftovers, resident=resident)
-                state = state._replace(is_unclean=call.is_unclean, is_finishing=call.is_finishing)
+            state = State(leases, jobs, has_started=call.has_started, is_ending=self._is_ending, **ending)
             if state != call.sent:
                 self._worker.send(state)
                 call.sent = state
-
-    def _left_behind(self, call: _Call) -> tuple[bool, str]:
-        """Returns `has_leftovers` and `resident` of the state."""
-        threads = [it for it in threading.enumerate() if it not in self._first_threads and not _is_pooled(it)]
-        has_leftovers = any(not thread.daemon for thread in threads) or bool(call.leftovers.describe())
-        return has_leftovers, next((thread.name for thread in threads), "")
 
 
 def _is_pooled(thread: threading.Thread) -> bool:

@@ -50,10 +50,10 @@ class _Process:
         #: if the application's files have changed since the worker started.
         self.kinds: set[tuple[str, ...]] = set()
         self.jobs_taken = 0
-        #: Copied from the `State` at the end of its last call.
-        self.has_leftovers, self.is_unclean, self.resident = False, False, ""
-        #: Copied from the latest `State`.
-        self.has_started_call = self.is_ending = self.is_finishing = False
+        #: The latest state of its current or last call.
+        self.state = State([], [])
+        #: The `resident` of the last call that has ended.
+        self.resident = ""
         self._is_killed = False
 
     def is_alive(self) -> bool:
@@ -137,37 +137,39 @@ class Pool:
             outcomes = self._follow(process, jobs) if jobs else []
         except ProcessEnded as error:
             self._discard(process)
-            if not process.has_started_call:
+            if not process.state.has_started:
                 log.warning("%s had not started, and returns to its queue: %s", jobs[0], error)
                 return [RELEASED] * len(jobs)
             return [Outcome("fail", {"error": str(error)}, error)] * len(jobs)
         keep(outcomes)
-        self._wait_until_finished(process, jobs)
-        if process.is_finishing or any(job.stop.is_set() or job.has_timed_out() for job in jobs):
+        if not self._wait_until_finished(process, jobs) or any(
+            job.stop.is_set() or job.has_timed_out() for job in jobs
+        ):
             # An interrupted handler may have left threads, subprocesses or broken state behind.
             self._discard(process)
-        elif process.is_unclean:
+        elif process.state.is_unclean:
             # A failed handler's threads, tasks, subprocesses and open transactions must end before the retry begins.
             self._end(process)
-        elif process.has_leftovers and jobs:
+        elif process.state.has_leftovers and jobs:
             log.warning("%s has left a thread running, so its process is replaced", jobs[0])
             start_thread("pool", self._linger, process)
         else:
             self._give_back(process)
         return outcomes
 
-    def _wait_until_finished(self, process: _Process, jobs: Sequence[LeasedJob]) -> None:
-        """Waits until the process has sent its output and ended its branches.
+    def _wait_until_finished(self, process: _Process, jobs: Sequence[LeasedJob]) -> bool:
+        """Waits until the process has sent its output and ended its branches, and returns whether it has.
 
         The report must come after them. Once the jobs are stopped, the wait is limited, because the process
         must be killed.
         """
-        deadline = math.inf
+        deadline, is_finishing = math.inf, bool(jobs) and process.state.is_finishing
         with contextlib.suppress(ProcessEnded):
-            while process.is_finishing and time.monotonic() < deadline:
-                process.is_finishing = process.receive() is None
+            while is_finishing and time.monotonic() < deadline:
+                is_finishing = process.receive() is None
                 if all(job.stop.is_set() for job in jobs):
                     deadline = min(deadline, time.monotonic() + STOP_GRACE)
+        return not is_finishing
 
     def _take(self, handler: Handler) -> _Process:
         while True:
@@ -207,7 +209,7 @@ class Pool:
     def _follow(self, process: _Process, jobs: Sequence[LeasedJob]) -> list[Outcome]:
         """Sends orders to the process and applies its states to the jobs, until the handler has ended."""
         process.jobs_taken += 1  # A call with many jobs counts as one.
-        process.has_started_call = False
+        process.state = State([], [])
         process.send(Run([(job.namespace, job.delivery) for job in jobs]))
         sent, kill_at, limit = Orders([None] * len(jobs), False), math.inf, self._options.max_memory_bytes
         while True:
@@ -218,18 +220,17 @@ class Pool:
                     kill_at = min(kill_at, time.monotonic() + min(STOP_GRACE, self._options.stuck_timeout))
             state: State | None = process.receive()
             if state is not None and state.leases == [(job.id, job.lease) for job in jobs]:
-                process.has_started_call, process.is_ending = state.has_started, state.is_ending
+                process.state = state
                 for job, (attributes, entries, outages) in zip(jobs, state.jobs, strict=True):
                     vars(job).update(attributes)
                     job.log.replace(entries)
                     job.outages.past = outages
                 if state.outcomes is not None:
-                    process.has_leftovers, process.resident = state.has_leftovers, state.resident
-                    process.is_unclean, process.is_finishing = state.is_unclean, state.is_finishing
+                    process.resident = state.resident
                     return state.outcomes
             if time.monotonic() > kill_at:
                 raise ProcessEnded(f"its process did not stop and {describe_exit(process.kill())}")
-            if limit is not None and process.has_started_call and resident_bytes(process.pid) > limit:
+            if limit is not None and process.state.has_started and resident_bytes(process.pid) > limit:
                 ending = describe_exit(process.kill())
                 raise ProcessEnded(f"its process exceeded the memory limit of {limit >> 20} MiB and {ending}")
 
@@ -246,7 +247,7 @@ class Pool:
         # Replace the process at half of the limit, so that a job does not reach the limit because of memory
         # that earlier jobs have leaked.
         is_too_large = limit is not None and resident_bytes(process.pid) > limit / 2
-        return is_too_large or process.is_ending or process.jobs_taken >= (self._options.max_jobs or math.inf)
+        return is_too_large or process.state.is_ending or process.jobs_taken >= (self._options.max_jobs or math.inf)
 
     def _retire(self, process: _Process) -> None:
         """Ends the process without delaying the caller."""

@@ -8,6 +8,7 @@ from types import FrameType
 from typing import Any
 
 from .._core import RunningJob, log_entry, safe_text
+from .._steps import frames_of, module_of
 
 _FRAMES_MAX = 12
 
@@ -37,18 +38,12 @@ def _format(frames: list[FrameType]) -> str:
 
 
 def _is_caller(frame: FrameType) -> bool:
-    return frame.f_globals.get("__name__") == "windlass_queue._execution.invocation"
+    return module_of(frame) == "windlass_queue._execution.invocation"
 
 
 def _frames_of_task(task: asyncio.Task[Any]) -> list[FrameType]:
     """Returns no frames if the task is running, as when it blocks the event loop."""
-    frames, awaited = [], task.get_coro()
-    if getattr(awaited, "cr_running", False):
-        return []
-    while (frame := getattr(awaited, "cr_frame", None)) is not None:
-        frames.append(frame)
-        awaited = getattr(awaited, "cr_await", None)
-    return frames
+    return [] if getattr(task.get_coro(), "cr_running", False) else frames_of(task)
 
 
 def _frames_of_thread(native_id: int | None) -> list[FrameType]:

@@ -12,7 +12,7 @@ from typing import Any, Generic, Literal, overload
 from typing_extensions import ParamSpec, TypeVar
 
 from .._client import Client, Enqueueable, ForeignTask, is_task, task_adapter
-from .._core import OutgoingJob, in_thread, must_be_awaited, without_none
+from .._core import OutgoingJob, check_string, in_thread, must_be_awaited, without_none
 from .._quantities import Duration, milliseconds
 from .._transactions import framework
 from .edge_types import check_edge
@@ -37,12 +37,8 @@ class Workflow(Graph, Generic[R]):
     Once it has started or is part of a schedule, a change of the graph raises `RuntimeError`.
     """
 
-    def __init__(
-        self, app: Client, name: str | None, retention: Duration | None, deadline: Duration | None = None
-    ) -> None:
-        if name is not None and not isinstance(name, str):
-            raise TypeError(f"the name of a workflow must be a string, not {type(name).__name__}")
-        self.name = str(uuid.uuid4()) if name is None else name
+    def __init__(self, app: Client, name: str | None, retention: Duration | None, deadline: Duration | None) -> None:
+        self.name = str(uuid.uuid4()) if name is None else check_string("the name of a workflow", name)
         """The given name, or a random one."""
         self._app, self._is_named = app, name is not None
         self._retention_ms = None if retention is None else milliseconds(retention, "retention")

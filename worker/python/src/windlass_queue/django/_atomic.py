@@ -1,7 +1,5 @@
 """Ties jobs to Django's open transaction."""
 
-from __future__ import annotations
-
 import functools
 import weakref
 from collections.abc import Callable, Sequence

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import time
 import uuid
 from collections.abc import Mapping, Sequence
 from typing import Any, ParamSpec, TypeVar, cast
@@ -17,6 +16,7 @@ from django.tasks.signals import task_enqueued
 from .._client import Handle, redirected
 from .._core import unchanged
 from .._errors import ignoring
+from .._quantities import now_ms
 from ._atomic import current_transaction
 from ._client import windlass_of
 from ._jobs import AnyTask, check_task, decode_arguments, outgoing, own_options
@@ -116,7 +116,7 @@ class Backend(BaseTaskBackend):
         job = outgoing(task, self._entry, result.args, result.kwargs)
         job.tx = current_transaction(self._entry)
         id = windlass_of(self._entry).enqueue_many([job])[0].id
-        update(result, id=id, enqueued_at=enqueue_time(id, time.time_ns() // 10**6))
+        update(result, id=id, enqueued_at=enqueue_time(id, now_ms()))
         task_enqueued.send(type(self), task_result=result)
         return cast("TaskResult[P, R]", result)
 

@@ -1,7 +1,5 @@
 """System checks for the settings."""
 
-from __future__ import annotations
-
 import contextlib
 from collections.abc import Callable, Sequence
 from typing import Any

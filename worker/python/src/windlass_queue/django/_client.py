@@ -1,7 +1,5 @@
 """Finds the `Windlass` object of an entry of `TASKS`."""
 
-from __future__ import annotations
-
 from functools import cache
 
 from django.utils.module_loading import import_string

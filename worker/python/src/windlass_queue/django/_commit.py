@@ -1,7 +1,5 @@
 """Writes jobs to the table `windlass_unsent` in their transaction, sends them after the commit, and deletes the rows."""
 
-from __future__ import annotations
-
 import contextlib
 import itertools
 import os
@@ -16,9 +14,10 @@ from django.db.transaction import TransactionManagementError
 from .._client import Prepared, Receipt, Server, path_of
 from .._core import derived_id, log
 from .._errors import WindlassError, is_transient
+from .._quantities import now_ms
 from ._client import windlass_of
 from ._settings import entry_for
-from ._unsent import address, is_final, missing_table, now_ms, refuse, resend_soon, rows_of
+from ._unsent import address, is_final, missing_table, refuse, resend_soon, rows_of
 
 #: How long other processes leave a new row to the process that has written it, in milliseconds. The second
 #: value applies while the transaction of another database may still roll back.

@@ -1,7 +1,5 @@
 """Finds open transactions, and ends those that a job has left. The next job would join them and lose its writes."""
 
-from __future__ import annotations
-
 import contextlib
 
 from django.db import connections

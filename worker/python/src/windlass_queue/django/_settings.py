@@ -1,7 +1,5 @@
 """Reads the entries of the setting `TASKS` that use Windlass."""
 
-from __future__ import annotations
-
 import dataclasses
 from collections.abc import Mapping
 from typing import Any

@@ -3,8 +3,6 @@
 Any number of processes may send a row, because the server recognises the job's id.
 """
 
-from __future__ import annotations
-
 import contextlib
 import json
 import threading
@@ -19,6 +17,7 @@ from .._app import instances
 from .._client import Server, redirected
 from .._core import encode_json, in_daemon_thread, log, start_thread, warn_once
 from .._errors import WindlassError, is_from_proxy, is_transient
+from .._quantities import now_ms
 from .._transport import Repeatable
 
 #: The pause between two searches for rows, in seconds.
@@ -34,10 +33,6 @@ _has_failed = threading.Event()
 def rows_of(alias: str) -> Any:
     # This module is imported before Django has loaded the models.
     return apps.get_model("windlass", "UnsentJob").objects.using(alias)
-
-
-def now_ms() -> int:
-    return time.time_ns() // 10**6
 
 
 def writable_aliases() -> list[str]:

@@ -1,7 +1,5 @@
 """Connects Windlass to Django's transactions and system checks."""
 
-from __future__ import annotations
-
 from django.apps import AppConfig
 from django.core import checks
 

@@ -99,21 +99,20 @@ class Store:
     """The `Backend` of the fake. The application may use it from several threads."""
 
     def __init__(self) -> None:
-        self.recorded: list[OutgoingJob[Any]] = []
         self.advanced_ms = 0
         self.lock = threading.RLock()
-        self._flows = FakeFlows(self)
-        #: The key is the queue, which is empty for a message, and the id.
-        self._jobs: dict[tuple[str, str], StoredJob] = {}
-        self._waiting: list[StoredJob] = []
-        #: Messages are routed when `run_all` knows the subscribers.
-        self._unrouted: list[StoredJob] = []
-        self._paused: set[str] = set()
+        self.clear()
 
     def clear(self) -> None:
         with self.lock:
-            self.recorded, self._jobs, self._waiting, self._unrouted = [], {}, [], []
-            self._flows, self._paused = FakeFlows(self), set()
+            self.recorded: list[OutgoingJob[Any]] = []
+            self._flows = FakeFlows(self)
+            #: The key is the queue, which is empty for a message, and the id.
+            self._jobs: dict[tuple[str, str], StoredJob] = {}
+            self._waiting: list[StoredJob] = []
+            #: Messages are routed when `run_all` knows the subscribers.
+            self._unrouted: list[StoredJob] = []
+            self._paused: set[str] = set()
 
     def advance(self, ms: int) -> None:
         with self.lock:

@@ -463,9 +463,7 @@ class FakeFlows:
 
     def wait(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> list[dict[str, Any]]:
         with self._store.lock:
-            self._end_if_cancelled(stored := self._store.stored(job.id, job.queue))
-            stored.steps.is_ordered |= "not_before_ms" in members
-            waits = [stored.steps.wait(it, self._store.advanced_ms) for it in waits]
+            waits = self._register(stored := self._store.stored(job.id, job.queue), waits, members)
             if not (ended := [it for it in waits if it["state"] != "suspended"]):
                 used = stored.view["attempt"] - 1 if job.keeps_attempts else 0
                 self._store.suspend(stored, [it["name"] for it in waits], min(it["deadline"] for it in waits))
@@ -477,10 +475,12 @@ class FakeFlows:
             stored = self._store.stored(job.id, job.queue)
             if stored.is_cancelling and stored.on_cancel == "wake":
                 return {"ended": [], "cancelled": True}
-            self._end_if_cancelled(stored)
-            stored.steps.is_ordered |= "not_before_ms" in members
-            waits = [stored.steps.wait(it, self._store.advanced_ms) for it in waits]
-            return {"ended": [it for it in waits if it["state"] != "suspended"]}
+            return {"ended": [it for it in self._register(stored, waits, members) if it["state"] != "suspended"]}
+
+    def _register(self, stored: StoredJob, waits: list[Any], members: dict[str, Any]) -> list[Any]:
+        self._end_if_cancelled(stored)
+        stored.steps.is_ordered |= "not_before_ms" in members
+        return [stored.steps.wait(it, self._store.advanced_ms) for it in waits]
 
     def wake_on_cancel(self, job: Leased) -> None:
         with self._store.lock:

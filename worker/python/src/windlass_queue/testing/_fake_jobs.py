@@ -1,7 +1,5 @@
 """The jobs of the fake, and the operations on them that its workflows need."""
 
-from __future__ import annotations
-
 import dataclasses
 import json
 import threading

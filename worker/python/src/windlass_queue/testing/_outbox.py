@@ -3,8 +3,6 @@
 The counts of `GET /outboxes` may be a second old, so the table is read with the application's own driver.
 """
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import importlib
@@ -47,14 +45,12 @@ class OutboxTable:
         self._open.close()
 
 
-@contextlib.contextmanager
-def _connection(url: str) -> Iterator[Callable[[], Any]]:
-    """Yields a function that runs the query."""
+def _connection(url: str) -> contextlib.AbstractContextManager[Callable[[], Any]]:
+    """The context has a function that runs the query."""
     name = next(filter(importlib.util.find_spec, ("psycopg", "psycopg2", "asyncpg")), None)
     if name is None:
         raise ImportError("windlass_server needs psycopg, psycopg2 or asyncpg to wait for an outbox")
-    with (_with_asyncpg if name == "asyncpg" else _with_psycopg)(importlib.import_module(name), url) as query:
-        yield query
+    return (_with_asyncpg if name == "asyncpg" else _with_psycopg)(importlib.import_module(name), url)
 
 
 @contextlib.contextmanager

@@ -1,7 +1,5 @@
 """Runs jobs one call at a time inside a test, with the lifespan and `around` functions that a worker would use."""
 
-from __future__ import annotations
-
 import asyncio
 import contextlib
 import contextvars

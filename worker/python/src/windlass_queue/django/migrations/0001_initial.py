@@ -3,8 +3,6 @@
 The table is also created if the option `outbox` is not set, because a migration does not run again when it is set later.
 """
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import migrations

@@ -1,7 +1,5 @@
 """Creates the table `windlass_unsent`."""
 
-from __future__ import annotations
-
 from typing import Any
 
 from django.db import migrations, models

@@ -1,7 +1,5 @@
 """The command `manage.py windlass_worker`."""
 
-from __future__ import annotations
-
 import argparse
 import os
 import sys
