@@ -220,7 +220,7 @@ def test_each_waiting_call_gets_its_own_outcome(proxy):
 
 @pytest.mark.parametrize("waiting", [10, 100])
 def test_new_wait_does_not_queue_behind_long_ones(jobs, monkeypatch, waiting):
-    monkeypatch.setattr(_watcher, "_JOBS_MAX", 20)
+    monkeypatch.setattr(_watcher.Watcher, "_jobs_max", 20)
     monkeypatch.setattr(_watcher, "_SMALL_JOBS_MAX", 15)
     monkeypatch.setattr(_watcher, "REQUESTS_MAX", 5)
     monkeypatch.setattr(_watcher, "_HOLDS", (600, 600, 600, 0.05))

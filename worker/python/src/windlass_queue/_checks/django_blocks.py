@@ -17,9 +17,8 @@ from django.db.backends.base.base import BaseDatabaseWrapper
 from django.db.backends.utils import CursorWrapper
 
 from ..django._open_transactions import is_driver_in_transaction, open_blocks
-from .driver_blocks import is_in_handler
 from .observed import AfterCall, observe
-from .writes import current_writes
+from .writes import current_writes, is_in_handler
 
 
 class _Identity:

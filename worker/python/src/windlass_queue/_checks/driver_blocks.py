@@ -9,10 +9,9 @@ from collections.abc import Callable
 from contextvars import ContextVar
 from typing import Any, NamedTuple
 
-from .._core import running
 from .observed import AfterCall, observe
 from .psycopg2_cursors import observe_psycopg2
-from .writes import current_writes
+from .writes import current_writes, is_in_handler
 
 #: The `transaction()` blocks that this thread or task has entered and not left.
 open_blocks: ContextVar[tuple[object, ...]] = ContextVar("windlass_driver_blocks", default=())
@@ -99,10 +98,6 @@ def _before_statement(connection: Any, query: object, has_no_rows: Callable[[Any
 
 def _begin(connection: Any) -> None:
     _begun[connection] = object() if is_in_handler() else None
-
-
-def is_in_handler() -> bool:
-    return bool(running.get()) or current_writes.get() is not None
 
 
 def _is_called_by_framework() -> bool:

@@ -8,7 +8,7 @@ from contextvars import ContextVar
 from typing import Any
 
 from .._core import running
-from .writes import current_writes
+from .writes import current_writes, is_in_handler
 
 #: The sessions and connections that have begun or continued a transaction in this thread or task.
 _begun: ContextVar[tuple[weakref.ref[Any], ...]] = ContextVar("windlass_sqlalchemy", default=())
@@ -92,9 +92,7 @@ def _record_flush(session: Any, *_: Any) -> None:
 
 
 def _record_write(connection: Any, cursor: Any, statement: str, *_: Any) -> None:
-    if (writes := current_writes.get()) is None:
-        return
-    if getattr(_flushing_earlier.get(), "_flushing", False):
+    if (writes := current_writes.get()) is None or getattr(_flushing_earlier.get(), "_flushing", False):
         return
     transaction = connection.get_transaction()
     is_counted = transaction is not None and not is_autocommit(connection) and connection in _of_handlers
@@ -127,7 +125,7 @@ def _record(owner: Any, transaction: Any = None) -> None:
     # A flush has an inner transaction, and the outer one may be that of a test.
     if getattr(transaction, "parent", None) is not None:
         return
-    if not running.get() and current_writes.get() is None:
+    if not is_in_handler():
         _of_handlers.discard(owner)
     else:
         _of_handlers.add(owner)
@@ -135,6 +133,6 @@ def _record(owner: Any, transaction: Any = None) -> None:
 
 
 def _record_use(owner: Any, _instance: Any = None) -> None:
-    if bool(running.get()) and weakref.ref(owner) not in _begun.get() and owner in _of_handlers:
+    if running.get() and weakref.ref(owner) not in _begun.get() and owner in _of_handlers:
         others = (it for it in _begun.get() if (other := it()) is not None and other.in_transaction())
         _begun.set((*others, weakref.ref(owner)))

@@ -9,6 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from contextvars import ContextVar
 from typing import Any
 
+from .._core import running
 from .statements import Statement, has_lasting
 
 #: Says whether the transaction that is its argument has not ended.
@@ -16,6 +17,10 @@ IsOpen = Callable[[Any], bool]
 
 
 current_writes: ContextVar[Writes | None] = ContextVar("windlass_writes", default=None)
+
+
+def is_in_handler() -> bool:
+    return bool(running.get()) or current_writes.get() is not None
 
 
 class Changes:

@@ -13,8 +13,6 @@ from .._transport import Repeatable, Retries
 from .waiter import settle
 from .watcher import Watch, Watcher
 
-#: The server's limit for the jobs of one request.
-_JOBS_MAX = 256
 #: The longest silence in a stream of server-sent events, in seconds. Proxies end idle responses.
 KEEP_ALIVE = 15.0
 
@@ -33,10 +31,7 @@ class Feed(NamedTuple):
 class Followers(Watcher):
     """A reader is part of a poll only while it waits for a page, so nothing is buffered for a slow one."""
 
-    _pause = 0.02
-
-    def _jobs_max(self) -> int:
-        return _JOBS_MAX
+    _pause, _jobs_max = 0.02, 256
 
     def _is_passed_on(self, error: Exception) -> bool:
         return True

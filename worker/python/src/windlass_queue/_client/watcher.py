@@ -11,8 +11,8 @@ from .._errors import WindlassError, is_transient, malformed
 from .._transport import Connection
 from .waiter import Waiter, settle
 
-#: The requests in flight, and the server's limit for the jobs of one.
-REQUESTS_MAX, _JOBS_MAX = 24, 1_000
+#: The requests in flight.
+REQUESTS_MAX = 24
 #: A request with more jobs is costly to repeat, so it has the longest hold and is never superseded.
 _SMALL_JOBS_MAX = 200
 #: How long the server holds a small request, in seconds, by the number of superseded ones. A request in flight cannot
@@ -42,6 +42,8 @@ class Watcher:
 
     #: How long a thread gathers watches before each request, in seconds.
     _pause = 0.0
+    #: The server's limit for the jobs of one request.
+    _jobs_max = 1_000
 
     def __init__(self, server: Connection) -> None:
         self._server = server
@@ -62,9 +64,6 @@ class Watcher:
             return None
         return self._add(Watch(id, queue, is_async))
 
-    def _jobs_max(self) -> int:
-        return _JOBS_MAX
-
     def _is_passed_on(self, error: Exception) -> bool:
         """After any other error, each caller asks for its job and gets its own error."""
         return isinstance(error, WindlassError) and is_transient(error)
@@ -78,7 +77,7 @@ class Watcher:
     def _start_if_needed(self) -> None:
         if self._is_starting or not self._unasked or len(self._requests) >= REQUESTS_MAX:
             return
-        if not self._short or len(self._unasked) >= self._jobs_max():
+        if not self._short or len(self._unasked) >= self._jobs_max:
             try:
                 start_thread("results", self._run)
                 self._is_starting = True
@@ -119,7 +118,7 @@ class Watcher:
     def _begin(self, key: object) -> tuple[list[Watch], float]:
         """Registers the next request of a thread, and returns its watches and its hold."""
         watches: list[Watch] = []
-        while self._unasked and len(watches) < self._jobs_max():
+        while self._unasked and len(watches) < self._jobs_max:
             if not (watch := self._unasked.popleft()).is_done:
                 watches.append(watch)
         if not watches:

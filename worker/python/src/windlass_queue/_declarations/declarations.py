@@ -49,8 +49,7 @@ class Timing(TypedDict, total=False):
 
 
 def schedule_name(name: str) -> str:
-    check_string("the name of a schedule", name)
-    if not name.strip():
+    if not check_string("the name of a schedule", name).strip():
         raise ValueError("the name of the schedule is empty")
     return name.strip()
 

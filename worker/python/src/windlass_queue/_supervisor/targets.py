@@ -9,6 +9,7 @@ from collections.abc import Sequence
 from types import ModuleType
 
 from .._app import Windlass
+from .._core import log
 from .._execution import AttemptLogHandler
 
 
@@ -63,14 +64,13 @@ def _import(path: str) -> ModuleType:
 
 def configure_logging(level: str | None) -> None:
     """Logs to stderr, unless the application has configured logging."""
-    logger = logging.getLogger("windlass")
     # By default, `dictConfig` disables every logger that exists and that it does not name.
-    logger.disabled = False
+    log.disabled = False
     # An `AttemptLogHandler` prints nothing, so it must not count as the application's logging configuration.
     collectors = [handler for handler in logging.root.handlers if isinstance(handler, AttemptLogHandler)]
     for handler in collectors:
         logging.root.removeHandler(handler)
-    if not logger.hasHandlers():
+    if not log.hasHandlers():
         logging.basicConfig(
             level=level or "INFO", format="%(asctime)s %(levelname)s [%(process)d] %(name)s: %(message)s"
         )
@@ -78,8 +78,8 @@ def configure_logging(level: str | None) -> None:
             console.addFilter(_is_unprinted)
     for handler in collectors:
         logging.root.addHandler(handler)
-    if level is not None or logger.level == logging.NOTSET:
-        logger.setLevel(level or "INFO")
+    if level is not None or log.level == logging.NOTSET:
+        log.setLevel(level or "INFO")
 
 
 def _is_unprinted(record: logging.LogRecord) -> bool:

@@ -4,7 +4,7 @@ import collections
 import contextlib
 import math
 import re
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import cached_property
 from pathlib import PurePath
@@ -26,6 +26,7 @@ CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
 _ERRORS_SHOWN_MAX = 5
 #: The texts that pydantic writes in place of NaN, infinity, secrets and the lone surrogates of keys.
 _LOSSY_MARKS = (b"null", b"NaN", b"Infinity", b'"None":', b"**********", "\ufffd".encode())
+_SETS, _SERIALISERS = {"set", "frozenset"}, {"function-plain", "function-wrap"}
 _SURROGATE = re.compile(r"[\ud800-\udfff]")
 
 
@@ -61,7 +62,7 @@ class Codec:
     def encode_with_unset(self, value: Any) -> tuple[Any, Unset]:
         omitted: Omitted = {}
         valid, plain, _ = self._encode(value, False, omitted)
-        plain = sort_sets(valid, plain) if self._has_sets else plain
+        plain = sort_sets(valid, plain) if self._types & _SETS else plain
         return plain, list(locate(plain, omitted)) if omitted else ()
 
     def encode_payload(self, value: Any, normalized: Sequence[str] | None) -> Encoded:
@@ -70,10 +71,10 @@ class Codec:
         valid, plain, data = self._encode(value, True, omitted)
         if normalized is not None:
             plain = normalize(valid, plain, normalized)
-        if self._has_sets:
+        if self._types & _SETS:
             sort_sets(valid, plain)
         randomised: Randomised = ()
-        if self._has_serialisers and (again := self._dump((valid,))) != data:
+        if self._types & _SERIALISERS and (again := self._dump((valid,))) != data:
             randomised = list(randomised_parts(valid, *(pydantic_core.from_json(it)[0] for it in (data, again))))
         return Encoded(plain, list(locate(plain, omitted)) if omitted else (), randomised)
 
@@ -86,7 +87,7 @@ class Codec:
             if not self._strict and not is_built_in(value):
                 value = read_iterators(value, refuses_used=refuses_used)
             valid = self._adapter.validate_python((value,))
-            if not self._strict and self._has_iterators:
+            if not self._strict and "generator" in self._types:
                 valid = read_iterators(valid)
             data = self._dump(valid)
             plain = pydantic_core.from_json(data)[0]
@@ -113,7 +114,7 @@ class Codec:
             return False
 
     def _checked(self, sent: Any, valid: Any, plain: Any, data: bytes, omitted: Omitted) -> Any:
-        if self._has_models:
+        if "model" in self._types:
             adjusted = pydantic_core.from_json(data)[0]
             adjust(valid, adjusted, self._position, self._strict, omitted)
             if adjusted != plain:
@@ -140,20 +141,9 @@ class Codec:
         return Position([self._adapter.core_schema], {}).child(0)
 
     @cached_property
-    def _has_models(self) -> bool:
-        return _mentions(self._adapter.core_schema, "model")
-
-    @cached_property
-    def _has_iterators(self) -> bool:
-        return _mentions(self._adapter.core_schema, "generator")
-
-    @cached_property
-    def _has_serialisers(self) -> bool:
-        return _mentions(self._adapter.core_schema, "function-plain", "function-wrap")
-
-    @cached_property
-    def _has_sets(self) -> bool:
-        return _mentions(self._adapter.core_schema, "set", "frozenset")
+    def _types(self) -> set[str]:
+        """The types of all parts of the schema."""
+        return set(_types_in(self._adapter.core_schema))
 
     def decode(self, value: Any) -> Any:
         """Validates plain JSON values and converts them to the type."""
@@ -199,7 +189,10 @@ def _refuse_lossy(value: Any, path: tuple[object, ...]) -> None:
             _refuse_lossy(item, (*path, key))
 
 
-def _mentions(schema: Any, *types: str) -> bool:
+def _types_in(schema: Any) -> Iterator[str]:
     if isinstance(schema, Mapping):
-        return schema.get("type") in types or any(_mentions(it, *types) for it in schema.values())
-    return isinstance(schema, (list, tuple)) and any(_mentions(it, *types) for it in schema)
+        if isinstance(name := schema.get("type"), str):
+            yield name
+        schema = list(schema.values())
+    for part in schema if isinstance(schema, (list, tuple)) else ():
+        yield from _types_in(part)

@@ -105,15 +105,15 @@ class Declarer:
         """Returns `False` if a declared limit has no stored value."""
         descriptions, path, body, queue = declaration
         if queue is not None:
-            response = self._server.request("POST", path, body, may_repeat=is_outage)
+            response = self._server.request("POST", path, body)
             for it in response["declarations"]:
                 if it.get("warning") and (self._is_main or it["outcome"] == "stored"):
                     self._warn_once(it["warning"])
             return bool(response["may_work"])
         if path.startswith("/schedules/"):
-            self._server.request("PUT", path, body, may_repeat=is_outage)
+            self._server.request("PUT", path, body)
         # A worker removes no topic, because a newer release of the application may have added it.
-        elif count := self._server.request("POST", f"{path}/topics", body, may_repeat=is_outage)["count"]:
+        elif count := self._server.request("POST", f"{path}/topics", body)["count"]:
             advice = "`windlass-worker --apply` or apply() removes them"
             self._warn_once(f"{descriptions[0]} keeps topics that this worker does not declare ({count}); {advice}")
         return True

@@ -9,7 +9,7 @@ from typing import Any, Generic, overload
 
 from typing_extensions import TypeVar
 
-from .._client import WAIT_MAX, Client, Handle, Polling, View, describe_state
+from .._client import WAIT_MAX, Client, Handle, Polling, View, describe_state, from_view
 from .._core import Flows, async_form, in_thread, must_be_awaited, unchanged
 from .._errors import WindlassError, WorkflowFailed, ignoring
 from .._quantities import Duration
@@ -272,7 +272,7 @@ class WorkflowHandle(Generic[R]):
             return decode(self._flows.results(self._address, found["name"])[0])
         with ignoring("conflict"):
             return self._flows.results(self._address, found["name"])
-        return _counts(found["batch"])  # The batch keeps no results.
+        return from_view(BatchCounts, found["batch"])  # The batch keeps no results.
 
     def _wait(self, timeout: Duration | None) -> View:
         return self._polling(timeout).run(partial(self._poll, WAIT_MAX))
@@ -300,13 +300,11 @@ def _random_key(_contents: Contents) -> Keys:
     return Keys(uuid.uuid4().hex)
 
 
-def _counts(batch: dict[str, Any]) -> BatchCounts:
-    return BatchCounts(batch["total"], batch["succeeded"], batch["dead"], batch["cancelled"])
-
-
 def _status(view: dict[str, Any]) -> WorkflowStatus:
     nodes = {
-        node["name"]: NodeStatus(node["state"], node["reason"], node["job"], node["batch"] and _counts(node["batch"]))
+        node["name"]: NodeStatus(
+            node["state"], node["reason"], node["job"], node["batch"] and from_view(BatchCounts, node["batch"])
+        )
         for node in view["nodes"]
     }
     return WorkflowStatus(view["id"], view["state"], nodes)

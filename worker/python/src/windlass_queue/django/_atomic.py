@@ -17,7 +17,7 @@ from .._patches.commit_hooks import on_commit
 from .._transactions import CallersTransaction, CustomTransaction
 from ._commit import DeferredBatch
 from ._open_transactions import is_driver_in_transaction, is_manual, open_blocks, open_transactions
-from ._settings import Entry, entries
+from ._settings import Entry, entry_for
 from ._unsent import writable_aliases
 
 
@@ -85,10 +85,9 @@ def _outside_transactions(alias: str) -> object:
     return proxy
 
 
-def current_transaction(entry: Entry | None) -> object:
+def current_transaction(entry: Entry) -> object:
     """Returns the `tx` for a job that is enqueued now, or `None` if the job is to be sent at once."""
-    outbox = None if entry is None else entry.outbox()
-    if outbox is not None:
+    if (outbox := entry.outbox()) is not None:
         connection = connections[outbox]
         # The server of a test fixture does not read the project's outbox, so it receives the jobs on commit, or at
         # once if Django does not report the commit.
@@ -107,7 +106,7 @@ def current_transaction(entry: Entry | None) -> object:
             )
     if open_transactions():
         return _ON_COMMIT
-    uses_outbox = entry is not None and entry.always_outbox() and redirected() is None
+    uses_outbox = entry.always_outbox() and redirected() is None
     return _outside_transactions(outbox) if uses_outbox and outbox is not None else None
 
 
@@ -116,7 +115,7 @@ def transaction_for_jobs() -> object:
     # Django has no transactions in async code.
     if has_event_loop() and not open_transactions():
         return None
-    return current_transaction(next(iter(entries()), None))
+    return current_transaction(entry_for("default"))
 
 
 async def transaction_of_caller() -> CallersTransaction | None:
@@ -149,4 +148,4 @@ def _transaction_of_block() -> object:
 
 
 def _always_uses_outbox() -> bool:
-    return redirected() is None and any(entry.always_outbox() for entry in entries()[:1])
+    return redirected() is None and entry_for("default").always_outbox()

@@ -38,7 +38,7 @@ def close_open_transactions(*, has_returned: bool) -> None:
     """Raises if the handler has returned, because the job must not succeed without its writes."""
     lost = []
     for connection in connections.all(initialized_only=True):
-        if not _is_in_transaction(connection):
+        if not (connection.in_atomic_block or is_driver_in_transaction(connection)):
             continue
         if not _has_only_read(connection):
             lost.append(connection.alias)
@@ -53,10 +53,6 @@ def close_open_transactions(*, has_returned: bool) -> None:
 
 def _status(connection: BaseDatabaseWrapper) -> int | None:
     return getattr(getattr(connection.connection, "info", None), "transaction_status", None)
-
-
-def _is_in_transaction(connection: BaseDatabaseWrapper) -> bool:
-    return connection.in_atomic_block or bool(is_driver_in_transaction(connection))
 
 
 def is_driver_in_transaction(connection: BaseDatabaseWrapper) -> bool | None:

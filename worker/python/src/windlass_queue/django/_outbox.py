@@ -17,7 +17,7 @@ from .._client import redirected
 from .._core import in_daemon_thread, log, start_thread
 from .._transactions import ADVICE, find_problem
 from ._client import windlass_of
-from ._settings import Entry, entries
+from ._settings import Entry, entries, entry_for
 from ._unsent import enqueued_ms, find_row
 
 #: A row that has waited this long is reported, and the worker looks for one at this interval, in seconds.
@@ -80,8 +80,7 @@ def has_row(id: str) -> bool:
 
 
 def _outbox_of_jobs() -> str | None:
-    entry = next(iter(entries()), None)
-    return None if entry is None or redirected() is not None else entry.outbox()
+    return entry_for("default").outbox() if redirected() is None else None
 
 
 def wait_for_unique_rows(queue: str) -> bool:
