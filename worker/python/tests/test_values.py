@@ -533,8 +533,9 @@ def test_step_that_would_change_makes_the_job_dead(windlass_fake):
 
     assert run_step(windlass_fake, Total()) == "Decimal('1.50')"
     assert run_step(windlass_fake, unknown_but_plain) == "{'a': 1}"
-    assert run_step(windlass_fake, lambda: Decimal("1.50")) == "'1.50'"
-    assert run_step(windlass_fake, lambda: Decimal("1.50"), strict=True) == "'1.50'"
+    amount = Decimal("1.50")
+    assert run_step(windlass_fake, lambda: amount) == "'1.50'"
+    assert run_step(windlass_fake, lambda: amount, strict=True) == "'1.50'"
     for function in (price, unknown):
         with pytest.raises(JobFailed, match="is dead: the step 'step' has run.* would arrive"):
             run_step(windlass_fake, function)
