@@ -107,12 +107,19 @@ def test_equal_jobs_of_one_call_are_all_added(runner, rows, monkeypatch):
     assert open_batch(rows).fill("all", map(rows.row.job, values)) == 3
 
 
-def test_fill_recognises_the_additions_of_a_version_that_did_not_sort_keys(runner, rows, monkeypatch):
-    run, jobs = open_batch(rows), [rows.row.job({"b": 1, "a": 2})]
+def test_stored_job_recognises_its_additions_from_a_version_that_did_not_sort_keys(runner, rows, monkeypatch):
+    def crawl():
+        current_job().add_to_batch([rows.row.job({"b": 1, "a": 2})])
+        current_job().sleep("pause", 1)
+
+    run = open_batch(rows)
+    run.fill("all", [rows.jobs.job(kind="crawl", redeliver=False)(crawl).job()])
     with monkeypatch.context() as patch:
         patch.setattr(_members, "sorted_json", _members.encode_json)
-        run.fill("all", jobs)
-    assert run.fill("all", jobs) == 1
+        runner.run_all(rows.jobs)
+    runner.advance(1)
+    runner.run_all(rows.jobs)
+    assert (run.wait().state, len(rows.ran)) == ("succeeded", 1)
 
 
 def test_each_turn_and_no_further_try_adds_to_the_batch(runner, rows):
