@@ -15,7 +15,14 @@ import {
   waitsThroughProxy,
 } from "../transport.js";
 import type { StepJson } from "../worker/steps/step-backend.js";
-import { allPages, postSignal, ServerWorkflows, type Signal, type WorkflowBackend } from "../workflow/backend.js";
+import {
+  allPages,
+  type Call,
+  postSignal,
+  ServerWorkflows,
+  type Signal,
+  type WorkflowBackend,
+} from "../workflow/backend.js";
 import type { EventPage, JobProgress, Position } from "./events.js";
 import type { JobAttempt, JobState } from "./handle.js";
 import { MergedEnqueues } from "./merged-enqueues.js";
@@ -179,9 +186,8 @@ export class ServerBackend implements Backend {
       ),
     );
     this.#follows = new MergedFollows(pool);
-    this.workflows = new ServerWorkflows(
-      (request) => this.#call(request),
-      (request, waitMs, signal) => this.#throughProxy(pool.wait(request, waitMs, signal)),
+    this.workflows = new ServerWorkflows(this.#call, (request, waitMs, signal) =>
+      this.#throughProxy(pool.wait(request, waitMs, signal)),
     );
   }
 
@@ -189,12 +195,12 @@ export class ServerBackend implements Backend {
     return this.#call({ method, path, expects, ...more });
   }
 
-  #call<Response>(request: Request): Promise<Response> {
+  readonly #call: Call = (request) => {
     request.failsIfFull ??= this.#failsIfFull;
     // The reader of a stream decides for itself how long it tries.
     if (!request.isOnceOnly && (request.waitMs || request.signal)) return this.#pool.call(request);
     return outlastOutage(this.endpoint.urls, () => this.#pool.call(request), request.isOnceOnly);
-  }
+  };
 
   /** Enqueues jobs of one queue atomically. */
   enqueue(jobs: EncodedJob[]): Promise<StoredJob[]> {
@@ -294,11 +300,11 @@ export class ServerBackend implements Backend {
   }
 
   signal(id: string, queue: string | undefined, signal: Signal): Promise<{ duplicate: boolean }> {
-    return postSignal((request) => this.#call(request), `/jobs/${segment(id)}`, signal, queue);
+    return postSignal(this.#call, `/jobs/${segment(id)}`, signal, queue);
   }
 
   steps(id: string, queue: string | undefined): Promise<StepJson[]> {
-    return allPages((request) => this.#call(request), `/jobs/${segment(id)}/steps`, "steps", queue ? { queue } : {});
+    return allPages(this.#call, `/jobs/${segment(id)}/steps`, "steps", queue ? { queue } : {});
   }
 
   /** Appends a signal to a series, unless the job knows `key`. */

@@ -16,7 +16,14 @@ export async function saveBackup(backend: Backend, path: string, signal: AbortSi
   try {
     let size: number;
     try {
-      await copy(await backend.backup(signal), (chunk) => file.appendFile(chunk), signal);
+      const body = await backend.backup(signal);
+      await body.pipeTo(new WritableStream({ write: (chunk) => file.appendFile(chunk) }), { signal }).catch((error) => {
+        signal?.throwIfAborted();
+        const isFileError = error.syscall !== undefined;
+        throw isFileError
+          ? error
+          : new Unreachable("the download ended before it was complete; see the server's log, and try again", error);
+      });
       await file.sync();
       ({ size } = await file.stat());
     } finally {
@@ -27,21 +34,5 @@ export async function saveBackup(backend: Backend, path: string, signal: AbortSi
   } catch (error) {
     await rm(partial, { force: true });
     throw error;
-  }
-}
-
-async function copy(
-  body: ReadableStream<Uint8Array>,
-  write: (chunk: Uint8Array) => Promise<void>,
-  signal: AbortSignal | undefined,
-): Promise<void> {
-  try {
-    await body.pipeTo(new WritableStream({ write }), { signal });
-  } catch (error) {
-    signal?.throwIfAborted();
-    const isFileError = (error as NodeJS.ErrnoException).syscall !== undefined;
-    throw isFileError
-      ? error
-      : new Unreachable("the download ended before it was complete; see the server's log, and try again", error);
   }
 }

@@ -142,3 +142,10 @@ export function draftOf(request: JobRequest | MessageRequest): Draft {
   Reflect.set(request, "isUsed", true);
   return request;
 }
+
+/** Like `draftOf`, but refuses a message. `taker` names what takes the job. */
+export function jobDraftOf(request: JobRequest, taker: string): Draft {
+  const draft = draftOf(request);
+  if (draft.options.queue === undefined) throw new TypeError(`${taker} takes jobs; send a message with publish()`);
+  return draft;
+}

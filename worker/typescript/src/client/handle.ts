@@ -28,7 +28,7 @@ import {
   WindlassError,
   withoutOptions,
 } from "../common.js";
-import { classify, noteResultWait, retry } from "../transport.js";
+import { isRetryable, noteResultWait, retry } from "../transport.js";
 import type { Signal } from "../workflow/backend.js";
 import type { Backend, JobJson } from "./backend.js";
 import { Draft } from "./draft.js";
@@ -404,8 +404,8 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   }
 
   async #checkedPayload(payload: Payload): Promise<string> {
-    const { kinds } = this.#source.type;
     const { rules, type } = this.#source;
+    const { kinds } = type;
     const { json } = await new Draft(kinds[0], payload, mergeOptions({}, {}), type, rules).checked();
     // The id or the unique key may belong to a job of another kind, whose handler could not read this payload.
     const { kind } = await this.#onceArrived((backend, queue) => backend.get(this.id, queue));
@@ -417,6 +417,13 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   #checkKind(kind: string): void {
     const { otherKindError, type } = this.#source;
     if (otherKindError && kind !== "" && !type.kinds.includes(kind)) throw otherKindError(kind);
+  }
+
+  #ifSameKind<Response>(request: JobCall<Response>): JobCall<Response> {
+    return async (backend, queue) => {
+      if (this.#source.otherKindError) this.#checkKind((await backend.get(this.id, queue)).kind);
+      return request(backend, queue);
+    };
   }
 
   /** Sends a request about the job to its queue, and then to all queues if it may be in another. */
@@ -432,11 +439,7 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   }
 
   #onceArrived<Response>(request: JobCall<Response>): Promise<Response> {
-    const send: JobCall<Response> = async (backend, queue) => {
-      if (this.#source.otherKindError) this.#checkKind((await backend.get(this.id, queue)).kind);
-      return request(backend, queue);
-    };
-    return retry(() => this.#find(send), {
+    return retry(() => this.#find(this.#ifSameKind(request)), {
       leftMs: deadlineIn(ARRIVAL_MS_MAX),
       when: (error) => hasCode(error, "not_found") && this.#source.arrivalMs > 0,
       giveUp: () => new WindlassError("not_found", `cannot find job ${this.id}: ${NOT_ARRIVED}`, { status: 404 }),
@@ -452,11 +455,10 @@ export class JobHandle<Result = unknown, Payload = unknown> {
   async *#events(start: number, signal: AbortSignal | undefined): AsyncGenerator<JobEvent, void, undefined> {
     const { id } = this;
     const mayArrive = this.#arrivalWait();
-    const isRetryable = (error: unknown): boolean => classify(error).retry !== "never";
-    const begin: JobCall<{ backend: Backend; page: EventPage }> = async (backend, queue) => {
-      if (this.#source.otherKindError) this.#checkKind((await backend.get(id, queue)).kind);
-      return { backend, page: await backend.follow({ id, queue, offset: start }, signal) };
-    };
+    const begin = this.#ifSameKind(async (backend, queue) => ({
+      backend,
+      page: await backend.follow({ id, queue, offset: start }, signal),
+    }));
     const first = await retry(() => this.#find(begin), {
       signal,
       when: (error) => isRetryable(error) || (hasCode(error, "not_found") && mayArrive()),
@@ -504,7 +506,7 @@ export function awaitEnd<Value>(
   return retry(() => wait(leftMs()), {
     leftMs,
     signal: options.signal,
-    when: (error) => classify(error).retry !== "never",
+    when: isRetryable,
     // The server's message begins with the id and the time of its own wait.
     giveUp: (error) =>
       new TimeoutError(

@@ -6,7 +6,6 @@ import { ARRIVAL_MS_MAX, JobHandle } from "./handle.js";
 import { Handler, type JobContext, type ManyOptions, type SingleOptions, type Source } from "./handler.js";
 import { encodeOptions, JOB_KEYS, type JobDefaults, type JobOptions, mergeOptions } from "./options.js";
 import type { TransactionOption } from "./outbox.js";
-import type { Producer } from "./producer.js";
 import type { Delivered } from "./steps.js";
 import { withCallersKey } from "./unique-key.js";
 
@@ -120,14 +119,12 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   }
   /** The name that was passed to `define`. */
   readonly kind: string;
-  readonly #producer: Producer;
   readonly #defaults: JobDefaults;
 
   /** @internal */
   constructor(source: Source, defaults: JobDefaults) {
     super(source);
     this.kind = source.kinds[0];
-    this.#producer = source.producer;
     this.#defaults = defaults;
   }
 
@@ -159,7 +156,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   ): Promise<JobHandle<Result, Payload>> {
     checkKeys("enqueue()", options, ENQUEUE_KEYS);
     const { tx, ...rest } = options;
-    return (await this.#producer.send(this.#draft(payload, rest), tx)) as JobHandle<Result, Payload>;
+    return (await this.source.producer.send(this.#draft(payload, rest), tx)) as JobHandle<Result, Payload>;
   }
 
   /** Describes a job without sending it, for `enqueueMany`, `schedule`, `row`, chains and batches. */
@@ -179,7 +176,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
   @optionsLast(2)
   byId(id: string, options: { queue?: string; outbox?: boolean } = {}): JobHandle<Result, Payload> {
     checkKeys("byId()", options, ["queue", "outbox"]);
-    const { backends, options: rules } = this.#producer;
+    const { backends, options: rules } = this.source.producer;
     // A row never has an id of version 7.
     const mayBeRow = flag("outbox", options.outbox ?? id?.[14] !== "7");
     const source = {
@@ -249,7 +246,7 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
     payload: Pick<Draft, "json" | "callerJson">,
   ): Promise<JobHandle<Result, Payload> | undefined> {
     const queue = trimmedName("queue", givenQueue ?? this.queue);
-    const id = await this.#producer.backends.find({
+    const id = await this.source.producer.backends.find({
       fields: await withCallersKey({ kind: this.kind, ...encodeOptions({ queue, unique }) }, payload),
       payload: payload.json,
     });
@@ -263,8 +260,8 @@ export class JobType<Payload = void, Result = unknown, Parsed = Payload, Returne
       payload,
       mergeOptions(this.#defaults, Object.assign({}, options as JobOptions, { queue })),
       this.source,
-      this.#producer.options,
-      this.#producer,
+      this.source.producer.options,
+      this.source.producer,
     );
   }
 }

@@ -2,7 +2,7 @@
 
 import { canShareRequests, copyOf, deadlineIn, Unreachable, WindlassError } from "../common.js";
 import { isTransient, type Pool } from "../transport.js";
-import type { JobJson } from "./backend.js";
+import type { Backend, JobJson } from "./backend.js";
 import { CANONICAL_ID, type Group, type Outcome, SharedPolls, type Waiter } from "./shared-polls.js";
 
 /** The server's limit for `POST /jobs/wait`. */
@@ -12,7 +12,7 @@ const LAST_LOOKS_MAX = 100;
 
 interface Key {
   id: string;
-  queue?: string | null | undefined;
+  queue?: string | null;
 }
 
 interface Reply {
@@ -20,20 +20,13 @@ interface Reply {
   errors?: (Key & { code: string; detail: string })[];
 }
 
-export type WaitForJob = (
-  id: string,
-  queue: string | undefined,
-  waitMs: number,
-  signal: AbortSignal | undefined,
-) => Promise<JobJson>;
-
 export class MergedWaits {
   readonly #pool: Pool;
-  readonly #waitAlone: WaitForJob;
+  readonly #waitAlone: Backend["wait"];
   readonly #polls = new SharedPolls<Key, JobJson>((group) => this.#send(group), JOBS_PER_REQUEST_MAX);
   #lastLooks = 0;
 
-  constructor(pool: Pool, waitAlone: WaitForJob) {
+  constructor(pool: Pool, waitAlone: Backend["wait"]) {
     this.#pool = pool;
     this.#waitAlone = waitAlone;
   }

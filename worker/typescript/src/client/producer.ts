@@ -10,11 +10,13 @@ import {
   derivedId,
   type Eager,
   hexOf,
+  isObject,
   type Log,
   logTo,
   messageOf,
   milliseconds,
   optional,
+  orElse,
   parseValue,
   PartlyEnqueued,
   PAYLOAD_DIGEST_HEADER,
@@ -40,7 +42,7 @@ import {
 import type { RunningJob } from "../worker/running-job.js";
 import type { NodeJob } from "../workflow/backend.js";
 import { type Backend, type EncodedJob, messageBodyOf, redirects, serverBackend, type StoredJob } from "./backend.js";
-import { Draft, draftOf, type JobRequest, type MessageRequest } from "./draft.js";
+import { Draft, draftOf, jobDraftOf, type JobRequest, type MessageRequest } from "./draft.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { JOB_KEYS, type MergedOptions, mergeOptions, MESSAGE_KEYS, withHeader } from "./options.js";
 import { warnIfForeign } from "./origin.js";
@@ -176,11 +178,7 @@ export class Producer {
    * It is undefined with the fake, and with invalid settings, which a client that only writes to the outbox may have.
    */
   get #serverUrl(): string | undefined {
-    try {
-      return this.members[0].endpoint.urls[0];
-    } catch {
-      return undefined;
-    }
+    return orElse(() => this.members[0].endpoint.urls[0], undefined);
   }
 
   /** The name of the client's only namespace, if its settings give one. */
@@ -194,13 +192,8 @@ export class Producer {
    * The namespaces that the settings select, even if a test has replaced the server. It is empty if they are invalid.
    */
   get namespaces(): readonly string[] {
-    try {
-      return (this.#namespaces ??= this.#spread
-        ? [...this.#spread].sort()
-        : [namespaceOf(this.#findEndpoint()) ?? "default"]);
-    } catch {
-      return (this.#namespaces = []);
-    }
+    const find = (): string[] => this.#spread?.toSorted() ?? [namespaceOf(this.#findEndpoint()) ?? "default"];
+    return (this.#namespaces ??= orElse(find, []));
   }
 
   /** Returns the backend for an operation that cannot be spread. `what` names it in the error. */
@@ -309,9 +302,7 @@ export class Producer {
       [count, bytes] = [0, 0];
     };
     const add = (request: JobRequest): Eager<void> => {
-      const draft = draftOf(request);
-      if (draft.options.queue === undefined)
-        throw new TypeError("enqueueMany takes jobs; send a message with publish()");
+      const draft = jobDraftOf(request, "enqueueMany");
       return andThen(this.#prepare(draft, query), (job: Prepared) => {
         // One INSERT takes the rows of all queues.
         const destination = query ? "outbox" : `${this.members.indexOf(job.backend)} ${job.outgoing.queue}`;
@@ -387,12 +378,7 @@ export class Producer {
       // A hook such as `(job) => (job.tags = [])` returns a part of the job, and has had its effect.
       const isReturned = (key: string): boolean =>
         (key === "payload" ? read?.payload : Reflect.get(outgoing, key)) === returned;
-      if (
-        typeof returned === "object" &&
-        returned !== null &&
-        returned !== outgoing &&
-        !Object.keys(outgoing).some(isReturned)
-      ) {
+      if (isObject(returned) && (returned as object) !== outgoing && !Object.keys(outgoing).some(isReturned)) {
         throw new TypeError(
           "beforeEnqueue returned an object, which would be ignored; change the job that it gets, and return nothing",
         );
@@ -418,13 +404,7 @@ export class Producer {
     check("idempotencyKey", idempotencyKey);
     check("unique.key", typeof unique === "object" ? unique?.key : undefined);
     check("group", group);
-    if (
-      typeof unique === "object" &&
-      unique &&
-      "key" in unique &&
-      (unique.key ?? undefined) === undefined &&
-      !unique.by
-    ) {
+    if (isObject(unique) && "key" in unique && (unique.key ?? undefined) === undefined && !unique.by) {
       this.warnOnce(`${kind}: unique.key is ${unique.key}, so the whole payload is the unique key`);
     }
   }
@@ -617,11 +597,7 @@ function dropForwardedUnique(job: OutgoingJob): OutgoingJob {
 
 /** Returns whether `payload` still has the JSON that is sent. */
 function isPayloadOf({ callerJson, rules }: Draft, payload: unknown): boolean {
-  try {
-    return typeof payload !== "object" || toJson("payload", payload, rules) === callerJson;
-  } catch {
-    return false;
-  }
+  return typeof payload !== "object" || orElse(() => toJson("payload", payload, rules) === callerJson, false);
 }
 
 /** The caller may have reused the payload's object for its next job, or may do so while a hook waits. */

@@ -1,6 +1,6 @@
 // Lists and counts jobs.
 
-import { checkKeys, type JsonOptions, received, text, trimmedName } from "../common.js";
+import { checkKeys, type JsonOptions, optional, received, text, trimmedName } from "../common.js";
 import type { Backend, JobJson } from "./backend.js";
 import { type JobState, type JobStatus, statusOf } from "./handle.js";
 
@@ -72,9 +72,7 @@ export interface ListedJson extends JobJson, Pick<ListedJob, "id" | "queue" | "p
 
 export function searchOf(method: string, query: JobQuery): Search {
   checkKeys(method, query, ["queue", "kind", "state", "filter"]);
-  const [queue, kind] = (["queue", "kind"] as const).map((key) =>
-    query[key] === undefined ? undefined : trimmedName(key, query[key]),
-  );
+  const [queue, kind] = [optional(trimmedName, "queue", query.queue), optional(trimmedName, "kind", query.kind)];
   const states = query.state === undefined ? undefined : [query.state].flat();
   if (states?.length === 0 || states?.some((state) => !STATES.includes(state)))
     throw new TypeError(`state must be one or more of ${STATES.join(", ")}`);

@@ -12,7 +12,7 @@ export const CANONICAL_ID = /^[\da-f]{8}(-[\da-f]{4}){3}-[\da-f]{12}$/;
 /** `alone` means that the job needs a request of its own. */
 export type Outcome<Job> = { job: Job } | { error: unknown } | "alone" | "late";
 
-export type Waiter<Key, Job> = Key & { group?: Group<Key, Job> | undefined; settle(outcome: Outcome<Job>): void };
+export type Waiter<Key, Job> = Key & { group?: Group<Key, Job>; settle(outcome: Outcome<Job>): void };
 
 /** The waiters of one request. */
 export interface Group<Key, Job> {

@@ -8,6 +8,8 @@ const NAMESPACES_MAX = 64;
 /** The errors that come from the namespace that has the job. */
 const HOLDER_CODES = ["conflict", "timeout", "queue_full"];
 
+type MemberCall<Response> = (member: Backend) => Promise<Response>;
+
 /** Validates the option `spread`. */
 export function namespaceNames(spread: string | readonly string[]): string[] {
   const names = nameList("spread", nameList("spread", spread).join(","));
@@ -54,7 +56,7 @@ export class Namespaces {
   }
 
   /** Sends a request about a queue to each namespace, and returns the responses of those that have the queue. */
-  async whereQueueExists<Response>(request: (member: Backend) => Promise<Response>): Promise<Response[]> {
+  async whereQueueExists<Response>(request: MemberCall<Response>): Promise<Response[]> {
     const results = await Promise.allSettled(this.members.map(request));
     const errors = results.flatMap((result) => (result.status === "rejected" ? [result.reason] : []));
     // A queue exists only in the namespaces that have had one of its jobs or settings.
@@ -64,13 +66,13 @@ export class Namespaces {
   }
 
   /** Sends a request about a job to the namespaces in turn, beginning with the most likely one. */
-  searchById<Response>(id: string, request: (member: Backend) => Promise<Response>): Promise<Response> {
+  searchById<Response>(id: string, request: MemberCall<Response>): Promise<Response> {
     if (this.members.length === 1) return request(this.members[0]);
     return this.#search(this.members[this.#rendezvous.choose(idBytes(id))], request);
   }
 
   /** Throws `not_found` only if every namespace says so, so that a job is not taken for lost during an outage. */
-  async #search<Response>(likely: Backend, request: (member: Backend) => Promise<Response>): Promise<Response> {
+  async #search<Response>(likely: Backend, request: MemberCall<Response>): Promise<Response> {
     const errors: unknown[] = [];
     for (const member of new Set([likely, ...this.members])) {
       try {

@@ -228,7 +228,7 @@ export class Windlass {
     texts("declaredQueues", options.declaredQueues ?? []);
     const wrong = FUNCTIONS.find((name) => options[name] !== undefined && typeof options[name] !== "function");
     if (wrong) throw new TypeError(`${wrong} must be a function`);
-    this.producer = new Producer({ ...options });
+    this.producer = new Producer(options);
   }
 
   /**

@@ -1,10 +1,10 @@
 // Checks arguments at run time, for callers without a type checker and for values from configuration.
 
-import { isPlain, tagOf } from "./json.js";
+import { isObject, isPlain, tagOf } from "./json.js";
 
 /** Throws if `options` has a key that is not in `known`. */
 export function checkKeys(what: string, options: object, known: readonly string[]): void {
-  if (typeof options !== "object" || options === null) throw new TypeError(`the options of ${what} must be an object`);
+  if (!isObject(options)) throw new TypeError(`the options of ${what} must be an object`);
   // A signal, a map or a promise in place of the options has no keys, and would be ignored.
   const type = tagOf(options);
   if (type !== "Object" && type !== "Module")

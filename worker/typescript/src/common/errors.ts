@@ -234,3 +234,12 @@ export interface Meaning {
   effect: "none" | "unknown";
   retry: "soon" | "after_outage" | "after_room" | "never";
 }
+
+/** Returns the value of `read`, or `fallback` if it throws. */
+export function orElse<Value>(read: () => Value, fallback: Value): Value {
+  try {
+    return read();
+  } catch {
+    return fallback;
+  }
+}

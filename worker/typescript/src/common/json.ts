@@ -42,22 +42,6 @@ export function toJson(name: string, value: unknown, options: JsonOptions = {}):
   }
 }
 
-/** Encodes a value of finished work. A conversion is better than its loss, so `strictJson` only warns. */
-export function encodeLeniently(
-  encode: (options: JsonOptions) => string,
-  options: JsonOptions,
-  warn: (refusal: unknown) => void,
-): string {
-  try {
-    return encode(options);
-  } catch (error) {
-    if (!options.strictJson) throw error;
-    const json = encode({ ...options, strictJson: false });
-    warn(error);
-    return json;
-  }
-}
-
 /** Replaces `undefined` in a list by `null`, because `Promise.all` gives it for each function that returns nothing. */
 export function withNulls(value: unknown): unknown {
   return Array.isArray(value) && value.includes(undefined) ? value.map((item) => item ?? null) : value;
@@ -75,8 +59,8 @@ interface Walk {
   hasLargeIntegers: boolean;
 }
 
-function refuse({ path }: Walk, what: string): never {
-  throw new TypeError(`${path.join(".")} is ${what}, which JSON cannot represent`);
+function refuse({ path }: Walk, what: string, advice = ""): never {
+  throw new TypeError(`${path.join(".")} is ${what}, which JSON cannot represent${advice}`);
 }
 
 function refuseConversion({ path }: Walk, what: string, becomes: string): never {
@@ -89,6 +73,9 @@ function refuseConversion({ path }: Walk, what: string, becomes: string): never 
 export function tagOf(value: unknown): string {
   return Object.prototype.toString.call(value).slice("[object ".length, -1);
 }
+
+export const isObject = (value: unknown): value is Record<string, unknown> =>
+  typeof value === "object" && value !== null;
 
 /** Returns whether an object is of no class, in any realm. */
 export function isPlain(value: object): boolean {
@@ -152,10 +139,7 @@ function checkNumber(value: number | bigint, walk: Walk): void {
       refuseConversion(walk, "a number above 2^53", "in other languages with rounded digits");
     return;
   }
-  if (!bigint)
-    throw new TypeError(
-      `${walk.path.join(".")} is of the type BigInt, which JSON cannot represent; pass a string, or set the option bigint`,
-    );
+  if (!bigint) refuse(walk, "of the type BigInt", "; pass a string, or set the option bigint");
   if (strictJson && Number.isSafeInteger(Number(value))) refuseConversion(walk, "a small bigint", "as a number");
   if (String(value).length > INTEGER_DIGITS_MAX)
     throw new TypeError(`${walk.path.join(".")} has more than ${INTEGER_DIGITS_MAX} digits`);
@@ -222,12 +206,11 @@ export function received(name: string, value: unknown, options: JsonOptions = {}
         `${path.join(".")} is an integer that a number cannot hold exactly; send it as a string, or set the option bigint`,
       );
     }
-    if (typeof member !== "object" || member === null) return member;
-    const members = member as Record<string, unknown>;
-    for (const key of Object.keys(members)) {
+    if (!isObject(member)) return member;
+    for (const key of Object.keys(member)) {
       path.push(key);
-      const converted = convert(members[key]);
-      if (converted !== members[key]) members[key] = converted;
+      const converted = convert(member[key]);
+      if (converted !== member[key]) member[key] = converted;
       path.pop();
     }
     return member;
@@ -255,9 +238,8 @@ function parseExactly<Value>(json: string, isValue: boolean): Value {
       const digits = member.slice(mark.length);
       return isInValue && digits.length <= INTEGER_DIGITS_MAX ? BigInt(digits) : Number(digits);
     }
-    if (typeof member !== "object" || member === null) return member;
-    const members = member as Record<string, unknown>;
-    for (const key of Object.keys(members)) members[key] = restore(members[key], isInValue || VALUE_KEYS.includes(key));
+    if (!isObject(member)) return member;
+    for (const key of Object.keys(member)) member[key] = restore(member[key], isInValue || VALUE_KEYS.includes(key));
     return member;
   };
   return restore(JSON.parse(marked), isValue) as Value;
@@ -284,8 +266,8 @@ export function withMember(fields: object, key: string, json: string): string {
  * drop. That function is also missing in Jest's jsdom environment.
  */
 export function copyOf(value: unknown): unknown {
-  if (typeof value !== "object" || value === null) return value;
-  if (tagOf(value) === "Date") return new Date(value as Date);
+  if (!isObject(value)) return value;
+  if (tagOf(value) === "Date") return new Date(Number(value));
   if ("toJSON" in value) return value;
   if (Array.isArray(value)) return value.map(copyOf);
   return isPlain(value) ? Object.fromEntries(Object.entries(value).map(([key, item]) => [key, copyOf(item)])) : value;

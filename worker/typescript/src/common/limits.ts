@@ -3,7 +3,7 @@
 
 import { quote, text, texts, wholeNumber } from "./check.js";
 import { type Duration, milliseconds, parseDuration } from "./duration.js";
-import { byteLength, type JsonOptions, toJson } from "./json.js";
+import { byteLength, isObject, type JsonOptions, toJson } from "./json.js";
 import { sum } from "./lists.js";
 
 // These limits are those of `core/src/limits.rs`.
@@ -178,7 +178,7 @@ function isBackoff(value: string): boolean {
 /** Refuses paths of a unique key that would give unrelated jobs the same key. `json` is the payload. */
 export function checkUniquePaths(paths: readonly string[], json: string): void {
   const payload: unknown = JSON.parse(json);
-  const missing = paths.filter((path) => selectPath(payload, path).length === 0);
+  const missing = paths.filter((path) => resolvePath(payload, path).values.length === 0);
   const misspelt = missing.find((path) => /[[\]]|^[./\s]|[.\s]$|\.\.|^$/.test(path));
   if (misspelt !== undefined)
     throw new TypeError(`unique.by has the path ${quote(misspelt)}; write paths as items.0.sku`);
@@ -189,12 +189,7 @@ export function checkUniquePaths(paths: readonly string[], json: string): void {
   }
 }
 
-/** Returns the values at a path of a unique key. */
-export function selectPath(payload: unknown, path: string): unknown[] {
-  return resolvePath(payload, path).values;
-}
-
-/** Like `selectPath`, and also returns the path that was used, which may lack a prefix such as `args.`. */
+/** Returns the values at a path of a unique key, and the path that was used, which may lack a prefix like `args.`. */
 export function resolvePath(payload: unknown, path: string): { path: string; values: unknown[] } {
   const values = selectLiteralPath(payload, path);
   if (values.length > 0) return { path, values };
@@ -204,9 +199,7 @@ export function resolvePath(payload: unknown, path: string): { path: string; val
 
 function selectLiteralPath(payload: unknown, path: string): unknown[] {
   const member = (value: unknown, key: string): unknown[] =>
-    typeof value === "object" && value !== null && !Array.isArray(value) && Object.hasOwn(value, key)
-      ? [Reflect.get(value, key)]
-      : [];
+    isObject(value) && !Array.isArray(value) && Object.hasOwn(value, key) ? [value[key]] : [];
   const children = (value: unknown, part: string): unknown[] => {
     if (!Array.isArray(value)) return member(value, part);
     return /^\+?\d+$/.test(part)

@@ -2,6 +2,7 @@
 
 import { brand } from "./brand.js";
 import { andThen, type Eager } from "./eager.js";
+import { isObject } from "./json.js";
 
 /** A Standard Schema of version 1, as zod (3.24 or later), valibot and arktype create them. */
 export interface Schema<Input = unknown, Output = Input> {
@@ -20,7 +21,7 @@ type Validated<Output> =
  *
  * @inline
  */
-interface Issue {
+export interface Issue {
   /** The description from the schema library. */
   readonly message: string;
   /** The keys that lead from the whole value to the field. */
@@ -41,19 +42,23 @@ export class SchemaError extends TypeError {
   readonly issues: readonly Issue[];
 
   constructor(kind: string, part: "payload" | "result" | "signal", issues: readonly Issue[], value?: unknown) {
-    const describe = ({ path = [], message }: Issue): string => {
-      const keys = Array.from(path, (step) => String(typeof step === "object" ? step.key : step));
+    const describe = (issue: Issue): string => {
+      const keys = keysOf(issue);
       const field = keys.reduce((parent, key) => Object(parent)[key], value);
-      return `${[part, ...keys].join(".")}: ${withoutValues(message, field)}`;
+      return `${[part, ...keys].join(".")}: ${withoutValues(issue.message, field)}`;
     };
     super(`${kind}: ${issues.slice(0, ISSUES_SHOWN_MAX).map(describe).join("; ")}`);
     this.issues = issues;
   }
 }
 
+/** Returns the keys that lead from the whole value to the field of an issue. */
+export const keysOf = ({ path = [] }: Issue): string[] =>
+  Array.from(path, (step) => String(typeof step === "object" ? step.key : step));
+
 /** Most schema libraries quote the value that they refuse, and the message is stored with the job and logged. */
 function withoutValues(message: string, value: unknown): string {
-  if (typeof value === "object" && value !== null) return Object.values(value).reduce(withoutValues, message);
+  if (isObject(value)) return Object.values(value).reduce<string>(withoutValues, message);
   if (!["string", "number", "bigint"].includes(typeof value) || value === "") return message;
   return [String(value), JSON.stringify(String(value)).slice(1, -1)].reduce((rest, text) => {
     if (!rest.includes(text)) return rest;
@@ -64,18 +69,11 @@ function withoutValues(message: string, value: unknown): string {
   }, message);
 }
 
-/** Returns the schema's output for a value that was decoded from JSON, or throws a `SchemaError`. */
-export async function validate(
-  schema: Schema,
-  value: unknown,
-  kind: string,
-  part: "payload" | "result" | "signal",
-): Promise<unknown> {
-  return validateEagerly(schema, value, kind, part);
-}
-
-/** Like `validate`, but synchronous if the schema is. */
-export function validateEagerly(
+/**
+ * Returns the schema's output for a value that was decoded from JSON, or throws a `SchemaError`. It is synchronous if
+ * the schema is.
+ */
+export function validate(
   schema: Schema,
   value: unknown,
   kind: string,

@@ -5,8 +5,8 @@
 // only validates, so this file observes which keys it reads, and keeps an edit of the input only if the output stays.
 
 import { andThen, type Eager } from "./eager.js";
-import { isPlain, type JsonOptions, parseValue, tagOf, toJson } from "./json.js";
-import { type Schema, SchemaError, validateEagerly } from "./schema.js";
+import { isObject, isPlain, type JsonOptions, parseValue, tagOf, toJson } from "./json.js";
+import { type Issue, keysOf, type Schema, SchemaError, validate } from "./schema.js";
 
 /** The number of key names that are tried one by one. Each costs up to four validations. */
 const NAMES_TRIED_MAX = 32;
@@ -29,7 +29,6 @@ interface Edit {
 }
 
 const pathTo = (parent: string, key: string): string => parent + JSON.stringify(key);
-const isObject = (value: unknown): value is Members => typeof value === "object" && value !== null;
 /** The whole value is treated as a member, because it can have a default too. */
 const wrap = (root: unknown): Members => (root === null ? {} : { root });
 
@@ -40,7 +39,7 @@ export function storedForm(
   { kind, part, rules, fixesDefaults }: Subject & { fixesDefaults: boolean },
 ): Eager<string> {
   const parse = (): unknown => parseValue(`${kind}: ${part}`, json, rules);
-  return andThen(validateEagerly(schema, parse(), kind, part), (root: unknown) => {
+  return andThen(validate(schema, parse(), kind, part), (root: unknown) => {
     // A schema may change its argument, so the input is parsed again.
     const input = wrap(parse());
     if (hasSameKeys(input, wrap(root ?? null))) return json;
@@ -63,18 +62,15 @@ interface Subject {
 export async function storedPart(schema: Schema, json: string, subject: Subject, later: string[]): Promise<string> {
   const { kind, part, rules } = subject;
   const input = wrap(parseValue(`${kind}: ${part}`, json, rules));
-  const issuesOf = async ({ root }: Members): Promise<SchemaError["issues"] | undefined> => {
+  const issuesOf = async ({ root }: Members): Promise<readonly Issue[] | undefined> => {
     try {
-      await validateEagerly(schema, root, kind, part);
+      await validate(schema, root, kind, part);
       return [];
     } catch (error) {
       return error instanceof SchemaError ? error.issues : undefined;
     }
   };
-  const keysOf = ({ path = [] }: SchemaError["issues"][0]): string[] =>
-    Array.from(path, (step) => String(typeof step === "object" ? step.key : step));
-  const isKnown = (issue: SchemaError["issues"][0]): boolean =>
-    !!issue.path?.length && !later.includes(keysOf(issue)[0]);
+  const isKnown = (issue: Issue): boolean => !!issue.path?.length && !later.includes(keysOf(issue)[0]);
   const reads = new Reads();
   const issues = (await issuesOf(reads.track(edited(input))))?.filter(isKnown);
   if (issues?.length) throw new SchemaError(kind, part, issues, input.root);

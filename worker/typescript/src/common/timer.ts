@@ -7,7 +7,7 @@ const nodeTimeout = builtin?.("node:timers").setTimeout;
 
 interface Timer {
   handle: NodeJS.Timeout;
-  task?: (() => void) | undefined;
+  task?: () => void;
 }
 
 /** The cancelled timers by duration. Each stays here until it would have fired, without keeping the process alive. */

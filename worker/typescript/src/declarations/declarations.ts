@@ -127,7 +127,6 @@ export interface Declaration {
 export class Declarations {
   readonly #subscriptions = new Map<string, { topics: string[]; filter: string }>();
   readonly #others = new Map<string, Declaration>();
-  readonly #scheduleNames = new Set<string>();
 
   /**
    * Returns the declarations of a namespace, subscriptions first. A schedule must fire only once, so only the first
@@ -166,18 +165,16 @@ export class Declarations {
   }
 
   hasSchedule(name: string): boolean {
-    return this.#scheduleNames.has(name);
+    return this.#others.has(`the schedule ${name}`);
   }
 
   removeSchedule(name: string): void {
-    this.#scheduleNames.delete(name);
     this.#others.delete(`the schedule ${name}`);
   }
 
   /** `owner` is the application's name. */
   schedule(name: string, work: Draft | Workflow, options: ScheduleOptions, owner: string | undefined): void {
     this.#add(scheduleRequest(name, work, options, { owner }));
-    this.#scheduleNames.add(name);
   }
 
   limit(queue: string, options: LimitOptions): void {

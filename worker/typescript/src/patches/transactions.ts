@@ -28,7 +28,7 @@ interface Origin {
 interface Session {
   last: Origin;
   /** The origin of the statement that has opened the present transaction. */
-  transaction?: Origin | undefined;
+  transaction?: Origin;
 }
 
 /**

@@ -118,10 +118,9 @@ export interface StreamStatus {
 
 type ConsumerJson = Omit<StreamConsumer, "isQueue" | "waitsBecause"> & { is_queue: boolean; waits_because?: string };
 type StreamJson = Pick<StreamStatus, "name" | "topics" | "first" | "end" | "bytes"> &
-  Record<"max_age_ms" | "max_bytes" | "oldest_at" | "newest_at", number | null> & {
+  Record<"max_age_ms" | "max_bytes" | "oldest_at" | "newest_at" | "consumer_expiry_ms", number | null> & {
     consumers: ConsumerJson[];
     consumer_count: number;
-    consumer_expiry_ms?: number | null;
   };
 
 /**
@@ -296,21 +295,20 @@ function consumerOf({
 }
 
 function statusOf(json: StreamJson): StreamStatus {
-  const { name, topics, max_age_ms: maxAge, max_bytes: maxBytes, first, end, consumer_count: consumerCount } = json;
+  const { name, topics, first, end, bytes } = json;
   const [oldestAt, newestAt] = [json.oldest_at, json.newest_at].map((time) => (time === null ? null : new Date(time)));
-  const expiry = json.consumer_expiry_ms === undefined ? {} : { consumerExpiry: json.consumer_expiry_ms };
   return {
     name,
     topics,
-    maxAge,
-    maxBytes,
+    maxAge: json.max_age_ms,
+    maxBytes: json.max_bytes,
     first,
     end,
-    bytes: json.bytes,
+    bytes,
     oldestAt,
     newestAt,
     consumers: json.consumers.map(consumerOf),
-    consumerCount,
-    ...expiry,
+    consumerCount: json.consumer_count,
+    consumerExpiry: json.consumer_expiry_ms,
   };
 }

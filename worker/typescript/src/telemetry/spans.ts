@@ -61,7 +61,7 @@ export class Spans {
   #server: { url: string; attributes: object } | undefined;
 
   /** `url` returns the address of the server, which is known only at first use. */
-  constructor(api: OpenTelemetry, url: () => string | undefined = () => undefined) {
+  constructor(api: OpenTelemetry, url: () => string | undefined) {
     if (typeof api?.trace?.getTracer !== "function" || typeof api.createTraceState !== "function") {
       throw new TypeError(
         'opentelemetry must be the whole module, as in: import * as opentelemetry from "@opentelemetry/api"',

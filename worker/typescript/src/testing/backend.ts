@@ -3,6 +3,7 @@
 import type { Backend, EncodedJob, Fields, JobJson, StoredJob } from "../client/backend.js";
 import type { EventPage, JobEvent, Position } from "../client/events.js";
 import type { JobState } from "../client/handle.js";
+import type { Unique } from "../client/options.js";
 import type { Query } from "../client/outbox.js";
 import type { OutgoingJob } from "../client/producer.js";
 import type { ListedJson, Search } from "../client/search.js";
@@ -15,11 +16,11 @@ import type { Signal } from "../workflow/backend.js";
 import type { Recorded } from "./fake.js";
 import { MemoryOutput } from "./output.js";
 import { cancelJob, conflict, decode, MemorySteps, notFound, staleLease } from "./steps.js";
-import { holdsKey } from "./unique.js";
 import { MemoryWorkflows } from "./workflows.js";
 
 const WAITING: JobState[] = ["ready", "scheduled"];
-const UNFINISHED: JobState[] = [...WAITING, "running", "dead"];
+const AT_REST: JobState[] = [...WAITING, "dead"];
+const UNFINISHED: JobState[] = [...AT_REST, "running"];
 
 const FOLLOW_POLL_MS = 5;
 
@@ -137,7 +138,7 @@ export class MemoryBackend implements Backend {
   }
 
   async reset(id: string, _: unknown, table: "steps" | "signals", name: string): Promise<void> {
-    this.#stepsIn(id, ["ready", "scheduled", "dead"]).reset(table, name);
+    this.#stepsIn(id, AT_REST).reset(table, name);
     if (table === "signals") this.workflows.discardChildren(id, name);
   }
 
@@ -156,7 +157,7 @@ export class MemoryBackend implements Backend {
   }
 
   async callStreams(): Promise<never> {
-    throw new Error("streams need a real server, but fake() is active; use startServer()");
+    throw needsServer("streams need");
   }
 
   /** A rollback on a connection of `pg` removes the jobs. */
@@ -234,7 +235,7 @@ export class MemoryBackend implements Backend {
   async update(id: string, _: unknown, { fields, payload }: Fields): Promise<void> {
     const { priority, max_attempts: maxAttempts, delay_ms: delay, run_at: runAt } = fields;
     Object.assign(
-      this.#entry(id, ["ready", "scheduled", "dead"]).recorded,
+      this.#entry(id, AT_REST).recorded,
       payload !== undefined && { payload: decode(payload) },
       priority !== undefined && { priority },
       maxAttempts !== undefined && { maxAttempts },
@@ -243,7 +244,7 @@ export class MemoryBackend implements Backend {
   }
 
   async retry(id: string, _: unknown, resetAttempts: boolean): Promise<void> {
-    const { job, steps, membership } = this.#entry(id, ["ready", "scheduled", "dead", "cancelled", "expired"]);
+    const { job, steps, membership } = this.#entry(id, [...AT_REST, "cancelled", "expired"]);
     if (job.state === "cancelled" && (steps || membership))
       throw conflict(`job ${id} was cancelled, and has steps or is part of a workflow`);
     Object.assign(job, { state: "ready", reason: "", attempt: resetAttempts ? 0 : job.attempt });
@@ -267,16 +268,14 @@ export class MemoryBackend implements Backend {
   async purge(queue: string, all: boolean): Promise<number> {
     const purged = [...this.entries.values()].filter(
       ({ recorded, job, isPurged }) =>
-        !isPurged &&
-        recorded.queue === queue &&
-        (all ? job.state !== "running" : ["ready", "scheduled"].includes(job.state)),
+        !isPurged && recorded.queue === queue && (all ? job.state !== "running" : WAITING.includes(job.state)),
     );
     for (const entry of purged) entry.isPurged = true;
     return purged.length;
   }
 
   async list({ queue, kind, states, filter }: Search): Promise<{ jobs: ListedJson[]; next: null }> {
-    if (filter.trim() !== "") throw new Error("a filter needs a real server, but fake() is active; use startServer()");
+    if (filter.trim() !== "") throw needsServer("a filter needs");
     const jobs = [...this.entries.values()].flatMap(({ recorded, job, isPurged, enqueuedAt }) => {
       if (isPurged || recorded.queue === undefined || recorded.queue !== (queue ?? recorded.queue)) return [];
       if (job.kind !== (kind ?? job.kind) || states?.includes(job.state) === false) return [];
@@ -319,10 +318,26 @@ export class MemoryBackend implements Backend {
   }
 
   async backup(): Promise<never> {
-    throw new Error("a backup needs a real server, but fake() is active; use startServer()");
+    throw needsServer("a backup needs");
   }
 
   async setting(): Promise<undefined> {
     // The fake has no routing, schedules or limits.
   }
 }
+
+/** The states in which a job holds its key, for each value of `until`. With `time` it does so in every state. */
+const HOLDING_STATES = {
+  start: ["ready"],
+  end: [...WAITING, "running"],
+  success: UNFINISHED,
+};
+
+function holdsKey(unique: Unique | true, state: JobState): boolean {
+  // With `rerun`, the server also finds the running job.
+  const { until = "end" } = unique === true || unique.rerun ? {} : unique;
+  return until === "time" || HOLDING_STATES[until].includes(state);
+}
+
+const needsServer = (subject: string): Error =>
+  new Error(`${subject} a real server, but fake() is active; use startServer()`);

@@ -193,7 +193,8 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
   const own = Object.entries(recorded.headers).filter(
     ([name]) => !["windlass-workflow", "windlass-steps", ON_CANCEL_HEADER, LIVE_LOG_HEADER].includes(name),
   );
-  const added = {
+  const headers = {
+    ...Object.fromEntries(own),
     ...(group && { "windlass-group": group }),
     ...(recorded.liveLog && { [LIVE_LOG_HEADER]: "1" }),
     ...(membership && { "windlass-workflow": membership }),
@@ -203,21 +204,14 @@ function start(backend: MemoryBackend, entry: Entry): RunningJob {
     ...(steps?.lateCalls.length && { [LATE_CALLS_HEADER]: JSON.stringify(steps.lateCalls) }),
     ...(steps?.wokenBy && { "windlass-woken-by": steps.wokenBy }),
     ...(steps?.cancelledAt && { "windlass-cancelled-at": String(steps.cancelledAt) }),
-  };
-  const headers = {
-    ...Object.fromEntries(own),
-    ...added,
     ...(steps?.onCancel && { [ON_CANCEL_HEADER]: steps.onCancel }),
   };
-  const fixed = {
+  const delivery = {
     lease: "",
     token: { epoch: 1, delivery: 1 },
     attempt: job.attempt,
     enqueued_at: Date.now(),
     timeout_ms: null,
-  };
-  const delivery = {
-    ...fixed,
     id,
     kind,
     queue,

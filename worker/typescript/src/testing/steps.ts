@@ -16,10 +16,10 @@ interface Step {
   /** When a wait times out, in the fake's time. */
   deadline?: number;
   /** The signals that end a suspended wait, beside the one with its own name. */
-  signals?: string[] | undefined;
+  signals?: string[];
   at: number;
   /** The time of the signal or deadline that has ended a wait, if that is earlier than the wait itself. */
-  causedAt?: number | undefined;
+  causedAt?: number;
   /** The turn for which a signal was sent. */
   turn?: string;
   /** The signal that has ended a wait for several. */
@@ -90,8 +90,7 @@ export class MemorySteps {
     json: string,
     { forget, abandon = [], keepsAttempts, notBefore }: SaveOptions,
   ): { cancelled: boolean; at: number } {
-    if (this.#job.state !== "running") throw staleLease();
-    this.hasOrder ||= notBefore !== undefined;
+    this.#beginWrite(notBefore);
     if (forget) this.lateCalls = [];
     if (!keepsAttempts && (forget || !this.#saved.has(name))) this.#job.attempt = 1;
     for (const step of forget?.steps ?? []) this.#saved.delete(step);
@@ -105,12 +104,11 @@ export class MemorySteps {
       if (wait?.state !== "signalled" || wait.turn) this.#waits.delete(loser);
     }
     this.#saved.set(name, { state: "saved", json, at: this.#stamp() });
-    return { cancelled: this.isCancelRequested && this.onCancel === "wake", at: this.#writtenAt };
+    return { cancelled: this.#mustWake, at: this.#writtenAt };
   }
 
   check(waits: WaitJson[], notBefore?: number): { ended: StepJson[]; cancelled: boolean } {
-    if (this.#job.state !== "running") throw staleLease();
-    this.hasOrder ||= notBefore !== undefined;
+    this.#beginWrite(notBefore);
     const [{ now }, at] = [this.#clock, this.#stamp()];
     const ended = waits.flatMap((request) => {
       const { name, signals, timeout_ms, until_ms } = request;
@@ -121,7 +119,7 @@ export class MemorySteps {
       this.#waits.set(name, end ?? wait);
       return end ? [view(name, end)] : [];
     });
-    return { ended, cancelled: this.isCancelRequested && this.onCancel === "wake" };
+    return { ended, cancelled: this.#mustWake };
   }
 
   wait(waits: WaitJson[], keepsAttempts = false, notBefore?: number): StepJson[] {
@@ -202,7 +200,7 @@ export class MemorySteps {
 
   /** Returns whether it has woken the job for its compensation. */
   wakeIfCancelled(): boolean {
-    if (!this.isCancelRequested || this.onCancel !== "wake") return false;
+    if (!this.#mustWake) return false;
     this.onCancel = "woken";
     this.cancelledAt = this.#stamp();
     this.#job.attempt = 0;
@@ -230,6 +228,15 @@ export class MemorySteps {
       };
     if (signals?.every((signal) => this.#isClosed(placeInSeries(signal)[0])))
       return { ...wait, state: "timed_out", at: this.#writtenAt };
+  }
+
+  get #mustWake(): boolean {
+    return this.isCancelRequested && this.onCancel === "wake";
+  }
+
+  #beginWrite(notBefore: number | undefined): void {
+    if (this.#job.state !== "running") throw staleLease();
+    this.hasOrder ||= notBefore !== undefined;
   }
 
   #isClosed(series: string): boolean {

@@ -129,7 +129,7 @@ export class MemoryWorkflows implements WorkflowBackend {
   }
 
   async get(workflow: string): Promise<WorkflowJson> {
-    const flow = this.#update(this.#flow(workflow));
+    const flow = this.#current(workflow);
     return { state: stateOfFlow(flow), nodes: [...flow.nodes.values()].map((node) => view(node, flow.failure)) };
   }
 
@@ -143,7 +143,7 @@ export class MemoryWorkflows implements WorkflowBackend {
   }
 
   async cancel(workflow: string): Promise<void> {
-    const flow = this.#update(this.#flow(workflow));
+    const flow = this.#current(workflow);
     const state = stateOfFlow(flow);
     if (state === "succeeded") throw conflict(`the workflow ${flow.name} has succeeded`);
     // Its failure node is dead, so nothing is left to compensate.
@@ -153,12 +153,13 @@ export class MemoryWorkflows implements WorkflowBackend {
   }
 
   async terminate(workflow: string): Promise<void> {
-    if ((await this.get(workflow)).state !== "succeeded") this.#flow(workflow).isTerminated = true;
+    const flow = this.#current(workflow);
+    if (stateOfFlow(flow) !== "succeeded") flow.isTerminated = true;
     return this.cancel(workflow);
   }
 
   async delete(workflow: string): Promise<void> {
-    const flow = this.#update(this.#flow(workflow));
+    const flow = this.#current(workflow);
     const state = stateOfFlow(flow);
     if (state === "running" || state === "dead")
       throw conflict(`the workflow ${flow.name} is ${state}; cancel it first`);
@@ -176,7 +177,7 @@ export class MemoryWorkflows implements WorkflowBackend {
   }
 
   async signal(workflow: string, node: string, signal: Signal): Promise<{ duplicate: boolean }> {
-    this.#update(this.#flow(workflow));
+    this.#current(workflow);
     const { spec, state, members, signals } = this.#node(workflow, node);
     if (!spec.batch && members.length > 0) return this.#jobs.signal(members[0].recorded.id, undefined, signal);
     if (state !== "held")
@@ -190,8 +191,8 @@ export class MemoryWorkflows implements WorkflowBackend {
   }
 
   async retry(workflow: string): Promise<number> {
-    const flow = this.#update(this.#flow(workflow));
-    const { state } = await this.get(workflow);
+    const flow = this.#current(workflow);
+    const state = stateOfFlow(flow);
     if (state === "cancelled") throw conflict(`the workflow ${flow.name} was cancelled`);
     const dead = [...flow.nodes.values()]
       .flatMap(({ members }) => members)
@@ -221,7 +222,7 @@ export class MemoryWorkflows implements WorkflowBackend {
 
   async close(workflow: string, name: string): Promise<void> {
     this.#batch(workflow, name).isOpen = false;
-    this.#update(this.#flow(workflow));
+    this.#current(workflow);
   }
 
   /** Starts the nodes that can start, and signals the parents whose batches have ended. */
@@ -260,6 +261,10 @@ export class MemoryWorkflows implements WorkflowBackend {
     const flow = this.#flows.get(name);
     if (!flow) throw notFound(`there is no workflow ${name}`);
     return flow;
+  }
+
+  #current(name: string): Flow {
+    return this.#update(this.#flow(name));
   }
 
   #remove({ id, name }: Flow): void {
@@ -436,11 +441,8 @@ function worstOf(nodes: Node[]): WorkflowJson["state"] {
 function stateOfFlow({ failure, failureNode, isTerminated, sorted }: Flow): WorkflowJson["state"] {
   if (!failure) return worstOf(sorted);
   if (!failureNode || isTerminated) return "cancelled";
-  return failureNode.state === "held" || failureNode.state === "running"
-    ? "running"
-    : failureNode.state === "dead"
-      ? "dead"
-      : "cancelled";
+  const { state } = failureNode;
+  return state === "held" || state === "running" ? "running" : state === "dead" ? "dead" : "cancelled";
 }
 
 /** Returns the node that starts the failure node. While nodes run, an `end` or `death` edge postpones that. */

@@ -30,9 +30,11 @@ export function classify(error: unknown): Meaning {
   return { reason, effect, retry: isOutage ? "after_outage" : code === "busy" ? "soon" : "never" };
 }
 
+export const isRetryable = (error: unknown): boolean => classify(error).retry !== "never";
+
 /** Whether a request is retried by default. `timeout` is the regular end of a wait, and a queue may stay full. */
 export function isTransient(error: unknown): boolean {
-  return classify(error).retry !== "never" && !hasCode(error, "timeout", "queue_full");
+  return isRetryable(error) && !hasCode(error, "timeout", "queue_full");
 }
 
 export const isForeign = (error: unknown): boolean => classify(error).reason === "foreign";

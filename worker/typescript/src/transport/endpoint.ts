@@ -15,7 +15,7 @@ export interface Endpoint {
   urls: string[];
   headers: Record<string, string>;
   /** The absolute path of the file from which the token was read. */
-  tokenFile?: string | undefined;
+  tokenFile?: string;
   /** The name of this namespace in `spread`. The file may then list a token for each namespace. */
   spreadName?: string;
 }
@@ -31,10 +31,7 @@ export function nodeFiles(): typeof import("node:fs") {
 }
 
 /** Reads the options, and for absent ones `WINDLASS_URL`, `WINDLASS_ACCESS_TOKEN_FILE` and `WINDLASS_ACCESS_TOKEN`. */
-export function findEndpoint(options: {
-  url?: string | readonly string[] | undefined;
-  token?: string | undefined;
-}): Endpoint {
+export function findEndpoint(options: { url?: string | readonly string[]; token?: string }): Endpoint {
   const setting = (name: string): string | undefined => unquote(variable(name) ?? "") || undefined;
   const urls = nameList("url", options.url ?? setting("WINDLASS_URL") ?? URL_DEFAULT).map(baseUrl);
   if (urls.length === 0) throw new TypeError(`the server's URL is empty; write it as ${URL_DEFAULT}`);

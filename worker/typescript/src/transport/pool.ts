@@ -16,7 +16,7 @@ const TURN_MS_MAX = 1_000;
 const WAIT_MS_MAX = 30_000;
 
 /** Returns the request that waits on the server for `waitMs`. */
-export type WaitRequest = (waitMs: number) => Request;
+type WaitRequest = (waitMs: number) => Request;
 
 export class Pool {
   readonly #connection: Connection;

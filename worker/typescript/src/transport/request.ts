@@ -17,7 +17,7 @@ export interface Request {
   idempotencyKey?: string;
   /** How long the server may hold the request on purpose. This is added to the timeouts. */
   waitMs?: number;
-  signal?: AbortSignal | undefined;
+  signal?: AbortSignal;
   /** Whether a binary response is expected. Only `fetchTransport` supports this. */
   isDownload?: boolean;
   /** Whether the response is a JSON array instead of an object. */
@@ -46,7 +46,7 @@ export interface Flight {
   /** Whether it follows a silent flight, and so needs a new connection. */
   isCopy: boolean;
   state: "connecting" | "sent" | "receiving";
-  cancel?: (() => void) | undefined;
+  cancel?: () => void;
 }
 
 export type Transport = (request: Request, flight: Flight) => Promise<Reply>;

@@ -15,7 +15,7 @@ interface Link {
   socket: Socket;
   idleSince: number;
   /** Gets each chunk, an error, or undefined at the end of the stream. It is unset while the connection is idle. */
-  receive?: ((event?: Buffer | Error) => void) | undefined;
+  receive?: (event?: Buffer | Error) => void;
 }
 
 /** The idle connections by origin, with the most recently used last. Their number is bounded by `Pool`. */

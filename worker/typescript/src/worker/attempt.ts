@@ -1,7 +1,7 @@
 // Runs a handler, and determines the outcome of each job.
 
 import type { Handler } from "../client/handler.js";
-import { Dead, errorIn, received, Retry, Snooze, validate } from "../common.js";
+import { Dead, errorIn, isObject, received, Retry, Snooze, validate } from "../common.js";
 import { runAs } from "./blocking.js";
 import { CallContext } from "./call-context.js";
 import { causesOf } from "./causes.js";
@@ -164,7 +164,6 @@ function outcomeOfEntry(entry: unknown): Outcome {
 
 /** Returns whether a value has exactly the form of an entry of `Promise.allSettled`. */
 function isSettled(value: unknown): value is PromiseSettledResult<unknown> {
-  if (typeof value !== "object" || value === null || !("status" in value) || Object.keys(value).length !== 2)
-    return false;
+  if (!isObject(value) || !("status" in value) || Object.keys(value).length !== 2) return false;
   return value.status === "fulfilled" ? "value" in value : value.status === "rejected" && "reason" in value;
 }

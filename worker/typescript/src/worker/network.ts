@@ -13,7 +13,7 @@ const EXIT_WAIT_MS = 1_000;
 
 const NETWORK_FLAG = /^--(no-)?(use-env-proxy$|tls-m(in|ax)-|network-family-autoselection($|.*=)|dns-result-order=)/;
 
-export interface NetworkEvents {
+interface NetworkEvents {
   log: Log;
   onLease(lease: string, state: LeaseState): void;
   /** The namespace with this index does not exist. If it is created again, it is empty. */
@@ -39,8 +39,7 @@ export class Network {
     const readiness = new Int32Array(new SharedArrayBuffer(4));
     this.#thread = startThread({ ...settings, readiness });
     if (address) {
-      const serve = (others: Int32Array[]): void =>
-        this.#thread.postMessage({ type: "probes", address, others } satisfies ToThread);
+      const serve = (others: Int32Array[]): void => this.#post({ type: "probes", address, others });
       this.#leaveProbes = shareProbes(address, { readiness, serve });
     }
     this.#thread.on("message", (message: FromThread) => {
@@ -48,10 +47,10 @@ export class Network {
       if (message.type === "lease") return events.onLease(message.lease, message.state);
       if (message.type === "deleted") return events.onDeleted(message.namespace);
       if (message.type === "reply") return this.#replies.settle(message);
-      if (message.type === "ping") return this.#thread.postMessage({ type: "pong" } satisfies ToThread);
+      if (message.type === "ping") return this.#post({ type: "pong" });
       // Ignore unknown messages, which Node sends under `node --watch`.
       if (message.type !== "overdue") return;
-      this.#thread.postMessage({ type: "alive" } satisfies ToThread);
+      this.#post({ type: "alive" });
       events.onOverdue();
     });
     this.#thread.on("error", (error) => {
@@ -62,18 +61,21 @@ export class Network {
   }
 
   call<Name extends keyof Calls>(name: Name, ...args: Parameters<Calls[Name]>): ReturnType<Calls[Name]> {
-    const send = (call: number): void =>
-      this.#thread.postMessage({ type: "call", call, name, args } satisfies ToThread);
+    const send = (call: number): void => this.#post({ type: "call", call, name, args });
     return (this.#crash ? Promise.reject(this.#crash) : this.#replies.expect(send)) as ReturnType<Calls[Name]>;
   }
 
+  #post(message: ToThread): void {
+    this.#thread.postMessage(message);
+  }
+
   emit(lease: string, event: string | undefined): void {
-    this.#thread.postMessage({ type: "emit", lease, event } satisfies ToThread);
+    this.#post({ type: "emit", lease, event });
   }
 
   /** The thread sends the report, and retries it until the server has responded. */
   report(lease: string, report: Report): void {
-    this.#thread.postMessage({ type: "report", lease, ...report } satisfies ToThread);
+    this.#post({ type: "report", lease, ...report });
   }
 
   /**
@@ -84,7 +86,7 @@ export class Network {
   reportExit(reason: string, { isInterruption = false } = {}): void {
     if (this.#crash) return;
     const done = new Int32Array(new SharedArrayBuffer(4));
-    this.#thread.postMessage({ type: "exit", reason, isInterruption, done } satisfies ToThread);
+    this.#post({ type: "exit", reason, isInterruption, done });
     Atomics.wait(done, 0, 0, EXIT_WAIT_MS);
   }
 

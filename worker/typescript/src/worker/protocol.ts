@@ -27,7 +27,7 @@ export interface ThreadSettings {
   /** Shared with the thread that serves the probes. */
   readiness?: Int32Array;
   /** The trusted certificates of the main thread, which a new thread does not inherit. */
-  certificates?: string[] | undefined;
+  certificates?: string[];
 }
 
 /** A job in the response to a fetch. */
@@ -78,7 +78,7 @@ export interface Report {
   action: "ack" | "fail" | "snooze" | "release";
   body: string;
   /** Whether the job is dead if its result is refused. */
-  needsResult?: boolean | undefined;
+  needsResult?: boolean;
 }
 
 export const RELEASE: Report = { action: "release", body: "{}" };

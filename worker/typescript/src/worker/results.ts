@@ -1,7 +1,7 @@
 // Checks and encodes the result and the output of a job.
 
 import type { Source } from "../client/handler.js";
-import { Dead, encodeLeniently, messageOf, storedForm, toJson, withNulls } from "../common.js";
+import { Dead, messageOf, storedForm, toJson, withNulls } from "../common.js";
 import type { Outcome } from "./attempt.js";
 import { subjectOf } from "./call-context.js";
 import { ERROR_LENGTH_MAX } from "./describe.js";
@@ -14,15 +14,19 @@ const RESULT_BYTES_MAX = 1024 * 1024;
 
 function convert(job: RunningJob, name: string, value: unknown, omitsFunctions = false): string {
   const producer = job.context?.producer;
-  return encodeLeniently(
-    (rules) => toJson(name, value, { ...rules, omitsFunctions: omitsFunctions && !rules.strictJson }),
-    producer?.options ?? {},
-    (refusal) =>
-      producer?.warnOnce(
-        `${subjectOf([job])}: the ${name} was converted: ${messageOf(refusal)}`,
-        `converted ${name}:${job.kind}`,
-      ),
-  );
+  const rules = producer?.options ?? {};
+  if (!rules.strictJson) return toJson(name, value, { ...rules, omitsFunctions });
+  try {
+    return toJson(name, value, rules);
+  } catch (refusal) {
+    // The work is done, so a conversion is better than the loss of the value.
+    const json = toJson(name, value, { ...rules, strictJson: false, omitsFunctions });
+    producer?.warnOnce(
+      `${subjectOf([job])}: the ${name} was converted: ${messageOf(refusal)}`,
+      `converted ${name}:${job.kind}`,
+    );
+    return json;
+  }
 }
 
 /** A result as it is reported. */

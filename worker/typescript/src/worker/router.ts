@@ -19,7 +19,7 @@ export function topicMatches(topic: string, routingKey: string): boolean {
 }
 
 /** Returns whether any routing key matches both topics. */
-export function topicsOverlap(one: string, other: string): boolean {
+function topicsOverlap(one: string, other: string): boolean {
   const [a, b] = [one.split("."), other.split(".")];
   // Search the pairs of positions in both topics that the same words can reach. The loop also visits the
   // pairs that are added to the set while it runs.

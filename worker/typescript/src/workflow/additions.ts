@@ -1,6 +1,6 @@
 // Adds any number of jobs to a batch, in requests that can be repeated.
 
-import { type Draft, draftOf, type JobRequest } from "../client/draft.js";
+import { type Draft, jobDraftOf, type JobRequest } from "../client/draft.js";
 import { BATCH_BYTES_MAX, BATCH_JOBS_MAX, type Producer } from "../client/producer.js";
 import { canonicalJson, derivedId, hasCode } from "../common.js";
 import { isTooLarge } from "../transport.js";
@@ -15,7 +15,7 @@ type Identity = Addition & { oldKey?: string };
 /** Returns the identity of the next request, which has these jobs. */
 export type Keys = (drafts: Draft[]) => Identity | Promise<Identity>;
 
-export interface Destination {
+interface Destination {
   producer: Producer;
   backend: WorkflowBackend;
   workflow: string;
@@ -55,9 +55,7 @@ export function keysByPosition(): Keys {
 
 /** Returns the job of a request after checking its payload. */
 export async function checkedJob(request: JobRequest): Promise<Draft> {
-  const draft = draftOf(request);
-  if (draft.options.queue === undefined) throw new TypeError("a batch takes jobs; send a message with publish()");
-  return draft.checked();
+  return jobDraftOf(request, "a batch").checked();
 }
 
 /** Returns the number of jobs in `source`. `check` may be replaced if the jobs have already been checked. */

@@ -15,7 +15,7 @@ export interface Edge {
   node: string;
   on: EdgeKind;
   /** The field of the payload that gets the node's result. */
-  as?: string | undefined;
+  as?: string;
 }
 
 export type NodeSpec<Job = NodeJob> =
@@ -30,25 +30,25 @@ export interface Parent {
   node: string;
   on: EdgeKind;
   /** A hash of the children. A repeated start with another one is a conflict. */
-  digest?: string | undefined;
+  digest?: string;
 }
 
 /** Identifies the jobs of a request, so that the batch skips those that it has. */
 export interface Addition {
   /** An idempotency key. */
-  key?: string | undefined;
+  key?: string;
   /**
    * The position of the first job among those with this key, or without a key in the whole batch. A gap is a conflict.
    */
-  offset?: number | undefined;
+  offset?: number;
 }
 
 export interface WorkflowSpec {
   name?: string;
-  retention_ms?: number | undefined;
-  deadline_ms?: number | undefined;
+  retention_ms?: number;
+  deadline_ms?: number;
   /** The name of the node that starts when the workflow fails. */
-  on_failure?: string | undefined;
+  on_failure?: string;
   /** With a parent, the server chooses the name. */
   parent?: Parent;
   nodes: NodeSpec[];
@@ -96,11 +96,6 @@ export async function allPages<Item>(
     cursor = page.next as string | null;
   } while (cursor !== null);
   return items;
-}
-
-/** Returns the server's time in milliseconds. */
-export async function serverTime(call: Call): Promise<number> {
-  return (await call<{ now_ms: number }>({ method: "GET", path: "/time", expects: "now_ms" })).now_ms;
 }
 
 /** A checked signal with its idempotency key. */

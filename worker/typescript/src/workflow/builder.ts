@@ -1,6 +1,6 @@
 // Builds a workflow in memory, and starts it with one request.
 
-import { type Draft, draftOf, type JobRequest, UNSENT } from "../client/draft.js";
+import { type Draft, jobDraftOf, type JobRequest, UNSENT } from "../client/draft.js";
 import { JobType } from "../client/job-type.js";
 import { JOB_KEYS, type JobOptions } from "../client/options.js";
 import { checkNodeOptions, type Producer } from "../client/producer.js";
@@ -160,13 +160,12 @@ export class Workflow<Final = unknown> {
       throw new TypeError("add() takes a job type and its payload, as in add(charge, { order: 7 })");
     checkKeys("add()", options, NODE_KEYS);
     const { name, ...own } = options;
-    if (payload instanceof Dependency)
-      return this.#addJob(draftOf(type.job(null, own)), name, false, [edgeTo(this, payload)]);
+    if (payload instanceof Dependency) return this.#addJob(type.job(null, own), name, false, [edgeTo(this, payload)]);
     const fields = tagOf(payload) === "Object" ? Object.entries(payload as object) : [];
     const edges = fields.flatMap(([field, value]) => (value instanceof Dependency ? [edgeTo(this, value, field)] : []));
     const known =
       edges.length === 0 ? payload : Object.fromEntries(fields.filter(([, value]) => !(value instanceof Dependency)));
-    return this.#addJob(draftOf(type.job(known, own)), name, true, edges);
+    return this.#addJob(type.job(known, own), name, true, edges);
   }
 
   /**
@@ -191,7 +190,7 @@ export class Workflow<Final = unknown> {
         `the workflow already has ${this.failureNode.name} for its failure; undo everything in that job`,
       );
     const { name, ...own } = options;
-    return (this.failureNode = this.#addJob(draftOf(type.job(payload ?? null, own)), name, payload !== undefined, []));
+    return (this.failureNode = this.#addJob(type.job(payload ?? null, own), name, payload !== undefined, []));
   }
 
   /** Adds jobs of which each gets the result of the one before as its payload. Returns the node of the last. */
@@ -203,10 +202,7 @@ export class Workflow<Final = unknown> {
     if (first instanceof JobType || !rest.every((type) => type instanceof JobType)) {
       throw new TypeError("a chain is a job followed by job types, as in chain(resize.job(photo), upload, notify)");
     }
-    return rest.reduce<JobNode>(
-      (before, type) => this.add(type, before),
-      this.#addJob(draftOf(first), undefined, true, []),
-    );
+    return rest.reduce<JobNode>((before, type) => this.add(type, before), this.#addJob(first, undefined, true, []));
   }
 
   /**
@@ -337,8 +333,8 @@ export class Workflow<Final = unknown> {
     );
   }
 
-  #addJob(draft: Draft, name: string | undefined, hasPayload: boolean, edges: Edge[]): JobNode {
-    if (draft.options.queue === undefined) throw new TypeError("a workflow takes jobs; send a message with publish()");
+  #addJob(request: JobRequest, name: string | undefined, hasPayload: boolean, edges: Edge[]): JobNode {
+    const draft = jobDraftOf(request, "a workflow");
     return this.#insert(
       new JobNode(this, name === undefined ? this.#freeName(draft.kind) : nodeName(name), draft, hasPayload, edges),
     );

@@ -5,7 +5,7 @@
 
 import { createHash, type Hash } from "node:crypto";
 import type { Draft } from "../client/draft.js";
-import { parseValue } from "../common.js";
+import { isObject, parseValue } from "../common.js";
 
 /** With the pairs for the number, the kinds and the queues, a digest then stays within the server's 1,024 bytes. */
 const PATHS_MAX = 61;
@@ -63,10 +63,7 @@ function pairsOf(digest: string): [name: string, value: string][] {
 
 /** Visits members in sorted order. The positions in an array are not part of a path. */
 function visitScalars(value: unknown, path: string, visit: (path: string, json: string) => void): void {
-  if (typeof value !== "object" || value === null)
-    visit(path, typeof value === "bigint" ? String(value) : JSON.stringify(value));
+  if (!isObject(value)) visit(path, typeof value === "bigint" ? String(value) : JSON.stringify(value));
   else if (Array.isArray(value)) for (const element of value) visitScalars(element, path, visit);
-  else
-    for (const key of Object.keys(value).sort())
-      visitScalars(Reflect.get(value, key), path + JSON.stringify(key), visit);
+  else for (const key of Object.keys(value).sort()) visitScalars(value[key], path + JSON.stringify(key), visit);
 }

@@ -102,7 +102,8 @@ export class WorkflowHandle<Final = unknown> {
       throw new TypeError("result() needs the node whose result you want; wait() only waits for the end");
     const name = this.#nameOf(given);
     const workflow = await this.#stopped("result()", options);
-    const node = this.#find(workflow, name);
+    const node = workflow.nodes.find((other) => other.name === name);
+    if (!node) throw new WindlassError("not_found", `the workflow ${this.name} has no node named ${name}`);
     if (node.state !== "succeeded") {
       const cause = causeOf(node, workflow);
       throw new WorkflowFailed(this.name, cause.name, cause.state, cause.reason);
@@ -250,12 +251,6 @@ export class WorkflowHandle<Final = unknown> {
     return node.name;
   }
 
-  #find({ nodes }: WorkflowJson, name: string): NodeJson {
-    const node = nodes.find((other) => other.name === name);
-    if (!node) throw new WindlassError("not_found", `the workflow ${this.name} has no node named ${name}`);
-    return node;
-  }
-
   #stopped(method: string, options: ResultOptions): Promise<WorkflowJson> {
     return awaitEnd(
       method,
@@ -266,7 +261,7 @@ export class WorkflowHandle<Final = unknown> {
   }
 }
 
-export const countsOf = ({ total, succeeded, dead, cancelled }: BatchCounts): BatchCounts => ({
+const countsOf = ({ total, succeeded, dead, cancelled }: BatchCounts): BatchCounts => ({
   total,
   succeeded,
   dead,

@@ -5,7 +5,7 @@ import type { Handler } from "../../client/handler.js";
 import { Countdown } from "../../common.js";
 import { guard } from "../process/exit-guard.js";
 import { isAlive, kill, killTrees, type ProcessInfo, sessionOf } from "../process/process-tree.js";
-import { type Report, STOP_SIGNALS } from "../protocol.js";
+import { STOP_SIGNALS } from "../protocol.js";
 import { errorReply } from "../replies.js";
 import type { RunningJob } from "../running-job.js";
 import { Cancelled, Interrupted, LeaseLost, TimedOut, Unconfirmed } from "../stop-reasons.js";
@@ -18,8 +18,21 @@ import {
   keyOf,
   LEFTOVERS_WAIT_MS,
   REASON_FD,
+  type Reports,
   type ToProcess,
 } from "./protocol.js";
+
+/** A subclass comes before its base class. */
+const STOP_CAUSES = [
+  [TimedOut, "timeout"],
+  [Cancelled, "cancellation"],
+  [Unconfirmed, "silence"],
+  [Interrupted, "interruption"],
+  [LeaseLost, "loss"],
+] as const;
+
+/** The last message of a call, or how the process has ended without it. */
+type CallEnd = Extract<FromProcess, { type: "done" }> | string;
 
 export class JobProcess {
   /** Resolves when the program has reached `work`. */
@@ -32,7 +45,8 @@ export class JobProcess {
    */
   readonly recorded = new Set<string>();
   /** The reports of the current call that have arrived before its end, by lease. */
-  decided = new Map<string, Report | undefined>();
+  decided: Reports = new Map();
+  isAlive = true;
   readonly #child: ChildProcess;
   readonly #call: JobCall;
   #jobs: RunningJob[] = [];
@@ -42,8 +56,7 @@ export class JobProcess {
    */
   #remembered: ProcessInfo[] = [];
   #onReady!: () => void;
-  #onCallEnd: ((result: Extract<FromProcess, { type: "done" }> | string) => void) | undefined;
-  #isAlive = true;
+  #onCallEnd: ((result: CallEnd) => void) | undefined;
   /** Why the process has ended itself, if it has. */
   #reason = "";
   #sentCalls = 0;
@@ -68,9 +81,11 @@ export class JobProcess {
     this.#child = child;
     // The streams are missing if the process could not be created.
     child.stdio?.[REASON_FD]?.on("data", (text) => (this.#reason += text)).on("error", () => {});
-    child.on("message", (envelope: Envelope<FromProcess> | null) => this.#receive(envelope?.windlass));
+    child.on("message", (envelope: Envelope<FromProcess> | null) => {
+      if (envelope?.windlass) this.#receive(envelope.windlass);
+    });
     child.on("exit", () => {
-      this.#isAlive = false;
+      this.isAlive = false;
       kill(-(child.pid as number));
       killTrees([...sessionOf(child.pid as number), ...this.#remembered.filter(isAlive)].map(({ pid }) => pid));
     });
@@ -84,10 +99,6 @@ export class JobProcess {
     });
     void this.ended.then((how) => this.#onCallEnd?.(how));
     guard(child);
-  }
-
-  get isAlive(): boolean {
-    return this.#isAlive;
   }
 
   /**
@@ -116,19 +127,13 @@ export class JobProcess {
    * Runs a call, and returns the reports by lease. If the process ends first, it returns a text that says
    * how.
    */
-  async run(
-    handler: Handler,
-    jobs: RunningJob[],
-    isStopping: boolean,
-  ): Promise<Map<string, Report | undefined> | string> {
+  async run(handler: Handler, jobs: RunningJob[], isStopping: boolean): Promise<Reports | string> {
     this.#jobs = jobs;
     this.recorded.clear();
     this.decided.clear();
     this.#sentCalls++;
     this.#send({ type: "run", handler: keyOf(handler), deliveries: jobs.map(({ delivery }) => delivery), isStopping });
-    const result = await new Promise<Extract<FromProcess, { type: "done" }> | string>(
-      (resolve) => (this.#onCallEnd = resolve),
-    );
+    const result = await new Promise<CallEnd>((resolve) => (this.#onCallEnd = resolve));
     this.#jobs = [];
     if (typeof result === "string") return result;
     // The next attempt must not begin while subprocesses of this one are running.
@@ -150,11 +155,8 @@ export class JobProcess {
 
   /** Tells the process to abort `job.signal` of this job. */
   stop({ lease }: RunningJob, reason: Error): void {
-    if (reason instanceof TimedOut) this.#send({ type: "stop", lease, cause: "timeout" });
-    else if (reason instanceof Cancelled) this.#send({ type: "stop", lease, cause: "cancellation" });
-    else if (reason instanceof Unconfirmed) this.#send({ type: "stop", lease, cause: "silence" });
-    else if (reason instanceof LeaseLost)
-      this.#send({ type: "stop", lease, cause: reason instanceof Interrupted ? "interruption" : "loss" });
+    const [, cause] = STOP_CAUSES.find(([type]) => reason instanceof type) ?? [];
+    if (cause) this.#send({ type: "stop", lease, cause });
   }
 
   announceStop(): void {
@@ -163,8 +165,8 @@ export class JobProcess {
 
   /** Kills the process and its subprocesses, including those that have left its process group. */
   kill(): Promise<string> {
-    if (this.#isAlive && this.#child.pid !== undefined) killTrees([this.#child.pid]);
-    this.#isAlive = false;
+    if (this.isAlive && this.#child.pid !== undefined) killTrees([this.#child.pid]);
+    this.isAlive = false;
     return this.ended;
   }
 
@@ -175,42 +177,43 @@ export class JobProcess {
     if (this.#child.connected) this.#child.send({ windlass: message }, () => {});
   }
 
-  #receive(message: FromProcess | undefined): void {
-    if (message?.type === "ready") {
-      this.#onReady();
-    } else if (message?.type === "begun") {
-      this.#begunCalls++;
-    } else if (message?.type === "decided") {
-      this.decided = message.reports;
-    } else if (message?.type === "done") {
-      if (message.hasLeftovers) this.#idle = new Promise((resolve) => (this.#onIdle = resolve));
-      this.#onCallEnd?.(message);
-    } else if (message?.type === "idle") {
-      this.#onIdle?.();
-    } else if (message?.type === "subprocesses") {
-      this.#remembered = [...this.#remembered.filter(isAlive), ...message.found];
-    } else if (message?.type === "uncaught") {
-      this.#jobs
-        .find(({ lease }) => lease === message.lease)
-        ?.abort(Object.assign(new Error(message.error), { stack: message.error }));
-    } else if (message?.type === "suspended") {
-      this.#jobs.find(({ lease }) => lease === message.lease)?.suspend();
-    } else if (message?.type === "advanced") {
-      this.#jobs.find(({ lease }) => lease === message.lease)?.advance();
-    } else if (message?.type === "cancelled") {
-      this.#jobs.find(({ lease }) => lease === message.lease)?.abort(new Cancelled());
-    } else if (message?.type === "emit") {
-      this.#jobs.find(({ lease }) => lease === message.lease)?.sendEvent(message.event);
-    } else if (message?.type === "recorded") {
-      this.recorded.add(message.lease);
-    } else if (message?.type === "request") {
-      this.#jobs.find(({ lease }) => lease === message.lease)?.countRequest(message.hasBegun);
-    } else if (message?.type === "call") {
-      const { call, name, args } = message;
-      (Reflect.apply(this.#call, undefined, [name, ...args]) as Promise<unknown>).then(
-        (value) => this.#send({ type: "reply", call, value }),
-        (error) => this.#send(errorReply(call, error)),
-      );
+  #receive(message: FromProcess): void {
+    const job = this.#jobs.find(({ lease }) => "lease" in message && lease === message.lease);
+    switch (message.type) {
+      case "ready":
+        return this.#onReady();
+      case "begun":
+        return void this.#begunCalls++;
+      case "decided":
+        return void (this.decided = message.reports);
+      case "done":
+        if (message.hasLeftovers) this.#idle = new Promise((resolve) => (this.#onIdle = resolve));
+        return this.#onCallEnd?.(message);
+      case "idle":
+        return this.#onIdle?.();
+      case "subprocesses":
+        return void (this.#remembered = [...this.#remembered.filter(isAlive), ...message.found]);
+      case "uncaught":
+        return job?.abort(Object.assign(new Error(message.error), { stack: message.error }));
+      case "suspended":
+        return job?.suspend();
+      case "advanced":
+        return job?.advance();
+      case "cancelled":
+        return job?.abort(new Cancelled());
+      case "emit":
+        return job?.sendEvent(message.event);
+      case "recorded":
+        return void this.recorded.add(message.lease);
+      case "request":
+        return job?.countRequest(message.hasBegun);
+      case "call": {
+        const { call, name, args } = message;
+        (Reflect.apply(this.#call, undefined, [name, ...args]) as Promise<unknown>).then(
+          (value) => this.#send({ type: "reply", call, value }),
+          (error) => this.#send(errorReply(call, error)),
+        );
+      }
     }
   }
 }

@@ -1,8 +1,7 @@
 // Starts job processes on demand, and keeps the idle ones for later jobs. The worker's slots limit their number.
 
 import { realpathSync, statSync } from "node:fs";
-import { Countdown, type Log } from "../../common.js";
-import { orElse } from "../process/process-tree.js";
+import { Countdown, type Log, orElse } from "../../common.js";
 import type { Isolation } from "../settings.js";
 import { JobProcess } from "./job-process.js";
 import { type Assignment, type JobCall, keyOf } from "./protocol.js";

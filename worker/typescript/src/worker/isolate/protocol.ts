@@ -34,6 +34,9 @@ export type JobCall = <Name extends "progress" | "request">(
   ...args: Parameters<Calls[Name]>
 ) => ReturnType<Calls[Name]>;
 
+/** The report of each job of a call, by lease. A suspended job has none. */
+export type Reports = Map<string, Report | undefined>;
+
 export type StopCause = "timeout" | "cancellation" | "interruption" | "silence" | "loss";
 
 export type ToProcess =
@@ -63,8 +66,8 @@ export type FromProcess =
   /**
    * The reports of the jobs that were not stopped. They count even if the process is killed or crashes before `done`.
    */
-  | { type: "decided"; reports: Map<string, Report | undefined> }
-  | { type: "done"; reports: Map<string, Report | undefined>; isReusable: boolean; hasLeftovers: boolean }
+  | { type: "decided"; reports: Reports }
+  | { type: "done"; reports: Reports; isReusable: boolean; hasLeftovers: boolean }
   /** Follows a `done` with `hasLeftovers` once that work has ended. */
   | { type: "idle" };
 

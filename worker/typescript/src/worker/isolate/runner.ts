@@ -9,7 +9,7 @@ import { attempt } from "../attempt.js";
 import { describe } from "../describe.js";
 import { countIfFailed } from "../process/group-signals.js";
 import { descendantsOf, infoOf, leadsGroup } from "../process/process-tree.js";
-import { type Delivery, type Report, STOP_SIGNALS } from "../protocol.js";
+import { type Delivery, STOP_SIGNALS } from "../protocol.js";
 import { Replies } from "../replies.js";
 import { conclude } from "../report.js";
 import { type JobLink, linkTo, RunningJob } from "../running-job.js";
@@ -25,6 +25,7 @@ import {
   keyOf,
   LEFTOVERS_WAIT_MS,
   REASON_FD,
+  type Reports,
   type StopCause,
   type ToProcess,
 } from "./protocol.js";
@@ -150,7 +151,7 @@ class Runner {
       if (isStopping) job.announceStop();
       job.start();
     }
-    const reports = new Map<string, Report | undefined>();
+    const reports: Reports = new Map();
     await attempt(handler, jobs, (job, outcome) => {
       reports.set(job.lease, conclude(job, outcome, handler.source.producer.log));
       job.end();

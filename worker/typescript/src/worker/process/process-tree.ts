@@ -1,6 +1,7 @@
 // Finds and kills the descendants of a process. Without Linux's /proc, none are found.
 
 import { readdirSync, readFileSync } from "node:fs";
+import { orElse } from "../../common.js";
 
 export interface ProcessInfo {
   pid: number;
@@ -69,12 +70,4 @@ export function infoOf(pid: number): ProcessInfo | undefined {
   return stat === "" || fields[0] === "Z"
     ? undefined
     : { pid, parent: Number(fields[1]), session: Number(fields[3]), startedAt: fields[19] };
-}
-
-export function orElse<Value>(read: () => Value, fallback: Value): Value {
-  try {
-    return read();
-  } catch {
-    return fallback;
-  }
 }

@@ -18,7 +18,7 @@ interface Caught {
   /** The number of calls with this name that have failed in this run. */
   calls: number;
   /** The record of an earlier run from which the error has come. */
-  replayed?: Known | undefined;
+  replayed?: Known;
   /** The calls that were pending at the failure, and are therefore no reaction to it. */
   siblings: Set<Operation>;
   /** Whether other work has begun since the failure. */

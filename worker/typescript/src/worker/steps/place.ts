@@ -44,7 +44,7 @@ export interface Operation extends Place {
    */
   mayHaveLost?: boolean;
   /** Whether a race was decided while this call was pending, or the call follows one to which that applies. */
-  wasInRace?: boolean | undefined;
+  wasInRace?: boolean;
   /** The names of the steps inside this one, at any depth. */
   inner?: Set<string>;
   /**

@@ -10,7 +10,7 @@ export interface LoopPosition {
   done: boolean;
   series: Record<string, SeriesPosition>;
   /** Whether the names in its turns begin with the name of the loop. */
-  own_names?: true | undefined;
+  own_names?: true;
 }
 
 export function loopIn(json: string | undefined): LoopPosition | undefined {
@@ -27,11 +27,11 @@ export interface Failure {
   /** The name of the wait before the next attempt, or null after the last one. */
   wait: string | null;
   /** When the next attempt is due, in milliseconds since 1970 by the worker's clock. */
-  due?: number | undefined;
+  due?: number;
   /** Whether the step's function has succeeded, and only its value could not be saved. */
   unsaved?: boolean;
   /** The error that the handler has caught from a `step`. The first `failures` calls of a run throw it. */
-  caught?: StoredError | undefined;
+  caught?: StoredError;
 }
 
 export const encodeFailure = (failure: Failure): string => JSON.stringify({ windlass_failed: failure });

@@ -61,7 +61,7 @@ export async function step(run: StepRun, operation: Operation, given: Work, opti
 
 export async function save(run: StepRun, operation: Operation, value: unknown): Promise<void> {
   run.claim(operation, "steps");
-  const json = encode(run, operation.name, value);
+  const json = run.checked(() => toRecord(operation.name, value, run.producer.options));
   warnIfInTransaction(run, operation, "whose rollback would not undo it; save after the commit");
   await store(run, operation, operation.name, json);
 }
@@ -238,10 +238,6 @@ function toRecord(...args: Parameters<typeof stepValue>): string {
     );
   // The first run must get the same value as later ones.
   return wellFormedJson(json);
-}
-
-function encode(run: StepRun, name: string, value: unknown): string {
-  return run.checked(() => toRecord(name, value, run.producer.options));
 }
 
 export function encodeState(run: StepRun, name: string, state: unknown): string {

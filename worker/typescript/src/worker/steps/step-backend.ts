@@ -3,7 +3,7 @@
 
 import { withMember } from "../../common.js";
 import { segment } from "../../transport.js";
-import { allPages, type Call, serverTime, ServerWorkflows, type WorkflowBackend } from "../../workflow/backend.js";
+import { allPages, type Call, ServerWorkflows, type WorkflowBackend } from "../../workflow/backend.js";
 import type { Delivery } from "../protocol.js";
 
 /** Its value is `wake` once the handler has called `onCancel`, and `woken` in the runs after a cancellation. */
@@ -52,7 +52,7 @@ export interface SaveOptions {
   /**
    * The earliest time that the server may give to the record. The response then has the actual time in `at`.
    */
-  notBefore?: number | undefined;
+  notBefore?: number;
 }
 
 export interface StepBackend {
@@ -109,7 +109,7 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
       const body = JSON.stringify({ lease, name });
       return call({ method: "POST", path: `/jobs/${id}/wake`, body, expects: "count", outlivesLease: true });
     },
-    now: () => serverTime(call),
+    now: async () => (await call<{ now_ms: number }>({ method: "GET", path: "/time", expects: "now_ms" })).now_ms,
     wakeOnCancel: () => post("wake-on-cancel", "count"),
     async isCancelRequested() {
       const path = `/jobs/${id}?queue=${encodeURIComponent(queue)}`;

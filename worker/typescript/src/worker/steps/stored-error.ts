@@ -1,7 +1,7 @@
 // Converts the error of a step to JSON and back, so that the same `catch` block handles it in a replay.
 
 import * as common from "../../common.js";
-import { byteLength, isError, isPlain, type Log, wellFormedJson } from "../../common.js";
+import { byteLength, isError, isPlain, type Log, orElse, wellFormedJson } from "../../common.js";
 import { matchByName } from "../../patches/error-classes.js";
 import type { Failure } from "./records.js";
 
@@ -52,13 +52,7 @@ function chainOf(object: object): object[] {
 const classesOf = (error: object): string[] =>
   chainOf(Object.getPrototypeOf(error)).map(({ constructor }) => String(constructor?.name));
 
-function read(object: object, key: string): unknown {
-  try {
-    return Reflect.get(object, key);
-  } catch {
-    return undefined;
-  }
-}
+const read = (object: object, key: string): unknown => orElse(() => Reflect.get(object, key), undefined);
 
 function membersOf(object: object, keys: string[], depth: number): Record<string, unknown> {
   const members = [...new Set(keys)]

@@ -24,7 +24,7 @@ export interface Known {
   /** When the entry was written. It is set only if the entry was loaded and this run has not replaced it. */
   at?: number;
   /** When an open wait times out. An ended wait has it if its cause is earlier than the wait itself. */
-  deadline?: number | null | undefined;
+  deadline?: number | null;
 }
 
 /**

@@ -165,21 +165,12 @@ export async function checkedValue(
   try {
     return schema ? await validate(schema, value, name, "signal") : value;
   } catch (error) {
-    if (error instanceof SchemaError)
-      addAdvice(
-        error,
-        `to correct the signal, use \`windlass job signal ${job.id} ${shellWord(name)} --replace --payload JSON\``,
-      );
+    if (error instanceof SchemaError) {
+      // The job's history shows the stack, which has a copy of the message.
+      const { message, stack = "" } = error;
+      error.message += `; to correct the signal, use \`windlass job signal ${job.id} ${shellWord(name)} --replace --payload JSON\``;
+      error.stack = stack.replace(message, () => error.message);
+    }
     throw error;
   }
-}
-
-/**
- * Appends advice to an error's message, and to the copy of the message in its stack, which the job's history
- * shows.
- */
-function addAdvice(error: Error, advice: string): void {
-  const { message, stack = "" } = error;
-  error.message = `${message}; ${advice}`;
-  error.stack = stack.replace(message, () => error.message);
 }

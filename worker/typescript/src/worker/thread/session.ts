@@ -130,10 +130,10 @@ export class Session {
     this.#connection = connection;
     this.#post = post;
     this.#reporter = new Reporter(connection, this.#log, {
-      renewalsOf: (lease) => this.#renewalsOf(lease),
+      renewalsOf: this.#renewalsOf,
       onDone: (lease) => this.#leases.delete(lease),
     });
-    this.#output = new OutputSender(connection, this.#log, (lease) => this.#renewalsOf(lease));
+    this.#output = new OutputSender(connection, this.#log, this.#renewalsOf);
     void this.#sendHeartbeats();
   }
 
@@ -272,10 +272,10 @@ export class Session {
    * Returns how often a lease was renewed, or `Infinity` if it is lost, so that no caller keeps waiting for
    * further renewals.
    */
-  #renewalsOf(lease: string): number {
+  readonly #renewalsOf = (lease: string): number => {
     const held = this.#leases.get(lease);
     return held && held.state !== "lost" ? held.renewals : Infinity;
-  }
+  };
 
   report(lease: string, report: Report): void {
     const held = this.#leases.get(lease);
