@@ -154,7 +154,7 @@ describe("merged enqueues", { concurrency: 3 }, () => {
     const send = site.client({ url: front.url }).define("send");
     const handles = await Promise.all(range(10).map((n) => send.enqueue(n)));
     assert.deepEqual([cuts, handles.some(({ duplicate }) => duplicate), (await site.list()).length], [2, false, 10]);
-    const twins = await Promise.all(range(5).map((n) => send.enqueue(n, n < 2 ? {} : { idempotencyKey: "same" })));
+    const twins = await Promise.all(range(5).map((n) => send.enqueue(0, n < 2 ? {} : { idempotencyKey: "same" })));
     assert.deepEqual(
       twins.map(({ duplicate }) => duplicate),
       [false, false, false, true, true],
