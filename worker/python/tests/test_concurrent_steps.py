@@ -6,7 +6,6 @@ import contextvars
 import threading
 import time
 from concurrent.futures import ThreadPoolExecutor
-from types import SimpleNamespace
 
 import pytest
 from support import DEADLINE, until
@@ -47,8 +46,7 @@ def test_error_is_raised_at_last_if_another_step_waits_for_it(windlass_fake, app
 
 def test_each_delay_counts_from_its_own_failure(runner, app, monkeypatch):
     tries, hour = {1: [], 2: [], 4: []}, 0
-    clock = SimpleNamespace(time=lambda: hour * 3600, monotonic=time.monotonic)
-    monkeypatch.setattr("windlass_queue._steps.retries.time", clock)
+    monkeypatch.setattr("windlass_queue._steps.retries.now_ms", lambda: hour * 3_600_000)
 
     def call(hours):
         tries[hours].append(hour)
