@@ -15,7 +15,7 @@ import pydantic
 import pytest
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Dead, Windlass, current_job, with_timeout
+from windlass_queue import Dead, Retry, Snooze, Windlass, current_job, with_timeout
 
 needs_3_11 = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs asyncio.timeout and exception groups")
 Sealed = Annotated[
@@ -129,6 +129,61 @@ def test_only_an_error_in_place_of_the_failure_repeats_the_step(windlass_fake, a
     handle.retry()
     windlass_fake.run_all(app)
     assert (handle.status().state, len(calls)) == ("succeeded", tries)
+
+
+@pytest.mark.parametrize("error", [ConnectionError, lambda: Snooze(60)])
+@pytest.mark.parametrize(
+    "place", ["after a sleep", "after a signal", "in a step", "in a helper", "from, after a sleep"]
+)
+def test_error_in_the_fallback_keeps_the_failure_unless_it_names_it(windlass_fake, app, error, place):
+    calls, outages = [], [error()]
+
+    def poll(cause=None):
+        if outages:
+            raise outages.pop() from cause
+
+    @app.job
+    def pay():
+        job = current_job()
+        try:
+            job.step("card", lambda: calls.append(1) or len(calls) > 1 or fail(DeclinedError(code="funds")))
+        except DeclinedError as declined:
+            job.step("invoice", int)
+            if place == "in a step":
+                job.step("poll", poll, declined)
+            elif place == "in a helper":
+                poll()
+            else:
+                job.wait_for("paid") if place == "after a signal" else job.sleep("pause", "1h")
+            if outages and place.startswith("from"):
+                raise outages.pop() from declined
+            if outages:
+                raise outages.pop()
+
+    handle = pay.enqueue()
+    handle.signal("paid")
+    run_with_pause(windlass_fake, app, handle, raise_errors=False)
+    if handle.status().state == "dead":
+        handle.retry()
+    status = run_with_pause(windlass_fake, app, handle)
+    assert (status.state, outages, len(calls)) == ("succeeded", [], 2 if place.startswith("from") else 1)
+
+
+@pytest.mark.parametrize("error", [Retry(after="1h"), Snooze("1h"), OSError()])
+def test_attempt_says_that_a_replayed_failure_stays(server, error):
+    app, runs = Windlass(server.url, timeout=DEADLINE), []
+
+    @app.job
+    def pay():
+        with contextlib.suppress(DeclinedError):
+            current_job().step("card", fail, DeclinedError(code="funds"))
+        current_job().step("clean", int)
+        runs.append(1)
+        raise error if len(runs) > 1 else Snooze(0.001)
+
+    with running_worker(app):
+        handle = pay.enqueue()
+        until(lambda: "the step 'card' stays failed" in str(server.job(handle)))
 
 
 def test_failures_that_were_only_collected_all_run_again(runner, app):

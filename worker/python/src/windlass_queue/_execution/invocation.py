@@ -244,7 +244,8 @@ class _Call:
                 self._record_results()
                 self._outcomes.update({job: STOPPED for job in self.jobs if self._has_stopped_early(job)})
             except BaseException as error:  # noqa: BLE001  Even SystemExit must only fail the attempt.
-                self._outcomes.update(outcomes_of(self.jobs, error))
+                note = self._steps.caught.explain(error) if self._steps else ""
+                self._outcomes.update({job: it.with_note(note) for job, it in outcomes_of(self.jobs, error).items()})
             finally:
                 running.set(())
                 job = self.jobs[0]

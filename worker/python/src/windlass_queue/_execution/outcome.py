@@ -82,6 +82,13 @@ class Outcome(NamedTuple):
             return self
         return self._replace(body=self.body | {"error": job.log.append_to(self.body["error"])})
 
+    def with_note(self, note: str) -> Outcome:
+        """Adds a note to the first line of a failure's error, or to the reason of a snooze."""
+        if not note or self.body.get("outcome") == "dead":
+            return self
+        first, newline, rest = self.body.get(name := "error" if self.action == "fail" else "reason", "").partition("\n")
+        return self._replace(body=self.body | {name: f"{first} ({note}){newline}{rest}" if first else note})
+
     def fallback(self, refusal: str) -> Outcome | None:
         """Returns a simpler report to send after the server has refused this one, if there is any."""
         if "result" in self.body:

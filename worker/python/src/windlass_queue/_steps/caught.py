@@ -7,11 +7,10 @@ is *withdrawn*: its record gets `failures: 0`, and the step runs again.
 import collections
 import dataclasses
 import dis
-import traceback
 from collections.abc import Collection, Iterator
 
 from .._core import members_of
-from .._errors import Dead, Retry, Snooze, StepFailed, ValueNotSaved
+from .._errors import StepFailed, ValueNotSaved
 from .branches import Branch, current_branch, joined_by
 from .run import Run
 from .saved_errors import describe_error, error_text, rebuild_error
@@ -34,6 +33,10 @@ class _Raised:
     is_partial: bool
     #: Whether the handler has reacted to it with another call.
     is_followed: bool = False
+    #: Whether one of these calls was a wait.
+    has_waited: bool = False
+    #: The errors that have come out of later steps.
+    later: list[BaseException] = dataclasses.field(default_factory=list)
 
 
 class CaughtFailures:
@@ -66,9 +69,11 @@ class CaughtFailures:
             self._counts[key] += 1
             self._raised.append(_Raised(key, error, scope, siblings, is_replayed, is_partial))
 
-    def note_call(self, branch: Branch) -> None:
+    def note_call(self, key: Key, branch: Branch) -> None:
         for raised in self._raised:
-            raised.is_followed |= branch not in raised.siblings
+            if branch not in raised.siblings:
+                raised.is_followed = True
+                raised.has_waited |= key.space == "waits"
 
     def forget(self, keys: Collection[Key]) -> None:
         """Drops the failures and unsaved records of a step's function or a turn that has ended."""
@@ -88,42 +93,57 @@ class CaughtFailures:
         """Returns a replayed failure that has led to `error`, although an earlier run has gone on from it."""
         for raised in self._inside(scope):
             # An attribute that the error lacks causes another one.
-            is_cause = raised.is_replayed and raised in self._behind(error, with_any_context=raised.is_partial)
+            is_cause = raised.is_replayed and self._stands_for(error, raised, with_any_context=raised.is_partial)
             if is_cause and self._table.has_passed(raised.key):
                 return raised
         return None
 
     def withdraw(self, error: BaseException | None, scope: Scope) -> Iterator[Key]:
         """Yields the steps that must run again, now that a step's function or the handler has ended."""
-        behind = [*self._behind(error, with_any_context=False)]
         for raised in self._inside(scope):
             self._table.deferred.pop(raised.key, None)
-            if raised in behind or (error and not (raised.is_followed or self._table.has_passed(raised.key))):
+            has_gone_on = raised.is_followed or self._table.has_passed(raised.key)
+            if error and (not has_gone_on or self._stands_for(error, raised)):
                 yield raised.key
+        for raised in self._raised:
+            raised.later += [error] if error and scope.step else []
+
+    def explain(self, error: BaseException | None) -> str:
+        """Says why the run after this error will not try a step again, unless the error is that of another step."""
+        for raised in reversed(self._inside(self._run.root)):
+            is_kept = (
+                raised.is_replayed and self._table.failure(raised.key) and not self._table.is_withdrawn(raised.key)
+            )
+            if error and is_kept and all(error is not it for it in raised.later):
+                return f"the step {raised.key.name!r} stays failed; to try it again, use `raise ... from` its error"
+        return ""
 
     def _inside(self, scope: Scope) -> list[_Raised]:
         return [it for it in self._raised if (scope in it.scope.chain() if scope.step else not it.scope.step)]
 
-    def _behind(self, error: BaseException | None, *, with_any_context: bool) -> Iterator[_Raised]:
-        """Yields the failures that `error` is, contains or stands for."""
-        errors = [error]
+    def _stands_for(self, error: BaseException, raised: _Raised, *, with_any_context: bool = False) -> bool:
+        """Whether `error` is the failure, contains it, or was raised because of it."""
+        # An error inside an `except` clause has that context even if it belongs to the fallback.
+        may_replace = not (raised.is_replayed or raised.has_waited)
+        errors: list[BaseException | None] = [error]
         for it in errors:
-            yield from (found := [raised for raised in self._raised if raised.error is it])
-            # The failure of a later step does not stand for the one whose `except` clause it is in.
-            if it is not None and not found and not isinstance(it, (StepFailed, ValueNotSaved)):
-                context = it.__context__ if with_any_context or _replaces_context(it) else None
+            if it is None or any(it is later for later in raised.later):
+                continue
+            if it is raised.error:
+                return True
+            if not isinstance(it, (StepFailed, ValueNotSaved)) and all(it is not other.error for other in self._raised):
+                context = it.__context__ if with_any_context or (may_replace and _is_raised_in_clause(it)) else None
                 parts = (it.__cause__, context, *members_of(it))
                 errors += [part for part in parts if all(part is not known for known in errors)]
+        return False
 
 
-def _replaces_context(error: BaseException) -> bool:
-    """Whether an error was raised in place of the one that was being handled.
-
-    Any error inside an `except` clause has that context, also that of unrelated work after a fallback.
-    """
-    if isinstance(error, (Dead, Retry, Snooze)) or not (error.__context__ and (last := error.__traceback__)):
-        return True
+def _is_raised_in_clause(error: BaseException) -> bool:
+    """Whether an error comes from a `raise` in the frame that has caught its context."""
+    last, caught = error.__traceback__, error.__context__ and error.__context__.__traceback__
+    if not (last and caught):
+        return False
     while last.tb_next:
         last = last.tb_next
     is_raise = last.tb_frame.f_code.co_code[last.tb_lasti] == dis.opmap["RAISE_VARARGS"]
-    return is_raise and any(frame is last.tb_frame for frame, _ in traceback.walk_tb(error.__context__.__traceback__))
+    return is_raise and last.tb_frame is caught.tb_frame

@@ -256,7 +256,7 @@ class Steps:
             if not scope.step:
                 self.waits.branches.add(branch)
             scope.add_active(1)
-            self.caught.note_call(branch)
+            self.caught.note_call(key, branch)
         try:
             with contextlib.nullcontext() if scope.step or by_save else self.races.entering(key, scope):
                 yield
