@@ -24,7 +24,7 @@ describe("worker process", { concurrency: true }, () => {
   it("loses its job to another worker after kill -9", async (t) => {
     const site = await server(t);
     const first = workerProcess(t, site.url);
-    const handle = await site.client().define("sleep").enqueue([600_000, 0]);
+    const handle = await site.client().define("sleep").enqueue([600_000, 0], { redeliver: false });
     await until(() => first.lines.includes("started 1"));
     workerProcess(t, site.url);
     first.kill("SIGKILL");
