@@ -574,6 +574,8 @@ class Worker:
             if inspect.iscoroutine(result):
                 job._task = asyncio.run_coroutine_threadsafe(result, self._loop or _SharedLoop.get())
                 result = job._task.result()
+            if isinstance(result, BaseException):
+                raise result
             _refuse_unfinished(result)
         except Snooze as snooze:
             return [("snooze", {"delay_ms": snooze.delay_ms, "throttle": isinstance(snooze, Throttle)}), ("release", {})]

@@ -745,6 +745,7 @@ export class Worker {
     try {
       if (some(job.payload, isInexact)) throw new TypeError(`the payload has ${INEXACT}`);
       result = (await handler(job.payload, job)) ?? null;
+      if (result instanceof Error || tagOf(result) === "Error") throw result;
       if (some(result, isUnfinished)) throw new TypeError("the handler has returned a promise or generator whose work may not have ended; await it");
     } catch (error) {
       if (error instanceof Snooze) {

@@ -64,6 +64,7 @@ const worker = new Worker(url, { queues: "mail" })
   .handle("answer", () => 42)
   .handle("fails", () => assert.fail("broken handler"))
   .handle("unfinished", () => ({ sent: [1].map(async () => {}) }))
+  .handle("returns error", () => new Error("returned"))
   .handle("large", () => "x".repeat(1_100_000))
   .handle("no json", () => new Map([[1, 2]]))
   .handle("slow", slow);
@@ -77,6 +78,7 @@ assert.match(logged[1], /broken handler\n +at /);
 
 // A job does not succeed with work that has not ended, and a result that cannot be stored is not taken for `null`.
 assert.match((await client.wait(await enqueue("unfinished"))).reason, /promise/);
+assert.match((await client.wait(await enqueue("returns error"))).reason, /Error: returned/);
 const unstored = await client.wait(await enqueue("no json"));
 assert.throws(() => unstored.result, /not kept.*Map/);
 await client.request("POST", "/workflows", { name: "w", nodes: { a: { kind: "large", queue: "mail" } } });

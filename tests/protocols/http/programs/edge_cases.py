@@ -115,6 +115,7 @@ def slow(payload, job):
 
 
 worker.handle("unfinished")(lambda payload, job: {"sent": [asyncio.sleep(0)]})
+worker.handle("returns error")(lambda payload, job: ValueError("returned"))
 worker.handle("no json")(lambda payload, job: {1, 2})
 worker.handle("large")(lambda payload, job: "x" * 1_100_000)
 thread = start(worker)
@@ -126,6 +127,7 @@ assert "queues: mail;" in logged[0] and any("Traceback" in line and "gone" in li
 
 # A job does not succeed with work that has not run, and a result that cannot be stored is not taken for `None`.
 assert "coroutine" in client.wait(client.enqueue("unfinished", queue="mail", max_attempts=1))["reason"]
+assert "ValueError" in client.wait(client.enqueue("returns error", queue="mail", max_attempts=1))["reason"]
 unstored = client.wait(client.enqueue("no json", queue="mail"))
 assert "not kept" in str(raised(windlass.ResultLost, lambda: unstored["result"]))
 client.request("POST", "/workflows", {"name": "w", "nodes": {"a": {"kind": "large", "queue": "mail"}}})
