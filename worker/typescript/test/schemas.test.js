@@ -24,6 +24,9 @@ describe("the stored payload", { concurrency: 2 }, () => {
     get = () => this.#value;
   }
   const id = z.object({ id: z.number() });
+  const order = z.object({ n: z.number(), address: z.string().optional() });
+  const orders = [{ n: 0 }, { n: 1, address: "Bob Street" }];
+  const mixed = z.object({ token, n: z.number().default(3).transform(String) });
   for (const [name, schema, input, expected] of [
     ["lists", z.array(payload), [given(), { ...given(), token: "own" }], [STORED, { ...STORED, token: "own" }]],
     ["records", z.record(z.string(), id), { a: { id: 1, secret } }, { a: { id: 1 } }],
@@ -35,6 +38,30 @@ describe("the stored payload", { concurrency: 2 }, () => {
     ["derived keys", payload.transform((value) => ({ ...value, total: 3 })), given(), STORED],
     ["a default that is no input", payload.extend({ at: z.date().default(() => new Date()) }), given(), STORED],
     ["a transformed default", z.object({ a: token.transform((text) => `id-${text}`) }), {}, {}],
+    ["a filtered list", z.array(order).transform((all) => all.filter(({ n }) => n)), orders, orders],
+    ["a reversed list", z.array(order).transform((all) => all.toReversed()), orders, orders],
+    ["a moved object", z.record(z.string(), order).transform((all) => ({ 0: all[1] })), { ...orders }, { ...orders }],
+    [
+      "a default that another item gives",
+      z.array(id.extend({ n: z.number().default(1) })),
+      [{ id: 1, n: 1 }, { id: 2 }],
+      [
+        { id: 1, n: 1 },
+        { id: 2, n: 1 },
+      ],
+    ],
+    [
+      "a default beside a transformed one",
+      z.object({ a: mixed.extend({ b: mixed.prefault({}) }).prefault({}) }),
+      {},
+      { a: { token: "ID", b: { token: "ID" } } },
+    ],
+    [
+      "a default object that an empty one cannot replace",
+      z.object({ a: mixed.extend({ token: z.string().optional() }).prefault(() => ({ token: randomUUID() })) }),
+      {},
+      {},
+    ],
     ["a key without effect today", id.partial().transform(() => ({ late: false })), { id: 1 }, { id: 1 }],
     [
       "unchecked parts",
@@ -120,6 +147,15 @@ describe("the stored payload", { concurrency: 2 }, () => {
       assert.deepEqual([(await other()).duplicate, (await other()).duplicate], [false, true]);
     }
   });
+});
+
+it("a result has the same default at every read", async (t) => {
+  const jobs = (await server(t)).client();
+  const main = jobs.define("main", { result: z.object({ token, n: plusOne }) });
+  startWorker(t, jobs, [main.handle(() => ({ n: 1 }))]);
+  const handle = await main.enqueue();
+  const result = await handle.result();
+  assert.deepEqual([masked(result), await handle.result()], [{ token: "ID", n: 2 }, result]);
 });
 
 it("the error of a schema quotes no value", async () => {

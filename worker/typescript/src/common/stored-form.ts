@@ -16,6 +16,8 @@ const VENDORS_THAT_REMOVE = ["zod", "valibot"];
 const REFUSED = Symbol();
 /** Almost no schema accepts this value, so it shows whether a key is checked. */
 const INVALID = NaN;
+/** Stands in for a default object that is no valid input as a whole, so that its members can be fixed one by one. */
+const EMPTY = {};
 
 type Members = Record<string, unknown>;
 /** Yields values that may be promises, so that a synchronous schema gives a synchronous result. */
@@ -26,9 +28,12 @@ interface Edit {
   parent: string;
   key: string;
   value?: unknown;
+  /** Whether the object has other values in the output, so that a transform may have put another one in its place. */
+  isDoubtful?: boolean;
 }
 
 const pathTo = (parent: string, key: string): string => parent + JSON.stringify(key);
+const pathOf = ({ parent, key }: Edit): string => pathTo(parent, key);
 /** The whole value is treated as a member, because it can have a default too. */
 const wrap = (root: unknown): Members => (root === null ? {} : { root });
 
@@ -91,13 +96,16 @@ function* reduce(schema: Schema, input: Members, output: Members, fixesDefaults:
     const root = yield outputOf(schema, value.root);
     if (root === REFUSED) return undefined;
     const leaves = leavesOf({ root });
-    return [...new Set([...expected.keys(), ...leaves.keys()])].filter((at) => expected.get(at) !== leaves.get(at));
+    // A part that comes or goes is another change than a new value in it.
+    return [...new Set([...expected.keys(), ...leaves.keys()])]
+      .filter((at) => expected.get(at) !== leaves.get(at))
+      .map((at) => (expected.has(at) === leaves.has(at) ? at : `${at}?`));
   }
   /** Whether the output stays. Unless `isExact`, other parts may differ that do so in each validation, like a time. */
   function* keepsOutput(edits: Edit[], isExact: boolean): Steps<boolean> {
     const changes = yield* changesWith(edited(stored, edits));
     if (!changes?.length || isExact) return changes?.length === 0;
-    const own = edits.flatMap(({ parent, key, value }) => (value === undefined ? [] : pathTo(parent, key)));
+    const own = edits.filter(({ value }) => value !== undefined && value !== EMPTY).map(pathOf);
     const varying = new Set(yield* changesWith(edited(stored)));
     return changes.every((at) => varying.has(at) && !own.some((path) => at.startsWith(path)));
   }
@@ -111,10 +119,22 @@ function* reduce(schema: Schema, input: Members, output: Members, fixesDefaults:
   if (unread.length > 0 && (yield* keepsOutput(unread, false))) stored = edited(stored, unread);
 
   // A key that a transform has added is no default, and the schema does not check it.
-  const added = fixesDefaults ? keyEdits(stored, output).filter(({ value }) => value !== undefined) : [];
-  for (const edits of byName(added)) {
-    if (!(yield* keepsOutput(invalid(edits), false)) && (yield* keepsOutput(edits, false)))
-      stored = edited(stored, edits);
+  let given: Set<string> | undefined;
+  const added = (): Edit[] =>
+    keyEdits(stored, output).filter(
+      ({ key, value, isDoubtful }) =>
+        value !== undefined && !(isDoubtful && (given ??= new Set(membersIn(input))).has(memberText(key, value))),
+    );
+  const groups = fixesDefaults ? byName(added()) : [];
+  for (const edits of groups) {
+    if (yield* keepsOutput(invalid(edits), false)) continue;
+    const empty = edits.map((edit) => ({ ...edit, value: EMPTY }));
+    if (yield* keepsOutput(edits, false)) stored = edited(stored, edits);
+    else if (edits.every(({ value }) => tagOf(value) === "Object") && (yield* keepsOutput(empty, false))) {
+      stored = edited(stored, empty);
+      const parents = new Set(edits.map(pathOf));
+      groups.push(...byName(added().filter(({ parent }) => parents.has(parent))));
+    }
   }
 
   // Some schemas read a key before they remove it, for example to copy its object.
@@ -184,14 +204,18 @@ function hasSameKeys(input: unknown, output: unknown): boolean {
 /** Returns the edits that would give the objects of `input` the keys of those in `output`. */
 function keyEdits(input: unknown, output: unknown, parent = ""): Edit[] {
   if (!isObject(input)) return [];
-  const other = isObject(output) && isPlain(output) ? output : {};
+  // After a filter, the positions in a list say nothing about which item is which.
+  const isShifted = Array.isArray(input) && input.length !== Object(output).length;
+  const other = isObject(output) && isPlain(output) && !isShifted ? output : {};
   const inner = Object.keys(input).flatMap((key) => keyEdits(input[key], other[key], pathTo(parent, key)));
   if (Array.isArray(input)) return inner;
   const removed = Object.keys(input).flatMap((key) => (Object.hasOwn(other, key) ? [] : { parent, key }));
+  const isDoubtful = Object.keys(input).some((key) => !isObject(input[key]) && input[key] !== other[key]);
   const added = Object.keys(other).flatMap((key) => {
     if (Object.hasOwn(input, key) || other[key] === undefined) return [];
     try {
-      return { parent, key, value: parseValue(key, toJson(key, other[key], { bigint: true }), { bigint: true }) };
+      const value = parseValue(key, toJson(key, other[key], { bigint: true }), { bigint: true });
+      return { parent, key, value, isDoubtful };
     } catch {
       // A default that JSON cannot represent is left to the reader.
       return [];
@@ -199,6 +223,12 @@ function keyEdits(input: unknown, output: unknown, parent = ""): Edit[] {
   });
   return [...removed, ...added, ...inner];
 }
+
+const memberText = (key: string, value: unknown): string => key + toJson(key, value, { bigint: true });
+
+/** Describes the members at all depths, to recognise a value that a transform has moved. */
+const membersIn = (value: unknown): string[] =>
+  Object.entries(isObject(value) ? value : {}).flatMap(([key, inner]) => [memberText(key, inner), ...membersIn(inner)]);
 
 /** Groups edits, so that the elements of a list are tried together. */
 function byName(edits: Edit[]): Edit[][] {

@@ -53,7 +53,7 @@ export async function outcomeWith(job: RunningJob, result: unknown, source: Sour
       // The result of a database driver has functions, which must not make the job dead.
       json = convert(job, "result", withNulls(result), isNeeded);
     }
-    const subject = { kind: job.kind, part: "result", rules: producer.options, fixesDefaults: false } as const;
+    const subject = { kind: job.kind, part: "result", rules: producer.options, fixesDefaults: true } as const;
     if (resultSchema) json = await storedForm(resultSchema, json, subject);
     const bytes = Buffer.byteLength(json);
     if (bytes > RESULT_BYTES_MAX) throw new Error(`it has ${bytes} bytes, which is more than 1 MiB`);
