@@ -3,10 +3,11 @@
 import assert from "node:assert/strict";
 import { describe, it } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
-import { Retry, RunEnded, StepFailed, TimeoutError, Windlass } from "windlass-queue";
+import { Retry, RunEnded, Snooze, StepFailed, Throttle, TimeoutError, Windlass } from "windlass-queue";
+import { z } from "zod";
 import { node, PACKAGE } from "./support/project.js";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
-import { gate, server } from "./support/server.js";
+import { gate, server, startWorker } from "./support/server.js";
 
 const main = new Windlass({ logger: quiet }).define("main", { maxAttempts: 1 });
 const FORMS = { direct: (call) => call(), wrapped: async (call) => await call(), late: (call) => sleep(1).then(call) };
@@ -60,6 +61,63 @@ for (const [helper, start] of Object.entries(HELPERS)) {
         assert.equal(await play(t, run, retry), 2);
       });
     }
+
+    const fail = (message) => Promise.reject(new Error(message));
+    const wrapped = (error) => fail(`down: ${error.message}`);
+    for (const [name, runsAgain, then] of [
+      ["an error quotes it", true, wrapped],
+      ["Retry has its message", true, (error) => Promise.reject(new Retry(error.message, { after: "1h" }))],
+      ["Snooze has it as its cause", true, (cause) => Promise.reject(new Snooze("1h", { cause }))],
+      ["Throttle has it as its cause", true, (cause) => Promise.reject(new Throttle("1h", { cause }))],
+      ["other code fails in the same way", false, (error) => fail(error.message)],
+      ["its message is only part of a word", false, () => fail("downstream is down2")],
+      ["an error quotes a later step", false, (_, job) => job.step("ship", () => fail("down")).catch(wrapped)],
+      ["an error quotes it after a wait", false, (error, job) => job.waitFor("go").then(() => wrapped(error))],
+    ]) {
+      it(`${runsAgain ? "runs again" : "stays"} if, after another step, ${name}`, async (t) => {
+        const { runAll, advance } = await start(t);
+        const handle = await main.enqueue();
+        await go(handle);
+        let runs = 0;
+        const handler = main.handle((_, job) => {
+          const isFirst = ++runs === 1;
+          return job
+            .step("card", () => (isFirst ? fail("down") : "card"))
+            .catch((error) => job.step("notify", () => {}).then(() => (isFirst ? then(error, job) : "kept")));
+        });
+        await runAll([handler], /down|runs again/);
+        await ((await handle.status()).state === "dead" ? retry(handle) : advance("2h"));
+        await runAll([handler]);
+        assert.equal(await handle.result(WAIT), runsAgain ? "card" : "kept");
+      });
+    }
+
+    it("keeps its class if that has a namesake or a test of its own", async (t) => {
+      const [A, B] = [0, 1].map(() => class ApiError extends Error {});
+      const mark = Symbol.for("marked error");
+      const seen = [];
+      const run = async (job) => {
+        class Local extends Error {}
+        const errors = [
+          new A(),
+          new B(),
+          new Local(),
+          z.string().safeParse(1).error,
+          Object.assign(new Error(), { [mark]: true }),
+        ];
+        const caught = [];
+        for (const [index, thrown] of errors.entries()) {
+          const error = await job.step(`s${index}`, () => Promise.reject(thrown)).catch((error) => error);
+          caught.push(
+            [...[A, B, Local, z.ZodError].map((type) => error instanceof type), mark in error].map(Number).join(""),
+          );
+        }
+        seen.push(caught.join());
+        await job.waitFor("go");
+      };
+      await play(t, run, go);
+      assert.deepEqual(seen, Array(2).fill("10000,01000,00100,00010,00001"));
+    });
 
     it("runs again with the others of its join", async (t) => {
       let isDown = true;
@@ -123,6 +181,26 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     });
   });
 
+  it(`no step begins after the handler has returned in the ${helper}`, async (t) => {
+    const [reported, effects] = [gate(), []];
+    let late;
+    await play(t, (job) => void (late = reported.then(() => job.step("charge", () => effects.push("charge")))));
+    reported.open();
+    await assert.rejects(late, RunEnded);
+    assert.deepEqual(effects, []);
+  });
+
+  it(`a step between the handler's return and the report fails the job in the ${helper}`, async (t) => {
+    const { runAll } = await start(t);
+    let context;
+    // The result is checked after the handler has returned.
+    const validate = (value) => (void context?.step("ship", () => {}), (context = undefined), { value });
+    const checked = new Windlass({ logger: quiet }).define("checked", { result: { "~standard": { validate } } });
+    const handle = await checked.enqueue();
+    await runAll([checked.handle((_, job) => ((context = job), "done"))]);
+    await assert.rejects(handle.result(WAIT), /step\("ship"\) does not run, because the handler has returned/);
+  });
+
   it(`a step that ignores its timeout is saved instead of being undone in the ${helper}`, async (t) => {
     const effects = [];
     const run = async (job) => {
@@ -149,6 +227,23 @@ for (const [helper, start] of Object.entries(HELPERS)) {
     assert.deepEqual(seen.sort(), ["pay :pay@a:0", "pay :pay@b:0"]);
   });
 }
+
+it("a run that only replays a kept failure says how to retry the step", async (t) => {
+  const site = await server(t);
+  const warnings = [];
+  const jobs = site.client({ logger: { ...quiet, warn: (text) => warnings.push(text) } });
+  const kept = jobs.define("kept", { maxAttempts: 1 });
+  let runs = 0;
+  const handler = kept.handle(async (_, job) => {
+    await job.step("card", () => assert.fail("declined")).catch(() => job.step("notify", () => {}));
+    throw ++runs < 3 ? new Snooze(1) : new Error("no money");
+  });
+  startWorker(t, jobs, [handler]);
+  const handle = await kept.enqueue();
+  await site.state(handle, "dead");
+  assert.match(JSON.stringify(await site.job(handle)), /stays failed.*as the cause/);
+  assert.match(warnings.join(), /step\("card"\) stays failed/);
+});
 
 it("the timer of a timeout helper does not delay a suspension as work does", async (t) => {
   const { runAll } = await HELPERS.fake(t);

@@ -4,23 +4,53 @@
 import type { Log } from "../common.js";
 import { patch } from "./install.js";
 
-const classNames = new WeakMap<object, string[]>();
+interface Tests {
+  names: string[];
+  /**
+   * The other classes with one of these names. Each is identified by its position among the tested classes of its name,
+   * which is the same in a replay.
+   */
+  namesakes: string[];
+  tested: Set<ErrorConstructor>;
+  isReplayed: boolean;
+}
 
-/** Makes `error` an instance of the subclasses of `Error` that have these names. */
-export function matchByName(error: Error, names: string[], log: Log): void {
-  classNames.set(error, names);
+const testsByError = new WeakMap<object, Tests>();
+
+/** Returns a list that collects the namesakes of an error's classes, as the handler tests for them. */
+export function watchClassTests(error: object, names: string[], log: Log): string[] {
+  const tests = testsByError.get(error) ?? { names, namesakes: [], tested: new Set(), isReplayed: false };
+  install(error, tests, log);
+  return tests.namesakes;
+}
+
+/** Makes `error` an instance of the subclasses of `Error` that have these names, apart from the namesakes. */
+export function matchByName(error: Error, names: string[], namesakes: string[], log: Log): void {
+  install(error, { names, namesakes, tested: new Set(), isReplayed: true }, log);
+}
+
+function install(error: object, tests: Tests, log: Log): void {
+  testsByError.set(error, tests);
   patch(
     Error as ErrorConstructor & { [Symbol.hasInstance](value: object): boolean },
     Symbol.hasInstance,
     log,
     (original) =>
       function (this: ErrorConstructor, value) {
-        if (original.call(this, value)) return true;
-        if (!classNames.get(value)?.includes(this.name)) return false;
-        // The error gets the methods of the most specific class that has been seen.
-        if (Object.prototype.isPrototypeOf.call(Object.getPrototypeOf(value), this.prototype))
-          Reflect.setPrototypeOf(value, this.prototype);
-        return true;
+        return isInstance(this, value, original.call(this, value));
       },
   );
+}
+
+function isInstance(type: ErrorConstructor, value: object, inherits: boolean): boolean {
+  const tests = testsByError.get(value);
+  if (!tests?.names.includes(type.name)) return inherits;
+  const { names, namesakes, tested, isReplayed } = tests;
+  const id = `${type.name}:${[...tested.add(type)].filter(({ name }) => name === type.name).indexOf(type)}`;
+  if (!isReplayed && !inherits && !namesakes.includes(id)) namesakes.push(id);
+  if (namesakes.includes(id)) return false;
+  // The error gets the methods of the most specific class that has been seen.
+  const isMoreSpecific = Object.prototype.isPrototypeOf.call(Object.getPrototypeOf(value), type.prototype);
+  if (!inherits && (isMoreSpecific || type.name === names[0])) Reflect.setPrototypeOf(value, type.prototype);
+  return true;
 }

@@ -81,6 +81,8 @@ export async function attempt(
     if (outcome.ok && (resultSchema || outcome.result !== undefined) && !jobs[index].isInterrupted)
       outcomes[index] = await outcomeWith(jobs[index], outcome.result, handler.source);
   }
+  for (const [index, { lateError }] of jobs.entries())
+    if (lateError && outcomes[index].ok) outcomes[index] = { ok: false, error: lateError };
   // Leftover work is aborted only while uncaught errors are caught. Under the fake server for tests they are
   // not, and an error that the abort causes would end the process.
   const failed = isWatchingUncaught() ? jobs.filter((_, index) => isFailure(outcomes[index])) : [];

@@ -103,6 +103,8 @@ export class RunningJob implements JobContext {
   stopReason: Error | undefined;
   /** The reason that decides the outcome. A later loss of the lease replaces only `stopReason`. */
   firstStopReason: Error | undefined;
+  /** Replaces a success that is not reported yet, because a step or wait was called after the handler's return. */
+  lateError: Error | undefined;
   hasStarted = false;
   /** Whether this job's own promise, in a call of many jobs, has settled before the job was told to stop. */
   hasSettled = false;
@@ -126,7 +128,7 @@ export class RunningJob implements JobContext {
   #log: AttemptLog | undefined;
   #hasThrownStopReason = false;
   /** Set once a handler of single jobs runs. */
-  #run: { producer: Producer; end(ending: Ending): void } | undefined;
+  #run: { producer: Producer; end(ending: Ending): void; outcome?: "returned" | "failed" } | undefined;
   #steps: StepRun | undefined;
   /** The latest races of a handler that has not called a step or wait yet. */
   #earlyRaces: WeakRef<Promise<unknown>>[] | undefined;
@@ -318,7 +320,13 @@ export class RunningJob implements JobContext {
       throw new TypeError(
         `${method}() works only inside a function of handle(), not in handleMany() or before next() in a hook`,
       );
-    const steps = (this.#steps ??= new StepRun(this, this.#run.producer, this.#link.steps(this)));
+    const { producer, outcome } = this.#run;
+    const isLate = outcome && !this.#steps;
+    const steps = (this.#steps ??= new StepRun(this, producer, this.#link.steps(this)));
+    if (isLate) {
+      steps.close(outcome === "failed");
+      steps.unwinding.begin();
+    }
     for (const race of this.#earlyRaces?.splice(0).map((race) => race.deref()) ?? []) if (race) steps.races.watch(race);
     return steps;
   }
@@ -360,6 +368,7 @@ export class RunningJob implements JobContext {
       [this.#steps, this.#run] = [undefined, { producer, end }];
       const onEnd = (failure: { error: unknown } | undefined, conclude: () => void): void => {
         isRunning = false;
+        if (this.#run?.end === end) this.#run.outcome = failure ? "failed" : "returned";
         clearTimeout(timer);
         // Unwind the other branches of a `Promise.all` too, because they may still hold locks or connections.
         this.#steps?.unwinding.begin();

@@ -1,7 +1,7 @@
 // Keeps the failure of a `step` that the handler has caught and gone on from, so that a replay takes the same branch
 // instead of running the step after its fallback.
 
-import { quote, shellWord, StepFailed, within } from "../../common.js";
+import { isError, quote, shellWord, Snooze, StepFailed, within } from "../../common.js";
 import { causesOf } from "../causes.js";
 import { summarise } from "../describe.js";
 import { DOUBT_MS_MAX } from "./other-work.js";
@@ -23,6 +23,8 @@ interface Caught {
   siblings: Set<Operation>;
   /** Whether other work has begun since the failure. */
   isFollowed?: boolean;
+  /** Whether a wait has begun since the failure. */
+  hasWaited?: boolean;
 }
 
 export class CaughtFailures {
@@ -54,12 +56,14 @@ export class CaughtFailures {
     const { deferred, order, calls: all } = this.#run;
     const { name } = operation;
     const calls = this.#nextCall(operation);
-    const json = encodeFailure({ failures: calls, error: summarise(error), wait: null, caught: storeError(error) });
+    const caught = storeError(error, this.#run.producer.log);
+    const text = summarise(error);
+    const json = (): string => encodeFailure({ failures: calls, error: text, wait: null, caught });
     this.#byName.set(name, { operation, error, calls, siblings: new Set(all.pending) });
     // A deferred record could get a later time than an outcome that returns after this failure.
     if (!operation.inside && (order.isBusy || [...all.pending].some(({ isWait }) => isWait))) {
       await deferred.flush();
-      await order.pass(operation, await deferred.save(operation, name, json));
+      await order.pass(operation, await deferred.save(operation, name, json()));
     } else {
       deferred.add(operation, name, json);
     }
@@ -68,6 +72,10 @@ export class CaughtFailures {
 
   #nextCall({ name }: Operation): number {
     return (this.#byName.get(name)?.calls ?? 0) + 1;
+  }
+
+  noteWait(): void {
+    for (const caught of this.#byName.values()) caught.hasWaited = true;
   }
 
   /** Call this before new work. It fails the attempt if the handler has missed the branch of a saved error. */
@@ -123,12 +131,17 @@ export class CaughtFailures {
       const text = `${summarise(error)} (the handler has caught this error in an earlier run, but not now)`;
       return this.#run.endWith(new StepFailed(operation.name, text, job.id));
     }
+    if (blamed.length === 0) blamed.push(...quotedBy(thrown, all));
     for (const caught of all) {
       const { operation, isFollowed, replayed } = caught;
       const failure = failureIn(values.steps.get(operation.name)?.json);
       const isKept = !blamed.includes(caught) && (isFollowed || (replayed && values.hasAnyAfter(replayed)));
       if (failure?.caught && failure.failures > 0 && !isKept)
         await deferred.save(operation, operation.name, encodeFailure({ ...failure, failures: 0, caught: {} }));
+      if (!isKept || isFollowed) continue;
+      const advice = `${operation.label} stays failed, because the handler has caught its error and gone on; to run it again, pass that error as the cause of the one that you throw`;
+      if (thrown instanceof Snooze) this.#run.warnOnce("kept failure", advice);
+      else job.log(advice, "warn");
     }
   }
 
@@ -138,6 +151,32 @@ export class CaughtFailures {
     for (const { operation } of own) this.#byName.delete(operation.name);
     return own;
   }
+}
+
+/**
+ * Returns the failure of this run whose message an error quotes. In doubt it returns none, because a step must not run
+ * after its fallback: another call may have failed with the same message, such as "fetch failed".
+ */
+function quotedBy(thrown: unknown, all: Caught[]): Caught[] {
+  const textOf = (error: unknown): string =>
+    typeof error === "string" ? error : isError(error) && !(error instanceof Snooze) ? String(error.message) : "";
+  const wordsOf = (error: unknown): string =>
+    ` ${
+      textOf(error)
+        .match(/[\p{L}\p{N}]+/gu)
+        ?.join(" ") ?? ""
+    } `;
+  const chain = causesOf(thrown);
+  const quoted = all.filter(({ error }) => {
+    const words = wordsOf(error);
+    return words.trim() && chain.some((cause) => wordsOf(cause).includes(words));
+  });
+  if (quoted.length !== 1 || quoted[0].replayed || quoted[0].hasWaited) return [];
+  const { error } = quoted[0];
+  const isOwnFailure = (cause: unknown): boolean =>
+    cause instanceof StepFailed ||
+    (Object(cause).constructor === Object(error).constructor && textOf(cause) === textOf(error));
+  return chain.some(isOwnFailure) ? [] : quoted;
 }
 
 /** Returns the failures that an error stands for. The causes of a step's own error do not count. */

@@ -5,7 +5,7 @@ import type { StepRun } from "./run.js";
 
 export class DeferredRecords {
   readonly #run: StepRun;
-  readonly #due = new Map<string, { operation: Operation; json: string }>();
+  readonly #due = new Map<string, { operation: Operation; json: () => string }>();
   #saving: Promise<void> | undefined;
 
   constructor(run: StepRun) {
@@ -16,7 +16,8 @@ export class DeferredRecords {
     return this.#due.size === 0 && !this.#saving;
   }
 
-  add(operation: Operation, name: string, json: string): void {
+  /** `json` is called at the save, because the handler's reaction can add to the record. */
+  add(operation: Operation, name: string, json: () => string): void {
     this.#due.set(name, { operation, json });
   }
 
@@ -33,7 +34,7 @@ export class DeferredRecords {
     // The handler may be about to end, which drops the records.
     await this.#run.until(() => true);
     for (const [name, record] of this.#due) {
-      if (!this.#run.job.isInterrupted) await this.save(record.operation, name, record.json);
+      if (!this.#run.job.isInterrupted) await this.save(record.operation, name, record.json());
       if (this.#due.get(name) === record) this.#due.delete(name);
     }
   }

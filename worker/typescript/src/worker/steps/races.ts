@@ -13,6 +13,8 @@ import { WatchedPromise } from "./watched-promise.js";
 export class Races {
   /** The call that has settled last, as long as the handler is reacting to it. */
   settled: Operation | undefined;
+  /** Whether the handler has begun any race, so that a branch may outlive it. */
+  hasAny = false;
   readonly #run: StepRun;
   /** The number of undecided races with a member that may reach its step late. */
   #open = 0;
@@ -27,6 +29,7 @@ export class Races {
 
   /** `members` is undefined for a race that has begun before the first step, and may have ended long ago. */
   watch(race: Promise<unknown>, members?: unknown): void {
+    this.hasAny = true;
     if (Array.isArray(members) && members.every((member) => member instanceof WatchedPromise)) return;
     const { calls, waits } = this.#run;
     const dismissLosers = waits.otherWork.noteRace();
@@ -46,7 +49,7 @@ export class Races {
     const name = shortened(WON_PREFIX, winner.name);
     if (!["step", "tryStep", "loop"].includes(winner.method) || !order.isOn) return;
     winner.turn?.used.steps.add(name);
-    if (!values.steps.has(name)) deferred.add(winner, name, quote(winner.name));
+    if (!values.steps.has(name)) deferred.add(winner, name, () => quote(winner.name));
   }
 
   /** Returns a recorded winner that is not called yet, but must return before an outcome with the time `at`. */

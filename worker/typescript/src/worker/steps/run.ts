@@ -83,6 +83,8 @@ export class StepRun {
    */
   #verdict: unknown;
   #hasHandlerEnded = false;
+  /** Whether the handler has returned with no call pending, so that a further call is no reaction to its end. */
+  #hasReturnedIdle = false;
   /** The number of reasons for which no step may start, such as a request that may suspend the job. */
   #holds = 0;
   readonly #conditions = new Map<() => void, () => boolean>();
@@ -192,6 +194,7 @@ export class StepRun {
       this.warn(
         `${operation.label} does not run, because the job was cancelled and the call is not in the function of onCancel()`,
       );
+    if (this.#hasReturnedIdle && !this.job.isInterrupted) this.#noteCallAfterReturn(operation);
     if (hasName) this.lateCalls.noteCall(operation);
     this.order.noteCall(operation);
     const promise = WatchedPromise.of(
@@ -207,6 +210,13 @@ export class StepRun {
     return (operation.promise = promise);
   }
 
+  #noteCallAfterReturn({ label }: Operation): void {
+    const text = `${label} does not run, because the handler has returned without waiting for it; await each branch, for example with Promise.all(items.map(…))`;
+    // The loser of a race may still reach a step.
+    if (!this.races.hasAny) this.job.lateError ??= new Dead(text);
+    this.warnOnce("call after return", text);
+  }
+
   async #perform<Value>(
     operation: Operation,
     isLost: boolean,
@@ -217,6 +227,7 @@ export class StepRun {
       this.calls.add(operation, isLost);
       if (operation.isWait) {
         this.checkNotInStep(operation);
+        this.caught.noteWait();
         await this.checkAwaited(operation);
       }
       const value = await perform(operation);
@@ -359,13 +370,19 @@ export class StepRun {
     if (!inside && !this.#hasHandlerEnded) this.#verdict ??= error;
   }
 
+  /** Lets no further step or wait begin. */
+  close(hasFailed: boolean): void {
+    this.#hasHandlerEnded = true;
+    this.#hasReturnedIdle = !hasFailed && this.calls.pending.size === 0;
+    this.notify();
+  }
+
   /**
    * Call this when the handler has ended, or, with `isCompensation`, when the function of `onCancel` has. It
    * lets the running steps finish, so that the next attempt does not repeat them.
    */
   async finish(failure: { error: unknown } | undefined, isCompensation = false): Promise<void> {
-    this.#hasHandlerEnded = true;
-    this.notify();
+    this.close(!!failure);
     const subject = isCompensation ? "the function of onCancel()" : "the handler";
     const lost = this.calls.lostWork();
     const isOwn = (call: Operation): boolean => !lost.has(call) && (call.isCompensation || !isCompensation);

@@ -2,13 +2,18 @@
 
 import * as common from "../../common.js";
 import { byteLength, isError, isPlain, type Log, orElse, wellFormedJson } from "../../common.js";
-import { matchByName } from "../../patches/error-classes.js";
+import { matchByName, watchClassTests } from "../../patches/error-classes.js";
 import type { Failure } from "./records.js";
 
 /** A thrown value. An instance has `classes` and `members`, and anything else has `value`. */
 export interface StoredError {
   /** The names of its class and of the base classes. */
   classes?: string[];
+  /** The classes that have one of these names, but that `instanceof` has told apart. */
+  namesakes?: string[];
+  /** The marks by which libraries recognise their errors: registered symbols, and the traits of zod. */
+  symbols?: string[];
+  traits?: string[];
   members?: Record<string, unknown>;
   cause?: StoredError;
   value?: unknown;
@@ -25,7 +30,12 @@ const OMITTED =
 /** The prototypes of the errors that this process has stored, by the names of their classes. */
 const prototypes = new Map<string, object>();
 
-export function storeError(thrown: unknown): StoredError {
+export function storeError(thrown: unknown, log: Log): StoredError {
+  const stored = bounded(thrown);
+  return { ...stored, namesakes: stored.classes && watchClassTests(thrown as object, stored.classes, log) };
+}
+
+function bounded(thrown: unknown): StoredError {
   for (let depth = DEPTH_MAX; depth >= 0; depth--) {
     const json = wellFormedJson(JSON.stringify(toStored(thrown, depth)));
     if (byteLength(json) <= BYTES_MAX) return JSON.parse(json);
@@ -40,7 +50,17 @@ function toStored(thrown: unknown, depth: number): StoredError {
   // The name and the code are often inherited, or are getters.
   const keys = chainOf(thrown).flatMap((owner) => Object.getOwnPropertyNames(owner));
   const members = membersOf(thrown, ["name", "message", "code", "status", ...keys], depth);
-  return { classes, members, cause: depth > 0 && cause !== undefined ? toStored(cause, depth - 1) : undefined };
+  const symbols = chainOf(thrown)
+    .flatMap((owner) => Object.getOwnPropertySymbols(owner))
+    .flatMap((key) => (read(thrown, key) === true && Symbol.keyFor(key)) || []);
+  const { traits } = Object(read(thrown, "_zod"));
+  return {
+    classes,
+    symbols,
+    traits: traits instanceof Set ? [...traits] : undefined,
+    members,
+    cause: depth > 0 && cause !== undefined ? toStored(cause, depth - 1) : undefined,
+  };
 }
 
 /** Returns an object and its prototypes, without `Object.prototype`. */
@@ -52,7 +72,7 @@ function chainOf(object: object): object[] {
 const classesOf = (error: object): string[] =>
   chainOf(Object.getPrototypeOf(error)).map(({ constructor }) => String(constructor?.name));
 
-const read = (object: object, key: string): unknown => orElse(() => Reflect.get(object, key), undefined);
+const read = (object: object, key: PropertyKey): unknown => orElse(() => Reflect.get(object, key), undefined);
 
 function membersOf(object: object, keys: string[], depth: number): Record<string, unknown> {
   const members = [...new Set(keys)]
@@ -74,15 +94,17 @@ function dataOf(value: unknown, depth: number): unknown {
 
 /** Rebuilds an error without calling a constructor, because stored data must not choose the code that runs. */
 export function restoreError({ caught = {}, error: text }: Pick<Failure, "caught" | "error">, log: Log): unknown {
-  const { classes, members, cause, value } = caught;
+  const { classes, namesakes = [], symbols = [], traits, members, cause, value } = caught;
   if (!Array.isArray(classes)) return value;
   const error = new Error(text, cause && { cause: restoreError({ caught: cause, error: text }, log) });
   for (const [key, value] of Object.entries(members ?? {}))
     Object.defineProperty(error, key, { value, writable: true, configurable: true, enumerable: true });
+  for (const key of symbols) Object.defineProperty(error, Symbol.for(key), { value: true });
+  if (traits) Object.defineProperty(error, "_zod", { value: { traits: new Set(traits) } });
   const known = classes
     .map((name): unknown => Object(Reflect.get(common, name) ?? Reflect.get(globalThis, name)).prototype)
     .find((prototype) => prototype instanceof Error);
   Object.setPrototypeOf(error, prototypes.get(classes.join()) ?? known ?? Error.prototype);
-  matchByName(error, classes, log);
+  matchByName(error, classes, namesakes, log);
   return error;
 }
