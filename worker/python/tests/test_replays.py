@@ -1,21 +1,28 @@
 """A replay takes the branches of the earlier runs, in the forms that only Python has."""
 
 import asyncio
+import collections
 import contextlib
 import contextvars
 import dataclasses
+import enum
 import errno
 import sys
 import threading
 import time
+import uuid
+from datetime import date, datetime, timedelta, timezone
+from decimal import Decimal
 from types import SimpleNamespace
-from typing import Annotated
+from typing import Annotated, Any, NamedTuple
 
 import pydantic
 import pytest
+from django.core.exceptions import ValidationError
+from django.utils.functional import lazystr
 from support import DEADLINE, running_worker, until
 
-from windlass_queue import Dead, Retry, Snooze, Windlass, current_job, with_timeout
+from windlass_queue import Dead, Retry, Snooze, ValueNotSaved, Windlass, current_job, with_timeout
 
 needs_3_11 = pytest.mark.skipif(sys.version_info < (3, 11), reason="needs asyncio.timeout and exception groups")
 Sealed = Annotated[
@@ -45,6 +52,29 @@ class Point:
     x: int
 
 
+class Level(enum.IntEnum):
+    LOW = 1
+
+
+class Pair(NamedTuple):
+    left: Any
+    right: Any
+
+
+class WordyError(Exception):
+    def __init__(self):
+        self.part = object()
+
+    def __str__(self):
+        return f"needs an {type(self.part).__name__}"
+
+
+def error_of(function, *args):
+    with pytest.raises(Exception) as caught:
+        function(*args)
+    return caught.value
+
+
 def fail(error):
     raise error
 
@@ -62,6 +92,14 @@ def run_with_pause(runner, app, handle, **options):
         (DeclinedError(code="funds"), lambda it: (str(it), it.code, it.response.status_code)),
         (FileNotFoundError(errno.ENOENT, "missing", "a.txt"), lambda it: (str(it), it.errno, it.filename)),
         (KeyError("a"), str),
+        (WordyError(), str),
+        (ValidationError("bad", code="c"), lambda it: (str(it), it.code, it.messages)),
+        (ValidationError({"email": ["bad", lazystr("worse")]}), lambda it: (str(it), it.message_dict)),
+        (ValidationError("below %(limit)s", params={"limit": Decimal(2), "model": object()}), lambda it: it.messages),
+        (
+            error_of(Answer.model_validate, {"text": ["key@bank"]}),
+            lambda it: it.errors(include_url=False, include_input=False),
+        ),
     ],
 )
 def test_replayed_error_has_its_class_and_attributes(runner, app, error, read):
@@ -183,7 +221,7 @@ def test_attempt_says_that_a_replayed_failure_stays(server, error):
 
     with running_worker(app):
         handle = pay.enqueue()
-        until(lambda: "the step 'card' stays failed" in str(server.job(handle)))
+        until(lambda: "stays failed; to try it again" in str(server.job(handle)))
 
 
 def test_failures_that_were_only_collected_all_run_again(runner, app):
@@ -453,6 +491,80 @@ def test_lambda_keeps_the_type_of_its_value(windlass_fake, app):
     assert "Ada" not in repr([it.value for it in handle.steps()])
     run_with_pause(windlass_fake, app, handle)
     assert seen == [[Answer(text="a"), [Point(0), Point(1)], 3, "1", "Ada", "Ada"]] * 2
+
+
+@pytest.mark.parametrize("is_strict", [True, False])
+@pytest.mark.parametrize(
+    "value",
+    [
+        Decimal("3.0"),
+        {1: "a", (2, date(2030, 1, 2)): [timedelta(1), b"\xff", uuid.UUID(int=1)]},
+        {"at": date(2030, 1, 2), "parts": ({Level.LOW}, Pair(Point(1), frozenset("a")))},
+        [Answer(text="a"), Point(1), [Point(2)], collections.Counter("aa"), Level.LOW],
+        {"windlass_typed": ["Decimal", "1"]},
+    ],
+)
+def test_saved_value_comes_back_with_its_types(windlass_fake, value, is_strict):
+    app, seen = Windlass(strict_values=is_strict), []
+
+    @app.job
+    def keep():
+        job = current_job()
+        job.save("saved", value)
+        seen.extend([job.step("step", lambda: value), job.saved("saved"), job.loop("loop", lambda _: None, value)])
+        job.sleep("pause", "1h")
+
+    run_with_pause(windlass_fake, app, keep.enqueue())
+    assert repr(seen) == repr([value] * 6)
+
+
+def test_annotations_and_stored_types_work_together(windlass_fake, app):
+    now = datetime.now(timezone.utc)
+
+    def loose() -> dict[str, Any]:
+        return {"at": now}
+
+    def sealed() -> tuple[Sealed, Any]:
+        return "Ada", now
+
+    @app.job
+    def keep():
+        job = current_job()
+        job.step("plain", lambda: {"a": [1, None]})
+        assert job.step("loose", loose) == {"at": now}
+        job.save("points", {1: (Point(1),)})
+        assert job.saved("points", dict[int, list[dict[str, int]]]) == {1: [{"x": 1}]}
+        for name, function in {"sealed": sealed, "range": lambda: [range(2)], "text": lambda: "\ud83d"}.items():
+            with pytest.raises(ValueNotSaved):
+                job.step(name, function)
+
+    handle = keep.enqueue()
+    windlass_fake.run_all(app)
+    assert {it.name: it.value for it in handle.steps()}["plain"] == {"a": [1, None]}
+
+
+@pytest.mark.parametrize("use", ["condition", "variable", "dropped", "awaited later"])
+def test_forgotten_await_is_refused_before_the_next_effect(windlass_fake, app, use):
+    effects = []
+
+    @app.job
+    async def guarded():
+        job, later = current_job(), []
+        if use == "dropped":
+            job.asleep("pause", "1h")
+        elif use == "awaited later":
+            later = [job.astep("a", int), job.astep("b", int)]
+            await asyncio.gather(*filter(None, [job.astep("c", int), job.astep("d", int)]))
+        approved = use != "variable" or job.await_for("ok")
+        if job.await_for("ok") if use == "condition" else approved:
+            await job.astep("act", effects.append, "act")
+        for call in filter(None, later):
+            await call
+
+    guarded.enqueue()
+    with contextlib.nullcontext() if use == "awaited later" else pytest.raises(TypeError, match="never awaited"):
+        windlass_fake.run_all(app)
+    assert effects == (["act"] if use == "awaited later" else [])
 
 
 @pytest.mark.parametrize("second", [("Ada", "ab"), ("Bob", "ab"), ("Ada", "ba")])

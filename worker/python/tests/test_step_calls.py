@@ -390,18 +390,6 @@ def test_step_that_still_runs_ends_before_the_success(windlass_fake, app, effect
     assert (handle.status().state, effects) == ("succeeded", ["booked", "ended"])
 
 
-@pytest.mark.parametrize(
-    ("value", "saved"),
-    [({"a": Receipt(date(2030, 1, 2))}, {"a": {"day": "2030-01-02"}}), (["ok \ud83d"], ["ok \ufffd"])],
-)
-def test_value_of_a_step_is_converted_despite_strict_values(windlass_fake, caplog, monkeypatch, value, saved):
-    monkeypatch.setattr(_step_warnings, "_warned", set())
-    app = Windlass(strict_values=True)
-    handle = app.job(kind="tool")(lambda: current_job().try_step("call", lambda: value)).enqueue()
-    windlass_fake.run_all(app)
-    assert (handle.result(), "'call' was converted" in caplog.text) == (saved, True)
-
-
 def test_older_code_keeps_the_newer_fields_of_a_state(windlass_fake):
     app, day = Windlass(strict_values=True), {"day": "2030-01-01"}
 

@@ -71,7 +71,7 @@ from .running_job import (
 from .series import UnreadSignals, gap_test, number_in, place_in_series, positions_in
 from .subprocesses import ISOLATED_MARK_VARIABLE, kill_marked, kill_trees, marking, stat
 from .threads import async_form, in_daemon_thread, in_thread, start_thread
-from .unawaited import UnstartedCalls, must_be_awaited
+from .unawaited import UnstartedCalls, WatchedCall, must_be_awaited
 from .unique_keys import unique_key
 from .unset_fields import (
     UNSET_HEADER,

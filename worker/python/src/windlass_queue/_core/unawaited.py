@@ -5,6 +5,7 @@ import contextlib
 import functools
 import inspect
 import sys
+import types
 from collections.abc import Awaitable, Callable, Coroutine
 from contextvars import ContextVar
 from typing import Any, TypeVar
@@ -53,12 +54,48 @@ class UnstartedCalls(dict[object, tuple[str, Any]]):
         dropped = calls.copy()
         with contextlib.suppress(RuntimeError):  # This thread has no event loop.
             for task in asyncio.all_tasks():
-                dropped.pop(task.get_coro(), None)
+                dropped.pop(getattr(task.get_coro(), "watched", task.get_coro()), None)
         # Closing them prevents Python's own warning, which would appear later and not name the call.
         for coroutine in dropped:
             coroutine.close()
         for call in (dropped if accepts_tasks else calls).values():
             raise TypeError(f"the handler never awaited {call}, so that call did nothing; write await before it")
+
+
+class WatchedCall(Coroutine[Any, Any, T]):
+    """A coroutine that adds itself to `suspects` if it is dropped or used as a condition before it starts.
+
+    Neither is an error yet, because `if call: await call` is correct.
+    """
+
+    def __init__(self, call: str, coroutine: Any, suspects: UnstartedCalls) -> None:
+        self.watched, self._call, self._suspects, self._is_awaited = coroutine, call, suspects, False
+
+    def __bool__(self) -> bool:
+        if not self._is_awaited and inspect.getcoroutinestate(self.watched) == inspect.CORO_CREATED:
+            self._suspects[self.watched] = self._call, self.watched
+        return True
+
+    __del__ = __bool__
+
+    def __await__(self) -> Any:
+        self._is_awaited = True
+        return self.watched.__await__()
+
+    def send(self, value: Any) -> Any:
+        return self.watched.send(value)
+
+    def throw(self, *error: Any) -> Any:
+        return self.watched.throw(*error)
+
+    def close(self) -> None:
+        self.watched.close()
+
+    def __getattr__(self, name: str) -> Any:
+        return getattr(self.watched, name)
+
+    #: Libraries such as anyio accept only what `inspect.iscoroutine` does.
+    __class__ = types.CoroutineType  # type: ignore[assignment]
 
 
 _current: ContextVar[UnstartedCalls] = ContextVar("windlass_unstarted")

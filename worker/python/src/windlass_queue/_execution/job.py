@@ -222,7 +222,7 @@ class Job:
         other steps or waits, later runs raise it again instead, with its class and its simple attributes.
 
         The value always passes through JSON, and gets the function's return type. `lambda: ask(1)` has that of `ask`.
-        Without a type, a model or dataclass keeps its class, and any other value is plain JSON, whatever mypy infers.
+        Without one, the types of dates, `Decimal`, `UUID`, enums, containers, models and the like are stored with it.
         To enqueue in a step, return the handle's `id`.
 
         A value that cannot be saved raises `ValueNotSaved`. To limit the function's time, use `with_timeout`.
@@ -355,7 +355,7 @@ class Job:
     def saved(self, name: str, of: Any = Any) -> Any:
         """Returns the value saved under `name` as the type `of`, or `None` if there is none.
 
-        Without `of`, the value is plain JSON. For a loop, it is the current state.
+        Without `of`, a value of `save` has the type that it was saved with. For a loop, it is the current state.
         """
         return self._block(Steps.saved, name, of)
 

@@ -146,9 +146,14 @@ def coroutines_of(task: asyncio.Task[Any]) -> tuple[list[Any], asyncio.Future[An
             coroutines.append(awaited)
             awaited = awaited.ag_await if inspect.isasyncgen(awaited) else awaited.cr_await
         else:
-            # `await` wraps a future or an async generator in an iterator without attributes.
+            # `await` wraps a future, a `WatchedCall` or an async generator in an iterator without attributes.
             awaited = next(
-                (it for it in gc.get_referents(awaited) if asyncio.isfuture(it) or inspect.isasyncgen(it)), None
+                (
+                    it
+                    for it in gc.get_referents(awaited)
+                    if asyncio.isfuture(it) or inspect.isasyncgen(it) or inspect.iscoroutine(it)
+                ),
+                None,
             )
     return coroutines, awaited
 

@@ -21,7 +21,6 @@ from .._core import (
     run_blocking,
     running,
     safe_text,
-    warn_once,
 )
 from .._quantities import Duration, milliseconds
 from .._values import check_function, is_built_in, refuse_async, try_read_iterators, unwrap
@@ -206,12 +205,9 @@ class StepCall:
             raise
 
     def _encode(self) -> Any:
-        return encode_or_convert(
-            self._value,
-            self._type.encode,
-            self._type.convert,
-            partial(warn_once, self._steps.job.kind, "%s: the value of the step %r was converted: %s", self._key.name),
-        )
+        if self._steps.app.strict_values:
+            return self._type.encode(self._value)
+        return encode_or_convert(self._value, self._type.encode, self._type.encode, lambda _: None)
 
     def _store(self, plain: Any) -> None:
         forget = self._steps.table.backoffs([self._key])

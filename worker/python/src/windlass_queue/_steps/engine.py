@@ -17,6 +17,7 @@ from .._core import (
     ON_CANCEL_HEADER,
     RunningJob,
     UnstartedCalls,
+    WatchedCall,
     encode_json,
     offload,
     running,
@@ -25,7 +26,7 @@ from .._core import (
 )
 from .._errors import Dead, StepFailed, Suspended, ValueNotSaved, WindlassError, ignoring
 from .._transport import persist
-from .._values import check_name, check_series_name, codec_for, codec_of, encode, fitting_name
+from .._values import check_name, check_series_name, codec_of, fitting_name
 from .._workflows import Addition, ContentKeys, WorkflowHandle
 from .branches import (
     Branch,
@@ -41,7 +42,7 @@ from .order import Order
 from .races import LOCK_ADVICE, Races
 from .run import Calls, Run
 from .scopes import Scope
-from .step_types import StepType, decode_saved
+from .step_types import StepType, decode_saved, encode_saved
 from .table import FAILED, PATCH, Failure, Key, StepTable
 from .tasks import tasks_of
 from .waits import Waits
@@ -89,7 +90,8 @@ class Steps:
         self.turns: Calls = {}
         #: The names of the loops that are running, oldest first.
         self.loops: dict[str, None] = {}
-        self.unstarted = UnstartedCalls()
+        #: The calls that have not started, and those that the handler has probably forgotten to await.
+        self.unstarted, self._forgotten = UnstartedCalls(), UnstartedCalls()
         #: The names of the steps whose function was cancelled, and has no record.
         self.unsaved: set[str] = set()
         #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
@@ -114,7 +116,7 @@ class Steps:
                 self._spread_suspension()
                 raise
 
-        return self.unstarted.track(call, run)
+        return WatchedCall(call, self.unstarted.track(call, run), self._forgotten)
 
     def _spread_suspension(self) -> None:
         """Prepares the handler's other tasks for the `Suspended` that the current task is about to raise."""
@@ -194,6 +196,10 @@ class Steps:
         """Call it before new work: the function of a step, a wait that has not ended, or children."""
         self.check_not_cancelled(key.name)
         self._check_branch()
+        try:
+            self._forgotten.check()
+        except TypeError as error:
+            raise self.run.fail(error) from None
         if self.table.deferred.keys() - {key}:
             await self.save_deferred(key)
 
@@ -328,7 +334,7 @@ class Steps:
                 await self.reach(key)
                 if not (close and self.table.get(key)):
                     self._check_branch()
-                    plain = encode(codec_for(value, self.app.strict_values), value)
+                    plain = encode_saved(codec_of(Any, self.app.strict_values), value, self.app.strict_values)
                     await offload(lambda: self.store(key, plain, close=close))
 
     async def saved(self, name: str, of: Any) -> Any:

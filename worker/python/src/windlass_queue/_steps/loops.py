@@ -9,25 +9,26 @@ from typing import Any
 
 from .._core import running
 from .._errors import Dead
-from .._values import check_function, decode, encode, result_codec
+from .._values import check_function, result_codec
 from .calls import call_in
 from .engine import Steps
 from .scopes import Scope
-from .step_types import StepType
+from .step_types import StepType, decode_saved, encode_saved
 from .table import Key
 from .unfinished import refuse_unfinished
 
 
 async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: Any) -> Any:
     check_function(function, f"loop({name!r}, turn, 0)")
-    key, codec = Key("steps", name := steps.own_name(name)), StepType(function, steps.app.strict_values).codec
+    is_strict = steps.app.strict_values
+    key, codec = Key("steps", name := steps.own_name(name)), StepType(function, is_strict).codec
     try:
-        encode(codec, start)
+        encode_saved(codec, start, is_strict)
     except TypeError:
         # The type that was inferred for a `lambda` need not include the start.
-        codec = result_codec(function, steps.app.strict_values)
+        codec = result_codec(function, is_strict)
     # The member `series` stores how far the finished turns have read each series of signals.
-    record: Any = {"turn": 0, "state": encode(codec, start), "done": False, "series": {}}
+    record: Any = {"turn": 0, "state": encode_saved(codec, start, is_strict), "done": False, "series": {}}
     with steps.claim(key), steps.order.calling(key), _running(steps, name):
         await steps.reach(key)
         if not steps.has(key):
@@ -46,9 +47,11 @@ async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: A
         prefix = f"{name}/" if record.get("own_names") else ""
         while not record["done"]:
             scope = steps.scope().for_turn(name, record["turn"], steps.table.get(key).get("at", math.inf), prefix)
-            following = await _run_turn(steps, name, scope, function, state := decode(name, codec, record["state"]))
+            following = await _run_turn(
+                steps, name, scope, function, state := decode_saved(name, codec, record["state"])
+            )
             try:
-                plain = encode(codec, state if following is None else following)
+                plain = encode_saved(codec, state if following is None else following, is_strict)
             except TypeError:
                 refuse_unfinished(following, f"the result of a turn of {name!r}")
                 raise
@@ -61,7 +64,7 @@ async def loop(steps: Steps, name: str, function: Callable[[Any], Any], start: A
             known = plain
             await _save_turn(steps, key, scope, record)
             await steps.waits.deliver(key)
-    return decode(name, codec, record["state"])
+    return decode_saved(name, codec, record["state"])
 
 
 @contextlib.contextmanager

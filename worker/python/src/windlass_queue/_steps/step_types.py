@@ -1,7 +1,6 @@
-"""Finds the type of a step's value if its function has no return annotation, as a `lambda` cannot have."""
+"""Encodes and decodes saved values, and finds the type that a `lambda` returns."""
 
 import contextlib
-import dataclasses
 import dis
 import functools
 import inspect
@@ -9,15 +8,10 @@ import types
 from collections.abc import Callable
 from typing import Any
 
-import pydantic
-
-from .._core import warn_once
+from .._core import encode_json
 from .._values import Codec, codec_of, decode, encode, result_codec, return_type, unwrap
-from .saved_errors import class_name, find_class
+from .typed_values import TYPED, pack, unpack
 
-#: A model, a dataclass or a list of them from a function of unknown type is saved as
-#: `{"windlass_typed": [CLASS, VALUE]}`.
-_TYPED = "windlass_typed"
 _LOADS = ("LOAD_GLOBAL", "LOAD_DEREF", "LOAD_FAST", "LOAD_FAST_BORROW")
 _PROLOGUE = ("RESUME", "COPY_FREE_VARS", "MAKE_CELL", "NOP", "EXTENDED_ARG", "NOT_TAKEN")
 
@@ -30,45 +24,45 @@ class StepType:
         self._is_inferred, self.codec = self._function is not function, result_codec(self._function, is_strict)
 
     def encode(self, value: Any) -> Any:
-        of = type(value[0] if (is_list := type(value) is list and bool(value)) else value)
-        is_clear = not (is_list and issubclass(of, pydantic.RootModel))
-        if _is_record(of) and is_clear and self.codec is codec_of(Any, self._is_strict):
-            with contextlib.suppress(TypeError):
-                return {_TYPED: [class_name(of), encode(_record_codec(of, is_list, self._is_strict), value)]}
-        return encode(self.codec, value)
-
-    def convert(self, value: Any) -> Any:
-        return encode(result_codec(self._function), value)
+        return encode_saved(self.codec, value, self._is_strict)
 
     def decode(self, name: str, plain: Any) -> Any:
         try:
-            return decode_saved(name, self.codec, plain, self._is_strict)
+            return decode_saved(name, self.codec, plain)
         except TypeError:
-            # A value that was stored without the inferred type has always been returned as plain JSON.
+            # A value that was stored without the inferred type has always been returned without it.
             if self._is_inferred:
-                return plain
+                return unpack(plain)
             raise
 
 
-def decode_saved(name: str, codec: Codec, plain: Any, is_strict: bool = False) -> Any:
-    match plain:
-        case {"windlass_typed": [str(of), value]}:
-            plain = value
-            is_untyped = codec is codec_of(Any, is_strict)
-            if is_untyped and _is_record(found := find_class(of, pydantic.BaseModel) or find_class(of, object)):
-                codec = _record_codec(found, isinstance(value, list) and not issubclass(found, pydantic.RootModel))
-            elif is_untyped:
-                # The step's function may have imported the class itself, and many handlers ignore the value.
-                warn_once(of, "%s is not loaded, so the step %r returns plain JSON; annotate its function", name)
-    return decode(name, codec, plain)
+def encode_saved(codec: Codec, value: Any, is_strict: bool) -> Any:
+    """Stores the types with the value where the annotation does not restore them, as in `dict[str, Any]`."""
+    untyped = codec_of(Any, is_strict)
+    if codec is untyped:
+        return encode(untyped, pack(value, is_strict))
+    try:
+        return encode(codec, value)
+    except TypeError:
+        # A serialiser must not be bypassed, because it may encrypt.
+        with contextlib.suppress(TypeError):
+            if is_strict and not codec.has_serialisers():
+                plain = encode(untyped, pack(value, is_strict))
+                if decode_saved("", codec, plain) == value:
+                    return plain
+        raise
 
 
-def _is_record(of: Any) -> bool:
-    return of is not None and (issubclass(of, pydantic.BaseModel) or dataclasses.is_dataclass(of))
-
-
-def _record_codec(of: Any, is_list: bool, is_strict: bool = False) -> Codec:
-    return codec_of(list[of] if is_list else of, is_strict)
+def decode_saved(name: str, codec: Codec, plain: Any) -> Any:
+    if TYPED.encode() not in encode_json(plain):
+        return decode(name, codec, plain)
+    if codec.annotation is Any or codec.has_untyped_parts():
+        try:
+            return codec.validate(unpack(plain))
+        except TypeError as error:
+            if codec.annotation is Any:
+                raise TypeError(f"what the job has stored as {name!r} no longer fits its class: {error}") from None
+    return decode(name, codec, unpack(plain, restores=False))
 
 
 def _callee(function: Callable[..., Any]) -> Any:

@@ -145,6 +145,18 @@ class Codec:
         """The types of all parts of the schema."""
         return set(_types_in(self._adapter.core_schema))
 
+    def has_serialisers(self) -> bool:
+        return bool(self._types & _SERIALISERS)
+
+    def has_untyped_parts(self) -> bool:
+        return "any" in self._types
+
+    def validate(self, value: Any) -> Any:
+        try:
+            return self._adapter.validate_python((value,))[0]
+        except ValueError as error:
+            raise self._invalid(error) from None
+
     def decode(self, value: Any) -> Any:
         """Validates plain JSON values and converts them to the type."""
         whole = self._decode(value)
