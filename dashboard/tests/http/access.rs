@@ -91,6 +91,7 @@ POST   /api/v1/alerts/silence                oa
 POST   /api/v1/alerts/test                   oa
 POST   /api/v1/clock/accept                  a
 PUT    /api/v1/queues/{queue}/alerts         oa
+POST   /api/v1/queues/{queue}/declarations   woa
 GET    /api/v1/schedules/{name}/runs         voa
 GET    /api/v1/schedule-runs                 voa
 GET    /failures                             voa

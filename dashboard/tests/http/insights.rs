@@ -48,6 +48,9 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
             "step.wait.any" | "step.wait.check" => serde_json::json!({"ended": []}),
             "worker.limit" | "step.late" => serde_json::json!({"count": 1}),
             "queue.demand" => serde_json::json!({"demand": 1}),
+            "queue.declare" => serde_json::json!({"may_work": true, "declarations": [
+                {"subject": "the limit of the queue default", "outcome": "stored"}
+            ]}),
             "job.follow" => {
                 let events = serde_json::json!([{"type": "output", "offset": 1, "value": "a"}]);
                 serde_json::json!({"jobs": [
