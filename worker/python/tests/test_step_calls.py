@@ -428,7 +428,9 @@ def test_new_wait_before_a_finished_step_is_reported(runner, app, caplog, monkey
     assert "'confirmed' comes before the finished step 'charge'" in caplog.text
 
 
-def test_timeout_of_a_step_keeps_its_arguments_and_type(windlass_fake, app, declare):
+def test_timeout_of_a_step_keeps_its_arguments_and_type(windlass_fake, app, declare, monkeypatch):
+    monkeypatch.setattr("windlass_queue._core.RunningJob.stuck_timeout", 0.01)
+
     def charge(timeout: int) -> Receipt:
         return Receipt(date(2030, 1, timeout))
 

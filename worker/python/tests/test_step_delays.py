@@ -138,7 +138,8 @@ def test_task_factory_of_the_application_still_creates_the_tasks():
     asyncio.run(main())
 
 
-def test_try_that_succeeds_after_its_timeout_is_logged(windlass_fake, app, caplog):
+def test_try_that_succeeds_after_the_stuck_timeout_is_logged(windlass_fake, app, caplog, monkeypatch):
+    monkeypatch.setattr("windlass_queue._core.RunningJob.stuck_timeout", 0.01)
     refunded = threading.Event()
 
     @app.job
