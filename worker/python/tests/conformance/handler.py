@@ -37,6 +37,8 @@ class Program:
 
         async def main():
             self.runs += 1
+            # A request inside a branch would decide its race.
+            self.now = await self.call(current_job(), "now") if "sleep_until" in json.dumps(handler) else None
             return await Scope(self).sequence(handler)
 
         async def child(code):
@@ -199,7 +201,7 @@ class Scope:
             case "save" | "sleep":
                 return await self.call(operation, name, argument)
             case "sleep_until":
-                time = await self.call("now") + timedelta(milliseconds=milliseconds(argument))
+                time = self.program.now + timedelta(milliseconds=milliseconds(argument))
                 return await self.call(operation, name, time)
             case "saved" | "patched" | "close_series":
                 return await self.call(operation, name)

@@ -11,10 +11,12 @@ export class Program {
   release;
 
   constructor(jobs, queue) {
-    const run = (job, body) => {
+    const run = async (job, body) => {
       this.runs++;
       if (job.kind === "child") this.childId = job.id;
-      return sequence({ program: this, job, turns: [] }, body);
+      // A request inside a branch would decide its race.
+      const now = JSON.stringify(body).includes("sleep_until") ? await job.now() : undefined;
+      return sequence({ program: this, job, now, turns: [] }, body);
     };
     this.main = jobs.define("main", { queue });
     this.child = jobs.define("child", { queue });
@@ -112,8 +114,7 @@ const INSTRUCTIONS = {
     new Promise((_, reject) => signal?.addEventListener("abort", () => reject(signal.reason))),
   patched: ({ job }, name) => job.patched(name),
   closeSeries: ({ job }, name) => job.closeSeries(name),
-  sleepUntil: async ({ job }, name, duration) =>
-    job.sleepUntil(name, new Date(+(await job.now()) + milliseconds(duration))),
+  sleepUntil: ({ job, scope }, name, duration) => job.sleepUntil(name, new Date(+scope.now + milliseconds(duration))),
   loop({ scope, job, body, options }, name) {
     const turn = async (number) => {
       const value = await sequence({ ...scope, turns: [...scope.turns, number] }, body);
