@@ -14,9 +14,10 @@ const OPEN: [&str; 8] =
 
 /// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
 /// response are always present, even if they are null.
-const OMITTED: [(&str, &[&str]); 17] = [
+const OMITTED: [(&str, &[&str]); 18] = [
     ("AccessToken", &["web", "proxy"]),
     ("AccessTokenMade", &["web", "proxy"]),
+    ("DeclarationResult", &["warning"]),
     ("StepSaved", &["cancelled", "expired", "at"]),
     ("EndedWaits", &["cancelled"]),
     ("Job", &["message_headers", "payload_base64", "last_progress"]),
