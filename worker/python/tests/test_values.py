@@ -534,8 +534,8 @@ def test_step_that_would_change_makes_the_job_dead(windlass_fake):
     assert run_step(windlass_fake, Total()) == "Decimal('1.50')"
     assert run_step(windlass_fake, unknown_but_plain) == "{'a': 1}"
     amount = Decimal("1.50")
-    assert run_step(windlass_fake, lambda: amount) == "'1.50'"
-    assert run_step(windlass_fake, lambda: amount, strict=True) == "'1.50'"
+    assert run_step(windlass_fake, lambda: amount) == "Decimal('1.50')"
+    assert run_step(windlass_fake, lambda: amount, strict=True) == "Decimal('1.50')"
     for function in (price, unknown):
         with pytest.raises(JobFailed, match="is dead: the step 'step' has run.* would arrive"):
             run_step(windlass_fake, function)
@@ -551,15 +551,16 @@ def test_strict_values_covers_messages_signals_and_saved_values(windlass_fake):
 
     @jobs.job
     def work():
-        current_job().save("fine", NOW)
-        current_job().save("changed", [NOW])
+        current_job().save("fine", [NOW])
+        assert current_job().saved("fine") == [NOW]
+        current_job().save("changed", {"rows": iter([1])})
 
     for handle in (work.enqueue(), work.handle(windlass_fake.jobs[0].id)):
         with pytest.raises(TypeError, match="at: .* datetime would arrive as str"):
             handle.signal("go", {"at": NOW})
     with pytest.raises(TypeError, match="invalid message: at: .* datetime"):
         jobs.publish("news", {"at": NOW})
-    with pytest.raises(TypeError, match="0: .* datetime would arrive as"):
+    with pytest.raises(TypeError, match="rows: .* list_iterator would arrive as"):
         windlass_fake.run_all(jobs)
     jobs.publish("news", Row(1))
     Windlass().publish("news", Patch(name="Ada"))
