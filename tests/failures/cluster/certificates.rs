@@ -104,3 +104,13 @@ fn verify_ca_checks_the_issuer_but_not_the_host_name() -> Result<()> {
     refused(site.connect("?sslmode=verify-full", Some(&authority.ca())), "sslmode=verify-ca")?;
     refused(site.connect("?sslmode=verify-ca", Some(&Authority::new().ca())), "--store-ca")
 }
+
+#[test]
+fn connection_that_should_be_verified_never_falls_back_to_plain_text() -> Result<()> {
+    let Some(site) = Site::start()? else { return Ok(()) };
+    ensure!(site.connect("", None) == Ok(false), "loopback needs no TLS");
+    let authority = Authority::new();
+    let error = site.connect("", Some(&authority.ca())).expect_err("the server has no TLS");
+    ensure!(error.contains("sslmode=disable"), "{error}");
+    Ok(())
+}

@@ -1,7 +1,7 @@
 //! Sets up TLS for connections to PostgreSQL and verifies the server's certificate.
 //!
 //! `sslmode` means the same as for `psql`, except that `require` also verifies the certificate, as
-//! `verify-full` does.
+//! `verify-full` does, and that `verify-full` is the default over a network.
 
 use std::fmt;
 use std::path::Path;
@@ -44,6 +44,14 @@ pub(super) fn connector(check: Option<Check>, ca: Option<&Path>) -> Result<MakeR
     let (roots, named) = match (check, ca) {
         (None, _) => (RootCertStore::empty(), Vec::new()),
         (Some(_), Some(file)) => named_roots(file)?,
+        // Anyone can get a certificate for some name from the system's CAs.
+        (Some(Check::Authority), None) => {
+            return Err(
+                "sslmode=verify-ca needs the certificate of the database's CA; pass it with --store-ca \
+                 or sslrootcert=FILE, or use sslmode=verify-full"
+                    .to_owned(),
+            );
+        }
         (Some(_), None) => (trust::system_roots(), Vec::new()),
     };
     let check = check.unwrap_or(Check::Name);
@@ -172,22 +180,30 @@ impl ServerCertVerifier for Verifier {
     }
 }
 
-/// Returns advice if the connection failed because the server's certificate was rejected.
+/// Returns advice if the connection failed because the server has no TLS or its certificate was rejected.
 pub(super) fn advice(error: &tokio_postgres::Error) -> Option<&'static str> {
     use CertificateError::{BadSignature, NotValidForName, NotValidForNameContext, UnknownIssuer};
-    let source = std::error::Error::source(error)?.downcast_ref::<std::io::Error>()?;
+    let source = std::error::Error::source(error)?;
+    // tokio-postgres has no type for this error.
+    if source.to_string() == "server does not support TLS" {
+        return Some(
+            "enable TLS in PostgreSQL, or add sslmode=disable to the URL to send all jobs unencrypted",
+        );
+    }
+    let source = source.downcast_ref::<std::io::Error>()?;
     let Error::InvalidCertificate(reason) = source.get_ref()?.downcast_ref::<Error>()? else { return None };
     Some(match reason {
         // `BadSignature` occurs when the issuer is a different CA with the same name.
         UnknownIssuer | BadSignature => {
-            "use --store-ca to pass the certificate of the CA that signed the server's certificate"
+            "pass the certificate of the CA that signed the server's certificate with --store-ca, or with \
+             sslrootcert=FILE in the URL (outboxes use only that); sslmode=prefer skips the verification"
         }
         NotValidForName | NotValidForNameContext { .. } => {
             "connect with a name that the certificate lists as a subjectAltName, or use sslmode=verify-ca to skip the name check"
         }
         // rustls has no error variants for the next two cases, so match on their debug output.
         CertificateError::Other(other) if format!("{other:?}").contains("CaUsedAsEndEntity") => {
-            "the server presents a CA certificate as its own; pass that same certificate with --store-ca"
+            "the server presents a CA certificate as its own; pass that same certificate with --store-ca or sslrootcert=FILE"
         }
         CertificateError::Other(other) if format!("{other:?}").contains("UnsupportedCertVersion") => {
             "reissue the certificate with a subjectAltName, which makes it an X.509 version 3 certificate"

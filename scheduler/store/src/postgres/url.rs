@@ -37,13 +37,20 @@ const NEEDLESS: [&str; 9] = [
 /// same guarantee.
 const DURABLE: [&str; 2] = ["fsync", "full_page_writes"];
 
+const PREFER: (SslMode, Check) = (SslMode::Prefer, Check::Nothing);
+const VERIFY_FULL: (SslMode, Check) = (SslMode::Require, Check::Name);
+
+/// Returns the value of an environment variable.
+type Variables<'a> = dyn Fn(&str) -> Option<String> + 'a;
+
 /// Address, credentials and options of a PostgreSQL database. The password is never displayed.
 #[derive(Clone, PartialEq, Eq)]
 pub struct DatabaseUrl {
     /// All connection settings except the hosts.
     config: Config,
     pub(super) hosts: Vec<Endpoint>,
-    check: Check,
+    /// The `sslmode`, unless it is left to [`DatabaseUrl::tls`].
+    mode: Option<(SslMode, Check)>,
     /// File with the trusted TLS certificates.
     pub(super) ca: Option<PathBuf>,
     /// The file from which the URL was read.
@@ -64,10 +71,15 @@ pub(super) struct Endpoint {
 
 impl DatabaseUrl {
     /// Parses `postgres://user:password@host:port/database?sslmode=require`. Several hosts are tried in turn.
+    /// As in libpq, `PGSSLMODE` and `PGSSLROOTCERT` apply if the URL lacks their options.
     ///
     /// # Errors
     /// Returns a message that describes the problem. It never contains the password.
     pub fn parse(url: &str) -> Result<DatabaseUrl, String> {
+        DatabaseUrl::parse_with(url, &|name| std::env::var(name).ok().filter(|value| !value.is_empty()))
+    }
+
+    fn parse_with(url: &str, variable: &Variables<'_>) -> Result<DatabaseUrl, String> {
         let (_, text) = url
             .split_once("://")
             .filter(|_| is_database_url(url))
@@ -78,9 +90,13 @@ impl DatabaseUrl {
             // messages.
             return Err("in a URL's user name or password, write @ as %40 and / as %2F".to_owned());
         }
+        if has_option(user) {
+            // The `@` may be part of an option, whose remainder would then be taken for the host.
+            return Err("in a URL, write @ as %40 in an option, and ? as %3F in the password".to_owned());
+        }
         let (place, options) = rest.split_once('?').unwrap_or((rest, ""));
         let (hosts, database) = place.find('/').map_or((place, ""), |at| place.split_at(at));
-        let options = Options::read(options)?;
+        let options = Options::read(options, variable)?;
         let parse = |text: String| {
             Config::from_str(&text)
                 .map_err(|error| format!("the database URL cannot be read: {}", source_text(&error)))
@@ -91,15 +107,13 @@ impl DatabaseUrl {
         }
         let hosts = endpoints(&parse(format!("postgres://{hosts}?{}", options.place.join("&")))?)?;
         set_waits(&mut config);
-        config
-            .ssl_mode(options.mode)
-            // After a database fail-over, only the new primary accepts writes.
-            .target_session_attrs(TargetSessionAttrs::ReadWrite);
+        // After a database fail-over, only the new primary accepts writes.
+        config.target_session_attrs(TargetSessionAttrs::ReadWrite);
         if config.get_application_name().is_none() {
             config.application_name("windlass");
         }
-        let (check, ca, needless) = (options.check, options.ca, options.needless);
-        Ok(DatabaseUrl { config, hosts, check, ca, source: None, accepted_off: Vec::new(), needless })
+        let (mode, ca, needless) = (options.mode, options.ca, options.needless);
+        Ok(DatabaseUrl { config, hosts, mode, ca, source: None, accepted_off: Vec::new(), needless })
     }
 
     /// Sets the file with trusted TLS certificates. With `None`, the file named in the URL is used, or else
@@ -130,10 +144,17 @@ impl DatabaseUrl {
         self.accepted_off = settings;
     }
 
+    /// Returns the `sslmode`. The default is `verify-full`, or `prefer` if no host is on a network and no CA
+    /// file is configured.
+    fn tls(&self) -> (SslMode, Check) {
+        let is_local = self.ca.is_none() && self.hosts.iter().all(Endpoint::is_local);
+        self.mode.unwrap_or(if is_local { PREFER } else { VERIFY_FULL })
+    }
+
     /// Returns how the server's certificate is verified, or `None` if TLS is disabled. Configuring a CA file
     /// turns verification on.
     pub(super) fn check(&self) -> Option<Check> {
-        match (self.config.get_ssl_mode(), self.check) {
+        match self.tls() {
             (SslMode::Disable, _) => None,
             (_, Check::Nothing) if self.ca.is_some() => Some(Check::Name),
             (_, check) => Some(check),
@@ -143,12 +164,13 @@ impl DatabaseUrl {
     /// Returns the connection settings for one address of a host.
     pub(super) fn config(&self, place: &Endpoint, addr: Option<IpAddr>) -> Config {
         let mut config = self.config.clone();
-        config.port(place.port);
+        config.port(place.port).ssl_mode(self.tls().0);
         match &place.host {
             Some(Host::Tcp(name)) => _ = config.host(name),
             // PostgreSQL does not use TLS on a Unix socket.
             Some(Host::Unix(path)) => _ = config.host_path(path).ssl_mode(SslMode::Disable),
-            None => {}
+            // TLS needs a name to verify.
+            None => place.addr.iter().for_each(|addr| _ = config.host(addr.to_string())),
         }
         if let Some(addr) = addr {
             config.hostaddr(addr);
@@ -176,6 +198,12 @@ pub fn is_database_url(text: &str) -> bool {
     text.starts_with("postgres://") || text.starts_with("postgresql://")
 }
 
+/// Returns whether `text` contains the start of a query, such as `?password=`.
+fn has_option(text: &str) -> bool {
+    let is_name = |name: &str| !name.is_empty() && name.bytes().all(|c| c.is_ascii_alphabetic() || c == b'_');
+    text.split('?').skip(1).filter_map(|query| query.split_once('=')).any(|(name, _)| is_name(name))
+}
+
 /// Parses a list of settings such as `fsync,full_page_writes`, or `none`.
 ///
 /// # Errors
@@ -193,6 +221,19 @@ pub fn accepted_off(text: &str) -> Result<Vec<&'static str>, String> {
 }
 
 impl Endpoint {
+    /// Returns whether this is a Unix socket or a loopback address. Names are not resolved, because whoever
+    /// controls the DNS could then turn verification off.
+    fn is_local(&self) -> bool {
+        let is_loopback = |addr: IpAddr| addr.to_canonical().is_loopback();
+        match (self.addr, &self.host) {
+            (Some(addr), _) => is_loopback(addr),
+            (None, Some(Host::Tcp(name))) => {
+                name.eq_ignore_ascii_case("localhost") || name.parse().is_ok_and(is_loopback)
+            }
+            (None, _) => true,
+        }
+    }
+
     /// Resolves the host and returns its addresses, with `best` first. For a Unix socket, returns a single
     /// `None`.
     ///
@@ -264,34 +305,26 @@ struct Options<'a> {
     place: Vec<&'a str>,
     /// Options that the client library parses itself.
     session: Vec<String>,
-    mode: SslMode,
-    check: Check,
+    mode: Option<(SslMode, Check)>,
     ca: Option<PathBuf>,
     needless: Vec<String>,
 }
 
 impl<'a> Options<'a> {
-    fn read(text: &'a str) -> Result<Options<'a>, String> {
-        let (mut mode, mut system) = (None, false);
-        let mut options = Options {
-            place: Vec::new(),
-            session: Vec::new(),
-            mode: SslMode::Prefer,
-            check: Check::Nothing,
-            ca: None,
-            needless: Vec::new(),
-        };
+    fn read(text: &'a str, variable: &Variables<'_>) -> Result<Options<'a>, String> {
+        let (mut mode, mut root) = (variable("PGSSLMODE"), variable("PGSSLROOTCERT"));
+        let mut options =
+            Options { place: Vec::new(), session: Vec::new(), mode: None, ca: None, needless: Vec::new() };
         for option in text.split('&').filter(|option| !option.is_empty()) {
             let (key, value) = option.split_once('=').unwrap_or((option, ""));
             match (key, value) {
                 ("host" | "hostaddr" | "port", _) => options.place.push(option),
-                ("sslmode", _) => mode = Some(value),
+                ("sslmode", _) => mode = Some(value.to_owned()),
                 // This is JDBC's spelling, which libpq accepts too.
-                ("ssl", "true") => mode = Some("require"),
-                ("sslrootcert", "system") => system = true,
+                ("ssl", "true") => mode = Some("require".to_owned()),
                 ("sslrootcert", _) => {
                     let path = percent_decode_str(value).decode_utf8();
-                    options.ca = Some(path.map_err(|_| "sslrootcert is not UTF-8")?.as_ref().into());
+                    root = Some(path.map_err(|_| "sslrootcert is not UTF-8")?.into_owned());
                 }
                 ("keepalives_count", _) => options.session.push(format!("keepalives_retries={value}")),
                 ("target_session_attrs", "any" | "read-write" | "primary") => {}
@@ -308,22 +341,27 @@ impl<'a> Options<'a> {
                 _ => options.session.push(option.to_owned()),
             }
         }
-        (options.mode, options.check) = match mode {
-            // As in libpq, the host name must be verified when the system's CAs are used, because anyone can
-            // get a certificate from them.
-            None if system => (SslMode::Require, Check::Name),
-            None | Some("prefer" | "allow") => (SslMode::Prefer, Check::Nothing),
-            Some("disable") => (SslMode::Disable, Check::Nothing),
-            Some("verify-ca") => (SslMode::Require, Check::Authority),
-            Some("require" | "verify-full") => (SslMode::Require, Check::Name),
-            Some(_) => {
-                return Err(
-                    "sslmode must be disable, prefer, verify-ca, or verify-full (also written require)"
-                        .to_owned(),
-                );
-            }
-        };
+        let system = root.take_if(|root| root == "system").is_some();
+        (options.mode, options.ca) = (ssl_mode(mode.as_deref(), system)?, root.map(PathBuf::from));
         Ok(options)
+    }
+}
+
+/// Parses an `sslmode`. `system` says whether `sslrootcert` names the system's CAs.
+fn ssl_mode(mode: Option<&str>, system: bool) -> Result<Option<(SslMode, Check)>, &'static str> {
+    match mode {
+        None => Ok(system.then_some(VERIFY_FULL)),
+        Some("disable") => Ok(Some((SslMode::Disable, Check::Nothing))),
+        Some("require" | "verify-full") => Ok(Some(VERIFY_FULL)),
+        // As in libpq, the host name must be verified, because anyone can get a certificate from these CAs.
+        Some("prefer" | "allow" | "verify-ca") if system => {
+            Err("sslrootcert=system needs sslmode=verify-full")
+        }
+        Some("prefer" | "allow") => Ok(Some(PREFER)),
+        Some("verify-ca") => Ok(Some((SslMode::Require, Check::Authority))),
+        Some(_) => Err(
+            "sslmode or PGSSLMODE must be disable, prefer, verify-ca, or verify-full (also written require)",
+        ),
     }
 }
 

@@ -5,7 +5,7 @@ use std::path::Path;
 use super::*;
 
 fn good(url: &str) -> DatabaseUrl {
-    DatabaseUrl::parse(url).unwrap_or_else(|error| panic!("{url}: {error}"))
+    DatabaseUrl::parse_with(url, &|_| None).unwrap_or_else(|error| panic!("{url}: {error}"))
 }
 
 #[test]
@@ -25,6 +25,8 @@ fn database_url_is_parsed_and_its_password_is_never_shown() {
         "postgres://app:p@secret/x@db1/jobs",
         "postgres://app:p@secret?x@db1/jobs",
         "postgres://app:p@x/y?secret=@db1/jobs",
+        "postgres://db1/jobs?password=pw@secret/x",
+        "postgres://db1/jobs?user=app&password=pw@secret/x",
     ] {
         let error = DatabaseUrl::parse(wrong).unwrap_err();
         assert!(!error.contains("secret"), "{wrong}: {error}");
@@ -38,7 +40,6 @@ fn database_url_is_parsed_and_its_password_is_never_shown() {
 fn database_urls_that_psql_accepts_are_accepted() {
     let check = |options: &str| good(&format!("postgres://app@db/jobs{options}")).check();
     assert_eq!(check("?sslmode=disable"), None);
-    assert_eq!(check(""), Some(Check::Nothing));
     assert_eq!(check("?sslmode=allow"), Some(Check::Nothing));
     assert_eq!(
         check("?sslmode=prefer&sslrootcert=/ca.pem"),
@@ -62,10 +63,61 @@ fn database_urls_that_psql_accepts_are_accepted() {
     assert_eq!(good("postgres://[::1]:5433/jobs").hosts[0].port, 5433);
 }
 
+/// Returns whether the first host must offer TLS, and how its certificate is verified.
+fn protection(url: &DatabaseUrl) -> (SslMode, Option<Check>) {
+    (url.config(&url.hosts[0], None).get_ssl_mode(), url.check())
+}
+
+const VERIFIED: (SslMode, Option<Check>) = (SslMode::Require, Some(Check::Name));
+const UNVERIFIED: (SslMode, Option<Check>) = (SslMode::Prefer, Some(Check::Nothing));
+
+#[test]
+fn database_on_a_network_is_verified_by_default() {
+    let of = |rest: &str| protection(&good(&format!("postgres://app@{rest}")));
+    for remote in [
+        "db/jobs",
+        "10.0.0.1/jobs",
+        "localhost.example/jobs",
+        "localhost,db/jobs",
+        "localhost/jobs?hostaddr=10.0.0.1",
+        "/jobs?hostaddr=10.0.0.1",
+        "localhost/jobs?sslrootcert=/ca.pem",
+    ] {
+        assert_eq!(of(remote), VERIFIED, "{remote}");
+    }
+    for local in ["localhost/jobs", "127.0.0.2/jobs", "[::1]/jobs", "db/jobs?hostaddr=127.0.0.1"] {
+        assert_eq!(of(local), UNVERIFIED, "{local}");
+    }
+    assert_eq!(of("db/jobs?sslmode=prefer"), UNVERIFIED);
+    assert_eq!(of("/jobs?host=/run/postgresql&sslrootcert=/ca.pem").0, SslMode::Disable);
+}
+
+#[test]
+fn variables_of_libpq_apply_unless_the_url_has_their_options() {
+    let with = |name: &str, value: &str, options: &str| {
+        let url = format!("postgres://app@localhost/jobs{options}");
+        DatabaseUrl::parse_with(&url, &|asked| (asked == name).then(|| value.to_owned())).unwrap()
+    };
+    assert_eq!(protection(&with("PGSSLMODE", "verify-full", "")), VERIFIED);
+    assert_eq!(protection(&with("PGSSLMODE", "disable", "?sslmode=require")), VERIFIED);
+    assert_eq!(protection(&with("PGSSLROOTCERT", "system", "")), VERIFIED);
+    assert_eq!(with("PGSSLROOTCERT", "/a.pem", "").ca, Some("/a.pem".into()));
+    assert_eq!(with("PGSSLROOTCERT", "/a.pem", "?sslrootcert=/b.pem").ca, Some("/b.pem".into()));
+}
+
+#[test]
+fn verify_ca_is_refused_without_a_ca_file() {
+    let url = good("postgres://app@db/jobs?sslmode=verify-ca");
+    let error = super::super::login::Login::new(url).err().expect("any public certificate would be accepted");
+    assert!(error.contains("--store-ca"), "{error}");
+}
+
 #[test]
 fn unsupported_database_url_option_is_rejected_and_named_in_the_error() {
     for (options, named) in [
         ("sslmode=secure", "sslmode"),
+        ("sslmode=prefer&sslrootcert=system", "verify-full"),
+        ("sslrootcert=system&sslmode=verify-ca", "verify-full"),
         ("sslcrl=x", "sslcrl"),
         ("service=x", "service"),
         ("gssencmode=require", "gssencmode"),
