@@ -61,6 +61,8 @@ struct LearntNodes {
     advertised: Option<Nodes>,
     owner: Option<Address>,
     others: Vec<Address>,
+    /// Whether addresses that the application did not configure may be used.
+    is_trusted: bool,
 }
 
 /// The server addresses that the application configured, and those that servers have advertised.
@@ -155,15 +157,43 @@ impl Addresses {
     }
 
     /// Records the nodes that the connected server advertises.
-    pub(crate) fn learn(&self, nodes: &Nodes, here: &ConnectedTo) {
+    ///
+    /// The handshake sends the access token before the server has identified itself, and behind a tunnel or
+    /// address translation an advertised address can belong to another machine. A client with a token
+    /// therefore uses new addresses only with TLS, or if it has reached a node at its advertised address.
+    pub(crate) fn learn(&self, nodes: &Nodes, here: &ConnectedTo, has_token: bool) {
         let Some(mut learnt) = self.learnt() else { return };
-        if learnt.advertised.as_ref() == Some(nodes) && learnt.owner.is_some() {
+        let is_listed = nodes.others.iter().chain([&nodes.owner]).any(|node| here.is_at_name(&node.native));
+        let is_trusted = !has_token || here.address.tls.is_some() || is_listed;
+        let is_known = learnt.advertised.as_ref() == Some(nodes);
+        if is_known && learnt.owner.is_some() && (learnt.is_trusted || !is_trusted) {
             return;
         }
-        let others = nodes.others.iter().take(NODES_TOLD_MAX);
-        learnt.others = others.filter_map(|node| here.learnt_address(&node.native)).collect();
-        learnt.owner = here.learnt_address(&nodes.owner.native);
-        learnt.advertised = Some(nodes.clone());
+        if !is_trusted && learnt.advertised.is_none() {
+            tracing::info!(
+                server = here.address.name,
+                "not connecting to other nodes, because the server's address is not one that they advertise; \
+                 use TLS or the advertised addresses"
+            );
+        }
+        let usable = |native| self.usable(native, here, is_trusted);
+        *learnt = LearntNodes {
+            advertised: Some(nodes.clone()),
+            owner: usable(&nodes.owner.native),
+            others: nodes
+                .others
+                .iter()
+                .take(NODES_TOLD_MAX)
+                .filter_map(|node| usable(&node.native))
+                .collect(),
+            is_trusted,
+        };
+    }
+
+    /// Returns an advertised address if it is valid, and is trusted or configured.
+    fn usable(&self, native: &str, here: &ConnectedTo, is_trusted: bool) -> Option<Address> {
+        let is_configured = |address: &Address| self.list.iter().any(|given| given.is_same_as(address));
+        here.learnt_address(native).filter(|address| is_trusted || is_configured(address))
     }
 
     /// Records the address of the new owner of the queues, which the previous owner announces during a
@@ -171,7 +201,7 @@ impl Addresses {
     pub(crate) fn moved(&self, to: &str, here: &ConnectedTo) {
         if let Some(mut learnt) = self.learnt()
             && learnt.advertised.is_some()
-            && let Some(next) = here.learnt_address(to)
+            && let Some(next) = self.usable(to, here, learnt.is_trusted)
         {
             learnt.owner = Some(next);
         }
@@ -210,7 +240,11 @@ impl ConnectedTo {
     /// Whether this connection goes to the address `other`. Only the name and the peer's socket address are
     /// compared, without a DNS lookup.
     pub(crate) fn is_at(&self, other: &Address) -> bool {
-        self.address.name == other.name || other.name.parse() == Ok(self.peer)
+        self.is_at_name(&other.name)
+    }
+
+    fn is_at_name(&self, name: &str) -> bool {
+        self.address.name == name || name.parse() == Ok(self.peer)
     }
 
     /// Converts an address that the connected server advertised into an `Address`, or logs a warning if it is
@@ -392,14 +426,14 @@ mod tests {
     fn reconnect_tries_the_owner_first_and_advertised_addresses_last() {
         let list = Addresses::parse("a:1,b:1", None).expect("good addresses");
         let at = here(&list, 0, "10.0.0.1:1");
-        list.learn(&nodes("b:1", &["c:1", "a:1", "d:1"]), &at);
+        list.learn(&nodes("b:1", &["c:1", "a:1", "d:1"]), &at, false);
         assert_eq!(names(&list), ["b:1", "a:1", "c:1", "d:1"]);
         let checks: Vec<_> =
             list.round().iter().map(|at| (at.cluster.is_some(), at.is_last_known_owner)).collect();
         assert_eq!(checks, [(false, true), (false, false), (true, false), (true, false)]);
         list.moved("d:1", &at);
         assert_eq!(names(&list), ["d:1", "a:1", "b:1", "c:1"]);
-        list.learn(&nodes("e:1", &["a:1"]), &at);
+        list.learn(&nodes("e:1", &["a:1"]), &at, false);
         assert_eq!(names(&list), ["e:1", "a:1", "b:1"], "nodes that are no longer advertised are removed");
         list.demote(&here(&list, 0, "10.0.0.1:1"));
         assert_eq!(names(&list)[0], "e:1", "the silent server was not the owner");
@@ -408,15 +442,33 @@ mod tests {
         assert_eq!(names(&list), ["a:1", "b:1", "e:1"]);
         let many: Vec<String> = (0..100).map(|n| format!("m{n}:1")).collect();
         let many: Vec<&str> = many.iter().map(String::as_str).collect();
-        list.learn(&nodes("a:1", &many), &at);
+        list.learn(&nodes("a:1", &many), &at, false);
         assert_eq!(list.round().len(), 2 + NODES_TOLD_MAX);
+    }
+
+    #[test]
+    fn client_with_a_token_and_no_tls_learns_addresses_only_from_an_advertised_one() {
+        let list = Addresses::parse("tunnel:1,b:1", None).expect("good addresses");
+        let tunnel = here(&list, 0, "127.0.0.1:1");
+        list.learn(&nodes("10.0.0.7:1", &["b:1", "c:1"]), &tunnel, true);
+        list.moved("c:1", &tunnel);
+        assert_eq!(names(&list), ["tunnel:1", "b:1"]);
+        assert!(list.owner().is_none());
+        list.moved("b:1", &tunnel);
+        assert_eq!(names(&list), ["b:1", "tunnel:1"], "a configured owner is still preferred");
+        // The first connection matches a node by its name, and the second by its IP address.
+        for (index, peer) in [(1, "10.0.0.8:1"), (0, "10.0.0.7:1")] {
+            let list = Addresses::parse("queue:1,b:1", None).expect("good addresses");
+            list.learn(&nodes("10.0.0.7:1", &["b:1", "c:1"]), &here(&list, index, peer), true);
+            assert_eq!(names(&list), ["10.0.0.7:1", "queue:1", "b:1", "c:1"]);
+        }
     }
 
     #[test]
     fn advertised_addresses_are_ignored_if_node_discovery_is_disabled() {
         let list = Addresses::parse("a:1", None).expect("a good address").following(false);
         let at = here(&list, 0, "10.0.0.1:1");
-        list.learn(&nodes("b:1", &["c:1"]), &at);
+        list.learn(&nodes("b:1", &["c:1"]), &at, false);
         list.moved("c:1", &at);
         list.demote(&at);
         assert!(names(&list) == ["a:1"] && list.owner().is_none());
@@ -427,7 +479,7 @@ mod tests {
         let list = Addresses::parse("tls://queue.example:1,b:1", None);
         // Skip the test on a system without root certificates, where TLS cannot be set up.
         let Ok(list) = list else { return };
-        list.learn(&nodes("10.0.0.7:1", &["b:1"]), &here(&list, 0, "10.0.0.1:1"));
+        list.learn(&nodes("10.0.0.7:1", &["b:1"]), &here(&list, 0, "10.0.0.1:1"), true);
         let round = list.round();
         assert_eq!(names(&list), ["tls://10.0.0.7:1", "tls://queue.example:1", "b:1", "tls://b:1"]);
         for at in [0, 1, 3] {

@@ -167,6 +167,31 @@ async fn client_does_not_move_to_the_owner_if_node_discovery_is_disabled() {
     serves(&client, &mut relayed, 1).await;
 }
 
+/// The configured address stands for a tunnel, until the owner lists it as a node.
+#[tokio::test]
+async fn token_is_not_sent_to_the_owner_unless_the_configured_address_is_a_node() {
+    let (relay, owner) = (MockServer::bind().await, MockServer::bind().await);
+    let at = owner.address();
+    let machine =
+        Arc::new(Firewall { closed: at.parse().expect("an address"), attempts: AtomicUsize::new(0) });
+    let connecting = Client::builder(relay.address()).token("secret").simulated(machine.clone()).connect();
+    let (client, mut relayed) = tokio::join!(connecting, greet(&relay, CLUSTER, &at, &[]));
+    let client = client.expect("connects");
+    serves(&client, &mut relayed, 1).await;
+    // A reconnect would try a learnt owner before the configured address.
+    drop(relayed);
+    let mut relayed = within(greet(&relay, CLUSTER, &at, &[])).await;
+    serves(&client, &mut relayed, 2).await;
+    assert_eq!(machine.attempts.load(Ordering::Relaxed), 0);
+    relayed.send(nodes(CLUSTER, &at, &[&relay.address()])).await;
+    within(async {
+        while machine.attempts.load(Ordering::Relaxed) == 0 {
+            tokio::time::sleep(Duration::from_millis(20)).await;
+        }
+    })
+    .await;
+}
+
 /// The client tries the last known owner, then the configured addresses, then the advertised addresses. It
 /// uses an advertised address only if the server there belongs to the same cluster.
 #[tokio::test]

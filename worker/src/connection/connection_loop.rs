@@ -441,7 +441,7 @@ impl ConnectionLoop {
     /// starts to test whether the node that owns the queues is directly reachable.
     fn learn_nodes(&mut self, nodes: Option<Nodes>, here: &ConnectedTo) {
         if let Some(nodes) = nodes {
-            self.route.addresses.learn(&nodes, here);
+            self.route.addresses.learn(&nodes, here, self.route.token.get().is_some());
             if self.pending_redirect.is_none() {
                 self.redirect.consider(here);
             }
