@@ -383,8 +383,7 @@ const _: () = assert!(
 
 /// The maximum number of ownership changes that are kept and shown.
 pub const MOVES_MAX: usize = 100;
-/// The maximum number of cluster nodes that are shown. Any client that can reach the gossip port could
-/// announce more.
+/// The maximum number of cluster nodes that are shown. Any member of the gossip could announce more.
 pub const CLUSTER_NODES_MAX: usize = 64;
 /// The maximum number of standby addresses that the owner sends to a client, and that the client stores for
 /// fail-over.

@@ -11,15 +11,16 @@ use bincode::error::DecodeError;
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 pub use message::{
-    ClientFrame, Hello, NodeAt, Nodes, Outcome, Report, ServerFrame, Subscription, Welcome, WorkerHello,
+    ClientFrame, GossipInvitation, GossipKey, Hello, NodeAt, Nodes, Outcome, Report, ServerFrame,
+    Subscription, Welcome, WorkerHello,
 };
 
 pub use crate::codec::{FrameError, decode_exact, encode_into};
 use crate::codec::{complete, decode_front};
 pub use crate::requests::leases::{Delivery, LeaseRef, ReportResult, Verdict};
 pub use crate::requests::versions::{
-    PROTOCOL, PROTOCOL_CALLS, PROTOCOL_CREDIT_AFTER_QUIET, PROTOCOL_EXPIRY, PROTOCOL_JOB_OF, PROTOCOL_LABELS,
-    PROTOCOL_NODES, PROTOCOL_OLDEST, PROTOCOL_QUEUE_NAMES,
+    PROTOCOL, PROTOCOL_CALLS, PROTOCOL_CREDIT_AFTER_QUIET, PROTOCOL_EXPIRY, PROTOCOL_GOSSIP, PROTOCOL_JOB_OF,
+    PROTOCOL_LABELS, PROTOCOL_NODES, PROTOCOL_OLDEST, PROTOCOL_QUEUE_NAMES,
 };
 pub use crate::store::token::Token;
 

@@ -14,8 +14,7 @@ spec:
         - { port: faktory, protocol: TCP }
         - { port: http, protocol: TCP }
         - { port: native, protocol: TCP }
-    # Gossip is not authenticated, so any sender can make a member appear dead until its next heartbeat. A
-    # worker that cannot reach this port is monitored by its heartbeats, which takes a few seconds longer.
+    # A worker that cannot reach this port is monitored by its heartbeats, which takes a few seconds longer.
     - ports:
         - { port: gossip, protocol: UDP }
       from:

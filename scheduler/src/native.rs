@@ -62,9 +62,9 @@ pub struct Greeting {
     pub server: String,
     /// Stable id of the node.
     pub node: String,
-    /// Gossip address, empty without gossip.
-    pub gossip_addr: String,
-    /// Gossip cluster id.
+    /// The details for workers that join the gossip, or `None` if gossip is off.
+    pub gossip: Option<windlass_core::wire::GossipInvitation>,
+    /// The name of the cluster.
     pub cluster: String,
 }
 

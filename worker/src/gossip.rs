@@ -1,38 +1,27 @@
 //! Makes the worker a member of the cluster's gossip, so that the server detects a dead worker within about a
 //! second. Gossip is best effort and never causes an error: if UDP is blocked, the connection's heartbeats
 //! are enough.
+//!
+//! The module is public only because servers start their own member with [`join`].
+
+mod member;
+mod socket;
 
 use std::convert::Infallible;
 use std::net::SocketAddr;
-use std::pin::Pin;
 use std::time::Duration;
 
-use chitchat::transport::{Socket, Transport, UdpTransport};
-use chitchat::{
-    ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion, spawn_chitchat,
-};
+use chitchat::{ChitchatHandle, ChitchatId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use windlass_core::id::WorkerId;
-use windlass_core::wire::Welcome;
+use windlass_core::wire::{GossipInvitation, GossipKey};
 
+pub use self::member::{MemberConfig, join};
 use crate::job::now;
 use crate::log;
-use crate::mutex::Mutex;
 use crate::worker::{WorkerSettings, gossip_id, hex};
 
-/// Time between two rounds of gossip.
-const INTERVAL: Duration = Duration::from_millis(200);
-/// The heartbeat interval that the failure detector assumes until it has measured one.
-const INITIAL_INTERVAL: Duration = Duration::from_millis(500);
-/// The failure detector ignores heartbeat intervals that are longer than this.
-const INTERVAL_MAX: Duration = Duration::from_secs(3);
-/// The failure detector's threshold: a member counts as dead after this many mean intervals of silence.
-const PHI: f64 = 8.0;
-/// The number of intervals in the failure detector's sampling window.
-const SAMPLES: usize = 1_000;
-/// How long gossip keeps the state of dead members and deleted keys.
-const GRACE: Duration = Duration::from_secs(15 * 60);
 /// Interval at which the worker sends gossip messages to a new server, until it sees that server as live.
 const CONTACT_INTERVAL: Duration = Duration::from_millis(500);
 /// Maximum number of gossip messages sent to a new server. If all of them are lost, the worker relies on its
@@ -43,6 +32,7 @@ const CONTACTS_MAX: u32 = 20;
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct GossipTarget {
     cluster: String,
+    key: GossipKey,
     local: SocketAddr,
 }
 
@@ -66,31 +56,32 @@ impl Drop for GossipMembership {
 pub(crate) struct WorkerGossip {
     id: Option<WorkerId>,
     member: Option<GossipMembership>,
+    /// The local and the remote address of the current connection.
+    connection: Option<(SocketAddr, SocketAddr)>,
 }
 
 impl WorkerGossip {
     /// Creates the state. An `id` of `None` disables gossip.
     pub(crate) fn new(id: Option<WorkerId>) -> WorkerGossip {
-        WorkerGossip { id, member: None }
+        WorkerGossip { id, member: None, connection: None }
+    }
+
+    /// Records the addresses of a new connection.
+    pub(crate) fn connected(&mut self, local: SocketAddr, peer: SocketAddr) {
+        self.connection = Some((local, peer));
     }
 
     /// Joins the gossip of the server that the worker is connected to. If the worker is already a gossip
     /// member of that cluster, it keeps its membership and only contacts the new server, so that the other
     /// members do not notice the reconnect.
-    pub(crate) fn follow(
-        &mut self,
-        settings: &WorkerSettings,
-        welcome: &Welcome,
-        local: SocketAddr,
-        peer: SocketAddr,
-    ) {
-        let Some(id) = self.id else { return };
-        if welcome.gossip_addr.is_empty() {
+    pub(crate) fn follow(&mut self, settings: &WorkerSettings, invitation: Option<GossipInvitation>) {
+        let Some((id, (local, peer))) = self.id.zip(self.connection) else { return };
+        let Some(GossipInvitation { addr, cluster, key }) = invitation else {
             self.member = None;
             return;
-        }
-        let target = GossipTarget { cluster: welcome.cluster.clone(), local: SocketAddr::new(local.ip(), 0) };
-        let server = seed(&welcome.gossip_addr, peer);
+        };
+        let target = GossipTarget { cluster, key, local: SocketAddr::new(local.ip(), 0) };
+        let server = seed(&addr, peer);
         if let Some(member) = self.member.as_ref()
             && member.target == target
             && !member.task.is_finished()
@@ -133,36 +124,23 @@ async fn member(
     target: GossipTarget,
     mut servers: watch::Receiver<String>,
 ) -> anyhow::Result<()> {
-    // Bind the socket first, because the configuration must contain the port that the system assigns.
-    let socket = UdpTransport.open(target.local).await?;
-    let address = socket.local_addr()?;
-    let config = ChitchatConfig {
-        // Use the current time as chitchat's generation id, so that a later join supersedes an earlier one.
-        chitchat_id: ChitchatId::new(gossip_id(id), now().0, address),
-        cluster_id: target.cluster,
-        gossip_interval: INTERVAL,
-        listen_addr: address,
-        seed_nodes: vec![servers.borrow_and_update().clone()],
-        failure_detector_config: FailureDetectorConfig::new(
-            PHI,
-            SAMPLES,
-            INTERVAL_MAX,
-            INITIAL_INTERVAL,
-            GRACE,
-        ),
-        marked_for_deletion_grace_period: GRACE,
-        catchup_callback: None,
-        extra_liveness_predicate: None,
-        protocol_version: ProtocolVersion::V1,
-    };
-    let keys = [
+    let facts = [
         ("role", "worker".to_owned()),
         ("worker", hex(id)),
         ("name", name),
         ("pid", std::process::id().to_string()),
     ];
-    let keys = keys.into_iter().map(|(key, value)| (key.to_owned(), value)).collect();
-    let handle = spawn_chitchat(config, keys, &Opened(Mutex::new(Some(socket)))).await?;
+    let config = MemberConfig {
+        id: gossip_id(id),
+        generation: now().0,
+        cluster: target.cluster,
+        key: target.key,
+        listen: target.local,
+        advertise: None,
+        seeds: vec![servers.borrow_and_update().clone()],
+        facts: facts.into_iter().map(|(key, value)| (key.to_owned(), value)).collect(),
+    };
+    let (handle, _) = join(config).await?;
     // This task owns the handle, so aborting the task stops the gossip.
     tokio::select! {
         ended = handle.termination_watcher() => ended,
@@ -194,23 +172,6 @@ async fn contact_servers(handle: &ChitchatHandle, mut servers: watch::Receiver<S
     }
     // This point is only reached when the `GossipMembership` is dropped, which also aborts this task.
     std::future::pending().await
-}
-
-/// A chitchat transport that returns a socket that is already bound.
-struct Opened(Mutex<Option<Box<dyn Socket>>>);
-
-impl Transport for Opened {
-    fn open<'a, 'b>(
-        &'a self,
-        _: SocketAddr,
-    ) -> Pin<Box<dyn Future<Output = anyhow::Result<Box<dyn Socket>>> + Send + 'b>>
-    where
-        'a: 'b,
-        Self: 'b,
-    {
-        let socket = self.0.lock().take();
-        Box::pin(async move { socket.ok_or_else(|| anyhow::anyhow!("the gossip socket was already taken")) })
-    }
 }
 
 #[cfg(test)]

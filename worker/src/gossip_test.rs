@@ -1,9 +1,9 @@
 //! Tests of the worker's gossip against a real chitchat member.
 
-use std::time::Duration;
+use windlass_core::wire::ServerFrame;
 
 use super::*;
-use crate::peer_test::{MockServer, TIMEOUT, welcome};
+use crate::peer_test::{MockConnection, MockServer, TIMEOUT};
 use crate::worker::Worker;
 
 #[test]
@@ -14,31 +14,21 @@ fn wildcard_gossip_address_is_replaced_by_the_peer_address() {
     assert_eq!(seed("node-1:7422", peer), "node-1:7422");
 }
 
+const KEY: GossipKey = GossipKey([1; 32]);
+
 /// Starts a gossip member that stands in for the server.
-async fn server(id: &str) -> (ChitchatHandle, SocketAddr) {
-    let socket = UdpTransport.open(SocketAddr::from(([127, 0, 0, 1], 0))).await.expect("a free port");
-    let address = socket.local_addr().expect("bound");
-    let config = ChitchatConfig {
-        chitchat_id: ChitchatId::new(id, 1, address),
-        cluster_id: "test".to_owned(),
-        gossip_interval: Duration::from_millis(50),
-        listen_addr: address,
-        seed_nodes: Vec::new(),
-        failure_detector_config: FailureDetectorConfig::new(
-            PHI,
-            SAMPLES,
-            INTERVAL_MAX,
-            INITIAL_INTERVAL,
-            GRACE,
-        ),
-        marked_for_deletion_grace_period: GRACE,
-        catchup_callback: None,
-        extra_liveness_predicate: None,
-        protocol_version: ProtocolVersion::V1,
+async fn server(id: &str, key: GossipKey) -> (ChitchatHandle, SocketAddr) {
+    let config = MemberConfig {
+        id: id.to_owned(),
+        generation: 1,
+        cluster: "test".to_owned(),
+        key,
+        listen: SocketAddr::from(([127, 0, 0, 1], 0)),
+        advertise: None,
+        seeds: Vec::new(),
+        facts: Vec::new(),
     };
-    let server =
-        spawn_chitchat(config, Vec::new(), &Opened(Mutex::new(Some(socket)))).await.expect("gossips");
-    (server, address)
+    join(config).await.expect("gossips")
 }
 
 /// Waits until `server` sees the worker as live, and returns the worker's generation.
@@ -56,18 +46,22 @@ async fn wait_until_live(server: &ChitchatHandle, id: WorkerId) -> u64 {
     worker.expect("just seen").generation_id
 }
 
-fn greeting(address: SocketAddr) -> Welcome {
-    Welcome { gossip_addr: address.to_string(), cluster: "test".to_owned(), ..welcome() }
+/// Accepts the next connection and invites the worker to the gossip at `address`.
+async fn invite(peer: &MockServer, address: SocketAddr, key: GossipKey) -> MockConnection {
+    let mut conn = peer.accept().await;
+    let invitation = GossipInvitation { addr: address.to_string(), cluster: "test".to_owned(), key };
+    conn.send(ServerFrame::Gossip(Some(invitation))).await;
+    conn
 }
 
 #[tokio::test]
 async fn server_detects_through_gossip_that_a_worker_joins_and_leaves() {
-    let (server, address) = server("server").await;
+    let (server, address) = server("server", KEY).await;
     let peer = MockServer::bind().await;
     let worker = Worker::builder(peer.address()).handle("k", async || ()).build();
     let id = worker.id();
     let run = tokio::spawn(worker.run_until(std::future::pending()));
-    let conn = peer.accept_with(greeting(address)).await;
+    let conn = invite(&peer, address, KEY).await;
     assert_eq!(conn.hello.worker.as_ref().map(|hello| hello.gossip_id.clone()), Some(gossip_id(id)));
     wait_until_live(&server, id).await;
     run.abort();
@@ -80,17 +74,34 @@ async fn server_detects_through_gossip_that_a_worker_joins_and_leaves() {
 /// worker itself.
 #[tokio::test]
 async fn worker_gossips_with_the_next_server_after_a_reconnect() {
-    let (first, second) = (server("first").await, server("second").await);
+    let (first, second) = (server("first", KEY).await, server("second", KEY).await);
     let (here, there) = (MockServer::bind().await, MockServer::bind().await);
     let worker = Worker::builder(format!("{},{}", here.address(), there.address()));
     let worker = worker.handle("k", async || ()).build();
     let id = worker.id();
     let run = tokio::spawn(worker.run_until(std::future::pending()));
-    let conn = here.accept_with(greeting(first.1)).await;
+    let conn = invite(&here, first.1, KEY).await;
     let generation = wait_until_live(&first.0, id).await;
     drop(conn);
-    let _talk = there.accept_with(greeting(second.1)).await;
+    let _talk = invite(&there, second.1, KEY).await;
     assert_eq!(wait_until_live(&second.0, id).await, generation, "it is still the same member");
     assert_eq!(wait_until_live(&first.0, id).await, generation, "the first server still sees the worker");
+    run.abort();
+}
+
+/// A server with an embedded store has a new key after each restart.
+#[tokio::test]
+async fn worker_joins_the_gossip_again_if_the_key_has_changed() {
+    let new_key = GossipKey([2; 32]);
+    let (before, after) = (server("server", KEY).await, server("server", new_key).await);
+    let peer = MockServer::bind().await;
+    let worker = Worker::builder(peer.address()).handle("k", async || ()).build();
+    let id = worker.id();
+    let run = tokio::spawn(worker.run_until(std::future::pending()));
+    let conn = invite(&peer, before.1, KEY).await;
+    wait_until_live(&before.0, id).await;
+    drop(conn);
+    let _conn = invite(&peer, after.1, new_key).await;
+    wait_until_live(&after.0, id).await;
     run.abort();
 }

@@ -133,7 +133,8 @@
 //! After a disconnect, the last known owner is tried first, then the configured addresses, and then up to 16
 //! advertised addresses. A node at an advertised address must belong to the same cluster. If the server that
 //! advertised it uses TLS, the node must use TLS too, and its certificate must be valid for the host name
-//! that you configured.
+//! that you configured. Without TLS, a client with an access token uses advertised addresses only if it is
+//! connected to one of them, because behind a tunnel they could belong to other machines.
 //!
 //! [`ClientBuilder::follow`] and [`WorkerBuilder::follow`] disable this behaviour.
 //!
@@ -180,7 +181,8 @@ mod error;
 mod executor;
 #[doc(hidden)]
 pub mod fuzz;
-mod gossip;
+#[doc(hidden)]
+pub mod gossip;
 pub mod handler;
 mod job;
 mod json;

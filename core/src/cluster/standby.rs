@@ -87,6 +87,8 @@ pub struct Standby {
     watch: Option<Watch>,
     /// This node does not claim the shard before this time.
     held_until: Mono,
+    /// The last epoch whose owner gossip has reported alive.
+    gossiped: Option<Epoch>,
 }
 
 /// A leader row and the time since which consecutive reads have found it unchanged.
@@ -105,7 +107,7 @@ impl Standby {
     /// has just started always waits before it replaces an owner.
     #[must_use]
     pub fn new(me: NodeName, shard: ShardNo, timing: FailoverTiming) -> Standby {
-        Standby { me, shard, timing, watch: None, held_until: Mono::default() }
+        Standby { me, shard, timing, watch: None, held_until: Mono::default(), gossiped: None }
     }
 
     /// Decides whether to claim the shard after a read of the leader row. The read was sent at time `asked`,
@@ -131,6 +133,9 @@ impl Standby {
         signs: &PeerSigns,
         before_me: usize,
     ) -> Decision {
+        if row.owner.as_ref().is_some_and(|owner| signs.alive.contains(owner)) {
+            self.gossiped = Some(row.epoch);
+        }
         let since = match &self.watch {
             Some(watch) if watch.row == *row && !self.has_gap(watch, asked, answered) => watch.since,
             _ => answered,
@@ -193,6 +198,8 @@ impl Standby {
         let granted_ms = match owner {
             None => 0,
             Some(_) if *refused => self.timing.dead_silence_ms,
+            // An owner that has never appeared in the gossip may be unable to take part in it.
+            Some(_) if self.gossiped != Some(row.epoch) => self.timing.silence_ms,
             // Trust gossip only if it shows other nodes, since otherwise this node may be the one that is cut
             // off.
             Some(owner) if sees_others && !alive.contains(owner) => self.timing.dead_silence_ms,

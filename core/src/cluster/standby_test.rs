@@ -72,14 +72,34 @@ fn owner_that_sends_heartbeats_is_not_replaced() {
 fn standby_claims_the_shard_sooner_if_gossip_reports_the_owner_dead() {
     assert_eq!(watch("a", Some("b"), &["a", "b"]).claims_at(50), 50 + limits::SILENCE_MS);
     let turn = limits::TURN_MS * rank(0, &name("a"), [&name("c")]) as u64;
-    assert_eq!(watch("a", Some("b"), &["a", "c"]).claims_at(50), 50 + limits::DEAD_SILENCE_MS + turn);
+    assert_eq!(after_gossip_with_b(&["a", "c"]).claims_at(50), 50 + limits::DEAD_SILENCE_MS + turn);
+}
+
+/// Returns standby `a`, whose gossip has shown the owner `b` and now shows only the nodes in `alive`.
+fn after_gossip_with_b(alive: &[&str]) -> Watch {
+    let mut watch = watch("a", Some("b"), alive);
+    watch.signs.alive.insert(name("b"));
+    assert_eq!(watch.at(0), Decision::Wait);
+    watch.signs.alive.remove(&name("b"));
+    watch.row.beat += 1;
+    watch
+}
+
+/// The owner may run a version with another gossip format, or may have been restarted with one.
+#[test]
+fn owner_that_gossip_has_not_shown_in_its_term_gets_the_full_timeout() {
+    let full = limits::SILENCE_MS + limits::TURN_MS * rank(0, &name("a"), [&name("c")]) as u64;
+    assert_eq!(watch("a", Some("b"), &["a", "c"]).claims_at(0), full);
+    let mut restarted = after_gossip_with_b(&["a", "c"]);
+    restarted.row.epoch += 1;
+    assert_eq!(restarted.claims_at(0), full);
 }
 
 /// A standby that sees no other node may itself be cut off from the network, so it must not trust gossip.
 #[test]
 fn standby_that_sees_no_other_node_waits_the_full_timeout() {
-    assert_eq!(watch("a", Some("b"), &["a"]).claims_at(0), limits::SILENCE_MS);
-    assert_eq!(watch("a", Some("b"), &[]).claims_at(0), limits::SILENCE_MS);
+    assert_eq!(after_gossip_with_b(&["a"]).claims_at(0), limits::SILENCE_MS);
+    assert_eq!(after_gossip_with_b(&[]).claims_at(0), limits::SILENCE_MS);
 }
 
 /// A refused connection to the owner shortens the fail-over timeout, even if the standby sees no other node.

@@ -7,6 +7,8 @@ use super::{Request, leases::Verdict};
 pub const PROTOCOL: u16 = 6;
 /// The first protocol version with [`Request::Call`].
 pub const PROTOCOL_CALLS: u16 = 6;
+/// The first protocol version in which workers receive [`Gossip`](crate::wire::ServerFrame::Gossip).
+pub const PROTOCOL_GOSSIP: u16 = 6;
 /// The first protocol version in which the server sends clients the addresses of the cluster's nodes, in
 /// [`Nodes`](crate::wire::ServerFrame::Nodes) and [`Moved`](crate::wire::ServerFrame::Moved).
 pub const PROTOCOL_NODES: u16 = 2;

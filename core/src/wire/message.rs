@@ -52,9 +52,9 @@ pub struct Welcome {
     pub server: String,
     /// Stable id of the node.
     pub node: String,
-    /// The node's gossip address, or empty if gossip is off.
+    /// Always empty, so that no worker sends unencrypted gossip. See [`ServerFrame::Gossip`].
     pub gossip_addr: String,
-    /// Gossip cluster id.
+    /// The name of the cluster.
     pub cluster: String,
     /// Interval at which a worker sends [`ClientFrame::Heartbeat`], in milliseconds.
     pub heartbeat_ms: u64,
@@ -118,6 +118,27 @@ pub struct Nodes {
     /// The other authenticated nodes, in the order in which they would take over. At most
     /// [`NODES_TOLD_MAX`](crate::limits::NODES_TOLD_MAX) are listed.
     pub others: Vec<NodeAt>,
+}
+
+/// The secret with which the members of a cluster encrypt and authenticate their gossip.
+#[derive(Clone, Copy, PartialEq, Eq, Encode, Decode)]
+pub struct GossipKey(pub [u8; 32]);
+
+impl std::fmt::Debug for GossipKey {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.write_str("GossipKey(..)")
+    }
+}
+
+/// The details that a worker needs to join the gossip.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+pub struct GossipInvitation {
+    /// The advertised address of the node's gossip port, as `host:port`.
+    pub addr: String,
+    /// The name of the cluster.
+    pub cluster: String,
+    /// The key of the cluster.
+    pub key: GossipKey,
 }
 
 /// A frame from a client to the server.
@@ -229,4 +250,7 @@ pub enum ServerFrame {
         /// The advertised address of the next owner's native port, as `host:port`.
         to: String,
     },
+    /// Sent after the handshake to a worker with a [gossip id](WorkerHello::gossip_id). `None` if gossip is
+    /// off or has too many members.
+    Gossip(Option<GossipInvitation>),
 }

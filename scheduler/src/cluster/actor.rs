@@ -9,6 +9,7 @@ use actix::{Actor, AsyncContext, Context, StreamHandler};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::time::Mono;
+use windlass_core::wire::GossipKey;
 
 use super::facts::Facts;
 use super::gossip::{self, GossipConfig, GossipError};
@@ -22,6 +23,7 @@ use crate::workers::WorkerRegistry;
 pub struct Cluster {
     name: String,
     addr: Option<SocketAddr>,
+    key: Option<GossipKey>,
     membership: watch::Receiver<Membership>,
     facts: watch::Sender<Facts>,
     invitations: Arc<Mutex<Invitations>>,
@@ -45,10 +47,10 @@ impl Cluster {
     /// Fails if the address cannot be bound.
     pub async fn open(config: GossipConfig, clock: Clock) -> Result<Cluster, GossipError> {
         let stop = CancellationToken::new();
-        let name = config.cluster.clone();
+        let (name, key) = (config.cluster.clone(), Some(config.key));
         let gossip = gossip::start(config, clock, stop.clone()).await?;
         let (addr, membership, facts) = (Some(gossip.addr), gossip.membership, gossip.facts);
-        Ok(Cluster { name, addr, membership, facts, invitations: Arc::default(), stop })
+        Ok(Cluster { name, addr, key, membership, facts, invitations: Arc::default(), stop })
     }
 
     /// Starts reporting live members to the worker registry, until the gossip stops. Must be called on the
@@ -69,7 +71,7 @@ impl Cluster {
         let membership = watch::channel(Membership::default()).1;
         let facts = watch::Sender::new(facts);
         let (name, stop) = (name.to_owned(), CancellationToken::new());
-        Cluster { name, addr: None, membership, facts, invitations: Arc::default(), stop }
+        Cluster { name, addr: None, key: None, membership, facts, invitations: Arc::default(), stop }
     }
 
     /// Returns the cluster id. Members with a different id are ignored.
@@ -82,6 +84,11 @@ impl Cluster {
     #[must_use]
     pub fn addr(&self) -> Option<SocketAddr> {
         self.addr
+    }
+
+    /// Returns the key of the gossip, or `None` if gossip is off.
+    pub(crate) fn key(&self) -> Option<GossipKey> {
+        self.key
     }
 
     /// Returns the live members, including this node, ordered by id.

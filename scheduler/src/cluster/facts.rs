@@ -1,5 +1,5 @@
-//! Names the key-value pairs (facts) that a node publishes in the gossip. Anyone who can reach the gossip
-//! port can forge them, so they are only displayed and never decide which node is the owner.
+//! Names the key-value pairs (facts) that a node publishes in the gossip. Any worker has the key of
+//! the gossip and can forge them, so they are only displayed and never decide which node is the owner.
 
 use std::collections::BTreeMap;
 

@@ -1,42 +1,28 @@
-//! Runs the gossip among servers and workers with the chitchat 0.13 library. No other file uses that library.
-//!
-//! The failure detector uses a gossip round every 200 ms, an initial interval of 500 ms and a phi threshold
-//! of 8. A killed member is detected after about one second, or after 2.5 seconds if the member had just
-//! started.
+//! Runs the server's member of the gossip. No other file of the server uses the chitchat library. The
+//! encrypted socket and the failure detector are those of the workers, from [`windlass_worker::gossip`].
 //!
 //! If the gossip task fails (a socket error, or a failed assertion about another member's state), the error
 //! is logged and the task is restarted. While the task is down, dead workers are detected only by missed
 //! heartbeats.
 
-use std::net::{IpAddr, SocketAddr, UdpSocket};
+use std::net::{IpAddr, SocketAddr};
 use std::time::Duration;
 
-use chitchat::transport::UdpTransport;
-use chitchat::{
-    Chitchat, ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion,
-    spawn_chitchat,
-};
+use chitchat::{Chitchat, ChitchatHandle};
 use tokio::sync::watch;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 use windlass_core::time::Now;
+use windlass_core::wire::GossipKey;
+use windlass_worker::gossip::{MemberConfig, join};
 
 use super::facts::{self, Facts};
 use super::membership::{MemberFacts, Membership};
 use crate::clock::Clock;
 use crate::task;
 
-const INTERVAL: Duration = Duration::from_millis(200);
-const INITIAL_INTERVAL: Duration = Duration::from_millis(500);
-const MAX_INTERVAL: Duration = Duration::from_secs(3);
-const PHI: f64 = 8.0;
-const SAMPLES: usize = 1_000;
-/// How long dead members and deleted keys are retained.
-const GRACE: Duration = Duration::from_secs(15 * 60);
 /// Delay before the gossip is restarted.
 const RESTART: Duration = Duration::from_secs(1);
-/// Number of attempts to find a free port when the configured port is 0.
-const PORT_TRIES: usize = 16;
 /// Minimum interval between updates of this node's published values, because every update is sent to every
 /// member.
 const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
@@ -54,6 +40,8 @@ pub struct GossipConfig {
     pub advertise: Option<String>,
     /// The cluster id. Members with a different id are ignored.
     pub cluster: String,
+    /// The key that encrypts the gossip. Members with a different key are ignored.
+    pub key: GossipKey,
     /// The members to contact first, as `host:port`.
     pub seeds: Vec<String>,
     /// Stable id of this node.
@@ -167,8 +155,7 @@ async fn follow(
     }
 }
 
-/// Returns the number of members listed in each gossip message. Dead members stay listed for half of
-/// [`GRACE`].
+/// Returns the number of members listed in each gossip message. Dead members stay listed for some minutes.
 fn known(chitchat: &Chitchat) -> usize {
     chitchat.node_states().len() - chitchat.scheduled_for_deletion_nodes().count()
 }
@@ -195,34 +182,24 @@ async fn publish_facts(handle: &ChitchatHandle, own_facts: &mut watch::Receiver<
 
 /// Opens the socket. If the port is 0, chooses a free port and stores it in `config` for later restarts.
 async fn open(config: &mut GossipConfig, clock: &Clock) -> Result<ChitchatHandle, GossipError> {
-    let wanted = config.listen;
-    let failed = |reason: String| GossipError { addr: wanted, reason };
-    let tries = if wanted.port() == 0 { PORT_TRIES } else { 1 };
-    let mut last = String::new();
-    let host = match &config.advertise {
-        Some(host) => look_up(host, wanted).await,
+    let addr = config.listen;
+    let advertise = match &config.advertise {
+        Some(host) => look_up(host, addr).await,
         None => None,
     };
-    for _ in 0..tries {
-        let listen = match wanted.port() {
-            // chitchat needs its address before it binds, so find a free port first.
-            0 => {
-                let probe = UdpSocket::bind(wanted).map_err(|e| failed(e.to_string()))?;
-                probe.local_addr().map_err(|e| failed(e.to_string()))?
-            }
-            _ => wanted,
-        };
-        let facts = config.facts.clone().into_iter().collect();
-        let advertised = SocketAddr::new(host.unwrap_or(listen.ip()), listen.port());
-        match spawn_chitchat(settings(config, listen, advertised, clock), facts, &UdpTransport).await {
-            Ok(handle) => {
-                config.listen = listen;
-                return Ok(handle);
-            }
-            Err(error) => last = format!("{error:#}"),
-        }
-    }
-    Err(failed(last))
+    let member = MemberConfig {
+        id: config.node.clone(),
+        generation: clock.system_wall().0,
+        cluster: config.cluster.clone(),
+        key: config.key,
+        listen: addr,
+        advertise,
+        seeds: config.seeds.clone(),
+        facts: config.facts.clone().into_iter().collect(),
+    };
+    let (handle, listen) = join(member).await.map_err(|e| GossipError { addr, reason: format!("{e:#}") })?;
+    config.listen = listen;
+    Ok(handle)
 }
 
 /// Resolves a host name to an address of the same IP version as `listen`. If that fails, the node still
@@ -236,36 +213,10 @@ async fn look_up(host: &str, listen: SocketAddr) -> Option<IpAddr> {
     Some(found.ok()?.find(|addr| addr.is_ipv4() == listen.is_ipv4())?.ip())
 }
 
-fn settings(
-    config: &GossipConfig,
-    listen: SocketAddr,
-    advertised: SocketAddr,
-    clock: &Clock,
-) -> ChitchatConfig {
-    // The generation must increase with every start, or other members ignore the restarted node.
-    let generation = clock.system_wall().0;
-    ChitchatConfig {
-        chitchat_id: ChitchatId::new(config.node.as_str(), generation, advertised),
-        cluster_id: config.cluster.clone(),
-        gossip_interval: INTERVAL,
-        listen_addr: listen,
-        seed_nodes: config.seeds.clone(),
-        failure_detector_config: FailureDetectorConfig::new(
-            PHI,
-            SAMPLES,
-            MAX_INTERVAL,
-            INITIAL_INTERVAL,
-            GRACE,
-        ),
-        marked_for_deletion_grace_period: GRACE,
-        catchup_callback: None,
-        extra_liveness_predicate: None,
-        protocol_version: ProtocolVersion::V1,
-    }
-}
-
 #[cfg(test)]
 mod tests {
+    use chitchat::ChitchatId;
+
     use super::super::invitations::KNOWN_MAX;
     use super::*;
 
@@ -276,6 +227,7 @@ mod tests {
             listen,
             advertise: None,
             cluster: "test".to_owned(),
+            key: GossipKey([1; 32]),
             seeds,
             node: node.to_owned(),
             facts: [role].into(),

@@ -1,7 +1,7 @@
 //! Authenticates nodes before their addresses are given to clients. Each node must prove in the gossip that
 //! it can read the leader row in the database.
 //!
-//! Anyone who can reach the gossip port could announce fake nodes, and clients would send their access tokens
+//! A worker, which has the gossip key, could announce fake nodes, and clients would send their access tokens
 //! to those nodes. Each node therefore publishes an HMAC of its name and native address. The key is the nonce
 //! in the leader row, which can only be read from the database. A new owner writes a new nonce, but an HMAC
 //! that was already accepted stays valid as long as the node keeps its address.

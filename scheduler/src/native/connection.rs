@@ -12,7 +12,7 @@ use tokio::time::{timeout, timeout_at};
 use windlass_core::access::{Caller, Denial, Operation, allows};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::wire::{FrameError, Hello, PROTOCOL, ServerFrame, Welcome};
+use windlass_core::wire::{FrameError, Hello, PROTOCOL, PROTOCOL_GOSSIP, ServerFrame, Welcome};
 
 use super::actor::{ConnectionClosed, SessionActor};
 use super::handshake::{handshake_timeout, read_first_frame, rejection};
@@ -107,6 +107,7 @@ impl Serve for SessionParts {
             }
             None => Vec::new(),
         };
+        invite_to_gossip(&hello, &link, &self);
         let worker = hello.worker.as_ref().map(|w| (w.id, kinds::from_hello(w, &hello.client, protocol)));
         let (actor, read) =
             SessionActor::new(self.clone(), link.clone(), caller.clone(), protocol, worker, inherited);
@@ -203,20 +204,26 @@ async fn read_hello(
 
 fn welcome(hello: &Hello, parts: &SessionParts) -> Welcome {
     let greeting = &parts.greeting;
-    let gossip_id = hello.worker.as_ref().map_or("", |worker| worker.gossip_id.as_str());
-    // A worker that takes part in gossip gets the gossip address only if the node allows it to join. Any
-    // other client always gets the address.
-    let is_invited = gossip_id.is_empty() || parts.api.invites(gossip_id);
     Welcome {
         protocol: hello.protocol.min(PROTOCOL),
         server: greeting.server.clone(),
         node: greeting.node.clone(),
-        gossip_addr: if is_invited { greeting.gossip_addr.clone() } else { String::new() },
+        gossip_addr: String::new(),
         cluster: greeting.cluster.clone(),
         heartbeat_ms: parts.heartbeat_ms,
         lease_ms: parts.lease_ms,
         resume_grace_ms: parts.resume_grace_ms,
         frame_bytes_max: u32::try_from(limits::FRAME_BYTES_MAX).unwrap_or(u32::MAX),
+    }
+}
+
+/// Sends the key of the gossip to a worker that wants to join, if there is room. No other client gets it.
+fn invite_to_gossip(hello: &Hello, link: &Outbound, parts: &SessionParts) {
+    if let Some(worker) = hello.worker.as_ref().filter(|worker| !worker.gossip_id.is_empty())
+        && hello.protocol >= PROTOCOL_GOSSIP
+    {
+        let invitation = parts.greeting.gossip.clone().filter(|_| parts.api.invites(&worker.gossip_id));
+        link.send(&ServerFrame::Gossip(invitation));
     }
 }
 

@@ -15,7 +15,7 @@ use windlass_core::horizon::Hold;
 use windlass_core::requests::NodeState;
 use windlass_core::store::Write;
 use windlass_core::store::keys::meta_key;
-use windlass_core::wire::NodeAt;
+use windlass_core::wire::{GossipInvitation, GossipKey, NodeAt};
 
 use super::descriptors::ConnectionShares;
 use super::ports::presence;
@@ -97,7 +97,8 @@ impl JoinedCluster {
         addrs: Addrs,
     ) -> Result<JoinedCluster, StartError> {
         let own = own_facts(&presence(addrs, config.advertise.as_deref()));
-        let cluster = gossip(config, node, own).await?;
+        // No other server needs the key, and workers get it whenever they connect, so it is not stored.
+        let cluster = gossip(config, node, own, GossipKey(rand::random())).await?;
         Ok(JoinedCluster { cluster, seats: None, others: None, traffic: Traffic::default() })
     }
 }
@@ -400,11 +401,15 @@ fn sessions(
 ) -> SessionParts {
     // Send the full gossip address, because a worker that connects through a proxy cannot derive it from its
     // connection.
-    let gossip = api.cluster.addr().map(|addr| advertised_addr(addr, config.advertise.as_deref()));
+    let gossip = api.cluster.addr().zip(api.cluster.key()).map(|(addr, key)| GossipInvitation {
+        addr: advertised_addr(addr, config.advertise.as_deref()),
+        cluster: config.cluster.clone(),
+        key,
+    });
     let greeting = Greeting {
         server: concat!("windlass/", env!("CARGO_PKG_VERSION")).to_owned(),
         node: api.node.clone(),
-        gossip_addr: gossip.unwrap_or_default(),
+        gossip,
         cluster: config.cluster.clone(),
     };
     SessionParts {
@@ -485,11 +490,16 @@ async fn amqp_state(
     state.await.map_err(|e| StartError::Failed(format!("the messages of AMQP clients cannot be read: {e}")))
 }
 
-pub(super) async fn gossip(config: &NodeConfig, node: &str, facts: Facts) -> Result<Cluster, StartError> {
+pub(super) async fn gossip(
+    config: &NodeConfig,
+    node: &str,
+    facts: Facts,
+    key: GossipKey,
+) -> Result<Cluster, StartError> {
     let Some(listen) = config.gossip else { return Ok(Cluster::alone(&config.cluster, facts)) };
     let (cluster, seeds) = (config.cluster.clone(), config.seeds.clone());
     let advertise = config.advertise.clone();
-    let gossip = GossipConfig { listen, advertise, cluster, seeds, node: node.to_owned(), facts };
+    let gossip = GossipConfig { listen, advertise, cluster, key, seeds, node: node.to_owned(), facts };
     Ok(Cluster::open(gossip, config.clock.clone()).await?)
 }
 

@@ -28,6 +28,7 @@ use windlass_core::id::NodeName;
 use windlass_core::namespace::DEFAULT_SHARD;
 use windlass_core::requests::{ApiError, ErrorCode, NodeState};
 use windlass_core::store::Epoch;
+use windlass_core::wire::GossipKey;
 
 use super::claim::Claim;
 use super::clock_check::compare_at_start;
@@ -49,6 +50,7 @@ use crate::cluster::{DrainOrder, NodeLoad, facts, keep_heartbeat, no_other_node}
 use crate::listener::ProxyHeaders;
 use crate::store::postgres::database::{Database, DbConnection, DbError};
 use crate::store::postgres::databases::Databases;
+use crate::store::postgres::gossip_key;
 use crate::store::postgres::leader_row::NodeAddresses;
 use crate::store::postgres::{Unfit, prepare};
 use crate::task;
@@ -157,11 +159,11 @@ impl SharedNode {
         if let Some(relays) = relays {
             relays.close().await;
         }
-        prepared?;
+        let shared_key = prepared?;
         let first_claim_at = compare_at_start(databases.main(), &clock, &mut common.clock_reference).await;
         task::guarded("check the clock", clock.clone().keep_pace());
         let presence = presence(ports.addrs, config.advertise.as_deref());
-        let cluster = gossip(&config, name.as_str(), own_facts(&presence)).await?;
+        let cluster = gossip(&config, name.as_str(), own_facts(&presence), shared_key).await?;
         let peers = PeerAddresses::keep(cluster.clone(), name.clone());
         let key = Nonce(config.chance.u128());
         let (watch, shards) = ShardWatch::start(WatchSettings {
@@ -395,17 +397,21 @@ impl SharedNode {
 }
 
 /// Migrates and checks the database, retrying while it is unreachable. Calls the `waits` callback before the
-/// first retry.
-async fn prepared(database: &Database, waits: impl FnOnce()) -> Result<(), StartError> {
+/// first retry. Returns the key of the gossip.
+async fn prepared(database: &Database, waits: impl FnOnce()) -> Result<GossipKey, StartError> {
     let place = database.place();
     let refuse = |error: &dyn std::fmt::Display| StartError::Database(format!("{place}: {error}"));
     let deadline = tokio::time::Instant::now() + START_TIMEOUT;
     let mut waits = Some(waits);
     loop {
         let mut session = DbConnection::new(database.clone());
-        let tried = database.run(async move { Ok(prepare(&mut session).await) }).await;
+        let preparing = async move {
+            prepare(&mut session).await?;
+            gossip_key::read_or_create(&mut session, GossipKey(rand::random())).await.map_err(Unfit::Db)
+        };
+        let tried = database.run(async move { Ok(preparing.await) }).await;
         match tried.map_err(|e| refuse(&e))? {
-            Ok(()) => return Ok(()),
+            Ok(key) => return Ok(key),
             Err(Unfit::Db(error @ (DbError::Away(_) | DbError::Lost(_))))
                 if tokio::time::Instant::now() < deadline =>
             {

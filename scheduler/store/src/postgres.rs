@@ -12,7 +12,7 @@
 //! - [`database`], `connection`, `url`, `tls` and `error` provide access to PostgreSQL.
 //! - `availability` tracks whether the database is reachable, and `settings` checks that it is configured for
 //!   durable commits.
-//! - [`migrations`] creates and upgrades the tables.
+//! - [`migrations`] creates and upgrades the tables, and [`gossip_key`] stores the key of the gossip.
 //! - [`catalog`] stores the list of namespaces, [`shards`] creates and deletes their shards, [`nodes`] stores
 //!   the heartbeats of the nodes, and [`databases`] holds the additional databases that namespaces can use.
 
@@ -40,6 +40,7 @@ pub mod databases;
 mod engine;
 mod error;
 pub(super) mod fuzzing;
+pub mod gossip_key;
 mod journal;
 pub mod leader_row;
 mod login;

@@ -67,9 +67,15 @@ const CORE_MAY_USE: &[&str] = &[
     "uuid",
 ];
 
-/// The only places in the scheduler that may use the worker crate: the command line and the tests.
-const WORKER_MAY_BE_USED_IN: &[&str] =
-    &["scheduler/src/cli.rs", "scheduler/src/cli/", "scheduler/src/main.rs", "scheduler/tests/"];
+/// The only places in the scheduler that may use the worker crate: the command line, the tests, and the
+/// gossip, whose encrypted socket servers and workers share.
+const WORKER_MAY_BE_USED_IN: &[&str] = &[
+    "scheduler/src/cli.rs",
+    "scheduler/src/cli/",
+    "scheduler/src/cluster/gossip.rs",
+    "scheduler/src/main.rs",
+    "scheduler/tests/",
+];
 
 /// Returns the names of all dependencies in a manifest, including dev and build dependencies.
 fn dependencies(member: &str) -> BTreeSet<String> {
@@ -126,7 +132,7 @@ fn server_code_does_not_use_the_worker_crate() {
             !excepted && code(&file.text).contains("windlass_worker")
         });
     let findings: Vec<String> = uses.map(|file| file.path).collect();
-    report("only the command line of the scheduler uses the worker crate", &findings);
+    report("only the command line and the gossip of the scheduler use the worker crate", &findings);
 }
 
 /// Returns one line for each crate that a command compiles, with its version and features.

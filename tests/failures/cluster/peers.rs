@@ -160,7 +160,7 @@ async fn forged_proxy_header_is_rejected() -> Result<()> {
 /// A worker that connects through a standby must receive the owner's advertised gossip address. That address
 /// may differ from both the address that the worker connected to and the owner's listen address.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn welcome_frame_contains_the_advertised_host() -> Result<()> {
+async fn gossip_invitation_contains_the_advertised_host_and_the_key_of_the_cluster() -> Result<()> {
     let Some(fleet) = Fleet::start(&["n1", "n2"], false)? else { return Ok(()) };
     let dir = tempfile::tempdir()?;
     let (url, seed) = (
@@ -170,6 +170,7 @@ async fn welcome_frame_contains_the_advertised_host() -> Result<()> {
     let args = ["--store", &url, "--name", "n3", "--seed", &seed, "--advertise", "localhost"];
     let third = Server::start(dir.path(), &args)?;
     let port = third.gossip.context("the node has no gossip address")?.port();
+    let key = Native::gossip_invitation(fleet.nodes["n1"].native)?.key;
     drain(fleet.nodes["n1"].native)?;
     let (mut owner, _) = fleet.wait_for_new_owner("n1", TIMEOUT).await?;
     if owner == "n2" {
@@ -179,7 +180,27 @@ async fn welcome_frame_contains_the_advertised_host() -> Result<()> {
     ensure!(owner == "n3", "{owner}");
     let through = Native::open(dial("127.0.0.1", fleet.nodes["n1"].native)?, b"")?;
     ensure!(through.welcome.node == "n3", "{:?}", through.welcome);
-    ensure!(through.welcome.gossip_addr == format!("localhost:{port}"), "{:?}", through.welcome);
+    let invitation = Native::gossip_invitation(fleet.nodes["n1"].native)?;
+    ensure!(invitation.addr == format!("localhost:{port}") && invitation.key == key, "{invitation:?}");
+    Ok(())
+}
+
+/// The stranger starts first and has the same seed, so it would be listed by the time that the standby is.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn server_without_access_to_the_database_cannot_join_the_gossip() -> Result<()> {
+    let Some(fleet) = Fleet::start(&["n1"], false)? else { return Ok(()) };
+    let (owner, dir) = (&fleet.nodes["n1"], tempfile::tempdir()?);
+    let (url, seed) = (fleet.postgres.url(), owner.gossip.context("no gossip address")?.to_string());
+    let _stranger = Server::start(&dir.path().join("own"), &["--name", "stranger", "--seed", &seed])?;
+    let _standby = Server::start(dir.path(), &["--store", &url, "--name", "n2", "--seed", &seed])?;
+    let client = windlass_worker::Client::connect(owner.address()).await?;
+    let members = async || {
+        let members = client.overview().await.map(|overview| overview.node.members).unwrap_or_default();
+        members.into_iter().map(|(id, ..)| id).collect::<Vec<_>>()
+    };
+    let has_standby = async || members().await.iter().any(|id| id == "n2");
+    windlass_tests::wait::until("the standby joins", TIMEOUT, has_standby).await?;
+    assert_eq!(members().await, ["n1", "n2"]);
     Ok(())
 }
 

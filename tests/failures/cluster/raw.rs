@@ -45,6 +45,18 @@ impl Native {
         Native::greet(dial("127.0.0.1", node)?, b"", Some(worker))
     }
 
+    /// Connects as a worker that wants to join the gossip, and returns the owner's invitation.
+    pub(crate) fn gossip_invitation(node: SocketAddr) -> Result<windlass_core::wire::GossipInvitation> {
+        let (id, name, host) = (WorkerId([8; 16]), "raw".to_owned(), String::new());
+        let worker = WorkerHello { id, name, host, pid: 0, kinds: Vec::new(), gossip_id: "raw".to_owned() };
+        let mut native = Native::greet(dial("127.0.0.1", node)?, b"", Some(worker))?;
+        loop {
+            if let ServerFrame::Gossip(invitation) = frame(&mut native.stream, &mut native.buffer)? {
+                return invitation.context("the worker was not invited");
+            }
+        }
+    }
+
     fn greet(mut stream: TcpStream, before: &[u8], worker: Option<WorkerHello>) -> Result<Native> {
         let hello =
             Hello { magic: *b"WLSS", protocol: PROTOCOL, client: "raw".to_owned(), token: None, worker };

@@ -2,6 +2,7 @@
 
 use std::time::{Duration, Instant};
 
+use windlass_core::wire::{GossipInvitation, ServerFrame};
 use windlass_scheduler::cluster::GOSSIP_WORKERS_MAX;
 use windlass_scheduler::testing::TestServer;
 
@@ -13,7 +14,35 @@ fn gossiping() -> TestServer {
     TestServer::with(config).expect("the server starts")
 }
 
-/// The server is a gossip member, and sends its gossip address in the handshake.
+/// Connects a worker that wants to join the gossip, and returns the server's response.
+async fn invitation(server: &TestServer, number: usize) -> (Peer, Option<GossipInvitation>) {
+    let mut hello_body = worker_hello(1);
+    hello_body.id.0[..8].copy_from_slice(&(number as u64).to_be_bytes());
+    hello_body.gossip_id = format!("worker-{number}");
+    let mut peer = Peer::greeted(server.native_addr(), hello(Some(hello_body))).await;
+    let invitation = peer.pick(|frame| match frame {
+        ServerFrame::Gossip(invitation) => Some(invitation.clone()),
+        _ => None,
+    });
+    let invitation = invitation.await;
+    (peer, invitation)
+}
+
+/// Workers of 0.1.4 would send unencrypted gossip to an address in `Welcome`.
+#[tokio::test]
+async fn only_workers_that_want_to_gossip_get_the_servers_own_key() {
+    let (server, other) = (gossiping(), gossiping());
+    let (worker, invited) = invitation(&server, 1).await;
+    assert_eq!(worker.welcome.as_ref().map(|welcome| welcome.gossip_addr.as_str()), Some(""));
+    assert_ne!(invited.expect("invited").key, invitation(&other, 1).await.1.expect("invited").key);
+    for worker in [None, Some(worker_hello(2))] {
+        let mut peer = Peer::greeted(server.native_addr(), hello(worker)).await;
+        peer.send(windlass_core::wire::ClientFrame::Heartbeat { seq: 1 }).await;
+        assert_eq!(peer.next().await, Some(ServerFrame::HeartbeatAck { seq: 1 }));
+    }
+}
+
+/// The server is a gossip member, and sends its gossip address after the handshake.
 #[tokio::test]
 async fn server_is_a_gossip_member() {
     let server = gossiping();
@@ -21,7 +50,8 @@ async fn server_is_a_gossip_member() {
     assert_ne!(addr.port(), 0);
     let mut client = Peer::client(server.native_addr()).await;
     let welcome = client.welcome.clone().expect("the handshake is complete");
-    assert_eq!((welcome.gossip_addr, welcome.cluster.as_str()), (addr.to_string(), "windlass"));
+    let invited = invitation(&server, 1).await.1.expect("invited");
+    assert_eq!((invited.addr, invited.cluster.as_str()), (addr.to_string(), "windlass"));
     let started = Instant::now();
     loop {
         let overview = client.call(windlass_core::requests::Request::GetOverview).await;
@@ -64,11 +94,8 @@ async fn number_of_workers_in_the_gossip_cluster_is_limited() {
     let server = gossiping();
     let (mut peers, mut invited) = (Vec::new(), 0);
     for n in 0..GOSSIP_WORKERS_MAX + 10 {
-        let mut hello_body = worker_hello(1);
-        hello_body.id.0[..8].copy_from_slice(&(n as u64).to_be_bytes());
-        hello_body.gossip_id = format!("worker-{n}");
-        let peer = Peer::greeted(server.native_addr(), hello(Some(hello_body))).await;
-        invited += usize::from(peer.welcome.as_ref().is_some_and(|welcome| !welcome.gossip_addr.is_empty()));
+        let (peer, invitation) = invitation(&server, n).await;
+        invited += usize::from(invitation.is_some());
         peers.push(peer);
     }
     assert_eq!(invited, GOSSIP_WORKERS_MAX);

@@ -395,3 +395,12 @@ fn call_is_a_name_and_json() {
     assert_eq!(super::bytes_of(&Request::Call(Box::new(call)))[4..], *b"\x86\x03a.b\x02{}");
     assert_eq!(super::bytes_of(&Response::of_call([1]))[4..], *b"\x3b\x03[1]");
 }
+
+#[test]
+fn gossip_frame_keeps_its_encoding() {
+    use windlass_core::wire::{GossipInvitation, GossipKey, ServerFrame};
+    let invitation = GossipInvitation { addr: "a:1".into(), cluster: "c".into(), key: GossipKey([7; 32]) };
+    let mut out = Vec::new();
+    encode_into(&mut out, &ServerFrame::Gossip(Some(invitation)));
+    assert_eq!(out, [&b"\x0c\x01\x03a:1\x01c"[..], &[7; 32]].concat());
+}

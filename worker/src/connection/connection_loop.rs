@@ -305,7 +305,7 @@ impl ConnectionLoop {
         let (mut out, mut batch) = (BytesMut::new(), Vec::new());
         let mut heartbeat = match &mut self.jobs {
             Some(jobs) => {
-                jobs.open(&mut out, &welcome, local, here.peer);
+                jobs.open(&mut out, local, here.peer);
                 Heartbeat::of_worker(&welcome)
             }
             None => Heartbeat::of_client(),

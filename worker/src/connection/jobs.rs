@@ -12,7 +12,7 @@ use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
 use windlass_core::job::redeliver_in;
 use windlass_core::limits;
-use windlass_core::wire::{ClientFrame, Delivery, ServerFrame, Verdict, Welcome, encode_frame};
+use windlass_core::wire::{ClientFrame, Delivery, ServerFrame, Verdict, encode_frame};
 
 use super::Control;
 use super::credit_pool::{CreditShare, Load};
@@ -214,14 +214,8 @@ impl WorkerJobs {
 
     /// Writes the frames that a worker sends right after the handshake, without waiting for a response
     /// between them.
-    pub(super) fn open(
-        &mut self,
-        out: &mut BytesMut,
-        welcome: &Welcome,
-        local: SocketAddr,
-        peer: SocketAddr,
-    ) {
-        self.gossip.follow(&self.settings, welcome, local, peer);
+    pub(super) fn open(&mut self, out: &mut BytesMut, local: SocketAddr, peer: SocketAddr) {
+        self.gossip.connected(local, peer);
         let slots = self.settings.concurrency;
         self.prefetch = self.settings.prefetch.then(|| Prefetch::new(slots, Instant::now()));
         self.leases.set_slots(slots);
@@ -314,6 +308,7 @@ impl WorkerJobs {
                 tracing::info!(kept = kept.len(), lost = lost.len(), "the worker has resumed its session");
                 lost.into_iter().for_each(|lease| self.leases.stop(lease, StopLevel::LeaseLost));
             }
+            ServerFrame::Gossip(invitation) => self.gossip.follow(&self.settings, invitation),
             other => tracing::debug!(frame = frame_name(&other), "the worker received an unexpected frame"),
         }
     }

@@ -37,8 +37,7 @@ spec:
             matchLabels: { kubernetes.io/metadata.name: {{ quote . }} }
     {{- end }}
     {{- if .Values.postgres.enabled }}
-    # Gossip is not authenticated, so any sender can make a member appear dead until its next heartbeat. A
-    # worker that cannot reach this port is monitored by its heartbeats, which takes a few seconds longer.
+    # A worker that cannot reach this port is monitored by its heartbeats, which takes a few seconds longer.
     - ports:
         - { port: gossip, protocol: UDP }
       from:
