@@ -365,6 +365,13 @@ async fn act_on_job(dashboard: &Dashboard, req: &HttpRequest, act: JobAct) -> Ht
 }
 
 pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    #[derive(Deserialize)]
+    #[serde(deny_unknown_fields)]
+    struct OnlyQueue {
+        #[serde(rename = "queue")]
+        _queue: Option<String>,
+    }
+    query::<OnlyQueue>(&req)?;
     act_on_job(&dashboard, &req, JobAct::Get).await
 }
 

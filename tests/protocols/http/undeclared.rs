@@ -7,29 +7,27 @@ use windlass_dashboard::{Gate, ROUTES, RouteMethod};
 use crate::http::support::Site;
 
 #[test]
-fn every_route_that_changes_something_refuses_an_unknown_parameter_or_body() {
+fn every_route_refuses_an_unknown_parameter_or_body() {
     let site = Site::open();
     let document = site.get("/api/v1/openapi.json");
-    let changes =
-        ROUTES.iter().filter(|route| route.verb != RouteMethod::Get && route.path.starts_with("/api/v1"));
     let mut checked = 0;
-    for route in changes.filter(|route| route.gate != Gate::Needs(Need::Work)) {
-        let (method, path) = (route.verb.name(), route.path.replace(['{', '}'], ""));
-        let has_body = document["paths"][route.path][method.to_lowercase()]["requestBody"].is_object();
+    for route in ROUTES.iter().filter(|route| route.path.starts_with("/api/v1")) {
+        let path = route.path.replace("{id}", "01890a5d-ac96-774b-bcce-b302099a8057");
+        let (method, path) =
+            (route.verb.name(), path.replace("{failure}", "0123456789abcdef").replace(['{', '}'], ""));
+        let operation = &document["paths"][route.path][method.to_lowercase()];
         let refused = |path: &str, body: Value, word: &str| {
             let answer = site.ask(method, path, &body);
             assert!(answer.status == 400 && answer.body.contains(word), "{method} {path}: {}", answer.body);
         };
-        if !has_body {
+        let may_have_any_body = route.verb == RouteMethod::Get || route.gate == Gate::Needs(Need::Work);
+        if !may_have_any_body && !operation["requestBody"].is_object() {
             refused(&path, json!({"dry_run": true}), "takes no body");
         }
-        let may_add = has_body && route.verb == RouteMethod::Post && !path.ends_with("update");
-        if !may_add || matches!(route.gate, Gate::Needs(Need::Steer | Need::Manage)) {
-            refused(&format!("{path}?dry_run=true"), json!({}), "dry_run");
-            checked += 1;
-        }
+        refused(&format!("{path}?no_such=true"), Value::Null, "no_such");
+        checked += 1;
     }
-    assert!(checked > 40, "{checked}");
+    assert!(checked > 100, "{checked}");
 }
 
 #[test]
@@ -48,9 +46,9 @@ fn option_in_the_wrong_place_deletes_nothing_and_the_error_names_the_right_one()
 }
 
 #[test]
-fn empty_bodies_cache_busters_and_parameters_of_an_enqueue_are_accepted() {
+fn empty_bodies_and_cache_busters_are_accepted() {
     let site = Site::open();
-    assert_eq!(site.ask("POST", "/api/v1/jobs?source=cron", &json!({"kind": "k"})).status, 201);
+    assert_eq!(site.ask("POST", "/api/v1/jobs?_source=cron", &json!({"kind": "k"})).status, 201);
     assert_eq!(site.ask("POST", "/api/v1/queues/default/dead/delete?_=17&kind=k", &Value::Null).status, 200);
     for body in [json!({}), json!(""), Value::Null] {
         assert_eq!(site.ask("POST", "/api/v1/queues/default/pause?_=17", &body).status, 200, "{body}");
@@ -58,12 +56,13 @@ fn empty_bodies_cache_busters_and_parameters_of_an_enqueue_are_accepted() {
 }
 
 #[test]
-fn values_that_do_not_narrow_a_request_are_ignored() {
+fn only_remarks_in_a_body_are_ignored() {
     let site = Site::open();
     let id = site.enqueue(json!({"kind": "k"}));
     for (path, body, status) in [
-        ("queues/default/pause".to_owned(), json!({"reason": "deployment", "ticket": 7}), 200),
-        ("queues/default/resume?source=cron".to_owned(), json!({}), 200),
+        ("queues/default/pause".to_owned(), json!({"reason": "deployment"}), 200),
+        ("jobs?queue=mail&delay_ms=3600000".to_owned(), json!({"kind": "k"}), 400),
+        ("queues/default/resume?source=cron".to_owned(), json!({}), 400),
         ("queues/default/pause".to_owned(), json!({"reason": "deployment", "kinds": ["k"]}), 400),
         ("queues/default/dead/delete".to_owned(), json!({"older_than": "1d"}), 400),
         (format!("jobs/{id}/cancel"), json!({"reason": "duplicate"}), 200),
