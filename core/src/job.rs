@@ -12,6 +12,7 @@ mod needs;
 pub(crate) mod payload_path;
 pub(crate) mod payload_values;
 mod record;
+mod redelivery;
 mod returns;
 mod state;
 
@@ -23,7 +24,7 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
-pub use flags::{KEEP_EXPIRY, LIVE_LOG, REDELIVER, redeliver_in};
+pub use flags::{KEEP_EXPIRY, LIVE_LOG};
 pub use group::{GROUP, validate_group};
 pub(crate) use membership::Stepping;
 pub(crate) use membership::{AWAITS, EARLY_SIGNALS, LATE_CALLS, OTHER_WAITS, is_set_by_server};
@@ -34,6 +35,7 @@ pub use membership::{
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
 pub(crate) use record::{body_of, payload_bytes_of, record_bytes};
+pub use redelivery::{REDELIVER, redeliver_in};
 pub(crate) use returns::EARLIER_RETURNS;
 pub use returns::THROTTLES;
 pub use state::{JobState, TRANSITIONS};
@@ -439,7 +441,7 @@ pub const FAKTORY: &str = "faktory";
 pub const DEAD_LETTER: &str = "windlass-dead-letter";
 
 /// A job in a queue: the spec with its defaults resolved, and its history.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Job {
     /// The job id.
     pub id: JobId,
@@ -455,6 +457,8 @@ pub struct Job {
     pub run_at: Timestamp,
     /// Options other than the defaults.
     pub options: Option<Box<JobOptions>>,
+    /// Whether the job has the option [`REDELIVER`] by default, without the header.
+    pub redelivers: bool,
     /// The job's history, or `None` until the first attempt has ended.
     pub past: Option<Box<JobHistory>>,
 }

@@ -35,6 +35,33 @@ fn job_with_one_attempt_survives_a_crashed_worker_only_with_redeliver() {
     }
 }
 
+#[test]
+fn lost_worker_uses_no_attempt_of_a_job_from_any_source() {
+    for (request, body, attempts) in [
+        ("POST /jobs", json!({"kind": "k"}), 0),
+        ("POST /jobs", json!({"kind": "k", "redeliver": false}), 1),
+        ("POST /jobs/batch", json!([{"kind": "k", "max_attempts": 2}]), 0),
+        ("PUT /schedules/s", json!({"kind": "k", "every_ms": 60 * MINUTE_MS}), 0),
+        ("PUT /schedules/s", json!({"kind": "k", "every_ms": 60 * MINUTE_MS, "redeliver": false}), 1),
+        ("POST /workflows", json!({"nodes": {"a": {"kind": "k"}}}), 0),
+        ("POST /messages/news", json!({"kind": "k"}), 0),
+        ("POST /messages/news", json!({"kind": "k", "redeliver": false}), 1),
+    ] {
+        let site = Site::new();
+        site.ok("PUT /subscriptions/default", &json!({"topics": ["news"]}));
+        site.ok(request, &body);
+        if request.contains("schedules") {
+            site.ok("POST /schedules/s/trigger", &json!({}));
+        }
+        let fetched = site.ok("POST /fetch", &json!({"wait_ms": 30_000, "lease_ms": 60 * MINUTE_MS}));
+        site.ok(&format!("POST /workers/{}/lost", text(&fetched["worker"])), &json!({"reason": "signal 11"}));
+        let path = format!("/jobs/{}", text(&fetched["jobs"][0]["id"]));
+        let job = site.until(&path, |view| view["crashes"] == 1);
+        assert_eq!(job["attempt"], attempts, "{request} {body}");
+        assert!(!format!("{job}{fetched}").contains("redeliver"), "{job} {fetched}");
+    }
+}
+
 /// Enqueues `count` jobs in one request, of which ten are due in each millisecond. Returns the longest time
 /// in milliseconds between a job's due time and its delivery.
 fn largest_lateness_ms(count: u64) -> u64 {

@@ -39,8 +39,6 @@ pub struct Job {
     pub(crate) problem: Option<String>,
     /// Whether the caller gave a payload. If not, a job in a workflow gets the results of earlier nodes.
     pub(crate) has_payload: bool,
-    /// Whether the caller has turned `redeliver` on or off.
-    has_chosen_redeliver: bool,
     /// A second encoding of the payload, if a handler has created the job and the two differ.
     pub(crate) other_encoding: Option<Box<[u8]>>,
 }
@@ -213,15 +211,6 @@ impl Job {
     /// workers still becomes dead. On by default, unless the job has only one attempt.
     pub fn redeliver(mut self, redeliver: bool) -> Job {
         self.spec.set_redeliver(redeliver);
-        self.has_chosen_redeliver = true;
-        self
-    }
-
-    pub(crate) fn with_default_redeliver(mut self) -> Job {
-        let has_one_attempt = self.spec.options.as_ref().is_some_and(|it| it.max_attempts == Some(1));
-        if !self.has_chosen_redeliver && !has_one_attempt {
-            self.spec.set_redeliver(true);
-        }
         self
     }
 
@@ -314,15 +303,7 @@ impl Job {
     }
 
     pub(crate) fn from_parts(queue: QueueName, spec: JobSpec) -> Job {
-        Job {
-            queue,
-            spec,
-            key: None,
-            problem: None,
-            has_payload: true,
-            has_chosen_redeliver: false,
-            other_encoding: None,
-        }
+        Job { queue, spec, key: None, problem: None, has_payload: true, other_encoding: None }
     }
 
     /// Validates the job, and returns its queue and the form that is sent to the server.

@@ -23,7 +23,7 @@ fn assert_survives(job: Job) {
     let (row, now) = (row(job.clone()).expect("a row"), now());
     let parsed = body::job_or_message(row.job.as_bytes(), now).expect("the server accepts the row");
     let body::JobOrMessage::Job(read_queue, mut read) = parsed else { panic!("not a job: {}", row.job) };
-    let (queue, mut sent) = job.with_default_redeliver().into_parts().expect("a good job");
+    let (queue, mut sent) = job.into_parts().expect("a good job");
     sent.settle_expiry(now);
     sent.options_mut().headers.sort();
     read.options_mut().headers.sort();
@@ -84,12 +84,12 @@ fn message_row_has_a_topic_instead_of_a_queue() {
     assert_eq!(keyed.id, "8d35cdaa-61db-8f4c-8424-4aa6ccf674f9");
     assert_eq!(
         json(keyed),
-        json!({"kind": "orders.eu.created", "publish": "orders.eu.created", "payload": 7, "headers": {"windlass-redeliver": "1"}})
+        json!({"kind": "orders.eu.created", "publish": "orders.eu.created", "payload": 7})
     );
     let message = Message::of("a.b", job().queue("ignored").priority(2)).exchange("shop");
     assert_eq!(
         json(row(message).expect("a row")),
-        json!({"kind": "k", "publish": "a.b", "exchange": "shop", "payload": 1, "priority": 2, "headers": {"windlass-redeliver": "1"}})
+        json!({"kind": "k", "publish": "a.b", "exchange": "shop", "payload": 1, "priority": 2})
     );
 }
 

@@ -107,7 +107,7 @@ async fn job_with_its_own_trace_context_keeps_it() {
     let fake = Fake::new();
     fake.client().enqueue(job("own").header("traceparent", PARENT)).await.expect("stored");
     let done = fake.run_all(&worker).await.expect("a good worker");
-    assert_eq!(done[0].verdict, Verdict::result(&[("traceparent", PARENT), ("windlass-redeliver", "1")]));
+    assert_eq!(done[0].verdict, Verdict::result(&[("traceparent", PARENT)]));
     assert_eq!(spans("enqueue own"), []);
     assert!(PARENT.contains(&span("process own").span_context.trace_id().to_string()));
 }

@@ -20,7 +20,7 @@ impl Connection {
         let mut data = vec![b'x'; self.payload_bytes];
         data[..JOB_BYTES].copy_from_slice(job);
         let payload = Payload { content_type: "text/plain".to_owned(), data: data.into() };
-        Message::of(STREAM, windlass_worker::Job::raw(STREAM, payload).redeliver(false)).must_route()
+        Message::of(STREAM, windlass_worker::Job::raw(STREAM, payload)).must_route()
     }
 }
 

@@ -245,6 +245,7 @@ mod tests {
             enqueued_at: Timestamp(7),
             run_at: Timestamp(7),
             options: None,
+            redelivers: false,
             past: None,
         }
     }

@@ -125,7 +125,17 @@ mod tests {
     fn dead_letter_id_depends_on_source_queue_target_queue_and_end_time() {
         let JobSpec { kind, payload, .. } = message();
         let (id, enqueued_at, run_at) = (JobId([1; 16]), Timestamp(1), Timestamp(1));
-        let mut job = Job { id, kind, payload, priority: 0, enqueued_at, run_at, options: None, past: None };
+        let mut job = Job {
+            id,
+            kind,
+            payload,
+            priority: 0,
+            enqueued_at,
+            run_at,
+            options: None,
+            redelivers: false,
+            past: None,
+        };
         let id = |job: &Job, from, to| copy_id(job, &queue(from), &queue(to));
         let first = id(&job, "a", "dlq");
         assert_eq!(first, id(&job, "a", "dlq"));

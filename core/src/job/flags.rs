@@ -3,8 +3,6 @@
 
 use super::{Job, JobSpec};
 
-/// The header of a job for which a lost worker and an interrupted run use no attempt.
-pub const REDELIVER: &str = "windlass-redeliver";
 /// The header of a job whose steps and waits do not remove its expiry.
 pub const KEEP_EXPIRY: &str = "windlass-keep-expiry";
 /// The header of a job whose worker adds the log lines of the handler to its output.
@@ -16,18 +14,7 @@ fn is_on(headers: &[(String, String)], flag: &str) -> bool {
     headers.iter().any(|(name, value)| name == flag && value == "1")
 }
 
-/// Returns whether these headers have [`REDELIVER`].
-#[must_use]
-pub fn redeliver_in(headers: &[(String, String)]) -> bool {
-    is_on(headers, REDELIVER)
-}
-
 impl JobSpec {
-    /// Sets whether the job runs again without using an attempt if its worker is lost or stopped.
-    pub fn set_redeliver(&mut self, redeliver: bool) {
-        self.set_flag(REDELIVER, redeliver);
-    }
-
     /// Sets whether the expiry is a deadline for all steps and waits of the job.
     pub fn set_keep_expiry(&mut self, keep: bool) {
         self.set_flag(KEEP_EXPIRY, keep);
@@ -59,17 +46,7 @@ impl JobSpec {
 }
 
 impl Job {
-    pub(crate) fn has_redeliver(&self) -> bool {
-        self.options.as_ref().is_some_and(|options| redeliver_in(&options.headers))
-    }
-
     pub(crate) fn keeps_expiry(&self) -> bool {
         self.options.as_ref().is_some_and(|options| is_on(&options.headers, KEEP_EXPIRY))
-    }
-
-    /// Whether the job must not run a second time, even if its worker is at fault.
-    #[inline]
-    pub(crate) fn runs_at_most_once(&self) -> bool {
-        self.max_attempts() == 1 && !self.has_redeliver()
     }
 }

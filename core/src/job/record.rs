@@ -5,8 +5,13 @@
 //! then [`Job`] without its id in bincode 2's standard configuration. Any change to the struct needs a new
 //! layout, with its own decoder and a test against fixed bytes.
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
 use bytes::Bytes;
 
+use super::redelivery::{ONLY_HEADER, decode_options};
 use crate::id::JobId;
 use crate::job::Job;
 
@@ -27,6 +32,30 @@ pub enum BadRecord {
     Damaged(String),
 }
 
+impl Encode for Job {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        self.id.encode(encoder)?;
+        self.kind.encode(encoder)?;
+        self.payload.encode(encoder)?;
+        self.priority.encode(encoder)?;
+        self.enqueued_at.encode(encoder)?;
+        self.run_at.encode(encoder)?;
+        self.encode_options(encoder)?;
+        self.past.encode(encoder)
+    }
+}
+
+impl<C> Decode<C> for Job {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Job, DecodeError> {
+        let (id, kind, payload, priority, enqueued_at, run_at) = Decode::decode(decoder)?;
+        let (options, redelivers) = decode_options(decoder)?;
+        let past = Decode::decode(decoder)?;
+        Ok(Job { id, kind, payload, priority, enqueued_at, run_at, options, redelivers, past })
+    }
+}
+
+bincode::impl_borrow_decode!(Job);
+
 /// Encodes a job.
 #[must_use]
 pub fn encode_job(job: &Job) -> Bytes {
@@ -44,7 +73,7 @@ pub(crate) fn record_bytes(job: &Job) -> usize {
 /// Estimates the encoded size of a job. The estimate errs on the high side, so that the buffer does not grow
 /// and copy the payload again.
 pub(super) fn encoded_bytes(job: &Job) -> usize {
-    const FIXED: usize = 64;
+    const FIXED: usize = 64 + ONLY_HEADER.len();
     let headers = job.options.iter().flat_map(|options| &options.headers);
     let headers = headers.map(|(name, value)| name.len() + value.len() + 4).sum::<usize>();
     FIXED + job.kind.len() + job.payload.content_type.len() + job.payload.data.len() + headers

@@ -437,6 +437,7 @@ impl Log {
                     enqueued_at: self.head.at,
                     run_at: message.run_at.after(now),
                     options: message.options,
+                    redelivers: false,
                     past: None,
                 });
             }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::keys::{ChunkKey, chunks_from, each_chunk};
 use super::{Bounds, ChunkCache, StreamNo, bound};
 use crate::id::{JobId, QueueName};
-use crate::job::{Chunk, EXCHANGE, Job, JobSpec, ROUTING_KEY, RunAt, STREAM_OFFSET, amqp};
+use crate::job::{Chunk, EXCHANGE, Job, JobSpec, REDELIVER, ROUTING_KEY, RunAt, STREAM_OFFSET, amqp};
 use crate::limits::{CHUNK_BYTES_MAX, PAGE_SCAN_MAX, STREAM_READ_TOPICS_MAX, STREAM_SCAN_BYTES_MAX};
 use crate::requests::{ApiError, ErrorCode, StreamMessage, TOPIC_EXCHANGE};
 use crate::routing::{Feed, MessageFilter, TopicSet};
@@ -59,7 +59,17 @@ impl Selection {
     pub(super) fn will_match(&self, message: &JobSpec, now: Timestamp) -> bool {
         let JobSpec { id, kind, payload, priority, run_at, options } = message.clone();
         let (id, run_at) = (id.unwrap_or(JobId([0; 16])), run_at.after(now));
-        let job = Job { id, kind, payload, priority, enqueued_at: now, run_at, options, past: None };
+        let job = Job {
+            id,
+            kind,
+            payload,
+            priority,
+            enqueued_at: now,
+            run_at,
+            options,
+            redelivers: false,
+            past: None,
+        };
         self.matches(&Entry { offset: 0, job })
     }
 
@@ -125,7 +135,7 @@ impl From<Entry> for StreamMessage {
         let (exchange, topic) = (exchange.to_owned(), topic.to_owned());
         let Job { id, kind, payload, enqueued_at: time, options, .. } = entry.job;
         let headers = options.map_or_else(BTreeMap::new, |options| {
-            let is_shown = |name: &str| ![EXCHANGE, ROUTING_KEY, amqp::PROPERTIES].contains(&name);
+            let is_shown = |name: &str| ![EXCHANGE, ROUTING_KEY, REDELIVER, amqp::PROPERTIES].contains(&name);
             amqp::readable_headers(&options.headers)
                 .iter()
                 .filter(|(name, _)| is_shown(name))

@@ -193,6 +193,7 @@ mod tests {
             enqueued_at: at,
             run_at: at,
             options,
+            redelivers: false,
             past,
         };
         Task {

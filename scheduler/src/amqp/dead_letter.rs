@@ -458,7 +458,7 @@ mod tests {
         let JobSpec { kind, payload, options, .. } = spec.unwrap();
         let (enqueued_at, run_at) = (Timestamp(1), Timestamp(1));
         let id = JobId([1; 16]);
-        Job { id, kind, payload, priority: 0, enqueued_at, run_at, options, past: None }
+        Job { id, kind, payload, priority: 0, enqueued_at, run_at, options, redelivers: false, past: None }
     }
 
     #[test]

@@ -425,6 +425,7 @@ mod tests {
             enqueued_at: NOW,
             run_at: NOW,
             options: spec.options,
+            redelivers: false,
             past: None,
         }
     }

@@ -152,7 +152,8 @@ fn original(letter: &JobView, now: Timestamp) -> Option<(QueueName, MessageJob)>
     let JobView { id, queue: from, kind, payload, priority, enqueued_at, run_at, tags, headers, .. } =
         letter.clone();
     let options = Some(Box::new(JobOptions { tags, headers, ..JobOptions::default() }));
-    let job = Job { id, kind, payload, priority, enqueued_at, run_at, options, past: None };
+    let job =
+        Job { id, kind, payload, priority, enqueued_at, run_at, options, redelivers: false, past: None };
     let mut message = Message::of_job(&job, &from);
     let properties = Properties::read(&message.properties).ok()?;
     let death = properties.headers.tables(DEATHS).next()?;

@@ -19,6 +19,7 @@ fn pushed(text: &str) -> (QueueName, Job) {
         enqueued_at: NOW,
         run_at: NOW,
         options: pushed.spec.options,
+        redelivers: false,
         past: None,
     };
     (pushed.queue, job)

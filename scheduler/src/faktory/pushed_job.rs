@@ -141,6 +141,8 @@ impl PushedJob {
             whole.push_str(&args);
             whole.push('}');
             spec.payload = Payload { content_type: WHOLE.to_owned(), data: whole.into() };
+            // Without the header, the queue cannot tell that Faktory's counting applies.
+            spec.set_redeliver(false);
         }
         if unique.is_some() {
             spec.set_unique(unique.as_ref());
@@ -159,6 +161,7 @@ impl PushedJob {
             enqueued_at: now,
             run_at: now,
             options: self.spec.options,
+            redelivers: false,
             past: None,
         };
         super::fetched_job::FetchedJob::of_job(&self.queue, &job).serialise().json

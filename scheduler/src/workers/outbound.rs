@@ -12,7 +12,7 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;
-use windlass_core::job::{Job, amqp};
+use windlass_core::job::Job;
 use windlass_core::requests::{IncarnationPage, Response};
 use windlass_core::time::Mono;
 use windlass_core::wire::{Delivery, ServerFrame, Token, encode_frame};
@@ -322,7 +322,7 @@ pub(crate) fn delivery(queue: &QueueName, job: &Job, token: Token, attempt: u32)
         payload: job.payload.clone(),
         enqueued_at: job.enqueued_at,
         timeout_ms: options.and_then(|o| o.timeout_ms),
-        headers: options.map(|o| amqp::readable_headers(&o.headers).into_owned()).unwrap_or_default(),
+        headers: job.delivered_headers(attempt),
         tags: options.map(|o| o.tags.clone()).unwrap_or_default(),
     }
 }

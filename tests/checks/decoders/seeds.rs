@@ -172,6 +172,7 @@ fn job() -> Job {
         enqueued_at: Timestamp(1_767_614_400_000),
         run_at: Timestamp(1_767_614_460_000),
         options: None,
+        redelivers: false,
         past: None,
     }
 }

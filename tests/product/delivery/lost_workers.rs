@@ -32,7 +32,7 @@ async fn job_is_redelivered_after_its_worker_disconnects() {
     let took = gone.elapsed();
     assert!(took >= Duration::from_millis(250), "the job was redelivered within the grace period: {took:?}");
     assert!(took < Duration::from_secs(3), "took {took:?}");
-    assert_eq!(held[0].attempt, 2);
+    assert_eq!(held[0].attempt, 1);
     successor.ack(&held[0]).await;
     let view = client.view(id).await;
     assert_eq!((view.state, view.crashes), (JobState::Succeeded, 1));
@@ -207,6 +207,6 @@ async fn loss_of_a_quiet_worker_is_no_crash() {
     stopping.heartbeat().await;
     drop(stopping);
     let mut successor = Peer::worker_of(server.native_addr(), 2, "q", 1).await;
-    assert_eq!(successor.jobs(1).await[0].attempt, 2);
+    assert_eq!(successor.jobs(1).await[0].attempt, 1);
     assert_eq!(client.view(id).await.crashes, 0);
 }

@@ -4,31 +4,35 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use windlass_core::job::{JobState, redeliver_in};
+use windlass_core::job::{JobState, REDELIVER};
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Job, JobCtx, JobKind, Schedule, Verdict};
 
 use super::library::{TIMEOUT, client, start, wait_until, worker};
 
 #[tokio::test]
-async fn redeliver_is_on_for_several_attempts_unless_the_job_has_chosen() {
+async fn redeliver_is_sent_only_if_the_job_has_chosen() {
     #[derive(serde::Serialize, serde::Deserialize, Job)]
     #[job(redeliver, max_attempts = 1)]
     struct Export;
 
     let server = TestServer::start();
     let client = client(&server).await;
-    for (job, expected) in [
-        (Job::of_kind("k"), true),
-        (Job::of_kind("k").max_attempts(1), false),
-        (Job::of_kind("k").redeliver(false), false),
-        (Export.job(), true),
-        (Export.job().redeliver(false), false),
+    for (job, sent, is_shown) in [
+        (Job::of_kind("k"), None, false),
+        (Job::of_kind("k").redeliver(false), Some("0"), false),
+        (Export.job(), Some("1"), true),
+        (Export.job().redeliver(false), Some("0"), false),
     ] {
         let id = client.enqueue(job.clone()).await.unwrap().id;
-        assert_eq!(redeliver_in(&client.status(id).await.unwrap().unwrap().headers), expected, "{job:?}");
+        assert_eq!(
+            client.status(id).await.unwrap().unwrap().header(REDELIVER).is_some(),
+            is_shown,
+            "{job:?}"
+        );
         let schedule = client.put_schedule(Schedule::cron("s", "@daily", job)).await.unwrap();
-        assert_eq!(redeliver_in(&schedule.spec.job.options.unwrap_or_default().headers), expected);
+        let headers = schedule.spec.job.options.unwrap_or_default().headers;
+        assert_eq!(headers.iter().find(|it| it.0 == REDELIVER).map(|it| it.1.as_str()), sent);
     }
 }
 

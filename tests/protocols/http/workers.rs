@@ -233,7 +233,7 @@ fn unresponsive_worker_loses_its_job_and_its_late_report_is_refused() {
     let began = Instant::now();
     let other = site.take(json!({"wait_ms": 20_000, "name": "other"}));
     let took = began.elapsed();
-    assert_eq!((other.id(), &other.job["attempt"]), (&*id, &json!(2)));
+    assert_eq!((other.id(), &other.job["attempt"]), (&*id, &json!(1)));
     assert!(
         took > Duration::from_millis(LEASE_MS - 500) && took < Duration::from_millis(LEASE_MS + 2_000),
         "{took:?}"

@@ -499,6 +499,9 @@ impl Harness {
             Start::After(ms) => RunAt::AfterMs(ms),
             Start::At(ms) => RunAt::At(self.now.wall.plus_ms(ms)),
         };
+        if spec.declines_redelivery() {
+            job.set_redeliver(false);
+        }
         let options = job.options_mut();
         options.max_attempts = Some(spec.max_attempts);
         options.backoff = Some(Backoff::Fixed { delay_ms: spec.backoff_ms, jitter_percent: 0 });

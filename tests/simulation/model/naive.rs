@@ -574,10 +574,11 @@ impl Naive {
                 self.survived.remove(&worker);
             }
             let job = self.job(id);
-            let is_crash = !lease.recovered && !lease.is_shared;
+            let redelivers = job.spec.max_attempts > 1 && !job.spec.declines_redelivery();
+            let is_crash = (!lease.recovered || redelivers) && !lease.is_shared;
             job.crashes += u32::from(is_crash);
             let is_spared = is_crash && has_neighbours && job.crashes == limits::CRASHES_MAX;
-            job.attempts += u32::from(!lease.is_shared && !is_spared);
+            job.attempts += u32::from(!redelivers && !lease.is_shared && !is_spared);
             let poison = is_crash && job.crashes >= limits::CRASHES_MAX;
             if lease.cancel {
                 self.end(id, JobState::Cancelled);

@@ -41,6 +41,13 @@ pub(crate) struct Spec {
     pub(crate) bad: bool,
 }
 
+impl Spec {
+    /// Some jobs turn `redeliver` off, so that both ways of counting a lost worker are covered.
+    pub(crate) fn declines_redelivery(&self) -> bool {
+        self.id % 2 == 1
+    }
+}
+
 /// Jobs that are enqueued together.
 #[derive(Debug, Clone)]
 pub(crate) struct Batch {

@@ -346,12 +346,13 @@ impl Facts {
                 (other.has_lost_neighbour, has_neighbours) = (true, true);
             }
         }
-        let is_crash = !lease.recovered && lease.suspects < 2;
+        let redelivers = self.job(&key).latest().params.as_ref().is_some_and(|it| it.max_attempts > 1);
+        let is_crash = (!lease.recovered || redelivers) && lease.suspects < 2;
         let is_spared = is_crash && has_neighbours && self.job(&key).latest().crashes + 1 == CRASHES_MAX;
         self.change(key, ticket, |fact| {
             fact.lease = None;
             fact.crashes += u32::from(is_crash);
-            if lease.suspects < 2 && !is_spared {
+            if !redelivers && lease.suspects < 2 && !is_spared {
                 fact.attempts = lease.attempt;
             }
         });

@@ -113,7 +113,7 @@ def test_stored_job_recognises_its_additions_from_a_version_that_did_not_sort_ke
         current_job().sleep("pause", 1)
 
     run = open_batch(rows)
-    run.fill("all", [rows.jobs.job(kind="crawl", redeliver=False)(crawl).job()])
+    run.fill("all", [rows.jobs.job(kind="crawl")(crawl).job()])
     with monkeypatch.context() as patch:
         patch.setattr(_members, "sorted_json", _members.encode_json)
         runner.run_all(rows.jobs)

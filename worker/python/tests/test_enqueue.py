@@ -42,7 +42,7 @@ def test_options_reach_the_server(jobs, server):
     assert job["run_at"] == run_at.timestamp() * 1000 < job["expires_at"]
     assert dict(job["headers"]).items() >= {("a", "1"), ("b", "2")}
     assert handle.id[14] == "7"
-    assert server.job(job_type.enqueue(4))["headers"] == [["a", "1"], ["windlass-redeliver", "1"]]
+    assert server.job(job_type.enqueue(4))["headers"] == [["a", "1"]]
 
 
 def test_idempotency_key_gives_the_id_that_other_clients_derive(jobs):

@@ -88,7 +88,7 @@ def accepts(action, argument, errors):
 
 
 def test_verdicts_are_those_of_a_real_server(jobs, server, monkeypatch):
-    outgoing = [OutgoingJob(**{"kind": "k", "payload": PAYLOAD, "redeliver": False} | case) for case in CASES]
+    outgoing = [OutgoingJob(**{"kind": "k", "payload": PAYLOAD} | case) for case in CASES]
     with windlass_fake():
         ours = [accepts(jobs.enqueue_many, [job], (TypeError, ValueError)) for job in outgoing]
     monkeypatch.setattr(_options, "check_body", lambda body: None)

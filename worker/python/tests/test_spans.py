@@ -136,7 +136,7 @@ def test_messages_rows_and_refused_jobs_have_enqueue_spans(server, jobs, spans):
     with running_worker(jobs):
         jobs.publish("orders.created", 7)
         assert spans.one("process orders.created").parent.span_id == spans.one("enqueue orders.created").context.span_id
-    row = jobs.message_row("orders.paid", 7, redeliver=False)
+    row = jobs.message_row("orders.paid", 7)
     assert json.loads(row.job)["headers"] == {"traceparent": traceparent(spans.one("enqueue orders.paid"))}
     with pytest.raises(QueueFull):
         report.enqueue()
@@ -145,7 +145,7 @@ def test_messages_rows_and_refused_jobs_have_enqueue_spans(server, jobs, spans):
 
 def test_job_without_room_for_more_headers_is_enqueued_unchanged(server, jobs, spans):
     headers = {f"h{n}": "" for n in range(32)}
-    handle = jobs.job(kind="full", headers=headers, redeliver=False)(lambda: None).enqueue()
+    handle = jobs.job(kind="full", headers=headers)(lambda: None).enqueue()
     assert dict(server.job(handle)["headers"]) == headers
 
 
@@ -159,7 +159,7 @@ def test_broken_span_processor_affects_no_job(jobs, spans, monkeypatch, method):
 
 def test_spans_can_be_disabled(server, jobs, spans, monkeypatch):
     monkeypatch.setenv("OTEL_PYTHON_DISABLED_INSTRUMENTATIONS", "redis, windlass")
-    handle = jobs.job(kind="quiet", redeliver=False)(lambda: None).enqueue()
+    handle = jobs.job(kind="quiet")(lambda: None).enqueue()
     assert not server.job(handle)["headers"] and spans.all("enqueue quiet") == []
 
 

@@ -765,7 +765,7 @@ def test_text_in_a_string_is_never_a_write(text):
 
 def test_row_names_the_namespace_of_its_client():
     def headers_of(headers, url="http://127.0.0.1:1/n/acme", unique=None, **options):
-        row = Windlass(url, **options).message_row("news", headers=headers, unique=unique, redeliver=False)
+        row = Windlass(url, **options).message_row("news", headers=headers, unique=unique)
         return json.loads(row.job).get("headers", {})
 
     inherited, full = {"windlass-namespace": "other"}, {f"h{n}": "" for n in range(32)}
@@ -781,9 +781,7 @@ def test_row_names_the_namespace_of_its_client():
 def test_row_with_a_namespace_becomes_a_job(database, start_server, caplog):
     server = start_server("--outbox", database)
     server.request("PUT", "/namespaces/acme", {})
-    own, other = (
-        Windlass(f"{server.url}/n/{name}").job(kind="k", redeliver=False)(lambda: None) for name in ("default", "acme")
-    )
+    own, other = (Windlass(f"{server.url}/n/{name}").job(kind="k")(lambda: None) for name in ("default", "acme"))
 
     async def enqueue():
         async with await psycopg.AsyncConnection.connect(database) as tx:

@@ -430,7 +430,7 @@ impl IntoSchedule for ScheduleSpec {
 impl IntoSchedule for Schedule {
     fn into_spec(self) -> Result<ScheduleSpec, Error> {
         let ((queue, mut job), workflow) = match self.work {
-            Work::Job(job) => (job.with_default_redeliver().into_parts()?, None),
+            Work::Job(job) => (job.into_parts()?, None),
             Work::Workflow(_) if self.topic.is_some() => {
                 return Err(Error::Invalid("a schedule with a workflow cannot publish a message".to_owned()));
             }

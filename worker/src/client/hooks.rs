@@ -22,8 +22,7 @@ impl Hooks {
 
     /// Converts a value into a job, and passes it through all hooks.
     pub(crate) fn apply(&self, job: impl IntoJob) -> Result<Job, Error> {
-        let job = self.in_order.iter().try_fold(job.into_job()?, |job, hook| hook(job));
-        job.map(Job::with_default_redeliver).map_err(Error::Hook)
+        self.in_order.iter().try_fold(job.into_job()?, |job, hook| hook(job)).map_err(Error::Hook)
     }
 }
 

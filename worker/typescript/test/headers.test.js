@@ -27,7 +27,7 @@ it("a handler that passes on its headers does not pass on its unique option to a
   const handle = await event.enqueue({ id: 1 }, { unique: { by: ["id"] }, headers: { request: "r-7" } });
   const expected = {
     otherKind: [false, false],
-    message: { request: "r-7", "windlass-redeliver": "1" },
+    message: { request: "r-7" },
     sameKind: [false, true],
     refused: [false, false],
     ownValue: [false, true],
@@ -67,7 +67,7 @@ it("the server accepts a row with its namespace, which is left out at the limits
   ];
   const names = [];
   for (const options of cases) {
-    const { id, job } = await jobs.row(jobs.define("echo", { redeliver: false }).job(1, options));
+    const { id, job } = await jobs.row(jobs.define("echo").job(1, options));
     names.push(JSON.parse(job).headers?.[NAMESPACE]);
     await pool.query("INSERT INTO windlass_outbox (id, job) VALUES ($1::text::uuid, $2::text::json)", [id, job]);
   }

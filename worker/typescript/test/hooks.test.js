@@ -42,8 +42,7 @@ describe("hooks", { concurrency: 4 }, () => {
     assert.deepEqual(after.sort(), results.map(({ id }, index) => [index < 4 ? "a" : "b", id]).sort());
     for (const { group, tags } of await Promise.all(results.slice(0, 3).map(site.job)))
       assert.deepEqual([group, tags], ["a", ["own", "traced"]]);
-    for (const row of [inserted[1], results[5].job])
-      assert.deepEqual(JSON.parse(row).headers, { tenant: "b", "windlass-redeliver": "1" });
+    for (const row of [inserted[1], results[5].job]) assert.deepEqual(JSON.parse(row).headers, { tenant: "b" });
   });
 
   it("abort an enqueue from beforeEnqueue, but not from afterEnqueue", async (t) => {

@@ -104,10 +104,7 @@ describe("spans", () => {
     startWorker(t, jobs, [
       flaky.handle((_, job) => (job.attempt === 1 ? new Retry("busy", { after: 0 }) : job.headers)),
     ]);
-    assert.deepEqual(await (await flaky.enqueue(undefined, { headers: PARENT })).result(), {
-      ...PARENT,
-      "windlass-redeliver": "1",
-    });
+    assert.deepEqual(await (await flaky.enqueue(undefined, { headers: PARENT })).result(), PARENT);
     const [first, second] = await until(() => all("process flaky").length === 2 && all("process flaky"));
     assert.deepEqual([first.trace, first.parent, first.state], [TRACE_ID, SPAN_ID, "rojo=1"]);
     assert.deepEqual(
@@ -185,14 +182,14 @@ describe("spans", () => {
     assertChain([await one("enqueue orders.created"), await one("process orders.created")]);
     const row = await jobs.row(jobs.message("orders.paid", 7));
     const { trace, id } = await one("enqueue orders.paid");
-    assert.deepEqual(JSON.parse(row.job).headers, { traceparent: `00-${trace}-${id}-01`, "windlass-redeliver": "1" });
+    assert.deepEqual(JSON.parse(row.job).headers, { traceparent: `00-${trace}-${id}-01` });
     await assert.rejects(jobs.define("report").enqueue());
     assert.equal((await one("enqueue report")).attributes["error.type"], "QueueFull");
   });
 
   it("add no headers without the option, or to a job that has no room for them", async () => {
     const headersOf = async (jobs, headers) =>
-      JSON.parse((await jobs.row(jobs.message("full", 1, { headers, redeliver: false }))).job).headers;
+      JSON.parse((await jobs.row(jobs.message("full", 1, { headers }))).job).headers;
     const full = Object.fromEntries(Array.from({ length: 32 }, (_, n) => [`h${n}`, ""]));
     assert.deepEqual(await headersOf(new Windlass({ opentelemetry }), full), full);
     assert.deepEqual(await headersOf(new Windlass(), { a: "b" }), { a: "b" });

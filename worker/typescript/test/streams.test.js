@@ -137,7 +137,7 @@ describe("streams", { concurrency: 3 }, () => {
       time,
       ...routing,
       payload: { n: 3 },
-      headers: { tenant: "acme", "windlass-redeliver": "1" },
+      headers: { tenant: "acme" },
     });
     const starts = [
       [undefined, []],

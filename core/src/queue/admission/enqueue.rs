@@ -265,8 +265,9 @@ fn share_a_lane(a: &Job, b: &Job) -> bool {
 }
 
 /// Creates a new job from its specification.
-pub(crate) fn accepted(now: Now, id: JobId, spec: JobSpec) -> Job {
+pub(crate) fn accepted(now: Now, id: JobId, mut spec: JobSpec) -> Job {
     Job {
+        redelivers: spec.settle_redeliver(),
         id,
         kind: spec.kind,
         payload: spec.payload,

@@ -125,7 +125,12 @@ mod tests {
     /// Returns a queue whose jobs have been lost twice.
     fn suspects(jobs: std::ops::RangeInclusive<u8>) -> Rules {
         let mut rules = Rules::new();
-        jobs.for_each(|n| assert!(!rules.enqueue(n, |job| job.options_mut().max_attempts = Some(3))));
+        for n in jobs {
+            assert!(!rules.enqueue(n, |job| {
+                job.options_mut().max_attempts = Some(3);
+                job.set_redeliver(false);
+            }));
+        }
         for _ in 0..2 {
             rules.fetch(ANN, 9);
             crash(&mut rules, ANN);

@@ -39,6 +39,7 @@ pub(crate) fn of(id: JobId, how: Option<End>) -> Job {
         enqueued_at,
         run_at: enqueued_at,
         options: None,
+        redelivers: false,
         past: state.map(|state| Box::new(past(state))),
     }
 }

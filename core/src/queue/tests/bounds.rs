@@ -267,6 +267,7 @@ fn scan_skips_jobs_deleted_from_a_chunk() {
             enqueued_at: Timestamp(7),
             run_at: Timestamp(7),
             options: None,
+            redelivers: false,
             past: None,
         };
         let chunk = |first| Chunk::encode((first..first + 10).map(job).collect::<Vec<_>>().iter());

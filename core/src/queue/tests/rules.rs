@@ -515,8 +515,17 @@ fn empty_priority_level_is_not_dropped_while_its_jobs_are_being_loaded() {
     let stored = |n: u8| {
         let (now, payload) = (Timestamp(1_000), Payload::json("1"));
         let (id, kind) = (JobId([n; 16]), "work".to_owned());
-        let job =
-            Job { id, kind, payload, priority: 0, enqueued_at: now, run_at: now, options: None, past: None };
+        let job = Job {
+            id,
+            kind,
+            payload,
+            priority: 0,
+            enqueued_at: now,
+            run_at: now,
+            options: None,
+            redelivers: false,
+            past: None,
+        };
         Stored { place: JobPosition::Ready { priority: 0, seq: u64::from(n) }, in_chunk: false, job }
     };
     let loads = |outs: &[QueueOutput]| -> Vec<LoadFrom> {

@@ -155,7 +155,7 @@ fn updated(
         if max_attempts <= old.attempts() {
             return Err("max_attempts must be greater than the number of attempts that it has used");
         }
-        job.options.get_or_insert_default().max_attempts = Some(max_attempts);
+        job.set_max_attempts(max_attempts);
     }
     let Some(payload) = &update.payload else { return Ok(job) };
     // Handlers, AMQP properties and Faktory's fields all depend on the type of the payload.

@@ -92,9 +92,7 @@ pub(super) async fn stream(bench: &Scenario) -> ReportLines {
             let (client, meter, bar) = (bench.connect().await?, bench.meter(), phase.bar.clone());
             // All clones of this job share one payload buffer, as they would in a producer that sends the
             // same text to many recipients.
-            let job = Job::raw(KIND, payload(0, bench.setting.payload_bytes))
-                .redeliver(false)
-                .queue(bench.queue.as_str());
+            let job = Job::raw(KIND, payload(0, bench.setting.payload_bytes)).queue(bench.queue.as_str());
             streams.spawn(async move {
                 let jobs = (0..share).map(|_| job.clone());
                 let done = client.enqueue_many(jobs).on_result(|_, result| {

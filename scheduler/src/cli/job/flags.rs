@@ -43,9 +43,10 @@ pub(crate) struct JobFlags {
     /// Maximum number of attempts, including the first [default: 20]
     #[arg(long, value_name = "N", value_parser = value_parser!(u32).range(1..=ATTEMPTS_MAX), allow_negative_numbers = true)]
     pub(crate) max_attempts: Option<u32>,
-    /// Run the job again without using an attempt if its worker is lost or stopped
-    #[arg(long)]
-    pub(crate) redeliver: bool,
+    /// Run the job again without using an attempt if its worker is lost or stopped; turn it off with
+    /// --redeliver=false [default: true, unless the job has only one attempt]
+    #[arg(long, value_name = "BOOL", num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    pub(crate) redeliver: Option<bool>,
     /// Add the handler's log lines, or the stdout and stderr of a shell job, to the job's output
     #[arg(long)]
     pub(crate) live_log: bool,
@@ -99,8 +100,8 @@ impl JobFlags {
         if self.live_log {
             spec.set_live_log(true);
         }
-        if self.redeliver {
-            spec.set_redeliver(true);
+        if let Some(redeliver) = self.redeliver {
+            spec.set_redeliver(redeliver);
         }
         if let Some(group) = &self.group {
             spec.options_mut().set_group(Some(group.clone()));

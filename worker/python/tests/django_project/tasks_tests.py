@@ -425,9 +425,9 @@ def test_errors_name_run_after(windlass_fake, days):
 
 @pytest.mark.parametrize(
     ("options", "expected"),
-    [({"redeliver": True}, True), ({"defaults": 2028}, False), ({"max_attempts": 2}, True)],
+    [({"redeliver": True}, True), ({"defaults": 2028}, False), ({"max_attempts": 2}, False)],
 )
-def test_options_select_redelivery(set_options, server, options, expected):
+def test_only_a_task_with_one_attempt_needs_the_header_for_redelivery(set_options, server, options, expected):
     set_options(**options)
     assert ("windlass-redeliver" in dict(server.job(tasks.add.enqueue(1, 2))["headers"])) == expected
 

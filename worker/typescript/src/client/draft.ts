@@ -108,12 +108,14 @@ export class Draft {
   fieldsWith(options: MergedOptions): Record<string, unknown> {
     const fields = encodeOptions(options);
     fields.kind = this.kind;
-    const redelivers = flag("redeliver", options.redeliver ?? options.maxAttempts !== 1);
+    if (options.redeliver !== undefined && options.redeliver !== null) {
+      fields.redeliver = flag("redeliver", options.redeliver);
+    }
     // Only the option decides, so that a handler does not pass the header on with the others of its job.
     const keepsExpiry = flag("keepExpiry", options.keepExpiry ?? false);
     const hasLiveLog = flag("liveLog", options.liveLog ?? false);
-    if (redelivers || keepsExpiry || hasLiveLog || fields.headers) {
-      let headers = withHeader(options.headers, REDELIVER_HEADER, redelivers ? "1" : undefined);
+    if (keepsExpiry || hasLiveLog || fields.headers) {
+      let headers = withHeader(options.headers, REDELIVER_HEADER);
       headers = withHeader(headers, LIVE_LOG_HEADER, hasLiveLog ? "1" : undefined);
       headers = withHeader(headers, PAYLOAD_DIGEST_HEADER);
       fields.headers = withHeader(headers, "windlass-keep-expiry", keepsExpiry ? "1" : undefined);

@@ -77,7 +77,7 @@ impl Load {
             worker = worker.token(token);
         }
         self.workers.push(runner::start(server, worker.handle(KIND, handler).build())?);
-        let job = Job::raw(KIND, payload(0, args.payload_bytes)).redeliver(false).queue(QUEUE);
+        let job = Job::raw(KIND, payload(0, args.payload_bytes)).queue(QUEUE);
         for _ in 0..connections {
             let mut client = Client::builder(server).spread(namespaces);
             if let Some(token) = &token {

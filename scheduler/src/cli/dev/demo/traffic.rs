@@ -42,7 +42,7 @@ impl Outage {
 }
 
 pub(super) fn job(kind: &str, payload: &serde_json::Value) -> Job {
-    Job::raw(kind, Payload::json(payload.to_string())).redeliver(false).tag("demo")
+    Job::raw(kind, Payload::json(payload.to_string())).tag("demo")
 }
 
 /// Produces jobs until the task is aborted. Errors are ignored, because losing a sample job does not matter.

@@ -9,7 +9,7 @@ from collections.abc import AsyncGenerator, Callable, Generator, Mapping
 from datetime import datetime
 from typing import Any, NamedTuple
 
-from .._core import REDELIVER_HEADER, in_daemon_thread, in_thread, log
+from .._core import in_daemon_thread, in_thread, log
 from .._errors import WindlassError, is_transient
 from .._quantities import time_of
 from .._transport import Connection, Retries, segment
@@ -191,5 +191,4 @@ class Reader:
 
 
 def _message_of(view: Mapping[str, Any]) -> StreamMessage:
-    view["headers"].pop(REDELIVER_HEADER, None)  # The package has added it, and it must not reach other jobs.
     return from_view(StreamMessage, view, time=time_of(view["time"]))

@@ -358,8 +358,7 @@ class OutgoingJob(Generic[R_co]):
         for name in "redeliver", "keep_expiry", "live_log":
             if (flag := getattr(self, name)) not in (None, True, False):
                 raise TypeError(f"{name} must be True or False, not {flag!r}")
-        redeliver = self.max_attempts != 1 if self.redeliver is None else self.redeliver
-        headers = {**(self.headers or {}), REDELIVER_HEADER: "1"} if redeliver else self.headers or {}
+        headers = self.headers or {}
         if self.live_log:
             headers = {**headers, LIVE_LOG_HEADER: "1"}
         options = {
@@ -367,6 +366,7 @@ class OutgoingJob(Generic[R_co]):
             "priority": self.priority,
             "run_at": None if self.run_at is None else timestamp_ms(self.run_at, "run_at"),
             "max_attempts": self.max_attempts,
+            "redeliver": None if self.redeliver is None else bool(self.redeliver),
             "backoff": self.backoff,
             "group": self.group,
             "needs": names(self.needs) or None,

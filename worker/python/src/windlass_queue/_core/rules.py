@@ -70,8 +70,7 @@ def check_body(body: Mapping[str, Any]) -> None:
         _check_unique(body["unique"])
     if "tags" in body and sum(bool(_sized("a tag", _name("a tag", tag), 0, 128)) for tag in body["tags"]) > 32:
         raise ValueError("a job may have at most 32 tags")
-    # Nearly every job has this one header, which needs no check.
-    if body.keys() & {"group", "needs"} or body.get("headers") not in (None, {"windlass-redeliver": "1"}):
+    if body.keys() & {"group", "needs", "headers"}:
         _check_headers(body)
 
 

@@ -10,7 +10,6 @@ from typing import Any, NamedTuple
 
 from .._client import BATCH_BYTES_MAX, BATCH_JOBS_MAX, Client, Submission, halves
 from .._core import (
-    REDELIVER_HEADER,
     Flows,
     Member,
     OutgoingJob,
@@ -75,8 +74,8 @@ class ContentKeys:
 
     def __call__(self, contents: Contents) -> Keys:
         current = released = _digest(sorted_json, contents)
-        # A job with this header is newer than the unsorted keys, so it does not pay for the look-up.
-        if any(REDELIVER_HEADER not in job.headers for job in running.get()):
+        # An earlier run of the job may have used the unsorted keys.
+        if running.get():
             released = _digest(encode_json, contents)
         return Keys(self._next(current), None if released == current else self._next(released))
 

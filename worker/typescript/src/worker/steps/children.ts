@@ -9,7 +9,6 @@ import {
   checkKeys,
   flag,
   hasCode,
-  REDELIVER_HEADER,
   shellWord,
   STEP_NAME_BYTES_MAX,
   stepName,
@@ -89,9 +88,7 @@ export async function addToBatch(run: StepRun, operation: Operation, jobs: JobSo
     job.headers["windlass-workflow"]?.split("/") ?? run.refuse("addToBatch() needs a job that is a member of a batch");
   const scope = `job ${job.id} ${operation.inside?.label ?? ""}${operation.turn?.suffix ?? ""}`;
   const { batchKeys } = operation.turn ?? run.names;
-  // The versions that derived other keys did not have this header.
-  const mayHaveOldKeys = !(REDELIVER_HEADER in job.headers);
-  const keys = batchKeys.get(scope) ?? keysByContent(scope, mayHaveOldKeys);
+  const keys = batchKeys.get(scope) ?? keysByContent(scope, true);
   batchKeys.set(scope, keys);
   return run.work(operation, async () => {
     await run.goOn(operation);
