@@ -43,6 +43,7 @@ pub use jobs::copy::{JobChanges, JobCopyRequest};
 pub use jobs::steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};
 pub use jobs::summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
 pub use jobs::update::JobUpdate;
+pub(crate) use queues::group_setting::GroupSetting;
 pub use queues::length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
 pub use queues::limits::{
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, StartRate,

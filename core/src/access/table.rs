@@ -335,4 +335,6 @@ operations! {
     DeclareQueue "queue.declare" Steer (DeclareQueue -> QueueDeclared, Repeat) [Broadcast]
         "Store the limits and the retention that an application declares.";
     CompareDeclarations "queue.declare.compare" Consume "Compare declared limits with the stored ones.";
+    ChangeGroupLimits "queue.groups.change" Steer (ChangeGroupLimits -> Accepted, Repeat) [Broadcast]
+        "Change single limits of job groups.";
 }

@@ -248,6 +248,13 @@ pub enum Command {
         /// The new limits.
         limits: GroupLimits,
     },
+    /// Changes single limits of one or more groups.
+    ChangeGroupLimits {
+        /// The request to answer.
+        reply: RequestId,
+        /// The change.
+        change: Box<crate::requests::calls::ChangeGroupLimits>,
+    },
     /// Sets the concurrency limit and rate limit of one kind of job.
     SetKindLimits {
         /// The request to answer.
@@ -490,6 +497,7 @@ impl Command {
             | Command::ChangeSettings { reply, .. }
             | Command::Declare { reply, .. }
             | Command::SetGroupLimits { reply, .. }
+            | Command::ChangeGroupLimits { reply, .. }
             | Command::SetKindLimits { reply, .. }
             | Command::SetGroupBy { reply, .. } => Some(*reply),
             Command::Fetch { .. }

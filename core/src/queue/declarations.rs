@@ -58,7 +58,7 @@ impl Declarations {
         for declared in &mut call.groups {
             declared.groups = declared.groups.trim().to_owned();
         }
-        // A declaration inherits from the wider patterns, so these come first.
+        // The effect of a declaration depends on the wider patterns, so these come first.
         call.groups.sort_by_key(|it| (!it.groups.ends_with('*'), it.groups.len()));
         Ok(Declarations { call, mode })
     }

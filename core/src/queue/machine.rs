@@ -351,6 +351,7 @@ impl Queue {
             Command::Declare { reply, declarations } => declarations.store(self, now, reply, fx)?,
             change @ (Command::ChangeSettings { .. }
             | Command::SetGroupLimits { .. }
+            | Command::ChangeGroupLimits { .. }
             | Command::SetKindLimits { .. }
             | Command::SetPaused { .. }
             | Command::SetRetention { .. }
@@ -376,7 +377,13 @@ impl Queue {
     fn apply_settings(&mut self, now: Now, change: Command, fx: &mut EffectsBuilder) -> Result<(), Refusal> {
         let Some(reply) = change.request() else { return Ok(()) };
         match change {
-            Command::SetGroupLimits { groups, limits, .. } => self.set_group_limits(&groups, limits, fx)?,
+            Command::SetGroupLimits { groups, limits, .. } => {
+                self.set_group_limits(&groups, limits.into(), fx)?
+            }
+            Command::ChangeGroupLimits { change, .. } => {
+                let setting = change.applied_to(self.ready.groups().setting_of(&change.groups));
+                self.set_group_limits(&change.groups, setting, fx)?;
+            }
             Command::SetKindLimits { kind, limits, .. } => self.set_kind_limits(&kind, limits, fx)?,
             other => self.change_settings(now, other.into_settings().unwrap_or_default(), fx),
         }

@@ -9,7 +9,7 @@ use super::machine::{EffectsBuilder, Queue};
 use crate::id::{JobId, WorkerId};
 use crate::job::{JobOptions, JobSpec, payload_path};
 use crate::requests::{
-    GroupLimits, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, RetentionSettings,
+    GroupSetting, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, RetentionSettings,
     SettingsChange, SettingsView,
 };
 use crate::store::keys;
@@ -97,7 +97,7 @@ impl Queue {
     pub(super) fn set_group_limits(
         &mut self,
         groups: &str,
-        limits: GroupLimits,
+        limits: GroupSetting,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         let set = self.ready.set_group_limits(groups, limits, self.record.no, &mut fx.writes);

@@ -249,7 +249,7 @@ with_common_fields! {
         #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>, minimum = 1, maximum = 10_000))]
         max_attempts: Option<i64>,
         /// Whether the job runs again without using an attempt if its worker is lost or stopped. Defaults to
-        /// `false`.
+        /// `true`, unless the job has only one attempt.
         redeliver: Option<bool>,
         /// Whether the expiry is a deadline for all steps and waits. By default the first one removes it.
         keep_expiry: Option<bool>,

@@ -5,6 +5,7 @@ pub(crate) mod alerts;
 mod clock;
 mod declarations;
 mod encoding;
+mod group_limits;
 mod output;
 mod runs;
 mod schedules;
@@ -20,6 +21,7 @@ pub use declarations::{
     DeclarationOutcome, DeclarationResult, DeclareQueue, GroupDeclaration, KindDeclaration, QueueDeclared,
 };
 pub use encoding::{CallOutput, UnknownCall};
+pub use group_limits::ChangeGroupLimits;
 pub use output::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
 pub use runs::{AnnounceStop, ExplainDelay, GetTime, ServerTime};
 pub use schedules::{LastRuns, ListLastRuns, ListRuns, RunList};

@@ -35,10 +35,12 @@ pub enum Feature {
     RetryOverlap,
     /// The store is a paused copy, in which nothing expires.
     PausedCopy,
+    /// The limits of a group or pattern follow a wider pattern.
+    InheritedLimits,
 }
 
 impl Feature {
-    const ALL: [Feature; 11] = [
+    const ALL: [Feature; 12] = [
         Feature::DefaultRetention,
         Feature::Compensation,
         Feature::SignalRecords,
@@ -50,6 +52,7 @@ impl Feature {
         Feature::Output,
         Feature::RetryOverlap,
         Feature::PausedCopy,
+        Feature::InheritedLimits,
     ];
 
     /// Returns the stored name, which must never change.
@@ -67,6 +70,7 @@ impl Feature {
             Feature::Output => "output",
             Feature::RetryOverlap => "retry-overlap",
             Feature::PausedCopy => "paused-copy",
+            Feature::InheritedLimits => "inherited-limits",
         }
     }
 

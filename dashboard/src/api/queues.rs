@@ -5,10 +5,10 @@ use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
-use windlass_core::requests::calls::{Callable, GetDemand};
+use windlass_core::requests::calls::{Callable, ChangeGroupLimits, GetDemand};
 use windlass_core::requests::{
-    ErrorCode, GroupLimits, GroupsView, LengthLimits, QueueEvents, QueueLimits, QueueStatus, QueueView,
-    Request, RetentionChange, StartRate, body,
+    ErrorCode, LengthLimits, QueueEvents, QueueLimits, QueueStatus, QueueView, Request, RetentionChange,
+    StartRate, body,
 };
 
 use super::{JsonRequest, forward, path, query, read_body};
@@ -108,8 +108,8 @@ pub(crate) async fn put_events(request: Settings<QueueEvents>) -> HttpResult {
     forward(&dashboard, Request::SetQueueEvents { queue: path(&req, "queue")?, events }).await
 }
 
-/// Sets the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`). A request
-/// without any limits removes the setting.
+/// Replaces the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`). A limit
+/// that is omitted or null follows the wider patterns. A request without any limits removes the setting.
 #[derive(Debug, Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = GroupLimits)]
@@ -123,16 +123,16 @@ pub(crate) struct LimitsOfGroups {
     #[schema(minimum = 1, maximum = 1000)]
     weight: Option<u32>,
     /// Whether the group's jobs run one at a time, in order of arrival.
-    #[serde(default)]
-    in_order: bool,
+    #[schema(nullable = false)]
+    in_order: Option<bool>,
     /// Whether a dead job blocks the later jobs of its group until it is retried or deleted. Requires
     /// `in_order`.
-    #[serde(default)]
-    dead_blocks: bool,
-    /// Whether omitted fields keep the values that currently apply to these groups. Otherwise omitted fields
-    /// are cleared.
-    #[serde(default)]
-    inherit: bool,
+    #[schema(nullable = false)]
+    dead_blocks: Option<bool>,
+    /// With `false`, omitted limits are off for these groups. With `true`, they keep the values that were set
+    /// on these groups, if there are any.
+    #[schema(nullable = false)]
+    inherit: Option<bool>,
 }
 
 /// Sets the concurrency and rate limits of one job kind in a queue. An omitted field means no limit.
@@ -164,16 +164,13 @@ pub(crate) async fn put_groups(request: Settings<LimitsOfGroups>) -> HttpResult 
         req,
         body: LimitsOfGroups { groups, at_once, rate, weight, in_order, dead_blocks, inherit },
     } = request;
-    let mut limits = GroupLimits { at_once, rate, weight, in_order, dead_blocks };
-    let groups = groups.trim().to_owned();
     let queue: QueueName = path(&req, "queue")?;
-    if inherit {
-        match dashboard.ask::<GroupsView>(Request::ListGroups { queue: queue.clone() }).await {
-            Err(error) if error.code == ErrorCode::NotFound => {}
-            known => limits = limits.or(known?.limits_of(&groups)),
-        }
-    }
-    forward(&dashboard, Request::SetGroupLimits { queue, groups, limits }).await
+    let mut change = ChangeGroupLimits::new(queue.clone(), groups.trim());
+    (change.at_once, change.rate, change.weight) = (at_once.map(Some), rate.map(Some), weight.map(Some));
+    (change.in_order, change.dead_blocks) = (in_order.map(Some), dead_blocks.map(Some));
+    (change.replace, change.inherit) = (inherit != Some(true), inherit);
+    dashboard.invoke(change).await?;
+    forward(&dashboard, Request::ListGroups { queue }).await
 }
 
 pub(crate) async fn put_kinds(request: Settings<LimitsOfKind>) -> HttpResult {

@@ -7,6 +7,7 @@ use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::limits::RATE_WINDOW_MS_MAX;
 use windlass_core::quantity;
+use windlass_core::requests::calls::ChangeGroupLimits;
 use windlass_core::requests::{
     GroupLimits, GroupsView, QueueLimits, QueueLimitsView, Request, SettingsChange, StartRate,
 };
@@ -234,7 +235,8 @@ async fn load(dashboard: &Dashboard, req: &HttpRequest) -> Result<LimitsPage, Pr
     let queue: QueueName = path(req, "queue")?;
     let target = LimitTarget::of(parameter(req, "kind"), parameter(req, "groups"));
     let is_named = target.field().is_none_or(|(_, name)| !name.is_empty());
-    let fields = fields_of(&target.limits(dashboard, &queue).await?);
+    let current = target.limits(dashboard, &queue).await?;
+    let fields = fields_of(&if is_named { current } else { GroupLimits::default() });
     let shell = PageLayout::of(dashboard, req, NavItem::Queues);
     Ok(LimitsPage { shell, error: None, queue, target, is_named, fields })
 }
@@ -273,12 +275,28 @@ async fn save(
         return Err(Problem::invalid(format!("{name} already has limits; change them on the queue's page")));
     }
     let is_shown = is_named || *target == LimitTarget::Queue;
-    let limits = match serde_json::from_str(fields.get("old_limits")).ok().filter(|_| is_shown) {
-        Some(shown) => with_edits(target.limits(dashboard, queue).await?, &shown, &limits),
+    let shown = serde_json::from_str(fields.get("old_limits")).ok().filter(|_| is_shown);
+    let merged = match &shown {
+        Some(shown) => with_edits(target.limits(dashboard, queue).await?, shown, &limits),
         None => limits,
     };
-    let request = target.clone().request(queue.clone(), limits);
-    dashboard.call(request).await?;
+    let LimitTarget::Groups(groups) = target else {
+        dashboard.call(target.clone().request(queue.clone(), merged)).await?;
+        return Ok(());
+    };
+    let mut change = ChangeGroupLimits::new(queue.clone(), groups);
+    let stands_alone = fields.get("no_inherit") == "yes";
+    // The form also shows inherited values, which must not be stored as copies.
+    let shown = shown.filter(|_| !stands_alone).unwrap_or_default();
+    change.at_once = edited(limits.at_once, shown.at_once);
+    change.rate = edited(limits.rate, shown.rate).map(|_| merged.rate);
+    change.weight = edited(limits.weight, shown.weight);
+    change.in_order = edited(limits.in_order, shown.in_order).map(Some);
+    change.dead_blocks = edited(limits.dead_blocks, shown.dead_blocks).map(Some);
+    if stands_alone {
+        (change.replace, change.inherit, change.in_order) = (true, Some(false), Some(Some(limits.in_order)));
+    }
+    dashboard.invoke(change).await?;
     Ok(())
 }
 

@@ -294,6 +294,10 @@ impl World {
             Request::ListQueues => Ok(Response::Queues(self.queues())),
             Request::ListWorkers => Ok(Response::Workers(self.workers.clone())),
             Request::GetOverview => Ok(Response::Overview(Box::new(self.overview()))),
+            Request::Call(call) if call.operation().name() == "queue.groups.change" => {
+                self.limited.push(Request::Call(call));
+                Ok(Response::of_call(serde_json::json!({})))
+            }
             other => super::insights::respond(self, &other).unwrap_or_else(|| self.queue_call(other)),
         }
     }

@@ -2,6 +2,7 @@
 
 use actix_web::http::StatusCode;
 use windlass_core::job::JobState;
+use windlass_core::requests::calls::{Callable, ChangeGroupLimits};
 use windlass_core::requests::{GroupLimits, QueueLimits, Request, StartRate};
 use windlass_dashboard::Options;
 
@@ -98,8 +99,10 @@ async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
     let rate = Some(StartRate { starts: 10, per_ms: 90_000, burst: None });
     let common = QueueLimits { at_once: Some(7), rate };
     let fields = [("at_once", "7"), ("starts", "10"), ("per", "1m 30s")];
-    let ordered = GroupLimits { at_once: Some(7), rate, weight: Some(3), in_order: true, dead_blocks: false };
     let name = queue("mail.eu/high");
+    // The form has shown the concurrency limit, which may be inherited, so it is not sent.
+    let (mut edits, shown) = (ChangeGroupLimits::new(name.clone(), "gold/*"), r#"{"at_once":7}"#);
+    (edits.rate, edits.weight, edits.in_order) = (Some(rate), Some(Some(3)), Some(Some(true)));
     let cases: [(&[(&str, &str)], Request); 3] = [
         (&[], Request::SetQueueLimits { queue: name.clone(), limits: common }),
         (
@@ -107,8 +110,14 @@ async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
             Request::SetKindLimits { queue: name.clone(), kind: "send_email".to_owned(), limits: common },
         ),
         (
-            &[("groups", "gold/*"), ("named", "yes"), ("weight", "3"), ("in_order", "yes")],
-            Request::SetGroupLimits { queue: name, groups: "gold/*".to_owned(), limits: ordered },
+            &[
+                ("groups", "gold/*"),
+                ("named", "yes"),
+                ("old_limits", shown),
+                ("weight", "3"),
+                ("in_order", "yes"),
+            ],
+            edits.into_request(),
         ),
     ];
     for (more, request) in cases {
@@ -124,7 +133,7 @@ async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
     let reply = site.form("/queues/images/limits", &[("groups", " gold/* "), ("at_once", "60")]).await;
     assert_eq!(reply.status, StatusCode::UNPROCESSABLE_ENTITY);
     assert!(reply.text.contains("already has limits"), "{}", reply.text);
-    let set = |request: &Request| matches!(request, Request::SetGroupLimits { .. });
+    let set = |request: &Request| matches!(request, Request::Call(_));
     assert!(!fake.world.lock().unwrap().limited.iter().any(set));
 }
 

@@ -350,6 +350,7 @@ impl DispatcherParts {
             }
             Call::AcceptClock(call) => self.accept_clock(call.dry_run).await.map(Response::of_call),
             Call::GetTime(_) => Ok(Response::of_call(ServerTime { now_ms: self.clock.now().wall })),
+            Call::ChangeGroupLimits(call) => super::settings::change_group_limits(&self.registry, call).await,
             Call::DeclareQueue(call) => super::settings::declare(self, caller, call).await,
             Call::Unknown(call) => Err(call.error),
             _ => Err(wrong_response()),

@@ -2,6 +2,7 @@
 
 use windlass_core::access::Grant;
 use windlass_core::id::QueueName;
+use windlass_core::requests::calls::Call;
 use windlass_core::requests::{ApiError, BulkAct, QueueStatus, Request, SeriesQuery, SeriesView};
 use windlass_core::series::MINUTE_MS;
 
@@ -63,6 +64,10 @@ pub(super) fn annotation_for(request: &Request) -> Option<(Option<QueueName>, St
         Request::SetQueueLimits { queue, .. }
         | Request::SetGroupLimits { queue, .. }
         | Request::SetKindLimits { queue, .. } => (queue, format!("queue {queue} got new limits")),
+        Request::Call(call) => match &**call {
+            Call::ChangeGroupLimits(it) => (&it.queue, format!("queue {} got new limits", it.queue)),
+            _ => return None,
+        },
         Request::ChangeQueueSettings { queue, change } => {
             let change = windlass_core::requests::SettingsChange::from_json(change).ok()?;
             let text = match change.paused {

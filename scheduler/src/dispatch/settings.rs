@@ -4,7 +4,7 @@
 use windlass_core::access::{Caller, Operation};
 use windlass_core::id::{QueueName, RequestId};
 use windlass_core::queue::{Command, Declarations, Queue};
-use windlass_core::requests::calls::{DeclareQueue, QueueDeclared};
+use windlass_core::requests::calls::{Accepted, ChangeGroupLimits, DeclareQueue, QueueDeclared};
 use windlass_core::requests::{
     ApiError, GroupLimits, QueueDefaults, QueueDefaultsChange, QueueLimits, Response, SettingsChange,
 };
@@ -52,8 +52,13 @@ pub(super) async fn set_group_limits(
     groups: String,
     limits: GroupLimits,
 ) -> Reply {
-    limits.validate()?;
     groups_of(&set(registry, queue, |reply| Command::SetGroupLimits { reply, groups, limits }).await?).await
+}
+
+pub(super) async fn change_group_limits(registry: &QueueRegistry, change: ChangeGroupLimits) -> Reply {
+    let (queue, change) = (change.queue.clone(), Box::new(change));
+    set(registry, &queue, |reply| Command::ChangeGroupLimits { reply, change }).await?;
+    Ok(Response::of_call(Accepted::default()))
 }
 
 pub(super) async fn set_kind_limits(

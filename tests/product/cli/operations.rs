@@ -309,8 +309,12 @@ fn commands_warn_about_ineffective_options_and_refuse_unsupported_patterns() {
     assert!(output.out.contains("the sustained rate is 61 per 1m"), "{}", output.out);
     limits(&["--group", "acme", "--weight", "3"]).ok();
     let output = limits(&["--group", "*", "--rate", "10/s"]).ok();
+    assert!(!output.err.contains("acme"), "{}", output.err);
+    let output = limits(&["--group", "*", "--weight", "2"]).ok();
     assert!(output.err.contains("a more specific setting: acme"), "{}", output.err);
     let output = limits(&[]).ok();
+    assert!(output.out.contains("limits of acme: 10 job starts per 1s, weight 3"), "{}", output.out);
+    let output = limits(&["--group", "acme", "--no-inherit"]).ok();
     assert!(output.out.contains("limits of acme: weight 3"), "{}", output.out);
     let output = server.run(&["job", "enqueue", "send", "--delay", "1h", "--expires-in", "10m"]).ok();
     assert!(output.err.contains("it will never run"), "{}", output.err);

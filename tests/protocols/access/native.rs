@@ -6,10 +6,10 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::calls::{
-    AcceptClock, AnnounceBlock, AwaitAny, Call, Callable, CheckWaits, DeclareQueue, EmitOutput, ExplainDelay,
-    FollowJobs, FollowedJob, GetAlerts, GetDemand, GetTime, LimitWorker, ListLastRuns, ListRuns, OpenWait,
-    Recipient, ReportLateCall, ResetFailures, ReturnDeadLetters, SaveValue, SendSignal, SetQueueAlerts,
-    SilenceAlert, TestAlerts,
+    AcceptClock, AnnounceBlock, AwaitAny, Call, Callable, ChangeGroupLimits, CheckWaits, DeclareQueue,
+    EmitOutput, ExplainDelay, FollowJobs, FollowedJob, GetAlerts, GetDemand, GetTime, LimitWorker,
+    ListLastRuns, ListRuns, OpenWait, Recipient, ReportLateCall, ResetFailures, ReturnDeadLetters, SaveValue,
+    SendSignal, SetQueueAlerts, SilenceAlert, TestAlerts,
 };
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
@@ -278,6 +278,7 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (AnnounceBlock::new(name()).into_request(), "wa"),
         (SilenceAlert::new("wait".to_owned(), 0).into_request(), "oa"),
         (SetQueueAlerts::new(lease.queue.clone()).into_request(), "oa"),
+        (ChangeGroupLimits::new(lease.queue.clone(), "*").into_request(), "oa"),
         (DeclareQueue::new(lease.queue.clone()).into_request(), "woa"),
         (TestAlerts::default().into_request(), "oa"),
         (AcceptClock::default().into_request(), "a"),

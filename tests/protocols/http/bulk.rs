@@ -166,8 +166,8 @@ fn no_job_starts_while_a_bulk_operation_empties_a_blocked_ordered_group() {
         let site = Site::open();
         let put = |body: Value| site.ask("PUT", "/api/v1/queues/default/groups", &body).status;
         assert_eq!(put(json!({"groups": "*", "in_order": true, "dead_blocks": true})), 200);
-        // With `inherit`, group `a` keeps the `in_order` setting of the pattern `*`.
-        assert_eq!(put(json!({"groups": "a", "weight": 3, "inherit": true})), 200);
+        // Group `a` inherits the `in_order` setting of the pattern `*`.
+        assert_eq!(put(json!({"groups": "a", "weight": 3})), 200);
         let batch: Vec<Value> = (0..300).map(|n| json!({"kind": "k", "payload": n, "group": "a"})).collect();
         assert_eq!(site.post("/api/v1/jobs/batch", json!(batch)).status, 201);
         let first = site.take(json!({"queues": ["default"]}));

@@ -102,8 +102,8 @@ fn group_inherits_from_the_wider_pattern_but_keeps_no_copy_of_its_pause() {
     let site = Site::open();
     let declared = |n: u64| {
         json!({"groups": [
-            {"groups": "a/1", "weight": n, "inherit": true},
-            {"groups": "a/*", "at_once": 3, "inherit": true},
+            {"groups": "a/1", "weight": n},
+            {"groups": "a/*", "at_once": 3},
             {"groups": "*", "in_order": true},
         ]})
     };
@@ -111,8 +111,31 @@ fn group_inherits_from_the_wider_pattern_but_keeps_no_copy_of_its_pause() {
     assert_eq!(groups(&site), json!({"*": [null, true], "a/*": [3, true], "a/1": [3, true]}));
     put(&site, "groups", json!({"groups": "a/*", "at_once": 0}));
     assert_eq!(declare(&site, declared(2)), "unchanged kept stored");
-    assert_eq!(groups(&site), json!({"*": [null, true], "a/*": [0, true], "a/1": [3, true]}));
-    assert_eq!(declare(&site, json!({"groups": [{"groups": "a/2", "inherit": true}]})), "kept");
+    assert_eq!(groups(&site), json!({"*": [null, true], "a/*": [0, true], "a/1": [0, true]}));
+    put(&site, "groups", json!({"groups": "a/*"}));
+    assert_eq!(groups(&site), json!({"*": [null, true], "a/1": [null, true]}));
+}
+
+#[test]
+fn group_stores_only_its_own_limits_and_follows_later_changes_after_a_restart() {
+    let mut site = Site::open();
+    put(&site, "groups", json!({"groups": "*", "at_once": 0, "in_order": true}));
+    put(&site, "groups", json!({"groups": "a", "weight": 3}));
+    put(&site, "groups", json!({"groups": "b", "in_order": false}));
+    put(&site, "groups", json!({"groups": "c", "weight": 3, "inherit": false}));
+    site.server.kill().unwrap();
+    site.server.restart().unwrap();
+    put(&site, "groups", json!({"groups": "*", "at_once": 5, "in_order": true}));
+    assert_eq!(groups(&site), json!({"*": [5, true], "a": [5, true], "b": [5, false], "c": [null, false]}));
+    for _ in 0..2 {
+        site.enqueue(json!({"kind": "k", "queue": "mail", "group": "a"}));
+    }
+    let fetch = || site.fetch(json!({"queues": ["mail"], "wait_ms": 0, "lease_ms": 600_000}))["jobs"].take();
+    assert_eq!([fetch(), fetch()].map(|jobs| jobs.as_array().map(Vec::len)), [Some(1), Some(0)]);
+
+    put(&site, "groups", json!({"groups": "b", "at_once": 2, "inherit": true}));
+    put(&site, "groups", json!({"groups": "c"}));
+    assert_eq!(groups(&site), json!({"*": [5, true], "a": [5, true], "b": [2, false]}));
 }
 
 #[test]

@@ -21,9 +21,13 @@ def test_argument_defaults_is_accepted_and_changes_nothing(year):
     assert Windlass(defaults=year).strict_values
 
 
-def test_only_jobs_with_several_attempts_are_redelivered(work, server):
-    handles = [work.using(**it).enqueue() for it in ({}, {"group": "a"}, {"max_attempts": 1}, {"redeliver": False})]
-    assert ["windlass-redeliver" in dict(server.job(it)["headers"]) for it in handles] == [True, True, False, False]
+def test_redeliver_is_sent_only_if_the_job_has_chosen(work, proxy):
+    for options in {}, {"max_attempts": 1}, {"redeliver": False}, {"redeliver": True}:
+        work.using(**options).enqueue()
+    bodies = proxy.bodies("/jobs")
+    assert [(it.get("redeliver"), it.get("headers")) for it in bodies] == [
+        (it, None) for it in (None, None, False, True)
+    ]
 
 
 def test_stop_is_announced_and_releases_a_job_with_redeliver(app, proxy):
@@ -46,7 +50,7 @@ def test_quota_raises_at_once_and_an_outage_is_retried(work, proxy):
     work.enqueue()
 
 
-def test_limit_of_a_group_inherits(app, server, caplog):
+def test_limit_of_a_group_inherits(app, server):
     app.limit("mail", group="acme", weight=3)
     app.limit("mail", group="fast", in_order=False)
     app.limit("mail", group="*", in_order=True, rate="10/s")
@@ -55,7 +59,23 @@ def test_limit_of_a_group_inherits(app, server, caplog):
     limits = server.request("GET", "/queues/mail/groups")["limits"]
     found = {it["groups"]: (bool(it.get("in_order")), bool(it["rate"])) for it in limits}
     assert found == {"*": (True, True), "acme": (True, True), "free": (False, False), "fast": (False, True)}
-    assert "does not inherit the order" in caplog.text
+
+
+def test_limit_that_is_set_at_run_time_keeps_no_copy_of_a_pause(app, server):
+    def stored():
+        view = server.request("GET", "/queues/hooks/groups")
+        return {it.get("groups") or it["kind"]: it["at_once"] for it in view["limits"] + view["kinds"]}
+
+    app.put_limit("hooks", group="acme/*", at_once=0)
+    app.put_limit("hooks", group="acme/1", rate="5/s")
+    app.put_limit("hooks", kind="send", at_once=2)
+    assert stored() == {"acme/*": 0, "acme/1": 0, "send": 2}
+    app.delete_limit("hooks", group="acme/*")
+    app.delete_limit("hooks", kind="send")
+    assert stored() == {"acme/1": None}
+    app.limit("hooks", at_once=9)
+    with pytest.raises(ValueError, match="is declared"):
+        app.delete_limit("hooks")
 
 
 def test_worker_keeps_the_limit_of_an_operator(app, work, server, caplog):

@@ -144,8 +144,10 @@ impl Client {
         self.ask(Request::GetUsage).await
     }
 
-    /// Sets the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`).
-    /// [`GroupLimits::default`] removes them.
+    /// Replaces the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`). A
+    /// limit that is `None` or `false` follows the wider patterns, and [`GroupLimits::default`] removes the
+    /// setting. To change a single limit or turn an inherited one off, pass
+    /// [`ChangeGroupLimits`](crate::calls::ChangeGroupLimits) to [`invoke`](Client::invoke).
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] with the code `invalid`

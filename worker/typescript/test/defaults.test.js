@@ -17,12 +17,12 @@ describe("the defaults", { concurrency: 4 }, () => {
     assert.throws(() => send({ defaults: 2029 }), /defaults has no effect/);
   });
 
-  it("redeliver jobs with several attempts, whatever header a handler passes on", async (t) => {
+  it("send redeliver only if the job has chosen, whatever header a handler passes on", async (t) => {
     const site = await server(t);
     const headers = { "windlass-redeliver": "1" };
     const cases = [
-      [{}, true],
-      [{ maxAttempts: 1, headers }, false],
+      [{}, undefined],
+      [{ maxAttempts: 1, headers }, undefined],
       [{ redeliver: false }, false],
       [{ maxAttempts: 1, redeliver: true }, true],
     ];
@@ -30,12 +30,11 @@ describe("the defaults", { concurrency: 4 }, () => {
       const jobs = site.client();
       const request = jobs.define("main", options).job();
       await jobs.putSchedule("yearly", request, { every: "365d" });
-      const stored = [
-        await site.job((await jobs.enqueueMany([request]))[0]),
-        await jobs.row(request),
-        await site.api("GET", "/schedules"),
-      ];
-      for (const job of stored) assert.equal(JSON.stringify(job).includes("windlass-redeliver"), expected);
+      const job = await site.job((await jobs.enqueueMany([request]))[0]);
+      assert.equal(JSON.stringify(job).includes("windlass-redeliver"), expected === true);
+      assert.equal(JSON.parse((await jobs.row(request)).job).redeliver, expected);
+      const stored = /"windlass-redeliver":"(.)"/.exec(JSON.stringify(await site.api("GET", "/schedules")));
+      assert.equal(stored ? stored[1] === "1" : undefined, expected);
     }
   });
 
@@ -66,7 +65,7 @@ describe("the defaults", { concurrency: 4 }, () => {
     }
   });
 
-  it("let a group inherit its limits, and without them a lost order is logged", async (t) => {
+  it("let a group inherit its limits, and follow later changes", async (t) => {
     const site = await server(t);
     const jobs = site.client();
     jobs.limit("a", { group: "gold/x", atOnce: 1 });
@@ -85,7 +84,16 @@ describe("the defaults", { concurrency: 4 }, () => {
       "gold/*,true,10,3",
       "gold/x,true,10,3",
     ]);
-    assert.match(site.logged.join("\n"), /^the limit of the group 7 .* does not inherit the order.*$/);
+    const pauses = async () => {
+      const { limits } = await site.api("GET", "/queues/a/groups");
+      return Object.fromEntries(limits.filter((it) => it.groups.startsWith("t/")).map((it) => [it.groups, it.at_once]));
+    };
+    await jobs.putLimit("a", { group: "t/*", atOnce: 0 });
+    await jobs.putLimit("a", { group: "t/1", rate: "5/s" });
+    assert.deepEqual(await pauses(), { "t/*": 0, "t/1": 0 });
+    await jobs.deleteLimit("a", { group: "t/*" });
+    assert.deepEqual(await pauses(), { "t/1": null });
+    await assert.rejects(jobs.deleteLimit("a", { group: "t/1", atOnce: 1 }), /has no option atOnce/);
   });
 
   it("keep an operator's limit at the start of a worker, until apply()", async (t) => {

@@ -10,16 +10,16 @@ use crate::limits::{GROUP_LIMITS_MAX, KIND_LIMITS_MAX};
 use crate::queue::effect::Refusal;
 use crate::queue::groups::check_pattern;
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::requests::calls::{DeclarationResult, DeclareQueue, GroupDeclaration};
-use crate::requests::{GroupLimits, QueueLimits};
+use crate::requests::calls::{DeclarationResult, DeclareQueue};
+use crate::requests::{GroupLimits, GroupSetting, QueueLimits};
 use crate::store::keys;
 
 /// The limits of the kinds or of the groups of a queue, by name. A kind has only `at_once` and `rate`.
 struct Table {
-    stored: BTreeMap<String, GroupLimits>,
-    declared: BTreeMap<String, GroupLimits>,
+    stored: BTreeMap<String, GroupSetting>,
+    declared: BTreeMap<String, GroupSetting>,
     /// The entries to store. Empty limits remove an entry.
-    changes: Vec<(String, GroupLimits)>,
+    changes: Vec<(String, GroupSetting)>,
 }
 
 /// The changes to the limits of kinds and groups, which the queue will accept.
@@ -31,12 +31,11 @@ pub(super) struct Plan {
 
 impl Plan {
     pub(super) fn new(queue: &Queue, mode: Mode, call: &DeclareQueue) -> Result<Plan, String> {
-        let (view, record) = (queue.groups(), &queue.declared_settings);
-        let kinds = view.kinds.into_iter().map(|it| (it.kind, of_kind(it.limits)));
-        let groups = view.limits.into_iter().map(|it| (it.groups, it.limits));
+        let (groups, record) = (queue.ready.groups().settings(), &queue.declared_settings);
+        let kinds = queue.groups().kinds.into_iter().map(|it| (it.kind, of_kind(it.limits)));
         let mut plan = Plan {
             kinds: Table { stored: kinds.collect(), declared: record.kinds.clone(), changes: Vec::new() },
-            groups: Table { stored: groups.collect(), declared: record.groups.clone(), changes: Vec::new() },
+            groups: Table { stored: groups, declared: record.groups.clone(), changes: Vec::new() },
             results: Vec::new(),
         };
         let subject = |what: &str, name: &str| format!("the limit of the {what} {name} in {}", call.queue);
@@ -44,18 +43,21 @@ impl Plan {
             let (subject, limits) =
                 (subject("kind", &it.kind), QueueLimits { at_once: it.at_once, rate: it.rate });
             limits.validate_kind(&it.kind).map_err(|error| format!("{subject}: {}", error.message))?;
-            plan.results.push(plan.kinds.decide(mode, subject, &it.kind, of_kind(limits), None));
+            plan.results.push(plan.kinds.decide(
+                mode,
+                subject,
+                &it.kind,
+                of_kind(limits),
+                GroupSetting::default(),
+            ));
             plan.kinds.check_size(KIND_LIMITS_MAX, "kinds")?;
         }
         for it in &call.groups {
             let (subject, wider) = (subject("group", &it.groups), plan.groups.wider_than(&it.groups));
-            let limits = plan.groups.resolve(it, wider).map_err(|error| format!("{subject}: {error}"))?;
-            let mut result = plan.groups.decide(mode, subject, &it.groups, limits, wider);
-            if result.warning.is_none() && it.in_order.is_none() && !limits.in_order && !limits.is_empty() {
-                let text = "does not inherit the order of a wider pattern; give it inherit or in_order";
-                result.warning = wider.filter(|it| it.in_order).map(|_| format!("{} {text}", result.subject));
-            }
-            plan.results.push(result);
+            let wanted = it.setting();
+            let checked = wanted.validate(wider).and_then(|()| check_pattern(&it.groups, wanted));
+            checked.map_err(|error| format!("{subject}: {error}"))?;
+            plan.results.push(plan.groups.decide(mode, subject, &it.groups, wanted, wider));
             plan.groups.check_size(GROUP_LIMITS_MAX, "groups and patterns")?;
         }
         Ok(plan)
@@ -67,7 +69,7 @@ impl Plan {
             table.declared.retain(|name, _| table.stored.contains_key(name));
         }
         for (kind, limits) in &self.kinds.changes {
-            queue.set_kind_limits(kind, limits.limits(), fx)?;
+            queue.set_kind_limits(kind, limits.limits().limits(), fx)?;
         }
         for (groups, limits) in &self.groups.changes {
             queue.set_group_limits(groups, *limits, fx)?;
@@ -81,32 +83,17 @@ impl Plan {
     }
 }
 
-fn of_kind(QueueLimits { at_once, rate }: QueueLimits) -> GroupLimits {
-    GroupLimits { at_once, rate, ..GroupLimits::default() }
+fn of_kind(QueueLimits { at_once, rate }: QueueLimits) -> GroupSetting {
+    GroupLimits { at_once, rate, ..GroupLimits::default() }.into()
 }
 
 impl Table {
-    /// Returns the limits of the longest other pattern that covers a group or pattern.
-    fn wider_than(&self, groups: &str) -> Option<GroupLimits> {
+    /// Combines the settings of the other patterns that cover a group or pattern.
+    fn wider_than(&self, groups: &str) -> GroupSetting {
         let begin = groups.strip_suffix('*').unwrap_or(groups);
         let patterns = (0..=begin.len()).rev().filter_map(|end| Some(format!("{}*", begin.get(..end)?)));
-        patterns.filter(|pattern| pattern != groups).find_map(|pattern| self.stored.get(&pattern).copied())
-    }
-
-    /// Returns the valid limits that a declaration stands for.
-    fn resolve(
-        &self,
-        declared: &GroupDeclaration,
-        wider: Option<GroupLimits>,
-    ) -> Result<GroupLimits, String> {
-        let mut inherited = wider.filter(|_| declared.inherit).unwrap_or_default();
-        // A copy of a pause would outlast it.
-        if let Some(own) = self.stored.get(&declared.groups).filter(|_| inherited.at_once == Some(0)) {
-            inherited.at_once = own.at_once;
-        }
-        let limits = declared.or(inherited);
-        limits.validate().map_err(|error| error.message)?;
-        check_pattern(&declared.groups, limits).map(|()| limits)
+        let wider = patterns.filter(|it| it != groups).filter_map(|it| self.stored.get(&it).copied());
+        wider.fold(GroupSetting::default(), GroupSetting::or)
     }
 
     fn decide(
@@ -114,22 +101,26 @@ impl Table {
         mode: Mode,
         subject: String,
         name: &str,
-        wanted: GroupLimits,
-        wider: Option<GroupLimits>,
+        wanted: GroupSetting,
+        wider: GroupSetting,
     ) -> DeclarationResult {
-        let (own, last) = (self.stored.get(name).copied(), self.declared.get(name).copied());
-        let (is_same, current) = (own.unwrap_or_default() == wanted, own.or(wider).unwrap_or_default());
+        let [own, last] = [&self.stored, &self.declared].map(|it| it.get(name).copied().unwrap_or_default());
+        let [current, next] = [own, wanted].map(|it| it.or(wider).limits());
+        let (is_same, is_from_operator) = (own == wanted, !own.is_empty() && own != last);
         let cause = match mode {
             _ if is_same => None,
             Mode::Apply | Mode::Operate => None,
+            // The stored setting stays, but has the declared effect.
+            _ if current == next && (mode == Mode::Compare || is_from_operator) => {
+                return DeclarationResult::done(subject, false);
+            }
             Mode::Compare => Some(DENIED),
-            // New limits must not end or copy the pause of a wider pattern.
-            _ if current.at_once == Some(0) && wanted.at_once.zip(own).is_none_or(|(max, _)| max > 0) => {
+            Mode::Start if current.at_once == Some(0) && next.at_once != Some(0) => {
                 Some("it would end a pause")
             }
-            _ if current.in_order && !wanted.in_order => Some("it would turn off in_order"),
-            _ if current.dead_blocks && !wanted.dead_blocks => Some("it would turn off dead_blocks"),
-            _ => (own.is_some() && own != last).then_some("an operator has set another value"),
+            _ if current.in_order && !next.in_order => Some("it would turn off in_order"),
+            _ if current.dead_blocks && !next.dead_blocks => Some("it would turn off dead_blocks"),
+            Mode::Start => is_from_operator.then_some("an operator has set another value"),
         };
         let Some(cause) = cause else {
             if matches!(mode, Mode::Start | Mode::Apply) {
@@ -142,16 +133,16 @@ impl Table {
             return DeclarationResult::done(subject, !is_same);
         };
         // A limit that an operator has removed from the declared ones counts as stored.
-        let mut is_missing = lacks(current.or(own.and(last).unwrap_or_default()), wanted);
-        if is_missing && mode == Mode::Start && (own.is_some() || current.at_once != Some(0)) {
-            // The missing limits are added to those that apply now.
-            self.change(name, current.or(wanted));
+        let removed = if own.is_empty() { own } else { last };
+        let mut is_missing = lacks(GroupSetting::from(current).or(removed).limits(), next);
+        if is_missing && mode == Mode::Start {
+            self.change(name, with_missing(own, current, wanted));
             is_missing = false;
         }
         DeclarationResult::skipped(subject, cause, is_missing)
     }
 
-    fn change(&mut self, name: &str, limits: GroupLimits) {
+    fn change(&mut self, name: &str, limits: GroupSetting) {
         put(&mut self.stored, name, limits);
         self.changes.push((name.to_owned(), limits));
     }
@@ -164,7 +155,7 @@ impl Table {
     }
 }
 
-fn put(table: &mut BTreeMap<String, GroupLimits>, name: &str, limits: GroupLimits) {
+fn put(table: &mut BTreeMap<String, GroupSetting>, name: &str, limits: GroupSetting) {
     match limits.is_empty() {
         true => table.remove(name),
         false => table.insert(name.to_owned(), limits),
@@ -173,6 +164,19 @@ fn put(table: &mut BTreeMap<String, GroupLimits>, name: &str, limits: GroupLimit
 
 /// Returns whether `wanted` restricts jobs in a way for which `stored` has no value. A weight restricts none.
 fn lacks(stored: GroupLimits, wanted: GroupLimits) -> bool {
-    let stored = GroupLimits { at_once: stored.limits().at_once, weight: wanted.weight, ..stored };
-    stored.or(wanted) != stored
+    stored.limits().at_once.is_none() && wanted.at_once.is_some()
+        || stored.rate.is_none() && wanted.rate.is_some()
+        || !stored.in_order && wanted.in_order
+        || !stored.dead_blocks && wanted.dead_blocks
+}
+
+/// Returns `own` with the members of `wanted` for which no value is `current`.
+fn with_missing(own: GroupSetting, current: GroupLimits, wanted: GroupSetting) -> GroupSetting {
+    GroupSetting {
+        at_once: if current.at_once.is_some() { own.at_once } else { wanted.at_once },
+        rate: if current.rate.is_some() { own.rate } else { wanted.rate },
+        weight: if current.weight.is_some() { own.weight } else { wanted.weight },
+        in_order: if current.in_order { own.in_order } else { wanted.in_order },
+        dead_blocks: if current.dead_blocks { own.dead_blocks } else { wanted.dead_blocks },
+    }
 }

@@ -15,8 +15,9 @@ use crate::id::JobId;
 use crate::job::{BadRecord, Job, validate_group};
 use crate::limits::{GROUP_LIMITS_MAX, PAGE_MAX};
 use crate::queue::storage::record::GroupRecord;
-use crate::requests::{GroupLimits, GroupLimitsView, GroupView, GroupsView};
+use crate::requests::{GroupLimits, GroupLimitsView, GroupSetting, GroupView, GroupsView};
 use crate::store::Write;
+use crate::store::features::Feature;
 use crate::store::keys::{self, GroupNo, JobPosition, QueueNo};
 use crate::time::Timestamp;
 
@@ -48,30 +49,65 @@ impl StartState {
 #[derive(Debug, Default)]
 pub(super) struct Rules {
     /// Limits by exact group name.
-    exact: BTreeMap<String, GroupLimits>,
+    exact: BTreeMap<String, GroupSetting>,
     /// Limits by name prefix.
-    patterns: BTreeMap<String, GroupLimits>,
+    patterns: BTreeMap<String, GroupSetting>,
     /// Whether any entry has a concurrency limit or a rate limit.
     bound: bool,
 }
 
 impl Rules {
-    /// Returns the limits for a group's exact name, or else for the longest matching prefix.
+    /// Returns the limits of a group. Each comes from the most specific setting that has it.
     pub(super) fn of(&self, group: &str) -> GroupLimits {
         if group.is_empty() {
             return GroupLimits::default();
         }
-        self.exact.get(group).or_else(|| self.longest_pattern(group)).copied().unwrap_or_default()
+        self.exact.get(group).copied().unwrap_or_default().or(self.of_patterns(group)).limits()
     }
 
-    fn longest_pattern(&self, group: &str) -> Option<&GroupLimits> {
+    /// Combines the settings of all patterns that match `name`.
+    fn of_patterns(&self, name: &str) -> GroupSetting {
+        let (mut combined, mut rest) = (GroupSetting::default(), Some(name));
+        while let Some((begin, setting)) = rest.and_then(|name| self.longest_pattern(name)) {
+            (combined, rest) = (combined.or(*setting), shortened(begin));
+        }
+        combined
+    }
+
+    /// Returns what was set on exactly this group or pattern.
+    fn own(&self, groups: &str) -> GroupSetting {
+        let found =
+            groups.strip_suffix(ANY).map_or_else(|| self.exact.get(groups), |it| self.patterns.get(it));
+        found.copied().unwrap_or_default()
+    }
+
+    /// Combines the settings from which a group or pattern inherits.
+    fn wider_than(&self, groups: &str) -> GroupSetting {
+        let name = groups.strip_suffix(ANY).map_or(Some(groups), shortened);
+        name.map(|name| self.of_patterns(name)).unwrap_or_default()
+    }
+
+    /// Whether the stored setting of `groups` inherits from another, or another from it.
+    fn takes_part_in_inheritance(&self, groups: &str) -> bool {
+        let has_heir = |begin: &str| {
+            let from = [(&self.exact, Bound::Included(begin)), (&self.patterns, Bound::Excluded(begin))];
+            from.into_iter().any(|(table, from)| {
+                let later = table.range::<str, _>((from, Bound::Unbounded));
+                later.take_while(|(name, _)| name.starts_with(begin)).any(|(_, it)| it.inherits())
+            })
+        };
+        self.own(groups).inherits() && !self.wider_than(groups).is_empty()
+            || groups.strip_suffix(ANY).is_some_and(has_heir)
+    }
+
+    fn longest_pattern(&self, group: &str) -> Option<(&str, &GroupSetting)> {
         let mut upto = group;
         loop {
             // All prefixes of a name sort before it, and the longest prefix sorts last.
             let range = (Bound::Unbounded, Bound::Included(upto));
             let (begin, limits) = self.patterns.range::<str, _>(range).next_back()?;
             if group.starts_with(begin.as_str()) {
-                return Some(limits);
+                return Some((begin, limits));
             }
             let common = group.char_indices().zip(begin.chars()).find(|((_, a), b)| a != b);
             upto = &group[..common.map_or(0, |((at, _), _)| at)];
@@ -80,23 +116,22 @@ impl Rules {
 
     /// Preserves the ordering settings of groups when the new limits pause them. Otherwise a pause would
     /// unblock the jobs that wait behind a dead job.
-    fn keep_order_in_pause(&self, groups: &str, limits: GroupLimits) -> GroupLimits {
-        if limits.at_once != Some(0) || limits.dead_blocks {
-            return limits;
+    fn keep_order_in_pause(&self, groups: &str, new: GroupSetting) -> GroupSetting {
+        if new.at_once != Some(Some(0)) {
+            return new;
         }
-        let before = match groups.strip_suffix(ANY) {
-            Some(begin) => self.longest_pattern(begin).copied().unwrap_or_default(),
-            None => self.of(groups),
-        };
-        GroupLimits {
-            in_order: limits.in_order || before.in_order,
-            dead_blocks: before.dead_blocks,
-            ..limits
+        let old = self.own(groups);
+        let before = old.or(self.wider_than(groups)).limits();
+        let keep = |applies: bool, old, new| if applies && new != Some(true) { old } else { new };
+        GroupSetting {
+            in_order: keep(before.in_order, old.in_order, new.in_order),
+            dead_blocks: keep(before.dead_blocks, old.dead_blocks, new.dead_blocks),
+            ..new
         }
     }
 
     /// Returns the table and the key under which the limits of a group or pattern are kept.
-    fn table<'a>(&mut self, groups: &'a str) -> (&mut BTreeMap<String, GroupLimits>, &'a str) {
+    fn table<'a>(&mut self, groups: &'a str) -> (&mut BTreeMap<String, GroupSetting>, &'a str) {
         match groups.strip_suffix(ANY) {
             Some(begin) => (&mut self.patterns, begin),
             None => (&mut self.exact, groups),
@@ -104,18 +139,23 @@ impl Rules {
     }
 
     fn changed(&mut self) {
-        let bound = self.all().any(|(_, limits)| !limits.limits().is_empty());
-        self.bound = bound;
+        self.bound =
+            self.patterns.values().chain(self.exact.values()).any(|it| !it.limits().limits().is_empty());
     }
 
-    fn all(&self) -> impl Iterator<Item = (String, &GroupLimits)> {
+    fn all(&self) -> impl Iterator<Item = (String, &GroupSetting)> {
         let patterns = self.patterns.iter().map(|(begin, limits)| (format!("{begin}{ANY}"), limits));
         patterns.chain(self.exact.iter().map(|(group, limits)| (group.clone(), limits)))
     }
 }
 
+/// Returns a prefix without its last character, or `None` if it is empty.
+fn shortened(begin: &str) -> Option<&str> {
+    begin.char_indices().next_back().map(|(end, _)| &begin[..end])
+}
+
 /// Refuses an invalid name, and one that looks like a pattern but would match no group.
-pub(in crate::queue) fn check_pattern(groups: &str, limits: GroupLimits) -> Result<(), String> {
+pub(in crate::queue) fn check_pattern(groups: &str, limits: GroupSetting) -> Result<(), String> {
     validate_group(groups).map_err(|error| error.0)?;
     // An older version may have stored an invalid pattern, whose limits can still be removed.
     if limits.is_empty() {
@@ -154,12 +194,13 @@ impl Groups {
     pub(crate) fn set_limits(
         &mut self,
         groups: &str,
-        limits: GroupLimits,
+        limits: GroupSetting,
         queue: QueueNo,
         writes: &mut Vec<Write>,
     ) -> Result<(), String> {
         check_pattern(groups, limits)?;
         let limits = self.rules.keep_order_in_pause(groups, limits);
+        limits.validate(self.rules.wider_than(groups))?;
         let key = keys::group_limits_key(queue, groups);
         let count = self.rules.patterns.len() + self.rules.exact.len();
         let (table, name) = self.rules.table(groups);
@@ -176,6 +217,10 @@ impl Groups {
             table.insert(name.to_owned(), limits);
             // Serialising plain data cannot fail.
             writes.push(Write::Put { key, value: serde_json::to_vec(&limits).unwrap_or_default().into() });
+            // Older versions read an absent member as off.
+            if self.rules.takes_part_in_inheritance(groups) {
+                writes.push(Feature::InheritedLimits.marker());
+            }
         }
         self.rules.changed();
         let mut changed = Vec::new();
@@ -352,13 +397,26 @@ impl Groups {
         self.rules.of(group)
     }
 
+    /// Returns what was set on exactly this group or pattern.
+    pub(crate) fn setting_of(&self, groups: &str) -> GroupSetting {
+        self.rules.own(groups)
+    }
+
+    /// Returns the groups and patterns that have a setting.
+    pub(crate) fn settings(&self) -> BTreeMap<String, GroupSetting> {
+        self.rules.all().map(|(groups, setting)| (groups, *setting)).collect()
+    }
+
     pub(crate) fn has_ordered(&self) -> bool {
         self.groups.iter().any(|(_, group)| group.limits.in_order)
     }
 
     /// Returns a view of the queue's groups and their limits.
     pub(crate) fn view(&self) -> GroupsView {
-        let limits = self.rules.all().map(|(groups, limits)| GroupLimitsView { groups, limits: *limits });
+        let limits = self.rules.all().map(|(groups, own)| GroupLimitsView {
+            limits: own.or(self.rules.wider_than(&groups)).limits(),
+            groups,
+        });
         let with_name = self.groups.iter().filter(|(no, _)| group_of_part(*no) == *no && is_named(*no));
         let active = with_name.filter(|(no, group)| {
             let is_idle = group.drop_at(self.now).is_some() && self.groups.extra_parts(*no).next().is_none();
@@ -443,7 +501,7 @@ mod tests {
 
     #[test]
     fn group_pattern_that_can_never_match_is_refused() {
-        let limits = GroupLimits { at_once: Some(1), ..GroupLimits::default() };
+        let limits = GroupLimits { at_once: Some(1), ..GroupLimits::default() }.into();
         for bad in ["*-eu", "gold/*/x", "**", " acme", "gold/#", "#"] {
             assert!(check_pattern(bad, limits).is_err(), "{bad}");
         }
@@ -467,12 +525,31 @@ mod tests {
             ("gold/abd*", 7),
         ] {
             let (table, name) = rules.table(groups);
-            table.insert(name.to_owned(), at_once(max));
+            table.insert(name.to_owned(), at_once(max).into());
         }
         for (group, max) in
             [("x", 1), ("gold", 1), ("gold/x", 2), ("gold/abc", 3), ("gold/acme", 4), ("ému", 5), ("è", 1)]
         {
             assert_eq!(rules.of(group), at_once(max), "{group}");
         }
+    }
+
+    #[test]
+    fn setting_of_a_released_version_inherits_nothing() {
+        let mut rules = Rules::default();
+        for (groups, stored) in [
+            ("*", r#"{"at_once":0,"in_order":true}"#),
+            ("old", r#"{"at_once":null,"rate":null,"weight":3,"in_order":false,"dead_blocks":false}"#),
+            ("n*", r#"{"weight":3}"#),
+            ("new", r#"{"at_once":1}"#),
+        ] {
+            let (table, name) = rules.table(groups);
+            table.insert(name.to_owned(), serde_json::from_str(stored).unwrap());
+            assert_eq!(rules.takes_part_in_inheritance(groups), groups.starts_with('n'), "{groups}");
+        }
+        let old = GroupLimits { weight: Some(3), ..GroupLimits::default() };
+        assert_eq!(rules.of("old"), old);
+        assert_eq!(rules.of("new"), GroupLimits { at_once: Some(1), in_order: true, ..old });
+        assert!(rules.takes_part_in_inheritance("*"));
     }
 }

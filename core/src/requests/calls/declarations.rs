@@ -6,7 +6,7 @@ use super::Arguments;
 use crate::access::Target;
 use crate::id::QueueName;
 use crate::requests::queues::retention::present;
-use crate::requests::{GroupLimits, LengthLimits, QueueLimits, RetentionChange, StartRate};
+use crate::requests::{GroupSetting, LengthLimits, QueueLimits, RetentionChange, StartRate};
 
 /// Stores the limits and the retention that an application declares for a queue, all in one commit. Without
 /// the operator's role, it only compares them with the stored ones.
@@ -104,22 +104,16 @@ pub struct GroupDeclaration {
     pub in_order: Option<bool>,
     /// Whether a dead job blocks the later jobs of its group.
     pub dead_blocks: Option<bool>,
-    /// Whether omitted members get the values of the nearest wider pattern. Otherwise they are removed.
-    #[serde(default)]
-    pub inherit: bool,
+    /// Whether omitted members follow the wider patterns, which is the default. With `false` they are off.
+    pub inherit: Option<bool>,
 }
 
 impl GroupDeclaration {
-    /// Returns the declared limits, with the omitted members taken from `inherited`.
-    pub(crate) fn or(&self, inherited: GroupLimits) -> GroupLimits {
-        let in_order = self.in_order.unwrap_or(inherited.in_order);
-        GroupLimits {
-            at_once: self.at_once.unwrap_or(inherited.at_once),
-            rate: self.rate.unwrap_or(inherited.rate),
-            weight: self.weight.unwrap_or(inherited.weight),
-            in_order,
-            dead_blocks: self.dead_blocks.unwrap_or(inherited.dead_blocks && in_order),
-        }
+    /// Returns the setting to store. It is empty if the declaration removes the limits.
+    pub(crate) fn setting(&self) -> GroupSetting {
+        let GroupDeclaration { at_once, rate, weight, in_order, dead_blocks, inherit, .. } = *self;
+        GroupSetting { at_once, rate, weight, in_order, dead_blocks }
+            .for_groups(&self.groups, inherit != Some(false))
     }
 }
 

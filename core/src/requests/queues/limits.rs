@@ -175,18 +175,6 @@ impl GroupLimits {
         *self == GroupLimits::default()
     }
 
-    /// Returns these limits, with every unset field taken from `wider`.
-    #[must_use]
-    pub fn or(self, wider: GroupLimits) -> GroupLimits {
-        GroupLimits {
-            at_once: self.at_once.or(wider.at_once),
-            rate: self.rate.or(wider.rate),
-            weight: self.weight.or(wider.weight),
-            in_order: self.in_order || wider.in_order,
-            dead_blocks: self.dead_blocks || wider.dead_blocks,
-        }
-    }
-
     /// Returns the effective concurrency and rate limits. An ordered group runs at most one job at a time.
     #[must_use]
     pub fn limits(&self) -> QueueLimits {
@@ -213,8 +201,8 @@ impl GroupLimits {
     }
 }
 
-/// The limits that were set for one group, for all groups with a prefix (`gold/*`), or for every group (`*`).
-/// The most specific setting applies, and it limits each group separately.
+/// The limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`), including those
+/// that are inherited from wider patterns. They apply to each group separately.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = LimitsOfGroups))]
 pub struct GroupLimitsView {
@@ -300,8 +288,7 @@ pub fn validate_path(path: &str) -> Result<(), ApiError> {
 }
 
 impl GroupsView {
-    /// Returns the limits that were set for a group or pattern. If it has none, returns the limits that it
-    /// inherits from the longest matching pattern.
+    /// Returns the limits that apply to a group or pattern, including the inherited ones.
     #[must_use]
     pub fn limits_of(&self, groups: &str) -> GroupLimits {
         let begin = groups.strip_suffix('*').unwrap_or(groups);
@@ -314,11 +301,11 @@ impl GroupsView {
         closest.map_or_else(GroupLimits::default, |set| set.limits)
     }
 
-    /// Returns the more specific groups and patterns that have their own limits, and so override `pattern`.
-    pub fn narrower_than<'a>(&'a self, pattern: &'a str) -> impl Iterator<Item = &'a str> {
+    /// Returns the more specific groups and patterns that have their own limits.
+    pub fn narrower_than<'a>(&'a self, pattern: &'a str) -> impl Iterator<Item = &'a GroupLimitsView> {
         let begin = pattern.strip_suffix('*');
-        let names = self.limits.iter().map(|set| set.groups.as_str());
-        names.filter(move |name| *name != pattern && begin.is_some_and(|begin| name.starts_with(begin)))
+        let is_narrower = move |name: &str| name != pattern && begin.is_some_and(|it| name.starts_with(it));
+        self.limits.iter().filter(move |set| is_narrower(&set.groups))
     }
 
     /// Whether limits were set for exactly this group or pattern.
@@ -349,7 +336,7 @@ mod tests {
         );
         assert!(view.has_own("gold/*") && !view.has_own("gold/x"));
         assert_eq!(GroupsView::default().limits_of("x"), GroupLimits::default());
-        assert_eq!(view.narrower_than("*").collect::<Vec<_>>(), ["gold/*", "gold/acme"]);
+        assert_eq!(view.narrower_than("*").map(|it| &it.groups).collect::<Vec<_>>(), ["gold/*", "gold/acme"]);
         assert_eq!(view.narrower_than("gold/acme").count(), 0);
     }
 

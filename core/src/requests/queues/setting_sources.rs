@@ -12,7 +12,7 @@ use serde_json::{Map, Value, json};
 use crate::limits::FINISHED_JOBS_DEFAULT;
 use crate::names::named_enum;
 use crate::requests::{
-    GroupLimits, QueueDefaults, Retention, RetentionSettings, SettingsChange, SettingsView,
+    GroupSetting, QueueDefaults, Retention, RetentionSettings, SettingsChange, SettingsView,
 };
 
 named_enum! {
@@ -73,10 +73,10 @@ pub(crate) struct DeclaredSettings {
     overridden: BTreeSet<String>,
     /// The last declared limits of each kind.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) kinds: BTreeMap<String, GroupLimits>,
+    pub(crate) kinds: BTreeMap<String, GroupSetting>,
     /// The last declared limits of each group and pattern.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
-    pub(crate) groups: BTreeMap<String, GroupLimits>,
+    pub(crate) groups: BTreeMap<String, GroupSetting>,
 }
 
 impl DeclaredSettings {

@@ -1,6 +1,7 @@
 //! This module implements `windlass queue limits` and `windlass queue groups`.
 
 use windlass_core::id::QueueName;
+use windlass_core::requests::calls::ChangeGroupLimits;
 use windlass_core::requests::{
     ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthView, QueueLimits, QueueLimitsView,
     Request, SettingsChange, SettingsView, StartRate,
@@ -18,7 +19,7 @@ pub(crate) struct LimitsArgs {
     /// Name of the queue
     name: QueueName,
     /// Apply the limits to this group; 'gold/*' means each group whose name starts with gold/, and '*' means
-    /// each group
+    /// each group. Limits that it does not set follow the wider patterns
     #[arg(long, value_name = "GROUP")]
     group: Option<String>,
     /// Apply the limits to jobs of this kind
@@ -51,6 +52,9 @@ pub(crate) struct LimitsArgs {
     /// With --in-order, a dead job blocks the rest of its group until it is retried or deleted
     #[arg(long, requires = "group")]
     dead_blocks: bool,
+    /// Turn off the limits that the group does not set itself, instead of following the wider patterns
+    #[arg(long, requires = "group")]
+    no_inherit: bool,
     /// Group jobs by the value at this payload path, such as customer.id, unless they were enqueued with a
     /// group; '' turns this off
     #[arg(long, value_name = "PATH", conflicts_with_all = ["group", "kind", "at_once", "rate", "off"])]
@@ -116,6 +120,7 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
         weight,
         in_order,
         dead_blocks,
+        no_inherit,
         group_by,
         off,
         ..
@@ -124,8 +129,8 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
         return Err(CliError::usage("--burst cannot be combined with --rate none"));
     }
     let rate = rate.map(|rate| rate.map(|rate| StartRate { burst, ..rate }));
-    let given = GroupLimits { weight, in_order, dead_blocks, ..GroupLimits::default() };
-    let sets = off || at_once.is_some() || rate.is_some() || !given.is_empty();
+    let has_values = at_once.is_some() || rate.is_some() || weight.is_some() || in_order || dead_blocks;
+    let sets = off || no_inherit || has_values;
     let new_rate = |known| rate.map_or(known, |rate| keeping_burst(rate, known));
     let (server, queue) = (server.about(format!("queue {name}")), name.clone());
     let known = async || match off {
@@ -138,16 +143,20 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
             Request::SetGroupBy { queue, path }
         }
         (_, Some(groups), _) if sets => {
-            let groups = groups.trim().to_owned();
-            let known = known().await?.limits_of(&groups);
-            let limits = GroupLimits {
-                at_once: at_once.unwrap_or(known.at_once),
-                rate: new_rate(known.rate),
-                ..given.or(known)
-            };
-            let view: GroupsView =
-                server.get(Request::SetGroupLimits { queue, groups: groups.clone(), limits }).await?;
-            note_narrower(&view, &groups);
+            let (mut change, known) = (ChangeGroupLimits::new(queue, groups.trim()), known().await?);
+            let own = known.limits.iter().find(|it| it.groups == change.groups).map(|it| it.limits);
+            change.rate = rate.map(|rate| keeping_burst(rate, own.and_then(|it| it.rate)));
+            (change.at_once, change.weight, change.replace) = (at_once, weight.map(Some), off);
+            [change.in_order, change.dead_blocks] =
+                [in_order, dead_blocks].map(|it| it.then_some(Some(true)));
+            change.inherit = no_inherit.then_some(false);
+            // A setting without any value would be removed, and the group would inherit everything.
+            if no_inherit && own.is_none() {
+                change.dead_blocks.get_or_insert(Some(false));
+            }
+            server.invoke(change.clone()).await?;
+            let view = server.get(Request::ListGroups { queue: name.clone() }).await?;
+            note_narrower(&view, &change);
             return show(&name, view, out);
         }
         (_, _, Some(kind)) if sets => {
@@ -284,10 +293,17 @@ async fn change_on_older_server(
     Ok(())
 }
 
-/// Warns that limits set for a pattern of group names do not apply to groups that have a more specific
-/// setting.
-fn note_narrower(view: &GroupsView, pattern: &str) {
-    let mut narrower = view.narrower_than(pattern);
+/// Warns about the more specific groups that do not follow a new limit of a pattern.
+fn note_narrower(view: &GroupsView, change: &ChangeGroupLimits) {
+    let (pattern, new) = (&change.groups, view.limits_of(&change.groups));
+    let differs = |own: &GroupLimits| {
+        change.at_once.is_some() && own.at_once != new.at_once
+            || change.rate.is_some() && own.rate != new.rate
+            || change.weight.is_some() && own.weight != new.weight
+            || change.in_order.is_some() && own.in_order != new.in_order
+            || change.dead_blocks.is_some() && own.dead_blocks != new.dead_blocks
+    };
+    let mut narrower = view.narrower_than(pattern).filter(|it| differs(&it.limits)).map(|it| &it.groups);
     let Some(first) = narrower.next() else { return };
     let others = match narrower.count() {
         0 => String::new(),

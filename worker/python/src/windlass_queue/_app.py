@@ -58,16 +58,17 @@ from ._core import (
     normalized_paths,
     queue_name,
     refuse_unknown,
-    without_none,
 )
 from ._declarations import (
     Around,
     Declarations,
     Handler,
+    Limits,
     Many,
     Registry,
     Retention,
     Timing,
+    limit_request,
     prune_schedules,
     schedule_name,
 )
@@ -631,16 +632,44 @@ class Windlass(CeleryHints):
         - `weight`: a group's share of the workers' time, by default 1.
         - `in_order`: runs the jobs of a group one at a time, in order of arrival.
         - `dead_blocks`: with `in_order`, a dead job holds back the rest of its group.
-        - `inherit`: copies the values that are not given from the next wider pattern, such as `"*"`, when the limit is
-          stored. With `False`, they are off for this group.
+        - `inherit`: the values that are not given follow the wider patterns, such as `"*"`, also when those change
+          later. With `False`, they are off for this group.
 
         The limits are stored when a worker starts, or by `apply`. A call without any limit removes the stored ones.
         Only `apply` replaces an operator's value, ends a pause, or turns off a stored `in_order` or `dead_blocks`. While
         a declared limit has no stored value, as with a token that may not store it, a worker takes no jobs of the queue.
         """
         kind = kind.kind if isinstance(kind, Enqueueable) else kind
-        limits = {"at_once": at_once, "weight": weight, "in_order": in_order, "dead_blocks": dead_blocks}
-        self._declarations.limit(queue, kind, group, rate, burst, without_none(limits), inherit)
+        limits = {"at_once": at_once, "rate": rate, "burst": burst, "weight": weight, "inherit": inherit}
+        limits |= {"in_order": in_order, "dead_blocks": dead_blocks}
+        self._declarations.limit(limit_request(queue, kind, group, limits))
+
+    def put_limit(
+        self,
+        queue: str,
+        *,
+        kind: str | Enqueueable[..., Any] | None = None,
+        group: str | None = None,
+        **limits: Unpack[Limits],
+    ) -> None:
+        """Replaces the limits of a queue, a kind or groups at once. It needs an operator's token.
+
+        It takes the arguments of `limit`, and is meant for changes at run time, as when a customer changes plans. For
+        an exact group name it also ends that group's throttle. Limits that the application declares raise `ValueError`.
+        """
+        refuse_unknown(limits, Limits)
+        kind = kind.kind if isinstance(kind, Enqueueable) else kind
+        self._declarations.put_limit(self._servers(), limit_request(queue, kind, group, limits))
+
+    aput_limit = async_form(put_limit)
+
+    def delete_limit(
+        self, queue: str, *, kind: str | Enqueueable[..., Any] | None = None, group: str | None = None
+    ) -> None:
+        """Deletes what `put_limit` has stored. A group then follows the wider patterns."""
+        self.put_limit(queue, kind=kind, group=group)
+
+    adelete_limit = async_form(delete_limit)
 
     def limit_length(self, queue: str, *, max_length: int | None = None, max_bytes: int | str | None = None) -> None:
         """Declares how many jobs, and how many bytes, may wait in a queue. Beyond that an enqueue raises `QueueFull`.

@@ -21,6 +21,7 @@ import {
 } from "../common.js";
 import { applyDeclarations, noteSchedule } from "../declarations/apply.js";
 import {
+  type Declaration,
   Declarations,
   type LengthOptions,
   type LimitOptions,
@@ -535,7 +536,20 @@ export class Windlass {
    */
   @optionsLast(2)
   async putLimit(queue: string, options: LimitOptions): Promise<void> {
-    const request = limitRequest(trimmedName("the queue", queue), options, "putLimit()");
+    await this.storeLimit(limitRequest(trimmedName("the queue", queue), options, "putLimit()"));
+  }
+
+  /**
+   * Deletes the limits of a queue, or of a kind or of groups in it, under the conditions of {@link putLimit}. A group
+   * then follows the wider patterns.
+   */
+  @optionsLast(2)
+  async deleteLimit(queue: string, options: Pick<LimitOptions, "kind" | "group"> = {}): Promise<void> {
+    checkKeys("deleteLimit()", options, ["kind", "group"]);
+    await this.storeLimit(limitRequest(trimmedName("the queue", queue), options, "deleteLimit()"));
+  }
+
+  private async storeLimit(request: Declaration): Promise<void> {
     if (this.declarations.has(request))
       throw new TypeError(
         `${request.name} is declared, so a starting worker would replace it again; remove the call of limit()`,

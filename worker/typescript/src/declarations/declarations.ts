@@ -73,8 +73,8 @@ export interface LimitOptions {
   /** With `inOrder`: a dead job blocks the later ones until it is retried or deleted. */
   deadBlocks?: boolean;
   /**
-   * With `group`: absent options are copied from the nearest wider pattern, such as `"*"`, when the limits are stored.
-   * Defaults to `true`.
+   * With `group`: absent options follow the wider patterns, such as `"*"`, also when those change later. With `false`
+   * they are off. Defaults to `true`.
    */
   inherit?: boolean;
 }

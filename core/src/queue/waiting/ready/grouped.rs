@@ -9,7 +9,7 @@ use crate::job::{BadRecord, Job};
 use crate::queue::effect::{LaneStart, LoadFrom, Ticket};
 use crate::queue::groups::{ClassNo, Classes, Groups, LaneLoad, StartState};
 use crate::queue::waiting::window::WaitingJob;
-use crate::requests::{GroupLimits, QueueLimits};
+use crate::requests::{GroupSetting, QueueLimits};
 use crate::store::Write;
 use crate::store::keys::{GroupNo, JobPosition, QueueNo};
 use crate::time::{Mono, Now, Timestamp};
@@ -135,7 +135,7 @@ impl Ready {
     pub(crate) fn set_group_limits(
         &mut self,
         groups: &str,
-        limits: GroupLimits,
+        limits: GroupSetting,
         queue: QueueNo,
         writes: &mut Vec<Write>,
     ) -> Result<(), String> {

@@ -4,5 +4,15 @@
 # The names that other folders use.
 # mypy: implicit-reexport
 
-from .declarations import Declaration, Declarations, Retention, Timing, prune_schedules, refusal_of, schedule_name
+from .declarations import (
+    Declaration,
+    Declarations,
+    Limits,
+    Retention,
+    Timing,
+    limit_request,
+    prune_schedules,
+    refusal_of,
+    schedule_name,
+)
 from .handlers import Around, Handler, Many, Registry, runs_alone, topic_matches

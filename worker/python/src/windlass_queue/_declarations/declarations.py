@@ -34,6 +34,18 @@ class Retention(TypedDict, total=False):
     max_bytes: int | str | None
 
 
+class Limits(TypedDict, total=False):
+    """The limits of `Windlass.put_limit`, which `Windlass.limit` describes."""
+
+    at_once: int | None
+    rate: str | None
+    burst: int | None
+    weight: int | None
+    in_order: bool | None
+    dead_blocks: bool | None
+    inherit: bool
+
+
 class Timing(TypedDict, total=False):
     """The options of `Windlass.schedule` and `Windlass.put_schedule`."""
 
@@ -64,6 +76,30 @@ class Declaration(NamedTuple):
 
     def restricts_jobs(self) -> bool:
         return not self.body.keys().isdisjoint(["limits", "kinds", "groups"])
+
+
+def limit_request(queue: str, kind: str | None, group: str | None, limits: Mapping[str, Any]) -> Declaration:
+    """Returns the request that stores limits, which are the other arguments of `Windlass.limit`."""
+    body = without_none(limits)
+    rate, burst = body.pop("rate", None), body.pop("burst", None)
+    if kind is not None and group is not None:
+        raise ValueError("a limit applies to a kind or to a group, not both")
+    if burst is not None and rate is None:
+        raise ValueError("burst needs a rate")
+    if group is None:
+        body = {name: value for name, value in body.items() if value is not False and name != "inherit"}
+        if misplaced := sorted(body.keys() - {"at_once"}):
+            raise ValueError(f'{misplaced[0]} applies only to groups; add group="*" or the name of a group')
+    if rate is not None:
+        body["rate"] = start_rate(rate) | without_none({"burst": burst})
+    queue = queue_name(queue)
+    if group is not None:
+        subject, body = f"the group {group} in {queue}", {"groups": [{"groups": group, **body}]}
+    elif kind is not None:
+        subject, body = f"the kind {kind} in {queue}", {"kinds": [{"kind": kind, **body}]}
+    else:
+        subject, body = f"the queue {queue}", {"limits": body}
+    return Declaration([f"the limit of {subject}"], f"/queues/{segment(queue)}/declarations", body, queue)
 
 
 class Declarations:
@@ -124,36 +160,20 @@ class Declarations:
             self._origin.warn_if_foreign(it.kind, it._origin)
         server.request("PUT", f"/schedules/{segment(name)}", body)
 
-    def limit(
-        self,
-        queue: str,
-        kind: str | None,
-        group: str | None,
-        rate: str | None,
-        burst: int | None,
-        limits: dict[str, Any],
-        inherit: bool,
-    ) -> None:
-        if kind is not None and group is not None:
-            raise ValueError("a limit applies to a kind or to a group, not both")
-        if burst is not None and rate is None:
-            raise ValueError("burst needs a rate")
-        body = {name: value for name, value in limits.items() if value is not False}
-        if group is None and (misplaced := sorted(body.keys() - {"at_once"})):
-            raise ValueError(f'{misplaced[0]} applies only to groups; add group="*" or the name of a group')
-        if rate is not None:
-            body["rate"] = start_rate(rate) | without_none({"burst": burst})
-        queue = queue_name(queue)
-        if group is not None:
-            if group != "*" and (limits or rate) and inherit:
-                body |= limits | {"inherit": True}
-            declared = self._add_to_queue(f"the limit of the group {group} in {queue}", queue)
-            declared.setdefault("groups", []).append({"groups": group, **body})
-        elif kind is not None:
-            declared = self._add_to_queue(f"the limit of the kind {kind} in {queue}", queue)
-            declared.setdefault("kinds", []).append({"kind": kind, **body})
-        else:
-            self._add_to_queue(f"the limit of the queue {queue}", queue)["limits"] = body
+    def limit(self, limit: Declaration) -> None:
+        declared = self._add(limit.descriptions[0], limit.path, limit.queue)
+        for key, value in limit.body.items():
+            declared[key] = [*declared.get(key, ()), *value] if isinstance(value, list) else value
+
+    def put_limit(self, servers: Sequence[Connection], limit: Declaration) -> None:
+        """Stores a limit as an operator's, without declaring it."""
+        (description,) = limit.descriptions
+        if limit.path in self._declared and description in self._declared[limit.path].descriptions:
+            raise ValueError(
+                f"{description} is declared, so apply() would replace it again; remove the call of limit()"
+            )
+        for server in servers:
+            server.request("POST", limit.path, limit.body | {"apply": True, "as_declaration": False})
 
     def limit_length(self, queue: str, max_length: int | None, max_bytes: int | str | None) -> None:
         if max_length is not None:
