@@ -34,7 +34,7 @@ pub use membership::{
 };
 pub use needs::{NEEDS, needs_in, validate_labels};
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
-pub(crate) use record::{body_of, payload_bytes_of, record_bytes};
+pub(crate) use record::{body_of, encoded_bytes, payload_bytes_of, record_bytes};
 pub use redelivery::{REDELIVER, redeliver_in};
 pub(crate) use returns::EARLIER_RETURNS;
 pub use returns::THROTTLES;

@@ -16,9 +16,9 @@
 //! windows of waiting jobs: ready jobs without a group (`ready`), ready jobs of groups (`groups`), and
 //! delayed jobs and retries (`timers`).
 //!
-//! The rest of a backlog, the dead jobs and the finished jobs with a retention time (`kept`, `history`) are
-//! only in the store. The ids of ended jobs also stay in the store for a time, so that duplicates can be
-//! detected (`ids`).
+//! The rest of a backlog, the dead jobs and the older finished jobs (`archive`, `kept`, `history`) are only in
+//! the store. The ids of ended jobs also stay in the store for a time, so that duplicates can be detected
+//! (`ids`).
 //!
 //! Reads from the store see only durable writes. When a job leaves memory, the module `unflushed` therefore
 //! tracks the job until its commit is durable, so that a stale read never overrides a newer change.
@@ -59,6 +59,7 @@ pub use admission::{DeclaredRules, Origin, Rules};
 pub use command::{Command, Ending, IdTrace, Known, Lookup, NewJobs, Stored};
 pub use declarations::Declarations;
 pub use effect::{Effects, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
+pub use ended::archive::{Archive, PageSize};
 pub use ended::history::RetentionPreview;
 pub use lifecycle::{DELETED_PREFIX, deleted_key};
 pub use machine::{Deadline, DispatchMode, Queue, QueueConfig, Totals, Window};

@@ -381,6 +381,7 @@ impl Batch {
                 [READY, CHUNK, TIMER, TIMER_CHUNK, GROUPED, GROUPED_CHUNK, DEAD, KEPT, STEPS, TRANSFER];
             key.first().is_some_and(|region| regions.contains(region))
                 || key.starts_with(&keys::region::STREAM_CHUNKS)
+                || matches!(keys::ArchiveKey::from_key(key), Some(keys::ArchiveKey::Record(_)))
         };
         self.writes.iter().any(|write| matches!(write, Write::Put { key, .. } if is_data(key)))
     }

@@ -14,6 +14,7 @@
 //!   Operations that would not be retried, such as releasing a worker's jobs, are never dropped.
 
 mod actor;
+mod archive;
 mod bulk;
 pub(crate) mod consumers;
 mod defaults;

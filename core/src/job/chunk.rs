@@ -35,6 +35,10 @@ impl Chunk {
     /// Encodes jobs as a chunk.
     #[must_use]
     pub fn encode<'a>(jobs: impl ExactSizeIterator<Item = &'a Job>) -> Bytes {
+        Chunk::encode_to_vec(jobs).into()
+    }
+
+    pub(crate) fn encode_to_vec<'a>(jobs: impl ExactSizeIterator<Item = &'a Job>) -> Vec<u8> {
         let jobs: Vec<_> = jobs.collect();
         let count = jobs.len();
         let bodies = HEAD + 4 * count;
@@ -47,7 +51,7 @@ impl Chunk {
             let end = number(out.len() - bodies);
             out[HEAD + 4 * index..HEAD + 4 * index + 4].copy_from_slice(&end);
         }
-        out.into()
+        out
     }
 
     /// Opens a chunk after checking its structure.

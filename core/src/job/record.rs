@@ -72,11 +72,17 @@ pub(crate) fn record_bytes(job: &Job) -> usize {
 
 /// Estimates the encoded size of a job. The estimate errs on the high side, so that the buffer does not grow
 /// and copy the payload again.
-pub(super) fn encoded_bytes(job: &Job) -> usize {
+pub(crate) fn encoded_bytes(job: &Job) -> usize {
     const FIXED: usize = 64 + ONLY_HEADER.len();
+    const ATTEMPT: usize = 40;
     let headers = job.options.iter().flat_map(|options| &options.headers);
     let headers = headers.map(|(name, value)| name.len() + value.len() + 4).sum::<usize>();
-    FIXED + job.kind.len() + job.payload.content_type.len() + job.payload.data.len() + headers
+    let past = job.past.as_ref().map_or(0, |past| {
+        let attempts = past.history.iter().map(|attempt| ATTEMPT + attempt.error.len()).sum::<usize>();
+        let result = past.result.as_ref().map_or(0, |it| it.content_type.len() + it.data.len());
+        ATTEMPT + attempts + result + past.reason.len()
+    });
+    FIXED + job.kind.len() + job.payload.content_type.len() + job.payload.data.len() + headers + past
 }
 
 /// The id of the job in a record, without decoding the rest.

@@ -16,7 +16,7 @@ use crate::wire::Verdict;
 
 /// A job that is not running and has been removed from the queue's windows and counters.
 pub(crate) struct RemovedJob {
-    /// The position of the job's record. `None` for a finished job that exists only in memory.
+    /// The position of the job's record. `None` for a finished job in memory or in the archive.
     pub(super) place: Option<JobPosition>,
     pub(super) job: Arc<Job>,
 }
@@ -216,6 +216,10 @@ impl Queue {
         }
         if let Some(job) = self.ended.take(id) {
             return Some(RemovedJob { place: None, job });
+        }
+        if let Some(at) = known.as_ref().and_then(|stored| stored.place.as_archived()) {
+            let job = Arc::new(known.filter(|stored| stored.job.id == *id)?.job);
+            return self.ended.archive.remove(at).then_some(RemovedJob { place: None, job });
         }
         let (place, job) = self.find_stored(id, known)?;
         if place.as_ended().is_some() {

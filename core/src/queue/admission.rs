@@ -149,6 +149,7 @@ impl Command {
                 | Command::Declare { .. }
                 | Command::ChangeRetention { .. }
                 | Command::SetPaused { .. }
+                | Command::EvictFinished(_)
                 | Command::Loaded { from: History { .. } | Kept { .. }, .. }
         )
     }

@@ -11,7 +11,7 @@ use crate::requests::{
 };
 use crate::step::StepCommand;
 use crate::store::Write;
-use crate::store::keys::{ChunkKey, JobPosition};
+use crate::store::keys::{ChunkKey, JobPosition, PageNo};
 use crate::unique::UniqueKey;
 use crate::wire::{Token, Verdict};
 
@@ -28,13 +28,16 @@ pub struct Stored {
     pub job: Job,
 }
 
-/// Instructions for finding an id that is not in memory: look in the index first, and then in these chunks.
+/// Instructions for finding an id that is not in memory: look in the index first, then in these chunks,
+/// and then in these pages.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lookup {
     /// The id.
     pub id: JobId,
     /// The chunks that may contain the id, or may have contained it.
     pub chunks: Vec<ChunkKey>,
+    /// The pages of the archive that may contain the id, oldest first.
+    pub pages: Vec<PageNo>,
     /// The cut-off times for duplicate detection. Ids of ended jobs that expired by then are ignored.
     pub horizon: Horizon,
 }
@@ -423,6 +426,9 @@ pub enum Command {
     SetDeclared(super::DeclaredRules),
     /// Reports what the store allows the queue to write. The driver sends it.
     SetShortage(super::Shortage),
+    /// Deletes the finished jobs before this page of the archive that only the default retention keeps,
+    /// because the namespace needs their room.
+    EvictFinished(PageNo),
     /// Like [`Command::Resume`], but only for the leases from before a restart, and without a reply. It is
     /// for workers without a session, which may have fetched more jobs since.
     ResumeRecovered {
@@ -517,6 +523,7 @@ impl Command {
             | Command::SetDefaults(_)
             | Command::SetDeclared(_)
             | Command::SetShortage(_)
+            | Command::EvictFinished(_)
             | Command::Durable(_)
             | Command::Tick => None,
         }

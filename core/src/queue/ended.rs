@@ -1,6 +1,8 @@
-//! Owns the ended jobs of a queue, which are in three places: in memory only (`finished`), in the store for
-//! their own retention (`kept`), and in the store for the queue's retention or as dead jobs (`history`).
+//! Owns the ended jobs of a queue. They are in the store by default (`archive`), for their own retention
+//! (`kept`), or for the queue's retention or as dead jobs (`history`). The latest finished jobs without a
+//! retention time are also in memory (`finished`).
 
+pub(super) mod archive;
 pub(super) mod ended_kinds;
 pub(super) mod events;
 pub(super) mod finished;
@@ -11,20 +13,22 @@ pub(super) mod workflow_ends;
 
 use std::sync::Arc;
 
+use self::archive::{Archive, ArchiveLimits};
 use self::finished::{FinishedJobs, state_of};
-use self::history::{History, StoredSize};
+use self::history::{History, StoredSize, own_retention_ms};
 use self::kept::KeptJobs;
 use self::removal::end_of;
 use super::command::Known;
 use super::effect::{LoadFrom, Refusal, Reply, Ticket};
 use super::machine::{EffectsBuilder, Queue};
+use super::storage::commits::CommitProgress;
 use super::storage::read_ids;
 use crate::horizon::Hold;
 use crate::id::{JobId, RequestId};
 use crate::job::{BadRecord, Job, JobState, decode_job, record_bytes};
 use crate::limits;
 use crate::requests::{JobView, Retention, StateCounts};
-use crate::store::keys::{End, JobPosition};
+use crate::store::keys::{End, JobPosition, QueueNo};
 use crate::time::Timestamp;
 
 /// The ended jobs of a queue. A stored job is counted only through [`add`](EndedJobs::add) and
@@ -32,6 +36,7 @@ use crate::time::Timestamp;
 #[derive(Debug)]
 pub(crate) struct EndedJobs {
     finished: FinishedJobs,
+    pub(super) archive: Archive,
     kept: KeptJobs,
     history: History,
     last_dead: u64,
@@ -40,7 +45,8 @@ pub(crate) struct EndedJobs {
 impl EndedJobs {
     pub(super) fn new(seed: u64, finished_max: u32) -> EndedJobs {
         let finished = FinishedJobs::new(seed, finished_max);
-        EndedJobs { finished, kept: KeptJobs::default(), history: History::default(), last_dead: 0 }
+        let archive = Archive::new(seed);
+        EndedJobs { finished, archive, kept: KeptJobs::default(), history: History::default(), last_dead: 0 }
     }
 
     /// Counts a job that ends now and is stored at `place`. `step_bytes` is the size of its steps.
@@ -89,7 +95,62 @@ impl EndedJobs {
 
     /// Schedules the first scan of the recovered jobs.
     pub(super) fn finish_recovery(&mut self, now: Timestamp) {
+        self.archive.close_recovered();
+        self.restart(now);
+    }
+
+    /// Checks all stored jobs against the retention again.
+    fn restart(&mut self, now: Timestamp) {
         self.history.restart(now);
+        self.archive.check_by(now);
+    }
+
+    /// Adds a finished job that has left its position to the archive, in the batch `ticket`. Returns `false` if
+    /// the default retention does not apply to the job, or there is no room.
+    #[inline]
+    fn archive_job(
+        &mut self,
+        job: &Arc<Job>,
+        now: Timestamp,
+        ticket: Ticket,
+        fx: &mut EffectsBuilder,
+    ) -> bool {
+        let state = state_of(job);
+        let is_default = self.history.retention().time_ms(state).is_none() && own_retention_ms(job).is_none();
+        let Some(at) = is_default.then(|| self.archive.add(job, state, now, fx)).flatten() else {
+            return false;
+        };
+        self.finished.push_archived(Arc::clone(job), at, ticket);
+        true
+    }
+
+    #[inline]
+    fn archive_limits(&self) -> ArchiveLimits {
+        let retention = self.history.retention();
+        let history_bytes = retention.max_bytes.map_or(0, |_| self.history.size().1);
+        ArchiveLimits { retention, history_bytes, is_held: self.history.is_held() }
+    }
+
+    /// Deletes the archived jobs that are too old or exceed a limit.
+    #[inline]
+    pub(super) fn trim_archive(
+        &mut self,
+        queue: QueueNo,
+        now: Timestamp,
+        commits: &CommitProgress,
+        fx: &mut EffectsBuilder,
+    ) {
+        if self.archive.must_trim(|| self.archive_limits(), now, commits.durable())
+            && let Some(last) = self.archive.trim(queue, self.archive_limits(), now, commits.current(), fx)
+        {
+            self.finished.unarchive(|at| at.page <= last && !self.archive.has(at));
+        }
+    }
+
+    /// Lets the archived jobs of durable batches leave memory.
+    #[inline]
+    pub(super) fn drop_durable(&mut self, durable: Ticket) {
+        self.finished.set_durable(durable);
     }
 
     /// Notes that a signal of a dead job now has `new` bytes instead of `old`.
@@ -97,20 +158,24 @@ impl EndedJobs {
         self.history.count_signal(old, new);
     }
 
-    /// Returns a finished job that is only in memory, and still has all its details.
+    /// Returns a finished job that is in memory, and still has all its details.
     pub(super) fn find(&self, id: &JobId) -> Option<&Arc<Job>> {
         self.finished.get(id)
     }
 
     /// Like [`find`](EndedJobs::find), and removes the job.
     pub(super) fn take(&mut self, id: &JobId) -> Option<Arc<Job>> {
-        self.finished.remove(id)
+        let (job, archived) = self.finished.remove(id)?;
+        if let Some(at) = archived {
+            self.archive.remove(at);
+        }
+        Some(job)
     }
 
-    /// Drops the older results, and returns the ids of the other jobs that are only in memory.
+    /// Drops the older results, and returns the ids of the other finished jobs in memory.
     pub(super) fn begin_purge(&mut self) -> impl Iterator<Item = JobId> {
         self.finished.clear_unlisted();
-        self.finished.iter().map(|job| job.id)
+        self.finished.ids()
     }
 
     /// Returns the number of jobs in each final state.
@@ -118,6 +183,9 @@ impl EndedJobs {
         let mut counts = self.finished.counts().clone();
         for (state, kept) in self.kept.by_state() {
             *counts.entry(*state).or_default() += kept;
+        }
+        for (state, archived) in self.archive.counts() {
+            *counts.entry(state).or_default() += archived;
         }
         for state in Retention::STATES {
             if self.history.jobs(state) > 0 || matches!(state, JobState::Succeeded | JobState::Dead) {
@@ -127,19 +195,22 @@ impl EndedJobs {
         counts
     }
 
-    /// Returns the number of stored jobs, including the dead ones.
+    /// Returns the number of stored jobs outside the archive, including the dead ones.
     pub(super) fn stored(&self) -> u64 {
         self.history.count() + self.kept.count()
     }
 
-    /// Returns the size of the stored jobs without their steps, in bytes.
+    /// Returns the size of the stored jobs that are not evictable, without their steps, in bytes.
     pub(super) fn stored_bytes(&self) -> u64 {
-        self.history.record_bytes() + self.kept.bytes()
+        let retained = self.archive.bytes() - self.archive.default_bytes(&self.history.retention());
+        self.history.record_bytes() + self.kept.bytes() + retained
     }
 
     /// Returns when to look for stored jobs whose retention has ended.
     pub(super) fn next_scan(&self, durable: Ticket) -> Option<Timestamp> {
-        self.history.next_scan(durable).into_iter().chain(self.kept.next_scan()).min()
+        let scans =
+            [self.history.next_scan(durable), self.kept.next_scan(), self.archive.next_check(durable)];
+        scans.into_iter().flatten().min()
     }
 
     /// Starts a scan if one is due, and returns the read from the store that the scan needs.
@@ -158,16 +229,18 @@ impl Queue {
         if std::mem::replace(&mut self.hold, hold) != hold {
             self.ended.kept.is_held = hold.is_on();
             self.ended.history.set_held(hold.is_on(), now);
+            self.ended.archive.check_by(now);
         }
     }
 
     /// Returns the number of stored ended jobs whose retention has a time limit.
     #[must_use]
     pub fn ended_with_time_limit(&self) -> u64 {
-        if self.ended.history.retention().dead_ms.is_some() { self.ended.stored() } else { self.kept_count() }
+        let has_limit = self.ended.history.retention().dead_ms.is_some();
+        self.stored_ended() - if has_limit { 0 } else { self.dead_count() }
     }
 
-    /// Moves a job that has just finished to the place for its retention, or else to the list in memory.
+    /// Moves a job that has just finished to the place for its retention, or else to the archive.
     #[inline]
     pub(super) fn place_finished(
         &mut self,
@@ -188,7 +261,9 @@ impl Queue {
             }
             None => {
                 self.erase(from, job, end_of(state), fx);
-                self.ended.finished.push(job.clone());
+                if !self.ended.archive_job(job, now, self.commits.current(), fx) {
+                    self.ended.finished.push(job.clone());
+                }
             }
         }
     }
@@ -237,9 +312,9 @@ impl Queue {
         Some(self.show(&read_ids::of(*id, Some(End::Succeeded)), JobState::Succeeded))
     }
 
-    /// Returns views of the finished jobs in memory, newest first.
+    /// Returns views of the finished jobs that are only in memory, newest first.
     pub fn finished(&self) -> impl Iterator<Item = JobView> {
-        self.ended.finished.iter().map(|job| self.show(job, state_of(job)))
+        self.ended.finished.unarchived().map(|job| self.show(job, state_of(job)))
     }
 
     /// Returns the size of the finished jobs in memory, in bytes.

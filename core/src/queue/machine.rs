@@ -363,6 +363,7 @@ impl Queue {
             Command::SetDefaults(defaults) => self.set_defaults(*defaults),
             Command::SetDeclared(declared) => self.admission.declared = declared,
             Command::SetShortage(shortage) => self.shortage.set(shortage, &self.steps.sizes),
+            Command::EvictFinished(before) => self.ended.archive.evict(before),
             Command::SetLabels { worker, labels } => self.ready.workers_mut().set_labels(worker, labels),
             Command::SetKinds { worker, kinds } => self.ready.workers_mut().set_kinds(worker, kinds),
             Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, fx),
@@ -433,6 +434,7 @@ impl Queue {
     pub(super) fn advance(&mut self, now: Now, fx: &mut EffectsBuilder) {
         self.trim_groups();
         self.write_tables(fx);
+        self.ended.trim_archive(self.record.no, now.wall, &self.commits, fx);
         self.request_loads(now, fx);
         self.send_wake_ups(now, fx);
     }
@@ -453,13 +455,14 @@ impl Queue {
     }
 
     /// Writes the tables that are updated once per batch instead of once per job: chunks, lease batches,
-    /// events and group state.
+    /// the archive, events and group state.
     pub(super) fn write_tables(&mut self, fx: &mut EffectsBuilder) {
         self.chunks.write(self.record.no, &mut fx.writes);
         for (chunk, ids) in self.chunks.take_emptied() {
             self.ids.add_emptied_chunk(chunk, ids);
         }
         self.lease_batches.write(self.record.no, &mut fx.writes);
+        self.ended.archive.write(self.record.no, fx);
         self.announce_ends(fx);
         self.write_job_ends(fx);
         self.ready.write_groups(self.record.no, &mut fx.writes);

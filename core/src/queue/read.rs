@@ -11,8 +11,9 @@ use bytes::Bytes;
 pub use self::recovery::{ListedQueue, RecoverError, lease_records, queues, recover, recover_held};
 use super::command::{IdTrace, Known, Lookup, Stored};
 use super::effect::{LaneStart, LoadFrom};
-use super::ended::history;
+pub use super::ended::archive::read::newest_archived;
 pub use super::ended::history::read::newest_in_history;
+use super::ended::{archive, history};
 use super::storage::read_ids;
 use crate::id::JobId;
 use crate::job::{BadRecord, Chunk, DeletedBitmap, decode_job};
@@ -48,7 +49,13 @@ pub(super) fn bad_record(what: &str) -> impl Fn(BadRecord) -> ReadError {
 /// # Errors
 /// [`ReadError`] when the store fails or is damaged.
 pub fn by_id(store: &(impl Reads + ?Sized), queue: QueueNo, lookup: &Lookup) -> Result<Known, ReadError> {
-    let Some(found) = trace(store, queue, lookup)? else { return Ok(None) };
+    let found = trace(store, queue, lookup)?;
+    if found.as_ref().is_none_or(|(_, body)| matches!(body, RecordBody::Ended(how) if *how != End::Deleted))
+        && let Some(stored) = archive::read::by_id(store, queue, &lookup.pages, &lookup.id)?
+    {
+        return Ok(Some(Box::new(stored)));
+    }
+    let Some(found) = found else { return Ok(None) };
     let job = match &found.1 {
         RecordBody::Record(record) => decode_job(record),
         RecordBody::InChunk(chunk, index) => chunk.job(*index),
@@ -64,7 +71,8 @@ pub fn by_id(store: &(impl Reads + ?Sized), queue: QueueNo, lookup: &Lookup) -> 
     Ok(Some(Box::new(Stored { place: found.0.place, in_chunk: found.0.in_chunk, job })))
 }
 
-/// Returns the ids among `lookups` that are in the store, sorted.
+/// Returns the ids among `lookups` that are in the store, sorted. An id has a position in the archive only if
+/// it no longer counts as a duplicate.
 ///
 /// # Errors
 /// [`ReadError`] when the store fails or is damaged.
@@ -75,7 +83,12 @@ pub fn known(
 ) -> Result<Vec<IdTrace>, ReadError> {
     let mut known = Vec::new();
     for lookup in lookups {
-        known.extend(trace(store, queue, lookup)?.map(|(trace, _)| trace));
+        let id = lookup.id;
+        known.extend(match trace(store, queue, lookup)? {
+            Some((trace, _)) => Some(trace),
+            None => archive::read::by_id(store, queue, &lookup.pages, &id)?
+                .map(|Stored { place, in_chunk, .. }| IdTrace { id, place, in_chunk }),
+        });
     }
     known.sort_unstable_by_key(|trace| trace.id);
     Ok(known)

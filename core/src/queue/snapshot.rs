@@ -86,6 +86,9 @@ impl Queue {
     #[must_use]
     pub fn view_of(&self, stored: &Stored) -> Option<JobView> {
         let id = &stored.job.id;
+        if let Some(at) = stored.place.as_archived() {
+            return self.ended.archive.has(at).then(|| self.show(&stored.job, state_of(&stored.job)));
+        }
         if self.slots.contains_key(id) {
             return self.view(id);
         }

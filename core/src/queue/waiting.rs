@@ -268,6 +268,7 @@ impl Queue {
     pub(super) fn drop_flushed(&mut self) {
         if !self.loads.any_in_flight() {
             self.unflushed.drop_durable(self.commits.durable());
+            self.ended.drop_durable(self.commits.durable());
             let stored = self.ready.cold() + self.timers.cold() + self.ended.stored();
             if stored == 0 && self.unflushed.is_empty() && self.chunks.is_empty() {
                 self.ids.clear_if_unused();

@@ -52,6 +52,8 @@
 //! | `6` queue, `n` | the length limits of a queue, as JSON |
 //! | `6` queue, `h` | the [retention](crate::requests::Retention) of a queue, as JSON |
 //! | `j` queue, id | the index entry and the kind of an ended job that had an idempotency key |
+//! | `j` queue, page, index; `j` queue, page | finished jobs in the [archive](crate::queue::Archive); bitmap
+//! of the page's deleted jobs |
 //! | `p` queue, `s` | empty; marks that the size limit of the retention includes steps |
 //! | `7` `x` exchange, `q` queue, `b` binding | declared exchanges, queues and bindings, as JSON |
 //! | `:` | empty; marks that some schedule publishes messages, or did so in the past |
@@ -68,6 +70,7 @@
 //! it. Ready and scheduled jobs are stored alone or in a chunk. Jobs in a chunk have no index entry if their
 //! id contains their enqueue time (see [`JobId::is_timed`]).
 
+mod archive;
 mod groups;
 mod history;
 mod positions;
@@ -82,6 +85,8 @@ pub use super::ended::{End, Ended};
 use super::token::Token;
 use crate::access::AccessTokenId;
 use crate::id::{JobId, QueueName};
+pub(crate) use archive::archive_range;
+pub use archive::{ArchiveKey, ArchivePosition, PAGES_END, PageNo};
 pub(crate) use groups::starts_key;
 pub use groups::{
     GROUP_PART, GroupNo, cohort, group_by_key, group_limits_key, group_no, group_state_key, kind_limits_key,

@@ -377,6 +377,7 @@ fn recover(
         "move the horizon",
         registry.clone().follow_clock(config.clock.clone(), reference, hold_backup),
     );
+    registry.limit_archives();
     Ok(registry)
 }
 

@@ -256,6 +256,7 @@ impl QueueActor {
             queue.skip_limits(skipped_ms - std::mem::replace(&mut self.skipped_ms, skipped_ms));
         }
         self.driver.set_room(self.lack_of_room());
+        self.driver.set_room_for_finished(self.notices.archives.has_room());
         let now = self.clock.now();
         loop {
             if !self.driver.queue().length_limits().is_empty() {
@@ -534,6 +535,7 @@ impl QueueActor {
     fn publish_size(&self) {
         let bytes = self.driver.queue().stored_bytes();
         self.writer.quota().resize_queue(self.gauges.replace_size(bytes), bytes);
+        self.notices.archives.publish(self.driver.queue(), &self.gauges);
     }
 
     fn publish(&self) {

@@ -17,6 +17,8 @@ pub(super) struct Gauges {
     pub(super) followed: super::followed::FollowedJobs,
     refused: AtomicU64,
     stored_bytes: AtomicU64,
+    /// See [`Archive::evictable_bytes`](windlass_core::queue::Archive::evictable_bytes).
+    pub(super) evictable_bytes: AtomicU64,
     unrouted_letters: AtomicU64,
     shortage: Mutex<Option<Shortage>>,
 }

@@ -118,6 +118,7 @@ pub(crate) struct QueueNotices {
     /// How long an id that a client has chosen is remembered, in milliseconds.
     pub(crate) chosen_ids_ms: u64,
     pub(super) defaults: Defaults,
+    pub(super) archives: super::archive::Archives,
     /// Locked until a new queue is in the registry, so that it cannot miss a change.
     pub(super) horizon: std::sync::Mutex<Horizon>,
     suspects: windlass_core::queue::Suspects,

@@ -9,7 +9,7 @@ use windlass_core::job::JobState::{
     self, Cancelled, Dead, Expired, Held, Ready, Retrying, Running, Scheduled, Succeeded,
 };
 use windlass_core::queue::read::{self, ScanResult};
-use windlass_core::queue::{Queue, Stored};
+use windlass_core::queue::{Archive, Queue, Stored};
 use windlass_core::requests::{ApiError, ErrorCode, JobView};
 use windlass_core::store::ReadError;
 use windlass_core::store::keys::{JobPosition, QueueNo, kept_range, queue_range, region};
@@ -43,14 +43,19 @@ pub(super) enum PageSegment {
     SucceededHistory = b's',
     CancelledHistory = b'c',
     ExpiredHistory = b'e',
+    /// The finished jobs that are only in memory.
     Finished = b'f',
+    /// The finished jobs that are stored by default, newest first for each state.
+    SucceededArchive = b'S',
+    CancelledArchive = b'C',
+    ExpiredArchive = b'E',
     Kept = b'k',
     Dead = b'd',
 }
 
 impl PageSegment {
     /// The segments that are scanned.
-    pub(super) const ALL: [PageSegment; 12] = [
+    pub(super) const ALL: [PageSegment; 15] = [
         PageSegment::Timers,
         PageSegment::Ready,
         PageSegment::Grouped,
@@ -61,6 +66,9 @@ impl PageSegment {
         PageSegment::CancelledHistory,
         PageSegment::ExpiredHistory,
         PageSegment::Finished,
+        PageSegment::SucceededArchive,
+        PageSegment::CancelledArchive,
+        PageSegment::ExpiredArchive,
         PageSegment::Kept,
         PageSegment::Dead,
     ];
@@ -100,6 +108,9 @@ impl PageSegment {
             PageSegment::SucceededHistory | PageSegment::CancelledHistory | PageSegment::ExpiredHistory => {
                 self.history() == Some(state)
             }
+            PageSegment::SucceededArchive | PageSegment::CancelledArchive | PageSegment::ExpiredArchive => {
+                self.archive() == Some(state)
+            }
         }
     }
 
@@ -113,6 +124,16 @@ impl PageSegment {
             PageSegment::SucceededHistory => Some(Succeeded),
             PageSegment::CancelledHistory => Some(Cancelled),
             PageSegment::ExpiredHistory => Some(Expired),
+            _ => None,
+        }
+    }
+
+    /// Returns the state of the jobs in a segment that is read from the queue's archive.
+    fn archive(self) -> Option<JobState> {
+        match self {
+            PageSegment::SucceededArchive => Some(Succeeded),
+            PageSegment::CancelledArchive => Some(Cancelled),
+            PageSegment::ExpiredArchive => Some(Expired),
             _ => None,
         }
     }
@@ -135,6 +156,9 @@ impl PageSegment {
             | PageSegment::SucceededHistory
             | PageSegment::CancelledHistory
             | PageSegment::ExpiredHistory
+            | PageSegment::SucceededArchive
+            | PageSegment::CancelledArchive
+            | PageSegment::ExpiredArchive
             | PageSegment::Finished => None,
         }
     }
@@ -186,7 +210,7 @@ impl QueueScan {
                 .filter(|job| segment.shows(job.state))
                 .collect(),
             has_only_older_left: !exhausted
-                && (segment == PageSegment::Finished || segment.history().is_some()),
+                && (segment == PageSegment::Finished || segment.history().or(segment.archive()).is_some()),
         }))
     }
 
@@ -209,10 +233,11 @@ pub(super) async fn read_step(
     last: &[u8],
     now: Timestamp,
 ) -> Result<Seen, ApiError> {
-    match (segment.range(queue.keys_no(), now), segment.history()) {
-        (Some((from, to)), _) => from_store(writer, queue, from, to, last).await,
-        (None, Some(state)) => from_history(writer, queue, state, last).await,
-        (None, None) => from_memory(queue, segment, last).await,
+    match (segment.range(queue.keys_no(), now), segment.history(), segment.archive()) {
+        (Some((from, to)), ..) => from_store(writer, queue, from, to, last).await,
+        (_, Some(state), _) => from_history(writer, queue, state, last).await,
+        (.., Some(state)) => from_archive(writer, queue, state, last).await,
+        _ => from_memory(queue, segment, last).await,
     }
 }
 
@@ -246,6 +271,22 @@ async fn from_history(
     let listed = JobPosition::from_key(last).and_then(|(_, place)| place.as_history());
     let (no, before) = (queue.keys_no(), listed.map_or(end, |(_, seq)| seq.min(end)));
     let reading = writer.read(move |store| read::newest_in_history(store, no, state, before, READ_JOBS));
+    with_current_states(queue, reading.await.map_err(unreadable)?).await
+}
+
+async fn from_archive(
+    writer: &StoreWriter,
+    queue: &QueueHandle,
+    state: JobState,
+    last: &[u8],
+) -> Result<Seen, ApiError> {
+    let pages = queue.read(move |queue, _| Archive::of(queue).pages_of(state)).await?;
+    if pages.is_empty() {
+        return Ok((Vec::new(), true));
+    }
+    let (no, before) =
+        (queue.keys_no(), JobPosition::from_key(last).and_then(|(_, place)| place.as_archived()));
+    let reading = writer.read(move |store| read::newest_archived(store, no, &pages, before, READ_JOBS));
     with_current_states(queue, reading.await.map_err(unreadable)?).await
 }
 

@@ -34,17 +34,31 @@ impl Queue {
     /// lookups and passes the hits in [`NewJobs::known`].
     #[must_use]
     pub fn suspects(&self, ids: impl Iterator<Item = JobId>) -> Vec<Lookup> {
-        if self.ids.has_none_stored() && self.chunks.is_empty() {
+        let archive = &self.ended.archive;
+        if self.ids.has_none_stored() && self.chunks.is_empty() && archive.is_empty() {
             return Vec::new();
         }
         let mut near = self.chunks.id_lookup();
-        ids.filter(|id| self.may_store_with(id, &mut near)).map(|id| self.lookup(id)).collect()
+        let suspect = |id| {
+            // An archived job must be found only if its id is accepted again, because it is then replaced.
+            let until = (!archive.is_empty()).then(|| self.ids.forgotten_until(&id)).flatten();
+            let pages = until.map_or_else(Vec::new, |until| archive.candidates(&id, until).collect());
+            let is_suspect = self.may_store_with(&id, &mut near) || !pages.is_empty() && !self.holds(&id);
+            is_suspect.then(|| Lookup {
+                id,
+                chunks: self.chunks.candidates(&id),
+                pages,
+                horizon: self.ids.horizon(),
+            })
+        };
+        ids.filter_map(suspect).collect()
     }
 
     /// Returns where to search the store for an id that is not in memory.
     #[must_use]
     pub fn lookup(&self, id: JobId) -> Lookup {
-        Lookup { id, chunks: self.chunks.candidates(&id), horizon: self.ids.horizon() }
+        let pages = self.ended.archive.candidates(&id, Timestamp::MAX).collect();
+        Lookup { id, chunks: self.chunks.candidates(&id), pages, horizon: self.ids.horizon() }
     }
 
     /// Whether the id is in memory, so that no read from the store is needed.
@@ -57,6 +71,7 @@ impl Queue {
     #[must_use]
     pub fn may_store(&self, id: &JobId) -> bool {
         self.may_store_with(id, &mut self.chunks.id_lookup())
+            || !self.holds(id) && self.ended.archive.candidates(id, Timestamp::MAX).next().is_some()
     }
 
     fn may_store_with(&self, id: &JobId, near: &mut ChunkIdLookup<'_>) -> bool {
@@ -107,6 +122,13 @@ impl Queue {
         if !new.alongside.is_empty() {
             self.commits.hold_deliveries();
         }
+        for trace in &new.known {
+            if let Some(at) = trace.place.as_archived()
+                && answers.iter().any(|answer| answer.id == trace.id && !answer.duplicate)
+            {
+                self.ended.archive.remove(at);
+            }
+        }
         fx.writes.extend(new.alongside);
         let receipts = new.receipts.iter().zip(&answers).filter(|(_, answer)| !answer.duplicate);
         receipts.for_each(|(receipt, _)| self.remember_receipt(*receipt, fx));
@@ -134,7 +156,7 @@ impl Queue {
                 // only if generated ids are still deduplicated after their jobs end.
                 let is_deleted_from_chunk =
                     self.chunks.is_deleted(trace.place, trace.in_chunk) && !self.ids.remembers_generated();
-                !self.is_gone(&id) && !is_deleted_from_chunk
+                !self.is_gone(&id) && !is_deleted_from_chunk && trace.place.as_archived().is_none()
             });
             Enqueued { id, duplicate: repeated || stored || self.is_known(&id, &mut near) }
         };

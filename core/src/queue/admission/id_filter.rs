@@ -36,8 +36,16 @@ pub(crate) struct ChunkIdFilter(Box<[u64]>);
 
 impl ChunkIdFilter {
     pub(crate) fn new(ids: impl ExactSizeIterator<Item = IdHashes>) -> ChunkIdFilter {
+        ChunkIdFilter::with_bits(ids, CHUNK_BITS_PER_ID)
+    }
+
+    #[inline]
+    pub(crate) fn with_bits(
+        ids: impl ExactSizeIterator<Item = IdHashes>,
+        bits_per_id: usize,
+    ) -> ChunkIdFilter {
         let mut id_filter =
-            ChunkIdFilter(vec![0; (ids.len() * CHUNK_BITS_PER_ID).div_ceil(64).max(CHUNK_WORDS_MIN)].into());
+            ChunkIdFilter(vec![0; (ids.len() * bits_per_id).div_ceil(64).max(CHUNK_WORDS_MIN)].into());
         for id in ids {
             for (word, bit) in id_filter.probes(id) {
                 id_filter.0[word] |= bit;

@@ -175,7 +175,8 @@ impl StepSizes {
 }
 
 impl Queue {
-    /// Returns the size of everything that the queue stores for its jobs, in bytes.
+    /// Returns the size of everything that the queue stores for its jobs, in bytes, apart from the
+    /// [evictable jobs](crate::queue::Archive::evictable_bytes).
     #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         let waiting = self.ready.size().stored + self.timers.size().stored;
@@ -193,7 +194,7 @@ pub fn recount(
     queue: QueueNo,
 ) -> Result<u64, crate::queue::read::RecoverError> {
     use region::{CHUNK, DEAD, GROUPED, GROUPED_CHUNK, KEPT, READY, STEPS, TIMER, TIMER_CHUNK};
-    let mut bytes = 0;
+    let mut bytes = crate::queue::ended::archive::read::retained_bytes(store, queue)?;
     for region in [READY, GROUPED, TIMER, DEAD, KEPT, CHUNK, GROUPED_CHUNK, TIMER_CHUNK, STEPS] {
         let (from, to) = keys::queue_range(region, queue);
         each_pair(store, (&from, &to), |key, value| {

@@ -425,8 +425,8 @@ pub(crate) fn holders(
             return Err(damaged("the record of a unique key has no valid job id or position"));
         };
         // A job without an index entry is still in the chunk in which it was enqueued.
-        let chunk = read::chunk_at(store, queue, place)?.map(|(key, _)| key);
-        let lookup = Lookup { id, chunks: chunk.into_iter().collect(), horizon: Horizon::default() };
+        let chunks = read::chunk_at(store, queue, place)?.into_iter().map(|(key, _)| key).collect();
+        let lookup = Lookup { id, chunks, pages: Vec::new(), horizon: Horizon::default() };
         found.push(KeyRecord::Holder(KeyHolder { key: *key, id, job: read::by_id(store, queue, &lookup)? }));
     }
     Ok(found)

@@ -21,6 +21,12 @@ impl<S: Shell> Driver<S> {
         self.gate.set(shortage);
     }
 
+    /// Sets whether the namespace has room for the finished jobs that only the default retention keeps.
+    /// Without it, the jobs that finish stay only in memory.
+    pub fn set_room_for_finished(&mut self, has_room: bool) {
+        self.queue.ended.archive.set_suspended(!has_room);
+    }
+
     /// Whether the store has refused a batch that is still not durable.
     #[must_use]
     pub fn is_stalled(&self) -> bool {

@@ -7,9 +7,10 @@ use std::sync::Arc;
 use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobState, Payload};
 use crate::limits;
+use crate::queue::effect::Ticket;
 use crate::queue::id_map::{IdHash, IdMap};
 use crate::queue::storage::read_ids;
-use crate::store::keys::End;
+use crate::store::keys::{ArchivePosition, End};
 
 /// The maximum size of the results that a queue keeps for late waits, in bytes. It suffices for about 40,000
 /// small ones.
@@ -19,7 +20,8 @@ const WITHOUT_RESULT_MAX: usize = 40_000;
 /// The memory that is counted for each of those jobs, in bytes.
 const WITHOUT_RESULT_BYTES: usize = 64;
 
-/// The finished jobs that are only in memory.
+/// The finished jobs in memory. Those that are also in the [archive](super::archive) are counted and listed
+/// there.
 #[derive(Debug)]
 pub(crate) struct FinishedJobs {
     /// The newest jobs, which can be listed, read and retried.
@@ -42,8 +44,31 @@ impl FinishedJobs {
 
     pub(crate) fn push(&mut self, job: Arc<Job>) {
         if self.jobs_max > 0 {
-            self.listed.push(job);
+            self.listed.push(Slot::new(job));
             self.trim();
+        }
+    }
+
+    /// Adds a job that the batch `ticket` archives. It stays in memory until that batch is durable, whatever
+    /// the limits, because no read finds it before.
+    #[inline]
+    pub(crate) fn push_archived(&mut self, job: Arc<Job>, at: ArchivePosition, ticket: Ticket) {
+        self.listed.push(Slot { job, archived: Some(at), ticket });
+        self.trim();
+    }
+
+    #[inline]
+    pub(crate) fn set_durable(&mut self, durable: Ticket) {
+        self.listed.durable = durable;
+        self.trim();
+    }
+
+    /// Counts the jobs that have left the archive as being only in memory.
+    pub(crate) fn unarchive(&mut self, has_left: impl Fn(ArchivePosition) -> bool) {
+        for slot in self.listed.slots.iter_mut().flatten().filter(|slot| slot.archived.is_some_and(&has_left))
+        {
+            slot.archived = None;
+            *self.listed.counts.entry(state_of(&slot.job)).or_default() += 1;
         }
     }
 
@@ -59,13 +84,18 @@ impl FinishedJobs {
         self.listed.get(id)
     }
 
-    pub(crate) fn remove(&mut self, id: &JobId) -> Option<Arc<Job>> {
-        self.listed.remove(id)
+    /// Removes a job, and returns it with its position in the archive.
+    pub(crate) fn remove(&mut self, id: &JobId) -> Option<(Arc<Job>, Option<ArchivePosition>)> {
+        self.listed.remove(id).map(|slot| (slot.job, slot.archived))
     }
 
-    /// Returns the listed jobs, newest first.
-    pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<Job>> {
-        self.listed.slots.iter().rev().flatten()
+    pub(crate) fn ids(&self) -> impl Iterator<Item = JobId> {
+        self.listed.slots.iter().rev().flatten().map(|slot| slot.job.id)
+    }
+
+    /// Returns the listed jobs that are only in memory, newest first.
+    pub(crate) fn unarchived(&self) -> impl Iterator<Item = &Arc<Job>> {
+        self.listed.slots.iter().rev().flatten().filter(|slot| slot.archived.is_none()).map(|slot| &slot.job)
     }
 
     pub(crate) fn counts(&self) -> &BTreeMap<JobState, u64> {
@@ -115,8 +145,9 @@ impl FinishedJobs {
     }
 
     fn trim(&mut self) {
-        while self.listed.slots.len() > self.jobs_max as usize
-            || self.listed.bytes > limits::FINISHED_BYTES_MAX && self.listed.slots.len() > 1
+        while (self.listed.slots.len() > self.jobs_max as usize
+            || self.listed.bytes > limits::FINISHED_BYTES_MAX && self.listed.slots.len() > 1)
+            && self.listed.may_pop()
         {
             if let Some(job) = self.listed.pop()
                 && self.keeps_unlisted()
@@ -130,7 +161,7 @@ impl FinishedJobs {
     fn keep_unlisted(&mut self, mut job: Arc<Job>) {
         if job.past.as_ref().is_some_and(|past| past.result.is_some()) {
             Arc::make_mut(&mut job).payload = Payload::default();
-            self.results.push(job);
+            self.results.push(Slot::new(job));
             return self.results.trim(RESULTS_BYTES_MAX);
         }
         if self.without_result.len() == WITHOUT_RESULT_MAX {
@@ -144,42 +175,64 @@ impl FinishedJobs {
     }
 }
 
+#[derive(Debug)]
+struct Slot {
+    job: Arc<Job>,
+    archived: Option<ArchivePosition>,
+    /// The batch that must be durable before the job is dropped.
+    ticket: Ticket,
+}
+
+impl Slot {
+    fn new(job: Arc<Job>) -> Slot {
+        Slot { job, archived: None, ticket: 0 }
+    }
+}
+
 /// Jobs in the order in which they have ended, with an index by id.
 #[derive(Debug)]
 struct Ring {
     /// The slot of a removed job is empty.
-    slots: VecDeque<Option<Arc<Job>>>,
+    slots: VecDeque<Option<Slot>>,
     /// The number of slots that were ever dropped from the front. Subtract it from a value in `index` to get
     /// a position in `slots`.
     first: u64,
     index: IdMap<u64>,
     bytes: usize,
+    /// The numbers of the jobs that are not archived.
     counts: BTreeMap<JobState, u64>,
+    durable: Ticket,
 }
 
 impl Ring {
     fn new(seed: u64) -> Ring {
         let index = IdMap::with_hasher(IdHash::new(seed));
-        Ring { slots: VecDeque::new(), first: 0, index, bytes: 0, counts: BTreeMap::new() }
+        Ring { slots: VecDeque::new(), first: 0, index, bytes: 0, counts: BTreeMap::new(), durable: 0 }
     }
 
-    fn push(&mut self, job: Arc<Job>) {
-        *self.counts.entry(state_of(&job)).or_default() += 1;
-        self.bytes += job.weight();
-        self.index.insert(job.id, self.first + self.slots.len() as u64);
-        self.slots.push_back(Some(job));
+    fn push(&mut self, slot: Slot) {
+        if slot.archived.is_none() {
+            *self.counts.entry(state_of(&slot.job)).or_default() += 1;
+        }
+        self.bytes += slot.job.weight();
+        self.index.insert(slot.job.id, self.first + self.slots.len() as u64);
+        self.slots.push_back(Some(slot));
     }
 
     fn get(&self, id: &JobId) -> Option<&Arc<Job>> {
         let slot = self.index.get(id)?.checked_sub(self.first)?;
-        self.slots.get(usize::try_from(slot).ok()?)?.as_ref()
+        self.slots.get(usize::try_from(slot).ok()?)?.as_ref().map(|slot| &slot.job)
     }
 
-    fn remove(&mut self, id: &JobId) -> Option<Arc<Job>> {
+    fn remove(&mut self, id: &JobId) -> Option<Slot> {
         let slot = self.index.remove(id)?.checked_sub(self.first)?;
-        let job = self.slots.get_mut(usize::try_from(slot).ok()?)?.take()?;
-        self.uncount(&job);
-        Some(job)
+        let slot = self.slots.get_mut(usize::try_from(slot).ok()?)?.take()?;
+        self.uncount(&slot);
+        Some(slot)
+    }
+
+    fn may_pop(&self) -> bool {
+        self.slots.front().is_some_and(|slot| slot.as_ref().is_none_or(|slot| slot.ticket <= self.durable))
     }
 
     /// Drops the oldest slot, and returns its job if it has one.
@@ -187,25 +240,28 @@ impl Ring {
         let slot = self.slots.pop_front()?;
         let number = self.first;
         self.first += 1;
-        let job = slot?;
+        let slot = slot?;
+        self.uncount(&slot);
+        let job = slot.job;
         // A newer job with the same id may have finished since. Keep its index entry.
         if let Some(newer) = self.index.remove(&job.id).filter(|indexed| *indexed != number) {
             self.index.insert(job.id, newer);
         }
-        self.uncount(&job);
         Some(job)
     }
 
     /// Drops the oldest jobs until at most `bytes` are left, and the empty slots before the others.
     fn trim(&mut self, bytes: usize) {
-        while self.slots.front().is_some_and(|slot| slot.is_none() || self.bytes > bytes) {
+        while self.may_pop() && self.slots.front().is_some_and(|slot| slot.is_none() || self.bytes > bytes) {
             self.pop();
         }
     }
 
-    fn uncount(&mut self, job: &Job) {
-        self.bytes = self.bytes.saturating_sub(job.weight());
-        if let Some(count) = self.counts.get_mut(&state_of(job)) {
+    fn uncount(&mut self, slot: &Slot) {
+        self.bytes = self.bytes.saturating_sub(slot.job.weight());
+        if slot.archived.is_none()
+            && let Some(count) = self.counts.get_mut(&state_of(&slot.job))
+        {
             *count = count.saturating_sub(1);
         }
     }

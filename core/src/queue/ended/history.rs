@@ -6,7 +6,7 @@
 //! and deletes jobs until it finds one that must stay. The retention is compared with each job at that point,
 //! so a change applies to the jobs that are already stored.
 //!
-//! - Finished jobs that were only in memory when the retention was set are not written to disk.
+//! - Jobs that finished before their state had a time stay in the [archive](super::archive) or in memory.
 //! - A deletion publishes no job event. It frees a unique key that a dead job holds until success.
 //! - A job that must stay beyond the retention or the size limit stops counting against that limit, and is
 //!   checked again every ten minutes.
@@ -63,6 +63,7 @@ impl Queue {
     #[must_use]
     pub fn retention(&self) -> RetentionView {
         let (jobs, bytes) = self.ended.history.size();
+        let (jobs, bytes) = (jobs + self.ended.archive.count(), bytes + self.ended.archive.bytes());
         let (finished_max, retention) = (self.record.finished_max, self.ended.history.retention());
         RetentionView { finished_max, retention, jobs, bytes }
     }
@@ -70,7 +71,7 @@ impl Queue {
     /// Returns the number of ended jobs that are stored on disk, including the dead ones.
     #[must_use]
     pub fn stored_ended(&self) -> u64 {
-        self.ended.stored()
+        self.ended.stored() + self.ended.archive.count()
     }
 
     /// Returns a sequence number above those of all jobs in the history that have ended in `state`, or `None`
@@ -83,7 +84,8 @@ impl Queue {
     /// Whether the queue has yet to check its history for jobs that are due to be deleted.
     #[must_use]
     pub fn is_trimming_history(&self, now: Timestamp) -> bool {
-        self.ended.history.next_scan(Ticket::MAX).is_some_and(|at| at <= now)
+        let checks = [self.ended.history.next_scan(Ticket::MAX), self.ended.archive.next_check(Ticket::MAX)];
+        checks.into_iter().flatten().any(|at| at <= now)
     }
 
     pub(crate) fn change_retention(
@@ -104,7 +106,7 @@ impl Queue {
             }
             self.ended.save_retention(self.record.no, fx);
             self.ended.history.wait_for(self.commits.current());
-            self.ended.history.restart(now);
+            self.ended.restart(now);
         }
         if let Some(finished_max) = change.new_finished_max() {
             self.record.finished_max = finished_max;
@@ -123,7 +125,7 @@ impl Queue {
     }
 
     /// Chooses the position of a job that finishes now, and counts the job as stored there. Returns `None` if
-    /// the job is not stored.
+    /// no retention time applies to the job.
     #[inline]
     pub(crate) fn keep_finished(
         &mut self,
@@ -136,7 +138,7 @@ impl Queue {
         let own_ms = unique::retention_ms(job, now).unwrap_or(0).max(output_ms);
         // A job that holds its unique key for longer than the queue's retention is stored by its own time.
         // In the history, the scans would have to skip it repeatedly.
-        let place = if self.ended.history.retention().time_ms(state).is_some_and(|ms| ms >= own_ms)
+        let place = if self.ended.history.retention().time_ms(state).is_some_and(|ms| ms >= own_ms.max(1))
             && own_retention_ms(job).is_none()
         {
             JobPosition::in_history(state, self.take_seq(fx))
@@ -209,10 +211,10 @@ impl Queue {
 }
 
 /// Returns when a job has ended, or `now` if its record does not say.
-fn end_time(job: &Job, now: Timestamp) -> Timestamp {
+pub(super) fn end_time(job: &Job, now: Timestamp) -> Timestamp {
     job.past.as_ref().and_then(|past| past.ended).map_or(now, |(_, at)| at)
 }
 
-fn own_retention_ms(job: &Job) -> Option<u64> {
+pub(super) fn own_retention_ms(job: &Job) -> Option<u64> {
     job.options.as_ref()?.retention_ms
 }

@@ -4,8 +4,10 @@
 use std::sync::Arc;
 
 use super::finished::state_of;
+use super::history::end_time;
 use super::removal::end_of;
 use crate::job::JobState;
+use crate::limits;
 use crate::queue::admission::size::KEY_BYTES;
 use crate::queue::command::Stored;
 use crate::queue::machine::{EffectsBuilder, Queue};
@@ -119,7 +121,12 @@ impl Queue {
             self.split_batch(fx);
             let state = state_of(&job);
             self.uncount_ended(place, &job);
-            self.erase(place, &Arc::new(job), end_of(state), fx);
+            let job = Arc::new(job);
+            self.erase(place, &job, end_of(state), fx);
+            // A unique key or output may have kept the job for less time than the default does.
+            if until.since_ms(end_time(&job, until)) < limits::FINISHED_MS_DEFAULT {
+                self.ended.archive_job(&job, until, self.commits.current(), fx);
+            }
         }
         self.ended.kept.end_scan(until, next, exhausted);
     }

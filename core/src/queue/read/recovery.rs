@@ -71,8 +71,9 @@ pub fn recover_held(
     let no = record.no;
     let mut recovery = Recovery::new(name, record, config);
     recovery.queue.set_hold(hold, now.wall);
-    for region in Recovery::SIZE_REGIONS.iter().copied().chain(Recovery::REGIONS) {
-        let (from, to) = keys::queue_range(region, no);
+    let regions = Recovery::SIZE_REGIONS.iter().copied().chain(Recovery::REGIONS);
+    let ranges = regions.map(|region| keys::queue_range(region, no));
+    for (from, to) in ranges.chain([keys::archive_range(no, 0..keys::PAGES_END)]) {
         each_pair(store, (&from, &to), |key, value| {
             recovery.record(key, value)?;
             Ok::<_, RecoverError>(true)

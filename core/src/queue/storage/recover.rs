@@ -131,6 +131,8 @@ impl Recovery {
                 self.chunk(chunk()?, value)
             }
             Some(&region::IDS) => self.ids(chunk()?, value),
+            Some(&region::ENDED_KINDS) => keys::ArchiveKey::from_key(key)
+                .map_or(Ok(()), |key| self.queue.ended.archive.recover(key, value)),
             _ => self.job(key, &value),
         }
     }

@@ -9,10 +9,11 @@ use crate::job::{Job, JobState};
 use crate::queue::admin::state_of_stored;
 use crate::queue::command::Stored;
 use crate::queue::effect::Reply;
+use crate::queue::ended::archive;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::queue::read::{self, Reads};
 use crate::store::ReadError;
-use crate::store::keys::{self, JobPosition, QueueNo, region};
+use crate::store::keys::{self, JobPosition, PageNo, QueueNo, region};
 use crate::time::Timestamp;
 
 /// The number of jobs that one step deletes in one commit.
@@ -30,6 +31,8 @@ enum Pass {
     GroupedAgain,
     Dead,
     Finished,
+    /// The archive, with the page that the step reads.
+    Archived(Option<PageNo>),
 }
 
 /// One step of a purge.
@@ -64,7 +67,8 @@ impl PurgeStep {
             Pass::Timers => (region::TIMER, Some(Pass::GroupedAgain)),
             Pass::GroupedAgain => (region::GROUPED, self.all.then_some(Pass::Dead)),
             Pass::Dead => (region::DEAD, Some(Pass::Finished)),
-            Pass::Finished => (region::KEPT, None),
+            Pass::Finished => (region::KEPT, Some(Pass::Archived(None))),
+            Pass::Archived(last) => return self.next_archived(store, queue, last),
         };
         let (start, end) = keys::queue_range(region, queue);
         let mut from = self.page.map_or_else(|| start.to_vec(), |(_, last)| key_after(last, queue));
@@ -80,12 +84,33 @@ impl PurgeStep {
         }
     }
 
+    fn next_archived(
+        self,
+        store: &(impl Reads + ?Sized),
+        queue: QueueNo,
+        mut last: Option<PageNo>,
+    ) -> Result<Option<PurgeStep>, ReadError> {
+        while let Some(no) = archive::read::next_page(store, queue, last.map_or(0, |last| last + 1))? {
+            if archive::read::page(store, queue, no)?
+                .iter()
+                .any(|stored| stored.job.enqueued_at <= self.began)
+            {
+                return Ok(Some(PurgeStep { pass: Pass::Archived(Some(no)), ..self }));
+            }
+            last = Some(no);
+        }
+        Ok(None)
+    }
+
     /// Reads the jobs of this step. The queue must get no other command until it has received them, because
     /// it could otherwise not tell which of them are stale.
     ///
     /// # Errors
     /// [`ReadError`] when the store fails or is damaged.
     pub fn read(self, store: &(impl Reads + ?Sized), queue: QueueNo) -> Result<Vec<Stored>, ReadError> {
+        if let Pass::Archived(Some(no)) = self.pass {
+            return archive::read::page(store, queue, no);
+        }
         let Some((first, last)) = self.page else { return Ok(Vec::new()) };
         let (mut from, end, mut jobs) = (first.key(queue).to_vec(), key_after(last, queue), Vec::new());
         // The page needs several scans if jobs were added to its range since it was found.
@@ -100,7 +125,7 @@ impl PurgeStep {
 
     fn selects(self, job: &Job, state: JobState) -> bool {
         let has_state = match self.pass {
-            Pass::Dead | Pass::Finished => state.is_final(),
+            Pass::Dead | Pass::Finished | Pass::Archived(_) => state.is_final(),
             Pass::Grouped if job.awaits_retry() && job.run_at > self.began => false,
             _ => !state.is_final() && state != JobState::Running,
         };
@@ -125,7 +150,7 @@ impl Queue {
         let mut jobs: Vec<(JobId, Option<Stored>)> =
             found.into_iter().map(|stored| (stored.job.id, Some(stored))).collect();
         if step.pass == Pass::Finished && step.page.is_none() {
-            // Finished jobs without a retention time are only in memory.
+            // Some of the finished jobs in memory are not in the store.
             jobs.extend(self.ended.begin_purge().map(|id| (id, None)));
         }
         let mut count = 0;

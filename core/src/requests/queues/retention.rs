@@ -19,17 +19,20 @@ use crate::time::millis;
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct Retention {
-    /// How long succeeded jobs are stored, in milliseconds. By default they are not stored.
+    /// How long succeeded jobs are stored, in milliseconds. The default is a day, while there is
+    /// room. With 0 they stay only in memory.
     pub succeeded_ms: Option<u64>,
-    /// How long cancelled jobs are stored, in milliseconds. By default they are not stored.
+    /// How long cancelled jobs are stored, in milliseconds. The default is a day, while there is
+    /// room. With 0 they stay only in memory.
     pub cancelled_ms: Option<u64>,
-    /// How long expired jobs are stored, in milliseconds. By default they are not stored.
+    /// How long expired jobs are stored, in milliseconds. The default is a day, while there is
+    /// room. With 0 they stay only in memory.
     pub expired_ms: Option<u64>,
     /// How long dead jobs are stored, in milliseconds. By default they stay until they are retried or
     /// deleted.
     pub dead_ms: Option<u64>,
-    /// The total size of these jobs, in bytes, beyond which the oldest are deleted early. By default there is
-    /// no limit.
+    /// The total size of these jobs, in bytes, beyond which the oldest are deleted early. By default only the
+    /// finished jobs without a time are limited, to 256 MiB.
     pub max_bytes: Option<u64>,
 }
 
@@ -113,7 +116,7 @@ fn with_unit(text: &str, examples: &str) -> Result<(), String> {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct RetentionView {
-    /// How many finished jobs that are not stored on disk stay in memory until a restart.
+    /// How many finished jobs without a retention time also stay in memory until a restart.
     pub finished_max: u32,
     /// The retention times and the size limit.
     #[serde(flatten)]
@@ -131,24 +134,27 @@ pub struct RetentionView {
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct RetentionChange {
-    /// How many finished jobs that are not stored on disk stay in memory. Defaults to 1,000.
+    /// How many finished jobs without a retention time also stay in memory. Defaults to 1,000.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub finished_max: Option<Option<u32>>,
-    /// How long succeeded jobs are stored, in milliseconds. By default they are not stored.
+    /// How long succeeded jobs are stored, in milliseconds. The default is a day, while there is
+    /// room. With 0 they stay only in memory.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub succeeded_ms: Option<Option<u64>>,
-    /// How long cancelled jobs are stored, in milliseconds. By default they are not stored.
+    /// How long cancelled jobs are stored, in milliseconds. The default is a day, while there is
+    /// room. With 0 they stay only in memory.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub cancelled_ms: Option<Option<u64>>,
-    /// How long expired jobs are stored, in milliseconds. By default they are not stored.
+    /// How long expired jobs are stored, in milliseconds. The default is a day, while there is
+    /// room. With 0 they stay only in memory.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub expired_ms: Option<Option<u64>>,
     /// How long dead jobs are stored, in milliseconds. By default they stay until they are retried or
     /// deleted.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub dead_ms: Option<Option<u64>>,
-    /// The total size of these jobs, in bytes, beyond which the oldest are deleted early. By default there is
-    /// no limit.
+    /// The total size of these jobs, in bytes, beyond which the oldest are deleted early. By default only the
+    /// finished jobs without a time are limited, to 256 MiB.
     #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     pub max_bytes: Option<Option<u64>>,
 }
@@ -161,19 +167,19 @@ pub(crate) fn present<'de, T: Deserialize<'de>, D: Deserializer<'de>>(
 }
 
 impl RetentionChange {
-    /// Sets how long succeeded jobs are stored. With `None` they are not stored.
+    /// Sets how long succeeded jobs are stored. With `None` it is a day, while there is room.
     #[must_use]
     pub fn succeeded(self, time: impl Into<Option<Duration>>) -> RetentionChange {
         RetentionChange { succeeded_ms: Some(time.into().map(millis)), ..self }
     }
 
-    /// Sets how long cancelled jobs are stored. With `None` they are not stored.
+    /// Sets how long cancelled jobs are stored. With `None` it is a day, while there is room.
     #[must_use]
     pub fn cancelled(self, time: impl Into<Option<Duration>>) -> RetentionChange {
         RetentionChange { cancelled_ms: Some(time.into().map(millis)), ..self }
     }
 
-    /// Sets how long expired jobs are stored. With `None` they are not stored.
+    /// Sets how long expired jobs are stored. With `None` it is a day, while there is room.
     #[must_use]
     pub fn expired(self, time: impl Into<Option<Duration>>) -> RetentionChange {
         RetentionChange { expired_ms: Some(time.into().map(millis)), ..self }
@@ -185,7 +191,7 @@ impl RetentionChange {
         RetentionChange { dead_ms: Some(time.into().map(millis)), ..self }
     }
 
-    /// Sets the size limit in bytes. `None` removes it.
+    /// Sets the size limit in bytes. `None` restores the default.
     #[must_use]
     pub fn max_bytes(self, bytes: impl Into<Option<u64>>) -> RetentionChange {
         RetentionChange { max_bytes: Some(bytes.into()), ..self }
@@ -217,8 +223,8 @@ impl RetentionChange {
     /// Checks the new values.
     ///
     /// # Errors
-    /// Returns `Invalid` for a time of more than ten years, and for 0, which could mean either "never" or
-    /// "for ever".
+    /// Returns `Invalid` for a time of more than ten years, and for 0 as the size or as the time of dead
+    /// jobs, where it could mean either "never" or "for ever".
     pub fn validate(&self) -> Result<(), ApiError> {
         let refuse = |text: String| {
             let advice = "restore the default with `default` on the command line or null over HTTP";
@@ -226,8 +232,9 @@ impl RetentionChange {
         };
         let new = self.apply_to(Retention::default());
         for state in Retention::STATES {
-            if new.time_ms(state).is_some_and(|ms| ms == 0 || ms > DELAY_MS_MAX) {
-                return refuse(format!("the retention of {state} jobs must be from 1 ms to ten years"));
+            let least = u64::from(state == JobState::Dead);
+            if new.time_ms(state).is_some_and(|ms| !(least..=DELAY_MS_MAX).contains(&ms)) {
+                return refuse(format!("the retention of {state} jobs must be from {least} ms to ten years"));
             }
         }
         match new.max_bytes {
@@ -272,11 +279,12 @@ mod tests {
     }
 
     #[test]
-    fn zero_and_more_than_ten_years_are_refused() {
+    fn zero_for_dead_jobs_and_more_than_ten_years_are_refused() {
         let none = RetentionChange::default();
         for wrong in [none.dead(Duration::ZERO), none.expired(Duration::MAX), none.max_bytes(0)] {
             assert_eq!(wrong.validate().unwrap_err().code, ErrorCode::Invalid, "{wrong}");
         }
+        assert_eq!(none.succeeded(Duration::ZERO).validate(), Ok(()));
         assert_eq!(none.dead(None).succeeded(Duration::from_millis(DELAY_MS_MAX)).validate(), Ok(()));
     }
 

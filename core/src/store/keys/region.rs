@@ -39,8 +39,8 @@ pub const LEASE: u8 = b'l';
 pub const LEASE_BATCH: u8 = b'o';
 /// Index from job ids to positions.
 pub const INDEX: u8 = b'i';
-/// The kinds of ended jobs that had an idempotency key. Older versions ignore this region. It is deleted with
-/// a queue.
+/// The kinds of ended jobs that had an idempotency key, and the [archive](crate::queue::Archive). Older
+/// versions ignore this region. It is deleted with a queue.
 pub const ENDED_KINDS: u8 = b'j';
 /// Ids of the jobs in chunks. Older versions ignore this region.
 pub const IDS: u8 = b'e';

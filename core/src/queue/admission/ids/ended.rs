@@ -6,6 +6,7 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use crate::id::JobId;
 use crate::limits;
 use crate::store::keys::{ChunkKey, Ended};
 use crate::time::Timestamp;
@@ -247,6 +248,16 @@ impl EndedIds {
 
     pub(super) fn horizon(&self) -> Horizon {
         Horizon { chosen: self.chosen.horizon(self.now), made: self.made.horizon(self.now) }
+    }
+
+    #[inline]
+    pub(super) fn forgotten_until(&self, id: &JobId) -> Option<Timestamp> {
+        if self.memory.made_ms > 2 * limits::ID_SKEW_MS_MAX && id.is_timed(self.now) {
+            return None;
+        }
+        let chosen = Timestamp(self.horizon().chosen.0.saturating_sub(self.memory.chosen_ms));
+        // The lists of ids of chunks may be dropped at any time to stay within their limit.
+        Some(if id.time().is_some() { chosen.max(self.now) } else { chosen })
     }
 
     pub(super) fn is_empty(&self) -> bool {

@@ -142,6 +142,10 @@ impl History {
         self.restart(now);
     }
 
+    pub(crate) fn is_held(&self) -> bool {
+        self.is_held
+    }
+
     pub(crate) fn counts_steps(&self) -> bool {
         self.counts_steps
     }
@@ -173,7 +177,7 @@ impl History {
     }
 
     /// Returns the number and size of the jobs that count against the size limit.
-    pub(super) fn size(&self) -> (u64, u64) {
+    pub(crate) fn size(&self) -> (u64, u64) {
         let lists = Retention::STATES.into_iter().zip(&self.lists);
         let counted = lists.filter(|(state, _)| *state != JobState::Dead || self.retention.dead_ms.is_some());
         counted.fold((0, 0), |(jobs, bytes), (_, list)| {

@@ -3,6 +3,7 @@
 use super::lists::{Fate, History};
 use super::{StoredSize, end_time};
 use crate::job::JobState;
+use crate::queue::ended::archive::ArchiveLimits;
 use crate::queue::read::ScanResult;
 use crate::queue::{LoadFrom, Queue, Stored, Ticket};
 use crate::requests::{JobView, Retention, RetentionChange};
@@ -13,7 +14,8 @@ use crate::time::Timestamp;
 pub struct RetentionPreview {
     history: History,
     now: Timestamp,
-    /// The number of jobs whose state is no longer retained at all. They are not read.
+    /// The number of deleted jobs that are not read: those in the archive, and those whose state has no time
+    /// any more.
     pub unread: u64,
 }
 
@@ -37,9 +39,13 @@ impl Queue {
             let times = Retention::STATES.map(|state| of.time_ms(state).unwrap_or(without_time(state)));
             times.into_iter().chain([of.max_bytes.unwrap_or(u64::MAX)])
         };
-        limits(new).zip(limits(old)).any(|(new, old)| new < old).then(|| {
+        let archived = |retention| {
+            self.ended.archive.due_jobs(ArchiveLimits { retention, ..self.ended.archive_limits() }, now)
+        };
+        let archived = archived(new).saturating_sub(archived(old));
+        (archived > 0 || limits(new).zip(limits(old)).any(|(new, old)| new < old)).then(|| {
             let (history, now, unread) = self.ended.history.with_retention(new, now);
-            RetentionPreview { history, now, unread }
+            RetentionPreview { history, now, unread: unread + archived }
         })
     }
 
