@@ -85,7 +85,7 @@ async fn show(server: String, queue: String, folder: PathBuf) -> anyhow::Result<
     let before = expected(&files).await?;
     let client = Client::connect(server.clone()).await?;
     let mut ids: BTreeMap<u64, JobId> = BTreeMap::new();
-    // Set a retention period. Without one, a queue keeps only the results of its most recent jobs.
+    // With a retention period, the results stay even if the queue exceeds its default size limit.
     let jobs = files.iter().map(|path| Ok(Job::new("checksum", path)?.queue(&queue).retention(TIMEOUT * 10)));
     let done = client
         .enqueue_many(jobs)

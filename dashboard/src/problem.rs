@@ -163,6 +163,11 @@ impl Problem {
         Problem::new(StatusCode::NOT_FOUND, "unknown_namespace", "Unknown namespace", detail)
     }
 
+    /// Creates the error for a wait whose job has succeeded, but has lost its result.
+    pub(crate) fn result_gone(detail: String) -> Problem {
+        Problem::new(StatusCode::GONE, "result_gone", "The result is gone", detail)
+    }
+
     pub(crate) fn too_large(detail: impl Into<String>) -> Problem {
         ApiError::new(ErrorCode::TooLarge, detail).into()
     }

@@ -227,7 +227,7 @@ pub const ROUTES: &[Route] = &[
     route!(Get Look "/api/v1/jobs/{id}" => api::jobs::get,
         doc("jobs", "route.job").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
     route!(Get Look "/api/v1/jobs/{id}/wait" => api::jobs::wait,
-        doc("jobs", "route.wait").query(query::WAIT).returns::<JobView>().errors(&[404, 409, 422, 504])),
+        doc("jobs", "route.wait").query(query::WAIT).returns::<JobView>().errors(&[404, 409, 410, 422, 504])),
     route!(Get Look "/api/v1/jobs/{id}/output" => output::read,
         doc("jobs", "route.output").query(query::OUTPUT).returns::<calls::OutputPage>()
             .errors(&[404, 409, 422])),

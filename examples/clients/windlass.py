@@ -248,6 +248,8 @@ class Client:
             try:
                 return _guard_result(self.request("GET", path, timeout=left + 10))
             except WindlassError as error:
+                if error.code == "result_gone":
+                    return self.job(id, queue)
                 if error.status != 504 or time.monotonic() >= end:
                     raise
 
@@ -713,9 +715,8 @@ def _key_header(key: object) -> dict[str, str]:
 
 
 def _guard_result(job: dict[str, Any]) -> dict[str, Any]:
-    # A job has no kind once the server keeps only its final state.
-    # The second note is the server's own, for a result that is too large.
-    is_lost = not job["kind"] or job.get("reason", "").startswith((NOT_KEPT, "the result has"))
+    # A job has no kind once the server keeps only its final state. A reason says why no result was stored.
+    is_lost = not job["kind"] or (job.get("reason") and not job["reason"].startswith("unread signals"))
     return _JobWithoutResult(job) if job["state"] == "succeeded" and is_lost else job
 
 

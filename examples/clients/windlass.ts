@@ -267,8 +267,9 @@ function guardResult(job: any): any {
   for (const member of ["payload", "result"]) {
     if (some(job[member], isInexact)) refuse(member, new TypeError(`the ${member} of job ${job.id} has ${INEXACT}`));
   }
-  // A job has no kind once the server keeps only its final state.
-  if (job.state === "succeeded" && (!job.kind || job.reason?.startsWith(NOT_KEPT))) {
+  // A job has no kind once the server keeps only its final state. A reason says why no result was stored.
+  const isUnstored = job.reason && !job.reason.startsWith("unread signals");
+  if (job.state === "succeeded" && (!job.kind || isUnstored)) {
     const cause = job.kind ? job.reason : "its result is gone; enqueue with retention_ms to keep it longer";
     refuse("result", new ResultLost(410, "result_lost", `job ${job.id} succeeded, but ${cause}`));
   }
@@ -369,6 +370,7 @@ export class Client {
       try {
         return guardResult(await this.request("GET", path, undefined, { timeoutMs: Math.ceil(left) + 10_000 }));
       } catch (error) {
+        if (error instanceof WindlassError && error.code === "result_gone") return this.job(id, options);
         if (!(error instanceof WindlassError) || error.status !== 504 || Date.now() >= end) throw error;
       }
     }

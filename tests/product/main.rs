@@ -10,6 +10,7 @@ mod deploy;
 mod guarantees;
 mod output;
 mod proxy;
+mod results;
 mod schedule_runs;
 mod schedules;
 mod sign_in;

@@ -199,7 +199,7 @@ fn reused_idempotency_key_is_refused_for_a_batch_of_another_length_and_after_ret
 fn queue_refuses_a_longer_batch_under_a_key_whose_messages_have_finished() {
     let site = Site::new();
     site.ok("PUT /subscriptions/default", &json!({"topics": ["a"]}));
-    site.ok("PUT /queues/default/retention", &json!({"finished_max": 0}));
+    site.ok("PUT /queues/default/retention", &json!({"finished_max": 0, "succeeded_ms": 0}));
     let send = |count| {
         site.send("POST /publish", &[("Idempotency-Key", "k")], &batch("a", 0..count)).unwrap().status
     };

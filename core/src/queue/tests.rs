@@ -1,6 +1,7 @@
 //! Tests the rules of a queue through its commands.
 
 mod admission;
+mod archive;
 mod bounds;
 mod duplicates;
 mod expiry;

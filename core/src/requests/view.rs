@@ -191,6 +191,21 @@ impl JobView {
         !self.kind.is_empty()
     }
 
+    /// If the job has succeeded but its result could not be stored or is no longer kept, returns a message that
+    /// says so. [`result`](JobView::result) is then not the handler's result.
+    #[must_use]
+    pub fn lost_result(&self) -> Option<String> {
+        let cause = match self.result.as_ref().and_then(Payload::as_note) {
+            _ if self.state != JobState::Succeeded => return None,
+            Some(note) => note,
+            None if self.has_details() || self.result.is_some() => return None,
+            None => {
+                "its result is no longer kept; set a retention on the job or its queue to keep results longer"
+            }
+        };
+        Some(format!("job {} succeeded, but {cause}", self.id))
+    }
+
     /// Returns whether an attempt started or ended after `then`, or the job ended after `then`.
     #[must_use]
     pub fn has_run_since(&self, then: Timestamp) -> bool {

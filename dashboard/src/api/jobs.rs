@@ -377,7 +377,9 @@ pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 
 pub(crate) async fn wait(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let timeout_ms = wait_timeout(query::<Wait>(&req)?.timeout_ms)?;
-    act_on_job(&dashboard, &req, JobAct::Wait { timeout_ms }).await
+    let request = JobAct::Wait { timeout_ms }.on(path(&req, "id")?, queue_of(&req)?);
+    let job: Box<JobView> = dashboard.ask(request).await?;
+    job.lost_result().map_or_else(|| Ok(json(StatusCode::OK, &job)), |why| Err(Problem::result_gone(why)))
 }
 
 /// Checks the query parameter `timeout_ms` of a route that waits, and applies its default.

@@ -66,7 +66,7 @@ struct WaitError {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[schema(nullable = false)]
     queue: Option<QueueName>,
-    /// The code of the error, such as `not_found`.
+    /// The code of the error, such as `not_found` or `result_gone`.
     code: &'static str,
     detail: String,
 }
@@ -90,13 +90,17 @@ pub(crate) async fn wait_for_jobs(request: JsonRequest<WaitForJobs, BODY_BYTES_M
     let mut ended = EndedJobs::default();
     for (index, outcome) in dashboard.inner.backend.wait_for_jobs(dashboard.known()?, wanted, timeout).await?
     {
-        match outcome {
-            Ok(job) => ended.jobs.push(*job),
-            Err(error) => {
-                let (id, queue) = (jobs[index].id, jobs[index].queue.clone());
-                ended.errors.push(WaitError { id, queue, code: error.code.name(), detail: error.message });
+        let (code, detail) = match outcome {
+            Ok(job) => {
+                let Some(Problem { code, detail, .. }) = job.lost_result().map(Problem::result_gone) else {
+                    ended.jobs.push(*job);
+                    continue;
+                };
+                (code, detail)
             }
-        }
+            Err(error) => (error.code.name(), error.message),
+        };
+        ended.errors.push(WaitError { id: jobs[index].id, queue: jobs[index].queue.clone(), code, detail });
     }
     Ok(json(StatusCode::OK, &ended))
 }

@@ -138,6 +138,7 @@ pub(super) fn meaning(status: u16) -> &'static str {
         404 => "the resource does not exist",
         408 => "the request body did not arrive in time",
         409 => "the current state does not allow this, or the lease has ended",
+        410 => "the job has succeeded, but its result was not stored or is no longer kept",
         413 => "the request is too large",
         415 => "the media type is not supported",
         421 => "the node does not serve this host name",

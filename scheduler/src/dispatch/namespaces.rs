@@ -58,8 +58,9 @@ impl Dispatcher {
         figures.set_stream_messages(parts.router.retained_messages());
         figures.set_outbox_rows(parts.router.outboxes().list().iter().map(|outbox| outbox.pending).sum());
         let all = parts.registry.all();
-        let stored =
-            try_join_all(all.iter().map(|queue| queue.read(|queue, _| queue.stored_ended()))).await?;
+        // The finished jobs that only the default keeps do not make a namespace or a queue count as used.
+        let stored = all.iter().map(|queue| queue.read(|queue, _| queue.kept_count() + queue.dead_count()));
+        let stored = try_join_all(stored).await?;
         figures.set_stored_jobs(stored.iter().sum());
         figures.rate = parts.rate(&Grant::ALL);
         figures.bytes = parts.total_usage().bytes;

@@ -43,6 +43,23 @@ fn finished_jobs_survive_a_restart_until_the_retention_is_shortened() {
 }
 
 #[test]
+fn result_survives_a_restart_by_default_and_a_wait_fails_once_it_is_gone() {
+    let mut server = Server::start();
+    let worker = server.worker(&["--queues", "mail"]);
+    let enqueue =
+        ["job", "enqueue", "shell", "-q", "mail", "--payload", "\"echo one\"", "--wait=60s", "--json"];
+    let job = server.run(&enqueue).ok().json();
+    let id = job["id"].as_str().expect("an id");
+    drop(worker);
+    server.kill_and_restart();
+    assert_eq!(server.run(&["job", "wait", id, "--json"]).ok().json()["result"], job["result"]);
+    assert!(server.run(&["queue", "retention", "mail"]).ok().out.contains("on disk for 1d by default"));
+    server.run(&["queue", "retention", "mail", "--succeeded", "0s", "--yes"]).ok();
+    let gone = server.run(&["job", "wait", id, "--json"]);
+    assert!(gone.code == 3 && gone.out.is_empty() && gone.err.contains("result_gone"), "{}", gone.err);
+}
+
+#[test]
 fn ambiguous_retention_is_refused_and_creates_no_queue() {
     let server = Server::start();
     for (flag, value, advice) in [

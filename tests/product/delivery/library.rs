@@ -277,11 +277,17 @@ async fn twenty_thousand_tasks_enqueue_and_await_their_results() {
     }
 }
 
+async fn store_no_succeeded_jobs(client: &windlass_worker::Client) {
+    let change = windlass_worker::RetentionChange::default().succeeded(std::time::Duration::ZERO);
+    client.change_retention("default", change).await.expect("the retention is valid");
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn results_of_a_burst_are_kept_until_the_first_wait() {
     for (jobs, payload_bytes) in [(2_000, 1), (12, 1_000_000)] {
         let server = TestServer::start();
         let client = client(&server).await;
+        store_no_succeeded_jobs(&client).await;
         let burst = (0..jobs).map(|_| Job::new("size", &"x".repeat(payload_bytes)).unwrap());
         let ids = client.enqueue_many(burst).ids().await.unwrap();
         let _running = start(
@@ -299,6 +305,7 @@ async fn results_of_a_burst_are_kept_until_the_first_wait() {
 async fn job_without_a_result_can_be_awaited_after_many_others_have_ended() {
     let server = TestServer::start();
     let client = client(&server).await;
+    store_no_succeeded_jobs(&client).await;
     let ids = client.enqueue_many((0..2_000).map(|_| Job::of_kind("k"))).ids().await.unwrap();
     let _running = start(worker(&server).concurrency(1).handle("k", async || Ok::<_, String>(())));
     let is_unlisted = async || !client.status(ids[0]).await.unwrap().unwrap().has_details();

@@ -152,7 +152,7 @@ fn dead_job_that_its_queue_no_longer_keeps_counts_as_cancelled() {
 fn result_reaches_the_next_node_although_its_queue_keeps_no_finished_jobs() {
     let site = Site::new();
     site.start("w", json!({"a": {}, "slow": {}, "b": {"after": ["a", "slow"]}}));
-    site.ok("PUT /queues/default/retention", &json!({"finished_max": 0}));
+    site.ok("PUT /queues/default/retention", &json!({"finished_max": 0, "succeeded_ms": 0}));
     site.take("a").ack(json!(1));
     site.advance(30 * DAY_MS);
     site.take("slow").ack(json!(2));

@@ -281,7 +281,7 @@ fn queue_retention_can_be_set_and_read() {
     assert_eq!((put.status, &put.json()["finished_max"]), (200, &json!(7)));
     site.ask("PUT", path, &json!({"succeeded_ms": 1_000, "dead_ms": 2_000}));
     site.ask("PUT", path, &json!({"succeeded_ms": null, "max_bytes": 4_096}));
-    assert_eq!(site.ask("PUT", path, &json!({"finished_max": 9, "expired_ms": 0})).status, 422);
+    assert_eq!(site.ask("PUT", path, &json!({"finished_max": 9, "dead_ms": 0})).status, 422);
     let expected = json!({
         "finished_max": 7, "succeeded_ms": null, "cancelled_ms": null, "expired_ms": null, "dead_ms": 2_000,
         "max_bytes": 4_096, "jobs": 0, "bytes": 0,

@@ -163,6 +163,7 @@ impl Harness {
                 self.now = Now { wall: Timestamp(model.wall), mono: Mono(model.mono) };
                 self.apply(Command::Tick);
             }
+            Step::Evict => self.apply(Command::EvictFinished(keys::PAGES_END)),
             Step::Restart => self.restart(model),
             order => self.order(order, reply),
         }

@@ -24,7 +24,7 @@ impl Naive {
     }
 
     pub(crate) fn has_room_for(&self, batch: &Batch) -> bool {
-        let is_new = |id: &Id| !self.jobs.contains_key(id) && !self.gone.contains_key(id);
+        let is_new = |id: &Id| !self.is_duplicate(*id);
         let new: BTreeSet<Id> = batch.jobs.iter().map(|spec| spec.id).filter(is_new).collect();
         let LengthLimits { max_length, max_bytes, .. } = self.length_limits;
         let max = Length { jobs: max_length.unwrap_or(u64::MAX), bytes: max_bytes.unwrap_or(u64::MAX) };

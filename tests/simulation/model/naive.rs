@@ -89,6 +89,8 @@ pub(crate) enum Status {
     Kept(JobState, u64),
     /// The job has finished and is stored for the queue's retention.
     InHistory(JobState),
+    /// The job has finished, and is stored by default since the given epoch. It may also be in memory.
+    Archived(JobState, u64),
     /// The job has finished and is kept only in memory.
     Remembered(JobState),
 }
@@ -143,6 +145,10 @@ pub(crate) struct Naive {
     /// The finished jobs in memory, oldest first. `None` marks a job that was retried or deleted since.
     pub(crate) remembered: Vec<Option<Id>>,
     pub(crate) remembered_max: usize,
+    /// The index in `remembered` of the first job whose archiving is not durable. It stays in memory.
+    uncommitted: Option<usize>,
+    /// When a job was last archived, for each state and epoch. The jobs of such a page are deleted together.
+    pub(crate) archived_at: BTreeMap<(JobState, u64), u64>,
     pub(crate) retention: Retention,
     pub(crate) paused: bool,
     pub(crate) length_limits: LengthLimits,
@@ -174,6 +180,8 @@ impl Naive {
             jobs: BTreeMap::new(),
             remembered: Vec::new(),
             remembered_max: REMEMBERED,
+            uncommitted: None,
+            archived_at: BTreeMap::new(),
             retention: Retention::default(),
             paused: false,
             length_limits: LengthLimits::default(),
@@ -193,6 +201,8 @@ impl Naive {
         self.presented.clear();
         self.execute(step);
         self.apply_deadlines();
+        self.uncommitted = None;
+        self.trim();
     }
 
     fn execute(&mut self, step: &Step) {
@@ -257,6 +267,7 @@ impl Naive {
                 self.retention = change.apply_to(self.retention);
                 self.answers.push(Answer::Done(1));
             }
+            Step::Evict => self.evict(),
             Step::Pass { wall_ms, mono_ms } => {
                 (self.wall, self.mono) = (self.wall + wall_ms, self.mono + mono_ms);
             }
@@ -317,7 +328,8 @@ impl Naive {
             Status::Waiting => JobState::Scheduled,
             Status::Running(_) => JobState::Running,
             Status::Dead(_) => JobState::Dead,
-            Status::Kept(state, _) | Status::InHistory(state) | Status::Remembered(state) => *state,
+            Status::Kept(state, _) | Status::Archived(state, _) => *state,
+            Status::InHistory(state) | Status::Remembered(state) => *state,
         })
     }
 
@@ -336,7 +348,7 @@ impl Naive {
         let mut repeats = Vec::new();
         let mut scheduled = Vec::new();
         for spec in &batch.jobs {
-            let known = self.jobs.contains_key(&spec.id) || self.gone.contains_key(&spec.id);
+            let known = self.is_duplicate(spec.id);
             repeats.push(known);
             if known {
                 continue;
@@ -506,14 +518,23 @@ impl Naive {
 
     /// Moves a job to a final state other than dead.
     pub(crate) fn end(&mut self, id: Id, state: JobState) {
-        let (wall, is_stored) = (self.wall, self.retention.time_ms(state).is_some());
+        let (wall, epoch, time_ms) = (self.wall, self.epoch, self.retention.time_ms(state));
         let job = self.job(id);
         job.ended_at = Some(wall);
-        match job.spec.retention_ms {
-            Some(ms) => job.status = Status::Kept(state, wall + ms),
-            None if is_stored => job.status = Status::InHistory(state),
-            None => {
+        match (job.spec.retention_ms, time_ms) {
+            (Some(ms), _) => job.status = Status::Kept(state, wall + ms),
+            (None, Some(1..)) => job.status = Status::InHistory(state),
+            (None, Some(0)) => {
                 job.status = Status::Remembered(state);
+                match self.remembered_max {
+                    0 => self.leave(id, false),
+                    _ => self.remembered.push(Some(id)),
+                }
+            }
+            (None, None) => {
+                job.status = Status::Archived(state, epoch);
+                self.archived_at.insert((state, epoch), wall);
+                self.uncommitted.get_or_insert(self.remembered.len());
                 self.remembered.push(Some(id));
             }
         }
@@ -522,9 +543,10 @@ impl Naive {
     }
 
     fn trim(&mut self) {
-        while self.remembered.len() > self.remembered_max {
+        while self.remembered.len() > self.remembered_max && self.uncommitted != Some(0) {
+            self.uncommitted = self.uncommitted.map(|index| index - 1);
             if let Some(id) = self.remembered.remove(0) {
-                self.leave(id, false);
+                self.leave_memory(id);
             }
         }
     }
@@ -633,7 +655,7 @@ impl Naive {
         self.watchers.clear();
         self.survived.clear();
         for id in std::mem::take(&mut self.remembered).into_iter().flatten() {
-            self.leave(id, false);
+            self.leave_memory(id);
         }
         for job in self.jobs.values_mut() {
             if let Status::Running(lease) = &mut job.status {

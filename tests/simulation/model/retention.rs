@@ -5,10 +5,13 @@ use std::time::Duration;
 use windlass_core::job::JobState;
 use windlass_core::requests::RetentionChange;
 
-use crate::naive::{Job, Naive, Status};
+use crate::naive::{Id, Job, Naive, Status};
+
+const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
 /// Returns the change that sets the retention time of one state.
 pub(crate) fn change(state: JobState, ms: Option<u64>) -> RetentionChange {
+    let ms = ms.map(|ms| ms.max(u64::from(state == JobState::Dead)));
     let (none, time) = (RetentionChange::default(), ms.map(Duration::from_millis));
     match state {
         JobState::Succeeded => none.succeeded(time),
@@ -25,6 +28,9 @@ impl Naive {
         match job.status {
             Status::Kept(_, until) => Some(until),
             Status::InHistory(state) => self.retention.time_ms(state).map_or(Some(0), after),
+            Status::Archived(state, epoch) => {
+                Some(self.archived_at[&(state, epoch)] + self.retention.time_ms(state).unwrap_or(DAY_MS))
+            }
             Status::Dead(_) => after(self.retention.dead_ms?),
             _ => None,
         }
@@ -33,7 +39,41 @@ impl Naive {
     /// Deletes the jobs whose retention has ended.
     pub(crate) fn apply_retention(&mut self) {
         let over = self.jobs.iter().filter(|(_, job)| self.deleted_at(job).is_some_and(|at| at <= self.wall));
-        let over: Vec<_> = over.map(|(id, job)| (*id, matches!(job.status, Status::Dead(_)))).collect();
-        over.into_iter().for_each(|(id, is_dead)| self.leave(id, is_dead));
+        let over: Vec<_> = over.map(|(id, _)| *id).collect();
+        over.into_iter().for_each(|id| self.leave_store(id));
+    }
+
+    /// Deletes the jobs that only the default retention keeps, as a namespace without room does.
+    pub(crate) fn evict(&mut self) {
+        let is_default = |job: &Job| matches!(job.status, Status::Archived(state, _) if self.retention.time_ms(state).is_none());
+        let evicted: Vec<_> =
+            self.jobs.iter().filter(|(_, job)| is_default(job)).map(|(id, _)| *id).collect();
+        evicted.into_iter().for_each(|id| self.leave_store(id));
+    }
+
+    fn leave_store(&mut self, id: Id) {
+        match self.jobs[&id].status {
+            Status::Archived(state, _) if self.remembered.contains(&Some(id)) => {
+                self.job(id).status = Status::Remembered(state);
+            }
+            Status::Dead(_) => self.leave(id, true),
+            _ => self.leave(id, false),
+        }
+    }
+
+    /// Drops a finished job from memory.
+    pub(crate) fn leave_memory(&mut self, id: Id) {
+        if let Status::Remembered(_) = self.jobs[&id].status {
+            self.leave(id, false);
+        }
+    }
+
+    /// Whether a new job with this id is a duplicate. Archiving does not make an id count for longer.
+    pub(crate) fn is_duplicate(&self, id: Id) -> bool {
+        match self.jobs.get(&id).map(|job| &job.status) {
+            Some(Status::Archived(..)) => self.remembers || self.remembered.contains(&Some(id)),
+            Some(_) => true,
+            None => self.gone.contains_key(&id),
+        }
     }
 }

@@ -135,6 +135,8 @@ pub(crate) enum Step {
     Remember(usize),
     /// Changes the queue's retention.
     Retain(RetentionChange),
+    /// The namespace needs the room of the jobs that are stored by default.
+    Evict,
     Pass {
         wall_ms: u64,
         mono_ms: u64,
@@ -238,8 +240,9 @@ pub(crate) fn step(model: &Naive) -> BoxedStrategy<Step> {
         1 => (0usize..8).prop_map(Step::Unwatch),
         2 => any::<bool>().prop_map(Step::Pause),
         1 => prop_oneof![Just(0), Just(2), Just(1_000)].prop_map(Step::Remember),
-        3 => (prop::sample::select(&Retention::STATES[..]), prop::option::weighted(0.8, 1u64..4_000))
+        3 => (prop::sample::select(&Retention::STATES[..]), prop::option::weighted(0.8, prop_oneof![1 => Just(0), 4 => 1u64..4_000]))
             .prop_map(|(state, ms)| Step::Retain(crate::retention::change(state, ms))),
+        1 => Just(Step::Evict),
         8 => pass(),
         2 => Just(Step::Restart),
     ]

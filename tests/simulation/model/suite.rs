@@ -10,7 +10,7 @@ use proptest::strategy::ValueTree;
 use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use proptest_state_machine::{ReferenceStateMachine, StateMachineTest};
 use windlass_core::job::JobState;
-use windlass_core::queue::{LeaseRecord, QueueRecord, read};
+use windlass_core::queue::{Archive, LeaseRecord, QueueRecord, read};
 use windlass_core::store::Store;
 use windlass_core::store::keys::{self, JobPosition, region};
 
@@ -160,6 +160,7 @@ impl StateMachineTest for Comparison {
         jobs_agree(harness, model);
         counters_agree(harness, model);
         records_agree(harness, model);
+        archive_agrees(harness, model);
         let idle = model.paused || model.available().is_empty() || harness.waiting.is_empty();
         assert!(
             idle || !harness.woken.is_empty(),
@@ -254,7 +255,10 @@ fn records_agree(harness: &Harness, model: &Naive) {
             assert!(right, "the record of job {id} is at {place:?}, the job is {status:?}");
         }
     }
-    let kept = model.jobs.iter().filter(|(_, job)| !matches!(job.status, Status::Remembered(_)));
+    let kept = model
+        .jobs
+        .iter()
+        .filter(|(_, job)| !matches!(job.status, Status::Remembered(_) | Status::Archived(..)));
     assert_eq!(found, kept.map(|(id, _)| *id).collect(), "jobs with records");
     let stands = |(id, value): (Id, bytes::Bytes)| {
         let place = JobPosition::from_value(&value).expect("an index entry holds a position");
@@ -277,6 +281,24 @@ fn records_agree(harness: &Harness, model: &Naive) {
     let record = QueueRecord::from_bytes(&record.expect("the queue record is stored"))
         .expect("the queue record is valid");
     assert_eq!(record.paused_at.is_some(), model.paused, "pause in the queue's record");
+}
+
+/// Checks that a listing of the archive has exactly the jobs that the model stores by default.
+fn archive_agrees(harness: &Harness, model: &Naive) {
+    for state in [JobState::Succeeded, JobState::Cancelled, JobState::Expired] {
+        let (pages, mut before, mut listed) = (Archive::of(&harness.queue).pages_of(state), None, Vec::new());
+        loop {
+            let page = read::newest_archived(&harness.store, NO, &pages, before, 7)
+                .expect("the archive is readable");
+            listed.extend(page.stored.iter().map(|stored| harness::number(&stored.job.id)));
+            let Some(last) = page.stored.last().filter(|_| !page.exhausted) else { break };
+            before = last.place.as_archived();
+        }
+        listed.sort_unstable();
+        let archived =
+            model.jobs.iter().filter(|(_, job)| matches!(job.status, Status::Archived(of, _) if of == state));
+        assert_eq!(listed, archived.map(|(id, _)| *id).collect::<Vec<_>>(), "{state} jobs in the archive");
+    }
 }
 
 fn keys_of(harness: &Harness, region: u8) -> BTreeMap<Id, bytes::Bytes> {

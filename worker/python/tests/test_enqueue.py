@@ -144,7 +144,7 @@ def test_forgotten_result_is_an_error_that_names_retention(start_server, tmp_pat
     jobs = Windlass(server.url, timeout=DEADLINE)
     job_type = jobs.job(double)
     with running_worker(jobs):
-        forgotten, kept = job_type.enqueue(1), job_type.using(retention="1h").enqueue(2)
+        forgotten, kept = job_type.using(retention=0).enqueue(1), job_type.enqueue(2)
         assert (forgotten.result(DEADLINE), kept.result(DEADLINE)) == (2, 4)
     server.kill()
     server.start()

@@ -304,7 +304,7 @@ describe("client", { concurrency: 4 }, () => {
     const [old, kept] = [await answer.enqueue(42), await answer.enqueue(null, { retention: "1h" })];
     assert.equal(await old.result(), 42);
     await assert.rejects(jobs.define("answer", { result: z.string() }).byId(old.id).result(), /answer: result: /);
-    await site.api("PUT", "/queues/default/retention", { finished_max: 1 });
+    await site.api("PUT", "/queues/default/retention", { finished_max: 1, succeeded_ms: 0 });
     await (await answer.enqueue(1)).result();
     await until(async () => (await site.job(old)).kind === "");
     await assert.rejects(old.result(), (error) => error instanceof ResultGone && /retention/.test(error.message));

@@ -72,20 +72,22 @@ fn remove_harm(queue: &Queue, change: &mut SettingsChange) -> Option<&'static st
     }
     let (declared, stored) = (change.retention.flatten()?, queue.retention());
     let old = stored.retention;
-    // Without a time, no such job is stored.
-    let longer = |new: Option<Option<u64>>, old: Option<u64>| new.filter(|new| *new >= old);
+    // Any first time is stored, because the default keeps jobs only while there is room.
+    let longer = |new: Option<Option<u64>>, old: Option<u64>| new.filter(|new| *new >= old || old == Some(0));
     // Without a value, there is no limit. Every queue begins like that, so the first value is stored unless
     // there are jobs to lose.
     let higher = |new: Option<Option<u64>>, old: Option<u64>, jobs: u64| {
         new.filter(|new| new.is_none_or(|new| old.map_or(jobs == 0, |old| new >= old)))
     };
     let dead = queue.ended.counts().get(&JobState::Dead).copied().unwrap_or(0);
+    let by_default = queue.ended.archive.counts().filter(|(state, _)| old.time_ms(*state).is_none());
+    let retained = stored.jobs - by_default.map(|(_, jobs)| jobs).sum::<u64>();
     let safe = RetentionChange {
         succeeded_ms: longer(declared.succeeded_ms, old.succeeded_ms),
         cancelled_ms: longer(declared.cancelled_ms, old.cancelled_ms),
         expired_ms: longer(declared.expired_ms, old.expired_ms),
         dead_ms: higher(declared.dead_ms, old.dead_ms, dead),
-        max_bytes: higher(declared.max_bytes, old.max_bytes, stored.jobs),
+        max_bytes: higher(declared.max_bytes, old.max_bytes, retained),
         ..declared
     };
     change.retention = Some(Some(safe));

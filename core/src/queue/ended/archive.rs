@@ -165,7 +165,7 @@ impl Archive {
         self.jobs.iter().sum()
     }
 
-    pub(super) fn counts(&self) -> impl Iterator<Item = (JobState, u64)> {
+    pub(crate) fn counts(&self) -> impl Iterator<Item = (JobState, u64)> {
         STATES.into_iter().zip(self.jobs).filter(|(_, jobs)| *jobs > 0)
     }
 

@@ -55,7 +55,7 @@ pub(crate) struct JobFlags {
     #[arg(long, value_name = "POLICY", value_parser = value::backoff)]
     pub(crate) backoff: Option<Backoff>,
     /// Keep the finished job and its result on disk for this long
-    /// [default: the queue keeps its last 1,000 finished jobs in memory]
+    /// [default: the retention of the queue, or else a day while there is room]
     #[arg(long, value_name = "DURATION", value_parser = value::duration)]
     pub(crate) retention: Option<Duration>,
     /// Add a tag that filters can search for; may be repeated

@@ -1,11 +1,9 @@
 //! `windlass job wait` waits until jobs have finished.
-//!
-//! If a job has succeeded but its result is no longer kept, the command warns on stderr and exits with 0.
 
 use std::time::{Duration, Instant};
 
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobState, Payload};
+use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::requests::{JobAct, JobView};
 use windlass_core::time::millis;
@@ -111,35 +109,21 @@ async fn explain_wait(server: &Server, id: JobId, queue: Option<&QueueName>) {
 /// Prints the result of a job, or its error.
 ///
 /// # Errors
-/// Fails with exit code 1 if the job did not succeed.
+/// Fails with exit code 1 if the job did not succeed, and 3 if its result is gone.
 pub(super) fn print_outcome(job: &JobView, out: Output) -> Result<(), CliError> {
-    let note = job.result.as_ref().and_then(Payload::as_note);
+    if let Some(why) = job.lost_result() {
+        let text = output::one_line(&why, REASON_CHARS_MAX);
+        return Err(CliError { exit: Exit::NotFound, code: "result_gone", text });
+    }
     if out.json {
         out.json_value(job)?;
-    } else if let Some(note) = note {
-        // The result was replaced by a note. Print that note on stderr, so that it is not mistaken for the
-        // result.
-        output::note(format!(
-            "job {}: succeeded, but its result was not stored: {}",
-            job.id,
-            output::one_line(note, REASON_CHARS_MAX)
-        ));
     } else if let (JobState::Succeeded, Some(result)) = (job.state, &job.result) {
         match result.is_json() {
             true => out.job_result(payload_text(result).as_bytes())?,
             false => out.job_result(&result.data)?,
         }
-    } else if job.state == JobState::Succeeded && job.has_details() {
+    } else if job.state == JobState::Succeeded {
         out.hint(format!("job {}: succeeded without a result", job.id));
-    }
-    if job.state == JobState::Succeeded && !job.has_details() {
-        // Print this warning even without a terminal and with `--json`, because in JSON a missing result
-        // looks like a result of `null`.
-        output::note(format!(
-            "warning: job {} succeeded, but its result is no longer kept; enqueue jobs with --retention to \
-             keep their results",
-            job.id
-        ));
     }
     if job.state == JobState::Succeeded {
         return Ok(());

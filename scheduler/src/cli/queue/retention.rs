@@ -2,7 +2,7 @@
 
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::limits::FINISHED_JOBS_DEFAULT;
+use windlass_core::limits::{FINISHED_JOBS_DEFAULT, FINISHED_MS_DEFAULT, FINISHED_QUEUE_BYTES_DEFAULT};
 use windlass_core::quantity::{duration_text, size_text};
 use windlass_core::requests::{
     QueueDefaults, QueueDefaultsChange, Request, Retention, RetentionChange, RetentionView,
@@ -34,23 +34,24 @@ pub(crate) struct RetentionArgs {
     /// Show or set the retention that new queues begin with; existing queues keep theirs
     #[arg(long, conflicts_with_all = ["name", "finished_max"])]
     new_queues: bool,
-    /// Number of finished jobs to keep in memory if they are not stored on disk [default: 1000]
+    /// Number of finished jobs without a retention time to keep in memory [default: 1000]
     #[arg(value_parser = job_count)]
     finished_max: Option<u32>,
-    /// How long to store succeeded jobs, such as 7d; 'default' does not store them
+    /// How long to store succeeded jobs, such as 7d; 'default' is a day while there is room, and 0s keeps
+    /// them only in memory
     #[arg(long, value_name = "TIME", value_parser = time)]
     succeeded: Option<Setting>,
-    /// How long to store cancelled jobs; 'default' does not store them
+    /// How long to store cancelled jobs, as for --succeeded
     #[arg(long, value_name = "TIME", value_parser = time)]
     cancelled: Option<Setting>,
-    /// How long to store expired jobs; 'default' does not store them
+    /// How long to store expired jobs, as for --succeeded
     #[arg(long, value_name = "TIME", value_parser = time)]
     expired: Option<Setting>,
     /// How long to store dead jobs; 'default' keeps them until they are retried or deleted
     #[arg(long, value_name = "TIME", value_parser = time)]
     dead: Option<Setting>,
-    /// Delete the oldest of these jobs early if they are larger in total, such as 10GiB; 'default' sets no
-    /// limit
+    /// Delete the oldest of these jobs early if they are larger in total, such as 10GiB; 'default' limits only
+    /// the finished jobs without a time, to 256MiB
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Setting>,
     /// Restore the defaults of all times and of the size limit, except those set in the same command
@@ -149,9 +150,12 @@ async fn of_new_queues(server: &Server, change: RetentionChange, out: Output) ->
 fn show_times(retention: Retention, finished_max: u32, out: Output) -> Result<(), CliError> {
     let rows = Retention::STATES.map(|state| {
         let kept = match retention.time_ms(state) {
+            Some(0) => format!("in memory, among the last {} finished jobs", count(finished_max.into())),
             Some(ms) => format!("on disk for {}", duration_text(ms)),
             None if state == JobState::Dead => "on disk until retried or deleted".to_owned(),
-            None => format!("in memory, among the last {} finished jobs", count(finished_max.into())),
+            None => {
+                format!("on disk for {} by default, while there is room", duration_text(FINISHED_MS_DEFAULT))
+            }
         };
         vec![state.name().into(), kept.into()]
     });
@@ -161,14 +165,12 @@ fn show_times(retention: Retention, finished_max: u32, out: Output) -> Result<()
 fn show(queue: &QueueName, view: &RetentionView, out: Output) -> Result<(), CliError> {
     let retention = view.retention;
     show_times(retention, view.finished_max, out)?;
-    if Retention::STATES.iter().all(|state| retention.time_ms(*state).is_none()) {
-        if retention.max_bytes.is_some() {
-            output::note("the size limit has no effect until you set a time, such as --succeeded 7d");
-        }
-        return Ok(());
-    }
+    let has_default = |state| state != JobState::Dead && retention.time_ms(state).is_none();
     let limit = match retention.max_bytes {
         Some(max) => format!("the limit is {}", size_text(max)),
+        None if Retention::STATES.into_iter().any(has_default) => {
+            format!("the limit for those stored by default is {}", size_text(FINISHED_QUEUE_BYTES_DEFAULT))
+        }
         None => "there is no size limit".to_owned(),
     };
     let (jobs, bytes) = (output::jobs(view.jobs), output::bytes(view.bytes));

@@ -97,7 +97,7 @@ assert.throws(() => inexact.payload, /beyond 2\^53/);
 // A result that is no longer kept is an error only for callers that read it.
 const old = await client.wait(await enqueue("answer"));
 assert.equal(old.result, 42);
-await client.request("PUT", "/queues/mail/retention", { finished_max: 1 });
+await client.request("PUT", "/queues/mail/retention", { finished_max: 1, succeeded_ms: 0 });
 await client.wait(await enqueue("answer"));
 for (let tries = 0; (await client.job(old.id)).kind && tries < 3_000; tries++) await sleep(20);
 const forgotten = await client.wait(old.id);

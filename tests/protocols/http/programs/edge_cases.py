@@ -134,7 +134,7 @@ client.request("POST", "/workflows", {"name": "w", "nodes": {"a": {"kind": "larg
 until(lambda: list(client.jobs('state:dead error:"not kept"')))
 
 # A result that is no longer kept is an error only for callers that read it.
-client.request("PUT", "/queues/mail/retention", {"finished_max": 1})
+client.request("PUT", "/queues/mail/retention", {"finished_max": 1, "succeeded_ms": 0})
 client.wait(client.enqueue("async", queue="mail"))
 until(lambda: not client.job(ends[0]["id"])["kind"])
 forgotten = client.wait(ends[0]["id"])

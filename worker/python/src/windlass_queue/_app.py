@@ -692,6 +692,7 @@ class Windlass(CeleryHints):
         ```
 
         `succeeded`, `cancelled`, `expired` and `dead` are durations, and `max_bytes` is a number of bytes or a string.
+        By default, finished jobs stay for a day while there is room; with a time of 0 they stay only in memory.
         An absent setting stays as it is on the server, and `None` restores its default. The retention is stored when a
         worker starts, or by `apply`. Only `apply` lowers a stored value, because that can delete jobs. That includes
         the first `dead` of a queue that has dead jobs, and the first `max_bytes` of one that has stored jobs.

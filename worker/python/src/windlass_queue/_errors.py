@@ -106,7 +106,7 @@ class ResultGone(WindlassError):
     To keep results longer, set the option `retention`. A job without a return type succeeds without its result if
     that is over 1 MiB or would not arrive equal.
 
-    Without a retention, a queue keeps up to about 24 MiB of recent results in memory, until a restart.
+    By default, a queue stores its finished jobs for a day, up to 256 MiB and while the server has room.
     """
 
 

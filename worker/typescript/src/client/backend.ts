@@ -271,8 +271,10 @@ export class ServerBackend implements Backend {
    * Returns the job once it has ended. Throws an error with the code `timeout` after `waitMs`, which may be infinite,
    * or earlier.
    */
-  wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
-    return this.#throughProxy(this.#waits.wait(id, queue, waitMs, signal));
+  async wait(id: string, queue: string | undefined, waitMs: number, signal?: AbortSignal): Promise<JobJson> {
+    const job = await this.#throughProxy(this.#waits.wait(id, queue, waitMs, signal)).catch(ifCode("result_gone"));
+    // The job still shows its state and kind, and why it has no result.
+    return job ?? this.get(id, queue);
   }
 
   /** Returns the next events without waiting for any. */

@@ -241,8 +241,9 @@ export class JobHandle<Result = unknown, Payload = unknown> {
     // A job has no kind once the server keeps only its final state.
     if (kind === "")
       throw new ResultGone(`job ${this.id} succeeded, but its result is gone; the option retention keeps it longer`);
-    // A job that has succeeded has a reason only if its result could not be stored.
-    if (result === null && reason !== "") throw new ResultGone(`job ${this.id} succeeded, but ${reason}`);
+    // Apart from unread signals, a job that has succeeded has a reason only if its result could not be stored.
+    if (result === null && reason !== "" && !reason.startsWith("unread signals"))
+      throw new ResultGone(`job ${this.id} succeeded, but ${reason}`);
     const schema = this.#source.type.resultSchema;
     const value = received(`${kind}: result`, result, this.#source.rules);
     return (schema ? await validate(schema, value, kind, "result") : value) as Result;

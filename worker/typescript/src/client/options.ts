@@ -59,8 +59,8 @@ export interface JobDefaults<Payload = unknown> {
   /** Whether the expiry also applies after a step or wait, which otherwise removes it. Defaults to `false`. */
   keepExpiry?: boolean | undefined;
   /**
-   * How long the job and its result stay on disk after it has ended. Defaults to the retention of its queue; without
-   * one, only recent jobs are kept, in memory.
+   * How long the job and its result stay on disk after it has ended. Defaults to the retention of its queue, or
+   * else to a day while the server has room.
    */
   retention?: Duration | undefined;
   /**

@@ -92,15 +92,15 @@ export interface LengthOptions {
  * the default.
  */
 export interface RetentionOptions {
-  /** How long a succeeded job stays on disk. By default only recent ones are kept, in memory. */
+  /** How long a succeeded job stays on disk. The default is a day while there is room; 0 is memory only. */
   succeeded?: Duration | null | undefined;
-  /** How long a cancelled job stays on disk. By default only recent ones are kept, in memory. */
+  /** How long a cancelled job stays on disk. The default is a day while there is room; 0 is memory only. */
   cancelled?: Duration | null | undefined;
-  /** How long an expired job stays on disk. By default only recent ones are kept, in memory. */
+  /** How long an expired job stays on disk. The default is a day while there is room; 0 is memory only. */
   expired?: Duration | null | undefined;
   /** How long a dead job stays. By default it stays until it is retried or deleted. */
   dead?: Duration | null | undefined;
-  /** Beyond this size the oldest jobs are deleted early. By default there is no limit. */
+  /** Beyond this size the oldest jobs are deleted early. By default, those without a time take up to 256 MiB. */
   maxBytes?: Size | null | undefined;
 }
 

@@ -257,7 +257,10 @@ class Server(Connection):
         path = f"/jobs/{segment(id)}"
         path += query(queue=queue) if wait is None else f"/wait{query(queue=queue, timeout_ms=int(wait * 1000))}"
         with ignoring("timeout"):
-            return dict(self.request("GET", path, wait=wait or 0, since=since))
+            with ignoring("result_gone"):
+                return dict(self.request("GET", path, wait=wait or 0, since=since))
+            # The job still shows its state and kind, and why it has no result.
+            return dict(self.request("GET", f"/jobs/{segment(id)}{query(queue=queue)}"))
         return None
 
     def find(self, body: dict[str, Any]) -> str | None:

@@ -434,7 +434,8 @@ class Handle(CeleryHints, Generic[R_co]):
         # A job has no kind once the server keeps only its final state.
         if not job["kind"]:
             raise gone(f"job {self.id} succeeded, but the server no longer has its result")
-        if job["result"] is None and reason.startswith(RESULT_NOT_KEPT):
+        # Apart from unread signals, a job that has succeeded has a reason only if its result could not be stored.
+        if job["result"] is None and reason and not reason.startswith("unread signals"):
             raise ResultGone(f"job {self.id} succeeded, but {reason}", "result_gone")
         if cause := job.get(UNREADABLE_RESULT):
             raise WindlassError(

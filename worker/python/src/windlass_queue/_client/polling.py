@@ -86,7 +86,7 @@ def describe_state(view: Mapping[str, Any]) -> str:
 
 
 def gone(problem: str) -> ResultGone:
-    return ResultGone(f'{problem}; to keep it after its end, set an option such as retention="1d"', "result_gone")
+    return ResultGone(f'{problem}; to keep it for longer, set an option such as retention="7d"', "result_gone")
 
 
 def _until(deadline: float) -> float:

@@ -182,8 +182,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &[MODEL],
         edits: &[Edit {
             file: "queue/ended/history.rs",
-            find: "self.ended.history.restart(now);",
-            plant: "if !PLANTED { self.ended.history.restart(now); }",
+            find: "self.ended.restart(now);",
+            plant: "if !PLANTED { self.ended.restart(now); }",
         }],
     },
     Plant {
