@@ -62,7 +62,9 @@ impl KeyedMessages {
             ids.retain(|id| self.contents.contains_key(id));
             let count = ids.len();
             let maybe_known = move |queue: &Queue, _| {
-                ids.retain(|id| queue.holds(id) || queue.may_store(id));
+                // A lookup with pages is for a finished job whose key may be free again.
+                let may_be_taken = |id| queue.suspects([id].into_iter()).iter().any(|it| it.pages.is_empty());
+                ids.retain(|id| queue.holds(id) || may_be_taken(*id));
                 ids
             };
             let maybe_known = queue.read(maybe_known).await?;

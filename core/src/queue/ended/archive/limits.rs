@@ -120,7 +120,7 @@ impl Archive {
     /// Returns when pages may be due, or `None` if there are none or the queue is waiting for the store.
     #[inline]
     pub(in crate::queue::ended) fn next_check(&self, durable: Ticket) -> Option<Timestamp> {
-        self.check_at.filter(|_| durable >= self.after)
+        self.check_at.filter(|_| durable >= self.after && !self.pages.is_empty())
     }
 
     /// Returns the pages that must be deleted, oldest first.
