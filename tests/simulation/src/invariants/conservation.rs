@@ -13,7 +13,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use windlass_core::id::JobId;
 use windlass_core::job::JobState;
-use windlass_core::queue::{LeaseRecord, Stored, read};
+use windlass_core::limits::FINISHED_MS_DEFAULT;
+use windlass_core::queue::{Archive, LeaseRecord, Stored, read};
 use windlass_core::store::keys::{self, ChunkKey, JobPosition, QueueNo, region};
 use windlass_core::time::Timestamp;
 
@@ -95,7 +96,41 @@ fn recount_queue(world: &World, queue: usize, wall: Timestamp) -> Result<Expired
         }
     }
     check_counters(world, queue, &records)?;
+    check_archive(world, queue, wall)?;
     Ok(expired)
+}
+
+/// Checks that an idle queue stores each job that has succeeded or was cancelled within a day and has no
+/// retention of its own, and that it stores no second copy of a job that exists.
+fn check_archive(world: &World, queue: usize, wall: Timestamp) -> Verdict {
+    let Some(actor) = world.node.actors.get(queue) else { return Ok(()) };
+    let (written, durable) = actor.queue().tickets();
+    if written != durable || !actor.is_idle() {
+        return Ok(());
+    }
+    let mut archived = BTreeMap::new();
+    for state in [JobState::Succeeded, JobState::Cancelled] {
+        for page in Archive::of(actor.queue()).pages_of(state) {
+            let found = read::newest_archived(&world.disk, actor.queue().no(), &[page], None, usize::MAX);
+            let found =
+                found.map_err(|error| Wrong { invariant: NAME, what: error.to_string(), key: None })?;
+            archived.extend(found.stored.iter().map(|stored| (stored.job.id, state)));
+        }
+    }
+    for (key, states) in world.facts.jobs.range((queue, JobId([0; 16]))..=(queue, JobId([0xff; 16]))) {
+        let (fact, found) = (&states.durable, archived.get(&key.1));
+        let is_right = match fact.phase {
+            Phase::Ended(state @ (JobState::Succeeded | JobState::Cancelled), _) => {
+                found == Some(&state) || fact.ended_at.plus_ms(FINISHED_MS_DEFAULT) <= wall
+            }
+            Phase::Live | Phase::Dead => found.is_none(),
+            _ => true,
+        };
+        if !is_right {
+            return Err(broken(*key, format!("it is {:?}, but the archive has it as {found:?}", fact.phase)));
+        }
+    }
+    Ok(())
 }
 
 fn records(world: &World, no: QueueNo) -> Result<BTreeMap<JobId, Stored>, String> {
