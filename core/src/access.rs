@@ -22,6 +22,7 @@ mod record;
 pub(crate) mod table;
 mod target;
 mod token_text;
+pub(crate) mod topics;
 mod web;
 
 use std::fmt;
@@ -123,7 +124,7 @@ pub enum Need {
     Manage,
     /// Read the messages of streams, and the demand for workers.
     Replay,
-    /// Store positions in streams, subscribe queues to them, and compare declarations.
+    /// Store positions in streams, subscribe queues to them, remove bindings, and compare declarations.
     Consume,
 }
 
@@ -215,11 +216,13 @@ pub struct Grant {
     pub role: Role,
     /// The queues that the caller is limited to. Empty means all queues.
     pub queues: Vec<QueuePattern>,
+    /// The topic patterns that a limited caller may subscribe to on a shared exchange. Empty means none.
+    pub topics: Vec<String>,
 }
 
 impl Grant {
     /// Unlimited rights.
-    pub const ALL: Grant = Grant { role: Role::Admin, queues: Vec::new() };
+    pub const ALL: Grant = Grant { role: Role::Admin, queues: Vec::new(), topics: Vec::new() };
 
     /// Returns whether the caller is limited to some queues.
     #[must_use]
@@ -238,6 +241,13 @@ impl Grant {
     #[must_use]
     pub fn covers_exchange(&self, name: &str) -> bool {
         self.queues.is_empty() || self.queues.iter().any(|pattern| pattern.covers_name(name))
+    }
+
+    /// Returns whether an exchange is in a range of names that belongs to the caller. A token names any other
+    /// exchange in order to publish to it, which gives no right to the messages of other publishers.
+    #[must_use]
+    pub fn has_prefix_of(&self, exchange: &str) -> bool {
+        self.queues.iter().any(|pattern| pattern.0.ends_with('*') && pattern.covers_name(exchange))
     }
 }
 
@@ -407,7 +417,7 @@ mod tests {
     }
 
     fn grant(role: Role, queues: &[&str]) -> Grant {
-        Grant { role, queues: queues.iter().map(|q| q.parse().unwrap()).collect() }
+        Grant { role, queues: queues.iter().map(|q| q.parse().unwrap()).collect(), topics: Vec::new() }
     }
 
     /// The expected rights, written independently of `Role::allows`. Each letter is the initial of a role

@@ -309,10 +309,11 @@ pub const TOKENS_MAX: usize = 1_000;
 pub const FAKTORY_TOKENS_MAX: usize = 16;
 /// The maximum length of an access token's name in bytes. The name is part of every audit entry.
 pub const TOKEN_NAME_BYTES_MAX: usize = 64;
-/// The maximum number of queue patterns per access token.
+/// The maximum number of queue patterns per access token, and of its topic patterns.
 pub const TOKEN_QUEUES_MAX: usize = 64;
-/// The maximum number of entries in the audit log. Beyond it, the oldest entry is deleted.
-pub const AUDIT_ENTRIES_MAX: u64 = 10_000;
+/// The maximum number of entries of operators in the audit log, and of applications. Beyond it, the oldest
+/// entry of that kind is deleted.
+pub const AUDIT_ENTRIES_MAX: usize = 10_000;
 /// The maximum length in bytes of one field of an audit entry.
 pub const AUDIT_TEXT_BYTES_MAX: usize = 512;
 /// Backups in progress on one server. Each keeps a copy of the store's memtables.

@@ -9,6 +9,7 @@ pub(crate) mod job_edit;
 pub(crate) mod queue_limits;
 pub(crate) mod retention;
 pub(crate) mod schedule;
+pub(crate) mod tokens;
 
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};

@@ -35,6 +35,7 @@ pub(crate) enum NavItem {
     Exchanges,
     Streams,
     Audit,
+    Tokens,
     Enqueue,
     Docs,
     Nowhere,
@@ -138,7 +139,9 @@ impl PageLayout {
         let host = req.headers().get(header::HOST).and_then(|v| v.to_str().ok()).unwrap_or("127.0.0.1:7420");
         let namespace = dashboard.inner.namespace.clone();
         let may_switch = dashboard.is_cluster_wide();
-        let may_list = may_switch && may(Need::Read) || namespace.is_default() && may(Need::Manage);
+        let manages = || caller.is_some_and(|caller| !dashboard.inner.backend.is_confined(caller));
+        let may_list =
+            may_switch && may(Need::Read) || namespace.is_default() && may(Need::Manage) && manages();
         let names = may_list.then(|| dashboard.gateway.names());
         PageLayout {
             namespace,
@@ -183,7 +186,7 @@ impl PageLayout {
             shortcut,
             is_minor: matches!(
                 place,
-                NavItem::Cluster | NavItem::Namespaces | NavItem::Audit | NavItem::Docs
+                NavItem::Cluster | NavItem::Namespaces | NavItem::Audit | NavItem::Tokens | NavItem::Docs
             ),
         };
         let mut entries = vec![
@@ -210,6 +213,9 @@ impl PageLayout {
         }
         if self.may_review {
             entries.push(entry("/audit", "nav.audit", "check", NavItem::Audit, "g l"));
+        }
+        if self.may_manage {
+            entries.push(entry("/tokens", "nav.tokens", "key", NavItem::Tokens, "g k"));
         }
         entries.push(entry("/docs/api", "nav.api", "code", NavItem::Docs, "g a"));
         entries

@@ -112,6 +112,12 @@ pub trait Backend: Send + Sync + 'static {
         matches!(caller.principal, Principal::Process | Principal::Anyone | Principal::Root)
     }
 
+    /// Whether the management of the installation is reserved for other tokens. By default it is not.
+    fn is_confined(&self, caller: &Caller) -> bool {
+        let _ = caller;
+        false
+    }
+
     /// Executes the request of an HTTP worker. By default it is refused.
     fn work(&self, caller: &Arc<Caller>, request: WorkRequest) -> WorkResponseFuture {
         let _ = (caller, request);

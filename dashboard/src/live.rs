@@ -158,7 +158,7 @@ fn watch_view(
     let (role, queues) = key.reach.clone();
     // `Password` never expires either, but unlike `Process` it is valid in one namespace only.
     let principal = if key.is_cluster_wide { Principal::Process } else { Principal::Password };
-    let caller = Caller { principal, grant: Grant { role, queues }, ..Caller::process() };
+    let caller = Caller { principal, grant: Grant { role, queues, topics: Vec::new() }, ..Caller::process() };
     actix_web::rt::spawn(render_while_watched(dashboard.on_behalf_of(Arc::new(caller)), key, shell));
     Ok(receiver)
 }

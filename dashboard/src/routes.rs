@@ -209,7 +209,7 @@ pub const ROUTES: &[Route] = &[
         doc("messages", "route.exchange_delete").returns::<Count>().errors(&[404, 422])),
     route!(Post Enqueue "/api/v1/exchanges/{exchange}/bindings" => messages::bind,
         doc("messages", "route.bind").body::<messages::NewBinding>().returns::<Count>().errors(&[404, 409])),
-    route!(Delete Enqueue "/api/v1/exchanges/{exchange}/bindings" => messages::unbind,
+    route!(Delete Consume "/api/v1/exchanges/{exchange}/bindings" => messages::unbind,
         doc("messages", "route.unbind").query(query::UNBIND).returns::<Count>().errors(&[404, 422])),
     route!(Get Read "/api/v1/jobs" => api::jobs::list,
         doc("jobs", "route.jobs").query(query::LIST_JOBS).returns::<JobPage>().errors(&[404, 422]))
@@ -540,6 +540,8 @@ pub const ROUTES: &[Route] = &[
     page!(Post Enqueue "/enqueue" => forms::enqueue::submit),
     page!(Post Steer "/do" => forms::action::submit),
     page!(Get Review "/audit" => pages::audit::show),
+    page!(Get Manage "/tokens" => forms::tokens::show),
+    page!(Post Manage "/tokens" => forms::tokens::submit),
     page!(Get Open "/login" => sign_in::login::show),
     page!(Post Open "/login" => sign_in::login::submit),
     route!(Post Open "/logout" => sign_in::login::leave),

@@ -57,6 +57,7 @@ pub(crate) fn icon(name: &str) -> Html {
             "<rect x=\"2.2\" y=\"3\" width=\"11.6\" height=\"10.8\" rx=\"2\"/><path d=\"M2.2 6.4h11.6M5.2 1.4V4m5.6-2.6V4\"/>"
         }
         "exchange" => "<path d=\"M1.8 8h4.4l3.4-4.2h4.2M6.2 8h7.6M6.2 8l3.4 4.2h4.2\"/>",
+        "key" => "<circle cx=\"4.8\" cy=\"8\" r=\"2.8\"/><path d=\"M7.6 8h6.6v2.6M11.4 8v2\"/>",
         "stream" => "<path d=\"M1.8 5h12.4v6H1.8zM5 5v6m3-6v6m3-6v6\"/>",
         "code" => "<path d=\"M5.2 4.2 1.6 8l3.6 3.8m5.6-7.6L14.4 8l-3.6 3.8M9.2 2.6 6.8 13.4\"/>",
         "cluster" => {

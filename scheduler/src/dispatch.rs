@@ -297,8 +297,8 @@ impl DispatcherParts {
             return result;
         }
         let result = ownership::confirmed(&self.writer, result).await;
-        // The visitors of a web application could otherwise push the operators' entries out of the log.
-        if granted.is_none() {
+        // A request of an application that has changed nothing is not worth a write.
+        if result.is_ok() || granted.is_none() && !operation.has(Flag::Audited) {
             self.audit.note(caller, operation, target, result.as_ref().map(count)).await;
         }
         result

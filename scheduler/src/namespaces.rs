@@ -36,7 +36,8 @@ pub(crate) struct Scope {
     /// Only `default` has an editor.
     pub(crate) editor: Option<CatalogEditor>,
     pub(crate) places: Option<Arc<dyn Places>>,
-    /// Whether only cluster tokens may manage namespaces, cluster tokens and nodes.
+    /// Whether only cluster tokens may manage namespaces, cluster tokens and nodes, even before there is a
+    /// second namespace.
     pub(crate) reserves_management: bool,
     pub(crate) backup: Option<Arc<crate::store::backup::ContinuousBackup>>,
 }
@@ -74,11 +75,6 @@ pub(crate) trait Places: Send + Sync {
 impl Scope {
     pub(crate) fn name(&self) -> &NamespaceName {
         &self.record.name
-    }
-
-    /// Returns whether the tokens of this namespace may manage the installation.
-    pub(crate) fn manages_cluster(&self) -> bool {
-        self.name().is_default() && !self.reserves_management
     }
 
     /// Returns the channel for changing the catalog.

@@ -191,7 +191,7 @@ fn web_token_acts_on_single_jobs_and_workflows_of_its_queues() {
     assert_eq!(json!([made["name"], made["role"], made["web"]]), json!(["site", "producer", true]));
     admin.refused("POST /tokens", &json!({"name": "site", "role": "viewer"}), "conflict");
     admin.refused("POST /tokens", &json!({"name": "a (web)", "role": "producer"}), "invalid");
-    let (web, audit) = (site.with_token(text(&made["secret"])), admin.get("/audit"));
+    let web = site.with_token(text(&made["secret"]));
     let hidden = admin.ok("POST /jobs", &json!({"kind": "k", "queue": "payroll"}));
     web.ok("POST /jobs", &json!({"kind": "k"}));
     assert_eq!(web.get("/jobs/summary?within_ms=10000")["counts"]["ready"], 1);
@@ -214,7 +214,10 @@ fn web_token_acts_on_single_jobs_and_workflows_of_its_queues() {
             "not_found",
         );
     }
-    assert_eq!(admin.get("/audit"), audit);
+    let audit = admin.get("/audit")["entries"].take();
+    let own = audit.as_array().unwrap().iter().filter(|entry| entry["who"] == "site (web)");
+    let operations = Vec::from_iter(own.map(|entry| text(&entry["operation"])));
+    assert_eq!(operations, ["workflow.cancel", "workflow.retry", "job.cancel", "job.retry"]);
     web.refused("POST /queues/default/purge", &json!({}), "denied");
     admin.ok("DELETE /tokens/site", &Value::Null);
     web.refused(&format!("GET {path}"), &Value::Null, "unauthenticated");

@@ -22,6 +22,8 @@ pub enum Flag {
     AllQueues,
     /// It is not audited, although it needs the right of an operator or admin.
     Unaudited,
+    /// It is audited, although a producer may use it.
+    Audited,
     /// It can wait for minutes, so it ends as soon as the caller loses access.
     Waits,
     /// A client that spreads its jobs sends it to each of its namespaces.
@@ -116,10 +118,11 @@ impl Operation {
     }
 
     /// Returns whether the operation is recorded in the audit log. All changes that only operators and admins
-    /// may make are recorded, and so is the start of a backup.
+    /// may make are recorded, and so are the start of a backup and a producer's changes of existing jobs.
     #[must_use]
     pub fn is_audited(self) -> bool {
         matches!(self.need(), Need::Steer | Need::Manage) && !self.has(Flag::Unaudited)
+            || self.has(Flag::Audited)
     }
 
     /// Returns whether the operation affects or reveals all queues, so that a token limited to some queues

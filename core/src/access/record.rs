@@ -5,14 +5,23 @@
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
-use super::{AccessTokenId, Grant, QueuePattern, Role};
+use super::{AccessTokenId, Grant, Operation, QueuePattern, Role, TokenRole};
 use crate::job::{BadRecord, body_of};
+use crate::store::Write;
+use crate::store::features::Feature;
 use crate::time::Timestamp;
 
 const LAYOUT: u8 = 1;
+/// The layout of a token that may not subscribe to all topics. The topics follow the fields of [`LAYOUT`].
+const LAYOUT_WITH_TOPICS: u8 = 2;
+const ALL_TOPICS: &str = "#";
+
+/// The fields of a token in [`LAYOUT`].
+type TokenFields =
+    (AccessTokenId, String, Role, Vec<QueuePattern>, Timestamp, Option<Timestamp>, [u8; 32], Option<String>);
 
 /// A stored access token. It does not contain the secret, only its hash.
-#[derive(Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Clone, PartialEq, Eq)]
 pub struct AccessTokenRecord {
     /// The token's id.
     pub id: AccessTokenId,
@@ -22,6 +31,8 @@ pub struct AccessTokenRecord {
     pub role: Role,
     /// The queues that the token is limited to. Empty means all queues.
     pub queues: Vec<QueuePattern>,
+    /// The topics that a limited token may subscribe to.
+    pub topics: Vec<String>,
     /// When the token was created.
     pub created_at: Timestamp,
     /// When the token expires. `None` means never.
@@ -37,8 +48,19 @@ impl AccessTokenRecord {
     /// Returns the rights that the token grants.
     #[must_use]
     pub fn grant(&self) -> Grant {
-        Grant { role: self.role, queues: self.queues.clone() }
+        Grant { role: self.role, queues: self.queues.clone(), topics: self.topics.clone() }
     }
+
+    /// Returns the write that must be committed with the token if it may not subscribe to all topics.
+    #[must_use]
+    pub fn marker(&self) -> Option<Write> {
+        (self.topics != all_topics(&self.queues)).then(|| Feature::TokenTopics.marker())
+    }
+}
+
+/// Returns the topics of a token that may subscribe to everything. An unlimited token needs none.
+fn all_topics(queues: &[QueuePattern]) -> Vec<String> {
+    Vec::from_iter((!queues.is_empty()).then(|| ALL_TOPICS.to_owned()))
 }
 
 impl std::fmt::Debug for AccessTokenRecord {
@@ -68,20 +90,35 @@ pub struct AuditRecord {
     pub error: Option<String>,
 }
 
-fn encode<T: Encode>(value: &T) -> Bytes {
-    let mut out = vec![LAYOUT];
+impl AuditRecord {
+    /// Returns whether a producer, worker or web token can cause such an entry. These entries have a limit of
+    /// their own, so that an application cannot push those of the operators out of the log.
+    #[must_use]
+    pub fn is_routine(&self) -> bool {
+        let is_routine = |it: &Operation| it.name() == self.operation && Role::Worker.allows(it.need());
+        TokenRole::of(&self.who, Role::Producer) == TokenRole::Web || Operation::ALL.iter().any(is_routine)
+    }
+}
+
+fn encode<T: Encode>(layout: u8, value: &T) -> Bytes {
+    let mut out = vec![layout];
     crate::codec::encode_into(&mut out, value);
     out.into()
 }
 
-fn decode<T: Decode<()>>(bytes: &[u8]) -> Result<T, BadRecord> {
-    crate::codec::decode_exact(body_of(bytes, LAYOUT)?).map_err(|e| BadRecord::Damaged(e.to_string()))
+fn decode<T: Decode<()>>(layout: u8, bytes: &[u8]) -> Result<T, BadRecord> {
+    crate::codec::decode_exact(body_of(bytes, layout)?).map_err(|e| BadRecord::Damaged(e.to_string()))
 }
 
 /// Encodes a token.
 #[must_use]
 pub fn encode_token(record: &AccessTokenRecord) -> Bytes {
-    encode(record)
+    let AccessTokenRecord { id, name, role, queues, topics, created_at, expires_at, hash, faktory } = record;
+    let fields = (id, name, role, queues, created_at, expires_at, hash, faktory);
+    match record.marker() {
+        Some(_) => encode(LAYOUT_WITH_TOPICS, &(fields, topics)),
+        None => encode(LAYOUT, &fields),
+    }
 }
 
 /// Decodes a token.
@@ -89,13 +126,19 @@ pub fn encode_token(record: &AccessTokenRecord) -> Bytes {
 /// # Errors
 /// [`BadRecord`] for bytes that are not a complete record of a known layout.
 pub fn decode_token(bytes: &[u8]) -> Result<AccessTokenRecord, BadRecord> {
-    decode(bytes)
+    let (fields, topics): (TokenFields, _) = match bytes.first() {
+        Some(&LAYOUT) => (decode(LAYOUT, bytes)?, None),
+        _ => decode(LAYOUT_WITH_TOPICS, bytes).map(|(fields, topics)| (fields, Some(topics)))?,
+    };
+    let (id, name, role, queues, created_at, expires_at, hash, faktory) = fields;
+    let topics = topics.unwrap_or_else(|| all_topics(&queues));
+    Ok(AccessTokenRecord { id, name, role, queues, topics, created_at, expires_at, hash, faktory })
 }
 
 /// Encodes an audit entry.
 #[must_use]
 pub fn encode_audit(record: &AuditRecord) -> Bytes {
-    encode(record)
+    encode(LAYOUT, record)
 }
 
 /// Decodes an audit entry.
@@ -103,7 +146,7 @@ pub fn encode_audit(record: &AuditRecord) -> Bytes {
 /// # Errors
 /// The same errors as [`decode_token`].
 pub fn decode_audit(bytes: &[u8]) -> Result<AuditRecord, BadRecord> {
-    decode(bytes)
+    decode(LAYOUT, bytes)
 }
 
 #[cfg(test)]
@@ -116,6 +159,7 @@ mod tests {
             name: "ci".to_owned(),
             role: Role::Worker,
             queues: vec!["mail*".parse().unwrap()],
+            topics: vec!["#".to_owned()],
             created_at: Timestamp(1_000_000),
             expires_at: Some(Timestamp(2_000_000)),
             hash: [7; 32],
@@ -151,6 +195,18 @@ mod tests {
         );
         assert_eq!(decode_token(&encode_token(&token())), Ok(token()));
         assert_eq!(decode_audit(&encode_audit(&entry())), Ok(entry()));
+    }
+
+    #[test]
+    fn token_with_fewer_topics_has_the_second_layout_and_names_the_feature() {
+        assert_eq!(token().marker(), None);
+        for (topics, end) in [(Vec::new(), &b"\0"[..]), (vec!["a.*".to_owned()], b"\x01\x03a.*")] {
+            let record = AccessTokenRecord { topics, ..token() };
+            let bytes = encode_token(&record);
+            assert_eq!(bytes, [&[2][..], &encode_token(&token())[1..], end].concat());
+            assert_eq!(record.marker().unwrap().key(), "?token-topics");
+            assert_eq!(decode_token(&bytes), Ok(record));
+        }
     }
 
     #[test]

@@ -183,7 +183,7 @@ operations! {
     PutExchange "exchange.put" Enqueue Repeat 3 [Broadcast] "Create an exchange.";
     DeleteExchange "exchange.delete" Steer Once 3 [Broadcast] "Delete an exchange.";
     BindQueue "exchange.bind" Enqueue Repeat 3 [Broadcast] "Bind a queue to an exchange.";
-    UnbindQueue "exchange.unbind" Enqueue Once 3 [Broadcast] "Remove a binding.";
+    UnbindQueue "exchange.unbind" Consume Once 3 [Broadcast] "Remove a binding.";
     RouteMessage "exchange.route" Read Repeat 3 "List the bindings that match a routing key.";
     CreateToken "token.create" Manage Once 1 "Create an access token.";
     ListTokens "token.list" Manage Repeat 1 [Unaudited] "List access tokens.";
@@ -202,7 +202,7 @@ operations! {
     InspectQueue "queue.inspect" Look "Refer to a queue in an AMQP method.";
     RestrictQueue "queue.restrict" Steer "Add a setting that can remove jobs to an existing queue.";
     GetQueueRouting "queue.routing.get" Read Repeat 4 "Get a queue's bindings and declared settings.";
-    CancelUnstarted "job.cancel.unstarted" Enqueue "Cancel a job that has never been delivered.";
+    CancelUnstarted "job.cancel.unstarted" Enqueue [Audited] "Cancel a job that has never been delivered.";
     ListOutboxes "outbox.list" Read Repeat 4 [AllQueues] "List the outboxes and their state.";
     SetQueueLength "queue.length.set" Steer Repeat 4 [Broadcast] "Set the length limits of a queue.";
     GetQueueLength "queue.length.get" Read Repeat 4 "Get the length of a queue and its length limits.";
@@ -212,7 +212,7 @@ operations! {
         "Change how long a queue keeps its ended jobs.";
     GetRetention "queue.retention.get" Read Repeat 4 "Get the retention of a queue.";
     UpdateJob "job.update" Steer Once 4 "Change a waiting job.";
-    UpdateUnstarted "job.update.unstarted" Enqueue "Change a job that has never been delivered.";
+    UpdateUnstarted "job.update.unstarted" Enqueue [Audited] "Change a job that has never been delivered.";
     FindJob "job.find" Look Repeat 4 "Get the job that holds a unique key.";
     ResetAndRetryJob "job.retry.reset" Steer Once 4 [Web] "Reset the attempts of a job and make it ready.";
     ResetAndRetryDead "dead.retry.reset" Steer Once 4 [Broadcast Stepwise]

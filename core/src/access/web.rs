@@ -129,8 +129,7 @@ mod tests {
     use crate::access::AccessTokenId;
 
     fn further_rights(principal: Principal, name: &str, role: Role) -> String {
-        let caller =
-            Caller { grant: Grant { role, queues: Vec::new() }, ..Caller::unlimited(principal, name) };
+        let caller = Caller { grant: Grant { role, ..Grant::ALL }, ..Caller::unlimited(principal, name) };
         let granted = Operation::ALL.iter().filter(|operation| caller.granted(**operation).is_some());
         Vec::from_iter(granted.map(|operation| operation.name())).join(" ")
     }

@@ -154,6 +154,7 @@ fn server_has_alerts_for_its_clock_its_tokens_and_missing_facts() {
         name: "ci".to_owned(),
         role: crate::access::Role::Viewer,
         queues: Vec::new(),
+        topics: Vec::new(),
         created_at: Timestamp(0),
         expires_at: Some(NOW.plus_ms(days * DAY_MS)),
         faktory: false,

@@ -236,7 +236,7 @@ pub struct Plan {
     pub batches: Vec<Vec<Write>>,
     /// How many bindings or exchanges the request has changed, for the response.
     pub count: u64,
-    /// The operation to record in the audit log, if the change needed an operator's right.
+    /// The operation to record in the audit log, if the change needed an operator's right, or stops messages.
     pub audit: Option<Operation>,
     edits: Vec<Edit>,
     batch_bytes_max: usize,
@@ -344,6 +344,11 @@ impl Topology {
             |edit: &Edit| matches!(edit, Edit::Bind(it) | Edit::Unbind(it) if is_stream(&it.to));
         plan.audit =
             plan.audit.or_else(|| plan.edits.iter().any(changes_topics).then_some(Operation::PutStream));
+        // Temporary queues come and go with their clients, so their bindings would fill the log.
+        let is_temporary = |name| self.queue(name).is_some_and(|queue| queue.settings.is_temporary());
+        if plan.unbinds() && !change.queue().is_some_and(is_temporary) {
+            plan.audit.get_or_insert(Operation::UnbindQueue);
+        }
         Ok(plan)
     }
 

@@ -101,8 +101,7 @@ impl<'a> Planner<'a> {
         }
         // The bindings of the events exchange need a separate right, because events describe the jobs of all
         // queues.
-        let is_events =
-            exchange == EVENTS_EXCHANGE && matches!(operation, Operation::BindQueue | Operation::UnbindQueue);
+        let is_events = exchange == EVENTS_EXCHANGE && operation == Operation::BindQueue;
         requester.check_exchange(if is_events { Operation::BindEvents } else { operation }, exchange)
     }
 
@@ -150,7 +149,8 @@ impl<'a> Planner<'a> {
                 return Ok(());
             }
         }
-        self.check_binding_rights(Operation::UnbindQueue, &binding.exchange, &binding.to)?;
+        self.check_binding_rights(Operation::BindQueue, &binding.exchange, &binding.to)?;
+        self.table.check_unbind(self.context.requester, &binding.to)?;
         self.remove_bindings(self.find_binding(binding).into_iter().collect(), None);
         Ok(())
     }
@@ -163,6 +163,8 @@ impl<'a> Planner<'a> {
         new: Vec<Binding>,
     ) -> Result<(), RoutingError> {
         let (table, limits) = (self.table, self.context.limits);
+        old.iter().try_for_each(|binding| table.check_unbind(self.context.requester, &binding.to))?;
+        new.iter().try_for_each(|binding| table.check_topic_right(self.context.requester, binding))?;
         // Check the limits only if the routing table grows. It may already exceed them after an upgrade or a
         // restart with less memory, and removing bindings must then still work.
         if new.len() > old.len() && table.bindings.len() + new.len() - old.len() > limits.bindings {

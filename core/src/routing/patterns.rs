@@ -59,6 +59,26 @@ pub(super) fn overlap(first: &str, second: &str) -> bool {
     reached[first.len()][second.len()]
 }
 
+/// Returns whether `wide` matches every routing key that `narrow` matches. Only a `#` covers a `#`, so the
+/// result is `false` for a few pairs that differ just in spelling, such as `*.#` and `#.*`.
+pub(super) fn covers(wide: &str, narrow: &str) -> bool {
+    let narrow: Vec<_> = words(narrow).collect();
+    // Entry `n` says whether the words of `wide` so far cover the first `n` words of `narrow`.
+    let mut reached = Vec::from_iter((0..=narrow.len()).map(|n| n == 0));
+    for word in words(wide) {
+        let mut next = vec![word == ANY && reached[0]];
+        for (n, other) in narrow.iter().enumerate() {
+            next.push(match word {
+                ANY => reached[n + 1] || next[n],
+                ONE => reached[n] && *other != ANY,
+                _ => reached[n] && *other == word,
+            });
+        }
+        reached = next;
+    }
+    reached[narrow.len()]
+}
+
 /// A set of topic patterns.
 #[derive(Debug, Clone, Default)]
 pub struct TopicSet(BTreeMap<String, ()>);
@@ -126,6 +146,20 @@ mod tests {
         }
         for (a, b) in [("o.#", "refunds.#"), ("o.*", "o"), ("#.a", "#.b"), ("", "*"), ("*.*", "*")] {
             assert!(!overlap(a, b) && !overlap(b, a), "{a} {b}");
+        }
+    }
+
+    #[test]
+    fn pattern_covers_only_narrower_patterns() {
+        for (a, b) in
+            [("#", "#"), ("#", ""), ("o.#", "o"), ("o.#", "o.*.#"), ("*.paid", "o.paid"), ("#.a", "#.b.a")]
+        {
+            assert!(covers(a, b), "{a} {b}");
+        }
+        for (a, b) in
+            [("o.#", "#"), ("o.#", "*.a"), ("o.*", "o.#"), ("o.a", "o.*"), ("o.*", "o"), ("#.a", "a.#")]
+        {
+            assert!(!covers(a, b), "{a} {b}");
         }
     }
 

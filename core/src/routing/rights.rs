@@ -1,11 +1,14 @@
 //! Authorises access to queues and exchanges. The rules are the same for every protocol.
 //!
-//! Access depends on the token's role and queue patterns. The one exception is that a temporary queue belongs
-//! to the connection or token that created it, which may read, bind, purge and delete it.
+//! Access depends on the token's role, queue patterns and topics. The one exception is that a temporary queue
+//! belongs to the connection or token that created it, which may read, bind, unbind, purge and delete it.
 
-use super::{RoutingError, Topology};
+use super::exchanges::is_reserved;
+use super::patterns::covers;
+use super::{Binding, Destination, RoutingError, Topology};
 use crate::access::{AccessTokenId, Caller, Grant, Operation, Principal, allows};
 use crate::id::QueueName;
+use crate::requests::ExchangeKind;
 
 /// Identifies an AMQP connection within one run of the server.
 pub type ConnectionNo = u32;
@@ -32,7 +35,11 @@ fn denied(operation: Operation, on: &str, text: String) -> RoutingError {
 /// name is unguessable: it cannot collide with another application's queue, and only clients that were given
 /// the name can publish to it.
 pub(super) fn is_reply_name(name: &QueueName) -> bool {
-    let mut runs = name.as_str().split(|c: char| !c.is_ascii_hexdigit() && c != '-');
+    has_uuid(name.as_str())
+}
+
+fn has_uuid(text: &str) -> bool {
+    let mut runs = text.split(|c: char| !c.is_ascii_hexdigit() && c != '-');
     runs.any(|run| run.bytes().filter(u8::is_ascii_hexdigit).count() >= UUID_DIGITS)
 }
 
@@ -117,6 +124,56 @@ impl Topology {
         name: &QueueName,
     ) -> Result<(), RoutingError> {
         if self.is_owned_by(requester, name) { Ok(()) } else { requester.check(operation, Some(name)) }
+    }
+
+    pub(super) fn owns_destination(&self, requester: Requester<'_>, to: &Destination) -> bool {
+        matches!(to, Destination::Queue(name) if self.is_owned_by(requester, name))
+    }
+
+    /// Checks that the requester may receive the messages that a new binding selects.
+    pub(super) fn check_topic_right(
+        &self,
+        requester: Requester<'_>,
+        binding: &Binding,
+    ) -> Result<(), RoutingError> {
+        let (grant, exchange, key) = (requester.grant, &binding.exchange, binding.routing_key.as_str());
+        if !grant.is_limited() || grant.has_prefix_of(exchange) && !is_reserved(exchange) {
+            return Ok(());
+        }
+        let topic = match self.exchange(exchange)?.kind {
+            // Celery receives the replies to its commands under a routing key that only its peers know.
+            ExchangeKind::Direct if has_uuid(key) && self.owns_destination(requester, &binding.to) => {
+                return Ok(());
+            }
+            ExchangeKind::Direct | ExchangeKind::Topic => key,
+            ExchangeKind::Fanout | ExchangeKind::Headers => "#",
+        };
+        if grant.topics.iter().any(|allowed| covers(allowed, topic)) {
+            return Ok(());
+        }
+        let text = format!(
+            "this token may not subscribe to '{topic}' on the exchange '{exchange}'; use a token that was \
+             created with --topic '{topic}'"
+        );
+        Err(denied(Operation::BindQueue, exchange, text))
+    }
+
+    /// Checks that the requester may remove bindings to a destination, which then misses their messages.
+    pub(super) fn check_unbind(
+        &self,
+        requester: Requester<'_>,
+        to: &Destination,
+    ) -> Result<(), RoutingError> {
+        let operation = Operation::UnbindQueue;
+        if requester.grant.role.allows(operation.need()) || self.owns_destination(requester, to) {
+            return Ok(());
+        }
+        let name = match to {
+            Destination::Queue(name) => name.as_str(),
+            Destination::Exchange(name) => name,
+        };
+        let text = format!("removing a topic or binding of '{name}' needs the role worker or operator");
+        Err(denied(operation, name, text))
     }
 
     /// Checks whether the requester may name a queue in an AMQP method, and thus learn whether it exists.

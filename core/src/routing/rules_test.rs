@@ -20,7 +20,11 @@ fn name(text: &str) -> QueueName {
 }
 
 fn grant(role: Role, patterns: &[&str]) -> Grant {
-    Grant { role, queues: patterns.iter().map(|pattern| pattern.parse().unwrap()).collect() }
+    Grant {
+        role,
+        queues: patterns.iter().map(|pattern| pattern.parse().unwrap()).collect(),
+        topics: Vec::new(),
+    }
 }
 
 /// Returns a requester whose token id and connection number are both `number`.
@@ -274,6 +278,24 @@ fn limited_token_can_only_use_exchanges_and_queues_that_match_its_patterns() {
     let refusal = table.check_publish(client(&shop, 1), "tasks", [&payroll]).unwrap_err();
     assert!(!refusal.to_string().contains("payroll"), "{refusal}");
     assert!(table.check_visible(client(&shop, 1), &payroll).is_err());
+}
+
+#[test]
+fn producer_can_bind_and_unbind_its_reply_queue_without_a_topic() {
+    let mut server = Server::default();
+    let web = grant(Role::Producer, &["replies"]);
+    server
+        .admin(Change::DeclareExchange("replies".to_owned(), ExchangeRecord::durable(ExchangeKind::Direct)))
+        .unwrap();
+    let mut request = |change| server.request(client(&web, 1), &change).map(|plan| plan.audit);
+    request(declare(REPLY, QueueSettings { auto_delete: true, ..classic() })).unwrap();
+    assert!(matches!(
+        request(Change::Bind(to_queue("replies", "paid", REPLY))),
+        Err(RoutingError::Denied { .. })
+    ));
+    for change in [Change::Bind, Change::Unbind] {
+        assert_eq!(request(change(to_queue("replies", REPLY, REPLY))), Ok(None));
+    }
 }
 
 #[test]

@@ -252,12 +252,11 @@ impl Planner<'_> {
     /// Checks the requester's rights and the exchange, and converts the request to a [`Binding`].
     fn binding_from_request(
         &self,
-        operation: Operation,
         wanted: &requests::Binding,
     ) -> Result<(Binding, ExchangeKind), RoutingError> {
         let requests::Binding { exchange, queue, routing_key, filter } = wanted;
         let binding = Binding::new(exchange, routing_key, Destination::Queue(queue.clone()));
-        self.check_binding_rights(operation, exchange, &binding.to)?;
+        self.check_binding_rights(Operation::BindQueue, exchange, &binding.to)?;
         check_length("routing key", routing_key)?;
         let filter = MessageFilter::parse(filter)?;
         match self.table.exchange(exchange)?.kind {
@@ -269,7 +268,7 @@ impl Planner<'_> {
     }
 
     pub(super) fn bind_queue(&mut self, wanted: &requests::Binding) -> Result<(), RoutingError> {
-        let (binding, kind) = self.binding_from_request(Operation::BindQueue, wanted)?;
+        let (binding, kind) = self.binding_from_request(wanted)?;
         if !self.table.bindings.contains(&binding) {
             check_routing_key(&binding.exchange, kind, &binding.routing_key)?;
             binding.filter.check_spelling()?;
@@ -284,7 +283,8 @@ impl Planner<'_> {
     /// Removes a queue's bindings with this routing key and filter. If the queue has no binding to the
     /// exchange at all, this succeeds with a count of zero, so that the request can be repeated.
     pub(super) fn unbind_queue(&mut self, wanted: &requests::Binding) -> Result<(), RoutingError> {
-        let (binding, kind) = self.binding_from_request(Operation::UnbindQueue, wanted)?;
+        let (binding, kind) = self.binding_from_request(wanted)?;
+        self.table.check_unbind(self.context.requester, &binding.to)?;
         let present =
             self.table.bindings_to(binding.to.clone()).filter(|other| other.exchange == binding.exchange);
         let (found, others): (Vec<_>, Vec<_>) = present.partition(|other| {

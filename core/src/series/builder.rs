@@ -371,7 +371,7 @@ mod tests {
 
     #[test]
     fn limited_caller_sees_neither_other_queues_nor_their_annotations() {
-        let grant = Grant { role: Role::Viewer, queues: vec!["mail".parse().unwrap()] };
+        let grant = Grant { role: Role::Viewer, queues: vec!["mail".parse().unwrap()], ..Grant::ALL };
         let view = answer(SeriesQuery::default(), grant, &[(0, minute())]);
         assert_eq!((counts(&view), view.queues.len(), view.annotations.len()), ((1, 1, 2, 2), 1, 0));
     }

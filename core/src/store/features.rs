@@ -37,10 +37,12 @@ pub enum Feature {
     PausedCopy,
     /// The limits of a group or pattern follow a wider pattern.
     InheritedLimits,
+    /// A token may subscribe only to some topics.
+    TokenTopics,
 }
 
 impl Feature {
-    const ALL: [Feature; 12] = [
+    const ALL: [Feature; 13] = [
         Feature::DefaultRetention,
         Feature::Compensation,
         Feature::SignalRecords,
@@ -53,6 +55,7 @@ impl Feature {
         Feature::RetryOverlap,
         Feature::PausedCopy,
         Feature::InheritedLimits,
+        Feature::TokenTopics,
     ];
 
     /// Returns the stored name, which must never change.
@@ -71,6 +74,7 @@ impl Feature {
             Feature::RetryOverlap => "retry-overlap",
             Feature::PausedCopy => "paused-copy",
             Feature::InheritedLimits => "inherited-limits",
+            Feature::TokenTopics => "token-topics",
         }
     }
 

@@ -12,8 +12,8 @@ use super::{JsonRequest, forward, json, path, query, unexpected};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
-/// The maximum size of a body. It leaves room for a name and 64 queue patterns, including escapes.
-const BODY_BYTES_MAX: usize = 64 * 1024;
+/// The maximum size of a body. It leaves room for a name, 64 queues and 64 topics, including escapes.
+const BODY_BYTES_MAX: usize = 128 * 1024;
 
 /// An access token to create.
 #[derive(Deserialize, ToSchema)]
@@ -28,6 +28,10 @@ pub(crate) struct NewAccessToken {
     #[serde(default)]
     #[schema(max_items = 64)]
     queues: Vec<QueuePattern>,
+    /// The topic patterns that a token with `queues` may subscribe to, such as `orders.#`. Defaults to none.
+    #[serde(default)]
+    #[schema(max_items = 64)]
+    topics: Vec<String>,
     /// The lifetime in milliseconds. By default the token never expires.
     #[schema(minimum = 1)]
     expires_in_ms: Option<u64>,
@@ -41,9 +45,9 @@ pub(crate) struct NewAccessToken {
 
 impl NewAccessToken {
     fn into_spec(self) -> Result<AccessTokenSpec, Problem> {
-        let NewAccessToken { name, role, queues, expires_in_ms, faktory, proxy } = self;
+        let NewAccessToken { name, role, queues, topics, expires_in_ms, faktory, proxy } = self;
         let (name, role) = role.for_proxy(proxy).to_stored(name)?;
-        Ok(AccessTokenSpec { name, role, queues, expires_in_ms, faktory })
+        Ok(AccessTokenSpec { name, role, queues, topics, expires_in_ms, faktory })
     }
 }
 

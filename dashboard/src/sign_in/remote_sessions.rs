@@ -25,8 +25,8 @@ pub(crate) const PATH: &str = "/cluster/session";
 const ID_HEADER: &str = "windlass-session";
 /// The timeout for asking another node. After it, the browser has to sign in again.
 const ASK_TIME_MAX: Duration = Duration::from_secs(3);
-/// The maximum size of an answer. It leaves room for a name and 64 queue patterns, including escapes.
-const ANSWER_BYTES_MAX: usize = 64 * 1024;
+/// The maximum size of an answer. It leaves room for a name, 64 queues and 64 topics, including escapes.
+const ANSWER_BYTES_MAX: usize = 128 * 1024;
 
 /// The caller of a session, as it is sent to another node.
 #[derive(Serialize, Deserialize)]
@@ -36,6 +36,8 @@ struct SessionCaller {
     name: String,
     role: Role,
     queues: Vec<QueuePattern>,
+    #[serde(default)]
+    topics: Vec<String>,
     expires_at_ms: Option<u64>,
 }
 
@@ -46,9 +48,9 @@ impl SessionCaller {
             Principal::Root => None,
             Principal::Process | Principal::Anyone | Principal::Password => return None,
         };
-        let Grant { role, queues } = caller.grant.clone();
+        let Grant { role, queues, topics } = caller.grant.clone();
         let expires_at_ms = caller.expires_at.map(|at| at.0);
-        Some(SessionCaller { token, name: caller.name.clone(), role, queues, expires_at_ms })
+        Some(SessionCaller { token, name: caller.name.clone(), role, queues, topics, expires_at_ms })
     }
 
     fn into_caller(self, from: String) -> Caller {
@@ -56,7 +58,7 @@ impl SessionCaller {
             principal: self.token.map_or(Principal::Root, |id| Principal::Token(AccessTokenId(id))),
             name: self.name,
             from,
-            grant: Grant { role: self.role, queues: self.queues },
+            grant: Grant { role: self.role, queues: self.queues, topics: self.topics },
             expires_at: self.expires_at_ms.map(Timestamp),
         }
     }

@@ -154,7 +154,7 @@ PUT    /api/v1/subscriptions/{queue}         pwoa
 POST   /api/v1/subscriptions/{queue}/topics  pwoa
 PUT    /api/v1/exchanges/{exchange}          pwoa
 POST   /api/v1/exchanges/{exchange}/bindings pwoa
-DELETE /api/v1/exchanges/{exchange}/bindings pwoa
+DELETE /api/v1/exchanges/{exchange}/bindings woa
 POST   /api/v1/fetch                         wa
 POST   /api/v1/heartbeat                     wa
 POST   /api/v1/reports                       wa
@@ -223,6 +223,8 @@ DELETE /api/v1/schedules/{name}              oa
 POST   /api/v1/schedules/{name}/pause        oa
 POST   /api/v1/schedules/{name}/resume       oa
 POST   /api/v1/schedules/{name}/trigger      oa
+GET    /tokens                               a
+POST   /tokens                               a
 GET    /api/v1/tokens                        a
 POST   /api/v1/tokens                        a
 DELETE /api/v1/tokens/{token}                a

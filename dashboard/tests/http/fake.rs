@@ -84,7 +84,7 @@ impl Backend for Fake {
         let role = token.and_then(|token| world.tokens.get(token)).copied();
         let role = role.ok_or_else(|| ApiError::new(ErrorCode::Denied, "invalid token"))?;
         let name = token.unwrap_or_default();
-        Ok(Caller { grant: Grant { role, queues: Vec::new() }, ..Caller::unlimited(Principal::Root, name) })
+        Ok(Caller { grant: Grant { role, ..Grant::ALL }, ..Caller::unlimited(Principal::Root, name) })
     }
 
     fn is_live(&self, caller: &Caller) -> bool {

@@ -223,6 +223,7 @@ pub(crate) fn token_view(name: &str, role: Role) -> AccessTokenView {
         name: name.to_owned(),
         role,
         queues: Vec::new(),
+        topics: Vec::new(),
         created_at: now(),
         expires_at: None,
         faktory: false,

@@ -148,7 +148,7 @@ async fn links_and_redirects_stay_in_the_namespace() {
         let (before, switcher) = reply.text.split_once("<ul id=\"switcher\"").expect("a switcher");
         let (switcher, after) = switcher.split_once("</ul>").expect("the list ends");
         let to_default = |path: &&str| switcher.contains(&format!("href=\"{path}\""));
-        assert!(elsewhere.iter().chain(&["/audit"]).any(to_default), "{switcher}");
+        assert!(elsewhere.iter().chain(&["/audit", "/tokens"]).any(to_default), "{switcher}");
         let page = format!("{before}{after}");
         for attribute in ["href=\"/", "action=\"/", "src=\"/"] {
             for link in page.split(attribute).skip(1).filter_map(|rest| rest.split('"').next()) {

@@ -1,8 +1,9 @@
 //! The audit log records which caller performed which operation. The store keeps a limited number of entries,
 //! and each entry is also logged with the target `windlass::audit`.
 
-use std::sync::Arc;
+use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicU64, Ordering};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use windlass_core::access::{AuditRecord, Caller, Operation, Principal, decode_audit, encode_audit};
@@ -14,6 +15,7 @@ use windlass_core::store::keys::{audit_key, audit_seq, region, region_range};
 
 use super::AccessLoadError;
 use crate::clock::Clock;
+use crate::mutex::lock;
 use crate::store::writer::StoreWriter;
 
 /// Default number of entries per page.
@@ -27,24 +29,34 @@ pub struct Audit {
     writer: StoreWriter,
     clock: Clock,
     next: Arc<AtomicU64>,
+    /// The numbers of the stored entries: those of operators, and the [routine](AuditRecord::is_routine) ones.
+    stored: Arc<Mutex<[BTreeSet<u64>; 2]>>,
 }
 
 impl Audit {
-    /// Opens the audit log and reads the sequence number of its last entry.
+    /// Opens the audit log and reads the sequence numbers of its entries.
     ///
     /// # Errors
     /// Fails if the store cannot be read.
     pub fn recover(writer: StoreWriter, clock: Clock) -> Result<Audit, AccessLoadError> {
-        let mut next = 1;
+        let (mut next, mut stored) = (1, [BTreeSet::new(), BTreeSet::new()]);
         let (from, to) = region_range(region::AUDIT);
         writer
             .store()
-            .scan(&from, &to, &mut |key, _| {
-                next = audit_seq(key).map_or(next, |seq| seq.saturating_add(1));
+            .scan(&from, &to, &mut |key, value| {
+                if let Some(seq) = audit_seq(key) {
+                    next = seq.saturating_add(1);
+                    stored[usize::from(decode_audit(&value).is_ok_and(|it| it.is_routine()))].insert(seq);
+                }
                 true
             })
             .map_err(|e| AccessLoadError(format!("the audit log cannot be read: {e}")))?;
-        Ok(Audit { writer, clock, next: Arc::new(AtomicU64::new(next)) })
+        Ok(Audit {
+            writer,
+            clock,
+            next: Arc::new(AtomicU64::new(next)),
+            stored: Arc::new(Mutex::new(stored)),
+        })
     }
 
     /// Records an operation if it is of an audited kind, and returns when the entry is durable. If the entry
@@ -125,12 +137,26 @@ impl Audit {
         );
         let seq = self.next.fetch_add(1, Ordering::Relaxed);
         let mut writes = vec![Write::Put { key: audit_key(seq), value: encode_audit(&record) }];
-        if let Some(oldest) = seq.checked_sub(limits::AUDIT_ENTRIES_MAX) {
-            writes.push(Write::Delete { key: audit_key(oldest) });
-        }
+        writes.extend(self.admit(seq, &record).map(|oldest| Write::Delete { key: audit_key(oldest) }));
         if let Err(error) = self.writer.write_when_free(&writes).await {
             tracing::error!(%error, operation = record.operation, "an audit entry could not be written");
         }
+    }
+
+    /// Notes a new entry, and returns the one that must make room for it.
+    fn admit(&self, seq: u64, record: &AuditRecord) -> Option<u64> {
+        let mut stored = lock(&self.stored);
+        let own = &mut stored[usize::from(record.is_routine())];
+        own.insert(seq);
+        if own.len() > limits::AUDIT_ENTRIES_MAX { own.pop_first() } else { None }
+    }
+
+    /// Returns the first number of the page that ends before `end`, and whether there are older entries.
+    fn page_start(&self, end: u64, limit: usize) -> (u64, bool) {
+        let stored = lock(&self.stored);
+        let mut newest = Vec::from_iter(stored.iter().flat_map(|own| own.range(..end).rev().take(limit + 1)));
+        newest.sort_unstable_by(|a, b| b.cmp(a));
+        (newest.iter().take(limit).next_back().map_or(end, |seq| **seq), newest.len() > limit)
     }
 
     /// Returns a page of entries, newest first.
@@ -144,7 +170,7 @@ impl Audit {
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
         let end = before.unwrap_or(u64::MAX).min(self.next.load(Ordering::Relaxed));
-        let begin = end.saturating_sub(u64::from(limit));
+        let (begin, has_older) = self.page_start(end, limit as usize);
         let mut entries = Vec::new();
         let mut broken = None;
         let scanned = self.writer.store().scan(&audit_key(begin), &audit_key(end), &mut |key, value| {
@@ -162,10 +188,7 @@ impl Audit {
             ));
         }
         entries.reverse();
-        // Compute the sequence number of the oldest retained entry. The numbers are consecutive, except where
-        // an entry could not be written.
-        let oldest = self.next.load(Ordering::Relaxed).saturating_sub(limits::AUDIT_ENTRIES_MAX).max(1);
-        Ok(AuditPage { entries, next: (begin > oldest).then_some(begin) })
+        Ok(AuditPage { entries, next: has_older.then_some(begin) })
     }
 }
 

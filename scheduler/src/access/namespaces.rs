@@ -1,6 +1,6 @@
 //! Decides in which namespace a client may log in, and what it may learn about the others.
 
-use windlass_core::access::{AccessTokenText, Caller, Operation, Principal, Role};
+use windlass_core::access::{AccessTokenId, AccessTokenText, Caller, Operation, Principal, Role};
 use windlass_core::namespace::{NamespaceName, choose, no_namespace};
 use windlass_core::requests::{AccessTokenView, ApiError, ErrorCode};
 use windlass_core::text;
@@ -50,14 +50,41 @@ impl Access {
         }
     }
 
+    /// Returns whether only cluster tokens may manage the installation. That begins as soon as there is another
+    /// namespace to protect, and a cluster token that can take the management over.
+    fn reserves_management(&self) -> bool {
+        self.scope().reserves_management || self.has_other_namespaces() && self.has_manager_besides(None)
+    }
+
+    fn has_other_namespaces(&self) -> bool {
+        self.scope().catalog.get().active().nth(1).is_some()
+    }
+
+    fn has_manager_besides(&self, id: Option<AccessTokenId>) -> bool {
+        let catalog = self.scope().catalog.get();
+        let mut others = catalog.tokens().filter(|token| Some(token.id) != id);
+        self.inner.configured.admin.is_some()
+            || others.any(|token| token.role == Role::Admin && !self.has_expired(token.expires_at))
+    }
+
+    /// Returns whether revoking this token would pass the management back to `default`, or to nobody.
+    pub(super) fn is_last_manager(&self, id: AccessTokenId) -> bool {
+        self.reserves_management() && self.has_manager_besides(None) && !self.has_manager_besides(Some(id))
+    }
+
+    /// Returns whether the tokens of this namespace may manage the installation.
+    fn manages_cluster(&self) -> bool {
+        self.scope().name().is_default() && !self.reserves_management()
+    }
+
     /// Returns whether the caller may learn which namespaces exist.
     pub(crate) fn sees_namespaces(&self, caller: &Caller) -> bool {
-        self.is_cluster_wide(caller) || self.scope().manages_cluster() && caller.grant.role == Role::Admin
+        self.is_cluster_wide(caller) || self.manages_cluster() && caller.grant.role == Role::Admin
     }
 
     /// Returns whether the management of the installation is hidden from the caller.
     pub(crate) fn is_confined(&self, caller: &Caller) -> bool {
-        self.scope().reserves_management && !self.is_cluster_wide(caller)
+        self.reserves_management() && !self.is_cluster_wide(caller)
     }
 
     /// Checks the operations that reach beyond the caller's namespace. Its role is checked separately.
@@ -65,7 +92,7 @@ impl Access {
         let name = self.scope().name();
         let is_allowed = match operation {
             Operation::DrainNode | Operation::SetMaintenance => {
-                self.scope().manages_cluster() || self.is_cluster_wide(caller)
+                self.manages_cluster() || self.is_cluster_wide(caller)
             }
             // The store of `default` holds the catalog and the audit log of the installation.
             Operation::StartBackup => !name.is_default() || !self.is_confined(caller),
@@ -83,11 +110,8 @@ impl Access {
         if is_allowed {
             return Ok(());
         }
-        let other = if self.scope().reserves_management {
-            ""
-        } else {
-            "an admin token of the namespace default, or "
-        };
+        let other =
+            if self.reserves_management() { "" } else { "an admin token of the namespace default, or " };
         let text = format!(
             "{} affects all namespaces, but this token is valid only in {name}; use {other}a token that was \
              created with --all-namespaces",

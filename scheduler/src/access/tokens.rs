@@ -11,6 +11,7 @@ use windlass_core::access::{
 use windlass_core::limits;
 use windlass_core::namespace::CatalogWrite;
 use windlass_core::requests::{AccessTokenSpec, AccessTokenView, ApiError, CreatedAccessToken, ErrorCode};
+use windlass_core::routing::TopicSet;
 use windlass_core::store::Write;
 use windlass_core::store::keys::token_key;
 
@@ -41,7 +42,8 @@ impl Access {
             self.check_outside_default(&spec)?;
         }
         let (record, made) = self.generate(spec)?;
-        self.commit(Write::Put { key: token_key(record.id), value: encode_token(&record) }).await?;
+        let put = Write::Put { key: token_key(record.id), value: encode_token(&record) };
+        self.commit(record.marker().into_iter().chain([put]).collect()).await?;
         {
             let mut state = self.state();
             state.tokens.insert(record.id, LiveToken { record, ended: CancellationToken::new() });
@@ -71,6 +73,9 @@ impl Access {
         let _change_lock = self.inner.change_lock.lock().await;
         refuse_faktory(&spec)?;
         let (record, made) = self.generate(spec)?;
+        if let Some(marker) = record.marker() {
+            self.commit(vec![marker]).await?;
+        }
         editor
             .edit(move |_| Ok(vec![CatalogWrite::RequireAuthentication, CatalogWrite::Token(record.clone())]))
             .await?;
@@ -92,6 +97,7 @@ impl Access {
             name: spec.name,
             role: spec.role,
             queues: spec.queues,
+            topics: spec.topics,
             created_at: now,
             expires_at: spec.expires_in_ms.map(|ms| now.plus_ms(ms)),
             hash: hash(text.secret()),
@@ -137,6 +143,7 @@ impl Access {
         if spec.queues.len() > limits::TOKEN_QUEUES_MAX {
             return invalid(format!("a token can be limited to at most {} queues", limits::TOKEN_QUEUES_MAX));
         }
+        check_topics(spec)?;
         if matches!(role, TokenRole::Plain(Role::Admin) | TokenRole::Proxy(Role::Admin))
             && !spec.queues.is_empty()
         {
@@ -212,10 +219,15 @@ impl Access {
                         turned off again";
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
+        if self.is_last_manager(id) {
+            let text = "cannot revoke the last admin token for all namespaces, because only such a token may \
+                        manage them; create another with --all-namespaces first";
+            return Err(ApiError::new(ErrorCode::Conflict, text));
+        }
         if self.scope().catalog.get().token(id).is_some() {
             self.scope().editor()?.edit(move |_| Ok(vec![CatalogWrite::RevokeToken(id)])).await?;
         } else {
-            self.commit(Write::Delete { key: token_key(id) }).await?;
+            self.commit(vec![Write::Delete { key: token_key(id) }]).await?;
             if let Some(entry) = self.state().tokens.remove(&id) {
                 entry.ended.cancel();
             }
@@ -226,8 +238,8 @@ impl Access {
 
     /// Commits a small write. It may use the store's reserved space, so that a token can be revoked even when
     /// the disk is full.
-    async fn commit(&self, write: Write) -> Result<(), ApiError> {
-        self.inner.writer.write(vec![write], true).await.map_err(unwritten)
+    async fn commit(&self, writes: Vec<Write>) -> Result<(), ApiError> {
+        self.inner.writer.write(writes, true).await.map_err(unwritten)
     }
 }
 
@@ -240,6 +252,17 @@ fn sorted<'a>(records: impl Iterator<Item = &'a AccessTokenRecord>) -> Vec<Acces
 /// Whether the token has all rights and never expires.
 fn is_permanent_admin(record: &AccessTokenRecord) -> bool {
     record.role == Role::Admin && record.expires_at.is_none()
+}
+
+fn check_topics(spec: &AccessTokenSpec) -> Result<(), ApiError> {
+    let text = if spec.topics.len() > limits::TOKEN_QUEUES_MAX {
+        format!("a token can have at most {} topics", limits::TOKEN_QUEUES_MAX)
+    } else if spec.queues.is_empty() && !spec.topics.is_empty() {
+        "topics cannot limit a token that may use every queue; also give its queues".to_owned()
+    } else {
+        return Ok(TopicSet::check(&spec.topics)?);
+    };
+    Err(ApiError::new(ErrorCode::Invalid, text))
 }
 
 fn refuse_faktory(spec: &AccessTokenSpec) -> Result<(), ApiError> {

@@ -75,7 +75,7 @@ impl AmqpSession {
         let changed = self.state.router().change(&self.caller, Some(self.connection), change).await;
         let changed = changed.map_err(|error| self.refusal(error))?;
         match changed.audit {
-            Some(operation @ Operation::PutStream) => {
+            Some(operation @ (Operation::PutStream | Operation::UnbindQueue)) => {
                 self.audit.note_change(&self.caller, operation, target()).await;
             }
             Some(operation) => self.audit.note(&self.caller, operation, target(), Ok(changed.count)).await,

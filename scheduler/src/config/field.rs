@@ -276,7 +276,8 @@ pub(super) const ROWS: &[Row] = &[
     setting!(reserve_management "reserve-management" "BOOL" = "false",
         in node.common.reserve_management, boolean bool::to_string,
         "Let only cluster tokens manage namespaces, cluster tokens and nodes, and silence alerts about the \
-         whole server. Otherwise the tokens of the namespace default may do so too. Defaults to false"),
+         whole server, from the start. Otherwise the tokens of the namespace default may do so too, until there \
+         are a second namespace and an admin cluster token. Defaults to false"),
     setting!(log "log" "FILTER" = "info", log_filter String::clone,
         "Log level: error, warn, info, debug or trace. Levels can also be set per module, as in \
          info,windlass_scheduler::store=debug. Defaults to info"),

@@ -80,6 +80,10 @@ impl Backend for Dispatcher {
         self.parts.upgrade().is_some_and(|parts| parts.access.is_cluster_wide(caller))
     }
 
+    fn is_confined(&self, caller: &Caller) -> bool {
+        self.parts.upgrade().is_none_or(|parts| parts.access.is_confined(caller))
+    }
+
     fn list_reader(
         &self,
         caller: &Caller,

@@ -280,7 +280,7 @@ mod tests {
             inner.points.push_back(HistoryPoint { at: Timestamp(second), ..HistoryPoint::default() });
         }
         let history = History { inner: Arc::new(Mutex::new(inner)), ..History::default() };
-        let limited = Grant { role: Role::Viewer, queues: vec!["mail".parse().unwrap()] };
+        let limited = Grant { role: Role::Viewer, queues: vec!["mail".parse().unwrap()], ..Grant::ALL };
         let points = history.points(&limited);
         let listed: Vec<_> = points.iter().map(|point| (point.at.0, point.enqueued, point.ready)).collect();
         assert_eq!(listed[listed.len() - 5..], [(25, 0, 0), (26, 3, 7), (27, 3, 7), (28, 3, 7), (29, 3, 7)]);

@@ -164,13 +164,15 @@ fn audit_target(table: &Topology, operation: Operation, name: &QueueName, lag: u
             let limits = table.stream(name)?.limits;
             format!("stream {name}: {limits}, consumer expiry {}", expiry.as_deref().unwrap_or("none"))
         }
-        Operation::PutStream => {
+        Operation::PutStream | Operation::UnbindQueue => {
             let source = |binding: &Arc<Binding>| match binding.exchange.as_str() {
                 TOPIC_EXCHANGE => binding.routing_key.clone(),
                 exchange => format!("{exchange}:{}", binding.routing_key),
             };
             let sources: Vec<_> = table.bindings_to(Destination::Queue(name.clone())).map(source).collect();
-            format!("stream {name}: topics {:.500}", sources.join(" "))
+            let noun = if operation == Operation::PutStream { "stream" } else { "queue" };
+            let sources = if sources.is_empty() { "none".to_owned() } else { sources.join(" ") };
+            format!("{noun} {name}: topics {sources:.500}")
         }
         Operation::SubscribeToStream => match table.feed(name) {
             Some(Feed { start, topics, filter, .. }) => {

@@ -62,6 +62,7 @@ fn access() -> Vec<Vec<u8>> {
         name: "ci".to_owned(),
         role: Role::Viewer,
         queues: vec!["mail*".parse().unwrap()],
+        topics: vec!["#".to_owned()],
         created_at: NOW,
         expires_at: Some(NOW),
         hash: [3; 32],

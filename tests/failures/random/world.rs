@@ -150,8 +150,8 @@ impl World {
         let limited = ["producer", "worker", "operator"].map(|role| (role, vec!["shop*", "amq.topic"]));
         for (role, queues) in unlimited.into_iter().chain(limited) {
             let name = if queues.is_empty() { role.to_owned() } else { format!("shop-{role}") };
-            let spec =
-                json!({"name": name, "role": role, "queues": queues, "faktory": world.nodes.shard == 0});
+            let topics = Vec::from_iter((!queues.is_empty()).then_some("#"));
+            let spec = json!({"name": name, "role": role, "queues": queues, "topics": topics, "faktory": world.nodes.shard == 0});
             let made = world.admin(Request::CreateToken(serde_json::from_value(spec)?))?;
             world.tokens.push(Token::of(&serde_json::to_value(made)?));
         }

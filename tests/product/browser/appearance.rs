@@ -47,6 +47,7 @@ pub(crate) async fn pages(site: &mut Site) -> Result<Vec<String>> {
         "/enqueue",
         "/docs/api",
         "/audit",
+        "/tokens",
         "/login",
         "/jobs?filter=stat:dead",
         "/nothing",

@@ -102,7 +102,7 @@ fn backup_that_cannot_read_every_namespace_leaves_nothing() {
     assert!(!dir.exists());
     let all = with(&own, &["token", "create", "ops", "--role", "admin", "--all-namespaces"]).ok().out;
     with(&all, &["backup", dir.to_str().unwrap()]).ok();
-    let tokens = with(&own, &["--json", "token", "list"]).ok().json();
+    let tokens = with(&all, &["--json", "token", "list"]).ok().json();
     assert_eq!(
         [&tokens[0]["all_namespaces"], &tokens[1]["all_namespaces"]],
         [&Value::Null, &Value::Bool(true)]
@@ -196,8 +196,16 @@ fn copy_under_another_name_does_not_accept_the_tokens_of_the_original() {
 }
 
 #[test]
-fn reserved_management_is_closed_to_the_admins_of_default() {
+fn flag_reserves_the_management_before_there_is_a_second_namespace() {
     let site = crate::workflows::Site::with(&["--reserve-management"]);
+    let made = site.api.ok("POST /tokens", &serde_json::json!({"name": "team", "role": "admin"}));
+    let team = site.api.with_token(made["secret"].as_str().expect("a secret"));
+    team.refused("PUT /namespaces/payroll", &serde_json::json!({}), "denied");
+}
+
+#[test]
+fn reserved_management_is_closed_to_the_admins_of_default() {
+    let site = crate::workflows::Site::with(&[]);
     let with = |token: &str, line: &str| {
         let mut command = std::process::Command::new(windlass_tests::process::binary());
         command.args(line.split(' ')).env("WINDLASS_SERVER", site.server.address());

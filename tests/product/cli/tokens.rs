@@ -126,6 +126,24 @@ fn tokens_are_created_persisted_enforced_and_revoked() {
 }
 
 #[test]
+fn topics_of_a_token_are_listed_and_survive_a_restart() {
+    let mut server = crate::cli::support::Server::start();
+    let admin = server.run(&["token", "create", "me", "--role", "admin"]).ok().out;
+    let with = |server: &crate::cli::support::Server, token: &str, line: &str| {
+        let mut command = server.command(&Vec::from_iter(line.split(' ')));
+        command.env("WINDLASS_ACCESS_TOKEN", token.trim());
+        run(command)
+    };
+    let create = "token create blog --role worker --topic posts.#";
+    with(&server, &admin, create).fails(2);
+    let blog = with(&server, &admin, &format!("{create} --queue blog --queue amq.topic")).ok().out;
+    server.kill_and_restart();
+    assert!(with(&server, &admin, "token list").ok().out.contains("posts.#"));
+    with(&server, &blog, "message subscribe blog posts.new").ok();
+    assert!(with(&server, &blog, "message subscribe blog #").fails(4).err.contains("--topic"));
+}
+
+#[test]
 fn public_port_requires_a_token() {
     let dir = tempfile::tempdir().expect("a directory");
     let refused = run(native_only_server("0.0.0.0:0", dir.path())).fails(2);

@@ -1,17 +1,20 @@
-//! Tests authorisation on the AMQP port: the destinations to which a limited token may forward messages.
+//! Tests authorisation on the AMQP port: the destinations to which a limited token may forward messages,
+//! and the bindings that a token may add and remove.
 
 use std::io::{Read, Write};
 use std::net::{Shutdown, SocketAddr, TcpStream};
 
 use windlass_core::access::Role;
+use windlass_core::requests::AccessTokenSpec;
 use windlass_scheduler::testing::TestServer;
 use windlass_tests::amqp::{long, method, short, table};
 
 use crate::access::support::{limited, make, spec};
 
-/// The ids of the success replies: `queue.declare-ok`, `queue.bind-ok`, `exchange.declare-ok` and
-/// `exchange.bind-ok`.
-const DONE: [&[u8]; 4] = [b"\0\x32\0\x0b", b"\0\x32\0\x15", b"\0\x28\0\x0b", b"\0\x28\0\x1f"];
+/// The ids of the success replies: `queue.declare-ok`, `queue.bind-ok`, `exchange.declare-ok`,
+/// `exchange.bind-ok`, and those of the two methods that unbind.
+const DONE: [&[u8]; 6] =
+    [b"\0\x32\0\x33", b"\0\x28\0\x33", b"\0\x32\0\x0b", b"\0\x32\0\x15", b"\0\x28\0\x0b", b"\0\x28\0\x1f"];
 /// The bytes of a `channel.close` with the reply code `ACCESS_REFUSED`.
 const REFUSED: &[u8] = b"\0\x14\0\x28\x01\x93";
 
@@ -82,5 +85,49 @@ async fn queue_scoped_token_can_forward_messages_only_to_its_own_queues() {
     for (number, (asked, expected)) in cases.iter().enumerate() {
         assert_eq!(is_allowed(at, &mail, asked), *expected, "case {number}");
         assert!(is_allowed(at, &all, asked), "case {number} with an unlimited token");
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn bindings_need_a_topic_of_the_token_and_only_a_worker_removes_them() {
+    let mut config = TestServer::config();
+    config.amqp = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
+    let server = TestServer::with(config).expect("the server starts");
+    make(&server, spec("first", Role::Admin)).await.expect("the first token");
+    let token = async |role: Role| {
+        let spec = limited(role.name(), role, &["blog*", "amq.*", "alarms"]);
+        let spec = AccessTokenSpec { topics: vec!["posts.#".to_owned()], ..spec };
+        make(&server, spec).await.expect("the token is created").secret
+    };
+    let (producer, worker) = (token(Role::Producer).await, token(Role::Worker).await);
+    let at = server.node().amqp_addr().expect("an AMQP port");
+    let binding = |ids: (u16, u16), to: &str, exchange: &str, key: &str| {
+        let no_wait: &[u8] = if ids == (50, 50) { b"" } else { b"\0" };
+        method(1, ids, &[b"\0\0", &short(to), &short(exchange), &short(key), no_wait, &table(&[])])
+    };
+    let (bind, unbind, bind_exchange, unbind_exchange) = ((50, 20), (50, 50), (40, 30), (40, 40));
+    let cases = [
+        (declare_queue("blog", &[]), [true; 2]),
+        (declare_exchange("blog.all", &[]), [true; 2]),
+        (declare_exchange("alarms", &[]), [true; 2]),
+        (binding(bind, "blog", "amq.topic", "posts.*"), [true; 2]),
+        (binding(bind, "blog", "amq.topic", "#"), [false; 2]),
+        (binding(bind, "blog", "amq.direct", "posts.new"), [true; 2]),
+        (binding(bind, "blog", "amq.direct", "invoices"), [false; 2]),
+        (binding(bind, "blog", "amq.fanout", "posts.new"), [false; 2]),
+        (binding(bind, "blog", "amq.headers", "posts.new"), [false; 2]),
+        (binding(bind, "blog", "alarms", "posts.new"), [false; 2]),
+        (binding(bind, "blog", "blog.all", ""), [true; 2]),
+        (binding(bind_exchange, "blog.all", "amq.topic", "#"), [false; 2]),
+        (binding(bind_exchange, "blog.all", "amq.topic", "posts.#"), [true; 2]),
+        (binding(unbind, "blog", "amq.topic", "posts.*"), [false, true]),
+        (binding(unbind_exchange, "blog.all", "amq.topic", "posts.#"), [false, true]),
+    ];
+    for (number, (asked, expected)) in cases.iter().enumerate() {
+        assert_eq!(
+            [&producer, &worker].map(|token| is_allowed(at, token, asked)),
+            *expected,
+            "case {number}"
+        );
     }
 }

@@ -1,10 +1,13 @@
-//! Tests that producers and workers can cancel a job only until a worker has received it.
+//! Tests that producers and workers can cancel a job only until a worker has received it, and that their
+//! changes are audited.
 
 use std::net::SocketAddr;
 
+use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use windlass_core::access::Role;
-use windlass_core::requests::{ErrorCode, Request, Response};
+use windlass_core::limits::AUDIT_ENTRIES_MAX;
+use windlass_core::requests::{AuditPage, ErrorCode, JobUpdate, Request, Response};
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::Error;
 
@@ -42,6 +45,13 @@ impl Shop {
             .clone()
     }
 
+    async fn audit(&self, before: Option<u64>) -> AuditPage {
+        match self.server.api().call(Request::ListAudit { before, limit: Some(1_000) }).await {
+            Ok(Response::Audit(page)) => page,
+            other => panic!("{other:?}"),
+        }
+    }
+
     fn cancel(&self, id: &str) -> (u16, Value) {
         let answer = post(self.http, &self.token, &format!("/jobs/{id}/cancel"), json!({}));
         (answer.status, answer.json())
@@ -49,7 +59,7 @@ impl Shop {
 }
 
 #[tokio::test]
-async fn producer_and_worker_can_cancel_waiting_jobs_of_their_queues_without_an_audit_entry() {
+async fn producer_and_worker_can_cancel_waiting_jobs_of_their_queues_with_an_audit_entry() {
     for role in [Role::Producer, Role::Worker] {
         let shop = Shop::open(role).await;
         let client = connect(&shop.server, &shop.token).await.expect("the token is accepted");
@@ -61,10 +71,40 @@ async fn producer_and_worker_can_cancel_waiting_jobs_of_their_queues_without_an_
         }
         assert!(shop.fetch("shop").is_null());
         assert_eq!(shop.cancel(&shop.enqueue("other", 0)).0, 404);
-        // Otherwise an application could push the operators' entries out of the log.
-        let audit = shop.server.api().call(Request::ListAudit { before: None, limit: None }).await;
-        assert!(matches!(&audit, Ok(Response::Audit(page)) if page.entries.is_empty()), "{audit:?}");
+        let update = format!("/jobs/{}/update", shop.enqueue("shop", 0));
+        assert_eq!(post(shop.http, &shop.token, &update, json!({"payload": "secret"})).status, 200);
+        let entries = shop.audit(None).await.entries;
+        let operations =
+            Vec::from_iter(entries.iter().map(|entry| format!("{} {}", entry.who, entry.operation)));
+        assert_eq!(
+            operations,
+            [&["shop job.update.unstarted"][..], &["shop job.cancel.unstarted"; 4]].concat()
+        );
+        assert!(entries[0].target.ends_with("a payload of 8 bytes"), "{:?}", entries[0]);
     }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn producer_cannot_push_the_entries_of_operators_out_of_the_audit_log() {
+    let shop = Shop::open(Role::Producer).await;
+    let id = shop.enqueue("shop", 0).parse().expect("an id");
+    shop.as_admin("/queues/shop/pause", json!({}));
+    let client = connect(&shop.server, &shop.token).await.expect("the token is accepted");
+    let update = Request::UpdateJob { id, queue: None, update: Box::new(JobUpdate::default().priority(1)) };
+    for _ in 0..=AUDIT_ENTRIES_MAX / 50 {
+        try_join_all((0..50).map(|_| client.call(update.clone()))).await.expect("the job is updated");
+    }
+    let (mut entries, mut page) = (Vec::new(), shop.audit(None).await);
+    while page.next.is_some() {
+        entries.append(&mut page.entries);
+        page = shop.audit(page.next).await;
+    }
+    entries.append(&mut page.entries);
+    assert_eq!(
+        (entries.len(), &*entries[entries.len() - 1].operation),
+        (AUDIT_ENTRIES_MAX + 1, "queue.pause")
+    );
 }
 
 #[tokio::test]

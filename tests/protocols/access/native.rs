@@ -152,7 +152,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::PutExchange { exchange: "x".to_owned(), kind: ExchangeKind::Fanout }, "pwoa"),
         (Request::BindQueue(binding(queue_name)), "pwoa"),
         (Request::BindQueue(Binding { exchange: EVENTS_EXCHANGE.to_owned(), ..binding(queue_name) }), "oa"),
-        (Request::UnbindQueue(binding(queue_name)), "pwoa"),
+        (Request::UnbindQueue(binding(queue_name)), "woa"),
         (Request::DeleteExchange { exchange: "x".to_owned() }, "oa"),
         (Request::DeleteQueue { queue: gone, if_empty: false, running: false }, "oa"),
     ]);

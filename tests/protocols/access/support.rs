@@ -13,7 +13,8 @@ use windlass_worker::{Client, Error};
 
 /// Returns the specification of a token for all queues.
 pub(crate) fn spec(name: &str, role: Role) -> AccessTokenSpec {
-    AccessTokenSpec { name: name.to_owned(), role, queues: Vec::new(), expires_in_ms: None, faktory: false }
+    let (queues, topics) = (Vec::new(), Vec::new());
+    AccessTokenSpec { name: name.to_owned(), role, queues, topics, expires_in_ms: None, faktory: false }
 }
 
 /// Returns the specification of a token that is limited to these queues.

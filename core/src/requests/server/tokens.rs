@@ -1,13 +1,17 @@
 //! Defines the requests and responses for access tokens and the audit log.
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
+use crate::access::topics::{pack, unpack};
 use crate::access::{AccessTokenId, AccessTokenRecord, QueuePattern, Role, TokenRole, plain_name};
 use crate::time::Timestamp;
 
 /// An access token to create.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NewAccessToken))]
 pub struct AccessTokenSpec {
@@ -24,6 +28,10 @@ pub struct AccessTokenSpec {
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(max_items = 64))]
     pub queues: Vec<QueuePattern>,
+    /// The topic patterns that a token with `queues` may subscribe to. Defaults to none.
+    #[serde(default)]
+    #[cfg_attr(feature = "openapi", schema(max_items = 64))]
+    pub topics: Vec<String>,
     /// The lifetime of the token in milliseconds. By default it never expires.
     #[serde(default)]
     #[cfg_attr(feature = "openapi", schema(minimum = 1))]
@@ -35,7 +43,7 @@ pub struct AccessTokenSpec {
 }
 
 /// An access token without its secret.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = AccessToken))]
 pub struct AccessTokenView {
     /// The token's id, which is the middle part of its text.
@@ -48,6 +56,8 @@ pub struct AccessTokenView {
     pub role: Role,
     /// The queues that the token is limited to. Empty means all queues.
     pub queues: Vec<QueuePattern>,
+    /// The topic patterns that a token with `queues` may subscribe to.
+    pub topics: Vec<String>,
     /// When the token was created.
     pub created_at: Timestamp,
     /// When the token expires. `None` means never.
@@ -55,6 +65,39 @@ pub struct AccessTokenView {
     /// Whether the token is also valid on the Faktory port.
     pub faktory: bool,
 }
+
+impl Encode for AccessTokenSpec {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let AccessTokenSpec { name, role, queues, topics, expires_in_ms, faktory } = self;
+        (name, role, pack(queues, topics), expires_in_ms, faktory).encode(encoder)
+    }
+}
+
+impl<C> Decode<C> for AccessTokenSpec {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (name, role, packed, expires_in_ms, faktory) = Decode::decode(decoder)?;
+        let (queues, topics) = unpack(packed);
+        Ok(AccessTokenSpec { name, role, queues, topics, expires_in_ms, faktory })
+    }
+}
+
+impl Encode for AccessTokenView {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let AccessTokenView { id, name, role, queues, topics, created_at, expires_at, faktory } = self;
+        (id, name, role, pack(queues, topics), created_at, expires_at, faktory).encode(encoder)
+    }
+}
+
+impl<C> Decode<C> for AccessTokenView {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
+        let (id, name, role, packed, created_at, expires_at, faktory) = Decode::decode(decoder)?;
+        let (queues, topics) = unpack(packed);
+        Ok(AccessTokenView { id, name, role, queues, topics, created_at, expires_at, faktory })
+    }
+}
+
+bincode::impl_borrow_decode!(AccessTokenSpec);
+bincode::impl_borrow_decode!(AccessTokenView);
 
 /// The name of a token, and its further grant.
 #[derive(Serialize)]
@@ -151,6 +194,7 @@ impl AccessTokenRecord {
             name: self.name.clone(),
             role: self.role,
             queues: self.queues.clone(),
+            topics: self.topics.clone(),
             created_at: self.created_at,
             expires_at: self.expires_at,
             faktory: self.faktory.is_some(),

@@ -50,6 +50,7 @@ pub(crate) enum TokenVerb {
 Examples:
   windlass token create me --role admin > token; chmod 600 token
   windlass token create shop --role producer --queue 'mail*' --queue bulk
+  windlass token create blog --role worker --queue 'blog*' --queue amq.topic --topic 'posts.#'
   windlass token create sidekick --role worker --faktory
   windlass --namespace shop token create site --role web
   windlass token create ops --role admin --all-namespaces
@@ -71,6 +72,10 @@ pub(crate) struct CreateArgs {
     /// [default: all queues]
     #[arg(long = "queue", value_name = "QUEUE")]
     queues: Vec<QueuePattern>,
+    /// Let a token with --queue subscribe to the topics that this pattern covers, such as 'orders.#'; may be
+    /// repeated [default: none]
+    #[arg(long = "topic", value_name = "PATTERN", requires = "queues")]
+    topics: Vec<String>,
     /// How long the token is valid, such as 30d [default: no expiry]
     #[arg(long, value_name = "DURATION", value_parser = value::duration)]
     expires: Option<Duration>,
@@ -114,12 +119,12 @@ pub(crate) fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
 }
 
 async fn create(server: &Server, args: CreateArgs, out: Output) -> Result<(), CliError> {
-    let CreateArgs { name, role, queues, expires, faktory, proxy, all_namespaces } = args;
+    let CreateArgs { name, role, queues, topics, expires, faktory, proxy, all_namespaces } = args;
     let (name, role) = role
         .for_proxy(proxy)
         .to_stored(name)
         .map_err(|error| CliError::api(&ApiError::new(ErrorCode::Invalid, error.0)).about("token"))?;
-    let spec = AccessTokenSpec { name, role, queues, expires_in_ms: expires.map(millis), faktory };
+    let spec = AccessTokenSpec { name, role, queues, topics, expires_in_ms: expires.map(millis), faktory };
     let print = |made: Box<CreatedAccessToken>| announce(&made, out);
     let request = if all_namespaces { Request::CreateClusterToken(spec) } else { Request::CreateToken(spec) };
     server.about("token").show(request, out, print).await
@@ -183,6 +188,11 @@ fn print(tokens: &[Listed], out: Output) -> Result<(), CliError> {
     let row = |Listed { token, all_namespaces }: &Listed| -> Vec<TableCell> {
         let queues: Vec<&str> = token.queues.iter().map(QueuePattern::as_str).collect();
         let queues = if queues.is_empty() { "all".to_owned() } else { cell(&queues.join(",")) };
+        let topics = match (token.queues.is_empty(), token.topics.is_empty()) {
+            (true, _) => "all".to_owned(),
+            (false, true) => "none".to_owned(),
+            (false, false) => cell(&token.topics.join(",")),
+        };
         let expires: TableCell = match token.expires_at {
             None => "never".into(),
             Some(at) if at <= now => TableCell::coloured(31, "expired"),
@@ -199,13 +209,14 @@ fn print(tokens: &[Listed], out: Output) -> Result<(), CliError> {
             )
             .into(),
             queues.into(),
+            topics.into(),
             ports.into(),
             relative(token.created_at, now).into(),
             expires,
         ]
     };
     out.table(
-        &["TOKEN", "ID", "ROLE", "QUEUES", "PORTS", "CREATED", "EXPIRES"],
+        &["TOKEN", "ID", "ROLE", "QUEUES", "TOPICS", "PORTS", "CREATED", "EXPIRES"],
         tokens.iter().map(row).collect(),
     )
 }

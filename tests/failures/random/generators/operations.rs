@@ -206,6 +206,14 @@ pub(super) fn act_on_schedule(world: &mut World) -> Result<()> {
 
 /// Creates or revokes a token, even while clients use it.
 pub(super) fn tokens(world: &mut World) -> Result<()> {
+    if world.dice.below(4) == 0 {
+        // The page shows the secret only as HTML, so this token is not used.
+        let spec = json!({"name": "typed", "role": "worker", "queues": ["mail"], "topics": ["a.#"]});
+        let form = json!({"name": "typed", "role": "worker", "queues": "mail", "topics": "a.#"});
+        let call = crate::random::ports::http::Call::new("POST /tokens", &[]).form(&form);
+        crate::random::ports::send_or(world, &Request::CreateToken(serde_json::from_value(spec)?), [call])?;
+        return send(world, &Request::RevokeToken { token: "typed".to_owned() }).map(drop);
+    }
     let name = format!("extra-{}", world.dice.below(2));
     if world.tokens.iter().any(|token| token.name == name) {
         if send(world, &Request::RevokeToken { token: name.clone() })?.is_accepted() {

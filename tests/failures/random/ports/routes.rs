@@ -153,7 +153,7 @@ fn other_api(request: &Request) -> Option<Call> {
         ),
         Request::CancelBulk { id } => Call::new("POST /api/v1/bulk/{bulk}/cancel", &[&id.to_string()]),
         Request::CreateToken(spec) => Call::new("POST /api/v1/tokens", &[]).json(&json!({
-            "name": spec.name, "role": spec.role, "queues": spec.queues,
+            "name": spec.name, "role": spec.role, "queues": spec.queues, "topics": spec.topics,
             "expires_in_ms": spec.expires_in_ms, "faktory": spec.faktory,
         })),
         Request::CreateClusterToken(spec) => Call::new("POST /api/v1/cluster/tokens", &[])

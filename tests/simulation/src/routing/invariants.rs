@@ -117,12 +117,21 @@ impl World {
             _ => None,
         };
         ensure(!has_effect || exchange.is_none_or(|name| grant.covers_exchange(name)), NAMES, describe)?;
+        let mut added = after.bindings().filter(|new| self.table.bindings().all(|old| old != *new));
+        let has_other_topic =
+            added.any(|new| new.exchange == "amq.topic" && !new.routing_key.starts_with("a."));
+        ensure(!has_other_topic || !grant.is_limited(), NAMES, describe)?;
         let Some(name) = change.queue() else { return Ok(()) };
         let is_creator = self.creators.get(name) == Some(&Some(client.token.0));
         let is_own_reply_queue = name.as_str() == REPLY_QUEUE && (is_creator || !self.exists(name));
         ensure(!has_effect || grant.covers(name) || is_own_reply_queue, NAMES, describe)?;
         let is_operator = matches!(grant.role, Role::Operator | Role::Admin) && grant.covers(name);
         let old = self.table.queue(name);
+        ensure(
+            !plan.unbinds() || grant.role != Role::Producer || old.is_some_and(|it| removes_more(None, it)),
+            REMOVAL,
+            describe,
+        )?;
         if plan.delete.is_some() && self.exists(name) {
             let is_temporary = old.is_some_and(|queue| removes_more(None, queue));
             ensure(is_operator || is_creator && is_temporary, REMOVAL, describe)?;

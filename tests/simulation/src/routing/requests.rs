@@ -36,7 +36,10 @@ pub(super) fn clients() -> Vec<Client> {
         (Role::Worker, shop.to_vec()),
         (Role::Operator, shop.to_vec()),
     ];
-    let client = |(id, (role, queues))| Client { token: AccessTokenId(id), grant: Grant { role, queues } };
+    let client = |(id, (role, queues))| Client {
+        token: AccessTokenId(id),
+        grant: Grant { role, queues, topics: vec!["a.#".to_owned()] },
+    };
     (1..).zip(grants).map(client).collect()
 }
 

@@ -13,7 +13,7 @@ use windlass_core::access::decode_token;
 use windlass_core::horizon::paused::{Pausable, pause_copy};
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, read_catalog, read_own_record};
-use windlass_core::requests::{NamespaceChange, Request, RestoreRecords, RestoreSpec, Usage};
+use windlass_core::requests::{ErrorCode, NamespaceChange, Request, RestoreRecords, RestoreSpec, Usage};
 use windlass_core::store::keys::region;
 use windlass_core::store::keys::region_range;
 use windlass_core::store::{ReadError, Store, Write};
@@ -224,7 +224,11 @@ async fn check_space(server: &Server, store: &dyn Store) -> Result<(), CliError>
 async fn wait_until_served(server: &Server, name: &NamespaceName) -> Result<(), CliError> {
     let begun = Instant::now();
     loop {
-        let view = super::find(server, name).await?.unwrap_or_default();
+        let view = match super::find(server, name).await {
+            // The second namespace can end the right of an admin of `default` to list namespaces.
+            Err(error) if error.code == ErrorCode::Denied.name() => return Ok(()),
+            found => found?.unwrap_or_default(),
+        };
         if view.owner.is_some() {
             return Ok(());
         }

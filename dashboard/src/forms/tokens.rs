@@ -1,0 +1,90 @@
+//! Handles `/tokens`, which lists the access tokens of a namespace, and has the form that creates one.
+
+use actix_web::http::StatusCode;
+use actix_web::{HttpRequest, web};
+use askama::Template;
+use windlass_core::access::{QueuePattern, TokenRole, plain_name};
+use windlass_core::quantity;
+use windlass_core::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, Request};
+use windlass_core::time::millis;
+
+use super::Fields;
+use crate::layout::{NavItem, PageLayout};
+use crate::problem::{HttpResult, Problem};
+use crate::{Dashboard, pages};
+
+const ROLES: [&str; 6] = ["producer", "web", "worker", "viewer", "operator", "admin"];
+
+#[derive(Template)]
+#[template(path = "tokens.html")]
+struct TokenPage {
+    shell: PageLayout,
+    rows: Vec<TokenRow>,
+    fields: Fields,
+    /// The secret of the token that was just created.
+    secret: Option<String>,
+    error: Option<String>,
+}
+
+struct TokenRow {
+    name: String,
+    role: TokenRole,
+    queues: String,
+    topics: String,
+    view: AccessTokenView,
+}
+
+impl TokenRow {
+    fn of(view: AccessTokenView) -> TokenRow {
+        TokenRow {
+            name: plain_name(&view.name).to_owned(),
+            role: TokenRole::of(&view.name, view.role),
+            queues: Vec::from_iter(view.queues.iter().map(QueuePattern::as_str)).join(", "),
+            topics: view.topics.join(", "),
+            view,
+        }
+    }
+}
+
+async fn page(dashboard: &Dashboard, req: &HttpRequest) -> Result<TokenPage, Problem> {
+    let tokens: Vec<AccessTokenView> = dashboard.ask(Request::ListTokens).await?;
+    Ok(TokenPage {
+        shell: PageLayout::of(dashboard, req, NavItem::Tokens),
+        rows: tokens.into_iter().map(TokenRow::of).collect(),
+        fields: Fields(Vec::new()),
+        secret: None,
+        error: None,
+    })
+}
+
+pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
+    pages::send(&req, &page(&dashboard, &req).await?)
+}
+
+async fn create(dashboard: &Dashboard, fields: &Fields) -> Result<Box<CreatedAccessToken>, Problem> {
+    let (name, role) =
+        fields.get("role").parse::<TokenRole>()?.to_stored(fields.get("name").trim().to_owned())?;
+    let queues = fields.list("queues").iter().map(|pattern| pattern.parse()).collect::<Result<_, _>>()?;
+    let lifetime = fields.given("expires").map(quantity::duration).transpose();
+    let expires_in_ms = lifetime.map_err(|why| Problem::invalid(format!("the lifetime: {why}")))?.map(millis);
+    let spec =
+        AccessTokenSpec { name, role, queues, topics: fields.list("topics"), expires_in_ms, faktory: false };
+    Ok(dashboard.ask(Request::CreateToken(spec)).await?)
+}
+
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+    let fields = Fields::read(&dashboard, &req, payload).await?;
+    // The list is read first, because the first token ends the access of a visitor who has none.
+    let mut page = page(&dashboard, &req).await?;
+    match create(&dashboard, &fields).await {
+        Ok(made) => {
+            page.secret = Some(made.secret);
+            page.rows.push(TokenRow::of(made.view));
+            pages::send_with(&req, StatusCode::CREATED, &page)
+        }
+        Err(problem) => {
+            (page.fields, page.error) = (fields, Some(problem.detail));
+            pages::send_with(&req, problem.status, &page)
+        }
+    }
+}
