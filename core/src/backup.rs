@@ -15,6 +15,7 @@ mod contents;
 mod objects;
 pub(crate) mod paused;
 mod restorable;
+pub mod rollback;
 mod runs;
 mod uploader;
 

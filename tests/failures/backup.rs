@@ -5,6 +5,7 @@ mod continuous;
 mod horizon;
 mod interrupted;
 mod load;
+mod rollback;
 
 use std::io::{Read, Write};
 use std::net::{SocketAddr, TcpStream};

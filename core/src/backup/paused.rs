@@ -5,7 +5,7 @@ use bytes::Bytes;
 use crate::horizon::{Hold, Horizon};
 use crate::id::QueueName;
 use crate::queue::{QueueRecord, read};
-use crate::schedule::{Plan, ScheduleRecord, decode_schedule, encode_schedule};
+use crate::schedule::{ScheduleRecord, decode_schedule, encode_schedule};
 use crate::store::keys::{self, region};
 use crate::store::{ReadError, Store, Write};
 use crate::time::Timestamp;
@@ -77,15 +77,5 @@ impl Pausable {
         let queues = self.queues.iter().filter(|(_, record)| is_ours(record.paused_at));
         let schedules = self.schedules.iter().filter(|record| is_ours(record.paused_at));
         (queues.map(|(name, _)| name.clone()).collect(), schedules.map(|it| it.spec.name.clone()).collect())
-    }
-
-    /// Returns the schedules that would fire at once if a server started now.
-    #[must_use]
-    pub fn due_schedules(self, now: Timestamp) -> Vec<String> {
-        let is_due = |record: &ScheduleRecord| {
-            let plan = Plan::parse(&record.spec, record.created_at);
-            record.paused_at.is_none() && plan.is_ok_and(|plan| record.due(&plan, now, now).fire.is_some())
-        };
-        self.schedules.into_iter().filter(is_due).map(|record| record.spec.name).collect()
     }
 }

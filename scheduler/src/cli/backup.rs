@@ -4,6 +4,7 @@
 
 pub(super) mod continuous;
 
+use std::collections::BTreeMap;
 use std::io::{self, Read};
 use std::ops::ControlFlow;
 use std::path::{Path, PathBuf};
@@ -26,7 +27,7 @@ use super::connect::{ClientArgs, Server, block_on, translate};
 use super::error::{CliError, Exit};
 use super::output::{Output, bytes, count};
 use super::process::Signals;
-use super::store::pause::note_due_schedules;
+use super::store::rollback::{self, States, TokenFlags};
 use super::value;
 use crate::store::backup::{
     ArchiveError, Destination, ImportError, ImportProgress, Imported, Location, clear, import,
@@ -48,7 +49,7 @@ Examples:
   windlass backup /backup/windlass-monday
   windlass backup ./copy --server tls://jobs.example.org:7421 --token-file token
   # Unpack an archive from the dashboard or from GET /api/v1/backup
-  windlass backup ./copy --from windlass.backup
+  windlass backup ./copy --from windlass.backup --keep-tokens
   # Restore what a server with --backup-to had at a certain time
   windlass backup ./copy --from s3://acme/windlass --at 2027-01-31T09:30:00Z
   # Start a server on the copy
@@ -66,6 +67,12 @@ pub(crate) struct BackupArgs {
     /// The time to restore from a continuous backup, such as 2027-01-31T09:30:00Z [default: the last state]
     #[arg(long, value_name = "TIME", requires = "from", value_parser = value::instant)]
     at: Option<Timestamp>,
+    /// The data directory that a restore replaces; its revocations and the firings of its schedules are carried
+    /// over [default: the last state of a continuous backup]
+    #[arg(long, value_name = "DIR", requires = "from")]
+    replaces: Option<PathBuf>,
+    #[command(flatten)]
+    tokens: TokenFlags,
     #[command(flatten)]
     credentials: continuous::Credentials,
     /// Fail if the server sends nothing for this long, for example because a database is down
@@ -73,6 +80,24 @@ pub(crate) struct BackupArgs {
     stall_timeout: Duration,
     #[command(flatten)]
     client: ClientArgs,
+}
+
+impl BackupArgs {
+    /// Reads the store that `--replaces` names.
+    fn replaced(&self) -> Result<Option<States>, CliError> {
+        let read = |dir: &PathBuf| rollback::read_replaced(&rollback::directory(dir), &BTreeMap::new());
+        self.replaces.as_ref().map(read).transpose()
+    }
+
+    /// Corrects the restored stores in `dir`, given the later states that are known.
+    fn correct(&self, dir: &Path, later: &States) -> Result<(), CliError> {
+        let restored = rollback::read(&rollback::directory(dir), &BTreeMap::new())?;
+        let plan =
+            self.tokens.plan(&restored, later, ", or --replaces with the data directory that was in use")?;
+        rollback::apply(dir, &plan)?;
+        rollback::announce(&plan);
+        Ok(())
+    }
 }
 
 /// Runs `windlass backup`.
@@ -87,6 +112,11 @@ pub(crate) fn run(args: BackupArgs, out: Output) -> Result<(), CliError> {
              PostgreSQL, and GET /api/v1/backup returns it as a stream",
         ));
     }
+    if args.from.is_none() && args.tokens.is_given() {
+        return Err(CliError::usage(
+            "backup: a backup has all tokens; choose among them when you restore it",
+        ));
+    }
     let begun = Instant::now();
     let bar = out.bar(Some(0), "{msg:9} {wide_bar} {bytes} of {total_bytes} [{elapsed}]");
     let location =
@@ -97,9 +127,6 @@ pub(crate) fn run(args: BackupArgs, out: Output) -> Result<(), CliError> {
     let imported = block_on(copy(&args, &bar));
     bar.finish_and_clear();
     let all = imported.map_err(|error| error.about("backup"))?;
-    if args.from.is_some() {
-        note_due_schedules(&args.dir, &args.dir.to_string_lossy());
-    }
     let (first, seconds) = (&all[0], begun.elapsed().as_secs_f64());
     let records = all.iter().map(|one| one.digest.records).sum();
     let size = all.iter().map(|one| one.digest.bytes).sum();
@@ -144,7 +171,7 @@ fn describe_part(all: &[Imported], name: Option<NamespaceName>) -> Option<String
 
 /// Returns the imported stores. The first is that of `default`, or the only one.
 async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Vec<Imported>, CliError> {
-    let interrupted = on_signal()?;
+    let (later, interrupted) = (args.replaced()?.unwrap_or_default(), on_signal()?);
     let destination = Destination::prepare(&args.dir).map_err(refusal)?;
     let (staging, from) = (destination.staging(), args.from.as_deref());
     let copy_from = async |client: &ClientArgs, dir: &Path| {
@@ -183,6 +210,10 @@ async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Vec<Imported>, Cli
                 }
             })?);
         }
+    }
+    if from.is_some() {
+        bar.finish_and_clear();
+        args.correct(staging, &later)?;
     }
     destination.finish().map_err(refusal)?;
     Ok(all)

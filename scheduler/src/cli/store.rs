@@ -6,8 +6,9 @@ pub(super) mod findings;
 mod move_namespace;
 mod namespace_checks;
 mod orphans;
-pub(super) mod pause;
+mod pause;
 mod repair;
+pub(super) mod rollback;
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,6 +21,7 @@ use windlass_core::text;
 
 use self::backup_dir::BackupDir;
 use self::findings::Finding;
+use self::rollback::{Plan, States, TokenFlags};
 use super::backup::continuous::{self, TargetChecks};
 use super::error::{CliError, Exit};
 use super::output::{self, Output, bytes, count};
@@ -40,7 +42,7 @@ Examples:
   # Check the database that the server configuration names
   windlass store check
   # Move from the embedded store to PostgreSQL
-  windlass store copy ./windlass-data postgres://windlass@db/jobs")]
+  windlass store copy ./windlass-data postgres://windlass@db/jobs --latest")]
 pub(crate) struct StoreArgs {
     #[command(subcommand)]
     command: StoreCommand,
@@ -82,9 +84,11 @@ Examples:
     #[command(before_help = "\
 Examples:
   # Move from the embedded store to PostgreSQL
-  windlass store copy /var/lib/windlass postgres://windlass@db/jobs
+  windlass store copy /var/lib/windlass postgres://windlass@db/jobs --latest
+  # Restore a backup, without the tokens that were revoked since
+  windlass store copy /backup/monday /var/lib/windlass --replaces /backup/before
   # Restore a cluster, and keep the namespaces of the database eu there
-  windlass store copy /backup/monday @main.url --database-file databases
+  windlass store copy /backup/monday @main.url --database-file databases --keep-tokens
   # Move back to the embedded store
   windlass store copy postgres://windlass@db/jobs ./windlass-data")]
     Copy {
@@ -94,9 +98,11 @@ Examples:
         /// The destination store, in the same forms; it must be empty or not exist yet
         to: String,
         #[command(flatten)]
+        age: SourceAge,
+        #[command(flatten)]
         more: move_namespace::MoreDatabases,
     },
-    /// Pause all queues, schedules and time limits of a restored store, before a server opens it
+    /// Pause all queues, schedules and time limits of a restored store, and raise its fencing tokens, before a server opens it
     #[command(before_help = "\
 Examples:
   windlass store pause /var/lib/windlass")]
@@ -137,8 +143,34 @@ Examples:
         /// The store: a data directory, a postgres:// URL, or @FILE to read either from a file
         to: String,
         #[command(flatten)]
+        tokens: TokenFlags,
+        #[command(flatten)]
         trust: DatabaseFlags,
     },
+}
+
+/// The flags that say what has happened since the source of a copy was last in use.
+#[derive(Debug, clap::Args)]
+struct SourceAge {
+    /// The source is no backup but the latest state, so copy it unchanged [default: if it is a database]
+    #[arg(long, conflicts_with_all = ["replaces", "keep_tokens", "without_tokens"])]
+    latest: bool,
+    /// The store that the copy replaces; its revocations and the firings of its schedules are carried over
+    #[arg(long, value_name = "STORE")]
+    replaces: Option<String>,
+    #[command(flatten)]
+    tokens: TokenFlags,
+}
+
+impl SourceAge {
+    /// Returns the corrections for a copy of `source`, given the states of the store that it replaces.
+    fn plan(&self, source: &StoreConfig, later: &States) -> Result<Plan, CliError> {
+        if self.latest || source.database.is_some() && self.replaces.is_none() && !self.tokens.is_given() {
+            return Ok(Plan::new());
+        }
+        let remedy = ", --replaces with the store that was in use, or --latest if the source is that store";
+        self.tokens.plan(&rollback::read(source, &BTreeMap::new())?, later, remedy)
+    }
 }
 
 /// The flags that set which CA certificates to trust for the database, and which of its durability settings
@@ -208,9 +240,14 @@ pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
     match args.command {
         StoreCommand::Migrate { place } => migrate(place.find()?, out),
         StoreCommand::Check { place, backup } => check(place, backup, out),
-        StoreCommand::Copy { from, to, more } => {
+        StoreCommand::Copy { from, to, age, more } => {
             let named = named_databases(&to, &more)?;
-            copy_store(&store(&from, &more.trust)?, &store(&to, &more.trust)?, &named, out)
+            let (from, mut to) = (store(&from, &more.trust)?, store(&to, &more.trust)?);
+            let replaced =
+                age.replaces.as_ref().map(|it| rollback::read_replaced(&store(it, &more.trust)?, &named));
+            let later = replaced.transpose()?.unwrap_or_default();
+            to.epoch_min = later.values().map(|state| state.epoch).max().unwrap_or(0);
+            copy_store(&from, (&to, &named), |source| age.plan(source, &later), out)
         }
         StoreCommand::Orphans(args) => orphans::run(&args, out),
         StoreCommand::Pause { place, more } => {
@@ -218,11 +255,9 @@ pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
         }
         StoreCommand::Repair(args) => repair::run(&args, out),
         StoreCommand::Move(args) => move_namespace::run(&args, out),
-        StoreCommand::Restore { name, backup, to, trust } => {
+        StoreCommand::Restore { name, backup, to, tokens, trust } => {
             let (backup, to) = (BackupDir::open(&backup, false)?, store(&to, &trust)?);
-            move_namespace::run_restore(&name, &StoreConfig::sled(&backup.path), &to, out)?;
-            pause::note_due_schedules(&backup.path, &to.place());
-            Ok(())
+            move_namespace::run_restore(&name, &StoreConfig::sled(&backup.path), &to, tokens, out)
         }
     }
 }
@@ -459,15 +494,16 @@ pub(super) fn check_exists(from: &StoreConfig) -> Result<(), CliError> {
 
 fn copy_store(
     from: &StoreConfig,
-    to: &StoreConfig,
-    named: &BTreeMap<String, DatabaseUrl>,
+    (to, named): (&StoreConfig, &BTreeMap<String, DatabaseUrl>),
+    plan: impl FnOnce(&StoreConfig) -> Result<Plan, CliError>,
     out: Output,
 ) -> Result<(), CliError> {
     check_exists(from)?;
     let begun = Instant::now();
     let dir = from.database.is_none().then(|| BackupDir::open(&from.data_dir, true)).transpose()?;
     let source = dir.as_ref().map_or_else(|| from.clone(), |dir| StoreConfig::sled(&dir.path));
-    let copied = with_progress(out, |progress| copy_into(&source, (to, named), progress));
+    let plan = plan(&source)?;
+    let copied = with_progress(out, |progress| copy_into(&source, (to, named), &plan, progress));
     let (copied, merged) = copied.map_err(|error| refusal(&error))?;
     for NamespaceRecord { name, database, .. } in merged.into_iter().filter(|_| to.database.is_some()) {
         let database = database.unwrap_or_default();
@@ -476,7 +512,7 @@ fn copy_store(
              --database does not name that; `windlass store move {name} --to {database}` moves it back"
         ));
     }
-    dir.iter().for_each(|dir| pause::note_due_schedules(&dir.path, &to.place()));
+    rollback::announce(&plan);
     let seconds = begun.elapsed().as_secs_f64();
     if out.json {
         return out.json_value(&json!({
@@ -484,7 +520,7 @@ fn copy_store(
         }));
     }
     out.line(format!(
-        "copied {} records, {}, from {} to {} in {seconds:.1} s; both stores now contain the same data",
+        "copied {} records, {}, from {} to {} in {seconds:.1} s",
         count(copied.pairs),
         bytes(copied.bytes),
         from.place(),

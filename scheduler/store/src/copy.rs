@@ -2,7 +2,7 @@
 //! namespaces.
 //!
 //! The copy gets a higher epoch than the original ever had, so that the tokens of active leases stay valid
-//! and no token is issued twice.
+//! and no token is issued twice. That also holds if the source is an old backup, see [`epoch_after`].
 
 mod editor;
 #[doc(hidden)]
@@ -16,13 +16,16 @@ pub mod relocate;
 pub mod restore;
 
 use std::collections::BTreeMap;
+use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceRecord, NamespaceState};
+use windlass_core::backup::rollback::{Corrections, epoch_of_copy};
+use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
+use windlass_core::time::{Timestamp, millis};
 
 use self::opened::Opened;
-use super::{DatabaseUrl, OpenError, StoreConfig};
+use super::{DatabaseUrl, OpenError, StoreConfig, namespaces};
 use crate::lsm::INCOMPLETE_COPY;
 
 /// An upper bound for scans that sorts after every key.
@@ -69,6 +72,12 @@ pub struct Copied {
     pub epoch: Epoch,
 }
 
+/// Returns the first epoch of a copy that is made now, of a store or backup that had reached `epoch`.
+#[must_use]
+pub fn epoch_after(epoch: Epoch) -> Epoch {
+    epoch_of_copy(epoch, Timestamp(millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())))
+}
+
 /// Copies `from` into `to`, then checks that both have the same number of records. Neither store may be in
 /// use. `progress` is called with the amount copied so far.
 ///
@@ -79,17 +88,19 @@ pub fn copy(
     to: &StoreConfig,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
-    copy_into(from, (to, &BTreeMap::new()), progress).map(|(copied, _)| copied)
+    copy_into(from, (to, &BTreeMap::new()), &BTreeMap::new(), progress).map(|(copied, _)| copied)
 }
 
-/// Like [`copy`], but a namespace stays in its own database if `databases` has that name. Also returns the
-/// namespaces whose database it lacks, which are now in `to`.
+/// Like [`copy`], but a namespace stays in its own database if `databases` has that name, and the copy gets
+/// the `corrections` before a server can open it. Also returns the namespaces whose database it lacks, which
+/// are now in `to`.
 ///
 /// # Errors
 /// See [`copy`].
 pub fn copy_into(
     from: &StoreConfig,
     (to, databases): (&StoreConfig, &BTreeMap<String, DatabaseUrl>),
+    corrections: &BTreeMap<NamespaceName, Corrections>,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<(Copied, Vec<NamespaceRecord>), CopyError> {
     let (default, mut merged) = (NamespaceRecord::default(), Vec::new());
@@ -99,18 +110,31 @@ pub fn copy_into(
             record.database.as_ref().is_some_and(|name| !databases.contains_key(name))
         };
         merged.extend(original.active().filter(lacks_database).cloned());
-        let catalog = placed(&original, databases)?;
+        let mut catalog = placed(&original, databases)?;
+        corrections.values().flat_map(|it| &it.catalog).for_each(|write| catalog.apply(write.clone()));
         let done = Copied { epoch: source.store().epoch(), ..Copied::default() };
         copy_namespace(source.store(), to, &default, done, progress, |target, done, progress| {
+            correct(target.store(), corrections.get(&default.name))?;
             // The catalog comes last, so that no server finds a namespace that is only partly there.
-            let done = copy_others(&catalog, from, to, databases, done, progress)?;
+            let done = copy_others(&catalog, from, (to, databases), corrections, done, progress)?;
             target.write_catalog(&catalog).map(|()| done)
         })
     });
     close(source.store(), copied).map(|copied| (copied, merged))
 }
 
-/// Opens each namespace of a store on which no server runs, and commits the writes that `visit` returns.
+fn correct(store: &dyn Store, corrections: Option<&Corrections>) -> Result<(), CopyError> {
+    let mut writer = CopyWriter::new(store);
+    corrections.iter().flat_map(|it| &it.writes).try_for_each(|write| writer.write(write.clone()))?;
+    Ok(writer.flush()?)
+}
+
+fn in_database(main: &StoreConfig, url: &DatabaseUrl) -> StoreConfig {
+    StoreConfig { epoch_min: main.epoch_min, ..StoreConfig::postgres(url.clone()) }
+}
+
+/// Opens each namespace of a store on which no server runs, commits the writes that `visit` returns, and
+/// returns the catalog as it was before. A backup of only `default` lists other namespaces, which are skipped.
 ///
 /// # Errors
 /// Returns [`CopyError`] if a store cannot be opened, read or written.
@@ -118,7 +142,7 @@ pub fn copy_into(
 pub fn each_namespace(
     (main, databases): (&StoreConfig, &BTreeMap<String, DatabaseUrl>),
     mut visit: impl FnMut(&NamespaceRecord, &dyn Store) -> Result<Vec<Write>, ReadError>,
-) -> Result<(), CopyError> {
+) -> Result<Catalog, CopyError> {
     let mut apply = |record: &NamespaceRecord, store: &dyn Store| {
         let batch = Batch { writes: visit(record, store)?, settles: true, queue: None };
         Ok(store.commit(vec![batch]).into_iter().collect::<Result<(), _>>()?)
@@ -126,19 +150,24 @@ pub fn each_namespace(
     let default = Opened::new(main, &NamespaceRecord::default())?;
     let visited = editor::Editor::open(&default).and_then(|(_, catalog)| {
         apply(&NamespaceRecord::default(), default.store())?;
-        catalog.active().filter(|record| !record.name.is_default()).try_for_each(|record| {
+        for record in catalog.active().filter(|record| !record.name.is_default()) {
             let config = match record.database.as_ref().filter(|_| main.database.is_some()) {
-                Some(name) => StoreConfig::postgres(databases.get(name).cloned().ok_or_else(|| {
-                    editor::failed(format!(
-                        "namespace {} is in the database {name}; pass --database",
-                        record.name
-                    ))
-                })?),
+                Some(name) => {
+                    let text =
+                        format!("namespace {} is in the database {name}; pass --database", record.name);
+                    in_database(main, databases.get(name).ok_or_else(|| editor::failed(text))?)
+                }
+                None if main.database.is_none()
+                    && !namespaces::directory(&main.data_dir, record).exists() =>
+                {
+                    continue;
+                }
                 None => main.clone(),
             };
             let opened = Opened::new(&config, record)?;
-            close(opened.store(), apply(record, opened.store()))
-        })
+            close(opened.store(), apply(record, opened.store()))?;
+        }
+        Ok(catalog)
     });
     close(default.store(), visited)
 }
@@ -179,7 +208,8 @@ fn copy_namespace(
     progress: &mut dyn FnMut(Copied),
     then: impl FnOnce(&Opened, Copied, &mut dyn FnMut(Copied)) -> Result<Copied, CopyError>,
 ) -> Result<Copied, CopyError> {
-    let target = Opened::create(&StoreConfig { epoch_min: source.epoch() + 1, ..to.clone() }, record)?;
+    let epoch_min = epoch_after(source.epoch().max(to.epoch_min));
+    let target = Opened::create(&StoreConfig { epoch_min, ..to.clone() }, record)?;
     let copied = match count(target.store()) {
         // The other namespaces can only be reached through the catalog, which is written after them.
         Ok(0) => marked_incomplete(record.name.is_default().then(|| target.store()), || {
@@ -211,17 +241,19 @@ fn marked_incomplete(
 fn copy_others(
     catalog: &Catalog,
     from: &StoreConfig,
-    to: &StoreConfig,
-    databases: &BTreeMap<String, DatabaseUrl>,
+    (to, databases): (&StoreConfig, &BTreeMap<String, DatabaseUrl>),
+    corrections: &BTreeMap<NamespaceName, Corrections>,
     mut done: Copied,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
     for record in catalog.active().filter(|record| !record.name.is_default()) {
         let source = Opened::new(from, record)?;
         let own =
-            record.database.as_ref().and_then(|name| databases.get(name)).cloned().map(StoreConfig::postgres);
+            record.database.as_ref().and_then(|name| databases.get(name)).map(|url| in_database(to, url));
         let to = own.as_ref().unwrap_or(to);
-        let copied = copy_namespace(source.store(), to, record, done, progress, |_, done, _| Ok(done));
+        let copied = copy_namespace(source.store(), to, record, done, progress, |copy, done, _| {
+            correct(copy.store(), corrections.get(&record.name)).map(|()| done)
+        });
         done = close(source.store(), copied)?;
     }
     Ok(done)

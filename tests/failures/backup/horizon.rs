@@ -149,7 +149,7 @@ fn paused_copies_are_unchanged_after_a_year_until_they_are_resumed() -> Result<(
         site.run("namespace restore copy ~/backup --paused", "clock accept --resume --namespace copy")?;
         site.server.stop()?;
         site.clock.set_offset(DAY_SECONDS)?;
-        site.run("store copy ~/backup ~/other", "has fired them since: hourly;")?;
+        site.run("store copy ~/backup ~/other", "may have fired them: hourly;")?;
         site.run("store pause ~/data", "default, copy")?;
         site.restart_after(365)?;
         let copy = site.api.in_namespace("copy");

@@ -25,7 +25,7 @@ fn running_server_restores_a_namespace_with_its_quota_and_only_the_original_keep
     with(&server, &ops, "namespace set shop --max-bytes 1GiB").ok();
     with(&server, &ops, &format!("backup {backup}")).ok();
     let restore = |rest: &str| with(&server, &ops, &format!("namespace restore {rest} {backup}"));
-    assert!(restore("shop").fails(4).err.contains("--from shop"));
+    assert!(restore("shop --keep-tokens").fails(4).err.contains("--from shop"));
     assert!(restore("copy").fails(3).err.contains("default, shop"));
     restore("copy --from shop").ok();
     restore("main --from default").ok();
@@ -33,10 +33,11 @@ fn running_server_restores_a_namespace_with_its_quota_and_only_the_original_keep
         |name| with(&server, &ops, &format!("audit --namespace {name}")).ok().out.contains("shop");
     assert_eq!(["default", "main"].map(names_shop), [true, false]);
     with(&server, &ops, "namespace delete shop --force").ok();
+    assert!(restore("shop").fails(2).err.contains("web (in shop)"));
     restore("shop --without-tokens").ok();
     assert!(with(&server, &web, "queue list").fails(4).err.contains("token"));
     with(&server, &ops, "namespace delete shop --force").ok();
-    restore("shop").ok();
+    restore("shop --keep-tokens").ok();
     server.kill_and_restart();
     assert!(with(&server, &web, "queue list").ok().out.contains("orders"));
     assert!(with(&server, &web.replace(".shop", ".copy"), "queue list").fails(4).err.contains("token"));
@@ -141,14 +142,14 @@ fn paused_copy_keeps_its_settings_and_its_jobs_are_copied_back_unchanged() {
 
 #[test]
 #[ignore = "long"]
-fn paused_copy_suspends_its_time_limits_under_another_name_or_on_request() {
+fn paused_copy_suspends_its_time_limits_under_any_name() {
     let server = server_with_shop();
     let backup = server.dir.path().join("all").display().to_string();
     with(&server, "", &format!("backup {backup}")).ok();
     with(&server, "", "namespace delete shop --force").ok();
     for (name, flag, is_held) in [
         ("active", "", false),
-        ("shop", " --paused", false),
+        ("shop", " --paused", true),
         ("copy", " --paused", true),
         ("shop", " --paused --hold", true),
     ] {

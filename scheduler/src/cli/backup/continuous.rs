@@ -1,5 +1,7 @@
 //! The commands that read a continuous backup: `windlass backup --from` and `windlass store check`.
 
+use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use indicatif::ProgressBar;
@@ -11,11 +13,11 @@ use crate::cli::connect::block_on;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Output, count};
 use crate::cli::store::findings::Finding;
-use crate::cli::store::pause::note_due_schedules;
+use crate::cli::store::rollback::{self, States};
 use crate::cli::value;
 use crate::config::uses_role;
 use crate::rng::Rng;
-use crate::store::backup::{Destination, Location, Restore, RestoreError, Restored};
+use crate::store::backup::{Destination, Location, Restore, RestoreError, Restored, clear};
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Credentials {
@@ -73,29 +75,46 @@ pub(super) fn restore(
         )));
     }
     let (target, only, at) = (args.credentials.open(&location)?, args.client.named_namespace()?, args.at);
-    let is_whole = only.is_none();
-    let restored = block_on(async {
+    let (replaced, has_choice) = (args.replaced()?, args.tokens.is_given());
+    let staged = block_on(async {
         let mut progress = show_progress(bar.clone(), on_signal()?);
         let destination = Destination::prepare(&args.dir).map_err(refusal)?;
-        let work = move || {
-            let restored = Restore::new(&*target, at, &mut progress).and_then(|restore| match &only {
-                Some(name) => restore.only(destination.staging(), name),
-                None => restore.all(destination.staging(), &location.to_string()),
-            });
-            let restored = restored.map_err(|error| explain(&location, error))?;
-            destination.finish().map(|()| restored).map_err(refusal)
+        let work = move || -> Result<_, CliError> {
+            let dir = destination.staging();
+            let mut restore = |at| {
+                Restore::new(&*target, at, &mut progress).and_then(|restore| match &only {
+                    Some(name) => restore.only(dir, name),
+                    None => restore.all(dir, &location.to_string()),
+                })
+            };
+            let mut later = replaced;
+            if at.is_some() && later.is_none() {
+                // Only the last state shows what has been revoked or fired since that time.
+                later = Some(match restore(None) {
+                    Ok(last) => complete_states(dir, &last)?,
+                    Err(RestoreError::NotFound(_) | RestoreError::Target(TargetError::Damaged(_))) => {
+                        States::new()
+                    }
+                    Err(error) => return Err(explain(&location, error)),
+                });
+                clear(dir).map_err(refusal)?;
+            }
+            let restored = restore(at).map_err(|error| explain(&location, error))?;
+            if later.is_none() && (has_choice || restored.iter().any(|one| one.problem.is_some())) {
+                later = Some(complete_states(dir, &restored)?);
+            }
+            Ok((destination, restored, later))
         };
         tokio::task::spawn_blocking(work).await.map_err(|error| CliError::failure(error.to_string()))?
     });
     bar.finish_and_clear();
-    let (restored, dir) = (restored?, args.dir.to_string_lossy());
+    let ((destination, restored, later), dir) = (staged?, args.dir.to_string_lossy());
+    later.iter().try_for_each(|later| args.correct(destination.staging(), later))?;
+    destination.finish().map_err(refusal)?;
     if out.json {
         out.json_value(&json!({ "dir": dir, "namespaces": restored }))?;
     } else {
         restored.iter().try_for_each(|one| out.line(describe(one)))?;
-    }
-    if is_whole {
-        note_due_schedules(&args.dir, &dir);
     }
     if restored.iter().any(|one| one.problem.is_some()) {
         return Err(CliError::new(
@@ -104,6 +123,13 @@ pub(super) fn restore(
         ));
     }
     Ok(())
+}
+
+/// Reads the namespaces in `dir` that have all changes of the target.
+fn complete_states(dir: &Path, restored: &[Restored]) -> Result<States, CliError> {
+    let mut states = rollback::read(&rollback::directory(dir), &BTreeMap::new())?;
+    states.retain(|name, _| restored.iter().any(|one| one.namespace == *name && one.problem.is_none()));
+    Ok(states)
 }
 
 fn describe(Restored { namespace, reached, problem, abandoned, .. }: &Restored) -> String {

@@ -67,6 +67,10 @@ fn command(permission: &Permission, create: impl Fn(&str) -> String) -> Option<S
     match first.filter(fits) {
         Some(patterns) => {
             patterns.iter().for_each(|pattern| _ = write!(line, " --queue {}", shell_word(pattern)));
+            // RabbitMQ's right to read an exchange covers all its messages.
+            if is_granted(&read) && !patterns.is_empty() {
+                line.push_str(" --topic '#'");
+            }
             let note = "unlike the user, this token can bind a temporary queue to its exchanges and read it";
             Some(if is_granted(&read) { line } else { format!("# {line}    # {note}") })
         }

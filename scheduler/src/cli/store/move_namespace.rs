@@ -1,10 +1,13 @@
 //! `windlass store move` moves a namespace to another PostgreSQL database, and `windlass store restore` adds
 //! one from a backup.
 
+use std::collections::BTreeMap;
+
 use serde_json::json;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName};
 use windlass_core::text;
 
+use super::rollback::{self, States, TokenFlags};
 use super::{DatabaseFlags, check_exists, refusal, with_progress};
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, bytes, count};
@@ -97,12 +100,18 @@ pub(super) fn run_restore(
     name: &NamespaceName,
     backup: &StoreConfig,
     to: &StoreConfig,
+    tokens: TokenFlags,
     out: Output,
 ) -> Result<(), CliError> {
     check_exists(backup)?;
     check_exists(to)?;
-    let (restored, to) = (with_progress(out, |progress| restore(backup, to, name, progress)), to.place());
-    report(restored, name, &to, &format!("restored namespace {name} in {to}"), out)
+    let states = rollback::read(backup, &BTreeMap::new())?;
+    let tokens = if states.contains_key(name) { tokens } else { TokenFlags::WITHOUT };
+    let plan = tokens.plan(&states, &States::new(), "")?;
+    let restored = with_progress(out, |progress| restore(backup, to, name, plan.values().next(), progress));
+    report(restored, name, &to.place(), &format!("restored namespace {name} in {}", to.place()), out)?;
+    rollback::announce(&plan);
+    Ok(())
 }
 
 pub(super) fn error_of(error: MoveError) -> CliError {

@@ -1,16 +1,15 @@
 //! `windlass store pause` keeps a restored store from repeating work as soon as a server opens it.
 
 use std::collections::BTreeMap;
-use std::path::Path;
 
 use serde_json::json;
-use windlass_core::horizon::paused::{Pausable, pause_copy};
+use windlass_core::horizon::paused::pause_copy;
 
 use super::{check_exists, refusal};
 use crate::cli::error::CliError;
-use crate::cli::output::{self, Output};
+use crate::cli::output::Output;
 use crate::cli::value;
-use crate::store::copy::each_namespace;
+use crate::store::copy::{each_namespace, epoch_after};
 use crate::store::{DatabaseUrl, StoreConfig};
 
 pub(super) fn run(
@@ -20,7 +19,9 @@ pub(super) fn run(
 ) -> Result<(), CliError> {
     check_exists(config)?;
     let mut names = Vec::new();
-    let paused = each_namespace((config, named), |record, store| {
+    // Another tool may have restored the store, and with it an old epoch.
+    let raised = StoreConfig { epoch_min: epoch_after(0), ..config.clone() };
+    let paused = each_namespace((&raised, named), |record, store| {
         names.push(record.name.to_string());
         pause_copy(store, value::now())
     });
@@ -33,23 +34,4 @@ pub(super) fn run(
          --resume` in each namespace: {}",
         names.join(", ")
     ))
-}
-
-/// Names the schedules in the data directory `dir` that will fire as soon as a server opens its copy `place`.
-pub(in crate::cli) fn note_due_schedules(dir: &Path, place: &str) {
-    let (config, mut due) = (StoreConfig { low_water_bytes: Some(0), ..StoreConfig::sled(dir) }, Vec::new());
-    // An archive of `default` lists namespaces that it lacks, which its command has already said.
-    let _ = each_namespace((&config, &BTreeMap::new()), |record, store| {
-        let qualified =
-            |name| if record.name.is_default() { name } else { format!("{name} (in {})", record.name) };
-        due.extend(Pausable::read(store)?.due_schedules(value::now()).into_iter().map(qualified));
-        Ok(Vec::new())
-    });
-    if !due.is_empty() {
-        output::note(format!(
-            "windlass: these schedules will fire at the start, even if the original has fired them since: {}; \
-             `windlass store pause {place}` prevents that",
-            due.join(", ")
-        ));
-    }
 }

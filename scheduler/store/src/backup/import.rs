@@ -13,7 +13,7 @@ use windlass_core::namespace::{Catalog, read_catalog};
 use windlass_core::store::{CommitError, ReadError, Store, features};
 
 use super::archive::{ArchiveError, ArchiveReader, Digest, Header};
-use crate::copy::{CopyWriter, END};
+use crate::copy::{CopyWriter, END, epoch_after};
 use crate::sled::relocate;
 use crate::{OpenError, SledStore, StoreConfig, examine, namespaces};
 
@@ -179,7 +179,7 @@ fn ensure_empty(dir: &Path, except: Option<&Path>) -> Result<(), ImportError> {
 pub(super) fn store_config(dir: &Path, header: Header) -> StoreConfig {
     StoreConfig {
         // A higher epoch keeps the lease tokens of the copy above those of the original.
-        epoch_min: header.epoch + 1,
+        epoch_min: epoch_after(header.epoch),
         // A store preallocates several segments, which would make a small backup needlessly large.
         segment_bytes: Some(((header.estimated_bytes / 16) >> 20).clamp(4, 32) << 20),
         // A server keeps a reserve of free space to finish its jobs, but a backup needs none.

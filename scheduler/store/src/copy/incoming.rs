@@ -8,7 +8,7 @@ use windlass_core::store::{Epoch, ReadError, features};
 
 use super::editor::failed;
 use super::opened::Opened;
-use super::{Copied, CopyError, CopyWriter, close, count};
+use super::{Copied, CopyError, CopyWriter, close, count, epoch_after};
 use crate::postgres::database::{Database, DbConnection};
 use crate::postgres::shards;
 use crate::{StoreConfig, namespaces};
@@ -41,8 +41,7 @@ impl Incoming {
     /// # Errors
     /// Fails if the store cannot be created.
     pub fn create(to: &StoreConfig, record: &NamespaceRecord, epoch: Epoch) -> Result<Incoming, CopyError> {
-        let target =
-            Opened::create(&StoreConfig { epoch_min: epoch.saturating_add(1), ..to.clone() }, record)?;
+        let target = Opened::create(&StoreConfig { epoch_min: epoch_after(epoch), ..to.clone() }, record)?;
         namespaces::adopt(target.store(), record)?;
         Ok(Incoming(target))
     }

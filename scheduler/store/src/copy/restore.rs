@@ -1,5 +1,6 @@
 //! Adds the backup of one namespace to a store that no server runs on, as a new namespace.
 
+use windlass_core::backup::rollback::Corrections;
 use windlass_core::namespace::{
     NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, read_own_record,
 };
@@ -10,10 +11,10 @@ use windlass_core::store::{Batch, Store, Write};
 use super::editor::Editor;
 use super::opened::Opened;
 use super::relocate::MoveError;
-use super::{Copied, CopyError, copy_namespace};
+use super::{Copied, CopyError, copy_namespace, correct};
 use crate::{Engine, StoreConfig, namespaces, open};
 
-/// Copies `backup` into the store `to` as the namespace `name`. Blocks the thread.
+/// Copies `backup` into the store `to` as the namespace `name`, with the `corrections`. Blocks the thread.
 ///
 /// # Errors
 /// Returns [`MoveError`], also if the name is taken or the backup is not of one namespace.
@@ -21,12 +22,13 @@ pub fn restore(
     backup: &StoreConfig,
     to: &StoreConfig,
     name: &NamespaceName,
+    corrections: Option<&Corrections>,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {
     let source = open(backup).map_err(CopyError::from)?;
     let default = Opened::new(to, &NamespaceRecord::default()).map_err(|e| MoveError::Failed(e.into()));
     let restored = default.and_then(|default| {
-        let restored = add(&*source, &default, to, name, progress);
+        let restored = add(&*source, &default, to, name, corrections, progress);
         // Every change is durable already, so an error while closing loses nothing.
         let _ = default.store().close();
         restored
@@ -40,6 +42,7 @@ fn add(
     default: &Opened,
     to: &StoreConfig,
     name: &NamespaceName,
+    corrections: Option<&Corrections>,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {
     let refused = |code, text: String| MoveError::Refused(ApiError::new(code, text));
@@ -63,6 +66,7 @@ fn add(
     // A token is valid under any name, so a copy beside the original must not keep its tokens.
     let is_renamed = original.is_some_and(|original| original.name != *name);
     let done = copy_namespace(source, to, &record, done, progress, |copy, done, _| {
+        correct(copy.store(), corrections)?;
         if is_renamed { delete_tokens(copy.store()).map(|()| done) } else { Ok(done) }
     })?;
     editor.write(&[record.in_state(NamespaceState::Active)])?;

@@ -9,13 +9,12 @@ use bytes::Bytes;
 use clap::builder::{PathBufValueParser, TypedValueParser};
 use serde_json::json;
 use tokio::sync::mpsc;
-use windlass_core::access::decode_token;
-use windlass_core::horizon::paused::{Pausable, pause_copy};
+use windlass_core::backup::rollback::State;
+use windlass_core::horizon::paused::pause_copy;
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, read_catalog, read_own_record};
 use windlass_core::requests::{ErrorCode, NamespaceChange, Request, RestoreRecords, RestoreSpec, Usage};
 use windlass_core::store::keys::region;
-use windlass_core::store::keys::region_range;
 use windlass_core::store::{ReadError, Store, Write};
 use windlass_core::text;
 
@@ -26,6 +25,7 @@ use crate::cli::output::{self, Output, bytes, count};
 use crate::cli::process::Signals;
 use crate::cli::store::backup_dir::BackupDir;
 use crate::cli::store::check_exists;
+use crate::cli::store::rollback::{self, States, TokenFlags};
 use crate::cli::value;
 use crate::rng::Rng;
 use crate::store::copy::incoming::is_restored;
@@ -53,16 +53,15 @@ pub(crate) struct RestoreArgs {
     /// Store the namespace in this database of the servers, or in 'main' [default: that of the original]
     #[arg(long, value_name = "NAME")]
     database: Option<String>,
-    /// Pause all queues and schedules; under another name, also suspend all time limits until
-    /// `windlass clock accept`; outboxes still feed a namespace that has their name
+    /// Pause all queues, schedules and time limits until `windlass clock accept --resume`; outboxes still feed
+    /// a namespace that has their name
     #[arg(long)]
     paused: bool,
-    /// Suspend the time limits under the original name too
-    #[arg(long, requires = "paused")]
+    /// Has no further effect, because --paused suspends the time limits too
+    #[arg(long, requires = "paused", hide = true)]
     hold: bool,
-    /// Leave out the tokens of the original, which may have been revoked since the backup
-    #[arg(long)]
-    without_tokens: bool,
+    #[command(flatten)]
+    tokens: TokenFlags,
     #[command(flatten)]
     quotas: Quotas,
 }
@@ -144,15 +143,17 @@ struct Changes {
     replaced: BTreeMap<Bytes, Bytes>,
 }
 
-/// Returns the records that pause the namespace.
-fn pause(store: &dyn Store, holds_time: bool) -> Result<BTreeMap<Bytes, Bytes>, ReadError> {
-    let writes = if holds_time {
-        pause_copy(store, value::now())?
-    } else {
-        Pausable::read(store)?.pause(value::now())
-    };
-    let put = |write| if let Write::Put { key, value } = write { Some((key, value)) } else { None };
-    Ok(writes.into_iter().filter_map(put).collect())
+impl Changes {
+    fn of(source: &Source, writes: Vec<Write>, keeps_tokens: bool) -> Changes {
+        let omitted_regions: &[u8] = match &source.original {
+            // This audit log records the management of all namespaces.
+            Some(original) if original.name.is_default() => &[region::TOKEN, region::AUDIT],
+            _ if keeps_tokens => &[],
+            _ => &[region::TOKEN],
+        };
+        let put = |write| if let Write::Put { key, value } = write { Some((key, value)) } else { None };
+        Changes { omitted_regions, replaced: writes.into_iter().filter_map(put).collect() }
+    }
 }
 
 /// Sends the records of `store` in parts, until the receiver is dropped. Blocks the thread.
@@ -244,25 +245,19 @@ async fn wait_until_served(server: &Server, name: &NamespaceName) -> Result<(), 
 
 pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Result<(), CliError> {
     let (source, name) = (Source::find(args)?, &args.name);
-    let mut signals = Signals::listen(StatusPrinter::default())?;
     let spec = source.spec(args);
     check_space(server, &*source.store).await?;
     // A token does not depend on the name of its namespace, so a copy under another name must not get the
     // tokens of the original.
-    let (id, keeps_tokens) =
-        (spec.id, !args.without_tokens && source.original.as_ref().is_some_and(|it| it.name == *name));
-    let omitted_regions: &[u8] = match &source.original {
-        // This audit log records the management of all namespaces.
-        Some(original) if original.name.is_default() => &[region::TOKEN, region::AUDIT],
-        _ if keeps_tokens => &[],
-        _ => &[region::TOKEN],
-    };
-    // A restore under the original name holds the time limits only with --hold, because scripts written for
-    // released versions only resume the queues, and expect the limits to apply.
-    let holds_time = args.hold || args.paused && source.original.as_ref().is_none_or(|it| it.name != *name);
-    let replaced = args.paused.then(|| pause(&*source.store, holds_time)).transpose().map_err(unreadable)?;
-    let changes = Changes { omitted_regions, replaced: replaced.unwrap_or_default() };
-    let due = Pausable::read(&*source.store).map_err(unreadable)?.due_schedules(value::now());
+    let (id, is_original) = (spec.id, source.original.as_ref().is_some_and(|it| it.name == *name));
+    let states = States::from([(name.clone(), State::read(&*source.store).map_err(unreadable)?)]);
+    let plan =
+        if is_original { args.tokens } else { TokenFlags::WITHOUT }.plan(&states, &States::new(), "")?;
+    let keeps_tokens = is_original && plan[name].tokens.is_empty();
+    let paused =
+        args.paused.then(|| pause_copy(&*source.store, value::now())).transpose().map_err(unreadable)?;
+    let changes = Changes::of(&source, paused.unwrap_or_else(|| plan[name].writes.clone()), keeps_tokens);
+    let mut signals = Signals::listen(StatusPrinter::default())?;
     server.call(Request::StartRestore(spec)).await.map_err(|error| explain(error, args))?;
     let uploaded = tokio::select! {
         uploaded = upload(server, id, Arc::clone(&source.store), changes, out) => uploaded,
@@ -273,7 +268,6 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
         let cancel = server.client().call(Request::EndRestore { id, records: None });
         let _ = tokio::time::timeout(Duration::from_secs(2), cancel).await;
     }
-    let tokens = token_names(&*source.store).filter(|_| !omitted_regions.contains(&region::TOKEN));
     // Nothing was written, so an error while closing loses nothing.
     let _ = source.store.close();
     let (records, size) = uploaded?;
@@ -284,54 +278,24 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
         );
     }
     out.line(format!("restored namespace {name}: {} records, {}", count(records), bytes(size)))?;
-    if holds_time {
+    if args.paused {
         output::note(format!(
             "windlass: nothing expires in the copy until you run `windlass clock accept --resume --namespace {name}`"
         ));
-    } else if !args.paused && !due.is_empty() {
-        output::note(format!(
-            "windlass: these schedules fire at once, which --paused prevents: {}",
-            due.join(", ")
-        ));
     }
-    note_tokens(source.original, tokens, keeps_tokens, args);
-    Ok(())
-}
-
-/// Returns the names of the tokens in a store, separated by commas, or `None` if it has none.
-fn token_names(store: &dyn Store) -> Option<String> {
-    let ((from, to), mut names) = (region_range(region::TOKEN), Vec::new());
-    let mut add = |_: &[u8], value: Bytes| {
-        names.extend(decode_token(&value).map(|token| token.name));
-        true
-    };
-    store.scan(&from, &to, &mut add).ok()?;
-    (!names.is_empty()).then(|| names.join(", "))
-}
-
-fn note_tokens(
-    original: Option<NamespaceRecord>,
-    tokens: Option<String>,
-    keeps_tokens: bool,
-    args: &RestoreArgs,
-) {
-    if let Some(tokens) = tokens {
-        output::note(format!(
-            "windlass: these tokens are valid again, even if they were revoked after the backup: {tokens}"
-        ));
-    }
-    match original {
+    rollback::announce(&plan);
+    match source.original {
         None => output::note(
             "windlass: the backup is from an older version and does not name its namespace, so its tokens and quotas were left out",
         ),
-        Some(original) if !keeps_tokens => output::note(format!(
-            "windlass: the tokens of {} were left out, so with authentication only a token that was created with \
-             --all-namespaces can read or back up the copy{}",
-            original.name,
-            if args.paused { "" } else { "; its schedules fire in the copy too, which --paused prevents" }
-        )),
+        Some(_) if !is_original && !args.paused => {
+            output::note(
+                "windlass: the schedules of the original fire in the copy too, which --paused prevents",
+            );
+        }
         Some(_) => {}
     }
+    Ok(())
 }
 
 fn explain(mut error: CliError, args: &RestoreArgs) -> CliError {
