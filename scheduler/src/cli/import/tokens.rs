@@ -135,7 +135,7 @@ mod tests {
             command(&Permission { user, vhost, configure, write, read }, str::to_owned)
         };
         assert_eq!(line("", "^$", ""), None);
-        assert_eq!(line("", "^a", "^a").unwrap(), "worker --queue 'a*'");
+        assert_eq!(line("", "^a", "^a").unwrap(), "worker --queue 'a*' --topic '#'");
         assert!(line("", "^a", "").unwrap().starts_with("# producer --queue 'a*'    # unlike the user"));
         for [configure, write, read] in [[".*", ".*", "^a"], ["", "", ".*"], ["", r"^amq\.default$", ""]] {
             assert!(line(configure, write, read).unwrap().starts_with("# "), "{write} {read}");
