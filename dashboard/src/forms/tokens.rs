@@ -26,6 +26,12 @@ struct TokenPage {
     error: Option<String>,
 }
 
+impl TokenPage {
+    fn is_chosen(&self, role: &str) -> bool {
+        self.fields.get("role") == role
+    }
+}
+
 struct TokenRow {
     name: String,
     role: TokenRole,

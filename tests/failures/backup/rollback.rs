@@ -111,7 +111,7 @@ fn every_restore_keeps_revocations_firings_and_fencing_tokens() -> Result<()> {
         }
     }
     for restore in [
-        &format!("backup ~/new --from ~/target --at {}", original.before),
+        format!("backup ~/new --from ~/target --at {}", original.before).as_str(),
         "backup ~/new --from ~/target",
         "store copy ~/data ~/new --latest",
     ] {
