@@ -101,7 +101,7 @@ async fn bindings_need_a_topic_of_the_token_and_only_a_worker_removes_them() {
     };
     let (producer, worker) = (token(Role::Producer).await, token(Role::Worker).await);
     let at = server.node().amqp_addr().expect("an AMQP port");
-    let binding = |ids: (u16, u16), to: &str, exchange: &str, key: &str| {
+    let binding = |ids: (u8, u8), to: &str, exchange: &str, key: &str| {
         let no_wait: &[u8] = if ids == (50, 50) { b"" } else { b"\0" };
         method(1, ids, &[b"\0\0", &short(to), &short(exchange), &short(key), no_wait, &table(&[])])
     };
