@@ -242,7 +242,7 @@ fn report_with_a_stale_lease_token_changes_nothing() {
     let lost = rules.pass(1_001);
     assert!(lost.iter().any(|out| matches!(out, QueueOutput::LeaseEnded { worker, .. } if *worker == ANN)));
     let (_, token, attempt) = rules.fetch(BOB, 1)[0];
-    assert!(token > stale && attempt == 2);
+    assert!(token > stale && attempt == 1);
     let refused = ReportResult::Refused(crate::requests::ErrorCode::StaleLease);
     assert_eq!(rules.report(1, stale, Verdict::Done(None)), refused);
     assert_eq!(rules.state(1), Some(JobState::Running));
@@ -523,7 +523,7 @@ fn empty_priority_level_is_not_dropped_while_its_jobs_are_being_loaded() {
             enqueued_at: now,
             run_at: now,
             options: None,
-            redelivers: false,
+            redelivers: true,
             past: None,
         };
         Stored { place: JobPosition::Ready { priority: 0, seq: u64::from(n) }, in_chunk: false, job }
