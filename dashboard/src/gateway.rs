@@ -13,6 +13,7 @@ pub(crate) mod base64_names;
 mod directory;
 mod hangup;
 mod node_backend;
+mod origin;
 pub(crate) mod proxy;
 pub(crate) mod routing;
 mod waiting;
@@ -27,6 +28,7 @@ use windlass_core::namespace::NamespaceName;
 
 pub use directory::{ConnectFuture, Directory, Location, LocationFuture, Owner, OwnerStream};
 pub use hangup::Hangup;
+pub use origin::{ConnectionOrigin, UserCheck};
 
 use self::node_backend::NodeBackend;
 use crate::{Backend, Dashboard, MountedNamespace, Options, api, routes, sign_in};

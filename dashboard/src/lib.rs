@@ -62,7 +62,10 @@ use windlass_core::time::{Timestamp, millis};
 
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
 pub use figures::{AttemptTotals, ExchangeTraffic, UnroutedKey};
-pub use gateway::{ConnectFuture, Directory, Gateway, Hangup, Location, LocationFuture, Owner, OwnerStream};
+pub use gateway::{
+    ConnectFuture, ConnectionOrigin, Directory, Gateway, Hangup, Location, LocationFuture, Owner,
+    OwnerStream, UserCheck,
+};
 #[doc(hidden)]
 pub use pages::overview::alert_address;
 pub use problem::{no_response, refusal};
@@ -94,11 +97,17 @@ pub trait Backend: Send + Sync + 'static {
     /// the rights are insufficient.
     fn call(&self, caller: &Arc<Caller>, request: Request) -> ResponseFuture;
 
-    /// Authenticates a client by its token, if it sent one. `from` is the client's address.
+    /// Authenticates a client by its token, if it sent one. `from` is the client's address. A server without
+    /// tokens calls `check_user` instead.
     ///
     /// # Errors
     /// `Denied` if the client cannot be authenticated.
-    fn identify(&self, token: Option<&str>, from: &str) -> Result<Caller, ApiError>;
+    fn identify(
+        &self,
+        token: Option<&str>,
+        from: &str,
+        check_user: &UserCheck<'_>,
+    ) -> Result<Caller, ApiError>;
 
     /// Whether an authenticated caller is still valid.
     fn is_live(&self, caller: &Caller) -> bool;

@@ -21,7 +21,7 @@ use actix_web::middleware::Next;
 use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, HttpResponse, ResponseError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use windlass_core::access::{Caller, Denial, TokenRole};
+use windlass_core::access::{Caller, Denial, Principal, TokenRole};
 use windlass_core::namespace::{choose, no_namespace};
 use windlass_core::requests::{ApiError, ErrorCode};
 
@@ -30,7 +30,7 @@ use crate::api::rabbitmq;
 use crate::format::encode;
 use crate::problem::Problem;
 use crate::routes::{self, Gate, RouteMethod};
-use crate::{Dashboard, pages};
+use crate::{ConnectionOrigin, Dashboard, pages};
 
 /// The maximum number of session cookies that are looked at. A browser sends at most two: one for the
 /// namespace, and one for the whole server.
@@ -130,7 +130,7 @@ async fn identify(dashboard: &Dashboard, req: &HttpRequest) -> Result<Arc<Caller
             }
         }
     }
-    check_token(dashboard, token.as_deref(), &address(req)).and_then(|it| behind_proxy(it, req)).map(Arc::new)
+    check_token(dashboard, token.as_deref(), req).and_then(|it| behind_proxy(it, req)).map(Arc::new)
 }
 
 /// Replaces the token of a proxy with the person that it names in its headers.
@@ -155,7 +155,7 @@ fn behind_proxy(mut caller: Caller, req: &HttpRequest) -> Result<Caller, ApiErro
 }
 
 /// Authenticates a token for the dashboard's namespace.
-fn check_token(dashboard: &Dashboard, token: Option<&str>, from: &str) -> Result<Caller, ApiError> {
+fn check_token(dashboard: &Dashboard, token: Option<&str>, req: &HttpRequest) -> Result<Caller, ApiError> {
     let inner = &dashboard.inner;
     choose(Some(&inner.namespace), token)?;
     // A missing namespace and a foreign one give the same error, so that a token cannot probe for names.
@@ -168,7 +168,7 @@ fn check_token(dashboard: &Dashboard, token: Option<&str>, from: &str) -> Result
         ApiError::new(ErrorCode::Denied, text)
     };
     let is_given = token.is_some_and(|token| !token.is_empty());
-    match inner.backend.identify(token, from) {
+    match inner.backend.identify(token, &address(req), &|| ConnectionOrigin::check_user_of(req)) {
         Ok(caller) if !inner.exists && !inner.backend.is_cluster_wide(&caller) => Err(not_valid()),
         Err(error) if error.code == ErrorCode::Denied && is_given && !inner.namespace.is_default() => {
             Err(not_valid())
@@ -198,7 +198,9 @@ async fn find_session(dashboard: &Dashboard, req: &HttpRequest, id: &str) -> Opt
         }
         None => remote_sessions::find(&dashboard.gateway, req, id).await?,
     };
-    inner.backend.is_live(&caller).then_some(caller)
+    // Without tokens, each connection's user is checked. Browsers also send the cookie to the other ports of
+    // the host, where other users may listen.
+    (caller.principal != Principal::Anyone && inner.backend.is_live(&caller)).then_some(caller)
 }
 
 /// Ends the browser's sessions that are valid in the dashboard's namespace.

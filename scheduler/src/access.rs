@@ -1,5 +1,5 @@
 //! Authenticates clients by access token. Tokens are kept in the store, and one more can be set in the
-//! configuration. If no token exists, every client has full access.
+//! configuration. If no token exists, the server's own user and root have full access, and nobody else.
 //!
 //! Every port calls [`Access::identify`] once per connection or request, and [`Access::is_live`] before each
 //! operation, so that revoking a token also ends open connections. What a caller may do is defined in
@@ -31,6 +31,7 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::store::keys::{region, region_range};
 use windlass_core::time::Timestamp;
+use windlass_dashboard::UserCheck;
 
 pub use audit::Audit;
 pub(crate) use connections::{Listed, TakesJobs};
@@ -73,6 +74,8 @@ pub struct ConfiguredTokens {
     pub admin: Option<AdminToken>,
     /// The token that components of this process use to call the server.
     pub own: Option<AdminToken>,
+    /// Whether clients of any user and machine are admitted while there are no tokens.
+    pub admits_anyone: bool,
 }
 
 /// The error returned when the access tokens or the audit log cannot be read from the store.
@@ -177,9 +180,14 @@ impl Access {
     ///
     /// # Errors
     /// Returns `Denied` if a token is required and is missing, unknown, expired or revoked, and `Unavailable`
-    /// for a cluster token while the catalog cannot be read.
-    pub fn identify(&self, text: Option<&str>, from: &str) -> Result<Caller, ApiError> {
-        let caller = self.identify_by_last_catalog(text, from)?;
+    /// for a cluster token while the catalog cannot be read. Without tokens, returns the error of `check_user`.
+    pub fn identify(
+        &self,
+        text: Option<&str>,
+        from: &str,
+        check_user: &UserCheck<'_>,
+    ) -> Result<Caller, ApiError> {
+        let caller = self.identify_by_last_catalog(text, from, check_user)?;
         self.check_current(&caller).map(|()| caller)
     }
 
@@ -188,11 +196,15 @@ impl Access {
         &self,
         text: Option<&str>,
         from: &str,
+        check_user: &UserCheck<'_>,
     ) -> Result<Caller, ApiError> {
         if text.is_some_and(|text| self.inner.configured.own.as_ref().is_some_and(|own| own.is(text))) {
             return Ok(Caller::process().at(from));
         }
         if !self.is_closed() {
+            if !self.inner.configured.admits_anyone {
+                check_user()?;
+            }
             return Ok(Caller::unlimited(Principal::Anyone, "anyone").at(from));
         }
         let caller = text.and_then(|text| self.known(windlass_core::text::value(text)));

@@ -26,7 +26,7 @@ use tokio::sync::Semaphore;
 use tokio::time::{timeout, timeout_at};
 use tokio_util::task::TaskTracker;
 use windlass_core::limits;
-use windlass_dashboard::{Gateway, Hangup};
+use windlass_dashboard::{ConnectionOrigin, Gateway, Hangup};
 
 use self::watched::Watched;
 use crate::listener::{LogLimiter, PeerOrigin, ProxyHeaders, Stream, Tls, close_with, is_gone, read_origin};
@@ -120,8 +120,13 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
                 .client_disconnect_timeout(DISCONNECT_TIME)
                 .on_connect_ext(|stream: &Watched, data| {
                     data.insert(stream.hangup.clone());
+                    let (server, origin) = (stream.origin.server(), stream.origin.clone());
+                    data.insert(ConnectionOrigin {
+                        server,
+                        check_user: Box::new(move || origin.check_user()),
+                    });
                     Gateway::on_connect(data);
-                    if stream.is_relayed {
+                    if stream.origin.is_forwarded() {
                         Gateway::on_relayed_connect(data);
                     }
                 })
@@ -176,9 +181,9 @@ impl HttpOpening {
         let error =
             match begun.unwrap_or_else(|_| Err(std::io::Error::other("the TLS handshake took too long"))) {
                 Ok((stream, origin)) => {
-                    let is_relayed = origin.is_forwarded();
-                    let stream = Watched { stream, hangup: Hangup::default(), is_relayed, _open: open };
-                    return Ok((stream, Protocol::Http1, Some(origin.peer())));
+                    let peer = origin.peer();
+                    let stream = Watched { stream, hangup: Hangup::default(), origin, _open: open };
+                    return Ok((stream, Protocol::Http1, Some(peer)));
                 }
                 Err(error) => error,
             };
@@ -197,14 +202,15 @@ impl HttpOpening {
         mut stream: TcpStream,
         from: SocketAddr,
     ) -> std::io::Result<(Stream, PeerOrigin)> {
-        let direct = PeerOrigin::direct(from);
-        let Some(proxy_headers) = &self.proxy_headers else { return Ok((Stream::Plain(stream), direct)) };
-        let origin = tokio::select! {
-            biased;
-            taken = proxy_headers.take_origin(&mut stream, from) => taken?.unwrap_or(direct),
-            // Browsers open spare connections, which must not delay a shutdown.
-            () = self.stopping.notified() => direct,
-        };
+        let mut origin = PeerOrigin::accepted(&stream, from, None)?;
+        if let Some(proxy_headers) = &self.proxy_headers {
+            tokio::select! {
+                biased;
+                taken = proxy_headers.take_origin(&mut stream, &mut origin) => _ = taken?,
+                // Browsers open spare connections, which must not delay a shutdown.
+                () = self.stopping.notified() => {}
+            }
+        }
         Ok((Stream::Plain(stream), origin))
     }
 

@@ -31,6 +31,7 @@
 
 mod accept;
 mod certificate;
+mod client_socket;
 mod connection_limit;
 #[doc(hidden)]
 pub mod fuzz;

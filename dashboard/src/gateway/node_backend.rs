@@ -7,7 +7,7 @@ use std::sync::Arc;
 use windlass_core::access::Caller;
 use windlass_core::requests::{ApiError, ErrorCode, Request};
 
-use super::Directory;
+use super::{Directory, UserCheck};
 use crate::{Backend, NodeFigures, ResponseFuture};
 
 /// A backend that has the node's figures, and refuses every caller.
@@ -24,7 +24,7 @@ impl Backend for NodeBackend {
         Box::pin(ready(Err(not_owned())))
     }
 
-    fn identify(&self, _: Option<&str>, _: &str) -> Result<Caller, ApiError> {
+    fn identify(&self, _: Option<&str>, _: &str, _: &UserCheck<'_>) -> Result<Caller, ApiError> {
         Err(not_owned())
     }
 

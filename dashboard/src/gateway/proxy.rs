@@ -28,7 +28,7 @@ use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
 use windlass_core::requests::{ApiError, ErrorCode};
 
-use super::{Gateway, Owner};
+use super::{ConnectionOrigin, Gateway, Owner};
 use crate::problem::Problem;
 
 /// The header that marks a forwarded request, which is never forwarded again.
@@ -67,8 +67,11 @@ struct Connection {
 }
 
 impl Connection {
-    async fn open(owner: &dyn Owner, client: SocketAddr) -> io::Result<Connection> {
-        let stream = timeout(CONNECT_TIME_MAX, owner.connect(client)).await??;
+    async fn open(owner: &dyn Owner, req: &HttpRequest) -> io::Result<Connection> {
+        let unknown = SocketAddr::from((Ipv4Addr::UNSPECIFIED, 0));
+        let client = req.peer_addr().unwrap_or(unknown);
+        let server = req.conn_data::<ConnectionOrigin>().map_or(unknown, |origin| origin.server);
+        let stream = timeout(CONNECT_TIME_MAX, owner.connect(client, server)).await??;
         let handshake = http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(TokioIo::new(stream));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
         // An error of the connection is also reported to the request that it affects.
@@ -160,10 +163,9 @@ async fn send(
     mut request: hyper::Request<Upload>,
 ) -> Result<hyper::Response<Download>, Problem> {
     let (idle, node) = (IdleConnections::of(req), owner.node());
-    let client = req.peer_addr().unwrap_or_else(|| (Ipv4Addr::UNSPECIFIED, 0).into());
     let mut connection = match idle.take(node) {
         Some(connection) => connection,
-        None => Connection::open(owner, client).await.map_err(|error| {
+        None => Connection::open(owner, req).await.map_err(|error| {
             let text = format!("the owner {node} of the namespace cannot be reached ({error}); try again");
             Problem::not_sent(ApiError::new(ErrorCode::Unavailable, text))
         })?,

@@ -11,7 +11,7 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::ErrorCode;
 
 use super::browser_sessions::{COOKIE, LIFETIME, Session};
-use super::{address, check_token, end_sessions};
+use super::{check_token, end_sessions};
 use crate::forms::{Fields, safe_back};
 use crate::layout::{self, NavItem, PageLayout, parameter};
 use crate::problem::HttpResult;
@@ -41,7 +41,7 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
         let to = format!("{}/login", base_path::of(&name));
         return Ok(HttpResponse::TemporaryRedirect().insert_header((header::LOCATION, to)).finish());
     }
-    match check_token(&dashboard, Some(token), &address(&req)) {
+    match check_token(&dashboard, Some(token), &req) {
         Ok(caller) => {
             // Ends the browser's previous session, which is no longer needed.
             end_sessions(&dashboard, &req).await;

@@ -76,7 +76,12 @@ impl Backend for Fake {
         Box::pin(async move { answer })
     }
 
-    fn identify(&self, token: Option<&str>, from: &str) -> Result<Caller, ApiError> {
+    fn identify(
+        &self,
+        token: Option<&str>,
+        from: &str,
+        _: &windlass_dashboard::UserCheck<'_>,
+    ) -> Result<Caller, ApiError> {
         let world = self.world.lock().expect("the lock is not poisoned");
         if world.tokens.is_empty() {
             return Ok(Caller::unlimited(Principal::Anyone, "anyone").at(from));

@@ -35,7 +35,7 @@ impl Owner for Remote {
         "b"
     }
 
-    fn connect(&self, _: SocketAddr) -> ConnectFuture {
+    fn connect(&self, _: SocketAddr, _: SocketAddr) -> ConnectFuture {
         self.connections.fetch_add(1, Ordering::Relaxed);
         let addr = self.addr;
         Box::pin(async move { Ok(Box::new(TcpStream::connect(addr).await?) as Box<dyn OwnerStream>) })

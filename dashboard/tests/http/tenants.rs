@@ -53,7 +53,12 @@ impl Backend for Tenant {
         self.fake.call(caller, request)
     }
 
-    fn identify(&self, token: Option<&str>, from: &str) -> Result<Caller, ApiError> {
+    fn identify(
+        &self,
+        token: Option<&str>,
+        from: &str,
+        _: &windlass_dashboard::UserCheck<'_>,
+    ) -> Result<Caller, ApiError> {
         let known = token.filter(|token| *token == cluster_token() || *token == token_of(self.name));
         let Some(token) = known.and_then(AccessTokenText::parse) else {
             return Err(ApiError::new(ErrorCode::Denied, "the token is missing or unknown"));

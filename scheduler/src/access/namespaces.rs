@@ -7,6 +7,7 @@ use windlass_core::text;
 
 use super::secret::matches;
 use super::{Access, ConfiguredTokens, invalid_token};
+use crate::listener::PeerOrigin;
 use crate::namespaces::{Scope, SharedCatalog};
 
 impl Access {
@@ -24,11 +25,11 @@ impl Access {
         &self,
         address: Option<&NamespaceName>,
         token: Option<&str>,
-        from: &str,
+        origin: &PeerOrigin,
     ) -> Result<Caller, ApiError> {
         let (name, scope) = (choose(address, token)?, self.scope());
         if name == *scope.name() {
-            return self.identify(token, from);
+            return self.identify(token, &origin.peer().to_string(), &|| origin.check_user());
         }
         if scope.catalog.get().active().any(|record| record.name == name) {
             let text = format!("namespace {name} was created after this connection was opened; try again");

@@ -240,10 +240,10 @@ pub(super) async fn greet(
     let mut greetings = if origin.is_routed() { Either::Left(sink()) } else { Either::Right(&mut *writer) };
     let Credentials { client, user, token } = read_credentials(reader, buffer, &mut greetings).await?;
     // Clients report a wrong password best if it is refused before `connection.tune`.
-    access.identify(token.as_deref(), &from).map_err(|error| login_error(&error))?;
+    access.identify(token.as_deref(), &from, &|| origin.check_user()).map_err(|error| login_error(&error))?;
     let Opening { frame_bytes_max, heartbeat_s, namespace } =
         read_opening(reader, buffer, &mut greetings).await?;
-    let caller = access.admit(namespace.as_ref(), token.as_deref(), &from);
+    let caller = access.admit(namespace.as_ref(), token.as_deref(), origin);
     let caller = Arc::new(caller.map_err(|error| login_error(&error))?);
     if let Some(reserve) = reserve.filter(|reserve| !reserve.admits_worker(&caller, false)) {
         return Err(AmqpError::connection(ReplyCode::CONNECTION_FORCED, too_many(reserve.max)).into());

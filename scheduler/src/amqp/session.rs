@@ -408,7 +408,9 @@ impl AmqpSession {
     /// Handles `connection.update-secret` by authenticating the client with the new token.
     fn update_secret(&mut self, secret: &[u8]) -> Result<(), AmqpError> {
         let token = std::str::from_utf8(secret).ok().filter(|text| !text.is_empty());
-        self.caller = Arc::new(self.access.identify(token, &self.from).map_err(|error| login_error(&error))?);
+        // On a server without tokens, the client's user was checked at its login.
+        let caller = self.access.identify(token, &self.from, &|| Ok(()));
+        self.caller = Arc::new(caller.map_err(|error| login_error(&error))?);
         self.revoked = revoked(&self.access, &self.caller);
         Method::UpdateSecretOk {}.put(&mut self.out, 0);
         Ok(())

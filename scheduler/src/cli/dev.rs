@@ -186,7 +186,7 @@ fn announce(
     output::note(banner(nodes, config, native, args));
     if config.insecure_bind {
         output::note(
-            "warning: --insecure-bind lets anyone on the network run shell commands on this machine",
+            "warning: --insecure-bind lets anyone who can reach a port run shell commands on this machine",
         );
     }
     if !out.json {

@@ -198,8 +198,8 @@ pub(super) const ROWS: &[Row] = &[
         "Comma-separated gossip addresses of other servers to contact at startup. Defaults to none",
         seeds, |c| list_text(&c.seeds), None),
     setting!(insecure_bind "insecure-bind" "BOOL" = "false", boolean bool::to_string,
-        "Allow listening on addresses that other machines can reach, even if no access token exists. \
-         Defaults to false"),
+        "While no access token exists, give full access to every user, and allow listening on addresses that \
+         other machines can reach. Defaults to false"),
     setting!(read_only_dashboard "read-only-dashboard" "BOOL" = "false", boolean bool::to_string,
         "Refuse all HTTP requests that would change anything, from both the dashboard and the API. \
          Defaults to false"),

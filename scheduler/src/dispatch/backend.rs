@@ -13,7 +13,7 @@ use windlass_core::requests::{
 };
 use windlass_core::time::Timestamp;
 use windlass_dashboard::{
-    AttemptTotals, Backend, EndedJobsFuture, ExchangeTraffic, NodeFigures, WorkResponseFuture,
+    AttemptTotals, Backend, EndedJobsFuture, ExchangeTraffic, NodeFigures, UserCheck, WorkResponseFuture,
 };
 
 use super::Dispatcher;
@@ -58,8 +58,13 @@ impl Backend for Dispatcher {
         })
     }
 
-    fn identify(&self, token: Option<&str>, from: &str) -> Result<Caller, ApiError> {
-        self.parts.upgrade().ok_or_else(stopping)?.access.identify_by_last_catalog(token, from)
+    fn identify(
+        &self,
+        token: Option<&str>,
+        from: &str,
+        check_user: &UserCheck<'_>,
+    ) -> Result<Caller, ApiError> {
+        self.parts.upgrade().ok_or_else(stopping)?.access.identify_by_last_catalog(token, from, check_user)
     }
 
     fn is_live(&self, caller: &Caller) -> bool {

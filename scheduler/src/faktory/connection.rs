@@ -269,17 +269,25 @@ async fn greet(
     };
     let hello = FaktoryHello::read(text)?;
     let caller = match &challenge {
-        Some(challenge) => parts.authenticate(challenge, &hello),
+        Some(challenge) => parts.authenticate(challenge, &hello).ok_or_else(|| "Invalid password".to_owned()),
         // The greeting asked for no password. If authentication has been turned on since then, this call
         // fails and the client must reconnect.
-        None => parts.access.identify(None, "").ok(),
+        None => parts.access.identify(None, "", &|| origin.check_user()).map_err(|error| error.message),
     };
-    let Some(caller) = caller else {
-        let from = origin.peer().to_string();
-        let (who, what, text) = ("", "Faktory HELLO", "Invalid password");
-        parts.access.refusals().note(&Attempt { who, from: &from, what, why: Denial::Token, text });
-        let _ = wire.answer(&FaktoryReply::error("Invalid password")).await;
-        return None;
+    let caller = match caller {
+        Ok(caller) => caller,
+        Err(text) => {
+            let (who, from, what) = ("", origin.peer().to_string(), "Faktory HELLO");
+            parts.access.refusals().note(&Attempt {
+                who,
+                from: &from,
+                what,
+                why: Denial::Token,
+                text: &text,
+            });
+            let _ = wire.answer(&FaktoryReply::error(text)).await;
+            return None;
+        }
     };
     wire.answer(&FaktoryReply::Ok).await.ok()?;
     Some((hello, Arc::new(caller.at(origin.peer().to_string()))))

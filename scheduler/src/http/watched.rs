@@ -8,13 +8,12 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use windlass_dashboard::Hangup;
 
-use crate::listener::Stream;
+use crate::listener::{PeerOrigin, Stream};
 
 pub(super) struct Watched {
     pub(super) stream: Stream,
     pub(super) hangup: Hangup,
-    /// Whether the client has connected to another node, which passes the connection on.
-    pub(super) is_relayed: bool,
+    pub(super) origin: PeerOrigin,
     /// Counts the connection as open.
     pub(super) _open: TaskTrackerToken,
 }

@@ -105,8 +105,9 @@ impl Listen for Port {
             (PeerReader::Plain(reader), PeerWriter::Plain(writer))
         };
         let Some(tls) = tls else {
+            let origin = PeerOrigin::accepted(&stream, peer, proxy_headers)?;
             let (reader, writer) = plain(stream);
-            return Ok(AcceptedStream::Ready(reader, writer, PeerOrigin::open(peer, proxy_headers)));
+            return Ok(AcceptedStream::Ready(reader, writer, origin));
         };
         let (origin, speaks_tls) = read_origin(&mut stream, peer, proxy_headers.as_ref()).await?;
         if !speaks_tls {

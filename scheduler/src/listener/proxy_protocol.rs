@@ -32,8 +32,10 @@ use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use windlass_core::cluster::Nonce;
+use windlass_core::requests::ApiError;
 use windlass_core::time::Timestamp;
 
+use super::client_socket::ClientSocket;
 use super::log_limiter::LogLimiter;
 use super::tls::FIRST_BYTE_TIMEOUT;
 use crate::clock::Clock;
@@ -202,7 +204,7 @@ impl ProxyHeaders {
             return FirstBytes::Unfinished;
         }
         let (body, mac) = received[..bytes].split_at(bytes - MAC_BYTES);
-        let (addresses, proof) = body[HEAD_BYTES..].split_at(addresses);
+        let proof = &body[HEAD_BYTES + addresses..];
         let [PROOF_TYPE, 0, PROOF_BYTES, PROOF_VERSION, time @ ..] = proof else {
             return FirstBytes::Wrong("the PROXY header has no signature");
         };
@@ -212,7 +214,7 @@ impl ProxyHeaders {
         }
         let made = time.try_into().map_or(0, u64::from_be_bytes);
         let fresh = self.clock.system_wall().0.abs_diff(made) <= AGE_MS_MAX;
-        FirstBytes::Header(bytes, fresh.then(|| source(addresses)))
+        FirstBytes::Header(bytes, fresh.then(|| endpoints(&received[..bytes]).0))
     }
 
     fn log_rejection(&self, from: SocketAddr, why: &str) {
@@ -234,20 +236,20 @@ impl ProxyHeaders {
         named.unwrap_or(from)
     }
 
-    /// Consumes all PROXY headers at the start of `stream`, leaves the remaining data unread, and returns the
-    /// client's origin. Returns `None` if the client sends nothing for [`FIRST_BYTE_TIMEOUT`].
+    /// Consumes all PROXY headers at the start of `stream`, applies them to `origin`, and leaves the
+    /// remaining data unread. Returns `false` if the client sends nothing for [`FIRST_BYTE_TIMEOUT`].
     ///
     /// # Errors
     /// Fails if the connection is closed or a header is rejected.
     pub(crate) async fn take_origin(
         &self,
         stream: &mut TcpStream,
-        from: SocketAddr,
-    ) -> io::Result<Option<PeerOrigin>> {
-        let (mut origin, mut received) = (PeerOrigin::direct(from), [0; BYTES_MAX]);
+        origin: &mut PeerOrigin,
+    ) -> io::Result<bool> {
+        let mut received = [0; BYTES_MAX];
         loop {
             let Ok(peeked) = timeout(FIRST_BYTE_TIMEOUT, stream.peek(&mut received)).await else {
-                return Ok(None);
+                return Ok(false);
             };
             let peeked = peeked?;
             if peeked == 0 {
@@ -255,11 +257,10 @@ impl ProxyHeaders {
             }
             match self.classify(&received[..peeked]) {
                 FirstBytes::Unfinished => tokio::time::sleep(PEEK_RETRY).await,
-                FirstBytes::Peer => return Ok(Some(origin)),
+                FirstBytes::Peer => return Ok(true),
                 FirstBytes::Header(bytes, named) => {
                     stream.read_exact(&mut received[..bytes]).await?;
-                    (origin.is_routed, origin.is_forwarded) = (self.is_routed(&received[..bytes]), true);
-                    origin.peer = self.named(origin.peer, named);
+                    origin.apply_header(self, &received[..bytes], named);
                 }
                 FirstBytes::Wrong(why) => return Err(refused(origin.peer, why)),
             }
@@ -271,14 +272,20 @@ fn refused(peer: SocketAddr, why: &str) -> io::Error {
     io::Error::other(format!("cannot verify that {peer} is a node of this cluster: {why}"))
 }
 
-fn source(addresses: &[u8]) -> SocketAddr {
-    let half = (addresses.len() - 4) / 2;
-    let ip = match (<[u8; 4]>::try_from(&addresses[..half]), <[u8; 16]>::try_from(&addresses[..half])) {
-        (Ok(v4), _) => IpAddr::from(v4),
-        (_, Ok(v6)) => IpAddr::from(v6),
-        _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+/// Returns the client's address in a complete header, and the address to which it has connected.
+fn endpoints(header: &[u8]) -> (SocketAddr, SocketAddr) {
+    let addresses = &header[HEAD_BYTES..header.len() - TLV_BYTES];
+    let (ips, ports) = addresses.split_at(addresses.len() - 4);
+    let endpoint = |ip: &[u8], port: &[u8]| {
+        let ip = match (<[u8; 4]>::try_from(ip), <[u8; 16]>::try_from(ip)) {
+            (Ok(v4), _) => IpAddr::from(v4),
+            (_, Ok(v6)) => IpAddr::from(v6),
+            _ => IpAddr::V4(Ipv4Addr::UNSPECIFIED),
+        };
+        SocketAddr::new(ip, u16::from_be_bytes([port[0], port[1]]))
     };
-    SocketAddr::new(ip, u16::from_be_bytes([addresses[2 * half], addresses[2 * half + 1]]))
+    let (client, server) = ips.split_at(ips.len() / 2);
+    (endpoint(client, &ports[..2]), endpoint(server, &ports[2..]))
 }
 
 /// The client address of a connection. It is the TCP peer's address unless a PROXY header supplies another
@@ -286,22 +293,60 @@ fn source(addresses: &[u8]) -> SocketAddr {
 #[derive(Debug, Clone)]
 pub struct PeerOrigin {
     peer: SocketAddr,
+    socket: ClientSocket,
     proxy_headers: Option<ProxyHeaders>,
     is_routed: bool,
     is_forwarded: bool,
 }
 
 impl PeerOrigin {
-    /// Creates a `PeerOrigin` for a connection that has no PROXY header, or whose header was already read.
+    /// Creates a `PeerOrigin` for a simulated connection, which has neither a socket nor a PROXY header.
     #[must_use]
     pub fn direct(peer: SocketAddr) -> PeerOrigin {
-        PeerOrigin::open(peer, None)
+        PeerOrigin::open(peer, (Ipv4Addr::UNSPECIFIED, 0).into(), None)
     }
 
-    /// Creates a `PeerOrigin` for a connection that may start with a PROXY header.
-    #[must_use]
-    pub fn open(peer: SocketAddr, proxy_headers: Option<ProxyHeaders>) -> PeerOrigin {
-        PeerOrigin { peer, proxy_headers, is_routed: false, is_forwarded: false }
+    /// Creates a `PeerOrigin` for a connection from `peer` to `server` that may start with a PROXY header.
+    pub(crate) fn open(
+        peer: SocketAddr,
+        server: SocketAddr,
+        proxy_headers: Option<ProxyHeaders>,
+    ) -> PeerOrigin {
+        let socket = ClientSocket::new(peer, server);
+        PeerOrigin { peer, socket, proxy_headers, is_routed: false, is_forwarded: false }
+    }
+
+    /// Like [`PeerOrigin::open`], for a socket that was accepted from `peer`.
+    pub(crate) fn accepted(
+        stream: &TcpStream,
+        peer: SocketAddr,
+        proxy_headers: Option<ProxyHeaders>,
+    ) -> io::Result<PeerOrigin> {
+        Ok(PeerOrigin::open(peer, stream.local_addr()?, proxy_headers))
+    }
+
+    /// Replaces the proxy with the client of a verified header.
+    fn apply_header(&mut self, verifier: &ProxyHeaders, header: &[u8], named: Option<SocketAddr>) {
+        (self.is_routed, self.is_forwarded) = (verifier.is_routed(header), true);
+        self.peer = verifier.named(self.peer, named);
+        // Even an old header names the socket, because the client must never get the rights of the proxy's
+        // user.
+        let (client, server) = endpoints(header);
+        self.socket = ClientSocket::new(client, server);
+    }
+
+    /// Checks that the client runs on this machine, as the server's own user or as root.
+    ///
+    /// # Errors
+    /// Returns `Denied` if it does not or if its user is unknown, and `Unavailable` if the system lacks the
+    /// resources to find out.
+    pub(crate) fn check_user(&self) -> Result<(), ApiError> {
+        self.socket.check_user()
+    }
+
+    /// The address to which the client has connected, on this node or on the one that forwards it.
+    pub(crate) fn server(&self) -> SocketAddr {
+        self.socket.server
     }
 
     /// Returns the origin of a connection whose handshake the router has read.
@@ -347,9 +392,8 @@ impl PeerOrigin {
                 }
                 FirstBytes::Peer => return Ok(()),
                 FirstBytes::Header(bytes, named) => {
-                    (self.is_routed, self.is_forwarded) = (proxy_headers.is_routed(&buffer[..bytes]), true);
+                    self.apply_header(&proxy_headers, &buffer[..bytes], named);
                     buffer.advance(bytes);
-                    self.peer = proxy_headers.named(self.peer, named);
                 }
                 FirstBytes::Wrong(why) => {
                     proxy_headers.log_rejection(self.peer, why);

@@ -114,14 +114,37 @@ async fn last_of_two_proxy_headers_sets_the_client_address() {
     let received = [&outer[..], &made(KEY, "native", now()), b"hello"].concat();
     let (mut reader, mut writer) = tokio::io::duplex(1);
     let saying = tokio::spawn(async move { writer.write_all(&received).await });
-    let (mut origin, mut buffer) =
-        (PeerOrigin::open(addr("10.0.0.7:50001"), Some(owner(&[KEY, OTHER]))), BytesMut::new());
+    let (mut origin, mut buffer) = (
+        PeerOrigin::open(addr("10.0.0.7:50001"), addr("10.0.0.8:7421"), Some(owner(&[KEY, OTHER]))),
+        BytesMut::new(),
+    );
     origin.read_header(&mut reader, &mut buffer).await.expect("believed");
     while buffer.len() < 5 {
         reader.read_buf(&mut buffer).await.expect("more");
     }
     assert_eq!((origin.peer(), &buffer[..]), (peer(), &b"hello"[..]));
     saying.await.expect("no panic").expect("said");
+}
+
+#[tokio::test]
+async fn forwarded_client_does_not_get_the_user_of_the_proxy() {
+    let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port");
+    let at = listener.local_addr().expect("an address");
+    let local = TcpStream::connect(at).await.expect("connected");
+    let (_accepted, _) = listener.accept().await.expect("taken");
+    for time in [now(), Timestamp(0)] {
+        for (client, is_admitted) in [(peer(), false), (local.local_addr().expect("an address"), true)] {
+            let mut proxy = TcpStream::connect(at).await.expect("connected");
+            proxy
+                .write_all(&[&KEY.header("native", client, at, time)[..], b"hello"].concat())
+                .await
+                .expect("said");
+            let (mut stream, from) = listener.accept().await.expect("taken");
+            let mut origin = PeerOrigin::open(from, at, None);
+            owner(&[KEY]).take_origin(&mut stream, &mut origin).await.expect("believed");
+            assert_eq!(origin.check_user().is_ok(), is_admitted, "{client} at {time:?}");
+        }
+    }
 }
 
 #[tokio::test]
@@ -132,7 +155,9 @@ async fn reading_the_proxy_header_leaves_client_data_in_the_stream() {
         let mut client = TcpStream::connect(at).await.expect("connected");
         client.write_all(&received).await.expect("said");
         let (mut stream, from) = listener.accept().await.expect("taken");
-        let taken = owner(&[KEY]).take_origin(&mut stream, from).await.map(|it| it.map(|it| it.peer()));
+        let mut origin = PeerOrigin::open(from, at, None);
+        let taken =
+            owner(&[KEY]).take_origin(&mut stream, &mut origin).await.map(|it| it.then(|| origin.peer()));
         client.shutdown().await.expect("closed");
         let mut rest = Vec::new();
         stream.read_to_end(&mut rest).await.expect("the rest");

@@ -79,15 +79,13 @@ pub(crate) async fn read_origin(
     from: SocketAddr,
     proxy_headers: Option<&ProxyHeaders>,
 ) -> io::Result<(PeerOrigin, bool)> {
-    let origin = match proxy_headers {
-        Some(proxy_headers) => proxy_headers.take_origin(stream, from).await?,
-        None => Some(PeerOrigin::direct(from)),
+    let mut origin = PeerOrigin::accepted(stream, from, None)?;
+    let has_data = match proxy_headers {
+        Some(proxy_headers) => proxy_headers.take_origin(stream, &mut origin).await?,
+        None => true,
     };
-    match origin {
-        Some(origin) => Ok((origin, speaks_tls(stream).await?)),
-        // The client sent nothing within `FIRST_BYTE_TIMEOUT`, so it does not use TLS.
-        None => Ok((PeerOrigin::direct(from), false)),
-    }
+    // A client that sent nothing within `FIRST_BYTE_TIMEOUT` does not use TLS.
+    Ok((origin, has_data && speaks_tls(stream).await?))
 }
 
 async fn speaks_tls(stream: &TcpStream) -> io::Result<bool> {

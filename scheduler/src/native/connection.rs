@@ -183,7 +183,7 @@ async fn read_hello(
     origin.read_header(reader, buffer).await?;
     let (namespace, mut hello) = read_first_frame(reader, buffer).await?;
     let token = hello.token.take();
-    let caller = parts.access.admit(namespace.as_ref(), token.as_deref(), &origin.peer().to_string());
+    let caller = parts.access.admit(namespace.as_ref(), token.as_deref(), origin);
     let caller = caller.map_err(|error| {
         // Only count the refusal here. It is logged when the connection is closed.
         if error.code == ErrorCode::Denied {

@@ -112,14 +112,14 @@ pub struct NodeConfig {
     /// Gossip members to contact first, as `host:port`. Defaults to none, which is enough for one server
     /// because the workers contact it.
     pub seeds: Vec<String>,
-    /// Allows listening without authentication on addresses that other machines can reach. Defaults to
-    /// `false`.
+    /// While there are no access tokens, admits every user and allows listening on addresses that other
+    /// machines can reach. Defaults to `false`.
     pub insecure_bind: bool,
     /// The certificate and key files. If set, the native, HTTP, Faktory and AMQP ports accept only TLS.
     /// Defaults to none.
     pub tls: Option<TlsFiles>,
     /// An access token with all permissions, in addition to the tokens in the store. Defaults to none. If
-    /// there is no token at all, authentication is off.
+    /// there is no token at all, only the user of this process and root can connect.
     pub admin_token: Option<AdminToken>,
     /// An access token for clients and workers that run inside this process. Setting it does not make
     /// authentication mandatory for other clients. Defaults to none.
@@ -225,7 +225,11 @@ impl ConfiguredTokens {
     /// Returns the tokens in a node's settings.
     #[must_use]
     pub fn of(config: &NodeConfig) -> ConfiguredTokens {
-        ConfiguredTokens { admin: config.admin_token.clone(), own: config.own_token.clone() }
+        ConfiguredTokens {
+            admin: config.admin_token.clone(),
+            own: config.own_token.clone(),
+            admits_anyone: config.insecure_bind,
+        }
     }
 }
 

@@ -88,10 +88,11 @@ impl Owner for RemoteOwner {
         &self.peer.name
     }
 
-    fn connect(&self, client: SocketAddr) -> ConnectFuture {
+    fn connect(&self, client: SocketAddr, server: SocketAddr) -> ConnectFuture {
         let RemoteOwner { table, peer, .. } = self.clone();
         Box::pin(async move {
-            let connected = peer.connect(Protocol::Http, client, table.tls.is_some(), &table.clock).await;
+            let connected =
+                peer.connect(Protocol::Http, (client, server), table.tls.is_some(), &table.clock).await;
             let stream = connected.inspect_err(|_| table.traffic.count_refusal(Protocol::Http))?;
             Ok(Box::new(stream) as Box<dyn OwnerStream>)
         })

@@ -149,8 +149,8 @@ impl ConnectionRouter {
                 // Two nodes with different views must not pass a connection back and forth.
                 Place::Remote(..) if origin.is_routed() => format!("namespace {name} is moving; try again"),
                 Place::Remote(shard, owner) => {
-                    let needs_tls = table.tls.is_some();
-                    match owner.connect(self.protocol, origin.peer(), needs_tls, &table.clock).await {
+                    let (endpoints, needs_tls) = ((origin.peer(), origin.server()), table.tls.is_some());
+                    match owner.connect(self.protocol, endpoints, needs_tls, &table.clock).await {
                         Ok(stream) => return Ok(Route::Remote(shard, owner, stream)),
                         Err(error) => {
                             format!("the owner {} cannot be reached ({error}); try again", owner.name)

@@ -135,13 +135,17 @@ async fn forged_proxy_header_is_rejected() -> Result<()> {
     let right = fleet.postgres.sql("SELECT encode(nonce, 'hex') FROM windlass.shard WHERE id = 0")?;
     let right = Nonce(u128::from_str_radix(&right[..32], 16)?);
     let now = Clock::system().now().wall;
-    let victim: SocketAddr = "198.51.100.7:7".parse()?;
+    // The headers name an open socket of this user, so that only their signature can be at fault.
+    let listener = std::net::TcpListener::bind("127.0.0.1:0")?;
+    let at = listener.local_addr()?;
+    let socket = std::net::TcpStream::connect(at)?;
+    let victim = socket.local_addr()?;
     for node in ["n1", "n2"] {
         for (protocol, to, send) in ports(&fleet.nodes[node]) {
-            let forged = ProxyHeaderKey::from(Nonce(right.0 ^ 1)).header(protocol, victim, to, now);
+            let forged = ProxyHeaderKey::from(Nonce(right.0 ^ 1)).header(protocol, victim, at, now);
             // An ordinary, unsigned PROXY header, as a load balancer would send it.
             let plain = [&forged[..14], &[0, 12], &forged[16..28]].concat();
-            let elsewhere = ProxyHeaderKey::from(right).header("elsewhere", victim, to, now);
+            let elsewhere = ProxyHeaderKey::from(right).header("elsewhere", victim, at, now);
             for before in [forged, plain, elsewhere] {
                 let result = send("127.0.0.30", to, &before);
                 ensure!(result.is_err(), "{protocol} of {node} accepted a forged header");
@@ -152,8 +156,8 @@ async fn forged_proxy_header_is_rejected() -> Result<()> {
     // Check that a correctly signed header is accepted. This proves that the forged headers were refused
     // because of their signature.
     let (protocol, to, send) = ports(&fleet.nodes["n1"])[1];
-    send("127.0.0.30", to, &ProxyHeaderKey::from(right).header(protocol, victim, to, now))?;
-    ensure!(audited(&fleet, "n1")?[0] == "198.51.100.7", "{:?}", audited(&fleet, "n1")?);
+    send("127.0.0.30", to, &ProxyHeaderKey::from(right).header(protocol, victim, at, now))?;
+    ensure!(audited(&fleet, "n1")?[0] == "127.0.0.1", "{:?}", audited(&fleet, "n1")?);
     Ok(())
 }
 

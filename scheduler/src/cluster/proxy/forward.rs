@@ -44,8 +44,8 @@ pub(crate) struct Peer {
 }
 
 impl Peer {
-    /// Opens a connection to one of the node's ports, and sends the client's address. `needs_tls` says
-    /// whether the client's own connection is encrypted.
+    /// Opens a connection to one of the node's ports, and sends the client's address with the one that
+    /// it has connected to. `needs_tls` says whether the client's own connection is encrypted.
     ///
     /// # Errors
     /// Fails if the node cannot be reached within [`CONNECT_MAX`], lacks the port or TLS, or presents another
@@ -53,7 +53,7 @@ impl Peer {
     pub(crate) async fn connect(
         &self,
         protocol: Protocol,
-        client: SocketAddr,
+        (client, server): (SocketAddr, SocketAddr),
         needs_tls: bool,
         clock: &Clock,
     ) -> io::Result<PeerStream> {
@@ -66,9 +66,7 @@ impl Peer {
         let connecting = async {
             let mut stream = TcpStream::connect(address).await?;
             set_socket_options(&stream);
-            stream
-                .write_all(&self.key.header(port, client, stream.local_addr()?, clock.system_wall()))
-                .await?;
+            stream.write_all(&self.key.header(port, client, server, clock.system_wall())).await?;
             let Some(hash) = self.certificate else { return Ok(PeerStream::Plain(stream)) };
             let name = ServerName::try_from(pinned_name(hash)).map_err(io::Error::other)?;
             io::Result::Ok(PeerStream::Tls(Box::new(connector(hash)?.connect(name, stream).await?)))

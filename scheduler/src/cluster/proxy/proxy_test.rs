@@ -268,7 +268,8 @@ fn proxy_sends_the_client_address_to_the_owner() {
             peer.write_all(b"POST / HTTP/1.1\r\n").await.expect("written");
             let (mut served, from) = owner.accept().await.expect("a connection");
             let proxy_headers = ProxyHeaders::new([key], Clock::system()).at(protocol.name());
-            let (mut origin, mut buffer) = (PeerOrigin::open(from, Some(proxy_headers)), BytesMut::new());
+            let (mut origin, mut buffer) =
+                (PeerOrigin::open(from, from, Some(proxy_headers)), BytesMut::new());
             origin.read_header(&mut served, &mut buffer).await.expect("believed");
             assert_eq!(origin.peer(), peer.local_addr().expect("an address"));
             assert_ne!(origin.peer(), from);
