@@ -72,6 +72,17 @@ services:
   postgres:
     image: postgres:16
     restart: unless-stopped
+    # The image would replace a missing data directory with an empty database. A file in a second volume records
+    # that there was one. `docker compose down -v` deletes both.
+    entrypoint:
+      - sh
+      - -c
+      - |
+        if [ -e /marker/created ] && [ ! -s "$$PGDATA/PG_VERSION" ]; then
+          echo "the database is missing; restore its volume, or begin without data after: docker compose down -v" >&2
+          exit 3
+        fi
+        exec docker-entrypoint.sh postgres
     environment:
       POSTGRES_USER: windlass
       POSTGRES_DB: windlass
@@ -81,8 +92,9 @@ services:
     secrets: [postgres_password]
     volumes:
       - postgres:/var/lib/postgresql/data
+      - marker:/marker
     healthcheck:
-      test: ["CMD", "pg_isready", "--quiet", "--host", "127.0.0.1", "--username", "windlass", "--dbname", "windlass"]
+      test: ["CMD-SHELL", "pg_isready --quiet --host 127.0.0.1 --username windlass --dbname windlass && touch /marker/created"]
       interval: 2s
       timeout: 2s
       retries: 30
@@ -134,6 +146,7 @@ services:
 
 volumes:
   postgres:
+  marker:
 
 secrets:
   postgres_password:

@@ -3,6 +3,7 @@
 import json
 import os
 import re
+import shlex
 import shutil
 from typing import Any
 
@@ -16,7 +17,7 @@ SPECIFIERS_OF_247 = "%HnN"
 SETTINGS_OF_247 = """
     After AmbientCapabilities CapabilityBoundingSet Description DynamicUser Environment ExecStart KillMode KillSignal
     LimitCORE LimitNOFILE LoadCredential LockPersonality MemoryDenyWriteExecute MemoryMax MemorySwapMax NoNewPrivileges
-    EnvironmentFile OOMPolicy OnCalendar Persistent ReadWritePaths
+    EnvironmentFile ExecStartPre OOMPolicy OnCalendar Persistent ReadWritePaths
     PrivateDevices PrivateTmp PrivateUsers ProcSubset ProtectClock ProtectControlGroups ProtectHome ProtectHostname
     ProtectKernelLogs ProtectKernelModules ProtectKernelTunables ProtectProc ProtectSystem RemoveIPC RequiresMountsFor
     Restart RestartPreventExitStatus RestartSec RestrictAddressFamilies RestrictNamespaces RestrictRealtime
@@ -46,6 +47,21 @@ class Systemd(EmptyProject):
             used = re.findall(r"(?:\$\{CREDENTIALS_DIRECTORY\}|/run/credentials/%n)/([\w-]+)", text)
             self.assertEqual(set(used), set(loaded), unit.name)
 
+    def test_server_unit_creates_its_store_only_once(self) -> None:
+        binary = shutil.which(os.environ.get("WINDLASS_BINARY", ""))
+        if binary is None:
+            self.skipTest("WINDLASS_BINARY is not set")
+        text = (DEPLOY / "systemd/windlass.service").read_text().replace("\\\n", "")
+        text = text.replace("/usr/local/bin/windlass", os.path.abspath(binary)).replace("/var/lib", str(self.folder))
+        *steps, server = map(shlex.split, re.findall(r"(?m)^ExecStart(?:Pre)?=\+?(.*)", text))
+        for is_first in True, False:
+            for step in steps:
+                self.run_command(*step)
+            self.assertEqual((self.folder / "windlass").exists(), is_first)
+            shutil.rmtree(self.folder / "windlass", ignore_errors=True)
+        flags = ["--admin-token-file=none" if "admin-token" in it else it for it in server]
+        self.assertIn("there is no store", self.run_command(*flags, "--native=127.0.0.1:0", status=3).stderr)
+
     def test_worker_unit_gives_libraries_its_credential_and_always_restarts(self) -> None:
         text = (DEPLOY / "systemd/windlass-worker.service").read_text()
         (name,) = re.findall(r"LoadCredential=([\w-]+):", text)
@@ -64,6 +80,23 @@ class Systemd(EmptyProject):
         for unit in UNITS:
             for families in re.findall(r"(?m)^RestrictAddressFamilies=(.*)", unit.read_text()):
                 self.assertIn("AF_UNIX", families.split(), unit.name)
+
+
+class Compose(EmptyProject):
+    def test_database_is_created_only_once(self) -> None:
+        service = yaml.safe_load((DEPLOY / "docker-compose.yml").read_text())["services"]["postgres"]
+
+        def run(script: str, status: int = 0) -> None:
+            script = script.replace("$$", "$").replace("/marker", str(self.folder))
+            script = re.sub(r"docker-entrypoint\.sh|pg_isready", "true", script)
+            self.run_command("/bin/sh", "-c", script, status=status, PGDATA=str(self.folder), PATH=os.environ["PATH"])
+
+        run(service["entrypoint"][2])
+        (self.folder / "PG_VERSION").write_text("16")
+        run(service["healthcheck"]["test"][1])
+        run(service["entrypoint"][2])
+        (self.folder / "PG_VERSION").unlink()
+        run(service["entrypoint"][2], status=3)
 
 
 class Kubernetes(EmptyProject):

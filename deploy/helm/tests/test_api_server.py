@@ -65,6 +65,17 @@ class ApiServer(EmptyProject):
             other_mode = f"helm upgrade {chart},postgres.enabled={json.dumps(postgres != 'true')}"
             self.assertIn("cannot change postgres.enabled", self.shell(f"! {other_mode} 2>&1"))
 
+    def test_store_is_created_by_each_upgrade_until_that_has_succeeded(self) -> None:
+        chart = f"single {HELM}/windlass --set image.repository=windlass"
+        self.shell(f"helm install {chart}")
+        self.shell(f"helm upgrade {chart},image.tag=next")
+        (job,) = self.shell("kubectl get jobs -o name").split()
+        pod = self.pod_of(job.replace("job.batch/", "job/"))
+        self.assertEqual(pod["spec"]["containers"][0]["image"], "windlass:next")
+        self.shell(f"""kubectl patch {job} --subresource=status --type=merge -p '{{"status":{{"succeeded":1}}}}'""")
+        self.shell(f"helm upgrade {chart},image.tag=later")
+        self.assertEqual(self.shell("kubectl get jobs -o name"), "")
+
     def test_backup_and_restore_are_admitted(self) -> None:
         chart = f"{HELM}/windlass --set image.repository=windlass"
         self.shell(f"helm install several {chart},postgres.enabled=true,postgres.backup.claim=copies")
@@ -72,7 +83,7 @@ class ApiServer(EmptyProject):
         for target in "backup.claim=copies", "backup.bucket=s3://a/b,backup.secret=keys":
             self.shell(f"helm upgrade --install single {chart},{target}")
             self.pod_of("statefulset/single")
-            self.assertEqual(self.shell("kubectl get jobs -o name"), "")
+            self.assertNotIn("restore", self.shell("kubectl get jobs -o name"))
             self.shell(f"helm upgrade single {chart},{target},backup.restore=true")
             self.pod_of("job/single-restore")
 

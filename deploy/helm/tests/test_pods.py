@@ -38,11 +38,12 @@ def names(entries):
     return [it["name"] for it in entries]
 
 
-def render(*settings):
+def render(*settings, flags=()):
     command = ["helm", "template", "jobs", HELM / "windlass", "-n", "shop", "-f", HELM / "tests/everything.yaml"]
-    text = subprocess.check_output([*command, *(f"--set={it}" for it in settings)], text=True)
+    text = subprocess.check_output([*command, *flags, *(f"--set={it}" for it in settings)], text=True)
     text = text.replace("jobs.shop.svc:", f"{SERVICE}:").replace("jobs-nodes:", f"{SERVICE}:")
-    return {it["kind"]: it for it in yaml.load_all(text, StrictLoader) if it}
+    objects = filter(None, yaml.load_all(text, StrictLoader))
+    return {"Creation" if "-create-" in it["metadata"]["name"] else it["kind"]: it for it in objects}
 
 
 class Values(unittest.TestCase):
@@ -159,8 +160,14 @@ class Pods(EmptyProject):
     def windlass(self, *arguments):
         return self.run_command(os.environ["WINDLASS_BINARY"], *arguments, WINDLASS_SERVER=f"{SERVICE}:7421").stdout.strip()
 
+    def create_store(self, status=0):
+        pod = pod_of(self.objects["Creation"])
+        return self.run_command(*self.enter(pod, pod["containers"][0], 1), status=status)
+
     def check(self, *settings):
         self.objects = render(*settings)
+        if "Creation" in self.objects:
+            self.create_store()
         for number in range(self.objects["StatefulSet"]["spec"]["replicas"]):
             self.run_pod("StatefulSet", number + 1)
         token = self.windlass("token", "create", "worker", "--role", "worker", "--queue", "default")
@@ -190,15 +197,26 @@ class Pods(EmptyProject):
         self.run_command(ROOT / "deploy/windlass-backup", *arguments, PATH=f"{self.folder}/tools:{os.environ['PATH']}")
         self.assertEqual(len(list(self.folder.glob("copies/windlass-*Z"))), 1)
 
+    def test_server_does_not_begin_without_data_unless_it_is_told_to(self) -> None:
+        self.objects = render("postgres.enabled=false", flags=["--is-upgrade"])
+        self.assertNotIn("Creation", self.objects)
+        with self.assertRaisesRegex(AssertionError, "there is no store"):
+            self.run_pod("StatefulSet", 1)
+        self.objects = render("postgres.enabled=false", "volume.createStore=true", flags=["--is-upgrade"])
+        self.create_store()
+        self.run_pod("StatefulSet", 1)
+
     def test_lost_volume_is_restored(self) -> None:
         self.objects = render(*SINGLE, "backup.claim=copies")
+        self.create_store()
         server = self.run_pod("StatefulSet", 1)
         self.windlass("job", "enqueue", "survivor")
         until("the first full copy exists", lambda: list(self.folder.glob("copies/bases/*")))
         server.terminate()
         server.wait()
         shutil.rmtree(self.folder / "data-jobs-0")
-        with self.assertRaisesRegex(AssertionError, "it has a backup"):
+        self.assertIn("it has a backup", self.create_store(status=1).stderr)
+        with self.assertRaisesRegex(AssertionError, "there is no store"):
             self.run_pod("StatefulSet", 1)
 
         restoring = render(*SINGLE, "backup.claim=copies", "backup.restore=true")

@@ -32,6 +32,9 @@ postgres:
 volume:
   size: 20Gi
   storageClass: ""
+  # The installation creates the store, and the server does not start without one. To begin without data after the
+  # volume was lost or deleted, pass --set volume.createStore=true to one upgrade.
+  createStore: false
 
 # The continuous backup of a single server (docs/operations/backups.md). A bucket or a claim turns it on.
 backup:

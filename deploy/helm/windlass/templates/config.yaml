@@ -11,6 +11,8 @@
 {{- $_ := set $all "gossip" "0.0.0.0:7422" }}
 {{- $_ := set $all "cluster" .Release.Name }}
 {{- $_ := set $all "seed" (printf "%s-nodes:7422" .Release.Name) }}
+{{- else }}
+{{- $_ := set $all "require_store" true }}
 {{- end }}
 {{- with include "windlass.backupTarget" . }}{{ $_ := set $all "backup_to" . }}{{ end }}
 {{- if .Values.backup.role }}{{ $_ := set $all "backup_credentials" "role" }}{{ end }}
