@@ -25,6 +25,7 @@ mod process;
 mod queue;
 mod runner;
 mod schedule;
+mod secrets;
 mod server;
 mod shell;
 mod store;
@@ -190,16 +191,17 @@ pub fn command() -> clap::Command {
 pub fn main() -> ExitCode {
     let parsed = without_empty_variables(command())
         .try_get_matches()
-        .and_then(|matches| Cli::from_arg_matches(&matches));
-    let cli = match parsed {
-        Ok(cli) => cli,
+        .and_then(|matches| Ok((Cli::from_arg_matches(&matches)?, matches)));
+    let (cli, matches) = match parsed {
+        Ok(parsed) => parsed,
         Err(error) => {
             // clap also returns `--help` and `--version` as errors.
             return refuse(&error);
         }
     };
     let out = Output::new(cli.json);
-    match check_namespace(&cli).and_then(|()| run(cli.command, out)) {
+    let checked = secrets::check_arguments(&matches).and_then(|()| check_namespace(&cli));
+    match checked.and_then(|()| run(cli.command, out)) {
         Ok(()) => ExitCode::SUCCESS,
         Err(error) => {
             report(&error, out);

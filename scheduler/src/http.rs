@@ -206,7 +206,7 @@ impl HttpOpening {
         if let Some(proxy_headers) = &self.proxy_headers {
             tokio::select! {
                 biased;
-                taken = proxy_headers.take_origin(&mut stream, &mut origin) => _ = taken?,
+                taken = proxy_headers.take_origin(&mut stream, &mut origin) => { taken?; }
                 // Browsers open spare connections, which must not delay a shutdown.
                 () = self.stopping.notified() => {}
             }

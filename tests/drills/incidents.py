@@ -94,7 +94,7 @@ def restore_namespace(drill: Drill) -> None:
     servers.request("PUT", "/namespaces/team", {"max_connections": 9})
     servers.succeed("job", "enqueue", "report", "--namespace", "team", "--unique")
     servers.succeed("backup", backup, "--namespace", "team")
-    servers.succeed("namespace", "delete", "team", "--force")
+    servers.succeed("namespace", "delete", "team", "--force", "--yes")
     servers.succeed("namespace", "restore", "team", backup)
     jobs = servers.succeed("job", "list", "--namespace", "team")
     if "report" not in jobs or servers.request("GET", "/namespaces/team")["max_connections"] != 9:

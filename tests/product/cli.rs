@@ -20,6 +20,7 @@ mod queues;
 mod restore;
 mod retention;
 mod rows;
+mod secrets;
 mod shell_worker;
 mod support;
 mod tokens;

@@ -51,10 +51,12 @@ fn shorter_retention_counts_the_jobs_that_it_no_longer_covers() {
     }
     let mut command = Command::new(binary());
     command.args(["queue", "retention", "default", "--succeeded", "3m", "--server", &site.server.address()]);
-    assert_mentions(
-        &String::from_utf8_lossy(&command.output().unwrap().stderr),
-        &["deletes 2 jobs (2 stored)"],
-    );
+    for _ in 0..2 {
+        let output = command.output().unwrap();
+        assert_eq!(output.status.code(), Some(2));
+        assert_mentions(&String::from_utf8_lossy(&output.stderr), &["deletes 2 jobs (2 stored)", "--yes"]);
+    }
+    assert!(command.arg("--yes").output().unwrap().status.success());
 }
 
 #[test]

@@ -100,8 +100,8 @@ pub(crate) struct BenchArgs {
     #[arg(long, value_name = "HOST:PORT")]
     server: Option<String>,
     /// Storage engine of the temporary server: sled or memory; for the nodes scenario, the URL of a
-    /// PostgreSQL database without Windlass's tables
-    #[arg(long, default_value = "sled", conflicts_with = "server")]
+    /// PostgreSQL database without Windlass's tables, or @FILE to read it from a file
+    #[arg(long, default_value = "sled", conflicts_with = "server", value_parser = read_store)]
     store: String,
     #[command(flatten)]
     cluster: nodes::NodesArgs,
@@ -140,6 +140,10 @@ enum ScenarioKind {
     Retries,
     /// Enqueue and run jobs in several namespaces, on clusters of different sizes
     Nodes,
+}
+
+fn read_store(text: &str) -> Result<String, String> {
+    super::store::read_place(text).map_err(|error| error.text)
 }
 
 impl ScenarioKind {

@@ -78,22 +78,37 @@ pub(super) fn check_growth(agreed: u64, now: u64) -> Result<(), CliError> {
     })
 }
 
-/// Returns whether to send a request that scripts may send without `--yes`. If `matters` holds for its count,
-/// a terminal is asked, and a script gets a note.
+/// Asks whether to go on with a change that deletes data. `effect` says what it deletes.
 ///
 /// # Errors
-/// Returns the server's error, or that of [`check_agreed`].
+/// Fails with a usage error if there is no terminal.
+pub(super) fn confirm(effect: &str) -> Result<bool, CliError> {
+    require_terminal(effect)?;
+    output::confirmed(format!("{effect}; go on?"))
+}
+
+/// Keeps a script from deleting data without `--yes`.
+///
+/// # Errors
+/// Fails with a usage error if there is no terminal.
+pub(super) fn require_terminal(effect: &str) -> Result<(), CliError> {
+    if std::io::stdin().is_terminal() {
+        return Ok(());
+    }
+    Err(CliError::usage(format!("{effect}; cannot ask for confirmation without a terminal, so pass --yes")))
+}
+
+/// Returns whether to send a request. If `matters` holds for its count, the user is asked.
+///
+/// # Errors
+/// Returns the server's error, or that of [`confirm`] or [`check_agreed`].
 pub(super) async fn may_go_on(
     server: &Server,
     request: &Request,
     matters: fn(&DeletionCount) -> bool,
 ) -> Result<bool, CliError> {
     let Some(counted) = count_for(server, request).await?.filter(matters) else { return Ok(true) };
-    if !std::io::stdin().is_terminal() {
-        output::note(describe(&counted));
-        return Ok(true);
-    }
-    if !output::confirmed(format!("{}; go on?", describe(&counted)))? {
+    if !confirm(&describe(&counted))? {
         output::note("nothing was changed");
         return Ok(false);
     }

@@ -21,6 +21,7 @@ use crate::config::{
     Config, ExtraConfig, NATIVE_DEFAULT, Origin, ServerFlags, StoreKind, environment, resolve_with_extras,
 };
 use crate::node::RunningNode;
+use crate::store::backup::Location;
 use crate::telemetry::StatusPrinter;
 
 /// With `--nodes`, each server's port numbers are this much higher than those of the previous server.
@@ -83,6 +84,7 @@ pub(crate) fn run(mut args: DevArgs, out: Output) -> Result<(), CliError> {
             "dev: --nodes needs a shared PostgreSQL database; pass --store postgres://user@host/database";
         return Err(CliError::usage(text));
     }
+    server::is_new(&config)?;
     server::start_log(&config)?;
     raise_file_limit();
     runner::block_on(serve(config, extras, args, out))
@@ -99,7 +101,8 @@ async fn serve(mut config: Config, extras: ExtraConfig, args: DevArgs, out: Outp
     let native = node.native_addr().unwrap_or(config.native);
     let natives = nodes.iter().filter_map(RunningNode::native_addr).map(reachable);
     let all = natives.collect::<Vec<_>>().join(",");
-    let mut worker = runner::start(&all, shell_worker(&all, &token, args.concurrency))?;
+    let backs_up_to_bucket = matches!(extras.node.backup.location, Some(Location::Bucket(..)));
+    let mut worker = runner::start(&all, shell_worker(&all, &token, args.concurrency, backs_up_to_bucket))?;
     let traffic = if args.demo { Some(demo::start(&all, &token).await?) } else { None };
     announce(&nodes, &config, native, &args, out)?;
     tokio::select! {
@@ -164,14 +167,14 @@ fn reachable(at: SocketAddr) -> String {
     SocketAddr::new(ip, at.port()).to_string()
 }
 
-fn shell_worker(servers: &str, token: &str, concurrency: u32) -> Worker {
+fn shell_worker(servers: &str, token: &str, concurrency: u32, backs_up_to_bucket: bool) -> Worker {
     Worker::builder(servers)
         .token(token)
         .name("dev shell")
         .queues(["default"])
         .concurrency(concurrency)
         .stop_deadline(STOP_TIMEOUT)
-        .handle(shell::KIND, shell::handle)
+        .handle(shell::KIND, move |job: windlass_worker::JobCtx| shell::handle(job, backs_up_to_bucket))
         .build()
 }
 

@@ -61,6 +61,9 @@ pub(crate) enum ImportVerb {
         /// Delete the stored policies of the file's virtual hosts that are not in the file
         #[arg(long)]
         replace_policies: bool,
+        /// Do not ask for confirmation if new limits delete jobs or messages
+        #[arg(long, short)]
+        yes: bool,
     },
 }
 
@@ -104,9 +107,11 @@ fn read_text(path: &Path, bytes_max: u64) -> Result<String, String> {
 
 /// Runs `windlass import`.
 pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
-    let (file, dry_run, replace_policies) = match args.verb {
+    let (file, dry_run, replace_policies, yes) = match args.verb {
         ImportVerb::Crontab(crontab) => return block_on(crontab::run(&args.client, crontab, out)),
-        ImportVerb::Rabbitmq { file, dry_run, replace_policies } => (file, dry_run, replace_policies),
+        ImportVerb::Rabbitmq { file, dry_run, replace_policies, yes } => {
+            (file, dry_run, replace_policies, yes)
+        }
     };
     let definitions =
         Definitions::read(&file).map_err(|why| CliError::usage(format!("{}: {why}", file.display())))?;
@@ -123,7 +128,9 @@ pub(crate) fn run(args: ImportArgs, out: Output) -> Result<(), CliError> {
             }
         }
         let notes = &mut report.notes;
-        if !session::run(&args.client, &definitions, replace_policies, &mut imports, dry_run, notes).await? {
+        if !session::run(&args.client, &definitions, replace_policies, &mut imports, (dry_run, yes), notes)
+            .await?
+        {
             super::output::note("nothing was changed");
             return Ok(());
         }

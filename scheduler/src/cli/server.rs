@@ -134,13 +134,14 @@ fn store_place(config: &Config) -> String {
 }
 
 /// Returns whether the data directory contains no store yet. That is an error if `require_store` is set.
-fn is_new(config: &Config) -> Result<bool, CliError> {
+pub(super) fn is_new(config: &Config) -> Result<bool, CliError> {
     if config.store != StoreKind::Sled || is_in(&config.data_dir).map_err(|e| advise(config, &e.into()))? {
         return Ok(false);
     }
     if config.require_store {
         let text = format!(
-            "server: there is no store in {}, but require_store is set; check that its disk is mounted",
+            "server: there is no store in {}, but require_store is set; check that its disk is mounted, restore \
+             a backup, or begin without data with `windlass store create`",
             config.data_dir.display()
         );
         return Err(CliError::new(Exit::NotFound, text));
@@ -225,7 +226,7 @@ pub(super) fn node_config(config: &Config) -> NodeConfig {
 }
 
 /// Converts a startup error into an exit code and a message, with advice if a port is in use.
-fn advise(config: &Config, error: &StartError) -> CliError {
+pub(super) fn advise(config: &Config, error: &StartError) -> CliError {
     let text = format!("server: {error}");
     match error {
         StartError::Exposed { .. } | StartError::Timing(_) | StartError::Tls(_) => CliError::usage(text),

@@ -14,6 +14,7 @@ mod process_tree;
 mod start_error;
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::Stdio;
 use std::sync::{Mutex, PoisonError};
@@ -36,8 +37,7 @@ use self::capture::{STDOUT_BYTES_MAX, failure, join, read, result};
 use self::lines::Lines;
 use self::process_tree::{groups_below, is_running};
 use self::start_error::not_started;
-use super::connect::{TOKEN_ENV, TOKEN_FILE_ENV};
-use crate::config::{ADMIN_TOKEN_ENV, FAKTORY_PASSWORD_ENV};
+use super::secrets::hidden_variables;
 use crate::task;
 
 /// Time between SIGTERM and SIGKILL.
@@ -92,7 +92,7 @@ impl ShellPayload {
 
 /// Runs a shell job. If the command is stopped, this handler returns a failure. The worker library knows the
 /// reason for the stop, and reports the job as cancelled or returns it to the queue instead.
-pub(crate) async fn handle(job: JobCtx) -> Verdict {
+pub(crate) async fn handle(job: JobCtx, backs_up_to_bucket: bool) -> Verdict {
     let context = ShellContext {
         id: job.id().to_string(),
         queue: job.queue().to_string(),
@@ -100,6 +100,7 @@ pub(crate) async fn handle(job: JobCtx) -> Verdict {
         token: format!("{}-{}", job.token().epoch, job.token().delivery),
         nominal_ms: job.header(HEADER_NOMINAL).map(str::to_owned),
         job: Some(job.clone()),
+        hidden_variables: hidden_variables(backs_up_to_bucket),
     };
     run(job.payload(), &context, job.cancelled(), |line| job.log(line)).await
 }
@@ -120,6 +121,8 @@ struct ShellContext {
     nominal_ms: Option<String>,
     /// The job, whose output gets lines that the command prints.
     job: Option<JobCtx>,
+    /// The variables of this process that the command does not inherit.
+    hidden_variables: Vec<OsString>,
 }
 
 /// Runs the command until it exits or `stop` resolves. Dropping the future kills the process group.
@@ -154,15 +157,9 @@ async fn run(
 fn spawn(line: ShellPayload, context: &ShellContext) -> std::io::Result<(Child, ProcessGroup)> {
     let ShellPayload { command: text, dir, env, .. } = line;
     let mut command = Command::new("sh");
-    // Remove the worker's credentials from the environment. Otherwise anyone who can enqueue a shell job
-    // could read them.
-    command
-        .env_remove(TOKEN_ENV)
-        .env_remove(TOKEN_FILE_ENV)
-        .env_remove(ADMIN_TOKEN_ENV)
-        .env_remove("WINDLASS_ALERT_URL")
-        .env_remove("WINDLASS_PING_URL")
-        .env_remove(FAKTORY_PASSWORD_ENV);
+    for name in &context.hidden_variables {
+        command.env_remove(name);
+    }
     // systemd sets no HOME for root or a dynamic user, unlike cron and a login.
     command.envs(std::env::home_dir().map(|home| ("HOME", home)));
     command.arg("-c").arg(text).envs(env);
@@ -328,6 +325,7 @@ mod tests {
             attempt: 2,
             token: "1-3".into(),
             nominal_ms: Some("7".into()),
+            hidden_variables: Vec::new(),
         };
         run(&Payload::json(payload.to_owned()), &context, std::future::pending(), |_| {}).await
     }
@@ -449,6 +447,7 @@ mod tests {
             attempt: 1,
             token: "t".into(),
             nominal_ms: None,
+            hidden_variables: Vec::new(),
         };
         let payload = Payload::json(serde_json::to_vec(&line).expect("text"));
         let write_end = |fifo: &std::path::Path| {

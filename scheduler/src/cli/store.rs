@@ -2,6 +2,7 @@
 //! namespace to another database.
 
 pub(super) mod backup_dir;
+mod create;
 pub(super) mod findings;
 mod move_namespace;
 mod namespace_checks;
@@ -57,6 +58,14 @@ impl StoreArgs {
 
 #[derive(Debug, Subcommand)]
 enum StoreCommand {
+    /// Create an empty embedded store unless there is one, for a server that runs with --require-store
+    #[command(before_help = "\
+Examples:
+  windlass store create /var/lib/windlass")]
+    Create {
+        /// The data directory [default: that of the server configuration]
+        dir: Option<String>,
+    },
     /// Create or upgrade the tables in a PostgreSQL database; servers also do this at startup if they have
     /// permission
     #[command(before_help = "\
@@ -238,6 +247,7 @@ impl DatabaseArgs {
 /// is in use or not empty, 5 for an unreachable database, and 6 for a failed check.
 pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
     match args.command {
+        StoreCommand::Create { dir } => create::run(dir.as_deref(), out),
         StoreCommand::Migrate { place } => migrate(place.find()?, out),
         StoreCommand::Check { place, backup } => check(place, backup, out),
         StoreCommand::Copy { from, to, age, more } => {
@@ -433,12 +443,16 @@ async fn run_checks(session: &mut DbConnection) -> Vec<Finding> {
     checks
 }
 
+/// Returns a store's directory or URL. `@FILE` stands for the content of that file.
+pub(super) fn read_place(text: &str) -> Result<String, CliError> {
+    let Some(file) = text.strip_prefix('@') else { return Ok(text.to_owned()) };
+    let read =
+        text_file::read(file.as_ref()).map_err(|why| CliError::usage(format!("store: {file} {why}")))?;
+    Ok(text::value(&read).trim_start_matches('@').to_owned())
+}
+
 fn store(text: &str, trust: &DatabaseFlags) -> Result<StoreConfig, CliError> {
-    if let Some(file) = text.strip_prefix('@') {
-        let read = text_file::read(file.as_ref());
-        let read = read.map_err(|why| CliError::usage(format!("store: {file} {why}")))?;
-        return store(text::value(&read).trim_start_matches('@'), trust);
-    }
+    let text = &read_place(text)?;
     if is_database_url(text) {
         return Ok(StoreConfig::postgres(trust.url(text)?));
     }

@@ -171,7 +171,7 @@ async fn run_worker(client: ClientArgs, args: RunArgs, out: Output) -> Result<()
         .stop_deadline(args.stop_timeout)
         .release_on_stop(args.release_on_stop)
         .gossip(!args.no_gossip)
-        .handle(shell::KIND, shell::handle);
+        .handle(shell::KIND, |job: windlass_worker::JobCtx| shell::handle(job, false));
     if let Some(name) = args.name {
         builder = builder.name(name);
     }

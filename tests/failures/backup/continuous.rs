@@ -157,7 +157,7 @@ fn earlier_time_undoes_a_purge_and_the_deletion_of_a_namespace() -> Result<()> {
     enqueue(&site.api.in_namespace("shop"), 2);
     let before = site.catch_up();
     site.run("queue purge default --yes", 0, "")?;
-    site.run("namespace delete shop --force", 0, "")?;
+    site.run("namespace delete shop --force --yes", 0, "")?;
     site.server.stop()?;
     site.run("backup ~/last --from TARGET", 0, "")?;
     site.run(&format!("backup ~/before --from TARGET --at {before}"), 0, "shop")?;

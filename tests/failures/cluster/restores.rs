@@ -42,7 +42,7 @@ async fn namespace_is_restored_into_a_running_cluster_with_its_settings_and_data
     let dir = tempfile::tempdir()?;
     let backup = dir.path().display();
     windlass(&fleet, &format!("backup {backup} --namespace shop"))?;
-    windlass(&fleet, "namespace delete shop --force")?;
+    windlass(&fleet, "namespace delete shop --force --yes")?;
     let admin = through(fleet.nodes["a"].native, "default").await?;
     until("shop is gone", TIMEOUT, async || views(&admin).await.is_ok_and(|all| all.len() == 1)).await?;
     windlass(&fleet, &format!("namespace restore shop {backup}"))?;
@@ -59,7 +59,7 @@ async fn namespace_whose_database_is_lost_is_restored_under_its_name() -> Result
     fleet.node("a").stop()?;
     fleet.postgres.sql("DROP DATABASE eu WITH (FORCE)")?;
     fleet.node("a").restart()?;
-    windlass(&fleet, "namespace delete shop --force")?;
+    windlass(&fleet, "namespace delete shop --force --yes")?;
     windlass(&fleet, &format!("namespace restore shop {backup} --database main"))?;
     assert_eq!(queues(&through(fleet.nodes["a"].native, "shop").await?).await?, ["orders"]);
     Ok(())

@@ -71,6 +71,17 @@ fn server_logs_when_it_creates_a_store_and_creates_none_with_the_require_store_f
     assert!(!err.contains("a new, empty store"), "{err}");
 }
 
+#[test]
+fn store_create_makes_a_store_for_require_store_and_never_replaces_one() {
+    let dir = tempfile::tempdir().expect("a directory");
+    let create = || run_in(dir.path(), &["store", "create", "--json"]).ok().json();
+    run_in(dir.path(), &[&["dev", "--require-store"], &PORTS[..]].concat()).fails(3);
+    assert_eq!(create()["created"], true);
+    let running = Process::start(server(dir.path(), &["--require-store"]));
+    assert_eq!(create()["created"], false);
+    assert_eq!(running.stop().0, 0);
+}
+
 /// The `timeout` utility signals both the process and its process group, so the server receives the signal
 /// twice.
 #[test]

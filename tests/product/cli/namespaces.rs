@@ -39,7 +39,7 @@ fn namespace_is_created_used_changed_and_deleted() {
         "{listed}"
     );
     assert!(server.run(&["namespace", "delete", "shop"]).fails(4).err.contains("--force"));
-    server.run(&["namespace", "delete", "shop", "--force"]).ok();
+    server.run(&["namespace", "delete", "shop", "--force", "--yes"]).ok();
     assert!(server.run(&["queue", "list", "--namespace", "shop"]).fails(3).err.contains("no namespace shop"));
 }
 
@@ -74,7 +74,7 @@ fn deleted_namespace_is_restored_from_its_backup() {
     let server = server_with_shop();
     let backup = server.dir.path().join("shop").to_str().unwrap().to_owned();
     server.run(&["backup", &backup, "--namespace", "shop"]).ok();
-    server.run(&["namespace", "delete", "shop", "--force"]).ok();
+    server.run(&["namespace", "delete", "shop", "--force", "--yes"]).ok();
     let Server { process, dir } = server;
     let restore = |name: &str| run_in(dir.path(), &["store", "restore", name, &backup, "data"]);
     restore("shop").fails(4);

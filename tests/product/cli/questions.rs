@@ -67,3 +67,38 @@ fn schedule_loses_its_options_only_after_a_question() {
         assert_shows(&server, &format!("{plain} {option} --queue other"), "n", "replace its queue?");
     }
 }
+
+#[test]
+fn script_deletes_nothing_without_yes() {
+    let server = Server::start();
+    let run = |line: &str| server.run(&line.split(' ').collect::<Vec<_>>());
+    for line in [
+        "namespace create empty",
+        "namespace create shop",
+        "job enqueue k --namespace shop",
+        "stream set events --topics a",
+        "message publish a",
+        "job enqueue k --queue mail",
+        "job enqueue k --queue mail",
+    ] {
+        run(line).ok();
+    }
+    let dir = tempfile::tempdir().expect("a directory");
+    let file = dir.path().join("definitions.json");
+    let policy = r#"{"name":"p","pattern":"mail","apply-to":"all","definition":{"max-length":1}}"#;
+    std::fs::write(&file, format!(r#"{{"queues":[{{"name":"mail"}}],"policies":[{policy}]}}"#))
+        .expect("written");
+    // The messages must be older than the new age limit, and starting a command takes longer than that.
+    for line in [
+        "namespace delete empty",
+        "namespace delete shop --force",
+        "stream set events --max-age 1ms",
+        &format!("import rabbitmq {}", file.display()),
+    ] {
+        // The second refusal shows that the first has changed nothing.
+        for _ in 0..2 {
+            assert!(run(line).fails(2).err.contains("--yes"), "{line}");
+        }
+        run(&format!("{line} --yes")).ok();
+    }
+}

@@ -32,11 +32,11 @@ fn running_server_restores_a_namespace_with_its_quota_and_only_the_original_keep
     let names_shop =
         |name| with(&server, &ops, &format!("audit --namespace {name}")).ok().out.contains("shop");
     assert_eq!(["default", "main"].map(names_shop), [true, false]);
-    with(&server, &ops, "namespace delete shop --force").ok();
+    with(&server, &ops, "namespace delete shop --force --yes").ok();
     assert!(restore("shop").fails(2).err.contains("web (in shop)"));
     restore("shop --without-tokens").ok();
     assert!(with(&server, &web, "queue list").fails(4).err.contains("token"));
-    with(&server, &ops, "namespace delete shop --force").ok();
+    with(&server, &ops, "namespace delete shop --force --yes").ok();
     restore("shop --keep-tokens").ok();
     server.kill_and_restart();
     assert!(with(&server, &web, "queue list").ok().out.contains("orders"));
@@ -146,7 +146,7 @@ fn paused_copy_suspends_its_time_limits_under_any_name() {
     let server = server_with_shop();
     let backup = server.dir.path().join("all").display().to_string();
     with(&server, "", &format!("backup {backup}")).ok();
-    with(&server, "", "namespace delete shop --force").ok();
+    with(&server, "", "namespace delete shop --force --yes").ok();
     for (name, flag, is_held) in [
         ("active", "", false),
         ("shop", " --paused", true),
@@ -156,6 +156,6 @@ fn paused_copy_suspends_its_time_limits_under_any_name() {
         with(&server, "", &format!("namespace restore {name} {backup} --from shop{flag}")).ok();
         let held = with(&server, "", &format!("--json clock accept --yes --namespace {name}")).ok().json();
         assert_eq!(held["since"].is_number(), is_held, "{name}: {held}");
-        with(&server, "", &format!("namespace delete {name} --force")).ok();
+        with(&server, "", &format!("namespace delete {name} --force --yes")).ok();
     }
 }

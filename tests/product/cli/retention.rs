@@ -27,7 +27,8 @@ fn finished_jobs_survive_a_restart_until_the_retention_is_shortened() {
     let view = server.run(&["queue", "retention", "mail", "--json"]).ok().json();
     assert_eq!([&view["succeeded_ms"], &view["jobs"]], [604_800_000, 2]);
 
-    let view = server.run(&["queue", "retention", "mail", "--succeeded", "1ms", "--json"]).ok().json();
+    let view =
+        server.run(&["queue", "retention", "mail", "--succeeded", "1ms", "--yes", "--json"]).ok().json();
     assert_eq!(view["dead_ms"], 7_776_000_000_u64);
     until_blocking("the jobs are deleted", TIMEOUT, || {
         listed(&server, "queue:mail").is_empty().then_some(())

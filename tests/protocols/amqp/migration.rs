@@ -23,7 +23,7 @@ fn file(name: &str) -> PathBuf {
 fn import(server: &Server, definitions: &Path, flags: &[&str]) -> Result<(Option<i32>, Value)> {
     let mut command = Command::new(binary());
     command
-        .args(["--json", "import", "rabbitmq", "--server", &server.address()])
+        .args(["--json", "import", "rabbitmq", "--yes", "--server", &server.address()])
         .arg(definitions)
         .args(flags);
     let output = command.output()?;

@@ -2,8 +2,6 @@
 
 mod restore;
 
-use std::io::IsTerminal;
-
 use clap::Subcommand;
 use windlass_core::id::NodeName;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
@@ -15,6 +13,7 @@ use windlass_core::shown::shown;
 use windlass_core::text;
 
 use crate::cli::connect::{ClientArgs, ClientCommand, Server, block_on};
+use crate::cli::deletion::require_terminal;
 use crate::cli::error::CliError;
 use crate::cli::output::{self, Output, TableCell, bytes, count};
 
@@ -88,7 +87,7 @@ pub(crate) enum NamespaceVerb {
         /// Delete its jobs, schedules, streams and workflows too
         #[arg(long)]
         force: bool,
-        /// Do not ask for confirmation on a terminal
+        /// Do not ask for confirmation
         #[arg(long, short)]
         yes: bool,
     },
@@ -170,9 +169,7 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
             NamespaceVerb::Pin { name, node } => set(&server, name, pin(Some(node)), out).await,
             NamespaceVerb::Restore(args) => restore::run(&server, &args, out).await,
             NamespaceVerb::Unpin { name } => set(&server, name, pin(None), out).await,
-            NamespaceVerb::Delete { name, force, yes } => {
-                delete(&server, &name, force, !yes && std::io::stdin().is_terminal(), out).await
-            }
+            NamespaceVerb::Delete { name, force, yes } => delete(&server, &name, force, !yes, out).await,
         }
     })
 }
@@ -203,6 +200,7 @@ async fn delete(
         done => return done,
     };
     let Some((content, _)) = refusal.text.split_once("; pass --force") else { return Err(refusal) };
+    require_terminal(content)?;
     if may_delete(server, name, content).await? {
         return send(true).await;
     }
@@ -217,6 +215,7 @@ async fn may_delete_if_empty(server: &Server, name: &NamespaceName) -> Result<bo
     let Some(figures) = view.map(|view| view.figures).filter(|it| it.content().is_none()) else {
         return Ok(true);
     };
+    require_terminal(&format!("this deletes namespace {name} with its tokens, settings and audit log"))?;
     let question = match (figures.queues, figures.connections) {
         (0, 0) => format!("delete namespace {name}"),
         (queues, connections) => format!(

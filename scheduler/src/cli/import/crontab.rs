@@ -287,7 +287,7 @@ impl Report {
             ));
         }
         for (name, text) in [
-            ("MAILTO", "sends no mail; start the server with --alert-url to hear of failures"),
+            ("MAILTO", "sends no mail; start the server with --alert-url-file to hear of failures"),
             ("RANDOM_DELAY", "delays nothing; a schedule has the option --spread for that"),
             ("TZ", "applies to the commands; CRON_TZ or --zone sets the zone of their times"),
         ] {

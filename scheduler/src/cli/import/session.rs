@@ -1,7 +1,6 @@
 //! Sends the declarations to the server. All virtual hosts are tried in a dry run before anything changes.
 
 use std::collections::BTreeMap;
-use std::io::IsTerminal;
 
 use windlass_core::access::{AccessTokenText, Caller};
 use windlass_core::limits::NAMESPACES_MAX;
@@ -40,7 +39,7 @@ pub(super) async fn run(
     definitions: &Definitions,
     replace_policies: bool,
     imports: &mut [Import],
-    dry_run: bool,
+    (dry_run, yes): (bool, bool),
     notes: &mut Vec<String>,
 ) -> Result<bool, CliError> {
     let stopped = |host: &str, hint: &str, error: CliError| CliError {
@@ -57,8 +56,8 @@ pub(super) async fn run(
         let counted = import.deletions(client).await;
         deletions.extend(counted.map_err(|error| stopped(&import.host, "nothing has changed", error))?);
     }
-    let asks = !dry_run && !deletions.is_empty() && std::io::stdin().is_terminal();
-    if asks && !crate::cli::output::confirmed(question(&deletions))? {
+    let asks = !dry_run && !yes && !deletions.is_empty();
+    if asks && !crate::cli::deletion::confirm(&describe(&deletions))? {
         return Ok(false);
     }
     notes.append(&mut deletions);
@@ -71,10 +70,10 @@ pub(super) async fn run(
     Ok(true)
 }
 
-fn question(deletions: &[String]) -> String {
+fn describe(deletions: &[String]) -> String {
     let (shown, others) = deletions.split_at(deletions.len().min(DELETIONS_SHOWN));
     let more = (!others.is_empty()).then(|| format!("\nand {} more, which --dry-run lists", others.len()));
-    format!("{}{}; go on?", shown.join("\n"), more.unwrap_or_default())
+    format!("{}{}", shown.join("\n"), more.unwrap_or_default())
 }
 
 /// Returns the stored policies, or `None` if the server is too old to store any.

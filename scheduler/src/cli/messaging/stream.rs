@@ -3,8 +3,6 @@
 mod read;
 mod show;
 
-use std::io::IsTerminal;
-
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::quantity::grouped;
@@ -74,6 +72,9 @@ pub(crate) struct SetArgs {
     /// Delete a consumer that leaves messages unread for this long, or 'none' [default: unchanged, or none]
     #[arg(long, value_name = "DURATION", value_parser = age)]
     consumer_expiry: Option<Setting>,
+    /// Do not ask for confirmation if lower limits delete messages
+    #[arg(long, short)]
+    yes: bool,
 }
 
 #[derive(Debug, clap::Args)]
@@ -127,7 +128,7 @@ pub(crate) fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&args.client).await?;
         match args.verb {
-            StreamVerb::Set(SetArgs { name: stream, topics, max_age, max_bytes, consumer_expiry }) => {
+            StreamVerb::Set(SetArgs { name: stream, topics, max_age, max_bytes, consumer_expiry, yes }) => {
                 let mut change = StreamChange::default();
                 if let Some(Setting(ms)) = consumer_expiry {
                     change = change.consumer_expiry(ms.map(std::time::Duration::from_millis));
@@ -135,7 +136,7 @@ pub(crate) fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
                 (change.max_age_ms, change.max_bytes) =
                     (max_age.map(|age| age.0), max_bytes.map(|size| size.0));
                 change.topics = topics;
-                if !may_shorten(&server, &stream, &change, out).await? {
+                if !yes && !may_shorten(&server, &stream, &change).await? {
                     note("nothing was changed");
                     return Ok(());
                 }
@@ -224,26 +225,16 @@ pub(in crate::cli) fn describe_deleted(stream: &QueueName, count: u64) -> String
     format!("this deletes about {} of stream {stream}", show::messages(count))
 }
 
-/// Says what lower limits would delete, and asks on a terminal whether to go on.
-async fn may_shorten(
-    server: &Server,
-    stream: &QueueName,
-    change: &StreamChange,
-    out: Output,
-) -> Result<bool, CliError> {
+/// Asks whether to go on if lower limits would delete messages.
+async fn may_shorten(server: &Server, stream: &QueueName, change: &StreamChange) -> Result<bool, CliError> {
     let count = count_deleted(server, stream, change).await?;
-    let found = describe_deleted(stream, count);
-    if count > 0 && std::io::stdin().is_terminal() {
-        if !crate::cli::output::confirmed(format!("{found}; go on?"))? {
-            return Ok(false);
-        }
-        return crate::cli::deletion::check_growth(count, count_deleted(server, stream, change).await?)
-            .map(|()| true);
+    if count == 0 {
+        return Ok(true);
     }
-    if count > 0 && !out.json {
-        note(found);
+    if !crate::cli::deletion::confirm(&describe_deleted(stream, count))? {
+        return Ok(false);
     }
-    Ok(true)
+    crate::cli::deletion::check_growth(count, count_deleted(server, stream, change).await?).map(|()| true)
 }
 
 async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<(), CliError> {

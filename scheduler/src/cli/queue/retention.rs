@@ -26,7 +26,7 @@ Examples:
   # Set the retention that new queues begin with
   windlass queue retention --new-queues --succeeded 1d
 
-A change also applies to the jobs that are already stored, so a shorter time deletes jobs. On a terminal, the command counts them and asks first.")]
+A change also applies to the jobs that are already stored, so a shorter time deletes jobs. The command counts them and asks first; a script must pass --yes.")]
 pub(crate) struct RetentionArgs {
     /// Name of the queue; '*' is short for --new-queues
     #[arg(required_unless_present = "new_queues", value_parser = queue_or_new)]

@@ -115,7 +115,7 @@ pub(crate) async fn send_test(parts: &DispatcherParts) -> Result<Accepted, ApiEr
         return refused("the URL for alerts belongs to the whole server; test it in the namespace default");
     }
     let Some(url) = &alerts.settings.url else {
-        return refused("the server has no URL for alerts; start it with --alert-url or --alert-url-file");
+        return refused("the server has no URL for alerts; start it with --alert-url-file");
     };
     let refusal = url.post(&Message::test(format!("{}/", dashboard_of(parts)))).await.err();
     alerts.record("alert_url", refusal.as_ref());

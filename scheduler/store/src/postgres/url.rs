@@ -178,6 +178,12 @@ impl DatabaseUrl {
         config
     }
 
+    /// Returns whether the URL contains a password.
+    #[must_use]
+    pub fn has_password(&self) -> bool {
+        self.config.get_password().is_some_and(|password| !password.is_empty())
+    }
+
     /// Returns the hosts and the database name for messages, without credentials.
     #[must_use]
     pub fn place(&self) -> String {
