@@ -189,8 +189,8 @@ pub struct JobOptions {
     /// The delay between attempts. Defaults to [`Backoff::default`].
     pub backoff: Option<Backoff>,
     /// How long the job and its result are stored after it succeeded, was cancelled or expired, in
-    /// milliseconds. It takes precedence over the retention of the queue. Without either, the job is stored for
-    /// a day while there is room.
+    /// milliseconds. It takes precedence over the retention of the queue. Without either, the job is stored
+    /// for a day while there is room.
     pub retention_ms: Option<u64>,
     /// Arbitrary tags.
     pub tags: Vec<String>,

@@ -130,8 +130,8 @@ pub const ID_SKEW_MS_MAX: u64 = 2_000;
 pub const SEQ_BLOCK: u64 = 1 << 20;
 /// How long a finished job is stored if its state has no retention time, in milliseconds.
 pub const FINISHED_MS_DEFAULT: u64 = 24 * 60 * 60 * 1000;
-/// The size in bytes up to which a queue without a size limit stores such jobs. It suffices for about a million
-/// small ones.
+/// The size in bytes up to which a queue without a size limit stores such jobs. It suffices for about a
+/// million small ones.
 pub const FINISHED_QUEUE_BYTES_DEFAULT: u64 = 256 << 20;
 /// The size in bytes up to which the queues of a namespace together store such jobs.
 pub const FINISHED_NAMESPACE_BYTES_MAX: u64 = 1 << 30;

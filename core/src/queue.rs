@@ -16,8 +16,8 @@
 //! windows of waiting jobs: ready jobs without a group (`ready`), ready jobs of groups (`groups`), and
 //! delayed jobs and retries (`timers`).
 //!
-//! The rest of a backlog, the dead jobs and the older finished jobs (`archive`, `kept`, `history`) are only in
-//! the store. The ids of ended jobs also stay in the store for a time, so that duplicates can be detected
+//! The rest of a backlog, the dead jobs and the older finished jobs (`archive`, `kept`, `history`) are only
+//! in the store. The ids of ended jobs also stay in the store for a time, so that duplicates can be detected
 //! (`ids`).
 //!
 //! Reads from the store see only durable writes. When a job leaves memory, the module `unflushed` therefore

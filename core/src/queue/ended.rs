@@ -105,8 +105,8 @@ impl EndedJobs {
         self.archive.check_by(now);
     }
 
-    /// Adds a finished job that has left its position to the archive, in the batch `ticket`. Returns `false` if
-    /// the default retention does not apply to the job, or there is no room.
+    /// Adds a finished job that has left its position to the archive, in the batch `ticket`. Returns `false`
+    /// if the default retention does not apply to the job, or there is no room.
     #[inline]
     fn archive_job(
         &mut self,

@@ -191,8 +191,8 @@ impl JobView {
         !self.kind.is_empty()
     }
 
-    /// If the job has succeeded but its result could not be stored or is no longer kept, returns a message that
-    /// says so. [`result`](JobView::result) is then not the handler's result.
+    /// If the job has succeeded but its result could not be stored or is no longer kept, returns a message
+    /// that says so. [`result`](JobView::result) is then not the handler's result.
     #[must_use]
     pub fn lost_result(&self) -> Option<String> {
         let cause = match self.result.as_ref().and_then(Payload::as_note) {

@@ -256,7 +256,7 @@ impl QueueActor {
             queue.skip_limits(skipped_ms - std::mem::replace(&mut self.skipped_ms, skipped_ms));
         }
         self.driver.set_room(self.lack_of_room());
-        self.driver.set_room_for_finished(self.notices.archives.has_room());
+        self.driver.set_room_for_finished(self.notices.archives.has_room(&self.writer));
         let now = self.clock.now();
         loop {
             if !self.driver.queue().length_limits().is_empty() {

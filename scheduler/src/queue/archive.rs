@@ -1,5 +1,5 @@
-//! Keeps the finished jobs that the queues of a namespace store by default within the room that the namespace,
-//! its quota and the disk leave. [`Archive`] has the rules.
+//! Keeps the finished jobs that the queues of a namespace store by default within the room that the
+//! namespace, its quota and the disk leave. [`Archive`] has the rules.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering::Relaxed};
 use std::time::Duration;
@@ -12,8 +12,11 @@ use windlass_core::store::Space;
 use super::gauges::Gauges;
 use super::{Op, QueueRegistry, unreadable};
 use crate::background::Next;
+use crate::store::writer::StoreWriter;
 
 const CHECK_INTERVAL: Duration = Duration::from_secs(1);
+/// The room of a namespace whose store is in memory, in bytes.
+const BYTES_IN_MEMORY_MAX: u64 = 64 << 20;
 
 /// The archives of all queues of a namespace.
 #[derive(Debug, Default)]
@@ -23,8 +26,10 @@ pub(crate) struct Archives {
 }
 
 impl Archives {
-    pub(super) fn has_room(&self) -> bool {
-        !self.lacks_room.load(Relaxed)
+    /// Returns whether jobs may be archived. A low disk counts before the next check, because it must keep
+    /// its reserve for the outcomes.
+    pub(super) fn has_room(&self, writer: &StoreWriter) -> bool {
+        !self.lacks_room.load(Relaxed) && !is_disk_low(writer)
     }
 
     /// Records the current size of a queue's archive.
@@ -67,18 +72,23 @@ impl QueueRegistry {
     }
 
     async fn room_for_archives(&self) -> Result<u64, ApiError> {
-        let (store, quota, archives) =
-            (self.writer().store(), self.writer().quota(), &self.notices().archives);
-        // A database also reports low space during an outage, which is no reason to delete anything.
-        if !store.is_shared() && store.space() == Space::Low {
+        let (writer, archives) = (self.writer(), &self.notices().archives);
+        if is_disk_low(writer) {
             return Ok(0);
         }
+        let quota_left = writer.quota().limit().map(|max| max.saturating_sub(writer.quota().bytes()));
         // A namespace that stores nothing does not wake a thread to measure the disk.
-        let is_unused = archives.has_room() && archives.evictable_bytes.load(Relaxed) == 0;
-        let disk = match is_unused || store.is_shared() {
-            true => None,
-            false => self.writer().read(|store| Ok(store.disk())).await.map_err(unreadable)?,
-        };
-        Ok(Archive::room(quota.limit().map(|max| max.saturating_sub(quota.bytes())), disk))
+        let is_unused = !archives.lacks_room.load(Relaxed) && archives.evictable_bytes.load(Relaxed) == 0;
+        if is_unused || writer.store().is_shared() {
+            return Ok(Archive::room(quota_left, None));
+        }
+        let disk = writer.read(|store| Ok(store.disk())).await.map_err(unreadable)?;
+        let room = Archive::room(quota_left, disk);
+        Ok(if disk.is_some() { room } else { room.min(BYTES_IN_MEMORY_MAX) })
     }
+}
+
+/// A database also reports low space during an outage, which is no reason to drop a result.
+fn is_disk_low(writer: &StoreWriter) -> bool {
+    !writer.store().is_shared() && writer.store().space() == Space::Low
 }

@@ -113,8 +113,8 @@ impl Ids {
         self.ended.horizon()
     }
 
-    /// Returns the time until which a job with this id must have ended for the id to be accepted again. Returns
-    /// `None` for an id that was generated just now and is remembered.
+    /// Returns the time until which a job with this id must have ended for the id to be accepted again.
+    /// Returns `None` for an id that was generated just now and is remembered.
     #[inline]
     pub(crate) fn forgotten_until(&self, id: &JobId) -> Option<Timestamp> {
         self.ended.forgotten_until(id)

@@ -5,8 +5,10 @@
 //! command ends share a record, and consecutive records form a *page*. Memory holds a Bloom filter and a few
 //! numbers for each page. A job therefore needs no index entry, and a page is deleted without being read.
 //!
-//! - A page holds jobs of one state that were stored within an hour. It is deleted when its newest job is due.
-//! - A job that is deleted or retried is marked in the bitmap of its page. Its bytes stay until the page goes.
+//! - A page holds jobs of one state that were stored within an hour. It is deleted when its newest job is
+//!   due.
+//! - A job that is deleted or retried is marked in the bitmap of its page. Its bytes stay until the page
+//!   goes.
 //! - A new job with the id of an archived job replaces it, so that a wait cannot return the older result.
 //! - Until its commit is durable, an archived job is found among the [finished jobs](super::finished) in
 //!   memory.
@@ -34,8 +36,8 @@ use crate::time::Timestamp;
 
 /// The states that are archived, in the order of the arrays in this module.
 const STATES: [JobState; 3] = [JobState::Succeeded, JobState::Cancelled, JobState::Expired];
-/// The time for which a page takes jobs, in milliseconds. A job is deleted up to this much too late. A shorter
-/// time would cost memory for the many small pages of slow queues.
+/// The time for which a page takes jobs, in milliseconds. A job is deleted up to this much too late. A
+/// shorter time would cost memory for the many small pages of slow queues.
 const PAGE_SPAN_MS: u64 = 60 * 60 * 1000;
 /// Bits per id in the filter of a page, for about 1 false positive in 170,000. A lookup of a chosen id checks
 /// the filters of up to some thousand pages.
@@ -125,8 +127,8 @@ impl Page {
     }
 }
 
-/// The table of the finished jobs that a queue stores by default. It is authoritative, because a read from the
-/// store may be stale.
+/// The table of the finished jobs that a queue stores by default. It is authoritative, because a read from
+/// the store may be stale.
 #[derive(Debug, Default)]
 pub struct Archive {
     seed: u64,

@@ -50,8 +50,8 @@ pub(crate) struct RetentionArgs {
     /// How long to store dead jobs; 'default' keeps them until they are retried or deleted
     #[arg(long, value_name = "TIME", value_parser = time)]
     dead: Option<Setting>,
-    /// Delete the oldest of these jobs early if they are larger in total, such as 10GiB; 'default' limits only
-    /// the finished jobs without a time, to 256MiB
+    /// Delete the oldest of these jobs early if they are larger in total, such as 10GiB; 'default' limits
+    /// only the finished jobs without a time, to 256MiB
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Setting>,
     /// Restore the defaults of all times and of the size limit, except those set in the same command

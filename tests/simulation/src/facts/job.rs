@@ -18,9 +18,9 @@ pub enum Phase {
     Dead,
     /// The job has finished and is stored until the given time.
     Kept(JobState, Timestamp),
-    /// The job has finished and is stored only by default. The number is the job's position in the order in which its
-    /// queue finished jobs since the server started, which determines whether the job can still be in memory.
-    /// The number is `None` after a restart.
+    /// The job has finished and is stored only by default. The number is the job's position in the order in
+    /// which its queue finished jobs since the server started, which determines whether the job can still be
+    /// in memory. The number is `None` after a restart.
     Ended(JobState, Option<u64>),
 }
 

@@ -1,5 +1,5 @@
-//! Decides which pages of the archive are deleted: by age, by the size of the queue's archive, and by the room
-//! that is left in the namespace.
+//! Decides which pages of the archive are deleted: by age, by the size of the queue's archive, and by the
+//! room that is left in the namespace.
 //!
 //! If a user sets a time for a state, the archived jobs of that state stay for this time. The default size
 //! limits then no longer delete them, so they count against the quota like the jobs of the history.
@@ -15,9 +15,11 @@ use crate::time::Timestamp;
 
 /// The number of records after which a command stops deleting pages. The rest follows its commit.
 const DELETIONS_MAX: usize = 8_192;
-/// The archive may have this fraction of the disk's spare space, because its files are several times as large.
+/// The archive may have this fraction of the disk's spare space, because its files are several times as
+/// large.
 const DISK_PART: u64 = 4;
-/// A namespace that exceeds its room frees this fraction of it, so that its queues are not asked every second.
+/// A namespace that exceeds its room frees this fraction of it, so that its queues are not asked every
+/// second.
 const SLACK_PART: u64 = 16;
 
 /// The limits of one queue's archive.
@@ -55,8 +57,8 @@ pub struct PageSize {
 }
 
 impl Archive {
-    /// Returns the size of the jobs that only the default retention keeps, in bytes. They do not count against
-    /// the quota, because they are deleted to make room.
+    /// Returns the size of the jobs that only the default retention keeps, in bytes. They do not count
+    /// against the quota, because they are deleted to make room.
     #[must_use]
     pub fn evictable_bytes(queue: &Queue) -> u64 {
         queue.ended.archive.default_bytes(&queue.ended.history.retention())

@@ -1,7 +1,7 @@
 //! Defines the records of the archive, and reads them from a store.
 //!
-//! A record is a [`Chunk`], followed by the time at which it was stored (8 bytes, big-endian) and by the state
-//! of its jobs (1 byte). A start therefore decodes no job.
+//! A record is a [`Chunk`], followed by the time at which it was stored (8 bytes, big-endian) and by the
+//! state of its jobs (1 byte). A start therefore decodes no job.
 
 use std::sync::Arc;
 
