@@ -147,7 +147,10 @@ fn supervisor_reports_a_crash_with_its_reason() {
         format!("/api/v1/workers/{}/lost", site.take(json!({"wait_ms": 0, "lease_ms": 600_000})).worker);
     assert_eq!(site.post(&lost, json!({"reason": "signal 11"})).status, 200);
     let job = site.until(&id, "ready", TIMEOUT);
-    assert_eq!((&job["crashes"], &job["attempts"][0]["error"]), (&json!(1), &json!("signal 11")));
+    assert_eq!(
+        (&job["crashes"], &job["attempts"][0]["error"]),
+        (&json!(1), &json!("signal 11; no attempt was used"))
+    );
     assert_eq!(site.post(&lost, json!({"reason": "again"})).status, 404);
 }
 
