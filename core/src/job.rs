@@ -27,7 +27,7 @@ pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
 pub use flags::{KEEP_EXPIRY, LIVE_LOG};
 pub use group::{GROUP, validate_group};
 pub(crate) use membership::Stepping;
-pub(crate) use membership::{AWAITS, EARLY_SIGNALS, LATE_CALLS, OTHER_WAITS, is_set_by_server};
+pub(crate) use membership::{AWAITS, EARLY_SIGNALS, FAILED_TASK, LATE_CALLS, OTHER_WAITS, is_set_by_server};
 pub use membership::{
     CANCELLED_AT, Membership, ON_CANCEL, OUTPUT, OnCancel, PROGRESS, STEP_ORDER, STEPS, WOKEN_BY, WORKFLOW,
     signals_awaited_in, steps_in, waits_in,

@@ -26,7 +26,7 @@
 mod admin;
 mod admission;
 mod command;
-pub(crate) mod dead_letter;
+pub mod dead_letter;
 mod declarations;
 pub mod driver;
 mod effect;

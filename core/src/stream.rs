@@ -39,8 +39,8 @@ pub use feed::{FeedRoom, Hold};
 pub use logs::{Appended, Logs};
 pub use position::{Position, Reader};
 pub use read::{Entry, Page, PageSize, Selection, offset_at, read_cached_page, read_cached_tail, read_page};
-pub use readers::{Readers, endangered_below};
-pub use retention::{Trim, expired, is_over_limits, leftovers};
+pub use readers::{LateReaders, Readers, endangered_below};
+pub use retention::{StreamRetention, Trim, expired, is_over_limits, leftovers};
 pub use unsent::UnsentPage;
 
 pub use crate::job::length::QueueLoad;

@@ -19,7 +19,7 @@ pub(crate) enum DropReason {
     Invalid,
     /// The message matches no queue, or its exchange does not exist.
     Unroutable,
-    /// A queue at its length limit refuses new messages.
+    /// A queue at its length limit, or a full stream, refuses new messages.
     QueueFull,
     /// A queue at its length limit dropped the message to make room.
     OverLength,
@@ -29,7 +29,7 @@ pub(crate) enum DropReason {
     DeadLetterCycle,
     /// The store or the queue did not accept the message.
     NotStored,
-    /// The message was requeued too often in a queue without a dead-letter exchange.
+    /// The message exceeded the `x-delivery-limit` of a queue without a dead-letter exchange.
     DeliveryLimit,
     /// A queue or stream already knows the message's id, or a queue has a job with its unique key.
     Duplicate,

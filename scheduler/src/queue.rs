@@ -71,6 +71,7 @@ use windlass_core::time::Now;
 
 use actor::QueueActor;
 use gauges::Gauges;
+pub(crate) use gauges::KeptLetters;
 use report::QueueReport;
 
 use crate::store::writer::StoreWriter;

@@ -42,6 +42,17 @@ pub fn table(pairs: &[(&str, &str)]) -> Vec<u8> {
     long(&pairs.iter().map(pair).collect::<Vec<_>>().concat())
 }
 
+/// Encodes a message for channel 1, with headers that are strings.
+#[must_use]
+pub fn publish((exchange, routing_key): (&str, &str), headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
+    let frame = |kind: u8, payload: &[u8]| [&[kind, 0, 1], &long(payload)[..], &[0xce]].concat();
+    let size = (body.len() as u64).to_be_bytes();
+    let mut frames = method(1, (60, 40), &[b"\0\0", &short(exchange), &short(routing_key), b"\0"]);
+    frames.extend(frame(2, &[&[0, 60, 0, 0], &size[..], &[0x20, 0], &table(headers)].concat()));
+    body.chunks(100_000).for_each(|part| frames.extend(frame(3, part)));
+    frames
+}
+
 /// Logs in to a virtual host and declares a durable queue there.
 ///
 /// # Errors

@@ -2,6 +2,7 @@
 
 mod clients;
 mod feeding;
+mod limits;
 mod readers;
 mod reading;
 mod storage;

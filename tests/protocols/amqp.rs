@@ -6,6 +6,7 @@
 //! --ignored killed`.
 
 mod consumers;
+mod failures;
 mod frameworks;
 mod messages;
 mod migration;
@@ -131,8 +132,7 @@ fn celery_task_that_raises_is_dead_with_its_traceback_and_can_be_retried() -> Re
     let Some(python) = Python::prepare() else { return Ok(()) };
     let scripts = Path::new(env!("CARGO_MANIFEST_DIR")).join("protocols/amqp/clients");
     let (data, done) = (tempfile::tempdir()?, tempfile::tempdir()?);
-    let env = vec![("WINDLASS_CELERY_FAILURES".to_owned(), "true".to_owned())];
-    let (mut server, port) = server_in(Setting { env, ..Setting::default() }, data.path())?;
+    let (mut server, port) = server(data.path())?;
     let mut celery = python.command();
     celery.arg(scripts.join("with_celery_failures.py")).current_dir(&scripts);
     celery.env("BROKER", format!("amqp://127.0.0.1:{port}//")).env("DONE", done.path());

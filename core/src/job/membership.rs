@@ -38,6 +38,9 @@ pub const OUTPUT: &str = "windlass-output";
 /// The header with the last progress of a job, as a JSON pair of its offset in the output and the report.
 pub const PROGRESS: &str = "windlass-progress";
 
+/// The header of the dead copy of a task that its consumer has acknowledged, and then reported as failed.
+pub(crate) const FAILED_TASK: &str = "windlass-failed-task";
+
 pub(crate) fn is_set_by_server(header: &str) -> bool {
     [
         WORKFLOW,
@@ -54,6 +57,7 @@ pub(crate) fn is_set_by_server(header: &str) -> bool {
         THROTTLES,
         OUTPUT,
         PROGRESS,
+        FAILED_TASK,
     ]
     .contains(&header)
 }

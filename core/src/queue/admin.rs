@@ -288,7 +288,9 @@ impl Queue {
             job.options.as_mut().filter(|_| job.past.as_ref().is_some_and(|it| it.ended.is_some()))
         {
             // A handler that has given up after many throttles would otherwise give up at the next one.
-            options.headers.retain(|(name, _)| name != crate::job::THROTTLES);
+            options
+                .headers
+                .retain(|(name, _)| name != crate::job::THROTTLES && name != crate::job::FAILED_TASK);
         }
         if let Some(options) = &mut job.options
             && options.expires_at.is_some_and(|at| at <= now.wall)

@@ -133,6 +133,16 @@ impl ApiError {
         ApiError::new(ErrorCode::Busy, format!("queue {queue}{FULL_SUFFIX}"))
     }
 
+    /// Creates the error for a message that a full stream refuses.
+    #[must_use]
+    pub fn full_stream(stream: &QueueName) -> ApiError {
+        let text = format!(
+            "a subscribed queue is too far behind; let it catch up, unsubscribe it, or run `windlass stream set` \
+             with `--max-bytes none`; until then, stream {stream}{FULL_SUFFIX}"
+        );
+        ApiError::new(ErrorCode::Busy, text)
+    }
+
     /// Creates the error for a caller whose token has ended since it was authenticated.
     #[must_use]
     pub fn token_ended() -> ApiError {

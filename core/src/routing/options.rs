@@ -20,11 +20,13 @@ use crate::requests::StreamLimits;
 pub struct DeclaredOptions {
     /// How a queue delays the messages that consumers give back.
     pub delayed_retry: Option<DelayedRetry>,
-    /// Whether a queue keeps a dead letter that reaches no queue or stream.
+    /// Whether a queue keeps a dead letter that reaches no queue or stream beyond its retention, or that
+    /// would form a cycle.
     pub keeps_dead_letters: bool,
     /// The limits that the last import gave to a stream, if clients declare others.
     pub imported_limits: Option<StreamLimits>,
-    /// Whether an operator has set the age and the size limit of a declared stream. An import keeps those.
+    /// Whether a user has set the age and the size limit of a stream. An import keeps such a limit, and it
+    /// also deletes messages that a subscribed queue has yet to get.
     pub chosen_limits: [bool; 2],
     /// The time in milliseconds after which a stream deletes a consumer that leaves messages unread.
     pub consumer_expiry_ms: Option<u64>,

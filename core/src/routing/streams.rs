@@ -213,12 +213,15 @@ impl Planner<'_> {
             }
         }
         let (mut options, known) = (self.table.options(name), self.table.stream(name));
-        if known.is_some_and(|known| known.declared.is_some()) {
-            // An operator also chooses a limit by confirming its present value. An application may only
-            // repeat it.
-            let is_operator = self.context.requester.check(Operation::LimitStream, Some(name)).is_ok();
-            options.chosen_limits[0] |= is_operator && change.max_age_ms.is_some();
-            options.chosen_limits[1] |= is_operator && change.max_bytes.is_some();
+        // An operator also chooses a limit by confirming its present value. An application may only repeat
+        // it.
+        if known.is_none() || self.context.requester.check(Operation::LimitStream, Some(name)).is_ok() {
+            let before = options.chosen_limits;
+            options.chosen_limits[0] |= change.max_age_ms.is_some();
+            options.chosen_limits[1] |= change.max_bytes.is_some();
+            if known.is_some() && options.chosen_limits != before {
+                self.plan.audit = Some(Operation::LimitStream);
+            }
         }
         if let Some(consumer_expiry_ms) =
             change.consumer_expiry_ms().filter(|ms| *ms != options.consumer_expiry_ms)

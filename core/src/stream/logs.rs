@@ -216,6 +216,14 @@ impl Logs {
         Position { offset: stored.offset.max(feed.start), ..stored }
     }
 
+    /// Returns the offset of the first message of a stream that a subscribed queue has yet to get.
+    #[must_use]
+    pub fn needed_from(&self, stream: StreamNo) -> u64 {
+        let feeds = self.feeds.values().filter(|feed| feed.stream == stream && feed.selection.is_some());
+        let stored = |no| self.position(stream, &Reader::Feed(no)).unwrap_or_default().offset;
+        feeds.map(|feed| stored(feed.no).max(feed.start)).min().unwrap_or(u64::MAX)
+    }
+
     /// Returns the part of a stream that readers can see, or `None` if it has been deleted.
     #[must_use]
     pub fn bounds(&self, stream: StreamNo) -> Option<Bounds> {

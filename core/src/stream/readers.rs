@@ -27,8 +27,21 @@ pub struct Readers {
     pub(super) idle: BTreeMap<String, (u64, Timestamp)>,
     /// The start and the end of the latest gaps that have been counted.
     gaps: BTreeMap<u64, u64>,
-    /// See [`endangered_below`].
-    pub endangered_below: u64,
+    /// The readers that are close to a limit.
+    pub late: LateReaders,
+    /// Whether the stream refuses publishers. See [`Trim::is_full`](super::Trim::is_full).
+    pub is_full: bool,
+}
+
+/// The offsets below which readers are close to a limit. See [`endangered_below`].
+#[derive(Debug, Clone, Copy, Default)]
+pub struct LateReaders {
+    /// For consumers, and any limit.
+    pub consumers: u64,
+    /// For subscribed queues, and a limit that deletes their messages.
+    pub queues: u64,
+    /// For subscribed queues, and the limit at which the stream becomes full.
+    pub filling: u64,
 }
 
 impl Readers {

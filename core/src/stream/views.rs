@@ -3,7 +3,7 @@
 //! One row counts what readers without a name, and AMQP consumers that have gone, have missed since the
 //! start.
 
-use super::{Bounds, Logs, Position, Reader};
+use super::{Bounds, Logs, Position, Reader, Readers};
 use crate::access::Grant;
 use crate::id::QueueName;
 use crate::quantity::duration_text;
@@ -16,6 +16,22 @@ use crate::time::Timestamp;
 const HELD_MINUTES: u64 = 5;
 /// The name of the row for the readers that are not listed by themselves.
 const OTHERS: &str = "(unnamed or disconnected readers)";
+
+/// Returns the effect that the lag of a reader has, or will soon have. `slowest` is the offset of the slowest
+/// subscribed queue.
+fn lateness(reader: &StreamConsumer, readers: &Readers, slowest: u64) -> Option<&'static str> {
+    let (offset, late) = (reader.offset, readers.late);
+    if reader.is_queue && readers.is_full && offset == slowest {
+        Some(
+            "the stream is full and refuses new messages; let the queue catch up, unsubscribe it, or run \
+             `windlass stream set` with `--max-bytes none`",
+        )
+    } else if offset < if reader.is_queue { late.queues } else { late.consumers } {
+        Some("it will soon miss messages")
+    } else {
+        (reader.is_queue && offset < late.filling).then_some("the stream will soon refuse new messages")
+    }
+}
 
 impl Topology {
     /// Describes a stream with all its readers, or returns `None` if it does not exist.
@@ -44,8 +60,11 @@ impl Topology {
             Some(Position { offset: bounds.end.offset, ..readers.others }).filter(|it| it.missed > 0);
         let others = others.map(|position| StreamConsumer::of(OTHERS, position, bounds, now));
         let mut consumers: Vec<_> = named.chain(queues).chain(connected).chain(others).collect();
-        for reader in consumers.iter_mut().filter(|it| it.lag > 0 && it.offset < readers.endangered_below) {
-            *reader.problem = "is so far behind that it will soon miss messages".to_owned();
+        let slowest = logs.needed_from(record.no);
+        for reader in consumers.iter_mut().filter(|it| it.lag > 0) {
+            if let Some(problem) = lateness(reader, readers, slowest) {
+                *reader.problem = format!("is so far behind that {problem}");
+            }
         }
         consumers.sort_by_key(|consumer| consumer.offset);
         let bindings = self.bindings_to(Destination::Queue(name.clone()));

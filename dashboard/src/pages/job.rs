@@ -26,7 +26,7 @@ use windlass_core::unique::UniqueOption;
 use self::life::Phase;
 use self::steps::{Place, Steps};
 use super::jobs::{self, JobListFilter};
-use super::parts::row::{JobRow, buttons, cause, celery_call, is_only_acknowledged, state_label};
+use super::parts::row::{JobRow, buttons, cause, celery_call, state_label};
 use crate::api::jobs::queue_of;
 use crate::api::path;
 use crate::format::encode;
@@ -148,7 +148,7 @@ impl JobDetailPage {
     }
 
     fn is_only_acknowledged(&self) -> bool {
-        is_only_acknowledged(&self.view)
+        self.view.is_only_acknowledged()
     }
 
     /// The class and the label of an attempt's outcome.

@@ -1,16 +1,18 @@
-//! Stores failed Celery tasks as dead jobs, if the setting `celery_failures` is on.
+//! Stores failed Celery tasks as dead jobs, unless the setting `celery_failures` is off.
 //!
 //! Celery acknowledges a task whether or not it fails, but a worker that was started with `-E` publishes an
 //! event for the failure. So the server remembers the delivered tasks until an event announces their end.
+//! A dead copy then replaces the acknowledged job.
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::time::Duration;
 
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName, WorkerId};
-use windlass_core::job::{AttemptOutcome, AttemptRecord, Job};
+use windlass_core::job::{AttemptOutcome, AttemptRecord, Job, JobState};
 use windlass_core::queue::Command;
 use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::time::Timestamp;
@@ -21,10 +23,14 @@ use super::state::AmqpState;
 use super::wire::FieldTable;
 use crate::access::rights::check_queues;
 use crate::mutex::lock;
-use crate::queue::{Op, next_request};
+use crate::queue::{Op, QueueHandle, next_request};
 
-/// The exchange to which Celery publishes its events.
-const EVENTS: &str = "celeryev";
+/// The start of the routing keys of Celery's events about tasks. An application can rename their exchange.
+const EVENTS: &str = "task.";
+/// The encoded name and type of the header `task`.
+const TASK_HEADER: &[u8] = b"\x04taskS";
+/// How long the acknowledgement of a failed task is awaited. With `acks_late`, it can follow the event.
+const ACK_WAIT: Duration = Duration::from_secs(60);
 /// The maximum number of remembered tasks. The one that was delivered first is forgotten.
 const TASKS_MAX: usize = 10_000;
 /// The maximum total size of the remembered tasks in bytes.
@@ -112,7 +118,9 @@ impl AmqpState {
         properties: &bytes::Bytes,
         worker: WorkerId,
     ) {
-        let Some(tasks) = self.inner.celery_tasks.get() else { return };
+        // Other messages must not pay for the parsing of their properties.
+        let may_be_task = |_: &_| properties.windows(TASK_HEADER.len()).any(|it| it == TASK_HEADER);
+        let Some(tasks) = self.inner.celery_tasks.get().filter(may_be_task) else { return };
         let headers = Properties::read(properties).unwrap_or_default().headers;
         if let Some(id) = task_id(&headers).filter(|id| id.len() <= TASK_ID_BYTES_MAX) {
             let (id, queue, job) = (id.to_owned(), queue.clone(), Arc::clone(job));
@@ -124,9 +132,10 @@ impl AmqpState {
 impl AmqpSession {
     /// Processes a published message if it has Celery events. The message is routed as usual in any case.
     pub(super) fn watch_celery_events(&self, message: &Message, now: Timestamp) {
-        let Some(tasks) = self.state.inner.celery_tasks.get().filter(|_| message.exchange == EVENTS) else {
+        let Some(tasks) = self.state.inner.celery_tasks.get() else { return };
+        if !message.routing_key.starts_with(EVENTS) || lock(tasks).tasks.is_empty() {
             return;
-        };
+        }
         for Event { kind, uuid, exception, traceback } in events_in(&message.body) {
             let (mut tasks, id) = (lock(tasks), uuid.unwrap_or_default());
             // Only a client that could have received the task may report on it.
@@ -151,7 +160,8 @@ impl AmqpSession {
 
     fn store_failure(&self, task: Task, error: String, now: Timestamp) {
         let Some(queue) = self.state.registry().find(&task.queue) else { return };
-        // The acknowledged job keeps its id, so the copy needs a new one.
+        let acknowledged = task.job.id;
+        // The acknowledged job may still be running, so the copy needs a new id.
         let job =
             Job { id: JobId::v7(now, self.state.parts().chance.u128()), ..Arc::unwrap_or_clone(task.job) };
         let attempt = AttemptRecord {
@@ -165,14 +175,32 @@ impl AmqpSession {
         let command =
             Command::AddDead { reply: next_request(), job: Box::new(job), attempt: Box::new(attempt) };
         let (name, id) = (task.queue, task.id);
-        queue.post_or_refuse(Op::Ask(
-            command,
-            Box::new(move |result| {
-                if let Err(error) = result {
+        let (sender, stored) = tokio::sync::oneshot::channel();
+        queue.post_or_refuse(Op::Ask(command, Box::new(move |result| _ = sender.send(result))));
+        crate::task::spawn(async move {
+            match stored.await.map(|result| result.and_then(u64::try_from)) {
+                Ok(Ok(1..)) => delete_acknowledged(&queue, acknowledged).await,
+                Ok(Err(error)) => {
                     tracing::warn!(queue = %name, task = ?id, %error, "a failed Celery task could not be stored");
                 }
-            }),
-        ));
+                // The queue has been deleted, or has stopped.
+                Ok(Ok(0)) | Err(_) => {}
+            }
+        });
+    }
+}
+
+/// Deletes the job of a failed task once it has been acknowledged, so that it is not listed as succeeded.
+async fn delete_acknowledged(queue: &QueueHandle, id: JobId) {
+    let reply = next_request();
+    let ended = queue.ask_job(Command::Watch { reply, id, known: None });
+    match tokio::time::timeout(ACK_WAIT, ended).await {
+        Ok(Ok(Some(job))) if job.state == JobState::Succeeded => {
+            // If this fails, the job is either gone or is still shown with an unknown outcome.
+            _ = queue.request::<u64>(|reply| Command::Delete { reply, id, known: None }).await;
+        }
+        Ok(_) => {}
+        Err(_) => queue.tell(vec![Op::Tell(Command::Unwatch { reply, id })]),
     }
 }
 

@@ -13,18 +13,19 @@ use std::time::Duration;
 use windlass_core::id::QueueName;
 use windlass_core::job::amqp::FRAME_PROPERTIES_BYTES_MAX;
 use windlass_core::job::{AttemptOutcome, AttemptRecord, Job, JobOptions, JobSpec, clip, dead_letter};
+use windlass_core::queue::dead_letter::{is_past_retention, stays};
 use windlass_core::queue::{Command, OVER_LENGTH, Origin, Queue, Shortage, Stored};
 use windlass_core::requests::ApiError;
 use windlass_core::store::keys::{JobPosition, QueueNo};
 use windlass_core::stream::{Appends, StreamNo};
-use windlass_core::time::Timestamp;
+use windlass_core::time::{Mono, Timestamp};
 use windlass_core::transfer::JobCopy;
 
 use super::message::{CC, Message, Properties, is_message, replace_headers};
 use super::wire::{FieldTable, FieldTableBuilder, FieldValue};
 use crate::background::Next;
 use crate::dropped::DropReason;
-use crate::queue::QueueHandle;
+use crate::queue::{KeptLetters, QueueHandle};
 use crate::routing::{CopyFor, DeadLetterTarget, Outgoing, Recipient, Router};
 
 /// How often queues are polled for dead jobs that were enqueued through another protocol. The death of an
@@ -33,8 +34,11 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// The number of pages after which the next queue has its turn, so that a backlog of dead letters does not
 /// delay the retries of other queues.
 const TURN_PAGES_MAX: usize = 4;
-/// How often the dead letters of a queue with `at-least-once` are routed again if they have reached no queue.
+/// How often the dead letters that have reached no queue are routed again.
 const REROUTE_INTERVAL_MS: u64 = 30_000;
+/// The interval is at least this long for each remaining dead job, so that many of them take little of the
+/// server's time.
+const REROUTE_MS_PER_JOB: u64 = 3;
 /// The failure reason of a message that exceeded its delivery limit.
 pub(super) const TOO_MANY_DELIVERIES: &str = "it was given back too often";
 /// RabbitMQ's dead-letter reason for a message that exceeded the length limit of its queue.
@@ -57,33 +61,23 @@ pub(crate) fn forward_dead_letters(router: &Router) {
     if !router.claim_dead_letters() {
         return;
     }
-    // For each queue, the sequence number of the newest dead job at the last scan. Dead jobs that remain
-    // after a scan cannot be routed, so a queue is scanned again only when another job dies, or to reroute
-    // them. The map is keyed by `keys_no`, which changes when a deletion of the queue restarts the sequence.
-    let mut seen: BTreeMap<QueueNo, u64> = BTreeMap::new();
+    // The key is `keys_no`, which changes when a deletion of the queue restarts the sequence numbers.
     let mut scans: BTreeMap<QueueNo, Scan> = BTreeMap::new();
-    let mut reroute_at = router.clock().now().mono;
     router.repeat("publish dead letters", async move |router| {
-        let (mut outcome, now) = (Ok(()), router.clock().now().mono);
-        let reroutes = now >= reroute_at;
-        if reroutes {
-            reroute_at = now.plus_ms(REROUTE_INTERVAL_MS);
-        }
-        let mut unfinished = std::mem::take(&mut scans);
+        let (mut outcome, mut pause, now) = (Ok(()), POLL_INTERVAL, router.clock().now().mono);
+        let mut earlier = std::mem::take(&mut scans);
         for (queue, target, newest) in router.queues_with_dead_letters() {
             let no = queue.keys_no();
-            if reroutes && router.with_table(|table| table.options(queue.name()).keeps_dead_letters) {
-                seen.remove(&no);
-            }
+            let scan = scans.entry(no).or_insert(earlier.remove(&no).unwrap_or_default());
             // A queue that cannot write would keep the other queues waiting.
-            if seen.get(&no) == Some(&newest) || queue.shortage() == Some(Shortage::Outcomes) {
+            if queue.shortage() == Some(Shortage::Outcomes) || !scan.resume(newest, now) {
                 continue;
             }
-            let mut scan = unfinished.remove(&no).unwrap_or(Scan { newest, after: None, unrouted: 0 });
-            match publish_turn(&router, &queue, &target, &mut scan).await {
-                Ok(true) => drop(scans.insert(no, scan)),
-                Ok(false) => drop(seen.insert(no, scan.newest)),
+            match publish_turn(&router, &queue, &target, scan).await {
+                Ok(true) => pause = Duration::ZERO,
+                Ok(false) => queue.set_kept_letters(no, scan.end(now)),
                 Err(error) => {
+                    scans.remove(&no);
                     outcome =
                         Err(ApiError::new(error.code, format!("queue {}: {}", queue.name(), error.message)));
                 }
@@ -91,17 +85,40 @@ pub(crate) fn forward_dead_letters(router: &Router) {
         }
         let notices = Arc::clone(router.registry().notices());
         let died = async move { notices.dead_letters.notified().await };
-        let pause = if scans.is_empty() { POLL_INTERVAL } else { Duration::ZERO };
         outcome.map(|()| Next::after(tokio::time::timeout(pause, died)))
     });
 }
 
-/// An unfinished scan of a queue's dead jobs.
+/// The progress through a queue's dead jobs. A new death does not make the scan read the remaining jobs
+/// again; only a reroute does.
+#[derive(Default)]
 struct Scan {
-    /// The sequence number of the newest dead job when the scan began.
-    newest: u64,
     after: Option<JobPosition>,
-    unrouted: u64,
+    kept: KeptLetters,
+    /// Whether all dead jobs up to [`KeptLetters::newest`] have been read.
+    is_done: bool,
+    reroute_at: Option<Mono>,
+}
+
+impl Scan {
+    /// Returns whether there are dead jobs to read. `newest` is the sequence number of the newest one.
+    fn resume(&mut self, newest: u64, now: Mono) -> bool {
+        if self.is_done && self.reroute_at.is_some_and(|at| at <= now) {
+            *self = Scan::default();
+        }
+        self.is_done &= self.kept.newest == newest;
+        // The next page is read after this, so the end of the scan covers this job.
+        self.kept.newest = newest;
+        !self.is_done
+    }
+
+    fn end(&mut self, now: Mono) -> KeptLetters {
+        self.is_done = true;
+        if let left @ 1.. = self.kept.unrouted + self.kept.staying {
+            self.reroute_at.get_or_insert(now.plus_ms(REROUTE_INTERVAL_MS.max(left * REROUTE_MS_PER_JOB)));
+        }
+        self.kept
+    }
 }
 
 /// Continues a scan for one turn, and returns whether dead letters may be left.
@@ -128,25 +145,27 @@ async fn publish_page(
     scan: &mut Scan,
 ) -> Result<bool, ApiError> {
     let page = router.dead_jobs(queue, scan.after).await?;
-    let Some(last) = page.last() else {
-        queue.unrouted_letters().store(scan.unrouted, std::sync::atomic::Ordering::Relaxed);
-        return Ok(false);
-    };
+    let Some(last) = page.last() else { return Ok(false) };
     scan.after = Some(last.place);
-    // A job that blocks its group stays until an operator retries or deletes it, and so does a job that a
-    // workflow waits for.
-    let unblocking = |queue: &Queue, _| {
-        let stays =
-            |dead: &Stored| dead_letter::blocks_group(queue, &dead.job) || dead.job.membership().is_some();
-        page.into_iter().filter(|dead| !stays(dead)).collect()
+    let (count, now) = (page.len(), router.clock().now().wall);
+    let is_at_least_once = router.with_table(|table| table.options(queue.name()).keeps_dead_letters);
+    let forwarded = move |queue: &Queue, _| {
+        let letters = page.into_iter().filter(|dead| !stays(queue, &dead.job));
+        letters.map(|dead| (is_past_retention(queue, &dead.job, now), dead)).collect()
     };
-    let page: Vec<Stored> = queue.read(unblocking).await?;
+    let page: Vec<(bool, Stored)> = queue.read(forwarded).await?;
+    scan.kept.staying += (count - page.len()) as u64;
     let (mut letters, mut gone) = (Outgoing::default(), Vec::new());
-    for stored in page {
-        let Some(letter) = letter_of(router, &stored.job, queue.name(), target) else {
-            scan.unrouted += 1;
+    for (is_old, stored) in page {
+        // A cycle is broken by dropping the message, which has already expired or overflowed there before.
+        let may_drop =
+            |letter: &Letter| is_message(&stored.job) && !is_at_least_once && (is_old || letter.cycles > 0);
+        let letter = letter_of(router, &stored.job, queue.name(), target);
+        let Some(letter) = letter.filter(|letter| !letter.is_unrouted() || may_drop(letter)) else {
+            scan.kept.unrouted += 1;
             continue;
         };
+        letter.count_dropped(router, queue.name());
         // The id lets streams recognise a dead letter that is published again after a crash.
         let request = dead_letter::copy_id(&stored.job, queue.name(), queue.name());
         for Letter { job, copies, streams, copied_to, .. } in letter.into_parts() {
@@ -166,7 +185,7 @@ async fn publish_page(
     Ok(true)
 }
 
-/// Builds the dead letter for a dead job. Returns `None` if the job must stay in its queue.
+/// Builds the dead letter for a dead job. Returns `None` if it would not be a valid job.
 fn letter_of(router: &Router, job: &Job, queue: &QueueName, target: &DeadLetterTarget) -> Option<Letter> {
     let mut message = Message::of_job(job, queue);
     let last_attempt = job.past.as_ref().and_then(|past| past.history.last());
@@ -176,16 +195,7 @@ fn letter_of(router: &Router, job: &Job, queue: &QueueName, target: &DeadLetterT
         message.properties = replace_headers(&message.properties, &headers);
     }
     let death = Death { message: &message, queue, reason: reason(job), job: Some(job) };
-    let letter = route(router, &death, job.options.as_deref(), target)?;
-    // If the dead letter has no destination, keep a job from another protocol for an operator to inspect.
-    // Drop an AMQP message unless its queue asks for that too, because a missing binding would fill the disk.
-    if letter.is_unrouted()
-        && (!is_message(job) || router.with_table(|table| table.options(queue).keeps_dead_letters))
-    {
-        return None;
-    }
-    letter.count_dropped(router, queue);
-    Some(letter)
+    route(router, &death, job.options.as_deref(), target)
 }
 
 /// A message that a queue has dead-lettered or refused.

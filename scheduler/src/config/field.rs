@@ -269,10 +269,10 @@ pub(super) const ROWS: &[Row] = &[
     setting!(trace_url "trace-url" "URL|none" = "none", in node.common.trace_url, trace_url optional_text,
         "URL of a trace in your tracing system, with {trace_id} in place of its id. The page of a job links to \
          it. Defaults to none"),
-    setting!(celery_failures "celery-failures" "BOOL" = "false",
+    setting!(celery_failures "celery-failures" "BOOL" = "true",
         in node.common.celery_failures, boolean bool::to_string,
         "Store a Celery task that raises an exception as a dead job with its traceback. The Celery workers \
-         must be started with -E. Defaults to false"),
+         must be started with -E. Defaults to true"),
     setting!(reserve_management "reserve-management" "BOOL" = "false",
         in node.common.reserve_management, boolean bool::to_string,
         "Let only cluster tokens manage namespaces, cluster tokens and nodes, and silence alerts about the \

@@ -159,7 +159,8 @@ impl<'a> Gathering<'a> {
     fn add_unrouted(&mut self) {
         let (router, grant) = (&self.parts.router, self.grant);
         for (queue, target, _) in router.queues_with_dead_letters() {
-            let count = queue.unrouted_letters().load(Ordering::Relaxed);
+            let dead = queue.figures().dead_now.load(Ordering::Relaxed);
+            let count = queue.kept_letters().map_or(0, |kept| kept.unrouted.min(dead));
             if count > 0 && grant.covers(queue.name()) {
                 self.facts.unrouted_letters.push((queue.name().clone(), target.exchange.clone(), count));
             }

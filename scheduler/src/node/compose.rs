@@ -157,7 +157,7 @@ impl LocalNode {
             node,
             scope: Scope::default(),
             outboxes: Outboxes::default(),
-            celery_failures: false,
+            celery_failures: true,
             alerts: AlertSettings::default(),
             clock_reference: ClockReference::Unchecked,
             shares,

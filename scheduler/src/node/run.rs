@@ -30,7 +30,7 @@ pub(crate) struct NodeExtras {
 }
 
 /// The settings that apply to every namespace of a node.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 pub(crate) struct CommonSettings {
     pub(crate) alerts: crate::alerts::AlertSettings,
     /// The URL of a trace, with `{trace_id}` in place of its id.
@@ -40,6 +40,18 @@ pub(crate) struct CommonSettings {
     /// Whether only cluster tokens may manage the installation.
     pub(crate) reserve_management: bool,
     pub(crate) clock_reference: crate::queue::horizon::ClockReference,
+}
+
+impl Default for CommonSettings {
+    fn default() -> CommonSettings {
+        CommonSettings {
+            alerts: crate::alerts::AlertSettings::default(),
+            trace_url: None,
+            celery_failures: true,
+            reserve_management: false,
+            clock_reference: crate::queue::horizon::ClockReference::default(),
+        }
+    }
 }
 
 impl Default for NodeExtras {

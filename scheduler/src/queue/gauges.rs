@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU64, Ordering};
 
 use windlass_core::queue::{Length, Shortage};
 use windlass_core::requests::{ApiError, LengthView, QueueFull};
+use windlass_core::store::keys::QueueNo;
 
 use super::QueueHandle;
 use crate::mutex::lock;
@@ -19,7 +20,7 @@ pub(super) struct Gauges {
     stored_bytes: AtomicU64,
     /// See [`Archive::evictable_bytes`](windlass_core::queue::Archive::evictable_bytes).
     pub(super) evictable_bytes: AtomicU64,
-    unrouted_letters: AtomicU64,
+    kept_letters: Mutex<Option<(QueueNo, KeptLetters)>>,
     shortage: Mutex<Option<Shortage>>,
 }
 
@@ -62,10 +63,27 @@ impl Gauges {
     }
 }
 
+/// The dead jobs that have remained in a queue with a dead-letter exchange after the last scan.
+#[derive(Debug, Clone, Copy, Default)]
+pub(crate) struct KeptLetters {
+    /// The sequence number of the newest dead job when the scan began.
+    pub(crate) newest: u64,
+    /// The number of dead letters that have reached no queue.
+    pub(crate) unrouted: u64,
+    /// The number of dead jobs that are [not forwarded](windlass_core::queue::dead_letter::stays).
+    pub(crate) staying: u64,
+}
+
 impl QueueHandle {
-    /// The number of dead jobs that the last attempt to forward them could not route.
-    pub(crate) fn unrouted_letters(&self) -> &AtomicU64 {
-        &self.0.gauges.unrouted_letters
+    /// Returns what the last scan for dead letters has left, unless the queue was deleted since.
+    pub(crate) fn kept_letters(&self) -> Option<KeptLetters> {
+        let scanned = *lock(&self.0.gauges.kept_letters);
+        scanned.filter(|(no, _)| *no == self.keys_no()).map(|(_, kept)| kept)
+    }
+
+    /// Records the result of a scan, which began when the queue's keys had this number.
+    pub(crate) fn set_kept_letters(&self, keys_no: QueueNo, kept: KeptLetters) {
+        *lock(&self.0.gauges.kept_letters) = Some((keys_no, kept));
     }
 
     /// See [`Queue::stored_bytes`](windlass_core::queue::Queue::stored_bytes).

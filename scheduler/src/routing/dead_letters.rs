@@ -60,27 +60,22 @@ impl Router {
         Ok(reading.await.map_err(unreadable)?.stored)
     }
 
-    /// Returns the number of a queue's dead letters that are still to be published. It omits those that have
-    /// reached no queue.
+    /// Returns the number of a queue's dead jobs, or 0 if none of them waits for its first forwarding.
     pub(super) async fn pending_dead_letters(&self, name: &QueueName) -> u64 {
-        let dead = self.dead_letter_count(name).await;
-        let queue = self.registry().find(name);
-        dead.saturating_sub(queue.map_or(0, |queue| queue.unrouted_letters().load(Ordering::Relaxed)))
-    }
-
-    async fn dead_letter_count(&self, name: &QueueName) -> u64 {
         let forwards = self.settings_of(name).is_some_and(|settings| settings.dead_letter.is_some());
         let Some(queue) = self.registry().find(name).filter(|_| forwards) else { return 0 };
         // The figure may lag behind the queue's mailbox. A queue that cannot write must still be deletable.
         let _ = tokio::time::timeout(DRAIN_TIMEOUT, queue.ask::<u64>(Op::Flush)).await;
-        queue.figures().dead_now.load(Ordering::Relaxed)
+        let newest = queue.figures().last_dead.load(Ordering::Relaxed);
+        let is_scanned = queue.kept_letters().is_some_and(|kept| kept.newest == newest);
+        if is_scanned { 0 } else { queue.figures().dead_now.load(Ordering::Relaxed) }
     }
 
     /// Waits until the dead letters of a queue have been published, so that deleting the queue does not lose
-    /// them. The wait ends if their number stops falling, because some dead jobs cannot be published.
+    /// them. The wait ends if their number stops falling, because the store may be full.
     pub(super) async fn drain_dead_letters(&self, name: &QueueName) {
         let (mut fewest, mut fell_at) = (u64::MAX, Instant::now());
-        while let dead @ 1.. = self.dead_letter_count(name).await {
+        while let dead @ 1.. = self.pending_dead_letters(name).await {
             if dead < fewest {
                 (fewest, fell_at) = (dead, Instant::now());
             } else if fell_at.elapsed() >= DRAIN_TIMEOUT {

@@ -112,6 +112,7 @@ impl Router {
                 gathered.unrouted.push(routing_key);
                 continue;
             }
+            self.check_stream_room(&targets, request).map_err(|error| (DropReason::QueueFull, error))?;
             for (queue, settings) in &targets.queues {
                 let new = || (queue.clone(), settings.clone(), None);
                 let (.., last) = gathered.queues.entry(queue.no()).or_insert_with(new);

@@ -126,6 +126,7 @@ impl Router {
         comparison: Comparison,
     ) -> Result<u32, Refused> {
         let (targets, mut keyed) = (self.targets_of(job)?, KeyedMessages::default());
+        self.check_stream_room(&targets, request).map_err(|error| (DropReason::QueueFull, error))?;
         keyed.add(job, &targets, comparison);
         let Targets { queues, streams, .. } = targets;
         let count = u32::try_from(queues.len() + streams.len()).unwrap_or(u32::MAX);
@@ -171,7 +172,9 @@ impl Router {
     /// Fails like [`publish_message`](Router::publish_message), and with `TooLarge` if the message alone
     /// exceeds the length limit of a queue, so that waiting would not help.
     pub(crate) fn add_to_batch(&self, batch: &mut Outgoing, job: &JobSpec) -> Result<Vec<Permit>, ApiError> {
-        let Targets { queues, streams, .. } = self.targets_of(job).map_err(|(_, error)| error)?;
+        let targets = self.targets_of(job).map_err(|(_, error)| error)?;
+        self.check_stream_room(&targets, job.id)?;
+        let Targets { queues, streams, .. } = targets;
         if queues.is_empty() && streams.is_empty() {
             self.count_published(job, false);
             return Ok(Vec::new());

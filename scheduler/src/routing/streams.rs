@@ -38,7 +38,7 @@ pub(crate) use memory::{Lane, MemoryWait, PageMemory};
 pub(crate) use read::{Found, StreamCursor};
 pub(super) use upkeep::keep_streams;
 
-use super::Router;
+use super::{Router, Targets};
 use crate::mutex::lock;
 use crate::queue::{QueueNotices, stopping, unwritten};
 
@@ -177,6 +177,26 @@ impl Router {
     /// Returns `NotFound` if there is no such stream.
     pub(crate) fn stream_no(&self, name: &QueueName) -> Result<StreamNo, ApiError> {
         self.state().table.stream(name).map(|record| record.no).ok_or_else(|| no_stream(name))
+    }
+
+    /// Checks that no stream of a message is full. A repeated `request` passes, because it adds nothing.
+    /// Dead letters and job events are not checked, because they have no publisher that could be refused.
+    ///
+    /// # Errors
+    /// Returns [`ApiError::full_stream`].
+    pub(crate) fn check_stream_room(
+        &self,
+        targets: &Targets,
+        request: Option<JobId>,
+    ) -> Result<(), ApiError> {
+        for (stream, name) in targets.streams.iter().zip(&targets.stream_names) {
+            let logs = &self.inner.streams.state().logs;
+            let is_full = logs.readers(*stream).is_some_and(|readers| readers.is_full);
+            if is_full && !request.is_some_and(|id| logs.knows_request(id)) {
+                return Err(ApiError::full_stream(name));
+            }
+        }
+        Ok(())
     }
 
     /// Returns the size of all streams, in bytes.

@@ -7,7 +7,7 @@ use windlass_core::requests::{StreamChange, StreamLimits, StreamSubscription, TO
 use windlass_core::routing::{Change, Context, QueueFacts, Requester, Topology, TopologyLimits};
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store, Write};
-use windlass_core::stream::{Appends, Logs, Position, Reader, expired};
+use windlass_core::stream::{Appends, Logs, Position, Reader, StreamRetention, expired};
 use windlass_core::time::{Mono, Timestamp};
 
 const NOW: Timestamp = Timestamp(1_000);
@@ -42,7 +42,7 @@ pub fn written() -> Vec<Write> {
     logs.settle(&appended, true);
     let store = MemoryStore::new();
     store.commit(vec![Batch { writes: writes.clone(), ..Batch::default() }]);
-    let limits = StreamLimits { max_age_ms: None, max_bytes: Some(0) };
+    let limits = StreamRetention::chosen(StreamLimits { max_age_ms: None, max_bytes: Some(0) });
     writes.extend(expired(&store, (1, logs.bounds(1).unwrap()), limits, NOW).unwrap().writes);
     let position = Some(Position::at(0).moved(2, 1, NOW));
     writes

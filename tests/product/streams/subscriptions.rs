@@ -60,6 +60,7 @@ fn replay_stops_while_many_jobs_wait_and_goes_on_when_they_are_gone() {
 fn subscription_waits_at_the_length_limits_of_its_queue_and_counts_what_it_misses() {
     for limits in [json!({"max_length": 2}), json!({"max_bytes": 15})] {
         let site = site();
+        site.ok("PUT /streams/log", &json!({"max_age_ms": 7 * 24 * HOUR_MS}));
         site.ok("PUT /queues/q/length", &limits);
         publish(&site, "a", 0..6);
         site.ok("PUT /subscriptions/q", &json!({"stream": "log", "from": "first"}));

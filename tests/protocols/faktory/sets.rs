@@ -169,3 +169,18 @@ fn from_now(ahead: Duration) -> String {
     let ms = at.duration_since(std::time::UNIX_EPOCH).unwrap().as_millis();
     windlass_core::time::Timestamp(u64::try_from(ms).unwrap()).to_rfc3339()
 }
+
+#[test]
+fn failed_job_without_retries_is_cancelled_and_survives_a_restart() {
+    let mut fixture = Fixture::start(&[]);
+    let mut peer = fixture.worker("worker-1");
+    peer.push("discarded-1", &json!({"retry": 0}));
+    peer.fetch("default");
+    assert_eq!(peer.fail("discarded-1"), ok());
+    drop(peer);
+    fixture.server.stop().unwrap();
+    fixture.server.restart().unwrap();
+    let jobs = windlass_tests::api::Api::new(fixture.server.http).jobs("default", "cancelled");
+    assert!(matches!(&jobs[..], [job] if job.to_string().contains("it broke")), "{jobs:?}");
+    assert_eq!(fixture.peer().sets(), [0; 4]);
+}

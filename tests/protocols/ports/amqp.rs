@@ -253,7 +253,7 @@ fn full_queue_with_reject_publish_nacks_messages() -> Result<()> {
 }
 
 #[test]
-fn unroutable_dead_letter_is_dropped_only_if_the_message_was_published_over_amqp() -> Result<()> {
+fn unroutable_dead_letter_stays_dead_whichever_port_it_came_through() -> Result<()> {
     let data = tempfile::tempdir()?;
     let mut server = Server::start(data.path(), &["--amqp", "127.0.0.1:0"])?;
     let mut stream = connect(server.amqp.context("no AMQP port")?)?;
@@ -265,7 +265,9 @@ fn unroutable_dead_letter_is_dropped_only_if_the_message_was_published_over_amqp
         let (_, jobs) = http::get(server.http, "/api/v1/jobs?queue=work")?;
         let jobs: serde_json::Value = serde_json::from_str(&jobs)?;
         let all = jobs["jobs"].as_array().context("a list")?.iter();
-        Ok(all.map(|job| format!("{} {}", job["kind"], job["state"])).collect())
+        let mut all: Vec<_> = all.map(|job| format!("{} {}", job["kind"], job["state"])).collect();
+        all.sort();
+        Ok(all)
     };
     let post = |path: &str, body: serde_json::Value| -> Result<serde_json::Value> {
         let (status, answer) = http::post(server.http, path, &body.to_string())?;
@@ -279,13 +281,13 @@ fn unroutable_dead_letter_is_dropped_only_if_the_message_was_published_over_amqp
     stream.write_all(&[greeting(), declare("work", &arguments), confirm, publish("work")].concat())?;
     wait_for(&mut stream, &mut Vec::new(), b"\0\x3c\0\x50\0\0\0\0\0\0\0\x01")?;
     post(&path, json!({"lease": job["lease"], "error": "no", "outcome": "dead"}))?;
-    let kept = ["\"a\" \"dead\"".to_owned()];
+    let kept = ["\"a\" \"dead\"", "\"work\" \"dead\""];
     let begun = Instant::now();
     while dead()? != kept {
         ensure!(begun.elapsed() < TIMEOUT, "{:?}", dead()?);
         std::thread::sleep(Duration::from_millis(50));
     }
-    // Wait until the server has retried forwarding its dead letters. The dead job must still exist
+    // Wait until the server has retried forwarding its dead letters. The dead jobs must still exist
     // afterwards.
     std::thread::sleep(Duration::from_millis(600));
     ensure!(dead()? == kept, "{:?}", dead()?);

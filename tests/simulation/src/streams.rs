@@ -242,8 +242,9 @@ impl World {
 
     fn trim(&mut self) -> Checked {
         if stream::is_over_limits(self.bounds(), self.limits, self.now) {
-            let trim = stream::expired(&self.store, (STREAM, self.bounds()), self.limits, self.now)
-                .map_err(fault)?;
+            let retention = stream::StreamRetention::chosen(self.limits);
+            let trim =
+                stream::expired(&self.store, (STREAM, self.bounds()), retention, self.now).map_err(fault)?;
             self.logs.hide_before(STREAM, trim.first);
             self.commit(trim.writes);
         }

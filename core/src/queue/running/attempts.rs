@@ -6,7 +6,9 @@ use super::leases::Lease;
 use super::stats::AttemptStats;
 use crate::attempt_log::without_log;
 use crate::id::RequestId;
-use crate::job::{AttemptOutcome, AttemptRecord, DEAD_LETTER, EARLIER_RETURNS, Job, is_set_by_server};
+use crate::job::{
+    AttemptOutcome, AttemptRecord, DEAD_LETTER, EARLIER_RETURNS, FAILED_TASK, Job, is_set_by_server,
+};
 use crate::queue::effect::Reply;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::time::Now;
@@ -52,6 +54,7 @@ impl Queue {
             options
                 .headers
                 .retain(|(name, _)| name != DEAD_LETTER && name != unique::HEADER && !is_set_by_server(name));
+            options.headers.push((FAILED_TASK.to_owned(), String::new()));
             options.expires_at = None;
         }
         let error = failure::clip(attempt.error, limits::ERROR_BYTES_MAX);

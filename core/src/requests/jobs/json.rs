@@ -79,6 +79,33 @@ pub(crate) struct JobJson<'a> {
 }
 
 impl JobView {
+    /// Whether the job is a Celery task.
+    #[must_use]
+    pub fn is_celery_task(&self) -> bool {
+        if self.header(amqp::PROPERTIES).is_none() {
+            return false;
+        }
+        let headers = self.readable_headers();
+        ["task", "id"].into_iter().all(|wanted| headers.iter().any(|(name, _)| name == wanted))
+    }
+
+    /// Whether the job is a Celery task that its worker has acknowledged. Celery does so before it runs the
+    /// task, and also after an exception, so the state `succeeded` says nothing about the outcome.
+    #[must_use]
+    pub fn is_only_acknowledged(&self) -> bool {
+        self.state == JobState::Succeeded && self.is_celery_task()
+    }
+
+    /// Returns [`reason`](JobView::reason), or a note that the outcome of the job is unknown.
+    #[must_use]
+    pub fn shown_reason(&self) -> &str {
+        if self.reason.is_empty() && self.is_only_acknowledged() {
+            "outcome unknown: Celery also acknowledges failed tasks, which become dead only if its worker has -E"
+        } else {
+            &self.reason
+        }
+    }
+
     fn needs_exact_payload(&self) -> bool {
         let data = &self.payload.data;
         let is_message = || self.headers.iter().any(|(name, _)| name == amqp::PROPERTIES);
@@ -115,7 +142,7 @@ impl Serialize for JobView {
             // If the result is only a note that explains why it was not stored, show that note in `reason`
             // instead.
             result: self.result.as_ref().filter(|result| result.as_note().is_none()).map(PayloadJson),
-            reason: &self.reason,
+            reason: self.shown_reason(),
             progress: &self.progress,
             last_progress: self.last_progress(),
             cancel_requested: self.cancel_requested,

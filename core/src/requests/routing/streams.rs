@@ -15,6 +15,8 @@ use crate::store::versioned::Unencoded;
 use crate::time::{Timestamp, millis};
 
 /// How long a stream keeps its messages. The oldest are deleted when either limit is exceeded.
+///
+/// A limit that no user has set keeps the messages that a subscribed queue has yet to get.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 pub struct StreamLimits {
     /// The maximum age in milliseconds, or `None` for no limit. Defaults to 7 days.
@@ -58,11 +60,14 @@ pub struct StreamChange {
     /// The topic patterns whose messages the stream receives. They replace its previous topics.
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     pub topics: Option<Vec<String>>,
-    /// The maximum age of a message in milliseconds, or null for no limit. Defaults to 7 days.
+    /// The maximum age of a message in milliseconds, or null for no limit. The default of 7 days keeps the
+    /// messages that a subscribed queue has yet to get; a limit that is set here deletes them.
     #[serde(deserialize_with = "present")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1_000))]
     pub max_age_ms: Option<Option<u64>>,
-    /// The maximum stored size in bytes, or null for no limit. Defaults to 1 GiB.
+    /// The maximum stored size in bytes, or null for no limit. The default of 1 GiB refuses publishers
+    /// instead of deleting messages that a subscribed queue has yet to get; a limit that is set here deletes
+    /// them.
     #[serde(deserialize_with = "present")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1_024))]
     pub max_bytes: Option<Option<u64>>,

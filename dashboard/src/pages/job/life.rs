@@ -7,7 +7,6 @@ use windlass_core::requests::{AttemptView, JobView};
 use windlass_core::time::Timestamp;
 
 use crate::layout::PageLayout;
-use crate::pages::parts::row::is_only_acknowledged;
 use crate::ui::Html;
 use crate::{format, ui};
 
@@ -40,7 +39,7 @@ pub(super) fn phases(shell: &PageLayout, job: &JobView) -> Vec<Phase> {
         );
         let (name, class) = ui::outcome_names(attempt.outcome);
         phases.push(match class {
-            "succeeded" if is_only_acknowledged(job) => {
+            "succeeded" if job.is_only_acknowledged() => {
                 phase("acknowledged", lang.t("state.acknowledged"), attempt.started_at, attempt.ended_at)
             }
             _ => phase(class, lang.t(&format!("outcome.{name}")), attempt.started_at, attempt.ended_at),

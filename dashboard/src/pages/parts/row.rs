@@ -142,17 +142,9 @@ pub(crate) fn celery_call(view: &JobView) -> Option<String> {
     Some(format!("{task}({})", parts.join(", ")))
 }
 
-/// Whether the job is a Celery task that an AMQP consumer has acknowledged. Celery does so before it runs the
-/// task, and also after an exception, so the state `succeeded` says nothing about the outcome.
-pub(crate) fn is_only_acknowledged(view: &JobView) -> bool {
-    view.state == JobState::Succeeded && celery_headers(view).is_some()
-}
-
 /// Returns the headers of a job if it is a Celery task.
 fn celery_headers(view: &JobView) -> Option<Cow<'_, [(String, String)]>> {
-    let headers = view.readable_headers();
-    let has = |wanted: &str| headers.iter().any(|(name, _)| name == wanted);
-    [amqp::PROPERTIES, "task", "id"].into_iter().all(has).then_some(headers)
+    view.is_celery_task().then(|| view.readable_headers())
 }
 
 /// Whether the job is a Celery task that its worker holds until its `eta`.
@@ -167,7 +159,7 @@ pub(crate) fn state_label(shell: &PageLayout, view: &JobView) -> Html {
     if waits_in_worker(view, shell.now) {
         return ui::label("scheduled", shell.lang.t("state.in_worker"));
     }
-    if is_only_acknowledged(view) {
+    if view.is_only_acknowledged() {
         return ui::label("acknowledged", shell.lang.t("state.acknowledged"));
     }
     ui::state(shell.lang, view.state)

@@ -4,8 +4,8 @@ use std::borrow::Cow;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use windlass_core::id::QueueName;
-use windlass_core::job::Job;
 use windlass_core::job::amqp::{HEADERS, fields};
+use windlass_core::job::{AttemptOutcome, Job};
 use windlass_core::routing::{DeclaredOptions, DelayedRetry};
 use windlass_core::time::Timestamp;
 
@@ -33,6 +33,8 @@ const DELIVERY_COUNT: &str = "x-delivery-count";
 pub(super) struct DeliveryRules {
     /// How many times a message may be requeued, or `None` for no limit.
     limit: Option<u32>,
+    /// Whether no user has chosen the limit, so that it must not discard a message.
+    pub(super) has_default_limit: bool,
     /// Whether redelivered messages get the header `x-delivery-count`.
     has_count: bool,
     pub(super) delayed_retry: Option<DelayedRetry>,
@@ -44,6 +46,7 @@ impl DeliveryRules {
         let (limit, delayed_retry) = (settings.effective_delivery_limit(), options.delayed_retry);
         DeliveryRules {
             limit,
+            has_default_limit: settings.delivery_limit.is_none(),
             has_count: settings.is_quorum(),
             delayed_retry,
             timeout_ms: options.consumer_timeout_ms,
@@ -56,9 +59,12 @@ impl DeliveryRules {
     }
 
     /// Returns whether the message has already exceeded the delivery limit. This happens if the limit was
-    /// lowered, or the message was requeued before it had been sent.
+    /// lowered, or the message was requeued before it had been sent. A dead job that is retried gets one more
+    /// delivery.
     pub(super) fn is_over_limit(self, job: &Job) -> bool {
+        let last = job.past.as_ref().and_then(|past| past.history.last());
         self.limit.is_some_and(|limit| job.returns() > limit.into())
+            && last.is_none_or(|attempt| attempt.outcome != AttemptOutcome::Failed)
     }
 }
 

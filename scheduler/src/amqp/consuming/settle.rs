@@ -66,6 +66,8 @@ pub(in crate::amqp) struct Unacked {
     is_kept: bool,
     /// Whether the message has reached the delivery limit.
     is_last: bool,
+    /// Whether that limit is the default of a quorum queue, at which the message is always kept.
+    has_default_limit: bool,
     /// The delayed retries of the queue, and how often the message has been given back.
     retry: Option<(DelayedRetry, u64)>,
     /// The queue's `x-consumer-timeout`, and when it ends for this delivery.
@@ -85,7 +87,19 @@ impl Unacked {
         let is_last = rules.is_last_delivery(job);
         let retry = rules.delayed_retry.map(|retry| (retry, job.returns()));
         let (id, bytes, timeout_ms) = (job.id, job.weight() as u64, rules.timeout_ms);
-        Unacked { consumer, queue, id, token, bytes, is_kept, is_last, retry, timeout_ms, deadline: None }
+        Unacked {
+            consumer,
+            queue,
+            id,
+            token,
+            bytes,
+            is_kept,
+            is_last,
+            has_default_limit: rules.has_default_limit,
+            retry,
+            timeout_ms,
+            deadline: None,
+        }
     }
 
     fn verdict(&self, how: Settlement) -> Verdict {
@@ -105,7 +119,8 @@ impl Unacked {
                 };
             }
         };
-        if self.is_kept { Verdict::Dead { error: why } } else { Verdict::Cancelled { reason: why } }
+        let is_kept = self.is_kept || self.has_default_limit && how != Settlement::Rejected;
+        if is_kept { Verdict::Dead { error: why } } else { Verdict::Cancelled { reason: why } }
     }
 }
 

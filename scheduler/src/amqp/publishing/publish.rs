@@ -357,6 +357,9 @@ impl AmqpSession {
             let uncommitted = Uncommitted::new(message, job, &targets, now, is_progress);
             return self.add_to_transaction(number, uncommitted);
         }
+        if let Err(error) = self.state.router().check_stream_room(&targets, None) {
+            return self.refuse_for_full_stream(number, &message, &error);
+        }
         let mut permits = Vec::new();
         let refuses = |(queue, settings): &mut (QueueHandle, QueueSettings)| {
             let reserved = self.state.registry().reserve(queue, settings, Length::of(&job.job));
@@ -378,6 +381,24 @@ impl AmqpSession {
             routed.refused_by = forwards.map(|(queue, _)| queue.name().clone()).collect();
         }
         self.send(number, routed, publisher);
+        Ok(())
+    }
+
+    /// Refuses a message for all its destinations because one of its streams is full. Without confirms, only
+    /// the end of the channel can tell the publisher.
+    fn refuse_for_full_stream(
+        &mut self,
+        number: u16,
+        message: &Message,
+        error: &ApiError,
+    ) -> Result<(), AmqpError> {
+        self.count_dropped(DropReason::QueueFull, message, &error.message);
+        let channel = self.channel(number)?;
+        let Some(publish) = channel.confirms.as_mut().map(Confirms::next) else {
+            return Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, error.message.clone()));
+        };
+        let publisher = Publisher::Channel { channel: number, opened: channel.opened, publish };
+        self.notify_publishers(vec![(publisher, false)]);
         Ok(())
     }
 

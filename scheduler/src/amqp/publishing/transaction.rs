@@ -227,6 +227,9 @@ impl AmqpSession {
         let Uncommitted { message, mut job, names, published_at, .. } = uncommitted;
         let (targets, new) = (self.state.router().targets_named(names), Length::of(&job.job));
         targets.check_size(&job.job).map_err(|error| (DropReason::TooLarge, refused(error)))?;
+        self.state.router().check_stream_room(&targets, None).map_err(|error| {
+            (DropReason::QueueFull, AmqpError::channel(ReplyCode::PRECONDITION_FAILED, error.message))
+        })?;
         let mut permits = Vec::new();
         for (queue, settings) in &targets.queues {
             permits.extend(self.state.registry().reserve(queue, settings, new).map_err(|_| {

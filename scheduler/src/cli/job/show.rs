@@ -30,7 +30,7 @@ pub(super) fn rows(jobs: &[JobView], out: Output) -> Result<(), CliError> {
         let reason = schedule.as_deref().into_iter().chain([headline(why(job))]).filter(|it| !it.is_empty());
         vec![
             job.id.to_string().into(),
-            TableCell::coloured(state_colour(job.state), job.state.name()),
+            TableCell::coloured(state_colour(job.state), state_name(job)),
             job.queue.as_str().into(),
             cell(&job.kind).into(),
             format!("{}/{}", job.attempt, job.max_attempts).into(),
@@ -41,11 +41,15 @@ pub(super) fn rows(jobs: &[JobView], out: Output) -> Result<(), CliError> {
     out.table(&["ID", "STATE", "QUEUE", "KIND", "ATTEMPT", "WHEN", "REASON"], jobs.iter().map(row).collect())
 }
 
+fn state_name(job: &JobView) -> &'static str {
+    if job.is_only_acknowledged() { "acknowledged" } else { job.state.name() }
+}
+
 /// Returns the text that explains a job's state. This is the job's last error, which is more informative than
 /// a reason such as "failed 3 of 3 attempts". If the job succeeded or has no error, it is the `reason` field.
 fn why(job: &JobView) -> &str {
     let last = job.attempts.last().map_or("", |attempt| attempt.error.as_str());
-    if job.state == JobState::Succeeded || last.is_empty() { &job.reason } else { last }
+    if job.state == JobState::Succeeded || last.is_empty() { job.shown_reason() } else { last }
 }
 
 /// Returns the last attempt that has an error.
@@ -67,7 +71,7 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     let at = |t: Timestamp| format!("{} ({})", t.to_rfc3339(), relative(t, now));
     let mut lines = vec![
         ("job", job.id.to_string()),
-        ("state", out.paint(state_colour(job.state), job.state.name())),
+        ("state", out.paint(state_colour(job.state), state_name(job))),
         ("queue", job.queue.to_string()),
         ("kind", cell(&job.kind)),
         ("priority", job.priority.to_string()),
@@ -97,12 +101,12 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     if job.cancel_requested {
         lines.push(("cancel", "asked to stop".to_owned()));
     }
-    if !job.reason.is_empty() {
+    if !job.shown_reason().is_empty() {
         // Show only a one-line summary of the error here, because the full error is printed below the
         // attempts.
         let reason = match last_failure(job) {
             Some(attempt) => job.reason.replace(&attempt.error, headline(&attempt.error)),
-            None => job.reason.clone(),
+            None => job.shown_reason().to_owned(),
         };
         lines.push(("reason", shown(&reason).into_owned()));
     }

@@ -63,10 +63,12 @@ pub(crate) struct SetArgs {
     /// Replace the topic patterns, in which * matches one word and # matches any number of words
     #[arg(long, visible_alias = "topic", value_name = "PATTERN", num_args = 0..)]
     topics: Option<Vec<String>>,
-    /// Delete messages after this time, or 'none' [default: unchanged, or 7d for a new stream]
+    /// Delete messages after this time, even if a subscribed queue has not got them, or 'none' [default:
+    /// unchanged; a new stream deletes after 7d what all its queues have got]
     #[arg(long, value_name = "DURATION", value_parser = age)]
     max_age: Option<Setting>,
-    /// Delete the oldest messages beyond this size, or 'none' [default: unchanged, or 1GiB for a new stream]
+    /// Delete the oldest messages beyond this size, even if a subscribed queue has not got them, or 'none'
+    /// [default: unchanged; a new stream has 1GiB, and refuses publishers rather than delete such messages]
     #[arg(long, value_name = "SIZE", value_parser = size)]
     max_bytes: Option<Setting>,
     /// Delete a consumer that leaves messages unread for this long, or 'none' [default: unchanged, or none]
@@ -204,7 +206,11 @@ pub(in crate::cli) async fn count_deleted(
         return Ok(0);
     };
     let mut count = 0;
-    if let Some(ms) = change.max_age_ms.flatten().filter(|ms| view.max_age_ms.is_none_or(|old| *ms < old)) {
+    // The default age keeps older messages for a subscribed queue, and any chosen age deletes them.
+    let may_hold_older = view.max_age_ms == windlass_core::requests::StreamLimits::default().max_age_ms
+        && view.consumers.iter().any(|reader| reader.is_queue && reader.lag > 0);
+    let is_stricter = |ms: &u64| may_hold_older || view.max_age_ms.is_none_or(|old| *ms < old);
+    if let Some(ms) = change.max_age_ms.flatten().filter(is_stricter) {
         let read = StreamRead {
             stream: stream.clone(),
             from: StreamStart::AgeMs(ms),

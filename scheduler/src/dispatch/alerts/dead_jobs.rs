@@ -32,8 +32,11 @@ impl Gathering<'_> {
         lock(known).retain(|name, _| parts.registry.find(name).is_some_and(|it| count_of(&it) > 0));
         for queue in parts.registry.visible_to(self.grant).into_iter().filter(|it| count_of(it) > 0) {
             let name = queue.name();
-            // A queue with a dead-letter exchange forwards its dead jobs, so they raise no alert here.
-            if parts.router.settings_of(name).is_some_and(|it| it.dead_letter.is_some()) {
+            // A queue with a dead-letter exchange forwards its dead jobs, so only those that stay raise an
+            // alert here.
+            if parts.router.settings_of(name).is_some_and(|it| it.dead_letter.is_some())
+                && queue.kept_letters().is_none_or(|kept| kept.staying == 0)
+            {
                 continue;
             }
             let (count, last) = (count_of(&queue), queue.figures().last_dead.load(Ordering::Relaxed));

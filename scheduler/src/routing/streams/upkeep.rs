@@ -8,11 +8,12 @@ use tokio::task::JoinHandle;
 use windlass_core::access::Grant;
 use windlass_core::horizon::is_misdated;
 use windlass_core::id::QueueName;
-use windlass_core::requests::ApiError;
+use windlass_core::requests::{ApiError, StreamLimits};
 use windlass_core::routing::StreamRecord;
 use windlass_core::store::Write;
 use windlass_core::stream::{
-    Bounds, Reader, StreamNo, Trim, endangered_below, expired, is_over_limits, leftovers,
+    Bounds, LateReaders, Reader, StreamNo, StreamRetention, Trim, endangered_below, expired, is_over_limits,
+    leftovers,
 };
 use windlass_core::time::Timestamp;
 
@@ -69,10 +70,17 @@ impl Upkeep {
             // The first reader may come when the store cannot be written.
             outcomes.push(router.incarnation_base().await.map(|_| false));
         }
-        for (name, mut record) in records {
-            record.limits.max_age_ms.take_if(|_| router.registry().horizon().hold.is_on());
-            outcomes.push(router.trim(record).await);
-            outcomes.push(router.watch_readers(&name, record).await.map(|()| false));
+        for (name, StreamRecord { no, .. }) in records {
+            // The limits may have changed during the steps of the other streams.
+            let found = router.with_table(|table| {
+                table.stream(&name).filter(|it| it.no == no).and(table.stream_retention(&name))
+            });
+            let Some(mut retention) = found else { continue };
+            if router.registry().horizon().hold.is_on() {
+                (retention.limits.max_age_ms, retention.chosen.max_age_ms) = (None, None);
+            }
+            outcomes.push(router.trim(no, retention).await);
+            outcomes.push(router.watch_readers(&name, no, retention).await.map(|()| false));
         }
         // An error of one stream must not slow down the deletions of the others.
         if outcomes.contains(&Ok(true)) {
@@ -149,28 +157,40 @@ impl Router {
     }
 
     /// Deletes some of the chunks that exceed a stream's limits. Returns whether more of them remain.
-    async fn trim(&self, StreamRecord { no, limits, .. }: StreamRecord) -> Result<bool, ApiError> {
-        let (now, streams) = (self.clock().now().wall, &self.inner.streams);
+    async fn trim(&self, no: StreamNo, mut retention: StreamRetention) -> Result<bool, ApiError> {
+        let (now, streams, limits) = (self.clock().now().wall, &self.inner.streams, retention.limits);
         let may_be_over = |bounds: &Bounds| {
             is_over_limits(*bounds, limits, now)
                 || limits.max_age_ms.is_some() && is_misdated(bounds.first.at, now)
         };
+        let set_full = |is_full| {
+            streams.state().logs.readers_mut(no).into_iter().for_each(|readers| readers.is_full = is_full);
+        };
+        let needed_from = || streams.with_logs(|logs| logs.needed_from(no));
         let Some(bounds) = streams.bounds(no).ok().filter(may_be_over) else {
+            set_full(false);
             return Ok(false);
         };
-        let Trim { first, mut writes } =
-            self.scan(move |store| expired(store, (no, bounds), limits, now)).await?;
+        retention.needed_from = needed_from();
+        let Trim { first, mut writes, is_full } =
+            self.scan(move |store| expired(store, (no, bounds), retention, now)).await?;
+        if needed_from() < retention.needed_from.min(first.offset) {
+            // A queue has subscribed or moved back during the scan.
+            return Ok(true);
+        }
+        is_full.into_iter().for_each(set_full);
         streams.state().logs.hide_before(no, first);
         streams.state().logs.keep_requests(&mut writes);
         self.delete_records(&writes).await?;
-        Ok(!writes.is_empty() && is_over_limits(Bounds { first, ..bounds }, limits, now))
+        Ok(is_full.is_none())
     }
 
-    /// Deletes the consumers that have expired, and finds the readers that will soon miss messages.
+    /// Deletes the consumers that have expired, and finds the readers that are close to a limit.
     async fn watch_readers(
         &self,
         name: &QueueName,
-        StreamRecord { no, limits, .. }: StreamRecord,
+        no: StreamNo,
+        retention: StreamRetention,
     ) -> Result<(), ApiError> {
         let (now, streams) = (self.clock().now().wall, &self.inner.streams);
         let expiry_ms = self.with_table(|table| table.options(name).consumer_expiry_ms);
@@ -184,21 +204,34 @@ impl Router {
             logs.expire_consumers(no, expiry_ms, now).into_iter().map(delete).collect()
         };
         futures_util::future::try_join_all(deletions).await?;
-        let (mut below, is_at_risk) = (0, |bounds: &_| is_over_limits(*bounds, limits.halved(), now));
-        if let Some(bounds) = streams.bounds(no).ok().filter(is_at_risk) {
-            let readers = self.describe_stream(&Grant::ALL, name).unwrap_or_default().consumers;
-            let mut offsets: Vec<_> =
-                readers.iter().filter(|it| it.lag > 0).map(|it| it.offset.max(bounds.first.offset)).collect();
-            offsets.dedup();
-            offsets.truncate(WATCHED_OFFSETS_MAX);
-            if !offsets.is_empty() {
-                below = self
-                    .scan(move |store| endangered_below(store, (no, bounds), (limits, now), &offsets))
-                    .await?;
-            }
-        }
-        streams.state().logs.readers_mut(no).into_iter().for_each(|readers| readers.endangered_below = below);
+        let late = LateReaders {
+            consumers: self.late_below((name, no), retention.limits, false).await?,
+            queues: self.late_below((name, no), retention.chosen, true).await?,
+            filling: self.late_below((name, no), retention.refusing(), true).await?,
+        };
+        streams.state().logs.readers_mut(no).into_iter().for_each(|readers| readers.late = late);
         Ok(())
+    }
+
+    /// Returns the offset below which the subscribed queues, or else the other readers, are close to `limits`.
+    async fn late_below(
+        &self,
+        (name, no): (&QueueName, StreamNo),
+        limits: StreamLimits,
+        is_queue: bool,
+    ) -> Result<u64, ApiError> {
+        let now = self.clock().now().wall;
+        let is_at_risk = |bounds: &_| is_over_limits(*bounds, limits.halved(), now);
+        let Some(bounds) = self.inner.streams.bounds(no).ok().filter(is_at_risk) else { return Ok(0) };
+        let readers = self.describe_stream(&Grant::ALL, name).unwrap_or_default().consumers;
+        let behind = readers.iter().filter(|it| it.lag > 0 && it.is_queue == is_queue);
+        let mut offsets: Vec<_> = behind.map(|it| it.offset.max(bounds.first.offset)).collect();
+        offsets.dedup();
+        offsets.truncate(WATCHED_OFFSETS_MAX);
+        if offsets.is_empty() {
+            return Ok(0);
+        }
+        self.scan(move |store| endangered_below(store, (no, bounds), (limits, now), &offsets)).await
     }
 
     /// Commits deletions, also when the disk is nearly full.

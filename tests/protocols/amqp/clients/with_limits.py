@@ -156,10 +156,13 @@ def dead_letters():
         declare(queue, queue_type="quorum", dead_letter_exchange="absent", dead_letter_strategy=strategy)
         channel.basic_publish("", queue, b"x")
         channel.basic_reject(take(queue)[0].delivery_tag, requeue=False)
-    until(lambda: count("careless", "running") + count("careless", "dead") == 0)
+    for queue in ("careful", "careless"):
+        until(lambda queue=queue: f"the dead letters of queue {queue} reach no queue" in str(api("/alerts")))
+        api(f"/queues/{queue}/retention", {"dead_ms": 1_000}, "PUT")
+    api("/test/advance", {"ms": 30_000})
+    until(lambda: count("careless", "dead") == 0)
     assert count("careful", "dead") == 1
     until(lambda: "exchange 'absent' dropped a message" in str(api("/alerts")))
-    until(lambda: "the dead letters of queue careful reach no queue" in str(api("/alerts")))
     channel.exchange_declare("absent", "fanout")
     channel.queue_bind("letters", "absent")
     api("/test/advance", {"ms": 30_000})

@@ -30,9 +30,9 @@ export type StreamStart = "first" | "last" | "next" | number | Date | (string & 
 export interface StreamSettings {
   /** The topic patterns whose messages the stream receives. */
   topics?: string | readonly string[] | undefined;
-  /** The age at which a message is deleted, even if it was not read. A new stream has 7 days. */
+  /** The age at which a message is deleted, even if unread. The default of 7 days waits for subscribed queues. */
   maxAge?: Duration | null | undefined;
-  /** The size beyond which the oldest messages are deleted. A new stream has 1 GiB. */
+  /** The size beyond which the oldest messages are deleted. The default of 1 GiB waits for subscribed queues. */
   maxBytes?: Size | null | undefined;
   /** Deletes a consumer that has left messages unread for this long. The default is never. */
   consumerExpiry?: Duration | null | undefined;

@@ -114,6 +114,7 @@ class Stream:
         - `topics`: the topic patterns whose messages it keeps.
         - `max_age`: how long it keeps a message. A new stream has 7 days.
         - `max_bytes`: how much it keeps, as a number of bytes or a string. A new stream has 1 GiB.
+          Unlike these two defaults, a limit that you set also deletes what a subscribed queue has yet to get.
         - `consumer_expiry`: deletes a consumer that has left messages unread for this long. The default is never.
         """
         refuse_unknown(settings, StreamSettings)
