@@ -540,8 +540,6 @@ pub const ROUTES: &[Route] = &[
     page!(Post Enqueue "/enqueue" => forms::enqueue::submit),
     page!(Post Steer "/do" => forms::action::submit),
     page!(Get Review "/audit" => pages::audit::show),
-    page!(Get Manage "/tokens" => forms::tokens::show),
-    page!(Post Manage "/tokens" => forms::tokens::submit),
     page!(Get Open "/login" => sign_in::login::show),
     page!(Post Open "/login" => sign_in::login::submit),
     route!(Post Open "/logout" => sign_in::login::leave),
@@ -571,6 +569,8 @@ pub const ROUTES: &[Route] = &[
     route!(Get Known "/api/health/checks/{check}" => api::rabbitmq::health),
     route!(Get Known "/api/healthchecks/node" => api::rabbitmq::health),
     route!(Get Known "/api/aliveness-test/{vhost}" => api::rabbitmq::health),
+    page!(Get Manage "/tokens" => forms::tokens::show),
+    page!(Post Manage "/tokens" => forms::tokens::submit),
 ];
 
 /// The additional routes of a server that was started with `--test`.
