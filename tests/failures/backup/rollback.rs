@@ -34,7 +34,7 @@ fn epoch(api: &Api) -> Result<u64> {
 /// Waits until the schedule has fired twice more, and returns the last time.
 fn wait_for_firings(api: &Api) -> Option<u64> {
     let wanted = api.get("/schedules/tick")["fired_total"].as_u64().map(|count| count + 2);
-    api.until("/schedules/tick", |it| it["fired_total"].as_u64() >= wanted)["last_nominal"].as_u64()
+    api.until("/schedules/tick", |it| it["fired_total"].as_u64() >= wanted)["last_fired"].as_u64()
 }
 
 impl Original {

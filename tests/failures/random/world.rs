@@ -151,9 +151,15 @@ impl World {
         for (role, queues) in unlimited.into_iter().chain(limited) {
             let name = if queues.is_empty() { role.to_owned() } else { format!("shop-{role}") };
             let topics = Vec::from_iter((!queues.is_empty()).then_some("#"));
-            let spec = json!({"name": name, "role": role, "queues": queues, "topics": topics, "faktory": world.nodes.shard == 0});
+            let faktory = world.nodes.shard == 0;
+            let spec =
+                json!({"name": name, "role": role, "queues": queues, "topics": topics, "faktory": faktory});
             let made = world.admin(Request::CreateToken(serde_json::from_value(spec)?))?;
             world.tokens.push(Token::of(&serde_json::to_value(made)?));
+        }
+        if world.namespace.is_none() {
+            // Once there is a second namespace, only a cluster token may manage the installation.
+            ROOT_TOKEN.clone_into(&mut world.tokens[0].secret);
         }
         world.bind_own_queues()?;
         Ok(world)
