@@ -77,7 +77,7 @@ fn script_deletes_nothing_without_yes() {
         "namespace create shop",
         "job enqueue k --namespace shop",
         "stream set events --topics a",
-        "message publish a",
+        &format!("message publish a --payload \"{}\"", "x".repeat(2_048)),
         "job enqueue k --queue mail",
         "job enqueue k --queue mail",
     ] {
@@ -88,14 +88,13 @@ fn script_deletes_nothing_without_yes() {
     let policy = r#"{"name":"p","pattern":"mail","apply-to":"all","definition":{"max-length":1}}"#;
     std::fs::write(&file, format!(r#"{{"queues":[{{"name":"mail"}}],"policies":[{policy}]}}"#))
         .expect("written");
-    // The messages must be older than the new age limit, and starting a command takes longer than that.
     for line in [
         "namespace delete empty",
         "namespace delete shop --force",
-        "stream set events --max-age 1ms",
+        "stream set events --max-bytes 1KiB",
         &format!("import rabbitmq {}", file.display()),
     ] {
-        // The second refusal shows that the first has changed nothing.
+        // The command must be refused again, so the first refusal has deleted nothing.
         for _ in 0..2 {
             assert!(run(line).fails(2).err.contains("--yes"), "{line}");
         }
