@@ -140,7 +140,7 @@ fn queue_deletes_its_oldest_finished_jobs_beyond_256_mib() {
 fn eviction_spares_dead_jobs_and_those_that_a_retention_or_a_unique_key_keeps() {
     let mut bench = Bench::new();
     let (mut own, mut unique) = (job(3), job(4));
-    own.options_mut().retention_ms = Some(HOUR_MS);
+    own.options_mut().retention_ms = Some(HOUR_MS / 2);
     unique.set_unique(Some(&Unique::key("a").once_per(Duration::from_millis(HOUR_MS))));
     for job in [job(1), own, unique] {
         run(&mut bench, job, returns("1"));
@@ -155,7 +155,7 @@ fn eviction_spares_dead_jobs_and_those_that_a_retention_or_a_unique_key_keeps() 
     let is_whole = [1, 2, 3, 4, 5].map(|n| wait(&mut bench, id(n)).unwrap().has_details());
     assert_eq!(is_whole, [false, true, true, true, true]);
     // The default still applies to a job whose unique key has ended, but not after a job's own retention.
-    bench.pass(HOUR_MS);
+    (0..2).for_each(|_| bench.pass(HOUR_MS / 2));
     assert_eq!(archived(&bench), [2, 4]);
     bench.pass(7 * DAY_MS - HOUR_MS - 1);
     assert_eq!(archived(&bench), [2]);

@@ -205,6 +205,7 @@ fn final_state_of_a_job_can_be_read_after_its_record_is_deleted() {
     rig.enqueue(&[expired], |spec| spec.options_mut().expires_at = Some(soon));
     rig.pass(5);
     rig.run(&Verdict::Done(None));
+    rig.apply(Command::EvictFinished(crate::store::keys::PAGES_END));
     rig.restart();
     let state = |rig: &Rig, id| rig.look(id).map(|view| (view.state, view.has_details()));
     assert_eq!(state(&rig, many[5]), Some((JobState::Succeeded, false)));
@@ -231,6 +232,7 @@ fn kind_of_a_job_with_an_idempotency_key_is_known_for_as_long_as_its_id() {
     let (mut rig, derived) = (Rig::new(), JobId([0x80; 16]));
     rig.enqueue(&[derived, chosen(1)], |_| {});
     rig.run(&Verdict::Done(None));
+    rig.apply(Command::EvictFinished(crate::store::keys::PAGES_END));
     rig.restart();
     let view = rig.look(derived).unwrap();
     assert_eq!([view.kind_other_than("work"), view.kind_other_than("refund")], [None, Some("work")]);

@@ -72,7 +72,8 @@ impl Bench {
 
 #[test]
 fn each_state_is_stored_for_its_own_time_across_a_restart() {
-    let mut bench = Bench::with_retention(change().succeeded(MINUTE).dead(3 * MINUTE));
+    let mut bench =
+        Bench::with_retention(change().succeeded(MINUTE).cancelled(Duration::ZERO).dead(3 * MINUTE));
     bench.run_job(job(1), done());
     bench.run_job(job(2), dead());
     bench.run_job(job(3), cancelled());
