@@ -149,6 +149,10 @@ fn output_stays_for_an_hour_or_for_the_retention_of_its_job() {
         assert_eq!(read(&site, &job, ""), json!(["a", "succeeded"]));
         site.advance(700_000);
         site.until(&format!("{}/output?offset=1", job.path()), |page| page["events"][0]["type"] == "dropped");
+        if kept_ms == HOUR_MS {
+            assert_eq!(site.get(&format!("{}/output", job.path()))["events"][0]["type"], "dropped");
+            assert_eq!(site.get(&job.path())["kind"], "k", "the job stays for longer than its output");
+        }
     }
 }
 

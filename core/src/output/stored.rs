@@ -19,6 +19,8 @@ use crate::wire::Token;
 const CHUNK_BYTES: usize = 16 * 1024;
 /// The size in bytes at which a page is full, so that the next chunk is left for the next page.
 const PAGE_BYTES: usize = 64 * 1024;
+/// The value of the header [`OUTPUT`] in a finished job whose output has been deleted.
+const ERASED: &str = "erased";
 
 /// Returns a hash that is the same in every version.
 pub(super) fn hash(text: &str) -> u32 {
@@ -37,6 +39,18 @@ pub fn write_progress(offset: u64, progress: &JobProgress) -> String {
 #[cold]
 pub(crate) fn name_successful_run(job: &mut Job, token: Token) {
     job.options.get_or_insert_default().set_header(OUTPUT, serde_json::to_string(&token).unwrap_or_default());
+}
+
+/// Notes that a job stays in the store although its output is deleted, so that its readers learn of the gap.
+pub(crate) fn mark_erased(job: &mut Job) {
+    job.options.get_or_insert_default().set_header(OUTPUT, ERASED.to_owned());
+}
+
+/// Lets a job whose output was deleted begin a new one.
+pub(crate) fn forget_erased(job: &mut Job) {
+    if let Some(options) = &mut job.options {
+        options.headers.retain(|(name, value)| name != OUTPUT || value != ERASED);
+    }
 }
 
 fn read_head(store: &(impl Reads + ?Sized), owner: StepOwner) -> Result<OutputHead, ReadError> {
@@ -84,6 +98,8 @@ pub struct OutputTip {
     pub end: Option<Option<JobState>>,
     /// The last run, if the job or its compensation has succeeded.
     pub successful_run: Option<Run>,
+    /// Whether the job had output, which is no longer kept.
+    pub is_erased: bool,
 }
 
 impl OutputTip {
@@ -102,6 +118,7 @@ impl OutputTip {
             owner,
             progress: job.header(PROGRESS).map(Arc::from),
             successful_run,
+            is_erased: job.header(OUTPUT) == Some(ERASED),
             ..OutputTip::default()
         }
     }
@@ -156,7 +173,7 @@ impl OutputTip {
             head.succeed(run);
             page.extend(stored, head.take_events());
         }
-        let is_erased = self.end.is_some() && self.owner.is_none() && from > 0;
+        let is_erased = self.end.is_some() && (self.is_erased || self.owner.is_none() && from > 0);
         if is_erased || !page.more && page.offset < self.offset {
             page.skip_to(self.offset);
         }

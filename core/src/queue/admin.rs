@@ -277,6 +277,7 @@ impl Queue {
         self.report_retried(taken.place, &taken.job, fx);
         let mut job = Arc::unwrap_or_clone(taken.job);
         job.run_at = now.wall;
+        crate::output::stored::forget_erased(&mut job);
         if let Some(past) = job.past.as_mut().filter(|_| attempts == Attempts::Reset) {
             past.attempts = 0;
         }

@@ -58,9 +58,10 @@ async fn wait_timeout_error_includes_the_job_state_attempt_and_last_error() {
 }
 
 #[test]
-fn job_wait_warns_if_the_result_is_no_longer_stored() {
+fn job_wait_fails_if_the_result_is_no_longer_stored() {
     let mut site = Site::open();
-    let id = site.enqueue(json!({"kind": "k", "id": "01890a5d-ac96-774b-bcce-b302099a8057"}));
+    let id =
+        site.enqueue(json!({"kind": "k", "id": "01890a5d-ac96-774b-bcce-b302099a8057", "retention_ms": 0}));
     site.report(&site.take(now()), "ack", json!({"result": 42}));
     site.server.stop().expect("the server stops");
     site.server.restart().expect("the server restarts");
@@ -69,7 +70,7 @@ fn job_wait_warns_if_the_result_is_no_longer_stored() {
         let output =
             Command::new(binary()).args(args).args(flags).output().expect("the program can be started");
         assert!(
-            output.status.success() && String::from_utf8_lossy(&output.stderr).contains("--retention"),
+            output.status.code() == Some(3) && String::from_utf8_lossy(&output.stderr).contains("retention"),
             "{output:?}"
         );
     }

@@ -121,10 +121,13 @@ impl Queue {
             self.split_batch(fx);
             let state = state_of(&job);
             self.uncount_ended(place, &job);
-            let job = Arc::new(job);
+            let mut job = Arc::new(job);
             self.erase(place, &job, end_of(state), fx);
             // A unique key or output may have kept the job for less time than the default does.
             if until.since_ms(end_time(&job, until)) < limits::FINISHED_MS_DEFAULT {
+                if job.has_output() {
+                    crate::output::stored::mark_erased(Arc::make_mut(&mut job));
+                }
                 self.ended.archive_job(&job, until, self.commits.current(), fx);
             }
         }
