@@ -6,8 +6,8 @@ use std::path::{Path, PathBuf};
 
 use super::field::ROWS;
 use super::{
-    ADMIN_TOKEN_ENV, Config, ConfigError, ExtraConfig, FAKTORY_PASSWORD_ENV, FILE_NAME, FILE_SYSTEM,
-    ServerFlags, StoreKind, file,
+    ADMIN_TOKEN_ENV, Config, ConfigError, ExtraConfig, FAKTORY_PASSWORD_ENV, FILE_ENV, FILE_NAME,
+    FILE_SYSTEM, ServerFlags, StoreKind, file,
 };
 use windlass_core::text;
 
@@ -83,7 +83,9 @@ pub(crate) fn resolve_with_extras(
     flags: &ServerFlags,
     env: &dyn Fn(&str) -> Option<String>,
 ) -> Result<(Resolved, ExtraConfig), ConfigError> {
-    let (path, entries) = match find_file(flags)? {
+    // The `store` commands have no `--config`, through which the variable would be read.
+    let variable = || env(FILE_ENV).filter(|path| !text::value(path).is_empty()).map(PathBuf::from);
+    let (path, entries) = match find_file(flags.file.clone().or_else(variable))? {
         Some((path, text)) => {
             let entries = file::parse(&path.display().to_string(), &text)?;
             (Some(path), entries)
@@ -213,10 +215,10 @@ pub(super) fn from_file<T>(
 
 /// Finds and reads the configuration file. A file given with `--config` must exist, but the default paths are
 /// optional.
-fn find_file(flags: &ServerFlags) -> Result<Option<(PathBuf, String)>, ConfigError> {
+fn find_file(given: Option<PathBuf>) -> Result<Option<(PathBuf, String)>, ConfigError> {
     let read =
         |path: &Path| text_file::read(path).map_err(|why| ConfigError(format!("{}: {why}", path.display())));
-    if let Some(path) = &flags.file {
+    if let Some(path) = &given {
         return Ok(Some((path.clone(), read(path)?)));
     }
     for place in [FILE_NAME, FILE_SYSTEM] {
