@@ -69,8 +69,8 @@ struct Page {
     records: Vec<u16>,
     deleted: DeletedBitmap,
     has_unwritten_bitmap: bool,
-    /// The jobs that the current command has added, and an estimate of their size.
-    unwritten: (Vec<Arc<Job>>, usize),
+    /// The jobs that the current command has added, an estimate of their size, and the time of the command.
+    unwritten: (Vec<Arc<Job>>, usize, Timestamp),
     ids: PageIds,
     smallest_id: JobId,
     largest_id: JobId,
@@ -88,7 +88,7 @@ impl Page {
             records: Vec::new(),
             deleted: DeletedBitmap::default(),
             has_unwritten_bitmap: false,
-            unwritten: (Vec::new(), 0),
+            unwritten: (Vec::new(), 0, at),
             ids: PageIds::Open(Vec::new()),
             smallest_id: JobId([u8::MAX; 16]),
             largest_id: JobId([0; 16]),
@@ -138,6 +138,10 @@ pub struct Archive {
     open: [Option<PageNo>; 3],
     jobs: [u64; 3],
     bytes: [u64; 3],
+    /// No job was stored before this time.
+    first_at: Timestamp,
+    /// No job has an id with a later time.
+    newest_id_at: Option<Timestamp>,
     /// The pages that the current command has changed.
     dirty: Vec<PageNo>,
     /// Whether the namespace has no room, so that no job is added.
@@ -152,7 +156,7 @@ pub struct Archive {
 
 impl Archive {
     pub(super) fn new(seed: u64) -> Archive {
-        Archive { seed, ..Archive::default() }
+        Archive { seed, first_at: Timestamp::MAX, ..Archive::default() }
     }
 
     /// Returns the archive of a queue.
@@ -210,9 +214,10 @@ impl Archive {
             self.dirty.push(no);
         }
         page.unwritten.0.push(Arc::clone(job));
-        page.unwritten.1 += bytes;
+        (page.unwritten.1, page.unwritten.2) = (page.unwritten.1 + bytes, now);
         page.add_id(job.id);
-        (page.end, page.left, page.last_at) = (page.end + 1, page.left + 1, page.last_at.max(now));
+        self.newest_id_at = self.newest_id_at.max(job.id.time());
+        (page.end, page.left) = (page.end + 1, page.left + 1);
         self.jobs[index(state)] += 1;
         fx.size.add(bytes);
         Some(ArchivePosition { page: no, index: page.end as u16 - 1 })
@@ -252,8 +257,10 @@ impl Archive {
     /// Returns the pages that may have a job with this id, among those that began by `until`.
     pub(crate) fn candidates(&self, id: &JobId, until: Timestamp) -> impl Iterator<Item = PageNo> {
         let hashed = hashes(self.seed, id);
-        let begun = self.pages.iter().take_while(move |(_, page)| page.first_at <= until);
-        begun.filter(move |(_, page)| page.may_hold(id, hashed)).map(|(no, _)| *no)
+        // Most new ids are ruled out without a look at the pages.
+        let is_possible = self.first_at <= until && id.time() <= self.newest_id_at;
+        let pages = self.pages.iter().take_while(move |_| is_possible);
+        pages.filter(move |(_, page)| page.first_at <= until && page.may_hold(id, hashed)).map(|(no, _)| *no)
     }
 
     #[inline]
@@ -274,10 +281,12 @@ impl Archive {
         if page.left == 0 {
             return self.delete_page(queue, no, fx);
         }
-        let (jobs, _) = std::mem::take(&mut page.unwritten);
+        let (jobs, _, stored_at) = std::mem::take(&mut page.unwritten);
         if !jobs.is_empty() {
             let first = (page.end - jobs.len()) as u16;
-            let record = Record::encode(&jobs, page.state, page.last_at);
+            let record = Record::encode(&jobs, page.state, stored_at);
+            (page.first_at, page.last_at) = (page.first_at.min(stored_at), page.last_at.max(stored_at));
+            self.first_at = self.first_at.min(stored_at);
             let bytes = record.len() as u64 + KEY_BYTES;
             fx.put(ArchiveKey::Record(ArchivePosition { page: no, index: first }).key(queue), record);
             page.records.push(first);
@@ -324,7 +333,11 @@ impl Archive {
         if state != page.state || first < page.end || first + jobs.jobs() > CHUNK_JOBS_MAX {
             return Err(BadRecord::Damaged("a record of finished jobs does not fit its page".to_owned()));
         }
-        (0..jobs.jobs()).for_each(|index| page.add_id(jobs.id(index)));
+        for id in (0..jobs.jobs()).map(|index| jobs.id(index)) {
+            page.add_id(id);
+            self.newest_id_at = self.newest_id_at.max(id.time());
+        }
+        (page.first_at, self.first_at) = (page.first_at.min(stored_at), self.first_at.min(stored_at));
         (page.end, page.last_at) = (first + jobs.jobs(), page.last_at.max(stored_at));
         let left = (first..page.end).filter(|index| !page.deleted.has(*index)).count() as u64;
         page.records.push(at.index);

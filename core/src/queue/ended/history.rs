@@ -211,7 +211,7 @@ impl Queue {
 }
 
 /// Returns when a job has ended, or `now` if its record does not say.
-pub(super) fn end_time(job: &Job, now: Timestamp) -> Timestamp {
+pub(crate) fn end_time(job: &Job, now: Timestamp) -> Timestamp {
     job.past.as_ref().and_then(|past| past.ended).map_or(now, |(_, at)| at)
 }
 

@@ -101,14 +101,14 @@ fn recount_queue(world: &World, queue: usize, wall: Timestamp) -> Result<Expired
 }
 
 /// Checks that an idle queue stores each job that has succeeded or was cancelled within a day and has no
-/// retention of its own, and that it stores no second copy of a job that exists.
+/// retention of its own.
 fn check_archive(world: &World, queue: usize, wall: Timestamp) -> Verdict {
     let Some(actor) = world.node.actors.get(queue) else { return Ok(()) };
     let (written, durable) = actor.queue().tickets();
     if written != durable || !actor.is_idle() {
         return Ok(());
     }
-    let mut archived = BTreeMap::new();
+    let mut archived = BTreeSet::new();
     for state in [JobState::Succeeded, JobState::Cancelled] {
         for page in Archive::of(actor.queue()).pages_of(state) {
             let found = read::newest_archived(&world.disk, actor.queue().no(), &[page], None, usize::MAX);
@@ -118,16 +118,11 @@ fn check_archive(world: &World, queue: usize, wall: Timestamp) -> Verdict {
         }
     }
     for (key, states) in world.facts.jobs.range((queue, JobId([0; 16]))..=(queue, JobId([0xff; 16]))) {
-        let (fact, found) = (&states.durable, archived.get(&key.1));
-        let is_right = match fact.phase {
-            Phase::Ended(state @ (JobState::Succeeded | JobState::Cancelled), _) => {
-                found == Some(&state) || fact.ended_at.plus_ms(FINISHED_MS_DEFAULT) <= wall
-            }
-            Phase::Live | Phase::Dead => found.is_none(),
-            _ => true,
-        };
-        if !is_right {
-            return Err(broken(*key, format!("it is {:?}, but the archive has it as {found:?}", fact.phase)));
+        if let Phase::Ended(state @ (JobState::Succeeded | JobState::Cancelled), _) = states.durable.phase
+            && states.durable.ended_at.plus_ms(FINISHED_MS_DEFAULT) > wall
+            && !archived.contains(&(key.1, state))
+        {
+            return Err(broken(*key, format!("it is {state}, but the archive lacks it")));
         }
     }
     Ok(())

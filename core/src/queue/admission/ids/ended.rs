@@ -255,9 +255,8 @@ impl EndedIds {
         if self.memory.made_ms > 2 * limits::ID_SKEW_MS_MAX && id.is_timed(self.now) {
             return None;
         }
-        let is_old =
-            |time: Timestamp| time.plus_ms(self.memory.made_ms) <= self.now.plus_ms(limits::ID_SKEW_MS_MAX);
-        Some(match id.time().is_some_and(is_old) {
+        // Generated ids may be dropped at any time to stay within their limits.
+        Some(match id.time().is_some() {
             true => Timestamp::MAX,
             false => Timestamp(self.horizon().chosen.0.saturating_sub(self.memory.chosen_ms)),
         })

@@ -12,6 +12,7 @@ use crate::id::JobId;
 use crate::job::{BadRecord, Chunk, DeletedBitmap, Job, JobState};
 use crate::queue::admission::size::KEY_BYTES;
 use crate::queue::command::Stored;
+use crate::queue::ended::history::end_time;
 use crate::queue::read::{Reads, RecoverError, ScanResult, bad_record, each_pair};
 use crate::requests::Retention;
 use crate::store::ReadError;
@@ -95,20 +96,22 @@ impl StoredPage {
     }
 }
 
-/// Reads the job with this id from the newest of these pages that has it. `pages` must be sorted.
+/// Reads the job with this id from these pages. If the id was forgotten early and used again, there can be
+/// several, of which the one that ended last is returned.
 pub(crate) fn by_id(
     store: &(impl Reads + ?Sized),
     queue: QueueNo,
     pages: &[PageNo],
     id: &JobId,
 ) -> Result<Option<Stored>, ReadError> {
-    for no in pages.iter().rev() {
+    let mut found = Vec::new();
+    for no in pages {
         let page = StoredPage::read(store, queue, *no)?;
         if let Some(entry) = page.entries().rfind(|entry| entry.record.id(entry.index) == *id) {
-            return entry.stored().map(Some);
+            found.push(entry.stored()?);
         }
     }
-    Ok(None)
+    Ok(found.into_iter().max_by_key(|stored| end_time(&stored.job, Timestamp(0))))
 }
 
 /// Reads all jobs of one page, oldest first.
