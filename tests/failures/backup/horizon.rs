@@ -35,6 +35,8 @@ impl Aging {
             api.ok("POST /jobs", &json!({"queue": queue, "kind": "k", "retention_ms": retention_ms}));
             api.take_from(queue, "k")
         };
+        // The number of held jobs would otherwise depend on when the other queues end theirs.
+        site.run("queue retention --new-queues --succeeded 0s --cancelled 0s --expired 0s", "in memory")?;
         api.ok("PUT /queues/history/retention", &json!({"succeeded_ms": HOUR_MS, "dead_ms": HOUR_MS}));
         take("history", None).ack(Value::Null);
         take("history", None).die("on purpose");
