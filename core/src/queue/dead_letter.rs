@@ -12,8 +12,8 @@ pub fn blocks_group(queue: &Queue, dead: &Job) -> bool {
     dead.group().and_then(|name| queue.group(name)).is_some_and(|group| group.blocked_by == Some(dead.id))
 }
 
-/// Whether this dead job is not forwarded, and stays until an operator retries or deletes it. That holds if it
-/// blocks its group, if a workflow waits for it, or if its consumer has acknowledged it.
+/// Whether this dead job is not forwarded, and stays until an operator retries or deletes it. That holds if
+/// it blocks its group, if a workflow waits for it, or if its consumer has acknowledged it.
 #[must_use]
 pub fn stays(queue: &Queue, dead: &Job) -> bool {
     let mut headers = dead.options.iter().flat_map(|options| &options.headers);

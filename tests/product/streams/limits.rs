@@ -70,11 +70,9 @@ fn stream_refuses_publishers_at_its_default_size_until_its_queue_has_caught_up()
     }
 
     for (route, body) in [("POST /publish/a", json!(1)), ("POST /publish", batch("a", 0..2))] {
-        assert_mentions(
-            &site.refused(route, &body, "queue_full"),
-            &["subscribed queue", "stream log is full"],
-        );
+        assert_mentions(&site.refused(route, &body, "busy"), &["subscribed queue", "stream log is full"]);
     }
+    assert_eq!(site.answer("POST /publish/a", &json!(1)).json()["reason"], "queue_full");
     assert_eq!(repeat()?.status, 201);
     let small = amqp::publish(("amq.topic", "a"), &[], b"1");
     confirmed.call(&small, [60, 120])?;

@@ -213,7 +213,7 @@ impl Router {
         Ok(())
     }
 
-    /// Returns the offset below which the subscribed queues, or else the other readers, are close to `limits`.
+    /// Returns the offset below which the subscribed queues, or else the consumers, are close to `limits`.
     async fn late_below(
         &self,
         (name, no): (&QueueName, StreamNo),
