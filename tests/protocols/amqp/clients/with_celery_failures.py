@@ -36,7 +36,7 @@ try:
     assert note.delay(1).get(timeout=90) == 1
     task = charge.delay(4711, cents=-500)
     [job] = until(lambda: api(f"/jobs?filter=state:dead+{task.id}")["jobs"])
-    until(lambda: not api(f"/jobs?filter=state:succeeded+{task.id}")["jobs"])
+    until(lambda: not api(f"/jobs?queue=celery&filter=state:succeeded+{task.id}")["jobs"])
     assert "Traceback" in job["attempts"][0]["error"], job
     [failure] = api("/failures")["failures"]
     assert (failure["error"], failure["dead"]) == ("ValueError: order # has a negative amount", 1), failure
