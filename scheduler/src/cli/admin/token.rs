@@ -74,7 +74,7 @@ pub(crate) struct CreateArgs {
     queues: Vec<QueuePattern>,
     /// Let a token with --queue subscribe to the topics that this pattern covers, such as 'orders.#'; may be
     /// repeated [default: none]
-    #[arg(long = "topic", value_name = "PATTERN", requires = "queues")]
+    #[arg(long = "topic", value_name = "PATTERN")]
     topics: Vec<String>,
     /// How long the token is valid, such as 30d [default: no expiry]
     #[arg(long, value_name = "DURATION", value_parser = value::duration)]
