@@ -227,8 +227,8 @@ pub fn accepted_off(text: &str) -> Result<Vec<&'static str>, String> {
 }
 
 impl Endpoint {
-    /// Returns whether this is a Unix socket or a loopback address. Names are not resolved, because whoever
-    /// controls the DNS could then turn verification off.
+    /// Returns whether this is a Unix socket or a loopback address. Names are not resolved, because a
+    /// forged DNS response could then turn verification off.
     fn is_local(&self) -> bool {
         let is_loopback = |addr: IpAddr| addr.to_canonical().is_loopback();
         match (self.addr, &self.host) {
