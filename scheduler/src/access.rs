@@ -180,7 +180,8 @@ impl Access {
     ///
     /// # Errors
     /// Returns `Denied` if a token is required and is missing, unknown, expired or revoked, and `Unavailable`
-    /// for a cluster token while the catalog cannot be read. Without tokens, returns the error of `check_user`.
+    /// for a cluster token while the catalog cannot be read. Without tokens, returns the error of
+    /// `check_user`.
     pub fn identify(
         &self,
         text: Option<&str>,

@@ -61,8 +61,8 @@ pub trait Owner: Send + Sync + 'static {
     /// The node's name.
     fn node(&self) -> &str;
 
-    /// Opens a connection to the node's HTTP port on behalf of `client`, which has connected to `server`. This
-    /// includes any PROXY header and TLS handshake.
+    /// Opens a connection to the node's HTTP port on behalf of `client`, which has connected to `server`.
+    /// This includes any PROXY header and TLS handshake.
     fn connect(&self, client: SocketAddr, server: SocketAddr) -> ConnectFuture;
 
     /// Resolves when another node owns the namespace. Forwarded requests then fail, because a suspended

@@ -8,7 +8,8 @@ use windlass_core::requests::{ApiError, ErrorCode};
 /// Checks that a client may connect without a token. It is called only while the server has no tokens.
 pub type UserCheck<'a> = dyn Fn() -> Result<(), ApiError> + 'a;
 
-/// Where a connection comes from. Insert it into the connection's data in the HTTP server's `on_connect` hook.
+/// Where a connection comes from. Insert it into the connection's data in the HTTP server's `on_connect`
+/// hook.
 pub struct ConnectionOrigin {
     /// The address to which the client has connected, on this node or on one that passes the connection on.
     pub server: SocketAddr,

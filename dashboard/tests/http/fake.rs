@@ -27,7 +27,7 @@ use windlass_core::schedule::{ScheduleSpec, When};
 use windlass_core::store::StoreStats;
 use windlass_core::time::Timestamp;
 use windlass_core::wire::ReportResult;
-use windlass_dashboard::{Backend, ResponseFuture, WorkResponseFuture};
+use windlass_dashboard::{Backend, ResponseFuture, UserCheck, WorkResponseFuture};
 
 pub(crate) use super::made::now;
 use super::made::{alone, bulk, counted, exchanges, fetched, limits_answer, outboxes, token_view};
@@ -76,12 +76,7 @@ impl Backend for Fake {
         Box::pin(async move { answer })
     }
 
-    fn identify(
-        &self,
-        token: Option<&str>,
-        from: &str,
-        _: &windlass_dashboard::UserCheck<'_>,
-    ) -> Result<Caller, ApiError> {
+    fn identify(&self, token: Option<&str>, from: &str, _: &UserCheck<'_>) -> Result<Caller, ApiError> {
         let world = self.world.lock().expect("the lock is not poisoned");
         if world.tokens.is_empty() {
             return Ok(Caller::unlimited(Principal::Anyone, "anyone").at(from));
