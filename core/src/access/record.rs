@@ -7,8 +7,6 @@ use bytes::Bytes;
 
 use super::{AccessTokenId, Grant, Operation, QueuePattern, Role, TokenRole};
 use crate::job::{BadRecord, body_of};
-use crate::store::Write;
-use crate::store::features::Feature;
 use crate::time::Timestamp;
 
 const LAYOUT: u8 = 1;
@@ -51,10 +49,10 @@ impl AccessTokenRecord {
         Grant { role: self.role, queues: self.queues.clone(), topics: self.topics.clone() }
     }
 
-    /// Returns the write that must be committed with the token if it may not subscribe to all topics.
+    /// Returns whether some topics are closed to the token, which older versions would not enforce.
     #[must_use]
-    pub fn marker(&self) -> Option<Write> {
-        (self.topics != all_topics(&self.queues)).then(|| Feature::TokenTopics.marker())
+    pub fn limits_topics(&self) -> bool {
+        self.topics != all_topics(&self.queues)
     }
 }
 
@@ -115,9 +113,10 @@ fn decode<T: Decode<()>>(layout: u8, bytes: &[u8]) -> Result<T, BadRecord> {
 pub fn encode_token(record: &AccessTokenRecord) -> Bytes {
     let AccessTokenRecord { id, name, role, queues, topics, created_at, expires_at, hash, faktory } = record;
     let fields = (id, name, role, queues, created_at, expires_at, hash, faktory);
-    match record.marker() {
-        Some(_) => encode(LAYOUT_WITH_TOPICS, &(fields, topics)),
-        None => encode(LAYOUT, &fields),
+    if record.limits_topics() {
+        encode(LAYOUT_WITH_TOPICS, &(fields, topics))
+    } else {
+        encode(LAYOUT, &fields)
     }
 }
 
@@ -198,13 +197,12 @@ mod tests {
     }
 
     #[test]
-    fn token_with_fewer_topics_has_the_second_layout_and_names_the_feature() {
-        assert_eq!(token().marker(), None);
+    fn token_with_fewer_topics_has_the_second_layout() {
+        assert!(!token().limits_topics());
         for (topics, end) in [(Vec::new(), &b"\0"[..]), (vec!["a.*".to_owned()], b"\x01\x03a.*")] {
             let record = AccessTokenRecord { topics, ..token() };
             let bytes = encode_token(&record);
             assert_eq!(bytes, [&[2][..], &encode_token(&token())[1..], end].concat());
-            assert_eq!(record.marker().unwrap().key(), "?token-topics");
             assert_eq!(decode_token(&bytes), Ok(record));
         }
     }

@@ -83,8 +83,9 @@ impl State {
         self.tokens.values().chain(self.cluster_tokens.values()).map(|name| plain_name(name))
     }
 
-    /// Returns the corrections for a restore of this state. `later` is the last state of the original, if it is
-    /// known. Tokens that it lacks are always left out, and the others are kept only if `keeps_tokens` is set.
+    /// Returns the corrections for a restore of this state. `later` is the last state of the original, if it
+    /// is known. Tokens that it lacks are always left out, and the others are kept only if `keeps_tokens` is
+    /// set.
     #[must_use]
     pub fn corrections(&self, later: Option<&State>, keeps_tokens: bool, now: Timestamp) -> Corrections {
         let mut corrections = Corrections::default();

@@ -29,7 +29,8 @@ pub struct Audit {
     writer: StoreWriter,
     clock: Clock,
     next: Arc<AtomicU64>,
-    /// The numbers of the stored entries: those of operators, and the [routine](AuditRecord::is_routine) ones.
+    /// The numbers of the stored entries: those of operators, and the [routine](AuditRecord::is_routine)
+    /// ones.
     stored: Arc<Mutex<[BTreeSet<u64>; 2]>>,
 }
 

@@ -51,8 +51,8 @@ impl Access {
         }
     }
 
-    /// Returns whether only cluster tokens may manage the installation. That begins as soon as there is another
-    /// namespace to protect, and a cluster token that can take the management over.
+    /// Returns whether only cluster tokens may manage the installation. That begins as soon as there is
+    /// another namespace to protect, and a cluster token that can take the management over.
     fn reserves_management(&self) -> bool {
         self.scope().reserves_management || self.has_other_namespaces() && self.has_manager_besides(None)
     }

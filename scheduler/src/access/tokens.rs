@@ -13,6 +13,7 @@ use windlass_core::namespace::CatalogWrite;
 use windlass_core::requests::{AccessTokenSpec, AccessTokenView, ApiError, CreatedAccessToken, ErrorCode};
 use windlass_core::routing::TopicSet;
 use windlass_core::store::Write;
+use windlass_core::store::features::Feature;
 use windlass_core::store::keys::token_key;
 
 use super::secret::{faktory_password, hash};
@@ -43,7 +44,7 @@ impl Access {
         }
         let (record, made) = self.generate(spec)?;
         let put = Write::Put { key: token_key(record.id), value: encode_token(&record) };
-        self.commit(record.marker().into_iter().chain([put]).collect()).await?;
+        self.commit(marker(&record).into_iter().chain([put]).collect()).await?;
         {
             let mut state = self.state();
             state.tokens.insert(record.id, LiveToken { record, ended: CancellationToken::new() });
@@ -73,7 +74,7 @@ impl Access {
         let _change_lock = self.inner.change_lock.lock().await;
         refuse_faktory(&spec)?;
         let (record, made) = self.generate(spec)?;
-        if let Some(marker) = record.marker() {
+        if let Some(marker) = marker(&record) {
             self.commit(vec![marker]).await?;
         }
         editor
@@ -252,6 +253,12 @@ fn sorted<'a>(records: impl Iterator<Item = &'a AccessTokenRecord>) -> Vec<Acces
 /// Whether the token has all rights and never expires.
 fn is_permanent_admin(record: &AccessTokenRecord) -> bool {
     record.role == Role::Admin && record.expires_at.is_none()
+}
+
+/// Returns the write that keeps older versions from opening a store with this token, if they would misread
+/// it.
+fn marker(record: &AccessTokenRecord) -> Option<Write> {
+    record.limits_topics().then(|| Feature::TokenTopics.marker())
 }
 
 fn check_topics(spec: &AccessTokenSpec) -> Result<(), ApiError> {

@@ -67,8 +67,8 @@ pub(crate) struct BackupArgs {
     /// The time to restore from a continuous backup, such as 2027-01-31T09:30:00Z [default: the last state]
     #[arg(long, value_name = "TIME", requires = "from", value_parser = value::instant)]
     at: Option<Timestamp>,
-    /// The data directory that a restore replaces; its revocations and the firings of its schedules are carried
-    /// over [default: the last state of a continuous backup]
+    /// The data directory that a restore replaces; its revocations and the firings of its schedules are
+    /// carried over [default: the last state of a continuous backup]
     #[arg(long, value_name = "DIR", requires = "from")]
     replaces: Option<PathBuf>,
     #[command(flatten)]

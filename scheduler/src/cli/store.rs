@@ -111,7 +111,8 @@ Examples:
         #[command(flatten)]
         more: move_namespace::MoreDatabases,
     },
-    /// Pause all queues, schedules and time limits of a restored store, and raise its fencing tokens, before a server opens it
+    /// Pause all queues, schedules and time limits of a restored store, and raise its fencing tokens, before
+    /// a server opens it
     #[command(before_help = "\
 Examples:
   windlass store pause /var/lib/windlass")]

@@ -134,7 +134,8 @@ fn in_database(main: &StoreConfig, url: &DatabaseUrl) -> StoreConfig {
 }
 
 /// Opens each namespace of a store on which no server runs, commits the writes that `visit` returns, and
-/// returns the catalog as it was before. A backup of only `default` lists other namespaces, which are skipped.
+/// returns the catalog as it was before. A backup of only `default` lists other namespaces, which are
+/// skipped.
 ///
 /// # Errors
 /// Returns [`CopyError`] if a store cannot be opened, read or written.

@@ -1,5 +1,5 @@
-//! Applies the [rules for a restore](windlass_core::backup::rollback) in every command that restores, and asks
-//! about the tokens whose revocations it cannot know.
+//! Applies the [rules for a restore](windlass_core::backup::rollback) in every command that restores, and
+//! asks about the tokens whose revocations it cannot know.
 
 use std::collections::BTreeMap;
 use std::io::IsTerminal;

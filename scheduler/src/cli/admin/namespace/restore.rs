@@ -53,8 +53,8 @@ pub(crate) struct RestoreArgs {
     /// Store the namespace in this database of the servers, or in 'main' [default: that of the original]
     #[arg(long, value_name = "NAME")]
     database: Option<String>,
-    /// Pause all queues, schedules and time limits until `windlass clock accept --resume`; outboxes still feed
-    /// a namespace that has their name
+    /// Pause all queues, schedules and time limits until `windlass clock accept --resume`; outboxes still
+    /// feed a namespace that has their name
     #[arg(long)]
     paused: bool,
     /// Has no further effect, because --paused suspends the time limits too
