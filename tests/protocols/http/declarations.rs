@@ -139,6 +139,16 @@ fn group_stores_only_its_own_limits_and_follows_later_changes_after_a_restart() 
 }
 
 #[test]
+fn group_can_be_changed_after_the_order_for_its_dead_blocks_has_ended() {
+    let site = Site::open();
+    put(&site, "groups", json!({"groups": "*", "in_order": true}));
+    put(&site, "groups", json!({"groups": "a", "dead_blocks": true}));
+    put(&site, "groups", json!({"groups": "*"}));
+    put(&site, "groups", json!({"groups": "a", "at_once": 2, "inherit": true}));
+    assert_eq!(groups(&site), json!({"a": [2, false]}));
+}
+
+#[test]
 fn new_limit_is_added_to_the_values_of_an_operator() {
     let site = Site::open();
     put(&site, "groups", json!({"groups": "*", "at_once": 7}));

@@ -200,7 +200,10 @@ impl Groups {
     ) -> Result<(), String> {
         check_pattern(groups, limits)?;
         let limits = self.rules.keep_order_in_pause(groups, limits);
-        limits.validate(self.rules.wider_than(groups))?;
+        let wider = self.rules.wider_than(groups);
+        // A stored `dead_blocks` whose inherited order has ended must not prevent other changes.
+        let is_stale = self.rules.own(groups).validate(wider).is_err();
+        GroupSetting { dead_blocks: limits.dead_blocks.filter(|_| !is_stale), ..limits }.validate(wider)?;
         let key = keys::group_limits_key(queue, groups);
         let count = self.rules.patterns.len() + self.rules.exact.len();
         let (table, name) = self.rules.table(groups);
