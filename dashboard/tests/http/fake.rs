@@ -294,10 +294,6 @@ impl World {
             Request::ListQueues => Ok(Response::Queues(self.queues())),
             Request::ListWorkers => Ok(Response::Workers(self.workers.clone())),
             Request::GetOverview => Ok(Response::Overview(Box::new(self.overview()))),
-            Request::Call(call) if call.operation().name() == "queue.groups.change" => {
-                self.limited.push(Request::Call(call));
-                Ok(Response::of_call(serde_json::json!({})))
-            }
             other => super::insights::respond(self, &other).unwrap_or_else(|| self.queue_call(other)),
         }
     }
@@ -358,11 +354,11 @@ impl World {
             Request::GetQueueLength { .. } | Request::SetQueueLength { .. } => {
                 Ok(Response::QueueLength(LengthView::default()))
             }
-            Request::PurgeQueue { .. } => Ok(Response::Done { count: 0 }),
             Request::GetQueueEvents { .. } => Ok(Response::QueueEvents(QueueEvents::default())),
             limits @ (Request::SetQueueLimits { .. }
             | Request::SetKindLimits { .. }
             | Request::SetGroupLimits { .. }
+            | Request::Call(_)
             | Request::SetGroupBy { .. }
             | Request::GetQueueLimits { .. }
             | Request::ListGroups { .. }) => {

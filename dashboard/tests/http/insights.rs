@@ -40,8 +40,10 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
             list if query.id.is_some() && list.failures.is_empty() => Err(missing()),
             list => Ok(Response::Failures(Box::new(list))),
         },
+        Request::PurgeQueue { .. } => Ok(Response::Done { count: 0 }),
         Request::GetSeries(_) => Ok(Response::Series(Box::new(series(world)))),
         Request::GetQueueSettings { .. } | Request::ChangeQueueSettings { .. } => Ok(super::made::settings()),
+        Request::Call(call) if call.operation().name() == "queue.groups.change" => return None,
         Request::Call(call) => Ok(Response::of_call(match call.operation().name() {
             "dead_letter.return" => serde_json::json!({"count": 0, "queues": {}, "skipped": {}}),
             "step.reset.failures" => serde_json::json!({"count": 0, "next": null}),

@@ -240,6 +240,7 @@ pub(crate) fn limits_answer(request: Request) -> Response {
         Request::SetGroupLimits { groups, limits, .. } => {
             Response::Groups(GroupsView { limits: vec![GroupLimitsView { groups, limits }], ..groups_view() })
         }
+        Request::Call(_) => Response::of_call(serde_json::json!({})),
         Request::SetKindLimits { kind, limits, .. } => {
             let kinds = vec![KindView { kind, limits, running: 1, next_start_at: None }];
             Response::Groups(GroupsView { kinds, ..groups_view() })
