@@ -146,7 +146,7 @@ pub(crate) struct Naive {
     pub(crate) remembered: Vec<Option<Id>>,
     pub(crate) remembered_max: usize,
     /// The index in `remembered` of the first job whose archiving is not durable. It stays in memory.
-    uncommitted: Option<usize>,
+    pub(crate) uncommitted: Option<usize>,
     /// When a job was last archived, for each state and epoch. The jobs of such a page are deleted together.
     pub(crate) archived_at: BTreeMap<(JobState, u64), u64>,
     pub(crate) retention: Retention,
@@ -516,42 +516,7 @@ impl Naive {
         self.notify_watchers(id, JobState::Dead);
     }
 
-    /// Moves a job to a final state other than dead.
-    pub(crate) fn end(&mut self, id: Id, state: JobState) {
-        let (wall, epoch, time_ms) = (self.wall, self.epoch, self.retention.time_ms(state));
-        let job = self.job(id);
-        job.ended_at = Some(wall);
-        match (job.spec.retention_ms, time_ms) {
-            (Some(ms), _) => job.status = Status::Kept(state, wall + ms),
-            (None, Some(1..)) => job.status = Status::InHistory(state),
-            (None, Some(0)) => {
-                job.status = Status::Remembered(state);
-                match self.remembered_max {
-                    0 => self.leave(id, false),
-                    _ => self.remembered.push(Some(id)),
-                }
-            }
-            (None, None) => {
-                job.status = Status::Archived(state, epoch);
-                self.archived_at.insert((state, epoch), wall);
-                self.uncommitted.get_or_insert(self.remembered.len());
-                self.remembered.push(Some(id));
-            }
-        }
-        self.notify_watchers(id, state);
-        self.trim();
-    }
-
-    fn trim(&mut self) {
-        while self.remembered.len() > self.remembered_max && self.uncommitted != Some(0) {
-            self.uncommitted = self.uncommitted.map(|index| index - 1);
-            if let Some(id) = self.remembered.remove(0) {
-                self.leave_memory(id);
-            }
-        }
-    }
-
-    fn notify_watchers(&mut self, id: Id, state: JobState) {
+    pub(crate) fn notify_watchers(&mut self, id: Id, state: JobState) {
         for request in self.watchers_of(id) {
             self.answers.push(Answer::Job(request, id, state));
         }

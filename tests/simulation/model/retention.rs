@@ -22,6 +22,41 @@ pub(crate) fn change(state: JobState, ms: Option<u64>) -> RetentionChange {
 }
 
 impl Naive {
+    /// Moves a job to a final state other than dead.
+    pub(crate) fn end(&mut self, id: Id, state: JobState) {
+        let (wall, epoch, time_ms) = (self.wall, self.epoch, self.retention.time_ms(state));
+        let job = self.job(id);
+        job.ended_at = Some(wall);
+        match (job.spec.retention_ms, time_ms) {
+            (Some(ms), _) => job.status = Status::Kept(state, wall + ms),
+            (None, Some(1..)) => job.status = Status::InHistory(state),
+            (None, Some(0)) => {
+                job.status = Status::Remembered(state);
+                match self.remembered_max {
+                    0 => self.leave(id, false),
+                    _ => self.remembered.push(Some(id)),
+                }
+            }
+            (None, None) => {
+                job.status = Status::Archived(state, epoch);
+                self.archived_at.insert((state, epoch), wall);
+                self.uncommitted.get_or_insert(self.remembered.len());
+                self.remembered.push(Some(id));
+            }
+        }
+        self.notify_watchers(id, state);
+        self.trim();
+    }
+
+    pub(crate) fn trim(&mut self) {
+        while self.remembered.len() > self.remembered_max && self.uncommitted != Some(0) {
+            self.uncommitted = self.uncommitted.map(|index| index - 1);
+            if let Some(id) = self.remembered.remove(0) {
+                self.leave_memory(id);
+            }
+        }
+    }
+
     /// Returns the time at which an ended job is deleted from the store, if there is one.
     pub(crate) fn deleted_at(&self, job: &Job) -> Option<u64> {
         let after = |ms: u64| Some((job.ended_at? + ms).next_multiple_of(1_000));
