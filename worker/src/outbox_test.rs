@@ -119,7 +119,7 @@ fn job_that_a_row_cannot_express_is_an_error() {
 async fn rows_from_a_client_pass_through_its_hooks() {
     let client = Fake::new().client().before_enqueue(|job| Ok(job.header("tenant", "acme")));
     for row in [client.outbox_row(job()), client.outbox_row(Message::of("a", job()))] {
-        assert!(row.expect("a row").job.contains(r#""headers":{"tenant":"acme","#));
+        assert!(row.expect("a row").job.contains(r#""headers":{"tenant":"acme"}"#));
     }
 }
 

@@ -6,6 +6,7 @@ use std::time::Duration;
 use windlass_core::access::{AccessDenied, Caller, Operation, Role, Target, allows, without_secrets};
 use windlass_core::id::QueueName;
 use windlass_core::job::RunAt;
+use windlass_core::requests::calls::{Call, ChangeGroupLimits};
 use windlass_core::requests::{
     ApiError, ErrorCode, GroupLimits, JobAct, JobUpdate, QueueLimits, Request, Response, WorkRequest,
 };
@@ -123,10 +124,7 @@ impl DispatcherParts {
 /// Describes the target of a request for the log and the audit log.
 pub(crate) fn describe(request: &Request) -> String {
     match request {
-        Request::Call(call) => {
-            let (target, details) = (describe_target(Target::of(request)), call.arguments().details());
-            if details.is_empty() { target } else { format!("{target}: {}", details.trim()) }
-        }
+        Request::Call(call) => describe_call(call),
         Request::StartBulk(spec) => {
             let count = if spec.dry_run { "only counted: " } else { "" };
             let reason = if spec.reason.is_empty() { String::new() } else { format!(" ({})", spec.reason) };
@@ -174,6 +172,15 @@ pub(crate) fn describe(request: &Request) -> String {
         }
         other => describe_queue_change(other),
     }
+}
+
+fn describe_call(call: &Call) -> String {
+    let target = describe_target(call.arguments().target());
+    if let Call::ChangeGroupLimits(change) = call {
+        return format!("{target}, group {}: {}", change.groups, describe_group_change(change));
+    }
+    let details = call.arguments().details();
+    if details.is_empty() { target } else { format!("{target}: {}", details.trim()) }
 }
 
 fn describe_queue_change(request: &Request) -> String {
@@ -243,6 +250,36 @@ fn describe_limits(QueueLimits { at_once, rate }: QueueLimits) -> String {
 }
 
 fn describe_group_limits(limits: &GroupLimits) -> String {
+    join_limits(&list_limits(limits))
+}
+
+fn describe_group_change(change: &ChangeGroupLimits) -> String {
+    let mut parts = list_limits(&GroupLimits {
+        at_once: change.at_once.flatten(),
+        rate: change.rate.flatten(),
+        weight: change.weight.flatten(),
+        in_order: change.in_order == Some(Some(true)),
+        dead_blocks: change.dead_blocks == Some(Some(true)),
+    });
+    let others = [
+        (change.at_once == Some(None), "at_once removed"),
+        (change.rate == Some(None), "rate removed"),
+        (change.weight == Some(None), "weight removed"),
+        (change.in_order == Some(None), "in_order removed"),
+        (change.in_order == Some(Some(false)), "not in order"),
+        (change.dead_blocks == Some(None), "dead_blocks removed"),
+        (change.dead_blocks == Some(Some(false)), "dead jobs do not block the group"),
+        (change.inherit == Some(false), "not inheriting"),
+    ];
+    parts.extend(others.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()));
+    join_limits(&parts)
+}
+
+fn join_limits(parts: &[String]) -> String {
+    if parts.is_empty() { "no limits".to_owned() } else { parts.join(", ") }
+}
+
+fn list_limits(limits: &GroupLimits) -> Vec<String> {
     let rate = limits.rate.map(|rate| {
         let per = humantime::format_duration(Duration::from_millis(rate.per_ms));
         let burst = rate.burst.map_or_else(String::new, |burst| format!(" (burst {burst})"));
@@ -255,8 +292,7 @@ fn describe_group_limits(limits: &GroupLimits) -> String {
         limits.in_order.then(|| "in order".to_owned()),
         limits.dead_blocks.then(|| "dead jobs block the group".to_owned()),
     ];
-    let parts: Vec<String> = parts.into_iter().flatten().collect();
-    if parts.is_empty() { "no limits".to_owned() } else { parts.join(", ") }
+    parts.into_iter().flatten().collect()
 }
 
 /// Returns the number of changed objects that a response reports.

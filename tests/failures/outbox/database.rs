@@ -29,7 +29,9 @@ fn check_relayed(postgres: &Postgres, node: &Node, payload: &str) -> Result<()> 
 #[test]
 fn missing_table_is_reported_once_without_the_password() -> Result<()> {
     let Some(postgres) = Postgres::start()? else { return Ok(()) };
-    let node = Node::start(&["--outbox", &postgres.url().replace("windlass@", "windlass:hunter2@")])?;
+    let file = tempfile::NamedTempFile::new()?;
+    std::fs::write(&file, format!("default {}", postgres.url().replace("windlass@", "windlass:hunter2@")))?;
+    let node = Node::start(&["--outbox-file", &file.path().to_string_lossy()])?;
     wait_for_error(&node, "windlass outbox sql");
     until_blocking("the relay has tried several times", TIMEOUT, || {
         let failures = postgres.sql("SELECT xact_rollback FROM pg_stat_database WHERE datname = 'windlass'");

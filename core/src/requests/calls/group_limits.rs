@@ -80,12 +80,4 @@ impl Arguments for ChangeGroupLimits {
     fn target(&self) -> Target<'_> {
         Target::Queue(&self.queue)
     }
-
-    fn details(&self) -> String {
-        let mut members = serde_json::json!(self);
-        if let Some(members) = members.as_object_mut() {
-            members.remove("queue");
-        }
-        members.to_string()
-    }
 }

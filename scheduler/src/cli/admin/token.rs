@@ -50,7 +50,8 @@ pub(crate) enum TokenVerb {
 Examples:
   windlass token create me --role admin > token; chmod 600 token
   windlass token create shop --role producer --queue 'mail*' --queue bulk
-  windlass token create blog --role worker --queue 'blog*' --queue amq.topic --topic 'posts.#'
+  windlass token create blog --role worker --queue 'blog*' --queue amq.topic \\
+      --topic 'posts.#'
   windlass token create sidekick --role worker --faktory
   windlass --namespace shop token create site --role web
   windlass token create ops --role admin --all-namespaces
