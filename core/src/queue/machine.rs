@@ -379,7 +379,7 @@ impl Queue {
         let Some(reply) = change.request() else { return Ok(()) };
         match change {
             Command::SetGroupLimits { groups, limits, .. } => {
-                self.set_group_limits(&groups, limits.into(), fx)?
+                self.set_group_limits(&groups, limits.into(), fx)?;
             }
             Command::ChangeGroupLimits { change, .. } => {
                 let setting = change.applied_to(self.ready.groups().setting_of(&change.groups));

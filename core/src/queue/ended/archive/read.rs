@@ -77,7 +77,7 @@ impl StoredPage {
                     page.records.push((at, Record::decode(value).map_err(&damaged)?.jobs));
                 }
                 Some(ArchiveKey::Bitmap(_)) => {
-                    page.deleted = DeletedBitmap::decode(&value).map_err(&damaged)?
+                    page.deleted = DeletedBitmap::decode(&value).map_err(&damaged)?;
                 }
                 None => {}
             }
