@@ -91,6 +91,9 @@ pub(super) struct MemoryShare {
     shared: Arc<MemoryBudget>,
     mine: usize,
     finished: usize,
+    /// Whether the finished jobs still exceed their share. Archived ones leave memory only once they are
+    /// durable.
+    must_trim_finished: bool,
     ids: [usize; 3],
     /// The permit of the most recent load. A load can find expired jobs and produce write batches that
     /// contain copies of them, so the permit is held until those batches are submitted.
@@ -105,6 +108,7 @@ impl MemoryShare {
             shared,
             mine: 0,
             finished: 0,
+            must_trim_finished: false,
             ids: [0; 3],
             permit: None,
             keeps_permit: watch::Sender::default(),
@@ -184,15 +188,17 @@ impl MemoryShare {
     /// Limits the queue to an equal share of the memory for finished jobs, for as long as all queues together
     /// exceed that limit.
     fn balance_finished(&mut self, queue: &mut Queue) {
-        if queue.finished_bytes() == self.finished {
+        if !std::mem::take(&mut self.must_trim_finished) && queue.finished_bytes() == self.finished {
             return;
         }
         self.note_finished(queue.finished_bytes());
         let bytes_max = self.shared.finished_bytes_max;
         if self.shared.finished.load(Ordering::Relaxed) > bytes_max {
             let share = bytes_max / self.shared.with_finished.load(Ordering::Relaxed).max(1);
-            queue.trim_finished(share.max(FINISHED_BYTES_MIN));
+            let share = share.max(FINISHED_BYTES_MIN);
+            queue.trim_finished(share);
             self.note_finished(queue.finished_bytes());
+            self.must_trim_finished = self.finished > share;
         }
     }
 
