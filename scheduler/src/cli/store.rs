@@ -97,7 +97,8 @@ Examples:
   # Restore a backup, without the tokens that were revoked since
   windlass store copy /backup/monday /var/lib/windlass --replaces /backup/before
   # Restore a cluster, and keep the namespaces of the database eu there
-  windlass store copy /backup/monday @main.url --database-file databases --keep-tokens
+  windlass store copy /backup/monday @main.url --database-file databases \\
+      --keep-tokens
   # Move back to the embedded store
   windlass store copy postgres://windlass@db/jobs ./windlass-data")]
     Copy {
