@@ -47,6 +47,13 @@ class Summary(unittest.TestCase):
         self.assertEqual(done.returncode, 1)
         self.assertIn("test a ... FAILED", done.stdout)
 
+    def test_error_of_a_failed_test_is_shown_after_any_number_of_log_lines(self):
+        noise = '{"level":"INFO"}\n2027-01-05T20:18:26.919Z WARN retried\nprinted\n' * 10
+        self.record("test", f"---- a stdout ----\n{noise}Error: one violation\nof S7\ntest a ... FAILED\n", passed=False)
+        shown = self.summary("test").stdout
+        self.assertIn("Error: one violation\nof S7\n", shown)
+        self.assertNotRegex(shown, "INFO|WARN")
+
     def test_step_that_has_not_run_fails_the_run(self):
         done = self.summary("docs")
         self.assertEqual(done.returncode, 1)
