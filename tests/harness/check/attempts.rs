@@ -32,7 +32,7 @@ impl Property for Attempts {
                 1
             } else if is_free(old, new, world) {
                 unconfirmed(&life.runs[..at], new, world).map(|run| run.attempt).fold(old.attempt, u32::min)
-            } else if may_be_spared(&life.runs[..at - 1], old) {
+            } else if may_be_spared(&life.runs[..at - 1], old) || is_redelivered(life, old) {
                 old.attempt
             } else {
                 old.attempt + 1
@@ -74,6 +74,11 @@ fn is_free(old: &Run, new: &Run, world: &World) -> bool {
     let orderly =
         world.faults(&old.proc, old.start, new.start).any(|event| event.what.as_deref() == Some("term"));
     given_back || orderly || world.disturbed(SERVER, old.start.saturating_sub(1_000_000), new.start)
+}
+
+/// Returns whether `run` may have lost its worker with `redeliver`, which only the jobs of schedules have.
+fn is_redelivered(life: &Life, run: &Run) -> bool {
+    life.firing.is_some() && run.recorded().is_none()
 }
 
 /// Returns whether `run` may have lost its worker when one more loss would make the job dead. Such a loss
@@ -145,6 +150,23 @@ mod tests {
             }
             sample.job(1).run((1, 90), last, 90, 91, "done").reported(92);
             sample.dumped(1, job("succeeded", last).token(1, 90));
+            sample.breaks(violations);
+        }
+    }
+
+    #[test]
+    fn job_of_a_schedule_may_repeat_an_attempt_only_after_a_lost_worker() {
+        for (is_lost, violations) in [(true, &[][..]), (false, &["S7"])] {
+            let mut sample = Sample::default();
+            let first = sample.job(1).firing("often", 1_000).run((1, 1), 1, 10, 20, "retry");
+            if is_lost {
+                first.refused_report(21)
+            } else {
+                first.reported(21)
+            };
+            sample.job(1).run((1, 2), 1, 30, 40, "done").reported(41);
+            sample.remove_from_dump(1);
+            sample.schedule("often", 1_000, 1, 0, 1_000);
             sample.breaks(violations);
         }
     }
