@@ -96,13 +96,13 @@ fn recount_queue(world: &World, queue: usize, wall: Timestamp) -> Result<Expired
         }
     }
     check_counters(world, queue, &records)?;
-    check_archive(world, queue, wall)?;
+    check_archive(world, queue, &records, wall)?;
     Ok(expired)
 }
 
 /// Checks that an idle queue stores each job that has succeeded or was cancelled within a day and has no
-/// retention of its own.
-fn check_archive(world: &World, queue: usize, wall: Timestamp) -> Verdict {
+/// retention of its own, and that a job with a record, such as a retried one, is not also in the archive.
+fn check_archive(world: &World, queue: usize, records: &BTreeMap<JobId, Stored>, wall: Timestamp) -> Verdict {
     let Some(actor) = world.node.actors.get(queue) else { return Ok(()) };
     let (written, durable) = actor.queue().tickets();
     if written != durable || !actor.is_idle() {
@@ -114,7 +114,14 @@ fn check_archive(world: &World, queue: usize, wall: Timestamp) -> Verdict {
             let found = read::newest_archived(&world.disk, actor.queue().no(), &[page], None, usize::MAX);
             let found =
                 found.map_err(|error| Wrong { invariant: NAME, what: error.to_string(), key: None })?;
-            archived.extend(found.stored.iter().map(|stored| (stored.job.id, state)));
+            for Stored { job, .. } in found.stored {
+                // An id that was forgotten early may also belong to a later job.
+                if records.get(&job.id).is_some_and(|stored| stored.job.enqueued_at == job.enqueued_at) {
+                    let what = format!("it has a record, but the archive also has it as {state}");
+                    return Err(broken((queue, job.id), what));
+                }
+                archived.insert((job.id, state));
+            }
         }
     }
     for (key, states) in world.facts.jobs.range((queue, JobId([0; 16]))..=(queue, JobId([0xff; 16]))) {
