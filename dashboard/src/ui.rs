@@ -300,7 +300,7 @@ impl Ask {
         Ask {
             question: lang.fill(&format!("ask.{key}"), values),
             yes: lang.fill(&format!("yes.{key}"), values),
-            is_loss: ["delete", "purge", "cancel_job"].iter().any(|word| key.contains(word)),
+            is_loss: ["delete", "purge", "cancel_job", "revoke"].iter().any(|word| key.contains(word)),
         }
     }
 

@@ -156,7 +156,7 @@ fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
     }
 }
 
-/// Parses an action on a node or a namespace.
+/// Parses an action on a node, a namespace or a token.
 fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
     let name = || fields.get("name").to_owned();
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
@@ -172,6 +172,11 @@ fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
         "namespace:delete" => {
             let request = Request::DeleteNamespace { name: name().parse()?, force: false };
             one(request, "namespace_deleted", Some("namespace_delete"))
+        }
+        "token:revoke" => {
+            // By its id, because a new token may have taken the name since the page was loaded.
+            let token = fields.get("token").to_owned();
+            one(Request::RevokeToken { token }, "token_revoked", Some("token_revoke"))
         }
         other => Err(Problem::invalid(format!("there is no action {other:?}"))),
     }

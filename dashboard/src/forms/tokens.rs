@@ -1,4 +1,4 @@
-//! Handles `/tokens`, which lists the access tokens of a namespace, and has the form that creates one.
+//! Handles `/tokens`, which lists, creates and revokes the access tokens of a namespace.
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
@@ -11,6 +11,7 @@ use windlass_core::time::millis;
 use super::Fields;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
+use crate::ui::{Ask, Button, Html};
 use crate::{Dashboard, pages};
 
 const ROLES: [&str; 6] = ["producer", "web", "worker", "viewer", "operator", "admin"];
@@ -49,6 +50,22 @@ impl TokenRow {
             topics: view.topics.join(", "),
             view,
         }
+    }
+
+    fn revoke(&self, shell: &PageLayout) -> Html {
+        let fields = [("token", &*self.view.id.to_string()), ("name", &self.name)];
+        let confirm = Some(Ask::new(shell.lang, "token_revoke", &fields));
+        let (text, class) = (shell.lang.t("tokens.revoke"), "small danger");
+        Button {
+            action: "token:revoke",
+            fields: &fields,
+            text,
+            icon: "delete",
+            class,
+            confirm,
+            ..Button::default()
+        }
+        .html(shell)
     }
 }
 

@@ -97,7 +97,7 @@ async fn topics_are_set_and_enforced_on_the_native_port() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn dashboard_creates_and_lists_a_token_with_topics() {
+async fn dashboard_creates_lists_and_revokes_a_token_with_topics() {
     let (server, admin, secret) = site().await;
     let (at, bearer) = (server.node().http_addr().expect("the port is open"), format!("Bearer {secret}"));
     let headers = [("Authorization", &*bearer), ("Content-Type", "application/x-www-form-urlencoded")];
@@ -110,6 +110,13 @@ async fn dashboard_creates_and_lists_a_token_with_topics() {
     let listed = send(at, "GET", "/tokens", &headers, b"").expect("a response").body;
     assert!(listed.contains("news.#, tips.*") && !listed.contains(secret), "{listed}");
     assert_eq!(send(at, "POST", "/tokens", &headers, form).expect("a response").status, 409);
+    let id = admin.get("/tokens")[1]["id"].as_str().expect("an id").to_owned();
+    assert!(listed.contains(&format!(r#"name="token" value="{id}""#)), "{listed}");
+    for (confirm, status, tokens) in [("", 200, 2), ("&confirm=yes", 303, 1)] {
+        let form = format!("do=token:revoke&token={id}&name=blog{confirm}");
+        assert_eq!(send(at, "POST", "/do", &headers, form.as_bytes()).expect("a response").status, status);
+        assert_eq!(admin.get("/tokens").as_array().map(Vec::len), Some(tokens));
+    }
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -262,6 +262,7 @@ fn button(request: &Request) -> Option<(String, Value)> {
         }
         Request::DeleteNamespace { name, force: false } => ("namespace:delete", json!({"name": name})),
         Request::CancelBulk { id } => ("bulk:stop", json!({"bulk": id})),
+        Request::RevokeToken { token } => ("token:revoke", json!({"token": token})),
         _ => return None,
     };
     Some((action.to_owned(), fields))
