@@ -2,6 +2,9 @@
 //!
 //! Access depends on the token's role, queue patterns and topics. The one exception is that a temporary queue
 //! belongs to the connection or token that created it, which may read, bind, unbind, purge and delete it.
+//!
+//! A producer that is not limited to some queues may route any message to any queue. So that it cannot read
+//! them all, it reads only queues with a UUID in their name, and only routing keys with a UUID lead there.
 
 use super::exchanges::is_reserved;
 use super::patterns::covers;
@@ -79,6 +82,10 @@ impl<'a> Requester<'a> {
         exchange: &str,
         routing_key: Option<&str>,
     ) -> Result<(), RoutingError> {
+        if self.reads_only_replies() && routing_key.is_some_and(has_uuid) {
+            let text = "forwarding dead letters to a reply queue needs the role worker";
+            return Err(denied(Operation::Fetch, exchange, text.to_owned()));
+        }
         if !exchange.is_empty() || !self.grant.is_limited() {
             return self.check_exchange(Operation::Enqueue, exchange);
         }
@@ -93,6 +100,10 @@ impl<'a> Requester<'a> {
     pub(super) fn check_unlimited(&self, operation: Operation, on: &str) -> Result<(), RoutingError> {
         let text = || format!("this token is limited to some queues, and cannot change the {on} of all");
         if self.grant.is_limited() { Err(denied(operation, on, text())) } else { Ok(()) }
+    }
+
+    fn reads_only_replies(&self) -> bool {
+        !self.grant.is_limited() && !self.grant.role.allows(Operation::Fetch.need())
     }
 
     pub(super) fn is_creator(&self, creator: Option<u64>) -> bool {
@@ -123,7 +134,12 @@ impl Topology {
         operation: Operation,
         name: &QueueName,
     ) -> Result<(), RoutingError> {
-        if self.is_owned_by(requester, name) { Ok(()) } else { requester.check(operation, Some(name)) }
+        let needs_role =
+            operation == Operation::Fetch && requester.reads_only_replies() && !is_reply_name(name);
+        match self.is_owned_by(requester, name) && !needs_role {
+            true => Ok(()),
+            false => requester.check(operation, Some(name)),
+        }
     }
 
     pub(super) fn owns_destination(&self, requester: Requester<'_>, to: &Destination) -> bool {
@@ -137,17 +153,28 @@ impl Topology {
         binding: &Binding,
     ) -> Result<(), RoutingError> {
         let (grant, exchange, key) = (requester.grant, &binding.exchange, binding.routing_key.as_str());
-        if !grant.is_limited() || grant.has_prefix_of(exchange) && !is_reserved(exchange) {
+        let is_own = self.owns_destination(requester, &binding.to);
+        let needs_topic = match grant.is_limited() {
+            true => !grant.has_prefix_of(exchange) || is_reserved(exchange),
+            false => is_own && requester.reads_only_replies(),
+        };
+        if !needs_topic {
             return Ok(());
         }
         let topic = match self.exchange(exchange)?.kind {
-            // Celery receives the replies to its commands under a routing key that only its peers know.
-            ExchangeKind::Direct if has_uuid(key) && self.owns_destination(requester, &binding.to) => {
-                return Ok(());
-            }
+            // Celery and Nameko receive replies under a routing key that only their peers know.
+            ExchangeKind::Direct if is_own && has_uuid(key) => return Ok(()),
+            ExchangeKind::Topic if is_own && has_uuid(key) && !key.contains('.') => return Ok(()),
             ExchangeKind::Direct | ExchangeKind::Topic => key,
             ExchangeKind::Fanout | ExchangeKind::Headers => "#",
         };
+        if !grant.is_limited() {
+            let text = format!(
+                "receiving '{topic}' from the exchange '{exchange}' needs the role worker; a producer receives \
+                 only replies, whose routing key is a UUID"
+            );
+            return Err(denied(Operation::BindQueue, exchange, text));
+        }
         if grant.topics.iter().any(|allowed| covers(allowed, topic)) {
             return Ok(());
         }

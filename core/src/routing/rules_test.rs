@@ -299,6 +299,39 @@ fn producer_can_bind_and_unbind_its_reply_queue_without_a_topic() {
 }
 
 #[test]
+fn producer_of_all_queues_reads_nothing_but_replies() {
+    const UUID: &str = "3f2b8c1e-7d4a-4e9b-a6c5-0f1e2d3c4b5a";
+    let temporary = || QueueSettings { auto_delete: true, ..classic() };
+    let forwarding = |key: &str| {
+        let target = DeadLetterTarget { exchange: String::new(), routing_key: Some(key.to_owned()) };
+        QueueSettings { dead_letter: Some(target), ..classic() }
+    };
+    let cases = [
+        (declare(REPLY, temporary()), true),
+        (declare("feed", temporary()), true),
+        (declare("retry", forwarding("mail")), true),
+        (declare("relay", forwarding(REPLY)), false),
+        (Change::Bind(to_queue("amq.topic", "#", "retry")), true),
+        (Change::Bind(to_queue("amq.topic", UUID, REPLY)), true),
+        (Change::Bind(to_queue("amq.direct", UUID, REPLY)), true),
+        (Change::Bind(to_queue("amq.topic", "#", REPLY)), false),
+        (Change::Bind(to_queue("amq.topic", &format!("users.{UUID}.#"), REPLY)), false),
+        (Change::Bind(to_queue("amq.direct", "paid", REPLY)), false),
+        (Change::Bind(to_queue("amq.fanout", UUID, REPLY)), false),
+    ];
+    for role in [Role::Producer, Role::Worker] {
+        let (mut server, grant, is_worker) = (Server::default(), grant(role, &[]), role == Role::Worker);
+        for (change, is_allowed) in &cases {
+            let result = server.request(client(&grant, 1), change);
+            assert_eq!(result.is_ok(), *is_allowed || is_worker, "{role} {change:?}");
+        }
+        let may_read =
+            |queue| server.table.check_queue(client(&grant, 1), Operation::Fetch, &name(queue)).is_ok();
+        assert_eq!([REPLY, "feed"].map(may_read), [true, is_worker]);
+    }
+}
+
+#[test]
 fn added_topics_keep_and_count_the_others() {
     let mut server = Server::default();
     server.admin(subscribe("billing", &["paid", "refunded"], None)).unwrap();
