@@ -257,7 +257,7 @@ impl SessionActor {
             ClientFrame::Hello(_) | ClientFrame::HelloIn { .. } => {
                 return Err(broken("Hello must be sent only once per connection"));
             }
-            ClientFrame::Call { request, body } => self.call(request, body, open_error, ctx),
+            ClientFrame::Call { request, body } => self.call(request, body, open_error),
             ClientFrame::Heartbeat { seq } => self.heartbeat(seq),
             ClientFrame::Goodbye => {
                 self.said_goodbye = true;
@@ -317,7 +317,7 @@ impl SessionActor {
         self.gathered.remove(&queue.no()).map(|(_, ops)| ops).unwrap_or_default()
     }
 
-    fn call(&mut self, request: u64, body: Request, open_error: Option<&ApiError>, ctx: &mut Context<Self>) {
+    fn call(&mut self, request: u64, body: Request, open_error: Option<&ApiError>) {
         let link = Arc::clone(&self.link);
         let reply = move |result| link.send(&ServerFrame::Reply { request, result });
         let Some(guard) = self.link.begin_call() else { return reply(Err(crate::queue::busy())) };
@@ -364,7 +364,7 @@ impl SessionActor {
                 } else {
                     Response::with_released_codes
                 };
-                ctx.spawn(wrap_future::<_, Self>(async move {
+                self.spawn_call(async move {
                     let result = calling.await.map(adapt);
                     reply(if reads_all_names {
                         result
@@ -372,9 +372,24 @@ impl SessionActor {
                         result.and_then(Response::with_plain_names_only)
                     });
                     drop(guard);
-                }));
+                });
             }
         }
+    }
+
+    /// Runs a call until it ends or the connection closes. It gets a task of its own, because an actor polls
+    /// all its futures whenever one is woken, and a client may have thousands of waits.
+    fn spawn_call(&self, call: impl Future<Output = ()> + 'static) {
+        let finish = self.link.finish.clone();
+        tokio::task::spawn_local(async move {
+            let close_on_panic = finish.drop_guard_ref();
+            tokio::select! {
+                biased;
+                () = call => {}
+                () = finish.cancelled() => {}
+            }
+            close_on_panic.disarm();
+        });
     }
 
     fn heartbeat(&mut self, seq: u64) {
