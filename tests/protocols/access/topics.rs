@@ -112,10 +112,10 @@ async fn dashboard_creates_lists_and_revokes_a_token_with_topics() {
     assert_eq!(send(at, "POST", "/tokens", &headers, form).expect("a response").status, 409);
     let id = admin.get("/tokens")[1]["id"].as_str().expect("an id").to_owned();
     assert!(listed.contains(&format!(r#"name="token" value="{id}""#)), "{listed}");
-    for (confirm, status, tokens) in [("", 200, 2), ("&confirm=yes", 303, 1)] {
+    for (confirm, status, is_listed) in [("", 200, true), ("&confirm=yes", 303, false)] {
         let form = format!("do=token:revoke&token={id}&name=blog{confirm}");
         assert_eq!(send(at, "POST", "/do", &headers, form.as_bytes()).expect("a response").status, status);
-        assert_eq!(admin.get("/tokens").as_array().map(Vec::len), Some(tokens));
+        assert_eq!(admin.get("/tokens").to_string().contains(&id), is_listed);
     }
 }
 
