@@ -3,8 +3,8 @@
 //! Access depends on the token's role, queue patterns and topics. The one exception is that a temporary queue
 //! belongs to the connection or token that created it, which may read, bind, unbind, purge and delete it.
 //!
-//! A producer that is not limited to some queues may route any message to any queue. So that it cannot read
-//! them all, it reads only queues with a UUID in their name, and only routing keys with a UUID lead there.
+//! A producer may route messages to queues, but must not read them in that way. It therefore reads only
+//! queues with a UUID in their name, and only its topics and routing keys with a UUID lead there.
 
 use super::exchanges::is_reserved;
 use super::patterns::covers;
@@ -82,7 +82,7 @@ impl<'a> Requester<'a> {
         exchange: &str,
         routing_key: Option<&str>,
     ) -> Result<(), RoutingError> {
-        if self.reads_only_replies() && routing_key.is_some_and(has_uuid) {
+        if self.is_producer() && routing_key.is_some_and(has_uuid) {
             let text = "forwarding dead letters to a reply queue needs the role worker";
             return Err(denied(Operation::Fetch, exchange, text.to_owned()));
         }
@@ -102,8 +102,8 @@ impl<'a> Requester<'a> {
         if self.grant.is_limited() { Err(denied(operation, on, text())) } else { Ok(()) }
     }
 
-    fn reads_only_replies(&self) -> bool {
-        !self.grant.is_limited() && !self.grant.role.allows(Operation::Fetch.need())
+    fn is_producer(&self) -> bool {
+        !self.grant.role.allows(Operation::Fetch.need())
     }
 
     pub(super) fn is_creator(&self, creator: Option<u64>) -> bool {
@@ -134,8 +134,7 @@ impl Topology {
         operation: Operation,
         name: &QueueName,
     ) -> Result<(), RoutingError> {
-        let needs_role =
-            operation == Operation::Fetch && requester.reads_only_replies() && !is_reply_name(name);
+        let needs_role = operation == Operation::Fetch && requester.is_producer() && !is_reply_name(name);
         match self.is_owned_by(requester, name) && !needs_role {
             true => Ok(()),
             false => requester.check(operation, Some(name)),
@@ -154,17 +153,18 @@ impl Topology {
     ) -> Result<(), RoutingError> {
         let (grant, exchange, key) = (requester.grant, &binding.exchange, binding.routing_key.as_str());
         let is_own = self.owns_destination(requester, &binding.to);
-        let needs_topic = match grant.is_limited() {
-            true => !grant.has_prefix_of(exchange) || is_reserved(exchange),
-            false => is_own && requester.reads_only_replies(),
-        };
-        if !needs_topic {
+        let has_exchange = !grant.is_limited() || grant.has_prefix_of(exchange) && !is_reserved(exchange);
+        if has_exchange && !(is_own && requester.is_producer()) {
             return Ok(());
         }
+        // Celery sends the tasks of a queue through an exchange and a routing key of the same name.
+        let is_namesake = key == exchange
+            && matches!(&binding.to, Destination::Queue(name) if name.as_str() == key && !is_own);
         let topic = match self.exchange(exchange)?.kind {
             // Celery and Nameko receive replies under a routing key that only their peers know.
             ExchangeKind::Direct if is_own && has_uuid(key) => return Ok(()),
             ExchangeKind::Topic if is_own && has_uuid(key) && !key.contains('.') => return Ok(()),
+            ExchangeKind::Direct | ExchangeKind::Topic if is_namesake => return Ok(()),
             ExchangeKind::Direct | ExchangeKind::Topic => key,
             ExchangeKind::Fanout | ExchangeKind::Headers => "#",
         };

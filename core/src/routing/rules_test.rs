@@ -332,6 +332,38 @@ fn producer_of_all_queues_reads_nothing_but_replies() {
 }
 
 #[test]
+fn only_a_worker_reads_the_exchanges_of_its_prefix_without_a_topic() {
+    for (role, is_allowed) in [(Role::Producer, false), (Role::Worker, true)] {
+        let (mut server, shop) = (Server::default(), grant(role, &["shop*"]));
+        let mut request = |change| server.request(client(&shop, 1), &change).is_ok();
+        let events = ExchangeRecord::durable(ExchangeKind::Topic);
+        assert!(request(Change::DeclareExchange("shop.events".to_owned(), events)));
+        assert!(request(declare(REPLY, QueueSettings { auto_delete: true, ..classic() })));
+        assert!(
+            request(declare("shop", classic()))
+                && request(Change::Bind(to_queue("shop.events", "#", "shop")))
+        );
+        assert_eq!(request(Change::Bind(to_queue("shop.events", "#", REPLY))), is_allowed);
+    }
+}
+
+#[test]
+fn queue_is_bound_to_the_exchange_and_key_of_its_own_name_without_a_topic() {
+    for (kind, is_allowed) in
+        [(ExchangeKind::Direct, true), (ExchangeKind::Topic, true), (ExchangeKind::Fanout, false)]
+    {
+        let (mut server, mail) = (Server::default(), grant(Role::Producer, &["mail"]));
+        let mut request = |change| server.request(client(&mail, 1), &change).is_ok();
+        assert!(request(Change::DeclareExchange("mail".to_owned(), ExchangeRecord::durable(kind))));
+        assert!(request(declare("mail", classic())));
+        assert_eq!(
+            ["mail", "other"].map(|key| request(Change::Bind(to_queue("mail", key, "mail")))),
+            [is_allowed, false]
+        );
+    }
+}
+
+#[test]
 fn added_topics_keep_and_count_the_others() {
     let mut server = Server::default();
     server.admin(subscribe("billing", &["paid", "refunded"], None)).unwrap();
