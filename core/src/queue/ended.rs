@@ -153,6 +153,15 @@ impl EndedJobs {
         self.finished.set_durable(durable);
     }
 
+    /// Drops the jobs that have ended by `forgotten` from the list in memory, where their ids would still
+    /// count as duplicates.
+    #[inline]
+    pub(super) fn forget_ids(&mut self, forgotten: Option<Timestamp>) {
+        if let Some(at) = forgotten {
+            self.finished.unlist_ended_by(at);
+        }
+    }
+
     /// Notes that a signal of a dead job now has `new` bytes instead of `old`.
     pub(super) fn resize_signal(&mut self, old: u64, new: u64) {
         self.history.count_signal(old, new);

@@ -120,6 +120,13 @@ impl Ids {
         self.ended.forgotten_until(id)
     }
 
+    /// Returns the time by which a job must have ended for its chosen id to have expired, or `None` if such
+    /// ids are not stored.
+    #[inline]
+    pub(crate) fn chosen_expired_by(&self) -> Option<Timestamp> {
+        self.ended.chosen_expired_by()
+    }
+
     /// Returns how many ids of ended jobs are stored for duplicate detection, and the limits on those
     /// numbers.
     pub(crate) fn usage(&self) -> (Most, Most) {

@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
+use super::history::end_time;
 use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobState, Payload};
 use crate::limits;
@@ -11,6 +12,7 @@ use crate::queue::effect::Ticket;
 use crate::queue::id_map::{IdHash, IdMap};
 use crate::queue::storage::read_ids;
 use crate::store::keys::{ArchivePosition, End};
+use crate::time::Timestamp;
 
 /// The maximum size of the results that a queue keeps for late waits, in bytes. It suffices for about 40,000
 /// small ones.
@@ -149,12 +151,26 @@ impl FinishedJobs {
             || self.listed.bytes > limits::FINISHED_BYTES_MAX && self.listed.slots.len() > 1)
             && self.listed.may_pop()
         {
-            if let Some(job) = self.listed.pop()
-                && self.keeps_unlisted()
-                && state_of(&job) == JobState::Succeeded
-            {
-                self.keep_unlisted(job);
-            }
+            self.unlist_oldest();
+        }
+    }
+
+    /// Stops listing the jobs that have ended by this time.
+    #[inline]
+    pub(crate) fn unlist_ended_by(&mut self, at: Timestamp) {
+        let is_due = |slot: &Option<Slot>| slot.as_ref().is_none_or(|slot| end_time(&slot.job, at) <= at);
+        while self.listed.slots.front().is_some_and(is_due) && self.listed.may_pop() {
+            self.unlist_oldest();
+        }
+    }
+
+    #[inline]
+    fn unlist_oldest(&mut self) {
+        if let Some(job) = self.listed.pop()
+            && self.keeps_unlisted()
+            && state_of(&job) == JobState::Succeeded
+        {
+            self.keep_unlisted(job);
         }
     }
 

@@ -227,6 +227,20 @@ fn new_job_with_a_forgotten_id_replaces_the_stored_one() {
 }
 
 #[test]
+fn chosen_id_is_free_after_a_day_also_on_a_quiet_queue() {
+    for retention in [change(), change().succeeded(Duration::ZERO)] {
+        let mut bench = Bench::new();
+        retain(&mut bench, retention);
+        run(&mut bench, job(1), returns("1"));
+        bench.pass(DAY_MS - 1);
+        assert!(bench.one(job(1)).1, "the id is still remembered");
+        bench.pass(1);
+        run(&mut bench, job(1), returns("2"));
+        assert_eq!(wait(&mut bench, id(1)).unwrap().result, Some(Payload::json("2")));
+    }
+}
+
+#[test]
 fn hold_keeps_finished_jobs_beyond_their_day() {
     let mut bench = Bench::new();
     run(&mut bench, job(1), returns("1"));

@@ -262,6 +262,11 @@ impl EndedIds {
         })
     }
 
+    #[inline]
+    pub(super) fn chosen_expired_by(&self) -> Option<Timestamp> {
+        self.now.0.checked_sub(self.memory.chosen_ms).filter(|_| self.memory.chosen_ms > 0).map(Timestamp)
+    }
+
     pub(super) fn is_empty(&self) -> bool {
         self.chosen.ids + self.made.ids + self.chunk_ids == 0
     }
