@@ -10,7 +10,9 @@ use std::io::IsTerminal;
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::{ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, Usage};
+use windlass_core::requests::{
+    ApiError, ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, Usage,
+};
 
 use self::limits::LimitsArgs;
 use self::purge::PurgeArgs;
@@ -170,9 +172,17 @@ async fn delete_one(
     out: Output,
 ) -> Result<(), CliError> {
     let request = |if_empty| Request::DeleteQueue { queue: queue.clone(), if_empty, running: args.running };
-    let deleted = match server.call(request(!args.yes)).await {
+    let counted = if args.yes { None } else { deletion::count_for(server, &request(false)).await? };
+    // The server takes a queue for empty if only the default retention keeps its jobs.
+    let attempt = match counted.filter(|it| it.stored > 0 && it.stored == it.jobs() && it.workflows == 0) {
+        Some(counted) => {
+            let text = format!("queue {queue} has {} in its history", output::jobs(counted.stored));
+            Err(CliError::api(&ApiError::new(ErrorCode::Conflict, text)))
+        }
+        None => server.call(request(!args.yes)).await,
+    };
+    let deleted = match attempt {
         Err(refusal) if !args.yes && refusal.code == ErrorCode::Conflict.name() => {
-            let counted = deletion::count_for(server, &request(false)).await?;
             // No answer would allow the deletion of a queue that a workflow uses.
             if counted.is_some_and(|counted| counted.workflows > 0) && std::io::stdin().is_terminal() {
                 return Err(refusal);

@@ -87,8 +87,10 @@ fn worker_serves_a_queue_that_was_deleted_and_created_again() {
     assert_eq!(output.out, "queue img deleted, with 1 job\n");
     assert_eq!(works("\"echo three\""), "three\n");
 
-    // Deleting a retained result needs confirmation, like deleting a waiting job.
-    server.run(&["queue", "delete", "img"]).ok();
+    // Deleting a stored result needs confirmation, like deleting a waiting job.
+    let output = server.run(&["queue", "delete", "img"]).fails(2);
+    assert!(output.err.contains("queue img has 1 job in its history"), "{}", output.err);
+    server.run(&["queue", "delete", "img", "--yes"]).ok();
     let kept = ["--payload", "\"echo kept\"", "--retention", "1h", "--wait=60s"];
     server.run(&[&["job", "enqueue", "shell", "-q", "img"], &kept[..]].concat()).ok();
     let output = server.run(&["queue", "delete", "img"]).fails(2);
