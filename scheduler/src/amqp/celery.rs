@@ -29,6 +29,8 @@ use crate::queue::{Op, QueueHandle, next_request};
 const EVENTS: &str = "task.";
 /// The encoded name and type of the header `task`.
 const TASK_HEADER: &[u8] = b"\x04taskS";
+/// The encoded name and type of the header `hostname`, which every event has.
+const HOST_HEADER: &[u8] = b"\x08hostnameS";
 /// How long the acknowledgement of a failed task is awaited. With `acks_late`, it can follow the event.
 const ACK_WAIT: Duration = Duration::from_secs(60);
 /// The maximum number of remembered tasks. The one that was delivered first is forgotten.
@@ -37,6 +39,12 @@ const TASKS_MAX: usize = 10_000;
 const TASKS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum length of a task id in bytes.
 const TASK_ID_BYTES_MAX: usize = 255;
+
+/// Whether a message is an event of Celery, which is published even if nobody consumes it.
+pub(super) fn is_event(message: &Message) -> bool {
+    [EVENTS, "worker."].iter().any(|start| message.routing_key.starts_with(start))
+        && message.properties.windows(HOST_HEADER.len()).any(|it| it == HOST_HEADER)
+}
 
 /// A task that was delivered to a worker.
 struct Task {
@@ -190,12 +198,13 @@ impl AmqpSession {
     }
 }
 
-/// Deletes the job of a failed task once it has been acknowledged, so that it is not listed as succeeded.
+/// Deletes the job of a failed task once it has been acknowledged or rejected, so that the task is listed
+/// once, and not as succeeded.
 async fn delete_acknowledged(queue: &QueueHandle, id: JobId) {
     let reply = next_request();
     let ended = queue.ask_job(Command::Watch { reply, id, known: None });
     match tokio::time::timeout(ACK_WAIT, ended).await {
-        Ok(Ok(Some(job))) if job.state == JobState::Succeeded => {
+        Ok(Ok(Some(job))) if matches!(job.state, JobState::Succeeded | JobState::Cancelled) => {
             // If this fails, the job is either gone or is still shown with an unknown outcome.
             _ = queue.request::<u64>(|reply| Command::Delete { reply, id, known: None }).await;
         }

@@ -27,7 +27,7 @@ use crate::amqp::message::{Message, MessageJob, Properties};
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::frame::put_content;
 use crate::amqp::wire::method::Method;
-use crate::amqp::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX};
+use crate::amqp::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX, celery};
 use crate::counted_bytes::CountedBytes;
 use crate::dropped::DropReason;
 use crate::queue::{Permit, QueueHandle};
@@ -507,7 +507,7 @@ impl AmqpSession {
         }
         let reply = self.reply_or_drop(&message);
         let is_reply = reply != DirectReply::NoAddress;
-        let unrouted = (!is_reply).then_some(message.routing_key.as_str());
+        let unrouted = (!is_reply && !celery::is_event(&message)).then_some(message.routing_key.as_str());
         self.state.router().traffic().count(self.state.now().wall, &message.exchange, unrouted);
         if message.mandatory && !is_reply {
             let Message { exchange, routing_key, properties, body, .. } = message;

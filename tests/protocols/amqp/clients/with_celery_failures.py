@@ -8,7 +8,7 @@ import time
 import urllib.request
 from pathlib import Path
 
-from shop import charge, note
+from shop import app, charge, note
 
 HTTP, DONE = os.environ["HTTP"], Path(os.environ["DONE"])
 
@@ -46,5 +46,13 @@ try:
     (DONE / "fixed").touch()
     api(f"/jobs/{job['id']}/retry", "POST")
     until((DONE / "-500").exists)
+    # A worker rejects a task that it does not know, and also reports it as failed.
+    unknown = app.send_task("shop.unknown")
+    until(lambda: [job["state"] for job in api(f"/jobs?queue=celery&filter={unknown.id}")["jobs"]] == ["dead"])
+    app.conf.event_exchange = "shop.events"
+    with app.events.default_dispatcher(hostname="web") as events:
+        events.send("task-sent", uuid="none")
+    note.delay(2).get(timeout=90)
+    assert "shop.events" not in text("/api/v1/alerts")
 finally:
     os.killpg(worker.pid, 9)
