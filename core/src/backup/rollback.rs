@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use crate::access::{AccessTokenId, decode_token, plain_name};
+use crate::access::{AccessTokenId, AccessTokenRecord, Role, decode_token, plain_name};
 use crate::catalog::{Catalog, CatalogWrite};
 use crate::schedule::{Plan, ScheduleRecord, decode_schedule};
 use crate::store::keys::{self, region};
@@ -32,6 +32,8 @@ pub struct State {
     tokens: BTreeMap<AccessTokenId, String>,
     cluster_tokens: BTreeMap<AccessTokenId, String>,
     schedules: BTreeMap<String, ScheduleRecord>,
+    /// The admin cluster tokens, if they keep `default` from managing other namespaces.
+    managers: Vec<AccessTokenRecord>,
     is_default: bool,
 }
 
@@ -75,6 +77,8 @@ impl State {
     /// Adds the cluster tokens to the state of `default`.
     pub fn add_catalog(&mut self, catalog: &Catalog) {
         self.cluster_tokens = catalog.tokens().map(|token| (token.id, token.name.clone())).collect();
+        self.managers =
+            catalog.tokens().filter(|it| it.role == Role::Admin && catalog.has_several()).cloned().collect();
         self.is_default = true;
     }
 
@@ -100,6 +104,15 @@ impl State {
             } else {
                 corrections.catalog.push(CatalogWrite::RevokeToken(*id));
             }
+        }
+        let is_left_out =
+            |it: &AccessTokenRecord| corrections.catalog.contains(&CatalogWrite::RevokeToken(it.id));
+        if let Some(last) = self.managers.last().filter(|_| self.managers.iter().all(is_left_out)) {
+            // It stays as an expired token without a secret, because the admins of `default` would otherwise
+            // manage all namespaces again.
+            let expired = AccessTokenRecord { expires_at: Some(now), hash: [0; 32], ..last.clone() };
+            corrections.catalog.retain(|write| *write != CatalogWrite::RevokeToken(last.id));
+            corrections.catalog.push(CatalogWrite::Token(expired));
         }
         // A server that has lost all its tokens would be open.
         if self.is_default && !corrections.tokens.is_empty() {

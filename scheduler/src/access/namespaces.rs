@@ -1,6 +1,8 @@
 //! Decides in which namespace a client may log in, and what it may learn about the others.
 
-use windlass_core::access::{AccessTokenId, AccessTokenText, Caller, Operation, Principal, Role};
+use windlass_core::access::{
+    AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Operation, Principal, Role,
+};
 use windlass_core::namespace::{NamespaceName, choose, no_namespace};
 use windlass_core::requests::{AccessTokenView, ApiError, ErrorCode};
 use windlass_core::text;
@@ -52,25 +54,30 @@ impl Access {
     }
 
     /// Returns whether only cluster tokens may manage the installation. That begins as soon as there is
-    /// another namespace to protect, and a cluster token that can take the management over.
+    /// another namespace to protect, and a cluster token that can take the management over. The expiry of
+    /// that token does not end it.
     fn reserves_management(&self) -> bool {
-        self.scope().reserves_management || self.has_other_namespaces() && self.has_manager_besides(None)
+        self.scope().reserves_management || self.has_other_namespaces() && self.has_manager(|_| true)
     }
 
     fn has_other_namespaces(&self) -> bool {
         self.scope().catalog.get().active().nth(1).is_some()
     }
 
-    fn has_manager_besides(&self, id: Option<AccessTokenId>) -> bool {
-        let catalog = self.scope().catalog.get();
-        let mut others = catalog.tokens().filter(|token| Some(token.id) != id);
+    fn has_manager(&self, counts: impl Fn(&AccessTokenRecord) -> bool) -> bool {
         self.inner.configured.admin.is_some()
-            || others.any(|token| token.role == Role::Admin && !self.has_expired(token.expires_at))
+            || self.scope().catalog.get().tokens().any(|token| token.role == Role::Admin && counts(token))
+    }
+
+    fn has_valid_manager_besides(&self, id: Option<AccessTokenId>) -> bool {
+        self.has_manager(|token| Some(token.id) != id && !self.has_expired(token.expires_at))
     }
 
     /// Returns whether revoking this token would pass the management back to `default`, or to nobody.
     pub(super) fn is_last_manager(&self, id: AccessTokenId) -> bool {
-        self.reserves_management() && self.has_manager_besides(None) && !self.has_manager_besides(Some(id))
+        self.reserves_management()
+            && self.has_valid_manager_besides(None)
+            && !self.has_valid_manager_besides(Some(id))
     }
 
     /// Returns whether the tokens of this namespace may manage the installation.
@@ -111,8 +118,11 @@ impl Access {
         if is_allowed {
             return Ok(());
         }
-        let other =
-            if self.reserves_management() { "" } else { "an admin token of the namespace default, or " };
+        let other = match self.reserves_management() {
+            true if self.has_valid_manager_besides(None) => "",
+            true => "the server's --admin-token-file, or ",
+            false => "an admin token of the namespace default, or ",
+        };
         let text = format!(
             "{} affects all namespaces, but this token is valid only in {name}; use {other}a token that was \
              created with --all-namespaces",

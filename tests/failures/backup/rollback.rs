@@ -95,6 +95,37 @@ impl Original {
 }
 
 #[test]
+fn management_stays_reserved_if_a_restore_leaves_out_the_cluster_admin() -> Result<()> {
+    let dir = tempfile::tempdir()?;
+    let [data, backup, new] =
+        ["data", "backup", "new"].map(|name| dir.path().join(name).display().to_string());
+    let mut server = Server::start(Path::new(&data), &[])?;
+    let create = |api: &Api, route, name| {
+        text(&api.ok(route, &json!({"name": name, "role": "admin"}))["secret"]).to_owned()
+    };
+    let own = create(&Api::new(server.http), "POST /tokens", "own");
+    let first = create(&Api::new(server.http).with_token(&own), "POST /cluster/tokens", "first");
+    let api = Api::new(server.http).with_token(&first);
+    api.ok("PUT /namespaces/shop", &json!({}));
+    server.setting.env.push(("WINDLASS_ACCESS_TOKEN".to_owned(), first.clone()));
+    expect(&windlass(&server, &format!("backup {backup}"))?, 0, "verified")?;
+    api.with_token(&create(&api, "POST /cluster/tokens", "second")).ok("DELETE /tokens/first", &Value::Null);
+    server.stop()?;
+    expect(
+        &windlass(&server, &format!("store copy {backup} {new} --replaces {data}"))?,
+        0,
+        "left out: first",
+    )?;
+
+    let restored = Server::start(Path::new(&new), &[])?;
+    let api = Api::new(restored.http);
+    ensure!(api.with_token(&first).answer("GET /queues", &Value::Null).status == 401);
+    let refusal = api.with_token(&own).refused("DELETE /namespaces/shop", &Value::Null, "denied");
+    ensure!(refusal.contains("--admin-token-file"), "{refusal}");
+    Ok(())
+}
+
+#[test]
 #[ignore = "long"]
 fn every_restore_keeps_revocations_firings_and_fencing_tokens() -> Result<()> {
     let original = Original::new()?;
