@@ -3,12 +3,15 @@
 
 use std::time::Duration;
 
-use windlass_core::access::{AccessDenied, Caller, Operation, Role, Target, allows, without_secrets};
+use windlass_core::access::{
+    AccessDenied, Caller, Operation, QueuePattern, Role, Target, allows, without_secrets,
+};
 use windlass_core::id::QueueName;
 use windlass_core::job::RunAt;
 use windlass_core::requests::calls::{Call, ChangeGroupLimits};
 use windlass_core::requests::{
-    ApiError, ErrorCode, GroupLimits, JobAct, JobUpdate, QueueLimits, Request, Response, WorkRequest,
+    AccessTokenSpec, ApiError, ErrorCode, GroupLimits, JobAct, JobUpdate, QueueLimits, Request, Response,
+    WorkRequest,
 };
 use windlass_core::wire::ClientFrame;
 
@@ -146,8 +149,8 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::EndRestore { records, .. } => {
             records.map_or_else(|| "cancelled".to_owned(), |count| format!("{count} records"))
         }
-        Request::CreateToken(spec) => format!("token {} ({})", spec.name, spec.role),
-        Request::CreateClusterToken(spec) => format!("token {} ({}, all namespaces)", spec.name, spec.role),
+        Request::CreateToken(spec) => describe_token(spec, ""),
+        Request::CreateClusterToken(spec) => describe_token(spec, ", all namespaces"),
         Request::CreateNamespace { name, change } | Request::ChangeNamespace { name, change } => {
             format!("namespace {name}: {change}")
         }
@@ -273,6 +276,16 @@ fn describe_group_change(change: &ChangeGroupLimits) -> String {
     ];
     parts.extend(others.into_iter().filter(|(applies, _)| *applies).map(|(_, text)| text.to_owned()));
     join_limits(&parts)
+}
+
+fn describe_token(spec: &AccessTokenSpec, namespaces: &str) -> String {
+    let list = |what, names: Vec<&str>| match names.is_empty() {
+        true => String::new(),
+        false => format!("; {what} {}", names.join(" ")),
+    };
+    let queues = list("queues", spec.queues.iter().map(QueuePattern::as_str).collect());
+    let topics = list("topics", spec.topics.iter().map(String::as_str).collect());
+    format!("token {} ({}{namespaces}{queues}{topics})", spec.name, spec.role)
 }
 
 fn join_limits(parts: &[String]) -> String {

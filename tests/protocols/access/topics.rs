@@ -66,6 +66,12 @@ async fn limited_token_subscribes_only_to_the_topics_that_it_covers() {
         blog.refused("PUT /subscriptions/blog.fed", &body, "denied");
     }
     assert_eq!(admin.get("/tokens")[1]["topics"], json!(["posts.#"]));
+    assert!(
+        admin
+            .get("/audit")
+            .to_string()
+            .contains("token blog (worker; queues blog* amq.topic; topics posts.#)")
+    );
     for (queues, topic) in [(json!([]), "a.#"), (json!(["a"]), "a*")] {
         admin.refused(
             "POST /tokens",
