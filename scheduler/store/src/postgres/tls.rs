@@ -195,8 +195,8 @@ pub(super) fn advice(error: &tokio_postgres::Error) -> Option<&'static str> {
     Some(match reason {
         // `BadSignature` occurs when the issuer is a different CA with the same name.
         UnknownIssuer | BadSignature => {
-            "pass the certificate of the CA that signed the server's certificate with --store-ca, or with \
-             sslrootcert=FILE in the URL (outboxes use only that); sslmode=prefer skips the verification"
+            "pass the certificate of the CA that signed the server's certificate with sslrootcert=FILE in \
+             the URL, or for the store with --store-ca, and restart; sslmode=prefer skips the verification"
         }
         NotValidForName | NotValidForNameContext { .. } => {
             "connect with a name that the certificate lists as a subjectAltName, or use sslmode=verify-ca to skip the name check"

@@ -51,6 +51,8 @@ pub struct DatabaseUrl {
     pub(super) hosts: Vec<Endpoint>,
     /// The `sslmode`, unless it is left to [`DatabaseUrl::tls`].
     mode: Option<(SslMode, Check)>,
+    /// Whether the URL itself has the `sslmode`, rather than the environment.
+    has_own_mode: bool,
     /// File with the trusted TLS certificates.
     pub(super) ca: Option<PathBuf>,
     /// The file from which the URL was read.
@@ -112,8 +114,17 @@ impl DatabaseUrl {
         if config.get_application_name().is_none() {
             config.application_name("windlass");
         }
-        let (mode, ca, needless) = (options.mode, options.ca, options.needless);
-        Ok(DatabaseUrl { config, hosts, mode, ca, source: None, accepted_off: Vec::new(), needless })
+        let Options { mode, has_own_mode, ca, needless, .. } = options;
+        Ok(DatabaseUrl {
+            config,
+            hosts,
+            mode,
+            has_own_mode,
+            ca,
+            source: None,
+            accepted_off: Vec::new(),
+            needless,
+        })
     }
 
     /// Sets the file with trusted TLS certificates. With `None`, the file named in the URL is used, or else
@@ -148,7 +159,11 @@ impl DatabaseUrl {
     /// file is configured.
     fn tls(&self) -> (SslMode, Check) {
         let is_local = self.ca.is_none() && self.hosts.iter().all(Endpoint::is_local);
-        self.mode.unwrap_or(if is_local { PREFER } else { VERIFY_FULL })
+        // The variable may be meant for another program, so it cannot make a CA file useless.
+        let applies = |(mode, _): &(SslMode, Check)| {
+            *mode == SslMode::Require || self.has_own_mode || self.ca.is_none()
+        };
+        self.mode.filter(applies).unwrap_or(if is_local { PREFER } else { VERIFY_FULL })
     }
 
     /// Returns how the server's certificate is verified, or `None` if TLS is disabled. Configuring a CA file
@@ -306,21 +321,21 @@ fn set_waits(config: &mut Config) {
 }
 
 /// The options parsed from the URL's query string.
+#[derive(Default)]
 struct Options<'a> {
     /// The options that locate the server: `host`, `hostaddr` and `port`.
     place: Vec<&'a str>,
     /// Options that the client library parses itself.
     session: Vec<String>,
     mode: Option<(SslMode, Check)>,
+    has_own_mode: bool,
     ca: Option<PathBuf>,
     needless: Vec<String>,
 }
 
 impl<'a> Options<'a> {
     fn read(text: &'a str, variable: &Variables<'_>) -> Result<Options<'a>, String> {
-        let (mut mode, mut root) = (variable("PGSSLMODE"), variable("PGSSLROOTCERT"));
-        let mut options =
-            Options { place: Vec::new(), session: Vec::new(), mode: None, ca: None, needless: Vec::new() };
+        let (mut mode, mut root, mut options) = (None, variable("PGSSLROOTCERT"), Options::default());
         for option in text.split('&').filter(|option| !option.is_empty()) {
             let (key, value) = option.split_once('=').unwrap_or((option, ""));
             match (key, value) {
@@ -347,6 +362,8 @@ impl<'a> Options<'a> {
                 _ => options.session.push(option.to_owned()),
             }
         }
+        options.has_own_mode = mode.is_some();
+        let mode = mode.or_else(|| variable("PGSSLMODE"));
         let system = root.take_if(|root| root == "system").is_some();
         (options.mode, options.ca) = (ssl_mode(mode.as_deref(), system)?, root.map(PathBuf::from));
         Ok(options)

@@ -100,6 +100,10 @@ fn variables_of_libpq_apply_unless_the_url_has_their_options() {
     };
     assert_eq!(protection(&with("PGSSLMODE", "verify-full", "")), VERIFIED);
     assert_eq!(protection(&with("PGSSLMODE", "disable", "?sslmode=require")), VERIFIED);
+    for weak in ["disable", "prefer"] {
+        assert_ne!(protection(&with("PGSSLMODE", weak, "")), VERIFIED);
+        assert_eq!(protection(&with("PGSSLMODE", weak, "?sslrootcert=ca.pem")), VERIFIED);
+    }
     assert_eq!(protection(&with("PGSSLROOTCERT", "system", "")), VERIFIED);
     assert_eq!(with("PGSSLROOTCERT", "/a.pem", "").ca, Some("/a.pem".into()));
     assert_eq!(with("PGSSLROOTCERT", "/a.pem", "?sslrootcert=/b.pem").ca, Some("/b.pem".into()));
