@@ -121,6 +121,12 @@ pub enum StartError {
     /// The shared database cannot be used.
     #[error("{0}")]
     Database(String),
+    /// The database has no store, but must have one.
+    #[error(
+        "there is no store in {0}, but require_store is set; check the URL, restore a backup, or begin without \
+         data with `windlass store migrate`"
+    )]
+    NoTables(String),
     /// The store cannot be opened.
     #[error(transparent)]
     Store(#[from] OpenError),

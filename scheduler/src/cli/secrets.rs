@@ -24,10 +24,9 @@ pub(super) fn check_arguments(matches: &ArgMatches) -> Result<(), CliError> {
         let values = matches.try_get_raw(id).ok().flatten().into_iter().flatten();
         if values.into_iter().any(|value| is_secret(id, &value.to_string_lossy())) {
             let remedy = match (name, id) {
-                ("bench", _) | (_, "from" | "to" | "place") => {
+                ("bench", _) | (_, "from" | "to" | "place" | "replaces" | "url") => {
                     "put the URL into a file and pass @FILE".to_owned()
                 }
-                (_, "url") => "set WINDLASS_STORE or WINDLASS_STORE_FILE instead".to_owned(),
                 (_, "ping_url") => "set WINDLASS_PING_URL instead".to_owned(),
                 _ => format!("use --{}-file or WINDLASS_{} instead", id.replace('_', "-"), id.to_uppercase()),
             };
@@ -47,7 +46,7 @@ fn is_secret(id: &str, value: &str) -> bool {
         // Such a URL is its own password. Without TLS, it is no secret in the first place.
         "alert_url" | "ping_url" => value.to_ascii_lowercase().starts_with("https://"),
         "database" => value.split_once('=').is_some_and(|(_, url)| is_secret("store", url)),
-        "store" | "outbox" | "url" | "from" | "to" | "place" => {
+        "store" | "outbox" | "url" | "from" | "to" | "place" | "replaces" => {
             DatabaseUrl::parse(value).is_ok_and(|url| url.has_password())
         }
         _ => false,

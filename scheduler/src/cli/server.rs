@@ -217,6 +217,7 @@ pub(super) fn node_config(config: &Config) -> NodeConfig {
     node.hosts.clone_from(&config.hosts);
     node.seeds.clone_from(&config.seeds);
     node.insecure_bind = config.insecure_bind;
+    node.require_tables = config.require_store;
     node.read_only_dashboard = config.read_only_dashboard;
     node.lease_ms = millis(config.lease);
     node.heartbeat_ms = millis(config.heartbeat);
@@ -230,6 +231,7 @@ pub(super) fn advise(config: &Config, error: &StartError) -> CliError {
     let text = format!("server: {error}");
     match error {
         StartError::Exposed { .. } | StartError::Timing(_) | StartError::Tls(_) => CliError::usage(text),
+        StartError::NoTables(_) => CliError::new(Exit::NotFound, text),
         StartError::Store(OpenError::Locked { .. }) => CliError::new(Exit::Refused, text),
         StartError::Store(OpenError::Damaged(_)) => CliError::new(Exit::CheckFailed, text),
         StartError::Bind { addr, source, .. } if source.kind() == ErrorKind::AddrInUse => {

@@ -222,8 +222,8 @@ impl DatabaseFlags {
 /// The arguments that select a database.
 #[derive(Debug, clap::Args)]
 struct DatabaseArgs {
-    /// URL of the database, or for `check` the place of a continuous backup [default: that of the server
-    /// configuration]
+    /// URL of the database, @FILE to read it from a file, or for `check` the place of a continuous backup
+    /// [default: that of the server configuration]
     #[arg(value_name = "URL")]
     url: Option<String>,
     #[command(flatten)]
@@ -238,7 +238,7 @@ impl DatabaseArgs {
                 postgres://windlass@db/jobs";
             return config.database.ok_or_else(|| CliError::usage(text));
         };
-        self.trust.url(&url)
+        self.trust.url(&read_place(&url)?)
     }
 }
 

@@ -136,8 +136,8 @@ pub(super) const ROWS: &[Row] = &[
         "Directory of the embedded store. It is created if missing, and only one process can use it at a \
          time. Defaults to ./windlass-data"),
     setting!(require_store "require-store" "BOOL" = "false", boolean bool::to_string,
-        "Refuse to start if the data directory has no store, instead of creating an empty one. Set this \
-         after the first start, so that an unmounted disk causes an error. Defaults to false"),
+        "Refuse to start if the data directory or database has no store, instead of creating an empty one. \
+         Set this after the first start, so that an unmounted disk causes an error. Defaults to false"),
     setting!(@row store "store" "ENGINE|URL" "sled",
         "Where jobs are stored: sled (in the data directory), memory (lost on exit), or the URL of a \
          PostgreSQL database that several servers can share, such as \
@@ -347,7 +347,7 @@ fn path_text(path: &Path) -> String {
 
 fn store(config: &mut Config, text: &str) -> Result<(), String> {
     if is_database_url(text) {
-        config.database = Some(DatabaseUrl::parse(text)?);
+        config.database = Some(DatabaseUrl::parse(text).map_err(|why| format!("invalid: {why}"))?);
         config.store = StoreKind::Postgres;
         return Ok(());
     }

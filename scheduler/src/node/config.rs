@@ -115,6 +115,8 @@ pub struct NodeConfig {
     /// While there are no access tokens, admits every user and allows listening on addresses that other
     /// machines can reach. Defaults to `false`.
     pub insecure_bind: bool,
+    /// Whether the start fails if the database has no tables, instead of creating them. Defaults to `false`.
+    pub require_tables: bool,
     /// The certificate and key files. If set, the native, HTTP, Faktory and AMQP ports accept only TLS.
     /// Defaults to none.
     pub tls: Option<TlsFiles>,
@@ -164,6 +166,7 @@ impl NodeConfig {
             hosts: Vec::new(),
             seeds: Vec::new(),
             insecure_bind: false,
+            require_tables: false,
             tls: None,
             admin_token: None,
             own_token: None,

@@ -52,6 +52,7 @@ use crate::store::postgres::database::{Database, DbConnection, DbError};
 use crate::store::postgres::databases::Databases;
 use crate::store::postgres::gossip_key;
 use crate::store::postgres::leader_row::NodeAddresses;
+use crate::store::postgres::migrations::{self, Schema};
 use crate::store::postgres::{Unfit, prepare};
 use crate::task;
 
@@ -155,7 +156,7 @@ impl SharedNode {
         // The proxies answer `/healthz` while the node waits for the database.
         let mut relays = None;
         let waits = || relays = Some(Relays::open(&ports, &Protocol::ALL, shares, &relay_shared));
-        let prepared = prepared(databases.main(), waits).await;
+        let prepared = prepared(databases.main(), config.require_tables, waits).await;
         if let Some(relays) = relays {
             relays.close().await;
         }
@@ -398,7 +399,11 @@ impl SharedNode {
 
 /// Migrates and checks the database, retrying while it is unreachable. Calls the `waits` callback before the
 /// first retry. Returns the key of the gossip.
-async fn prepared(database: &Database, waits: impl FnOnce()) -> Result<GossipKey, StartError> {
+async fn prepared(
+    database: &Database,
+    require_tables: bool,
+    waits: impl FnOnce(),
+) -> Result<GossipKey, StartError> {
     let place = database.place();
     let refuse = |error: &dyn std::fmt::Display| StartError::Database(format!("{place}: {error}"));
     let deadline = tokio::time::Instant::now() + START_TIMEOUT;
@@ -406,12 +411,15 @@ async fn prepared(database: &Database, waits: impl FnOnce()) -> Result<GossipKey
     loop {
         let mut session = DbConnection::new(database.clone());
         let preparing = async move {
+            if require_tables && migrations::look(&mut session).await? == Schema::Absent {
+                return Ok(None);
+            }
             prepare(&mut session).await?;
-            gossip_key::read_or_create(&mut session, GossipKey(rand::random())).await.map_err(Unfit::Db)
+            Ok(Some(gossip_key::read_or_create(&mut session, GossipKey(rand::random())).await?))
         };
         let tried = database.run(async move { Ok(preparing.await) }).await;
         match tried.map_err(|e| refuse(&e))? {
-            Ok(key) => return Ok(key),
+            Ok(key) => return key.ok_or_else(|| StartError::NoTables(place.clone())),
             Err(Unfit::Db(error @ (DbError::Away(_) | DbError::Lost(_))))
                 if tokio::time::Instant::now() < deadline =>
             {

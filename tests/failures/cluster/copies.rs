@@ -99,3 +99,17 @@ async fn store_can_be_copied_into_a_database_and_back() -> Result<()> {
     tokio::time::timeout(Duration::from_secs(60), worker.run_until(done)).await??;
     server.stop()
 }
+
+#[test]
+fn server_that_requires_a_store_creates_no_tables() -> Result<()> {
+    let Some(postgres) = Postgres::start()? else { return Ok(()) };
+    let (dir, url) = (tempfile::tempdir()?, postgres.url());
+    let flags = ["--store", &url, "--require-store"];
+    let error = Server::start(dir.path(), &flags).err().context("the server has started")?;
+    ensure!(format!("{error:#}").contains("exit status: 3"), "{error:#}");
+    let file = dir.path().join("url");
+    std::fs::write(&file, format!("{url}\n"))?;
+    let (text, code) = store(&["migrate", &format!("@{}", file.display())])?;
+    ensure!(code == Some(0) && text.contains("created the tables"), "{code:?} {text}");
+    Server::start(dir.path(), &flags)?.stop()
+}

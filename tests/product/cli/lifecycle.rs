@@ -76,6 +76,9 @@ fn store_create_makes_a_store_for_require_store_and_never_replaces_one() {
     let dir = tempfile::tempdir().expect("a directory");
     let create = || run_in(dir.path(), &["store", "create", "--json"]).ok().json();
     run_in(dir.path(), &[&["dev", "--require-store"], &PORTS[..]].concat()).fails(3);
+    for database in ["postgres://windlass@db/jobs", "@url"] {
+        assert!(run_in(dir.path(), &["store", "create", database]).fails(2).err.contains("store migrate"));
+    }
     assert_eq!(create()["created"], true);
     let running = Process::start(server(dir.path(), &["--require-store"]));
     assert_eq!(create()["created"], false);

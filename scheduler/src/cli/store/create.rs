@@ -12,6 +12,12 @@ use crate::store;
 use crate::store::backup::{ContinuousBackup, Surroundings};
 
 pub(super) fn run(dir: Option<&str>, out: Output) -> Result<(), CliError> {
+    // The error does not repeat the argument, which may contain a password.
+    if dir.is_some_and(|dir| dir.starts_with('@') || dir.contains("://")) {
+        return Err(CliError::usage(
+            "store: this command takes a directory; for a database, use `windlass store migrate`",
+        ));
+    }
     let flags = dir.into_iter().fold(ServerFlags::default(), |flags, dir| flags.or("data_dir", dir));
     let (resolved, extras) = resolve_with_extras(&flags, &environment)?;
     let config = resolved.config;
