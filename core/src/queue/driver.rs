@@ -209,7 +209,9 @@ impl<S: Shell> Driver<S> {
         self.queue.look_at(now.wall);
         let id = match op {
             Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) | Op::Admit(_, new, _) => {
-                let ids: Vec<Lookup> = self.queue.suspects(new.jobs.iter().filter_map(|job| job.id));
+                let ids = || new.jobs.iter().filter_map(|job| job.id);
+                super::ended::free_expired_ids(&mut self.queue, ids());
+                let ids: Vec<Lookup> = self.queue.suspects(ids());
                 let keys = self.queue.key_holders.unknown_keys(&new.jobs);
                 return (!ids.is_empty() || !keys.is_empty()).then_some(StoreQuery::Ids(ids, keys));
             }

@@ -153,15 +153,6 @@ impl EndedJobs {
         self.finished.set_durable(durable);
     }
 
-    /// Drops the jobs that have ended by `forgotten` from the list in memory, where their ids would still
-    /// count as duplicates.
-    #[inline]
-    pub(super) fn forget_ids(&mut self, forgotten: Option<Timestamp>) {
-        if let Some(at) = forgotten {
-            self.finished.unlist_ended_by(at);
-        }
-    }
-
     /// Notes that a signal of a dead job now has `new` bytes instead of `old`.
     pub(super) fn resize_signal(&mut self, old: u64, new: u64) {
         self.history.count_signal(old, new);
@@ -349,5 +340,24 @@ impl Queue {
     #[must_use]
     pub fn last_dead(&self) -> u64 {
         self.ended.last_dead
+    }
+}
+
+/// Returns whether an id belongs to a finished job that is still in memory, but is no longer remembered.
+#[must_use]
+pub fn is_id_expired(queue: &Queue, id: &JobId) -> bool {
+    queue.ids.chosen_expired_by().is_some_and(|at| queue.ended.finished.has_ended_by(id, at))
+}
+
+/// Drops the finished jobs with these ids from memory if the ids have expired, so that new jobs can take
+/// them.
+#[inline]
+pub(crate) fn free_expired_ids(queue: &mut Queue, ids: impl Iterator<Item = JobId>) {
+    if queue.ids.chosen_expired_by().is_some_and(|at| queue.ended.finished.may_have_ended_by(at)) {
+        for id in ids {
+            if is_id_expired(queue, &id) {
+                queue.ended.finished.remove(&id);
+            }
+        }
     }
 }

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::queue::Queue;
+use windlass_core::queue::{Queue, is_id_expired};
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::stream::{StreamNo, keyed_request_id, request_id};
 
@@ -64,7 +64,7 @@ impl KeyedMessages {
             let maybe_known = move |queue: &Queue, _| {
                 // A lookup with pages is for a finished job whose key may be free again.
                 let may_be_taken = |id| queue.suspects([id].into_iter()).iter().any(|it| it.pages.is_empty());
-                ids.retain(|id| queue.holds(id) || may_be_taken(*id));
+                ids.retain(|id| queue.holds(id) && !is_id_expired(queue, id) || may_be_taken(*id));
                 ids
             };
             let maybe_known = queue.read(maybe_known).await?;

@@ -28,7 +28,6 @@ impl Queue {
     /// of the last command, which is stale if the queue has been idle.
     pub fn look_at(&mut self, now: Timestamp) {
         self.ids.set_now(now);
-        self.ended.forget_ids(self.ids.chosen_expired_by());
     }
 
     /// Returns a lookup for each id that is not in memory but may be in the store. The caller runs the

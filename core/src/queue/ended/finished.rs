@@ -151,27 +151,29 @@ impl FinishedJobs {
             || self.listed.bytes > limits::FINISHED_BYTES_MAX && self.listed.slots.len() > 1)
             && self.listed.may_pop()
         {
-            self.unlist_oldest();
+            if let Some(job) = self.listed.pop()
+                && self.keeps_unlisted()
+                && state_of(&job) == JobState::Succeeded
+            {
+                self.keep_unlisted(job);
+            }
         }
     }
 
-    /// Stops listing the jobs that have ended by this time.
+    /// Whether any listed job may have ended by this time.
     #[inline]
-    pub(crate) fn unlist_ended_by(&mut self, at: Timestamp) {
-        let is_due = |slot: &Option<Slot>| slot.as_ref().is_none_or(|slot| end_time(&slot.job, at) <= at);
-        while self.listed.slots.front().is_some_and(is_due) && self.listed.may_pop() {
-            self.unlist_oldest();
-        }
+    pub(super) fn may_have_ended_by(&self, at: Timestamp) -> bool {
+        self.listed
+            .slots
+            .front()
+            .is_some_and(|slot| slot.as_ref().is_none_or(|it| end_time(&it.job, at) <= at))
     }
 
-    #[inline]
-    fn unlist_oldest(&mut self) {
-        if let Some(job) = self.listed.pop()
-            && self.keeps_unlisted()
-            && state_of(&job) == JobState::Succeeded
-        {
-            self.keep_unlisted(job);
-        }
+    /// Whether a listed job has ended by this time, and its end is durable.
+    pub(super) fn has_ended_by(&self, id: &JobId, at: Timestamp) -> bool {
+        self.listed
+            .slot(id)
+            .is_some_and(|slot| slot.ticket <= self.listed.durable && end_time(&slot.job, at) <= at)
     }
 
     fn keep_unlisted(&mut self, mut job: Arc<Job>) {
@@ -236,8 +238,13 @@ impl Ring {
     }
 
     fn get(&self, id: &JobId) -> Option<&Arc<Job>> {
+        self.slot(id).map(|slot| &slot.job)
+    }
+
+    #[inline]
+    fn slot(&self, id: &JobId) -> Option<&Slot> {
         let slot = self.index.get(id)?.checked_sub(self.first)?;
-        self.slots.get(usize::try_from(slot).ok()?)?.as_ref().map(|slot| &slot.job)
+        self.slots.get(usize::try_from(slot).ok()?)?.as_ref()
     }
 
     fn remove(&mut self, id: &JobId) -> Option<Slot> {

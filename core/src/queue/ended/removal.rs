@@ -111,7 +111,6 @@ impl Queue {
 
     /// Drops the ids of ended jobs from duplicate detection once these ids are too old or too many.
     pub(crate) fn expire_ids(&mut self, fx: &mut EffectsBuilder) {
-        self.ended.forget_ids(self.ids.chosen_expired_by());
         for chunk in self.ids.expire() {
             fx.delete(chunk.ids_key(self.record.no));
             self.chunks.remove_ids(chunk);

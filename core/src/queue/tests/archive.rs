@@ -235,6 +235,8 @@ fn chosen_id_is_free_after_a_day_also_on_a_quiet_queue() {
         bench.pass(DAY_MS - 1);
         assert!(bench.one(job(1)).1, "the id is still remembered");
         bench.pass(1);
+        run(&mut bench, job(2), returns("3"));
+        assert_eq!(wait(&mut bench, id(1)).unwrap().result, Some(Payload::json("1")), "only its id is free");
         run(&mut bench, job(1), returns("2"));
         assert_eq!(wait(&mut bench, id(1)).unwrap().result, Some(Payload::json("2")));
     }

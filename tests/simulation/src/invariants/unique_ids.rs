@@ -2,8 +2,8 @@
 //! after crashes. A new id is never treated as a duplicate.
 //!
 //! **Remembered ids.** A queue knows the ids of waiting, running and dead jobs, of finished jobs within their
-//! retention period, and of the most recently finished jobs until a restart. It also remembers the ids of all
-//! finished and deleted jobs for a configured time, or only the latest ones if there are too many.
+//! retention period, and of all finished and deleted jobs for a configured time, or only of the latest ones
+//! if there are too many. Without such a time, it knows the most recently finished jobs until a restart.
 //!
 //! **Check.** Each enqueue is compared with the expected state. If a request contains an id twice, the first
 //! one counts. The queue may remember an id for longer than the configured time, but not for less.
@@ -84,6 +84,10 @@ impl Checker {
         let is_set_back = earliest.plus_ms(self.memory.chosen_ms) < facts.latest_wall;
         let wall = (*wall).max(facts.latest_wall);
         let ended = facts.queues[key.0].ended;
+        let is_listed = |number| {
+            let ms = self.memory.chosen_ms;
+            ended - number < u64::from(FINISHED_JOBS_DEFAULT) && (ms == 0 || fact.ended_at.plus_ms(ms) > wall)
+        };
         let known = match fact.phase {
             Phase::Live if fact.may_be_expired(wall) => None,
             Phase::Live | Phase::Dead => Some(true),
@@ -91,7 +95,7 @@ impl Checker {
             // The job's record may be deleted slightly after its retention period, so the id may still count
             // as a duplicate.
             Phase::Kept(..) => self.remembers(key, fact, wall, facts).filter(|known| *known),
-            Phase::Ended(_, Some(number)) if ended - number < u64::from(FINISHED_JOBS_DEFAULT) => Some(true),
+            Phase::Ended(_, Some(number)) if is_listed(number) => Some(true),
             // The checker cannot know exactly when the job expired, so the id may or may not count as a
             // duplicate.
             Phase::Ended(windlass_core::job::JobState::Expired, _) => None,
