@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 use windlass_core::id::JobId;
 use windlass_core::job::JobState;
-use windlass_core::requests::{JobQuery, JobView, Request, Response};
+use windlass_core::requests::{JobQuery, JobView, QueueView, Request, Response};
 use windlass_core::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, When};
 use windlass_worker::Client;
 
@@ -14,6 +14,8 @@ use windlass_worker::Client;
 const PAGE: u32 = 1_000;
 /// A listing with more pages than this is assumed to be endless.
 const PAGES_MAX: usize = 20_000;
+/// The maximum number of times that the state is read, if it keeps changing.
+const READS_MAX: usize = 10;
 
 /// A job as the server lists it at the end of a run.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -67,8 +69,22 @@ impl Dump {
     /// # Errors
     /// Fails if a request fails or the listing does not end.
     pub async fn take(client: &Client) -> Result<Dump> {
+        // Even an idle server evicts finished jobs if its disk is small, which must not happen during a
+        // listing.
+        for _ in 1..READS_MAX {
+            let before = client.list_queues().await?;
+            let dump = Dump::read(client, before.clone()).await?;
+            let after = client.list_queues().await?;
+            if before.iter().map(|queue| &queue.counts).eq(after.iter().map(|queue| &queue.counts)) {
+                return Ok(dump);
+            }
+        }
+        Dump::read(client, client.list_queues().await?).await
+    }
+
+    async fn read(client: &Client, queues: Vec<QueueView>) -> Result<Dump> {
         let mut dump = Dump::default();
-        for queue in client.list_queues().await? {
+        for queue in queues {
             let counters = queue.counts.into_iter().filter(|(_, count)| *count > 0).collect();
             dump.counters.insert(queue.name.to_string(), counters);
             let counted = dump.counted.entry(queue.name.to_string()).or_default();
