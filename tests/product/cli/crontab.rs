@@ -108,7 +108,7 @@ fn dead_jobs_of_a_deleted_schedule_raise_no_alert() {
 }
 
 #[test]
-fn schedule_of_an_import_by_0_1_3_keeps_its_name_and_its_options() {
+fn schedule_of_an_import_by_0_1_3_keeps_its_name_and_gets_the_limit() {
     let server = Server::start();
     let hash = Sha256::digest(r#"["cron",null,"php ./console app:report",0]"#);
     let old = format!("php-console-{:08x}", u32::from_be_bytes(hash[..4].try_into().unwrap()));
@@ -121,7 +121,7 @@ fn schedule_of_an_import_by_0_1_3_keeps_its_name_and_its_options() {
     assert!(rows[2][0].starts_with("app-dunning-"), "{rows:?}");
     let is_limited =
         |name: &str| server.run(&["schedule", "show", name, "--json"]).ok().out.contains("cron/");
-    assert_eq!([is_limited(&old), is_limited(&rows[2][0])], [false, true]);
+    assert_eq!([is_limited(&old), is_limited(&rows[2][0])], [true, true]);
 }
 
 #[test]
@@ -138,7 +138,7 @@ fn hanging_line_leaves_slots_for_the_others() {
     let id = server.run(&["schedule", "trigger", &rows[1][0]]).ok().out;
     server.run(&["job", "wait", id.trim(), "--timeout", "60s"]).ok();
     let list = server.run(&["schedule", "list"]).ok().out;
-    assert!(list.lines().any(|line| line.contains("sleep-900") && line.contains("waiting")), "{list}");
+    assert!(list.lines().any(|line| line.contains("sleep-900") && line.contains("running")), "{list}");
 }
 
 /// Runs the worker with the options of the drop-in, and without `HOME`.

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde_json::json;
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, Payload};
+use windlass_core::job::{GROUP, JobSpec, Payload};
 use windlass_core::requests::{GroupLimits, GroupsView, Request, ScheduleView};
 use windlass_core::schedule::{BadSchedule, CatchUp, ScheduleSpec, When};
 use windlass_core::shown::{shell_word, shown};
@@ -107,8 +107,11 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
             // Options that an operator has set since the first import stay.
             (spec.catch_up, spec.job) =
                 (old.catch_up, JobSpec { payload: spec.job.payload, ..old.job.clone() });
-        } else {
-            spec.job.options_mut().set_group(Some(format!("{GROUP_PREFIX}{}", spec.name)));
+        }
+        // This is the case for new lines, and for those that earlier versions have imported.
+        let lacks_group = spec.job.options_mut().headers.iter().all(|(name, _)| name != GROUP);
+        if lacks_group {
+            run_like_cron(&mut spec);
         }
         if let Some(twin) = stored
             .values()
@@ -123,7 +126,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
             report.refused.push(format!("line {line}: {error}"));
             continue;
         }
-        if old.is_none() && !std::mem::replace(&mut has_limit, true) {
+        if lacks_group && !std::mem::replace(&mut has_limit, true) {
             limit_groups(&server, &args.queue).await?;
         }
         report.add(
@@ -155,6 +158,13 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
     }
     report.note_lost_pauses(&paused);
     report.print(&args.queue, out)
+}
+
+/// Gives the schedule of a line its group and a live log, and lets it fire after a short restart.
+fn run_like_cron(spec: &mut ScheduleSpec) {
+    spec.job.set_live_log(true);
+    spec.job.set_fire_late(true);
+    spec.job.options_mut().set_group(Some(format!("{GROUP_PREFIX}{}", spec.name)));
 }
 
 /// Limits the runs of each line, unless the queue has a setting for these groups.
@@ -249,8 +259,6 @@ impl CrontabArgs {
         let mut job = JobSpec::new(shell::KIND, Payload::json(payload.to_string()));
         job.options_mut().max_attempts = Some(1);
         job.options_mut().headers.push(self.source());
-        job.set_live_log(true);
-        job.set_fire_late(true);
         Ok(ScheduleSpec {
             name: String::new(),
             when: When::Cron(entry.times.clone()),
