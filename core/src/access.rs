@@ -457,8 +457,8 @@ mod tests {
             );
         }
         assert!(allows(&limited, Operation::ListQueues, None).is_ok());
-        assert!(matches!(allows(&limited, Operation::StartBulk, None), Err(AccessDenied::Limited { .. })));
-        assert!(allows(&grant(Role::Operator, &[]), Operation::StartBulk, None).is_ok());
+        assert!(matches!(allows(&limited, Operation::DrainNode, None), Err(AccessDenied::Limited { .. })));
+        assert!(allows(&grant(Role::Operator, &[]), Operation::DrainNode, None).is_ok());
         assert!(matches!(
             allows(&grant(Role::Viewer, &["bulk"]), Operation::PauseQueue, Some(&queue("bulk"))),
             Err(AccessDenied::Role { .. })

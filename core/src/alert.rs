@@ -90,6 +90,13 @@ pub fn abridged(alerts: &[KeyedAlert], named_max: usize) -> Vec<KeyedAlert> {
     alerts.chunk_by(|one, next| one.code == next.code).flat_map(abridge).collect()
 }
 
+/// Whether the alert with this key is about the whole server, and not about the namespace that shows it.
+#[must_use]
+pub fn is_of_whole_server(key: &str) -> bool {
+    let mut parts = key.split(':');
+    parts.next() == Some("server") && !matches!(parts.next(), Some("token" | "outbox"))
+}
+
 impl AlertRules {
     /// Returns the rules of a queue.
     #[must_use]

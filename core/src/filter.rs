@@ -194,6 +194,12 @@ impl Filter {
         some.then(|| JobState::ALL.into_iter().filter(|state| wanted(*state)).collect())
     }
 
+    /// Whether a term asks for states, and does not only exclude some.
+    #[must_use]
+    pub fn names_state(&self) -> bool {
+        self.terms.iter().any(|term| matches!(term.test, Test::State(_)) && !term.negated)
+    }
+
     /// Whether the filter tests only states and queues, so that the queues' counts say how many jobs match.
     #[must_use]
     pub fn tests_only_states_and_queues(&self) -> bool {
@@ -278,6 +284,25 @@ impl Filter {
     #[must_use]
     pub fn without_as_of(mut self) -> Filter {
         self.terms.retain(|term| !matches!(term.test, Test::AsOf(_)));
+        self
+    }
+
+    /// This filter without the terms that a job may cease to match when it runs again and fails otherwise.
+    #[must_use]
+    pub fn without_attempt_terms(mut self) -> Filter {
+        use {MomentField as Moment, NumberField as Number, TextField as Text};
+        self.terms.retain(|term| {
+            !matches!(
+                term.test,
+                Test::Text(Text::Error | Text::Failure | Text::Worker, _)
+                    | Test::Number(
+                        Number::Attempt | Number::MaxAttempts | Number::Crashes | Number::Took,
+                        ..
+                    )
+                    | Test::Moment(Moment::RunAt | Moment::Ended, ..)
+                    | Test::Age(Compare::Less | Compare::LessOrEqual, _)
+            )
+        });
         self
     }
 

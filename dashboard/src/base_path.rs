@@ -71,28 +71,35 @@ pub(crate) fn with_links(base: &str, html: String) -> String {
     if base.is_empty() && !html.contains("\"/n/default/") {
         html
     } else {
-        map_links(&html, |url| link(base, url))
+        map_links(&html, |url| Some(link(base, url)))
     }
 }
 
 /// Applies [`below`] to every link in finished markup.
 pub(crate) fn with_prefix(prefix: &str, html: String) -> String {
-    if prefix.is_empty() { html } else { map_links(&html, |url| below(prefix, url)) }
+    if prefix.is_empty() { html } else { map_links(&html, |url| Some(below(prefix, url))) }
 }
 
+/// Turns the links in finished markup into plain text, unless `is_kept` accepts their URL.
+pub(crate) fn retain_links(html: &str, is_kept: impl Fn(&str) -> bool) -> String {
+    map_links(html, |url| is_kept(url.trim_end_matches('"')).then(|| url.to_owned()))
+}
+
+/// Replaces the value of each link attribute, or removes the attribute if `map` returns `None`.
+///
 /// User text is HTML-escaped in finished markup, so `<` and `>` only occur around tags, and `"` within a tag
 /// only around the values of attributes.
-fn map_links(html: &str, map: impl Fn(&str) -> String) -> String {
+fn map_links(html: &str, map: impl Fn(&str) -> Option<String>) -> String {
     let mut out = String::with_capacity(html.len() + html.len() / 16);
     for piece in html.split_inclusive('>') {
         let (text, tag) = piece.split_at(piece.find('<').unwrap_or(piece.len()));
         out.push_str(text);
         let mut is_link = false;
         for (index, part) in tag.split_inclusive('"').enumerate() {
-            if is_link {
-                out.push_str(&map(part));
-            } else {
-                out.push_str(part);
+            match is_link.then(|| map(part)) {
+                Some(Some(url)) => out.push_str(&url),
+                Some(None) => out.truncate(out.rfind(' ').unwrap_or(0)),
+                None => out.push_str(part),
             }
             let before_quote = part.trim_end_matches('"');
             is_link = index % 2 == 0 && LINK_ATTRIBUTES.iter().any(|name| before_quote.ends_with(name));

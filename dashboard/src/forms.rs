@@ -2,11 +2,13 @@
 
 pub(crate) mod action;
 pub(crate) mod bulk;
-mod deletion;
 pub(crate) mod enqueue;
 pub(crate) mod job_copy;
 pub(crate) mod job_edit;
+pub(crate) mod once;
+mod question;
 pub(crate) mod queue_limits;
+pub(crate) mod queue_settings;
 pub(crate) mod retention;
 pub(crate) mod schedule;
 pub(crate) mod tokens;
@@ -34,7 +36,7 @@ pub(crate) const ENCODED_SUFFIX: &str = ":encoded";
 pub(crate) struct Fields(Vec<(String, String)>);
 
 impl Fields {
-    pub(crate) async fn read(
+    async fn read(
         dashboard: &Dashboard,
         req: &HttpRequest,
         payload: web::Payload,
@@ -84,6 +86,15 @@ impl Fields {
         self.all(name).next().is_some_and(|typed| Some(typed) != self.all(&format!("old_{name}")).next())
     }
 
+    /// Checks that no edited field has another value in `present` than the page has shown.
+    fn check_edits(&self, present: &Fields) -> Result<(), Problem> {
+        let mut edited = present.0.iter().filter(|(name, _)| self.is_edited(name));
+        edited.try_for_each(|(name, present)| match self.all(&format!("old_{name}")).next() {
+            Some(shown) => check_edit([shown, self.get(name), present].map(plain)),
+            None => Ok(()),
+        })
+    }
+
     /// The value of a field that must be a valid name.
     fn name(&self, name: &str) -> Result<&str, Problem> {
         text::name(name, self.get(name)).map_err(Problem::invalid)
@@ -97,12 +108,25 @@ impl Fields {
 
     /// The fields that hold the initial values of a form about an existing job.
     fn initial_values(&self) -> impl Iterator<Item = &(String, String)> {
-        self.0.iter().filter(|(name, _)| name.starts_with("old_") || name == "original" || name == "key")
+        self.0.iter().filter(|(name, _)| name.starts_with("old_") || name == "original")
     }
 
     fn all<'a>(&'a self, name: &'a str) -> impl Iterator<Item = &'a str> {
         self.0.iter().filter(move |(key, _)| key == name).map(|(_, value)| value.as_str())
     }
+}
+
+/// Returns a text as it is after a round trip through a browser, which changes line breaks and replaces NUL.
+fn plain(text: &str) -> String {
+    text.trim().replace("\r\n", "\n").replace('\r', "\n").replace('\0', "\u{fffd}")
+}
+
+/// Refuses the edit of a field that someone else has changed since the form has shown it.
+fn check_edit<T: PartialEq>([shown, sent, present]: [T; 3]) -> Result<(), Problem> {
+    if sent == shown || present == shown || sent == present {
+        return Ok(());
+    }
+    Err(Problem::conflict("a field that you have edited was changed while this form was open; open it again"))
 }
 
 /// Returns `back` if it is a path on this node, and otherwise the overview, so that a form cannot redirect to

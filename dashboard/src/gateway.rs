@@ -46,7 +46,7 @@ pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) trace_url: OnceLock<String>,
     pub(crate) bodies: api::BodyBudget,
-    pub(crate) sessions: sign_in::BrowserSessions,
+    pub(crate) wrong_tokens: sign_in::WrongTokens,
     waiting: waiting::WaitingRequests,
     directory: Option<Arc<dyn Directory>>,
     mounted: RwLock<Mounted>,
@@ -71,7 +71,7 @@ impl Gateway {
             options,
             trace_url: OnceLock::new(),
             bodies: api::BodyBudget::default(),
-            sessions: sign_in::BrowserSessions::default(),
+            wrong_tokens: sign_in::WrongTokens::default(),
             waiting: waiting::WaitingRequests::default(),
             directory,
             mounted: RwLock::default(),
@@ -95,7 +95,8 @@ impl Gateway {
     /// Serves the namespace `name` from `backend`, in place of any earlier backend, and returns its
     /// dashboard.
     pub fn mount(&self, name: &NamespaceName, backend: Arc<dyn Backend>) -> Dashboard {
-        let inner = Arc::new(MountedNamespace::new(name.clone(), backend));
+        let sessions = backend.saved_sessions().into();
+        let inner = Arc::new(MountedNamespace { sessions, ..MountedNamespace::new(name.clone(), backend) });
         if let Some(replaced) = self.mounted_mut().insert(name.clone(), Arc::clone(&inner)) {
             replaced.live.stop();
         }

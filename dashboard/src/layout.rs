@@ -1,11 +1,13 @@
 //! Provides the layout that all pages share: language, theme, navigation and the notice after an action.
 
+use std::collections::BTreeSet;
+
 use actix_web::HttpRequest;
 use actix_web::cookie::{Cookie, SameSite, time::Duration};
 use actix_web::http::header;
 use askama::Template;
 
-use windlass_core::access::{Need, Principal};
+use windlass_core::access::{Need, Operation, Principal};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::time::Timestamp;
 
@@ -73,12 +75,10 @@ pub(crate) struct PageLayout {
     /// Whether to hide all controls that make changes, because the node or the user's role is read-only.
     pub(crate) read_only: bool,
     pub(crate) may_enqueue: bool,
-    /// Whether the visitor may start bulk operations, which needs the right to all queues.
-    pub(crate) may_bulk: bool,
+    /// The operations that the visitor may perform.
+    pub(crate) allowed: BTreeSet<Operation>,
     /// The time at which the page is rendered.
     pub(crate) now: Timestamp,
-    pub(crate) may_review: bool,
-    pub(crate) may_manage: bool,
     /// Name of the visitor's token; `None` without authentication, and before signing in.
     pub(crate) visitor: Option<String>,
     /// False if a proxy has signed the visitor in.
@@ -142,6 +142,8 @@ impl PageLayout {
         let manages = || caller.is_some_and(|caller| !dashboard.inner.backend.is_confined(caller));
         let may_list =
             may_switch && may(Need::Read) || namespace.is_default() && may(Need::Manage) && manages();
+        let is_allowed =
+            |it: &Operation| caller.is_some_and(|caller| dashboard.inner.backend.allows(caller, *it));
         let names = may_list.then(|| dashboard.gateway.names());
         PageLayout {
             namespace,
@@ -154,12 +156,8 @@ impl PageLayout {
             version: options.version.clone(),
             badge: options.badge.clone(),
             read_only: options.read_only || !may(Need::Steer),
-            may_bulk: !options.read_only
-                && may(Need::Steer)
-                && caller.is_some_and(|caller| !caller.grant.is_limited()),
+            allowed: Operation::ALL.iter().copied().filter(is_allowed).collect(),
             now: dashboard.now(),
-            may_review: may(Need::Review),
-            may_manage: may(Need::Manage),
             may_enqueue: !options.read_only && may(Need::Enqueue),
             visitor: caller.filter(|c| c.principal != Principal::Anyone).map(|c| c.name.clone()),
             signed_out: caller.is_none(),
@@ -168,6 +166,28 @@ impl PageLayout {
             notice: cookie(NOTICE_COOKIE).and_then(|value| read_notice(lang, &value)),
             host: host.to_owned(),
             native_addr: options.native_addr.clone(),
+        }
+    }
+
+    /// Whether the visitor may perform an operation on at least some queues.
+    pub(crate) fn may(&self, operation: Operation) -> bool {
+        self.allowed.contains(&operation)
+    }
+
+    pub(crate) fn may_read(&self) -> bool {
+        self.may(Operation::GetOverview)
+    }
+
+    pub(crate) fn sees_all_queues(&self) -> bool {
+        self.may(Operation::ListConnections)
+    }
+
+    /// Returns the URL of the first page that the visitor may open, and the key of its name.
+    pub(crate) fn home(&self) -> (&'static str, &'static str) {
+        match (self.may_read() || self.signed_out, self.may_enqueue) {
+            (true, _) => ("/", "nav.overview"),
+            (false, true) => ("/enqueue", "nav.enqueue"),
+            (false, false) => ("/docs/api", "nav.api"),
         }
     }
 
@@ -201,7 +221,8 @@ impl PageLayout {
             entry("/streams", "nav.streams", "stream", NavItem::Streams, "g m"),
             entry("/cluster", "nav.cluster", "cluster", NavItem::Cluster, "g c"),
         ];
-        if !self.namespaces.is_empty() {
+        entries.retain(|_| self.may_read());
+        if !self.namespaces.is_empty() && self.sees_all_queues() {
             // Namespaces are managed in `default`.
             entries.push(entry(
                 "/n/default/namespaces",
@@ -211,10 +232,10 @@ impl PageLayout {
                 "g n",
             ));
         }
-        if self.may_review {
+        if self.may(Operation::ListAudit) {
             entries.push(entry("/audit", "nav.audit", "check", NavItem::Audit, "g l"));
         }
-        if self.may_manage {
+        if self.may(Operation::ListTokens) {
             entries.push(entry("/tokens", "nav.tokens", "key", NavItem::Tokens, "g k"));
         }
         entries.push(entry("/docs/api", "nav.api", "code", NavItem::Docs, "g a"));
@@ -236,7 +257,7 @@ impl PageLayout {
     pub(crate) fn switcher(&self) -> Vec<SwitcherEntry> {
         let section =
             self.entries().into_iter().find(|entry| entry.here && self.place != NavItem::Namespaces);
-        let path = section.map_or("/", |entry| entry.href);
+        let path = section.map_or(self.home().0, |entry| entry.href);
         let entry = |name: &NamespaceName| SwitcherEntry {
             href: format!("{}{path}", base_path::explicit(name)),
             name: name.to_string(),
@@ -320,7 +341,8 @@ pub(crate) fn cookie(name: &'static str, value: String, seconds: i64) -> Cookie<
     // values are not secret.
     Cookie::build(name, value)
         .path("/")
-        .same_site(SameSite::Strict)
+        // With `Strict`, a link in an alert would open the dashboard without its cookies.
+        .same_site(SameSite::Lax)
         .max_age(Duration::seconds(seconds))
         .finish()
 }

@@ -50,7 +50,7 @@ use std::time::Duration;
 
 use actix_web::HttpRequest;
 use futures_util::future::OptionFuture;
-use windlass_core::access::{Attempt, Caller, Denial, Principal, without_secrets};
+use windlass_core::access::{Attempt, Caller, Denial, Operation, Principal, without_secrets};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::clip;
 use windlass_core::namespace::{NamespaceName, no_namespace};
@@ -70,6 +70,7 @@ pub use gateway::{
 pub use pages::overview::alert_address;
 pub use problem::{no_response, refusal};
 pub use routes::{Gate, ROUTES, Route, RouteMethod};
+pub use sign_in::{SavedSessions, Session};
 pub use standby_page::{standby_page, wants_page};
 
 #[doc(hidden)]
@@ -126,6 +127,26 @@ pub trait Backend: Send + Sync + 'static {
         let _ = caller;
         false
     }
+
+    /// Whether a caller may perform an operation on at least some queues. Pages offer only such operations.
+    /// By default its grant decides.
+    fn allows(&self, caller: &Caller, operation: Operation) -> bool {
+        windlass_core::access::allows(&caller.grant, operation, None).is_ok()
+    }
+
+    /// Returns the browser sessions that were saved last. It is called once, when the namespace is mounted.
+    /// The default returns none.
+    fn saved_sessions(&self) -> SavedSessions {
+        SavedSessions::default()
+    }
+
+    /// Replaces the saved browser sessions. By default they are not saved.
+    fn save_sessions(&self, _: Vec<Session>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        Box::pin(async {})
+    }
+
+    /// Makes the next searches scan the jobs again instead of reusing a result. By default it does nothing.
+    fn expire_searches(&self) {}
 
     /// Executes the request of an HTTP worker. By default it is refused.
     fn work(&self, caller: &Arc<Caller>, request: WorkRequest) -> WorkResponseFuture {
@@ -255,6 +276,11 @@ pub trait Backend: Send + Sync + 'static {
         None
     }
 
+    /// Returns why the last upload of the continuous backup has failed. The default returns `None`.
+    fn backup_error(&self) -> Option<String> {
+        None
+    }
+
     /// Returns when a backup of the store was last read to its end. The default returns `None`.
     fn last_backup_at(&self) -> Option<Timestamp> {
         None
@@ -319,13 +345,23 @@ pub(crate) struct MountedNamespace {
     pub(crate) live: live::LiveStreams,
     pub(crate) other_queues: api::metrics::OtherQueues,
     pub(crate) awaited_jobs: api::wait_many::AwaitedJobs,
+    pub(crate) sessions: sign_in::BrowserSessions,
+    pub(crate) submissions: forms::once::Submissions,
 }
 
 impl MountedNamespace {
     fn new(namespace: NamespaceName, backend: Arc<dyn Backend>) -> MountedNamespace {
-        let (live, other_queues) = (live::LiveStreams::default(), api::metrics::OtherQueues::default());
-        let (base, awaited_jobs) = (base_path::of(&namespace), api::wait_many::AwaitedJobs::default());
-        MountedNamespace { base, namespace, exists: true, backend, live, other_queues, awaited_jobs }
+        MountedNamespace {
+            base: base_path::of(&namespace),
+            namespace,
+            exists: true,
+            backend,
+            live: live::LiveStreams::default(),
+            other_queues: api::metrics::OtherQueues::default(),
+            awaited_jobs: api::wait_many::AwaitedJobs::default(),
+            sessions: sign_in::BrowserSessions::default(),
+            submissions: forms::once::Submissions::default(),
+        }
     }
 }
 
@@ -358,8 +394,8 @@ impl Dashboard {
         &self.gateway.shared.options
     }
 
-    pub(crate) fn sessions(&self) -> &sign_in::BrowserSessions {
-        &self.gateway.shared.sessions
+    pub(crate) fn wrong_tokens(&self) -> &sign_in::WrongTokens {
+        &self.gateway.shared.wrong_tokens
     }
 
     /// Whether the request's caller is valid in every namespace.

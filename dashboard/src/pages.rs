@@ -27,18 +27,19 @@ pub(crate) mod workflows;
 use actix_web::http::{StatusCode, header};
 use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
-use windlass_core::access::Operation;
+use windlass_core::access::{Need, Operation};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::{FailureId, JobAct, Request};
 
 use crate::api::Segment;
 use crate::api::queues::find;
 use crate::format::visible;
+use crate::forms::once;
 use crate::i18n::Lang;
 use crate::layout::{self, NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
 use crate::sign_in::caller_of;
-use crate::{Dashboard, base_path};
+use crate::{Dashboard, base_path, routes};
 
 /// A part of a page that changes: the element's id and its markup.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -194,10 +195,7 @@ impl View {
             View::Schedules => schedules::load(dashboard, shell).await?.fragments(),
             View::Firings(name) => firings::load(dashboard, shell, name.clone()).await?.fragments(),
         };
-        let linked = |Fragment { id, html }| Fragment {
-            id,
-            html: base_path::with_prefix(&prefix, base_path::with_links(&dashboard.inner.base, html)),
-        };
+        let linked = |Fragment { id, html }| Fragment { id, html: with_links(dashboard, &prefix, html) };
         Ok(drawn.map_err(|e| render_error(&e))?.into_iter().map(linked).collect())
     }
 }
@@ -259,8 +257,25 @@ pub(crate) fn html(
     if req.cookie(layout::NOTICE_COOKIE).is_some() {
         response.cookie(layout::cookie(layout::NOTICE_COOKIE, String::new(), 0));
     }
-    let html = base_path::with_links(&caller_of(req).inner.base, visible(text));
-    response.body(base_path::with_prefix(base_path::proxy_prefix(req.headers()), html))
+    let prefix = base_path::proxy_prefix(req.headers());
+    let dashboard = caller_of(req);
+    response.body(with_links(&dashboard, prefix, once::with_keys(&dashboard, &visible(text))))
+}
+
+/// Completes the links of finished markup, and removes those that the visitor may not follow.
+fn with_links(dashboard: &Dashboard, prefix: &str, mut html: String) -> String {
+    // The roles of applications may open the page of a job or workflow, but few of the pages that it names.
+    if let Some(role) = dashboard.caller.as_ref().map(|it| it.grant.role).filter(|it| !it.allows(Need::Read))
+    {
+        html =
+            base_path::retain_links(&html, |url| routes::need_of(url).is_none_or(|need| role.allows(need)));
+    }
+    base_path::with_prefix(prefix, base_path::with_links(&dashboard.inner.base, html))
+}
+
+/// Sends the browser to another page of the namespace.
+pub(crate) fn redirect(to: &str) -> HttpResponse {
+    HttpResponse::SeeOther().insert_header((header::LOCATION, to)).finish()
 }
 
 #[derive(Template)]

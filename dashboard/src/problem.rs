@@ -146,6 +146,10 @@ impl Problem {
         ApiError::new(ErrorCode::Invalid, detail).into()
     }
 
+    pub(crate) fn conflict(detail: impl Into<String>) -> Problem {
+        ApiError::new(ErrorCode::Conflict, detail).into()
+    }
+
     pub(crate) fn no_response(what: &str) -> Problem {
         let detail = format!("{what}; the request may have been executed");
         Problem::new(StatusCode::BAD_GATEWAY, "no_response", "The owner did not respond", detail)

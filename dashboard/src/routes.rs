@@ -3,7 +3,7 @@
 
 mod registration;
 
-pub(crate) use registration::{register, unknown};
+pub(crate) use registration::{need_of, register, unknown};
 use windlass_core::access::{Need, Operation};
 use windlass_core::requests::body::{JobBody, ScheduleBody, TriggerBody, UpdateBody};
 use windlass_core::requests::{
@@ -149,8 +149,11 @@ macro_rules! call {
     };
 }
 
-/// Defines a route that shows its errors as HTML pages.
+/// Defines the route of a page or a form, which shows its errors as HTML pages.
 macro_rules! page {
+    (Post $gate:ident $path:literal => $handler:path) => {
+        Route::new(RouteMethod::Post, gate!($gate), $path, || forms::once::to($handler))
+    };
     ($verb:ident $gate:ident $path:literal => $handler:path) => {
         Route::new(RouteMethod::$verb, gate!($gate), $path, || pages::to($handler))
     };
@@ -534,6 +537,7 @@ pub const ROUTES: &[Route] = &[
     page!(Get Read "/namespaces" => pages::namespaces::show),
     page!(Get Read "/schedules" => pages::schedules::show),
     page!(Get Read "/schedules/{name}/firings" => pages::firings::show),
+    page!(Get Read "/schedules/{name}" => pages::firings::redirect),
     page!(Get Steer "/schedules/new" => forms::schedule::show),
     page!(Post Steer "/schedules/new" => forms::schedule::submit),
     page!(Get Enqueue "/enqueue" => forms::enqueue::show),

@@ -1,12 +1,13 @@
 //! Authenticates HTTP requests in a middleware that runs before every route.
 //!
 //! Programs send an access token with every request (`Authorization: Bearer …`). Browsers send it once, on
-//! `/login`, and get a session: a random id in a cookie that scripts cannot read and other sites cannot send.
-//! A session ends when its token does, and is valid in the same namespaces.
+//! `/login`, and get a session: a random id in a cookie that scripts cannot read. Another site can send it
+//! only with a link to a page. A session ends when its token does, and is valid in the same namespaces.
 
 mod browser_sessions;
 pub(crate) mod login;
 pub(crate) mod remote_sessions;
+mod wrong_tokens;
 
 use std::borrow::Cow;
 use std::future::{Ready, ready};
@@ -22,19 +23,20 @@ use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, HttpResponse, Resp
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use windlass_core::access::{Caller, Denial, Principal, TokenRole};
-use windlass_core::namespace::{choose, no_namespace};
+use windlass_core::namespace::{NamespaceName, choose, no_namespace};
 use windlass_core::requests::{ApiError, ErrorCode};
 
 pub(crate) use self::browser_sessions::BrowserSessions;
+pub use self::browser_sessions::{SavedSessions, Session};
+pub(crate) use self::wrong_tokens::WrongTokens;
 use crate::api::rabbitmq;
 use crate::format::encode;
 use crate::problem::Problem;
 use crate::routes::{self, Gate, RouteMethod};
-use crate::{ConnectionOrigin, Dashboard, pages};
+use crate::{ConnectionOrigin, Dashboard, Gateway, pages};
 
-/// The maximum number of session cookies that are looked at. A browser sends at most two: one for the
-/// namespace, and one for the whole server.
-const COOKIES_MAX: usize = 2;
+/// The cookie with the id of a session that is valid in `default` or in all namespaces.
+const COOKIE: &str = "windlass_session";
 
 /// Extracts the dashboard with the rights of the caller that the middleware has authenticated.
 impl FromRequest for Dashboard {
@@ -86,7 +88,7 @@ pub(crate) async fn authorize(
             if shown {
                 dashboard.refused(req.request(), Denial::Token, &error.message);
             }
-            let delayed = if shown { dashboard.sessions().slow_down().await } else { Ok(()) };
+            let delayed = if shown { dashboard.wrong_tokens().slow_down().await } else { Ok(()) };
             Some(delayed.map_or_else(|busy| busy.error_response(), |()| ask_to_sign_in(req.request(), error)))
         }
         (Some(Gate::Needs(_)), Ok(_)) if !dashboard.inner.exists && !creates_namespace => {
@@ -123,8 +125,10 @@ fn route(method: &Method, path: &str) -> Option<&'static routes::Route> {
 /// Authenticates by the token in the request, or by the browser's session.
 async fn identify(dashboard: &Dashboard, req: &HttpRequest) -> Result<Arc<Caller>, ApiError> {
     let token = token_of(req);
-    if token.is_none() {
-        for id in session_ids(req) {
+    // A link on another site may open a page, but must not start a download or a read through the API.
+    let is_foreign = || req.headers().get("sec-fetch-site").is_some_and(|site| site == "cross-site");
+    if token.is_none() && !(is_foreign() && req.path().starts_with("/api/")) {
+        for id in session_ids(dashboard, req) {
             if let Some(caller) = find_session(dashboard, req, &id).await {
                 return Ok(caller);
             }
@@ -177,25 +181,31 @@ fn check_token(dashboard: &Dashboard, token: Option<&str>, req: &HttpRequest) ->
     }
 }
 
-/// Returns the ids in the request's session cookies. Browsers send the cookie of the namespace first.
-fn session_ids(req: &HttpRequest) -> Vec<String> {
+/// Returns the name of the cookie for a session that is valid only in one namespace. Each has its own, so
+/// that a browser can be signed in to several.
+fn cookie_of(namespace: &NamespaceName) -> String {
+    if namespace.is_default() { COOKIE.to_owned() } else { format!("{COOKIE}.{namespace}") }
+}
+
+/// Returns the ids in the cookies that may be valid in the dashboard's namespace, its own first.
+fn session_ids(dashboard: &Dashboard, req: &HttpRequest) -> Vec<String> {
     // Most requests are from programs, and parsing would allocate even without cookies.
     if !req.headers().contains_key(header::COOKIE) {
         return Vec::new();
     }
-    let Ok(cookies) = req.cookies() else { return Vec::new() };
-    let sessions = cookies.iter().filter(|cookie| cookie.name() == browser_sessions::COOKIE);
-    sessions.take(COOKIES_MAX).map(|cookie| cookie.value().to_owned()).collect()
+    let cookies = [req.cookie(&cookie_of(&dashboard.inner.namespace)), req.cookie(COOKIE)];
+    let mut ids = Vec::from_iter(cookies.into_iter().flatten().map(|cookie| cookie.value().to_owned()));
+    ids.dedup();
+    ids
 }
 
 /// Returns the caller of a session, if the session is valid in the dashboard's namespace.
 async fn find_session(dashboard: &Dashboard, req: &HttpRequest, id: &str) -> Option<Arc<Caller>> {
-    let inner = &dashboard.inner;
-    let caller = match dashboard.sessions().find(id) {
-        Some(session) => {
-            let is_valid_here = session.namespace.is_none_or(|name| inner.exists && name == inner.namespace);
-            is_valid_here.then_some(session.caller)?
-        }
+    let (inner, began_in) = (&dashboard.inner, browser_sessions::began_in(id)?);
+    let caller = match dashboard.gateway.local(&began_in) {
+        Some(home) => home.inner.sessions.find(id).filter(|caller| {
+            inner.exists && began_in == inner.namespace || home.inner.backend.is_cluster_wide(caller)
+        })?,
         None => remote_sessions::find(&dashboard.gateway, req, id).await?,
     };
     // Without tokens, each connection's user is checked. Browsers also send the cookie to the other ports of
@@ -203,14 +213,17 @@ async fn find_session(dashboard: &Dashboard, req: &HttpRequest, id: &str) -> Opt
     (caller.principal != Principal::Anyone && inner.backend.is_live(&caller)).then_some(caller)
 }
 
-/// Ends the browser's sessions that are valid in the dashboard's namespace.
-async fn end_sessions(dashboard: &Dashboard, req: &HttpRequest) {
-    for id in session_ids(req) {
-        match dashboard.sessions().find(&id).map(|session| session.namespace) {
-            Some(Some(name)) if name != dashboard.inner.namespace => {}
-            Some(_) => dashboard.sessions().end(&id),
-            None => remote_sessions::end(&dashboard.gateway, req, &id).await,
-        }
+/// Ends a session on the node that has it.
+async fn end_session(gateway: &Gateway, req: &HttpRequest, id: &str) {
+    match browser_sessions::began_in(id).and_then(|name| gateway.local(&name)) {
+        Some(home) => end_local_session(&home, id).await,
+        None => remote_sessions::end(gateway, req, id).await,
+    }
+}
+
+async fn end_local_session(home: &Dashboard, id: &str) {
+    if home.inner.sessions.end(id) {
+        browser_sessions::save(&home.inner).await;
     }
 }
 

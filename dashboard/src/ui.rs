@@ -311,10 +311,10 @@ impl Ask {
     }
 
     /// The attributes that the script needs to show the dialog.
-    fn attributes(&self) -> String {
+    pub(crate) fn attributes(&self) -> Html {
         let (question, yes) = (shown(&self.question), shown(&self.yes));
         let loss = if self.is_loss { " data-loss" } else { "" };
-        format!(" data-ask=\"{}\" data-yes=\"{}\"{loss}", esc(&question), esc(&yes))
+        Html(format!(" data-ask=\"{}\" data-yes=\"{}\"{loss}", esc(&question), esc(&yes)))
     }
 }
 
@@ -344,23 +344,24 @@ pub(crate) struct Button<'a> {
     pub(crate) class: &'a str,
     /// Confirmation dialog, if needed.
     pub(crate) confirm: Option<Ask>,
-    /// The URL to return to; empty for the current page.
+    /// The URL to show afterwards, if the action deletes the object of the current page.
     pub(crate) back: &'a str,
 }
 
 impl Button<'_> {
-    /// Renders the button's form, or nothing if the page is read-only.
+    /// Renders the button's form, or nothing if the visitor may not perform its action.
     pub(crate) fn html(&self, shell: &PageLayout) -> Html {
-        if shell.read_only {
+        if !crate::forms::action::is_allowed(shell, self.action, self.fields) {
             return Html(String::new());
         }
         let mut fields = hidden("do", self.action).0;
         for (name, value) in self.fields {
             fields.push_str(&hidden(name, value).0);
         }
-        let back = if self.back.is_empty() { &shell.here } else { self.back };
+        let (back, leaves) =
+            if self.back.is_empty() { (&*shell.here, "") } else { (self.back, " data-leaves") };
         fields.push_str(&hidden("back", back).0);
-        let ask = self.confirm.as_ref().map_or(String::new(), Ask::attributes);
+        let ask = self.confirm.as_ref().map_or(String::new(), |ask| ask.attributes().0);
         let text = esc(self.text);
         let (class, label, body) = if self.slim {
             ("ghost slim ", format!(" aria-label=\"{text}\" title=\"{text}\""), icon(self.icon).0)
@@ -368,7 +369,7 @@ impl Button<'_> {
             ("", String::new(), format!("{}<span>{text}</span>", icon(self.icon)))
         };
         Html(format!(
-            "<form method=\"post\" action=\"/do\" class=\"act\">{fields}\
+            "<form method=\"post\" action=\"/do\" class=\"act\"{leaves}>{fields}\
              <button class=\"{class}{}\"{label}{ask}>{body}</button></form>",
             self.class
         ))

@@ -17,6 +17,7 @@ mod namespaces;
 mod refusals;
 pub(crate) mod rights;
 mod secret;
+mod sessions;
 mod tokens;
 
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -61,6 +62,8 @@ struct AccessState {
     scope: Scope,
     state: Mutex<TokenTable>,
     refusals: Refusals,
+    /// The browser sessions at the time when the namespace was opened.
+    sessions: Vec<sessions::StoredSession>,
     connections: Arc<Mutex<connections::ConnectionList>>,
     changes: AtomicU64,
     /// Serialises token changes, so that each is durable before the next begins.
@@ -137,6 +140,7 @@ impl Access {
         let change_lock = tokio::sync::Mutex::default();
         let (refusals, changes) = (Refusals::default(), AtomicU64::new(0));
         let inner = AccessState {
+            sessions: sessions::load(&writer).unwrap_or_default(),
             writer,
             connections: Arc::default(),
             clock,

@@ -225,6 +225,7 @@ impl DispatcherParts {
     /// connection that is closed gracefully afterwards still sends the response.
     pub(crate) async fn answered(&self) {
         self.changes.close();
+        self.bulks.shut_down();
         self.changes.wait().await;
     }
 
@@ -277,6 +278,8 @@ impl DispatcherParts {
         let _unanswered = operation.is_audited().then(|| self.changes.token());
         let target = if operation.is_audited() { describe(&request) } else { String::new() };
         let annotation = series::annotation_for(&request);
+        // A caller with some queues must not mark the charts of the others.
+        let annotation = annotation.filter(|(queue, _)| queue.is_some() || !caller.grant.is_limited());
         let result = match self.check(caller, &request).await {
             Ok(()) if operation.has(Flag::Waits) => {
                 self.access.hold(caller, self.execute(caller, request)).await

@@ -86,7 +86,7 @@ fn dead_jobs_give_one_message_and_one_end_across_a_refusal() {
     let hanging = next(&site, &requests);
     site.running_job("other", json!({})).ack(Value::Null);
     assert!(hanging.head.starts_with("POST /secret?a=1 "), "{}", hanging.head);
-    assert!(text(&hanging.body["text"]).contains("jobs: 1000` <http://127.0.0.1:"), "{}", hanging.body);
+    assert!(text(&hanging.body["text"]).contains("error: 1000` <http://127.0.0.1:"), "{}", hanging.body);
     hanging.respond(500);
     let alerts = site.until("/alerts", |alerts| alerts[0]["code"] == "server").to_string();
     assert!(alerts.contains("alert_url") && !alerts.contains("secret"), "{alerts}");
@@ -112,9 +112,9 @@ fn until_text(site: &Site, requests: &mpsc::Receiver<Posted>, words: &str) {
 fn new_cause_is_sent_and_the_end_says_that_the_jobs_are_still_dead() {
     let (site, requests) = with_receiver("--alert-url");
     kill_jobs_with(&site, 1, "send", "address rejected");
-    until_text(&site, &requests, "address rejected; its dead jobs: 1");
+    until_text(&site, &requests, "address rejected; dead jobs of this kind, with any error: 1");
     kill_jobs_with(&site, 200, "send", "authentication failed");
-    until_text(&site, &requests, "authentication failed; its dead jobs: 201");
+    until_text(&site, &requests, "authentication failed; dead jobs of this kind, with any error: 201");
     site.advance(26 * HOUR_MS);
     until_text(
         &site,
@@ -170,7 +170,9 @@ fn flood_of_dead_jobs_hides_no_earlier_failure() {
     assert_eq!(keys(&site).as_array().unwrap().len(), 1);
     kill_jobs(&site, 300, "second");
     assert_eq!(keys(&site), json!(["failure:default:first", "failure:default:second"]));
-    site.until("/alerts", |alerts| text(&alerts[0]["text"]).ends_with("its dead jobs: 1"));
+    site.until("/alerts", |alerts| {
+        text(&alerts[0]["text"]).ends_with("dead jobs of this kind, with any error: 1")
+    });
     site.advance(26 * HOUR_MS);
     assert_eq!(keys(&site), json!([]));
 }

@@ -16,6 +16,7 @@ mod keyboard;
 mod limits;
 mod live;
 mod names;
+mod once;
 mod overview;
 mod phone;
 mod pictures;

@@ -9,6 +9,7 @@ mod delivery;
 mod deploy;
 mod guarantees;
 mod output;
+mod pages;
 mod proxy;
 mod results;
 mod schedule_runs;

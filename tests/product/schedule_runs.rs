@@ -35,7 +35,8 @@ fn slow_run_that_fails_after_later_ones_have_succeeded_raises_the_alert() {
     site.ok("PUT /schedules/s", &json!({"every_ms": HOUR_MS, "kind": "shell"}));
     site.post("/schedules/s/trigger");
     let slow = site.take("shell");
-    until_newest(&site, "running");
+    // The schedule keeps a run beyond the last ten only if it has seen it running.
+    site.advance(0);
     for _ in 0..12 {
         site.post("/schedules/s/trigger");
         site.take("shell").ack(Value::Null);

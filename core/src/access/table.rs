@@ -147,10 +147,10 @@ operations! {
     DeleteJob "job.delete" Steer Once 1 "Delete a job.";
     RetryDead "dead.retry" Steer Once 1 [Broadcast Stepwise] "Retry the dead jobs of a queue.";
     DeleteDead "dead.delete" Steer Once 1 [Broadcast Stepwise] "Delete the dead jobs of a queue.";
-    StartBulk "bulk.start" Steer Once 1 [AllQueues] "Start a bulk operation.";
-    ListBulks "bulk.list" Read Repeat 1 [AllQueues] "List bulk operations.";
-    GetBulk "bulk.get" Read Repeat 1 [AllQueues] "Get one bulk operation.";
-    CancelBulk "bulk.cancel" Steer Repeat 1 [AllQueues] "Cancel a bulk operation.";
+    StartBulk "bulk.start" Steer Once 1 "Start a bulk operation.";
+    ListBulks "bulk.list" Read Repeat 1 "List bulk operations.";
+    GetBulk "bulk.get" Read Repeat 1 "Get one bulk operation.";
+    CancelBulk "bulk.cancel" Steer Repeat 1 "Cancel a bulk operation.";
     ListQueues "queue.list" Read Repeat 1 "List queues.";
     PauseQueue "queue.pause" Steer Repeat 1 [Broadcast] "Pause a queue.";
     ResumeQueue "queue.resume" Steer Repeat 1 [Broadcast] "Resume a paused queue.";

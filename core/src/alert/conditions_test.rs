@@ -117,7 +117,8 @@ fn dead_jobs_are_counted_by_kind_and_do_not_end_as_repaired() {
         facts(|it| drop(it.deaths.insert(mail(), deaths)))
     };
     let kinds = [("send", 1), ("print", 301)];
-    let alert = only(&dead(24, &kinds), "failure:mail:send", ": refused; its dead jobs: 1");
+    let alert =
+        only(&dead(24, &kinds), "failure:mail:send", ": refused; dead jobs of this kind, with any error: 1");
     only(&dead(24, &[]), "failure:mail:send", "all kinds in this queue: 302");
     none(&dead(25, &kinds));
     let rules = AlertRules::default();

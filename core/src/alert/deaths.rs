@@ -85,7 +85,10 @@ impl Deaths {
                 let cause = Cause { kind: kind.clone(), error: error.clone() }.id();
                 let text = match (self.count_of(kind), self.count) {
                     (Some(count), _) => {
-                        format!("jobs of {kind} are dying in queue {queue}: {error}; its dead jobs: {count}")
+                        format!(
+                            "jobs of {kind} are dying in queue {queue}: {error}; dead jobs of this kind, with \
+                             any error: {count}"
+                        )
                     }
                     (None, count) => format!(
                         "jobs of {kind} are dying in queue {queue}: {error}; dead jobs of all kinds in this \

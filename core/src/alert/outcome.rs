@@ -36,6 +36,9 @@ impl Facts {
             (Some(queue), AlertCode::Wait) => Repaired(format!("the job of queue {queue} no longer runs")),
             (Some(queue), AlertCode::Full) => Repaired(format!("queue {queue} accepts jobs again")),
             (None, AlertCode::Schedule) if !subject.is_empty() => self.outcome_of_schedule(subject),
+            (None, AlertCode::Server) if subject.starts_with("node:") => {
+                Repaired(format!("{} is back, or has been gone for an hour", subject.replacen(':', " ", 1)))
+            }
             (None, AlertCode::Unrouted) => {
                 Unrepaired(format!("this has not happened again for ten minutes: {}", alert.text))
             }

@@ -203,6 +203,13 @@ impl Uploader {
         }
     }
 
+    /// Returns the error of the last upload, if it has failed.
+    #[must_use]
+    pub fn last_error(&self) -> Option<String> {
+        let state = self.state();
+        state.log_error.as_ref().or(state.base_error.as_ref()).map(ToString::to_string)
+    }
+
     /// Returns the largest [lag](BackupStatus::lag_ms) of any store, in milliseconds.
     #[must_use]
     pub fn lag_ms(&self) -> u64 {

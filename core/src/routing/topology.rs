@@ -211,6 +211,12 @@ impl Exchange {
     }
 }
 
+/// A step on the way of a message.
+pub(super) enum Hop<'a> {
+    Binding(&'a Binding),
+    Alternate { from: &'a str, to: &'a str },
+}
+
 /// One modification of the routing table.
 #[derive(Debug, Clone)]
 pub(super) enum Edit {
@@ -353,24 +359,48 @@ impl Topology {
         let prepared = OnceCell::new();
         let prepare = || job.get_or_init(message.job).as_ref().map(PreparedJob::new);
         let header: FindHeader<'_> = message.header;
-        let passes = |binding: &&Arc<Binding>| {
-            binding.headers.matches(header)
-                && binding.filter.matches(|| prepared.get_or_init(prepare).as_ref())
+        let passes = |binding: &Binding| {
+            let job = || prepared.get_or_init(prepare).as_ref();
+            Some(binding.headers.matches(header) && binding.filter.matches(job))
         };
-        let (mut queues, mut visited, mut pending) = (BTreeSet::new(), BTreeSet::new(), vec![exchange]);
-        while let Some(name) = pending.pop() {
-            let Some(exchange) = self.exchanges.get(name).filter(|_| visited.insert(name)) else { continue };
+        let mut queues = BTreeSet::new();
+        self.walk(exchange, routing_keys, passes, |hop| {
+            if let Hop::Binding(Binding { to: Destination::Queue(queue), .. }) = hop {
+                queues.insert(queue.clone());
+            }
+        });
+        Ok(queues)
+    }
+
+    /// Calls `take` for each hop of a message. `passes` says whether the message meets the conditions of a
+    /// binding. If it returns `None` for unknown, the hops of both outcomes are taken.
+    pub(super) fn walk<'a>(
+        &'a self,
+        exchange: &'a str,
+        routing_keys: &[&str],
+        passes: impl Fn(&Binding) -> Option<bool>,
+        mut take: impl FnMut(Hop<'a>),
+    ) {
+        let (mut visited, mut pending) = (BTreeSet::new(), vec![exchange]);
+        while let Some(from) = pending.pop() {
+            let Some(exchange) = self.exchanges.get(from).filter(|_| visited.insert(from)) else { continue };
             let mut has_match = false;
-            for binding in routing_keys.iter().flat_map(|key| exchange.candidates(key)).filter(&passes) {
-                has_match = true;
-                match &binding.to {
-                    Destination::Queue(queue) => drop(queues.insert(queue.clone())),
-                    Destination::Exchange(name) => pending.push(name),
+            for binding in routing_keys.iter().flat_map(|key| exchange.candidates(key)) {
+                let verdict = passes(binding);
+                if verdict == Some(false) {
+                    continue;
+                }
+                has_match |= verdict.is_some();
+                take(Hop::Binding(binding));
+                if let Destination::Exchange(name) = &binding.to {
+                    pending.push(name);
                 }
             }
-            pending.extend(exchange.record.alternate.as_deref().filter(|_| !has_match));
+            if let Some(to) = exchange.record.alternate.as_deref().filter(|_| !has_match) {
+                take(Hop::Alternate { from, to });
+                pending.push(to);
+            }
         }
-        Ok(queues)
     }
 
     /// Records that a client has used a queue, which postpones its expiry.

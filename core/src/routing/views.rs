@@ -1,7 +1,10 @@
 //! Builds the views of the topology that clients see. A token that is limited to some names sees only those
 //! queues and exchanges.
 
-use super::{Binding, Destination, QueueType, RoutingError, Topology};
+use std::collections::BTreeSet;
+
+use super::topology::Hop;
+use super::{Binding, Destination, QueueType, RoutingError, TopicSet, Topology};
 use crate::access::Grant;
 use crate::id::QueueName;
 use crate::requests::{BindingView, ExchangeView, QueueRoutingView};
@@ -19,8 +22,9 @@ impl Topology {
         views.collect()
     }
 
-    /// The bindings of an exchange that match a routing key. Their headers and filters may still exclude a
-    /// message.
+    /// Returns each hop of a message with this routing key: bindings, alternate exchanges, and the
+    /// subscriptions of the streams that it reaches. Their headers and filters may still exclude a message.
+    /// The default exchange leads to the queue or stream that the key names, which must exist.
     ///
     /// # Errors
     /// [`RoutingError::NoExchange`] if the exchange does not exist.
@@ -30,12 +34,51 @@ impl Topology {
         exchange: &str,
         routing_key: &str,
     ) -> Result<Vec<BindingView>, RoutingError> {
-        let found =
-            self.exchanges.get(exchange).ok_or_else(|| RoutingError::NoExchange(exchange.to_owned()))?;
-        let mut views: Vec<_> =
-            found.candidates(routing_key).filter_map(|binding| binding.view(grant)).collect();
-        views.sort_unstable();
+        let mut views = Vec::new();
+        if exchange.is_empty() {
+            let direct =
+                QueueName::new(routing_key).map(|it| Binding::new("", routing_key, Destination::Queue(it)));
+            views.extend(direct.ok().and_then(|binding| binding.view(grant)));
+        } else {
+            self.exchange(exchange)?;
+            let passes = |it: &Binding| {
+                (it.headers.is_empty() && it.filter.is_empty()).then(|| it.headers.matches(&|_| None))
+            };
+            self.walk(exchange, &[routing_key], passes, |hop| {
+                views.extend(match hop {
+                    Hop::Binding(binding) => binding.view(grant),
+                    Hop::Alternate { from, to } => {
+                        Binding::new(from, "#", Destination::Exchange(to.to_owned()))
+                            .view(grant)
+                            .map(|view| BindingView { filter: "no binding matches".to_owned(), ..view })
+                    }
+                });
+            });
+        }
+        // The hops of one exchange stay together, after those that lead to it.
+        views.chunk_by_mut(|one, next| one.exchange == next.exchange).for_each(<[_]>::sort_unstable);
+        let reached = BTreeSet::from_iter(views.iter().filter_map(|view| view.queue.clone()));
+        views.extend(reached.iter().flat_map(|name| self.subscriptions_for(grant, name, routing_key)));
         Ok(views)
+    }
+
+    /// Returns the subscriptions of a stream that take a routing key, as bindings to the stream.
+    fn subscriptions_for(&self, grant: &Grant, name: &QueueName, routing_key: &str) -> Vec<BindingView> {
+        let Some(stream) = self.stream(name) else { return Vec::new() };
+        let feeds = self.feeds().filter(|(queue, feed)| {
+            feed.stream == stream.no
+                && grant.covers(queue)
+                && (feed.topics.is_empty() || TopicSet::new(&feed.topics).matches(routing_key))
+        });
+        let views = feeds.map(|(queue, feed)| BindingView {
+            queue: Some(queue.clone()),
+            to_exchange: None,
+            exchange: name.as_str().to_owned(),
+            routing_key: if feed.topics.is_empty() { "#".to_owned() } else { feed.topics.join(" ") },
+            headers: String::new(),
+            filter: feed.filter.text().to_owned(),
+        });
+        views.collect()
     }
 
     /// The settings and bindings of a queue.

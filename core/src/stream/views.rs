@@ -52,13 +52,14 @@ impl Topology {
         let feeds = self.feeds().filter(|(queue, feed)| feed.stream == record.no && grant.covers(queue));
         let queues = feeds.filter_map(|(queue, feed)| self.describe_feed(name, queue, feed, logs, now));
         let readers = logs.readers(record.no)?;
-        let connected = readers
-            .connected
-            .values()
-            .map(|(name, position)| StreamConsumer::of(name, *position, bounds, now));
+        let unstored = |name: &str, position| StreamConsumer {
+            is_connection: Unencoded(true),
+            ..StreamConsumer::of(name, position, bounds, now)
+        };
+        let connected = readers.connected.values().map(|(name, position)| unstored(name, *position));
         let others =
             Some(Position { offset: bounds.end.offset, ..readers.others }).filter(|it| it.missed > 0);
-        let others = others.map(|position| StreamConsumer::of(OTHERS, position, bounds, now));
+        let others = others.map(|position| unstored(OTHERS, position));
         let mut consumers: Vec<_> = named.chain(queues).chain(connected).chain(others).collect();
         let slowest = logs.needed_from(record.no);
         for reader in consumers.iter_mut().filter(|it| it.lag > 0) {

@@ -80,7 +80,7 @@ impl Workflow {
                 .filter(move |edge| self.decide(edge) == decision)
                 .map(|edge| self.node(edge.from))
         };
-        let failure = self.extension.failure.as_ref().map(Failure::describe);
+        let failure = self.extension.failure.as_ref().map(|failure| failure.reason_of(node));
         // Only the failure node is held or skipped without an edge.
         match node.state() {
             State::Held if self.awaits_cancellations() => {

@@ -1,6 +1,7 @@
 // @ts-check
 /** Submits action buttons without leaving the page, after confirmation if needed, and handles the copy buttons. */
 import { url } from "./base.js";
+import { isRepeated, once } from "./once.js";
 
 export function start() {
   document.addEventListener("submit", (event) => {
@@ -38,15 +39,17 @@ async function act(form, data, button) {
   button?.classList.add("busy");
   try {
     if (button?.dataset.ask) {
-      // The server counts what would be lost, and later refuses to delete much more.
-      const loss = "loss" in button.dataset ? await send([...data, ["count", "yes"]]) : {};
+      // The server says what would happen, and later refuses to delete much more than it has counted.
+      const effect = await read(post(fieldsOf([...data, ["count", "yes"]])));
       button.classList.remove("busy");
-      if (!(await confirmed(button, chosen, loss.details ?? ""))) return;
+      if (!(await confirmed(button, chosen, effect.details ?? ""))) return;
       button.classList.add("busy");
-      data.set("agreed", String(loss.jobs ?? ""));
+      data.set("agreed", String(effect.jobs ?? ""));
     }
     data.set("confirm", "yes");
-    const answer = await send([...data]);
+    const fields = fieldsOf([...data]);
+    if (isRepeated(fields)) return;
+    const answer = await read(once(fields, () => post(fields)));
     // The saved fields no longer count as edited, so they follow the next update of the page.
     if (form.querySelector('[name^="old_"]')) form.reset();
     after(form, data, answer);
@@ -57,24 +60,31 @@ async function act(form, data, button) {
   }
 }
 
-/** Posts the fields of an action, and returns the answer. @param {any[]} fields */
-async function send(fields) {
-  const response = await fetch(url("/do"), {
-    method: "POST",
-    headers: { accept: "application/json" },
-    body: new URLSearchParams(fields),
-  });
-  const answer = await response.json();
-  if (!response.ok) throw new Error(answer.detail ?? response.statusText);
+/** Returns the fields of a form without the key of its page. @param {any[]} fields */
+function fieldsOf(fields) {
+  return new URLSearchParams(fields.filter(([name]) => name !== "once"));
+}
+
+/** @param {URLSearchParams} body */
+function post(body) {
+  return fetch(url("/do"), { method: "POST", headers: { accept: "application/json" }, body });
+}
+
+/** Returns the server's answer, or throws its error. @param {Promise<Response>} request */
+async function read(request) {
+  const response = await request.catch(() => null);
+  const answer = await response?.json().catch(() => null);
+  if (!answer) throw new Error(document.body.dataset.unanswered);
+  if (!response?.ok) throw new Error(answer.detail);
   return answer;
 }
 
 /**
- * Shows the result of an action, clears the selection, and leaves the page of a deleted job.
- * @param {HTMLFormElement} form @param {FormData} data @param {{message: string, job?: string}} answer
+ * Shows the result of an action, clears the selection, and leaves the page of a deleted object.
+ * @param {HTMLFormElement} form @param {FormData} data @param {{message: string, page?: string}} answer
  */
 function after(form, data, answer) {
-  toast(answer.message, false, answer.job && url(answer.job));
+  toast(answer.message, false, answer.page && url(answer.page));
   if (isBulk(form)) {
     for (const box of document.querySelectorAll("tbody input[type=checkbox]")) {
       /** @type {HTMLInputElement} */ (box).checked = false;
@@ -82,8 +92,7 @@ function after(form, data, answer) {
     document.dispatchEvent(new CustomEvent("patched"));
   }
   document.dispatchEvent(new CustomEvent("acted"));
-  const gone = location.pathname.endsWith(`/jobs/${data.get("id")}`) && data.get("do") === "job:delete";
-  if (gone) location.assign(url(String(data.get("back") ?? "/jobs")));
+  if ("leaves" in form.dataset) location.assign(url(String(data.get("back"))));
 }
 
 /** Avoids `form.id`, which would return the form's fields named "id". @param {HTMLFormElement} form */

@@ -68,6 +68,7 @@ function open() {
   });
   source.addEventListener("error", () => {
     show(true);
+    if (!document.body.classList.contains("gone")) down("text");
     // The browser does not retry a refused stream by itself.
     if (source?.readyState === EventSource.CLOSED) {
       close();

@@ -7,8 +7,8 @@ const lang = navigator.languages.find((tag) => tag.split("-")[0] === page.split(
 const relative = new Intl.RelativeTimeFormat(lang, { numeric: "always", style: "narrow" });
 /** @type {Intl.DateTimeFormatOptions} */
 const PLAN = { weekday: "short", month: "short", day: "numeric", hour: "2-digit", minute: "2-digit" };
-const plan = new Intl.DateTimeFormat(lang, PLAN);
 const clock = new Intl.DateTimeFormat(lang, { hour: "2-digit", minute: "2-digit" });
+const weekClock = new Intl.DateTimeFormat(lang, { weekday: "short", hour: "2-digit", minute: "2-digit" });
 const day = new Intl.DateTimeFormat(lang, { month: "short", day: "numeric" });
 /** @type {Intl.DateTimeFormatOptions} */
 const EXACT = { month: "short", day: "numeric", hour: "2-digit", minute: "2-digit", second: "2-digit" };
@@ -52,7 +52,7 @@ function one(element) {
   const how = element.dataset.time;
   const otherYear = Number(new Date(at).getFullYear() !== new Date().getFullYear());
   const text = how === "exact" ? `${exact[otherYear].format(at)} · ${ago(at).replaceAll(" ", "\u00a0")}`
-    : how === "plan" ? planned(at, element.dataset.zone)
+    : how === "plan" ? planned(at, otherYear ? { ...PLAN, year: "numeric" } : PLAN, element.dataset.zone)
     : how === "since" ? length(Date.now() - at)
     : ago(at);
   if (element.textContent !== text) element.textContent = text;
@@ -62,13 +62,16 @@ function one(element) {
   }
 }
 
-/** Formats a firing in the schedule's time zone, and also in the user's zone if that differs. @param {number} at @param {string} [zone] */
-function planned(at, zone) {
-  const mine = plan.format(at);
+/**
+ * Formats a firing in the schedule's time zone, and also in the user's zone if that differs.
+ * @param {number} at @param {Intl.DateTimeFormatOptions} parts @param {string} [zone]
+ */
+function planned(at, parts, zone) {
+  const mine = new Intl.DateTimeFormat(lang, parts).format(at);
   if (!zone) return `${mine} · ${ago(at)}`;
   try {
-    const there = new Intl.DateTimeFormat(lang, { ...PLAN, timeZone: zone }).format(at);
-    return there === mine ? `${mine} · ${ago(at)}` : `${there} · ${clock.format(at)} ${here}`;
+    const there = new Intl.DateTimeFormat(lang, { ...parts, timeZone: zone }).format(at);
+    return there === mine ? `${mine} · ${ago(at)}` : `${there} · ${weekClock.format(at)} ${here}`;
   } catch {
     // The server knows a zone that this browser does not.
     return `${mine} · ${ago(at)}`;

@@ -131,7 +131,7 @@ pub(super) fn id_and_key() -> Problem {
 }
 
 /// Returns a version 8 UUID (RFC 9562 §5.8) that contains 122 bits of the SHA-256 hash of `name`.
-pub(super) fn derived_id(name: &str) -> JobId {
+pub(crate) fn derived_id(name: &str) -> JobId {
     let mut id = [0; 16];
     id.copy_from_slice(&Sha256::digest(name)[..16]);
     id[6] = (id[6] & 0x0f) | 0x80;

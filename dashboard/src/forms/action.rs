@@ -2,21 +2,23 @@
 //! dialog if scripts are enabled and otherwise on a separate page.
 
 use actix_web::http::header;
-use actix_web::{HttpRequest, HttpResponse, ResponseError, web};
+use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
+use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::limits;
 use windlass_core::requests::calls::{Callable, LimitWorker, SilenceAlert};
-use windlass_core::requests::{BulkAct, DeletionCount, JobAct, Request, Response, StepKind};
-use windlass_core::series::DAY_MS;
+use windlass_core::requests::{BulkAct, JobAct, Request, Response, StepKind, StreamView};
+use windlass_core::time::millis;
+use windlass_core::{limits, quantity};
 
-use super::{Fields, deletion, json_payload, redirect_with_notice, safe_back};
+use super::{Fields, json_payload, once, question, queue_settings, redirect_with_notice, safe_back};
 use crate::api::percent_decode;
+use crate::api::streams::start_of;
 use crate::i18n::Lang;
 use crate::layout::{NavItem, PageLayout, notice_text};
 use crate::problem::{HttpResult, Problem};
 use crate::ui::Ask;
-use crate::{Dashboard, pages};
+use crate::{Dashboard, format, pages};
 
 /// An action on several jobs or on one object. For `One`, `ask` is the translation key of the confirmation
 /// question, if one is needed.
@@ -79,10 +81,7 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         "queue:purge" => {
             one(Request::PurgeQueue { queue: queue()?, all: false }, "job_deleted", Some("queue_purge"))
         }
-        "length:set" => {
-            let change = super::queue_limits::length_limits(fields)?.to_json();
-            one(Request::ChangeQueueSettings { queue: queue()?, change }, "limits_saved", None)
-        }
+        "length:set" => one(queue_settings::length_request(fields)?, "limits_saved", None),
         "limits:remove" => {
             one(super::queue_limits::removal(fields)?, "limits_removed", Some("limits_remove"))
         }
@@ -99,7 +98,10 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         "dead:delete" => {
             one(Request::DeleteDead { queue: queue()?, kind: kind() }, "job_deleted", Some("delete_dead"))
         }
-        "alert:silence" => one(SilenceAlert::new(name(), DAY_MS).into_request(), "alert_silenced", None),
+        "alert:silence" => {
+            let length = quantity::duration(fields.get("for")).map_err(Problem::invalid)?;
+            one(SilenceAlert::new(name(), millis(length)).into_request(), "alert_silenced", None)
+        }
         "alert:unsilence" => one(SilenceAlert::new(name(), 0).into_request(), "alert_unsilenced", None),
         "worker:limit" => one(LimitWorker::new(name(), concurrency()?).into_request(), "limits_saved", None),
         "schedule:pause" => one(Request::PauseSchedule { name: name() }, "schedule_paused", None),
@@ -150,7 +152,7 @@ fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
             let (name, value) =
                 (fields.get("name").to_owned(), json_payload(fields.given("value").unwrap_or("null"))?);
             let replace = fields.get("replace") == "yes";
-            one(Request::SignalJob { id, queue, name, value, replace }, "signal_sent", None)
+            one(Request::SignalJob { id, queue, name, value, replace }, "signal_sent", Some("signal_send"))
         }
         _ => read_cluster_action(fields),
     }
@@ -182,49 +184,77 @@ fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
     }
 }
 
+/// Reads the form that moves a reader of a stream. A queue keeps the topics and the filter that it has now.
+async fn read_seek(dashboard: &Dashboard, fields: &Fields) -> Result<Action, Problem> {
+    let (stream, position) = (QueueName::new(fields.get("stream"))?, start_of(fields.get("from").trim())?);
+    let view: Box<StreamView> = dashboard.ask(Request::GetStream { stream: stream.clone() }).await?;
+    let reader = view.consumers.iter().find(|it| pages::stream::key_of(it) == fields.get("reader"));
+    let request = reader.and_then(|it| it.seek(stream, position));
+    let request = request.ok_or_else(|| Problem::conflict("the stream no longer has this reader"))?;
+    Ok(Action::One { request: Box::new(request), notice: "stream_moved", ask: Some("stream_seek") })
+}
+
+/// Whether the visitor may perform the action of a button with these fields.
+pub(crate) fn is_allowed(shell: &PageLayout, action: &str, fields: &[(&str, &str)]) -> bool {
+    let pairs = [("do", action)].into_iter().chain(fields.iter().copied());
+    let action = read(&Fields(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()));
+    !shell.read_only && action.is_ok_and(|it| it.requests().iter().all(|it| shell.may(Operation::of(it))))
+}
+
 /// A completed action.
 struct Done {
     notice: &'static str,
     /// Number of changed objects.
     count: u64,
-    /// The URL of the job that was created.
-    job: Option<String>,
+    /// The URL of the page that shows the result, if that is another one.
+    page: Option<String>,
 }
 
-/// Executes an action.
+/// Returns the notice for a response. A running job is only asked to stop.
+fn notice_of(notice: &'static str, response: &Response) -> &'static str {
+    match response {
+        Response::Job(job) if notice == "job_cancelled" && !job.state.is_final() => "job_cancelling",
+        Response::SignalSent(sent) if sent.duplicate => "signal_repeated",
+        _ => notice,
+    }
+}
+
 async fn execute(dashboard: &Dashboard, action: Action) -> Result<Done, Problem> {
-    let done = |notice, count| Ok(Done { notice, count, job: None });
     match action {
-        Action::One { request, notice, .. } => match dashboard.call(*request).await? {
-            // Only the actions that retry or delete the jobs of a queue show a count in their notice.
-            Response::Done { count } if notice.starts_with("job_") => done(notice, count),
-            Response::SignalSent(sent) if sent.duplicate => done("signal_repeated", 1),
-            Response::Enqueued(jobs) => {
-                let job = jobs.first().map(|job| format!("/jobs/{}", job.id));
-                Ok(Done { notice, count: 1, job })
-            }
-            _ => done(notice, 1),
-        },
-        Action::Jobs { requests, notice, .. } => {
+        Action::One { request, notice, .. } => {
+            // A firing may start a job, a workflow or a message, and the schedule's page shows each of them.
+            let page = match &*request {
+                Request::TriggerSchedule { name } => Some(format::schedule_address(name)),
+                _ => None,
+            };
+            let response = dashboard.call(*request).await?;
+            let count = match response {
+                // Only the actions that retry or delete the jobs of a queue show a count in their notice.
+                Response::Done { count } if notice.starts_with("job_") => count,
+                _ => 1,
+            };
+            Ok(Done { notice: notice_of(notice, &response), count, page })
+        }
+        Action::Jobs { requests, mut notice, .. } => {
             let asked = requests.len();
-            let mut succeeded = 0;
+            let mut count = 0;
             let mut first: Option<Problem> = None;
             for request in requests {
                 match dashboard.call(request).await {
-                    Ok(_) => succeeded += 1,
+                    Ok(response) => (count, notice) = (count + 1, notice_of(notice, &response)),
                     Err(e) => first = first.or(Some(e.into())),
                 }
             }
             match first {
                 Some(mut problem) if asked > 1 => {
                     problem.detail = format!(
-                        "the action succeeded for {succeeded} of {asked} jobs; first error: {}",
+                        "the action succeeded for {count} of {asked} jobs; first error: {}",
                         problem.detail
                     );
                     Err(problem)
                 }
                 Some(problem) => Err(problem),
-                None => done(notice, succeeded),
+                None => Ok(Done { notice, count, page: None }),
             }
         }
     }
@@ -239,46 +269,48 @@ struct Confirm {
     back: String,
 }
 
-/// Returns the question for an action, and the sentences with which it ends.
-fn question(
-    lang: Lang,
-    action: &Action,
-    fields: &Fields,
-    counted: Option<DeletionCount>,
-) -> Option<(Ask, String)> {
-    let (mut ask, has_number) = match action {
-        Action::Jobs { act: BulkAct::Retry, .. } => return None,
-        Action::Jobs { requests, act, .. } => (Ask::jobs(lang, *act, requests.len() as u64), true),
+/// Returns the question for an action, if it needs confirmation.
+fn ask(lang: Lang, action: &Action, fields: &Fields) -> Option<Ask> {
+    match action {
+        Action::Jobs { act: BulkAct::Retry, .. } => None,
+        Action::Jobs { requests, act, .. } => Some(Ask::jobs(lang, *act, requests.len() as u64)),
         Action::One { ask, .. } => {
-            (Ask::new(lang, (*ask)?, &[("queue", fields.get("queue")), ("name", fields.get("name"))]), false)
+            Some(Ask::new(lang, (*ask)?, &[("queue", fields.get("queue")), ("name", fields.get("name"))]))
         }
-    };
-    let details = counted.map(|it| deletion::details(lang, &it, has_number)).unwrap_or_default();
-    ask.question += &details;
-    Some((ask, details))
+    }
 }
 
-pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {
     let shell = PageLayout::of(&dashboard, &req, NavItem::Nowhere);
     // Scripts ask for JSON, browsers without scripts for a page.
     let accept = req.headers().get(header::ACCEPT).and_then(|v| v.to_str().ok()).unwrap_or("");
     let by_script = accept.starts_with("application/json");
-    let fields = Fields::read(&dashboard, &req, payload).await?;
     let back = safe_back(fields.get("back")).to_owned();
-    let mut action = read(&fields)?;
+    let mut action = match fields.get("do") {
+        "stream:seek" => read_seek(&dashboard, &fields).await?,
+        _ => read(&fields)?,
+    };
+    if let Action::One { request, .. } = &action {
+        queue_settings::check_unchanged(&dashboard, request, &fields).await?;
+    }
     let (is_confirmed, agreed) =
         (fields.get("confirm") == "yes", super::number(&fields, "agreed", "the count")?);
     let counted = match !is_confirmed || agreed.is_some() {
-        true => deletion::count(&dashboard, action.requests()).await?,
+        true => question::count(&dashboard, action.requests()).await?,
         false => None,
     };
-    if !is_confirmed && let Some((ask, details)) = question(shell.lang, &action, &fields, counted) {
+    if !is_confirmed && let Some(mut ask) = ask(shell.lang, &action, &fields) {
+        let details = match &counted {
+            Some(counted) => question::losses(shell.lang, counted, matches!(action, Action::Jobs { .. })),
+            None => question::effect(&dashboard, shell.lang, action.requests()).await?,
+        };
         let jobs = counted.map(|it| it.jobs());
         if by_script && fields.get("count") == "yes" {
             return Ok(HttpResponse::Ok().json(serde_json::json!({ "details": details, "jobs": jobs })));
         }
-        let fields =
-            fields.0.into_iter().chain(jobs.map(|jobs| ("agreed".to_owned(), jobs.to_string()))).collect();
+        ask.question += &details;
+        let sent = fields.0.into_iter().filter(|(name, _)| name != once::FIELD);
+        let fields = sent.chain(jobs.map(|jobs| ("agreed".to_owned(), jobs.to_string()))).collect();
         return pages::send(&req, &Confirm { shell, ask, fields, back });
     }
     if let Some((counted, agreed)) = counted.zip(agreed) {
@@ -290,13 +322,14 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
             *if_empty = agreed == 0;
         }
     }
+    once::check_origin(&dashboard, &fields)?;
     match execute(&dashboard, action).await {
-        Ok(Done { notice, count, job }) if by_script => {
+        Ok(Done { notice, count, page }) if by_script => {
             let text = notice_text(shell.lang, notice, count);
-            Ok(HttpResponse::Ok().json(serde_json::json!({ "message": text, "count": count, "job": job })))
+            Ok(HttpResponse::Ok().json(serde_json::json!({ "message": text, "count": count, "page": page })))
         }
-        Ok(Done { notice, count, job }) => {
-            Ok(redirect_with_notice(job.as_deref().unwrap_or(&back), notice, count))
+        Ok(Done { notice, count, page }) => {
+            Ok(redirect_with_notice(page.as_deref().unwrap_or(&back), notice, count))
         }
         Err(problem) if by_script => Ok(problem.translated(shell.lang).error_response()),
         Err(problem) => Err(problem),

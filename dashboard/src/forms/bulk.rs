@@ -3,13 +3,12 @@
 
 use std::time::Duration;
 
-use actix_web::http::header;
-use actix_web::{HttpRequest, HttpResponse, web};
+use actix_web::HttpRequest;
 use windlass_core::requests::{BulkAct, BulkSpec, BulkView, Request};
 
 use super::{Fields, number};
-use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
+use crate::{Dashboard, pages};
 
 /// The maximum number of times that the job count is polled before the page is sent, `POLL_INTERVAL` apart.
 /// If counting finishes quickly, the page shows the result even without scripts. Otherwise the page shows the
@@ -41,8 +40,7 @@ async fn begin(dashboard: &Dashboard, spec: BulkSpec) -> Result<Box<BulkView>, P
     Ok(view)
 }
 
-pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let spec = read(&Fields::read(&dashboard, &req, payload).await?)?;
-    let view = begin(&dashboard, spec).await?;
-    Ok(HttpResponse::SeeOther().insert_header((header::LOCATION, format!("/bulk/{}", view.id))).finish())
+pub(crate) async fn submit(dashboard: Dashboard, _: HttpRequest, fields: Fields) -> HttpResult {
+    let view = begin(&dashboard, read(&fields)?).await?;
+    Ok(pages::redirect(&format!("/bulk/{}", view.id)))
 }

@@ -1,17 +1,23 @@
 //! Handles `/enqueue`, the form for enqueueing a job.
 
-use actix_web::{HttpRequest, web};
-use askama::Template;
-use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, RunAt};
-use windlass_core::requests::{Request, Response};
+use std::collections::BTreeSet;
 
-use super::{Fields, json_payload, number, redirect_with_notice, typed_queue};
+use actix_web::HttpRequest;
+use askama::Template;
+use windlass_core::access::Operation;
+use windlass_core::id::QueueName;
+use windlass_core::job::{JobSpec, RunAt, SHELL_KIND};
+use windlass_core::requests::{QueueView, Request, WorkerView};
+
+use super::{Fields, json_payload, number, once, redirect_with_notice, typed_queue};
 use crate::api::jobs;
 use crate::format::now;
 use crate::layout::{NavItem, PageLayout, parameter};
 use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, pages};
+
+/// The maximum number of queues, and of kinds, that the form suggests.
+const SUGGESTIONS_MAX: usize = 200;
 
 #[derive(Template)]
 #[template(path = "enqueue.html")]
@@ -19,6 +25,8 @@ pub(super) struct EnqueuePage {
     shell: PageLayout,
     error: Option<String>,
     queues: Vec<String>,
+    /// The kinds for which a connected worker has a handler.
+    kinds: Vec<String>,
     fields: Fields,
 }
 
@@ -33,17 +41,6 @@ impl EnqueuePage {
     }
 }
 
-/// Returns queue names to suggest in the form. Errors yield an empty list, since the form works without
-/// suggestions.
-async fn queue_names(dashboard: &Dashboard) -> Vec<String> {
-    match dashboard.call(Request::ListQueues).await {
-        Ok(Response::Queues(queues)) => {
-            queues.iter().take(200).map(|queue| queue.name.as_str().to_owned()).collect()
-        }
-        _ => Vec::new(),
-    }
-}
-
 /// Builds the form. It copies a job if the field `original` has the URL of that job.
 pub(super) async fn page(
     dashboard: &Dashboard,
@@ -52,7 +49,15 @@ pub(super) async fn page(
     error: Option<String>,
 ) -> EnqueuePage {
     let shell = PageLayout::of(dashboard, req, NavItem::Enqueue);
-    EnqueuePage { shell, error, queues: queue_names(dashboard).await, fields }
+    let (mut queues, mut workers) = (Vec::<QueueView>::new(), Vec::<WorkerView>::new());
+    // The form also works without suggestions.
+    if shell.may(Operation::ListQueues) {
+        queues = dashboard.ask(Request::ListQueues).await.unwrap_or_default();
+        workers = dashboard.ask(Request::ListWorkers).await.unwrap_or_default();
+    }
+    let queues = queues.iter().take(SUGGESTIONS_MAX).map(|queue| queue.name.to_string()).collect();
+    let kinds = BTreeSet::from_iter(workers.into_iter().flat_map(|worker| worker.kinds));
+    EnqueuePage { shell, error, queues, kinds: kinds.into_iter().take(SUGGESTIONS_MAX).collect(), fields }
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -89,12 +94,16 @@ async fn read(dashboard: &Dashboard, fields: &Fields) -> Result<(QueueName, JobS
     if !tags.is_empty() {
         spec.options_mut().tags = tags;
     }
+    if spec.kind == SHELL_KIND {
+        spec.set_live_log(true);
+    }
+    // The id keeps a resent form harmless even if another node has taken over meanwhile.
+    spec.id = fields.given(once::FIELD).map(|_| jobs::derived_id(&format!("form {:?}", fields.0)));
     spec.validate(now())?;
     Ok((queue, spec))
 }
 
-pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let fields = Fields::read(&dashboard, &req, payload).await?;
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {
     let done = match read(&dashboard, &fields).await {
         Ok((queue, spec)) => jobs::submit(&dashboard, queue, vec![spec]).await,
         Err(problem) => Err(problem),

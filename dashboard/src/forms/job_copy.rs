@@ -1,11 +1,11 @@
 //! Handles `/jobs/{id}/copy`, the form that runs a job again with changes.
 
-use actix_web::{HttpRequest, web};
+use actix_web::HttpRequest;
 use windlass_core::id::JobId;
 use windlass_core::requests::{JobAct, JobChanges, JobCopyRequest, JobView};
 
 use super::job_edit::editable_payload;
-use super::{Fields, enqueue, json_payload, number, redirect_with_notice, typed_queue};
+use super::{Fields, enqueue, json_payload, number, once, redirect_with_notice, typed_queue};
 use crate::api::jobs::queue_of;
 use crate::api::{job_copy, path};
 use crate::problem::{HttpResult, Problem};
@@ -23,12 +23,8 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
         ("needs", job.needs().collect::<Vec<_>>().join(", ")),
         ("tags", job.tags.join(", ")),
     ];
-    let mut fields = Fields::of([
-        ("original", format::job_address(&job.queue, &job.id)),
-        // A second click on the same form creates no second job, but a new form does.
-        ("key", format::now().0.to_string()),
-        ("delay_s", "0".to_owned()),
-    ]);
+    let mut fields =
+        Fields::of([("original", format::job_address(&job.queue, &job.id)), ("delay_s", "0".to_owned())]);
     fields.0.extend(
         values
             .into_iter()
@@ -69,13 +65,12 @@ async fn changes(dashboard: &Dashboard, fields: &Fields) -> Result<JobChanges, P
 async fn save(dashboard: &Dashboard, req: &HttpRequest, fields: &Fields) -> Result<String, Problem> {
     let (id, queue): (JobId, _) = (path(req, "id")?, queue_of(req)?);
     let changes = changes(dashboard, fields).await?.to_json();
-    let copy = JobCopyRequest { id, queue: queue.as_ref(), changes: &changes, key: fields.get("key") };
+    let copy = JobCopyRequest { id, queue: queue.as_ref(), changes: &changes, key: fields.get(once::FIELD) };
     let (queue, entry) = job_copy::execute(dashboard, copy, fields.get("delete") == "yes").await?;
     Ok(format::job_address(&queue, &entry.id))
 }
 
-pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let fields = Fields::read(&dashboard, &req, payload).await?;
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {
     match save(&dashboard, &req, &fields).await {
         Ok(address) => Ok(redirect_with_notice(&address, "job_enqueued", 1)),
         Err(problem) => {

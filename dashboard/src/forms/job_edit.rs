@@ -1,6 +1,6 @@
 //! Handles `/jobs/{id}/edit`, the form for changing a waiting job, or for correcting and retrying a dead one.
 
-use actix_web::{HttpRequest, web};
+use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::{JobState, RunAt};
 use windlass_core::requests::{JobAct, JobUpdate, JobView, Request};
@@ -44,17 +44,18 @@ pub(super) fn editable_payload(job: &JobView) -> &str {
     std::str::from_utf8(&job.payload.data).ok().filter(|_| is_editable).unwrap_or_default()
 }
 
+fn values_of(job: &JobView) -> Fields {
+    Fields::of([
+        ("priority", job.priority.to_string()),
+        ("max_attempts", job.max_attempts.to_string()),
+        ("payload", editable_payload(job).to_owned()),
+    ])
+}
+
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let job: Box<JobView> = dashboard.ask(JobAct::Get.on(path(&req, "id")?, queue_of(&req)?)).await?;
-    let (priority, max_attempts) = (job.priority.to_string(), job.max_attempts.to_string());
-    let fields = Fields::of([
-        ("priority", priority.as_str()),
-        ("old_priority", &priority),
-        ("max_attempts", &max_attempts),
-        ("old_max_attempts", &max_attempts),
-        ("payload", editable_payload(&job)),
-        ("old_payload", editable_payload(&job)),
-    ]);
+    let mut fields = values_of(&job);
+    fields.0.extend(values_of(&job).0.into_iter().map(|(name, value)| (format!("old_{name}"), value)));
     pages::send(
         &req,
         &JobEditPage { shell: PageLayout::of(&dashboard, &req, NavItem::Jobs), error: None, job, fields },
@@ -80,6 +81,7 @@ fn read(fields: &Fields) -> Result<JobUpdate, Problem> {
 /// Applies the form, and returns the key of the notice.
 async fn save(dashboard: &Dashboard, job: &JobView, fields: &Fields) -> Result<&'static str, Problem> {
     let (id, queue, update) = (job.id, Some(job.queue.clone()), read(fields)?);
+    fields.check_edits(&values_of(job))?;
     if update != JobUpdate::default() {
         dashboard.call(Request::UpdateJob { id, queue: queue.clone(), update: Box::new(update) }).await?;
     }
@@ -91,8 +93,7 @@ async fn save(dashboard: &Dashboard, job: &JobView, fields: &Fields) -> Result<&
     Ok("job_retried")
 }
 
-pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let fields = Fields::read(&dashboard, &req, payload).await?;
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {
     let job: Box<JobView> = dashboard.ask(JobAct::Get.on(path(&req, "id")?, queue_of(&req)?)).await?;
     match save(&dashboard, &job, &fields).await {
         Ok(notice) => Ok(redirect_with_notice(&format::job_address(&job.queue, &job.id), notice, 1)),

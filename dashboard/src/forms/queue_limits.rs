@@ -1,20 +1,18 @@
 //! Handles `/queues/{queue}/limits`, the form for the limits of a queue, of one of its job kinds (`?kind=`)
 //! or of its groups (`?groups=`).
 
-use actix_web::http::StatusCode;
-use actix_web::{HttpRequest, web};
+use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::limits::RATE_WINDOW_MS_MAX;
 use windlass_core::quantity;
 use windlass_core::requests::calls::ChangeGroupLimits;
-use windlass_core::requests::{
-    GroupLimits, GroupsView, QueueLimits, QueueLimitsView, Request, SettingsChange, StartRate,
-};
+use windlass_core::requests::{GroupLimits, GroupsView, QueueLimits, QueueLimitsView, Request, StartRate};
 use windlass_core::time::millis;
 
-use super::{Fields, number, redirect_with_notice};
+use super::{Fields, check_edit, number, redirect_with_notice};
 use crate::api::path;
+use crate::api::queues::find;
 use crate::format::{encode, queue_address};
 use crate::layout::{NavItem, PageLayout, parameter};
 use crate::problem::{HttpResult, Problem};
@@ -55,11 +53,7 @@ impl LimitTarget {
 
     /// Whether exactly this kind or group pattern already has its own limits.
     async fn is_set(&self, dashboard: &Dashboard, queue: &QueueName) -> Result<bool, Problem> {
-        let view = match groups(dashboard, queue).await {
-            // The queue does not exist yet. Setting its first limits creates it.
-            Err(problem) if problem.status == StatusCode::NOT_FOUND => return Ok(false),
-            view => view?,
-        };
+        let view = groups(dashboard, queue).await?;
         Ok(match self {
             LimitTarget::Queue => false,
             LimitTarget::Kind(name) => view.kinds.iter().any(|view| view.kind == *name),
@@ -122,17 +116,6 @@ pub(crate) async fn groups(dashboard: &Dashboard, queue: &QueueName) -> Result<G
 pub(super) fn removal(fields: &Fields) -> Result<Request, Problem> {
     Ok(LimitTarget::of_fields(fields, true)?
         .request(QueueName::new(fields.get("queue"))?, GroupLimits::default()))
-}
-
-/// Reads the form for the length limits. An empty field means no limit.
-pub(super) fn length_limits(fields: &Fields) -> Result<SettingsChange, Problem> {
-    let max_bytes = fields.given("max_bytes").map(quantity::size).transpose();
-    let max_bytes = max_bytes.map_err(|advice| Problem::invalid(format!("invalid size: {advice}")))?;
-    let mut change = SettingsChange::default();
-    change.max_length =
-        fields.is_edited("max_length").then_some(number(fields, "max_length", "the number of jobs")?);
-    change.max_bytes = fields.is_edited("max_bytes").then_some(max_bytes);
-    Ok(change)
 }
 
 #[derive(Template)]
@@ -233,6 +216,7 @@ fn read(fields: &Fields) -> Result<GroupLimits, Problem> {
 
 async fn load(dashboard: &Dashboard, req: &HttpRequest) -> Result<LimitsPage, Problem> {
     let queue: QueueName = path(req, "queue")?;
+    find(dashboard, &queue).await?;
     let target = LimitTarget::of(parameter(req, "kind"), parameter(req, "groups"));
     let is_named = target.field().is_none_or(|(_, name)| !name.is_empty());
     let current = target.limits(dashboard, &queue).await?;
@@ -245,9 +229,8 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     pages::send(&req, &load(&dashboard, &req).await?)
 }
 
-pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {
     let queue: QueueName = path(&req, "queue")?;
-    let fields = Fields::read(&dashboard, &req, payload).await?;
     let is_named = fields.get("named") == "yes";
     let target = LimitTarget::of_fields(&fields, is_named)?;
     match save(&dashboard, &queue, &target, &fields, is_named).await {
@@ -268,6 +251,8 @@ async fn save(
     is_named: bool,
 ) -> Result<(), Problem> {
     let limits = read(fields)?;
+    // Saving would create a queue again that was deleted while the form was open.
+    find(dashboard, queue).await?;
     // If the user typed the name of a kind or group that already has limits, refuse the form. The user has
     // not seen those limits and would overwrite them unknowingly.
     if !is_named && target.is_set(dashboard, queue).await? {
@@ -277,7 +262,14 @@ async fn save(
     let is_shown = is_named || *target == LimitTarget::Queue;
     let shown = serde_json::from_str(fields.get("old_limits")).ok().filter(|_| is_shown);
     let merged = match &shown {
-        Some(shown) => with_edits(target.limits(dashboard, queue).await?, shown, &limits),
+        Some(shown) => {
+            let current = target.limits(dashboard, queue).await?;
+            let all = [shown, &limits, &current].map(fields_of);
+            for name in ["at_once", "starts", "per", "burst", "weight"] {
+                check_edit(all.each_ref().map(|fields| fields.get(name)))?;
+            }
+            with_edits(current, shown, &limits)
+        }
         None => limits,
     };
     let LimitTarget::Groups(groups) = target else {

@@ -1,7 +1,7 @@
 //! Handles `/schedules/new`, the form for creating a schedule or changing one (`?from=name`).
 
+use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use actix_web::{HttpRequest, web};
 use askama::Template;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
@@ -11,13 +11,13 @@ use windlass_core::job::{JobSpec, Payload, SHELL_KIND};
 use windlass_core::quantity;
 use windlass_core::requests::body::read_when;
 use windlass_core::requests::json::syntax;
-use windlass_core::requests::{ApiError, ErrorCode, Request, ScheduleView};
+use windlass_core::requests::{Request, ScheduleView};
 use windlass_core::schedule::{
     CATCH_UP_DEFAULT, CatchUp, HEADER_OPTIONS, ScheduleOptions, ScheduleSpec, When,
 };
 use windlass_core::time::{Timestamp, millis};
 
-use super::{Fields, number, redirect_with_notice};
+use super::{Fields, check_edit, number, plain, redirect_with_notice};
 use crate::format::now;
 use crate::layout::{NavItem, PageLayout, parameter};
 use crate::problem::{HttpResult, Problem};
@@ -77,11 +77,6 @@ const EDITABLE: [&[&str]; 11] = [
     &["max_attempts"],
 ];
 
-/// Returns a text as it is after a round trip through a browser, which changes line breaks and replaces NUL.
-fn plain(text: &str) -> String {
-    text.trim().replace("\r\n", "\n").replace('\r', "\n").replace('\0', "\u{fffd}")
-}
-
 /// A digest stands for the initial value, because a payload can be too large to send twice.
 fn digest(fields: &Fields, names: &[&str]) -> String {
     let values = names.iter().map(|name| plain(fields.get(name)));
@@ -105,6 +100,13 @@ fn with_present_values(sent: &Fields, present: &Fields) -> Fields {
             .chain(sent.0.iter().cloned())
             .collect(),
     )
+}
+
+fn check_edits(sent: &Fields, present: &Fields) -> Result<(), Problem> {
+    EDITABLE.into_iter().try_for_each(|names| match sent.given(&format!("old_{}", names[0])) {
+        Some(shown) => check_edit([shown, &digest(sent, names), &digest(present, names)]),
+        None => Ok(()),
+    })
 }
 
 async fn find(dashboard: &Dashboard, name: &str) -> Result<Box<ScheduleView>, Problem> {
@@ -164,7 +166,12 @@ fn read(fields: &Fields, queue: QueueName, before: Option<&ScheduleView>) -> Res
         }
         _ => seconds.saturating_mul(1_000),
     });
-    let when = read_when(fields.given("cron").map(str::to_owned), every_ms)?;
+    let when = match (fields.given("cron"), every_ms) {
+        (Some(_), Some(_)) | (None, None) => {
+            return Err(Problem::invalid("a schedule needs either a cron expression or an interval"));
+        }
+        (cron, every_ms) => read_when(cron.map(str::to_owned), every_ms)?,
+    };
     let payload = read_payload(fields, before.map(|view| &view.spec.job.payload))?;
     let kind = fields.name("kind")?.to_owned();
     let mut job = match before {
@@ -209,9 +216,18 @@ async fn save(dashboard: &Dashboard, fields: &Fields, is_change: bool) -> Result
         Some(name) => none_if_not_found(find(dashboard, name).await)?,
         None => None,
     };
-    if before.is_some() && !is_change {
-        let text = "a schedule with this name already exists; edit it, or choose another name";
-        return Err(ApiError::new(ErrorCode::Conflict, text).into());
+    match &before {
+        Some(view) if is_change => check_edits(fields, &fields_of(view))?,
+        Some(_) => {
+            return Err(Problem::conflict(
+                "a schedule with this name already exists; edit it, or choose another name",
+            ));
+        }
+        None if is_change => {
+            let name = fields.get("name");
+            return Err(Problem::conflict(format!("schedule {name} was deleted while this form was open")));
+        }
+        None => {}
     }
     let merged = before.as_ref().map(|view| with_present_values(fields, &fields_of(view)));
     let fields = merged.as_ref().unwrap_or(fields);
@@ -223,8 +239,7 @@ async fn save(dashboard: &Dashboard, fields: &Fields, is_change: bool) -> Result
     Ok(())
 }
 
-pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let fields = Fields::read(&dashboard, &req, payload).await?;
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {
     let is_change = fields.get("change") == "yes";
     match save(&dashboard, &fields, is_change).await {
         Ok(()) => Ok(redirect_with_notice("/schedules", "schedule_saved", 1)),
@@ -238,6 +253,8 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
 
 #[cfg(test)]
 mod tests {
+    use windlass_core::requests::{ApiError, ErrorCode};
+
     use super::*;
 
     #[test]

@@ -1,7 +1,7 @@
 //! Handles `/tokens`, which lists, creates and revokes the access tokens of a namespace.
 
+use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use actix_web::{HttpRequest, web};
 use askama::Template;
 use windlass_core::access::{QueuePattern, TokenRole, plain_name};
 use windlass_core::quantity;
@@ -95,14 +95,14 @@ async fn create(dashboard: &Dashboard, fields: &Fields) -> Result<Box<CreatedAcc
     Ok(dashboard.ask(Request::CreateToken(spec)).await?)
 }
 
-pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let fields = Fields::read(&dashboard, &req, payload).await?;
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {
     // The list is read first, because the first token ends the access of a visitor who has none.
     let mut page = page(&dashboard, &req).await?;
     match create(&dashboard, &fields).await {
         Ok(made) => {
             page.secret = Some(made.secret);
-            page.rows.push(TokenRow::of(made.view));
+            // The response must be small enough to be kept, so that a second click still shows the secret.
+            page.rows = vec![TokenRow::of(made.view)];
             pages::send_with(&req, StatusCode::CREATED, &page)
         }
         Err(problem) => {

@@ -101,6 +101,11 @@ async fn decide(gateway: &Gateway, req: &HttpRequest) -> Decision {
     if let Some(decision) = for_node(gateway, req) {
         return decision;
     }
+    if req.path() == remote_sessions::PATH
+        && let Some(answer) = remote_sessions::answer(gateway, req).await
+    {
+        return Decision::Respond(answer);
+    }
     let name = match namespace_of(req) {
         Ok(name) => name,
         Err(problem) => return Decision::Respond(problem.error_response()),
@@ -148,7 +153,6 @@ fn for_node(gateway: &Gateway, req: &HttpRequest) -> Option<Decision> {
             Some(dashboard) if req.conn_data::<Relayed>().is_none() => Decision::Serve(dashboard),
             _ => Decision::Respond(HttpResponse::Ok().content_type(METRICS_TYPE).finish()),
         },
-        remote_sessions::PATH => Decision::Respond(remote_sessions::answer(gateway, req)?),
         _ => return None,
     })
 }

@@ -3,9 +3,11 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::filter::Filter;
+use windlass_core::filter::{Filter, quote};
 use windlass_core::job::JobState;
-use windlass_core::requests::{BulkAct, BulkState, BulkView, FailureId, JobSummary, Request, SummaryQuery};
+use windlass_core::requests::{
+    BulkAct, BulkState, BulkView, FailureId, FailureList, FailureQuery, JobSummary, Request, SummaryQuery,
+};
 
 use super::parts::row::JobRow;
 use super::parts::scan;
@@ -79,7 +81,9 @@ pub(crate) struct BulkPage {
     sample: Vec<JobRow>,
     /// After a retry of dead jobs: how many have died again, and the URL of their list.
     died_since: Option<(u64, String)>,
-    /// Before the confirmation: the number of matching jobs whose workflows would be cancelled.
+    /// Before the confirmation: the number of matching jobs in each state, once they are counted.
+    by_state: Vec<(JobState, u64)>,
+    /// The number of matching jobs whose workflows would be cancelled.
     of_workflows: u64,
     /// The number of jobs that may have started children.
     with_steps: u64,
@@ -123,9 +127,7 @@ impl BulkPage {
 
     /// Returns the URL of the failure that the filter names.
     fn failure_link(&self) -> Option<String> {
-        let id: FailureId =
-            self.op.view.filter.split(' ').find_map(|term| term.strip_prefix("failure:"))?.parse().ok()?;
-        Some(format!("/failures/{id}"))
+        Some(format!("/failures/{}", failure_in(&self.op.view.filter)?))
     }
 
     fn stop_button(&self) -> Html {
@@ -154,15 +156,27 @@ impl BulkPage {
     }
 }
 
-/// Counts the jobs that match the filter of a retry again, although they were retried. Without this, a retry
-/// would look like a success even if its cause has not been fixed.
+fn failure_in(filter: &str) -> Option<FailureId> {
+    filter.split(' ').find_map(|term| term.strip_prefix("failure:"))?.trim_matches('"').parse().ok()
+}
+
+/// Counts the jobs like those of a retry that have died since, of any error. Without this, a retry would look
+/// like a success even if its jobs still fail.
 async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String)> {
     let filter = Filter::parse(&op.filter).ok()?.without_as_of();
     if op.act != BulkAct::Retry || op.dry_run || op.done == 0 || filter.states()? != [JobState::Dead] {
         return None;
     }
+    let mut like = filter.without_attempt_terms().to_string();
+    // The failure says which kind the jobs have.
+    if let Some(id) = failure_in(&op.filter) {
+        let query = FailureQuery { id: Some(id), within_ms: Some(scan::QUICK_MS), ..FailureQuery::default() };
+        let list = dashboard.ask::<Box<FailureList>>(Request::ListFailures(Box::new(query))).await.ok();
+        let kind = list.and_then(|mut list| list.failures.pop()).map(|failure| quote(&failure.kind));
+        like += &kind.map(|kind| format!(" kind:{kind}")).unwrap_or_default();
+    }
     let start = op.started_at.to_rfc3339();
-    let filter = format!("{filter} ended>={start} enqueued<={start}");
+    let filter = format!("{like} ended>={start} enqueued<={start}");
     let query =
         SummaryQuery { filter: filter.clone(), within_ms: Some(scan::QUICK_MS), ..SummaryQuery::default() };
     let summary: Box<JobSummary> = dashboard.ask(Request::SummarizeJobs(Box::new(query))).await.ok()?;
@@ -179,6 +193,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> R
         op: BulkProgress { view: *view },
         sample: Vec::new(),
         died_since: None,
+        by_state: Vec::new(),
         of_workflows: 0,
         with_steps: 0,
     };
@@ -186,9 +201,10 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> R
     if page.is_counted() {
         let (filter, within_ms) = (page.op.view.filter.clone(), Some(scan::within_ms(page.op.view.scanned)));
         let query = SummaryQuery { filter, within_ms, ..SummaryQuery::default() };
-        let found = dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(Box::new(query))).await?.jobs;
+        let found = *dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(Box::new(query))).await?;
         let act = page.op.view.act;
-        let touched = found.into_iter().filter(|job| act.touches(job.state));
+        page.by_state = found.touched_by(act);
+        let touched = found.jobs.into_iter().filter(|job| act.touches(job.state));
         page.sample = touched.take(SAMPLE).map(|view| JobRow { view }).collect();
         if act != BulkAct::Retry {
             let count = async |mut query: Box<SummaryQuery>| {

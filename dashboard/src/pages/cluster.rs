@@ -75,6 +75,7 @@ pub(crate) struct ClusterPage {
     rows: Vec<NodeRow>,
     names: ShardNames,
     backup: Option<windlass_core::backup::BackupStatus>,
+    backup_error: Option<String>,
     last_backup_at: Option<windlass_core::time::Timestamp>,
 }
 
@@ -114,6 +115,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Clu
     Ok(ClusterPage {
         overview: dashboard.ask(Request::GetOverview).await?,
         backup: dashboard.inner.backend.continuous_backup(),
+        backup_error: dashboard.inner.backend.backup_error().filter(|_| shell.sees_all_queues()),
         last_backup_at: dashboard.inner.backend.last_backup_at(),
         shell,
         lead,
@@ -202,11 +204,10 @@ fn notes(shell: &PageLayout, view: &ClusterView, names: &ShardNames, alive: usiz
     notes
 }
 
-/// The button that drains a node. Omitted if no other node could take over, for nodes without shards,
-/// which can be stopped at any time, and for tokens that are valid only in a namespace other than `default`.
+/// The button that drains a node. Omitted if no other node could take over, and for nodes without shards,
+/// which can be stopped at any time.
 fn drain(shell: &PageLayout, node: &ClusterNode, alive: usize) -> Html {
-    let may_drain = shell.may_switch || shell.namespace.is_default();
-    if !may_drain || alive < 2 || node.state != NodeState::Owner {
+    if alive < 2 || node.state != NodeState::Owner {
         return Html(String::new());
     }
     let fields = [("name", node.name.as_str())];
@@ -218,8 +219,7 @@ fn drain(shell: &PageLayout, node: &ClusterNode, alive: usize) -> Html {
 
 /// The button that begins or ends the maintenance of a node.
 fn maintain(shell: &PageLayout, node: &ClusterNode, alive: usize, is_on: bool) -> Html {
-    let may_manage = shell.may_switch || shell.namespace.is_default();
-    if !may_manage || !is_on && (alive < 2 || node.state == NodeState::Gone) {
+    if !is_on && (alive < 2 || node.state == NodeState::Gone) {
         return Html(String::new());
     }
     let fields = [("name", node.name.as_str())];

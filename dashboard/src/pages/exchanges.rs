@@ -41,7 +41,7 @@ pub(crate) struct ExchangeListPage {
     left_out: usize,
     key: String,
     exchange: String,
-    /// The bindings that match the routing key in the URL, if the URL has one.
+    /// The hops of a message with the routing key in the URL, if the URL has one.
     route: Option<Result<Vec<BindingView>, Problem>>,
 }
 
@@ -69,14 +69,13 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Exc
         .sort_by_key(|row| (row.traffic.unrouted == 0, row.traffic.published == 0, row.binding_count == 0));
     let left_out = exchanges.len().saturating_sub(SHOWN_MAX);
     exchanges.truncate(SHOWN_MAX);
-    Ok(ExchangeListPage {
-        shell,
-        exchanges,
-        left_out,
-        key: String::new(),
-        exchange: TOPIC_EXCHANGE.to_owned(),
-        route: None,
-    })
+    let first = exchanges.first().filter(|_| !grant.covers_exchange(TOPIC_EXCHANGE));
+    let exchange = first.map_or(TOPIC_EXCHANGE, |row| &row.view.name).to_owned();
+    Ok(ExchangeListPage { shell, exchanges, left_out, key: String::new(), exchange, route: None })
+}
+
+fn reaches_no_queue(hops: &[BindingView]) -> bool {
+    hops.iter().all(|hop| hop.queue.is_none())
 }
 
 async fn route(dashboard: &Dashboard, exchange: &str, key: &str) -> Result<Vec<BindingView>, Problem> {
@@ -89,7 +88,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let mut page = load(&dashboard, shell).await?;
     if let Some(key) = parameter(&req, "key") {
         page.key = key.trim().to_owned();
-        if let Some(name) = parameter(&req, "exchange").filter(|name| !name.trim().is_empty()) {
+        if let Some(name) = parameter(&req, "exchange") {
             page.exchange = name.trim().to_owned();
         }
         page.route = Some(route(&dashboard, &page.exchange, &page.key).await);

@@ -56,7 +56,7 @@ impl FailurePage {
         let dead = self.jobs.iter().filter(|job| job.view.state == JobState::Dead);
         let keys: Vec<String> = dead.map(JobRow::key).collect();
         let all = self.failure.as_ref().map_or(0, |failure| failure.view.dead);
-        if keys.is_empty() || self.shell.may_bulk && keys.len() as u64 >= all {
+        if keys.is_empty() || keys.len() as u64 >= all {
             return Html(String::new());
         }
         let fields: Vec<_> = keys.iter().map(|key| ("id", key.as_str())).collect();

@@ -61,7 +61,7 @@ impl FailureRow {
 
     /// Renders a button that opens the confirmation of a bulk operation on the failure's dead jobs.
     pub(crate) fn bulk_button(&self, shell: &PageLayout, act: &str, key: &str, class: &str) -> Html {
-        if !shell.may_bulk || self.view.dead == 0 {
+        if shell.read_only || self.view.dead == 0 {
             return Html(String::new());
         }
         Html(format!(

@@ -12,7 +12,7 @@ use super::schedules::ScheduleRow;
 use crate::api::path;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
-use crate::ui::Html;
+use crate::ui::{Ask, Button, Html};
 use crate::{Dashboard, ui};
 
 #[derive(Template)]
@@ -37,6 +37,27 @@ pub(super) fn run_label(shell: &PageLayout, run: &ScheduleRun) -> Html {
 }
 
 impl FiringsPage {
+    /// Returns the run whose state the heading shows.
+    fn current_run(&self) -> Option<&ScheduleRun> {
+        self.runs.iter().find(|run| run.state == RunState::Running).or(self.runs.first())
+    }
+
+    fn cancel_button(&self, run: &ScheduleRun) -> Html {
+        let (lang, name) = (self.shell.lang, run.workflow.as_deref().unwrap_or(self.schedule.name()));
+        let id = run.job.map(|id| id.to_string()).unwrap_or_default();
+        let (action, ask, fields) = match run.queues.first() {
+            _ if !run.state.is_open() => return Html(String::new()),
+            Some(queue) if run.job.is_some() => {
+                ("job:cancel", "cancel_job", [("id", &*id), ("queue", queue.as_str())])
+            }
+            _ => ("workflow:cancel", "workflow_cancel", [("workflow", name), ("name", name)]),
+        };
+        let (text, confirm) =
+            (lang.t("action.cancel"), Some(Ask::new(lang, ask, &[("kind", name), ("name", name)])));
+        Button { action, fields: &fields, text, icon: "cancel", class: "small", confirm, ..Button::default() }
+            .html(&self.shell)
+    }
+
     fn took(&self, run: &ScheduleRun) -> String {
         run.took_ms.map(|ms| crate::format::duration(self.shell.lang, ms)).unwrap_or_default()
     }
@@ -59,7 +80,7 @@ pub(crate) async fn load(
     let view: Box<ScheduleView> = dashboard.ask(Request::GetSchedule { name: name.clone() }).await?;
     let mut runs = dashboard.invoke(ListRuns::new(name.clone())).await?.runs;
     runs.iter_mut().for_each(|run| run.output = without_colours(&run.output).into_owned());
-    let schedule = ScheduleRow { view: *view, last_run: None };
+    let schedule = ScheduleRow { view: *view, last_runs: Vec::new() };
     let list = dashboard.ask(Request::ListFirings { name }).await?;
     Ok(FiringsPage { shell, schedule, list, runs })
 }
@@ -67,4 +88,9 @@ pub(crate) async fn load(
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let shell = PageLayout::of(&dashboard, &req, NavItem::Schedules);
     super::send(&req, &load(&dashboard, shell, path(&req, "name")?).await?)
+}
+
+/// Handles `/schedules/{name}`, which people type by analogy with the pages of queues and streams.
+pub(crate) async fn redirect(req: HttpRequest) -> HttpResult {
+    Ok(super::redirect(&crate::format::schedule_address(&path::<String>(&req, "name")?)))
 }

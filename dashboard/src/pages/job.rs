@@ -125,6 +125,8 @@ impl JobDetailPage {
             _ if self.children.is_some() => waits.get(1).map(|_| ("", false)),
             Some(name) if has_failed => Some((name, true)),
             _ if self.view.state.is_final() && self.view.state != JobState::Dead => None,
+            // A sleep is a wait with a deadline, which one click must not end.
+            _ if self.is_waiting() && first.is_none() => Some(("", false)),
             _ => Some((first.as_deref().or(self.view.awaited(self.shell.now)).unwrap_or_default(), false)),
         };
         form.map(|(name, replaces)| (name.to_owned(), replaces))

@@ -328,7 +328,13 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let shell = PageLayout::of(&dashboard, &req, NavItem::Jobs);
     let query = req.query_string();
     let page = match JobListFilter::of(query) {
-        Ok(filter) => load(&dashboard, shell.clone(), filter).await,
+        Ok(filter) => {
+            // A person who loads the page expects a new search, whereas its live updates may reuse a result.
+            if filter.is_search() {
+                dashboard.inner.backend.expire_searches();
+            }
+            load(&dashboard, shell.clone(), filter).await
+        }
         Err(problem) => Err(problem),
     };
     match page {

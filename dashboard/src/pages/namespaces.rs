@@ -89,8 +89,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Nam
 
 /// The button that deletes a namespace. The server refuses to delete one that has jobs or schedules.
 fn delete(shell: &PageLayout, view: &NamespaceView) -> Html {
-    let may_delete = shell.may_manage && shell.namespace.is_default();
-    if !may_delete || view.name.is_default() || view.state != NamespaceState::Active {
+    if !shell.namespace.is_default() || view.name.is_default() || view.state != NamespaceState::Active {
         return Html(String::new());
     }
     let fields = [("name", view.name.as_str())];

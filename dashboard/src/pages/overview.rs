@@ -2,7 +2,8 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::alert::KeyedAlert;
+use windlass_core::access::Operation;
+use windlass_core::alert::{KeyedAlert, is_of_whole_server};
 use windlass_core::requests::calls::GetAlerts;
 use windlass_core::requests::{AlertCode, OutboxView, QueueView, Request, SeriesQuery, SeriesView, Usage};
 
@@ -22,6 +23,9 @@ const QUEUES_SHOWN: usize = 6;
 const FAILURES_SHOWN: usize = 4;
 /// The number of alerts that are shown without a click, unless more codes have an alert.
 const ALERTS_SHOWN: usize = 2;
+
+/// The hours for which an alert can be silenced. The first is preselected.
+const SILENCE_HOURS: [u64; 4] = [1, 4, 24, 7 * 24];
 
 /// An alert with the way to resolve it.
 struct AlertRow {
@@ -56,7 +60,10 @@ pub fn alert_address(alert: &KeyedAlert) -> String {
 }
 
 impl AlertRow {
-    fn new(shell: &PageLayout, alert: KeyedAlert, may_silence: bool) -> AlertRow {
+    fn new(shell: &PageLayout, alert: KeyedAlert, is_confined: bool) -> AlertRow {
+        let is_reserved = is_confined && shell.namespace.is_default() && is_of_whole_server(&alert.key);
+        let is_silenceable = !is_reserved && !alert.key.ends_with(':');
+        let may_silence = is_silenceable && !shell.read_only && shell.may(Operation::SilenceAlert);
         let (href, key) = link_of(&alert);
         let has_range = alert.queue.is_some() && alert.job.is_none();
         AlertRow {
@@ -65,22 +72,6 @@ impl AlertRow {
             key,
             may_silence,
         }
-    }
-
-    fn silence(&self, shell: &PageLayout) -> Html {
-        if !self.may_silence || self.alert.key.ends_with(':') {
-            return Html(String::new());
-        }
-        let (fields, text) = ([("name", self.alert.key.as_str())], shell.lang.t("overview.silence"));
-        Button {
-            action: "alert:silence",
-            fields: &fields,
-            text,
-            icon: "pause",
-            class: "small",
-            ..Button::default()
-        }
-        .html(shell)
     }
 
     fn resume(&self, shell: &PageLayout) -> Html {
@@ -117,6 +108,7 @@ pub(crate) struct OverviewPage {
     outboxes: Vec<OutboxView>,
     usage: Usage,
     backup: Option<windlass_core::backup::BackupStatus>,
+    backup_error: Option<String>,
     last_backup_at: Option<windlass_core::time::Timestamp>,
 }
 
@@ -158,8 +150,8 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Ove
     all.sort_by_key(|queue| std::cmp::Reverse((queues::urgency(queue), queue.enqueued_total)));
     all.truncate(QUEUES_SHOWN);
     status.alerts.retain(|alert| alert.silenced_until.is_none());
-    let may_silence = !dashboard.known()?.grant.is_limited();
-    let rows = |alerts: Vec<_>| alerts.into_iter().map(|it| AlertRow::new(&shell, it, may_silence)).collect();
+    let is_confined = dashboard.inner.backend.is_confined(dashboard.known()?);
+    let rows = |alerts: Vec<_>| alerts.into_iter().map(|it| AlertRow::new(&shell, it, is_confined)).collect();
     let [alerts, more_alerts] = fold(status.alerts).map(rows);
     let panels = &[(Panel::Throughput, 132), (Panel::Backlog, 58)];
     Ok(OverviewPage {
@@ -174,6 +166,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Ove
         table,
         outboxes,
         backup: dashboard.inner.backend.continuous_backup(),
+        backup_error: dashboard.inner.backend.backup_error().filter(|_| shell.sees_all_queues()),
         last_backup_at: dashboard.inner.backend.last_backup_at(),
         usage: dashboard.inner.backend.usage(&dashboard.known()?.grant),
         shell,

@@ -6,12 +6,13 @@ mod limits;
 mod settings;
 
 use actix_web::HttpRequest;
+use actix_web::http::StatusCode;
 use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
     BindingView, JobPage, JobQuery, JobSearch, KindSeries, LengthView, Percentiles, QueueLimitsView,
-    QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SeriesView, SettingsView,
+    QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SeriesView, SettingsView, StreamView,
 };
 
 use self::length::LengthCard;
@@ -177,5 +178,14 @@ pub(crate) async fn load(
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let shell = PageLayout::of(&dashboard, &req, NavItem::Queues);
-    super::send(&req, &load(&dashboard, shell, &path(&req, "queue")?).await?)
+    let name: QueueName = path(&req, "queue")?;
+    match load(&dashboard, shell, &name).await {
+        // Bindings and alerts name a stream as they name a queue.
+        Err(problem) if problem.status == StatusCode::NOT_FOUND => {
+            let stream: Box<StreamView> =
+                dashboard.ask(Request::GetStream { stream: name }).await.or(Err(problem))?;
+            Ok(super::redirect(&super::streams::address(&stream)))
+        }
+        page => super::send(&req, &page?),
+    }
 }

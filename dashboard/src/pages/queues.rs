@@ -35,11 +35,13 @@ impl QueueRow {
         self.view.counts.get(&state).copied().unwrap_or(0)
     }
 
-    fn delete(&self, shell: &PageLayout) -> Html {
+    /// Renders the button that deletes the queue. `back` is the page to show afterwards, if it is another
+    /// one.
+    pub(crate) fn delete(&self, shell: &PageLayout, back: &str) -> Html {
         let confirm = Ask::new(shell.lang, "queue_delete", &[("queue", self.name())]);
         let fields = [("queue", self.name())];
         let (action, text, icon) = ("queue:delete", shell.lang.t("action.delete"), "delete");
-        let (slim, class, confirm, back) = (false, "small danger", Some(confirm), "");
+        let (slim, class, confirm) = (false, "small danger", Some(confirm));
         Button { action, fields: &fields, text, icon, slim, class, confirm, back }.html(shell)
     }
 
@@ -77,7 +79,7 @@ impl QueueRow {
     }
 
     fn menu(&self, shell: &PageLayout) -> Html {
-        ui::menu(shell, &encode(self.name()), &[self.switch(shell), self.delete(shell)])
+        ui::menu(shell, &encode(self.name()), &[self.switch(shell), self.delete(shell, "")])
     }
 
     pub(crate) fn oldest(&self, shell: &PageLayout) -> String {

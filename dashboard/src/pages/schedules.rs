@@ -20,7 +20,7 @@ const NEXT_SHOWN: usize = 5;
 /// A row for one schedule.
 pub(super) struct ScheduleRow {
     pub(super) view: ScheduleView,
-    pub(super) last_run: Option<ScheduleRun>,
+    pub(super) last_runs: Vec<ScheduleRun>,
 }
 
 impl ScheduleRow {
@@ -148,9 +148,9 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Sch
     let mut listing = Listing::of(&shell, &["name", "next", "last"])?;
     let mut views: Vec<ScheduleView> = dashboard.ask(Request::ListSchedules).await?;
     views.retain(|view| {
-        listing.matches([view.spec.name.as_str(), &view.spec.job.kind, view.spec.queue.as_str()])
-            || listing
-                .matches(super::parts::command::of(&view.spec.job.kind, &view.spec.job.payload).as_deref())
+        let command =
+            super::parts::command::of(&view.spec.job.kind, &view.spec.job.payload).unwrap_or_default();
+        listing.matches([view.spec.name.as_str(), &view.spec.job.kind, view.spec.queue.as_str(), &command])
     });
     match listing.sort {
         "next" => views
@@ -162,7 +162,10 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Sch
     let schedules = listing
         .page_of(views)
         .into_iter()
-        .map(|view| ScheduleRow { last_run: runs.most_telling(&view.spec.name).cloned(), view })
+        .map(|view| ScheduleRow {
+            last_runs: runs.most_telling(&view.spec.name).into_iter().cloned().collect(),
+            view,
+        })
         .collect();
     Ok(ScheduleListPage { shell, schedules, listing })
 }

@@ -44,6 +44,12 @@ impl StreamDetailPage {
         format!("{}?from={start}&topic={topic}&filter={filter}", super::streams::address(&self.stream))
     }
 
+    /// Returns the readers that the visitor can move.
+    fn movable(&self) -> Vec<&StreamConsumer> {
+        let can_move = |it: &&StreamConsumer| it.seek(self.stream.name.clone(), StreamStart::First).is_some();
+        self.stream.consumers.iter().filter(|_| !self.shell.read_only).filter(can_move).collect()
+    }
+
     fn consumer_expiry(&self) -> Option<String> {
         self.stream.consumer_expiry_ms().map(|ms| format::duration(self.shell.lang, ms))
     }
@@ -90,6 +96,11 @@ impl StreamDetailPage {
         }
         Ok(all)
     }
+}
+
+/// Identifies a reader in a form. A queue and a consumer may have the same name.
+pub(crate) fn key_of(reader: &StreamConsumer) -> String {
+    format!("{}:{}", if reader.is_queue { "queue" } else { "consumer" }, encode(&reader.name))
 }
 
 /// Returns the URL of a subscribed queue's page, or `None` for a consumer.

@@ -3,6 +3,7 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
+use windlass_core::access::Operation;
 use windlass_core::requests::{ConnectionView, Request, WorkerJob, WorkerView, worker_to_text};
 
 use super::parts::listing::Listing;
@@ -19,13 +20,21 @@ const JOBS_SHOWN: usize = 20;
 struct WorkerRow {
     view: WorkerView,
     left_out: usize,
+    slots: Option<u64>,
+}
+
+/// Returns the number of a worker's slots, if it is known. A token for some queues gets no free slots for a
+/// worker that also serves other queues.
+fn slots_of(shell: &PageLayout, view: &WorkerView) -> Option<u64> {
+    let is_known = shell.sees_all_queues() || view.free_slots > 0;
+    is_known.then(|| u64::from(view.running_count) + u64::from(view.free_slots))
+}
+
+fn slots_text(slots: Option<u64>) -> String {
+    slots.map_or_else(|| "?".to_owned(), format::number)
 }
 
 impl WorkerRow {
-    fn slots(&self) -> u64 {
-        u64::from(self.view.running_count) + u64::from(self.view.free_slots)
-    }
-
     /// Returns the worker's host, process id and client library, omitting those that it has not reported.
     fn process(&self) -> Vec<String> {
         let pid = if self.view.pid == 0 { String::new() } else { format!("pid {}", self.view.pid) };
@@ -36,7 +45,7 @@ impl WorkerRow {
     }
 
     fn load(&self) -> String {
-        format!("{} / {}", format::number(self.view.running_count.into()), format::number(self.slots()))
+        format!("{} / {}", format::number(self.view.running_count.into()), slots_text(self.slots))
     }
 
     fn id(&self) -> String {
@@ -99,7 +108,7 @@ pub(crate) struct WorkerListPage {
     workers: Vec<WorkerRow>,
     running: u64,
     may_limit: bool,
-    slots: u64,
+    slots: String,
     /// The connections that take no jobs, and their number.
     connections: (Vec<ConnectionView>, u64),
 }
@@ -138,14 +147,18 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Wor
         _ => {}
     }
     let running: u64 = views.iter().map(|view| u64::from(view.running_count)).sum();
-    let slots = running + views.iter().map(|view| u64::from(view.free_slots)).sum::<u64>();
+    let slots = slots_text(views.iter().map(|view| slots_of(&shell, view)).sum());
     let row = |mut view: WorkerView| {
         view.running.truncate(JOBS_SHOWN);
-        WorkerRow { left_out: (view.running_count as usize).saturating_sub(view.running.len()), view }
+        WorkerRow {
+            left_out: (view.running_count as usize).saturating_sub(view.running.len()),
+            slots: slots_of(&shell, &view),
+            view,
+        }
     };
     let workers = listing.page_of(views).into_iter().map(row).collect();
     Ok(WorkerListPage {
-        may_limit: !shell.read_only && !dashboard.known()?.grant.is_limited(),
+        may_limit: !shell.read_only && shell.may(Operation::LimitWorker),
         connections: other_connections(dashboard, &listing).await?,
         shell,
         listing,

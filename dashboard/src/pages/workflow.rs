@@ -47,6 +47,8 @@ struct Tab {
 pub(crate) struct WorkflowDetailPage {
     shell: PageLayout,
     view: Box<WorkflowView>,
+    /// Whether a job is dead and can still be retried.
+    has_dead_jobs: bool,
     /// The state of the nodes that the table lists.
     filter: Option<WorkflowNodeState>,
     results: Option<Results>,
@@ -128,10 +130,7 @@ impl WorkflowDetailPage {
                 Button { action, fields: &fields, text: lang.t(key), icon, confirm, ..Button::default() };
             button.html(&self.shell).0
         };
-        let has_dead_jobs = self.view.nodes.iter().any(|node| {
-            node.batch.map_or(node.state == WorkflowNodeState::Dead && node.job.is_some(), |all| all.dead > 0)
-        });
-        let retry = has_dead_jobs.then(|| button("workflow:retry", "workflows.retry", "retry", None));
+        let retry = self.has_dead_jobs.then(|| button("workflow:retry", "workflows.retry", "retry", None));
         let ask = Ask::new(lang, "workflow_cancel", &fields);
         let cancel = button("workflow:cancel", "action.cancel", "cancel", Some(ask));
         let ask = Ask::new(lang, "workflow_terminate", &fields);
@@ -201,12 +200,19 @@ pub(crate) async fn load(
     };
     let filter = shell.parameter("state").map(|name| WorkflowNodeState::named(&name).ok_or_else(unknown));
     let filter = filter.transpose()?;
-    let view: Box<WorkflowView> = dashboard.ask(Request::GetWorkflow { workflow: name.to_owned() }).await?;
+    let mut view: Box<WorkflowView> =
+        dashboard.ask(Request::GetWorkflow { workflow: name.to_owned() }).await?;
+    let has_dead_jobs = view.nodes.iter().any(|node| {
+        node.batch.map_or(node.state == WorkflowNodeState::Dead && node.job.is_some(), |all| all.dead > 0)
+    });
+    // This node would otherwise look like those that never ran.
+    let at_fault = view.nodes.iter_mut().filter(|node| node.has_failed_workflow());
+    at_fault.for_each(|node| node.state = WorkflowNodeState::Dead);
     let results = match selected_node(&shell, &view)? {
         Some(position) => Some(results(dashboard, &view, position, shell.parameter("cursor")).await?),
         None => None,
     };
-    Ok(WorkflowDetailPage { shell, view, filter, results })
+    Ok(WorkflowDetailPage { shell, view, has_dead_jobs, filter, results })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

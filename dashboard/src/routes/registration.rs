@@ -3,8 +3,9 @@
 use actix_web::http::Method;
 use actix_web::middleware::{Compress, from_fn};
 use actix_web::{HttpRequest, HttpResponse, ResponseError, guard as when, web};
+use windlass_core::access::Need;
 
-use super::{RouteMethod, served};
+use super::{Gate, Route, RouteMethod, served};
 use crate::gateway::routing;
 use crate::problem::Problem;
 use crate::{Gateway, browser_security, pages, sign_in};
@@ -58,4 +59,19 @@ pub(crate) async fn unknown(req: &HttpRequest) -> HttpResponse {
     let path = format!("{}{}", dashboard.inner.base, req.path());
     let detail = format!("there is nothing at {path}; /docs/api lists the routes");
     pages::failure(&dashboard, req, Problem::not_found(detail).with_reason("unknown_route"))
+}
+
+/// Returns the right that is needed to open a URL, or `None` if it needs none or only a form leads there.
+pub(crate) fn need_of(url: &str) -> Option<Need> {
+    let path = url.split(['?', '#']).next()?;
+    let matches = |route: &&Route| {
+        let mut pairs = route.path.split('/').zip(path.split('/'));
+        route.path.matches('/').count() == path.matches('/').count()
+            && pairs.all(|(pattern, segment)| pattern == segment || pattern.starts_with('{'))
+    };
+    let routes = served(false).filter(|route| route.verb == RouteMethod::Get).filter(matches);
+    match routes.min_by_key(|route| route.path.matches('{').count())?.gate {
+        Gate::Needs(need) => Some(need),
+        Gate::Open => None,
+    }
 }

@@ -1,114 +1,122 @@
-//! Keeps browser sessions in memory, limited in number and lifetime. Restarting the node ends all sessions.
+//! Keeps the browser sessions that have begun in one namespace, limited in number and lifetime. The backend
+//! saves them, so that they survive a restart and a change of owner.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use tokio::sync::Semaphore;
 use windlass_core::access::{Caller, Principal};
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::time::{Timestamp, millis};
 
-use crate::problem::Problem;
+use crate::MountedNamespace;
+use crate::format::now;
 
-/// Cookie with the id of a session.
-pub(crate) const COOKIE: &str = "windlass_session";
 /// How long a session lasts.
-pub(crate) const LIFETIME: Duration = Duration::from_secs(12 * 3600);
+pub(super) const LIFETIME: Duration = Duration::from_secs(12 * 3600);
 /// The maximum number of sessions. Beyond it, the token with the most sessions loses its oldest, so that one
 /// token cannot sign out the users of another.
 const SESSIONS_MAX: usize = 1_000;
-/// Delay of the response to a wrong token.
-const WRONG_WAIT: Duration = Duration::from_millis(500);
-/// The maximum number of responses to wrong tokens that are delayed at the same time. With the delay, this
-/// limits guesses to 32 per second, regardless of the number of connections.
-const WRONG_MAX: usize = 16;
+/// How long signing in or out waits for the store. Operators must be able to sign in while it is down.
+const SAVE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A browser session.
-#[derive(Clone)]
-pub(super) struct Session {
-    pub(super) caller: Arc<Caller>,
-    /// The namespace in which the session is valid, or `None` if it is valid in all.
-    pub(super) namespace: Option<NamespaceName>,
+#[derive(Debug, Clone)]
+pub struct Session {
+    /// The hash of the session's id, so that neither the memory nor the store contains a usable id.
+    pub key: [u8; 32],
+    /// The caller who has signed in.
+    pub caller: Arc<Caller>,
+    /// When the session ends.
+    pub ends_at: Timestamp,
 }
 
-/// Each session and its expiry. The key is a hash of the session id, so that the memory contains no usable
-/// id.
-type Open = BTreeMap<[u8; 32], (Session, Instant)>;
+/// The sessions that a namespace had when it was opened.
+#[derive(Debug, Clone, Default)]
+pub struct SavedSessions {
+    /// A secret that is hashed into every key, so that all sessions end when it changes.
+    pub secret: [u8; 32],
+    /// The sessions, oldest first.
+    pub sessions: Vec<Session>,
+}
 
-/// All sessions of a node.
+/// The sessions of a namespace.
+#[derive(Default)]
 pub(crate) struct BrowserSessions {
-    open: Mutex<Open>,
-    wrong: Semaphore,
+    secret: [u8; 32],
+    /// Oldest first.
+    open: Mutex<Vec<Session>>,
+    /// Held while the sessions are saved, so that an older list cannot overwrite a newer one.
+    saving: tokio::sync::Mutex<()>,
 }
 
-impl Default for BrowserSessions {
-    fn default() -> BrowserSessions {
-        BrowserSessions { open: Mutex::default(), wrong: Semaphore::new(WRONG_MAX) }
+impl From<SavedSessions> for BrowserSessions {
+    fn from(SavedSessions { secret, sessions }: SavedSessions) -> BrowserSessions {
+        BrowserSessions { secret, open: Mutex::new(sessions), ..BrowserSessions::default() }
     }
 }
 
 impl BrowserSessions {
     /// Starts a session and returns its id, which tells other nodes the namespace in which it began.
-    pub(super) fn begin(&self, session: Session, began_in: &NamespaceName) -> String {
+    pub(super) fn begin(&self, caller: Arc<Caller>, began_in: &NamespaceName) -> String {
         let secret: String = rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect();
         let id = if began_in.is_default() { secret } else { format!("{secret}.{began_in}") };
-        let now = Instant::now();
         let mut open = self.lock();
-        open.retain(|_, (_, ends)| *ends > now);
+        open.retain(|session| session.ends_at > now());
         if open.len() >= SESSIONS_MAX
             && let Some(oldest) = session_to_evict(&open)
         {
-            open.remove(&oldest);
+            open.remove(oldest);
         }
-        open.insert(key(&id), (session, now + LIFETIME));
+        open.push(Session { key: self.key(&id), caller, ends_at: now().plus_ms(millis(LIFETIME)) });
         id
     }
 
-    pub(super) fn find(&self, id: &str) -> Option<Session> {
-        let open = self.lock();
-        open.get(&key(id)).filter(|(_, ends)| *ends > Instant::now()).map(|(session, _)| session.clone())
+    pub(super) fn find(&self, id: &str) -> Option<Arc<Caller>> {
+        let (key, open) = (self.key(id), self.lock());
+        let found = open.iter().find(|session| session.key == key && session.ends_at > now());
+        found.map(|session| Arc::clone(&session.caller))
     }
 
-    pub(super) fn end(&self, id: &str) {
-        self.lock().remove(&key(id));
+    /// Ends a session, and returns whether it existed.
+    pub(super) fn end(&self, id: &str) -> bool {
+        let key = self.key(id);
+        self.lock().extract_if(.., |session| session.key == key).count() > 0
     }
 
-    /// Delays the response to a wrong token; valid ones are not delayed.
-    ///
-    /// # Errors
-    /// `Busy` when too many responses are being delayed.
-    pub(super) async fn slow_down(&self) -> Result<(), Problem> {
-        let Ok(_turn) = self.wrong.try_acquire() else {
-            return Err(ApiError::new(
-                ErrorCode::Busy,
-                "too many sign-in attempts with invalid tokens; try again later",
-            )
-            .into());
-        };
-        tokio::time::sleep(WRONG_WAIT).await;
-        Ok(())
+    fn key(&self, id: &str) -> [u8; 32] {
+        Sha256::new().chain_update(self.secret).chain_update(id).finalize().into()
     }
 
-    fn lock(&self) -> MutexGuard<'_, Open> {
-        // Poisoning can be ignored, because the map is consistent after every statement.
+    fn lock(&self) -> MutexGuard<'_, Vec<Session>> {
+        // Poisoning can be ignored, because the list is consistent after every statement.
         self.open.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
-/// Returns the key of the session to evict, which is the oldest session of the token that has the most
-/// sessions.
-fn session_to_evict(open: &Open) -> Option<[u8; 32]> {
-    let mut held: BTreeMap<&Principal, Vec<(Instant, [u8; 32])>> = BTreeMap::new();
-    for (key, (session, ends)) in open {
-        held.entry(&session.caller.principal).or_default().push((*ends, *key));
-    }
-    held.into_values().max_by_key(Vec::len)?.into_iter().min().map(|(_, key)| key)
+/// Saves the sessions of a namespace after a change.
+pub(super) async fn save(namespace: &MountedNamespace) {
+    let saving = async {
+        let _saving = namespace.sessions.saving.lock().await;
+        let open = namespace.sessions.lock().clone();
+        namespace.backend.save_sessions(open).await;
+    };
+    let _ = tokio::time::timeout(SAVE_TIMEOUT, saving).await;
 }
 
-fn key(id: &str) -> [u8; 32] {
-    Sha256::digest(id).into()
+/// Returns the namespace in which the session with this id began.
+pub(super) fn began_in(id: &str) -> Option<NamespaceName> {
+    id.split_once('.').map_or(Some(NamespaceName::default()), |(_, name)| NamespaceName::new(name).ok())
+}
+
+/// Returns the position of the oldest session of the token that has the most sessions.
+fn session_to_evict(open: &[Session]) -> Option<usize> {
+    let mut held: BTreeMap<&Principal, Vec<usize>> = BTreeMap::new();
+    for (position, session) in open.iter().enumerate() {
+        held.entry(&session.caller.principal).or_default().push(position);
+    }
+    held.into_values().max_by_key(Vec::len)?.first().copied()
 }
 
 #[cfg(test)]
@@ -118,7 +126,7 @@ mod tests {
     use super::*;
 
     fn begin(sessions: &BrowserSessions, caller: Arc<Caller>) -> String {
-        sessions.begin(Session { caller, namespace: None }, &NamespaceName::default())
+        sessions.begin(caller, &NamespaceName::default())
     }
 
     #[test]

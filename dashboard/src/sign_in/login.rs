@@ -1,21 +1,26 @@
 //! Handles `/login` and `/logout`, which start and end a browser session.
 
 use std::sync::Arc;
+use std::time::Duration;
 
 use actix_web::cookie::Cookie;
 use actix_web::http::{StatusCode, header};
-use actix_web::{HttpRequest, HttpResponse, ResponseError, web};
+use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
-use windlass_core::access::{AccessTokenText, Denial};
+use futures_util::future::join_all;
+use windlass_core::access::{AccessTokenText, Caller, Denial};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::ErrorCode;
 
-use super::browser_sessions::{COOKIE, LIFETIME, Session};
-use super::{check_token, end_sessions};
+use super::browser_sessions::{self, LIFETIME};
+use super::{COOKIE, check_token, cookie_of, end_session, find_session, session_ids};
 use crate::forms::{Fields, safe_back};
 use crate::layout::{self, NavItem, PageLayout, parameter};
-use crate::problem::HttpResult;
+use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, base_path, pages};
+
+/// The maximum number of sessions that signing out ends.
+const COOKIES_MAX: usize = 64;
 
 #[derive(Template)]
 #[template(path = "login.html")]
@@ -31,8 +36,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     pages::send(&req, &LoginPage { shell, back, wrong: false })
 }
 
-pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let fields = Fields::read(&dashboard, &req, payload).await?;
+pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {
     let back = safe_back(fields.get("back")).to_owned();
     let (token, here) = (fields.get("token"), &dashboard.inner.namespace);
     if let Some(name) = AccessTokenText::namespace_of(token).filter(|name| here.is_default() && name != here)
@@ -42,22 +46,11 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
         return Ok(HttpResponse::TemporaryRedirect().insert_header((header::LOCATION, to)).finish());
     }
     match check_token(&dashboard, Some(token), &req) {
-        Ok(caller) => {
-            // Ends the browser's previous session, which is no longer needed.
-            end_sessions(&dashboard, &req).await;
-            let caller = Arc::new(caller);
-            let dashboard = dashboard.on_behalf_of(Arc::clone(&caller));
-            let namespace = (!dashboard.is_cluster_wide()).then(|| here.clone());
-            // Other nodes find the session through its namespace, so that namespace must exist.
-            let began_in = if dashboard.inner.exists { here.clone() } else { NamespaceName::default() };
-            let id = dashboard.sessions().begin(Session { caller, namespace }, &began_in);
-            let seconds = i64::try_from(LIFETIME.as_secs()).unwrap_or(i64::MAX);
-            Ok(see_other(&back, cookie(&dashboard, &req, id, seconds)))
-        }
+        Ok(caller) => begin_session(&dashboard, Arc::new(caller), &req, &back).await,
         Err(error) if error.code == ErrorCode::Unavailable => Err(error.into()),
         Err(error) => {
             dashboard.refused(&req, Denial::Token, &error.message);
-            if let Err(problem) = dashboard.sessions().slow_down().await {
+            if let Err(problem) = dashboard.wrong_tokens().slow_down().await {
                 return Ok(problem.error_response());
             }
             let shell = PageLayout::of(&dashboard, &req, NavItem::Nowhere);
@@ -66,24 +59,60 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, payload: web:
     }
 }
 
+async fn begin_session(
+    dashboard: &Dashboard,
+    caller: Arc<Caller>,
+    req: &HttpRequest,
+    back: &str,
+) -> HttpResult {
+    let dashboard = &dashboard.on_behalf_of(Arc::clone(&caller));
+    for id in session_ids(dashboard, req) {
+        if find_session(dashboard, req, &id).await.is_some() {
+            end_session(&dashboard.gateway, req, &id).await;
+        }
+    }
+    // The session is stored in a namespace, which must exist.
+    let default = || dashboard.gateway.local(&NamespaceName::default());
+    let home = Some(dashboard.clone()).filter(|it| it.inner.exists).or_else(default);
+    let home = home.ok_or_else(|| Problem::no_response("the server"))?.inner;
+    let id = home.sessions.begin(caller, &home.namespace);
+    browser_sessions::save(&home).await;
+    let name = if dashboard.is_cluster_wide() { COOKIE.to_owned() } else { cookie_of(&home.namespace) };
+    let back = if back == "/" { PageLayout::of(dashboard, req, NavItem::Nowhere).home().0 } else { back };
+    Ok(see_other(back, [cookie(dashboard, req, name, id, LIFETIME)]))
+}
+
+/// Ends the browser's sessions in all namespaces.
 pub(crate) async fn leave(dashboard: Dashboard, req: HttpRequest) -> HttpResponse {
-    end_sessions(&dashboard, &req).await;
-    see_other("/login", cookie(&dashboard, &req, String::new(), 0))
+    let mut sessions = req.cookies().map(|cookies| cookies.clone()).unwrap_or_default();
+    sessions.retain(|cookie| cookie.name().starts_with(COOKIE));
+    sessions.truncate(COOKIES_MAX);
+    join_all(sessions.iter().map(|cookie| end_session(&dashboard.gateway, &req, cookie.value()))).await;
+    let removal =
+        |it: &Cookie<'_>| cookie(&dashboard, &req, it.name().to_owned(), String::new(), Duration::ZERO);
+    see_other("/login", sessions.iter().map(removal))
 }
 
-fn see_other(to: &str, cookie: Cookie<'_>) -> HttpResponse {
-    HttpResponse::SeeOther().insert_header((header::LOCATION, to)).cookie(cookie).finish()
+fn see_other(to: &str, cookies: impl IntoIterator<Item = Cookie<'static>>) -> HttpResponse {
+    let mut response = HttpResponse::SeeOther();
+    cookies.into_iter().for_each(|cookie| _ = response.cookie(cookie));
+    response.insert_header((header::LOCATION, to)).finish()
 }
 
-/// Builds the session cookie, which scripts and other sites cannot access. It is marked `Secure` if the node
-/// or a proxy in front of it uses TLS. Unless the caller is valid in all namespaces, it is limited to the
-/// namespace's base path, so that a browser can be signed in to several namespaces.
-fn cookie(dashboard: &Dashboard, req: &HttpRequest, value: String, seconds: i64) -> Cookie<'static> {
-    let mut cookie = layout::cookie(COOKIE, value, seconds);
-    let base = if dashboard.is_cluster_wide() { "" } else { &dashboard.inner.base };
-    let path = format!("{}{base}", base_path::proxy_prefix(req.headers()));
-    if !path.is_empty() {
-        cookie.set_path(path);
+/// Builds a session cookie, which scripts cannot read. It is marked `Secure` if the node or a proxy in front
+/// of it uses TLS.
+fn cookie(
+    dashboard: &Dashboard,
+    req: &HttpRequest,
+    name: String,
+    id: String,
+    lifetime: Duration,
+) -> Cookie<'static> {
+    let mut cookie = layout::cookie(COOKIE, id, i64::try_from(lifetime.as_secs()).unwrap_or(i64::MAX));
+    cookie.set_name(name);
+    let prefix = base_path::proxy_prefix(req.headers());
+    if !prefix.is_empty() {
+        cookie.set_path(prefix.to_owned());
     }
     cookie.set_http_only(true);
     cookie.set_secure(dashboard.options().tls || req.connection_info().scheme() == "https");

@@ -1,7 +1,7 @@
 //! Makes the browser session of a cluster token valid on every node, so that switching to a namespace on
 //! another node needs no second sign-in.
 //!
-//! A session is stored only on the node that began it, and its id ends with the namespace in which it began.
+//! A session is stored in the namespace in which it began, and its id ends with that name.
 //! Other nodes ask the owner of that namespace at each request, so signing out takes effect everywhere at
 //! once. The id is the only credential of such a request.
 
@@ -12,10 +12,10 @@ use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse};
 use serde::{Deserialize, Serialize};
 use windlass_core::access::{AccessTokenId, Caller, Grant, Principal, QueuePattern, Role};
-use windlass_core::namespace::NamespaceName;
 use windlass_core::time::Timestamp;
 
 use super::address;
+use super::browser_sessions::began_in;
 use crate::gateway::proxy;
 use crate::{Gateway, Location};
 
@@ -65,17 +65,19 @@ impl SessionCaller {
 }
 
 /// Answers the request of another node. Returns `None` if `req` is not such a request.
-pub(crate) fn answer(gateway: &Gateway, req: &HttpRequest) -> Option<HttpResponse> {
+pub(crate) async fn answer(gateway: &Gateway, req: &HttpRequest) -> Option<HttpResponse> {
     let id = req.headers().get(ID_HEADER)?.to_str().ok()?;
-    let sessions = &gateway.shared.sessions;
-    let session = sessions.find(id).filter(|session| session.namespace.is_none());
-    let Some(caller) = session.and_then(|session| SessionCaller::of(&session.caller)) else {
-        return Some(HttpResponse::NotFound().finish());
-    };
-    if req.method() == Method::DELETE {
-        sessions.end(id);
+    let home = began_in(id).and_then(|name| gateway.local(&name));
+    if let Some(home) = home.as_ref().filter(|_| req.method() == Method::DELETE) {
+        super::end_local_session(home, id).await;
     }
-    Some(HttpResponse::Ok().json(caller))
+    let caller = home.and_then(|home| {
+        home.inner.sessions.find(id).filter(|caller| home.inner.backend.is_cluster_wide(caller))
+    });
+    Some(match caller.and_then(|caller| SessionCaller::of(&caller)) {
+        Some(caller) => HttpResponse::Ok().json(caller),
+        None => HttpResponse::NotFound().finish(),
+    })
 }
 
 /// Returns the caller of a session that another node has begun.
@@ -90,13 +92,7 @@ pub(super) async fn end(gateway: &Gateway, req: &HttpRequest, id: &str) {
 }
 
 async fn ask(gateway: &Gateway, req: &HttpRequest, method: hyper::Method, id: &str) -> Option<SessionCaller> {
-    let began_in = match id.split_once('.') {
-        Some((_, name)) => NamespaceName::new(name).ok()?,
-        None => NamespaceName::default(),
-    };
-    if gateway.local(&began_in).is_some() {
-        return None;
-    }
+    let began_in = began_in(id)?;
     let asking = async {
         let Location::Remote(owner) = gateway.locate(&began_in).await else { return None };
         let request = hyper::Request::builder().method(method).uri(PATH).header(ID_HEADER, id);

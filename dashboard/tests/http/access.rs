@@ -58,6 +58,7 @@ GET    /bulk/{bulk}                          voa
 GET    /workers                              voa
 GET    /cluster                              voa
 GET    /schedules                            voa
+GET    /schedules/{name}                     voa
 GET    /schedules/{name}/firings             voa
 GET    /metrics                              voa
 GET    /metrics/owned                        voa
@@ -347,7 +348,7 @@ where
         reply.text
     );
     let cookie = reply.header("set-cookie").to_owned();
-    assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Strict"), "{cookie}");
+    assert!(cookie.contains("HttpOnly") && cookie.contains("SameSite=Lax"), "{cookie}");
     cookie.split(['=', ';']).nth(1).expect("the cookie has a value").to_owned()
 }
 

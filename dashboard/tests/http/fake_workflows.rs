@@ -66,6 +66,9 @@ pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Res
         Request::SignalJob { .. } | Request::AppendSignal { .. } | Request::SignalNode { .. } => {
             Response::SignalSent(SignalSent { duplicate })
         }
+        Request::GetStream { stream } if ["none", HOSTILE].contains(&stream.as_str()) => {
+            return Some(Err(ApiError::new(ErrorCode::NotFound, "there is no such stream")));
+        }
         other => super::streams::respond(other)?,
     };
     world.workflow_requests.push(request.clone());

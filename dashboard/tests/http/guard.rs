@@ -54,7 +54,7 @@ async fn every_route_responds_with_the_security_headers() {
             route.verb.name()
         );
         if route.verb == RouteMethod::Get {
-            assert!(status.is_success() || status == StatusCode::GATEWAY_TIMEOUT, "{uri}: {status}");
+            assert!(status.as_u16() < 400 || status == StatusCode::GATEWAY_TIMEOUT, "{uri}: {status}");
         }
         let header = |name: &str| headers.get(name).map_or("", |value| value.to_str().unwrap());
         let policy = header("content-security-policy");

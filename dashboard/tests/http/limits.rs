@@ -69,9 +69,9 @@ async fn limits_form_keeps_what_someone_else_has_changed() {
     let fake = Fake::busy();
     let site = site(fake.clone(), Options::default()).await;
     // The queue now has a rate of 100 a minute, which the form did not show.
-    let slower = r#"{"rate":{"starts":5,"per_ms":1000}}"#;
+    let slower = r#"{"at_once":5,"rate":{"starts":5,"per_ms":1000}}"#;
     let cases: [(&[(&str, &str)], _); 2] = [
-        (&[("old_limits", "{}")], None),
+        (&[("old_limits", r#"{"at_once":5}"#)], None),
         (&[("old_limits", slower), ("starts", "5"), ("per", "1s"), ("burst", "2")], Some(2)),
     ];
     for (fields, burst) in cases {
@@ -187,7 +187,7 @@ async fn retention_form_asks_for_confirmation_and_sends_only_the_changed_fields(
     let form = |dead| {
         [
             ("do", "retention:set"),
-            ("queue", "mail"),
+            ("queue", "images"),
             ("succeeded", ""),
             ("old_succeeded", "7d"),
             ("expired", ""),
@@ -201,7 +201,7 @@ async fn retention_form_asks_for_confirmation_and_sends_only_the_changed_fields(
     site.form("/do", &[&form(" 90d ")[..], &[("confirm", "yes")]].concat()).await;
     let change = windlass_core::requests::RetentionChange::default().succeeded(None);
     let change = Box::new(change.dead(std::time::Duration::from_secs(90 * 86_400)));
-    let request = Request::ChangeRetention { queue: queue("mail"), change };
+    let request = Request::ChangeRetention { queue: queue("images"), change };
     assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
 }
 
@@ -236,5 +236,5 @@ async fn exchanges_page_shows_the_queues_for_a_routing_key() {
         route.contains("Destinations for <code><bdi>orders.eu.created")
             && route.contains("href=\"/queues/default\"")
     );
-    assert!(page.contains("name=\"exchange\" value=\"amq.topic\""));
+    assert!(page.contains("name=\"exchange\" value=\"\""), "an empty name is the default exchange");
 }

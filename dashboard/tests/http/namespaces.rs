@@ -201,7 +201,10 @@ async fn session_is_valid_only_where_its_token_is() {
     let default = sign_in(&site, "", &token_of("default")).await;
     let shop = sign_in(&site, "/n/shop", &token_of("shop")).await;
     let cluster = sign_in(&site, "/n/shop", &cluster_token()).await;
-    assert!(shop.contains("Path=/n/shop;") && cluster.contains("Path=/;"), "{shop} {cluster}");
+    assert!(
+        shop.starts_with("windlass_session.shop=") && cluster.starts_with("windlass_session="),
+        "{shop} {cluster}"
+    );
     for (cookie, expected) in [(&default, [200, 303, 303]), (&shop, [303, 200, 303]), (&cluster, [200; 3])] {
         for (uri, status) in ["/", "/n/shop/", "/n/staging/"].into_iter().zip(expected) {
             assert_eq!(
@@ -211,6 +214,8 @@ async fn session_is_valid_only_where_its_token_is() {
             );
         }
     }
+    let renamed = shop.replacen(".shop=", "=", 1);
+    assert_eq!(site.ask(browser(get("/"), &[&renamed])).await.status, StatusCode::SEE_OTHER);
     let own = site.ask(browser(get("/n/shop/queues"), &[&shop, &default])).await.text;
     assert!(own.contains("id=\"namespace\"") && !own.contains("staging"), "{own}");
     let all = site.ask(browser(get("/n/shop/queues"), &[&cluster])).await.text;
@@ -218,7 +223,7 @@ async fn session_is_valid_only_where_its_token_is() {
 
     site.ask(browser(TestRequest::post().uri("/n/shop/logout"), &[&shop, &default])).await;
     assert_eq!(site.ask(browser(get("/n/shop/"), &[&shop])).await.status, StatusCode::SEE_OTHER);
-    assert_eq!(site.ask(browser(get("/"), &[&default])).await.status, StatusCode::OK);
+    assert_eq!(site.ask(browser(get("/"), &[&default])).await.status, StatusCode::SEE_OTHER);
 }
 
 #[actix_rt::test]

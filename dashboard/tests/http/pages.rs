@@ -326,7 +326,7 @@ async fn schedule_form_creates_and_changes_a_schedule() {
     let both = [("name", "x"), ("cron", "0 3 * * *"), ("every_s", "5"), ("kind", "report")];
     let reply = site.form("/schedules/new", &both).await;
     assert_eq!(reply.status, StatusCode::UNPROCESSABLE_ENTITY);
-    assert!(reply.text.contains("not both"));
+    assert!(reply.text.contains("either a cron expression or an interval"));
     let change =
         [("change", "yes"), ("name", "nightly"), ("every_s", "90"), ("kind", "report"), ("payload", "1")];
     assert_eq!(site.form("/schedules/new", &change).await.status, StatusCode::SEE_OTHER);

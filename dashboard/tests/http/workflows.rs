@@ -159,7 +159,9 @@ async fn signal_form_says_when_the_job_already_has_the_signal() {
     let site = site(Fake::empty(), Options::default()).await;
     let id = JobId([1; 16]).to_string();
     let send = async |value| {
-        site.form("/do", &[("do", "signal:send"), ("id", &id), ("name", "go"), ("value", value)]).await
+        let fields =
+            [("do", "signal:send"), ("id", &id), ("name", "go"), ("value", value), ("confirm", "yes")];
+        site.form("/do", &fields).await
     };
     assert!(send("").await.header("set-cookie").contains("signal_sent"));
     assert!(send("null").await.header("set-cookie").contains("signal_repeated"));

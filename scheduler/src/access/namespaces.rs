@@ -134,10 +134,10 @@ impl Access {
     /// Checks that the caller may silence an alert. The alerts about the whole server appear in `default`,
     /// and a team that is confined to that namespace must not hide them.
     pub(crate) fn check_silence(&self, caller: &Caller, key: &str) -> Result<(), ApiError> {
-        let mut parts = key.split(':');
-        let is_of_server =
-            parts.next() == Some("server") && !matches!(parts.next(), Some("token" | "outbox"));
-        if is_of_server && self.scope().name().is_default() && self.is_confined(caller) {
+        if windlass_core::alert::is_of_whole_server(key)
+            && self.scope().name().is_default()
+            && self.is_confined(caller)
+        {
             let text =
                 "this alert is about the whole server; use a token that was created with --all-namespaces";
             return Err(ApiError::new(ErrorCode::Denied, text));

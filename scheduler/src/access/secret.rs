@@ -50,6 +50,10 @@ impl AdminToken {
         Ok(AdminToken(hash(text.as_bytes())))
     }
 
+    pub(super) fn hash(&self) -> [u8; 32] {
+        self.0
+    }
+
     pub(super) fn is(&self, text: &str) -> bool {
         same(&self.0, &hash(text.as_bytes()))
     }

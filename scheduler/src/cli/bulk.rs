@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::filter::Filter;
-use windlass_core::requests::{BulkAct, BulkSpec, BulkState, BulkView, Request};
+use windlass_core::requests::{BulkAct, BulkSpec, BulkState, BulkView, JobSummary, Request, SummaryQuery};
 
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
@@ -33,7 +33,7 @@ Examples:
   # Show running and finished operations
   windlass bulk list")]
 pub(crate) enum BulkVerb {
-    /// Make matching dead, cancelled, expired or waiting jobs ready to run now
+    /// Make matching dead jobs ready to run now, or those of the states that the filter names
     Retry(ActArgs),
     /// Cancel matching jobs; running jobs are asked to stop
     Cancel(ActArgs),
@@ -154,7 +154,8 @@ pub(super) async fn act(
         if act != BulkAct::Retry {
             note_workflows(server, &counted.filter, act).await;
         }
-        if !output::confirmed(format!("{} {matched} (of {scanned} scanned)?", act.name()))? {
+        let states = states_of(server, &counted).await;
+        if !output::confirmed(format!("{} {matched} ({states}of {scanned} scanned)?", act.name()))? {
             output::note("no jobs were changed");
             return Ok(());
         }
@@ -179,8 +180,17 @@ pub(super) async fn act(
     print_outcome(&ended, out)
 }
 
+/// Returns the number of counted jobs in each state, such as `2 dead, 1 scheduled; `, if it is known in time.
+async fn states_of(server: &Server, counted: &BulkView) -> String {
+    let query = Box::new(SummaryQuery { filter: counted.filter.clone(), ..SummaryQuery::default() });
+    let summary = server.get::<Box<JobSummary>>(Request::SummarizeJobs(query)).await;
+    let counts = summary.map(|summary| summary.touched_by(counted.act)).unwrap_or_default();
+    let parts =
+        Vec::from_iter(counts.iter().map(|(state, count)| format!("{} {state}", output::count(*count))));
+    if parts.is_empty() { String::new() } else { format!("{}; ", parts.join(", ")) }
+}
+
 async fn note_workflows(server: &Server, filter: &str, act: BulkAct) {
-    use windlass_core::requests::{JobSummary, SummaryQuery};
     for (query, effect) in [
         (SummaryQuery::needed_by_workflows(filter, act), "the workflows of"),
         (SummaryQuery::with_steps(filter, act), "any children that were started by"),

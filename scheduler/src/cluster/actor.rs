@@ -141,6 +141,13 @@ impl Cluster {
         self.stop.cancel();
     }
 
+    /// Leaves the gossip, and waits until the other servers have been told.
+    pub(crate) async fn leave_in_order(&self) {
+        self.leave();
+        // The gossip task drops its sender when it ends.
+        let _ = self.membership.clone().wait_for(|_| false).await;
+    }
+
     /// Resolves when this node has left the gossip.
     pub(super) async fn left(&self) {
         self.stop.cancelled().await;

@@ -43,6 +43,8 @@ pub const WORKERS: &str = "workers";
 pub const CONNECTIONS: &str = "connections";
 /// The gossip key that is `true` while the node cannot read the database.
 pub(crate) const CUT_OFF: &str = "cut_off";
+/// The gossip key that a node sets last when it is stopped, so that the others do not take it for dead.
+pub(super) const STOPPED: &str = "stopped";
 
 /// Maximum number of gossip key-value pairs kept per member. A node publishes about half as many.
 pub(super) const FACTS_MAX: usize = 32;

@@ -29,6 +29,9 @@ const PUBLISH_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Maximum interval between two counts of the gossip members.
 const RECOUNT: Duration = Duration::from_secs(60);
+/// The number of times that a stop is announced, because a datagram can be lost, and the time for each.
+const STOP_ROUNDS: usize = 3;
+const STOP_ROUND: Duration = Duration::from_millis(70);
 
 /// The gossip settings of a server.
 #[derive(Debug, Clone)]
@@ -82,6 +85,8 @@ pub(super) async fn start(
         loop {
             follow(&handle, &membership, &mut own_facts, &clock, &stop).await;
             if stop.is_cancelled() {
+                let servers = membership.borrow().other_servers(&config.node);
+                announce_stop(&handle, &servers).await;
                 // There is no need to wait for the shutdown, because other members detect the missing
                 // heartbeats.
                 let _ = handle.initiate_shutdown();
@@ -152,6 +157,16 @@ async fn follow(
                 publish_at = Instant::now() + PUBLISH_INTERVAL;
             }
         }
+    }
+}
+
+/// Tells the other servers that this node stops on purpose, without waiting for the next round of the gossip.
+async fn announce_stop(handle: &ChitchatHandle, servers: &[SocketAddr]) {
+    handle.with_chitchat(|chitchat| chitchat.self_node_state().set(facts::STOPPED, "true")).await;
+    for _ in (0..STOP_ROUNDS).filter(|_| !servers.is_empty()) {
+        // This fails only if the gossip has ended.
+        servers.iter().for_each(|addr| _ = handle.gossip(*addr));
+        tokio::time::sleep(STOP_ROUND).await;
     }
 }
 

@@ -4,6 +4,7 @@
 use std::collections::BTreeMap;
 use std::net::SocketAddr;
 
+use windlass_core::requests::NodeState;
 use windlass_core::time::{Now, Timestamp};
 
 use super::facts::{self, Facts};
@@ -83,6 +84,21 @@ impl Membership {
         });
         gone.truncate(GONE_MAX);
         Membership { live, gone, known: self.known }
+    }
+
+    /// Returns the addresses of the live servers other than `own`.
+    pub(super) fn other_servers(&self, own: &str) -> Vec<SocketAddr> {
+        let others = self.live.values().filter(|member| member.role == facts::SERVER && member.id != own);
+        others.map(|member| member.addr).collect()
+    }
+
+    /// Whether a node has left recently without having been stopped or drained.
+    pub(crate) fn has_died(&self, node: &str, now: Timestamp) -> bool {
+        self.gone.iter().any(|Departed { member, at }| {
+            let was_planned = member.facts.contains_key(facts::STOPPED)
+                || facts::text(&member.facts, facts::STATE) == NodeState::Draining.name();
+            member.id == node && !was_planned && now.since_ms(*at) < GONE_MS_MAX
+        })
     }
 
     fn member(&self, MemberFacts { id, addr, facts }: MemberFacts, now: Now) -> Member {

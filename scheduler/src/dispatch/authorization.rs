@@ -183,7 +183,7 @@ fn describe_call(call: &Call) -> String {
         return format!("{target}, group {}: {}", change.groups, describe_group_change(change));
     }
     let details = call.arguments().details();
-    if details.is_empty() { target } else { format!("{target}: {}", details.trim()) }
+    Vec::from_iter([&*target, details.trim()].into_iter().filter(|part| !part.is_empty())).join(": ")
 }
 
 fn describe_queue_change(request: &Request) -> String {

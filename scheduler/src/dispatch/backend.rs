@@ -6,14 +6,15 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
-use windlass_core::access::{Attempt, Caller};
+use windlass_core::access::{Attempt, Caller, Operation, allows};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::{
     ApiError, JobAct, LengthView, NodeState, QueueView, Request, Response, WorkOptions, WorkRequest,
 };
 use windlass_core::time::Timestamp;
 use windlass_dashboard::{
-    AttemptTotals, Backend, EndedJobsFuture, ExchangeTraffic, NodeFigures, UserCheck, WorkResponseFuture,
+    AttemptTotals, Backend, EndedJobsFuture, ExchangeTraffic, NodeFigures, SavedSessions, Session, UserCheck,
+    WorkResponseFuture,
 };
 
 use super::Dispatcher;
@@ -89,6 +90,30 @@ impl Backend for Dispatcher {
         self.parts.upgrade().is_none_or(|parts| parts.access.is_confined(caller))
     }
 
+    fn allows(&self, caller: &Caller, operation: Operation) -> bool {
+        allows(&caller.grant, operation, None).is_ok()
+            && self.parts.upgrade().is_some_and(|parts| parts.access.check_reach(caller, operation).is_ok())
+    }
+
+    fn expire_searches(&self) {
+        if let Some(parts) = self.parts.upgrade() {
+            parts.registry.expire_scans();
+        }
+    }
+
+    fn saved_sessions(&self) -> SavedSessions {
+        self.parts.upgrade().map(|parts| parts.access.saved_sessions()).unwrap_or_default()
+    }
+
+    fn save_sessions(&self, sessions: Vec<Session>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+        let access = self.parts.upgrade().map(|parts| parts.access.clone());
+        Box::pin(async move {
+            if let Some(access) = access {
+                access.save_sessions(&sessions).await;
+            }
+        })
+    }
+
     fn list_reader(
         &self,
         caller: &Caller,
@@ -162,6 +187,13 @@ impl Backend for Dispatcher {
         let parts = self.parts.upgrade()?;
         let scope = parts.access.scope();
         Some(scope.backup.as_ref()?.uploader().status(u128::from_be_bytes(scope.record.id.0)))
+    }
+
+    fn backup_error(&self) -> Option<String> {
+        let parts = self.parts.upgrade()?;
+        // The error names the target, which belongs to the installation.
+        let scope = Some(parts.access.scope()).filter(|scope| scope.name().is_default())?;
+        scope.backup.as_ref()?.uploader().last_error()
     }
 
     fn last_backup_at(&self) -> Option<Timestamp> {

@@ -5,16 +5,20 @@
 //! A job that was created or changed after the operation started is skipped. If the operation confirms an
 //! earlier dry run, the time of the dry run counts as its start.
 //!
+//! A caller that is limited to some queues changes only their jobs, and sees only the operations of callers
+//! with the same queues.
+//!
 //! Operations are only kept in memory. After a restart, the user can start the same operation again to
 //! process the remaining jobs.
 
-use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
-use windlass_core::access::Caller;
+use tokio_util::task::task_tracker::TaskTrackerToken;
+use windlass_core::access::{Caller, Grant, QueuePattern};
 use windlass_core::filter::Filter;
 use windlass_core::job::{GROUP, JobState, OnCancel, clip};
 use windlass_core::limits;
@@ -48,16 +52,46 @@ pub struct BulkOperations {
     access: Access,
     clock: Clock,
     audit: Audit,
-    /// The id of the first operation, which is the number of audit entries. Each start adds an entry, so ids
-    /// are not reused after a restart, and a client that waits for an old operation cannot get the outcome of
-    /// a new one.
-    first_id: u64,
-    known: Arc<Mutex<BTreeMap<u64, BulkEntry>>>,
+    /// The id of the next operation. The first is the number of audit entries. Each start adds an entry, so
+    /// ids are not reused after a restart, and a client that waits for an old operation cannot get the
+    /// outcome of a new one.
+    next_id: Arc<AtomicU64>,
+    /// Oldest first.
+    known: Arc<Mutex<Vec<BulkEntry>>>,
+    /// Stops all operations when the namespace stops.
+    shutdown: CancellationToken,
 }
 
 struct BulkEntry {
     view: BulkView,
     stop: CancellationToken,
+    /// The queues of the caller that started the operation; empty for all.
+    queues: Vec<QueuePattern>,
+}
+
+impl BulkEntry {
+    fn is_visible_to(&self, grant: &Grant) -> bool {
+        !grant.is_limited() || grant.queues == self.queues
+    }
+}
+
+/// Returns the filter of an operation as text and parsed.
+fn selection(spec: &BulkSpec, now: Timestamp) -> Result<(String, Filter), ApiError> {
+    let (mut text, mut filter) = (spec.filter.trim().to_owned(), Filter::parse(&spec.filter)?);
+    if filter.clone().without_as_of().is_empty() {
+        let text = "a bulk operation needs a filter, such as state:dead; use state!=held for all jobs";
+        return Err(ApiError::new(ErrorCode::Invalid, text));
+    }
+    // Otherwise a search for a tag would also start jobs that are due later or were cancelled.
+    if spec.act == BulkAct::Retry && !filter.names_state() {
+        (text, filter) = (format!("{text} state:dead"), filter.and(Filter::parse("state:dead")?));
+    }
+    if spec.dry_run && filter.as_of().is_none() {
+        // The user confirms a dry run by sending this filter back. With `as_of`, the real run then selects
+        // exactly the jobs that were counted.
+        text = format!("{text} as_of:{}", now.to_rfc3339());
+    }
+    Ok((text, filter.at(now)))
 }
 
 /// Why an operation ended early.
@@ -76,48 +110,57 @@ impl BulkOperations {
     /// Creates an empty list of operations.
     #[must_use]
     pub fn new(registry: QueueRegistry, (access, audit): (Access, Audit), clock: Clock) -> BulkOperations {
-        BulkOperations { registry, access, clock, first_id: audit.entries(), audit, known: Arc::default() }
+        let (known, shutdown) = (Arc::default(), CancellationToken::new());
+        BulkOperations {
+            registry,
+            access,
+            clock,
+            next_id: Arc::new(audit.entries().into()),
+            audit,
+            known,
+            shutdown,
+        }
     }
 
     /// Starts an operation on the current runtime. It ends early if the caller's access token is revoked.
+    /// `unaudited` is held until the end of the operation is in the audit log.
     ///
     /// # Errors
     /// Returns `Invalid` if the filter or the pace is invalid, and `Busy` if too many operations are running.
-    pub fn start(&self, caller: &Caller, spec: BulkSpec) -> Result<Response, ApiError> {
-        let invalid = |text: String| ApiError::new(ErrorCode::Invalid, text);
-        let filter = Filter::parse(&spec.filter)?;
-        if filter.clone().without_as_of().is_empty() {
-            let text = "a bulk operation needs a filter, such as state:dead; use state!=held for all jobs";
-            return Err(invalid(text.to_owned()));
-        }
+    pub fn start(
+        &self,
+        caller: &Caller,
+        spec: BulkSpec,
+        unaudited: TaskTrackerToken,
+    ) -> Result<Response, ApiError> {
+        let (stop, started_at) = (self.shutdown.child_token(), self.clock.now().wall);
+        let (text, filter) = selection(&spec, started_at)?;
         if spec.pace == Some(0) {
-            return Err(invalid(
-                "pace must be at least 1 job per second; leave it out for no limit".to_owned(),
-            ));
+            let text = "pace must be at least 1 job per second; leave it out for no limit";
+            return Err(ApiError::new(ErrorCode::Invalid, text));
         }
-        let stop = CancellationToken::new();
-        let started_at = self.clock.now().wall;
-        let mut text = spec.filter.trim().to_owned();
-        if spec.dry_run && filter.as_of().is_none() {
-            // The user confirms a dry run by sending this filter back. With `as_of`, the real run then
-            // selects exactly the jobs that were counted.
-            text = format!("{text} as_of:{}", started_at.to_rfc3339());
-        }
-        let filter = filter.at(started_at);
+        let (filter, queues) = (filter.within(&caller.grant.queues), caller.grant.queues.clone());
         let view = {
             let mut known = lock(&self.known);
-            if known.values().filter(|entry| !entry.view.state.is_over()).count() >= RUNNING_MAX {
+            // The last slot is kept for the operators of all queues.
+            let running_max = RUNNING_MAX - usize::from(caller.grant.is_limited());
+            if known.iter().filter(|entry| !entry.view.state.is_over()).count() >= running_max {
                 let text = format!(
-                    "{RUNNING_MAX} bulk operations are already running; wait for one to finish, or \
+                    "{running_max} bulk operations are already running; wait for one to finish, or \
                      cancel one"
                 );
                 return Err(ApiError::new(ErrorCode::Busy, text));
             }
-            while known.len() >= KEPT_MAX {
-                let over = known.iter().find(|(_, entry)| entry.view.state.is_over()).map(|(id, _)| *id);
-                over.and_then(|id| known.remove(&id));
+            if known.len() >= KEPT_MAX
+                && let Some(oldest) = known.iter().position(|entry| entry.view.state.is_over())
+            {
+                known.remove(oldest);
             }
-            let id = known.last_key_value().map_or(self.first_id, |(id, _)| id + 1);
+            let id = match caller.grant.is_limited() {
+                // The counter would reveal how much the operators of other queues have done.
+                true => known.iter().map(|entry| entry.view.id + 1).fold(started_at.0, u64::max),
+                false => self.next_id.fetch_add(1, Ordering::Relaxed),
+            };
             let view = BulkView {
                 id,
                 act: spec.act,
@@ -134,7 +177,7 @@ impl BulkOperations {
                 started_at,
                 ended_at: None,
             };
-            known.insert(id, BulkEntry { view: view.clone(), stop: stop.clone() });
+            known.push(BulkEntry { view: view.clone(), stop: stop.clone(), queues });
             view
         };
         tracing::info!(
@@ -149,23 +192,29 @@ impl BulkOperations {
         let (access, caller) = (self.access.clone(), caller.clone());
         let leaving = caller.clone();
         let run = BulkRun { bulks: self.clone(), caller, id: view.id, act: view.act, filter, began, stop };
-        task::spawn(run.drive(view.pace, view.dry_run, async move { access.leave(&leaving).await }));
+        let running = run.drive(view.pace, view.dry_run, async move { access.leave(&leaving).await });
+        task::spawn(async move {
+            running.await;
+            drop(unaudited);
+        });
         Ok(Response::Bulk(Box::new(view)))
     }
 
     /// Lists the running operations and the recently ended ones, newest first.
     #[must_use]
-    pub fn list(&self) -> Response {
-        Response::Bulks(lock(&self.known).values().rev().map(|entry| entry.view.clone()).collect())
+    pub fn list(&self, grant: &Grant) -> Response {
+        let known = lock(&self.known);
+        let visible = known.iter().rev().filter(|entry| entry.is_visible_to(grant));
+        Response::Bulks(visible.map(|entry| entry.view.clone()).collect())
     }
 
     /// Returns one operation.
     ///
     /// # Errors
     /// Returns `NotFound` if there is no operation with this id.
-    pub fn get(&self, id: u64) -> Result<Response, ApiError> {
+    pub fn get(&self, grant: &Grant, id: u64) -> Result<Response, ApiError> {
         let known = lock(&self.known);
-        let entry = known.get(&id).ok_or_else(|| no_bulk(id))?;
+        let entry = find(&known, grant, id)?;
         Ok(Response::Bulk(Box::new(entry.view.clone())))
     }
 
@@ -173,9 +222,9 @@ impl BulkOperations {
     ///
     /// # Errors
     /// Returns `NotFound` for an unknown id, or `Conflict` if the operation has already ended.
-    pub fn cancel(&self, id: u64) -> Result<Response, ApiError> {
+    pub fn cancel(&self, grant: &Grant, id: u64) -> Result<Response, ApiError> {
         let known = lock(&self.known);
-        let entry = known.get(&id).ok_or_else(|| no_bulk(id))?;
+        let entry = find(&known, grant, id)?;
         if entry.view.state.is_over() {
             let text =
                 format!("the bulk operation has already ended; its state is {}", entry.view.state.name());
@@ -185,19 +234,24 @@ impl BulkOperations {
         Ok(Response::Bulk(Box::new(entry.view.clone())))
     }
 
+    /// Stops the running operations, and any that are started later.
+    pub(super) fn shut_down(&self) {
+        self.shutdown.cancel();
+    }
+
     fn change(&self, id: u64, change: impl FnOnce(&mut BulkView)) {
-        if let Some(entry) = lock(&self.known).get_mut(&id) {
+        if let Some(entry) = lock(&self.known).iter_mut().find(|entry| entry.view.id == id) {
             change(&mut entry.view);
         }
     }
 }
 
-fn no_bulk(id: u64) -> ApiError {
-    let text = format!(
-        "there is no bulk operation {id}; bulk operations are not kept across server \
-         restarts"
-    );
-    ApiError::new(ErrorCode::NotFound, text)
+fn find<'a>(known: &'a [BulkEntry], grant: &Grant, id: u64) -> Result<&'a BulkEntry, ApiError> {
+    known.iter().find(|entry| entry.view.id == id && entry.is_visible_to(grant)).ok_or_else(|| {
+        let text =
+            format!("there is no bulk operation {id}; a restart or a change of owner stops an operation, so repeat it for any remaining jobs");
+        ApiError::new(ErrorCode::NotFound, text)
+    })
 }
 
 /// Returns whether the job would block the later jobs of its group if the group is ordered. That is the case
@@ -243,12 +297,16 @@ impl BulkRun {
         };
         let (state, error) = match ended {
             Ok(()) => (BulkState::Done, String::new()),
+            Err(BulkEnd::Stopped) if self.bulks.shutdown.is_cancelled() => (
+                BulkState::Failed,
+                "the server was stopped; repeat the operation for the other jobs".to_owned(),
+            ),
             Err(BulkEnd::Stopped) => (BulkState::Cancelled, String::new()),
             Err(BulkEnd::Failed(error)) => (BulkState::Failed, error.message),
         };
         let ended_at = Some(self.bulks.clock.now().wall);
-        let known = lock(&self.bulks.known).get(&self.id).map(|entry| entry.view.clone());
-        let Some(mut view) = known else { return };
+        let known = find(&lock(&self.bulks.known), &Grant::ALL, self.id).map(|entry| entry.view.clone());
+        let Ok(mut view) = known else { return };
         if state == BulkState::Done && !dry_run {
             // A job that matched during the initial count but not during the run was changed in between, so
             // it counts as skipped.

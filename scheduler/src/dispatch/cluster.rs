@@ -174,3 +174,13 @@ impl DispatcherParts {
 pub(super) fn nodes_in_maintenance(access: &Access) -> Vec<String> {
     access.scope().places.as_ref().map(|places| places.maintenance()).unwrap_or_default()
 }
+
+/// Returns the names of the nodes that have vanished recently without having been stopped.
+pub(super) fn dead_nodes(parts: &DispatcherParts) -> Vec<String> {
+    let (membership, own) =
+        (parts.cluster.membership(), cluster::node_from_facts(&parts.node, &parts.cluster.facts()));
+    // The list also considers the heartbeats in the database.
+    let nodes = cluster::node_list(&parts.seats.view(), &membership, own, parts.clock.now()).into_iter();
+    let gone = nodes.filter(|node| node.state == NodeState::Gone).map(|node| node.name);
+    gone.filter(|name| membership.has_died(name, parts.clock.system_wall())).collect()
+}

@@ -57,10 +57,10 @@ impl DispatcherParts {
             }
             Request::RetryDead { queue, kind } => self.act_on_dead(&queue, Act::Retry, kind).await,
             Request::DeleteDead { queue, kind } => self.act_on_dead(&queue, Act::Delete, kind).await,
-            Request::StartBulk(spec) => self.bulks.start(caller, spec),
-            Request::ListBulks => Ok(self.bulks.list()),
-            Request::GetBulk { id } => self.bulks.get(id),
-            Request::CancelBulk { id } => self.bulks.cancel(id),
+            Request::StartBulk(spec) => self.bulks.start(caller, spec, self.changes.token()),
+            Request::ListBulks => Ok(self.bulks.list(grant)),
+            Request::GetBulk { id } => self.bulks.get(grant, id),
+            Request::CancelBulk { id } => self.bulks.cancel(grant, id),
             Request::ListQueues => self.list_queues(grant).await.map(Response::Queues),
             Request::PauseQueue { queue } => self.queue(&queue)?.set_paused(true).await.map(done),
             Request::ResumeQueue { queue } => self.queue(&queue)?.set_paused(false).await.map(done),
@@ -346,7 +346,7 @@ impl DispatcherParts {
             Call::TestAlerts(_) => super::alerts::sender::send_test(self).await.map(Response::of_call),
             Call::ListRuns(call) => self.list_runs(&caller.grant, call.name).await.map(Response::of_call),
             Call::ListLastRuns(_) => {
-                Ok(Response::of_call(schedule_runs::last_runs(&self.schedules, &caller.grant)))
+                Ok(Response::of_call(schedule_runs::last_runs(self, &caller.grant).await))
             }
             Call::AcceptClock(call) => self.accept_clock(call.dry_run).await.map(Response::of_call),
             Call::GetTime(_) => Ok(Response::of_call(ServerTime { now_ms: self.clock.now().wall })),

@@ -219,6 +219,7 @@ pub(super) fn check_timeout(timeout_ms: u64) -> Result<(), ApiError> {
 
 /// Formats the length of a rate limit's window and the time until the next start.
 fn spans(rate: StartRate, wait_ms: u64) -> [humantime::FormattedDuration; 2] {
+    let wait_ms = if wait_ms < 1_000 { wait_ms } else { wait_ms.next_multiple_of(1_000) };
     [rate.per_ms, wait_ms].map(|ms| humantime::format_duration(Duration::from_millis(ms)))
 }
 

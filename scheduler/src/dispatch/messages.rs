@@ -125,7 +125,7 @@ impl DispatcherParts {
     }
 }
 
-/// Lists the bindings that a message with this routing key would match.
+/// Lists the hops of a message with this routing key.
 pub(super) fn route(
     router: &Router,
     grant: &Grant,
@@ -133,7 +133,8 @@ pub(super) fn route(
     routing_key: &str,
 ) -> Result<Response, ApiError> {
     let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
-    let bindings = router.with_table(|table| table.explain_route(grant, exchange, routing_key))?;
+    let mut bindings = router.with_table(|table| table.explain_route(grant, exchange, routing_key))?;
+    bindings.retain(|it| it.queue.clone().is_none_or(|name| !router.targets_named(vec![name]).is_empty()));
     Ok(Response::Bindings(bindings))
 }
 

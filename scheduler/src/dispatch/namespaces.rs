@@ -211,6 +211,8 @@ async fn check_empty(access: &Access, record: &NamespaceRecord) -> Result<(), Ap
 }
 
 fn not_deleted(name: &NamespaceName, problem: &str) -> ApiError {
-    let text = format!("namespace {name} {problem}; pass --force to delete it with all its data");
+    let text = format!(
+        "namespace {name} {problem}; pass --force to `windlass namespace delete` to delete all its data"
+    );
     ApiError::new(ErrorCode::Conflict, text)
 }

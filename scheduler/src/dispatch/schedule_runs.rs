@@ -1,20 +1,21 @@
 //! Follows the runs of schedules to their end. They are looked up from outside, so that other jobs pay
 //! nothing for it.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use windlass_core::access::Grant;
 use windlass_core::job::OUTPUT;
 use windlass_core::requests::calls::{FollowedJob, LastRuns, RunList};
 use windlass_core::requests::{ApiError, ErrorCode, JobView, Request};
-use windlass_core::schedule::{RunState, ScheduleRun};
+use windlass_core::schedule::{HEADER_SCHEDULE, Run, RunState, ScheduleRun};
 
 use super::DispatcherParts;
 use crate::background::Next;
 use crate::queue::{unreadable, unwritten};
-use crate::schedules::ScheduleHandle;
 use crate::schedules::runs::{StoredRun, read_runs};
 
 /// The shortest pause between two rounds of lookups.
@@ -23,6 +24,8 @@ const PAUSE: Duration = Duration::from_secs(1);
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
 const BATCH_RUNS_MAX: usize = 100;
+/// The number of longest-running jobs of a queue among which running runs are looked for.
+const RUNNING_JOBS_MAX: usize = 100;
 /// The numbers of last events to read, until they fit into one page.
 const OUTPUT_EVENTS: [u64; 3] = [100, 10, 1];
 
@@ -120,6 +123,8 @@ impl DispatcherParts {
     pub(super) async fn list_runs(&self, grant: &Grant, name: String) -> Result<RunList, ApiError> {
         self.schedules.call(Request::GetSchedule { name: name.clone() }).await?;
         let mut runs = self.schedules.runs.of(&name);
+        let mut running = running_runs(self, runs.iter().map(|it| &it.run)).await;
+        running.retain(|(schedule, _)| *schedule == name);
         let reading = self.writer.read(move |store| {
             read_runs(store, Some(&name), |stored| {
                 if let Some(kept) =
@@ -132,14 +137,41 @@ impl DispatcherParts {
         });
         let mut list = RunList::default();
         list.runs.extend(reading.await.map_err(unreadable)?.into_iter().rev().map(|it| it.run));
+        for (_, run) in running {
+            match list.runs.iter_mut().find(|known| known.job == run.job) {
+                Some(known) => known.state = run.state,
+                None => list.runs.insert(list.runs.partition_point(|it| it.fired_at > run.fired_at), run),
+            }
+        }
         list.runs.retain(|run| may_see(grant, run));
         Ok(list)
     }
 }
 
-pub(super) fn last_runs(schedules: &ScheduleHandle, grant: &Grant) -> LastRuns {
+/// Returns the runs that are running in the queues of `known`, with their schedules, longest running first.
+/// Behind a backlog, they are older than all runs that are kept.
+async fn running_runs(
+    parts: &DispatcherParts,
+    known: impl Iterator<Item = &ScheduleRun>,
+) -> Vec<(String, ScheduleRun)> {
+    let names = BTreeSet::from_iter(known.filter(|run| run.job.is_some()).flat_map(|run| &run.queues));
+    let queues = Vec::from_iter(names.into_iter().filter_map(|name| parts.registry.find(name)));
+    let reads = queues.iter().map(|queue| queue.read(|it, _| it.longest_running(None, RUNNING_JOBS_MAX)));
+    let run_of = |job: JobView| {
+        let mut run =
+            ScheduleRun::new(Run::Job { queue: job.queue.clone(), id: job.id }, Vec::new(), job.enqueued_at);
+        run.follow_job(&job);
+        Some((job.header(HEADER_SCHEDULE)?.to_owned(), run))
+    };
+    join_all(reads).await.into_iter().flatten().flatten().filter_map(run_of).collect()
+}
+
+pub(super) async fn last_runs(parts: &DispatcherParts, grant: &Grant) -> LastRuns {
     let mut last = LastRuns::default();
-    last.runs = schedules.runs.last(|run| may_see(grant, run));
-    last.open = schedules.runs.open(|run| may_see(grant, run));
+    last.runs = parts.schedules.runs.last(|run| may_see(grant, run));
+    last.open = parts.schedules.runs.open(|run| may_see(grant, run));
+    for (schedule, run) in running_runs(parts, last.open.values()).await.into_iter().rev() {
+        last.open.entry(schedule).and_modify(|open| *open = run);
+    }
     last
 }

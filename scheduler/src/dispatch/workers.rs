@@ -70,10 +70,8 @@ impl DispatcherParts {
 
     /// Explains why the jobs of a queue wait, if it has workers but none of them takes jobs.
     pub(super) async fn why_workers_rest(&self, queue: &QueueName) -> Option<String> {
-        let mut workers = Vec::from_iter(self.hub.list().await.ok()?.into_iter().map(|listed| listed.view));
-        let consumers = self.registry.consumers().table().list(self.clock.now().mono);
-        workers.extend(consumers.into_iter().map(|it| it.view).chain(self.faktory.list_workers(&Grant::ALL)));
-        workers.retain(|it| it.status != "away" && it.queues.iter().any(|(name, _)| name == queue));
+        let mut workers = present_workers(self).await?;
+        workers.retain(|it| it.queues.iter().any(|(name, _)| name == queue));
         workers.iter_mut().for_each(|worker| self.registry.worker_limits().show_in(worker));
         let all_rest = workers.iter().all(|it| matches!(&*it.status, "quiet" | "blocked"));
         (all_rest && !workers.is_empty())
@@ -93,4 +91,13 @@ impl DispatcherParts {
         }
         Ok(sum)
     }
+}
+
+/// Returns the connected workers of all ports, without the limits of operators.
+pub(super) async fn present_workers(parts: &DispatcherParts) -> Option<Vec<WorkerView>> {
+    let mut workers = Vec::from_iter(parts.hub.list().await.ok()?.into_iter().map(|listed| listed.view));
+    let consumers = parts.registry.consumers().table().list(parts.clock.now().mono);
+    workers.extend(consumers.into_iter().map(|it| it.view).chain(parts.faktory.list_workers(&Grant::ALL)));
+    workers.retain(|it| it.status != "away");
+    Some(workers)
 }

@@ -139,7 +139,7 @@ impl Host {
             front.close().await;
         }
         self.tasks.wait().await;
-        self.joined.cluster.leave();
+        self.joined.cluster.leave_in_order().await;
     }
 
     async fn stop_gracefully(&self, front: Option<&Front>) {

@@ -76,6 +76,8 @@ struct Entry {
     newest: Started,
     /// The last complete result, while `newest` is running.
     previous: Option<Arc<ScanState>>,
+    /// Whether the result of `newest` must not be reused once it is complete.
+    is_expired: bool,
 }
 
 /// A scan that is running or has ended.
@@ -95,7 +97,9 @@ impl Entry {
     fn needs_new_scan(&self, actions: u64) -> bool {
         let is_abandoned = self.newest.end.has_changed().is_err();
         match &*self.newest.end.borrow() {
-            Some(Ok(reused_until)) => Instant::now() >= *reused_until || self.newest.actions != actions,
+            Some(Ok(reused_until)) => {
+                self.is_expired || Instant::now() >= *reused_until || self.newest.actions != actions
+            }
             Some(Err(_)) => true,
             None => is_abandoned,
         }
@@ -116,6 +120,13 @@ impl ScanRequest {
 }
 
 impl QueueRegistry {
+    /// Ends the pause of every search, so that its next request starts a new scan.
+    pub(crate) fn expire_scans(&self) {
+        let mut entries = lock(&self.notices().scans.entries);
+        let searches = entries.iter_mut().filter(|(request, _)| !request.counts_failures);
+        searches.for_each(|(_, entry)| entry.is_expired = true);
+    }
+
     /// Counts the jobs that match a filter, and lists the newest.
     ///
     /// # Errors
@@ -208,6 +219,7 @@ impl QueueRegistry {
             old => Entry {
                 newest: self.start(&request, context, wanted_until)?,
                 previous: old.and_then(|old| old.last_complete()),
+                is_expired: false,
             },
         };
         *lock(&entry.newest.state.wanted_until) = entry.wanted_until().max(wanted_until);

@@ -407,6 +407,7 @@ impl HttpWorkers {
         let worker =
             self.find(&Arc::new(caller.clone()), &id).ok().flatten().ok_or_else(|| unknown_worker(id))?;
         worker.link.announce_stop(id);
+        worker.link.set_quiet(true);
         Ok(())
     }
 

@@ -1,4 +1,5 @@
-//! Tests the maintenance of nodes, the effect of a move on AMQP clients, and the status during an outage.
+//! Tests the maintenance of nodes, the effect of a move on AMQP clients and browsers, and the status
+//! during an outage.
 
 use std::process::Command;
 
@@ -9,6 +10,7 @@ use windlass_core::requests::Request;
 use windlass_tests::amqp::{Session, long, method, short, table};
 use windlass_tests::api::Api;
 use windlass_tests::clients::run;
+use windlass_tests::http;
 use windlass_tests::process::binary;
 use windlass_tests::wait::until;
 
@@ -258,4 +260,36 @@ async fn move_keeps_an_exchange_that_is_not_durable_with_its_bindings() -> Resul
     let published = Api::new(fleet.nodes["b"].http).ok("POST /publish/paid?exchange=orders", &json!(1));
     assert_eq!(published["queues"], 1);
     Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn only_a_node_that_dies_raises_an_alert_and_sessions_survive_the_change_of_owner() -> Result<()> {
+    let Some(mut fleet) = Fleet::start(&["a", "b", "c"], false)? else { return Ok(()) };
+    let (owner, at) = (fleet.owner()?.0, fleet.nodes["a"].http);
+    let [stopped, last]: [&str; 2] =
+        Vec::from_iter(["a", "b", "c"].into_iter().filter(|name| *name != owner))
+            .try_into()
+            .expect("two others");
+    let secret = Api::new(at).ok("POST /tokens", &json!({"name": "a", "role": "admin"}))["secret"].take();
+    let (secret, at) = (secret.as_str().context("a token")?, fleet.nodes[last].http);
+    let signed_in = http::send(at, "POST", "/login", &[], format!("token={secret}").as_bytes())?;
+    let cookie = [("Cookie", signed_in.header("set-cookie").split(';').next().unwrap_or_default())];
+    let get = |path: &str| {
+        let answer = http::send(at, "GET", &format!("/api/v1{path}"), &cookie, b"").ok();
+        answer.filter(|answer| answer.status == 200).map(|answer| answer.body).unwrap_or_default()
+    };
+    // The last node must know the others before it can miss them.
+    let knows_all = async || get("/cluster").matches("\"version\":\"0").count() == 3;
+    until("the gossip has all nodes", TIMEOUT, knows_all).await?;
+    tokio::time::sleep(std::time::Duration::from_secs(2)).await;
+    fleet.node(stopped).stop()?;
+    fleet.node(&owner).kill()?;
+    let has_alert = async || get("/alerts").contains(&format!("node {owner} has failed"));
+    let is_missed = async || get("/cluster").matches("\"gone\"").count() == 2;
+    until("the dead node has an alert", TIMEOUT, has_alert).await?;
+    until("both nodes are gone", TIMEOUT, is_missed).await?;
+    assert!(!get("/alerts").contains(&format!("node {stopped}")));
+    fleet.node(&owner).restart()?;
+    until("the alert ends", TIMEOUT, async || get("/alerts") == "[]").await.map(drop)
 }

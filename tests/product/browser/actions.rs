@@ -116,7 +116,7 @@ async fn dashboard_forms_create_a_job_and_a_schedule() -> Result<()> {
     browser.until("document.querySelectorAll('#schedules .next li').length === 5").await?;
     browser.click_in_menu("#schedules").await?;
     browser
-        .until("document.querySelector('#toasts a[href^=\"/jobs/\"]')?.innerText === 'The schedule has fired once.'")
+        .until("document.querySelector('#toasts a[href^=\"/schedules/\"]')?.innerText === 'The schedule has fired once.'")
         .await?;
     browser.goto(&site.page("/schedules/new?from=night%2Freport")).await?;
     assert_eq!(browser.eval("document.querySelector('[name=cron]').value").await?, "0 3 * * *");

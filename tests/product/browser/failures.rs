@@ -39,7 +39,7 @@ async fn jobs_of_one_cause_are_retried_in_two_clicks_and_the_outcome_is_shown() 
     browser.until_text("Retry 12 jobs?").await?;
     browser.click("#question button.primary").await?;
     browser.until_text("12 of 12 done").await?;
-    browser.until_text("9 jobs have died again since.").await?;
+    browser.until_text("9 jobs like these have died since").await?;
     assert_eq!(site.job(other).await?.state, JobState::Dead, "the job with another cause is not retried");
 
     browser.goto(&site.page("/")).await?;

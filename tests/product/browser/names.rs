@@ -214,3 +214,34 @@ async fn lease_tokens_and_cursors_need_no_escaping_for_any_queue_name() -> Resul
     assert_eq!(rest["jobs"].as_array().map(Vec::len), Some(1), "{rest}");
     site.stop().await
 }
+
+#[tokio::test(flavor = "multi_thread")]
+#[ignore = "long"]
+async fn names_with_a_common_beginning_and_end_are_shown_in_full() -> Result<()> {
+    let Some(browser) = open(Look::default()).await else { return Ok(()) };
+    let site = crate::workflows::Site::new();
+    for database in ["orders", "users"] {
+        let name = format!("backup-database-{database}-to-the-second-site-5f0c3a9d");
+        let command = format!("/usr/local/bin/backup-database --to /mnt/second-site --name {database}");
+        let schedule = json!({"cron": "0 3 * * *", "kind": "shell", "queue": name, "payload": command});
+        site.ok(&format!("PUT /schedules/{name}"), &schedule);
+        site.post(&format!("/schedules/{name}/trigger"));
+        site.ok("POST /workflows", &windlass_tests::api::workflow(&name, json!({&name: {"queue": name}})));
+        site.ok(&format!("PUT /streams/{name}-log"), &json!({}));
+        assert_eq!(site.fetch(json!({"queues": [name], "name": name})).len(), 1);
+    }
+    // Lists, for each name and command, whether none of its boxes cuts it off.
+    let visible = "[...document.querySelectorAll('main :is(tbody th, td.queue) .name, main td.wraps bdi')]
+        .filter((part) => part.checkVisibility({visibilityProperty: true}) && /orders|users/.test(part.textContent))
+        .map((part) => [part, ...part.querySelectorAll('*'), part.parentElement, part.closest('th, td')]
+            .every((box) => box.scrollWidth <= box.clientWidth + 1 && box.scrollHeight <= box.clientHeight + 2))";
+    for (width, dark) in [(390, false), (390, true), (1280, false), (1280, true)] {
+        browser.look(Look { width, dark, ..Look::default() }).await?;
+        for page in ["/", "/schedules", "/queues", "/jobs", "/workflows", "/streams", "/workers"] {
+            browser.goto(&format!("http://{}{page}", site.server.http)).await?;
+            let names: Vec<bool> = serde_json::from_value(browser.eval(visible).await?)?;
+            assert!(names.len() >= 2 && !names.contains(&false), "{page} at {width}: {names:?}");
+        }
+    }
+    browser.close().await
+}

@@ -144,9 +144,19 @@ async fn signal_from_the_page_of_a_suspended_job_wakes_the_job() -> Result<()> {
     browser
         .until(&format!("document.querySelector('#step-account.succeeded') !== null && {HAS_SCRIPTS}"))
         .await?;
+    // The wait has a deadline, so the form is closed and has no name.
+    browser.click("#signal summary").await?;
+    browser.click("#signal [name=name]").await?;
+    browser.press("confirmed").await?;
     browser.click("#signal textarea").await?;
     browser.press(r#"{"by":"ada"}"#).await?;
     browser.click("#signal button").await?;
+    browser
+        .until(
+            "document.querySelector('#confirm[open]')?.innerText.includes('ends the sleep or wait') === true",
+        )
+        .await?;
+    browser.click("#confirm button[data-yes]").await?;
     site.until(id, JobState::Ready).await?;
     browser
         .until("document.querySelector('#wait-confirmed.ready')?.innerText.includes('ada') === true")

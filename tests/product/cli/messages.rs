@@ -19,7 +19,7 @@ fn messages_reach_the_queues_subscribed_to_their_topic() {
     server.run(&["message", "subscribe", "audit", "#"]).ok();
     let output = server.run(&["message", "route", "orders.eu.created"]).ok().out;
     let rows: Vec<Vec<&str>> = output.lines().skip(1).map(|line| line.split_whitespace().collect()).collect();
-    assert_eq!(rows, [["audit", "#"], ["billing", "orders.*.created"]]);
+    assert_eq!(rows, [["audit", "#", "amq.topic"], ["billing", "orders.*.created", "amq.topic"]]);
     let output = server.run(&["message", "publish", "orders.eu.created", "--payload", "{\"order\":7}"]).ok();
     assert_eq!(output.out, "published to 2 queues\n");
     let jobs = server.run(&["job", "list", "--queue", "billing", "--json"]).ok().json();

@@ -243,7 +243,9 @@ fn comparable(world: &World, answer: &Answer) -> String {
         let lines = answer.body.lines().filter(|line| !line.contains("resident_memory_bytes"));
         return world.masked(&format!("{} {}", answer.status, lines.collect::<Vec<_>>().join("\n")));
     }
-    let seen = CANARIES.map(|word| answer.body.matches(word).count());
+    // The random keys of forms may contain any number.
+    let without_keys = || answer.body.split('<').filter(|tag| !tag.contains("name=\"once\""));
+    let seen = CANARIES.map(|word| without_keys().map(|part| part.matches(word).count()).sum::<usize>());
     format!("{} {seen:?} {}", answer.status, world.masked(answer.header("location")))
 }
 

@@ -447,12 +447,11 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
         let asked = make("other", ids[1]);
         assert_eq!(code(client.call(asked.clone()).await), Some(refusal), "{asked:?}");
     }
-    // A schedule of another queue cannot be moved into the token's queue, and bulk operations are refused.
+    // A schedule of another queue cannot be moved into the token's queue.
     assert_eq!(
         code(client.call(Request::PutSchedule(schedule("other", "mail.eu"))).await),
         Some(ErrorCode::Denied)
     );
-    assert_eq!(code(client.call(Request::StartBulk(bulk())).await), Some(ErrorCode::Denied));
     let Ok(Response::Queues(queues)) = client.call(Request::ListQueues).await else { panic!("queues") };
     assert_eq!(queues.iter().map(|q| q.name.as_str()).collect::<Vec<_>>(), ["mail.eu"]);
     let Ok(Response::Jobs(page)) = client.call(Request::SearchJobs(JobSearch::default())).await else {

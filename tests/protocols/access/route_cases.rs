@@ -124,6 +124,7 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("GET /workers", NOTHING, NOTHING, NOTHING),
     ("GET /cluster", NOTHING, NOTHING, NOTHING),
     ("GET /schedules", NOTHING, NOTHING, NOTHING),
+    ("GET /schedules/{name}", PLANS, NOTHING, NOTHING),
     ("GET /schedules/{name}/firings", PLANS, NOTHING, NOTHING),
     ("GET /schedules/new", NOTHING, &["", "?name=payday-payroll"], NOTHING),
     ("POST /schedules/new", NOTHING, NOTHING, &["name=new&cron=0+3+*+*+*&kind=k&queue=payroll&payload=1"]),

@@ -73,7 +73,7 @@ fn edit_form_saves_only_the_fields_that_the_user_has_changed() {
         send(site.server.http, "POST", &edit, &headers, form.as_bytes()).expect("a response").status
     };
     assert_eq!(submit("payload=%7B&old_payload=1"), 422);
-    assert_eq!(submit("priority=1&old_priority=1&payload=8&old_payload=1&delay_s=600"), 303);
+    assert_eq!(submit("priority=1&old_priority=1&payload=8&old_payload=%22%3Cb%3E%22&delay_s=600"), 303);
     let job = site.job(&id);
     assert_eq!(json!([job["priority"], job["payload"], job["state"]]), json!([2, 8, "scheduled"]));
 }

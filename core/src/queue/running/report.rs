@@ -21,6 +21,9 @@ use crate::store::keys::{self, JobPosition};
 use crate::time::Now;
 use crate::wire::{ReportResult, Token, Verdict};
 
+/// The remark on the attempt of a job that has succeeded despite a cancellation.
+const TOO_LATE_TO_CANCEL: &str = "a cancellation was requested, but the handler finished its work";
+
 impl Queue {
     pub(crate) fn report(
         &mut self,
@@ -142,7 +145,8 @@ impl Queue {
     }
 
     fn succeed(&mut self, now: Now, mut lease: Lease, result: Option<Payload>, fx: &mut EffectsBuilder) {
-        self.record_attempt(now, &mut lease, AttemptOutcome::Succeeded, String::new());
+        let remark = if lease.cancel { TOO_LATE_TO_CANCEL.to_owned() } else { String::new() };
+        self.record_attempt(now, &mut lease, AttemptOutcome::Succeeded, remark);
         let result = result.map(storable_result);
         let note = result.as_ref().and_then(Payload::as_note).unwrap_or_default().to_owned();
         Arc::make_mut(&mut lease.job).past_mut().result = result;

@@ -106,7 +106,10 @@ impl Arguments for SilenceAlert {
     }
 
     fn details(&self) -> String {
-        format!("{:.400} for {} ms", self.key, self.for_ms)
+        match self.for_ms {
+            0 => format!("{:.400}, ended", self.key),
+            ms => format!("{:.400} for {}", self.key, crate::quantity::duration_text(ms)),
+        }
     }
 }
 

@@ -6,7 +6,7 @@ use serde::{Deserialize, Serialize};
 
 use super::Arguments;
 use crate::access::Target;
-use crate::requests::schedules::ScheduleRun;
+use crate::requests::schedules::{RunState, ScheduleRun};
 
 /// Lists the last runs of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,17 +61,23 @@ impl Arguments for ListLastRuns {
 pub struct LastRuns {
     /// For each schedule with runs, the newest that has succeeded or failed, or else the newest.
     pub runs: BTreeMap<String, ScheduleRun>,
-    /// For each schedule with runs that have not ended, the oldest that waits, or else the oldest.
+    /// For each schedule with runs that have not ended: the longest-running job, or else the oldest run that
+    /// waits, or else the oldest.
     #[serde(default)]
     pub open: BTreeMap<String, ScheduleRun>,
 }
 
 impl LastRuns {
-    /// Returns the run that a list shows for a schedule: its last outcome if that is a failure, and otherwise
-    /// a run that has not ended, because an earlier success would hide that the schedule is stuck.
+    /// Returns the runs that a list shows for a schedule: a failure, after the run that is running meanwhile.
+    /// Otherwise a run that has not ended, because an earlier success would hide that the schedule is stuck.
     #[must_use]
-    pub fn most_telling(&self, schedule: &str) -> Option<&ScheduleRun> {
-        let last = self.runs.get(schedule);
-        last.filter(|run| run.error.is_some()).or(self.open.get(schedule)).or(last)
+    pub fn most_telling(&self, schedule: &str) -> Vec<&ScheduleRun> {
+        match (self.open.get(schedule), self.runs.get(schedule)) {
+            (Some(open), Some(last)) if last.error.is_some() => {
+                let is_other = open.state == RunState::Running && last.state != RunState::Running;
+                is_other.then_some(open).into_iter().chain([last]).collect()
+            }
+            (open, last) => open.or(last).into_iter().collect(),
+        }
     }
 }

@@ -61,7 +61,8 @@ pub struct BulkSpec {
     /// The action to apply to each job.
     #[cfg_attr(feature = "openapi", schema(value_type = String, pattern = "^(retry|cancel|delete)$"))]
     pub act: BulkAct,
-    /// The filter that selects the jobs, such as `state:dead kind:mail`. It must not be empty.
+    /// The filter that selects the jobs, such as `state:dead kind:mail`. It must not be empty. A retry
+    /// takes only dead jobs, unless the filter names other states.
     #[cfg_attr(feature = "openapi", schema(min_length = 1))]
     pub filter: String,
     /// A reason to show in the log and in the list of operations. Empty by default.
@@ -105,7 +106,7 @@ impl BulkState {
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Bulk))]
 pub struct BulkView {
-    /// The id of the operation. Ids start at 1 each time the server starts.
+    /// The id of the operation.
     pub id: u64,
     /// The action that is applied to each job: `retry`, `cancel` or `delete`.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]

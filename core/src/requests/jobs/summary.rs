@@ -74,6 +74,15 @@ pub struct JobSummary {
     pub scan: ScanProgress,
 }
 
+impl JobSummary {
+    /// Returns the number of jobs in each state to which `act` applies, or nothing while the scan goes on.
+    #[must_use]
+    pub fn touched_by(&self, act: crate::requests::BulkAct) -> Vec<(JobState, u64)> {
+        let counts = self.counts.iter().map(|(state, count)| (*state, *count));
+        counts.filter(|(state, count)| self.scan.complete && *count > 0 && act.touches(*state)).collect()
+    }
+}
+
 /// Asks for the causes for which jobs have failed.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Deserialize)]
 #[serde(deny_unknown_fields, default)]

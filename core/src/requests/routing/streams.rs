@@ -386,6 +386,9 @@ pub struct StreamConsumer {
     /// Why the reader needs an operator, or an empty text.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub(crate) problem: Unencoded<String>,
+    /// Whether this stands for connected readers, whose position is not stored.
+    #[serde(skip)]
+    pub(crate) is_connection: Unencoded<bool>,
 }
 
 impl StreamConsumer {
@@ -393,6 +396,21 @@ impl StreamConsumer {
     #[must_use]
     pub fn waits_because(&self) -> &str {
         &self.waits_because
+    }
+
+    /// Returns the request that moves this reader of `stream`, or `None` if it has no stored position.
+    #[must_use]
+    pub fn seek(&self, stream: QueueName, position: StreamStart) -> Option<crate::requests::Request> {
+        use crate::requests::Request;
+        if !self.is_queue {
+            let request =
+                Request::SetStreamConsumer { stream, consumer: self.name.clone(), position, if_new: false };
+            return (!*self.is_connection).then_some(request);
+        }
+        let queue = QueueName::new(&self.name).ok()?;
+        let (topics, filter) = (self.topics.clone(), self.filter.clone());
+        let wanted = StreamSubscription { queue, stream, topics, filter, from: position, restart: true };
+        Some(Request::SubscribeToStream(Box::new(wanted)))
     }
 
     /// Returns why the reader needs an operator, or an empty text.

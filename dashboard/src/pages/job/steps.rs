@@ -1,6 +1,7 @@
 //! Loads what a job's page shows about the job's steps, its signals and its workflow.
 
 use windlass_core::job::{Membership, Payload, steps_in};
+use windlass_core::limits;
 use windlass_core::requests::{ErrorCode, JobView, Request, StepPage, StepState, StepView, WorkflowView};
 use windlass_core::workflow::child_name;
 
@@ -9,8 +10,6 @@ use crate::problem::Problem;
 use crate::ui::{self, Html};
 use crate::{Dashboard, format, pretty_json};
 
-/// The number of steps on a page.
-const STEPS_SHOWN: u32 = 100;
 /// The maximum size in bytes of a value that is shown completely. The job's JSON has the larger ones.
 const VALUE_BYTES_MAX: usize = 8 * 1024;
 /// The number of characters of a value that fit beside the name of its step.
@@ -81,8 +80,9 @@ impl StepRow {
 /// A page of a job's steps.
 #[derive(Default)]
 pub(super) struct Steps {
-    /// The steps, oldest first.
+    /// The steps: oldest first, or by name if there are several pages.
     pub(super) rows: Vec<StepRow>,
+    pub(super) is_paged: bool,
     /// The cursor for the next page.
     pub(super) next: Option<String>,
 }
@@ -91,7 +91,10 @@ impl Steps {
     /// Returns the name of the latest signal that the job has received.
     pub(super) fn last_signal(&self) -> Option<&str> {
         let signals = self.rows.iter().map(|row| &row.view).filter(|view| view.state == StepState::Signalled);
-        signals.rev().find(|view| view.taken_signal().is_none()).map(|view| view.name.as_str())
+        signals
+            .filter(|view| view.taken_signal().is_none())
+            .max_by_key(|view| view.at)
+            .map(|view| view.name.as_str())
     }
 }
 
@@ -103,18 +106,24 @@ pub(super) async fn steps(
     if steps_in(&job.headers).is_none() {
         return Ok(Steps::default());
     }
-    let (queue, limit) = (Some(job.queue.clone()), Some(STEPS_SHOWN));
+    let (queue, limit) = (Some(job.queue.clone()), Some(limits::PAGE_MAX));
+    let is_later_page = cursor.is_some();
     let mut page: StepPage =
         match dashboard.ask(Request::ListSteps { id: job.id, queue, cursor, limit }).await {
             // The job has been deleted since it was read.
             Err(error) if error.code == ErrorCode::NotFound => StepPage::default(),
             page => page?,
         };
-    page.steps.sort_by_key(|step| step.at);
+    // The server pages by name. Sorting one page by time would suggest that it has skipped steps.
+    let is_paged = is_later_page || page.next.is_some();
+    if !is_paged {
+        page.steps.sort_by_key(|step| step.at);
+    }
     let has_job_finished = job.state.is_final() && !job.state.can_be_corrected();
     Ok(Steps {
         rows: page.steps.into_iter().map(|view| StepRow { view, has_job_finished }).collect(),
         next: page.next,
+        is_paged,
     })
 }
 

@@ -32,10 +32,12 @@ impl Listing {
         Ok(Listing { lowercase_search: search.to_lowercase(), search, sort, page, total: 0 })
     }
 
-    /// Whether one of a row's texts contains the search text, ignoring case.
+    /// Whether each word of the search text is in one of a row's texts, ignoring case.
     pub(in crate::pages) fn matches<'a>(&self, texts: impl IntoIterator<Item = &'a str>) -> bool {
-        self.search.is_empty()
-            || texts.into_iter().any(|text| text.to_lowercase().contains(&self.lowercase_search))
+        self.search.is_empty() || {
+            let all = Vec::from_iter(texts).join(" ").to_lowercase();
+            self.lowercase_search.split_whitespace().all(|word| all.contains(word))
+        }
     }
 
     /// Returns the rows of the selected page, or of the last page if the list has become shorter.

@@ -85,16 +85,19 @@ impl JobRow {
     }
 
     /// Renders the job's group, followed by its progress if it is running, and otherwise by its error or
-    /// reason. Without any of these, it shows the beginning of the payload.
+    /// reason. The beginning of the payload stands in for these, and precedes the reason of a waiting job.
     pub(crate) fn hint(&self, shell: &PageLayout) -> Html {
         let view = &self.view;
         let group = view.group().map(|group| format!("<span class=\"tag\">{}</span> ", ui::name(group)));
+        let payload = || celery_call(view).unwrap_or_else(|| payload_start(view));
         let (class, text) = match (&view.progress, cause(view)) {
             (Some((percent, message)), _) if view.state == JobState::Running => {
                 ("", format!("{percent} % {message}"))
             }
-            (_, cause) if cause.is_empty() => {
-                ("mono", celery_call(view).unwrap_or_else(|| payload_start(view)))
+            (_, cause) if cause.is_empty() => ("mono", payload()),
+            // Many jobs wait for the same reason, and only their payloads tell them apart.
+            (_, cause) if view.last_error().is_none() && !view.state.is_final() && !payload().is_empty() => {
+                ("cause", format!("{} · {}", payload(), shell.lang.server_message(&cause).unwrap_or(cause)))
             }
             (_, cause) => ("cause", shell.lang.server_message(&cause).unwrap_or(cause)),
         };

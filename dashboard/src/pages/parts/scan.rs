@@ -12,8 +12,6 @@ pub(in crate::pages) const QUICK_MS: u64 = 30;
 const PATIENT_MS: u64 = 5_000;
 /// The maximum number of jobs that count as few.
 const FEW_JOBS_MAX: u64 = 5_000;
-/// A result that is older than this many milliseconds is shown with its age.
-const OLD_MS: u64 = 10_000;
 
 pub(in crate::pages) fn is_small(jobs: u64) -> bool {
     jobs <= FEW_JOBS_MAX
@@ -24,14 +22,14 @@ pub(in crate::pages) fn within_ms(jobs: u64) -> u64 {
     if is_small(jobs) { PATIENT_MS } else { QUICK_MS }
 }
 
-/// Renders the progress of a scan, or the age of its result. Renders nothing for a complete and recent
-/// result. `found` is the number of matches of a search.
+/// Renders the progress of a scan, or the age of its result. Renders nothing for a complete scan of few jobs,
+/// which is never reused for long. `found` is the number of matches of a search.
 pub(in crate::pages) fn progress(shell: &PageLayout, scan: &ScanProgress, found: Option<u64>) -> Html {
     let lang = shell.lang;
     if scan.complete {
-        let is_old = shell.now.since_ms(scan.started_at) > OLD_MS && scan.scanned > FEW_JOBS_MAX;
+        let may_be_old = !is_small(scan.scanned);
         let age = lang.t("jobs.counted").replace("{time}", &ui::ago(scan.started_at).0);
-        return Html(if is_old {
+        return Html(if may_be_old {
             format!("<p class=\"scan dim\"><span>{age}</span></p>")
         } else {
             String::new()

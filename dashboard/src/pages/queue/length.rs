@@ -1,9 +1,9 @@
 //! Builds the card on a queue's page that shows how full the queue is.
 
-use windlass_core::quantity::size_text;
 use windlass_core::requests::LengthView;
 
 use crate::format::{bytes, number};
+use crate::forms::queue_settings::length_values;
 use crate::i18n::Lang;
 
 /// The usage of one length limit.
@@ -31,14 +31,15 @@ impl LengthCard {
             text: max.map_or_else(|| show(used), |max| format!("{} / {}", show(used), show(max))),
             percent: max.map(|max| used.saturating_mul(100).checked_div(max).unwrap_or(100).min(100)),
         };
+        let [max_length, max_bytes] = length_values(view);
         LengthCard {
             usage: [
                 usage("length.jobs", view.length, view.max_length, number),
                 usage("length.bytes", view.bytes, view.max_bytes, bytes),
             ],
             refused: view.refused,
-            max_length: view.max_length.map(|max| max.to_string()).unwrap_or_default(),
-            max_bytes: view.max_bytes.map(size_text).unwrap_or_default(),
+            max_length,
+            max_bytes,
         }
     }
 }

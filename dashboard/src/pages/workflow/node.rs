@@ -35,7 +35,7 @@ impl NodeRow<'_> {
             (Some(job), Some(queue)) => format::job_address(queue, job),
             _ if node.batch.is_some() => {
                 let filter = encode(&format!("header.{WORKFLOW}:{id}/{}/*", self.position));
-                let state = if node.state == WorkflowNodeState::Dead { "&state=dead" } else { "" };
+                let state = if node.batch.is_some_and(|batch| batch.dead > 0) { "&state=dead" } else { "" };
                 format!("/jobs?filter={filter}{state}")
             }
             _ => format!("/workflows/{id}#node-{}", self.position),

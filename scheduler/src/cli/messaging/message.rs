@@ -131,14 +131,16 @@ pub(crate) fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
                 let server = Server::connect(&args.client).await?;
                 let request = Request::RouteMessage { exchange: Some(exchange), routing_key };
                 let print = |bindings: Vec<BindingView>| {
-                    if bindings.is_empty() {
+                    if bindings.iter().all(|it| it.queue.is_none()) {
                         out.hint(
                             "no queue would receive this message; subscribe one with `windlass \
                             message subscribe`",
                         );
                         return Ok(());
                     }
-                    out.table(&["TO", "TOPIC"], bindings.iter().map(|to| row(to).into()).collect())
+                    let hop =
+                        |it: &BindingView| row(it).into_iter().chain([cell(&it.exchange).into()]).collect();
+                    out.table(&["TO", "TOPIC", "FROM"], bindings.iter().map(hop).collect())
                 };
                 server.show(request, out, print).await
             }

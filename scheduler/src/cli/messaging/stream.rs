@@ -7,8 +7,7 @@ use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::quantity::grouped;
 use windlass_core::requests::{
-    Request, Retention, StreamChange, StreamConsumer, StreamPage, StreamRead, StreamStart,
-    StreamSubscription, StreamView,
+    Request, Retention, StreamChange, StreamConsumer, StreamPage, StreamRead, StreamStart, StreamView,
 };
 
 use crate::cli::connect::{ClientCommand, Server, block_on};
@@ -184,7 +183,7 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
         let request = Request::SetStreamConsumer { stream, consumer, position, if_new: false };
         return server.show(request, out, print).await;
     }
-    let Some(StreamConsumer { topics, filter, .. }) = find(true).cloned() else {
+    let Some(request) = find(true).and_then(|queue| queue.seek(stream.clone(), position)) else {
         return Err(CliError::usage(format!(
             "no queue {} is subscribed to stream {stream}",
             cell(&consumer)
@@ -192,8 +191,7 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
     };
     let queue = QueueName::new(&consumer)?;
     let line = format!("queue {queue} gets the messages of stream {stream} from the new position");
-    let wanted = StreamSubscription { queue, stream, topics, filter, from: position, restart: true };
-    server.show(Request::SubscribeToStream(Box::new(wanted)), out, |_: u64| out.line(line)).await
+    server.show(request, out, |_: u64| out.line(line)).await
 }
 
 /// Estimates how many messages a change of the limits deletes.

@@ -23,9 +23,11 @@ fn outcome(run: &ScheduleRun) -> String {
 }
 
 /// Returns the cell of a run in the list of schedules.
-pub(super) fn summary(run: &ScheduleRun) -> TableCell {
+pub(super) fn summary(runs: &[&ScheduleRun]) -> TableCell {
+    let Some(run) = runs.last() else { return "-".into() };
+    let outcomes = Vec::from_iter(runs.iter().map(|run| outcome(run))).join("; last ");
     let error = run.error.as_ref().map(|error| format!(": {}", cell(error)));
-    TableCell::coloured(colour(run), outcome(run) + &error.unwrap_or_default())
+    TableCell::coloured(colour(run), outcomes + &error.unwrap_or_default())
 }
 
 pub(super) async fn list(server: &Server, name: String, out: Output) -> Result<(), CliError> {

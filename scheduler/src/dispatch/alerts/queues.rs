@@ -15,6 +15,7 @@ use windlass_core::schedule::HEADER_SCHEDULE;
 use super::{Gathering, NAMED_MAX, READ_TIMEOUT};
 use crate::dispatch::DispatcherParts;
 use crate::dispatch::jobs::blocked_by_dead_job;
+use crate::dispatch::workers::present_workers;
 use crate::queue::QueueHandle;
 use crate::queue::consumers::connection_of;
 
@@ -50,11 +51,25 @@ impl Gathering<'_> {
             cause: None,
             view: view.clone(),
         }));
+        self.leave_out_stopping_workers().await;
         self.facts.waiting.sort_by_key(|queue| Reverse(queue.view.ready()));
         // Only a few queues are asked why, because many may be late at once.
         let rules = parts.history.alerts.rules();
         for queue in self.facts.waiting.iter_mut().filter(|queue| queue.is_late(&rules)).take(NAMED_MAX) {
             queue.cause = wait_cause(parts, &queue.view.name).await;
+        }
+    }
+
+    /// A worker that is stopping takes no further job, however long its last one runs.
+    async fn leave_out_stopping_workers(&mut self) {
+        if self.facts.waiting.iter().all(|queue| queue.view.workers == 0) {
+            return;
+        }
+        let stopping =
+            present_workers(self.parts).await.into_iter().flatten().filter(|it| it.status == "quiet");
+        for (name, _) in stopping.flat_map(|worker| worker.queues) {
+            let served = self.facts.waiting.iter_mut().filter(|queue| queue.view.name == name);
+            served.for_each(|queue| queue.view.workers = queue.view.workers.saturating_sub(1));
         }
     }
 

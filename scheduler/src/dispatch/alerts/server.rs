@@ -8,6 +8,7 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::{Alert, AlertCode};
 
 use crate::dispatch::DispatcherParts;
+use crate::dispatch::cluster::dead_nodes;
 use crate::dispatch::usage::{advice_on_space, allowance_problem, describe_shortage};
 use crate::mutex::lock;
 use crate::store::writer::StoreWriter;
@@ -52,6 +53,10 @@ pub(super) fn problems(parts: &DispatcherParts, grant: &Grant) -> Vec<KeyedAlert
         // These problems use the key of the store, so that an outage of the database raises only one alert.
         alerts.extend(of_server("store", cut_off.chain(parts.registry.background().problems())));
         let scope = parts.access.scope();
+        for node in dead_nodes(parts).into_iter().filter(|_| scope.name().is_default()) {
+            let text = format!("node {node} has failed or cannot be reached; check its machine and its log");
+            alerts.push(KeyedAlert::new(AlertCode::Server, format!("node:{node}"), text));
+        }
         let backup = scope.backup.as_ref().filter(|_| scope.name().is_default());
         alerts.extend(of_server("backup", backup.and_then(|backup| backup.uploader().problem())));
         alerts.extend(of_server(

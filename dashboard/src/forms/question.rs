@@ -1,0 +1,91 @@
+//! Finds out what an action would do, for the question that precedes it.
+
+use std::collections::BTreeMap;
+
+use windlass_core::job::waits_in;
+use windlass_core::requests::{
+    ApiError, Deletion, DeletionCount, JobAct, JobView, Request, StreamPage, StreamRead,
+};
+
+use crate::i18n::Lang;
+use crate::{Dashboard, format};
+
+/// Counts what the requests would delete. Returns `None` if they are not deletions of jobs.
+pub(super) async fn count(
+    dashboard: &Dashboard,
+    requests: &[Request],
+) -> Result<Option<DeletionCount>, ApiError> {
+    let mut deletions = BTreeMap::new();
+    for (queue, deletion) in requests.iter().filter_map(Deletion::of) {
+        match (deletions.get_mut(queue), deletion) {
+            (Some(Deletion::Jobs(ids)), Deletion::Jobs(more)) => ids.extend(more),
+            (_, deletion) => _ = deletions.insert(queue, deletion),
+        }
+    }
+    let mut total = None::<DeletionCount>;
+    for (queue, deletion) in deletions {
+        total.get_or_insert_default().include(dashboard.ask(deletion.count_in(queue)).await?);
+    }
+    Ok(total)
+}
+
+/// Returns the sentences that follow the question before a deletion. With `has_number`, that already has the
+/// number of jobs.
+pub(super) fn losses(lang: Lang, counted: &DeletionCount, has_number: bool) -> String {
+    let sentences = [
+        (!has_number).then(|| lang.count("loss.jobs", counted.jobs())),
+        (counted.workflows > 0).then(|| lang.count("loss.workflows", counted.workflows)),
+        counted.is_partial.then(|| lang.t("loss.partial").to_owned()),
+    ];
+    sentences.into_iter().flatten().flat_map(|sentence| [" ".to_owned(), sentence]).collect()
+}
+
+/// Returns the sentence that says what a signal or a move in a stream would do, or else an empty text.
+pub(super) async fn effect(
+    dashboard: &Dashboard,
+    lang: Lang,
+    requests: &[Request],
+) -> Result<String, ApiError> {
+    let (stream, name, from) = match requests {
+        [Request::SetStreamConsumer { stream, consumer, position, .. }] => {
+            (stream, consumer.as_str(), *position)
+        }
+        [Request::SubscribeToStream(wanted)] => (&wanted.stream, wanted.queue.as_str(), wanted.from),
+        _ => return effect_of_signal(dashboard, lang, requests).await,
+    };
+    let read = StreamRead {
+        stream: stream.clone(),
+        from,
+        limit: Some(1),
+        skip_deleted: true,
+        ..StreamRead::default()
+    };
+    let page: StreamPage = dashboard.ask(Request::ReadStream(Box::new(read))).await?;
+    let offset = page.messages.first().map_or(page.end, |message| message.offset);
+    let (offset, lag) = (format::number(offset), format::number(page.end.saturating_sub(offset)));
+    Ok(format!(" {}", lang.fill("streams.move_effect", &[("name", name), ("offset", &offset), ("n", &lag)])))
+}
+
+async fn effect_of_signal(
+    dashboard: &Dashboard,
+    lang: Lang,
+    requests: &[Request],
+) -> Result<String, ApiError> {
+    let [Request::SignalJob { id, queue, name, replace: false, .. }] = requests else {
+        return Ok(String::new());
+    };
+    let (job, now): (Box<JobView>, _) =
+        (dashboard.ask(JobAct::Get.on(*id, queue.clone())).await?, dashboard.now());
+    let waits = job.awaited(now).map(|_| waits_in(&job.headers)).unwrap_or_default();
+    let awaited = Vec::from_iter(
+        waits.into_iter().flat_map(|(wait, signals)| if signals.is_empty() { vec![wait] } else { signals }),
+    );
+    let key = match awaited.contains(name) {
+        true if job.has_no_deadline(now) => "steps.signal_awaited",
+        true => "steps.signal_ends_wait",
+        false if awaited.is_empty() => "steps.signal_early",
+        false => "steps.signal_other",
+    };
+    let left = format::duration(lang, job.run_at.since_ms(now));
+    Ok(format!(" {}", lang.fill(key, &[("name", name), ("names", &awaited.join(", ")), ("wait", &left)])))
+}

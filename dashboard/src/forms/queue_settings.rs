@@ -1,0 +1,59 @@
+//! Reads the forms on a queue's page that change its length limits and its grouping, and checks that the
+//! queue is still as the page has shown it.
+
+use windlass_core::access::Target;
+use windlass_core::id::QueueName;
+use windlass_core::quantity;
+use windlass_core::requests::{LengthView, Request, RetentionView, SettingsChange};
+
+use super::{Fields, number, queue_limits, retention};
+use crate::Dashboard;
+use crate::api::queues::find;
+use crate::i18n::Lang;
+use crate::problem::Problem;
+
+/// Returns the values of the fields `max_length` and `max_bytes`, which are empty for no limit.
+pub(crate) fn length_values(view: &LengthView) -> [String; 2] {
+    [view.max_length.map(|max| max.to_string()), view.max_bytes.map(quantity::size_text)]
+        .map(Option::unwrap_or_default)
+}
+
+/// Builds the request for the form with the length limits.
+pub(super) fn length_request(fields: &Fields) -> Result<Request, Problem> {
+    let max_bytes = fields.given("max_bytes").map(quantity::size).transpose();
+    let max_bytes = max_bytes.map_err(|advice| Problem::invalid(format!("invalid size: {advice}")))?;
+    let mut change = SettingsChange::default();
+    change.max_length =
+        fields.is_edited("max_length").then_some(number(fields, "max_length", "the number of jobs")?);
+    change.max_bytes = fields.is_edited("max_bytes").then_some(max_bytes);
+    Ok(Request::ChangeQueueSettings { queue: QueueName::new(fields.get("queue"))?, change: change.to_json() })
+}
+
+/// Checks that a request neither creates a deleted queue again nor overwrites a setting that someone else has
+/// changed.
+pub(super) async fn check_unchanged(
+    dashboard: &Dashboard,
+    request: &Request,
+    fields: &Fields,
+) -> Result<(), Problem> {
+    let Target::Queue(queue) = Target::of(request) else { return Ok(()) };
+    find(dashboard, queue).await?;
+    let present = match request {
+        Request::ChangeQueueSettings { .. } => {
+            let [jobs, bytes] =
+                length_values(&dashboard.ask(Request::GetQueueLength { queue: queue.clone() }).await?);
+            Fields::of([("max_length", jobs), ("max_bytes", bytes)])
+        }
+        Request::ChangeRetention { .. } => {
+            let view: Box<RetentionView> =
+                dashboard.ask(Request::GetRetention { queue: queue.clone() }).await?;
+            let inputs = retention::inputs(Lang::En, &view.retention).into_iter();
+            Fields(inputs.map(|input| (input.name.to_owned(), input.value)).collect())
+        }
+        Request::SetGroupBy { .. } => {
+            Fields::of([("path", queue_limits::groups(dashboard, queue).await?.group_by.unwrap_or_default())])
+        }
+        _ => return Ok(()),
+    };
+    fields.check_edits(&present)
+}
