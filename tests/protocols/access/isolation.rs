@@ -18,7 +18,7 @@ use windlass_dashboard::ROUTES;
 use windlass_scheduler::clock::ManualClock;
 use windlass_scheduler::testing::{CLOCK_START, TestServer};
 use windlass_tests::http::{Answer, send};
-use windlass_tests::wait::until;
+use windlass_tests::wait::{until, until_blocking};
 
 use crate::access::faktory::{COMMANDS, Peer};
 use crate::access::native::requests;
@@ -148,6 +148,14 @@ impl World {
         self.ask(&self.admin.secret, method, path, &body.to_string())
     }
 
+    /// Waits for the end of all bulk operations, whose progress would differ between two servers.
+    fn finish_bulks(&self) {
+        until_blocking("the bulk operations have ended", Duration::from_secs(20), || {
+            let bulks = self.admin_asks("GET", "/api/v1/bulk", &Value::Null).json();
+            bulks.as_array()?.iter().all(|bulk| !bulk["ended_at"].is_null()).then_some(())
+        });
+    }
+
     fn ask(&self, token: &str, method: &str, path: &str, body: &str) -> Answer {
         let form = !body.is_empty() && !body.starts_with(['{', '[']);
         let media = if form { "application/x-www-form-urlencoded" } else { "application/json" };
@@ -270,6 +278,9 @@ async fn http_routes_reveal_no_other_queues_to_a_queue_scoped_token() {
                         true => world.listen(token, path),
                         false => world.ask(token, verb, path, body),
                     };
+                    if path.ends_with("/bulk") {
+                        world.finish_bulks();
+                    }
                     (answer.status, comparable(world, &answer))
                 });
                 assert_eq!(one.1, other.1, "{verb} {path} {body} reveals other queues to {role}");
@@ -320,6 +331,9 @@ async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
                         Ok(response) => shown(world, &response),
                         Err(error) => world.masked(&error.to_string()),
                     });
+                    if matches!(request, Request::StartBulk(_)) {
+                        world.finish_bulks();
+                    }
                 }
                 assert_eq!(answers[0], answers[1], "{request:?} reveals other queues to {role}");
             }

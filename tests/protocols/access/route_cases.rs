@@ -342,7 +342,15 @@ const ROUTE_CASES: &[RouteCases] = &[
     ("POST /api/v1/queues/{queue}/dead/retry", QUEUES, NOTHING, NOTHING),
     ("POST /api/v1/queues/{queue}/dead/delete", QUEUES, NOTHING, NOTHING),
     ("POST /api/v1/queues/{queue}/dead-letters/return", QUEUES, NOTHING, NOTHING),
-    ("POST /api/v1/bulk", NOTHING, NOTHING, &[r#"{"act":"delete","filter":"state:ready"}"#]),
+    (
+        "POST /api/v1/bulk",
+        NOTHING,
+        NOTHING,
+        &[
+            r#"{"act":"delete","filter":"state:ready","dry_run":true}"#,
+            r#"{"act":"delete","filter":"state:ready -queue:own*"}"#,
+        ],
+    ),
     ("POST /api/v1/bulk/{bulk}/cancel", &["1"], NOTHING, NOTHING),
     ("POST /api/v1/nodes/{name}/drain", &["node"], NOTHING, NOTHING),
     ("GET /api/v1/maintenance", NOTHING, NOTHING, NOTHING),

@@ -106,7 +106,9 @@ fn excuse_replaced(world: &mut World, queue: &str, burst: &Burst, outcome: &Outc
 pub(super) fn destinations(world: &mut World, exchange: &str, key: &str) -> Result<BTreeSet<String>> {
     let request = Request::RouteMessage { exchange: Some(exchange.to_owned()), routing_key: key.to_owned() };
     let Ok(Response::Bindings(bindings)) = world.ask(request)? else { return Ok(BTreeSet::new()) };
-    let certain = bindings.into_iter().filter(|it| it.filter.is_empty() && it.headers.is_empty());
+    // Later hops may depend on a filter, and a subscription to a stream gets its copy later.
+    let first_hops = bindings.into_iter().filter(|it| it.exchange == exchange && !exchange.is_empty());
+    let certain = first_hops.filter(|it| it.filter.is_empty() && it.headers.is_empty());
     let mut queues: BTreeSet<String> = certain.filter_map(|it| Some(it.queue?.to_string())).collect();
     if exchange.is_empty() && world.queues()?.iter().any(|view| view.name.as_str() == key) {
         queues.insert(key.to_owned());

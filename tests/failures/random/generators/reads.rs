@@ -70,7 +70,7 @@ fn change_alerts(world: &mut World, queue: &str) -> Result<()> {
         Call::new("PUT /api/v1/queues/{queue}/alerts", &[queue]).json(&json!({"max_wait_ms": ms})),
         Call::new("POST /api/v1/alerts/test", &[]),
         Call::new("POST /api/v1/clock/accept", &[]),
-        Call::new("POST /do", &[]).form(&json!({"do": "alert:silence", "name": key})),
+        Call::new("POST /do", &[]).form(&json!({"do": "alert:silence", "name": key, "for": "1h"})),
         Call::new("POST /do", &[]).form(&json!({"do": "alert:unsilence", "name": key})),
     ];
     calls.iter().try_for_each(|call| http::send(world, call).map(drop))

@@ -248,7 +248,7 @@ fn send_signal(world: &mut World, job: &JobRef) -> Result<()> {
     let call = Call::new("POST /api/v1/jobs/{id}/signals/{name}", &[&job.id.to_string(), &name])
         .query(&json!({"queue": queue, "replace": replace}))
         .json(&text);
-    let fields = json!({"do": "signal:send", "id": job.id, "queue": queue, "name": name, "value": text});
+    let fields = json!({"do": "signal:send", "id": job.id, "queue": queue, "name": name, "value": text, "confirm": "yes"});
     let request = Request::SignalJob { id: job.id, queue, name, value: Payload::json(text), replace };
     send_or(world, &request, [call, Call::new("POST /do", &[]).form(&fields)]).map(drop)
 }

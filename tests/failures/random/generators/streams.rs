@@ -18,7 +18,7 @@ use super::burst::Burst;
 use super::producers::destinations;
 use super::routing::{exchange_name, pattern, routing_key};
 use crate::random::ledger::{Mark, Rule, Terms, mark_of};
-use crate::random::ports::http::Call;
+use crate::random::ports::http::{self, Call};
 use crate::random::ports::send_or;
 use crate::random::subscribers;
 use crate::random::world::{Outcome, World};
@@ -129,6 +129,8 @@ pub(super) fn consume(world: &mut World) -> Result<()> {
     let request =
         Request::SetStreamConsumer { stream: stream.clone(), consumer: consumer.clone(), position, if_new };
     send_or(world, &request, [http("PUT").json(&json!({"offset": text, "if_new": if_new}))])?;
+    let seek = json!({"do": "stream:seek", "stream": stream, "reader": "consumer:audit", "from": text, "confirm": "yes"});
+    http::send(world, &Call::new("POST /do", &[]).form(&seek))?;
     let (topic, wait_ms) = (pattern(world), world.dice.pick(&[0, 5]));
     let query = json!({"consumer": consumer, "topic": topic, "wait_ms": wait_ms});
     let page = || call("GET …/messages", &stream).query(&query);
