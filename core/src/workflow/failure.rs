@@ -10,7 +10,7 @@ use super::record::{Node, ParentSignal, Phase, Workflow};
 use crate::access::QueuePattern;
 use crate::job::Payload;
 use crate::queue::Ending;
-use crate::requests::{EdgeKind, WorkflowNode, WorkflowNodeState as State, WorkflowState};
+use crate::requests::{EdgeKind, WorkflowNodeState as State, WorkflowState};
 use crate::time::Timestamp;
 
 /// The part of a workflow's record that most workflows do not need.
@@ -64,14 +64,6 @@ impl Failure {
             Cause::Deadline => "deadline",
         };
         Payload::json(json!({ "cause": cause, "node": self.node, "error": self.error }).to_string())
-    }
-
-    /// Returns the reason of a cancelled node, which says so if the death of its job was the failure.
-    pub(super) fn reason_of(&self, node: &Node) -> String {
-        match self.cause == Cause::Dead && self.node.as_ref() == Some(&node.name) {
-            true => format!("{}: {}", WorkflowNode::DIED, self.error),
-            false => self.describe(),
-        }
     }
 
     pub(super) fn describe(&self) -> String {

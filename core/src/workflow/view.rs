@@ -10,6 +10,16 @@ use crate::requests::{Edge, WorkflowNode, WorkflowNodeState as State, WorkflowSu
 /// The maximum number of nodes that a reason names.
 const NAMED_MAX: usize = 5;
 
+impl WorkflowNode {
+    /// Whether the node has died, and was then cancelled so that the failure node could run. The reason of
+    /// every cancelled node then begins with its name, by which the libraries find it too.
+    #[must_use]
+    pub fn has_failed_workflow(&self) -> bool {
+        let error = self.reason.strip_prefix(&self.name).and_then(|rest| rest.strip_prefix(": "));
+        self.state == State::Cancelled && error.is_some_and(|error| !error.ends_with("cancelled or deleted"))
+    }
+}
+
 impl Workflow {
     /// Returns the workflow with its nodes.
     #[must_use]
@@ -80,7 +90,7 @@ impl Workflow {
                 .filter(move |edge| self.decide(edge) == decision)
                 .map(|edge| self.node(edge.from))
         };
-        let failure = self.extension.failure.as_ref().map(|failure| failure.reason_of(node));
+        let failure = self.extension.failure.as_ref().map(Failure::describe);
         // Only the failure node is held or skipped without an edge.
         match node.state() {
             State::Held if self.awaits_cancellations() => {

@@ -206,8 +206,10 @@ pub(crate) async fn load(
         node.batch.map_or(node.state == WorkflowNodeState::Dead && node.job.is_some(), |all| all.dead > 0)
     });
     // This node would otherwise look like those that never ran.
-    let at_fault = view.nodes.iter_mut().filter(|node| node.has_failed_workflow());
-    at_fault.for_each(|node| node.state = WorkflowNodeState::Dead);
+    for node in view.nodes.iter_mut().filter(|node| node.has_failed_workflow()) {
+        node.state = WorkflowNodeState::Dead;
+        node.reason.drain(..node.name.len() + ": ".len());
+    }
     let results = match selected_node(&shell, &view)? {
         Some(position) => Some(results(dashboard, &view, position, shell.parameter("cursor")).await?),
         None => None,

@@ -73,9 +73,15 @@ fn node_whose_death_has_started_the_failure_node_is_shown_as_dead() {
     site.take("charge").die("card declined");
     site.until_node("w", "refund", "running");
     let page = Visitor::new(site.server.http).open("/workflows/w");
-    page.assert_says("Dead charge its death has ended the workflow: card declined")
-        .assert_says("Cancelled ship");
+    page.assert_says("Dead charge card declined").assert_says("Cancelled ship");
     assert!(page.html.contains("reason dead") && !page.html.contains("workflow:retry"));
+
+    body["name"] = json!("cancelled");
+    site.ok("POST /workflows", &body);
+    site.take("refund").ack(Value::Null);
+    site.take("charge").cancel();
+    site.until_node("cancelled", "refund", "running");
+    Visitor::new(site.server.http).open("/workflows/cancelled").assert_says("Cancelled charge");
 }
 
 #[test]

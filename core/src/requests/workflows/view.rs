@@ -119,16 +119,6 @@ pub struct WorkflowNode {
     pub ended_at: Option<Timestamp>,
 }
 
-impl WorkflowNode {
-    pub(crate) const DIED: &str = "its death has ended the workflow";
-
-    /// Whether the node has died, and was then cancelled so that the failure node could run.
-    #[must_use]
-    pub fn has_failed_workflow(&self) -> bool {
-        self.state == WorkflowNodeState::Cancelled && self.reason.starts_with(WorkflowNode::DIED)
-    }
-}
-
 /// The progress of a batch.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
