@@ -264,7 +264,7 @@ fn ask_to_sign_in(req: &HttpRequest, error: ApiError) -> HttpResponse {
         let query = req.uri().query().map(|query| format!("?{query}")).unwrap_or_default();
         let here = crate::gateway::base64_names::to_link(req.uri().path()) + &query;
         let to = if here == "/" { "/login".to_owned() } else { format!("/login?back={}", encode(&here)) };
-        return HttpResponse::SeeOther().insert_header((header::LOCATION, to)).finish();
+        return pages::redirect(&to);
     }
     let title = "An access token is needed";
     let problem = Problem::new(StatusCode::UNAUTHORIZED, "unauthenticated", title, error.message);
