@@ -95,11 +95,13 @@ impl JobRow {
                 ("", format!("{percent} % {message}"))
             }
             (_, cause) if cause.is_empty() => ("mono", payload()),
-            // Many jobs wait for the same reason, and only their payloads tell them apart.
-            (_, cause) if view.last_error().is_none() && !view.state.is_final() && !payload().is_empty() => {
-                ("cause", format!("{} · {}", payload(), shell.lang.server_message(&cause).unwrap_or(cause)))
+            (_, cause) => {
+                // Many jobs wait for the same reason, and only their payloads tell them apart.
+                let is_waiting = view.last_error().is_none() && !view.state.is_final();
+                let payload = is_waiting.then(payload).filter(|payload| !payload.is_empty());
+                let prefix = payload.map(|payload| payload + " · ").unwrap_or_default();
+                ("cause", prefix + &shell.lang.server_message(&cause).unwrap_or(cause))
             }
-            (_, cause) => ("cause", shell.lang.server_message(&cause).unwrap_or(cause)),
         };
         let text = ui::esc(&format::shortened(&text, HINT_CHARS));
         Html(format!("{}<bdi class=\"{class}\">{text}</bdi>", group.unwrap_or_default()))
