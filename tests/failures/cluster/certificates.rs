@@ -114,3 +114,11 @@ fn connection_that_should_be_verified_never_falls_back_to_plain_text() -> Result
     ensure!(error.contains("sslmode=disable"), "{error}");
     Ok(())
 }
+
+#[test]
+fn direct_tls_to_a_server_that_lacks_it_fails_with_advice() -> Result<()> {
+    let Some(site) = Site::start()? else { return Ok(()) };
+    let found = site.connect("?sslmode=require&sslnegotiation=direct", None);
+    ensure!(found.as_ref().is_err_and(|error| error.contains("needs PostgreSQL 17")), "{found:?}");
+    Ok(())
+}

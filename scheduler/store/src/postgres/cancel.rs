@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::{TcpStream, UnixStream};
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode};
+use tokio_postgres::config::{Host, SslMode, SslNegotiation};
 use tokio_postgres::tls::{MakeTlsConnect, TlsConnect};
 use tokio_postgres_rustls::MakeRustlsConnect;
 
@@ -49,8 +49,8 @@ impl CancelTarget {
         let mut socket = TcpStream::connect((addr.as_deref().unwrap_or(name), port)).await?;
         let mode = self.config.get_ssl_mode();
         if mode != SslMode::Disable {
-            socket.write_all(&TLS_REQUEST).await?;
-            if socket.read_u8().await? == b'S' {
+            let is_direct = self.config.get_ssl_negotiation() == SslNegotiation::Direct;
+            if is_direct || request_tls(&mut socket).await? {
                 let tls = MakeTlsConnect::<TcpStream>::make_tls_connect(&mut self.tls.clone(), name);
                 return send(tls.map_err(io::Error::other)?.connect(socket).await?, request).await;
             }
@@ -60,6 +60,12 @@ impl CancelTarget {
         }
         send(socket, request).await
     }
+}
+
+/// Returns whether the server agrees to TLS.
+async fn request_tls(socket: &mut TcpStream) -> io::Result<bool> {
+    socket.write_all(&TLS_REQUEST).await?;
+    Ok(socket.read_u8().await? == b'S')
 }
 
 async fn send(mut socket: impl AsyncRead + AsyncWrite + Unpin, request: CancelRequest) -> io::Result<()> {

@@ -18,6 +18,7 @@ use std::time::Duration;
 use tokio::sync::OnceCell;
 use tokio::task::AbortHandle;
 use tokio::time::timeout;
+use tokio_postgres::config::SslNegotiation;
 use tokio_postgres::error::DbError as Notice;
 use tokio_postgres::types::Type;
 use tokio_postgres::{AsyncMessage, CancelToken, Client, Config, Row, Socket, Statement};
@@ -84,7 +85,8 @@ impl Connection {
     /// Returns an error message, with advice if the cause is known.
     pub(super) async fn make(config: &Config, tls: &MakeRustlsConnect) -> Result<Connection, String> {
         let (client, wire) = config.connect(tls.clone()).await.map_err(|error| {
-            let advice = tls::advice(&error).or_else(|| read_only(&error));
+            let advice =
+                tls::advice(&error).or_else(|| read_only(&error)).or_else(|| direct_tls(config, &error));
             source_text(&error) + &advice.map_or_else(String::new, |advice| format!("; {advice}"))
         })?;
         let (unreplicated, end) = (Arc::new(AtomicBool::new(false)), CancellationToken::new());
@@ -171,6 +173,16 @@ fn read_only(error: &tokio_postgres::Error) -> Option<&'static str> {
     (source.kind() == std::io::ErrorKind::PermissionDenied).then_some(
         "the database is a replica or was made read-only, which some hosting services do \
          when the disk is nearly full",
+    )
+}
+
+/// Returns advice if the server has closed a connection that began with TLS, as an older one does.
+fn direct_tls(config: &Config, error: &tokio_postgres::Error) -> Option<&'static str> {
+    use std::io::ErrorKind::{ConnectionReset, UnexpectedEof};
+    let source = std::error::Error::source(error)?.downcast_ref::<std::io::Error>()?;
+    let is_direct = config.get_ssl_negotiation() == SslNegotiation::Direct;
+    (is_direct && matches!(source.kind(), ConnectionReset | UnexpectedEof)).then_some(
+        "sslnegotiation=direct needs PostgreSQL 17 or later with TLS; otherwise remove it from the URL",
     )
 }
 

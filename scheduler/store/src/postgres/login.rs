@@ -23,7 +23,9 @@ fn read_ca(url: &DatabaseUrl) -> Option<Vec<u8>> {
 
 impl Login {
     pub(super) fn new(url: DatabaseUrl) -> Result<Login, String> {
-        Ok(Login { ca: read_ca(&url), tls: tls::connector(url.check(), url.ca.as_deref())?, url })
+        let ca = read_ca(&url);
+        let tls = tls::connector(url.check(), url.ca.as_deref(), url.negotiation())?;
+        Ok(Login { url, tls, ca })
     }
 
     /// Reads the files again, and returns whether they have changed. A file that is being written is invalid

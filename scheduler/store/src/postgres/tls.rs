@@ -15,6 +15,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
+use tokio_postgres::config::SslNegotiation;
 use tokio_postgres_rustls::MakeRustlsConnect;
 use windlass_core::pem;
 
@@ -39,7 +40,11 @@ pub(super) enum Check {
 ///
 /// # Errors
 /// Returns a message if the certificates cannot be read.
-pub(super) fn connector(check: Option<Check>, ca: Option<&Path>) -> Result<MakeRustlsConnect, String> {
+pub(super) fn connector(
+    check: Option<Check>,
+    ca: Option<&Path>,
+    negotiation: SslNegotiation,
+) -> Result<MakeRustlsConnect, String> {
     let provider = Arc::new(rustls::crypto::ring::default_provider());
     let (roots, named) = match (check, ca) {
         (None, _) => (RootCertStore::empty(), Vec::new()),
@@ -60,7 +65,12 @@ pub(super) fn connector(check: Option<Check>, ca: Option<&Path>) -> Result<MakeR
     let builder = ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
     let builder = builder.map_err(|error| format!("TLS: {error}"))?;
     let builder = builder.dangerous().with_custom_certificate_verifier(Arc::new(verifier));
-    Ok(MakeRustlsConnect::new(builder.with_no_client_auth()))
+    let mut config = builder.with_no_client_auth();
+    // PostgreSQL requires ALPN only here, and a proxy that does not know the name would refuse it.
+    if negotiation == SslNegotiation::Direct {
+        config.alpn_protocols = vec![b"postgresql".to_vec()];
+    }
+    Ok(MakeRustlsConnect::new(config))
 }
 
 /// Reads the certificates in a file, and returns them both as trust anchors and in raw form.

@@ -9,7 +9,7 @@ use std::time::Duration;
 
 use percent_encoding::percent_decode_str;
 use tokio_postgres::Config;
-use tokio_postgres::config::{Host, SslMode, TargetSessionAttrs};
+use tokio_postgres::config::{Host, SslMode, SslNegotiation, TargetSessionAttrs};
 
 use super::error::source_text;
 use super::tls::Check;
@@ -107,7 +107,8 @@ impl DatabaseUrl {
         if config.get_dbname().is_none() {
             return Err("the database URL names no database; write postgres://user@host/database".to_owned());
         }
-        let hosts = endpoints(&parse(format!("postgres://{hosts}?{}", options.place.join("&")))?)?;
+        let authority = parse(format!("postgres://{hosts}"))?;
+        let hosts = endpoints(&authority, &parse(format!("postgres://?{}", options.place.join("&")))?)?;
         set_waits(&mut config);
         // After a database fail-over, only the new primary accepts writes.
         config.target_session_attrs(TargetSessionAttrs::ReadWrite);
@@ -174,6 +175,10 @@ impl DatabaseUrl {
             (_, Check::Nothing) if self.ca.is_some() => Some(Check::Name),
             (_, check) => Some(check),
         }
+    }
+
+    pub(super) fn negotiation(&self) -> SslNegotiation {
+        self.config.get_ssl_negotiation()
     }
 
     /// Returns the connection settings for one address of a host.
@@ -284,8 +289,11 @@ impl fmt::Display for Endpoint {
     }
 }
 
-fn endpoints(config: &Config) -> Result<Vec<Endpoint>, String> {
-    let (hosts, addrs, ports) = (config.get_hosts(), config.get_hostaddrs(), config.get_ports());
+/// Lists the servers. As in libpq, the options `host` and `port` replace those before the path.
+fn endpoints(authority: &Config, options: &Config) -> Result<Vec<Endpoint>, String> {
+    let hosts = if options.get_hosts().is_empty() { authority } else { options }.get_hosts();
+    let ports = if options.get_ports().is_empty() { authority } else { options }.get_ports();
+    let addrs = options.get_hostaddrs();
     let count = hosts.len().max(addrs.len());
     let whole = |len| len == 0 || len == count;
     if count == 0 {
@@ -322,9 +330,9 @@ fn set_waits(config: &mut Config) {
 
 /// The options parsed from the URL's query string.
 #[derive(Default)]
-struct Options<'a> {
+struct Options {
     /// The options that locate the server: `host`, `hostaddr` and `port`.
-    place: Vec<&'a str>,
+    place: Vec<String>,
     /// Options that the client library parses itself.
     session: Vec<String>,
     mode: Option<(SslMode, Check)>,
@@ -333,13 +341,15 @@ struct Options<'a> {
     needless: Vec<String>,
 }
 
-impl<'a> Options<'a> {
-    fn read(text: &'a str, variable: &Variables<'_>) -> Result<Options<'a>, String> {
+impl Options {
+    fn read(text: &str, variable: &Variables<'_>) -> Result<Options, String> {
         let (mut mode, mut root, mut options) = (None, variable("PGSSLROOTCERT"), Options::default());
         for option in text.split('&').filter(|option| !option.is_empty()) {
             let (key, value) = option.split_once('=').unwrap_or((option, ""));
             match (key, value) {
-                ("host" | "hostaddr" | "port", _) => options.place.push(option),
+                // The client library would take a list for one name.
+                ("host", _) => options.place.extend(value.split(',').map(|host| format!("host={host}"))),
+                ("hostaddr" | "port", _) => options.place.push(option.to_owned()),
                 ("sslmode", _) => mode = Some(value.to_owned()),
                 // This is JDBC's spelling, which libpq accepts too.
                 ("ssl", "true") => mode = Some("require".to_owned()),
@@ -358,6 +368,9 @@ impl<'a> Options<'a> {
                 ("gssencmode", "require") => {
                     return Err("GSSAPI is not supported; write gssencmode=disable".to_owned());
                 }
+                // This client never uses an older version of TLS, or a client certificate.
+                ("ssl_min_protocol_version", "TLSv1" | "TLSv1.1" | "TLSv1.2")
+                | ("sslcertmode", "allow" | "disable") => {}
                 (key, _) if NEEDLESS.contains(&key) => options.needless.push(key.to_owned()),
                 _ => options.session.push(option.to_owned()),
             }

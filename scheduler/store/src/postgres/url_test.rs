@@ -63,6 +63,41 @@ fn database_urls_that_psql_accepts_are_accepted() {
     assert_eq!(good("postgres://[::1]:5433/jobs").hosts[0].port, 5433);
 }
 
+#[test]
+fn urls_in_the_forms_of_managed_services_are_accepted() {
+    for (rest, user, place) in [
+        // Neon.
+        (
+            "app:pw@ep-1.example/jobs?sslmode=require&channel_binding=require&options=endpoint%3Dep-1",
+            "app",
+            "ep-1.example:5432",
+        ),
+        // PlanetScale.
+        (
+            "app.b1%7Cbouncer:pw@ps.example:6432/jobs?sslmode=verify-full&sslrootcert=system&sslnegotiation=direct",
+            "app.b1|bouncer",
+            "ps.example:6432",
+        ),
+        // Supabase's pooler.
+        ("app.project:pw@pooler.example:6543/jobs", "app.project", "pooler.example:6543"),
+        // Azure, with a name from Entra.
+        (
+            "app%40shop.example:pw@az.example/jobs?sslmode=require&ssl_min_protocol_version=TLSv1.2",
+            "app@shop.example",
+            "az.example:5432",
+        ),
+        // The socket of Cloud SQL, also with the unused host that some libraries demand.
+        ("app:pw@/jobs?host=/cloudsql/project:region:db", "app", "/cloudsql/project:region:db"),
+        ("app:pw@localhost/jobs?host=/cloudsql/project:region:db", "app", "/cloudsql/project:region:db"),
+        // As in libpq, these options replace the host and the port.
+        ("app@db/jobs?port=5433", "app", "db:5433"),
+        ("app@db:5433/jobs?host=db1,db2", "app", "db1:5433,db2:5433"),
+    ] {
+        let url = good(&format!("postgresql://{rest}"));
+        assert_eq!((url.config.get_user(), url.place()), (Some(user), format!("postgres://{place}/jobs")));
+    }
+}
+
 /// Returns whether the first host must offer TLS, and how its certificate is verified.
 fn protection(url: &DatabaseUrl) -> (SslMode, Option<Check>) {
     (url.config(&url.hosts[0], None).get_ssl_mode(), url.check())
@@ -124,6 +159,7 @@ fn unsupported_database_url_option_is_rejected_and_named_in_the_error() {
         ("sslrootcert=system&sslmode=verify-ca", "verify-full"),
         ("sslcrl=x", "sslcrl"),
         ("service=x", "service"),
+        ("ssl_min_protocol_version=TLSv1.3", "ssl_min_protocol_version"),
         ("gssencmode=require", "gssencmode"),
         ("target_session_attrs=standby", "target_session_attrs"),
         ("hostaddr=127.0.0.1,127.0.0.2", "must have the same length"),
