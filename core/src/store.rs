@@ -338,6 +338,11 @@ pub trait Store: Send + Sync + 'static {
         None
     }
 
+    /// Returns a message for operators if an outside cause slows the store down, although it accepts work.
+    fn slowdown(&self) -> Option<String> {
+        None
+    }
+
     /// The maximum size of a batch in bytes (keys and values). Queues rely on it being at least
     /// [`COMMIT_BYTES_MAX`](crate::limits::COMMIT_BYTES_MAX).
     fn batch_bytes_max(&self) -> usize;

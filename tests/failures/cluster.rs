@@ -19,6 +19,7 @@ mod incidents;
 mod limits;
 mod maintenance;
 mod namespaces;
+mod open_snapshot;
 mod other_users;
 mod owners;
 mod patroni;

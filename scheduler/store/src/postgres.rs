@@ -11,7 +11,7 @@
 //! - `block_store` stores blocks, and `checkpoint` runs the compaction that writes them.
 //! - [`database`], `connection`, `url`, `tls` and `error` provide access to PostgreSQL.
 //! - `availability` tracks whether the database is reachable, and `settings` checks that it is configured for
-//!   durable commits.
+//!   durable commits. `row_versions` limits the cost of other programs' long transactions.
 //! - [`migrations`] creates and upgrades the tables, and [`gossip_key`] stores the key of the gossip.
 //! - [`catalog`] stores the list of namespaces, [`shards`] creates and deletes their shards, [`nodes`] stores
 //!   the heartbeats of the nodes, and [`databases`] holds the additional databases that namespaces can use.
@@ -49,6 +49,7 @@ pub mod nodes;
 mod opening;
 mod pooler;
 mod primary;
+mod row_versions;
 mod settings;
 pub mod shards;
 mod tls;
@@ -234,6 +235,10 @@ impl Store for PgStore {
             Some(error) => Some(error.to_string()),
             None => self.engine.availability.text().map(|text| format!("no new jobs are taken: {text}")),
         }
+    }
+
+    fn slowdown(&self) -> Option<String> {
+        self.engine.availability.slowdown()
     }
 
     fn batch_bytes_max(&self) -> usize {

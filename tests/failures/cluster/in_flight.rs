@@ -20,10 +20,10 @@ use crate::cluster::conformance::{TINY, claim, database, read_leader_row};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 /// Results in the order in which they are reported.
-type Results = Receiver<(u32, Vec<Result<(), CommitError>>)>;
+pub(super) type Results = Receiver<(u32, Vec<Result<(), CommitError>>)>;
 
 /// Starts one group commit for each of `numbers` without waiting, and returns a channel for the results.
-fn begin(store: &PgStore, numbers: std::ops::Range<u32>) -> Results {
+pub(super) fn begin(store: &PgStore, numbers: std::ops::Range<u32>) -> Results {
     let (sender, receiver) = sync_channel(numbers.len());
     for number in numbers {
         let sender = sender.clone();
@@ -41,7 +41,7 @@ fn begin(store: &PgStore, numbers: std::ops::Range<u32>) -> Results {
     receiver
 }
 
-fn expect_results(receiver: &Results, numbers: std::ops::Range<u32>) -> Result<()> {
+pub(super) fn expect_results(receiver: &Results, numbers: std::ops::Range<u32>) -> Result<()> {
     for number in numbers {
         assert_eq!(receiver.recv_timeout(TIMEOUT)?, (number, vec![Ok(())]));
     }

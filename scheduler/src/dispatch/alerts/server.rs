@@ -46,6 +46,7 @@ pub(super) fn problems(parts: &DispatcherParts, grant: &Grant) -> Vec<KeyedAlert
             "certificate",
             parts.tls.as_ref().and_then(|tls| tls.identity.trouble(parts.clock.now().wall)),
         ));
+        alerts.extend(of_server("database", parts.writer.store().slowdown()));
         alerts.extend(of_server("outbox", parts.router.outboxes().problems()));
         let cut_off = parts.cut_off_nodes().into_iter().map(|node| {
             format!("node {node} cannot reach the database, so it cannot take over; check its log")

@@ -21,6 +21,8 @@ pub(super) struct Availability {
     trouble: Mutex<Option<DatabaseOutage>>,
     /// A description of the server setting that could cause confirmed data to be lost, if there is one.
     unsafe_setting: Mutex<Option<String>>,
+    /// The last result of [`find_slowdown`](super::row_versions::find_slowdown).
+    slowdown: Mutex<Option<String>>,
     ending: AtomicBool,
     cut: AtomicBool,
 }
@@ -82,6 +84,14 @@ impl Availability {
             _ => {}
         }
         *before = found;
+    }
+
+    pub(super) fn set_slowdown(&self, found: Option<String>) {
+        *lock(&self.slowdown) = found;
+    }
+
+    pub(super) fn slowdown(&self) -> Option<String> {
+        lock(&self.slowdown).clone()
     }
 
     fn trouble(&self) -> std::sync::MutexGuard<'_, Option<DatabaseOutage>> {

@@ -26,6 +26,7 @@ use super::connection::Connection;
 use super::database::{Database, DbConnection, DbError, Param};
 use super::engine::{JournalRow, PgEngine};
 use super::leader_row::{column, proof, shard_column};
+use super::row_versions::RowAddress;
 
 /// Delay before the next attempt while the database is unreachable.
 const RETRY: Duration = Duration::from_millis(100);
@@ -52,6 +53,8 @@ pub(super) struct CommitTask {
     /// Number of batches already written for the current commit group, if that group spans several journal
     /// rows.
     written: usize,
+    /// Where the last statement has left the leader row.
+    address: Option<RowAddress>,
 }
 
 /// Fails all pending commits when the task exits, including on a panic.
@@ -78,6 +81,7 @@ impl CommitTask {
             waits_since: Instant::now(),
             last: Instant::now(),
             written: 0,
+            address: None,
         }
     }
 
@@ -161,8 +165,9 @@ impl CommitTask {
                 self.waits_since = Instant::now();
             }
             let shard = shard_column(self.engine.shard);
+            let address = self.address.and_then(|address| address.after(pending));
             self.in_flight
-                .push_back(Box::pin(async move { ask(&connection, shard, statement, &data).await }));
+                .push_back(Box::pin(async move { ask(&connection, shard, statement, &data, address).await }));
         }
     }
 
@@ -226,6 +231,7 @@ impl CommitTask {
                     let number = |at| u64::try_from(row.get::<_, i64>(at)).unwrap_or(0);
                     StatementResult::Applied { epoch: number(0), seq: number(1) }
                 });
+                self.address = rows.first().and_then(|row| RowAddress::in_large_table(row.get(2)));
                 let applied = answer != StatementResult::Nothing;
                 availability.mark_available(commit && applied);
                 if applied {
@@ -321,49 +327,85 @@ pub(super) fn release_claim(database: &Database, shard: ShardNo, nonce: Nonce) -
 /// Sends one statement outside the pipeline and waits for its result. Connects first if necessary.
 async fn ask_alone(session: &mut DbConnection, shard: ShardNo, statement: Statement) -> StatementReply {
     let connection = session.connection().await?;
-    let asked = ask(&connection, shard_column(shard), statement, &[]);
+    let asked = ask(&connection, shard_column(shard), statement, &[], None);
     session.in_time(Instant::now(), asked).await
 }
 
-/// Sends a statement when the future is first polled, and waits for its result.
-async fn ask(connection: &Arc<Connection>, shard: i16, statement: Statement, data: &[u8]) -> StatementReply {
-    const COMMIT: &str = concat!(
-        "WITH own AS (UPDATE windlass.shard SET seq = seq + 1, beat = beat + 1 \
-            WHERE id = $1 AND substr(nonce, 1, 17) = $2 AND epoch = $3 AND seq = $4 RETURNING epoch, seq), \
-        new AS (INSERT INTO windlass.journal (shard, seq, data) SELECT $1, own.seq, $5 FROM own) \
-        SELECT epoch, seq, ",
-        durably!(),
-        " FROM own"
+/// Expands to the update that checks the fence of a commit, and any further condition.
+macro_rules! advance {
+    ($($condition:literal)?) => {
+        concat!(
+            "(UPDATE windlass.shard SET seq = seq + 1, beat = beat + 1 \
+            WHERE id = $1 AND substr(nonce, 1, 17) = $2 AND epoch = $3 AND seq = $4 ",
+            $($condition,)?
+            " RETURNING epoch, seq, ctid::text AS address)"
+        )
+    };
+}
+
+/// Expands to the end of a commit, which writes the journal row if `own` has a row.
+macro_rules! append {
+    () => {
+        concat!(
+            ", new AS (INSERT INTO windlass.journal (shard, seq, data) SELECT $1, own.seq, $5 FROM own) \
+            SELECT epoch, seq, address, ",
+            durably!(),
+            " FROM own"
+        )
+    };
+}
+
+/// Sends a statement when the future is first polled, and waits for its result. A commit looks for the leader
+/// row at `address` first.
+async fn ask(
+    connection: &Arc<Connection>,
+    shard: i16,
+    statement: Statement,
+    data: &[u8],
+    address: Option<RowAddress>,
+) -> StatementReply {
+    const COMMIT: &str = concat!("WITH own AS ", advance!(), append!());
+    const COMMIT_AT: &str = concat!(
+        "WITH direct AS ",
+        advance!("AND ctid = $6::tid"),
+        ", searched AS ",
+        advance!("AND NOT EXISTS (TABLE direct)"),
+        ", own AS (TABLE direct UNION ALL TABLE searched)",
+        append!()
     );
     const REOPEN: &str = concat!(
         "UPDATE windlass.shard SET epoch = epoch + 1, beat = beat + 1 \
-        WHERE id = $1 AND substr(nonce, 1, 17) = $2 RETURNING epoch, seq, ",
+        WHERE id = $1 AND substr(nonce, 1, 17) = $2 RETURNING epoch, seq, ctid::text, ",
         durably!()
     );
     const BEAT: &str = concat!(
         "UPDATE windlass.shard SET beat = beat + 1 \
-        WHERE id = $1 AND substr(nonce, 1, 17) = $2 AND epoch = $3 RETURNING epoch, seq, ",
+        WHERE id = $1 AND substr(nonce, 1, 17) = $2 AND epoch = $3 RETURNING epoch, seq, ctid::text, ",
         durably!()
     );
     const GIVE_UP: &str = concat!(
         "UPDATE windlass.shard SET epoch = epoch + 1, beat = beat + 1, owner = NULL, \
-        native = NULL, http = NULL, faktory = NULL WHERE id = $1 AND substr(nonce, 1, 17) = $2 RETURNING epoch, seq, ",
+        native = NULL, http = NULL, faktory = NULL \
+        WHERE id = $1 AND substr(nonce, 1, 17) = $2 RETURNING epoch, seq, ctid::text, ",
         durably!()
     );
     let (sql, nonce, epoch, seq, used) = match statement {
+        Statement::Commit { epoch, nonce, seq } if address.is_some() => (COMMIT_AT, nonce, epoch, seq, 6),
         Statement::Commit { epoch, nonce, seq } => (COMMIT, nonce, epoch, seq, 5),
         Statement::Beat { epoch, nonce } => (BEAT, nonce, epoch, 0, 3),
         Statement::Reopen { nonce } => (REOPEN, nonce, 0, 0, 2),
         Statement::GiveUp { nonce } => (GIVE_UP, nonce, 0, 0, 2),
     };
     let (proof, epoch, seq) = (proof(nonce), column(epoch), column(seq));
+    let address = address.as_ref().map(RowAddress::to_string);
     // Each statement uses only the first `used` parameters.
-    let params: [Param<'_>; 5] = [
+    let params: [Param<'_>; 6] = [
         (&shard, Type::INT2),
         (&proof.as_slice(), Type::BYTEA),
         (&epoch, Type::INT8),
         (&seq, Type::INT8),
         (&data, Type::BYTEA),
+        (&address, Type::TEXT),
     ];
     connection.query_often(sql, &params[..used]).await
 }

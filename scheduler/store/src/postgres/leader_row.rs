@@ -152,9 +152,10 @@ pub async fn read(session: &mut DbConnection, shard: ShardNo) -> Result<Option<S
 /// # Errors
 /// Returns [`DbError`] if the query fails.
 pub async fn read_all(session: &mut DbConnection) -> Result<(BTreeMap<ShardNo, ShardRow>, u64), DbError> {
-    const SQL: &str = concat!("SELECT ", columns!(), ", id, seq FROM windlass.shard");
+    // The condition lets PostgreSQL use the index, and skip the empty pages that a long transaction has left.
+    const SQL: &str = concat!("SELECT ", columns!(), ", id, seq FROM windlass.shard WHERE id >= $1");
     let (mut rows, mut version) = (BTreeMap::new(), 0);
-    for row in session.query(SQL, &[]).await? {
+    for row in session.query(SQL, &[(&VERSION_ROW, Type::INT2)]).await? {
         let id: i16 = row.get(8);
         if let Ok(shard) = ShardNo::try_from(id) {
             rows.insert(shard, decode(&row)?);

@@ -1,6 +1,6 @@
 //! Monitors the PostgreSQL settings `fsync` and `full_page_writes`. Durability depends on them, and they
 //! cannot be set per transaction. They can change while the server runs, so they are checked for as long as
-//! this node is the owner.
+//! this node is the owner. The same task looks for long transactions that slow the store down.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,11 +11,14 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::database::{Database, DbConnection, DbError};
 use super::engine::PgEngine;
+use super::row_versions::find_slowdown;
 
 const LOG_TARGET: &str = "windlass_scheduler::store::postgres::settings";
 
 /// Interval at which the settings are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
+/// Long transactions are looked for in one of this many checks.
+const POLLS_PER_SLOWDOWN: usize = 5;
 /// Time after which a namespace closes a connection that it uses only to read or write blocks.
 const IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 
@@ -62,13 +65,27 @@ pub async fn unsafe_setting(session: &mut DbConnection) -> Result<Option<String>
     Ok(Settings::read(session).await?.unsafe_setting)
 }
 
-/// Reads the settings once a second, and passes the unsafe setting, or `None` if all are safe, to `report`.
-async fn poll(session: Arc<tokio::sync::Mutex<DbConnection>>, report: impl Fn(Option<String>)) {
-    let mut had_standbys = false;
-    loop {
+/// The messages about the problems that a check has found.
+#[derive(Clone, Default)]
+struct Problems {
+    unsafe_setting: Option<String>,
+    slowdown: Option<String>,
+}
+
+impl Problems {
+    fn report_to(self, engine: &PgEngine) {
+        engine.availability.set_unsafe_setting(self.unsafe_setting);
+        engine.availability.set_slowdown(self.slowdown);
+    }
+}
+
+/// Checks the database once a second, and passes each result to `report`.
+async fn poll(session: Arc<tokio::sync::Mutex<DbConnection>>, report: impl Fn(Problems)) {
+    let (mut had_standbys, mut slowdown) = (false, None);
+    for round in (1..=POLLS_PER_SLOWDOWN).cycle() {
         // An unreachable database is handled by the commit task.
         if let Ok(found) = Settings::read(&mut *session.lock().await).await {
-            report(found.unsafe_setting);
+            report(Problems { unsafe_setting: found.unsafe_setting, slowdown: slowdown.clone() });
             // An operator or a fail-over tool may have turned off synchronous replication on purpose, so only
             // log a warning.
             if std::mem::replace(&mut had_standbys, found.standbys) && !found.standbys {
@@ -76,19 +93,24 @@ async fn poll(session: Arc<tokio::sync::Mutex<DbConnection>>, report: impl Fn(Op
                 tracing::warn!(target: LOG_TARGET, "{text}");
             }
         }
+        if round == POLLS_PER_SLOWDOWN
+            && let Ok(found) = find_slowdown(&mut *session.lock().await).await
+        {
+            slowdown = found;
+        }
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }
 
 /// One check of the settings for the stores of many namespaces, so that they need no connection each for it.
 pub(super) struct SharedCheck {
-    found: watch::Receiver<Option<String>>,
+    found: watch::Receiver<Problems>,
     _task: AbortOnDropHandle<()>,
 }
 
 impl SharedCheck {
     pub(super) fn start(database: &Database) -> Result<SharedCheck, DbError> {
-        let (sender, found) = watch::channel(None);
+        let (sender, found) = watch::channel(Problems::default());
         let session = Arc::new(tokio::sync::Mutex::new(DbConnection::new(database.clone())));
         let task = database.spawn(poll(session, move |found| drop(sender.send_replace(found))))?;
         Ok(SharedCheck { found, _task: AbortOnDropHandle::new(task) })
@@ -99,7 +121,7 @@ impl SharedCheck {
 async fn follow(engine: Arc<PgEngine>, check: Arc<SharedCheck>) {
     let mut found = check.found.clone();
     while found.changed().await.is_ok() {
-        engine.availability.set_unsafe_setting(found.borrow_and_update().clone());
+        found.borrow_and_update().clone().report_to(&engine);
         let blocks = engine.tree.blocks();
         for session in [&blocks.reader, &blocks.writer] {
             if let Ok(mut session) = session.try_lock() {
@@ -120,7 +142,7 @@ pub(super) fn watch(engine: &Arc<PgEngine>) -> Result<AbortOnDropHandle<()>, DbE
         Some(check) => engine.database.spawn(follow(theirs, check)),
         None => {
             let session = Arc::clone(&engine.tree.blocks().reader);
-            engine.database.spawn(poll(session, move |found| theirs.availability.set_unsafe_setting(found)))
+            engine.database.spawn(poll(session, move |found| found.report_to(&theirs)))
         }
     };
     task.map(AbortOnDropHandle::new)
