@@ -1,5 +1,5 @@
 //! Runs a private PostgreSQL server in a temporary directory. Tests can kill and restart it, add a standby,
-//! and promote the standby.
+//! promote the standby, and upgrade to another version.
 
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -48,12 +48,20 @@ impl Postgres {
             crate::skip(format_args!("there is no PostgreSQL in {PROGRAMS} (apt install postgresql)"));
             return Ok(None);
         };
+        Postgres::start_with(programs).map(Some)
+    }
+
+    /// Like [`Postgres::start`], with the version whose `bin` directory is `programs`.
+    ///
+    /// # Errors
+    /// Fails if the server cannot be created or started.
+    pub fn start_with(programs: PathBuf) -> Result<Postgres> {
         let dir = TempDir::new()?;
         let mut server = Postgres { programs, dir, port: ReservedPort::loopback()?, server: None };
         server.chown_to_account()?;
         server.fill()?;
         server.go()?;
-        Ok(Some(server))
+        Ok(server)
     }
 
     /// Creates and starts a streaming standby of this server. To make it synchronous, pass `name` to
@@ -66,16 +74,50 @@ impl Postgres {
         let mut server =
             Postgres { programs: self.programs.clone(), dir, port: ReservedPort::loopback()?, server: None };
         server.chown_to_account()?;
-        let data = server.data();
+        server.follow(self, name)?;
+        Ok(server)
+    }
+
+    /// Replaces this server with a streaming standby of `primary`, on the same port.
+    ///
+    /// # Errors
+    /// Fails if the standby cannot be created or started.
+    pub fn follow(&mut self, primary: &Postgres, name: &str) -> Result<()> {
+        if self.server.is_some() {
+            self.kill()?;
+        }
+        let data = self.data();
+        if data.exists() {
+            std::fs::remove_dir_all(&data)?;
+        }
+        self.programs.clone_from(&primary.programs);
         let data = data.to_str().context("the temporary path is not UTF-8")?;
         let from =
-            format!("host=127.0.0.1 port={} user=windlass application_name={name}", self.port.number());
-        server.run(
+            format!("host=127.0.0.1 port={} user=windlass application_name={name}", primary.port.number());
+        self.run(
             "pg_basebackup",
             &["-D", data, "-d", &from, "-R", "-X", "stream", "--no-sync", "-c", "fast"],
         )?;
-        server.go()?;
-        Ok(server)
+        self.go()
+    }
+
+    /// Stops the server, moves its data with `pg_upgrade` to the version in `programs`, and starts that.
+    ///
+    /// # Errors
+    /// Fails with the output of the step that has failed.
+    pub fn upgrade(&mut self, programs: PathBuf) -> Result<()> {
+        let checksums =
+            if self.sql("SHOW data_checksums")? == "on" { "--data-checksums" } else { "--no-data-checksums" };
+        let mut server = self.server.take().context("the server is not running")?;
+        kill_process(Pid::from_child(&server), Signal::INT)?;
+        server.wait()?;
+        std::fs::rename(self.data(), self.dir.path().join("old"))?;
+        let old = std::mem::replace(&mut self.programs, programs);
+        self.initdb(&[checksums])?;
+        let mut upgrade = self.as_account("pg_upgrade");
+        upgrade.args(["-U", "windlass", "-d", "old", "-D", "data", "--no-sync", "-b"]).arg(old);
+        crate::clients::run(upgrade.current_dir(self.dir.path()))?;
+        self.go()
     }
 
     /// Makes every later commit wait for the standby `name`.
@@ -261,14 +303,18 @@ impl Postgres {
         copy(&kept, &self.data())
     }
 
-    /// Creates the data directory with `initdb`.
-    fn make(&self) -> Result<()> {
+    fn initdb(&self, flags: &[&str]) -> Result<()> {
         let data = self.data();
         let data = data.to_str().context("the temporary path is not UTF-8")?;
         let plain = ["--no-sync", "-E", "UTF8", "--locale=C"];
-        self.run("initdb", &[&["-D", data, "-U", "windlass", "-A", "trust"], &plain[..]].concat())?;
+        self.run("initdb", &[&["-D", data, "-U", "windlass", "-A", "trust"], &plain[..], flags].concat())
+    }
+
+    /// Creates the data directory with `initdb`.
+    fn make(&self) -> Result<()> {
+        self.initdb(&[])?;
         let mut alone = self.as_account("postgres");
-        alone.args(["--single", "-F", "-D", data, "postgres"]).current_dir("/");
+        alone.args(["--single", "-F", "-D"]).arg(self.data()).arg("postgres").current_dir("/");
         let mut alone = alone.stdin(Stdio::piped()).stdout(Stdio::null()).stderr(Stdio::null()).spawn()?;
         alone.stdin.take().context("stdin is piped")?.write_all(b"CREATE DATABASE windlass\n")?;
         anyhow::ensure!(alone.wait()?.success(), "cannot create the database");
