@@ -10,10 +10,10 @@ metadata:
 spec:
   selector: { app.kubernetes.io/name: windlass }
   ports:
-    - { name: amqp, port: 5672, targetPort: amqp }
-    - { name: faktory, port: 7419, targetPort: faktory }
-    - { name: http, port: 7420, targetPort: http }
-    - { name: native, port: 7421, targetPort: native }
+    - { name: amqp, port: 5672, targetPort: amqp, appProtocol: tcp }
+    - { name: faktory, port: 7419, targetPort: faktory, appProtocol: tcp }
+    - { name: http, port: 7420, targetPort: http, appProtocol: tcp }
+    - { name: native, port: 7421, targetPort: native, appProtocol: tcp }
 ---
 # The headless Service for gossip and for Prometheus. Its name resolves to the addresses of all nodes.
 apiVersion: v1
@@ -29,4 +29,4 @@ spec:
   selector: { app.kubernetes.io/name: windlass }
   ports:
     - { name: gossip, port: 7422, targetPort: gossip, protocol: UDP }
-    - { name: http, port: 7420, targetPort: http }
+    - { name: http, port: 7420, targetPort: http, appProtocol: tcp }

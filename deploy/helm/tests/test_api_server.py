@@ -76,6 +76,15 @@ class ApiServer(EmptyProject):
         self.shell(f"helm upgrade {chart},image.tag=later")
         self.assertEqual(self.shell("kubectl get jobs -o name"), "")
 
+    def test_rollback_applies_the_declarations_of_the_older_image(self) -> None:
+        worker = "workers.mail.tokenSecret=worker,workers.mail.apply.tokenSecret=deploy,workers.mail.image"
+        for image in "shop:1", "shop:2":
+            self.shell(f"helm upgrade --install single {HELM}/windlass --no-hooks --set image.repository=windlass,{worker}={image}")
+        # Helm waits for the Job, which nothing runs.
+        self.start("helm", "rollback", "single", "1")
+        until("the Job exists", lambda: "single-mail-apply" in self.shell("kubectl get jobs -o name"))
+        self.assertEqual(self.pod_of("job/single-mail-apply")["spec"]["containers"][0]["image"], "shop:1")
+
     def test_backup_and_restore_are_admitted(self) -> None:
         chart = f"{HELM}/windlass --set image.repository=windlass"
         self.shell(f"helm install several {chart},postgres.enabled=true,postgres.backup.claim=copies")

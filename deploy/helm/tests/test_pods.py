@@ -38,11 +38,15 @@ def names(entries):
     return [it["name"] for it in entries]
 
 
-def render(*settings, flags=()):
+def render_all(*settings, flags=()):
     command = ["helm", "template", "jobs", HELM / "windlass", "-n", "shop", "-f", HELM / "tests/everything.yaml"]
     text = subprocess.check_output([*command, *flags, *(f"--set={it}" for it in settings)], text=True)
     text = text.replace("jobs.shop.svc:", f"{SERVICE}:").replace("jobs-nodes:", f"{SERVICE}:")
-    objects = filter(None, yaml.load_all(text, StrictLoader))
+    return list(filter(None, yaml.load_all(text, StrictLoader)))
+
+
+def render(*settings, flags=()):
+    objects = render_all(*settings, flags=flags)
     return {"Creation" if "-create-" in it["metadata"]["name"] else it["kind"]: it for it in objects}
 
 
@@ -83,6 +87,23 @@ class Values(unittest.TestCase):
             token, authorities = pod["volumes"][-1]["projected"]["sources"]
             found = token["secret"]["name"], authorities["configMap"]["name"], pod["containers"][0]["command"][-1]
             self.assertEqual(found, (secret, "trust", flag))
+
+    def test_job_applies_the_declarations_after_a_rollback_too(self):
+        hooks = render("workers.shell.apply.tokenSecret=deploy")["Job"]["metadata"]["annotations"]["helm.sh/hook"]
+        self.assertEqual(hooks.split(","), ["post-install", "post-upgrade", "post-rollback"])
+
+    def test_services_name_the_protocol_of_each_tcp_port(self):
+        for settings, http in ((), "https"), (SINGLE, "http"), (SINGLE[1:], "tcp"):
+            clients, nodes = (it["spec"]["ports"] for it in render_all(*settings) if it["kind"] == "Service")
+            found = {it["name"]: it["appProtocol"] for it in clients}
+            self.assertEqual(found, {"http": http, "native": "tcp", "faktory": "tcp", "amqp": "tcp"})
+            self.assertEqual(nodes[-1]["appProtocol"], http)
+
+    def test_service_takes_annotations_and_tells_traefik_about_tls(self):
+        scheme = {"traefik.ingress.kubernetes.io/service.serversscheme": "https"}
+        for settings, added in ((), scheme), (SINGLE, {}):
+            service = next(it for it in render_all(*settings, "service.annotations.team=a") if it["kind"] == "Service")
+            self.assertEqual(service["metadata"]["annotations"], {"team": "a"} | added)
 
     def test_tag_that_yaml_reads_as_a_number_is_refused(self):
         with self.assertRaises(subprocess.CalledProcessError):

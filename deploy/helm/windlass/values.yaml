@@ -85,6 +85,10 @@ tls:
   # and the new authority during a change.
   bundle: ""
 
+service:
+  # For the Service of clients, such as the settings of an ingress controller.
+  annotations: {}
+
 ingress:
   # The host name of the dashboard and the HTTP API. It turns the Ingress on.
   host: ""
@@ -127,7 +131,7 @@ workerDefaults:
   command: []
   # A Secret whose key `token` has a token with the role worker. It is required.
   tokenSecret: ""
-  # A Job that stores the application's schedules, limits and subscriptions after each installation and upgrade.
+  # A Job that stores the application's schedules, limits and subscriptions after each installation, upgrade and rollback.
   apply:
     # A Secret whose key `token` has a token with the role operator. It turns the Job on.
     tokenSecret: ""

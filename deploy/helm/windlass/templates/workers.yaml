@@ -98,7 +98,7 @@ apiVersion: batch/v1
 kind: Job
 {{ include "windlass.metadata" (list $ (print "-" $name "-apply")) }}
   annotations:
-    helm.sh/hook: post-install,post-upgrade
+    helm.sh/hook: post-install,post-upgrade,post-rollback
     helm.sh/hook-delete-policy: before-hook-creation
 spec:
   template:
