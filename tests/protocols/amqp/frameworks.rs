@@ -1,4 +1,5 @@
-//! Tests programs that use Nameko, Dramatiq and FastStream, and the return of dead letters.
+//! Tests programs that use Nameko, Dramatiq and FastStream, the topology of NServiceBus, and the return
+//! of dead letters.
 
 use std::path::Path;
 use std::process::Command;
@@ -38,4 +39,11 @@ fn nameko_dramatiq_and_faststream_run_unchanged() -> Result<()> {
 fn dead_letters_return_to_their_queues_in_order_and_within_limits() -> Result<()> {
     let Some(python) = Python::prepare() else { return Ok(()) };
     run_script(python.command(), "with_returns.py")
+}
+
+#[test]
+#[ignore = "installs third-party clients"]
+fn delayed_messages_pass_through_the_topology_of_nservicebus() -> Result<()> {
+    let Some(python) = Python::prepare() else { return Ok(()) };
+    run_script(python.command(), "with_nservicebus.py")
 }
