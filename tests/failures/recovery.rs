@@ -7,7 +7,7 @@
 //! | [`corruption`] | `WINDLASS_CORRUPTION_TRIALS` | 1,000 |
 //! | [`power_cut`] | `WINDLASS_POWER_CUTS` | 6 |
 //! | [`killed`] | `WINDLASS_STORE_KILLS` | 12 |
-//! | [`disk_full`] | – | 1 |
+//! | [`disk_full`], [`memory`] | – | 1 |
 //! | [`released`], [`stuck`] | – | 1 |
 //!
 //! Set `WINDLASS_SEED` to reproduce a run. Suites that need root to mount file systems print a note and are
@@ -18,6 +18,7 @@
 mod corruption;
 mod disk_full;
 mod killed;
+mod memory;
 mod power_cut;
 mod released;
 mod stuck;

@@ -21,6 +21,9 @@ const BLOCK_WORDS: usize = 8;
 const LINES_AT_ONCE: usize = 16;
 /// The capacity of the first slice, in ids. Each further slice is twice as large.
 const FIRST_SLICE_IDS: usize = 1 << 14;
+/// Up to this many ids are kept in a list instead. The first slice takes 32 KiB, which is more than all the
+/// rest of a small queue, and after a restart every queue with a job has an id in its filter.
+const LISTED_IDS_MAX: usize = 1 << 10;
 
 /// Bits per id in a chunk's filter, for a false positive rate of about 1 in 7,000. The rate is lower than
 /// that of the main filter because a lookup may check several chunks.
@@ -74,6 +77,8 @@ impl ChunkIdFilter {
 #[derive(Debug, Clone)]
 pub(crate) struct IdFilter {
     seed: u64,
+    /// The sorted ids, for as long as there is no slice.
+    listed: Vec<JobId>,
     slices: Vec<FilterSlice>,
 }
 
@@ -89,10 +94,13 @@ struct FilterSlice {
 
 impl IdFilter {
     pub(crate) fn new(seed: u64) -> IdFilter {
-        IdFilter { seed, slices: Vec::new() }
+        IdFilter { seed, listed: Vec::new(), slices: Vec::new() }
     }
 
     pub(crate) fn insert(&mut self, id: &JobId) {
+        if self.slices.is_empty() && self.add_to_list(std::slice::from_ref(id)) {
+            return;
+        }
         let (block, bits) = hashes(self.seed, id);
         let slice = self.slice_with_room();
         slice.ids += 1;
@@ -100,9 +108,32 @@ impl IdFilter {
         slice.set(slice.block_of(block), bits);
     }
 
-    /// Inserts many ids. Their cache lines are prefetched before the first write, so that the cache misses
-    /// overlap.
-    pub(crate) fn insert_all(&mut self, mut ids: &[JobId]) {
+    pub(crate) fn insert_all(&mut self, ids: &[JobId]) {
+        if !(self.slices.is_empty() && self.add_to_list(ids)) {
+            self.add_to_slices(ids);
+        }
+    }
+
+    /// Adds the ids to the list. If they do not fit, moves the list to a slice instead and returns `false`.
+    fn add_to_list(&mut self, ids: &[JobId]) -> bool {
+        if self.listed.len() + ids.len() > LISTED_IDS_MAX {
+            let listed = std::mem::take(&mut self.listed);
+            self.add_to_slices(&listed);
+            return false;
+        }
+        for id in ids {
+            // Time-based ids mostly arrive in order.
+            if self.listed.last().is_none_or(|last| last < id) {
+                self.listed.push(*id);
+            } else if let Err(index) = self.listed.binary_search(id) {
+                self.listed.insert(index, *id);
+            }
+        }
+        true
+    }
+
+    /// The cache lines of the ids are prefetched before the first write, so that the cache misses overlap.
+    fn add_to_slices(&mut self, mut ids: &[JobId]) {
         while !ids.is_empty() {
             let seed = self.seed;
             let slice = self.slice_with_room();
@@ -134,7 +165,10 @@ impl IdFilter {
     /// Whether the filter may contain the id. False positives are possible, false negatives are not.
     pub(crate) fn may_hold(&self, id: &JobId) -> bool {
         if self.slices.is_empty() {
-            return false;
+            return self
+                .listed
+                .last()
+                .is_some_and(|last| id <= last && self.listed.binary_search(id).is_ok());
         }
         let (block, bits) = hashes(self.seed, id);
         self.slices.iter().filter(|slice| *id <= slice.largest).any(|slice| {
@@ -145,10 +179,11 @@ impl IdFilter {
 
     /// Whether the filter contains no ids.
     pub(crate) fn is_empty(&self) -> bool {
-        self.slices.is_empty()
+        self.slices.is_empty() && self.listed.is_empty()
     }
 
     pub(crate) fn clear(&mut self) {
+        self.listed.clear();
         self.slices.clear();
     }
 }
@@ -204,6 +239,24 @@ mod tests {
         assert!(false_positives < 600, "{false_positives} false positives in 100,000 lookups");
         filter.clear();
         assert!(!filter.may_hold(&id(1)));
+    }
+
+    #[test]
+    fn few_ids_need_no_slice_and_are_still_found_once_there_is_one() {
+        let id = |n: usize| JobId(u128::from(mix(n as u64)).to_be_bytes());
+        for batch in [1, 100, LISTED_IDS_MAX + 1] {
+            let (mut filter, mut count) = (IdFilter::new(7), 0);
+            while count <= LISTED_IDS_MAX {
+                assert!(filter.slices.is_empty() && !filter.may_hold(&id(count)));
+                match &(count..count + batch).map(id).collect::<Vec<_>>()[..] {
+                    [only] => filter.insert(only),
+                    ids => filter.insert_all(ids),
+                }
+                count += batch;
+                assert!(!filter.is_empty() && (0..count).all(|n| filter.may_hold(&id(n))));
+            }
+            assert_eq!((filter.slices.len(), filter.listed.capacity()), (1, 0));
+        }
     }
 
     #[test]
