@@ -131,6 +131,11 @@ impl Targets {
         self.queues.iter().map(|(queue, _)| queue.name()).chain(&self.stream_names)
     }
 
+    /// Estimates the bytes that all these queues and streams together store for a message.
+    pub(crate) fn copies_bytes(&self, message: &JobSpec) -> usize {
+        message.weight() * (self.queues.len() + self.streams.len())
+    }
+
     /// See [`Appends::check_size`].
     pub(crate) fn check_size(&self, message: &JobSpec) -> Result<(), ApiError> {
         Appends::check_size(message, self.streams.len())

@@ -2,6 +2,7 @@
 //! `tests/failures/cluster/namespaces.rs` tests them on several nodes.
 
 mod access;
+mod copies;
 mod lifecycle;
 mod quotas;
 mod routing;

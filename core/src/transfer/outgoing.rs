@@ -238,6 +238,12 @@ impl<T> Outgoing<T> {
         self.appends.bytes() + if self.is_shared() { self.shared_bytes } else { self.whole_bytes }
     }
 
+    /// Estimates the bytes that all queues and streams together store for the messages.
+    #[must_use]
+    pub fn copies_bytes(&self) -> usize {
+        self.whole_bytes + self.appends.bytes()
+    }
+
     fn is_shared(&self) -> bool {
         self.queues.len() > 1 && self.whole_bytes > WHOLE_COPIES_BYTES_MAX
     }

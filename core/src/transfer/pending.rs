@@ -54,6 +54,17 @@ impl Pending {
         matches!(self.jobs, Jobs::Shared { .. })
     }
 
+    /// Estimates the size of the jobs, in bytes.
+    #[must_use]
+    pub fn bytes(&self) -> usize {
+        match &self.jobs {
+            Jobs::Whole(jobs) => jobs.iter().map(JobSpec::weight).sum(),
+            Jobs::Shared { messages, copies } => {
+                copies.iter().map(|(index, _)| messages[*index].weight()).sum()
+            }
+        }
+    }
+
     /// Builds the jobs.
     #[must_use]
     pub fn into_transfer(self) -> Transfer {

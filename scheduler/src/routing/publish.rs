@@ -10,20 +10,23 @@ mod handover;
 
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicUsize, Ordering};
-use std::sync::{Arc, Mutex, PoisonError};
+use std::sync::{Arc, Mutex};
 
 pub(super) use handover::Transfers;
 use tokio::sync::oneshot;
 use windlass_core::id::QueueName;
+use windlass_core::quantity::size_text;
 use windlass_core::queue::{NewJobs, Origin};
-use windlass_core::requests::ApiError;
+use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::store::{Room, Write};
 use windlass_core::transfer::{self, JobCopy, Pending, Unfinished};
 use windlass_core::workflow;
 
+use super::publish_request::Refused;
 use super::{Router, RoutingRecoverError};
 use crate::counted_bytes::CountedBytes;
-use crate::dropped::DroppedMessages;
+use crate::dropped::{DropReason, DroppedMessages};
+use crate::mutex::lock;
 use crate::queue::{Permit, QueueHandle, stopping, unwritten};
 
 /// The limit for the total size of multi-queue messages in flight, in bytes. Above it, publishers that can
@@ -89,18 +92,26 @@ impl PublishOrder {
 /// Reports the result to the publisher when dropped, which happens once the last queue has received its jobs.
 struct Receipt {
     transfers: Arc<AtomicUsize>,
-    /// Never locked; the mutex only makes the receipt `Sync`.
     then: Mutex<Option<Published>>,
     result: Result<(), ApiError>,
+    /// Whether the publisher gets its result earlier if stored copies must wait for room. The server's own
+    /// publishers wait, because their next commands to a queue must come after the jobs.
+    is_for_client: bool,
     _unanswered: CountedBytes,
+}
+
+impl Receipt {
+    /// Reports the result, unless that has been done.
+    fn respond(&self) {
+        let Some(then) = lock(&self.then).take() else { return };
+        self.transfers.fetch_sub(1, Ordering::Release);
+        then(self.result.clone());
+    }
 }
 
 impl Drop for Receipt {
     fn drop(&mut self) {
-        self.transfers.fetch_sub(1, Ordering::Release);
-        if let Some(then) = self.then.get_mut().unwrap_or_else(PoisonError::into_inner).take() {
-            then(std::mem::replace(&mut self.result, Ok(())));
-        }
+        self.respond();
     }
 }
 
@@ -134,6 +145,45 @@ impl Router {
         self.inner.writer.has_room() && unanswered < UNANSWERED_BYTES_MAX
     }
 
+    /// Checks that the copies of messages fit into the quota and its allowance, so that no queue has to wait
+    /// for its copy. `copies_bytes` is called only if there is a quota.
+    ///
+    /// # Errors
+    /// Returns `TooLarge` if they would not fit into an empty namespace either, and otherwise `StoreFull`.
+    pub(crate) fn check_quota(
+        &self,
+        origin: Origin,
+        copies_bytes: impl FnOnce() -> usize,
+    ) -> Result<(), Refused> {
+        let quota = self.inner.writer.quota();
+        let Some(max) = quota.limit() else { return Ok(()) };
+        let used = match origin {
+            Origin::Request => quota.bytes().min(max) + self.inner.transfers.promised_bytes(),
+            // Such a message waits until the namespace and its promised copies are below the quota.
+            Origin::Message => quota.bytes().min(max),
+            // A consumer may need the message to finish its work, which is what frees space.
+            _ => 0,
+        };
+        let (needed, ceiling) = (copies_bytes() as u64, max.saturating_add(quota.allowance()));
+        let left = ceiling.saturating_sub(used);
+        if needed <= left {
+            return Ok(());
+        }
+        let (reason, code, room, advice) = if needed > ceiling {
+            (DropReason::TooLarge, ErrorCode::TooLarge, ceiling, "publish less, bind fewer queues")
+        } else {
+            (DropReason::NotStored, ErrorCode::StoreFull, left, "free space")
+        };
+        let text = format!(
+            "the copies for all queues and streams need {}MiB, but the namespace's size limit of {} and its \
+             allowance leave {}MiB; nothing was stored; {advice} or raise the limit",
+            needed.div_ceil(1 << 20),
+            size_text(max),
+            room >> 20
+        );
+        Err((reason, ApiError::new(code, text)))
+    }
+
     /// Publishes messages, each to all of its queues and streams or to none, and commits the writes in
     /// `alongside` with them. `then` is called once the messages are durable and later publishes can no
     /// longer overtake them.
@@ -153,7 +203,7 @@ impl Router {
         }
         // A message that is accepted now must not wait because its own size reaches the quota.
         let needed = origin.rules().room;
-        let accepted = if self.inner.writer.room().admits(needed) { origin.stored() } else { origin };
+        let accepted = if transfers.room().admits(needed) { origin.stored() } else { origin };
         // Of a publisher's messages, only replies and forwards to queues may pass its blocked ones.
         let is_behind =
             order.blocked.load(Ordering::Relaxed) > 0 && (needed == Room::Ample || messages.has_appends());
@@ -164,6 +214,7 @@ impl Router {
             then: Mutex::new(Some(then)),
             // This initial result is reported if the store writer has stopped and drops the batch.
             result: Err(stopping()),
+            is_for_client: matches!(origin, Origin::Message | Origin::Transfer | Origin::Progress),
             _unanswered: CountedBytes::new(&transfers.unanswered_bytes, messages.bytes()),
         };
         let blocked = (room == Room::Ample).then(|| CountedBytes::new(&order.blocked, 1));

@@ -59,8 +59,9 @@ impl Router {
     ///
     /// # Errors
     /// Returns `Invalid` for an invalid message, `NotFound` if the exchange is unknown or `must_route` is set
-    /// and no queue matches, `Conflict` for a reused idempotency key, `Busy`, or the store's error. After an
-    /// error no queue has the message, unless the store itself has failed.
+    /// and no queue matches, `Conflict` for a reused idempotency key, `Busy`, or the error of the store or of
+    /// [`check_quota`](Router::check_quota). After an error no queue has the message, unless the store itself
+    /// has failed.
     pub(crate) async fn publish_message(&self, message: Publish) -> Result<Published, ApiError> {
         let Publish { exchange, routing_key, mut job, must_route } = message;
         let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
@@ -153,12 +154,18 @@ impl Router {
         alongside: Vec<Write>,
     ) -> Result<(), Refused> {
         let mut permits = Vec::new();
-        for (queue, settings, last) in queues {
-            match self.registry().reserve(&queue, &settings, messages.length_for(queue.name())) {
+        for (queue, settings, last) in &queues {
+            match self.registry().reserve(queue, settings, messages.length_for(queue.name())) {
                 Ok(permit) => permits.extend(permit),
                 // A repeated request adds nothing to a queue that already has its messages.
-                Err(_) if has_job(&queue, last).await => {}
+                Err(_) if has_job(queue, *last).await => {}
                 Err(error) => return Err((DropReason::QueueFull, error)),
+            }
+        }
+        if let Err(refused) = self.check_quota(Origin::Request, || messages.copies_bytes()) {
+            match queues.first() {
+                Some((queue, _, last)) if has_job(queue, *last).await => {}
+                _ => return Err(refused),
             }
         }
         let published = self.publish_and_wait(Origin::Transfer, with_permits(messages, permits), alongside);
@@ -174,6 +181,7 @@ impl Router {
     pub(crate) fn add_to_batch(&self, batch: &mut Outgoing, job: &JobSpec) -> Result<Vec<Permit>, ApiError> {
         let targets = self.targets_of(job).map_err(|(_, error)| error)?;
         self.check_stream_room(&targets, job.id)?;
+        self.check_quota(Origin::Message, || targets.copies_bytes(job)).map_err(|(_, error)| error)?;
         let Targets { queues, streams, .. } = targets;
         if queues.is_empty() && streams.is_empty() {
             self.count_published(job, false);

@@ -37,6 +37,8 @@ use crate::routing::{
 
 /// Size in bytes at which a batch of messages is sent to the queues.
 const BATCH_BYTES_MAX: usize = 1024 * 1024;
+/// A batch is also sent once its copies have this many bytes, because a quota admits it as a whole.
+const BATCH_COPIES_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Delay before a publish that was blocked by back-pressure is retried.
 pub(in crate::amqp) const BUSY_RETRY: Duration = Duration::from_millis(20);
 /// Approximate memory for one queue's copy of a message, in bytes. The copies share the body and headers.
@@ -195,7 +197,9 @@ impl Publishes {
         gathered.permits.extend(permits);
         gathered.publishes.push(self.count);
         gathered.has_new_work |= !is_progress;
-        if needs_own_batch || gathered.messages.is_full() || self.bytes >= BATCH_BYTES_MAX {
+        let is_full =
+            gathered.messages.is_full() || gathered.messages.copies_bytes() >= BATCH_COPIES_BYTES_MAX;
+        if needs_own_batch || is_full || self.bytes >= BATCH_BYTES_MAX {
             self.flush();
         }
     }
@@ -342,6 +346,12 @@ impl AmqpSession {
             self.count_dropped(reason, &message, &error.text);
         })?;
         let is_progress = self.note_progress(&message, &targets);
+        let origin = if is_progress { Origin::Progress } else { Origin::Message };
+        if let Err((reason, error)) =
+            self.state.router().check_quota(origin, || targets.copies_bytes(&job.job))
+        {
+            return self.refuse_everywhere(number, &message, reason, &error);
+        }
         if let Some(original) =
             original.filter(|_| !is_progress && self.would_expire(number, &job.job, &targets))
         {
@@ -358,7 +368,7 @@ impl AmqpSession {
             return self.add_to_transaction(number, uncommitted);
         }
         if let Err(error) = self.state.router().check_stream_room(&targets, None) {
-            return self.refuse_for_full_stream(number, &message, &error);
+            return self.refuse_everywhere(number, &message, DropReason::QueueFull, &error);
         }
         let mut permits = Vec::new();
         let refuses = |(queue, settings): &mut (QueueHandle, QueueSettings)| {
@@ -384,15 +394,16 @@ impl AmqpSession {
         Ok(())
     }
 
-    /// Refuses a message for all its destinations because one of its streams is full. Without confirms, only
-    /// the end of the channel can tell the publisher.
-    fn refuse_for_full_stream(
+    /// Refuses a message for all its destinations. Without confirms, only the end of the channel can tell the
+    /// publisher.
+    fn refuse_everywhere(
         &mut self,
         number: u16,
         message: &Message,
+        reason: DropReason,
         error: &ApiError,
     ) -> Result<(), AmqpError> {
-        self.count_dropped(DropReason::QueueFull, message, &error.message);
+        self.count_dropped(reason, message, &error.message);
         let channel = self.channel(number)?;
         let Some(publish) = channel.confirms.as_mut().map(Confirms::next) else {
             return Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, error.message.clone()));

@@ -19,7 +19,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::{Instant, timeout_at};
 use windlass_core::id::QueueName;
-use windlass_core::queue::Length;
+use windlass_core::queue::{Length, Origin};
 use windlass_core::store::Room;
 use windlass_core::time::Timestamp;
 
@@ -205,8 +205,14 @@ impl AmqpSession {
     /// Sends all messages of the commit to their queues if the store has room, or none.
     fn send_commit(&mut self, number: u16) -> Result<(), AmqpError> {
         let Some(commit) = self.commit.as_ref().filter(|it| !it.unsent.is_empty()) else { return Ok(()) };
-        let is_progress = || self.may_forward() || commit.unsent.iter().all(|(it, _)| it.is_progress);
-        if !(self.state.router().room() == Room::Ample || self.publishes.admits_progress() && is_progress()) {
+        let is_progress = self.may_forward() || commit.unsent.iter().all(|(it, _)| it.is_progress);
+        let copies_bytes = || commit.unsent.iter().map(|(it, _)| it.job.job.weight() * it.names.len()).sum();
+        let origin = if is_progress { Origin::Progress } else { Origin::Message };
+        self.state.router().check_quota(origin, copies_bytes).map_err(|(reason, error)| {
+            self.state.router().dropped().record(reason, commit.unsent.len() as u64, &error);
+            AmqpError::channel(ReplyCode::PRECONDITION_FAILED, error.message)
+        })?;
+        if !(self.state.router().room() == Room::Ample || self.publishes.admits_progress() && is_progress) {
             self.notify_if_blocked(true);
             return Ok(());
         }

@@ -33,6 +33,9 @@ const RETRY: Duration = Duration::from_millis(10);
 /// A message body that several queues share is stored once and then copied to each queue. This is the maximum
 /// total size of the copies that queues are still writing, in bytes.
 const COPYING_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// After this many retries without ample room, stored messages are confirmed although their copies still
+/// wait. Their publishers could otherwise get no response until somebody frees space.
+const RETRIES_BEFORE_CONFIRM: u32 = 100;
 
 /// Tracks the messages that have not yet been written to the store or posted to their queues.
 pub(in crate::routing) struct Transfers {
@@ -51,6 +54,7 @@ pub(in crate::routing) struct Transfers {
     pub(super) unanswered_bytes: Arc<AtomicUsize>,
     /// See [`COPYING_BYTES_MAX`].
     copying_bytes: Arc<AtomicUsize>,
+    promised_bytes: Arc<AtomicUsize>,
     wake: Notify,
 }
 
@@ -75,7 +79,11 @@ enum Parcel {
     Ops(Vec<Op>),
     /// A multi-queue publish whose messages are stored in one record that all destination queues share. It is
     /// converted to `Ops` once enough memory is free to copy the messages.
-    Shared(Origin, Pending),
+    Shared {
+        origin: Origin,
+        pending: Pending,
+        _promise: Option<CountedBytes>,
+    },
 }
 
 #[derive(Default)]
@@ -113,8 +121,26 @@ impl Transfers {
             shared_records: Mutex::default(),
             unanswered_bytes: Arc::default(),
             copying_bytes: Arc::default(),
+            promised_bytes: Arc::default(),
             wake: Notify::new(),
         }
+    }
+
+    /// Returns the size of the accepted copies that their queues have not stored yet. They are counted only
+    /// while there is a quota.
+    pub(super) fn promised_bytes(&self) -> u64 {
+        self.promised_bytes.load(Ordering::Relaxed) as u64
+    }
+
+    fn promise(&self, bytes: impl FnOnce() -> usize) -> Option<CountedBytes> {
+        self.writer.quota().limit().map(|_| CountedBytes::new(&self.promised_bytes, bytes()))
+    }
+
+    /// Returns the room for further messages. It is not ample if the promised copies will reach the quota.
+    pub(super) fn room(&self) -> Room {
+        let (room, quota) = (self.writer.room(), self.writer.quota());
+        let will_be_full = quota.limit().is_some_and(|max| quota.bytes() + self.promised_bytes() >= max);
+        if will_be_full { room.max(Room::Low) } else { room }
     }
 
     /// Stores messages once the store has `room`, and then posts them to their queues.
@@ -127,7 +153,7 @@ impl Transfers {
     /// Submits waiting batches for as long as the store accepts them. Returns `true` if none remain.
     fn submit(self: &Arc<Self>, mut batches: MutexGuard<'_, Batches>) -> bool {
         while self.writer.has_room() {
-            let room = self.writer.room();
+            let room = self.room();
             let at = batches.waiting.iter().position(|(needed, _)| room.admits(*needed));
             let submission = match at.and_then(|at| batches.waiting.remove(at)) {
                 None => break,
@@ -171,6 +197,7 @@ impl Transfers {
             let detail = format_args!("a stream knows the message {first}");
             self.notices.dropped.record(DropReason::Duplicate, count, detail);
         }
+        let promise = self.promise(|| messages.copies_bytes());
         let Begun { mut writes, transfers } =
             messages.begin((self.writer.store().epoch(), number), now, new_id);
         self.writer.quota().grow_streams(appends.iter().map(Write::bytes).sum::<usize>() as u64);
@@ -183,7 +210,10 @@ impl Transfers {
             receipt.result = result.map_err(|error| unwritten(Unwritten::Refused(error)));
             if receipt.result.is_ok() {
                 fault::pass(Point::TransferAfterCommit);
-                to_queues.hand_over_all(origin, transfers, Some(&Arc::new(receipt)));
+                let receipt = Arc::new(receipt);
+                to_queues.hand_over_all(origin, transfers, Some(&receipt));
+                // Each queue's copy has its own promise by now.
+                drop(promise);
             }
         });
         // The batch is submitted only while there is room for its origin, so the store need not check that.
@@ -203,7 +233,7 @@ impl Transfers {
         }
         for (to, pending) in transfers {
             let parcel = if pending.is_shared() {
-                Parcel::Shared(origin, pending)
+                Parcel::Shared { origin, _promise: self.promise(|| pending.bytes()), pending }
             } else {
                 Parcel::Ops(self.transfer_ops(origin, pending))
             };
@@ -246,19 +276,24 @@ impl Transfers {
         let alongside = (!new.alongside.is_empty()).then(|| (Arc::clone(self), new.alongside.clone()));
         let is_published = matches!(origin, Origin::Message | Origin::Transfer | Origin::Progress);
         let notices = is_published.then(|| (Arc::clone(&self.notices), queue.clone()));
+        let is_accepted = origin.rules().room != Room::Ample;
+        let promise = is_accepted.then(|| self.promise(|| new.jobs.iter().map(JobSpec::weight).sum()));
         vec![Op::Admit(
             origin,
             new,
-            Box::new(move |result| match result {
-                Err(error) if error.code == ErrorCode::NotFound => match alongside {
-                    Some((transfers, writes)) => transfers.commit(writes, then),
-                    None => then(Ok(())),
-                },
-                result => {
-                    if let (Ok(reply), Some((notices, queue))) = (&result, &notices) {
-                        count_duplicates(notices, queue, reply);
+            Box::new(move |result| {
+                drop(promise);
+                match result {
+                    Err(error) if error.code == ErrorCode::NotFound => match alongside {
+                        Some((transfers, writes)) => transfers.commit(writes, then),
+                        None => then(Ok(())),
+                    },
+                    result => {
+                        if let (Ok(reply), Some((notices, queue))) = (&result, &notices) {
+                            count_duplicates(notices, queue, reply);
+                        }
+                        then(result.map(drop));
                     }
-                    then(result.map(drop));
                 }
             }),
         )]
@@ -325,7 +360,8 @@ impl Transfers {
                 if self.copying_bytes.load(Ordering::Relaxed) >= COPYING_BYTES_MAX {
                     return None;
                 }
-                let Parcel::Shared(origin, pending) = std::mem::replace(parcel, Parcel::Ops(Vec::new()))
+                let Parcel::Shared { origin, pending, _promise } =
+                    std::mem::replace(parcel, Parcel::Ops(Vec::new()))
                 else {
                     return None;
                 };
@@ -339,12 +375,27 @@ impl Transfers {
         waiting.is_empty()
     }
 
+    /// Responds to the clients whose stored messages still wait for their queues. Later messages cannot
+    /// overtake these, because they wait in the same lists.
+    fn confirm_waiting(&self) {
+        let waiting = lock(&self.waiting);
+        let receipts =
+            waiting.values().flat_map(|it| &it.parcels).filter_map(|(.., receipt)| receipt.as_ref());
+        receipts.filter(|receipt| receipt.is_for_client).for_each(|receipt| receipt.respond());
+    }
+
     /// Retries waiting batches and messages. Runs until the arbiter stops.
     pub(in crate::routing) async fn retry(self: Arc<Transfers>) {
         let mut first = 0;
         loop {
             self.wake.notified().await;
+            let mut retries_without_room = 0;
             while !(self.submit(lock(&self.batches)) & self.offer_all(&mut first)) {
+                retries_without_room += u32::from(self.writer.room() != Room::Ample);
+                if retries_without_room == RETRIES_BEFORE_CONFIRM {
+                    retries_without_room = 0;
+                    self.confirm_waiting();
+                }
                 tokio::time::sleep(RETRY).await;
             }
         }
@@ -358,7 +409,7 @@ impl Waiting {
         while let Some((parcel, to, _)) = self.parcels.front_mut() {
             let ops = match parcel {
                 Parcel::Ops(ops) => Some(std::mem::take(ops)),
-                Parcel::Shared(..) => copy(parcel),
+                Parcel::Shared { .. } => copy(parcel),
             };
             let Some(mut ops) = ops else { return };
             ops.extend(Permit::arrival(std::mem::take(&mut to.permits)));

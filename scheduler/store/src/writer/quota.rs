@@ -56,6 +56,11 @@ impl Quota {
         Some(self.max.load(Relaxed)).filter(|max| *max != NONE)
     }
 
+    /// Returns how many bytes accepted work may add beyond the limit, or 0 if there is no limit.
+    pub fn allowance(&self) -> u64 {
+        self.limit().map_or(0, allowance)
+    }
+
     /// Refuses new work whatever the size is, or stops doing so.
     pub fn set_closing(&self, is_closing: bool) {
         self.is_closing.store(is_closing, Relaxed);
