@@ -282,7 +282,10 @@ impl StepCommand {
     /// [`InvalidName`] if one of them is invalid.
     pub fn set_options(&mut self, options: StepOptions) -> Result<(), InvalidName> {
         let (loops, max) = (options.loops(), limits::FORGOTTEN_STEPS_MAX);
-        if options.turn.as_ref().is_some_and(|turn| loops.is_empty() || turn.len() > TURN_BYTES_MAX) {
+        if options.turn.as_ref().is_some_and(|turn| turn.len() > TURN_BYTES_MAX) {
+            return Err(InvalidName(format!("a turn may have at most {TURN_BYTES_MAX} bytes")));
+        }
+        if options.turn.is_some() && loops.is_empty() {
             return Err(InvalidName("a turn has the form LOOP:NUMBER, such as turns:3".to_owned()));
         }
         if options.abandon.len() > max {

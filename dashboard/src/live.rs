@@ -140,15 +140,18 @@ fn watch_view(
     let mut views = dashboard.inner.live.views();
     let streams: usize = views.values().map(|view| view.newest.receiver_count()).sum();
     if streams >= STREAMS_MAX {
-        return Err(too_many());
+        return Err(too_many("the namespace", STREAMS_MAX, "live pages"));
     }
     if let Some(view) = views.get(&key) {
         return Ok(view.newest.subscribe());
     }
     let own = || views.values().filter(|view| view.first == *principal).count();
     let is_token = matches!(principal, Principal::Token(_));
-    if views.len() >= VIEWS_MAX || is_token && own() >= VIEWS_PER_TOKEN_MAX {
-        return Err(too_many());
+    if views.len() >= VIEWS_MAX {
+        return Err(too_many("the namespace", VIEWS_MAX, "different live pages"));
+    }
+    if is_token && own() >= VIEWS_PER_TOKEN_MAX {
+        return Err(too_many("this token", VIEWS_PER_TOKEN_MAX, "different live pages"));
     }
     let (newest, receiver) = watch::channel(None);
     views.insert(key.clone(), ActiveView { newest, first: principal.clone() });
@@ -163,8 +166,9 @@ fn watch_view(
     Ok(receiver)
 }
 
-fn too_many() -> Problem {
-    ApiError::new(ErrorCode::Busy, "too many live pages are open; close some, or reload later").into()
+fn too_many(holder: &str, max: usize, pages: &str) -> Problem {
+    let text = format!("{holder} has reached its limit of {max} {pages}; close some, or reload later");
+    ApiError::new(ErrorCode::Busy, text).into()
 }
 
 /// Renders a view every second while it has viewers.
@@ -281,7 +285,8 @@ pub(crate) async fn stream(dashboard: Dashboard, req: HttpRequest) -> HttpResult
         dashboard.refused(&req, Denial::Right, &text);
         ApiError::new(ErrorCode::Denied, text)
     })?;
-    let permit = StreamPermit::take(&dashboard.inner.live.streams, &caller.principal).ok_or_else(too_many)?;
+    let permit = StreamPermit::take(&dashboard.inner.live.streams, &caller.principal)
+        .ok_or_else(|| too_many("this token", STREAMS_PER_TOKEN_MAX, "live pages"))?;
     view.check_exists(&dashboard).await?;
     let reach = (caller.grant.role, caller.grant.queues.clone());
     let key = ViewKey {

@@ -240,9 +240,14 @@ pub enum Refusal {
     /// Another job holds the unique key. The whole batch is refused.
     #[error("job {0} already holds this unique key")]
     NotUnique(JobId),
-    /// Too many requests are already waiting for jobs to end.
+    /// Too many requests are already waiting for the queue's jobs to end.
     #[error("too many requests are waiting for this queue's jobs to end (the limit is {0}); try again later")]
     TooManyWatchers(usize),
+    /// Too many requests are already waiting for one job to end.
+    #[error(
+        "too many requests are waiting for job {0} to end (the limit for one job is {1}); try again later"
+    )]
+    TooManyWatchersOfJob(JobId, usize),
     /// The request would exceed a [length limit](crate::requests::LengthLimits::check) of the queue.
     #[error("{0}")]
     OverLimit(Box<ApiError>),
@@ -258,7 +263,9 @@ impl From<Refusal> for ApiError {
             Refusal::NoJob(_) => ErrorCode::NotFound,
             Refusal::StaleLease(_) => ErrorCode::StaleLease,
             Refusal::WrongState { .. } | Refusal::NotUnique(_) => ErrorCode::Conflict,
-            Refusal::TooManyWatchers(_) | Refusal::TooManyGroups(_) => ErrorCode::Busy,
+            Refusal::TooManyWatchers(_) | Refusal::TooManyWatchersOfJob(..) | Refusal::TooManyGroups(_) => {
+                ErrorCode::Busy
+            }
             Refusal::OverLimit(error) => return ApiError::clone(error),
         };
         ApiError::new(code, refusal.to_string())

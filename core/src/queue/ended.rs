@@ -26,7 +26,6 @@ use super::storage::read_ids;
 use crate::horizon::Hold;
 use crate::id::{JobId, RequestId};
 use crate::job::{BadRecord, Job, JobState, decode_job, record_bytes};
-use crate::limits;
 use crate::requests::{JobView, Retention, StateCounts};
 use crate::store::keys::{End, JobPosition, QueueNo};
 use crate::time::Timestamp;
@@ -286,10 +285,9 @@ impl Queue {
             unlisted.map(|job| self.show(&job, JobState::Succeeded)).or(view).ok_or(Refusal::NoJob(id))?;
         if job.state.is_final() {
             fx.reply(reply, Reply::Job(Box::new(job)));
-        } else if !self.watchers.add(id, reply) {
-            return Err(Refusal::TooManyWatchers(limits::WATCHERS_PER_QUEUE_MAX));
+            return Ok(());
         }
-        Ok(())
+        self.watchers.add(id, reply)
     }
 
     /// Returns a job from memory, or else from what was read from the store. A job whose details are no

@@ -30,7 +30,7 @@ use super::runs::Runs;
 use super::{SCHEDULES_BYTES_MAX, SCHEDULES_MAX, ScheduleLoadError, WAITING_PER_SCHEDULE_MAX};
 use crate::clock::Clock;
 use crate::fault::{self, Point};
-use crate::queue::{busy, stopping};
+use crate::queue::stopping;
 use crate::rng::Rng;
 
 /// A request and the sender for its response.
@@ -516,7 +516,12 @@ impl ScheduleActor {
         ctx: &mut Context<ScheduleActor>,
     ) {
         match self.entries.get_mut(name).filter(|entry| entry.is_busy()) {
-            Some(entry) if entry.waiting.len() >= WAITING_PER_SCHEDULE_MAX => drop(reply.send(Err(busy()))),
+            Some(entry) if entry.waiting.len() >= WAITING_PER_SCHEDULE_MAX => {
+                let text = format!(
+                    "{WAITING_PER_SCHEDULE_MAX} changes of this schedule are already waiting; try again later"
+                );
+                drop(reply.send(Err(ApiError::new(ErrorCode::Busy, text))));
+            }
             Some(entry) => entry.waiting.push_back((change_request, reply)),
             None => {
                 self.execute(name, change_request, reply, ctx);

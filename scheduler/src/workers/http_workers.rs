@@ -233,7 +233,12 @@ impl HttpWorkers {
         let kinds = Kinds::new(&info.kinds);
         let labels = labels::read(info.labels.clone())?;
         let worker = self.find_or_register(sender, id, Some(info)).await?;
-        let _place = worker.fetches.try_acquire().map_err(|_| busy())?;
+        let _place = worker.fetches.try_acquire().map_err(|_| {
+            let max = limits::FETCHES_WAITING_MAX;
+            let text =
+                format!("this worker has reached its limit of {max} fetches at once; wait for one of them");
+            ApiError::new(ErrorCode::Busy, text)
+        })?;
         let lease_ms = lease_ms.unwrap_or(self.parts().lease_ms);
         let request = JobRequest { queues, strict, count, kinds, labels };
         let wait = Duration::from_millis(self.wait_ms_of(id, wait_ms, lease_ms));

@@ -2,6 +2,7 @@
 
 use std::io::{Read, Write};
 use std::net::TcpStream;
+use std::thread::ScopedJoinHandle;
 use std::time::Duration;
 
 use serde_json::{Value, json};
@@ -163,4 +164,21 @@ fn duplicate_names_the_other_kind_that_has_used_a_chosen_id() {
         let again = site.post("/api/v1/jobs", json!({"kind": "receipt", "id": id})).json();
         assert_eq!(again, json!({"id": id, "duplicate_of": id}));
     }
+}
+
+#[test]
+fn refused_wait_names_the_limit_of_its_job() {
+    let site = Site::open();
+    let id = site.post("/api/v1/jobs", json!({"kind": "k"})).json()["id"].as_str().unwrap().to_owned();
+    let wait = || site.ask("GET", &format!("/api/v1/jobs/{id}/wait"), &Value::Null);
+    std::thread::scope(|scope| {
+        let waits = [(); 65].map(|()| scope.spawn(wait));
+        until_blocking("a wait is refused", TIMEOUT, || {
+            waits.iter().any(ScopedJoinHandle::is_finished).then_some(())
+        });
+        site.report(&site.take(now()), "ack", json!({}));
+        let answers = waits.into_iter().map(|it| it.join().unwrap());
+        let refusals: Vec<_> = answers.filter(|it| it.status != 200).map(|it| it.body).collect();
+        assert!(refusals.len() == 1 && refusals[0].contains("the limit for one job is 64"), "{refusals:?}");
+    });
 }

@@ -530,6 +530,7 @@ fn refused(refusal: &Refusal) -> Answer {
         Refusal::NoJob(id) => Answer::NoJob(number(id)),
         Refusal::WrongState { id, state, .. } => Answer::WrongState(number(id), *state),
         Refusal::TooManyWatchers(_)
+        | Refusal::TooManyWatchersOfJob(..)
         | Refusal::TooManyGroups(_)
         | Refusal::BadGroups(_)
         | Refusal::StaleLease(_)

@@ -8,7 +8,7 @@ use super::history::end_time;
 use crate::id::{JobId, RequestId};
 use crate::job::{Job, JobState, Payload};
 use crate::limits;
-use crate::queue::effect::Ticket;
+use crate::queue::effect::{Refusal, Ticket};
 use crate::queue::id_map::{IdHash, IdMap};
 use crate::queue::storage::read_ids;
 use crate::store::keys::{ArchivePosition, End};
@@ -303,18 +303,18 @@ pub(crate) struct ResultWaiters {
 }
 
 impl ResultWaiters {
-    /// Registers a waiting request. Returns `false` if the limit for the job or for the queue is reached.
-    pub(crate) fn add(&mut self, id: JobId, request: RequestId) -> bool {
+    /// Registers a waiting request, unless the limit for the job or for the queue is reached.
+    pub(crate) fn add(&mut self, id: JobId, request: RequestId) -> Result<(), Refusal> {
         if self.count >= limits::WATCHERS_PER_QUEUE_MAX {
-            return false;
+            return Err(Refusal::TooManyWatchers(limits::WATCHERS_PER_QUEUE_MAX));
         }
         let requests = self.by_job.entry(id).or_default();
         if requests.len() >= limits::WATCHERS_PER_JOB_MAX {
-            return false;
+            return Err(Refusal::TooManyWatchersOfJob(id, limits::WATCHERS_PER_JOB_MAX));
         }
         requests.push(request);
         self.count += 1;
-        true
+        Ok(())
     }
 
     pub(crate) fn remove(&mut self, id: &JobId, request: RequestId) {

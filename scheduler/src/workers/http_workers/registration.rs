@@ -123,8 +123,8 @@ impl HttpWorkers {
             let is_own = |known: &&KnownWorker| known.caller.principal == caller.principal;
             (workers.len(), workers.values().filter(is_own).count())
         };
-        if !has_room(&caller.principal, count, own) {
-            let text = format!("there are already {count} HTTP workers; try again later");
+        if let Some((holder, max)) = reached_limit(&caller.principal, count, own) {
+            let text = format!("{holder} has reached its limit of {max} HTTP workers; try again later");
             return Err(ApiError::new(ErrorCode::Busy, text));
         }
         let last_active = self.parts().clock.now().mono;
@@ -175,14 +175,14 @@ impl HttpWorkers {
     }
 }
 
-/// Returns whether another worker may register, given `count` workers of which `own` use the same token.
-fn has_room(whose: &Principal, count: usize, own: usize) -> bool {
-    let own_max = match whose {
-        Principal::Token(_) => WORKERS_PER_TOKEN_MAX,
-        // Clients without a named token all share one principal, so only the total limit applies.
-        _ => limits::HTTP_WORKERS_MAX,
-    };
-    count < limits::HTTP_WORKERS_MAX && own < own_max
+/// Returns the limit that another worker would exceed, and what it applies to. There are `count` workers, of
+/// which `own` use the same token.
+fn reached_limit(whose: &Principal, count: usize, own: usize) -> Option<(&'static str, usize)> {
+    // Clients without a named token all share one principal, so only the total limit applies.
+    if matches!(whose, Principal::Token(_)) && own >= WORKERS_PER_TOKEN_MAX {
+        return Some(("this token", WORKERS_PER_TOKEN_MAX));
+    }
+    (count >= limits::HTTP_WORKERS_MAX).then_some(("the namespace", limits::HTTP_WORKERS_MAX))
 }
 
 /// Builds the worker's details and client name for the worker registry.
@@ -202,9 +202,11 @@ mod tests {
     #[test]
     fn one_access_token_cannot_use_all_http_worker_slots() {
         let (token, most) = (Principal::Token(AccessTokenId(1)), limits::HTTP_WORKERS_MAX);
-        assert!(has_room(&token, WORKERS_PER_TOKEN_MAX - 1, WORKERS_PER_TOKEN_MAX - 1));
-        assert!(!has_room(&token, WORKERS_PER_TOKEN_MAX, WORKERS_PER_TOKEN_MAX));
-        assert!(has_room(&token, WORKERS_PER_TOKEN_MAX, 0));
-        assert!(has_room(&Principal::Anyone, most - 1, most - 1) && !has_room(&Principal::Anyone, most, 0));
+        let share = WORKERS_PER_TOKEN_MAX;
+        assert_eq!(reached_limit(&token, share - 1, share - 1), None);
+        assert_eq!(reached_limit(&token, share, share), Some(("this token", share)));
+        assert_eq!(reached_limit(&token, share, 0), None);
+        assert_eq!(reached_limit(&Principal::Anyone, most - 1, most - 1), None);
+        assert_eq!(reached_limit(&Principal::Anyone, most, 0), Some(("the namespace", most)));
     }
 }
