@@ -11,7 +11,7 @@ use windlass_core::series::{HOUR_MS, MINUTE_MS};
 use windlass_core::time::millis;
 use windlass_core::{limits, quantity, text};
 
-use super::field::{optional, optional_text};
+use super::field::{optional, optional_text, path};
 use super::outbox::{OutboxConfig, check_name, each_line, url_of_line};
 use super::resolve::from_file;
 use super::{Config, ConfigError, StoreKind};
@@ -134,7 +134,7 @@ pub(super) fn unless_off(text: &str) -> Result<Option<String>, String> {
 }
 
 pub(super) fn backup_to(text: &str) -> Result<Option<Location>, String> {
-    unless_off(text)?.as_deref().map(Location::parse).transpose()
+    unless_off(text)?.map(|text| path(&text).and_then(|_| Location::parse(&text))).transpose()
 }
 
 pub(super) fn backup_keep(text: &str) -> Result<u64, String> {

@@ -331,7 +331,7 @@ fn non_empty(text: &str) -> Result<String, String> {
 /// Parses a path. A leading `~`, `$` or `%` is refused, because it shows that the user expected a shell to
 /// expand the path. That does not happen in `--flag=~/x`, in a container's environment variables or in a
 /// configuration file.
-fn path(text: &str) -> Result<PathBuf, String> {
+pub(super) fn path(text: &str) -> Result<PathBuf, String> {
     let text = non_empty(text)?;
     if text.starts_with(['~', '$', '%']) {
         let advice = "write the full path, such as /var/lib/windlass, or prefix the path with ./ if its \
@@ -357,8 +357,15 @@ fn store(config: &mut Config, text: &str) -> Result<(), String> {
     Ok(())
 }
 
+/// The limits of DNS on a host name, and on each of its parts.
+const HOST_BYTES_MAX: usize = 253;
+const LABEL_BYTES_MAX: usize = 63;
+
 fn is_name(text: &str) -> bool {
-    !text.is_empty() && !text.contains(['/', ':', ' '])
+    // Docker Compose allows underscores in its host names, although DNS does not.
+    let is_legal = |byte: u8| byte.is_ascii_alphanumeric() || b"-_".contains(&byte);
+    let is_label = |label: &str| (1..=LABEL_BYTES_MAX).contains(&label.len()) && label.bytes().all(is_legal);
+    text.len() <= HOST_BYTES_MAX && text.strip_suffix('.').unwrap_or(text).split('.').all(is_label)
 }
 
 fn node_name(text: &str) -> Result<Option<NodeName>, String> {

@@ -138,6 +138,10 @@ fn ambiguous_or_invalid_settings_are_refused_with_advice() {
         (b"memory = \"lots\"", "memory = \"lots\" is not a size"),
         (b"advertise = \"http://10.0.0.5\"", "not a host such as"),
         (b"advertise = \"10.0.0.5:7421\"", "not a host such as"),
+        (b"advertise = \"$(POD_IP)\"", "not a host such as"),
+        (b"hosts = \"*.example.com\"", "is not a host name"),
+        (b"hosts = \"a.example.com;b.example.com\"", "is not a host name"),
+        (b"backup_to = \"~/backup\"", "write the full path"),
         (
             b"log = \"info\"\ndata_dir = \"/srv/z\xfcrich\"",
             "is not UTF-8 in line 2, column 19; save it as UTF-8",
