@@ -28,8 +28,8 @@ pub mod script;
 pub mod test_bed;
 pub mod wait;
 
-/// Reports that the current test, or a part of it, cannot run on this machine. `.ci/run` repeats these lines
-/// at its end.
+/// Reports that the current test, or a part of it, cannot run on this machine. `.ci/run` and
+/// `cargo test --workspace` list these tests at their end.
 ///
 /// # Panics
 /// Panics if `WINDLASS_REQUIRE_ALL=1` is set, as in CI, where no test may pass without running.
@@ -37,7 +37,21 @@ pub fn skip(reason: impl std::fmt::Display) {
     let reason = reason.to_string().replace('\n', " ");
     let is_required = std::env::var_os("WINDLASS_REQUIRE_ALL").is_some_and(|value| value == "1");
     assert!(!is_required, "this test cannot run, and WINDLASS_REQUIRE_ALL=1 forbids skipping it: {reason}");
-    let line = format!("\nSKIP({}): {reason}\n", std::thread::current().name().unwrap_or("a test"));
+    let test = std::thread::current().name().unwrap_or("a test").to_owned();
+    let line = format!("\nSKIP({test}): {reason}\n");
     // The test runner hides the output of `eprintln!` for a test that passes.
     let _ = std::io::Write::write_all(&mut std::io::stderr(), line.as_bytes());
+    // The list only repeats that line, so a failure to write it does not matter.
+    let _ = add_to_skipped_tests(&format!("  {test}: {reason}\n"));
+}
+
+/// Appends to the list that the package `windlass-wrap-up` prints. It is named after cargo's process.
+fn add_to_skipped_tests(line: &str) -> std::io::Result<()> {
+    let dir = std::path::Path::new(env!("CARGO_MANIFEST_DIR")).join("../target/skipped-tests");
+    std::fs::create_dir_all(&dir)?;
+    let path = dir.join(std::os::unix::process::parent_id().to_string());
+    std::io::Write::write_all(
+        &mut std::fs::File::options().create(true).append(true).open(path)?,
+        line.as_bytes(),
+    )
 }

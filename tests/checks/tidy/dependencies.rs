@@ -41,6 +41,7 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("tests/simulation/mutants", &["windlass-core"]),
     ("tests/simulation/mutants/core", &[]),
     ("tests/checks/budget", &["windlass-core"]),
+    ("tests/wrap-up", &[]),
 ];
 
 /// The allowed dependencies of the core: data structures, codecs and calendars, but no runtime or I/O.
