@@ -16,6 +16,7 @@ use windlass_core::job::{EXCHANGE, GROUP, Job, JobSpec, NEEDS, Payload, ROUTING_
 use windlass_core::quantity::instant;
 use windlass_core::queue::driver::EXPIRES_ON_ARRIVAL;
 use windlass_core::queue::preview;
+use windlass_core::requests::TOPIC_EXCHANGE;
 use windlass_core::routing::expiry_after;
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
@@ -77,6 +78,14 @@ pub(super) struct Properties {
 }
 
 impl Properties {
+    /// Keeps `type` from becoming the kind of a message with a topic, because the handlers of subscribers are
+    /// selected by matching their topics against the kind.
+    pub(super) fn prefer_topic_as_kind(&mut self, message: &Message) {
+        if message.exchange == TOPIC_EXCHANGE && !message.routing_key.is_empty() {
+            self.kind.clear();
+        }
+    }
+
     pub(super) fn read(bytes: &Bytes) -> Result<Properties, AmqpError> {
         let (mut read, mut count) = (Properties::default(), 0);
         for (bit, value) in amqp::values(bytes) {

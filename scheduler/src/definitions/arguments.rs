@@ -182,7 +182,11 @@ pub(super) fn options_of(arguments: &FieldTable) -> Result<DeclaredOptions, Stri
         Some(_) => return Err(invalid("x-delayed-retry-type", "expected disabled, all, failed or returned")),
     };
     let mut options = DeclaredOptions::default();
-    options.keeps_dead_letters = arguments.text("x-dead-letter-strategy") == Some("at-least-once");
+    options.keeps_dead_letters = match arguments.get("x-dead-letter-strategy") {
+        None | Some(FieldValue::Text("at-most-once")) => false,
+        Some(FieldValue::Text("at-least-once")) => true,
+        Some(_) => return Err(invalid("x-dead-letter-strategy", "expected at-most-once or at-least-once")),
+    };
     options.consumer_timeout_ms = consumer_timeout_ms(arguments);
     if let Some(returns) = returns {
         let min_ms = delay("x-delayed-retry-min", None)?;

@@ -5,7 +5,9 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
-use serde_json::Value;
+use serde_json::{Value, json};
+use windlass_tests::amqp::{Session, long, method, short, table};
+use windlass_tests::api::Api;
 use windlass_tests::clients::run;
 use windlass_tests::http;
 use windlass_tests::process::{Server, Setting};
@@ -70,4 +72,43 @@ fn large_message_reaches_each_of_many_queues_exactly_once_despite_a_crash() -> R
     ensure!(publish(&server)? == 201);
     wait_for_copies(&mut server, 2)?;
     server.stop()
+}
+
+#[test]
+fn message_with_a_topic_has_that_kind_whatever_its_type_property_is() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &["--amqp", "127.0.0.1:0"])?;
+    let api = Api::new(server.http);
+    api.ok("PUT /subscriptions/q", &json!({"topics": ["orders.*"]}));
+    let mut session = Session::open(server.amqp.expect("the port is on"), "/", "")?;
+    for (exchange, routing_key, kind) in
+        [("amq.topic", "orders.new", "orders.new"), ("", "q", "OrderCreated")]
+    {
+        // The content header of an empty message whose only property is `type`.
+        let header = [&[0, 60, 0, 0][..], &[0; 8], &[0, 0x20], &short("OrderCreated")].concat();
+        let publish = method(1, (60, 40), &[b"\0\0", &short(exchange), &short(routing_key), b"\0"]);
+        let qos = method(1, (60, 10), &[&[0; 7]]);
+        session.call(&[&publish[..], &[2, 0, 1], &long(&header), &[0xce], &qos].concat(), [60, 11])?;
+        let job = api.fetch(json!({"queues": ["q"], "wait_ms": 40_000})).pop().expect("a job");
+        assert_eq!(job.job["kind"], kind);
+    }
+    Ok(())
+}
+
+#[test]
+fn misspelt_dead_letter_strategy_is_refused() -> Result<()> {
+    let data = tempfile::tempdir()?;
+    let server = Server::start(data.path(), &["--amqp", "127.0.0.1:0"])?;
+    let mut session = Session::open(server.amqp.expect("the port is on"), "/", "")?;
+    let declare = |queue, strategy| {
+        method(
+            1,
+            (50, 10),
+            &[b"\0\0", &short(queue), b"\x02", &table(&[("x-dead-letter-strategy", strategy)])],
+        )
+    };
+    session.call(&declare("a", "at-most-once"), [50, 11])?;
+    let close = session.call(&declare("b", "at_least_once"), [20, 40])?;
+    ensure!(String::from_utf8_lossy(&close).contains("expected at-most-once or at-least-once"), "{close:?}");
+    Ok(())
 }

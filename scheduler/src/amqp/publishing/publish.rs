@@ -426,6 +426,7 @@ impl AmqpSession {
         }
         let more_keys = message.take_copy_keys(&mut properties)?;
         self.channel(number)?.address_replies(message)?;
+        properties.prefer_topic_as_kind(message);
         let mut job = message.job(properties, now)?;
         job.apply_option_headers(now)?;
         let router = self.state.router();
