@@ -10,6 +10,11 @@ pub use crate::renamed::job_dead_letter::*;
 /// published or rejected. Cycle detection uses this header rather than `x-death`, because clients send
 /// `x-death` back when they republish a message.
 pub(super) const PATH: &str = "windlass-dead-letter-path";
+/// The queue that gets the dead jobs of a queue which ends because of an AMQP client. Such a client cannot
+/// see them, and so cannot have agreed to their deletion.
+pub const ORPHANS_QUEUE: &str = "windlass.dead";
+/// The header with the name of the queue in which a job of [`ORPHANS_QUEUE`] has died.
+pub(crate) const DELETED_QUEUE: &str = "windlass-deleted-queue";
 /// The header that marks a dead letter which was originally an event about the end of a job.
 const EVENT: &str = "windlass-event";
 /// A dead letter that has passed through more queues than this is treated as being in a cycle. For

@@ -145,6 +145,7 @@ impl Command {
             Command::Purge { .. }
                 | Command::Delete { .. }
                 | Command::DeleteDead { .. }
+                | Command::AdoptDead { .. }
                 | Command::ChangeSettings { .. }
                 | Command::Declare { .. }
                 | Command::ChangeRetention { .. }

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{Horizon, Length, PurgeStep, Ticket};
-use crate::id::{JobId, RequestId, WorkerId};
+use crate::id::{JobId, QueueName, RequestId, WorkerId};
 use crate::job::{AttemptRecord, Job, JobSpec};
 use crate::requests::{
     GroupLimits, JobUpdate, LengthLimits, QueueDefaults, QueueEvents, QueueLimits, RetentionChange,
@@ -401,6 +401,15 @@ pub enum Command {
         /// The attempt that failed.
         attempt: Box<AttemptRecord>,
     },
+    /// Stores copies of the dead jobs of a queue that is about to be deleted.
+    AdoptDead {
+        /// The request to answer.
+        reply: RequestId,
+        /// The queue in which the jobs have died.
+        from: QueueName,
+        /// The jobs, with new, unused ids.
+        jobs: Vec<Job>,
+    },
     /// Saves a step of a job, suspends the job, or sends it a signal.
     Step {
         /// The request to answer.
@@ -493,6 +502,7 @@ impl Command {
             | Command::Watch { reply, .. }
             | Command::SetPaused { reply, .. }
             | Command::AddDead { reply, .. }
+            | Command::AdoptDead { reply, .. }
             | Command::Step { reply, .. }
             | Command::SetRetention { reply, .. }
             | Command::ChangeRetention { reply, .. }

@@ -12,6 +12,7 @@ use super::effect::{Effects, QueueOutput, Refusal, Release, Reply, Ticket};
 use super::ended::EndedJobs;
 use super::ended::finished::ResultWaiters;
 use super::id_map::{IdHash, IdMap};
+use super::running::attempts::adopt_dead;
 use super::running::lease_batches::LeaseBatches;
 use super::running::leases::{Lease, LeaseNo, Leases};
 use super::running::limiter::Limiter;
@@ -344,6 +345,7 @@ impl Queue {
             Command::AddDead { reply, job, attempt } => self.add_dead(now, reply, *job, *attempt, fx),
             Command::RetryDead { reply, dead } => self.retry_dead(now, reply, dead, Keep, fx),
             Command::ResetAndRetryDead { reply, dead } => self.retry_dead(now, reply, dead, Reset, fx),
+            Command::AdoptDead { reply, from, jobs } => adopt_dead(self, now, reply, &from, jobs, fx),
             Command::DeleteDead { reply, dead } => self.delete_dead(reply, dead, fx),
             Command::Purge { reply, step, found } => self.purge(reply, *step, found, fx),
             Command::Watch { reply, id, known } => self.watch(reply, id, known, fx)?,

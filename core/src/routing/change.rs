@@ -232,6 +232,9 @@ pub struct Plan {
     pub open: Option<QueueName>,
     /// A queue whose jobs are to be deleted. The queue itself checks `if_empty` and `if_none_running`.
     pub delete: Option<(QueueName, DeleteConditions)>,
+    /// Whether the dead jobs of the deleted queue must first be moved to
+    /// [`ORPHANS_QUEUE`](crate::job::dead_letter::ORPHANS_QUEUE).
+    pub moves_dead: bool,
     /// The batches to commit.
     pub batches: Vec<Vec<Write>>,
     /// How many bindings or exchanges the request has changed, for the response.

@@ -215,6 +215,8 @@ impl Planner<'_> {
         // is not deleted.
         let if_empty = conditions.if_empty || conditions.if_none_ready && facts.jobs == 0;
         self.plan.audit = (!self.table.is_owned_by(requester, name)).then_some(Operation::DeleteQueue);
+        // With a condition, an AMQP client relies on what it can see of the queue.
+        self.plan.moves_dead = conditions.if_none_ready || conditions.if_unused;
         self.remove_queue(name, DeleteConditions { if_empty, ..conditions });
         Ok(())
     }
@@ -235,6 +237,7 @@ impl Planner<'_> {
             // An expired subscription queue is only deleted once its running jobs have ended. A queue with
             // AMQP's `x-expires` is deleted regardless.
             let if_none_running = ending == Ending::Expired && queue.is_implicit;
+            self.plan.moves_dead = !queue.is_implicit;
             self.remove_queue(name, DeleteConditions { if_none_running, ..DeleteConditions::default() });
         }
     }

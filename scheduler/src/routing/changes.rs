@@ -1,6 +1,7 @@
 //! Applies topology changes for every port. This module reads the current state of the affected queue,
 //! [`windlass_core::routing`] computes a plan from it, and this module executes the plans one at a time.
 
+use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use windlass_core::access::{Caller, Operation};
@@ -59,6 +60,7 @@ impl Router {
     async fn execute(&self, requester: Requester<'_>, change: Change) -> Result<Changed, RoutingError> {
         if let Change::DeleteQueue(name, _) | Change::EndQueue(name, _) = &change {
             self.drain_dead_letters(name).await;
+            self.move_dead_jobs_early(requester, &change, name).await?;
         }
         let _change_lock = self.inner.change_lock.lock().await;
         let change = self.with_exact_start(change).await?;
@@ -84,6 +86,9 @@ impl Router {
         let deleted = plan.delete.clone();
         if let Some((name, conditions)) = &deleted {
             self.check_no_workflow(name).await?;
+            if plan.moves_dead {
+                self.move_dead_jobs(name).await?;
+            }
             changed.count = self.delete_jobs(name, *conditions).await?;
         }
         for (number, batch) in std::mem::take(&mut plan.batches).into_iter().enumerate() {
@@ -105,6 +110,31 @@ impl Router {
             }
         }
         Ok(changed)
+    }
+
+    /// Moves the dead jobs of a queue if its deletion is going to. There may be millions, and other changes
+    /// would wait for them if they were all moved under the lock.
+    async fn move_dead_jobs_early(
+        &self,
+        requester: Requester<'_>,
+        change: &Change,
+        name: &QueueName,
+    ) -> Result<(), RoutingError> {
+        if self
+            .registry()
+            .find(name)
+            .is_none_or(|queue| queue.figures().dead_now.load(Ordering::Relaxed) == 0)
+        {
+            return Ok(());
+        }
+        let queue = self.queue_facts(change).await?;
+        let context = Context { requester, queue, now: self.now(), limits: self.inner.limits };
+        let moves_dead = self.state().table.plan(change, context)?.moves_dead;
+        if moves_dead {
+            self.check_no_workflow(name).await?;
+            self.move_dead_jobs(name).await?;
+        }
+        Ok(())
     }
 
     /// The limits of the routing table.

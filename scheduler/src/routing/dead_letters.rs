@@ -1,14 +1,17 @@
 //! Reads the dead jobs of queues that have a dead-letter exchange. A message is first stored as a dead job,
 //! and is deleted only after its destination queues have stored it, so none is lost. A copy that is published
 //! twice has the same id and is deduplicated.
+//!
+//! This module also saves the dead jobs of a queue that is deleted because of an AMQP client.
 
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use windlass_core::id::QueueName;
-use windlass_core::queue::Stored;
-use windlass_core::queue::read;
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::Job;
+use windlass_core::job::dead_letter::ORPHANS_QUEUE;
+use windlass_core::queue::{Command, Stored, read};
 use windlass_core::requests::ApiError;
 use windlass_core::store::keys::{JobPosition, queue_range, region};
 
@@ -58,6 +61,33 @@ impl Router {
         }
         let reading = self.inner.writer.read(move |store| read::scan(store, &from, &to, PAGE_JOBS));
         Ok(reading.await.map_err(unreadable)?.stored)
+    }
+
+    /// Moves the dead jobs of a queue to [`ORPHANS_QUEUE`]. A crash can leave one page of them in both.
+    pub(super) async fn move_dead_jobs(&self, name: &QueueName) -> Result<(), ApiError> {
+        let Some(queue) = self.registry().find(name).filter(|_| name.as_str() != ORPHANS_QUEUE) else {
+            return Ok(());
+        };
+        // Counting first ends the loop even if further jobs keep dying.
+        let count = queue.read(|queue, _| queue.dead_count()).await?;
+        if count == 0 {
+            return Ok(());
+        }
+        let orphans = QueueName::new(ORPHANS_QUEUE).expect("the name is valid");
+        let orphans = self.registry().open_declared(&orphans).await?;
+        let (mut moved, mut after) = (0, None);
+        while moved < count {
+            let dead = self.dead_jobs(&queue, after).await?;
+            let Some(last) = dead.last() else { break };
+            (moved, after) = (moved + dead.len() as u64, Some(last.place));
+            // The copies of a message in several queues share an id.
+            let new_id = || JobId::v7(self.clock().now().wall, self.inner.rng.u128());
+            let jobs = dead.iter().map(|stored| Job { id: new_id(), ..stored.job.clone() }).collect();
+            orphans.request::<u64>(|reply| Command::AdoptDead { reply, from: name.clone(), jobs }).await?;
+            queue.request::<u64>(|reply| Command::DeleteDead { reply, dead }).await?;
+        }
+        tracing::warn!(queue = %name, jobs = moved, to = ORPHANS_QUEUE, "moved the dead jobs of a queue that is being deleted");
+        Ok(())
     }
 
     /// Returns the number of a queue's dead jobs, or 0 if none of them waits for its first forwarding.

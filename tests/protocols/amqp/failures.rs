@@ -168,3 +168,75 @@ fn failed_celery_task_is_dead_instead_of_succeeded_and_is_no_dead_letter() -> Re
     broker.until_count("letters", "ready", 1);
     Ok(())
 }
+
+#[test]
+fn dead_messages_outlive_a_queue_that_ends_or_is_deleted_with_a_condition() -> Result<()> {
+    const DURABLE: u8 = 2;
+    const EXCLUSIVE: u8 = 4;
+    const AUTO_DELETE: u8 = 8;
+    let mut broker = Broker::start(&[])?;
+    let queues = [
+        ("empty", DURABLE),
+        ("unused", DURABLE),
+        ("plain", DURABLE),
+        ("expiring", DURABLE),
+        ("consumed", DURABLE | AUTO_DELETE),
+        ("exclusive", EXCLUSIVE),
+        ("transient", AUTO_DELETE),
+    ];
+    let target = table(&[("x-dead-letter-exchange", "absent")]);
+    for (queue, flags) in queues {
+        let expiry = if queue == "expiring" { &b"\x09x-expiresI\0\0\x08\0"[..] } else { &[] };
+        let arguments = long(&[&target[4..], b"\x0dx-message-ttlI\0\0\0\x01", expiry].concat());
+        let declare = method(1, (50, 10), &[b"\0\0", &short(queue), &[flags], &arguments]);
+        let message = publish(("", queue), &[], queue.as_bytes());
+        broker.session.call(&[declare, message].concat(), [50, 11])?;
+        if expiry.is_empty() {
+            broker.until_count(queue, "dead", 1);
+        }
+    }
+    for (queue, conditions) in [("plain", 0), ("unused", 1), ("empty", 2)] {
+        broker.session.call(&method(1, (50, 40), &[b"\0\0", &short(queue), &[conditions]]), [50, 41])?;
+    }
+    let consume = method(1, (60, 20), &[b"\0\0", &short("consumed"), &short("tag"), b"\0", &table(&[])]);
+    broker.session.call(&consume, [60, 21])?;
+    broker.session.call(&method(1, (60, 30), &[&short("tag"), b"\0"]), [60, 31])?;
+    broker.until_count("windlass.dead", "dead", 4);
+    broker.session = Session::open(broker.server.amqp.context("no AMQP port")?, "/", "any")?;
+    broker.until_count("windlass.dead", "dead", 5);
+    broker.restart()?;
+
+    let kept = broker.until_count("windlass.dead", "dead", 6);
+    let names = broker
+        .api
+        .get("/queues")
+        .as_array()
+        .context("a list")?
+        .iter()
+        .map(|it| it["name"].clone())
+        .collect::<Vec<_>>();
+    for (queue, _) in queues {
+        assert!(!names.contains(&json!(queue)), "{names:?}");
+        let is_moved = |job: &&Value| job["kind"] == queue && text(&job["reason"]).contains(queue);
+        let found = kept.as_array().into_iter().flatten().filter(is_moved).count();
+        assert_eq!(found, usize::from(queue != "plain"), "{queue}: {kept}");
+    }
+    assert!(names.contains(&json!("windlass.dead")), "{names:?}");
+    let found = broker.api.get("/jobs?filter=header.windlass-deleted-queue:empty");
+    let copy = format!("POST /jobs/{}/copy", text(&found["jobs"][0]["id"]));
+    broker.api.ok(&copy, &json!({"changes": {"queue": "again"}}));
+    assert_eq!(broker.until_count("again", "ready", 1)[0]["payload"]["base64"], "ZW1wdHk=");
+    Ok(())
+}
+
+#[test]
+fn every_page_of_dead_messages_is_moved() -> Result<()> {
+    let mut broker = Broker::start(&[])?;
+    let target = table(&[("x-dead-letter-exchange", "absent")]);
+    broker.declare("work", &long(&[&target[4..], b"\x0dx-message-ttlI\0\0\0\x01"].concat()))?;
+    broker.send(&publish(("", "work"), &[], b"failed").repeat(450))?;
+    broker.api.until("/queues/work", |it| it["queue"]["counts"]["dead"] == 450);
+    broker.session.call(&method(1, (50, 40), &[b"\0\0", &short("work"), b"\x02"]), [50, 41])?;
+    broker.api.until("/queues/windlass.dead", |it| it["queue"]["counts"]["dead"] == 450);
+    Ok(())
+}

@@ -5,9 +5,11 @@ use std::sync::Arc;
 use super::leases::Lease;
 use super::stats::AttemptStats;
 use crate::attempt_log::without_log;
-use crate::id::RequestId;
+use crate::id::{QueueName, RequestId};
+use crate::job::dead_letter::DELETED_QUEUE;
 use crate::job::{
-    AttemptOutcome, AttemptRecord, DEAD_LETTER, EARLIER_RETURNS, FAILED_TASK, Job, is_set_by_server,
+    AttemptOutcome, AttemptRecord, DEAD_LETTER, EARLIER_RETURNS, FAILED_TASK, Job, JobOptions,
+    is_set_by_server,
 };
 use crate::queue::effect::Reply;
 use crate::queue::machine::{EffectsBuilder, Queue};
@@ -50,12 +52,8 @@ impl Queue {
             return fx.reply(reply, Reply::Done(0));
         }
         if let Some(options) = &mut job.options {
-            // The copy holds no unique key, must stay in this queue, and can be retried at any time.
-            options
-                .headers
-                .retain(|(name, _)| name != DEAD_LETTER && name != unique::HEADER && !is_set_by_server(name));
+            detach(options);
             options.headers.push((FAILED_TASK.to_owned(), String::new()));
-            options.expires_at = None;
         }
         let error = failure::clip(attempt.error, limits::ERROR_BYTES_MAX);
         let reason = without_log(&error).to_owned();
@@ -65,6 +63,38 @@ impl Queue {
         self.store_dead(now, None, Arc::new(job), reason, fx);
         fx.reply(reply, Reply::Done(1));
     }
+}
+
+/// Executes [`Command::AdoptDead`](crate::queue::Command::AdoptDead).
+#[cold]
+pub(crate) fn adopt_dead(
+    queue: &mut Queue,
+    now: Now,
+    reply: RequestId,
+    from: &QueueName,
+    jobs: Vec<Job>,
+    fx: &mut EffectsBuilder,
+) {
+    let count = jobs.len() as u64;
+    for mut job in jobs {
+        queue.split_batch(fx);
+        let options = job.options.get_or_insert_default();
+        detach(options);
+        options.headers.retain(|(name, _)| name != DELETED_QUEUE);
+        options.headers.push((DELETED_QUEUE.to_owned(), from.to_string()));
+        let reason = format!("moved from the deleted queue {from}; {}", job.past_mut().reason);
+        queue.store_dead(now, None, Arc::new(job), failure::clip(reason, limits::ERROR_BYTES_MAX), fx);
+    }
+    fx.reply(reply, Reply::Done(count));
+}
+
+/// Prepares the options for a dead copy of a job. The copy holds no unique key, must stay in its queue, and
+/// can be retried at any time.
+fn detach(options: &mut JobOptions) {
+    options
+        .headers
+        .retain(|(name, _)| name != DEAD_LETTER && name != unique::HEADER && !is_set_by_server(name));
+    options.expires_at = None;
 }
 
 /// Adds an ended attempt to the statistics and to the history of its job.

@@ -6,6 +6,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use crate::id::{JobId, QueueName};
+use crate::job::dead_letter::DELETED_QUEUE;
 use crate::job::{
     DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Membership, Payload, ROUTING_KEY, amqp, steps_in,
 };
@@ -16,8 +17,8 @@ use crate::requests::{ApiError, Enqueued, ErrorCode, GroupsView, JobView};
 use crate::retry::Backoff;
 use crate::time::Timestamp;
 
-/// The headers that say why the original was started, or describe a setting of its queue.
-const NOT_COPIED: [&str; 2] = [HEADER_TRIGGER, DEAD_LETTER];
+/// The headers that say why the original was started, or describe its queue.
+const NOT_COPIED: [&str; 3] = [HEADER_TRIGGER, DEAD_LETTER, DELETED_QUEUE];
 /// The headers that hold the fields of an AMQP message, a Faktory job or the firing of a schedule.
 const ENVELOPE: [&str; 6] =
     [amqp::PROPERTIES, EXCHANGE, ROUTING_KEY, "faktory", HEADER_SCHEDULE, HEADER_NOMINAL];
