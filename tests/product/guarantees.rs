@@ -58,7 +58,28 @@ fn lost_worker_uses_no_attempt_of_a_job_from_any_source() {
         let path = format!("/jobs/{}", text(&fetched["jobs"][0]["id"]));
         let job = site.until(&path, |view| view["crashes"] == 1);
         assert_eq!(job["attempt"], attempts, "{request} {body}");
-        assert!(!format!("{job}{fetched}").contains("redeliver"), "{job} {fetched}");
+        assert_eq!(job.to_string().contains("redeliver"), attempts == 1, "{job}");
+        assert!(!fetched.to_string().contains("redeliver"), "{fetched}");
+    }
+}
+
+#[test]
+fn copy_keeps_the_rule_for_lost_workers_unless_it_is_changed() {
+    for (redeliver, changes, attempts) in [
+        (true, json!({}), 0),
+        (false, json!({}), 1),
+        (false, json!({"headers": {"tenant": "a"}, "max_attempts": 5}), 1),
+        (false, json!({"redeliver": true}), 0),
+    ] {
+        let site = Site::new();
+        let original =
+            site.ok("POST /jobs", &json!({"kind": "k", "delay_ms": 600 * MINUTE_MS, "redeliver": redeliver}));
+        let copy =
+            site.ok(&format!("POST /jobs/{}/copy", text(&original["id"])), &json!({"changes": changes}));
+        let fetched = site.ok("POST /fetch", &json!({"wait_ms": 30_000, "lease_ms": 60 * MINUTE_MS}));
+        site.ok(&format!("POST /workers/{}/lost", text(&fetched["worker"])), &json!({"reason": "signal 11"}));
+        let job = site.until(&format!("/jobs/{}", text(&copy["id"])), |view| view["crashes"] == 1);
+        assert_eq!(job["attempt"], attempts, "{redeliver} {changes}");
     }
 }
 

@@ -95,6 +95,18 @@ impl Job {
         headers
     }
 
+    /// Returns the headers for a view. They name a rule that differs from the default, so that a job which is
+    /// built from the view gets the same rule.
+    pub(crate) fn shown_headers(&self) -> Vec<(String, String)> {
+        let mut headers = self.options.as_ref().map(|options| options.headers.clone()).unwrap_or_default();
+        // A job without a kind only stands for the outcome of a job whose options are no longer known.
+        let is_off = !self.has_redeliver() && !self.kind.is_empty();
+        if is_off && self.options.as_deref().is_none_or(JobOptions::redelivers_by_default) {
+            headers.push((REDELIVER.to_owned(), "0".to_owned()));
+        }
+        headers
+    }
+
     /// Encodes the options, with [`Job::redelivers`] as their last header.
     pub(super) fn encode_options<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
         match self.options.as_deref() {

@@ -278,6 +278,6 @@ fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
         progress: None,
         cancel_requested: false,
         tags: options.map(|o| o.tags.clone()).unwrap_or_default(),
-        headers: options.map(|o| o.headers.clone()).unwrap_or_default(),
+        headers: job.shown_headers(),
     }
 }

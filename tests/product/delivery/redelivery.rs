@@ -20,7 +20,7 @@ async fn redeliver_is_sent_only_if_the_job_has_chosen() {
     let client = client(&server).await;
     for (job, sent, is_shown) in [
         (Job::of_kind("k"), None, false),
-        (Job::of_kind("k").redeliver(false), Some("0"), false),
+        (Job::of_kind("k").redeliver(false), Some("0"), true),
         (Export.job(), Some("1"), true),
         (Export.job().redeliver(false), Some("0"), false),
     ] {
