@@ -65,6 +65,7 @@ pub(crate) struct DevArgs {
 /// # Errors
 /// Fails with the same exit codes as `windlass server`.
 pub(crate) fn run(mut args: DevArgs, out: Output) -> Result<(), CliError> {
+    super::secrets::hide_process()?;
     let flags = std::mem::take(&mut args.flags);
     let flags = if args.ephemeral { flags.or("store", "memory") } else { flags };
     let (resolved, extras) = resolve_with_extras(&flags, &environment)?;

@@ -154,6 +154,7 @@ fn limit(client: &ClientArgs, chosen: Chosen, concurrency: Option<u32>, out: Out
 }
 
 async fn run_worker(client: ClientArgs, args: RunArgs, out: Output) -> Result<(), CliError> {
+    super::secrets::hide_process()?;
     // By default, log only problems with jobs and connections.
     let filter = environment("WINDLASS_LOG").filter(|text| !text::value(text).is_empty());
     let filter = filter.as_deref().map_or("warn", text::value);

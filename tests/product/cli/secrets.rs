@@ -64,3 +64,24 @@ fn shell_job_does_not_inherit_the_keys_of_the_backups_bucket() {
     let variables = environment_of_a_job(&dev.address("native"));
     assert!(!variables.contains("hunter2") && variables.contains("WINDLASS_JOB_ID"), "{variables}");
 }
+
+#[test]
+fn shell_job_cannot_read_the_environment_of_its_worker_in_proc() {
+    let server = Server::start();
+    let dev = "dev --ephemeral --native 127.0.0.1:0 --http off --gossip off --faktory off".to_owned();
+    for line in [format!("worker run --shell --server {}", server.native()), dev] {
+        let mut worker = std::process::Command::new("setpriv");
+        if rustix::process::geteuid().is_root() {
+            // Root can read every process unless it drops its capabilities.
+            worker.args(["--bounding-set", "-all"]);
+        }
+        worker.arg(windlass_tests::process::binary()).args(line.split(' ')).arg("--json");
+        worker.env("MARK", "hunter2");
+        let worker = Process::start(worker);
+        let native = if line.starts_with("dev") { worker.address("native") } else { server.native() };
+        let count = r#""for pid in $$ $PPID; do cat /proc/$pid/environ | grep -c hunter2; done; true""#;
+        let job = ["job", "enqueue", "shell", "--payload", count, "--wait=60s", "--server", &native];
+        let counts = run(windlass(&job)).ok().out;
+        assert_eq!(Vec::from_iter(counts.split_whitespace()), ["1", "0"], "{line}");
+    }
+}
