@@ -1,7 +1,10 @@
 //! Tests that results are stored by default, and that a wait for a result that is gone fails.
 
+use std::time::Duration;
+
 use serde_json::{Value, json};
 use windlass_tests::api::text;
+use windlass_worker::{Client, Error, JobState};
 
 use crate::workflows::{Site, assert_mentions};
 
@@ -47,6 +50,14 @@ fn wait_for_a_result_that_is_gone_or_was_not_stored_fails_with_410() {
     let ended = site.ok("POST /jobs/wait", &json!({"jobs": [{"id": id}]}));
     assert_eq!((&ended["jobs"], &ended["errors"][0]["code"]), (&json!([]), &json!("result_gone")));
     assert_eq!(site.get(&format!("/jobs/{id}"))["state"], "succeeded");
+
+    tokio::runtime::Runtime::new().unwrap().block_on(async {
+        let (id, timeout) = (id.parse().unwrap(), Duration::from_secs(60));
+        let client = Client::connect(&site.server.native.to_string()).await.unwrap();
+        assert!(matches!(client.wait::<()>(id, timeout).await, Err(Error::ResultLost { .. })));
+        assert!(matches!(client.wait::<Option<u8>>(id, timeout).await, Err(Error::ResultLost { .. })));
+        assert_eq!(client.wait_end(id, timeout).await.unwrap().state, JobState::Succeeded);
+    });
 }
 
 #[test]

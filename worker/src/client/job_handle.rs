@@ -259,7 +259,8 @@ impl JobHandle<'_> {
     ///
     /// # Errors
     /// - [`Error::JobFailed`] if the job ended in another state.
-    /// - [`Error::ResultLost`] if the result was not kept.
+    /// - [`Error::ResultLost`] if the result was not kept, even if `R` is `()`. To learn only how the job has
+    ///   ended, use [`wait_end`](JobHandle::wait_end).
     /// - [`Error::Decode`] if the result cannot be deserialised as `R`.
     /// - The errors of [`wait_end`](JobHandle::wait_end).
     pub async fn wait<R: DeserializeOwned>(&self, timeout: Duration) -> Result<R, Error> {
@@ -270,9 +271,7 @@ impl JobHandle<'_> {
         if let Some(reason) = job.result.as_ref().and_then(Payload::as_note) {
             return Err(Error::ResultLost { id, reason: reason.to_owned() });
         }
-        // A result that is no longer stored is an error, unless the caller expects a zero-sized type such as
-        // `()`.
-        if !job.has_details() && size_of::<R>() > 0 {
+        if !job.has_details() {
             return Err(Error::ResultLost { id, reason: job.reason });
         }
         let data = job.result.as_ref().map_or(&b"null"[..], |payload| &payload.data);
