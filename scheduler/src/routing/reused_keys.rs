@@ -4,12 +4,12 @@ use std::collections::{BTreeMap, BTreeSet, HashMap};
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::queue::{Queue, is_id_expired};
+use windlass_core::queue::{Queue, is_id_expired, read};
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::stream::{StreamNo, keyed_request_id, request_id};
 
 use super::{Router, Targets};
-use crate::queue::QueueHandle;
+use crate::queue::{QueueHandle, unreadable};
 
 /// Maximum number of queues that are searched for an earlier version of one message.
 const COMPARED_QUEUES_MAX: usize = 8;
@@ -61,15 +61,9 @@ impl KeyedMessages {
         for (queue, mut ids) in self.queues.into_values() {
             ids.retain(|id| self.contents.contains_key(id));
             let count = ids.len();
-            let maybe_known = move |queue: &Queue, _| {
-                // A lookup with pages is for a finished job whose key may be free again.
-                let may_be_taken = |id| queue.suspects([id].into_iter()).iter().any(|it| it.pages.is_empty());
-                ids.retain(|id| queue.holds(id) && !is_id_expired(queue, id) || may_be_taken(*id));
-                ids
-            };
-            let maybe_known = queue.read(maybe_known).await?;
-            let has_new = maybe_known.len() < count;
-            for id in maybe_known {
+            let taken = taken_ids(router, &queue, ids).await?;
+            let has_new = taken.len() < count;
+            for id in taken {
                 let Some(known) = queue.job(id).await? else { continue };
                 // Without its content, only the other messages show that this is not the same batch.
                 let differs = match known.has_details() {
@@ -107,6 +101,22 @@ impl Router {
     pub(super) fn keyed_request(&self, messages: &[JobSpec]) -> Option<JobId> {
         self.known_by_ids(messages).or_else(|| keyed_request_id(messages))
     }
+}
+
+/// Returns those of `ids` that the queue would treat as duplicates.
+async fn taken_ids(router: &Router, queue: &QueueHandle, ids: Vec<JobId>) -> Result<Vec<JobId>, ApiError> {
+    let in_memory = move |queue: &Queue, _| {
+        let lookups = queue.suspects(ids.iter().copied());
+        (Vec::from_iter(ids.into_iter().filter(|id| queue.holds(id) && !is_id_expired(queue, id))), lookups)
+    };
+    let (mut taken, lookups) = queue.read(in_memory).await?;
+    if !lookups.is_empty() {
+        let no = queue.keys_no();
+        let reading = router.inner.writer.read(move |store| read::known(store, no, &lookups));
+        let known = reading.await.map_err(unreadable)?.into_iter();
+        taken.extend(known.filter(|it| it.place.as_archived().is_none()).map(|it| it.id));
+    }
+    Ok(taken)
 }
 
 fn reused_key(earlier: &str) -> ApiError {

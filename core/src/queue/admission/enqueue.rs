@@ -41,7 +41,9 @@ impl Queue {
         let mut near = self.chunks.id_lookup();
         let suspect = |id| {
             // An archived job must be found only if its id is accepted again, because it is then replaced.
-            let until = (!archive.is_empty()).then(|| self.ids.forgotten_until(&id)).flatten();
+            let until = (!archive.is_empty())
+                .then(|| self.ids.forgotten_until(&id, archive.recovered_until()))
+                .flatten();
             let pages = until.map_or_else(Vec::new, |until| archive.candidates(&id, until).collect());
             let is_suspect = self.may_store_with(&id, &mut near) || !pages.is_empty() && !self.holds(&id);
             is_suspect.then(|| Lookup {

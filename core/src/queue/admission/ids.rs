@@ -114,10 +114,11 @@ impl Ids {
     }
 
     /// Returns the time until which a job with this id must have ended for the id to be accepted again.
-    /// Returns `None` for an id that was generated just now and is remembered.
+    /// Returns `None` for an id that was generated after all such jobs had ended. `recovered_until` is the
+    /// time by which the jobs from before the last start had ended.
     #[inline]
-    pub(crate) fn forgotten_until(&self, id: &JobId) -> Option<Timestamp> {
-        self.ended.forgotten_until(id)
+    pub(crate) fn forgotten_until(&self, id: &JobId, recovered_until: Timestamp) -> Option<Timestamp> {
+        self.ended.forgotten_until(id, recovered_until)
     }
 
     /// Returns the time by which a job must have ended for its chosen id to have expired, or `None` if such

@@ -59,6 +59,9 @@ struct Page {
     state: JobState,
     first_at: Timestamp,
     last_at: Timestamp,
+    /// No job has ended before this time. It is 0 after a start, because the ids of these jobs may have been
+    /// forgotten early, at a limit, by a wrong clock or under other settings.
+    ended_from: Timestamp,
     /// The index of the next job.
     end: usize,
     /// The number of jobs that are not deleted.
@@ -82,6 +85,7 @@ impl Page {
             state,
             first_at: at,
             last_at: at,
+            ended_from: at,
             end: 0,
             left: 0,
             bytes: 0,
@@ -138,8 +142,10 @@ pub struct Archive {
     open: [Option<PageNo>; 3],
     jobs: [u64; 3],
     bytes: [u64; 3],
-    /// No job was stored before this time.
-    first_at: Timestamp,
+    /// No page has an earlier [`Page::ended_from`].
+    ended_from: Timestamp,
+    /// The jobs from before the last start were stored by this time.
+    recovered_until: Timestamp,
     /// No job has an id with a later time.
     newest_id_at: Option<Timestamp>,
     /// The pages that the current command has changed.
@@ -156,7 +162,7 @@ pub struct Archive {
 
 impl Archive {
     pub(super) fn new(seed: u64) -> Archive {
-        Archive { seed, first_at: Timestamp::MAX, ..Archive::default() }
+        Archive { seed, ended_from: Timestamp::MAX, ..Archive::default() }
     }
 
     /// Returns the archive of a queue.
@@ -235,6 +241,19 @@ impl Archive {
         no
     }
 
+    /// Records that the job which was just added had ended earlier, at `ended_at`.
+    pub(super) fn backdate(&mut self, state: JobState, ended_at: Timestamp) {
+        if let Some(page) = self.open[index(state)].and_then(|no| self.pages.get_mut(&no)) {
+            page.ended_from = page.ended_from.min(ended_at);
+            self.ended_from = self.ended_from.min(ended_at);
+        }
+    }
+
+    #[inline]
+    pub(crate) fn recovered_until(&self) -> Timestamp {
+        self.recovered_until
+    }
+
     /// Whether the job at this position is still stored.
     pub(crate) fn has(&self, at: ArchivePosition) -> bool {
         self.pages.get(&at.page).is_some_and(|page| !page.deleted.has(at.index.into()))
@@ -254,13 +273,15 @@ impl Archive {
         true
     }
 
-    /// Returns the pages that may have a job with this id, among those that began by `until`.
+    /// Returns the pages that may have a job with this id which ended by `until`.
     pub(crate) fn candidates(&self, id: &JobId, until: Timestamp) -> impl Iterator<Item = PageNo> {
         let hashed = hashes(self.seed, id);
         // Most new ids are ruled out without a look at the pages.
-        let is_possible = self.first_at <= until && id.time() <= self.newest_id_at;
+        let is_possible = self.ended_from <= until && id.time() <= self.newest_id_at;
         let pages = self.pages.iter().take_while(move |_| is_possible);
-        pages.filter(move |(_, page)| page.first_at <= until && page.may_hold(id, hashed)).map(|(no, _)| *no)
+        pages
+            .filter(move |(_, page)| page.ended_from <= until && page.may_hold(id, hashed))
+            .map(|(no, _)| *no)
     }
 
     #[inline]
@@ -286,7 +307,8 @@ impl Archive {
             let first = (page.end - jobs.len()) as u16;
             let record = Record::encode(&jobs, page.state, stored_at);
             (page.first_at, page.last_at) = (page.first_at.min(stored_at), page.last_at.max(stored_at));
-            self.first_at = self.first_at.min(stored_at);
+            page.ended_from = page.ended_from.min(stored_at);
+            self.ended_from = self.ended_from.min(page.ended_from);
             let bytes = record.len() as u64 + KEY_BYTES;
             fx.put(ArchiveKey::Record(ArchivePosition { page: no, index: first }).key(queue), record);
             page.records.push(first);
@@ -337,7 +359,8 @@ impl Archive {
             page.add_id(id);
             self.newest_id_at = self.newest_id_at.max(id.time());
         }
-        (page.first_at, self.first_at) = (page.first_at.min(stored_at), self.first_at.min(stored_at));
+        page.first_at = page.first_at.min(stored_at);
+        (self.ended_from, self.recovered_until) = (Timestamp(0), self.recovered_until.max(stored_at));
         (page.end, page.last_at) = (first + jobs.jobs(), page.last_at.max(stored_at));
         let left = (first..page.end).filter(|index| !page.deleted.has(*index)).count() as u64;
         page.records.push(at.index);

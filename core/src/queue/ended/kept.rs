@@ -128,7 +128,9 @@ impl Queue {
                 if job.has_output() {
                     crate::output::stored::mark_erased(Arc::make_mut(&mut job));
                 }
-                self.ended.archive_job(&job, until, self.commits.current(), fx);
+                if self.ended.archive_job(&job, until, self.commits.current(), fx) {
+                    self.ended.archive.backdate(state, end_time(&job, until));
+                }
             }
         }
         self.ended.kept.end_scan(until, next, exhausted);

@@ -227,6 +227,18 @@ fn new_job_with_a_forgotten_id_replaces_the_stored_one() {
 }
 
 #[test]
+fn job_that_a_unique_key_had_kept_is_replaced_once_its_id_is_free() {
+    let (mut bench, mut unique) = (Bench::new(), job(1));
+    bench.take(Op::Ask(Command::SetRetention { reply: REPLY, finished_max: 0 }, ())).unwrap();
+    unique.set_unique(Some(&Unique::key("a").once_per(Duration::from_millis(2 * HOUR_MS))));
+    run(&mut bench, unique, returns("1"));
+    [2 * HOUR_MS, DAY_MS - HOUR_MS].into_iter().for_each(|ms| bench.pass(ms));
+    assert_eq!(archived(&bench), [1]);
+    run(&mut bench, job(1), returns("2"));
+    assert_eq!(archived(&bench), [1]);
+}
+
+#[test]
 fn chosen_id_is_free_after_a_day_also_on_a_quiet_queue() {
     for retention in [change(), change().succeeded(Duration::ZERO)] {
         let mut bench = Bench::new();

@@ -4,7 +4,7 @@
 use crate::id::{JobId, QueueName, RequestId, WorkerId};
 use crate::job::{JobSpec, JobState, Payload};
 use crate::queue::*;
-use crate::requests::JobView;
+use crate::requests::{JobView, RetentionChange};
 use crate::retry::Backoff;
 use crate::store::keys::{queue_key, queue_range, region};
 use crate::store::memory::MemoryStore;
@@ -287,4 +287,44 @@ fn job_that_expires_before_its_retry_reports_its_last_error() {
     let view = rig.look(chosen(7)).unwrap();
     let reason = "the job expired while waiting for attempt 2; last error: smtp down";
     assert_eq!((view.state, view.reason.as_str()), (JobState::Expired, reason));
+}
+
+#[test]
+fn id_that_was_forgotten_early_leaves_one_stored_job() {
+    let at_a_limit = |rig: &mut Rig| {
+        rig.queue.ids.set_limits(Most { chosen: 1, made: 1, bulk: 1 });
+        for n in 1..=2 {
+            rig.pass(100);
+            let bulk = Vec::from_iter((1_000 * n..1_000 * n + 100).map(|n| rig.made(n)));
+            for ids in [&bulk[..], &[chosen(500 + n)], &[rig.made(500 + n)]] {
+                rig.enqueue(ids, |_| {});
+            }
+            rig.run(&Verdict::Done(None));
+        }
+    };
+    let by_the_clock = |rig: &mut Rig| {
+        let change = RetentionChange::default().succeeded(std::time::Duration::from_millis(7 * DAY));
+        rig.apply(Command::ChangeRetention { reply: RequestId(0), change: Box::new(change) });
+        let right = rig.now.wall;
+        rig.pass(2 * DAY);
+        rig.now.wall = right;
+    };
+    for (cause, forget) in [("limit", &at_a_limit as &dyn Fn(&mut Rig)), ("clock", &by_the_clock)] {
+        for (kind, restarts) in
+            ["chosen", "single", "bulk"].into_iter().flat_map(|it| [(it, false), (it, true)])
+        {
+            let mut rig = Rig::new();
+            let ids =
+                Vec::from_iter((0..100).map(|n| if kind == "chosen" { chosen(n) } else { rig.made(n) }));
+            ids.chunks(if kind == "bulk" { 100 } else { 1 }).for_each(|ids| _ = rig.enqueue(ids, |_| {}));
+            rig.run(&Verdict::Done(None));
+            forget(&mut rig);
+            if restarts {
+                rig.restart();
+            }
+            let stored = Archive::of(&rig.queue).count();
+            assert_eq!(rig.enqueue(&ids, |_| {}), 0, "{cause} {kind} {restarts}: the ids are forgotten");
+            assert_eq!(Archive::of(&rig.queue).count(), stored - 100, "{cause} {kind} {restarts}");
+        }
+    }
 }

@@ -168,6 +168,10 @@ struct EmptiedChunk {
 pub(super) struct EndedIds {
     pub(super) memory: Memory,
     now: Timestamp,
+    /// The latest time at which ids were dropped. It is ahead of `now` after the clock has been set back.
+    expired_at: Timestamp,
+    /// The latest expiry time of a chunk whose ids were dropped.
+    chunks_dropped_until: Timestamp,
     chosen: ExpiryHistogram,
     made: ExpiryHistogram,
     chunks: VecDeque<EmptiedChunk>,
@@ -179,6 +183,8 @@ impl EndedIds {
         EndedIds {
             memory,
             now: Timestamp(0),
+            expired_at: Timestamp(0),
+            chunks_dropped_until: Timestamp(0),
             chosen: ExpiryHistogram::new(memory.chosen_ms),
             made: ExpiryHistogram::new(memory.made_ms),
             chunks: VecDeque::new(),
@@ -222,6 +228,7 @@ impl EndedIds {
     /// Drops the ids that have expired or exceed the limits. Returns the chunks whose id lists must be
     /// deleted, and the number of index entries that have become stale.
     pub(super) fn expire(&mut self) -> (Vec<ChunkKey>, usize) {
+        self.expired_at = self.expired_at.max(self.now);
         let chosen = self.chosen.expire(self.now, self.memory.most.chosen);
         let made = self.made.expire(self.now, self.memory.most.made);
         let mut expired = Vec::new();
@@ -231,6 +238,7 @@ impl EndedIds {
                 break;
             }
             self.chunk_ids -= oldest.ids;
+            self.chunks_dropped_until = self.chunks_dropped_until.max(oldest.until);
             expired.push(oldest.key);
             self.chunks.pop_front();
         }
@@ -251,15 +259,18 @@ impl EndedIds {
     }
 
     #[inline]
-    pub(super) fn forgotten_until(&self, id: &JobId) -> Option<Timestamp> {
-        if self.memory.made_ms > 2 * limits::ID_SKEW_MS_MAX && id.is_timed(self.now) {
-            return None;
+    pub(super) fn forgotten_until(&self, id: &JobId, recovered_until: Timestamp) -> Option<Timestamp> {
+        let latest = self.expired_at.max(self.now);
+        let Some(made_at) = id.time() else {
+            return Some(Timestamp(self.chosen.horizon(latest).0.saturating_sub(self.memory.chosen_ms)));
+        };
+        // An old id may have counted as either chosen or generated.
+        if !id.is_timed(self.now) {
+            return Some(Timestamp::MAX);
         }
-        // Generated ids may be dropped at any time to stay within their limits.
-        Some(match id.time().is_some() {
-            true => Timestamp::MAX,
-            false => Timestamp(self.horizon().chosen.0.saturating_sub(self.memory.chosen_ms)),
-        })
+        let expired = self.made.horizon(latest).max(self.chunks_dropped_until);
+        let until = Timestamp(expired.0.saturating_sub(self.memory.made_ms)).max(recovered_until);
+        (made_at <= until.plus_ms(limits::ID_SKEW_MS_MAX)).then_some(until)
     }
 
     #[inline]

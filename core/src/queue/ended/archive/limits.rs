@@ -181,7 +181,7 @@ impl Archive {
             (self.check_at, self.after) = (Some(now), ticket);
         } else {
             self.check_at = self.pages.values().filter_map(|page| limits.expiry(page)).min();
-            self.first_at = self.pages.values().map(|page| page.first_at).min().unwrap_or(Timestamp::MAX);
+            self.ended_from = self.pages.values().map(|page| page.ended_from).min().unwrap_or(Timestamp::MAX);
             self.evict_before = 0;
         }
         due.pop()

@@ -96,8 +96,8 @@ impl StoredPage {
     }
 }
 
-/// Reads the job with this id from these pages. If the id was forgotten early and used again, there can be
-/// several, of which the one that ended last is returned.
+/// Reads the job with this id from these pages. There can be several if version 0.1.4, which does not know
+/// the archive, has accepted the id again. The one that ended last is then returned.
 pub(crate) fn by_id(
     store: &(impl Reads + ?Sized),
     queue: QueueNo,
