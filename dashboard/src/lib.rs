@@ -140,9 +140,9 @@ pub trait Backend: Send + Sync + 'static {
         SavedSessions::default()
     }
 
-    /// Replaces the saved browser sessions. By default they are not saved.
-    fn save_sessions(&self, _: Vec<Session>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
-        Box::pin(async {})
+    /// Replaces the saved browser sessions, and returns whether it has succeeded. By default none are saved.
+    fn save_sessions(&self, _: Vec<Session>) -> Pin<Box<dyn Future<Output = bool> + Send>> {
+        Box::pin(async { true })
     }
 
     /// Makes the next searches scan the jobs again instead of reusing a result. By default it does nothing.

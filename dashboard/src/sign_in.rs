@@ -213,18 +213,17 @@ async fn find_session(dashboard: &Dashboard, req: &HttpRequest, id: &str) -> Opt
     (caller.principal != Principal::Anyone && inner.backend.is_live(&caller)).then_some(caller)
 }
 
-/// Ends a session on the node that has it.
-async fn end_session(gateway: &Gateway, req: &HttpRequest, id: &str) {
+/// Ends a session on the node that has it. Returns `false` if the session may still be in the store.
+async fn end_session(gateway: &Gateway, req: &HttpRequest, id: &str) -> bool {
     match browser_sessions::began_in(id).and_then(|name| gateway.local(&name)) {
         Some(home) => end_local_session(&home, id).await,
         None => remote_sessions::end(gateway, req, id).await,
     }
 }
 
-async fn end_local_session(home: &Dashboard, id: &str) {
-    if home.inner.sessions.end(id) {
-        browser_sessions::save(&home.inner).await;
-    }
+async fn end_local_session(home: &Dashboard, id: &str) -> bool {
+    home.inner.sessions.end(id);
+    browser_sessions::save(&home.inner).await
 }
 
 /// Returns the dashboard for a request to an unknown URL. Bearer tokens are ignored, because the response

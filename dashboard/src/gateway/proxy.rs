@@ -203,6 +203,15 @@ pub(crate) async fn ask<T: serde::de::DeserializeOwned>(
     serde_json::from_slice(&body).ok().filter(|_| response.status().is_success())
 }
 
+/// Sends a request without a body to `owner`, and returns the status of its response.
+pub(crate) async fn status_of(
+    owner: &dyn Owner,
+    req: &HttpRequest,
+    request: hyper::http::request::Builder,
+) -> Option<hyper::StatusCode> {
+    Some(send(owner, req, request.body(Upload(Payload::None)).ok()?).await.ok()?.status())
+}
+
 /// Forwards a client's request, and returns the owner's response.
 pub(super) async fn forward(
     gateway: &Gateway,

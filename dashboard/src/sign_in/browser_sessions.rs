@@ -2,6 +2,7 @@
 //! saves them, so that they survive a restart and a change of owner.
 
 use std::collections::BTreeMap;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
@@ -47,8 +48,11 @@ pub(crate) struct BrowserSessions {
     secret: [u8; 32],
     /// Oldest first.
     open: Mutex<Vec<Session>>,
-    /// Held while the sessions are saved, so that an older list cannot overwrite a newer one.
-    saving: tokio::sync::Mutex<()>,
+    /// The number of sessions that have begun or were ended. It changes only while `open` is locked.
+    changes: AtomicU64,
+    /// How many of the changes are saved. Held while saving, so that an older list cannot overwrite a newer
+    /// one.
+    saved: tokio::sync::Mutex<u64>,
 }
 
 impl From<SavedSessions> for BrowserSessions {
@@ -70,6 +74,7 @@ impl BrowserSessions {
             open.remove(oldest);
         }
         open.push(Session { key: self.key(&id), caller, ends_at: now().plus_ms(millis(LIFETIME)) });
+        self.changes.fetch_add(1, Ordering::Relaxed);
         id
     }
 
@@ -79,10 +84,10 @@ impl BrowserSessions {
         found.map(|session| Arc::clone(&session.caller))
     }
 
-    /// Ends a session, and returns whether it existed.
-    pub(super) fn end(&self, id: &str) -> bool {
-        let key = self.key(id);
-        self.lock().extract_if(.., |session| session.key == key).count() > 0
+    pub(super) fn end(&self, id: &str) {
+        let (key, mut open) = (self.key(id), self.lock());
+        let ended = open.extract_if(.., |session| session.key == key).count();
+        self.changes.fetch_add(ended as u64, Ordering::Relaxed);
     }
 
     fn key(&self, id: &str) -> [u8; 32] {
@@ -95,14 +100,21 @@ impl BrowserSessions {
     }
 }
 
-/// Saves the sessions of a namespace after a change.
-pub(super) async fn save(namespace: &MountedNamespace) {
+/// Saves the sessions of a namespace if they have changed, and returns whether the store is up to date.
+pub(super) async fn save(namespace: &MountedNamespace) -> bool {
+    let sessions = &namespace.sessions;
     let saving = async {
-        let _saving = namespace.sessions.saving.lock().await;
-        let open = namespace.sessions.lock().clone();
-        namespace.backend.save_sessions(open).await;
+        let mut saved = sessions.saved.lock().await;
+        let (open, changes) = {
+            let open = sessions.lock();
+            (open.clone(), sessions.changes.load(Ordering::Relaxed))
+        };
+        if *saved != changes && namespace.backend.save_sessions(open).await {
+            *saved = changes;
+        }
+        *saved == changes
     };
-    let _ = tokio::time::timeout(SAVE_TIMEOUT, saving).await;
+    tokio::time::timeout(SAVE_TIMEOUT, saving).await.unwrap_or(false)
 }
 
 /// Returns the namespace in which the session with this id began.

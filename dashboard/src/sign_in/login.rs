@@ -10,7 +10,7 @@ use askama::Template;
 use futures_util::future::join_all;
 use windlass_core::access::{AccessTokenText, Caller, Denial};
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::ErrorCode;
+use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::browser_sessions::{self, LIFETIME};
 use super::{COOKIE, check_token, cookie_of, end_session, find_session, session_ids};
@@ -82,15 +82,31 @@ async fn begin_session(
     Ok(see_other(back, [cookie(dashboard, req, name, id, LIFETIME)]))
 }
 
-/// Ends the browser's sessions in all namespaces.
+/// Ends the browser's sessions in all namespaces. A session that cannot be ended keeps its cookie, without
+/// which nobody could end it later.
 pub(crate) async fn leave(dashboard: Dashboard, req: HttpRequest) -> HttpResponse {
     let mut sessions = req.cookies().map(|cookies| cookies.clone()).unwrap_or_default();
     sessions.retain(|cookie| cookie.name().starts_with(COOKIE));
     sessions.truncate(COOKIES_MAX);
-    join_all(sessions.iter().map(|cookie| end_session(&dashboard.gateway, &req, cookie.value()))).await;
-    let removal =
-        |it: &Cookie<'_>| cookie(&dashboard, &req, it.name().to_owned(), String::new(), Duration::ZERO);
-    see_other("/login", sessions.iter().map(removal))
+    let ended = join_all(sessions.iter().map(|it| end_session(&dashboard.gateway, &req, it.value()))).await;
+    let (ended, open): (Vec<_>, Vec<_>) = sessions.iter().zip(ended).partition(|(_, is_ended)| *is_ended);
+    let open = open.iter().filter_map(|(it, _)| browser_sessions::began_in(it.value()));
+    let open = Vec::from_iter(open.map(|name| name.to_string())).join(", ");
+    let mut response = if open.is_empty() {
+        see_other("/login", [])
+    } else {
+        let text = format!(
+            "you are still signed in to {open}, because the session cannot be ended while that namespace is \
+             unavailable; reload this page to try again"
+        );
+        pages::failure(&dashboard, &req, Problem::from(ApiError::new(ErrorCode::Unavailable, text)))
+    };
+    for (it, _) in ended {
+        let removal = cookie(&dashboard, &req, it.name().to_owned(), String::new(), Duration::ZERO);
+        // The name comes from a header, so it is valid in one.
+        _ = response.add_cookie(&removal);
+    }
+    response
 }
 
 fn see_other(to: &str, cookies: impl IntoIterator<Item = Cookie<'static>>) -> HttpResponse {

@@ -17,9 +17,10 @@ use windlass_core::time::Timestamp;
 use super::address;
 use super::browser_sessions::began_in;
 use crate::gateway::proxy;
-use crate::{Gateway, Location};
+use crate::{Dashboard, Gateway, Location};
 
-/// The path at which a node answers the others. `GET` returns a session's caller, and `DELETE` ends it.
+/// The path at which a node answers the others. `GET` returns a session's caller, and `DELETE` ends it. The
+/// status is 404 if there is no such session afterwards.
 pub(crate) const PATH: &str = "/cluster/session";
 /// The header with the id of the session. A page of another site cannot send it.
 const ID_HEADER: &str = "windlass-session";
@@ -68,8 +69,8 @@ impl SessionCaller {
 pub(crate) async fn answer(gateway: &Gateway, req: &HttpRequest) -> Option<HttpResponse> {
     let id = req.headers().get(ID_HEADER)?.to_str().ok()?;
     let home = began_in(id).and_then(|name| gateway.local(&name));
-    if let Some(home) = home.as_ref().filter(|_| req.method() == Method::DELETE) {
-        super::end_local_session(home, id).await;
+    if req.method() == Method::DELETE && !end_here(home.as_ref(), id).await {
+        return Some(HttpResponse::ServiceUnavailable().finish());
     }
     let caller = home.and_then(|home| {
         home.inner.sessions.find(id).filter(|caller| home.inner.backend.is_cluster_wide(caller))
@@ -82,21 +83,38 @@ pub(crate) async fn answer(gateway: &Gateway, req: &HttpRequest) -> Option<HttpR
 
 /// Returns the caller of a session that another node has begun.
 pub(super) async fn find(gateway: &Gateway, req: &HttpRequest, id: &str) -> Option<Arc<Caller>> {
-    let caller = ask(gateway, req, hyper::Method::GET, id).await?;
+    let asking = async {
+        let Location::Remote(owner) = gateway.locate(&began_in(id)?).await else { return None };
+        proxy::ask(&*owner, req, request(hyper::Method::GET, id), ANSWER_BYTES_MAX).await
+    };
+    let caller: SessionCaller = tokio::time::timeout(ASK_TIME_MAX, asking).await.ok()??;
     Some(Arc::new(caller.into_caller(address(req))))
 }
 
-/// Ends a session that another node has begun.
-pub(super) async fn end(gateway: &Gateway, req: &HttpRequest, id: &str) {
-    ask(gateway, req, hyper::Method::DELETE, id).await;
+/// Ends a session that another node has begun. Returns `false` if its namespace's owner has not confirmed
+/// that.
+pub(super) async fn end(gateway: &Gateway, req: &HttpRequest, id: &str) -> bool {
+    let Some(name) = began_in(id) else { return true };
+    let ending = async {
+        match gateway.locate(&name).await {
+            Location::Here => end_here(gateway.local(&name).as_ref(), id).await,
+            Location::Remote(owner) => {
+                let status = proxy::status_of(&*owner, req, request(hyper::Method::DELETE, id)).await;
+                status == Some(hyper::StatusCode::NOT_FOUND)
+            }
+            Location::Unavailable(_) => false,
+            Location::Unknown => true,
+        }
+    };
+    tokio::time::timeout(ASK_TIME_MAX, ending).await.unwrap_or(false)
 }
 
-async fn ask(gateway: &Gateway, req: &HttpRequest, method: hyper::Method, id: &str) -> Option<SessionCaller> {
-    let began_in = began_in(id)?;
-    let asking = async {
-        let Location::Remote(owner) = gateway.locate(&began_in).await else { return None };
-        let request = hyper::Request::builder().method(method).uri(PATH).header(ID_HEADER, id);
-        proxy::ask(&*owner, req, request, ANSWER_BYTES_MAX).await
-    };
-    tokio::time::timeout(ASK_TIME_MAX, asking).await.ok()?
+/// Ends a session on this node. Fails without a `home`, because the namespace has then moved away.
+async fn end_here(home: Option<&Dashboard>, id: &str) -> bool {
+    let Some(home) = home else { return false };
+    super::end_local_session(home, id).await
+}
+
+fn request(method: hyper::Method, id: &str) -> hyper::http::request::Builder {
+    hyper::Request::builder().method(method).uri(PATH).header(ID_HEADER, id)
 }

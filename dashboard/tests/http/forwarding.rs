@@ -298,3 +298,30 @@ async fn only_the_session_of_a_cluster_token_is_valid_on_other_nodes_until_it_si
         check(&a.ask(&format!("GET {here}/api/v1/queues\n{cookie}"), "").await, 401, "unauthenticated");
     }
 }
+
+#[actix_rt::test]
+async fn signing_out_fails_and_keeps_the_cookie_until_the_stored_session_has_ended() {
+    let (a, b, _) = pair();
+    mount_closed(&a.gateway, "default");
+    let is_store_down = mount_closed(&b.gateway, "shop");
+    let response = a.ask("POST /n/shop/login", &format!("token={}", token_of("shop"))).await;
+    let cookie = response.split("set-cookie: ").nth(1).and_then(|rest| rest.split(';').next()).unwrap();
+    let sign_out = format!("POST /logout\ncookie: {cookie}; windlass_session=other");
+    let fails = async || {
+        let response = a.ask(&sign_out, "").await;
+        check(&response, 503, "still signed in to shop");
+        assert!(response.contains("windlass_session=;") && !response.contains("windlass_session.shop="));
+    };
+    a.set("shop", Location::Unavailable("no owner".to_owned()));
+    fails().await;
+    // The former owner responds, but no longer has the namespace.
+    a.forward("shop", Node::start().addr);
+    fails().await;
+    a.forward("shop", b.addr);
+    is_store_down.store(true, Ordering::Relaxed);
+    fails().await;
+    fails().await;
+    is_store_down.store(false, Ordering::Relaxed);
+    check(&a.ask(&sign_out, "").await, 303, "windlass_session.shop=;");
+    check(&a.ask(&format!("GET /n/shop/api/v1/queues\ncookie: {cookie}"), "").await, 401, "unauthenticated");
+}

@@ -3,6 +3,7 @@
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use windlass_core::access::{AccessTokenId, AccessTokenText, Caller, Principal};
 use windlass_core::namespace::NamespaceName;
@@ -32,11 +33,15 @@ pub(crate) fn token_of(namespace: &str) -> String {
 struct Tenant {
     name: &'static str,
     fake: Fake,
+    is_store_down: Arc<AtomicBool>,
 }
 
-/// Mounts a namespace that requires authentication.
-pub(crate) fn mount_closed(gateway: &Gateway, namespace: &'static str) {
-    gateway.mount(&name(namespace), Arc::new(Tenant { name: namespace, fake: Fake::busy() }));
+/// Mounts a namespace that requires authentication. While the returned flag is set, it cannot save sessions.
+pub(crate) fn mount_closed(gateway: &Gateway, namespace: &'static str) -> Arc<AtomicBool> {
+    let is_store_down = Arc::<AtomicBool>::default();
+    let tenant = Tenant { name: namespace, fake: Fake::busy(), is_store_down: Arc::clone(&is_store_down) };
+    gateway.mount(&name(namespace), Arc::new(tenant));
+    is_store_down
 }
 
 /// Mounts a namespace without authentication.
@@ -51,6 +56,13 @@ impl Backend for Tenant {
             return Box::pin(async { Err(ApiError::new(ErrorCode::Denied, "only for cluster tokens")) });
         }
         self.fake.call(caller, request)
+    }
+
+    fn save_sessions(
+        &self,
+        _: Vec<windlass_dashboard::Session>,
+    ) -> Pin<Box<dyn Future<Output = bool> + Send>> {
+        Box::pin(std::future::ready(!self.is_store_down.load(Ordering::Relaxed)))
     }
 
     fn identify(

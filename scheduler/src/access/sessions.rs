@@ -53,8 +53,8 @@ impl Access {
         SavedSessions { secret, sessions: self.inner.sessions.iter().filter_map(session).collect() }
     }
 
-    /// Replaces the stored sessions. After a failure they are valid only on this node.
-    pub(crate) async fn save_sessions(&self, sessions: &[Session]) {
+    /// Replaces the stored sessions. After a failure it returns `false`, and only this node has the change.
+    pub(crate) async fn save_sessions(&self, sessions: &[Session]) -> bool {
         let stored = |Session { key, caller, ends_at }: &Session| {
             let token = match caller.principal {
                 Principal::Token(id) => Some(id.0),
@@ -66,8 +66,7 @@ impl Access {
         let json =
             serde_json::to_vec(&Vec::from_iter(sessions.iter().filter_map(stored))).unwrap_or_default();
         let writes = vec![Write::Put { key: meta_key(KEY), value: json.into() }];
-        if let Err(error) = self.inner.writer.write(writes, true).await {
-            tracing::warn!(%error, "the browser sessions could not be saved");
-        }
+        let saved = self.inner.writer.write(writes, true).await;
+        saved.inspect_err(|error| tracing::warn!(%error, "the browser sessions could not be saved")).is_ok()
     }
 }

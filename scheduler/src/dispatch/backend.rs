@@ -105,12 +105,11 @@ impl Backend for Dispatcher {
         self.parts.upgrade().map(|parts| parts.access.saved_sessions()).unwrap_or_default()
     }
 
-    fn save_sessions(&self, sessions: Vec<Session>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
+    fn save_sessions(&self, sessions: Vec<Session>) -> Pin<Box<dyn Future<Output = bool> + Send>> {
         let access = self.parts.upgrade().map(|parts| parts.access.clone());
         Box::pin(async move {
-            if let Some(access) = access {
-                access.save_sessions(&sessions).await;
-            }
+            let Some(access) = access else { return false };
+            access.save_sessions(&sessions).await
         })
     }
 
