@@ -68,6 +68,7 @@ pub use routing::streams::{
 pub use schedules::firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
 pub use server::backup::{BackupPart, BackupView, RestoreRecords, RestoreSpec};
 pub use server::cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
+pub use server::free_slots::FreeSlots;
 pub use server::namespaces::{NamespaceChange, NamespaceFigures, NamespaceView};
 pub use server::outbox::{OutboxView, RefusedRow};
 pub use server::series::{

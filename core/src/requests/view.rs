@@ -11,9 +11,9 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use super::StateCounts;
 use super::body::is_json;
 use super::jobs::read;
+use super::{FreeSlots, StateCounts};
 use crate::attempt_log::without_log;
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
@@ -352,8 +352,10 @@ pub struct WorkerView {
     pub strict: bool,
     /// The job kinds that the worker has handlers for.
     pub kinds: Vec<String>,
-    /// The number of free slots that the worker has reported.
-    pub free_slots: u32,
+    /// The number of free slots that the worker has reported. It is unknown (null) for a Faktory worker, and
+    /// for a worker that also serves queues which the caller may not see.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>, required = true))]
+    pub free_slots: FreeSlots,
     /// The jobs that the worker is running. At most 100 are listed.
     pub running: Vec<WorkerJob>,
     /// The number of jobs that the worker is running.

@@ -23,11 +23,9 @@ struct WorkerRow {
     slots: Option<u64>,
 }
 
-/// Returns the number of a worker's slots, if it is known. A token for some queues gets no free slots for a
-/// worker that also serves other queues.
-fn slots_of(shell: &PageLayout, view: &WorkerView) -> Option<u64> {
-    let is_known = shell.sees_all_queues() || view.free_slots > 0;
-    is_known.then(|| u64::from(view.running_count) + u64::from(view.free_slots))
+/// Returns the number of a worker's slots, if it is known.
+fn slots_of(view: &WorkerView) -> Option<u64> {
+    view.free_slots.get().map(|free| u64::from(view.running_count) + u64::from(free))
 }
 
 fn slots_text(slots: Option<u64>) -> String {
@@ -147,12 +145,12 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Wor
         _ => {}
     }
     let running: u64 = views.iter().map(|view| u64::from(view.running_count)).sum();
-    let slots = slots_text(views.iter().map(|view| slots_of(&shell, view)).sum());
+    let slots = slots_text(views.iter().map(slots_of).sum());
     let row = |mut view: WorkerView| {
         view.running.truncate(JOBS_SHOWN);
         WorkerRow {
             left_out: (view.running_count as usize).saturating_sub(view.running.len()),
-            slots: slots_of(&shell, &view),
+            slots: slots_of(&view),
             view,
         }
     };

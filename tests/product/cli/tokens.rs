@@ -178,3 +178,25 @@ fn shell_job_does_not_inherit_the_access_token_of_its_worker() {
     assert!(output.out.contains("WINDLASS_JOB_ID") && !output.out.contains("wl_"), "{}", output.out);
     drop(worker);
 }
+
+#[test]
+fn free_slots_of_a_shared_worker_are_unknown_to_a_limited_token() {
+    let server = Server::start();
+    let run_as = |token: &str, args: &[&str]| {
+        let mut command = server.command(args);
+        command.env("WINDLASS_ACCESS_TOKEN", token);
+        run(command).ok()
+    };
+    let admin = server.run(&["token", "create", "me", "--role", "admin"]).ok().out.trim().to_owned();
+    let limited = run_as(&admin, &["token", "create", "one", "--role", "viewer", "--queue", "a"]).out;
+    let mut worker = server.command(&["worker", "run", "--shell", "--queues", "a,b", "--json"]);
+    worker.env("WINDLASS_ACCESS_TOKEN", &admin);
+    let _worker = Process::start(worker);
+    run_as(&admin, &["job", "enqueue", "shell", "-q", "a", "--payload", "\"true\"", "--wait=60s"]);
+    for (token, is_unknown) in [(admin.as_str(), false), (limited.trim(), true)] {
+        let table = run_as(token, &["worker", "list"]).out;
+        assert_eq!(table.split_whitespace().any(|cell| cell == "?"), is_unknown, "{table}");
+        let json = run_as(token, &["worker", "list", "--json"]).out;
+        assert_eq!(json.replace(' ', "").contains("\"free_slots\":null"), is_unknown, "{json}");
+    }
+}

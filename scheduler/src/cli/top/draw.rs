@@ -69,12 +69,15 @@ fn titled(title: String) -> Block<'static> {
 
 fn draw_head(frame: &mut Frame<'_>, area: Rect, screen: &Screen) {
     let (overview, room) = (&screen.snapshot.overview, usize::from(area.width));
-    let node = vec![
+    let mut node = vec![
         format!("windlass {} at {}", overview.node.version, screen.server),
         format!("up {}", span(value::now().since_ms(overview.node.started_at))),
-        format!("store {} {}", overview.store.engine, bytes(overview.store.disk_bytes)),
-        format!("memory {}", bytes(overview.node.rss_bytes)),
     ];
+    // A token for some queues gets no figures of the whole server.
+    if overview.node.rss_bytes > 0 {
+        node.push(format!("store {} {}", overview.store.engine, bytes(overview.store.disk_bytes)));
+        node.push(format!("memory {}", bytes(overview.node.rss_bytes)));
+    }
     let totals = join_fitting(summary(overview), room);
     let mut lines = vec![Line::styled(join_fitting(node, room), DIM), Line::styled(totals, HEAD)];
     if let Some(problem) = overview.problems.first() {
