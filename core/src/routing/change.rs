@@ -1,5 +1,6 @@
 //! Defines the requests that change the topology, and the plans (lists of steps) that carry them out.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::streams::StreamNo;
@@ -80,9 +81,9 @@ pub enum Change {
     },
     /// Deletes a stream with its bindings and subscriptions.
     DeleteStream(QueueName),
-    /// Subscribes a queue to a stream. The numbers are the stream, and the offset that `from` stands for in
-    /// it.
-    FeedQueue(Box<StreamSubscription>, (StreamNo, u64)),
+    /// Subscribes a queue to a stream. The range begins at the offset that `from` stands for in the stream,
+    /// and ends where the stream does.
+    FeedQueue(Box<StreamSubscription>, (StreamNo, Range<u64>)),
     /// Like [`DeclareQueue`](Change::DeclareQueue) or [`ImportQueue`](Change::ImportQueue), with options.
     DeclareQueueWith(Box<QueueDeclaration>),
     /// Replaces the [policies](Topology::policies).
@@ -329,11 +330,11 @@ impl Topology {
                 planner.declare_stream(name, *declared, *imported)?;
             }
             Change::DeleteStream(name) => planner.delete_stream(name, DeleteConditions::default())?,
-            Change::FeedQueue(wanted, (stream, start)) => {
-                planner.feed_queue(wanted, *stream, *start, false)?;
+            Change::FeedQueue(wanted, (stream, past)) => {
+                planner.feed_queue(wanted, *stream, past.clone(), false)?;
             }
             Change::AdvanceFeed(wanted, (stream, start)) => {
-                planner.feed_queue(wanted, *stream, *start, true)?;
+                planner.feed_queue(wanted, *stream, *start..*start, true)?;
             }
             Change::DeclareQueueWith(wanted) => planner.declare_with(wanted)?,
             Change::NoteConsumer(name) => planner.note_first_consumer(name),

@@ -2,6 +2,7 @@
 //! what its stream receives.
 
 use std::collections::BTreeSet;
+use std::ops::Range;
 use std::sync::Arc;
 
 use super::change::Planner;
@@ -76,7 +77,7 @@ impl Planner<'_> {
         &mut self,
         wanted: &StreamSubscription,
         stream: StreamNo,
-        start: u64,
+        past: Range<u64>,
         is_forward: bool,
     ) -> Result<(), RoutingError> {
         let (table, requester, queue) = (self.table, self.context.requester, &wanted.queue);
@@ -111,13 +112,13 @@ impl Planner<'_> {
         let new =
             wanted.topics.iter().filter(|topic| known.is_none_or(|known| !known.topics.contains(topic)));
         self.check_received(queue, &wanted.stream, new)?;
-        let (no, start) = match known {
-            Some(known) if !wanted.restart => (known.no, known.start),
-            Some(known) if is_forward => (known.no, start),
-            _ => (self.next_no(), start),
+        let (no, start, replay_end) = match known {
+            Some(known) if !wanted.restart => (known.no, known.start, known.replay_end),
+            Some(known) if is_forward => (known.no, past.start, known.replay_end),
+            _ => (self.next_no(), past.start, (!past.is_empty()).then_some(past.end)),
         };
         let filter = MessageFilter::parse(&wanted.filter)?;
-        let feed = Feed { no, stream, start, topics: wanted.topics.clone(), filter };
+        let feed = Feed { no, stream, start, replay_end, topics: wanted.topics.clone(), filter };
         if known != Some(&feed) {
             (self.plan.count, self.plan.audit) = (self.plan.count + 1, Some(Operation::SubscribeToStream));
             let write = Write::Put { key: key(FEEDS, queue), value: json(&feed).into() };
@@ -186,6 +187,6 @@ impl Planner<'_> {
             filter,
             ..StreamSubscription::default()
         };
-        self.feed_queue(&wanted, feed.stream, feed.start, false)
+        self.feed_queue(&wanted, feed.stream, feed.start..feed.start, false)
     }
 }

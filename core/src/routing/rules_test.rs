@@ -404,7 +404,7 @@ fn added_topic_neither_narrows_a_stream_subscription_nor_removes_its_filter() {
             filter: "header.region=eu".to_owned(),
             ..Default::default()
         };
-        server.admin(Change::FeedQueue(Box::new(wanted), (stream, 0))).unwrap();
+        server.admin(Change::FeedQueue(Box::new(wanted), (stream, 0..0))).unwrap();
         server.admin(add_topic("track", "scanned", "")).unwrap();
         let feed = server.table.feed(&name("track")).unwrap();
         assert_eq!(feed.topics, after);

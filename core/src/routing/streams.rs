@@ -52,6 +52,9 @@ pub struct Feed {
     pub stream: StreamNo,
     /// The offset at which to go on, unless the stored position is further.
     pub start: u64,
+    /// The end of the stream when the subscription was made or moved back. Earlier messages are replayed.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub replay_end: Option<u64>,
     /// The topic patterns. An empty list matches all topics.
     pub topics: Vec<String>,
     /// The filter.

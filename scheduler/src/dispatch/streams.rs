@@ -140,8 +140,9 @@ impl DispatcherParts {
         wanted: Box<StreamSubscription>,
     ) -> Reply {
         let stream = self.router.stream_no(&wanted.stream)?;
+        let end = self.router.stream_bounds(&wanted.stream).map_or(0, |bounds| bounds.end.offset);
         let start = self.router.stream_offset(stream, wanted.from).await?;
-        self.change_routing(caller, Change::FeedQueue(wanted, (stream, start))).await
+        self.change_routing(caller, Change::FeedQueue(wanted, (stream, start..end))).await
     }
 }
 

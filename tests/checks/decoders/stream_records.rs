@@ -19,7 +19,7 @@ pub fn written() -> Vec<Write> {
         StreamSubscription { queue: "q".parse().unwrap(), stream, ..StreamSubscription::default() };
     let put = Change::PutStream(subscription.stream.clone(), StreamChange::default().topics(["a"]));
     let mut writes = Vec::new();
-    for change in [put, Change::FeedQueue(Box::new(subscription), (1, 0))] {
+    for change in [put, Change::FeedQueue(Box::new(subscription), (1, 0..0))] {
         let requester = Requester { grant: &Grant::ALL, ..Requester::of(&caller, None) };
         let context = Context {
             requester,

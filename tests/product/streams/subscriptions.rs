@@ -114,3 +114,17 @@ fn new_binding_does_not_deliver_a_repeated_publish() {
     until_offset(&site, 2);
     assert_eq!(numbers_in(&site.jobs("q", "ready")), [0, 1]);
 }
+
+#[test]
+fn unique_key_applies_to_new_messages_but_not_to_replayed_ones() {
+    let site = site();
+    let send = |n: u64| site.ok("POST /messages/a", &json!({"payload": {"n": n}, "unique": {"key": "same"}}));
+    (0..2).for_each(|n| drop(send(n)));
+    site.ok("PUT /subscriptions/q", &json!({"stream": "log", "from": "first"}));
+    (2..4).for_each(|n| drop(send(n)));
+    until_offset(&site, 4);
+    assert_eq!(numbers_in(&site.jobs("q", "ready")), [0, 1, 2]);
+    site.ok("PUT /subscriptions/q", &json!({"stream": "log", "from": 2, "restart": true}));
+    until_offset(&site, 4);
+    assert_eq!(numbers_in(&site.jobs("q", "ready")), [0, 1, 2, 2, 3]);
+}

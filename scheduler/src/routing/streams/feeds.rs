@@ -1,6 +1,7 @@
 //! Turns the messages of a stream into the jobs of a subscribed queue. The jobs and the new position are
 //! committed together, so each message becomes one job, also across crashes.
 
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -149,7 +150,7 @@ impl Router {
     /// Adjusts the start of a subscription so that it repeats no message that a binding of its queue
     /// delivers. The caller must hold the lock for changes.
     pub(in crate::routing) async fn with_exact_start(&self, change: Change) -> Result<Change, ApiError> {
-        let Change::FeedQueue(wanted, (stream, mut start)) = change else { return Ok(change) };
+        let Change::FeedQueue(wanted, (stream, Range { mut start, end })) = change else { return Ok(change) };
         let first_marked = {
             let state = self.state();
             let logs = &mut self.inner.streams.state().logs;
@@ -167,7 +168,7 @@ impl Router {
                     }
                     return Ok(Change::AdvanceFeed(wanted, (stream, start)));
                 }
-                Some(_) => return Ok(Change::FeedQueue(wanted, (stream, start))),
+                Some(_) => return Ok(Change::FeedQueue(wanted, (stream, start..end))),
                 None => logs.expect_feed(&state.table, &wanted.queue, stream),
             }
         };
@@ -176,7 +177,7 @@ impl Router {
             _ = timeout(WAIT, self.await_messages(stream, first_marked - 1)).await;
             start = self.inner.streams.bounds(stream)?.end.offset.min(first_marked);
         }
-        Ok(Change::FeedQueue(wanted, (stream, start)))
+        Ok(Change::FeedQueue(wanted, (stream, start..end)))
     }
 
     /// Logs that the unread messages of a subscription are no longer selected as they were `before`.
@@ -214,7 +215,12 @@ impl Router {
     fn jobs_of(&self, to: &Subscribed, room: &FeedRoom, entries: Vec<Entry>) -> (Outgoing, Option<u64>) {
         let (now, mut jobs) = (self.clock().now().wall, Outgoing::default());
         for entry in entries {
-            let (offset, job) = (entry.offset, entry.into_job());
+            let (offset, mut job) = (entry.offset, entry.into_job());
+            // Replayed messages arrive together, however far apart they were published, and their earlier
+            // jobs may still hold the unique keys.
+            if to.feed.replay_end.is_some_and(|end| offset < end) {
+                job.set_unique(None);
+            }
             // A dead letter that the queue has sent to its own stream would otherwise circle for ever.
             if dead_letter::is_cycle(&job, to.queue.name()) {
                 let detail = format_args!("queue {}, offset {offset} of its stream", to.queue.name());
