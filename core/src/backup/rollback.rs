@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use crate::access::{AccessTokenId, AccessTokenRecord, Role, decode_token, plain_name};
 use crate::catalog::{Catalog, CatalogWrite};
+use crate::cluster::Nonce;
 use crate::schedule::{Plan, ScheduleRecord, decode_schedule};
 use crate::store::keys::{self, region};
 use crate::store::{Epoch, ReadError, Store, Write};
@@ -16,12 +17,32 @@ const EPOCHS_BEGIN: Timestamp = Timestamp(1_735_689_600_000);
 const MS_PER_EPOCH: u64 = 4;
 /// PostgreSQL's block numbers have 39 bits for the epoch. A wrong clock must not use them up.
 const CLOCK_EPOCH_MAX: Epoch = (1 << 39) - (1 << 36);
+/// An epoch that is ahead of the clock leaps by at most this fraction of its lead, so the clock catches up.
+const LEAD_DIVISOR: u64 = 8;
+
+fn clock_epoch(now: Timestamp) -> Epoch {
+    (now.since_ms(EPOCHS_BEGIN) / MS_PER_EPOCH).min(CLOCK_EPOCH_MAX)
+}
+
+/// Returns the epoch that follows `epoch` if later ones may have been used and lost.
+///
+/// The [leap](Nonce::leap) ends at the clock, because [`epoch_of_copy`] relies on no store being ahead of it.
+/// Two leaps that end there still differ, since they happen at different times.
+#[must_use]
+pub fn epoch_after_leap(epoch: Epoch, nonce: Nonce, now: Timestamp) -> Epoch {
+    let clock = clock_epoch(now);
+    match epoch.checked_sub(clock) {
+        None => clock.min(epoch + nonce.leap()),
+        // Only a wrong clock causes a large lead. The leap must then stay random.
+        Some(lead) => epoch.saturating_add(1 + nonce.leap() % (lead / LEAD_DIVISOR + 1)),
+    }
+}
 
 /// Returns the first epoch of a copy of a store that had reached `epoch`. The original may have run on since,
 /// so the result follows the clock, which has also run on.
 #[must_use]
 pub fn epoch_of_copy(epoch: Epoch, now: Timestamp) -> Epoch {
-    epoch.saturating_add(1).max((now.since_ms(EPOCHS_BEGIN) / MS_PER_EPOCH).min(CLOCK_EPOCH_MAX))
+    epoch.saturating_add(1).max(clock_epoch(now))
 }
 
 /// The tokens and schedules of a namespace, in a backup or in a later state.
@@ -147,6 +168,16 @@ mod tests {
         assert_eq!(
             [Timestamp(0), Timestamp(u64::MAX)].map(|now| epoch_of_copy(5, now)),
             [6, CLOCK_EPOCH_MAX]
+        );
+    }
+
+    #[test]
+    fn leap_ends_at_the_clock_and_stays_random_far_from_it() {
+        let (clock, now) = (1 << 30, EPOCHS_BEGIN.plus_ms(MS_PER_EPOCH << 30));
+        let leaps = |epoch| [9, 999].map(|nonce| epoch_after_leap(epoch, Nonce(nonce), now) - epoch);
+        assert_eq!(
+            [5, clock - 100, clock, 2 * clock].map(leaps),
+            [[10, 1_000], [10, 100], [1, 1], [11, 1_001]]
         );
     }
 

@@ -94,7 +94,7 @@ impl BackupArgs {
         let restored = rollback::read(&rollback::directory(dir), &BTreeMap::new())?;
         let plan =
             self.tokens.plan(&restored, later, ", or --replaces with the data directory that was in use")?;
-        rollback::apply(dir, &plan)?;
+        rollback::apply(dir, &plan, later)?;
         rollback::announce(&plan);
         Ok(())
     }

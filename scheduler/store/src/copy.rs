@@ -16,17 +16,16 @@ pub mod relocate;
 pub mod restore;
 
 use std::collections::BTreeMap;
-use std::time::{SystemTime, UNIX_EPOCH};
 
 use bytes::Bytes;
-use windlass_core::backup::rollback::{Corrections, epoch_of_copy};
+use windlass_core::backup::rollback::Corrections;
 use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
-use windlass_core::time::{Timestamp, millis};
 
 use self::opened::Opened;
 use super::{DatabaseUrl, OpenError, StoreConfig, namespaces};
 use crate::lsm::INCOMPLETE_COPY;
+pub use crate::support::epoch::epoch_after;
 
 /// An upper bound for scans that sorts after every key.
 pub(super) const END: [u8; 1] = [0xff];
@@ -70,12 +69,6 @@ pub struct Copied {
     pub bytes: u64,
     /// Epoch of the original.
     pub epoch: Epoch,
-}
-
-/// Returns the first epoch of a copy that is made now, of a store or backup that had reached `epoch`.
-#[must_use]
-pub fn epoch_after(epoch: Epoch) -> Epoch {
-    epoch_of_copy(epoch, Timestamp(millis(SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default())))
 }
 
 /// Copies `from` into `to`, then checks that both have the same number of records. Neither store may be in

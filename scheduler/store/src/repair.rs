@@ -18,6 +18,7 @@ use windlass_core::time::Timestamp;
 use crate::copy::CopyWriter;
 use crate::lsm::{INCOMPLETE_COPY, INCOMPLETE_COPY_REFUSAL};
 use crate::sled::salvage::Salvage;
+use crate::support::epoch::{epoch_after, leap_from};
 use crate::{OpenError, SledStore, StoreConfig, examine, is_in, namespaces};
 
 /// Why no repaired store was written.
@@ -160,7 +161,7 @@ fn rebuild(
     let salvage = Salvage::open(from)?;
     let store = SledStore::open(&StoreConfig {
         // The last epochs may be among the lost records, and their lease tokens must not become valid again.
-        epoch_min: salvage.epoch + Nonce(rand::random()).leap(),
+        epoch_min: epoch_after(leap_from(salvage.epoch, Nonce(rand::random()))),
         // As in a backup, small segments and no reserve, because both stores must fit on the disk.
         segment_bytes: Some(4 << 20),
         low_water_bytes: Some(0),

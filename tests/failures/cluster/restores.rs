@@ -4,6 +4,7 @@ use std::process::Command;
 
 use anyhow::Result;
 use serde_json::json;
+use windlass_scheduler::store::{self, StoreConfig};
 use windlass_tests::clients::run;
 use windlass_tests::postgres::Postgres;
 use windlass_tests::process::{Server, binary};
@@ -95,6 +96,26 @@ async fn restored_cluster_keeps_the_placement_and_can_adopt_or_delete_older_shar
     let new = Fleet::over(old.postgres, &url, &["a"], false, &["--database".to_owned(), eu.clone()])?;
     assert_eq!(queues(&through(new.nodes["a"].native, "later").await?).await?, ["newer"]);
     assert_is_like_shop(&new, "shop").await
+}
+
+#[test]
+fn repeated_restores_of_one_backup_never_lower_the_epoch_in_either_store() -> Result<()> {
+    let Some(postgres) = Postgres::start()? else { return Ok(()) };
+    let dir = tempfile::tempdir()?;
+    let command = |line: &str| run(Command::new(binary()).args(line.split(' ')).current_dir(&dir));
+    command("store create backup")?;
+    let mut epochs = Vec::new();
+    for name in ["first", "second"] {
+        let url = postgres.database(name)?;
+        command(&format!("store copy backup {url}"))?;
+        // This is a further change of the owner.
+        command(&format!("store pause {url}"))?;
+        epochs.push(postgres.sql_in(name, "SELECT epoch FROM windlass.shard WHERE id = 0")?.parse()?);
+        command(&format!("store copy backup {name}"))?;
+        epochs.push(store::open(&StoreConfig::sled(dir.path().join(name)))?.epoch());
+    }
+    assert!(epochs.is_sorted_by(|earlier, later| earlier < later), "{epochs:?}");
+    Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -111,14 +111,16 @@ pub(in crate::cli) fn read_replaced(
     super::check_exists(config).and_then(|()| read(config, named)).map_err(|error| error.about("--replaces"))
 }
 
-/// Corrects a data directory that is not in its final place yet.
-pub(in crate::cli) fn apply(dir: &Path, plan: &Plan) -> Result<(), CliError> {
-    let applied = each_namespace((&directory(dir), &BTreeMap::new()), |record, store| {
-        let Corrections { mut writes, catalog, .. } =
-            plan.get(&name_of(record, store)).cloned().unwrap_or_default();
-        writes.extend(catalog.iter().map(store_write).chain((!catalog.is_empty()).then(guard_write)));
-        Ok(writes)
-    });
+/// Corrects a data directory before it gets its final place, and raises its epochs above the `later` ones.
+pub(in crate::cli) fn apply(dir: &Path, plan: &Plan, later: &States) -> Result<(), CliError> {
+    let epoch_min = later.values().map(|state| state.epoch + 1).max().unwrap_or(0);
+    let applied =
+        each_namespace((&StoreConfig { epoch_min, ..directory(dir) }, &BTreeMap::new()), |record, store| {
+            let Corrections { mut writes, catalog, .. } =
+                plan.get(&name_of(record, store)).cloned().unwrap_or_default();
+            writes.extend(catalog.iter().map(store_write).chain((!catalog.is_empty()).then(guard_write)));
+            Ok(writes)
+        });
     applied.map(drop).map_err(|error| refusal(&error))
 }
 

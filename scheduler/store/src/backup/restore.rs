@@ -17,6 +17,7 @@ use super::continuous::save_claim;
 use super::import::{self, ImportError, ImportProgress};
 use crate::copy::CopyWriter;
 use crate::lsm::decode_batches;
+use crate::support::epoch::leap_from;
 use crate::{SledStore, namespaces};
 
 /// Why nothing was restored.
@@ -145,7 +146,7 @@ impl<'a> Restore<'a> {
     }
 
     fn config(&self, dir: &Path, header: Header) -> crate::StoreConfig {
-        let epoch = header.epoch.max(self.epoch).min(Epoch::MAX / 4) + Nonce(rand::random()).leap();
+        let epoch = leap_from(header.epoch.max(self.epoch).min(Epoch::MAX / 4), Nonce(rand::random()));
         import::store_config(dir, Header { epoch, ..header })
     }
 

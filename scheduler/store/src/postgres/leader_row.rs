@@ -248,7 +248,7 @@ pub async fn claim(
                 (&presence.http, Type::TEXT),
                 (&presence.faktory, Type::TEXT),
                 (&why, Type::TEXT),
-                (&column(nonce.leap()), Type::INT8),
+                (&column(crate::support::epoch::leap_from(seen.epoch, nonce) - seen.epoch), Type::INT8),
                 (&column(seen.beat), Type::INT8),
                 (&MOVES_KEPT, Type::INT8),
             ],
