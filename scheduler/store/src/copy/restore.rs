@@ -11,7 +11,7 @@ use windlass_core::store::{Batch, Store, Write};
 use super::editor::Editor;
 use super::opened::Opened;
 use super::relocate::MoveError;
-use super::{Copied, CopyError, copy_namespace, correct};
+use super::{Copied, CopyError, CopyWriter, copy_namespace, correct};
 use crate::{Engine, StoreConfig, namespaces, open};
 
 /// Copies `backup` into the store `to` as the namespace `name`, with the `corrections`. Blocks the thread.
@@ -55,6 +55,9 @@ fn add(
     let (mut editor, catalog) = Editor::open(default)?;
     let original = read_own_record(source).or_else(|| catalog.with_id(id).cloned());
     let settings = original.as_ref().map(NamespaceChange::with_quotas_of).unwrap_or_default();
+    // The continuous backup tells namespaces apart by their ids.
+    let is_taken = catalog.with_id(id).is_some_and(|known| known.name != *name);
+    let id = if is_taken { NamespaceId(rand::random()) } else { id };
     let record = catalog.create(name, id, &settings).map_err(MoveError::Refused)?;
     let directory = namespaces::directory(&to.data_dir, &record);
     if to.engine != Engine::Postgres && directory.exists() {
@@ -66,6 +69,9 @@ fn add(
     // A token is valid under any name, so a copy beside the original must not keep its tokens.
     let is_renamed = original.is_some_and(|original| original.name != *name);
     let done = copy_namespace(source, to, &record, done, progress, |copy, done, _| {
+        let mut writer = CopyWriter::new(copy.store());
+        writer.put(namespaces::id_key(), id.0.to_vec().into())?;
+        writer.flush()?;
         correct(copy.store(), corrections)?;
         if is_renamed { delete_tokens(copy.store()).map(|()| done) } else { Ok(done) }
     })?;
