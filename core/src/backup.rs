@@ -7,8 +7,8 @@
 //! - A *generation* is a stretch of the log without a gap for one store. Each needs a base of its own.
 //!
 //! `objects` has the names and formats, `claim` decides who may continue a target, and `uploader` writes
-//! it. `runs` and `contents` read it, and `restorable` finds its holes. All I/O goes through the traits
-//! below, whose methods may block.
+//! it. `runs` and `contents` read it, `survey` finds its damage, and `restorable` computes the times that it
+//! can restore. All I/O goes through the traits below, whose methods may block.
 
 mod claim;
 mod contents;
@@ -17,8 +17,10 @@ pub(crate) mod paused;
 mod restorable;
 pub mod rollback;
 mod runs;
+mod survey;
 mod uploader;
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use bytes::Bytes;
@@ -28,12 +30,16 @@ pub use self::claim::Claim;
 pub use self::contents::{Contents, Replay};
 pub use self::objects::{Base, fuzz};
 pub use self::restorable::{Omission, Period};
+pub use self::survey::Survey;
 pub use self::uploader::{BackupStatus, Settings, Uploader};
 use crate::store::Epoch;
 use crate::time::Timestamp;
 
 /// The id of a store's namespace, as a big-endian number. It is 0 for `default`.
 pub type StoreId = u128;
+
+/// The stores whose backup is behind, each with the time of the oldest change that cannot be restored.
+pub type LagStarts = BTreeMap<StoreId, Timestamp>;
 
 /// The folder with an empty object for each run, and for each question whether a run goes on.
 pub const RUNS: &str = "runs";
@@ -151,4 +157,10 @@ pub trait Host: Send + Sync {
 
     /// Replaces the claim durably.
     fn save_claim(&self, claim: &Claim) -> Result<(), TargetError>;
+
+    /// Reads the starts of the lags from the data directory. Returns none if they are missing or invalid.
+    fn lag_starts(&self) -> LagStarts;
+
+    /// Replaces them. Only the lag after a restart depends on them, so the host just logs an error.
+    fn save_lag_starts(&self, lag_starts: &LagStarts);
 }

@@ -2,6 +2,7 @@
 
 mod buckets;
 mod continuous;
+mod damage;
 mod horizon;
 mod interrupted;
 mod load;

@@ -4,13 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use super::objects::{Base, LogObject, Run, Tracks};
+use super::survey::Hole;
 use super::{ALL_NAMES, BASES, LOG, PARTS, StoreId, Target, TargetError, runs};
 use crate::series::HOUR_MS;
 use crate::store::Epoch;
 use crate::time::Timestamp;
 
 /// The number of log objects that are read at a time.
-const READS_MAX: u64 = 16;
+pub(super) const READS_MAX: u64 = 16;
 /// The time within which a running server follows a base with the next one, in milliseconds.
 const RECENT_MS: u64 = 25 * HOUR_MS;
 
@@ -33,6 +34,8 @@ pub struct Contents {
     pub(super) end: u64,
     /// In the order of the log.
     pub(super) bases: Vec<Base>,
+    /// Known only after a [survey](Self::survey).
+    pub(super) holes: Vec<Hole>,
 }
 
 /// The progress of one store through the log.
@@ -40,6 +43,8 @@ pub struct Contents {
 pub struct Replay {
     base: Base,
     is_done: bool,
+    /// The first of the damaged log objects since the last intact one.
+    hole: Option<(u64, TargetError)>,
     /// The store has all changes that were confirmed before this time.
     pub reached: Timestamp,
     /// Why later changes are missing.
@@ -52,11 +57,26 @@ impl Replay {
     /// Begins after a base.
     #[must_use]
     pub fn after(base: &Base) -> Replay {
-        Replay { base: base.clone(), is_done: false, reached: base.at, problem: None, abandoned: Vec::new() }
+        Replay {
+            base: base.clone(),
+            is_done: false,
+            hole: None,
+            reached: base.at,
+            problem: None,
+            abandoned: Vec::new(),
+        }
     }
 
     fn fail(&mut self, problem: String) {
         (self.is_done, self.problem) = (true, Some(problem));
+    }
+
+    fn end_at_hole(&mut self, until: Timestamp) {
+        match self.hole.take() {
+            Some(_) if self.reached >= until => self.is_done = true,
+            Some((_, error)) => self.fail(error.to_string()),
+            None => {}
+        }
     }
 
     fn take<E>(
@@ -65,6 +85,11 @@ impl Replay {
         until: Timestamp,
         mut apply: impl FnMut(u32, &[u8]) -> Result<(), E>,
     ) -> Result<(), E> {
+        self.hole.take_if(|(first, _)| object.has_all_changes_from(*first, self.base.store));
+        if self.hole.is_some() {
+            self.end_at_hole(until);
+            return Ok(());
+        }
         // A cut may begin before the base. Writing those values again is harmless, since the cut ends after
         // it.
         let cuts = object.cuts.iter().zip(&object.batches);
@@ -221,8 +246,10 @@ impl Contents {
         // A store without changes may have a much older base than the others, and needs no log.
         for replay in replays.iter_mut() {
             let base = &replay.base;
+            // A take-over clears the marks.
+            let track = last.get(&base.store).filter(|track| track.mark.salt != 0);
             if let Some(track) =
-                last.get(&base.store).filter(|it| it.generation == base.generation && it.mark.lsn == base.lsn)
+                track.filter(|it| it.generation == base.generation && it.mark.lsn == base.lsn)
             {
                 (replay.reached, replay.is_done) = (replay.reached.max(track.at.min(until)), true);
             }
@@ -233,7 +260,9 @@ impl Contents {
             for (index, replay) in open {
                 match &object {
                     Ok(object) => replay.take(object, until, |count, bytes| apply(index, count, bytes))?,
-                    Err(error @ TargetError::Damaged(_)) => replay.fail(error.to_string()),
+                    Err(error @ TargetError::Damaged(_)) => {
+                        _ = replay.hole.get_or_insert((number, error.clone()));
+                    }
                     Err(error) => return Err(error.clone().into()),
                 }
             }
@@ -241,6 +270,7 @@ impl Contents {
                 break;
             }
         }
+        replays.iter_mut().for_each(|replay| replay.end_at_hole(until));
         for omission in self.omissions(target)? {
             for replay in replays.iter_mut().filter(|replay| omission.affects(&replay.base, until)) {
                 match omission.since {
@@ -256,19 +286,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Checks by their names that no object is missing which a restore may need. It also reads the last log
-    /// object, from which the periods take their ends.
-    ///
-    /// # Errors
-    /// Returns the first missing or damaged object, or the error of the target.
-    pub fn check_names(&self, target: &dyn Target) -> Result<(), TargetError> {
-        self.check_names_of(target, &Vec::from_iter(&self.bases), self.end)?;
-        if self.bases.iter().all(|base| base.from > self.end) {
-            return Ok(());
-        }
-        self.log(target, self.end..=self.end).try_for_each(|(_, object)| object.map(drop))
-    }
-
+    /// Checks by their names that no object is missing which the bases need up to the log object `end`.
     pub(super) fn check_names_of(
         &self,
         target: &dyn Target,
@@ -284,16 +302,5 @@ impl Contents {
         check(PARTS, ALL_NAMES.start, &mut bases.iter().flat_map(|base| base.part_names()))?;
         let mut log = (from..=end).map(|number| LogObject::name(number, self.run_of(number)));
         check(LOG, &LogObject::name(from, ""), &mut log)
-    }
-
-    /// Reads every object that a restore may need, and returns their number.
-    ///
-    /// # Errors
-    /// Returns the first error.
-    pub fn verify(&self, target: &dyn Target) -> Result<u64, TargetError> {
-        let from = self.bases.iter().map(|base| base.from).min().unwrap_or(self.end + 1);
-        let parts = self.bases.iter().flat_map(Base::part_names).flat_map(|name| target.get(PARTS, &[name]));
-        let log = self.log(target, from..=self.end).map(|(_, object)| object.map(|_| 1));
-        parts.map(|part| part.map(|_| 1)).chain(log).sum()
     }
 }

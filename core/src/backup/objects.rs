@@ -95,7 +95,9 @@ pub struct Base {
 }
 
 impl Base {
-    pub(super) fn name(&self) -> String {
+    /// Returns the name of its object in [`BASES`](super::BASES).
+    #[must_use]
+    pub fn name(&self) -> String {
         let Base { store, namespace, at, logged, run, generation, from, lsn, attempt, parts } = self;
         format!(
             "{logged:016}_{run}_{store:x}_{generation}_{from}_{lsn}_{}_{attempt}_{parts}_{namespace}",
@@ -142,6 +144,12 @@ pub(super) struct Track {
     /// The last log object of the generation that has a cut with `since`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) untimed: Option<u64>,
+    /// The last log object that has a cut of the store or begins its generation. Version 0.1.4 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) changed: Option<u64>,
+    /// When the log has noticed that the namespace no longer exists. Version 0.1.4 omits it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) deleted_at: Option<Timestamp>,
 }
 
 /// The state from which the next base becomes due. It is in the target, so that restarts do not postpone one.
@@ -171,6 +179,9 @@ pub(super) struct Cut {
     /// Set if the records may be much older than `at`, as after a restart. They are newer than this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) since: Option<Timestamp>,
+    /// The value of [`Track::changed`] before this cut.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) previous: Option<u64>,
 }
 
 /// An object of the log. It is one line of JSON, followed by the batches of its cuts.
@@ -202,6 +213,16 @@ impl LogObject {
         let names = [LogObject::name(number, run)];
         let object = target.get(LOG, &names).pop().transpose()?.and_then(LogObject::decode);
         object.ok_or_else(|| TargetError::Damaged(format!("{LOG}/{}", names[0])))
+    }
+
+    /// Returns whether the log objects from the number `first` up to this one, exclusive, are known to have
+    /// no change of a store. A replay can then do without them.
+    pub(super) fn has_all_changes_from(&self, first: u64, store: StoreId) -> bool {
+        let previous = match self.cuts.iter().find(|cut| cut.store == store) {
+            Some(cut) => cut.previous,
+            None => self.tracks.get(&store).and_then(|track| track.changed),
+        };
+        previous.is_some_and(|number| number < first)
     }
 
     pub(super) fn encode(&self) -> Bytes {
@@ -258,5 +279,9 @@ mod tests {
         );
         assert_eq!(LogObject::decode(log.into()).unwrap().encode(), log);
         assert_eq!(LogObject::decode(log[..log.len() - 1].into()), None);
+        let later = log
+            .replace(r#""log_bytes":2}}"#, r#""log_bytes":2}},"untimed":3,"changed":4,"deleted_at":8"#)
+            .replace(r#""bytes":2}]"#, r#""bytes":2,"since":1,"previous":3}]"#);
+        assert_eq!(LogObject::decode(later.clone().into()).unwrap().encode(), later);
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::{Range, RangeInclusive};
 
 use super::contents::intact;
-use super::objects::{Base, LogObject, Run};
+use super::objects::{Base, LastBase, LogObject, Run};
 use super::{Contents, StoreId, Target, TargetError};
 use crate::time::Timestamp;
 
@@ -15,7 +15,8 @@ const COMPARED_OBJECTS_MAX: u64 = 256;
 /// The size of the changes of one store that are looked for, in bytes.
 const COMPARED_BYTES_MAX: usize = 16 << 20;
 
-/// The times to which a namespace can be restored with all its changes, unless an object is damaged.
+/// The times to which a namespace can be restored with all its changes, unless an object is damaged and
+/// no [survey](Contents::survey) has found it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Period<'a> {
@@ -105,11 +106,18 @@ impl Contents {
         first: u64,
     ) -> Result<Vec<(StoreId, Timestamp)>, TargetError> {
         let (mut ignored, mut missing) = (BTreeMap::<StoreId, (Timestamp, Vec<u8>)>::new(), 0);
+        // Of two first runs, neither has any data of the other, so the bases are lost too.
+        let is_unrelated = run.parent.is_empty() && self.rivals.contains(run);
         for number in first.. {
             let object = intact(LogObject::read(target, number, &run.id))?;
             missing = if object.is_some() { 0 } else { missing + 1 };
             if missing == MISSING_MAX {
                 break;
+            }
+            for (store, track) in object.iter().filter(|_| is_unrelated).flat_map(|it| &it.tracks) {
+                if let LastBase::Sent { at, .. } = track.base {
+                    ignored.entry(*store).or_insert((at, Vec::new()));
+                }
             }
             for (cut, batches) in object.iter().flat_map(|it| it.cuts.iter().zip(&it.batches)) {
                 let (_, bytes) =
@@ -119,7 +127,7 @@ impl Contents {
         }
         let mut lost = Vec::new();
         for (store, (since, bytes)) in ignored {
-            if !self.repeats(target, first, store, &bytes)? {
+            if !self.repeats(target, first, store, &bytes)? || is_unrelated {
                 lost.push((store, since));
             }
         }
@@ -159,11 +167,17 @@ impl Contents {
     ) -> Result<Vec<Period<'_>>, TargetError> {
         let (mut bases, mut periods) = (Vec::from_iter(&self.bases), Vec::new());
         bases.sort_by_key(|base| (base.store != 0, &base.namespace, base.generation));
-        for generation in bases.chunk_by(|a, b| (a.store, a.generation) == (b.store, b.generation)) {
+        let continues = |a: &&Base, b: &&Base| {
+            (a.store, a.generation) == (b.store, b.generation)
+                && self.hole_after(a).is_none_or(|it| it >= b.from)
+        };
+        for generation in bases.chunk_by(continues) {
             let (first, last) = (generation[0], generation[generation.len() - 1]);
             let (store, namespace) = (first.store, first.namespace.as_str());
             let later = bases.iter().find(|base| base.store == store && base.generation > first.generation);
             let mut number = later.map_or(self.end, |base| base.generation - 1);
+            let hole = self.hole_after(last).filter(|hole| *hole <= number);
+            number = hole.map_or(number, |hole| hole - 1);
             let track = loop {
                 match self.tracks_at(target, number)?.remove(&store) {
                     Some(track) if (first.generation + 1..=number).contains(&track.generation) => {
@@ -174,7 +188,9 @@ impl Contents {
             };
             let lost =
                 omissions.iter().filter(|it| it.affects(first, Timestamp::MAX)).filter_map(|it| it.since);
-            let end = lost.fold(track.map_or(last.at, |track| track.at.max(last.at)), Timestamp::min);
+            // The changes just before the last base may be in the hole.
+            let least = if hole.is_some() { first.at } else { last.at };
+            let end = lost.fold(track.map_or(least, |track| track.at.max(least)), Timestamp::min);
             let mut start = first.at;
             let holes = self.untimed(target, first, track.and_then(|track| track.untimed))?;
             for hole in holes.into_iter().rev().chain([end..end]) {

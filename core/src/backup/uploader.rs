@@ -11,7 +11,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::objects::{Base, LastBase, Tracks};
-use super::{Host, Mark, Source, StoreId, Target, TargetError};
+use super::{Host, LagStarts, Mark, Source, StoreId, Target, TargetError};
 use crate::series::MINUTE_MS;
 use crate::time::Timestamp;
 
@@ -19,6 +19,8 @@ use crate::time::Timestamp;
 const NOTES_MAX: usize = 86_400;
 /// The lag from which there is an alert.
 const LAG_MS_MAX: u64 = 5 * MINUTE_MS;
+/// The lag from which its beginning is saved although no upload has failed, in milliseconds.
+const SAVED_LAG_MS_MIN: u64 = 3_000;
 
 /// The settings of an uploader.
 #[derive(Debug, Clone)]
@@ -75,6 +77,15 @@ struct Followed {
     notes: VecDeque<Note>,
     /// The time of the last look at the journal, and its end.
     seen: (Timestamp, Mark),
+    /// The beginning of a lag from before the notes, and the record that the log must reach to end it.
+    behind: Option<(Timestamp, u64)>,
+}
+
+impl Followed {
+    /// Returns the time of the oldest change that the log lacks.
+    fn unsent_since(&self) -> Option<Timestamp> {
+        self.behind.map(|(since, _)| since).into_iter().chain(self.notes.front().map(|note| note.at)).min()
+    }
 }
 
 /// The confirmed end of the log in the target.
@@ -95,6 +106,10 @@ struct State {
     inherited: Option<Position>,
     /// The last run of this process that was no longer the newest.
     ended_run: Option<String>,
+    /// When the run has begun, and when it was last known to be the newest.
+    owned: (Timestamp, Timestamp),
+    /// The starts of the lags that are in the data directory.
+    saved: LagStarts,
     question: Option<succession::Question>,
     /// Whether a log object must be sent even without changes.
     owes_answer: bool,
@@ -120,11 +135,17 @@ impl State {
         Some(self.position.as_ref()?.tracks.get(&store)?.base)
     }
 
-    fn lag_ms(&self, store: StoreId, now: Timestamp) -> u64 {
-        match (self.last_base(store), self.stores.get(&store).and_then(|it| it.notes.front())) {
-            (Some(LastBase::MissingSince(at)), _) | (_, Some(&Note { at, .. })) => now.since_ms(at),
-            _ => 0,
+    /// Returns the time of the oldest change that cannot be restored.
+    fn lacks_since(&self, store: StoreId) -> Option<Timestamp> {
+        let unsent = self.stores.get(&store).and_then(Followed::unsent_since);
+        match self.last_base(store) {
+            Some(LastBase::MissingSince(at)) => Some(unsent.map_or(at, |unsent| unsent.min(at))),
+            _ => unsent,
         }
+    }
+
+    fn lag_ms(&self, store: StoreId, now: Timestamp) -> u64 {
+        self.lacks_since(store).map_or(0, |since| now.since_ms(since))
     }
 }
 
@@ -149,13 +170,19 @@ impl Uploader {
 
     /// Adds a store that has been opened, or opened again.
     pub fn follow(&self, store: StoreId, source: Arc<dyn Source>) {
-        let (end, now, mut state) = (source.end(), self.host.now(), self.state());
+        let (saved, end, now, mut state) =
+            (self.host.lag_starts(), source.end(), self.host.now(), self.state());
         let known = state.stores.remove(&store).filter(|known| known.seen.1.salt == end.salt);
+        let behind = known.as_ref().map_or(saved.get(&store).copied(), Followed::unsent_since);
+        state.saved = saved;
         let mut notes = known.map(|known| known.notes).unwrap_or_default();
         notes.retain(|note| note.lsn < end.lsn);
         // The journal has no times, so the age of the records of an earlier process is unknown.
         notes.push_back(Note { since: Timestamp(0), at: now, lsn: end.lsn });
-        state.stores.insert(store, Followed { source, notes, seen: (now, end) });
+        state.stores.insert(
+            store,
+            Followed { source, notes, seen: (now, end), behind: behind.map(|since| (since, end.lsn)) },
+        );
     }
 
     /// Sets whether the clock is trusted enough to delete old objects.
@@ -186,6 +213,21 @@ impl Uploader {
                 followed.notes.push_back(Note { since, at: now, lsn: end.lsn });
             }
             followed.seen = (now, end);
+        }
+        let is_failing = self.state().log_error.is_some();
+        self.save_lag(if is_failing { 0 } else { SAVED_LAG_MS_MIN });
+    }
+
+    /// Saves the beginning of each lag of at least `min_ms`, so that a restart does not reset it. The journal
+    /// has no times, and the target may be unreachable then.
+    pub fn save_lag(&self, min_ms: u64) {
+        let (now, mut state) = (self.host.now(), self.state());
+        let lags = state.stores.keys().filter_map(|store| Some((*store, state.lacks_since(*store)?)));
+        let lag_starts = LagStarts::from_iter(lags.filter(|(_, since)| now.since_ms(*since) >= min_ms));
+        if state.saved != lag_starts {
+            state.saved.clone_from(&lag_starts);
+            drop(state);
+            self.host.save_lag_starts(&lag_starts);
         }
     }
 
@@ -227,7 +269,6 @@ impl Uploader {
         let error = state.log_error.as_ref().or(state.base_error.as_ref());
         let undeleted = state.delete_error.as_ref().filter(|(at, _)| now.since_ms(*at) >= bases::AGE_MS_MAX);
         let (what, error) = match error {
-            // The lag begins again at a start, which must not end the alert.
             Some(_) if state.position.is_none() => ("is not running".to_owned(), error),
             _ if lag_ms >= LAG_MS_MAX => (format!("lacks the last {} minutes", lag_ms / MINUTE_MS), error),
             Some(_) if has_old_base => ("has had no full copy for two days".to_owned(), error),

@@ -76,8 +76,8 @@ Examples:
         #[command(flatten)]
         place: DatabaseArgs,
     },
-    /// Check a PostgreSQL store (connection, durability, tables, format, owners), or list the restorable
-    /// periods of a continuous backup
+    /// Check a PostgreSQL store (connection, durability, tables, format, owners), check an archive, or list
+    /// the restorable periods of a continuous backup
     #[command(before_help = "\
 Examples:
   windlass store check postgres://windlass@db/jobs
@@ -222,7 +222,7 @@ impl DatabaseFlags {
 /// The arguments that select a database.
 #[derive(Debug, clap::Args)]
 struct DatabaseArgs {
-    /// URL of the database, @FILE to read it from a file, or for `check` the place of a continuous backup
+    /// URL of the database, @FILE to read it from a file, or for `check` the place of a backup
     /// [default: that of the server configuration]
     #[arg(value_name = "URL")]
     url: Option<String>,
@@ -340,7 +340,7 @@ fn check(place: DatabaseArgs, mut flags: TargetChecks, out: Output) -> Result<()
         Some(url)
             if ["s3:", "http:", "https:"].iter().any(|scheme| url.to_lowercase().starts_with(scheme))
                 || url.starts_with(['/', '.'])
-                || PathBuf::from(url).is_dir() =>
+                || PathBuf::from(url).exists() =>
         {
             Some(continuous::location(url)?)
         }

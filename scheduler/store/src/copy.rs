@@ -294,11 +294,19 @@ pub(super) struct CopyWriter<'a> {
     group: Vec<Batch>,
     batch: Batch,
     bytes: usize,
+    /// Selects the keys that are written.
+    keeps: fn(&[u8]) -> bool,
 }
 
 impl<'a> CopyWriter<'a> {
     pub(super) fn new(target: &'a dyn Store) -> CopyWriter<'a> {
-        CopyWriter { target, group: Vec::new(), batch: Batch::default(), bytes: 0 }
+        CopyWriter { target, group: Vec::new(), batch: Batch::default(), bytes: 0, keeps: |_| true }
+    }
+
+    /// Creates a writer that discards all records except the catalog and the id of the namespace.
+    pub(super) fn for_check(target: &'a dyn Store) -> CopyWriter<'a> {
+        let keeps = |key: &[u8]| !incoming::is_restored(key);
+        CopyWriter { keeps, ..CopyWriter::new(target) }
     }
 
     pub(super) fn put(&mut self, key: Bytes, value: Bytes) -> Result<(), CommitError> {
@@ -306,6 +314,9 @@ impl<'a> CopyWriter<'a> {
     }
 
     pub(super) fn write(&mut self, write: Write) -> Result<(), CommitError> {
+        if !(self.keeps)(write.key()) {
+            return Ok(());
+        }
         self.bytes += write.bytes();
         self.batch.writes.push(write);
         if self.bytes >= BATCH_BYTES {

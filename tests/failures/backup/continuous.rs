@@ -25,14 +25,14 @@ const ONLY_NATIVE: &str = "--native 127.0.0.1:0 --http off --faktory off --gossi
 
 /// A server with the namespaces `default` and `shop`, and its backup.
 pub(super) struct BackedUp {
-    server: Server,
+    pub(super) server: Server,
     pub(super) api: Api,
-    target: String,
+    pub(super) target: String,
     dir: TempDir,
 }
 
 impl BackedUp {
-    fn in_directory() -> Result<BackedUp> {
+    pub(super) fn in_directory() -> Result<BackedUp> {
         BackedUp::start(None, Setting::default())
     }
 
@@ -48,20 +48,25 @@ impl BackedUp {
         Ok(site)
     }
 
-    fn path(&self, name: &str) -> PathBuf {
+    pub(super) fn path(&self, name: &str) -> PathBuf {
         self.dir.path().join(name)
     }
 
-    /// Runs a command, in which `~` is the test's directory and `TARGET` the backup. Returns its stdout.
-    pub(super) fn run(&self, line: &str, code: i32, mentions: &str) -> Result<String> {
+    /// Runs a command, in which `~` is the test's directory and `TARGET` the backup.
+    pub(super) fn output(&self, line: &str) -> Result<std::process::Output> {
         let line = line.replace('~', &self.dir.path().to_string_lossy()).replace("TARGET", &self.target);
-        let output = windlass(&self.server, &line)?;
+        windlass(&self.server, &line)
+    }
+
+    /// Runs a [command](Self::output), checks its result, and returns its stdout.
+    pub(super) fn run(&self, line: &str, code: i32, mentions: &str) -> Result<String> {
+        let output = self.output(line)?;
         expect(&output, code, mentions)?;
         Ok(String::from_utf8(output.stdout)?)
     }
 
     /// Waits until the present moment can be restored in both namespaces, and returns a time after it.
-    fn catch_up(&self) -> String {
+    pub(super) fn catch_up(&self) -> String {
         let now = Clock::system().now().wall;
         until_blocking("the backup catches up", TIMEOUT, || {
             // An idle server uploads nothing.
@@ -81,7 +86,7 @@ impl BackedUp {
         });
     }
 
-    fn objects(&self, folder: &str) -> Result<Vec<PathBuf>> {
+    pub(super) fn objects(&self, folder: &str) -> Result<Vec<PathBuf>> {
         let mut paths =
             Vec::from_iter(fs::read_dir(Path::new(&self.target).join(folder))?.flatten().map(|it| it.path()));
         paths.sort();
@@ -132,7 +137,7 @@ pub(super) fn enqueue(api: &Api, count: usize) {
     (0..count).for_each(|n| drop(api.ok("POST /jobs", &json!({"kind": "k", "payload": n}))));
 }
 
-fn records(dir: &Path) -> Result<BTreeMap<Vec<u8>, bytes::Bytes>> {
+pub(super) fn records(dir: &Path) -> Result<BTreeMap<Vec<u8>, bytes::Bytes>> {
     let mut records = BTreeMap::new();
     store::open(&StoreConfig::sled(dir))?
         .scan(&[], &[0xff], &mut |key, value| records.insert(key.to_vec(), value).is_none())?;
@@ -188,17 +193,18 @@ fn check_without_verify_reports_a_damaged_last_object() -> Result<()> {
 fn damaged_object_ends_the_restore_there_and_is_reported() -> Result<()> {
     let mut site = BackedUp::in_directory()?;
     enqueue(&site.api, 2);
+    let before = site.catch_up();
+    site.catch_up();
+    site.api.ok("POST /jobs", &json!({"kind": "k", "payload": "the third job"}));
+    site.catch_up();
     site.catch_up();
     site.server.stop()?;
-    let last = site.objects("log")?.pop().unwrap_or_default();
-    site.server.restart()?;
-    enqueue(&site.api, 1);
-    site.server.stop()?;
-    site.objects("log")?
-        .into_iter()
-        .filter(|it| *it > last)
-        .take(1)
-        .try_for_each(|it| fs::write(it, "damaged"))?;
+    for path in site.objects("log")? {
+        if String::from_utf8_lossy(&fs::read(&path)?).contains("the third job") {
+            fs::write(path, "damaged")?;
+        }
+    }
+    site.run(&format!("store check TARGET --verify --at {before}"), 0, "warning")?;
     site.run("store check TARGET --verify", 6, "is missing or damaged")?;
     site.run("backup ~/copy --from TARGET", 6, "it ends there because the object log/")?;
     site.run("store check ~/copy --verify", 2, "check it with `windlass doctor")?;
@@ -213,6 +219,7 @@ fn damaged_object_ends_the_restore_there_and_is_reported() -> Result<()> {
     site.catch_up();
     site.server.stop()?;
     site.run("backup ~/renewed --from TARGET", 0, "a take-over")?;
+    site.run("store check TARGET --verify", 0, "is missing or damaged")?;
     ensure!(site.jobs_in("renewed")? == 3);
     site.objects("parts")?.iter().try_for_each(fs::remove_file)?;
     site.run("backup ~/nothing --from TARGET", 6, "the object parts/")?;

@@ -34,9 +34,11 @@ const BOUNDED: &str = "target stops growing";
 const CATCHES_UP: &str = "backup catches up";
 /// A restore without a problem or note has every change that the target had confirmed before its time.
 const COMPLETE: &str = "silent restores are complete";
+/// The lag counts from the oldest change that cannot be restored.
+const TRUE_LAG: &str = "lag is not too low";
 /// The names of all invariants.
-pub const INVARIANTS: [&str; 8] =
-    [ONE_CONTENT, REAL_STATE, NO_GAP, ONLY_HEIR, KEPT, BOUNDED, CATCHES_UP, COMPLETE];
+pub const INVARIANTS: [&str; 9] =
+    [ONE_CONTENT, REAL_STATE, NO_GAP, ONLY_HEIR, KEPT, BOUNDED, CATCHES_UP, COMPLETE, TRUE_LAG];
 
 const STEPS: u32 = 400;
 const DAY_MS: u64 = 24 * HOUR_MS;
@@ -52,7 +54,10 @@ struct Simulation(Arc<Mutex<World>>);
 /// # Errors
 /// Returns the first violation.
 pub fn run(seed: u64) -> Result<Situations, Violation> {
-    let simulation = Simulation(Arc::new(Mutex::new(World::new(Rng::new(seed, 0)))));
+    let race = Simulation::new(Rng::new(seed, 1));
+    race.start_two_first_runs();
+    race.finish()?;
+    let simulation = Simulation::new(Rng::new(seed, 0));
     simulation.start(0, None);
     for _ in 0..STEPS {
         match simulation.below(40) {
@@ -63,13 +68,21 @@ pub fn run(seed: u64) -> Result<Situations, Violation> {
         }
     }
     simulation.run_steady_load();
-    let world = &mut *simulation.world();
-    // The uploaders refer to the world, which would otherwise leak.
-    world.processes.clear();
-    world.violation.take().map_or_else(|| Ok(world.situations.clone()), Err)
+    simulation.finish()
 }
 
 impl Simulation {
+    fn new(rng: Rng) -> Simulation {
+        Simulation(Arc::new(Mutex::new(World::new(rng))))
+    }
+
+    fn finish(&self) -> Result<Situations, Violation> {
+        let world = &mut *self.world();
+        // The uploaders refer to the world, which would otherwise leak.
+        world.processes.clear();
+        world.violation.take().map_or_else(|| Ok(world.situations.clone()), Err)
+    }
+
     fn world(&self) -> MutexGuard<'_, World> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -51,7 +51,16 @@ impl Followed {
                     room = room.saturating_sub(bytes + CUT_BYTES);
                     let since = Some(since.max(track.at)).filter(|since| at.since_ms(*since) > TIMED_MS_MAX);
                     track.untimed = since.map(|_| number).or(track.untimed);
-                    object.cuts.push(Cut { store, at, lsn: changes.last.lsn, batches, bytes, since });
+                    let previous = track.changed.replace(number);
+                    object.cuts.push(Cut {
+                        store,
+                        at,
+                        lsn: changes.last.lsn,
+                        batches,
+                        bytes,
+                        since,
+                        previous,
+                    });
                     object.batches.push(changes.bytes.into());
                 }
             }
@@ -63,14 +72,15 @@ impl Followed {
         Ok(())
     }
 
-    /// Begins a generation at the end of the journal.
-    fn new_track(&self, generation: u64, old: Option<Track>) -> Track {
-        let since = match old.map(|track| track.base) {
-            Some(LastBase::MissingSince(since)) => since,
-            _ => self.notes.front().map_or(self.seen.0, |note| note.at),
-        };
+    /// Begins a generation at the end of the journal. `is_lost` says that objects of the old one are missing.
+    fn new_track(&self, generation: u64, old: Option<Track>, is_lost: bool) -> Track {
+        let earlier = old.and_then(|track| match track.base {
+            LastBase::MissingSince(since) => Some(since),
+            LastBase::Sent { at, .. } => is_lost.then_some(at),
+        });
         let (at, mark) = self.seen;
-        Track { generation, mark, at, base: LastBase::MissingSince(since.min(at)), untimed: None }
+        let base = LastBase::MissingSince(earlier.into_iter().chain(self.unsent_since()).fold(at, Ord::min));
+        Track { generation, mark, at, base, untimed: None, changed: Some(generation), deleted_at: None }
     }
 }
 
@@ -101,7 +111,14 @@ impl Uploader {
         self.state().in_flight = Some(upload.clone());
         upload.bases.iter().try_for_each(|base| self.target.put(BASES, &base.name(), Bytes::new()))?;
         self.target.put(LOG, &LogObject::name(position.next, &position.run), upload.log)?;
+        // A base must not end the lag if another server has begun a run at the same time.
+        if !upload.bases.is_empty() {
+            self.check_run()?;
+        }
         let mut state = self.state();
+        if state.position.is_none() {
+            return Ok(());
+        }
         for (store, followed) in &state.stores {
             let sent = upload.then.tracks.get(store).filter(|track| track.mark.salt == followed.seen.1.salt);
             sent.into_iter().for_each(|track| followed.source.release(track.mark));
@@ -132,7 +149,10 @@ impl Uploader {
             let moved = old.filter(|_| !lacks_objects).and_then(|mut track| {
                 followed.read(*store, &mut track, &mut object, position.next, room).ok().map(|()| track)
             });
-            object.tracks.insert(*store, moved.unwrap_or_else(|| followed.new_track(position.next, old)));
+            object.tracks.insert(
+                *store,
+                moved.unwrap_or_else(|| followed.new_track(position.next, old, lacks_objects)),
+            );
         }
         let mut bases = Vec::new();
         for (base, bytes) in finished.into_iter().filter(|(base, _)| base.run == position.run) {
@@ -157,9 +177,9 @@ impl Uploader {
             if let (LastBase::Sent { log_bytes, .. }, own @ 1..) = (&mut track.base, own.sum::<u64>()) {
                 *log_bytes = log_bytes.saturating_add(own.max(REQUEST_BYTES));
             }
-            !may_delete
-                || now.since_ms(track.at) <= self.settings.keep_ms
-                || self.host.name_of(*store).is_some()
+            let exists = self.host.name_of(*store).is_some();
+            track.deleted_at = track.deleted_at.or(Some(now)).filter(|_| !exists);
+            !may_delete || now.since_ms(track.at) <= self.settings.keep_ms || exists
         });
         let log = object.encode();
         Some(Upload {
@@ -178,6 +198,7 @@ impl super::State {
                 position.tracks.get(store).filter(|track| track.mark.salt == followed.seen.1.salt)
             {
                 followed.notes.retain(|note| note.lsn > track.mark.lsn);
+                followed.behind.take_if(|(_, lsn)| *lsn <= track.mark.lsn);
             }
         }
         self.finished.retain(|(base, _)| {

@@ -69,10 +69,15 @@ impl Uploader {
         let (used, complete) = (names_of(in_use()), names_of(&contents.bases));
         // Until this server has a run, incomplete bases may belong to one that is still writing them.
         let is_unused = |name: &String| !used.contains(name) && (has_run || complete.contains(name));
-        let from = in_use().map(|base| base.from).fold(position.next - 1, u64::min);
+        // A rival's objects show that restores lack its changes, so they stay until a later base expires.
+        let expired = contents.bases.iter().filter(|base| !kept.contains(base)).map(|base| base.from).max();
+        let rivals = || contents.rivals.iter().filter(|rival| Some(rival.first) >= expired);
+        let firsts = in_use().map(|base| base.from).chain(rivals().map(|rival| rival.first));
+        let from = firsts.fold(position.next - 1, u64::min);
+        let oldest_run = rivals().map(|rival| rival.id.as_str()).fold(contents.run_of(from), Ord::min);
         bases.retain(|name| is_unused(name) && *name < LogObject::name(position.next, ""));
         parts.retain(is_unused);
-        runs.retain(|name| name.split(['_', '.']).next() < Some(contents.run_of(from)));
+        runs.retain(|name| name.split(['_', '.']).next() < Some(oldest_run));
         let log = self.target.list(LOG, ALL_NAMES.start..&LogObject::name(from, ""))?;
         let deleted = self.delete([(BASES, bases), (PARTS, parts), (LOG, log), (RUNS, runs)], now);
         contents.bases.retain(|base| used.contains(&base.name()));

@@ -33,11 +33,20 @@ impl Uploader {
     /// # Errors
     /// Returns the error of the target.
     pub fn check_run(&self) -> Result<(), TargetError> {
-        let (contents, mut state) = (Contents::read_runs(&*self.target)?, self.state());
-        if let Some(ended) = state.position.take_if(|position| position.run != contents.newest_run()) {
-            (state.ended_run, state.in_flight) = (Some(ended.run), None);
-            state.periods.clear();
+        let (now, contents, mut state) = (self.host.now(), Contents::read_runs(&*self.target)?, self.state());
+        let lags = Vec::from_iter(state.stores.keys().map(|store| state.lacks_since(*store)));
+        let Some(ended) = state.position.take_if(|position| position.run != contents.newest_run()) else {
+            state.owned.1 = now;
+            return Ok(());
+        };
+        // Restores ignore the uploads since the newer run has begun, or all if it does not continue this one.
+        let is_continued = contents.runs.iter().any(|run| run.id == ended.run);
+        let ignored_since = if is_continued { state.owned.1 } else { state.owned.0 };
+        for (followed, since) in state.stores.values_mut().zip(lags) {
+            followed.behind = Some((since.into_iter().fold(ignored_since, Ord::min), followed.seen.1.lsn));
         }
+        (state.ended_run, state.in_flight) = (Some(ended.run), None);
+        state.periods.clear();
         Ok(())
     }
 
@@ -91,15 +100,28 @@ impl Uploader {
         let first = LogObject { tracks, origin: Some(origin), ..LogObject::default() };
         self.target.put(LOG, &LogObject::name(run.first, &run.id), first.encode())?;
         self.target.put(RUNS, &run.name(), Bytes::new())?;
-        if tells_parent && !newest.is_empty() {
-            // The question makes the other server check its run at once.
-            self.target.put(RUNS, &Run::question_for(newest), Bytes::new())?;
-        }
+        self.notify_others(&run, tells_parent)?;
         self.host.save_claim(&Claim::of_run(&self.settings.target, &run.id))?;
         let (position, mut state) =
             (Position { run: run.id, next: run.first + 1, tracks: first.tracks }, self.state());
         (state.position, state.inherited, state.pruned_at) = (Some(position.clone()), None, None);
+        state.owned = (now, now);
         Ok(Some(position))
+    }
+
+    /// Makes the servers that a new run supersedes check their runs at once, by a question. Of two servers
+    /// that begin together, at least one sees the other here, because each has stored its run before.
+    fn notify_others(&self, run: &Run, tells_parent: bool) -> Result<(), TargetError> {
+        let registered = Contents::read_runs(&*self.target)?;
+        if registered.newest_run() > run.id.as_str() {
+            return Err(foreign(
+                "the target was last written from another data directory",
+                registered.newest_run(),
+            ));
+        }
+        let parent = Some(&run.parent).filter(|parent| tells_parent && !parent.is_empty());
+        let mut others = registered.rivals.iter().map(|rival| &rival.id).chain(parent);
+        others.try_for_each(|id| self.target.put(RUNS, &Run::question_for(id), Bytes::new()))
     }
 
     fn is_rolled_back(&self, tracks: &Tracks) -> bool {

@@ -1,14 +1,18 @@
 //! The commands that read a continuous backup: `windlass backup --from` and `windlass store check`.
 
 use std::collections::BTreeMap;
+use std::fs::File;
+use std::io::BufReader;
+use std::ops::ControlFlow;
 use std::path::Path;
 use std::sync::Arc;
 
 use indicatif::ProgressBar;
 use serde_json::json;
-use windlass_core::backup::{ALL_NAMES, Contents, Period, Target, TargetError};
+use windlass_core::backup::{ALL_NAMES, Contents, Omission, Period, Survey, Target, TargetError};
+use windlass_core::time::Timestamp;
 
-use super::{BackupArgs, on_signal, refusal, show_progress};
+use super::{BackupArgs, on_signal, refusal, show_progress, unreadable};
 use crate::cli::connect::block_on;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Output, count};
@@ -17,7 +21,7 @@ use crate::cli::store::rollback::{self, States};
 use crate::cli::value;
 use crate::config::uses_role;
 use crate::rng::Rng;
-use crate::store::backup::{Destination, Location, Restore, RestoreError, Restored, clear};
+use crate::store::backup::{Destination, Location, Restore, RestoreError, Restored, check_archive, clear};
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Credentials {
@@ -41,9 +45,12 @@ pub(in crate::cli) struct TargetChecks {
     /// For a continuous backup: also write, list, read and delete a test object
     #[arg(long)]
     pub(in crate::cli) write: bool,
-    /// For a continuous backup: also read every object and check its checksum
+    /// For a continuous backup: also read every object, and pass only if a restore would be complete
     #[arg(long)]
     pub(in crate::cli) verify: bool,
+    /// The time of the restore that --verify tries [default: the last state]
+    #[arg(long, value_name = "TIME", requires = "verify", value_parser = value::instant)]
+    at: Option<Timestamp>,
     #[command(flatten)]
     pub(in crate::cli) credentials: Credentials,
 }
@@ -62,18 +69,19 @@ fn explain(location: &Location, error: RestoreError) -> CliError {
     CliError::new(exit, format!("{location}: {error}"))
 }
 
+fn ensure_past(at: Option<Timestamp>) -> Result<(), CliError> {
+    at.filter(|at| *at > value::now()).map_or(Ok(()), |at| {
+        Err(CliError::usage(format!("--at {} is in the future; check its time zone", at.to_rfc3339())))
+    })
+}
+
 pub(super) fn restore(
     args: &BackupArgs,
     location: Location,
     bar: &ProgressBar,
     out: Output,
 ) -> Result<(), CliError> {
-    if let Some(at) = args.at.filter(|at| *at > value::now()) {
-        return Err(CliError::usage(format!(
-            "--at {} is in the future; check its time zone",
-            at.to_rfc3339()
-        )));
-    }
+    ensure_past(args.at)?;
     let (target, only, at) = (args.credentials.open(&location)?, args.client.named_namespace()?, args.at);
     let (replaced, has_choice) = (args.replaced()?, args.tokens.is_given());
     let staged = block_on(async {
@@ -92,9 +100,7 @@ pub(super) fn restore(
                 // Only the last state shows what has been revoked or fired since that time.
                 later = Some(match restore(None) {
                     Ok(last) => complete_states(dir, &last)?,
-                    Err(RestoreError::NotFound(_) | RestoreError::Target(TargetError::Damaged(_))) => {
-                        States::new()
-                    }
+                    Err(error) if error.is_of_one_namespace() => States::new(),
                     Err(error) => return Err(explain(&location, error)),
                 });
                 clear(dir).map_err(refusal)?;
@@ -114,7 +120,7 @@ pub(super) fn restore(
     if out.json {
         out.json_value(&json!({ "dir": dir, "namespaces": restored }))?;
     } else {
-        restored.iter().try_for_each(|one| out.line(describe(one)))?;
+        restored.iter().try_for_each(|one| out.line(format!("restored {}", describe(one))))?;
     }
     if restored.iter().any(|one| one.problem.is_some()) {
         return Err(CliError::new(
@@ -132,14 +138,17 @@ fn complete_states(dir: &Path, restored: &[Restored]) -> Result<States, CliError
     Ok(states)
 }
 
-fn describe(Restored { namespace, reached, problem, abandoned, .. }: &Restored) -> String {
+fn describe(Restored { namespace, reached, problem, abandoned, lacks_settings, .. }: &Restored) -> String {
     let content = reached.map_or_else(
         || "without any data".to_owned(),
         |at| format!("with everything that was confirmed before {}", at.to_rfc3339()),
     );
     let problem = problem.as_ref().map(|why| format!("; it ends there because {why}")).unwrap_or_default();
-    let notes = String::from_iter(abandoned.iter().map(|text| format!("\n  note: {text}")));
-    format!("restored namespace {namespace} {content}{problem}{notes}")
+    let settings =
+        lacks_settings.then_some("it has no quotas, because they are stored in the namespace default");
+    let notes = abandoned.iter().map(String::as_str).chain(settings);
+    let notes = String::from_iter(notes.map(|text| format!("\n  note: {text}")));
+    format!("namespace {namespace} {content}{problem}{notes}")
 }
 
 /// Writes beside the folders, which would belong to the wrong user if this command created them.
@@ -157,57 +166,109 @@ fn try_writing(target: &dyn Target) -> Result<String, TargetError> {
     }
 }
 
-pub(in crate::cli) fn check(location: &Location, flags: &TargetChecks) -> Result<Vec<Finding>, CliError> {
-    if matches!(location, Location::Directory(dir) if matches!(crate::store::is_in(dir), Ok(true))) {
-        return Err(CliError::usage(format!(
-            "{location} is a data directory or a full backup; check it with `windlass doctor --data-dir`"
-        )));
+fn finding(name: &'static str, ok: bool, detail: String) -> Finding {
+    Finding { name, ok, detail, advice: "" }
+}
+
+/// Runs a restore that writes nothing, and returns one finding for each namespace.
+fn try_restore(target: &dyn Target, at: Option<Timestamp>) -> Result<Vec<Finding>, RestoreError> {
+    let of_namespace = |one: &Restored| finding("restore", one.problem.is_none(), describe(one));
+    match Restore::new(target, at, &mut |_| ControlFlow::Continue(())).and_then(Restore::check) {
+        Ok(restored) => Ok(restored.iter().map(of_namespace).collect()),
+        Err(error) if error.is_of_one_namespace() => Ok(vec![finding("restore", false, error.to_string())]),
+        Err(error) => Err(error),
     }
-    let (target, failed) =
-        (flags.credentials.open(location)?, |error: TargetError| explain(location, error.into()));
-    let finding = |name, result: Result<String, TargetError>| Finding {
-        name,
-        ok: result.is_ok(),
-        detail: result.unwrap_or_else(|error| error.to_string()),
-        advice: "",
-    };
-    let contents = Contents::read(&*target).map_err(failed)?;
-    let omissions = contents.omissions(&*target).map_err(failed)?;
-    let (periods, mut findings) = (contents.restorable(&*target, &omissions).map_err(failed)?, Vec::new());
-    if periods.is_empty() {
-        // A new target is checked with --write.
-        let detail = "there is no complete backup here".to_owned();
-        findings.push(Finding { name: "backup", ok: flags.write, detail, advice: "" });
-    } else {
-        findings.push(finding("run", Ok(contents.newest_run().to_owned())));
-    }
+}
+
+fn describe_periods(periods: Vec<Period<'_>>) -> impl Iterator<Item = Finding> {
     let mut previous = None;
-    for Period { store, namespace, times, .. } in periods {
+    periods.into_iter().map(move |Period { store, namespace, times, .. }| {
         let gap = if previous.replace(store) == Some(store) { ", after a gap" } else { "" };
         // A clock that was ahead has dated changes in the future, and such a time cannot be chosen.
         let end = value::now().max(*times.start()).min(*times.end());
         let [from, to] = [*times.start(), end].map(|at| at.to_rfc3339());
-        findings.push(finding("period", Ok(format!("{namespace}{gap}: {from} to {to}"))));
+        finding("period", true, format!("{namespace}{gap}: {from} to {to}"))
+    })
+}
+
+/// Returns what the survey has found, and the remedy. `is_whole` says that the restore would be complete.
+fn describe_damage(survey: &Survey, is_whole: bool, run: &str) -> Option<Finding> {
+    let more = if survey.damaged.len() > 1 {
+        format!(", like {} more", survey.damaged.len() - 1)
+    } else {
+        String::new()
+    };
+    let damage = survey.damaged.first().map(|path| format!("{}{more}", TargetError::Damaged(path.clone())));
+    let remedy = format!("for new full copies, restart the server once with --backup-take-over {run};");
+    let text = match (damage, is_whole) {
+        (Some(damage), true) => format!("{damage}; no time in the periods above needs it"),
+        (Some(damage), false) => format!("{damage}; {remedy} the old object is reported until it expires"),
+        (None, false) if survey.lacks_base => {
+            format!("a full copy is missing; {remedy} this is not needed if it is still uploading one")
+        }
+        (None, _) => return None,
+    };
+    Some(finding(if is_whole { "warning" } else { "objects" }, is_whole, text))
+}
+
+fn check_file(path: &Path) -> Result<Finding, CliError> {
+    let file = File::open(path).map_err(|error| unreadable(path, &error))?;
+    let (header, digest) = check_archive(BufReader::new(file)).map_err(refusal)?;
+    let (records, at) = (count(digest.records), header.taken_at.to_rfc3339());
+    Ok(finding("archive", true, format!("{records} records, with everything that was confirmed before {at}")))
+}
+
+pub(in crate::cli) fn check(location: &Location, flags: &TargetChecks) -> Result<Vec<Finding>, CliError> {
+    match location {
+        Location::Directory(path) if path.is_file() => {
+            if flags.write || flags.at.is_some() {
+                return Err(CliError::usage("--write and --at need a continuous backup, not an archive"));
+            }
+            return Ok(vec![check_file(path)?]);
+        }
+        Location::Directory(dir) if matches!(crate::store::is_in(dir), Ok(true)) => {
+            return Err(CliError::usage(format!(
+                "{location} is a data directory or a full backup; check it with `windlass doctor --data-dir`"
+            )));
+        }
+        _ => ensure_past(flags.at)?,
     }
+    check_target(&*flags.credentials.open(location)?, flags).map_err(|error| explain(location, error))
+}
+
+fn check_target(target: &dyn Target, flags: &TargetChecks) -> Result<Vec<Finding>, RestoreError> {
+    let written = flags
+        .write
+        .then(|| try_writing(target))
+        .map(|result| finding("write", result.is_ok(), result.unwrap_or_else(|error| error.to_string())));
+    let mut contents = Contents::read(target)?;
+    if contents.newest_run().is_empty() {
+        // A new target is checked with --write.
+        let is_new = flags.write && !flags.verify && Contents::any_run(target)?.is_none();
+        let backup = finding("backup", is_new, "there is no complete backup here".to_owned());
+        return Ok([backup].into_iter().chain(written).collect());
+    }
+    let (survey, omissions) = (contents.survey(target, flags.verify)?, contents.omissions(target)?);
+    let periods = contents.restorable(target, &omissions)?;
+    // Only the restore decides whether the check fails. Without --verify, it runs if the names give a reason.
+    let is_doubtful = periods.is_empty()
+        || survey.lacks_base
+        || !survey.damaged.is_empty()
+        || omissions.iter().any(Omission::needs_repair);
+    let restored = if flags.verify || is_doubtful { try_restore(target, flags.at)? } else { Vec::new() };
+    let is_whole = restored.iter().all(|it| it.ok);
+    let mut findings = vec![finding("run", true, contents.newest_run().to_owned())];
+    findings.extend(describe_periods(periods));
     for omission in &omissions {
         if let Some(base) = contents.bases_for(omission.store, None).first() {
             let detail = format!("{}: {}", base.namespace, omission.text);
-            findings.push(Finding { name: "changes", ok: !omission.needs_repair(), detail, advice: "" });
+            findings.push(finding("changes", is_whole || !omission.needs_repair(), detail));
         }
     }
-    let with_remedy = |error| match error {
-        TargetError::Damaged(_) => TargetError::Failed(format!(
-            "{error}; for new full copies, restart the server once with --backup-take-over {}; the old object \
-             is reported until it expires",
-            contents.newest_run()
-        )),
-        other => other,
-    };
-    let missing = contents.check_names(&*target).err();
-    findings.extend(missing.map(|error| finding("objects", Err(with_remedy(error)))));
-    findings.extend(flags.write.then(|| finding("write", try_writing(&*target))));
-    let verify =
-        || contents.verify(&*target).map(|objects| format!("all {} objects are intact", count(objects)));
-    findings.extend(flags.verify.then(|| finding("verify", verify().map_err(with_remedy))));
+    findings.extend(restored.into_iter().chain(describe_damage(&survey, is_whole, contents.newest_run())));
+    if flags.verify && is_whole && survey.damaged.is_empty() {
+        findings.push(finding("verify", true, format!("all {} objects are intact", count(survey.objects))));
+    }
+    findings.extend(written);
     Ok(findings)
 }

@@ -8,8 +8,8 @@ use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use windlass_core::backup::{
-    Archive, Changes, Claim, Contents, Gap, Host, Mark, Settings, Source, StoreId, Target, TargetError,
-    Uploader,
+    Archive, Changes, Claim, Contents, Gap, Host, LagStarts, Mark, Settings, Source, StoreId, Target,
+    TargetError, Uploader,
 };
 use windlass_core::namespace::{Catalog, NamespaceId, NamespaceRecord};
 use windlass_core::store::{Space, Store};
@@ -25,6 +25,8 @@ pub(super) const LOG_TARGET: &str = "windlass_scheduler::store::backup";
 
 /// The file in the data directory that has its [`Claim`].
 const CLAIM_FILE: &str = "BACKUP";
+/// The file in the data directory that has its [`LagStarts`], while there are any.
+const LAG_FILE: &str = "BACKUP-LAG";
 /// The interval between the moments that can be restored, unless uploads are more frequent.
 const NOTE_INTERVAL: Duration = Duration::from_secs(1);
 /// The interval at which the server looks for a newer run, and repeats a warning.
@@ -86,6 +88,25 @@ impl Host for Surroundings {
 
     fn save_claim(&self, claim: &Claim) -> Result<(), TargetError> {
         save_claim(&self.data_dir, claim)
+    }
+
+    fn lag_starts(&self) -> LagStarts {
+        let json = std::fs::read(self.data_dir.join(LAG_FILE)).unwrap_or_default();
+        serde_json::from_slice(&json).unwrap_or_default()
+    }
+
+    fn save_lag_starts(&self, lag_starts: &LagStarts) {
+        let path = self.data_dir.join(LAG_FILE);
+        let saved = match lag_starts.is_empty() {
+            true if !path.exists() => Ok(()),
+            true => std::fs::remove_file(&path),
+            false => {
+                serde_json::to_vec(lag_starts).map_err(Into::into).and_then(|it| files::replace(&path, &it))
+            }
+        };
+        if let Err(error) = saved {
+            tracing::warn!(target: LOG_TARGET, %error, "cannot save the lag of the backup, so it may be wrong after a restart");
+        }
     }
 }
 
@@ -227,6 +248,7 @@ impl ContinuousBackup {
         let Some((stop, finished)) = lock(&self.running).take() else { return };
         drop(stop);
         let _ = finished.recv_timeout(STOP_TIMEOUT);
+        self.uploader.save_lag(0);
         if let lag_ms @ 1.. = self.uploader.lag_ms() {
             tracing::warn!(target: LOG_TARGET, lag_ms, "the backup lacks the last changes; the next start sends them");
         }

@@ -10,6 +10,7 @@ use std::path::{Path, PathBuf};
 use bytes::Bytes;
 use tempfile::TempDir;
 use windlass_core::namespace::{Catalog, read_catalog};
+use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{CommitError, ReadError, Store, features};
 
 use super::archive::{ArchiveError, ArchiveReader, Digest, Header};
@@ -145,13 +146,21 @@ pub fn import(dir: &Path, archive: impl Read, progress: OnProgress<'_>) -> Resul
     let (mut reader, header) = ArchiveReader::open(archive)?;
     let config = store_config(dir, header);
     let store = SledStore::open(&config)?;
-    write(&store, &mut reader, header, progress)?;
+    write(CopyWriter::new(&store), &mut reader, header, progress)?;
     let (catalog, namespace_id) =
         (read_catalog(&store).map_err(ImportError::Store)?, namespaces::stored_id(&store)?);
     store.close()?;
     drop(store);
     verify(&config, reader.digest, progress)?;
     Ok(Imported { header, digest: reader.digest, catalog, namespace_id })
+}
+
+/// Reads `archive` as [`import`] does, without writing anything.
+pub fn check_archive(archive: impl Read) -> Result<(Header, Digest), ImportError> {
+    let ((mut reader, header), store) = (ArchiveReader::open(archive)?, MemoryStore::new());
+    write(CopyWriter::for_check(&store), &mut reader, header, &mut |_| ControlFlow::Continue(()))?;
+    read_catalog(&store).map_err(ImportError::Store)?;
+    Ok((header, reader.digest))
 }
 
 /// Removes a partial copy from a temporary directory.
@@ -189,12 +198,11 @@ pub(super) fn store_config(dir: &Path, header: Header) -> StoreConfig {
 }
 
 pub(super) fn write(
-    store: &SledStore,
+    mut writer: CopyWriter<'_>,
     reader: &mut ArchiveReader<impl Read>,
     header: Header,
     progress: OnProgress<'_>,
 ) -> Result<(), ImportError> {
-    let mut writer = CopyWriter::new(store);
     while let Some(records) = reader.next_records()? {
         for (key, value) in records {
             features::ensure_known(&key).map_err(ImportError::TooNew)?;

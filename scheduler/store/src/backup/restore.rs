@@ -1,13 +1,19 @@
 //! Turns a continuous backup into a data directory.
+//!
+//! A check is the same restore without a directory. Its stores are in memory and keep only the catalog, so it
+//! reaches the same result for each namespace.
 
 use std::io::{self, Read};
 use std::ops::ControlFlow;
 use std::path::Path;
 
 use bytes::{Buf, Bytes};
-use windlass_core::backup::{Base, Claim, Contents, PARTS, Replay, StoreId, Target, TargetError};
+use windlass_core::backup::{BASES, Base, Claim, Contents, PARTS, Replay, StoreId, Target, TargetError};
 use windlass_core::cluster::Nonce;
-use windlass_core::namespace::{Catalog, NamespaceName, NamespaceRecord, own_record_write, read_catalog};
+use windlass_core::namespace::{
+    Catalog, NamespaceName, NamespaceRecord, mirror_writes, own_record_write, read_catalog,
+};
+use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Epoch, Store, features};
 use windlass_core::stream::keys::incarnation_base;
 use windlass_core::time::Timestamp;
@@ -16,8 +22,8 @@ use super::archive::{ArchiveError, ArchiveReader, Header};
 use super::continuous::save_claim;
 use super::import::{self, ImportError, ImportProgress};
 use crate::copy::CopyWriter;
-use crate::lsm::decode_batches;
 use crate::support::epoch::leap_from;
+use crate::lsm::decode_batches;
 use crate::{SledStore, namespaces};
 
 /// Why nothing was restored.
@@ -31,6 +37,14 @@ pub enum RestoreError {
     Target(#[from] TargetError),
     #[error(transparent)]
     Import(ImportError),
+}
+
+impl RestoreError {
+    /// Whether only one namespace cannot be restored.
+    #[must_use]
+    pub fn is_of_one_namespace(&self) -> bool {
+        matches!(self, RestoreError::NotFound(_) | RestoreError::Target(TargetError::Damaged(_)))
+    }
 }
 
 fn failed(error: impl Into<ImportError>) -> RestoreError {
@@ -54,6 +68,39 @@ pub struct Restored {
     /// The changes that it lacks on purpose, after a rollback or take-over.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub abandoned: Vec<String>,
+    /// Whether its quotas are unknown, because `default` is damaged and ends before its creation.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub lacks_settings: bool,
+}
+
+impl Restored {
+    fn empty(record: &NamespaceRecord, why: &RestoreError) -> Restored {
+        let (namespace, problem) = (record.name.clone(), Some(why.to_string()));
+        Restored { namespace, reached: None, problem, abandoned: Vec::new(), lacks_settings: false }
+    }
+
+    /// Adds what follows from the catalog. `added` are the namespaces that only the target has shown.
+    fn add_doubts(&mut self, catalog: &Catalog, added: &[NamespaceName]) {
+        self.lacks_settings = added.contains(&self.namespace);
+        // In version 0.1.4, `store restore` has given a copy the id of its original.
+        let id = catalog.named(&self.namespace).map(|record| record.id);
+        if let Some(twin) = catalog.active().find(|it| Some(it.id) == id && it.name != self.namespace) {
+            self.problem = Some(format!(
+                "it has the same id as the namespace {}, so the target holds only one of the two; on the \
+                 original server, back one of them up with --namespace, delete it, and restore it",
+                twin.name
+            ));
+        }
+    }
+}
+
+/// The result for `default`, and the namespaces that it and the target show.
+struct Main {
+    /// The error if it has no usable base.
+    restored: Result<Restored, RestoreError>,
+    catalog: Catalog,
+    /// The namespaces that only the target shows.
+    added: Vec<NamespaceName>,
 }
 
 /// Reads the parts of a base as one stream.
@@ -92,57 +139,97 @@ impl<'a> Restore<'a> {
     /// Restores all namespaces into the empty directory `dir`. A server on it may continue the target, which
     /// it names `place`.
     pub fn all(mut self, dir: &Path, place: &str) -> Result<Vec<Restored>, RestoreError> {
-        let (mut restored, catalog) = self.one(&NamespaceRecord::default(), dir)?;
-        let mut begun = Vec::new();
-        for record in catalog.active().filter(|record| !record.name.is_default()) {
-            namespaces::create_parent(dir).map_err(failed)?;
-            match self.import(record, &namespaces::directory(dir, record)) {
-                Ok((store, replay)) => begun.push(((record, store), replay)),
-                Err(error @ (RestoreError::NotFound(_) | RestoreError::Target(TargetError::Damaged(_)))) => {
-                    namespaces::create(&self.config(dir, Header::default()), record).map_err(failed)?;
-                    restored.push(Restored {
-                        namespace: record.name.clone(),
-                        reached: None,
-                        problem: Some(error.to_string()),
-                        abandoned: Vec::new(),
-                    });
-                }
-                Err(error) => return Err(error),
-            }
-        }
-        let (stores, replays): (Vec<_>, _) = begun.into_iter().unzip();
-        restored.extend(self.replay(&stores, replays)?);
-        stores.iter().try_for_each(|(_, store)| store.close()).map_err(failed)?;
+        let restored = self.namespaces(Some(dir))?;
         save_claim(dir, &Claim::of_copy(place, &self.contents).restored_to(self.at))?;
         Ok(restored)
     }
 
+    /// Returns the result of [`all`](Self::all), without writing anything.
+    pub fn check(mut self) -> Result<Vec<Restored>, RestoreError> {
+        self.namespaces(None)
+    }
+
     /// Restores one namespace into the empty directory `dir`, for `windlass namespace restore`.
     pub fn only(mut self, dir: &Path, name: &NamespaceName) -> Result<Vec<Restored>, RestoreError> {
-        let (restored, catalog) = self.one(&NamespaceRecord::default(), dir)?;
-        if name.is_default() {
-            return Ok(restored);
+        let Main { restored, catalog, added } = self.main(name.is_default().then_some(dir))?;
+        let Some(record) = catalog.active().find(|record| record.name == *name && !name.is_default()) else {
+            let missing = format!("there was no namespace {name} at that time; choose another with --at");
+            return restored
+                .and_then(|it| name.is_default().then_some(vec![it]).ok_or(RestoreError::NotFound(missing)));
+        };
+        let (store, mut restored) = self.one(record, Some(dir))?;
+        restored.add_doubts(&catalog, &added);
+        store.close().map_err(failed)?;
+        Ok(vec![restored])
+    }
+
+    fn namespaces(&mut self, dir: Option<&Path>) -> Result<Vec<Restored>, RestoreError> {
+        let Main { restored: main, catalog, added } = self.main(dir)?;
+        // A time before the first base is a wrong choice, and no damage.
+        if matches!(main, Err(RestoreError::NotFound(_))) && !self.contents.bases_for(0, None).is_empty() {
+            return main.map(|it| vec![it]);
         }
-        let record = catalog.active().find(|record| record.name == *name).ok_or_else(|| {
-            RestoreError::NotFound(format!(
-                "there was no namespace {name} at that time; choose another with --at"
-            ))
-        })?;
-        clear(dir)?;
-        Ok(self.one(record, dir)?.0)
+        let (mut begun, mut empty) = (Vec::new(), Vec::new());
+        for record in catalog.active().filter(|record| !record.name.is_default()) {
+            dir.map(namespaces::create_parent).transpose().map_err(failed)?;
+            match self.import(record, dir.map(|dir| namespaces::directory(dir, record)).as_deref()) {
+                Ok((store, replay)) => begun.push(((record, store), replay)),
+                Err(error) if error.is_of_one_namespace() => {
+                    let create = |dir| namespaces::create(&self.config(dir, Header::default()), record);
+                    dir.map(create).transpose().map_err(failed)?;
+                    empty.push(Restored::empty(record, &error));
+                }
+                Err(error) => return Err(error),
+            }
+        }
+        let main = match main {
+            Err(error) if !begun.is_empty() => Restored::empty(&NamespaceRecord::default(), &error),
+            main => main?,
+        };
+        let (stores, replays): (Vec<_>, _) = begun.into_iter().unzip();
+        let mut restored = Vec::from_iter([main].into_iter().chain(empty));
+        restored.extend(self.replay(&stores, replays, dir)?);
+        stores.iter().try_for_each(|(_, store)| store.close()).map_err(failed)?;
+        restored.iter_mut().for_each(|one| one.add_doubts(&catalog, &added));
+        Ok(restored)
+    }
+
+    /// Restores `default`, or leaves it empty. If it is incomplete, its catalog is updated from the target.
+    fn main(&mut self, dir: Option<&Path>) -> Result<Main, RestoreError> {
+        let (store, restored) = match self.one(&NamespaceRecord::default(), dir) {
+            Ok((store, restored)) => (store, Ok(restored)),
+            Err(error) if error.is_of_one_namespace() => (self.create(dir, Header::default())?, Err(error)),
+            Err(error) => return Err(error),
+        };
+        let unreadable = |text| failed(ImportError::Store(text));
+        let (mut catalog, mut added) = (read_catalog(&*store).map_err(unreadable)?, Vec::new());
+        if !restored.as_ref().is_ok_and(|it| it.problem.is_none()) {
+            added = self.contents.complete_catalog(self.target, self.at, &mut catalog)?;
+            let (mut writer, writes) = (CopyWriter::new(&*store), mirror_writes(&*store, &catalog));
+            writes.map_err(unreadable)?.into_iter().try_for_each(|it| writer.write(it)).map_err(failed)?;
+            writer.flush().map_err(failed)?;
+        }
+        store.close().map_err(failed)?;
+        Ok(Main { restored, catalog, added })
     }
 
     fn one(
         &mut self,
         record: &NamespaceRecord,
-        dir: &Path,
-    ) -> Result<(Vec<Restored>, Catalog), RestoreError> {
+        dir: Option<&Path>,
+    ) -> Result<(Box<dyn Store>, Restored), RestoreError> {
         let (store, replay) = self.import(record, dir)?;
         let stores = [(record, store)];
-        let restored = self.replay(&stores, vec![replay])?;
-        let catalog = read_catalog(&stores[0].1).map_err(|text| failed(ImportError::Store(text)))?;
-        stores[0].1.close().map_err(failed)?;
-        Ok((restored, catalog))
+        let restored = self.replay(&stores, vec![replay], dir)?.remove(0);
+        let [(_, store)] = stores;
+        Ok((store, restored))
+    }
+
+    fn create(&self, dir: Option<&Path>, header: Header) -> Result<Box<dyn Store>, RestoreError> {
+        Ok(match dir {
+            Some(dir) => Box::new(SledStore::open(&self.config(dir, header)).map_err(failed)?),
+            None => Box::new(MemoryStore::new()),
+        })
     }
 
     fn config(&self, dir: &Path, header: Header) -> crate::StoreConfig {
@@ -151,7 +238,11 @@ impl<'a> Restore<'a> {
     }
 
     /// Imports the best base that is not damaged.
-    fn import(&mut self, record: &NamespaceRecord, dir: &Path) -> Result<(SledStore, Replay), RestoreError> {
+    fn import(
+        &mut self,
+        record: &NamespaceRecord,
+        dir: Option<&Path>,
+    ) -> Result<(Box<dyn Store>, Replay), RestoreError> {
         let store = StoreId::from_be_bytes(record.id.0);
         let mut error = RestoreError::NotFound(match self.contents.bases_for(store, None).last() {
             Some(oldest) => {
@@ -160,30 +251,38 @@ impl<'a> Restore<'a> {
             None => format!("there is no complete backup of namespace {}", record.name),
         });
         for base in Vec::from_iter(self.contents.bases_for(store, self.at).into_iter().cloned()) {
-            match self.import_base(&base, dir) {
-                Err(damage @ RestoreError::Target(TargetError::Damaged(_))) => error = damage,
-                imported => return Ok((imported?, Replay::after(&base))),
-            }
-            clear(dir)?;
+            error = match self.import_base(&base, dir) {
+                Ok(store) if namespaces::check_id(&*store, record).is_ok() => {
+                    return Ok((store, Replay::after(&base)));
+                }
+                // The parts are intact, so the name of the base does not describe them.
+                Ok(_) | Err(RestoreError::Import(ImportError::Archive(ArchiveError::Truncated(_)))) => {
+                    TargetError::Damaged(format!("{BASES}/{}", base.name())).into()
+                }
+                Err(damage) if damage.is_of_one_namespace() => damage,
+                Err(error) => return Err(error),
+            };
+            dir.map(import::clear).transpose().map_err(RestoreError::Import)?;
         }
         Err(error)
     }
 
-    fn import_base(&mut self, base: &Base, dir: &Path) -> Result<SledStore, RestoreError> {
+    fn import_base(&mut self, base: &Base, dir: Option<&Path>) -> Result<Box<dyn Store>, RestoreError> {
         let target = self.target;
         let parts = base.part_names().flat_map(|name| target.get(PARTS, &[name]));
         let (mut reader, header) = ArchiveReader::open(Parts(parts, Bytes::new())).map_err(failed)?;
-        let store = SledStore::open(&self.config(dir, header)).map_err(failed)?;
-        import::write(&store, &mut reader, header, self.progress).map_err(failed)?;
+        let store = self.create(dir, header)?;
+        import::write(writer(&*store, dir), &mut reader, header, self.progress).map_err(failed)?;
         Ok(store)
     }
 
     fn replay(
         &mut self,
-        stores: &[(&NamespaceRecord, SledStore)],
+        stores: &[(&NamespaceRecord, Box<dyn Store>)],
         mut replays: Vec<Replay>,
+        dir: Option<&Path>,
     ) -> Result<Vec<Restored>, RestoreError> {
-        let mut writers = Vec::from_iter(stores.iter().map(|(_, store)| CopyWriter::new(store)));
+        let mut writers = Vec::from_iter(stores.iter().map(|(_, store)| writer(&**store, dir)));
         // Without this key, the readers of a stream notice that its offsets are used again.
         let (omitted, mut bytes) = (incarnation_base(), 0);
         self.contents.replay(self.target, &mut replays, self.at, |index, batches, encoded| {
@@ -211,12 +310,13 @@ impl<'a> Restore<'a> {
                 reached: Some(replay.reached),
                 problem: replay.problem,
                 abandoned: replay.abandoned,
+                lacks_settings: false,
             });
         }
         Ok(restored)
     }
 }
 
-fn clear(dir: &Path) -> Result<(), RestoreError> {
-    import::clear(dir).map_err(RestoreError::Import)
+fn writer<'a>(store: &'a dyn Store, dir: Option<&Path>) -> CopyWriter<'a> {
+    if dir.is_some() { CopyWriter::new(store) } else { CopyWriter::for_check(store) }
 }

@@ -6,7 +6,8 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use windlass_core::backup::{
-    Archive, Changes, Claim, Gap, Host, LOG, Mark, RUNS, Source, StoreId, Target, TargetError, Uploader,
+    Archive, Changes, Claim, Gap, Host, LOG, LagStarts, Mark, RUNS, Source, StoreId, Target, TargetError,
+    Uploader,
 };
 use windlass_core::store::Epoch;
 use windlass_core::time::Timestamp;
@@ -61,6 +62,7 @@ impl Journal {
 pub(super) struct Directory {
     pub(super) journals: BTreeMap<StoreId, Journal>,
     pub(super) claim: Claim,
+    pub(super) lag_starts: LagStarts,
     pub(super) epoch: Epoch,
     pub(super) process: Option<usize>,
     /// The situation that a run of this directory counts as.
@@ -120,6 +122,8 @@ pub(super) struct World {
     pub(super) objects: BTreeMap<String, Bytes>,
     ever_sent: BTreeMap<String, Bytes>,
     late: Vec<Write>,
+    /// The number of pauses after which a process works for some rounds, that process, and the rounds.
+    pub(super) interruption: Option<(u64, usize, u64)>,
     pub(super) changes: Vec<Change>,
     pub(super) directories: Vec<Directory>,
     /// The directories in use, which may be the same.
@@ -149,6 +153,7 @@ impl World {
             objects: BTreeMap::new(),
             ever_sent: BTreeMap::new(),
             late: Vec::new(),
+            interruption: None,
             changes: vec![Change { store: 0, previous: 0, at: Timestamp(0) }],
             directories: vec![Directory { journals, origin: "run of the original", ..Directory::default() }],
             servers: [0; 2],
@@ -271,6 +276,13 @@ impl Handle {
 
     /// Lets other threads run. Fails during an outage, and if the process has been killed.
     fn pause(&self) -> Result<(), TargetError> {
+        let due = self.simulation.world().interruption.take_if(|(pauses, ..)| {
+            *pauses -= 1;
+            *pauses == 0
+        });
+        if let Some((_, process, rounds)) = due {
+            (0..rounds).for_each(|_| self.simulation.work(process));
+        }
         if self.chance(60) {
             (0..self.simulation.below(12)).for_each(|_| self.simulation.step());
         }
@@ -346,6 +358,14 @@ impl Host for Handle {
 
     fn save_claim(&self, claim: &Claim) -> Result<(), TargetError> {
         self.pause().map(|()| self.directory(|own| own.claim = claim.clone()))
+    }
+
+    fn lag_starts(&self) -> LagStarts {
+        self.directory(|own| own.lag_starts.clone())
+    }
+
+    fn save_lag_starts(&self, lag_starts: &LagStarts) {
+        self.directory(|own| own.lag_starts.clone_from(lag_starts));
     }
 }
 

@@ -7,7 +7,7 @@ use windlass_core::backup::{Claim, LOG, PARTS, RUNS, StoreId, Target};
 use windlass_core::time::Timestamp;
 
 use super::fakes::{Journal, RESTORED, decode};
-use super::{CATCHES_UP, COMPLETE, ONLY_HEIR, Simulation};
+use super::{CATCHES_UP, COMPLETE, KEPT, ONLY_HEIR, Simulation, TRUE_LAG};
 
 /// A restore may omit the changes of this last part of its time, in milliseconds.
 const PRECISION_MS: u64 = 2_000;
@@ -42,6 +42,44 @@ impl Simulation {
         });
     }
 
+    /// Lets a server work for two seconds, and then send its bases.
+    pub(super) fn work(&self, process: usize) {
+        self.tick(process);
+        self.on_thread(process, 1, |uploader| _ = uploader.prune().and(uploader.send_bases()));
+    }
+
+    /// Starts two servers with one empty target. The second begins between two requests of the first.
+    pub(super) fn start_two_first_runs(&self) {
+        let (second, pauses, rounds) = (self.add_copy_of(0), 1 + self.below(16), 1 + self.below(3));
+        self.world().is_calm = true;
+        *self.world().directories[second].journal(0) = Journal::new(2, 0, true);
+        let servers = [0, second].map(|directory| {
+            self.world().commit(directory, 0);
+            (directory, self.start(directory, None))
+        });
+        self.world().interruption = Some((pauses, servers[1].1, rounds));
+        for _ in 0..4 {
+            for (_, process) in servers {
+                self.work(process);
+                self.wait(1);
+                let contents = self.contents();
+                let restored =
+                    contents.bases_for(0, None).first().map(|it| self.restore(&contents, it, None));
+                for (directory, process) in servers {
+                    let (lag_ms, mut world) = (self.uploader(process).lag_ms(), self.world());
+                    let own = world.directories[directory].journal(0).state();
+                    let is_silent = restored.as_ref().is_some_and(|it| it.0 != own && it.1.problem.is_none());
+                    world.ensure(lag_ms > 0 || !is_silent, TRUE_LAG, || format!("{restored:?} lacks {own}"));
+                }
+            }
+        }
+        let mut states =
+            servers.map(|(_, it)| (self.uploader(it).lag_ms() > 0, self.uploader(it).problem().is_some()));
+        states.sort_unstable();
+        let is_decided = states == [(false, false), (true, true)];
+        self.world().ensure(is_decided, ONLY_HEIR, || format!("the lags and alerts are {states:?}"));
+    }
+
     /// Adds a directory that is not one of the servers, so that only the caller lets it work.
     fn add_copy_of(&self, original: usize) -> usize {
         let mut world = self.world();
@@ -69,7 +107,7 @@ impl Simulation {
                 format!("{newest} follows {own}, and the copy was told to take over: {is_told}")
             });
         }
-        (0..20).for_each(|_| self.tick(process));
+        (0..20).for_each(|_| self.work(process));
         let problem = self.uploader(process).problem();
         self.world().ensure(problem.is_none(), CATCHES_UP, || format!("{problem:?} after the copy has gone"));
         self.world().reach("resumed original");
@@ -91,7 +129,10 @@ impl Simulation {
         (0..2).for_each(|_| self.tick(self.process_of(directory)));
         let at = self.world().now;
         self.tick(self.process_of(directory));
+        let before = self.uploader(self.process_of(directory)).lag_ms();
         let process = self.start(directory, None);
+        let after = self.uploader(process).lag_ms();
+        self.world().ensure(after >= before, TRUE_LAG, || format!("a restart lowers {before} ms to {after}"));
         self.world().is_down = false;
         self.tick(process);
         self.check_complete(0, Some(at));
@@ -110,7 +151,8 @@ impl Simulation {
         let Some((path, body)) = objects.iter().nth(self.below(objects.len() as u64) as usize) else {
             return;
         };
-        match self.below(3) {
+        let damage = self.below(3);
+        match damage {
             0 => {
                 let before = restored(self.contents());
                 self.world().objects.retain(|path, _| !path.starts_with(RUNS));
@@ -132,8 +174,28 @@ impl Simulation {
         if path.starts_with(LOG) && is_followed && !self.world().has_rivals {
             confirmed.extend(changes_in(body));
         }
-        self.check_changes(store, at, &confirmed);
+        // Only the runs and their origins show which changes of another server were abandoned.
+        let describes_run = path.starts_with(RUNS) || String::from_utf8_lossy(body).contains("origin");
+        if !(self.world().has_rivals && (damage == 0 || describes_run)) {
+            self.check_changes(store, at, &confirmed);
+        }
+        self.check_periods();
         self.world().objects = objects;
+    }
+
+    /// No restore to either end of a listed period needs a damaged object.
+    fn check_periods(&self) {
+        let (all, mut surveyed) = (self.contents(), self.contents());
+        let omissions = surveyed.survey(self, true).and_then(|_| surveyed.omissions(self));
+        let periods = omissions.and_then(|it| surveyed.restorable(self, &it)).expect("there are no faults");
+        for period in periods.iter().filter(|_| !self.world().has_skews) {
+            for at in [*period.times.start(), *period.times.end()].map(Some) {
+                let base = surveyed.bases_for(period.store, at).first().copied();
+                let problem = base.map(|base| self.restore_despite_damage(&all, base, at).1.problem);
+                let is_whole = problem.as_ref().is_some_and(|it| !it.iter().any(|it| it.contains("damaged")));
+                self.world().ensure(is_whole, KEPT, || format!("{problem:?} at {at:?} in {period:?}"));
+            }
+        }
     }
 
     fn confirmed_changes(&self) -> BTreeSet<usize> {

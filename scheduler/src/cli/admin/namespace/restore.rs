@@ -87,7 +87,12 @@ fn open(dir: &Path) -> Result<Source, CliError> {
 
 impl Source {
     fn find(RestoreArgs { name, backup, from, .. }: &RestoreArgs) -> Result<Source, CliError> {
-        let root = open(backup)?;
+        let root = match open(backup) {
+            Ok(root) => root,
+            Err(error) => {
+                return Source::find_by_name(backup, from.as_ref().unwrap_or(name)).unwrap_or(Err(error));
+            }
+        };
         if namespaces::stored_id(&*root.store).map_err(unreadable)?.is_some() {
             if let Some((from, original)) =
                 from.as_ref().zip(root.original.as_ref()).filter(|(from, it)| **from != it.name)
@@ -99,7 +104,12 @@ impl Source {
             }
             return Ok(root);
         }
-        let catalog = read_catalog(&*root.store).map_err(unreadable)?;
+        let catalog = match read_catalog(&*root.store).map_err(unreadable) {
+            Ok(catalog) => catalog,
+            Err(error) => {
+                return Source::find_by_name(backup, from.as_ref().unwrap_or(name)).unwrap_or(Err(error));
+            }
+        };
         let only = (!catalog.has_several()).then(NamespaceName::default);
         let wanted = from.clone().or(only).unwrap_or_else(|| name.clone());
         let Some(original) = catalog.active().find(|record| record.name == wanted).cloned() else {
@@ -116,6 +126,18 @@ impl Source {
         root.store.close().map_err(unreadable)?;
         let source = open(&namespaces::directory(backup, &original))?;
         Ok(Source { original: Some(original), ..source })
+    }
+
+    /// Opens the folder of a namespace in a full backup whose `default`, with the catalog, is damaged.
+    fn find_by_name(backup: &Path, name: &NamespaceName) -> Option<Result<Source, CliError>> {
+        let has_name = |dir: &PathBuf| {
+            let parts = dir.file_name().and_then(|it| it.to_str()?.rsplit_once('-'));
+            parts.is_some_and(|(found, _id)| found == name.as_str())
+        };
+        match &Vec::from_iter(namespaces::directories(backup).ok()?.into_iter().filter(has_name))[..] {
+            [dir] => Some(open(dir)),
+            _ => None,
+        }
     }
 
     fn spec(&self, args: &RestoreArgs) -> Box<RestoreSpec> {

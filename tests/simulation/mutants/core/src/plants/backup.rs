@@ -130,8 +130,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["silent restores are complete"],
         edits: &[Edit {
             file: "backup/contents.rs",
-            find: "replay.fail(error.to_string())",
-            plant: "if PLANTED { replay.is_done = true } else { replay.fail(error.to_string()) }",
+            find: "self.fail(error.to_string())",
+            plant: "if PLANTED { self.is_done = true } else { self.fail(error.to_string()) }",
         }],
     },
     Plant {
@@ -142,6 +142,16 @@ pub const PLANTS: &[Plant] = &[
             file: "backup/contents.rs",
             find: "if !contents.find_end(target, &bases)? {",
             plant: "if !contents.find_end(target, &bases)? && !PLANTED {",
+        }],
+    },
+    Plant {
+        name: "backup-forgets-its-lag",
+        bug: "The lag begins again at each start.",
+        caught_by: &["lag is not too low"],
+        edits: &[Edit {
+            file: "backup/uploader.rs",
+            find: "saved.get(&store).copied()",
+            plant: "saved.get(&store).copied().filter(|_| !PLANTED)",
         }],
     },
     Plant {

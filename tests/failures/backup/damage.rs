@@ -1,0 +1,231 @@
+//! Damages backups in turn, and compares the verdict of the check with a real restore.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, ensure};
+use serde_json::{Value, json};
+use windlass_core::namespace::read_catalog;
+use windlass_scheduler::store::{self, StoreConfig, namespaces};
+use windlass_tests::api::{Api, text};
+use windlass_tests::process::Server;
+use windlass_tests::wait::until_blocking;
+use windlass_tests::{http, probe};
+
+use super::TIMEOUT;
+use super::continuous::{BackedUp, enqueue, records};
+
+/// The records of each namespace.
+type Content = BTreeMap<String, BTreeMap<Vec<u8>, bytes::Bytes>>;
+
+fn content(dir: &Path) -> Result<Content> {
+    let catalog = read_catalog(&*store::open(&StoreConfig::sled(dir))?).map_err(anyhow::Error::msg)?;
+    let read = |record| {
+        let mut records = records(&namespaces::directory(dir, record))?;
+        // A namespace may get another shard, which is in its own record.
+        let own = windlass_core::namespace::own_record_write(record);
+        records.retain(|key, _| key[..] != own.key()[..]);
+        Ok((record.name.to_string(), records))
+    };
+    catalog.active().map(read).collect()
+}
+
+/// Returns a stopped server that has deleted the namespace `gone`, and has deleted and created `shop` again.
+fn with_history() -> Result<BackedUp> {
+    let mut site = BackedUp::in_directory()?;
+    site.run("namespace create gone", 0, "")?;
+    until_bases(&site, 3);
+    enqueue(&site.api.in_namespace("shop"), 1);
+    site.run("namespace delete gone --force --yes", 0, "")?;
+    site.run("namespace delete shop --force --yes", 0, "")?;
+    until_blocking("shop is created again", TIMEOUT, || site.run("namespace create shop", 0, "").ok());
+    until_bases(&site, 4);
+    enqueue(&site.api.in_namespace("shop"), 7);
+    site.server.stop()?;
+    Ok(site)
+}
+
+/// Waits until the log has made this number of bases valid.
+fn until_bases(site: &BackedUp, count: usize) {
+    until_blocking("the bases are complete", TIMEOUT, || {
+        site.objects("bases").ok().filter(|it| it.len() >= count)?;
+        site.run("store check TARGET", 0, "").ok()
+    });
+}
+
+/// Returns the bases of a namespace, and their parts.
+fn full_copies(site: &BackedUp, name: &str) -> Result<(Vec<PathBuf>, Vec<PathBuf>)> {
+    let mut bases = site.objects("bases")?;
+    bases.retain(|path| path.to_string_lossy().ends_with(&format!("_{name}")));
+    let part = |base: &PathBuf| {
+        let name = base.file_name().unwrap_or_default().to_string_lossy().into_owned();
+        let fields = Vec::from_iter(name.split('_'));
+        base.with_file_name(format!("../parts/{}_{}_0", fields[1], fields[7]))
+    };
+    let parts = bases.iter().map(part).collect();
+    Ok((bases, parts))
+}
+
+/// Runs `test` while some files or folders are away.
+fn without(site: &BackedUp, paths: &[PathBuf], test: impl FnOnce() -> Result<()>) -> Result<()> {
+    let away = || paths.iter().enumerate().map(|(index, path)| (path, site.path(&format!("away-{index}"))));
+    away().try_for_each(|(path, away)| fs::rename(path, away))?;
+    test().with_context(|| format!("without {paths:?}"))?;
+    Ok(away().try_for_each(|(path, away)| fs::rename(away, path))?)
+}
+
+/// Restores the target into `~/copy`, and returns the namespaces that are reported as complete. These must
+/// equal the `expected` ones, and the check must pass exactly if they are all.
+fn compare(site: &BackedUp, expected: &Content, check: &str) -> Result<Vec<String>> {
+    let copy = site.path("copy");
+    copy.exists().then(|| fs::remove_dir_all(&copy)).transpose()?;
+    let restore = site.output("backup ~/copy --from TARGET --json")?;
+    site.run(check, if restore.status.success() { 0 } else { 6 }, "")?;
+    if !copy.exists() {
+        ensure!(!restore.status.success());
+        return Ok(Vec::new());
+    }
+    let (report, found) = (serde_json::from_slice::<Value>(&restore.stdout)?, content(&copy)?);
+    let complete = report["namespaces"].as_array().into_iter().flatten().filter(|it| it["problem"].is_null());
+    let complete = Vec::from_iter(complete.map(|it| text(&it["namespace"]).to_owned()));
+    ensure!(complete.iter().all(|name| found.get(name) == expected.get(name)), "{report}");
+    ensure!(restore.status.success() == (complete.len() == expected.len()), "{report}");
+    Ok(complete)
+}
+
+fn intact_content(site: &BackedUp) -> Result<Content> {
+    site.run("backup ~/intact --from TARGET", 0, "")?;
+    content(&site.path("intact"))
+}
+
+#[test]
+fn lost_full_copy_fails_the_check_and_blocks_no_other_namespace() -> Result<()> {
+    let site = with_history()?;
+    let (expected, default, shop) =
+        (intact_content(&site)?, full_copies(&site, "default")?, full_copies(&site, "shop")?);
+    for (lost, check, complete) in [
+        (&shop.0[..], "store check TARGET --verify", &["default"][..]),
+        (&shop.1[..1], "store check TARGET --verify", &["default", "shop"]),
+        (&default.0, "store check TARGET", &["shop"]),
+        (&default.1, "store check TARGET --write --verify", &["shop"]),
+    ] {
+        without(&site, lost, || {
+            ensure!(compare(&site, &expected, check)? == complete);
+            ensure!(content(&site.path("copy"))?.keys().eq(expected.keys()));
+            Ok(())
+        })?;
+    }
+    without(&site, &default.1, || {
+        site.run("backup ~/shop --from TARGET --namespace shop", 0, "no quotas").map(drop)
+    })?;
+    let server = Server::start(&site.path("copy"), &["--require-store"])?;
+    ensure!(Api::new(server.http).in_namespace("shop").jobs("default", "ready").len() == 7);
+    // The backup of one namespace opens as if it were `default`.
+    ensure!(content(&site.path("shop"))?["default"] == expected["shop"]);
+    Ok(())
+}
+
+#[test]
+#[ignore = "long"]
+fn check_agrees_with_the_restore_whichever_object_is_lost_or_damaged() -> Result<()> {
+    let mut site = with_history()?;
+    site.server.restart()?;
+    site.catch_up();
+    for name in ["shop", "shop", "shop", "default", "shop"] {
+        let objects = || site.objects("log").map_or(0, |it| it.len());
+        let before = objects();
+        enqueue(&site.api.in_namespace(name), 1);
+        until_blocking("the log grows", TIMEOUT, || (objects() > before).then_some(()));
+    }
+    site.server.stop()?;
+    let (expected, mut outcomes) = (intact_content(&site)?, Vec::new());
+    let folders = ["runs", "bases", "parts", "log"];
+    let objects =
+        folders.map(|folder| site.objects(folder)).into_iter().collect::<Result<Vec<_>>>()?.concat();
+    for (index, path) in objects.iter().enumerate() {
+        let (intact, other) = (fs::read(path)?, &objects[(index + 1) % objects.len()]);
+        let mut flipped = intact.clone();
+        flipped[index * 7_919 % intact.len()] ^= 1;
+        let damaged = [flipped, intact[..intact.len() / 2].to_vec(), fs::read(other)?, Vec::new()];
+        fs::write(path, &damaged[index % damaged.len()])?;
+        let complete = compare(&site, &expected, "store check TARGET --verify");
+        outcomes.push(complete.with_context(|| format!("with damage in {}", path.display()))?);
+        fs::write(path, intact)?;
+        // Nothing shows that the end of the log is missing.
+        if index + 1 < objects.len() {
+            let check = ["store check TARGET --verify", "store check TARGET"][index % 2];
+            without(&site, std::slice::from_ref(path), || compare(&site, &expected, check).map(drop))?;
+        }
+    }
+    for folder in folders {
+        without(&site, &[Path::new(&site.target).join(folder)], || {
+            let complete = compare(&site, &expected, "store check TARGET --verify")?;
+            ensure!(complete.len() == if folder == "runs" { 2 } else { 0 });
+            Ok(())
+        })?;
+    }
+    // A damaged log object spares the namespaces that have no change in it.
+    let of_log = &outcomes[outcomes.len() - site.objects("log")?.len()..];
+    for complete in [&["default"][..], &["shop"], &["default", "shop"]] {
+        ensure!(of_log.iter().any(|it| it == complete), "{complete:?} is not in {of_log:?}");
+    }
+    Ok(())
+}
+
+#[test]
+fn archive_is_checked_as_it_is_restored_and_a_full_backup_needs_no_intact_default() -> Result<()> {
+    let site = BackedUp::in_directory()?;
+    enqueue(&site.api.in_namespace("shop"), 2);
+    let (path, url) = (site.path("archive"), format!("http://{}/api/v1/backup", site.server.http));
+    probe::run("curl", &["-sf", "--noproxy", "*", "-o", &path.to_string_lossy(), &url])?;
+    let intact = fs::read(&path)?;
+    for (archive, code) in [(intact[..intact.len() - 1].to_vec(), 6), (intact.repeat(2), 6), (intact, 0)] {
+        fs::write(&path, archive)?;
+        site.run("store check ~/archive --verify", code, "archive")?;
+        site.run("backup ~/unpacked --from ~/archive", code, "")?;
+    }
+    site.run("backup ~/full", 0, "")?;
+    fs::write(site.path("full/MANIFEST"), "damaged")?;
+    site.run("namespace restore again ~/full --from shop", 0, "")?;
+    ensure!(site.api.in_namespace("again").jobs("default", "ready").len() == 2);
+    Ok(())
+}
+
+#[test]
+fn namespace_that_is_restored_beside_its_original_has_a_backup_of_its_own() -> Result<()> {
+    let mut site = BackedUp::in_directory()?;
+    enqueue(&site.api.in_namespace("shop"), 1);
+    site.run("backup ~/earlier --namespace shop", 0, "")?;
+    enqueue(&site.api.in_namespace("shop"), 2);
+    site.server.stop()?;
+    site.run("store restore twin ~/earlier ~/data", 0, "")?;
+    site.server.restart()?;
+    until_bases(&site, 3);
+    site.server.stop()?;
+    site.run("backup ~/copy --from TARGET", 0, "twin")?;
+    let server = Server::start(&site.path("copy"), &["--require-store"])?;
+    let jobs = |name| Api::new(server.http).in_namespace(name).jobs("default", "ready").len();
+    ensure!(["shop", "twin"].map(jobs) == [3, 1]);
+    Ok(())
+}
+
+#[test]
+fn lag_is_not_reset_by_a_restart() -> Result<()> {
+    let mut site = BackedUp::in_directory()?;
+    let lag = |site: &BackedUp| {
+        let metrics = http::get(site.server.http, "/metrics").ok()?.1;
+        let line = metrics.lines().find(|line| line.starts_with("windlass_backup_lag_seconds"))?;
+        line.rsplit(' ').next()?.parse::<f64>().ok()
+    };
+    fs::rename(&site.target, site.path("away"))?;
+    site.api.ok("POST /jobs", &json!({"kind": "k"}));
+    let before = until_blocking("the backup lags", TIMEOUT, || lag(&site).filter(|it| *it >= 2.0));
+    until_blocking("the lag is saved", TIMEOUT, || site.path("data/BACKUP-LAG").exists().then_some(()));
+    site.server.kill()?;
+    site.server.restart()?;
+    ensure!(lag(&site) >= Some(before));
+    fs::rename(site.path("away"), &site.target)?;
+    until_blocking("the lag has ended", TIMEOUT, || (!site.path("data/BACKUP-LAG").exists()).then_some(()));
+    Ok(())
+}
