@@ -16,9 +16,9 @@ use windlass_core::store::{CommitError, ReadError, Store, Write, features};
 use windlass_core::time::Timestamp;
 
 use crate::copy::CopyWriter;
-use crate::support::epoch::{epoch_after, leap_from};
 use crate::lsm::{INCOMPLETE_COPY, INCOMPLETE_COPY_REFUSAL};
 use crate::sled::salvage::Salvage;
+use crate::support::epoch::{epoch_after, leap_from};
 use crate::{OpenError, SledStore, StoreConfig, examine, is_in, namespaces};
 
 /// Why no repaired store was written.

@@ -22,8 +22,8 @@ use super::archive::{ArchiveError, ArchiveReader, Header};
 use super::continuous::save_claim;
 use super::import::{self, ImportError, ImportProgress};
 use crate::copy::CopyWriter;
-use crate::support::epoch::leap_from;
 use crate::lsm::decode_batches;
+use crate::support::epoch::leap_from;
 use crate::{SledStore, namespaces};
 
 /// Why nothing was restored.
