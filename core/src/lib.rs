@@ -31,6 +31,7 @@
 //! - [`workflow`], [`step`]: the coordinator of workflows, and the stored steps and signals of jobs.
 //! - [`cluster`]: leader election for a shared store, and fencing of former owners.
 //! - [`backup`]: the rules of the continuous backup.
+//! - [`connection_memory`]: divides the memory for requests, responses and deliveries among connections.
 //! - [`repair`]: makes the records that were saved from a damaged store consistent.
 //! - [`horizon`]: suspends deletions after a jump of the clock, and in a paused copy.
 //! - [`series`]: the history of counters and histograms that the dashboard charts.
@@ -56,6 +57,8 @@ mod catalog;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
 mod codec;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod connection_memory;
 mod damage;
 mod ends;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -31,68 +31,41 @@ pub(crate) mod workflows;
 
 use std::borrow::Cow;
 use std::fmt::Debug;
-use std::sync::Arc;
 use std::time::Duration;
 
 use actix_web::dev::Payload;
 use actix_web::error::PayloadError;
 use actix_web::http::{StatusCode, header};
-use actix_web::{FromRequest, HttpRequest, HttpResponse, web};
+use actix_web::{FromRequest, HttpMessage, HttpRequest, HttpResponse, web};
 use bytes::{Bytes, BytesMut};
 use futures_util::future::LocalBoxFuture;
 use futures_util::{Stream, StreamExt};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
 use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::requests::{ApiError, ErrorCode, Request, RetryAdvice, body};
 
-use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
-use crate::sign_in;
+use crate::routes::RequestMemory;
+use crate::{CurrentTurn, Dashboard, Turn, sign_in};
 
 /// The maximum size of a body with one job. It leaves room for the payload, all options at their limits, and
 /// escapes in names.
 const JOB_BODY_BYTES_MAX: usize = limits::PAYLOAD_BYTES_MAX + 64 * 1024;
 /// The maximum size of a body with a batch, which is the same as for a native frame.
 const BATCH_BODY_BYTES_MAX: usize = limits::FRAME_BYTES_MAX;
-/// The maximum total size of the request bodies that are held in memory at a time. Beyond it, clients are
-/// asked to retry.
-const BODIES_BYTES_MAX: usize = 128 * 1024 * 1024;
 /// The timeout for receiving a body, so that a slow client cannot hold its share of the memory for ever.
 const BODY_TIME_MAX: Duration = Duration::from_secs(30);
-/// The number of bytes that one permit of [`BodyBudget`] represents.
-const BODY_SHARE: usize = 16 * 1024;
 
-/// Limits the memory for request bodies.
-pub(crate) struct BodyBudget(Arc<Semaphore>);
-
-impl Default for BodyBudget {
-    fn default() -> BodyBudget {
-        BodyBudget(Arc::new(Semaphore::new(BODIES_BYTES_MAX / BODY_SHARE)))
-    }
-}
-
-/// A request body, with the permits that account for its memory.
+/// A request body.
 pub(crate) struct LimitedBody {
     pub(crate) bytes: Bytes,
     /// Whether the body was too large and has been truncated.
     pub(crate) is_cut: bool,
-    _share: Option<OwnedSemaphorePermit>,
-}
-
-impl BodyBudget {
-    fn take(&self, bytes: usize) -> Result<OwnedSemaphorePermit, Problem> {
-        let shares = u32::try_from(bytes.div_ceil(BODY_SHARE)).unwrap_or(u32::MAX);
-        Arc::clone(&self.0).try_acquire_many_owned(shares).map_err(|_| {
-            ApiError::new(ErrorCode::Busy, "the server is receiving too many large requests; retry later")
-                .into()
-        })
-    }
 }
 
 /// An extractor for handlers whose request has a JSON body of at most `MAX` bytes.
@@ -109,7 +82,7 @@ impl<T: DeserializeOwned + 'static, const MAX: usize> FromRequest for JsonReques
     fn from_request(req: &HttpRequest, payload: &mut Payload) -> Self::Future {
         let (dashboard, req, payload) = (sign_in::caller_of(req), req.clone(), payload.take());
         Box::pin(async move {
-            let bytes = read_body(&dashboard, &req, payload, MAX).await?.bytes;
+            let bytes = read_body(&req, payload, MAX).await?.bytes;
             Ok(JsonRequest { body: body::object(&bytes)?, dashboard, req })
         })
     }
@@ -117,19 +90,17 @@ impl<T: DeserializeOwned + 'static, const MAX: usize> FromRequest for JsonReques
 
 /// Reads a body of at most `max` bytes.
 pub(crate) async fn read_body(
-    dashboard: &Dashboard,
     req: &HttpRequest,
     payload: impl Stream<Item = Result<Bytes, PayloadError>> + Unpin,
     max: usize,
 ) -> Result<LimitedBody, Problem> {
-    read_up_to(dashboard, req, payload, max, false).await
+    read_up_to(req, payload, max, false).await
 }
 
 /// Reads a body. If the body is larger than `max` bytes and `may_cut` is set, it is truncated instead of
 /// refused. The rest is still read and discarded, because some clients only read the response after they have
 /// sent everything.
 async fn read_up_to(
-    dashboard: &Dashboard,
     req: &HttpRequest,
     mut payload: impl Stream<Item = Result<Bytes, PayloadError>> + Unpin,
     max: usize,
@@ -141,7 +112,7 @@ async fn read_up_to(
     if !may_cut && announced.is_some_and(|length| length > max) {
         return Err(too_large());
     }
-    let mut share: Option<OwnedSemaphorePermit> = None;
+    let (mut memory, _turn) = (None, CurrentTurn::begin(req, Turn::Client, Turn::Server));
     let mut bytes = BytesMut::new();
     let mut is_cut = false;
     let read = async {
@@ -155,14 +126,7 @@ async fn read_up_to(
                 is_cut = true;
                 chunk.truncate(max - bytes.len());
             }
-            let held = share.as_ref().map_or(0, OwnedSemaphorePermit::num_permits) * BODY_SHARE;
-            if bytes.len() + chunk.len() > held {
-                let more = dashboard.gateway.shared.bodies.take(bytes.len() + chunk.len() - held)?;
-                match &mut share {
-                    Some(share) => share.merge(more),
-                    None => share = Some(more),
-                }
-            }
+            RequestMemory::grow(&mut memory, req, bytes.len() + chunk.len())?;
             bytes.extend_from_slice(&chunk);
         }
         Ok(())
@@ -183,7 +147,10 @@ async fn read_up_to(
         Cow::Owned(repaired) if may_be_json(req) => Some(Bytes::from(repaired)),
         _ => None,
     };
-    Ok(LimitedBody { bytes: repaired.unwrap_or_else(|| bytes.freeze()), is_cut, _share: share })
+    if let Some(memory) = memory {
+        req.extensions_mut().insert(memory);
+    }
+    Ok(LimitedBody { bytes: repaired.unwrap_or_else(|| bytes.freeze()), is_cut })
 }
 
 /// Returns whether the body may be JSON: its content type is JSON, is missing, or is the form type that curl

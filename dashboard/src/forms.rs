@@ -36,11 +36,7 @@ pub(crate) const ENCODED_SUFFIX: &str = ":encoded";
 pub(crate) struct Fields(Vec<(String, String)>);
 
 impl Fields {
-    async fn read(
-        dashboard: &Dashboard,
-        req: &HttpRequest,
-        payload: web::Payload,
-    ) -> Result<Fields, Problem> {
+    async fn read(req: &HttpRequest, payload: web::Payload) -> Result<Fields, Problem> {
         if req
             .headers()
             .get(header::CONTENT_TYPE)
@@ -50,7 +46,7 @@ impl Fields {
                 "send the form as application/x-www-form-urlencoded; with curl, use -d instead of -F",
             ));
         }
-        let body = read_body(dashboard, req, payload, FORM_BYTES_MAX).await?;
+        let body = read_body(req, payload, FORM_BYTES_MAX).await?;
         let text =
             text::utf8(&body.bytes).map_err(|error| Problem::malformed(format!("the form {error}")))?;
         if let Some(name) = layout::broken_pair(text) {

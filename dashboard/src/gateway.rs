@@ -16,6 +16,7 @@ mod node_backend;
 mod origin;
 pub(crate) mod proxy;
 pub(crate) mod routing;
+mod turn;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -29,9 +30,10 @@ use windlass_core::namespace::NamespaceName;
 pub use directory::{ConnectFuture, Directory, Location, LocationFuture, Owner, OwnerStream};
 pub use hangup::Hangup;
 pub use origin::{ConnectionOrigin, UserCheck};
+pub use turn::{CurrentTurn, Turn};
 
 use self::node_backend::NodeBackend;
-use crate::{Backend, Dashboard, MountedNamespace, Options, api, routes, sign_in};
+use crate::{Backend, Dashboard, MountedNamespace, Options, routes, sign_in};
 
 type Mounted = BTreeMap<NamespaceName, Arc<MountedNamespace>>;
 
@@ -45,7 +47,6 @@ pub struct Gateway {
 pub(crate) struct Shared {
     pub(crate) options: Options,
     pub(crate) trace_url: OnceLock<String>,
-    pub(crate) bodies: api::BodyBudget,
     pub(crate) wrong_tokens: sign_in::WrongTokens,
     waiting: waiting::WaitingRequests,
     directory: Option<Arc<dyn Directory>>,
@@ -70,7 +71,6 @@ impl Gateway {
         let shared = Shared {
             options,
             trace_url: OnceLock::new(),
-            bodies: api::BodyBudget::default(),
             wrong_tokens: sign_in::WrongTokens::default(),
             waiting: waiting::WaitingRequests::default(),
             directory,

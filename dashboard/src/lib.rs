@@ -51,6 +51,7 @@ use std::time::Duration;
 use actix_web::HttpRequest;
 use futures_util::future::OptionFuture;
 use windlass_core::access::{Attempt, Caller, Denial, Operation, Principal, without_secrets};
+use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::clip;
 use windlass_core::namespace::{NamespaceName, no_namespace};
@@ -63,8 +64,8 @@ use windlass_core::time::{Timestamp, millis};
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
 pub use figures::{AttemptTotals, ExchangeTraffic, UnroutedKey};
 pub use gateway::{
-    ConnectFuture, ConnectionOrigin, Directory, Gateway, Hangup, Location, LocationFuture, Owner,
-    OwnerStream, UserCheck,
+    ConnectFuture, ConnectionOrigin, CurrentTurn, Directory, Gateway, Hangup, Location, LocationFuture,
+    Owner, OwnerStream, Turn, UserCheck,
 };
 #[doc(hidden)]
 pub use pages::overview::alert_address;
@@ -191,6 +192,15 @@ pub trait Backend: Send + Sync + 'static {
         let _ = (caller, stream, consumer, offset);
         None
     }
+
+    /// Returns the namespace's memory for connections. By default each request has a budget of its own.
+    fn connection_memory(&self) -> ConnectionMemory {
+        ConnectionMemory::default()
+    }
+
+    /// Keeps the leases of HTTP workers from ending, because the dashboard has refused the request of one. By
+    /// default it does nothing.
+    fn hold_leases(&self) {}
 
     /// Whether readers of streams lack the memory that the pages of others hold. The default is `false`.
     fn lacks_page_memory(&self) -> bool {

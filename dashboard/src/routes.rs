@@ -1,8 +1,10 @@
 //! Defines the table of all routes. The router, the API reference and the tests all read this table, so none
 //! of them can miss a route.
 
+mod memory;
 mod registration;
 
+pub(crate) use memory::RequestMemory;
 pub(crate) use registration::{need_of, register, unknown};
 use windlass_core::access::{Need, Operation};
 use windlass_core::requests::body::{JobBody, ScheduleBody, TriggerBody, UpdateBody};

@@ -107,7 +107,7 @@ pub(crate) async fn authorize(
         return Ok(req.into_response(response));
     }
     if let Some(route) = route
-        && let Err(problem) = crate::api::undeclared::check(&dashboard, route, &mut req).await
+        && let Err(problem) = crate::api::undeclared::check(route, &mut req).await
     {
         return Ok(req.into_response(problem.error_response()));
     }

@@ -12,8 +12,8 @@
 //! - [`routing`](crate::routing) manages exchanges, bindings and declared queues. `crate::definitions` parses
 //!   the arguments of their declarations, and applies policies.
 //! - `connection` does the socket I/O, `handshake` authenticates clients, and `session` handles frames.
-//!   `execute`, `publishing`, `consuming`, `direct_reply`, `events`, `purge`, `rights` and `channel` are
-//!   parts of the session.
+//!   `execute`, `publishing`, `consuming`, `direct_reply`, `events`, `output`, `purge`, `rights` and
+//!   `channel` are parts of the session.
 //! - `dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange, and
 //!   `returns` sends them back.
 //! - [`AmqpState`] holds the state that all connections share. `workers::keeper` renews the leases of
@@ -31,6 +31,7 @@ mod execute;
 pub mod fuzz;
 mod handshake;
 mod message;
+mod output;
 mod publishing;
 mod purge;
 mod returns;

@@ -57,7 +57,7 @@ use windlass_core::time::Timestamp;
 pub(crate) use alerts::sender::start as start_alerts;
 pub use bulk::BulkOperations;
 pub use history::History;
-pub use request_limits::{ARRIVING_BYTES_MAX, ENQUEUE_BYTES_DEFAULT, RequestLimits};
+pub use request_limits::RequestLimits;
 
 use crate::access::rights::refused;
 use crate::access::{Access, Audit};
@@ -107,7 +107,7 @@ pub struct DispatcherParts {
     pub clock: Clock,
     /// Rates and history of the queues.
     pub history: History,
-    /// The limits of the native port, which also count its open connections.
+    /// The limits that the connections share, which also count the open native ones.
     pub budget: Arc<RequestLimits>,
     /// Permanent id of the node.
     pub node: String,
@@ -281,10 +281,14 @@ impl DispatcherParts {
         // A caller with some queues must not mark the charts of the others.
         let annotation = annotation.filter(|(queue, _)| queue.is_some() || !caller.grant.is_limited());
         let result = match self.check(caller, &request).await {
+            // Without the boxes, each of thousands of waits would have room for several copies of the future.
             Ok(()) if operation.has(Flag::Waits) => {
-                self.access.hold(caller, self.execute(caller, request)).await
+                self.access.hold(caller, Box::pin(self.execute(caller, request))).await
             }
-            Ok(()) => self.execute(caller, request).await,
+            Ok(()) => {
+                let _turn = if operation.has(Flag::Large) { self.budget.large_read().await } else { None };
+                Box::pin(self.execute(caller, request)).await
+            }
             Err(error) => {
                 if error.code == ErrorCode::Denied {
                     refused(&self.access, caller, operation, &describe(&request), &error);

@@ -88,7 +88,7 @@ const FETCH_WAIT: Duration = Duration::from_secs(2);
 const RESET_WAIT: Duration = Duration::from_millis(200);
 /// Timeout for receiving the rest of a partial line.
 const LINE_TIMEOUT: Duration = Duration::from_secs(30);
-/// Timeout for writing a reply to a client.
+/// Timeout for writing a part of a reply to a client.
 const WRITE_TIMEOUT: Duration = Duration::from_secs(10);
 
 const _: () =

@@ -7,20 +7,27 @@
 //! - Each thread runs at most [`HANDSHAKES_MAX`] TLS handshakes, with a timeout of
 //!   [`limits::HANDSHAKE_MS_MAX`] each.
 //! - A request header must arrive within [`HEAD_TIME`], and may have up to 128 KiB and 96 fields.
+//! - The `watchdog` closes stalled connections, and idle ones when the port is nearly full.
 
+mod watchdog;
 mod watched;
 
 use std::net::{SocketAddr, TcpListener};
+use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
 use actix_http::error::DispatchError;
 use actix_http::{HttpService, KeepAlive, Protocol};
 use actix_server::{GracefulShutdownSignal, Server, ServerHandle};
-use actix_service::{IntoServiceFactory as _, ServiceFactoryExt as _, fn_service, map_config};
+use actix_service::{
+    IntoServiceFactory as _, Service as _, ServiceFactoryExt as _, apply_fn_factory, fn_service, map_config,
+};
 use actix_web::App;
-use actix_web::dev::AppConfig;
+use actix_web::dev::{AppConfig, Extensions};
 use bytes::Bytes;
+use futures_util::FutureExt as _;
+use futures_util::future::Abortable;
 use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{timeout, timeout_at};
@@ -28,8 +35,11 @@ use tokio_util::task::TaskTracker;
 use windlass_core::limits;
 use windlass_dashboard::{ConnectionOrigin, Gateway, Hangup};
 
+use self::watchdog::Watchdog;
 use self::watched::Watched;
-use crate::listener::{LogLimiter, PeerOrigin, ProxyHeaders, Stream, Tls, close_with, is_gone, read_origin};
+use crate::listener::{
+    LogLimiter, PeerOrigin, ProxyHeaders, Stream, Tls, close_with, is_gone, read_origin, set_socket_options,
+};
 use crate::task;
 
 /// Number of threads that serve HTTP.
@@ -41,8 +51,9 @@ const SHUTDOWN_S: u64 = 5;
 const KILL_TIMEOUT: Duration = Duration::from_secs(1);
 /// Timeout for receiving the header of a request.
 const HEAD_TIME: Duration = Duration::from_secs(10);
-/// How long a connection may be idle between two requests.
-const KEEP_ALIVE: Duration = Duration::from_secs(5);
+/// How long a connection may be idle between two requests. A load balancer responds with 502 if the server
+/// closes first, and that of Google Cloud keeps its connections for 600 s.
+const KEEP_ALIVE: Duration = Duration::from_secs(620);
 /// How long a client may take to close the connection after the last response.
 const DISCONNECT_TIME: Duration = Duration::from_secs(1);
 /// Maximum number of concurrent TLS handshakes per thread. Each may need 64 KiB. Further connections wait,
@@ -118,20 +129,14 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
                 .keep_alive(KeepAlive::Timeout(KEEP_ALIVE))
                 .client_request_timeout(HEAD_TIME)
                 .client_disconnect_timeout(DISCONNECT_TIME)
-                .on_connect_ext(|stream: &Watched, data| {
-                    data.insert(stream.hangup.clone());
-                    let (server, origin) = (stream.origin.server(), stream.origin.clone());
-                    data.insert(ConnectionOrigin {
-                        server,
-                        check_user: Box::new(move || origin.check_user()),
-                    });
-                    Gateway::on_connect(data);
-                    if stream.origin.is_forwarded() {
-                        Gateway::on_relayed_connect(data);
-                    }
-                })
+                .on_connect_ext(describe_connection)
                 .local_addr(addr);
             let http = builder.finish(map_config(app, |()| AppConfig::default()));
+            let watchdog = Rc::new(Watchdog::new(connections));
+            let http = apply_fn_factory(http, move |opened: Opened, http| {
+                let closed = watchdog.watch(&opened.0.progress, opened.0.origin.peer());
+                Abortable::new(http.call(opened), closed).map(|ended| ended.unwrap_or(Ok(())))
+            });
             let begin = HttpOpening {
                 tls: tls.clone(),
                 proxy_headers: proxy_headers.clone(),
@@ -152,6 +157,21 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
     Ok(HttpServer { handle, stopping: signal, connections: open })
 }
 
+/// Passes the details of a connection to the handlers of its requests.
+fn describe_connection(stream: &Watched, data: &mut Extensions) {
+    data.insert(stream.hangup.clone());
+    data.insert(stream.progress.turn.clone());
+    let (server, origin) = (stream.origin.server(), stream.origin.clone());
+    data.insert(ConnectionOrigin { server, check_user: Box::new(move || origin.check_user()) });
+    Gateway::on_connect(data);
+    if stream.origin.is_forwarded() {
+        Gateway::on_relayed_connect(data);
+    }
+}
+
+/// A connection that is ready for HTTP, in the form that actix takes.
+type Opened = (Watched, Protocol, Option<SocketAddr>);
+
 /// Handles the PROXY header and the TLS handshake of a connection before it is passed to the HTTP service.
 #[derive(Clone)]
 struct HttpOpening {
@@ -164,12 +184,10 @@ struct HttpOpening {
 }
 
 impl HttpOpening {
-    async fn run(self, stream: TcpStream) -> Result<(Watched, Protocol, Option<SocketAddr>), DispatchError> {
+    async fn run(self, stream: TcpStream) -> Result<Opened, DispatchError> {
         let open = self.connections.token();
         let from = stream.peer_addr().map_err(DispatchError::Io)?;
-        // Disable Nagle's algorithm, because a TLS handshake and a compressed response consist of several
-        // small writes. Each could wait 40 ms for the client's delayed acknowledgement.
-        let _ = stream.set_nodelay(true);
+        set_socket_options(&stream);
         let deadline = tokio::time::Instant::now() + Duration::from_millis(limits::HANDSHAKE_MS_MAX);
         let beginning = async {
             match &self.tls {
@@ -182,7 +200,8 @@ impl HttpOpening {
             match begun.unwrap_or_else(|_| Err(std::io::Error::other("the TLS handshake took too long"))) {
                 Ok((stream, origin)) => {
                     let peer = origin.peer();
-                    let stream = Watched { stream, hangup: Hangup::default(), origin, _open: open };
+                    let (hangup, progress) = (Hangup::default(), Rc::default());
+                    let stream = Watched { stream, hangup, progress, origin, _open: open };
                     return Ok((stream, Protocol::Http1, Some(peer)));
                 }
                 Err(error) => error,

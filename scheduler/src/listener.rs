@@ -56,10 +56,11 @@ pub use stream::{MaybeTls, PeerReader, PeerWriter, Stream};
 pub use tls::Tls;
 
 pub(crate) use accept::{Handle, close_with, native_refusal, not_http};
-pub(crate) use hand_over::{Inbox, RoutedConnection};
+pub(crate) use connection_limit::is_nearly_full;
+pub(crate) use hand_over::{Inbox, QuotaCheck, RoutedConnection};
 pub(crate) use log_limiter::LogLimiter;
 pub(crate) use port::set_socket_options;
-pub(crate) use reserve::Reserve;
+pub(crate) use reserve::{RESERVE_MAX, Reserve};
 pub(crate) use tls::{is_gone, read_origin};
 
 use windlass_core::limits;

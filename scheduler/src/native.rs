@@ -9,8 +9,8 @@
 //! A session makes no decisions about jobs. It tracks the worker's credit (`fetcher`) and leases, so that one
 //! heartbeat renews all of them, and notifies the `worker_registry` when it ends.
 //!
-//! Every buffer is bounded. Frame sizes are checked before memory is allocated, large frames share one
-//! budget, requests in flight are limited, and a peer that stops reading is disconnected.
+//! Every buffer is bounded. Frame sizes are checked before memory is allocated, frames count in the memory
+//! for connections, requests in flight are limited, and a peer that stops reading is disconnected.
 
 mod actor;
 mod connection;
@@ -42,10 +42,9 @@ use crate::workers::outbound::Lingering;
 pub const OUTGOING_BYTES_SOFT: usize = 4 * 1024 * 1024;
 /// How long a write may stall before the peer is disconnected, in milliseconds.
 pub const WRITE_STALL_MS_MAX: u64 = 10_000;
-/// Timeout for receiving the rest of a partial frame, in milliseconds.
+/// Timeout for receiving the rest of a partial frame, and for waiting for its memory, in milliseconds.
 pub const FRAME_MS_MAX: u64 = 30_000;
-/// The number of bytes that a connection may buffer before it must reserve memory from the shared budget for
-/// large frames.
+/// The maximum number of bytes to read at a time.
 pub const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Maximum number of frames in one message to the session actor.
 pub const FRAMES_PER_MESSAGE_MAX: usize = 512;

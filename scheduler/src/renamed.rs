@@ -108,7 +108,6 @@ pub(crate) mod schedules {
 #[deprecated(note = "renamed to native")]
 pub mod session {
     pub use crate::dispatch::RequestLimits as Budget;
-    pub use crate::dispatch::{ARRIVING_BYTES_MAX, ENQUEUE_BYTES_DEFAULT};
     pub use crate::listener::ShutdownPhases as Phases;
     pub use crate::native::ClusterPeers as Peers;
     pub use crate::native::*;

@@ -9,6 +9,7 @@ pub(crate) mod clock;
 mod disk;
 mod gossip;
 mod limits;
+mod stalls;
 mod wire;
 
 use std::time::Duration;

@@ -110,6 +110,12 @@ impl Session {
         Ok(session)
     }
 
+    /// Returns the connection.
+    #[must_use]
+    pub fn into_socket(self) -> TcpStream {
+        self.0
+    }
+
     /// Sends frames, and returns the arguments of the next method. Frames with content are skipped.
     ///
     /// # Errors

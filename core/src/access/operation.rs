@@ -32,6 +32,8 @@ pub enum Flag {
     Stepwise,
     /// A [web token](super::TokenRole::Web) may use it like an operator.
     Web,
+    /// It reads payloads, so only a few such operations run at a time.
+    Large,
 }
 
 /// The properties of a request.

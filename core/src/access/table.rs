@@ -138,10 +138,10 @@ macro_rules! operations {
 
 operations! {
     Enqueue "job.enqueue" Enqueue Repeat 1 "Enqueue jobs.";
-    GetJob "job.get" Look Repeat 1 "Get one job.";
+    GetJob "job.get" Look Repeat 1 [Large] "Get one job.";
     WaitJob "job.wait" Look Repeat 1 [Waits] "Wait until a job ends.";
-    ListJobs "job.list" Read Repeat 1 [Web] "List jobs.";
-    SearchJobs "job.search" Read Repeat 1 [Web] "List the jobs that match a filter.";
+    ListJobs "job.list" Read Repeat 1 [Web Large] "List jobs.";
+    SearchJobs "job.search" Read Repeat 1 [Web Large] "List the jobs that match a filter.";
     CancelJob "job.cancel" Steer Repeat 1 [Web] "Cancel a job.";
     RetryJob "job.retry" Steer Once 1 [Web] "Make a job ready immediately.";
     DeleteJob "job.delete" Steer Once 1 "Delete a job.";
@@ -213,7 +213,7 @@ operations! {
     GetRetention "queue.retention.get" Read Repeat 4 "Get the retention of a queue.";
     UpdateJob "job.update" Steer Once 4 "Change a waiting job.";
     UpdateUnstarted "job.update.unstarted" Enqueue [Audited] "Change a job that has never been delivered.";
-    FindJob "job.find" Look Repeat 4 "Get the job that holds a unique key.";
+    FindJob "job.find" Look Repeat 4 [Large] "Get the job that holds a unique key.";
     ResetAndRetryJob "job.retry.reset" Steer Once 4 [Web] "Reset the attempts of a job and make it ready.";
     ResetAndRetryDead "dead.retry.reset" Steer Once 4 [Broadcast Stepwise]
         "Reset the attempts of dead jobs and retry them.";
@@ -239,10 +239,10 @@ operations! {
     WaitWorkflow "workflow.wait" Look Repeat 4 [Waits] "Wait until a workflow stops running.";
     CancelWorkflow "workflow.cancel" Steer Repeat 4 [Web] "Cancel a workflow.";
     RetryWorkflow "workflow.retry" Steer Once 4 [Stepwise Web] "Retry the dead jobs of a workflow.";
-    ListResults "workflow.results" Look Repeat 4 "List the results of a node of a workflow.";
+    ListResults "workflow.results" Look Repeat 4 [Large] "List the results of a node of a workflow.";
     AddToBatch "batch.add" Enqueue Repeat 4 "Add jobs to a batch.";
     CloseBatch "batch.close" Enqueue Repeat 4 "Close a batch.";
-    ListSteps "step.list" Look Repeat 4 "List the steps and signals of a job.";
+    ListSteps "step.list" Look Repeat 4 [Large] "List the steps and signals of a job.";
     SaveStep "step.save" Work Repeat 4 "Save a step of a running job.";
     AwaitSignal "step.wait" Work Repeat 4 "Suspend a running job until a signal arrives.";
     SignalJob "job.signal" Enqueue Repeat 4 [Stepwise] "Send a signal to a job.";

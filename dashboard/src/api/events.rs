@@ -67,7 +67,7 @@ pub(crate) async fn take(dashboard: Dashboard, req: HttpRequest, payload: web::P
         return Err(Problem::invalid("give queue or exchange, not both"));
     }
     let queue = queue.unwrap_or_default();
-    let bytes = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?.bytes;
+    let bytes = read_body(&req, payload, BATCH_BODY_BYTES_MAX).await?.bytes;
     let events = events(&req, &bytes)?;
     if events.is_empty() {
         return Ok(json(StatusCode::OK, &TakenAll { jobs: Vec::new() }));

@@ -251,7 +251,7 @@ pub(super) fn timed(req: &HttpRequest, request: WorkRequest) -> WorkRequest {
 }
 
 pub(crate) async fn fetch(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let bytes = read_body(&dashboard, &req, payload, SMALL_BODY_BYTES_MAX).await?.bytes;
+    let bytes = read_body(&req, payload, SMALL_BODY_BYTES_MAX).await?.bytes;
     let wanted = if bytes.trim_ascii().is_empty() { FetchBody::default() } else { body::object(&bytes)? };
     let queues = wanted.queues.unwrap_or_else(|| vec![QueueName::default()]);
     if let Some(name) = wanted.weights.keys().find(|name| !queues.contains(name)) {
@@ -308,7 +308,7 @@ fn delivery<'a>(fetched: &Fetched, job: &'a Delivery) -> DeliveryJson<'a> {
 }
 
 pub(crate) async fn ack(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_up_to(&dashboard, &req, payload, RESULT_BODY_BYTES_MAX, true).await?;
+    let body = read_up_to(&req, payload, RESULT_BODY_BYTES_MAX, true).await?;
     let (lease, outcome) = match body::object::<AckBody<'_>>(&body.bytes) {
         Ok(AckBody { lease, result, note }) => (lease, AckOutcome { result, note }),
         Err(error) => {
@@ -353,7 +353,7 @@ fn recover_lease(
 }
 
 pub(crate) async fn fail(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_up_to(&dashboard, &req, payload, RESULT_BODY_BYTES_MAX, true).await?;
+    let body = read_up_to(&req, payload, RESULT_BODY_BYTES_MAX, true).await?;
     let parsed = body::object(&body.bytes).or_else(|error| {
         let (lease, why) = recover_lease(&req, &body, error)?;
         let error = format!("the worker's error message was not kept: {why}");

@@ -28,7 +28,7 @@ pub(crate) struct JobCopy<'a> {
 }
 
 pub(crate) async fn copy(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let bytes = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?.bytes;
+    let bytes = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?.bytes;
     let JobCopy { changes, delete } =
         if bytes.is_empty() { JobCopy::default() } else { body::object(&bytes)? };
     let (queue, key) = (queue_of(&req)?, IdempotencyKey::of(&req)?);

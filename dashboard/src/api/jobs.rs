@@ -178,7 +178,7 @@ impl From<&Published> for Taken {
 }
 
 pub(crate) async fn enqueue(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let key = IdempotencyKey::of(&req)?;
     let now = dashboard.now();
     let (queue, mut spec) = body::one(&body.bytes)?.into_spec(body::blank(), now)?;
@@ -198,7 +198,7 @@ pub(crate) async fn enqueue_batch(
     req: HttpRequest,
     payload: web::Payload,
 ) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, BATCH_BODY_BYTES_MAX).await?;
     let bodies = body::many(&body.bytes)?;
     if bodies.is_empty() || bodies.len() > limits::BATCH_JOBS_MAX {
         return Err(Problem::invalid(format!(
@@ -407,13 +407,13 @@ pub(crate) async fn retry(dashboard: Dashboard, req: HttpRequest) -> HttpResult 
 }
 
 pub(crate) async fn update(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let update = Box::new(body::object::<body::UpdateBody<'_>>(&body.bytes)?.into_update(dashboard.now())?);
     forward(&dashboard, Request::UpdateJob { id: path(&req, "id")?, queue: queue_of(&req)?, update }).await
 }
 
 pub(crate) async fn find(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let (queue, job) =
         body::object::<body::JobBody<'_>>(&body.bytes)?.into_spec(body::blank(), dashboard.now())?;
     forward(&dashboard, Request::FindJob { queue: queue.unwrap_or_default(), job: Box::new(job) }).await

@@ -61,7 +61,7 @@ pub(crate) async fn publish(dashboard: Dashboard, req: HttpRequest, payload: web
     let job = JobSpec::new(routing_key.clone(), Payload::json("null"));
     let mut message = Publish { exchange: None, routing_key, job, must_route: false };
     read_options(&req, &mut message)?;
-    let bytes = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?.bytes;
+    let bytes = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?.bytes;
     let media = req.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok()).unwrap_or("");
     // curl sends this content type by default, even for JSON.
     let is_form = media.starts_with("application/x-www-form-urlencoded");
@@ -84,7 +84,7 @@ struct MessageQuery {
 pub(crate) async fn publish_job(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let routing_key = path(&req, "key")?;
     let MessageQuery { exchange, must_route } = query(&req)?;
-    let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let message = body::object::<JobBody<'_>>(&body.bytes)?.into_message(routing_key, dashboard.now())?;
     publish_once(&dashboard, &req, Publish { exchange, must_route, ..message }).await
 }
@@ -96,7 +96,7 @@ pub(crate) async fn publish_many(
     payload: web::Payload,
 ) -> HttpResult {
     let MessageQuery { exchange, must_route } = query(&req)?;
-    let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, BATCH_BODY_BYTES_MAX).await?;
     let (key, now) = (IdempotencyKey::of(&req)?, dashboard.now());
     let mut messages = body::messages(&body.bytes, now)?;
     for (index, (routing_key, job)) in messages.routing_keys.iter().zip(&mut messages.jobs).enumerate() {

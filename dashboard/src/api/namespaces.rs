@@ -41,7 +41,7 @@ pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 /// Creates a namespace, or changes the settings of an existing one.
 pub(crate) async fn put(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let name = name(&req)?;
-    let bytes = read_body(&dashboard, &req, payload, BODY_BYTES_MAX).await?.bytes;
+    let bytes = read_body(&req, payload, BODY_BYTES_MAX).await?.bytes;
     let change: NamespaceChange =
         if bytes.trim_ascii().is_empty() { NamespaceChange::default() } else { body::object(&bytes)? };
     let change = Box::new(change);

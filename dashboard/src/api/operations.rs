@@ -21,7 +21,7 @@ pub(crate) fn request(read: fn(&HttpRequest) -> Result<Request, Problem>) -> Rou
 
 pub(crate) fn call(operation: Operation) -> Route {
     handler::to(move |dashboard: Dashboard, req: HttpRequest, payload: web::Payload| async move {
-        let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
+        let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
         let call = Call::parse(operation.name(), &arguments(&req, &body.bytes)?);
         forward(&dashboard, Request::Call(Box::new(call.ok_or_else(|| unexpected(&operation))??))).await
     })

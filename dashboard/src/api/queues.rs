@@ -98,7 +98,7 @@ pub(crate) struct Purge {
 }
 
 pub(crate) async fn purge(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let bytes = read_body(&dashboard, &req, payload, SETTINGS_BODY_BYTES_MAX).await?.bytes;
+    let bytes = read_body(&req, payload, SETTINGS_BODY_BYTES_MAX).await?.bytes;
     let Purge { all } = if bytes.is_empty() { Purge::default() } else { body::object(&bytes)? };
     forward(&dashboard, Request::PurgeQueue { queue: path(&req, "queue")?, all }).await
 }

@@ -178,7 +178,7 @@ struct QueueReports {
 }
 
 pub(crate) async fn report_all(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, BATCH_BODY_BYTES_MAX).await?;
     let entries = body::object::<ReportsBody<'_>>(&body.bytes)?.reports;
     let (count, max) = (entries.len(), limits::HTTP_REPORTS_MAX);
     if count == 0 || count > max {

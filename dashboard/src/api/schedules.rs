@@ -18,14 +18,14 @@ const TRIGGER_BODY_BYTES_MAX: usize = 1024;
 /// Creates or replaces a schedule. Its name is in the URL's path or in the body.
 pub(crate) async fn put(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let name = req.match_info().get("name").map(|_| path(&req, "name")).transpose()?;
-    let body = read_body(&dashboard, &req, payload, JOB_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let spec = body::schedule(&body.bytes)?.into_spec(name, dashboard.now())?;
     forward(&dashboard, Request::PutSchedule(spec)).await
 }
 
 pub(crate) async fn trigger(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let name = path(&req, "name")?;
-    let bytes = read_body(&dashboard, &req, payload, TRIGGER_BODY_BYTES_MAX).await?.bytes;
+    let bytes = read_body(&req, payload, TRIGGER_BODY_BYTES_MAX).await?.bytes;
     let wanted = if bytes.trim_ascii().is_empty() { TriggerBody::default() } else { body::object(&bytes)? };
     let request = match wanted.nominal()? {
         Some(nominal) => Request::TriggerScheduleFor { name, nominal },

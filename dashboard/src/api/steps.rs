@@ -123,7 +123,7 @@ pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 }
 
 pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, VALUE_BODY_BYTES_MAX).await?;
     let SaveBody { lease, value, forget, abandon, close, keep_attempts, not_before_ms } =
         body::object(&body.bytes)?;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?.lease;
@@ -183,7 +183,7 @@ async fn reset(dashboard: &Dashboard, req: &HttpRequest, kind: StepKind) -> Http
 }
 
 pub(crate) async fn append(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, VALUE_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, VALUE_BODY_BYTES_MAX).await?;
     let (id, queue, name) = (path(&req, "id")?, queue_of(&req)?, path(&req, "name")?);
     let (value, key) =
         (signal_value(&body.bytes)?, IdempotencyKey::of(&req)?.map(|key| key.as_str().to_owned()));
@@ -204,7 +204,7 @@ async fn send_signal(
     payload: web::Payload,
     to: Recipient,
 ) -> HttpResult {
-    let body = read_body(dashboard, req, payload, VALUE_BODY_BYTES_MAX).await?;
+    let body = read_body(req, payload, VALUE_BODY_BYTES_MAX).await?;
     let (name, value, SignalQuery { replace, turn }) =
         (path(req, "name")?, signal_value(&body.bytes)?, query(req)?);
     let key = IdempotencyKey::of(req)?.map(|key| key.as_str().to_owned());

@@ -219,6 +219,6 @@ fn as_events(page: &StreamPage) -> Layout {
     Layout { head, message, tail }
 }
 
-pub(super) fn error_event(error: &ApiError) -> String {
+pub(crate) fn error_event(error: &ApiError) -> String {
     format!("event: error\ndata: {}\n\n", serde_json::json!({"code": error.code, "detail": error.message}))
 }

@@ -12,7 +12,6 @@ use windlass_core::access::Need;
 use windlass_core::requests::body;
 
 use super::read_up_to;
-use crate::Dashboard;
 use crate::layout::pairs;
 use crate::openapi::OperationDoc;
 use crate::problem::Problem;
@@ -24,11 +23,7 @@ const BODY_BYTES_MAX: usize = 4_096;
 const REMARKS: [&str; 4] = ["reason", "comment", "note", "message"];
 
 /// Checks a request against the description of its route.
-pub(crate) async fn check(
-    dashboard: &Dashboard,
-    route: &Route,
-    req: &mut ServiceRequest,
-) -> Result<(), Problem> {
+pub(crate) async fn check(route: &Route, req: &mut ServiceRequest) -> Result<(), Problem> {
     // Probes and scrapers may add any parameter.
     let Some(doc) = route.doc.as_ref().filter(|_| route.path.starts_with("/api/v1/")) else { return Ok(()) };
     // Such a route parses its parameters strictly, and can suggest a correction.
@@ -45,7 +40,7 @@ pub(crate) async fn check(
     }
     if route.verb != RouteMethod::Get && route.gate != Gate::Needs(Need::Work) && !doc.has_body() {
         let payload = req.take_payload();
-        let body = read_up_to(dashboard, req.request(), payload, BODY_BYTES_MAX, true).await?;
+        let body = read_up_to(req.request(), payload, BODY_BYTES_MAX, true).await?;
         let is_remark = |name: &String| REMARKS.contains(&name.to_ascii_lowercase().as_str());
         if body.is_cut || !names_in(&body.bytes).is_some_and(|names| names.iter().all(is_remark)) {
             return Err(Problem::malformed(format!("this route takes no body; {}", parameters_of(doc))));

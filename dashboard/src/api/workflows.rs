@@ -46,7 +46,7 @@ pub(crate) struct WorkflowSize {
 }
 
 pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, BATCH_BODY_BYTES_MAX).await?;
     let now = dashboard.now();
     let (mut spec, options) = body::workflow_with_options(&body.bytes, now)?;
     // A name or a parent already makes the request repeatable.
@@ -99,7 +99,7 @@ pub(crate) async fn results(dashboard: Dashboard, req: HttpRequest) -> HttpResul
 }
 
 pub(crate) async fn add(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&dashboard, &req, payload, BATCH_BODY_BYTES_MAX).await?;
+    let body = read_body(&req, payload, BATCH_BODY_BYTES_MAX).await?;
     let now = dashboard.now();
     let mut jobs = body::batch_members(&body.bytes, now)?;
     for (_, job) in &mut jobs {

@@ -126,7 +126,7 @@ pub(crate) fn to<F: Future<Output = HttpResult> + 'static>(
     handler: impl Fn(Dashboard, HttpRequest, Fields) -> F + Copy + 'static,
 ) -> Route {
     pages::to(move |dashboard: Dashboard, req: HttpRequest, payload: web::Payload| async move {
-        let fields = Fields::read(&dashboard, &req, payload).await?;
+        let fields = Fields::read(&req, payload).await?;
         // Programs that post a form themselves send no key.
         let Some(caller) = dashboard.caller.as_ref().filter(|_| fields.given(FIELD).is_some()) else {
             return handler(dashboard, req, fields).await;

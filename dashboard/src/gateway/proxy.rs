@@ -9,7 +9,7 @@
 use std::cell::RefCell;
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr};
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::rc::Rc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -20,7 +20,7 @@ use actix_web::http::{StatusCode, header};
 use actix_web::rt::task::JoinHandle;
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
-use futures_util::future::poll_fn;
+use futures_util::future::{poll_fn, select};
 use futures_util::{Stream, StreamExt, stream};
 use hyper::body::{Body, Frame, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
@@ -46,8 +46,8 @@ const HOP_HEADERS: [&str; 8] = [
 ];
 /// The timeout for connecting to an owner, including the TLS handshake.
 const CONNECT_TIME_MAX: Duration = Duration::from_secs(5);
-/// How long an idle connection may be reused. The owner closes it after five seconds, and a request that is
-/// sent at that moment would fail.
+/// How long an idle connection is kept. It takes a file descriptor on both nodes, and the client's own
+/// connection may stay idle for minutes.
 const IDLE_TIME_MAX: Duration = Duration::from_secs(2);
 /// The maximum number of idle connections to owners for each client connection.
 const IDLE_CONNECTIONS_MAX: usize = 4;
@@ -74,8 +74,15 @@ impl Connection {
         let stream = timeout(CONNECT_TIME_MAX, owner.connect(client, server)).await??;
         let handshake = http1::Builder::new().max_buf_size(BUFFER_BYTES_MAX).handshake(TokioIo::new(stream));
         let (sender, connection) = handshake.await.map_err(io::Error::other)?;
+        let idle = Rc::downgrade(&IdleConnections::of(req).0);
+        let expire = async move {
+            loop {
+                tokio::time::sleep(IDLE_TIME_MAX).await;
+                idle.upgrade().into_iter().for_each(|idle| IdleConnections(idle).close_expired());
+            }
+        };
         // An error of the connection is also reported to the request that it affects.
-        let task = actix_web::rt::spawn(async move { drop(connection.await) });
+        let task = actix_web::rt::spawn(async move { drop(select(connection, pin!(expire)).await) });
         Ok(Connection { node: owner.node().to_owned(), sender, task })
     }
 }
@@ -95,9 +102,13 @@ impl IdleConnections {
         req.conn_data::<IdleConnections>().cloned().unwrap_or_default()
     }
 
+    fn close_expired(&self) {
+        self.0.borrow_mut().retain(|(it, since)| it.sender.is_ready() && since.elapsed() < IDLE_TIME_MAX);
+    }
+
     fn take(&self, node: &str) -> Option<Connection> {
+        self.close_expired();
         let mut idle = self.0.borrow_mut();
-        idle.retain(|(connection, since)| connection.sender.is_ready() && since.elapsed() < IDLE_TIME_MAX);
         let index = idle.iter().position(|(connection, _)| connection.node == node)?;
         Some(idle.remove(index).0)
     }

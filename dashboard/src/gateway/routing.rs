@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use actix_web::body::{BoxBody, MessageBody};
+use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::{ServiceRequest, ServiceResponse};
 use actix_web::http::header::{self, HeaderValue};
 use actix_web::http::{ConnectionType, Uri};
@@ -10,11 +10,12 @@ use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, ResponseError, web};
 use futures_util::future::OptionFuture;
 use windlass_core::access::AccessTokenText;
+use windlass_core::connection_memory::FREE_BYTES;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::waiting::{HeldBody, Wait};
-use super::{Gateway, Hangup, Location, Owner, base64_names, proxy};
+use super::{CurrentTurn, Gateway, Hangup, Location, Owner, Turn, base64_names, proxy};
 use crate::api::rabbitmq;
 use crate::problem::Problem;
 use crate::sign_in::{remote_sessions, token_of};
@@ -35,6 +36,19 @@ enum Decision {
 }
 
 pub(crate) async fn route(
+    req: ServiceRequest,
+    next: Next<impl MessageBody + 'static>,
+) -> Result<ServiceResponse<BoxBody>, Error> {
+    let turn = CurrentTurn::begin(req.request(), Turn::Server, Turn::Idle);
+    let response = admit(req, next).await?;
+    Ok(match response.response().body().size() {
+        BodySize::Sized(bytes) if bytes <= FREE_BYTES as u64 => response,
+        _ => response.map_body(|_, body| HeldBody { body, _guard: turn }.boxed()),
+    })
+}
+
+/// Serves a request, unless it would wait and too many others do.
+async fn admit(
     req: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
@@ -60,7 +74,7 @@ pub(crate) async fn route(
             Err(Problem::from(ApiError::new(ErrorCode::Unavailable, "the client has closed the connection")).into())
         }
         response = serve(&gateway, req, next) => {
-            Ok(response?.map_body(|_, body| HeldBody { body, _place: place }.boxed()))
+            Ok(response?.map_body(|_, body| HeldBody { body, _guard: place }.boxed()))
         }
     }
 }

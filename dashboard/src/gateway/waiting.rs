@@ -115,13 +115,13 @@ impl Drop for Place {
     }
 }
 
-/// The body of a waiting request's response. It keeps the place, because a stream of events has no end.
-pub(super) struct HeldBody {
+/// The body of a response that keeps a guard of its request, because a stream of events has no end.
+pub(super) struct HeldBody<T> {
     pub(super) body: BoxBody,
-    pub(super) _place: Place,
+    pub(super) _guard: T,
 }
 
-impl MessageBody for HeldBody {
+impl<T: Unpin> MessageBody for HeldBody<T> {
     type Error = <BoxBody as MessageBody>::Error;
 
     fn size(&self) -> BodySize {

@@ -3,9 +3,10 @@
 use actix_web::http::Method;
 use actix_web::middleware::{Compress, from_fn};
 use actix_web::{HttpRequest, HttpResponse, ResponseError, guard as when, web};
+use futures_util::TryFutureExt as _;
 use windlass_core::access::Need;
 
-use super::{Gate, Route, RouteMethod, served};
+use super::{Gate, Route, RouteMethod, memory, served};
 use crate::gateway::routing;
 use crate::problem::Problem;
 use crate::{Gateway, browser_security, pages, sign_in};
@@ -42,7 +43,9 @@ pub(crate) fn register(cfg: &mut web::ServiceConfig, gateway: Gateway) {
             allow.extend(route.verb.names());
         }
         let path = first.path;
-        let resource = resource.wrap(from_fn(move |req, next| sign_in::authorize(req, next, path)));
+        let resource = resource.wrap(from_fn(move |req, next| {
+            sign_in::authorize(req, next, path).map_ok(memory::count_response)
+        }));
         let allow = allow.join(", ");
         scope = scope.service(resource.default_service(web::to(move || {
             let answer = Problem::method_not_allowed(&allow).error_response();

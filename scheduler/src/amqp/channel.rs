@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
+use windlass_core::connection_memory::Held;
 use windlass_core::limits;
 
 use super::consuming::settle::Unacked;
@@ -11,7 +12,6 @@ use super::direct_reply::ReplyConsumer;
 use super::error::{AmqpError, ReplyCode};
 use super::message::Message;
 use super::publishing::publish::Confirms;
-use super::publishing::reservations::Unfinished;
 use super::publishing::transaction::Transaction;
 use crate::queue::consumers::ConsumerId;
 
@@ -22,7 +22,7 @@ pub(super) struct Arriving {
     pub(super) bytes: Option<usize>,
     pub(super) body: BytesMut,
     /// Counts the announced size until the message is complete.
-    pub(super) counted: Option<Unfinished>,
+    pub(super) counted: Option<Held>,
 }
 
 /// An open channel.

@@ -11,6 +11,7 @@ use windlass_core::requests::ApiError;
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
 use super::handshake::{self, HandshakeError, greet};
+use super::output::writable;
 use super::publishing::publish::BUSY_RETRY;
 use super::purge::purged;
 use super::service::AmqpParts;
@@ -92,6 +93,9 @@ impl Serve for AmqpParts {
             session.interrupt();
         }
         session.end().await;
+        if !wire.finish_body(&mut session).await {
+            return;
+        }
         let Some(_memory) = session.gather_output() else { return };
         if let Some(error) = end {
             close(&mut session.out, &error, session.method);
@@ -198,16 +202,16 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 Ok(Flow::Continue) => {}
                 end => return end.err(),
             }
-            session.deliver();
-            session.flush();
-            let is_idle = session.out.is_empty() && session.stream_reads.page.is_none();
-            let (writable, turn_end) =
-                (session.stream_reads.writable(&session.out, session.written), session.turn_ends_at());
+            let is_idle = session.out.is_empty() && !session.has_output_beside_buffer();
+            let writable =
+                writable(&session.large_body, &session.stream_reads, &session.out, session.written);
+            let (turn_end, stall_check) = (session.turn_ends_at(), session.output_memory.check_at);
             let must_retry = session.must_retry(&self.buffer);
             let may_read = session.may_handle(&self.buffer) || self.buffer.len() < READ_BYTES;
             if !may_read || session.purge.is_some() {
                 // Back-pressure hides heartbeats, and some clients send none while they wait for a reply.
                 last_read = Instant::now();
+                session.reservations.note_progress();
             }
             let heartbeat_at = self.next_heartbeat(interval, last_write, may_read);
             self.prepare_buffer(read_bytes, may_read);
@@ -217,8 +221,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                     let Ok(written) = written else { break };
                     session.wrote(written);
                     last_write = Instant::now();
-                    let has_more = !session.stream_reads.writable(&session.out, session.written).is_empty();
-                    if !has_more && self.writer.flush().await.is_err() {
+                    if session.writable().is_empty() && self.writer.flush().await.is_err() {
                         break;
                     }
                 }
@@ -244,6 +247,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 },
                 () = tokio::time::sleep(BUSY_RETRY), if must_retry => {}
                 () = tokio::time::sleep_until(turn_end.unwrap_or(last_write)), if turn_end.is_some() => session.end_turn(),
+                () = tokio::time::sleep_until(stall_check.unwrap_or(last_write)), if stall_check.is_some() => {}
                 () = session.state.parts().clock.sleep_until(None, session.hung.check_at), if session.hung.check_at.is_some() => {}
                 error = &mut session.revoked => return forced(&error.message),
                 () = session.broken.cancelled() => return forced("a queue did not respond"),
@@ -300,7 +304,8 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
         self.buffer.reserve(if may_read { read_bytes } else { 0 });
     }
 
-    /// Handles the buffered frames until the session applies back-pressure, and then checks its time limits.
+    /// Handles the buffered frames until the session applies back-pressure, checks its time limits, and adds
+    /// the waiting deliveries to the output.
     async fn handle_frames(&mut self, session: &mut AmqpSession) -> Result<Flow, AmqpError> {
         session.release_held_message(false).await;
         session.advance_commit().await;
@@ -316,7 +321,10 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
         }
         session.close_hung_channels().await;
         session.reservations.expire()?;
-        lost_page(session).map_or(Ok(Flow::Continue), Err)
+        lost_page(session).map_or(Ok(()), Err)?;
+        session.deliver();
+        session.flush();
+        session.count_output().map(|()| Flow::Continue)
     }
 
     /// Handles the frames that are still buffered after a disconnect, because programs often exit right after
@@ -341,6 +349,19 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             }
             session.release_held_message(true).await;
         }
+    }
+
+    /// Sends the rest of a large delivery. Returns whether further frames can follow.
+    async fn finish_body(&mut self, session: &mut AmqpSession) -> bool {
+        let sending = async {
+            while session.large_body.is_some()
+                && let Ok(written @ 1..) = self.writer.write(session.writable()).await
+            {
+                session.wrote(written);
+            }
+        };
+        let _ = timeout(CLOSE_TIMEOUT, sending).await;
+        session.large_body.is_none()
     }
 
     /// Sends the remaining output and waits briefly for the client to disconnect, because closing the socket

@@ -8,9 +8,10 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore, mpsc};
+use tokio::sync::mpsc;
 use tokio::time::Instant;
 use windlass_core::access::Operation;
+use windlass_core::connection_memory::{Account, Held, Priority};
 
 use super::channel::Channel;
 use super::error::{AmqpError, ReplyCode};
@@ -47,27 +48,27 @@ pub(super) enum DirectReply {
 pub(super) struct Reply {
     channel: u16,
     message: Message,
-    _room: OwnedSemaphorePermit,
+    _memory: Held,
 }
 
 /// The sender that passes direct replies to one connection.
 #[derive(Clone)]
 pub(super) struct ReplyTo {
     sender: mpsc::Sender<Reply>,
-    room: Arc<Semaphore>,
+    /// Counts the replies until they are copied to the connection's output.
+    memory: Account,
     /// When the connection last took a reply, or got one while its buffer was low.
     kept_up_at: Arc<Mutex<Instant>>,
 }
 
 impl ReplyTo {
-    pub(super) fn new() -> (ReplyTo, mpsc::Receiver<Reply>) {
+    pub(super) fn new(memory: Account) -> (ReplyTo, mpsc::Receiver<Reply>) {
         let (sender, receiver) = mpsc::channel(REPLY_BYTES_MAX / REPLY_OVERHEAD_BYTES);
-        let room = Arc::new(Semaphore::new(REPLY_BYTES_MAX));
-        (ReplyTo { sender, room, kept_up_at: Arc::new(Mutex::new(Instant::now())) }, receiver)
+        (ReplyTo { sender, memory, kept_up_at: Arc::new(Mutex::new(Instant::now())) }, receiver)
     }
 
     fn is_behind(&self) -> bool {
-        REPLY_BYTES_MAX - self.room.available_permits() >= REPLY_BYTES_HIGH
+        self.memory.bytes() >= REPLY_BYTES_HIGH
     }
 
     /// Whether a connection that has sent a reply here must wait before it publishes again.
@@ -81,9 +82,12 @@ impl ReplyTo {
             *lock(&self.kept_up_at) = Instant::now();
         }
         let bytes = message.body.len() + message.properties.len() + REPLY_OVERHEAD_BYTES;
-        let room = Arc::clone(&self.room).try_acquire_many_owned(u32::try_from(bytes).unwrap_or(u32::MAX));
-        let Ok(room) = room else { return false };
-        self.sender.try_send(Reply { channel, message: message.clone(), _room: room }).is_ok()
+        let fits =
+            self.memory.bytes() + bytes <= REPLY_BYTES_MAX && self.memory.has_room(bytes, Priority::Work);
+        fits && self
+            .sender
+            .try_send(Reply { channel, message: message.clone(), _memory: self.memory.hold(bytes) })
+            .is_ok()
     }
 }
 
@@ -222,6 +226,7 @@ impl AmqpSession {
 #[cfg(test)]
 mod tests {
     use bytes::Bytes;
+    use windlass_core::connection_memory::ConnectionMemory;
 
     use super::*;
 
@@ -231,7 +236,7 @@ mod tests {
 
     #[test]
     fn reply_to_property_is_replaced_with_the_reply_address_of_the_channel() {
-        let (reply_to, _receiver) = ReplyTo::new();
+        let (reply_to, _receiver) = ReplyTo::new(ConnectionMemory::default().requests());
         let addresses = Arc::new(ReplyAddresses::default());
         let address = "amq.rabbitmq.reply-to.1".to_owned();
         lock(&addresses.0).insert(address.clone(), (reply_to, 1));
@@ -258,7 +263,7 @@ mod tests {
     #[tokio::test(start_paused = true)]
     async fn publishers_wait_for_a_slow_caller_before_a_reply_is_dropped_but_not_for_a_stalled_one() {
         for bytes in [100, 3_000_000] {
-            let (to, mut replies) = ReplyTo::new();
+            let (to, mut replies) = ReplyTo::new(ConnectionMemory::default().requests());
             let message = Message { body: vec![0; bytes].into(), ..Message::default() };
             tokio::time::advance(STALL).await;
             while !to.holds_back_publishers() {

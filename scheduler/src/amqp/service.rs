@@ -1,9 +1,9 @@
 //! Starts the AMQP listener and its background tasks.
 
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use super::dead_letter::forward_dead_letters;
-use super::publishing::reservations::BodyBytes;
 use super::state::AmqpState;
 use crate::access::{Access, Audit};
 use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, Reserve, ShutdownPhases};
@@ -17,7 +17,7 @@ pub struct AmqpParts {
     pub(super) audit: Audit,
     pub(super) phases: ShutdownPhases,
     /// Total bytes that connections have reserved for partly received message bodies.
-    pub(super) body_bytes: BodyBytes,
+    pub(super) reserved_bytes: Arc<AtomicUsize>,
     /// Set if the connection is beyond the limit of its namespace.
     pub(super) reserve: Option<Reserve>,
 }
@@ -26,7 +26,7 @@ impl AmqpParts {
     /// Creates the shared dependencies. `access` checks each client's password as an access token.
     #[must_use]
     pub fn new(state: AmqpState, (access, audit): (Access, Audit), phases: ShutdownPhases) -> AmqpParts {
-        AmqpParts { state, access, audit, phases, body_bytes: BodyBytes::default(), reserve: None }
+        AmqpParts { state, access, audit, phases, reserved_bytes: Arc::default(), reserve: None }
     }
 }
 

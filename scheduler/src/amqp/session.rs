@@ -21,6 +21,7 @@ use super::direct_reply::{Reply, ReplyTo};
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
 use super::handshake::{Negotiated, login_error};
+use super::output::{LargeBody, OutputMemory};
 use super::publishing::progress::HeldMessage;
 use super::publishing::publish::Publishes;
 use super::publishing::reservations::Reservations;
@@ -89,6 +90,8 @@ pub(super) struct AmqpSession {
     pub(super) slow_caller: Option<ReplyTo>,
     /// The output buffer.
     pub(super) out: BytesMut,
+    pub(super) large_body: Option<LargeBody>,
+    pub(super) output_memory: OutputMemory,
     /// The class id and method id of the current method, for error replies.
     pub(super) method: (u16, u16),
     _listed: Listed,
@@ -114,15 +117,12 @@ impl AmqpSession {
         let (connection, now) = (parts.state.next_connection_number(), parts.state.now());
         let client =
             ClientInfo { connected_at: now.wall, principal: Some(caller.principal.clone()), ..client };
-        let listed = parts.access.list_connection(
-            &caller,
-            "amqp",
-            from.clone(),
-            &describe(&client),
-            TakesJobs::IfConsuming(connection),
-        );
+        let takes_jobs = TakesJobs::IfConsuming(connection);
+        let listed =
+            parts.access.list_connection(&caller, "amqp", from.clone(), &describe(&client), takes_jobs);
         let delivered = parts.state.consumers().table().connect(connection, client, now.mono);
-        let (reply_to, replies) = ReplyTo::new();
+        let memory = &parts.state.parts().memory;
+        let (reply_to, replies) = ReplyTo::new(memory.requests());
         let (stream_events, streams) = mpsc::channel(1);
         let session = AmqpSession {
             state: parts.state.clone(),
@@ -137,7 +137,7 @@ impl AmqpSession {
             channels: BTreeMap::new(),
             opened: 0,
             publishes,
-            reservations: Reservations::new(parts.body_bytes.clone(), Arc::clone(publish_bytes)),
+            reservations: Reservations::new(parts),
             consumers: BTreeMap::new(),
             stream_consumers: BTreeMap::new(),
             stream_events,
@@ -158,6 +158,8 @@ impl AmqpSession {
             held_replies: VecDeque::new(),
             slow_caller: None,
             out: BytesMut::new(),
+            large_body: None,
+            output_memory: OutputMemory::new(memory),
             method: (0, 0),
             _listed: listed,
         };
@@ -466,7 +468,14 @@ mod tests {
         let tokens = ConfiguredTokens::default();
         let access = Access::recover(writer.clone(), clock.clone(), rng.clone(), tokens).unwrap();
         let audit = Audit::recover(writer, clock.clone()).unwrap();
-        let parts = AmqpStateParts { router, clock, chance: rng, lease_ms: 8_000, connections_max: 1 };
+        let parts = AmqpStateParts {
+            router,
+            clock,
+            chance: rng,
+            lease_ms: 8_000,
+            connections_max: 1,
+            memory: Default::default(),
+        };
         let state = AmqpState::recover(parts).await.unwrap();
         let parts = AmqpParts::new(state, (access, audit), ShutdownPhases::default());
         let negotiated = Negotiated {

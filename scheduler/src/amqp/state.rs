@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
 use tokio::sync::watch;
+use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::id::WorkerId;
 use windlass_core::requests::{ApiError, JobView};
 use windlass_core::time::{Mono, Now};
@@ -42,6 +43,8 @@ pub struct AmqpStateParts {
     pub lease_ms: u64,
     /// Maximum number of connections.
     pub connections_max: u32,
+    /// The namespace's memory for connections.
+    pub memory: ConnectionMemory,
 }
 
 /// A cheap handle to the state that all AMQP connections share.

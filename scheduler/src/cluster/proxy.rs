@@ -28,9 +28,9 @@
 //!   [`HANDSHAKE_MS_MAX`](windlass_core::limits::HANDSHAKE_MS_MAX) to send its first bytes.
 //! - Each direction of a connection has a 4 KiB buffer. Up to [`LARGE_BUFFERS_MAX`] busy directions get 64
 //!   KiB.
-//! - The proxy does not close idle connections, because each protocol has its own timeout. TCP keepalive
-//!   checks both ends after a minute. A half-closed connection is closed after [`HALF_OPEN_MAX`] without
-//!   traffic, and a client that stops reading is disconnected after [`STALL_MAX`].
+//! - Each protocol has its own timeout, so the proxy closes idle connections only on a full HTTP port. TCP
+//!   keepalive checks both ends after a minute. A half-closed connection is closed after [`HALF_OPEN_MAX`]
+//!   without traffic, and a client that stops reading is disconnected after [`STALL_MAX`].
 
 mod bidirectional_copy;
 mod forward;
@@ -47,12 +47,13 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
+use tokio_util::io::{InspectReader, InspectWriter};
 use tokio_util::sync::CancellationToken;
 
 use crate::clock::Clock;
 use crate::listener::{
     ConnectionLimit, ConnectionPermit, Listener, LogLimiter, PeerOrigin, Port, ProxyHeaderKey, Rejection,
-    Serve, ShutdownPhases, close_with, set_socket_options,
+    Serve, ShutdownPhases, close_with, is_nearly_full, set_socket_options,
 };
 use crate::store::postgres::leader_row::NodeAddresses;
 use bidirectional_copy::{PortTraffic, copy_bidirectional};
@@ -74,6 +75,8 @@ pub const CONNECTIONS_MAX: u32 = 10_000;
 pub(crate) const REDIAL: Duration = Duration::from_millis(250);
 /// Timeout for sending the last error responses when the proxy is closed.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);
+/// How long an HTTP connection may be idle after a response while its port is nearly full.
+const CROWDED_IDLE: Duration = Duration::from_secs(2);
 /// Maximum number of request header bytes that are read to determine whether the client is a browser.
 const HEAD_BYTES_MAX: usize = 16 * 1_024;
 /// How long to wait for the rest of an HTTP request header, which usually arrives in one packet.
@@ -222,8 +225,13 @@ impl Relay {
         let limit = Arc::new(ConnectionLimit::new((config.descriptors / 2).clamp(1, CONNECTIONS_MAX)));
         let (traffic, protocol) = (config.traffic.clone(), config.protocol);
         let phases = ShutdownPhases { closing: stop.child_token(), ..ShutdownPhases::default() };
-        let service =
-            RelayService { config, here, closing: phases.closing.clone(), log_limiter: Arc::default() };
+        let service = RelayService {
+            config,
+            here,
+            limit: Arc::clone(&limit),
+            closing: phases.closing.clone(),
+            log_limiter: Arc::default(),
+        };
         let listener = Listener::open(port, service, limit, phases);
         Ok(Relay { listener, traffic, protocol })
     }
@@ -252,6 +260,7 @@ impl Relay {
 struct RelayService {
     config: RelayConfig,
     here: SocketAddr,
+    limit: Arc<ConnectionLimit>,
     closing: CancellationToken,
     log_limiter: Arc<LogLimiter>,
 }
@@ -298,13 +307,18 @@ impl Serve for RelayService {
         pass.greeted();
         set_reset_on_close(&owner, self.config.protocol, true);
         let unanswered = Cell::new(responses::unanswered(&self.config));
-        let (client, protocol) = ((&mut reader, &mut writer), self.config.protocol);
+        let (answered_at, protocol) = (Cell::new(None), self.config.protocol);
+        let client = (
+            InspectReader::new(&mut reader, |_| answered_at.set(None)),
+            InspectWriter::new(&mut writer, |_| answered_at.set(Some(Instant::now()))),
+        );
         let is_closing = tokio::select! {
             biased;
             // Poll the copying future first, so that bytes already received are still delivered. They may be
             // the last responses of an owner that is shutting down gracefully.
             () = copy_bidirectional(client, owner.split(), received, &unanswered, protocol, load) => false,
             () = self.closing.cancelled() => true,
+            () = self.crowded_out(&answered_at), if protocol == Protocol::Http => false,
             () = self.replaced(&target) => {
                 load.cut();
                 false
@@ -331,6 +345,14 @@ impl Serve for RelayService {
 }
 
 impl RelayService {
+    /// Resolves when the port is nearly full, and the client has sent nothing since an earlier response.
+    async fn crowded_out(&self, answered_at: &Cell<Option<Instant>>) {
+        let is_idle = || answered_at.get().is_some_and(|at| at.elapsed() >= CROWDED_IDLE);
+        while !(is_idle() && is_nearly_full(self.limit.taken() as usize, self.limit.max() as usize)) {
+            tokio::time::sleep(CROWDED_IDLE).await;
+        }
+    }
+
     /// Reads enough of an HTTP connection to recognise a health probe. All other traffic is forwarded
     /// unchanged.
     async fn opening(&self, reader: &mut (impl AsyncRead + Unpin), pass: &ConnectionPermit) -> RelayOpening {

@@ -7,6 +7,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use windlass_core::access::{Attempt, Caller, Operation, allows};
+use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::{
     ApiError, JobAct, LengthView, NodeState, QueueView, Request, Response, WorkOptions, WorkRequest,
@@ -124,6 +125,16 @@ impl Backend for Dispatcher {
             router.connect_event_reader(router.stream_no(stream).ok()?, &caller.from, consumer, offset);
         // Its reads count the messages that it skips.
         Some(Box::new(move |offset| reader.moved(offset, 0)))
+    }
+
+    fn connection_memory(&self) -> ConnectionMemory {
+        self.parts.upgrade().map(|parts| parts.budget.memory.clone()).unwrap_or_default()
+    }
+
+    fn hold_leases(&self) {
+        if let Some(parts) = self.parts.upgrade() {
+            parts.polls.hold_leases();
+        }
     }
 
     fn lacks_page_memory(&self) -> bool {

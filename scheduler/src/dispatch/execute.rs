@@ -207,7 +207,7 @@ impl DispatcherParts {
                 self.summarize(grant, *query).await.map(Box::new).map(Response::Summary)
             }
             Request::ListFailures(query) => {
-                self.failures(grant, *query).await.map(Box::new).map(Response::Failures)
+                Box::pin(self.failures(grant, *query)).await.map(Box::new).map(Response::Failures)
             }
             Request::GetSeries(query) => self.series(grant, *query).await.map(Box::new).map(Response::Series),
             Request::AddAnnotation { text } => self.annotate(&text).await.map(|()| done(1)),

@@ -4,6 +4,8 @@ mod follow;
 
 use std::time::Duration;
 
+use tokio::time::timeout;
+use windlass_core::connection_memory::FREE_BYTES;
 use windlass_core::id::{JobId, QueueName, RequestId};
 use windlass_core::job::{GROUP, JobState, needs_in};
 use windlass_core::limits;
@@ -14,6 +16,7 @@ use windlass_core::time::{Now, Timestamp};
 
 use super::DispatcherParts;
 use super::usage::describe_shortage;
+use super::wait_many::size_of_view;
 use crate::queue::{Op, Purpose, QueueHandle, Wanted, next_request, stopping};
 
 /// How long a wait goes on after its timeout if the job has ended, but that is not yet durable.
@@ -158,21 +161,28 @@ impl DispatcherParts {
         timeout_ms: u64,
     ) -> Result<Box<JobView>, ApiError> {
         check_timeout(timeout_ms)?;
-        let turn = self.registry.wait_lookups.acquire().await;
-        let (id, (queue, _)) = (wanted.id, self.registry.find_job(wanted, Purpose::Read).await?);
-        drop(turn);
+        let turn = self.budget.large_read().await;
+        let (id, (queue, job)) = (wanted.id, self.registry.find_job(wanted, Purpose::Read).await?);
+        let is_large_result = job.state.is_final() && size_of_view(&job) > FREE_BYTES;
+        drop(job);
         let request = next_request();
         let watch = CancelWait { queue: queue.clone(), request, id };
         let mut ended = std::pin::pin!(queue.ask_job(Command::Watch { reply: request, id, known: None }));
-        let mut answer = tokio::time::timeout(Duration::from_millis(timeout_ms), &mut ended).await;
+        // The queue may load an ended job again for each wait, so the turn must cover that too.
+        let at_once = if is_large_result { timeout(COMMIT_WAIT, &mut ended).await.ok() } else { None };
+        drop(turn);
+        let mut answer = match at_once {
+            Some(answer) => Ok(answer),
+            None => timeout(Duration::from_millis(timeout_ms), &mut ended).await,
+        };
         let mut status = "wait again".to_owned();
         if answer.is_err() {
-            let turn = self.registry.wait_lookups.acquire().await;
+            let turn = self.budget.large_read().await;
             let job = self.get_job(Wanted { queue: Some(queue.name()), ..wanted }).await;
             drop(turn);
             match job {
                 // The state in memory may never become durable, and the job would then run again.
-                Ok(job) if job.state.is_final() => answer = tokio::time::timeout(COMMIT_WAIT, ended).await,
+                Ok(job) if job.state.is_final() => answer = timeout(COMMIT_WAIT, ended).await,
                 Ok(job) => status = format!("it is {}", job.status_line(self.clock.now().wall)),
                 Err(_) => {}
             }

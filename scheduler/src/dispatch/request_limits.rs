@@ -1,27 +1,22 @@
-//! Defines the limits that all native connections share: the number of connections, and the bytes of requests
-//! in flight.
+//! Defines the limits that the connections of a namespace share: the number of native connections, and the
+//! memory of requests in flight.
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use tokio::sync::Semaphore;
-use windlass_core::limits;
+use tokio::sync::{Semaphore, SemaphorePermit};
+use windlass_core::connection_memory::ConnectionMemory;
+use windlass_core::quantity::size_text;
+use windlass_core::requests::{ApiError, ErrorCode};
 
 use crate::counted_bytes::CountedBytes;
 use crate::listener::{ConnectionLimit, LogLimiter};
 
-/// The default limit for the total size of enqueue requests in flight, in bytes. Beyond it, requests fail
-/// with `Busy`.
-pub const ENQUEUE_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
-/// The maximum total size of the large frames that are being received at the same time.
-pub const ARRIVING_BYTES_MAX: usize = 32 * 1024 * 1024;
+/// The maximum number of requests that read payloads at a time. Each may load about 8 MiB before its response
+/// can be counted.
+const LARGE_READS_MAX: usize = 8;
 
-const _: () = assert!(
-    ARRIVING_BYTES_MAX >= 2 * windlass_core::limits::FRAME_BYTES_MAX,
-    "the budget must fit two frames of maximum size"
-);
-
-/// Limits shared by all native connections.
+/// The limits that the connections of a namespace share.
 #[derive(Debug)]
 pub struct RequestLimits {
     /// The limits on the number of connections.
@@ -30,27 +25,22 @@ pub struct RequestLimits {
     pub(crate) violation_log: LogLimiter,
     enqueue_bytes: Arc<AtomicUsize>,
     enqueue_bytes_max: usize,
-    /// The memory budget for large frames that are being received. Each permit stands for one KiB.
-    pub(crate) arriving: Arc<Semaphore>,
-}
-
-impl Default for RequestLimits {
-    fn default() -> RequestLimits {
-        RequestLimits::new(u32::try_from(limits::CONNECTIONS_MAX).unwrap_or(u32::MAX), ENQUEUE_BYTES_DEFAULT)
-    }
+    pub(crate) memory: ConnectionMemory,
+    large_reads: Semaphore,
 }
 
 impl RequestLimits {
     /// Creates limits that allow `connections_max` connections and `enqueue_bytes_max` bytes of enqueue
     /// requests in flight.
     #[must_use]
-    pub fn new(connections_max: u32, enqueue_bytes_max: usize) -> RequestLimits {
+    pub fn new(connections_max: u32, enqueue_bytes_max: usize, memory: ConnectionMemory) -> RequestLimits {
         RequestLimits {
             connection_limit: Arc::new(ConnectionLimit::new(connections_max)),
             violation_log: LogLimiter::default(),
             enqueue_bytes: Arc::default(),
             enqueue_bytes_max,
-            arriving: Arc::new(Semaphore::new(ARRIVING_BYTES_MAX / 1024)),
+            memory,
+            large_reads: Semaphore::new(LARGE_READS_MAX),
         }
     }
 
@@ -60,12 +50,24 @@ impl RequestLimits {
         self.connection_limit.taken()
     }
 
-    /// Reserves bytes for an enqueue request until the result is dropped. Returns `None` if the limit is
+    /// Waits until another request may read payloads. Always returns `Some`, because the semaphore is never
+    /// closed.
+    pub(super) async fn large_read(&self) -> Option<SemaphorePermit<'_>> {
+        self.large_reads.acquire().await.ok()
+    }
+
+    /// Reserves bytes for an enqueue request until the result is dropped. Fails with `Busy` if the limit is
     /// reached.
-    pub(crate) fn take(&self, bytes: usize) -> Option<CountedBytes> {
+    pub(crate) fn take(&self, bytes: usize) -> Result<CountedBytes, ApiError> {
         let (share, before) = CountedBytes::with_previous_total(&self.enqueue_bytes, bytes);
         // A request is always admitted if no other is in flight. Otherwise a request larger than the limit
         // could never succeed.
-        (before == 0 || before.saturating_add(bytes) <= self.enqueue_bytes_max).then_some(share)
+        if before == 0 || before.saturating_add(bytes) <= self.enqueue_bytes_max {
+            return Ok(share);
+        }
+        let max = size_text(self.enqueue_bytes_max as u64);
+        let text =
+            format!("the jobs that wait to be stored have reached {max}, a quarter of --memory; retry later");
+        Err(ApiError::new(ErrorCode::Busy, text))
     }
 }

@@ -101,7 +101,7 @@ impl Collector {
     }
 }
 
-fn size_of_view(view: &JobView) -> usize {
+pub(super) fn size_of_view(view: &JobView) -> usize {
     let errors: usize = view.attempts.iter().map(|attempt| attempt.error.len()).sum();
     view.payload.data.len() + view.result.as_ref().map_or(0, |result| result.data.len()) + errors
 }
@@ -144,7 +144,9 @@ impl DispatcherParts {
                 Err(error) => collector.add(index, Err(error)),
             }
         }
+        let turn = self.budget.large_read().await;
         let registered = collector.register(by_queue.into_values().collect()).await?;
+        drop(turn);
         let mut ended = gather(received, jobs.len(), &bytes, deadline).await;
         drop(registered);
         // A job whose queue was busy is left out, so that the client asks for it again. If no other outcome

@@ -15,6 +15,7 @@ use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::time::{timeout, timeout_at};
 use windlass_core::access::TOKEN_ENDED;
 use windlass_core::access::{Attempt, Caller, Denial};
+use windlass_core::connection_memory::Account;
 use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::wire::is_http;
 
@@ -76,12 +77,14 @@ pub(super) struct LineStream<R, W> {
     buffer: BytesMut,
     lines: Lines,
     out: BytesMut,
+    /// Counts the replies while they are sent.
+    memory: Account,
     budget: LineBudget,
     shares: Vec<OwnedSemaphorePermit>,
 }
 
 impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> LineStream<R, W> {
-    fn new(reader: R, writer: W, budget: LineBudget) -> LineStream<R, W> {
+    fn new(reader: R, writer: W, budget: LineBudget, memory: Account) -> LineStream<R, W> {
         let lines = Lines::new(LINE_BYTES_MAX_UNGREETED);
         LineStream {
             reader,
@@ -89,9 +92,14 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> LineStream<R, W> {
             buffer: BytesMut::new(),
             lines,
             out: BytesMut::new(),
+            memory,
             budget,
             shares: Vec::new(),
         }
+    }
+
+    pub(super) fn memory(&self) -> &Account {
+        &self.memory
     }
 
     /// Reads the next line. An idle client may wait indefinitely, but a partial line must be completed within
@@ -157,8 +165,9 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> LineStream<R, W> {
 
     /// Buffers a reply. It is sent when the buffer is full or no further command can be handled without
     /// waiting.
-    async fn answer(&mut self, reply: &FaktoryReply) -> Result<(), CloseReason> {
+    async fn answer(&mut self, reply: FaktoryReply) -> Result<(), CloseReason> {
         reply.write(&mut self.out);
+        drop(reply);
         if self.out.len() >= WRITE_BYTES { self.flush().await } else { Ok(()) }
     }
 
@@ -167,19 +176,19 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> LineStream<R, W> {
         if self.out.is_empty() {
             return Ok(());
         }
-        let out = self.out.split();
-        if self.out.capacity() > READ_BUFFER_BYTES {
-            self.out = BytesMut::new();
+        // A buffer that grew for a long reply is not kept, because there may be many idle connections.
+        let is_long = self.out.capacity() > READ_BUFFER_BYTES;
+        let out = if is_long { std::mem::take(&mut self.out) } else { self.out.split() };
+        let _memory = self.memory.hold(out.len());
+        for part in out.chunks(WRITE_BYTES) {
+            let sending = async {
+                self.writer.write_all(part).await?;
+                // TLS may buffer written bytes until they are flushed.
+                self.writer.flush().await
+            };
+            timeout(WRITE_TIMEOUT, sending).await.ok().and_then(Result::ok).ok_or(CloseReason::Reset)?;
         }
-        let sending = async {
-            self.writer.write_all(&out).await?;
-            // TLS may buffer written bytes until they are flushed.
-            self.writer.flush().await
-        };
-        match timeout(WRITE_TIMEOUT, sending).await {
-            Ok(Ok(())) => Ok(()),
-            Ok(Err(_)) | Err(_) => Err(CloseReason::Reset),
-        }
+        Ok(())
     }
 
     /// Buffers a final error for a client that is being disconnected.
@@ -201,7 +210,8 @@ impl Serve for FaktoryParts {
         R: AsyncRead + Unpin + 'static,
         W: AsyncWrite + Unpin + 'static,
     {
-        let mut wire = LineStream::new(reader, writer, self.budget.clone());
+        let mut wire =
+            LineStream::new(reader, writer, self.budget.clone(), self.shared.parts().memory.deliveries());
         let (hello, caller) = match timeout_at(pass.deadline(), greet(&mut wire, &mut origin, &self)).await {
             Ok(Some(greeted)) => greeted,
             Ok(None) => return wire.close().await,
@@ -258,7 +268,7 @@ async fn greet(
     let line = wire.line().await.ok()?.ok()?;
     if is_http(&line) {
         let _ = wire
-            .answer(&FaktoryReply::error(
+            .answer(FaktoryReply::error(
                 "this is the Faktory port; send HTTP requests to the HTTP port (7420 by default)",
             ))
             .await;
@@ -285,11 +295,11 @@ async fn greet(
                 why: Denial::Token,
                 text: &text,
             });
-            let _ = wire.answer(&FaktoryReply::error(text)).await;
+            let _ = wire.answer(FaktoryReply::error(text)).await;
             return None;
         }
     };
-    wire.answer(&FaktoryReply::Ok).await.ok()?;
+    wire.answer(FaktoryReply::Ok).await.ok()?;
     Some((hello, Arc::new(caller.at(origin.peer().to_string()))))
 }
 
@@ -304,14 +314,14 @@ async fn serve_commands(
             line = wire.line() => line?,
             // Handle a shutdown only here, between two commands, so that no reply is lost.
             () = closing.cancelled() => {
-                let _ = wire.answer(&FaktoryReply::error("shutdown in progress")).await;
+                let _ = wire.answer(FaktoryReply::error("shutdown in progress")).await;
                 return Err(CloseReason::Orderly);
             }
         };
         let line = match line {
             Ok(line) => line,
             Err(error) => {
-                let _ = wire.answer(&FaktoryReply::error(error)).await;
+                let _ = wire.answer(FaktoryReply::error(error)).await;
                 return Err(CloseReason::Refused);
             }
         };
@@ -325,13 +335,14 @@ async fn serve_commands(
             }
             Err(_) => FaktoryReply::error("the command is not UTF-8"),
         };
-        wire.answer(&reply).await?;
+        wire.answer(reply).await?;
     }
 }
 
 #[cfg(test)]
 mod tests {
     use tokio::io::BufWriter;
+    use windlass_core::connection_memory::ConnectionMemory;
 
     use super::*;
 
@@ -339,8 +350,13 @@ mod tests {
     #[tokio::test]
     async fn reply_reaches_the_client_even_if_the_writer_buffers_data() {
         let (ours, mut theirs) = tokio::io::duplex(64);
-        let mut wire = LineStream::new(tokio::io::empty(), BufWriter::new(ours), LineBudget::new());
-        wire.answer(&FaktoryReply::Ok).await.expect("taken");
+        let mut wire = LineStream::new(
+            tokio::io::empty(),
+            BufWriter::new(ours),
+            LineBudget::new(),
+            ConnectionMemory::default().deliveries(),
+        );
+        wire.answer(FaktoryReply::Ok).await.expect("taken");
         wire.flush().await.expect("sent");
         let mut got = [0; 5];
         let read = timeout(WRITE_TIMEOUT, theirs.read_exact(&mut got)).await;
@@ -357,9 +373,10 @@ mod tests {
         for reads in [false, true] {
             let theirs = tokio::net::TcpStream::connect(listener.local_addr()?).await?;
             let (reader, writer) = listener.accept().await?.0.into_split();
-            let mut wire = LineStream::new(reader, writer, LineBudget::new());
+            let mut wire =
+                LineStream::new(reader, writer, LineBudget::new(), ConnectionMemory::default().deliveries());
             let theirs = reads.then_some(theirs);
-            wire.answer(&FaktoryReply::Ok).await.expect("taken");
+            wire.answer(FaktoryReply::Ok).await.expect("taken");
             wire.flush().await.expect("sent");
             if let Some(mut theirs) = theirs {
                 theirs.read_exact(&mut [0; 5]).await?;

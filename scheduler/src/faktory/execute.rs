@@ -6,6 +6,7 @@ use std::sync::atomic::Ordering;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{Caller, Operation};
+use windlass_core::connection_memory::Priority;
 use windlass_core::id::QueueName;
 use windlass_core::limits;
 use windlass_core::queue::Command;
@@ -144,7 +145,12 @@ impl FaktorySession {
             FaktoryCommand::Ack(text) => shared.ack(&self.caller.grant, self.worker, text).await,
             FaktoryCommand::Fail(text) => shared.fail(&self.caller.grant, self.worker, text).await,
             FaktoryCommand::Beat(text) => self.beat(text),
-            FaktoryCommand::Info => shared.info().await,
+            FaktoryCommand::Info => match shared.info().await {
+                Ok(FaktoryReply::Bulk(text)) if !wire.memory().has_room(text.len(), Priority::Delivery) => {
+                    Err(wire.memory().refusal().message.into())
+                }
+                info => info,
+            },
             FaktoryCommand::Flush => shared.flush().await,
             FaktoryCommand::Queue(text) => shared.queue_command(text).await,
             FaktoryCommand::Mutate(text) => shared.mutate(text).await,
@@ -206,7 +212,8 @@ impl FaktorySession {
         let queues = if self.takes_jobs() && !self.is_at_limit() { queues } else { Vec::new() };
         let queues = queues.into_iter().map(|queue| (queue, 1)).collect();
         let labels = Arc::clone(&self.labels);
-        let request = JobRequest { queues, strict: true, count: 1, labels, ..JobRequest::default() };
+        let memory = Some(wire.memory().clone());
+        let request = JobRequest { queues, strict: true, count: 1, labels, memory, ..JobRequest::default() };
         let draining = self.parts.phases.draining.clone();
         let mut gone = None;
         let enough = async {

@@ -5,6 +5,7 @@ use std::sync::atomic::AtomicU64;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use windlass_core::access::Grant;
+use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::requests::{FreeSlots, WorkerJob, WorkerView};
 use windlass_core::time::{Now, Timestamp};
@@ -33,6 +34,8 @@ pub struct FaktoryStateParts {
     pub lease_ms: u64,
     /// Maximum number of connections.
     pub connections_max: u32,
+    /// The namespace's memory for connections.
+    pub memory: ConnectionMemory,
 }
 
 /// A cheap handle to the state that all Faktory connections share, usable from any thread.

@@ -92,6 +92,11 @@ impl ConnectionLimit {
     }
 }
 
+/// Whether an HTTP port must close idle connections, so that new clients need not wait for their timeout.
+pub(crate) fn is_nearly_full(open: usize, max: usize) -> bool {
+    open > max - max.div_ceil(16)
+}
+
 /// Returns the key for the per-address connection limit. IPv6 addresses are grouped by /64 prefix, because a
 /// single client usually controls a whole /64.
 fn origin(peer: IpAddr) -> IpAddr {
@@ -140,7 +145,7 @@ impl Drop for Share {
 /// has authenticated.
 #[derive(Debug)]
 pub struct ConnectionPermit {
-    _place: OwnedSemaphorePermit,
+    place: OwnedSemaphorePermit,
     unauthenticated: Option<(Option<OwnedSemaphorePermit>, Share)>,
     deadline: Instant,
 }
@@ -153,13 +158,18 @@ impl ConnectionPermit {
         share: Share,
     ) -> ConnectionPermit {
         let deadline = Instant::now() + Duration::from_millis(limits::HANDSHAKE_MS_MAX);
-        ConnectionPermit { _place: place, unauthenticated: Some((unauthenticated, share)), deadline }
+        ConnectionPermit { place, unauthenticated: Some((unauthenticated, share)), deadline }
     }
 
     /// Returns the deadline for completing the handshake.
     #[must_use]
     pub fn deadline(&self) -> Instant {
         self.deadline
+    }
+
+    /// Returns how many further connections the port can take.
+    pub(super) fn free_places(&self) -> u32 {
+        self.place.semaphore().available_permits() as u32
     }
 
     /// Marks the connection as authenticated, so that it no longer counts against the limits for

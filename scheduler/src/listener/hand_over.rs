@@ -30,9 +30,12 @@ pub(crate) struct RoutedConnection {
 /// The connections of one protocol that are on their way to a namespace.
 pub(crate) struct Inbox {
     pub(crate) connections: mpsc::Receiver<RoutedConnection>,
-    /// Returns the namespace's connection quota if it is reached.
-    pub(crate) reached_quota: Box<dyn Fn() -> Option<u32>>,
+    pub(crate) reached_quota: QuotaCheck,
 }
+
+/// Returns a namespace's connection quota if it is reached. It takes the namespace's connections on a port,
+/// and the port's free places.
+pub(crate) type QuotaCheck = Box<dyn Fn(&ConnectionLimit, u32) -> Option<u32>>;
 
 impl Listener {
     /// Starts serving the connections of `inbox`, and counts them in `open`. Must be called on the arbiter of
@@ -59,7 +62,7 @@ async fn receive(mut inbox: Inbox, serve: impl Serve, open: Arc<ConnectionLimit>
                 continue;
             }
         };
-        let handler = match (inbox.reached_quota)() {
+        let handler = match (inbox.reached_quota)(&open, pass.free_places()) {
             None => Ok((serve.clone(), None)),
             Some(max) => {
                 let handler = serve.beyond_limit(max, reserve.taken());

@@ -80,6 +80,10 @@ impl Port {
 pub(crate) fn set_socket_options(stream: &TcpStream) {
     // Frames are written as a whole, so delaying small packets would only add latency.
     let _ = stream.set_nodelay(true);
+    // Otherwise the kernel takes megabytes for each peer that does not read, which count for a container's
+    // memory and hide the peer's progress. The bytes in flight are not limited, so the rate stays the same.
+    #[cfg(target_os = "linux")]
+    let _ = socket2::SockRef::from(stream).set_tcp_notsent_lowat(256 * 1024);
     // Keepalive detects clients whose machine has gone down. Workers also have their own, shorter timeout.
     let keepalive = socket2::TcpKeepalive::new().with_time(KEEPALIVE);
     let _ = socket2::SockRef::from(stream).set_tcp_keepalive(&keepalive);

@@ -4,7 +4,7 @@
 use windlass_core::access::{Caller, Need, Role};
 
 /// The number of connections beyond the limit.
-pub(super) const RESERVE_MAX: u32 = 16;
+pub(crate) const RESERVE_MAX: u32 = 16;
 
 /// A connection beyond the limit of a namespace.
 #[derive(Debug, Clone, Copy)]

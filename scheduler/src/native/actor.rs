@@ -7,7 +7,8 @@ use std::time::Duration;
 use actix::fut::{ActorFutureExt, wrap_future};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message, StreamHandler};
 use tokio::sync::oneshot;
-use windlass_core::access::{Caller, Operation};
+use windlass_core::access::{Caller, Need, Operation};
+use windlass_core::connection_memory::{Account, Priority};
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::limits;
 use windlass_core::queue::{Command, Kinds, NewJobs, Reply};
@@ -25,7 +26,10 @@ use crate::dispatch::accept_jobs;
 use crate::dispatch::authorization::check_frame;
 use crate::queue::{FromQueue, Op, QueueHandle, WorkerEvent, next_request};
 use crate::workers::labels;
-use crate::workers::outbound::Outbound;
+use crate::workers::outbound::{CALLS_IN_FLIGHT_MAX, Outbound};
+
+/// The memory that a request in flight counts beyond its frame, for its task.
+const CALL_BYTES: usize = 4 * 1024;
 
 /// The outcomes in a worker's report that belong to one queue. The first vector holds each outcome's position
 /// in the report and its lease token.
@@ -48,6 +52,8 @@ pub(super) struct SessionActor {
     queues: HashMap<QueueName, QueueHandle, foldhash::fast::RandomState>,
     /// The operations produced by the current batch of frames, grouped by queue and in order.
     gathered: BTreeMap<QueueNo, (QueueHandle, Vec<Op>)>,
+    /// Counts the requests in flight, except for enqueues, which have a limit of their own.
+    requests: Account,
     said_goodbye: bool,
     /// Sending an error on this channel, or dropping it, makes the connection stop reading frames.
     reading: Option<oneshot::Sender<ConnectionEnd>>,
@@ -69,7 +75,11 @@ impl StreamHandler<Frames> for SessionActor {
         if !self.parts.access.is_live(&self.caller) {
             return self.refuse(ApiError::token_ended());
         }
-        let leaves = frames.iter().any(|frame| matches!(frame, ClientFrame::Goodbye));
+        if frames.is_empty() {
+            // The worker's heartbeats wait behind a frame that the server does not read yet.
+            self.renew_leases();
+        }
+        let leaves = frames.iter().any(|(frame, _)| matches!(frame, ClientFrame::Goodbye));
         self.reading = (!leaves).then_some(reading);
         let missing = self.missing(&frames);
         if missing.is_empty() {
@@ -172,6 +182,7 @@ impl SessionActor {
         let parts = SessionParts { api: parts.api.on_behalf_of(Arc::clone(&caller)), ..parts };
         let (reading, read) = oneshot::channel();
         let actor = SessionActor {
+            requests: parts.budget.memory.requests(),
             parts,
             link,
             caller,
@@ -194,9 +205,9 @@ impl SessionActor {
 
     /// Returns the queues that must be opened or created before these frames are handled. Reports and resumed
     /// leases never create a queue.
-    fn missing(&self, frames: &[ClientFrame]) -> Vec<QueueName> {
+    fn missing(&self, frames: &[(ClientFrame, usize)]) -> Vec<QueueName> {
         let mut missing = BTreeSet::new();
-        for frame in frames {
+        for (frame, _) in frames {
             match frame {
                 ClientFrame::Call { body: Request::Enqueue { queue, .. }, .. }
                     if !self.queues.contains_key(queue)
@@ -227,7 +238,12 @@ impl SessionActor {
         Some(handle)
     }
 
-    fn handle_frames(&mut self, frames: Vec<ClientFrame>, error: Option<ApiError>, ctx: &mut Context<Self>) {
+    fn handle_frames(
+        &mut self,
+        frames: Vec<(ClientFrame, usize)>,
+        error: Option<ApiError>,
+        ctx: &mut Context<Self>,
+    ) {
         for frame in frames {
             if let Err(broken) = self.frame(frame, error.as_ref(), ctx) {
                 tracing::warn!(session = self.link.session, error = %broken, "closing a connection after a protocol error");
@@ -241,7 +257,7 @@ impl SessionActor {
     /// Handles one frame. An error closes the connection.
     fn frame(
         &mut self,
-        frame: ClientFrame,
+        (frame, bytes): (ClientFrame, usize),
         open_error: Option<&ApiError>,
         ctx: &mut Context<Self>,
     ) -> Result<(), ApiError> {
@@ -257,8 +273,11 @@ impl SessionActor {
             ClientFrame::Hello(_) | ClientFrame::HelloIn { .. } => {
                 return Err(broken("Hello must be sent only once per connection"));
             }
-            ClientFrame::Call { request, body } => self.call(request, body, open_error),
-            ClientFrame::Heartbeat { seq } => self.heartbeat(seq),
+            ClientFrame::Call { request, body } => self.call(request, body, bytes, open_error),
+            ClientFrame::Heartbeat { seq } => {
+                self.link.send(&ServerFrame::HeartbeatAck { seq });
+                self.renew_leases();
+            }
             ClientFrame::Goodbye => {
                 self.said_goodbye = true;
                 self.link.finish.cancel();
@@ -317,10 +336,13 @@ impl SessionActor {
         self.gathered.remove(&queue.no()).map(|(_, ops)| ops).unwrap_or_default()
     }
 
-    fn call(&mut self, request: u64, body: Request, open_error: Option<&ApiError>) {
+    fn call(&mut self, request: u64, body: Request, bytes: usize, open_error: Option<&ApiError>) {
         let link = Arc::clone(&self.link);
         let reply = move |result| link.send(&ServerFrame::Reply { request, result });
-        let Some(guard) = self.link.begin_call() else { return reply(Err(crate::queue::busy())) };
+        let Some(guard) = self.link.begin_call() else {
+            let text = format!("a connection can have {CALLS_IN_FLIGHT_MAX} requests in flight; retry later");
+            return reply(Err(ApiError::new(ErrorCode::Busy, text)));
+        };
         if let Some(Err(error)) =
             self.parts.reserve.map(|reserve| reserve.check(&self.caller, self.worker.is_some(), &body))
         {
@@ -336,12 +358,10 @@ impl SessionActor {
                     refused(&self.parts.access, &self.caller, Operation::Enqueue, queue.as_str(), &error);
                     return reply(Err(error));
                 }
-                let bytes = match accept_jobs(&mut jobs, &self.parts.clock) {
-                    Ok(bytes) => bytes,
+                let accepted = accept_jobs(&mut jobs, &self.parts.clock);
+                let share = match accepted.and_then(|bytes| self.parts.budget.take(bytes)) {
+                    Ok(share) => share,
                     Err(error) => return reply(Err(error)),
-                };
-                let Some(share) = self.parts.budget.take(bytes) else {
-                    return reply(Err(crate::queue::busy()));
                 };
                 let Some(handle) = self.find(&queue) else {
                     return reply(Err(open_error.cloned().unwrap_or_else(crate::queue::stopping)));
@@ -353,28 +373,47 @@ impl SessionActor {
                 let new = NewJobs { jobs, ..NewJobs::default() };
                 self.gather(&handle, Op::Ask(Command::Enqueue { reply: next_request(), new }, then));
             }
-            body => {
-                // Post pending operations first, so that this request sees the effects of all earlier frames
-                // on the connection.
-                self.post_gathered();
-                let calling = self.parts.api.call(body);
-                let reads_all_names = self.protocol >= windlass_core::wire::PROTOCOL_QUEUE_NAMES;
-                let adapt = if self.protocol >= Request::CountWorkflows.first_protocol() {
-                    Response::wrap_full_view
-                } else {
-                    Response::with_released_codes
-                };
-                self.spawn_call(async move {
-                    let result = calling.await.map(adapt);
-                    reply(if reads_all_names {
-                        result
-                    } else {
-                        result.and_then(Response::with_plain_names_only)
-                    });
-                    drop(guard);
-                });
-            }
+            body => self.dispatch(request, body, bytes, guard).unwrap_or_else(|error| reply(Err(error))),
         }
+    }
+
+    /// Passes a request of `bytes` bytes to the dispatcher. Fails if there is no memory for it.
+    fn dispatch(
+        &mut self,
+        request: u64,
+        body: Request,
+        bytes: usize,
+        guard: Arc<()>,
+    ) -> Result<(), ApiError> {
+        let operation = Operation::of(&body);
+        let priority = Priority::of(self.caller.grant.role, operation.need());
+        let held = self.requests.try_hold(bytes + CALL_BYTES, priority)?;
+        let is_read = matches!(operation.need(), Need::Look | Need::Read | Need::Review | Need::Replay)
+            || operation == Operation::ReadBackup;
+        // Post pending operations first, so that this request sees the effects of all earlier frames on the
+        // connection.
+        self.post_gathered();
+        let (calling, link) = (self.parts.api.call(body), Arc::clone(&self.link));
+        let reads_all_names = self.protocol >= windlass_core::wire::PROTOCOL_QUEUE_NAMES;
+        let adapt = if self.protocol >= Request::CountWorkflows.first_protocol() {
+            Response::wrap_full_view
+        } else {
+            Response::with_released_codes
+        };
+        self.spawn_call(async move {
+            let result = calling.await.map(adapt);
+            let result =
+                if reads_all_names { result } else { result.and_then(Response::with_plain_names_only) };
+            let reply = ServerFrame::Reply { request, result };
+            match link.try_send(&reply, if is_read { priority } else { Priority::Work }) {
+                Ok(()) => {}
+                Err(error) if is_read => link.send(&ServerFrame::Reply { request, result: Err(error) }),
+                // The change has been made, and an error would say that it has not.
+                Err(_) => link.broken.cancel(),
+            }
+            drop((guard, held));
+        });
+        Ok(())
     }
 
     /// Runs a call until it ends or the connection closes. It gets a task of its own, because an actor polls
@@ -392,8 +431,7 @@ impl SessionActor {
         });
     }
 
-    fn heartbeat(&mut self, seq: u64) {
-        self.link.send(&ServerFrame::HeartbeatAck { seq });
+    fn renew_leases(&mut self) {
         if let Some(worker) = self.worker.as_ref().map(|worker| worker.id) {
             for queue in self.link.lease_queues() {
                 self.gather_for(&queue, Op::Tell(Command::Renew { worker }));

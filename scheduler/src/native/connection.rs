@@ -9,7 +9,8 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{timeout, timeout_at};
-use windlass_core::access::{Caller, Denial, Operation, allows};
+use windlass_core::access::{Caller, Denial, Need, Operation, allows};
+use windlass_core::connection_memory::Priority;
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::wire::{FrameError, Hello, PROTOCOL, PROTOCOL_GOSSIP, ServerFrame, Welcome};
@@ -24,6 +25,7 @@ use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, native_refusal, not_http};
 use crate::poll::on_own_wake;
+use crate::queue::QueueHandle;
 use crate::task;
 use crate::workers::kinds;
 use crate::workers::outbound::Outbound;
@@ -91,21 +93,18 @@ impl Serve for SessionParts {
         let takes_jobs = if hello.worker.is_some() { TakesJobs::Yes } else { TakesJobs::No };
         let _listed =
             self.access.list_connection(&caller, Self::NAME, peer.to_string(), &hello.client, takes_jobs);
-        let link = Outbound::new(self.clock.now().mono, Arc::clone(&self.lingering));
+        let (unsent, need) = match hello.worker {
+            Some(_) => (self.budget.memory.deliveries(), Need::Work),
+            None => (self.budget.memory.requests(), Need::Known),
+        };
+        let link = Outbound::new(self.clock.now().mono, Arc::clone(&self.lingering), &unsent);
         let welcome = welcome(&hello, &self);
         let protocol = welcome.protocol;
         link.send(&ServerFrame::Welcome(welcome));
         let updates = NodeUpdates::begin(protocol, &link, &self);
-        let inherited = match &hello.worker {
-            Some(worker) => {
-                let (hello, client, link) = (worker.clone(), hello.client.clone(), Arc::clone(&link));
-                let caller = Arc::clone(&caller);
-                match self.hub.register(RegisterWorker { hello, client, peer, link, caller }, &self.access) {
-                    Ok(inherited) => inherited,
-                    Err(error) => return refuse(&mut writer, peer, error, &self.budget).await,
-                }
-            }
-            None => Vec::new(),
+        let inherited = match register_worker(&hello, peer, &link, &caller, &self) {
+            Ok(inherited) => inherited,
+            Err(error) => return refuse(&mut writer, peer, error, &self.budget).await,
         };
         invite_to_gossip(&hello, &link, &self);
         let worker = hello.worker.as_ref().map(|w| (w.id, kinds::from_hello(w, &hello.client, protocol)));
@@ -113,7 +112,8 @@ impl Serve for SessionParts {
             SessionActor::new(self.clone(), link.clone(), caller.clone(), protocol, worker, inherited);
         let actor = SessionActor::create(|ctx| {
             ctx.set_mailbox_capacity(MAILBOX_MESSAGES_MAX);
-            ctx.add_stream(frames(reader, buffer, Arc::clone(&link), Arc::clone(&self.budget.arriving)));
+            let memory = (self.budget.memory.requests(), Priority::of(caller.grant.role, need));
+            ctx.add_stream(frames(reader, buffer, Arc::clone(&link), memory));
             actor
         });
         let writing = task::spawn_local(write_all(writer, Arc::clone(&link)));
@@ -136,6 +136,7 @@ impl Serve for SessionParts {
         link.finish.cancel();
         // This wait is bounded, because the writer's final flush has a timeout.
         let _ = writing.await;
+        link.discard_outgoing();
     }
 
     fn excuse(&self, why: Rejection) -> Bytes {
@@ -215,6 +216,19 @@ fn welcome(hello: &Hello, parts: &SessionParts) -> Welcome {
         resume_grace_ms: parts.resume_grace_ms,
         frame_bytes_max: u32::try_from(limits::FRAME_BYTES_MAX).unwrap_or(u32::MAX),
     }
+}
+
+/// Registers the client if it is a worker. Returns the queues of its earlier sessions.
+fn register_worker(
+    hello: &Hello,
+    peer: SocketAddr,
+    link: &Arc<Outbound>,
+    caller: &Arc<Caller>,
+    parts: &SessionParts,
+) -> Result<Vec<QueueHandle>, ApiError> {
+    let Some(worker) = hello.worker.clone() else { return Ok(Vec::new()) };
+    let (client, link, caller) = (hello.client.clone(), Arc::clone(link), Arc::clone(caller));
+    parts.hub.register(RegisterWorker { hello: worker, client, peer, link, caller }, &parts.access)
 }
 
 /// Sends the key of the gossip to a worker that wants to join, if there is room. No other client gets it.
@@ -315,13 +329,18 @@ async fn write_and_close(writer: &mut (impl AsyncWrite + Unpin), bytes: &[u8]) {
 #[cfg(test)]
 mod tests {
     use tokio::io::{AsyncReadExt, BufWriter};
+    use windlass_core::connection_memory::ConnectionMemory;
 
     use super::*;
 
     #[actix_rt::test]
     async fn connection_writes_no_further_frame_after_a_partly_written_one() {
         let (ours, mut theirs) = tokio::io::duplex(64);
-        let link = Outbound::new(windlass_core::time::Mono(0), Arc::default());
+        let link = Outbound::new(
+            windlass_core::time::Mono(0),
+            Arc::default(),
+            &ConnectionMemory::default().requests(),
+        );
         let error = ApiError::new(ErrorCode::Busy, "x".repeat(1_000));
         link.send(&ServerFrame::Refused(error.clone()));
         actix_rt::spawn(write_all(ours, Arc::clone(&link)));

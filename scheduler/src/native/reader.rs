@@ -6,9 +6,9 @@ use std::time::Duration;
 use bytes::BytesMut;
 use futures_util::stream::{self, Stream};
 use tokio::io::{AsyncRead, AsyncReadExt};
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 use tokio::task::yield_now;
-use tokio::time::timeout;
+use tokio::time::{Instant, sleep, timeout};
+use windlass_core::connection_memory::{Account, Held, Priority};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::wire::{
@@ -21,20 +21,32 @@ use crate::workers::outbound::Outbound;
 
 /// The smallest read buffer, used for connections with little traffic.
 const READ_BUFFER_BYTES_MIN: usize = 4 * 1024;
+/// Delay before the memory for a frame is checked again.
+const MEMORY_PAUSE: Duration = Duration::from_millis(50);
 
-/// A batch of frames in order of arrival, or the reason why the stream has ended.
-pub(super) type Frames = Result<Vec<ClientFrame>, ConnectionEnd>;
+/// A batch of frames with their sizes, in order of arrival, or the reason why the stream has ended. An empty
+/// batch means that the server is not reading because it lacks memory.
+pub(super) type Frames = Result<Vec<(ClientFrame, usize)>, ConnectionEnd>;
 
 /// Returns a stream of frame batches, which ends after the first error. `buffer` holds any bytes received
-/// after `Hello`. `arriving` is the shared budget for large frames, in KiB.
+/// after `Hello`. `memory` counts a frame while it arrives.
 pub(super) fn frames(
     socket: impl AsyncRead + Unpin,
     buffer: BytesMut,
     link: Arc<Outbound>,
-    arriving: Arc<Semaphore>,
+    memory: (Account, Priority),
 ) -> impl Stream<Item = Frames> {
     let read_bytes = READ_BUFFER_BYTES_MIN;
-    let reader = FrameReader { socket, buffer, read_bytes, turn_bytes: 0, failed: None, link, arriving };
+    let reader = FrameReader {
+        socket,
+        buffer,
+        read_bytes,
+        turn_bytes: 0,
+        failed: None,
+        link,
+        memory,
+        waits_since: None,
+    };
     stream::unfold(Some(Box::new(reader)), |reader| async {
         let mut reader = reader?;
         let frames = reader.next().await;
@@ -53,7 +65,9 @@ struct FrameReader<R> {
     /// A decoding error, which is returned after the valid frames before it.
     failed: Option<FrameError>,
     link: Arc<Outbound>,
-    arriving: Arc<Semaphore>,
+    memory: (Account, Priority),
+    /// Since when the reader has been waiting for memory.
+    waits_since: Option<Instant>,
 }
 
 impl<R: AsyncRead + Unpin> FrameReader<R> {
@@ -78,18 +92,19 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(error) = self.failed.take() {
                 return Err(error.into());
             }
+            let Some(_memory) = self.reserve().await? else { return Ok(frames) };
             self.read_more().await?;
         }
     }
 
     /// Decodes the next buffered frame. Unknown frames from newer clients are skipped, and unknown requests
     /// get an error reply.
-    fn buffered(&mut self) -> Result<Option<ClientFrame>, FrameError> {
+    fn buffered(&mut self) -> Result<Option<(ClientFrame, usize)>, FrameError> {
         while let Some(body) = next_frame(&mut self.buffer, limits::FRAME_BYTES_MAX)? {
             self.turn_bytes += PREFIX_BYTES + body.len();
             match decode_known(&body) {
                 Ok(None) => {}
-                Ok(frame) => return Ok(frame),
+                Ok(Some(frame)) => return Ok(Some((frame, body.len()))),
                 Err(error) => {
                     let request = unknown_request(&body).ok_or(error)?;
                     let text = "the server does not support this request or one of its options; the server may \
@@ -99,6 +114,30 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
                 }
             }
         }
+        Ok(None)
+    }
+
+    /// Returns the size of the partial frame, if its prefix has arrived.
+    fn announced_bytes(&self) -> Option<usize> {
+        self.buffer.first_chunk::<PREFIX_BYTES>().map(|it| PREFIX_BYTES + u32::from_le_bytes(*it) as usize)
+    }
+
+    /// Reserves the memory for the whole partial frame, so that no two frames wait for each other. Returns
+    /// `None` after a pause if there is none, or if the peer must first take its replies.
+    async fn reserve(&mut self) -> Result<Option<Held>, ConnectionEnd> {
+        let ((memory, priority), bytes) = (&self.memory, self.announced_bytes().unwrap_or(0));
+        let short = match &self.link.memory {
+            unsent if !unsent.has_room(0, Priority::Work) => unsent,
+            _ if !memory.has_room(bytes, *priority) => memory,
+            _ => {
+                self.waits_since = None;
+                return Ok(Some(memory.hold(bytes)));
+            }
+        };
+        if self.waits_since.get_or_insert_with(Instant::now).elapsed() > Duration::from_millis(FRAME_MS_MAX) {
+            return Err(ConnectionEnd::Refused(short.refusal()));
+        }
+        sleep(MEMORY_PAUSE).await;
         Ok(None)
     }
 
@@ -127,26 +166,14 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         Ok(())
     }
 
-    /// Reads the rest of a partial frame. A frame larger than the read buffer first waits for a share of the
-    /// memory budget.
+    /// Reads the rest of a partial frame, or more of its prefix.
     async fn finish_frame(&mut self) -> Result<(), ConnectionEnd> {
-        let mut share: Option<OwnedSemaphorePermit> = None;
-        loop {
-            if let Some(prefix) = self.buffer.first_chunk::<PREFIX_BYTES>() {
-                let whole = PREFIX_BYTES + u32::from_le_bytes(*prefix) as usize;
-                // Stop reading if the frame is complete or too large. The caller rejects an oversized frame.
-                if self.buffer.len() >= whole || whole > PREFIX_BYTES + limits::FRAME_BYTES_MAX {
-                    return Ok(());
-                }
-                if whole > READ_BUFFER_BYTES && share.is_none() {
-                    let permits = u32::try_from(whole.div_ceil(1024)).unwrap_or(u32::MAX);
-                    // The semaphore is never closed.
-                    share = Arc::clone(&self.arriving).acquire_many_owned(permits).await.ok();
-                }
-                self.buffer.reserve((whole - self.buffer.len()).min(READ_BUFFER_BYTES));
-            }
+        let Some(whole) = self.announced_bytes() else { return self.read().await.map(drop) };
+        while self.buffer.len() < whole {
+            self.buffer.reserve((whole - self.buffer.len()).min(READ_BUFFER_BYTES));
             self.read().await?;
         }
+        Ok(())
     }
 
     async fn read(&mut self) -> Result<usize, ConnectionEnd> {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
+use windlass_core::connection_memory::Priority;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::Job;
 use windlass_core::limits;
@@ -17,6 +18,7 @@ use super::actor::{SessionActor, broken};
 use super::fan_in::{ReplyTo, ResumeFanIn};
 use super::{DELIVER_BYTES_MAX, OUTGOING_BYTES_SOFT};
 use crate::queue::{Op, QueueHandle, WorkerLink, next_request};
+use crate::workers::inbox::MEMORY_PAUSE;
 use crate::workers::outbound::{Subscribed, delivery};
 
 /// Delay before fetching again when a queue was busy or the worker reads slowly.
@@ -130,7 +132,7 @@ impl SessionActor {
     }
 
     /// Sends jobs to the worker, up to its credit. Jobs beyond the credit, for example those that arrive
-    /// after the worker sent `Quiet`, are released without counting an attempt.
+    /// after the worker sent `Quiet`, are released without counting an attempt, as are those without memory.
     pub(super) fn deliver(
         &mut self,
         queue: &QueueName,
@@ -139,8 +141,11 @@ impl SessionActor {
     ) {
         self.apply_limit();
         let Some(worker) = &mut self.worker else { return };
-        let count = u32::try_from(jobs.len()).unwrap_or(u32::MAX);
-        let granted = worker.fetcher.answered(queue, count, drained);
+        // Many fetches may have been waiting since before the memory became short.
+        let bytes = jobs.iter().map(|(job, ..)| job.weight()).sum();
+        let fits = jobs.is_empty() || self.link.memory.has_room(bytes, Priority::Ordinary);
+        let count = if fits { u32::try_from(jobs.len()).unwrap_or(u32::MAX) } else { 0 };
+        let granted = worker.fetcher.answered(queue, count, drained && fits);
         self.link.set_free_slots(worker.fetcher.credit());
         let unwanted = jobs.split_off(granted as usize);
         let outcomes: Vec<_> =
@@ -167,8 +172,11 @@ impl SessionActor {
     /// Posts the pending operations, and adds a fetch if the worker has credit and no fetch is in flight. A
     /// report and the next fetch thus share one message.
     pub(super) fn fetch_next(&mut self, ctx: &mut Context<Self>) {
-        if self.apply_limit() || self.link.outgoing_bytes() > OUTGOING_BYTES_SOFT || !self.try_fetch(ctx) {
-            self.fetch_next_later(ctx);
+        let must_wait = self.apply_limit() || self.link.outgoing_bytes() > OUTGOING_BYTES_SOFT;
+        if self.link.memory.is_short() {
+            self.fetch_next_later(MEMORY_PAUSE, ctx);
+        } else if must_wait || !self.try_fetch(ctx) {
+            self.fetch_next_later(PAUSE, ctx);
         }
         let unused = self.worker.as_mut().map(|worker| worker.fetcher.unused_wake_ups()).unwrap_or_default();
         self.cancel_fetches(unused, ctx);
@@ -209,10 +217,10 @@ impl SessionActor {
         asked
     }
 
-    fn fetch_next_later(&mut self, ctx: &mut Context<Self>) {
+    fn fetch_next_later(&mut self, pause: Duration, ctx: &mut Context<Self>) {
         let Some(worker) = &mut self.worker else { return };
         if !std::mem::replace(&mut worker.is_fetch_scheduled, true) {
-            ctx.run_later(PAUSE, |actor, ctx| {
+            ctx.run_later(pause, |actor, ctx| {
                 if let Some(worker) = &mut actor.worker {
                     worker.is_fetch_scheduled = false;
                 }

@@ -11,6 +11,7 @@ use futures_util::future::join_all;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
+use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::horizon::Hold;
 use windlass_core::requests::NodeState;
 use windlass_core::store::Write;
@@ -70,6 +71,7 @@ pub(super) struct Setup {
     pub(super) alerts: AlertSettings,
     pub(super) clock_reference: ClockReference,
     pub(super) shares: ConnectionShares,
+    pub(super) memory: ConnectionMemory,
     pub(super) tls: Option<Tls>,
     pub(super) joined: JoinedCluster,
     /// When the node last saw a sign of the previous owner. `None` with an embedded store.
@@ -161,6 +163,7 @@ impl LocalNode {
             alerts: AlertSettings::default(),
             clock_reference: ClockReference::Unchecked,
             shares,
+            memory: ConnectionMemory::default(),
             tls: None,
             joined,
             unowned_since: None,
@@ -196,12 +199,12 @@ impl LocalNode {
         let seats = seats.unwrap_or_else(|| Leadership::alone_with(shard, &node, epoch, &clock));
         // All namespaces follow the same gossip, so only one of them logs its changes.
         cluster.tell_and_log(workers.clone(), scope.name().is_default());
-        let budget = Arc::new(RequestLimits::new(shares.native, config.memory.enqueue_bytes()));
+        let budget = Arc::new(RequestLimits::new(shares.native, config.memory.enqueue_bytes(), setup.memory));
         let phases = ShutdownPhases::default();
         let parts = Arc::new(DispatcherParts {
             // These fields come first, because they borrow values that are moved into the fields below.
-            faktory: faktory_state(config, shares, &registry),
-            polls: polls(config, &registry, &workers, &guards.0, &phases),
+            faktory: faktory_state(config, shares, &registry, &budget),
+            polls: polls(config, &registry, &workers, &guards.0, &phases, &budget),
             bulks: BulkOperations::new(registry.clone(), guards.clone(), clock.clone()),
             history: history(&router, &clock, Alerts::load(alerts, &writer).map_err(unreadable)?),
             started_at: clock.now().wall,
@@ -447,6 +450,7 @@ fn polls(
     workers: &WorkerRegistry,
     access: &Access,
     phases: &ShutdownPhases,
+    budget: &RequestLimits,
 ) -> HttpWorkers {
     HttpWorkers::open(HttpWorkersParts {
         registry: registry.clone(),
@@ -457,16 +461,23 @@ fn polls(
         lease_ms: config.lease_ms,
         draining: phases.draining.clone(),
         access: access.clone(),
+        memory: budget.memory.clone(),
     })
 }
 
-fn faktory_state(config: &NodeConfig, shares: ConnectionShares, registry: &QueueRegistry) -> FaktoryState {
+fn faktory_state(
+    config: &NodeConfig,
+    shares: ConnectionShares,
+    registry: &QueueRegistry,
+    budget: &RequestLimits,
+) -> FaktoryState {
     FaktoryState::new(FaktoryStateParts {
         registry: registry.clone(),
         clock: config.clock.clone(),
         chance: config.chance.clone(),
         lease_ms: config.lease_ms,
         connections_max: shares.faktory,
+        memory: budget.memory.clone(),
     })
 }
 
@@ -487,6 +498,7 @@ async fn amqp_state(
         chance: config.chance.clone(),
         lease_ms: config.lease_ms,
         connections_max: shares.amqp,
+        memory: parts.budget.memory.clone(),
     });
     state.await.map_err(|e| StartError::Failed(format!("the messages of AMQP clients cannot be read: {e}")))
 }

@@ -5,6 +5,7 @@ use std::sync::{Arc, RwLock};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
+use windlass_core::connection_memory::NodeBudget;
 use windlass_dashboard::{Gateway, Options};
 
 use super::NodeConfig;
@@ -31,6 +32,7 @@ pub(super) struct Host {
     pub(super) ports: Ports,
     /// Verifies the PROXY headers of other nodes. `None` with an embedded store.
     pub(super) proxy_headers: Option<ProxyHeaders>,
+    pub(super) connection_memory: NodeBudget,
     pub(super) native_limit: Arc<ConnectionLimit>,
     pub(super) amqp_limit: Arc<ConnectionLimit>,
     pub(super) table: Table,
@@ -80,6 +82,7 @@ impl Host {
         Host {
             gateway,
             alerts,
+            connection_memory: NodeBudget::new(config.memory.0),
             native_limit: Arc::new(ConnectionLimit::new(shares.native)),
             amqp_limit: Arc::new(ConnectionLimit::new(shares.amqp)),
             api: Arc::default(),

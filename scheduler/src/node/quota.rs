@@ -14,27 +14,31 @@ use windlass_core::workflow::read::recount;
 
 use crate::background::Next;
 use crate::dispatch::DispatcherParts;
-use crate::listener::ConnectionLimit;
+use crate::listener::{ConnectionLimit, QuotaCheck, RESERVE_MAX};
 use crate::namespaces::Scope;
 use crate::queue::QueueRecoverError;
 use crate::store::writer::StoreWriter;
 
 /// The interval at which the streams are measured, so that deleted messages stop counting.
 const MEASURE_INTERVAL: Duration = Duration::from_millis(250);
+/// One of several namespaces may hold this many connections of a port for each one that is free.
+const HELD_PER_FREE_MAX: u32 = 8;
 
 fn settings(scope: &Scope) -> NamespaceSettings {
     scope.catalog.get().of_shard(scope.record.shard).map(|record| record.settings).unwrap_or_default()
 }
 
-/// Returns a function that returns the connection limit while the connections in `open` have reached it.
-pub(super) fn connection_check(
-    scope: Scope,
-    open: Vec<Arc<ConnectionLimit>>,
-) -> Box<dyn Fn() -> Option<u32>> {
-    Box::new(move || {
+/// Returns the check of the namespace's quota for the connections in `open`. Its share of a port counts as a
+/// quota too, so that places remain for the reserve and for other namespaces.
+pub(super) fn connection_check(scope: Scope, open: Vec<Arc<ConnectionLimit>>) -> QuotaCheck {
+    Box::new(move |own, free| {
+        let is_at_share = free < RESERVE_MAX.min(own.max() / 64)
+            || scope.catalog.get().has_several() && own.taken() > HELD_PER_FREE_MAX * free;
+        let is_reached = |max: &u32| open.iter().map(|open| open.taken()).sum::<u32>() >= *max;
         settings(&scope)
             .max_connections
-            .filter(|max| open.iter().map(|open| open.taken()).sum::<u32>() >= *max)
+            .filter(is_reached)
+            .or(is_at_share.then(|| own.taken()).filter(|it| *it > 0))
     })
 }
 

@@ -241,6 +241,7 @@ fn thread_parts(
         alerts: host.alerts.clone(),
         clock_reference: host.clock_reference,
         shares: host.shares,
+        memory: host.connection_memory.namespace(&record.name),
         tls: host.ports.tls.clone(),
         joined: host.joined.clone(),
         unowned_since,

@@ -32,6 +32,7 @@ use futures_util::FutureExt;
 use futures_util::future::select;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
+use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::job::JobState;
 use windlass_core::limits;
@@ -82,6 +83,8 @@ pub struct HttpWorkersParts {
     pub draining: CancellationToken,
     /// The access control, used to check whether a worker's access token is still valid.
     pub access: Access,
+    /// The namespace's memory for connections.
+    pub memory: ConnectionMemory,
 }
 
 /// A cheap handle to the HTTP workers, usable from any thread.
@@ -240,7 +243,8 @@ impl HttpWorkers {
             ApiError::new(ErrorCode::Busy, text)
         })?;
         let lease_ms = lease_ms.unwrap_or(self.parts().lease_ms);
-        let request = JobRequest { queues, strict, count, kinds, labels };
+        let memory = Some(self.parts().memory.deliveries());
+        let request = JobRequest { queues, strict, count, kinds, labels, memory };
         let wait = Duration::from_millis(self.wait_ms_of(id, wait_ms, lease_ms));
         let taking = self.take(&worker, request, free_slots, wait, lease_ms);
         let taken = tokio::time::timeout(wait + FETCH_OVERRUN, taking);

@@ -15,6 +15,7 @@ use actix::{Actor, Context, Handler};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use windlass_core::connection_memory::Account;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::Job;
 use windlass_core::limits;
@@ -30,6 +31,8 @@ use crate::rng::Rng;
 
 /// Delay before a busy queue is polled again.
 const PAUSE: Duration = Duration::from_millis(5);
+/// Delay before the memory for deliveries is checked again.
+pub(crate) const MEMORY_PAUSE: Duration = Duration::from_millis(50);
 /// How long [`Inbox::take`] may exceed its deadline while it waits for a queue to load ready jobs from the
 /// store.
 const READ_WAIT_MAX: Duration = Duration::from_secs(2);
@@ -53,6 +56,8 @@ pub(crate) struct JobRequest {
     pub(crate) kinds: Kinds,
     /// The worker's labels. The worker receives only jobs whose required labels are all in this list.
     pub(crate) labels: Arc<[String]>,
+    /// No queue is polled while this memory is short.
+    pub(crate) memory: Option<Account>,
 }
 
 /// A job with its lease.
@@ -201,6 +206,13 @@ impl Inbox {
         let mut taking = Taking::begin(self, request);
         loop {
             taking.over = taking.over || futures_util::poll!(&mut until).is_ready();
+            if request.memory.as_ref().is_some_and(Account::is_short) {
+                if taking.over || !taking.jobs.is_empty() {
+                    break;
+                }
+                tokio::time::sleep(MEMORY_PAUSE).await;
+                continue;
+            }
             let next = taking.fetcher.next(self.rng.u64());
             match next {
                 Some((queue, slots)) if taking.ask(&queue, slots) => {

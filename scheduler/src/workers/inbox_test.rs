@@ -44,7 +44,7 @@ fn inbox(worker: u8) -> Inbox {
 
 fn request(queues: &[QueueHandle], count: u32) -> JobRequest {
     let queues = queues.iter().map(|queue| (queue.clone(), 1)).collect();
-    JobRequest { queues, strict: true, count, kinds: Kinds::new(&["known"]), labels: Arc::default() }
+    JobRequest { queues, strict: true, count, kinds: Kinds::new(&["known"]), ..JobRequest::default() }
 }
 
 async fn enqueue(registry: &QueueRegistry, queue: &str, kind: &str) {

@@ -11,9 +11,10 @@ use foldhash::fast::RandomState;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use windlass_core::connection_memory::{Account, FREE_BYTES, Held, Priority};
 use windlass_core::id::QueueName;
 use windlass_core::job::Job;
-use windlass_core::requests::{IncarnationPage, Response};
+use windlass_core::requests::{ApiError, IncarnationPage, Response};
 use windlass_core::time::Mono;
 use windlass_core::wire::{Delivery, ServerFrame, Token, encode_frame};
 
@@ -49,6 +50,8 @@ pub(crate) struct Outbound {
     pub broken: CancellationToken,
     /// Cancel this to close the connection after all frames are sent.
     pub finish: CancellationToken,
+    /// Counts the unsent frames.
+    pub memory: Account,
     outgoing: Mutex<OutgoingFrames>,
     wake: Notify,
     lingering: Arc<Lingering>,
@@ -62,9 +65,12 @@ pub(crate) struct Outbound {
 }
 
 /// Encoded frames that have not been written to the socket yet.
-#[derive(Default)]
 struct OutgoingFrames {
+    /// Counts `bytes` and `taken_bytes`.
+    held: Held,
     bytes: BytesMut,
+    /// The size of the frames that the writer has taken.
+    taken_bytes: usize,
     /// Whether any of the frames must be sent immediately.
     is_urgent: bool,
     /// Whether the connection is registered in [`Lingering`].
@@ -75,10 +81,22 @@ struct OutgoingFrames {
 }
 
 impl OutgoingFrames {
+    fn new(memory: &Account) -> OutgoingFrames {
+        let (bytes, taken_bytes, is_urgent, lingers, pages, written_pages) = Default::default();
+        OutgoingFrames { held: memory.hold(0), bytes, taken_bytes, is_urgent, lingers, pages, written_pages }
+    }
+
     /// Removes and returns all frames if any of them is urgent.
     fn take_urgent(&mut self) -> Option<BytesMut> {
         self.written_pages = if self.is_urgent { std::mem::take(&mut self.pages) } else { Vec::new() };
-        std::mem::take(&mut self.is_urgent).then(|| std::mem::take(&mut self.bytes))
+        let frames = std::mem::take(&mut self.is_urgent).then(|| std::mem::take(&mut self.bytes));
+        self.taken_bytes = frames.as_ref().map_or(0, BytesMut::len);
+        self.count();
+        frames
+    }
+
+    fn count(&mut self) {
+        self.held.resize(self.bytes.len() + self.taken_bytes);
     }
 }
 
@@ -121,13 +139,14 @@ pub(crate) struct Subscribed {
 }
 
 impl Outbound {
-    pub(crate) fn new(now: Mono, lingering: Arc<Lingering>) -> Arc<Outbound> {
+    pub(crate) fn new(now: Mono, lingering: Arc<Lingering>, memory: &Account) -> Arc<Outbound> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         Arc::new(Outbound {
             session: NEXT.fetch_add(1, Ordering::Relaxed),
             broken: CancellationToken::new(),
             finish: CancellationToken::new(),
-            outgoing: Mutex::default(),
+            memory: memory.clone(),
+            outgoing: Mutex::new(OutgoingFrames::new(memory)),
             wake: Notify::new(),
             lingering,
             calls: Arc::default(),
@@ -140,13 +159,25 @@ impl Outbound {
 
     /// Sends a frame together with any held-back frames. Closes the connection if the peer is too far behind.
     pub(crate) fn send(&self, frame: &ServerFrame) {
-        self.push(frame, true);
+        self.push(frame, None, true);
+    }
+
+    /// Like [`send`](Outbound::send), but fails with `Busy` if a large frame does not fit.
+    pub(crate) fn try_send(&self, frame: &ServerFrame, priority: Priority) -> Result<(), ApiError> {
+        // A refused frame must not leave the connection's buffer enlarged.
+        let mut encoded = BytesMut::with_capacity(SMALL_FRAME_BYTES);
+        encode_frame(&mut encoded, frame);
+        if encoded.len() > FREE_BYTES && !self.memory.has_room(encoded.len(), priority) {
+            return Err(self.memory.refusal());
+        }
+        self.push(frame, Some(encoded), true);
+        Ok(())
     }
 
     /// Sends a frame that may be held back for up to [`LINGER_MAX`] to share a write with the next one. Must
     /// be called on the actors' thread.
     pub(crate) fn send_soon(self: &Arc<Self>, frame: &ServerFrame) {
-        self.push(frame, false);
+        self.push(frame, None, false);
         let mut outgoing = lock(&self.outgoing);
         if !outgoing.is_urgent && !std::mem::replace(&mut outgoing.lingers, true) {
             drop(outgoing);
@@ -154,10 +185,14 @@ impl Outbound {
         }
     }
 
-    fn push(&self, frame: &ServerFrame, is_urgent: bool) {
+    fn push(&self, frame: &ServerFrame, encoded: Option<BytesMut>, is_urgent: bool) {
         let mut outgoing = lock(&self.outgoing);
-        outgoing.bytes.reserve(SMALL_FRAME_BYTES);
-        encode_frame(&mut outgoing.bytes, frame);
+        if let Some(encoded) = encoded {
+            outgoing.bytes.unsplit(encoded);
+        } else {
+            outgoing.bytes.reserve(SMALL_FRAME_BYTES);
+            encode_frame(&mut outgoing.bytes, frame);
+        }
         if let ServerFrame::Reply { result: Ok(response), .. } = frame
             && let Response::StreamPage(page) | Response::IncarnationPage(IncarnationPage { page, .. }) =
                 response
@@ -168,6 +203,7 @@ impl Outbound {
             outgoing.bytes = BytesMut::new();
             self.broken.cancel();
         }
+        outgoing.count();
         let must_wake = is_urgent && !outgoing.is_urgent;
         outgoing.is_urgent |= is_urgent;
         drop(outgoing);
@@ -205,6 +241,11 @@ impl Outbound {
     /// Removes and returns all unsent bytes without waiting.
     pub(crate) fn take_outgoing(&self) -> BytesMut {
         std::mem::take(&mut lock(&self.outgoing).bytes)
+    }
+
+    /// Frees the unsent frames of a closed connection. The worker registry may keep this value for longer.
+    pub(crate) fn discard_outgoing(&self) {
+        *lock(&self.outgoing) = OutgoingFrames::new(&self.memory);
     }
 
     /// Counts a request as in flight until the returned guard is dropped. Returns `None` if the limit is
@@ -331,6 +372,7 @@ pub(crate) fn delivery(queue: &QueueName, job: &Job, token: Token, attempt: u32)
 mod tests {
     use futures_util::FutureExt;
     use tokio::time::timeout;
+    use windlass_core::connection_memory::ConnectionMemory;
     use windlass_core::wire::{PREFIX_BYTES, next_frame};
 
     use super::*;
@@ -349,7 +391,7 @@ mod tests {
 
     #[actix_rt::test]
     async fn non_urgent_frame_is_sent_together_with_the_next_urgent_frame() {
-        let link = Outbound::new(Mono(0), Arc::default());
+        let link = Outbound::new(Mono(0), Arc::default(), &ConnectionMemory::default().requests());
         link.send_soon(&frame(1));
         assert!(link.next_outgoing().now_or_never().is_none());
         link.send(&frame(2));
@@ -361,7 +403,7 @@ mod tests {
 
     #[actix_rt::test]
     async fn non_urgent_frame_is_sent_after_a_delay_if_no_other_frame_follows() {
-        let link = Outbound::new(Mono(0), Arc::default());
+        let link = Outbound::new(Mono(0), Arc::default(), &ConnectionMemory::default().requests());
         link.send_soon(&frame(1));
         let sent = timeout(Duration::from_secs(10), link.next_outgoing()).await;
         assert_eq!(sent.map(count), Ok(1));

@@ -104,16 +104,16 @@ fn file_descriptor_exhaustion_does_not_affect_connected_clients() -> Result<()> 
 }
 
 /// A cgroup with a memory limit.
-struct MemoryCgroup {
+pub(super) struct MemoryCgroup {
     dir: PathBuf,
     is_v2: bool,
 }
 
 impl MemoryCgroup {
     /// Creates a cgroup with a limit of `bytes`, using cgroup v2 or v1, whichever is available.
-    fn bound(bytes: u64) -> Result<MemoryCgroup> {
+    pub(super) fn bound(bytes: u64) -> Result<MemoryCgroup> {
         probe::root()?;
-        let name = format!("windlass-faults-{}", std::process::id());
+        let name = format!("windlass-faults-{}-{bytes}", std::process::id());
         let is_v2 = std::fs::read_to_string("/sys/fs/cgroup/cgroup.subtree_control")
             .is_ok_and(|text| text.split_whitespace().any(|word| word == "memory"));
         let root = if is_v2 { "/sys/fs/cgroup" } else { "/sys/fs/cgroup/memory" };
@@ -139,13 +139,13 @@ impl MemoryCgroup {
     }
 
     /// Returns a command prefix that runs a program inside the cgroup.
-    fn wrapper(&self) -> Vec<String> {
+    pub(super) fn wrapper(&self) -> Vec<String> {
         let procs = self.dir.join("cgroup.procs").to_string_lossy().into_owned();
         ["sh", "-c", "echo $$ > \"$0\" && exec \"$@\"", &procs].map(str::to_owned).to_vec()
     }
 
     /// Returns the number of OOM kills in the cgroup.
-    fn kills(&self) -> Result<u64> {
+    pub(super) fn kills(&self) -> Result<u64> {
         let file = if self.is_v2 { "memory.events" } else { "memory.oom_control" };
         let text = std::fs::read_to_string(self.dir.join(file))?;
         let line = text.lines().find_map(|line| line.strip_prefix("oom_kill "));

@@ -25,8 +25,8 @@ struct Site {
 
 impl Site {
     fn new() -> Site {
-        let dir = tempfile::tempdir().unwrap();
-        let server = Server::start(dir.path(), &["--amqp", "127.0.0.1:0"]).unwrap();
+        let dir = tempfile::tempdir().expect("a temporary directory");
+        let server = Server::start(dir.path(), &["--amqp", "127.0.0.1:0"]).expect("the server starts");
         let api = Api::new(server.http);
         for number in 0..QUEUES {
             api.ok(&format!("PUT /subscriptions/q{number}"), &json!({"topics": ["t"]}));
@@ -43,9 +43,10 @@ impl Site {
 
     /// Opens a channel in the mode that this method selects.
     fn amqp(&self, mode: Option<(u8, &[u8])>) -> Session {
-        let mut session = Session::open(self.server.amqp.unwrap(), "/", "").unwrap();
+        let mut session =
+            Session::open(self.server.amqp.expect("the port is open"), "/", "").expect("a login");
         if let Some((class, arguments)) = mode {
-            session.call(&method(1, (class, 10), &[arguments]), [class, 11]).unwrap();
+            session.call(&method(1, (class, 10), &[arguments]), [class, 11]).expect("the mode is selected");
         }
         session
     }

@@ -19,7 +19,6 @@ use crate::amqp::direct_reply::REPLY_TO;
 use crate::amqp::error::{AmqpError, ReplyCode, refused};
 use crate::amqp::message::DeliveredJob;
 use crate::amqp::session::AmqpSession;
-use crate::amqp::wire::frame::put_content;
 use crate::amqp::wire::method::Method;
 use crate::amqp::wire::{FieldTable, FieldValue};
 use crate::definitions::arguments::{CONSUMER_TIMEOUT, consumer_timeout_ms};
@@ -269,6 +268,10 @@ impl AmqpSession {
         let (job, message) = loop {
             let id = self.next_consumer_id(number)?;
             let Some(TakenJob { job, token, .. }) = self.take_one(id, &queue).await else {
+                let memory = self.output_memory.body.account();
+                if memory.is_short() {
+                    return Err(AmqpError::channel(ReplyCode::RESOURCE_ERROR, memory.refusal().message));
+                }
                 Method::GetEmpty { reserved: String::new() }.put(&mut self.out, number);
                 return Ok(());
             };
@@ -289,7 +292,7 @@ impl AmqpSession {
         Method::GetOk { delivery, redelivered, exchange, routing_key, messages }.put(&mut self.out, number);
         let properties =
             delivered_properties(&delivered.properties, &job, rules, self.negotiated.frame_bytes_max);
-        put_content(&mut self.out, number, &properties, delivered.body, self.negotiated.frame_bytes_max);
+        self.put_delivered((number, delivery), &properties, delivered.body);
         self.hold(number, delivery, message, no_ack);
         Ok(())
     }
@@ -298,7 +301,9 @@ impl AmqpSession {
     async fn take_one(&self, id: ConsumerId, queue: &QueueHandle) -> Option<TakenJob> {
         let (worker, session, rng) = (id.worker(), 1, self.state.parts().chance.clone());
         let inbox = Inbox::open(worker, session, self.broken.clone(), rng, Box::new(|_, _| {}));
-        let request = JobRequest { queues: vec![(queue.clone(), 1)], count: 1, ..JobRequest::default() };
+        let memory = Some(self.output_memory.body.account().clone());
+        let request =
+            JobRequest { queues: vec![(queue.clone(), 1)], count: 1, memory, ..JobRequest::default() };
         let taken = inbox.take(&request, std::future::ready(())).await.pop();
         // Close the temporary session that was opened for this fetch, but keep the lease on the fetched job.
         queue.tell(vec![Op::Away { worker, session }, Op::Tell(Command::Renew { worker })]);

@@ -13,7 +13,7 @@ use super::settle::{Settlement, Unacked};
 use crate::amqp::celery::task_id;
 use crate::amqp::message::{DeliveredJob, Properties, due};
 use crate::amqp::session::AmqpSession;
-use crate::amqp::wire::frame::{HEARTBEAT, OVERHEAD, put_content, put_frame};
+use crate::amqp::wire::frame::{HEARTBEAT, OVERHEAD, put_frame};
 use crate::amqp::wire::method::{Deliver, put_deliver};
 use crate::amqp::wire::{FieldTable, FieldTableBuilder};
 use crate::queue::consumers::Delivery;
@@ -22,7 +22,7 @@ use crate::routing::QueueSettings;
 /// Deliveries are added to the output buffer only while it holds fewer bytes than this. The value is well
 /// below the size at which the connection stops reading, so acknowledgements are still read during a stream
 /// of small deliveries.
-pub(super) const DELIVERY_BUFFER_BYTES: usize = 128 * 1024;
+pub(in crate::amqp) const DELIVERY_BUFFER_BYTES: usize = 128 * 1024;
 /// The size of a content header frame without its properties.
 const CONTENT_HEADER_BYTES: usize = OVERHEAD + 12;
 /// The header in which a quorum queue reports how many times a message was requeued.
@@ -135,7 +135,10 @@ impl AmqpSession {
     /// Copies waiting deliveries to the buffer while it has room.
     pub(in crate::amqp) fn deliver(&mut self) {
         let mut needs_heartbeat = false;
-        while self.out.len() < DELIVERY_BUFFER_BYTES && !self.consumers.is_empty() {
+        while self.out.len() < DELIVERY_BUFFER_BYTES
+            && !self.consumers.is_empty()
+            && !self.has_output_beside_buffer()
+        {
             let Some(delivery) = self.state.consumers().table().next_delivery(self.connection) else { break };
             self.ended.frees_bytes = true;
             needs_heartbeat |= self.put_delivery(delivery) && self.negotiated.is_py_amqp;
@@ -178,12 +181,11 @@ impl AmqpSession {
         channel.deliveries += 1;
         let (delivery, is_limited) = (channel.deliveries, channel.channel_prefetch > 0);
         self.state.remember_task(consumer.queue.name(), &job, &delivered.properties, id.worker());
-        let DeliveredJob { exchange, routing_key, .. } = delivered;
+        let DeliveredJob { exchange, routing_key, properties, .. } = delivered;
         let (tag, redelivered) = (&*consumer.tag, was_delivered(&job));
         put_deliver(&mut self.out, number, Deliver { tag, delivery, redelivered, exchange, routing_key });
-        let properties =
-            delivered_properties(&delivered.properties, &job, rules, self.negotiated.frame_bytes_max);
-        put_content(&mut self.out, number, &properties, delivered.body, self.negotiated.frame_bytes_max);
+        let properties = delivered_properties(&properties, &job, rules, self.negotiated.frame_bytes_max);
+        self.put_delivered((number, delivery), &properties, &job.payload.data);
         self.hold(number, delivery, message, no_ack);
         is_limited
     }
@@ -222,10 +224,12 @@ impl AmqpSession {
 
     /// Records that `bytes` bytes were written to the socket. A `no_ack` message is completed once its last
     /// byte is written.
-    pub(super) fn wrote_from_buffer(&mut self, bytes: usize) {
+    pub(in crate::amqp) fn wrote_from_buffer(&mut self, bytes: usize) {
         self.out.advance(bytes);
         self.written += bytes as u64;
-        while self.unwritten.front().is_some_and(|(end, _)| *end <= self.written)
+        // The message whose large body follows is not complete yet.
+        let complete = self.large_body.as_ref().map_or(self.written, |it| self.written.min(it.place - 1));
+        while self.unwritten.front().is_some_and(|(end, _)| *end <= complete)
             && let Some((_, message)) = self.unwritten.pop_front()
         {
             self.ended.push(message, Settlement::Acknowledged);

@@ -100,7 +100,7 @@ impl StreamReads {
 
 impl AmqpSession {
     /// Records that some of the [writable](StreamReads::writable) bytes were written.
-    pub(in crate::amqp) fn wrote(&mut self, bytes: usize) {
+    pub(in crate::amqp) fn wrote_from_page(&mut self, bytes: usize) {
         let Some(page) = self.stream_reads.page.as_mut().filter(|page| page.place == self.written) else {
             return self.wrote_from_buffer(bytes);
         };

@@ -198,7 +198,7 @@ impl AmqpSession {
         if let Some(cursor) = page.as_ref().and_then(LargePage::next_read) {
             return self.start_read(cursor, StreamEvent::Reloaded);
         }
-        if page.is_some() || self.out.len() >= DELIVERY_BUFFER_BYTES {
+        if self.has_output_beside_buffer() || self.out.len() >= DELIVERY_BUFFER_BYTES {
             return;
         }
         let ready = || self.stream_consumers.iter().filter(|(_, it)| it.credit > 0 && it.waiting.is_none());

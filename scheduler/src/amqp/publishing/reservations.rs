@@ -8,8 +8,8 @@
 //! - A reservation expires, so that slow or stalled senders cannot block other connections. Their bodies are
 //!   still accepted.
 //!
-//! The bodies that get past these rules have a higher limit. At that limit, connections wait too, those that
-//! interleave messages are refused, and those that have stalled are closed.
+//! The bodies that get past these rules count in the memory for connections. When it is short, connections
+//! wait too, those that interleave messages are refused, and those that have stalled are closed.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -17,35 +17,25 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::time::Duration;
 
 use tokio::time::Instant;
+use windlass_core::connection_memory::{Account, FREE_BYTES, Held, Priority};
 use windlass_core::limits;
 
 use crate::amqp::error::{AmqpError, ReplyCode};
-use crate::amqp::{FRAME_BYTES_MAX, PUBLISH_BYTES_MAX};
+use crate::amqp::{AmqpParts, FRAME_BYTES_MAX, PUBLISH_BYTES_MAX};
 use crate::counted_bytes::CountedBytes;
 
 /// Time after which a memory reservation for a message body expires.
 const LIFETIME: Duration = Duration::from_secs(2);
 
-/// The maximum announced size of all bodies that have not arrived completely, in bytes.
-const UNFINISHED_BYTES_MAX: usize = 80 * 1024 * 1024;
 /// The time without a part of a body after which a connection has stalled.
 const STALL: Duration = Duration::from_secs(10);
 
-/// The bytes of the bodies that all connections are receiving.
-#[derive(Clone, Default)]
-pub(in crate::amqp) struct BodyBytes {
-    reserved: Arc<AtomicUsize>,
-    unfinished: Arc<AtomicUsize>,
-}
-
-/// Counts a body for all connections and for its own.
-pub(in crate::amqp) type Unfinished = [CountedBytes; 2];
-
 /// The memory that one connection has reserved for message bodies that it is receiving.
 pub(in crate::amqp) struct Reservations {
-    all: BodyBytes,
+    /// The bytes that all connections have reserved.
+    reserved: Arc<AtomicUsize>,
     /// The bytes of this connection's unfinished bodies, and when the last part of one arrived.
-    unfinished: Arc<AtomicUsize>,
+    unfinished: Account,
     progress_at: Instant,
     /// Bytes of complete messages that have not been committed yet.
     in_flight: Arc<AtomicUsize>,
@@ -60,47 +50,47 @@ fn needed(size: u64) -> Option<usize> {
 }
 
 impl Reservations {
-    pub(in crate::amqp) fn new(all: BodyBytes, in_flight: Arc<AtomicUsize>) -> Reservations {
+    pub(in crate::amqp) fn new(parts: &AmqpParts) -> Reservations {
         Reservations {
-            all,
-            unfinished: Arc::default(),
+            reserved: Arc::clone(&parts.reserved_bytes),
+            unfinished: parts.state.parts().memory.requests(),
             progress_at: Instant::now(),
-            in_flight,
+            in_flight: Arc::clone(&parts.state.inner.publish_bytes),
             own: BTreeMap::new(),
         }
     }
 
     /// Whether the connection may begin to read a body of this size.
     pub(in crate::amqp) fn has_room(&self, size: u64) -> bool {
-        let used = || self.all.reserved.load(Ordering::Relaxed) + self.in_flight.load(Ordering::Relaxed);
-        needed(size).is_none() || self.is_receiving() || used() < PUBLISH_BYTES_MAX && !self.is_full()
+        let used = || self.reserved.load(Ordering::Relaxed) + self.in_flight.load(Ordering::Relaxed);
+        let Ok(bytes @ ..=limits::PAYLOAD_BYTES_MAX) = usize::try_from(size) else { return true };
+        self.is_receiving()
+            || (needed(size).is_none() || used() < PUBLISH_BYTES_MAX)
+                && self.unfinished.has_room(bytes, Priority::Ordinary)
     }
 
     fn is_receiving(&self) -> bool {
-        self.unfinished.load(Ordering::Relaxed) > 0
-    }
-
-    fn is_full(&self) -> bool {
-        self.all.unfinished.load(Ordering::Relaxed) >= UNFINISHED_BYTES_MAX
+        self.unfinished.bytes() > 0
     }
 
     /// Reserves memory for the message body that a channel is about to receive.
     ///
     /// # Errors
     /// Fails if there is none, and the connection cannot wait because it has another unfinished message.
-    pub(in crate::amqp) fn reserve(&mut self, channel: u16, size: u64) -> Result<Unfinished, AmqpError> {
-        if self.is_receiving() && self.is_full() {
+    pub(in crate::amqp) fn reserve(&mut self, channel: u16, size: u64) -> Result<Held, AmqpError> {
+        let bytes = usize::try_from(size).unwrap_or(limits::PAYLOAD_BYTES_MAX);
+        if self.is_receiving() && !self.unfinished.has_room(bytes, Priority::Ordinary) {
             let text =
                 "too many messages are unfinished; send the body of a message before the next one begins";
             return Err(AmqpError::channel(ReplyCode::RESOURCE_ERROR, text));
         }
         if let Some(bytes) = needed(size) {
-            self.own
-                .insert(channel, (CountedBytes::new(&self.all.reserved, bytes), Instant::now() + LIFETIME));
+            self.own.insert(channel, (CountedBytes::new(&self.reserved, bytes), Instant::now() + LIFETIME));
+        }
+        if self.unfinished.bytes() + bytes > FREE_BYTES {
             self.note_progress();
         }
-        let bytes = usize::try_from(size).unwrap_or(limits::PAYLOAD_BYTES_MAX);
-        Ok([&self.all.unfinished, &self.unfinished].map(|total| CountedBytes::new(total, bytes)))
+        Ok(self.unfinished.hold(bytes))
     }
 
     pub(in crate::amqp) fn note_progress(&mut self) {
@@ -122,8 +112,8 @@ impl Reservations {
         }
         let now = Instant::now();
         self.own.retain(|_, (_, expires)| *expires > now);
-        if self.is_full() && now > self.progress_at + STALL {
-            let text = "the body of a message has stopped arriving, and other publishers need its memory";
+        if self.unfinished.is_short() && now > self.progress_at + STALL {
+            let text = "the body of a message has stopped arriving, and other connections need its memory";
             return Err(AmqpError::connection(ReplyCode::RESOURCE_ERROR, text));
         }
         Ok(())
@@ -131,6 +121,6 @@ impl Reservations {
 
     /// Whether the connection holds enough memory to be checked with [`expire`](Reservations::expire).
     pub(in crate::amqp) fn needs_timer(&self) -> bool {
-        !self.own.is_empty() || self.unfinished.load(Ordering::Relaxed) > FRAME_BYTES_MAX
+        !self.own.is_empty() || self.unfinished.bytes() > FREE_BYTES
     }
 }

@@ -117,12 +117,20 @@ pub(in crate::amqp) fn put_content(
     body: &[u8],
     frame_bytes_max: usize,
 ) {
+    put_content_header(out, channel, properties, body.len());
+    put_body(out, channel, body, frame_bytes_max);
+}
+
+pub(in crate::amqp) fn put_content_header(out: &mut BytesMut, channel: u16, properties: &[u8], size: usize) {
     put_frame(out, HEADER, channel, |out| {
         out.put_u16(BASIC);
         out.put_u16(0);
-        out.put_u64(body.len() as u64);
+        out.put_u64(size as u64);
         out.extend_from_slice(properties);
     });
+}
+
+pub(in crate::amqp) fn put_body(out: &mut BytesMut, channel: u16, body: &[u8], frame_bytes_max: usize) {
     for part in body.chunks(frame_bytes_max - OVERHEAD) {
         put_frame(out, BODY, channel, |out| out.extend_from_slice(part));
     }

@@ -28,6 +28,8 @@ pub const HALF_OPEN_MAX: Duration = Duration::from_secs(30);
 /// owner's corresponding timeout. The proxy needs its own timeout, because the owner can only see whether the
 /// proxy reads, not whether the client does.
 pub const STALL_MAX: Duration = Duration::from_secs(60);
+/// The same for AMQP, whose consumers may stop reading while they work on a message.
+const AMQP_STALL_MAX: Duration = Duration::from_secs(60 * 60);
 
 /// Counters and buffer permits shared by all connections of a port. They are kept when the node changes
 /// between standby and owner.
@@ -103,12 +105,19 @@ pub(super) async fn copy_bidirectional<R, W>(
     W: AsyncWrite + Unpin,
 {
     let passed = Cell::new(0_u64);
-    let up = Direction { passed: &passed, total: &load.up_bytes, large: &load.large, if_silent: None };
+    let up = Direction {
+        passed: &passed,
+        total: &load.up_bytes,
+        large: &load.large,
+        if_silent: None,
+        stall_max: STALL_MAX,
+    };
     let down = Direction {
         passed: &passed,
         total: &load.down_bytes,
         large: &load.large,
         if_silent: Some(unanswered),
+        stall_max: if protocol == super::Protocol::Amqp { AMQP_STALL_MAX } else { STALL_MAX },
     };
     let mut up = pin!(up.go(reader, to_owner, received));
     let mut down = pin!(down.go(from_owner, writer, Bytes::new()));
@@ -140,6 +149,7 @@ struct Direction<'a> {
     total: &'a AtomicU64,
     large: &'a Arc<Semaphore>,
     if_silent: Option<&'a Cell<Option<Bytes>>>,
+    stall_max: Duration,
 }
 
 impl Direction<'_> {
@@ -183,7 +193,8 @@ impl Direction<'_> {
 
     async fn push(&self, to: &mut (impl AsyncWrite + Unpin), mut rest: &[u8]) -> io::Result<()> {
         while !rest.is_empty() {
-            let written = timeout(STALL_MAX, to.write(rest)).await.map_err(|_| io::ErrorKind::TimedOut)??;
+            let written =
+                timeout(self.stall_max, to.write(rest)).await.map_err(|_| io::ErrorKind::TimedOut)??;
             if written == 0 {
                 return Err(io::ErrorKind::WriteZero.into());
             }
@@ -192,7 +203,7 @@ impl Direction<'_> {
             rest = &rest[written..];
         }
         // A TLS stream may still hold the last record.
-        timeout(STALL_MAX, to.flush()).await.map_err(|_| io::ErrorKind::TimedOut)?
+        timeout(self.stall_max, to.flush()).await.map_err(|_| io::ErrorKind::TimedOut)?
     }
 }
 

@@ -53,6 +53,11 @@ pub(super) fn problems(parts: &DispatcherParts, grant: &Grant) -> Vec<KeyedAlert
         });
         // These problems use the key of the store, so that an outage of the database raises only one alert.
         alerts.extend(of_server("store", cut_off.chain(parts.registry.background().problems())));
+        let advice = "large ones wait or are refused; look for stalled clients in the log, or raise --memory";
+        alerts.extend(of_server(
+            "connections",
+            parts.budget.memory.shortages().map(|it| format!("{it}; {advice}")),
+        ));
         let scope = parts.access.scope();
         for node in dead_nodes(parts).into_iter().filter(|_| scope.name().is_default()) {
             let text = format!("node {node} has failed or cannot be reached; check its machine and its log");

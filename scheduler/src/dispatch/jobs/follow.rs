@@ -91,6 +91,7 @@ impl DispatcherParts {
         {
             return Err(error.clone());
         }
+        let _turn = self.budget.large_read().await;
         let pages = self.writer.read(move |store| {
             let (mut jobs, mut total) = (Vec::new(), 0);
             for (index, position, tip) in news {

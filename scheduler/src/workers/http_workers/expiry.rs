@@ -44,7 +44,8 @@ impl LeaseOwner for HttpWorkers {
     }
 
     fn end_overdue(&self, now: Mono) -> Vec<impl Future<Output = ()> + 'static> {
-        let is_held = self.parts().clock.leases_held_until(now).is_some();
+        let is_held =
+            self.parts().clock.leases_held_until(now).is_some() || self.table().held_until > Some(now);
         self.release_missed_leases();
         self.store_long_leases(now);
         for (worker, end) in self.take_gone(now, is_held) {
@@ -68,6 +69,12 @@ impl LeaseOwner for HttpWorkers {
 }
 
 impl HttpWorkers {
+    /// Keeps all leases for another lease time. A request that was refused unread may have been any worker's
+    /// heartbeat.
+    pub(crate) fn hold_leases(&self) {
+        self.table().held_until = Some(self.parts().clock.now().mono.plus_ms(self.parts().lease_ms));
+    }
+
     /// Records a failure for each of the worker's attempts that has exceeded its timeout. Releasing such a
     /// job would use no attempt, so a job that always hangs would be retried for ever.
     pub(super) async fn fail_timed_out(&self, worker: WorkerId) {
@@ -122,8 +129,13 @@ impl HttpWorkers {
         let mut table = self.table();
         let mut gone = Vec::new();
         let expired = table.leases.expired_holders(now, |lease| lease.timed_out(now).is_none());
+        let has_refused = table.held_until > Some(now);
         for known in table.workers.values_mut() {
             let worker = &known.worker;
+            if has_refused {
+                // The worker registry has its own timeout.
+                worker.link.record_activity(now);
+            }
             // A worker that is waiting in a fetch is alive.
             if worker.is_fetching() {
                 known.last_active = now;

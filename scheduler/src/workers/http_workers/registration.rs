@@ -128,7 +128,7 @@ impl HttpWorkers {
             return Err(ApiError::new(ErrorCode::Busy, text));
         }
         let last_active = self.parts().clock.now().mono;
-        let link = Outbound::new(last_active, Arc::default());
+        let link = Outbound::new(last_active, Arc::default(), &self.parts().memory.deliveries());
         let is_described = AtomicBool::new(info.is_some());
         let (hello, client) = hello(id, info.unwrap_or_default());
         // All of the project's own clients send heartbeats. Others show it with their first one.

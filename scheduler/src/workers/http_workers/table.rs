@@ -162,6 +162,8 @@ pub(super) struct HttpTable {
     pub(super) workers: BTreeMap<WorkerId, KnownWorker>,
     pub(super) leases: Leases<LeaseKey, HttpLease>,
     pub(super) long: LongLeases,
+    /// Until when silence does not count, because the server has refused a worker's request.
+    pub(super) held_until: Option<Mono>,
 }
 
 pub(super) fn key(lease: &LeaseRef) -> LeaseKey {

@@ -7,7 +7,7 @@ import { fetchTransport } from "./fetch-transport.js";
 import type { Transport } from "./request.js";
 import { ResponseReader } from "./response-reader.js";
 
-/** The server closes a connection after five idle seconds, so the client stops using it earlier. */
+/** A proxy may close a connection after five idle seconds, so the client stops using it earlier. */
 const IDLE_MS_MAX = 4_000;
 const READ_BYTES = 64 * 1024;
 

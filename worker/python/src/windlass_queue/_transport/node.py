@@ -22,7 +22,7 @@ from .response import ProtocolError, Response
 
 #: The number of idle connections that are kept.
 _IDLE_CONNECTIONS_MAX = 64
-#: The server closes a connection after 5 s without a request, and a request could be sent at that moment.
+#: A proxy may close a connection after 5 s without a request, and a request could be sent at that moment.
 _IDLE_SECONDS_MAX = 4.0
 _RECEIVE_BYTES, _SEND_BUFFER_BYTES = 64 * 1024, 4 * 1024
 
