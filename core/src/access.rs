@@ -40,6 +40,7 @@ pub use token_text::{AccessTokenId, AccessTokenText, without_secrets};
 pub use web::{TokenRole, plain_name};
 
 use crate::id::{InvalidName, QueueName};
+use crate::job::dead_letter::ORPHANS_QUEUE;
 use crate::limits;
 use crate::names::named_enum;
 use crate::time::Timestamp;
@@ -149,7 +150,8 @@ impl QueuePattern {
 
     fn covers_name(&self, name: &str) -> bool {
         match self.0.strip_suffix('*') {
-            Some(beginning) => name.starts_with(beginning),
+            // That queue has jobs of all others, so only a token that names it may use it.
+            Some(beginning) => name.starts_with(beginning) && name != ORPHANS_QUEUE,
             None => name == self.0,
         }
     }
@@ -463,6 +465,12 @@ mod tests {
             allows(&grant(Role::Viewer, &["bulk"]), Operation::PauseQueue, Some(&queue("bulk"))),
             Err(AccessDenied::Role { .. })
         ));
+    }
+
+    #[test]
+    fn prefix_does_not_cover_the_queue_for_the_dead_jobs_of_deleted_queues() {
+        let covers = |pattern| grant(Role::Worker, &[pattern]).covers(&queue(ORPHANS_QUEUE));
+        assert_eq!(["w*", "windlass.*", "windlass.dead"].map(covers), [false, false, true]);
     }
 
     #[test]
