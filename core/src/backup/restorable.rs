@@ -1,11 +1,11 @@
 //! Computes what a target can restore. The restore, `store check` and the dashboard all use these rules.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::{Range, RangeInclusive};
 
 use super::contents::intact;
 use super::objects::{Base, LastBase, LogObject, Run};
-use super::{Contents, StoreId, Target, TargetError};
+use super::{ALL_NAMES, Contents, LOG, StoreId, Target, TargetError};
 use crate::time::Timestamp;
 
 /// The objects of a superseded run are taken to have ended after this many missing ones in a row.
@@ -36,7 +36,7 @@ pub struct Omission {
     pub store: StoreId,
     /// What has happened, and what an operator can do.
     pub text: String,
-    /// The time of the first such change. `None` if a rollback or take-over has abandoned them on purpose.
+    /// The time of the first such change. `None` if they are, or may be, abandoned on purpose.
     pub since: Option<Timestamp>,
     /// It affects the bases that begin at these log objects.
     bases: Range<u64>,
@@ -62,7 +62,10 @@ impl Contents {
     pub fn omissions(&self, target: &dyn Target) -> Result<Vec<Omission>, TargetError> {
         let (mut omissions, mut take_overs) = (Vec::new(), Vec::new());
         for run in self.runs.iter().rev() {
-            let first = intact(LogObject::read(target, run.first, &run.id))?.unwrap_or_default();
+            let Some(first) = intact(LogObject::read(target, run.first, &run.id))? else {
+                omissions.extend(self.unknown_origin(target, run)?);
+                continue;
+            };
             let Some(origin) = first.origin else { continue };
             take_overs.extend(origin.is_take_over.then_some(run));
             for (store, track) in first.tracks {
@@ -77,7 +80,7 @@ impl Contents {
             }
         }
         let parents = self.runs.windows(2).map(|pair| (&pair[1], pair[0].first));
-        for (run, first) in parents.chain(self.rivals.iter().map(|run| (run, run.first + 1))) {
+        for (run, first) in parents.chain(self.rivals.iter().map(|run| (run, run.first))) {
             let take_over = take_overs.iter().find(|it| it.id > run.id);
             for (store, since) in self.lost_changes(target, run, first)? {
                 let (lost, kept) = (&run.id, self.newest_run());
@@ -97,6 +100,25 @@ impl Contents {
         Ok(omissions)
     }
 
+    /// Returns the notes for a run that lacks its first object, which alone shows a rollback or take-over.
+    fn unknown_origin(&self, target: &dyn Target, run: &Run) -> Result<Vec<Omission>, TargetError> {
+        // If it has expired, so have the objects of earlier runs, unless their server has gone on writing.
+        let end = LogObject::name(run.first + COMPARED_OBJECTS_MAX, "");
+        let is_earlier = |name: &String| LogObject::parse_name(name).is_some_and(|(_, id)| *id < *run.id);
+        if run.parent.is_empty() || !target.list(LOG, ALL_NAMES.start..&end)?.iter().any(is_earlier) {
+            return Ok(Vec::new());
+        }
+        let text = format!(
+            "the first log object of run {} is missing or damaged, so it is unknown whether changes of an \
+             earlier run are left out, as after a rollback or take-over",
+            run.id
+        );
+        let bases = run.first + 1..u64::MAX;
+        let stores = self.bases.iter().filter(|base| bases.contains(&base.from)).map(|base| base.store);
+        let note = |store| Omission { store, text: text.clone(), since: None, bases: bases.clone() };
+        Ok(BTreeSet::from_iter(stores).into_iter().map(note).collect())
+    }
+
     /// Reads what a superseded run has written from the number `first` on. Returns the stores whose changes
     /// are not in the log, each with the time of the first one.
     fn lost_changes(
@@ -108,9 +130,10 @@ impl Contents {
         let (mut ignored, mut missing) = (BTreeMap::<StoreId, (Timestamp, Vec<u8>)>::new(), 0);
         // Of two first runs, neither has any data of the other, so the bases are lost too.
         let is_unrelated = run.parent.is_empty() && self.rivals.contains(run);
+        // A rival's first object has no changes, unless the run is known only from later objects.
         for number in first.. {
             let object = intact(LogObject::read(target, number, &run.id))?;
-            missing = if object.is_some() { 0 } else { missing + 1 };
+            missing = if object.is_some() || number == run.first { 0 } else { missing + 1 };
             if missing == MISSING_MAX {
                 break;
             }

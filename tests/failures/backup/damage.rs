@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use windlass_core::namespace::read_catalog;
+use windlass_core::namespace::{CatalogWrite, NamespaceRecord, NamespaceState, mirror_writes, read_catalog};
+use windlass_core::store::Batch;
 use windlass_scheduler::store::{self, StoreConfig, namespaces};
 use windlass_tests::api::{Api, text};
 use windlass_tests::process::Server;
@@ -208,6 +209,53 @@ fn namespace_that_is_restored_beside_its_original_has_a_backup_of_its_own() -> R
     let jobs = |name| Api::new(server.http).in_namespace(name).jobs("default", "ready").len();
     ensure!(["shop", "twin"].map(jobs) == [3, 1]);
     Ok(())
+}
+
+#[test]
+fn namespaces_with_one_id_fail_the_check_and_the_restore() -> Result<()> {
+    let mut site = BackedUp::in_directory()?;
+    site.server.stop()?;
+    // In version 0.1.4, `store restore` has left such a pair.
+    let config = StoreConfig::sled(site.path("data"));
+    let main = store::open(&config)?;
+    let mut catalog = read_catalog(&*main).map_err(anyhow::Error::msg)?;
+    let shop = catalog.active().last().context("there is no namespace")?;
+    let name = "twin".parse().ok().context("the name is invalid")?;
+    let twin = NamespaceRecord::new(shop.shard + 1, name, shop.id).in_state(NamespaceState::Active);
+    namespaces::create(&config, &twin)?;
+    catalog.apply(CatalogWrite::Namespace(twin));
+    let writes = mirror_writes(&*main, &catalog).map_err(anyhow::Error::msg)?;
+    ensure!(main.commit(vec![Batch { writes, ..Batch::default() }]) == [Ok(())] && main.close().is_ok());
+    drop(main);
+    site.server.restart()?;
+    let check = || site.run("store check TARGET --verify", 6, "same id as the namespace twin").ok();
+    until_blocking("the check reports the pair", TIMEOUT, check);
+    site.server.stop()?;
+    site.run("backup ~/copy --from TARGET", 6, "same id as the namespace shop")?;
+    site.run("backup ~/shop --from TARGET --namespace shop", 6, "same id as the namespace twin").map(drop)
+}
+
+#[test]
+#[ignore = "long"]
+fn restore_reports_the_loss_of_the_object_that_shows_a_rollback() -> Result<()> {
+    let mut site = BackedUp::in_directory()?;
+    let before = site.catch_up();
+    site.catch_up();
+    site.server.stop()?;
+    fs::remove_dir_all(site.path("data"))?;
+    site.run(&format!("backup ~/data --from TARGET --at {before}"), 0, "")?;
+    site.server.restart()?;
+    site.catch_up();
+    site.server.stop()?;
+    site.run("backup ~/intact --from TARGET", 0, "a rollback has abandoned")?;
+    let mut first = site.objects("log")?;
+    first.retain(|path| {
+        fs::read(path).is_ok_and(|it| String::from_utf8_lossy(&it).contains(r#""is_restored":true"#))
+    });
+    ensure!(first.len() == 1);
+    without(&site, &first, || {
+        site.run("backup ~/copy --from TARGET", 0, "unknown whether changes of an earlier run").map(drop)
+    })
 }
 
 #[test]

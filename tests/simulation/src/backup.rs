@@ -370,7 +370,9 @@ impl World {
 
     fn snapshot(&self, directory: usize) -> Directory {
         let (own, copied_before) = (self.directories[directory].clone(), self.changes.len());
-        Directory { process: None, origin: "run of a clone", copied_before, ..own }
+        // A clone has the claim of its original, so that of a restored copy is a restored copy too.
+        let origin = if own.origin == RESTORED { RESTORED } else { "run of a clone" };
+        Directory { process: None, origin, copied_before, ..own }
     }
 
     fn set_skew(&mut self, skew_ms: i64) {

@@ -151,8 +151,7 @@ impl Simulation {
         let Some((path, body)) = objects.iter().nth(self.below(objects.len() as u64) as usize) else {
             return;
         };
-        let damage = self.below(3);
-        match damage {
+        match self.below(3) {
             0 => {
                 let before = restored(self.contents());
                 self.world().objects.retain(|path, _| !path.starts_with(RUNS));
@@ -174,11 +173,7 @@ impl Simulation {
         if path.starts_with(LOG) && is_followed && !self.world().has_rivals {
             confirmed.extend(changes_in(body));
         }
-        // Only the runs and their origins show which changes of another server were abandoned.
-        let describes_run = path.starts_with(RUNS) || String::from_utf8_lossy(body).contains("origin");
-        if !(self.world().has_rivals && (damage == 0 || describes_run)) {
-            self.check_changes(store, at, &confirmed);
-        }
+        self.check_changes(store, at, &confirmed);
         self.check_periods();
         self.world().objects = objects;
     }
@@ -222,7 +217,7 @@ impl Simulation {
             let known =
                 [("no times", "untimed changes"), ("two servers", "ignored changes"), ("damaged", "damage")];
             known.into_iter().filter(|(text, _)| problem.contains(text)).for_each(|(_, it)| world.reach(it));
-        } else if replay.abandoned.is_empty() && !world.has_skews {
+        } else if (replay.abandoned.is_empty() || !world.has_rivals) && !world.has_skews {
             let history =
                 std::iter::successors(Some(state), |it| (*it > 0).then(|| world.changes[*it].previous));
             let (history, until) = (BTreeSet::from_iter(history), at.unwrap_or(Timestamp::MAX));
