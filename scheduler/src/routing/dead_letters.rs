@@ -104,6 +104,10 @@ impl Router {
     /// Waits until the dead letters of a queue have been published, so that deleting the queue does not lose
     /// them. The wait ends if their number stops falling, because the store may be full.
     pub(super) async fn drain_dead_letters(&self, name: &QueueName) {
+        // Nothing publishes them during the recovery, so each transient queue would delay the start.
+        if !self.inner.has_forwarder.load(Ordering::Relaxed) {
+            return;
+        }
         let (mut fewest, mut fell_at) = (u64::MAX, Instant::now());
         while let dead @ 1.. = self.pending_dead_letters(name).await {
             if dead < fewest {

@@ -229,6 +229,26 @@ fn dead_messages_outlive_a_queue_that_ends_or_is_deleted_with_a_condition() -> R
     Ok(())
 }
 
+/// A wait for the dead letters of each queue would outlast the harness's wait for the server.
+#[test]
+fn start_does_not_wait_for_the_dead_letters_of_transient_queues() -> Result<()> {
+    const AUTO_DELETE: u8 = 8;
+    let mut broker = Broker::start(&[])?;
+    let target = table(&[("x-dead-letter-exchange", "absent")]);
+    let arguments = long(&[&target[4..], b"\x0dx-message-ttlI\0\0\0\x01"].concat());
+    let queues = Vec::from_iter((0..100).map(|index| format!("work-{index}")));
+    for queue in &queues {
+        let declare = method(1, (50, 10), &[b"\0\0", &short(queue), &[AUTO_DELETE], &arguments]);
+        broker.session.call(&[declare, publish(("", queue), &[], b"failed")].concat(), [50, 11])?;
+    }
+    for queue in &queues {
+        broker.until_count(queue, "dead", 1);
+    }
+    broker.restart()?;
+    broker.api.until("/queues/windlass.dead", |it| it["queue"]["counts"]["dead"] == 100);
+    Ok(())
+}
+
 #[test]
 fn every_page_of_dead_messages_is_moved() -> Result<()> {
     let mut broker = Broker::start(&[])?;
