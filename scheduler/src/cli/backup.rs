@@ -73,6 +73,9 @@ pub(crate) struct BackupArgs {
     replaces: Option<PathBuf>,
     #[command(flatten)]
     tokens: TokenFlags,
+    /// The server had no access tokens, so do not turn authentication on if the backup of default is damaged
+    #[arg(long, requires = "from", conflicts_with_all = ["keep_tokens", "without_tokens"])]
+    no_tokens: bool,
     #[command(flatten)]
     credentials: continuous::Credentials,
     /// Fail if the server sends nothing for this long, for example because a database is down

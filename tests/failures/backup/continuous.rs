@@ -206,7 +206,7 @@ fn damaged_object_ends_the_restore_there_and_is_reported() -> Result<()> {
     }
     site.run(&format!("store check TARGET --verify --at {before}"), 0, "warning")?;
     site.run("store check TARGET --verify", 6, "is missing or damaged")?;
-    site.run("backup ~/copy --from TARGET", 6, "it ends there because the object log/")?;
+    site.run("backup ~/copy --from TARGET --no-tokens", 6, "it ends there because the object log/")?;
     site.run("store check ~/copy --verify", 2, "check it with `windlass doctor")?;
     ensure!(site.jobs_in("copy")? == 2);
     let report = site.run("store check TARGET --verify", 6, "")?;

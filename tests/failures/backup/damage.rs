@@ -118,9 +118,17 @@ fn lost_full_copy_fails_the_check_and_blocks_no_other_namespace() -> Result<()> 
         })?;
     }
     without(&site, &default.1, || {
-        site.run("backup ~/shop --from TARGET --namespace shop", 0, "no quotas").map(drop)
+        site.run("backup ~/shop --from TARGET --namespace shop", 0, "no quotas")?;
+        site.run("backup ~/closed --from TARGET", 6, "authentication is now on")?;
+        site.run("backup ~/open --from TARGET --no-tokens", 6, "").map(drop)
     })?;
-    let server = Server::start(&site.path("copy"), &["--require-store"])?;
+    let closed = Server::start(&site.path("closed"), &["--require-store"])?;
+    for path in ["/api/v1/jobs", "/n/shop/api/v1/jobs"] {
+        until_blocking("a token is required", TIMEOUT, || {
+            http::get(closed.http, path).ok().filter(|it| it.0 == 401)
+        });
+    }
+    let server = Server::start(&site.path("open"), &["--require-store"])?;
     ensure!(Api::new(server.http).in_namespace("shop").jobs("default", "ready").len() == 7);
     // The backup of one namespace opens as if it were `default`.
     ensure!(content(&site.path("shop"))?["default"] == expected["shop"]);

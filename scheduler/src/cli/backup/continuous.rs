@@ -83,7 +83,7 @@ pub(super) fn restore(
 ) -> Result<(), CliError> {
     ensure_past(args.at)?;
     let (target, only, at) = (args.credentials.open(&location)?, args.client.named_namespace()?, args.at);
-    let (replaced, has_choice) = (args.replaced()?, args.tokens.is_given());
+    let (replaced, has_choice, may_have_tokens) = (args.replaced()?, args.tokens.is_given(), !args.no_tokens);
     let staged = block_on(async {
         let mut progress = show_progress(bar.clone(), on_signal()?);
         let destination = Destination::prepare(&args.dir).map_err(refusal)?;
@@ -92,7 +92,7 @@ pub(super) fn restore(
             let mut restore = |at| {
                 Restore::new(&*target, at, &mut progress).and_then(|restore| match &only {
                     Some(name) => restore.only(dir, name),
-                    None => restore.all(dir, &location.to_string()),
+                    None => restore.all(dir, &location.to_string(), may_have_tokens),
                 })
             };
             let mut later = replaced;
@@ -138,7 +138,8 @@ fn complete_states(dir: &Path, restored: &[Restored]) -> Result<States, CliError
     Ok(states)
 }
 
-fn describe(Restored { namespace, reached, problem, abandoned, lacks_settings, .. }: &Restored) -> String {
+fn describe(restored: &Restored) -> String {
+    let Restored { namespace, reached, problem, abandoned, lacks_settings, .. } = restored;
     let content = reached.map_or_else(
         || "without any data".to_owned(),
         |at| format!("with everything that was confirmed before {}", at.to_rfc3339()),
@@ -146,7 +147,11 @@ fn describe(Restored { namespace, reached, problem, abandoned, lacks_settings, .
     let problem = problem.as_ref().map(|why| format!("; it ends there because {why}")).unwrap_or_default();
     let settings =
         lacks_settings.then_some("it has no quotas, because they are stored in the namespace default");
-    let notes = abandoned.iter().map(String::as_str).chain(settings);
+    let authentication = restored.enabled_authentication.then_some(
+        "access tokens may be lost, so authentication is now on: start the server with --admin-token-file, \
+         or repeat the restore with --no-tokens if the server had none",
+    );
+    let notes = abandoned.iter().map(String::as_str).chain(settings).chain(authentication);
     let notes = String::from_iter(notes.map(|text| format!("\n  note: {text}")));
     format!("namespace {namespace} {content}{problem}{notes}")
 }

@@ -11,7 +11,7 @@ use bytes::{Buf, Bytes};
 use windlass_core::backup::{BASES, Base, Claim, Contents, PARTS, Replay, StoreId, Target, TargetError};
 use windlass_core::cluster::Nonce;
 use windlass_core::namespace::{
-    Catalog, NamespaceName, NamespaceRecord, mirror_writes, own_record_write, read_catalog,
+    Catalog, CatalogWrite, NamespaceName, NamespaceRecord, mirror_writes, own_record_write, read_catalog,
 };
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Epoch, Store, features};
@@ -71,12 +71,21 @@ pub struct Restored {
     /// Whether its quotas are unknown, because `default` is damaged and ends before its creation.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub lacks_settings: bool,
+    /// For `default`: whether the restore has turned authentication on, because tokens may be lost.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub enabled_authentication: bool,
 }
 
 impl Restored {
     fn empty(record: &NamespaceRecord, why: &RestoreError) -> Restored {
-        let (namespace, problem) = (record.name.clone(), Some(why.to_string()));
-        Restored { namespace, reached: None, problem, abandoned: Vec::new(), lacks_settings: false }
+        Restored {
+            namespace: record.name.clone(),
+            reached: None,
+            problem: Some(why.to_string()),
+            abandoned: Vec::new(),
+            lacks_settings: false,
+            enabled_authentication: false,
+        }
     }
 
     /// Adds what follows from the catalog. `added` are the namespaces that only the target has shown.
@@ -101,6 +110,7 @@ struct Main {
     catalog: Catalog,
     /// The namespaces that only the target shows.
     added: Vec<NamespaceName>,
+    enabled_authentication: bool,
 }
 
 /// Reads the parts of a base as one stream.
@@ -137,21 +147,27 @@ impl<'a> Restore<'a> {
     }
 
     /// Restores all namespaces into the empty directory `dir`. A server on it may continue the target, which
-    /// it names `place`.
-    pub fn all(mut self, dir: &Path, place: &str) -> Result<Vec<Restored>, RestoreError> {
-        let restored = self.namespaces(Some(dir))?;
+    /// it names `place`. If the original `may_have_tokens`, damage to `default` never opens the other
+    /// namespaces to everybody.
+    pub fn all(
+        mut self,
+        dir: &Path,
+        place: &str,
+        may_have_tokens: bool,
+    ) -> Result<Vec<Restored>, RestoreError> {
+        let restored = self.namespaces(Some(dir), may_have_tokens)?;
         save_claim(dir, &Claim::of_copy(place, &self.contents).restored_to(self.at))?;
         Ok(restored)
     }
 
     /// Returns the result of [`all`](Self::all), without writing anything.
     pub fn check(mut self) -> Result<Vec<Restored>, RestoreError> {
-        self.namespaces(None)
+        self.namespaces(None, false)
     }
 
     /// Restores one namespace into the empty directory `dir`, for `windlass namespace restore`.
     pub fn only(mut self, dir: &Path, name: &NamespaceName) -> Result<Vec<Restored>, RestoreError> {
-        let Main { restored, catalog, added } = self.main(name.is_default().then_some(dir))?;
+        let Main { restored, catalog, added, .. } = self.main(name.is_default().then_some(dir), false)?;
         let Some(record) = catalog.active().find(|record| record.name == *name && !name.is_default()) else {
             let missing = format!("there was no namespace {name} at that time; choose another with --at");
             return restored
@@ -163,8 +179,13 @@ impl<'a> Restore<'a> {
         Ok(vec![restored])
     }
 
-    fn namespaces(&mut self, dir: Option<&Path>) -> Result<Vec<Restored>, RestoreError> {
-        let Main { restored: main, catalog, added } = self.main(dir)?;
+    fn namespaces(
+        &mut self,
+        dir: Option<&Path>,
+        may_have_tokens: bool,
+    ) -> Result<Vec<Restored>, RestoreError> {
+        let Main { restored: main, catalog, added, enabled_authentication } =
+            self.main(dir, may_have_tokens)?;
         // A time before the first base is a wrong choice, and no damage.
         if matches!(main, Err(RestoreError::NotFound(_))) && !self.contents.bases_for(0, None).is_empty() {
             return main.map(|it| vec![it]);
@@ -187,7 +208,8 @@ impl<'a> Restore<'a> {
             main => main?,
         };
         let (stores, replays): (Vec<_>, _) = begun.into_iter().unzip();
-        let mut restored = Vec::from_iter([main].into_iter().chain(empty));
+        let mut restored =
+            Vec::from_iter([Restored { enabled_authentication, ..main }].into_iter().chain(empty));
         restored.extend(self.replay(&stores, replays, dir)?);
         stores.iter().try_for_each(|(_, store)| store.close()).map_err(failed)?;
         restored.iter_mut().for_each(|one| one.add_doubts(&catalog, &added));
@@ -195,7 +217,7 @@ impl<'a> Restore<'a> {
     }
 
     /// Restores `default`, or leaves it empty. If it is incomplete, its catalog is updated from the target.
-    fn main(&mut self, dir: Option<&Path>) -> Result<Main, RestoreError> {
+    fn main(&mut self, dir: Option<&Path>, may_have_tokens: bool) -> Result<Main, RestoreError> {
         let (store, restored) = match self.one(&NamespaceRecord::default(), dir) {
             Ok((store, restored)) => (store, Ok(restored)),
             Err(error) if error.is_of_one_namespace() => (self.create(dir, Header::default())?, Err(error)),
@@ -203,14 +225,21 @@ impl<'a> Restore<'a> {
         };
         let unreadable = |text| failed(ImportError::Store(text));
         let (mut catalog, mut added) = (read_catalog(&*store).map_err(unreadable)?, Vec::new());
+        let mut enabled_authentication = false;
         if !restored.as_ref().is_ok_and(|it| it.problem.is_none()) {
             added = self.contents.complete_catalog(self.target, self.at, &mut catalog)?;
+            // The other namespaces have later data, which a lost token may have protected.
+            enabled_authentication =
+                may_have_tokens && catalog.has_several() && !catalog.requires_authentication();
+            if enabled_authentication {
+                catalog.apply(CatalogWrite::RequireAuthentication);
+            }
             let (mut writer, writes) = (CopyWriter::new(&*store), mirror_writes(&*store, &catalog));
             writes.map_err(unreadable)?.into_iter().try_for_each(|it| writer.write(it)).map_err(failed)?;
             writer.flush().map_err(failed)?;
         }
         store.close().map_err(failed)?;
-        Ok(Main { restored, catalog, added })
+        Ok(Main { restored, catalog, added, enabled_authentication })
     }
 
     fn one(
@@ -311,6 +340,7 @@ impl<'a> Restore<'a> {
                 problem: replay.problem,
                 abandoned: replay.abandoned,
                 lacks_settings: false,
+                enabled_authentication: false,
             });
         }
         Ok(restored)
