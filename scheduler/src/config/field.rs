@@ -21,6 +21,9 @@ use crate::store::DatabaseUrl;
 use crate::store::postgres::database::{accepted_off, is_database_url};
 use crate::telemetry;
 
+/// The longest lease, heartbeat interval or grace period: a year. Far longer ones would overflow a deadline.
+const LEASE_TIMING_MAX: Duration = Duration::from_secs(8_766 * 60 * 60);
+
 /// The definition of one setting. Its flag, environment variable, key in the configuration file and
 /// documentation are generated from this definition.
 #[derive(Debug)]
@@ -203,12 +206,12 @@ pub(super) const ROWS: &[Row] = &[
     setting!(read_only_dashboard "read-only-dashboard" "BOOL" = "false", boolean bool::to_string,
         "Refuse all HTTP requests that would change anything, from both the dashboard and the API. \
          Defaults to false"),
-    setting!(lease "lease" "DURATION" = "8s", duration span_text,
+    setting!(lease "lease" "DURATION" = "8s", lease_timing span_text,
         "Time without a heartbeat after which a worker's jobs are given to other workers. Must be at least \
          three heartbeat intervals. Defaults to 8s"),
-    setting!(heartbeat "heartbeat" "DURATION" = "1s", duration span_text,
+    setting!(heartbeat "heartbeat" "DURATION" = "1s", lease_timing span_text,
         "Interval at which workers send heartbeats. Defaults to 1s"),
-    setting!(grace "grace" "DURATION" = "3s", duration span_text,
+    setting!(grace "grace" "DURATION" = "3s", lease_timing span_text,
         "How long a worker that lost its connection may take to reconnect and still keep its running jobs. \
          Defaults to 3s"),
     setting!(remember_ids "remember-ids" "DURATION" = "1day", remembered span_text,
@@ -467,10 +470,17 @@ fn on_off_text(is_on: &bool) -> String {
 }
 
 fn remembered(text: &str) -> Result<Duration, String> {
-    let most = Duration::from_millis(limits::ID_MEMORY_MS_MAX);
+    at_most(Duration::from_millis(limits::ID_MEMORY_MS_MAX), text)
+}
+
+fn lease_timing(text: &str) -> Result<Duration, String> {
+    at_most(LEASE_TIMING_MAX, text)
+}
+
+fn at_most(most: Duration, text: &str) -> Result<Duration, String> {
     match duration(text)? {
         longer if longer > most => Err(format!("longer than {}", humantime::format_duration(most))),
-        memory => Ok(memory),
+        time => Ok(time),
     }
 }
 

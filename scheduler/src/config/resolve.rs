@@ -271,6 +271,15 @@ mod tests {
     }
 
     #[test]
+    fn duration_that_would_overflow_a_deadline_is_refused() {
+        for key in ["lease", "heartbeat", "grace"] {
+            let flags = ServerFlags::default().or(key, "300000000000y");
+            let text = resolve(&flags, &|_| None).expect_err("too long").to_string();
+            assert!(text.starts_with(&format!("--{key}: ")) && text.contains("longer than 1year"), "{text}");
+        }
+    }
+
+    #[test]
     fn store_file_setting_overrides_store_setting_and_its_password_is_hidden() {
         let dir = tempfile::tempdir().expect("a directory");
         let path = dir.path().join("store");
