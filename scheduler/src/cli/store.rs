@@ -212,8 +212,14 @@ impl DatabaseFlags {
 
     fn url(&self, text: &str) -> Result<DatabaseUrl, CliError> {
         let mut url = DatabaseUrl::parse(text).map_err(|e| CliError::usage(format!("store: {e}")))?;
-        url.trust(self.store_ca.clone());
-        let accepted = accepted_off(self.store_accept_off.as_deref().unwrap_or("none"));
+        let variable = |name| {
+            environment(name)
+                .map(|it| text::value(&it).to_owned())
+                .filter(|it| !it.is_empty() && it != "none")
+        };
+        url.trust(self.store_ca.clone().or_else(|| variable("WINDLASS_STORE_CA").map(PathBuf::from)));
+        let accepted = self.store_accept_off.clone().or_else(|| variable("WINDLASS_STORE_ACCEPT_OFF"));
+        let accepted = accepted_off(accepted.as_deref().unwrap_or("none"));
         url.accept_off(accepted.map_err(|e| CliError::usage(format!("--store-accept-off: {e}")))?);
         Ok(url)
     }

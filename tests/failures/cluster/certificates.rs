@@ -58,6 +58,21 @@ fn refused(found: Result<bool, String>, advice: &str) -> Result<()> {
     Ok(())
 }
 
+#[test]
+fn store_command_with_a_url_reads_the_authority_from_the_environment() -> Result<()> {
+    let Some(site) = Site::start()? else { return Ok(()) };
+    let own = site.install_self_signed(named("debian", &["debian"])?)?;
+    let url = format!("postgres://windlass@{}/windlass?sslmode=verify-ca", site.server.address());
+    let migrate = |ca: &Path| {
+        let mut command = std::process::Command::new(windlass_tests::process::binary());
+        anyhow::Ok(command.args(["store", "migrate", &url]).env("WINDLASS_STORE_CA", ca).output()?)
+    };
+    ensure!(String::from_utf8_lossy(&migrate(Path::new(""))?.stderr).contains("--store-ca"));
+    let output = migrate(&own)?;
+    ensure!(output.status.success(), "{output:?}");
+    Ok(())
+}
+
 /// Debian's `pg_createcluster` enables TLS by default, with a self-signed certificate for the machine's host
 /// name.
 #[test]
