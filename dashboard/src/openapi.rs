@@ -8,9 +8,10 @@ mod shapes;
 mod workflow_shapes;
 
 use std::collections::BTreeMap;
-use std::sync::LazyLock;
+use std::sync::{LazyLock, OnceLock};
 
 use actix_web::HttpResponse;
+use actix_web::http::header::ContentType;
 use serde_json::{Map, Value, json};
 
 use self::operations::{BodyDoc, ResponseDoc};
@@ -28,14 +29,18 @@ pub(crate) use shapes::{NewJobs, NewMessage, NewMessages, Schedule};
 pub(crate) use workflow_shapes::{NewWorkflow, SignalValue};
 
 pub(crate) async fn serve(dashboard: Dashboard) -> HttpResponse {
-    let document = value(dashboard.has_test_clock());
+    // Serialising the document for each request would let a burst of them occupy the HTTP threads.
+    static TEXTS: [OnceLock<String>; 2] = [const { OnceLock::new() }; 2];
+    let has_test_clock = dashboard.has_test_clock();
+    let text = TEXTS[usize::from(has_test_clock)].get_or_init(|| value(has_test_clock).to_string());
+    let mut response = HttpResponse::Ok();
+    response.content_type(ContentType::json());
     if dashboard.inner.base.is_empty() {
-        return HttpResponse::Ok().json(document);
+        return response.body(text.as_str());
     }
     // Without this, a client that is generated from the document would call the namespace `default`.
-    let mut document = document.clone();
-    document["servers"] = json!([{ "url": dashboard.inner.base }]);
-    HttpResponse::Ok().json(document)
+    let servers = json!([{ "url": dashboard.inner.base }]);
+    response.body(format!(r#"{{"servers":{servers},{}"#, &text[1..]))
 }
 
 /// Returns the OpenAPI document of a server with or without a test clock. It is built on first use.
