@@ -2,8 +2,7 @@
 //! that a request for a thousand jobs does not fill the queue's mailbox.
 
 use std::collections::BTreeMap;
-use std::sync::Arc;
-use std::sync::atomic::{AtomicUsize, Ordering};
+use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -13,6 +12,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits::WAIT_JOBS_MAX;
 use windlass_core::queue::{Command, Reply};
 use windlass_core::requests::{ApiError, ErrorCode, JobView, Response};
+use windlass_core::time::Timestamp;
 use windlass_dashboard::EndedJob;
 
 use super::DispatcherParts;
@@ -42,20 +42,45 @@ impl Drop for Registered {
     }
 }
 
+/// The outcomes that fit into the response. Those that ended first take precedence, because the retention
+/// deletes them first.
+#[derive(Default)]
+struct Outcomes {
+    /// The key is the time at which the job ended, and its position in the request.
+    by_end: BTreeMap<(Option<Timestamp>, usize), Result<Box<JobView>, ApiError>>,
+    bytes: usize,
+}
+
+impl Outcomes {
+    fn add(&mut self, index: usize, outcome: Result<Box<JobView>, ApiError>) {
+        let size = |outcome: &Result<Box<JobView>, ApiError>| outcome.as_deref().map_or(0, size_of_view);
+        self.bytes += size(&outcome);
+        self.by_end.insert((outcome.as_ref().ok().and_then(|view| view.ended_at), index), outcome);
+        while let Some(last) = self.by_end.last_entry()
+            && self.bytes - size(last.get()) >= RESPONSE_BYTES_MAX
+        {
+            self.bytes -= size(&last.remove());
+        }
+    }
+}
+
+fn lock(outcomes: &Mutex<Outcomes>) -> MutexGuard<'_, Outcomes> {
+    outcomes.lock().unwrap_or_else(PoisonError::into_inner)
+}
+
 /// Receives the outcomes from the queues.
 #[derive(Clone)]
 struct Collector {
-    outcomes: mpsc::Sender<EndedJob>,
-    bytes: Arc<AtomicUsize>,
+    outcomes: Arc<Mutex<Outcomes>>,
+    /// Wakes the request. The channel closes when no further outcome can arrive.
+    added: mpsc::Sender<()>,
 }
 
 impl Collector {
     fn add(&self, index: usize, outcome: Result<Box<JobView>, ApiError>) {
-        let bytes = outcome.as_deref().map_or(0, size_of_view);
-        if self.bytes.fetch_add(bytes, Ordering::Relaxed) < RESPONSE_BYTES_MAX {
-            // The channel has room for every job, but the request may have ended.
-            let _ = self.outcomes.try_send((index, outcome));
-        }
+        lock(&self.outcomes).add(index, outcome);
+        // The request may already have been woken, or may have ended.
+        let _ = self.added.try_send(());
     }
 
     /// Returns when the jobs that have already ended are collected, so that a timeout of zero finds them. It
@@ -64,14 +89,16 @@ impl Collector {
         let (mut registered, mut stored, begun) = (Registered(Vec::new()), Vec::new(), Instant::now());
         for (queue, jobs) in all {
             let split = queue.read(|queue, _| jobs.into_iter().partition(|(_, id)| queue.may_store(id)));
-            let (on_disk, in_memory): (Vec<_>, _) = split.await?;
+            let (mut on_disk, in_memory): (Vec<_>, _) = split.await?;
+            // Generated ids grow with time, so the jobs that may be left out are the newest.
+            on_disk.sort_unstable_by_key(|(_, id)| *id);
             registered.0.push((queue.clone(), self.watch(&queue, &in_memory)));
             stored.push(on_disk);
         }
         for ((queue, cancellations), on_disk) in registered.0.iter_mut().zip(stored) {
             queue.read(|_, _| ()).await?;
             for part in on_disk.chunks(STORED_AT_ONCE) {
-                let has_outcome = self.outcomes.capacity() < self.outcomes.max_capacity();
+                let has_outcome = !lock(&self.outcomes).by_end.is_empty();
                 if has_outcome && begun.elapsed() > GATHER_TIME_MAX {
                     break;
                 }
@@ -132,9 +159,8 @@ impl DispatcherParts {
         timeout: Duration,
     ) -> Result<Vec<EndedJob>, ApiError> {
         let deadline = Instant::now() + timeout;
-        let (outcomes, received) = mpsc::channel(jobs.len().max(1));
-        let bytes = Arc::<AtomicUsize>::default();
-        let collector = Collector { outcomes, bytes: Arc::clone(&bytes) };
+        let (outcomes, (added, woken)) = (Arc::default(), mpsc::channel(1));
+        let collector = Collector { outcomes: Arc::clone(&outcomes), added };
         let mut by_queue = BTreeMap::new();
         let only_queues = self.registry.only_queues(grant, &jobs).await;
         for (index, (id, name)) in jobs.iter().enumerate() {
@@ -147,7 +173,7 @@ impl DispatcherParts {
         let turn = self.budget.large_read().await;
         let registered = collector.register(by_queue.into_values().collect()).await?;
         drop(turn);
-        let mut ended = gather(received, jobs.len(), &bytes, deadline).await;
+        let mut ended = gather(woken, jobs.len(), &outcomes, deadline).await;
         drop(registered);
         // A job whose queue was busy is left out, so that the client asks for it again. If no other outcome
         // remains, the error is returned, so that the client pauses first.
@@ -169,20 +195,21 @@ impl DispatcherParts {
 /// Waits for the first outcome until `deadline`, and then briefly for further ones that fit into the
 /// response.
 async fn gather(
-    mut received: mpsc::Receiver<EndedJob>,
+    mut woken: mpsc::Receiver<()>,
     jobs: usize,
-    bytes: &AtomicUsize,
+    outcomes: &Mutex<Outcomes>,
     deadline: Instant,
 ) -> Vec<EndedJob> {
-    let (mut ended, mut until, mut latest) = (Vec::new(), deadline, None);
-    while timeout_at(until, received.recv_many(&mut ended, jobs)).await.is_ok_and(|count| count > 0) {
-        if bytes.load(Ordering::Relaxed) >= RESPONSE_BYTES_MAX {
+    let (mut until, mut latest) = (deadline, None);
+    while let Ok(Some(())) = timeout_at(until, woken.recv()).await {
+        let Outcomes { by_end, bytes } = &*lock(outcomes);
+        if *bytes >= RESPONSE_BYTES_MAX {
             // The queues may soon forget the results that do not fit, so the client must ask again now.
-            ended.extend(std::iter::from_fn(|| received.try_recv().ok()));
             break;
         }
-        let (now, left) = (Instant::now(), u32::try_from(jobs - ended.len()).unwrap_or(u32::MAX));
+        let (now, left) = (Instant::now(), u32::try_from(jobs - by_end.len()).unwrap_or(u32::MAX));
         until = (now + PAUSE_PER_JOB * left).min(*latest.get_or_insert(now + GATHER_TIME_MAX));
     }
-    ended
+    let ended = std::mem::take(&mut *lock(outcomes)).by_end;
+    ended.into_iter().map(|((_, index), outcome)| (index, outcome)).collect()
 }

@@ -50,13 +50,15 @@ fn one_request_waits_for_many_jobs_and_returns_those_that_have_ended() {
 }
 
 #[test]
-fn response_with_large_results_has_only_some_of_the_jobs() {
+fn response_with_large_results_has_the_jobs_that_ended_first() {
     let site = Site::open();
     let ids: Vec<_> = (0..8).map(|_| site.enqueue(json!({"kind": "k", "retention_ms": 600_000}))).collect();
     for _ in &ids {
         site.report(&site.take(now()), "ack", json!({"result": "x".repeat(1_000_000)}));
     }
-    assert_eq!(wait_for(&site, &ids, 0)["jobs"].as_array().map(Vec::len), Some(5));
+    let ended = wait_for(&site, &Vec::from_iter(ids.iter().rev().cloned()), 0);
+    let ended = ended["jobs"].as_array().unwrap().iter().map(|job| job["id"].as_str().unwrap());
+    assert_eq!(Vec::from_iter(ended), ids[..5]);
 }
 
 #[test]
