@@ -25,17 +25,19 @@ const GUARANTEED_BYTES: isize = 8 * MIB;
 /// jobs, heartbeats and reports.
 pub const FREE_BYTES: usize = 16 * 1024;
 
-/// How far a buffer may fill its pool. The value is the pool's limit in halves of the node's free memory.
+/// How far a buffer may fill its pool. The value is the pool's limit in quarters of the node's free memory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Priority {
     /// Jobs for a worker. They can wait in their queue.
-    Delivery = 1,
-    /// Producers and viewers.
-    Ordinary = 2,
+    Delivery = 2,
+    /// New jobs and messages. They must not keep a caller from its result until the retention deletes it.
+    Enqueue = 3,
+    /// Viewers, and callers that wait for results.
+    Ordinary = 4,
     /// Operators, metrics, and workers that load the steps of a job.
-    Operator = 3,
+    Operator = 6,
     /// Heartbeats, reports and steps, without which accepted work cannot end.
-    Work = 4,
+    Work = 8,
 }
 
 impl Priority {
@@ -44,6 +46,7 @@ impl Priority {
     pub fn of(role: Role, need: Need) -> Priority {
         match need {
             Need::Work => Priority::Work,
+            Need::Enqueue => Priority::Enqueue,
             Need::Look if role.allows(Need::Work) => Priority::Operator,
             _ if role.allows(Need::Steer) => Priority::Operator,
             _ => Priority::Ordinary,
@@ -75,7 +78,7 @@ impl NodeBudget {
             Arc::new(Pool { node, namespace, content, lowest, held })
         };
         ConnectionMemory {
-            requests: pool("requests and responses", Priority::Ordinary),
+            requests: pool("requests and responses", Priority::Enqueue),
             deliveries: pool("unsent deliveries", Priority::Delivery),
         }
     }
@@ -94,7 +97,7 @@ impl Pool {
     fn has_room(&self, bytes: isize, priority: Priority) -> bool {
         let held = self.held.load(Ordering::Relaxed);
         let free = self.node.limit - self.node.held.load(Ordering::Relaxed);
-        held < GUARANTEED_BYTES || 2 * (held + bytes) <= priority as isize * (free - bytes)
+        held < GUARANTEED_BYTES || 4 * (held + bytes) <= priority as isize * (free - bytes)
     }
 
     fn is_short(&self) -> bool {
@@ -270,13 +273,14 @@ mod tests {
         let node = NodeBudget::new(256 << 20);
         let [shop, blog] = namespaces(&node, ["shop", "blog"]);
         let held = [
-            fill(|| shop.requests(), Priority::Ordinary),
+            fill(|| shop.requests(), Priority::of(Role::Admin, Need::Enqueue)),
+            fill(|| shop.requests(), Priority::of(Role::Producer, Need::Look)),
             fill(|| shop.requests(), Priority::Operator),
             fill(|| shop.requests(), Priority::Work),
             fill(|| shop.deliveries(), Priority::Delivery),
             fill(|| blog.requests(), Priority::Ordinary),
         ];
-        assert_eq!(held.each_ref().map(Vec::len), [79, 16, 11, 17, 18]);
+        assert_eq!(held.each_ref().map(Vec::len), [68, 11, 16, 11, 17, 18]);
         let refusal = shop.requests().refusal().message;
         assert!(refusal.contains("namespace shop hold 106 MiB") && refusal.contains("160 MiB"), "{refusal}");
         assert_eq!(shop.shortages().count(), 2);

@@ -95,7 +95,7 @@ impl Serve for SessionParts {
             self.access.list_connection(&caller, Self::NAME, peer.to_string(), &hello.client, takes_jobs);
         let (unsent, need) = match hello.worker {
             Some(_) => (self.budget.memory.deliveries(), Need::Work),
-            None => (self.budget.memory.requests(), Need::Known),
+            None => (self.budget.memory.requests(), Need::Enqueue),
         };
         let link = Outbound::new(self.clock.now().mono, Arc::clone(&self.lingering), &unsent);
         let welcome = welcome(&hello, &self);

@@ -49,7 +49,7 @@ fn fill_with_uploads(
 }
 
 #[test]
-fn stalled_uploads_leave_memory_for_reports_and_for_other_namespaces() -> Result<()> {
+fn stalled_uploads_leave_memory_for_reads_for_reports_and_for_other_namespaces() -> Result<()> {
     let dir = tempfile::tempdir()?;
     let mut server = Server::start(dir.path(), &["--lease", "5m"])?;
     let (other, shop) = (Api::new(server.http), create_shop(&server));
@@ -58,7 +58,8 @@ fn stalled_uploads_leave_memory_for_reports_and_for_other_namespaces() -> Result
     let stored = format!("GET /jobs/{}", shop.ok("POST /jobs", &job)["id"].as_str().unwrap_or_default());
     let mut refusal = String::new();
     let stalled = fill_with_uploads(&server, "POST /n/shop/api/v1/jobs", || {
-        let answer = shop.answer(&stored, &Value::Null);
+        // The server may close the connection before the whole body has been sent.
+        let Ok(answer) = shop.send("POST /jobs", &[], &job) else { return false };
         refusal = answer.body;
         answer.status == 429
     })?;
@@ -67,11 +68,12 @@ fn stalled_uploads_leave_memory_for_reports_and_for_other_namespaces() -> Result
         "{refusal}"
     );
     shop.ok("POST /jobs", &json!({"kind": "small"}));
+    shop.ok(&stored, &Value::Null);
     jobs[0].ack(json!("x".repeat(1_000_000)));
     other.ok("POST /jobs", &json!({"kind": "k", "payload": "x".repeat(LARGE)}));
     drop(stalled);
     until_blocking("the memory is free", TIMEOUT, || {
-        (shop.answer(&stored, &Value::Null).status == 200).then_some(())
+        shop.send("POST /jobs", &[], &job).ok().filter(|answer| answer.status < 300)
     });
     server.stop()
 }

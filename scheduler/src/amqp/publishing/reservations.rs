@@ -66,7 +66,7 @@ impl Reservations {
         let Ok(bytes @ ..=limits::PAYLOAD_BYTES_MAX) = usize::try_from(size) else { return true };
         self.is_receiving()
             || (needed(size).is_none() || used() < PUBLISH_BYTES_MAX)
-                && self.unfinished.has_room(bytes, Priority::Ordinary)
+                && self.unfinished.has_room(bytes, Priority::Enqueue)
     }
 
     fn is_receiving(&self) -> bool {
@@ -79,7 +79,7 @@ impl Reservations {
     /// Fails if there is none, and the connection cannot wait because it has another unfinished message.
     pub(in crate::amqp) fn reserve(&mut self, channel: u16, size: u64) -> Result<Held, AmqpError> {
         let bytes = usize::try_from(size).unwrap_or(limits::PAYLOAD_BYTES_MAX);
-        if self.is_receiving() && !self.unfinished.has_room(bytes, Priority::Ordinary) {
+        if self.is_receiving() && !self.unfinished.has_room(bytes, Priority::Enqueue) {
             let text =
                 "too many messages are unfinished; send the body of a message before the next one begins";
             return Err(AmqpError::channel(ReplyCode::RESOURCE_ERROR, text));
