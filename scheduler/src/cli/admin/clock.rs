@@ -42,7 +42,7 @@ fn describe(held: &HeldData) -> String {
         ""
     };
     format!(
-        "up to {} ended jobs and {} messages are deleted as too old{timers}",
+        "up to {} ended jobs and {} messages are deleted if they are past their retention{timers}",
         count(held.jobs),
         count(held.messages)
     )
