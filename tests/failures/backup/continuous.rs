@@ -330,7 +330,7 @@ fn outdated_copy_does_not_continue_the_backup_until_it_takes_over() -> Result<()
     // The exit code depends on whether the original has uploaded anything after that time.
     windlass(
         &site.server,
-        &format!("backup {} --from {} --at {before}", site.path("old").display(), site.target),
+        &format!("backup {} --from {} --at {before} --no-tokens", site.path("old").display(), site.target),
     )?;
     ensure!((site.jobs_in("new")?, site.jobs_in("old")?) == (1, 5));
     site.refused_run("data", "another data directory").map(drop)
@@ -372,7 +372,8 @@ fn time_before_a_restart_is_reported_only_if_changes_were_unsent() -> Result<()>
             fs::rename(&away, &site.target)?;
         }
         site.catch_up();
-        site.run(&format!("backup ~/{name} --from TARGET --at {at}"), code, mentions)?;
+        let report = site.run(&format!("backup ~/{name} --from TARGET --at {at}"), code, mentions)?;
+        ensure!(!report.contains("authentication"), "no namespace is ahead of default: {report}");
         ensure!(site.run("store check TARGET", 0, "")?.contains("default, after a gap") == is_away);
     }
     Ok(())

@@ -110,7 +110,7 @@ struct Main {
     catalog: Catalog,
     /// The namespaces that only the target shows.
     added: Vec<NamespaceName>,
-    enabled_authentication: bool,
+    store: Box<dyn Store>,
 }
 
 /// Reads the parts of a base as one stream.
@@ -167,7 +167,9 @@ impl<'a> Restore<'a> {
 
     /// Restores one namespace into the empty directory `dir`, for `windlass namespace restore`.
     pub fn only(mut self, dir: &Path, name: &NamespaceName) -> Result<Vec<Restored>, RestoreError> {
-        let Main { restored, catalog, added, .. } = self.main(name.is_default().then_some(dir), false)?;
+        let Main { restored, catalog, added, store } = self.main(name.is_default().then_some(dir))?;
+        store.close().map_err(failed)?;
+        drop(store);
         let Some(record) = catalog.active().find(|record| record.name == *name && !name.is_default()) else {
             let missing = format!("there was no namespace {name} at that time; choose another with --at");
             return restored
@@ -184,8 +186,7 @@ impl<'a> Restore<'a> {
         dir: Option<&Path>,
         may_have_tokens: bool,
     ) -> Result<Vec<Restored>, RestoreError> {
-        let Main { restored: main, catalog, added, enabled_authentication } =
-            self.main(dir, may_have_tokens)?;
+        let Main { restored: main, catalog, added, store } = self.main(dir)?;
         // A time before the first base is a wrong choice, and no damage.
         if matches!(main, Err(RestoreError::NotFound(_))) && !self.contents.bases_for(0, None).is_empty() {
             return main.map(|it| vec![it]);
@@ -208,38 +209,41 @@ impl<'a> Restore<'a> {
             main => main?,
         };
         let (stores, replays): (Vec<_>, _) = begun.into_iter().unzip();
-        let mut restored =
-            Vec::from_iter([Restored { enabled_authentication, ..main }].into_iter().chain(empty));
+        let (is_incomplete, reached) = (main.problem.is_some(), main.reached);
+        let mut restored = Vec::from_iter([main].into_iter().chain(empty));
         restored.extend(self.replay(&stores, replays, dir)?);
-        stores.iter().try_for_each(|(_, store)| store.close()).map_err(failed)?;
+        // A token that `default` has lost may have protected the later data of another namespace.
+        let lags = is_incomplete && restored.iter().any(|one| one.reached > reached);
+        if lags && may_have_tokens && !catalog.requires_authentication() {
+            let mut closed = catalog.clone();
+            closed.apply(CatalogWrite::RequireAuthentication);
+            write_catalog(&*store, &closed)?;
+            restored[0].enabled_authentication = true;
+        }
+        stores
+            .iter()
+            .map(|(_, store)| store)
+            .chain([&store])
+            .try_for_each(|it| it.close())
+            .map_err(failed)?;
         restored.iter_mut().for_each(|one| one.add_doubts(&catalog, &added));
         Ok(restored)
     }
 
     /// Restores `default`, or leaves it empty. If it is incomplete, its catalog is updated from the target.
-    fn main(&mut self, dir: Option<&Path>, may_have_tokens: bool) -> Result<Main, RestoreError> {
+    fn main(&mut self, dir: Option<&Path>) -> Result<Main, RestoreError> {
         let (store, restored) = match self.one(&NamespaceRecord::default(), dir) {
             Ok((store, restored)) => (store, Ok(restored)),
             Err(error) if error.is_of_one_namespace() => (self.create(dir, Header::default())?, Err(error)),
             Err(error) => return Err(error),
         };
-        let unreadable = |text| failed(ImportError::Store(text));
-        let (mut catalog, mut added) = (read_catalog(&*store).map_err(unreadable)?, Vec::new());
-        let mut enabled_authentication = false;
+        let mut catalog = read_catalog(&*store).map_err(|text| failed(ImportError::Store(text)))?;
+        let mut added = Vec::new();
         if !restored.as_ref().is_ok_and(|it| it.problem.is_none()) {
             added = self.contents.complete_catalog(self.target, self.at, &mut catalog)?;
-            // The other namespaces have later data, which a lost token may have protected.
-            enabled_authentication =
-                may_have_tokens && catalog.has_several() && !catalog.requires_authentication();
-            if enabled_authentication {
-                catalog.apply(CatalogWrite::RequireAuthentication);
-            }
-            let (mut writer, writes) = (CopyWriter::new(&*store), mirror_writes(&*store, &catalog));
-            writes.map_err(unreadable)?.into_iter().try_for_each(|it| writer.write(it)).map_err(failed)?;
-            writer.flush().map_err(failed)?;
+            write_catalog(&*store, &catalog)?;
         }
-        store.close().map_err(failed)?;
-        Ok(Main { restored, catalog, added, enabled_authentication })
+        Ok(Main { restored, catalog, added, store })
     }
 
     fn one(
@@ -345,6 +349,13 @@ impl<'a> Restore<'a> {
         }
         Ok(restored)
     }
+}
+
+fn write_catalog(store: &dyn Store, catalog: &Catalog) -> Result<(), RestoreError> {
+    let writes = mirror_writes(store, catalog).map_err(|text| failed(ImportError::Store(text)))?;
+    let mut writer = CopyWriter::new(store);
+    writes.into_iter().try_for_each(|write| writer.write(write)).map_err(failed)?;
+    writer.flush().map_err(failed)
 }
 
 fn writer<'a>(store: &'a dyn Store, dir: Option<&Path>) -> CopyWriter<'a> {
