@@ -79,6 +79,8 @@ fn copy_keeps_the_rule_for_lost_workers_unless_it_is_changed() {
         let fetched = site.ok("POST /fetch", &json!({"wait_ms": 30_000, "lease_ms": 60 * MINUTE_MS}));
         site.ok(&format!("POST /workers/{}/lost", text(&fetched["worker"])), &json!({"reason": "signal 11"}));
         let job = site.until(&format!("/jobs/{}", text(&copy["id"])), |view| view["crashes"] == 1);
+        assert_eq!(job["redeliver"] == false, attempts == 1, "{job}");
+        assert!(!job["headers"].to_string().contains("redeliver"), "{job}");
         assert_eq!(job["attempt"], attempts, "{redeliver} {changes}");
     }
 }

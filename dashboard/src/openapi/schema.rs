@@ -20,7 +20,7 @@ const OMITTED: [(&str, &[&str]); 18] = [
     ("DeclarationResult", &["warning"]),
     ("StepSaved", &["cancelled", "expired", "at"]),
     ("EndedWaits", &["cancelled"]),
-    ("Job", &["message_headers", "payload_base64", "last_progress"]),
+    ("Job", &["message_headers", "payload_base64", "last_progress", "redeliver"]),
     ("JobProgress", &["data"]),
     ("OutputEvent", &["value", "step", "text", "since", "reason", "percent", "message", "data", "state"]),
     ("OutputPage", &["error"]),

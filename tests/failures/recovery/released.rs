@@ -11,7 +11,6 @@ use std::process::Command;
 
 use liblzma::read::XzDecoder;
 use serde_json::{Value, json};
-use windlass_core::job::REDELIVER;
 use windlass_tests::api::{Api, text};
 use windlass_tests::clients::run;
 use windlass_tests::postgres::Postgres;
@@ -293,11 +292,6 @@ fn compare(server: &Server, facts: &Path) {
 /// Removes the fields that the released version did not return, since a later version may add some.
 fn without_new_fields(now: Value, before: &Value) -> Value {
     match now {
-        // Those versions did not show that a lost worker uses an attempt.
-        Value::Array(mut headers) if headers.last().is_some_and(|it| it[0] == REDELIVER && it[1] == "0") => {
-            headers.pop();
-            Value::Array(headers)
-        }
         Value::Object(fields) if before.is_object() => {
             let known = fields.into_iter().filter_map(|(name, value)| {
                 let value = without_new_fields(value, before.get(&name)?);

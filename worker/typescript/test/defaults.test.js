@@ -31,7 +31,7 @@ describe("the defaults", { concurrency: 4 }, () => {
       const request = jobs.define("main", options).job();
       await jobs.putSchedule("yearly", request, { every: "365d" });
       const job = await site.job((await jobs.enqueueMany([request]))[0]);
-      assert.equal(JSON.stringify(job).includes("windlass-redeliver"), expected !== undefined);
+      assert.equal(JSON.stringify(job).includes("windlass-redeliver"), expected === true);
       assert.equal(JSON.parse((await jobs.row(request)).job).redeliver, expected);
       const stored = /"windlass-redeliver":"(.)"/.exec(JSON.stringify(await site.api("GET", "/schedules")));
       assert.equal(stored ? stored[1] === "1" : undefined, expected);

@@ -4,7 +4,7 @@
 use serde::{Serialize, Serializer};
 
 use crate::id::{JobId, QueueName};
-use crate::job::{JobState, amqp};
+use crate::job::{JobState, REDELIVER, amqp};
 use crate::requests::{AttemptView, JobView, PayloadJson};
 use crate::retry::Backoff;
 use crate::time::Timestamp;
@@ -40,6 +40,11 @@ pub(crate) struct JobJson<'a> {
     /// The number of attempts used, including a running one.
     attempt: u32,
     max_attempts: u32,
+    /// `false` if a lost worker uses an attempt, although the default for this job is that it does not.
+    /// Otherwise omitted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(nullable = false))]
+    redeliver: Option<bool>,
     #[cfg_attr(feature = "openapi", schema(value_type = crate::requests::body::backoff::BackoffFields))]
     backoff: &'a Backoff,
     /// How long the job and its result are kept after the job has ended.
@@ -118,6 +123,11 @@ impl JobView {
 
 impl Serialize for JobView {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
+        // The native encoding has no field for this option, so a view carries it as its last header.
+        let (redeliver, headers) = match self.headers.split_last() {
+            Some(((name, value), stored)) if name == REDELIVER && value == "0" => (Some(false), stored),
+            _ => (None, &self.headers[..]),
+        };
         let json = JobJson {
             id: self.id,
             queue: &self.queue,
@@ -135,6 +145,7 @@ impl Serialize for JobView {
             timeout_ms: self.timeout_ms,
             attempt: self.attempt,
             max_attempts: self.max_attempts,
+            redeliver,
             backoff: &self.backoff,
             retention_ms: self.retention_ms,
             crashes: self.crashes,
@@ -150,7 +161,7 @@ impl Serialize for JobView {
             group: self.group(),
             needs: self.needs().collect(),
             unique: UniqueOption::of(&self.headers),
-            headers: &self.headers,
+            headers,
             message_headers: amqp::message_headers(&self.headers),
         };
         json.serialize(serializer)

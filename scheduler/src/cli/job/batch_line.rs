@@ -5,8 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::Payload;
-use windlass_core::job::{JobSpec, JobState, Membership, RunAt};
+use windlass_core::job::{JobSpec, JobState, Membership, Payload, REDELIVER, RunAt};
 use windlass_core::requests::body::{self, BodyError};
 use windlass_core::requests::{JobCopyRequest, JobView};
 
@@ -83,10 +82,15 @@ fn read_job(text: &str) -> Result<JobView, Box<dyn std::error::Error>> {
     #[derive(Deserialize)]
     struct Exact {
         payload_base64: Option<String>,
+        redeliver: Option<bool>,
     }
     let mut job: JobView = serde_json::from_str(text)?;
-    if let Some(exact) = serde_json::from_str::<Exact>(text)?.payload_base64 {
+    let Exact { payload_base64, redeliver } = serde_json::from_str(text)?;
+    if let Some(exact) = payload_base64 {
         job.payload = Payload::json(STANDARD.decode(exact)?);
+    }
+    if redeliver == Some(false) {
+        job.headers.push((REDELIVER.to_owned(), "0".to_owned()));
     }
     Ok(job)
 }
@@ -126,6 +130,18 @@ mod tests {
             queue: QueueName::default(),
             spec: JobSpec::new("unnamed", Payload::json("null")),
         }
+    }
+
+    #[test]
+    fn exported_job_keeps_its_rule_for_lost_workers() {
+        let line = r#"{"id": "0190a7de-1234-7000-8000-000000000001", "queue": "mail", "kind": "k",
+            "state": "ready", "priority": 0, "payload": 1, "enqueued_at": 5, "run_at": 5, "attempt": 0,
+            "max_attempts": 3, "redeliver": false, "backoff": BACKOFF, "crashes": 0, "attempts": [],
+            "result": null, "reason": "", "cancel_requested": false, "tags": [], "headers": []}"#;
+        let backoff = serde_json::to_string(&windlass_core::retry::Backoff::default()).unwrap();
+        let job = read_job(&line.replace("BACKOFF", &backoff)).unwrap();
+        assert_eq!(job.header(REDELIVER), Some("0"));
+        assert_eq!(read_job(&serde_json::to_string(&job).unwrap()).unwrap(), job);
     }
 
     #[test]
