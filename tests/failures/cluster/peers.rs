@@ -25,7 +25,7 @@ fn drain(at: SocketAddr) -> Result<()> {
     let begun = Instant::now();
     loop {
         let order = Request::DrainNode { node: None, hold_ms: 60_000 };
-        match Native::open(dial("127.0.0.1", at)?, b"")?.call(order) {
+        match Native::open(dial("127.0.0.1", at)?, b"").and_then(|mut native| native.call(order)) {
             Err(error) if begun.elapsed() > TIMEOUT => return Err(error),
             Err(_) => std::thread::sleep(Duration::from_millis(100)),
             Ok(_) => return Ok(()),
@@ -182,8 +182,12 @@ async fn gossip_invitation_contains_the_advertised_host_and_the_key_of_the_clust
         owner = fleet.wait_for_new_owner("n2", TIMEOUT).await?.0;
     }
     ensure!(owner == "n3", "{owner}");
-    let through = Native::open(dial("127.0.0.1", fleet.nodes["n1"].native)?, b"")?;
-    ensure!(through.welcome.node == "n3", "{:?}", through.welcome);
+    // A standby closes its connections when it learns of the new owner.
+    let reaches_third = async || {
+        let through = dial("127.0.0.1", fleet.nodes["n1"].native).and_then(|to| Native::open(to, b""));
+        through.is_ok_and(|it| it.welcome.node == "n3")
+    };
+    windlass_tests::wait::until("the standby forwards to n3", TIMEOUT, reaches_third).await?;
     let invitation = Native::gossip_invitation(fleet.nodes["n1"].native)?;
     ensure!(invitation.addr == format!("localhost:{port}") && invitation.key == key, "{invitation:?}");
     Ok(())
