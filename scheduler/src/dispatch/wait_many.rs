@@ -2,7 +2,7 @@
 //! that a request for a thousand jobs does not fill the queue's mailbox.
 
 use std::collections::BTreeMap;
-use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
+use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::mpsc;
@@ -17,6 +17,7 @@ use windlass_dashboard::EndedJob;
 
 use super::DispatcherParts;
 use super::jobs::check_timeout;
+use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, Wanted, next_request, no_job};
 
 /// No further job is added to a response of this size, in bytes.
@@ -62,10 +63,6 @@ impl Outcomes {
             self.bytes -= size(&last.remove());
         }
     }
-}
-
-fn lock(outcomes: &Mutex<Outcomes>) -> MutexGuard<'_, Outcomes> {
-    outcomes.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
 /// Receives the outcomes from the queues.
