@@ -45,9 +45,6 @@ use crate::limits;
 use crate::names::named_enum;
 use crate::time::Timestamp;
 
-#[doc(hidden)]
-pub use crate::renamed::access::*;
-
 /// The error message for a session whose token has ended, which is the same on every port. The libraries
 /// recognise it, and then read their token file again.
 pub const TOKEN_ENDED: &str = "the access token has expired or was revoked";

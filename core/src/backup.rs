@@ -13,7 +13,7 @@
 mod claim;
 mod contents;
 mod objects;
-pub(crate) mod paused;
+pub mod paused;
 mod restorable;
 pub mod rollback;
 mod runs;

@@ -1,14 +1,17 @@
-//! Defines the catalog of namespaces, and the rules for changing it and for choosing a client's namespace.
+//! Defines the catalog of namespaces and the rules for changing it.
 
-pub(crate) mod stored;
+mod stored;
 
 use litemap::LiteMap;
+pub use stored::{
+    decode_catalog, guard_write, mirror_writes, own_record_write, read_catalog, read_own_record, store_write,
+};
 
-use crate::access::{AccessTokenId, AccessTokenRecord, AccessTokenText};
+use crate::access::{AccessTokenId, AccessTokenRecord};
 use crate::limits;
 use crate::namespace::record::ShardNo;
 use crate::namespace::{
-    DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState,
+    DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace,
 };
 use crate::requests::{ApiError, ErrorCode, NamespaceChange};
 
@@ -237,28 +240,6 @@ impl Catalog {
     }
 }
 
-/// Returns the error for a namespace that does not exist.
-#[must_use]
-pub fn no_namespace(name: &NamespaceName) -> ApiError {
-    let text = format!("there is no namespace {name}; create it with `windlass namespace create {name}`");
-    ApiError::new(ErrorCode::NotFound, text)
-}
-
-/// Chooses the namespace of a connection or request: the one in its address, otherwise the one in its token,
-/// otherwise `default`. The token is not verified, and the namespace may not exist.
-///
-/// # Errors
-/// Returns `Denied` if the address and the token name different namespaces.
-pub fn choose(address: Option<&NamespaceName>, token: Option<&str>) -> Result<NamespaceName, ApiError> {
-    match (address, token.and_then(AccessTokenText::namespace_of)) {
-        (Some(address), Some(token)) if *address != token => {
-            let text = format!("the access token is for namespace {token}, but the address names {address}");
-            Err(ApiError::new(ErrorCode::Denied, text))
-        }
-        (address, token) => Ok(address.cloned().or(token).unwrap_or_default()),
-    }
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -344,17 +325,5 @@ mod tests {
         for refused in [r#"{"max_connections":0}"#, r#"{"memory_bytes":64}"#, r#"{"database":"eu"}"#] {
             assert_eq!(change(refused).unwrap_err().code, ErrorCode::Invalid, "{refused}");
         }
-    }
-
-    #[test]
-    fn address_and_token_must_not_name_different_namespaces() {
-        let token = AccessTokenText::new(1, [7; 32]);
-        let (plain, of_shop) = (token.to_text(), token.to_text_in(&name("shop")));
-        assert_eq!(choose(None, None), Ok(name("default")));
-        assert_eq!(choose(None, Some(&plain)), Ok(name("default")));
-        assert_eq!(choose(None, Some(&of_shop)), Ok(name("shop")));
-        assert_eq!(choose(Some(&name("shop")), Some(&plain)), Ok(name("shop")));
-        assert_eq!(choose(Some(&name("shop")), Some(&of_shop)), Ok(name("shop")));
-        assert_eq!(choose(Some(&name("default")), Some(&of_shop)).unwrap_err().code, ErrorCode::Denied);
     }
 }

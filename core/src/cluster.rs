@@ -45,9 +45,6 @@ use crate::id::NodeName;
 pub use crate::namespace::record::ShardNo;
 use crate::store::Epoch;
 
-#[doc(hidden)]
-pub use crate::renamed::cluster::*;
-
 /// 128 random bits that identify one claim of a shard. Epochs can repeat after a database has lost its latest
 /// commits, but nonces cannot. So a node whose claim was lost or superseded never matches the leader row
 /// again.

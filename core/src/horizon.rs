@@ -5,7 +5,6 @@
 
 use serde::{Deserialize, Serialize};
 
-pub use crate::renamed::horizon::*;
 use crate::series::Tier;
 use crate::store::features::Feature;
 use crate::store::keys::meta_key;

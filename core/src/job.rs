@@ -45,9 +45,6 @@ use crate::limits;
 use crate::retry::Backoff;
 use crate::time::Timestamp;
 
-#[doc(hidden)]
-pub use crate::renamed::job::*;
-
 /// The default content type of a payload.
 pub const JSON: &str = "application/json";
 /// The kind of the jobs whose payload is a command line.

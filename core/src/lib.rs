@@ -17,7 +17,7 @@
 //! - [`schedule`]: cron expressions and intervals, including daylight-saving changes.
 //! - [`requests`]: requests and responses, shared by the native protocol, HTTP and the dashboard.
 //! - [`access`]: roles, access tokens and permissions.
-//! - [`namespace`]: names and settings of namespaces, and their catalog.
+//! - [`namespace`]: names and settings of namespaces.
 //! - [`filter`]: the filter language for jobs.
 //! - [`store`]: the contract of a storage engine, the memory engine and the conformance tests.
 //! - [`id`], [`time`], [`limits`]: basic types and all limits.
@@ -53,7 +53,7 @@ mod announcement;
 pub mod attempt_log;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod backup;
-mod catalog;
+pub mod catalog;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
 mod codec;
@@ -79,7 +79,6 @@ pub mod pem;
 pub mod quantity;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod queue;
-mod renamed;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod repair;
 pub mod requests;
@@ -107,7 +106,3 @@ pub mod unique;
 pub mod wire;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod workflow;
-
-#[doc(hidden)]
-#[expect(deprecated, reason = "programs built against released versions use these names")]
-pub use renamed::{api, near};

@@ -1,8 +1,5 @@
 //! Defines all limits, each with its reason. Every buffer, name and batch must have a limit.
 
-#[doc(hidden)]
-pub use crate::renamed::limits::*;
-
 /// How much a namespace that has reached its quota may grow through the progress of accepted work, in bytes.
 /// If a quarter of the quota is more, that applies.
 pub const QUOTA_ALLOWANCE_BYTES_MIN: u64 = 32 * 1024 * 1024;

@@ -73,6 +73,3 @@ pub use storage::chunks::ChunkShape;
 pub use storage::record::{GroupRecord, LeaseBatch, LeaseRecord, QueueRecord};
 pub use storage::recover::Recovery;
 pub use waiting::purge::PurgeStep;
-
-#[doc(hidden)]
-pub use crate::renamed::queue::*;

@@ -60,9 +60,6 @@ pub use crate::requests::schedules::{
 };
 use crate::time::Timestamp;
 
-#[doc(hidden)]
-pub use crate::renamed::schedule::*;
-
 /// The shortest interval in milliseconds. For anything faster, use a loop in a worker.
 pub const EVERY_MS_MIN: u64 = 1_000;
 /// The longest interval in milliseconds, which equals the longest delay of a job.

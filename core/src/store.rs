@@ -19,9 +19,6 @@ pub(crate) mod versioned;
 
 use bytes::Bytes;
 
-#[doc(hidden)]
-pub use crate::renamed::store::*;
-
 /// The fencing number of a store's writer. It increases every time the store is opened.
 pub type Epoch = u64;
 

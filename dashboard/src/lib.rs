@@ -34,7 +34,6 @@ mod openapi;
 mod pages;
 mod pretty_json;
 mod problem;
-mod renamed;
 mod routes;
 mod sign_in;
 mod standby_page;
@@ -73,9 +72,6 @@ pub use problem::{no_response, refusal};
 pub use routes::{Gate, ROUTES, Route, RouteMethod};
 pub use sign_in::{SavedSessions, Session};
 pub use standby_page::{standby_page, wants_page};
-
-#[doc(hidden)]
-pub use renamed::*;
 
 /// The maximum number of bytes of a refused request's method and path that are logged.
 const REFUSED_BYTES_MAX: usize = 256;

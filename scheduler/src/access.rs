@@ -45,9 +45,6 @@ use crate::namespaces::Scope;
 use crate::rng::Rng;
 use crate::store::writer::StoreWriter;
 
-#[doc(hidden)]
-pub use crate::renamed::access::*;
-
 /// A cheap handle for authentication, usable from any thread.
 #[derive(Clone)]
 pub struct Access {

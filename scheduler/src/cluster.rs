@@ -47,6 +47,3 @@ pub use membership::{Departed, Member, Membership};
 pub(crate) use node_auth::{AuthenticatedNodes, proof};
 pub(crate) use node_list::node_from_facts;
 pub use node_list::node_list;
-
-#[doc(hidden)]
-pub use crate::renamed::cluster::*;

@@ -57,9 +57,6 @@ use std::time::Duration;
 
 use windlass_core::limits;
 
-#[doc(hidden)]
-pub use crate::renamed::faktory::*;
-
 /// Maximum line length, in bytes. It easily fits a `PUSHB` of a thousand jobs or one job with the largest
 /// payload.
 pub const LINE_BYTES_MAX: usize = limits::FRAME_BYTES_MAX;

@@ -55,7 +55,6 @@ pub mod node;
 mod outbox;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod queue;
-mod renamed;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod routing;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
@@ -75,7 +74,3 @@ pub use windlass_store as store;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub use windlass_store::support::{fault, panic_guard, rng};
 use windlass_store::support::{mutex, text_file};
-
-#[doc(hidden)]
-#[expect(deprecated, reason = "released versions expose these names")]
-pub use renamed::{api, bulk, chance, door, lifeline, relay, session};

@@ -76,9 +76,6 @@ use crate::queue::QueueRecoverError;
 use crate::schedules::ScheduleLoadError;
 use crate::store::OpenError;
 
-#[doc(hidden)]
-pub use crate::renamed::node::*;
-
 impl From<AccessLoadError> for StartError {
     fn from(error: AccessLoadError) -> StartError {
         StartError::Failed(error.to_string())

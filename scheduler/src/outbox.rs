@@ -19,7 +19,8 @@ use std::time::Duration;
 
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::{AbortOnDropHandle, TaskTracker};
-use windlass_core::namespace::{Catalog, NamespaceName};
+use windlass_core::catalog::Catalog;
+use windlass_core::namespace::NamespaceName;
 
 use self::neighbours::Neighbours;
 use self::relay::Relay;

@@ -77,9 +77,6 @@ use report::QueueReport;
 use crate::store::writer::StoreWriter;
 use crate::store::writer::write::Unwritten;
 
-#[doc(hidden)]
-pub use crate::renamed::queue::*;
-
 /// The mailbox capacity of a queue, in batches of operations. Further batches are rejected with `Busy`.
 pub const MAILBOX_MESSAGES_MAX: usize = 1_024;
 

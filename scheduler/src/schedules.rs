@@ -52,9 +52,6 @@ use crate::store::writer::StoreWriter;
 use actor::{FireDue, GetWarnings, ScheduleActor, ScheduleRequest, StopSchedules};
 use persistence::NodePersistence;
 
-#[doc(hidden)]
-pub use crate::renamed::schedules::*;
-
 /// Maximum number of schedules per node. Each may fire every second, and all are read at startup.
 pub const SCHEDULES_MAX: usize = 10_000;
 /// Maximum total size of all schedules, in bytes. They are held in memory, and their list must fit into one

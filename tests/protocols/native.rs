@@ -2,7 +2,6 @@
 //! in `docs/contributing/protocol.md` match it.
 
 mod frames;
-mod released_names;
 mod variant_numbers;
 
 use std::collections::BTreeMap;

@@ -4,7 +4,6 @@ use sha2::{Digest, Sha256};
 
 use super::{EVENTS_EXCHANGE, EXCHANGE, Job, JobOptions, JobSpec};
 use crate::id::{JobId, QueueName};
-pub use crate::renamed::job_dead_letter::*;
 
 /// The header that lists hashes of the queues that a dead letter has passed through since it was last
 /// published or rejected. Cycle detection uses this header rather than `x-death`, because clients send

@@ -24,9 +24,6 @@ pub use crate::store::reads::Reads;
 pub(super) use crate::store::reads::each_pair;
 use crate::time::Timestamp;
 
-#[doc(hidden)]
-pub use crate::renamed::queue_read::*;
-
 /// The result of a scan.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct ScanResult {

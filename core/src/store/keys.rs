@@ -96,9 +96,6 @@ pub use history::kept_range;
 pub(crate) use history::{counts_steps_key, declared_settings_key, is_retention_key, retention_key};
 pub use positions::{ChunkKey, ChunkPosition, JobPosition, chunk_range, level_range};
 
-#[doc(hidden)]
-pub use crate::renamed::store_keys::*;
-
 /// The numeric id that identifies a queue in keys. It is assigned when the queue is created.
 pub type QueueNo = u32;
 

@@ -8,8 +8,8 @@ use windlass_core::access::{
     AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Role, TokenRole, check_name, encode_token,
     plain_name, without_secrets,
 };
+use windlass_core::catalog::CatalogWrite;
 use windlass_core::limits;
-use windlass_core::namespace::CatalogWrite;
 use windlass_core::requests::{AccessTokenSpec, AccessTokenView, ApiError, CreatedAccessToken, ErrorCode};
 use windlass_core::routing::TopicSet;
 use windlass_core::store::Write;

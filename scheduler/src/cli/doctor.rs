@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
-use windlass_core::namespace::decode_catalog;
+use windlass_core::catalog::decode_catalog;
 
 use super::error::{CliError, Exit};
 use super::output::{Output, bytes, count};

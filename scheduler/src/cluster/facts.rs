@@ -6,9 +6,6 @@ use std::collections::BTreeMap;
 /// The key-value pairs that a member publishes in the gossip.
 pub type Facts = BTreeMap<String, String>;
 
-#[doc(hidden)]
-pub use crate::renamed::cluster_facts::*;
-
 /// The gossip key for the member's role, which is `server` or `worker`.
 pub const ROLE: &str = "role";
 /// The value of [`ROLE`] for a server node.

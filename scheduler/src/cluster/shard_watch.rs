@@ -13,10 +13,10 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use tokio::sync::{mpsc, watch};
+use windlass_core::catalog::Catalog;
 use windlass_core::cluster::{FailoverTiming, Nonce, Planner, ShardNo};
 use windlass_core::id::NodeName;
 use windlass_core::limits;
-use windlass_core::namespace::Catalog;
 use windlass_core::time::{Mono, millis};
 
 use self::poller::Poller;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use windlass_core::access::Caller;
-use windlass_core::namespace::{mirror_writes, own_record_write, read_own_record};
+use windlass_core::catalog::{mirror_writes, own_record_write, read_own_record};
 use windlass_core::requests::{ApiError, ErrorCode, Response};
 use windlass_core::store::{ReadError, Write};
 

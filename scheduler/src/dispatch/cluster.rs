@@ -1,9 +1,9 @@
 //! Handles the requests that show the cluster's state and drain a node.
 
 use windlass_core::access::{Caller, Grant};
+use windlass_core::catalog::{Catalog, CatalogWrite};
 use windlass_core::job::JobState;
 use windlass_core::limits;
-use windlass_core::namespace::{Catalog, CatalogWrite};
 use windlass_core::requests::{
     ApiError, ClusterNode, ClusterView, ErrorCode, NamespaceFigures, NodeState, Response, ShardView,
 };

@@ -1,7 +1,7 @@
 //! Counts what a hold on deletions protects, and ends the hold.
 
 use futures_util::future::try_join_all;
-use windlass_core::horizon::paused::Pausable;
+use windlass_core::backup::paused::Pausable;
 use windlass_core::horizon::{Hold, Horizon};
 use windlass_core::requests::ApiError;
 use windlass_core::requests::calls::HeldData;

@@ -6,10 +6,9 @@ use std::time::Duration;
 use futures_util::future::{join_all, try_join_all};
 use tokio::time::{Instant, sleep};
 use windlass_core::access::{Caller, Grant};
+use windlass_core::catalog::CatalogWrite;
 use windlass_core::job::JobState;
-use windlass_core::namespace::{
-    CatalogWrite, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace,
-};
+use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace};
 use windlass_core::requests::{
     ApiError, AuditPage, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response,
     ScheduleView,

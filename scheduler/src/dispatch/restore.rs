@@ -1,6 +1,7 @@
 //! Executes the requests that restore a backup as a new namespace.
 
-use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceId, NamespaceRecord, NamespaceState};
+use windlass_core::catalog::{Catalog, CatalogWrite};
+use windlass_core::namespace::{NamespaceId, NamespaceRecord, NamespaceState};
 use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange, Response, RestoreRecords, RestoreSpec};
 
 use crate::access::Access;

@@ -4,7 +4,7 @@
 use std::sync::Arc;
 
 use tokio::sync::{mpsc, oneshot};
-use windlass_core::namespace::{Catalog, CatalogWrite};
+use windlass_core::catalog::{Catalog, CatalogWrite};
 use windlass_core::requests::ApiError;
 
 use crate::queue::stopping;

@@ -6,7 +6,7 @@ use litemap::LiteMap;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::AccessTokenId;
-use windlass_core::namespace::Catalog;
+use windlass_core::catalog::Catalog;
 
 use crate::mutex::lock;
 

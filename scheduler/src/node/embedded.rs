@@ -12,10 +12,9 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use windlass_core::catalog::{Catalog, CatalogWrite, guard_write, read_catalog, store_write};
 use windlass_core::cluster::ShardNo;
-use windlass_core::namespace::{
-    Catalog, CatalogWrite, NamespaceRecord, guard_write, read_catalog, store_write,
-};
+use windlass_core::namespace::NamespaceRecord;
 use windlass_core::requests::ApiError;
 use windlass_core::store::Store;
 

@@ -9,8 +9,9 @@ use litemap::LiteMap;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use windlass_core::catalog::{Catalog, CatalogWrite};
 use windlass_core::cluster::ShardNo;
-use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceRecord, NamespaceState};
+use windlass_core::namespace::{NamespaceRecord, NamespaceState};
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::table::Table;

@@ -3,8 +3,9 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use windlass_core::catalog::{Catalog, CatalogWrite, guard_write, store_write};
 use windlass_core::limits;
-use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceRecord, guard_write, store_write};
+use windlass_core::namespace::NamespaceRecord;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::keeper::CatalogStorage;

@@ -19,7 +19,8 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use windlass_core::backup::rollback::Corrections;
-use windlass_core::namespace::{Catalog, CatalogWrite, NamespaceName, NamespaceRecord, NamespaceState};
+use windlass_core::catalog::{Catalog, CatalogWrite};
+use windlass_core::namespace::{NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
 
 use self::opened::Opened;

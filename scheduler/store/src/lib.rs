@@ -13,7 +13,6 @@ mod lsm;
 #[doc(hidden)]
 pub mod namespaces;
 pub mod postgres;
-mod renamed;
 #[doc(hidden)]
 pub mod repair;
 mod sled;
@@ -37,13 +36,6 @@ pub use self::damage::Damage;
 use self::postgres::PgMemoryLimits;
 pub use self::postgres::database::DatabaseUrl;
 pub use self::sled::{SledStore, could_open};
-
-#[doc(hidden)]
-pub use crate::renamed::store::*;
-
-#[doc(hidden)]
-#[expect(deprecated, reason = "released versions expose these names")]
-pub use crate::renamed::store_probe as probe;
 
 /// Exposes the decoders of the store's files to fuzz tests.
 #[doc(hidden)]

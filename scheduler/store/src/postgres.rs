@@ -77,17 +77,6 @@ use crate::threads::Threads;
 
 pub use self::opening::{ClaimError, Claimant, PgMemoryLimits, open_alone, open_shard_alone};
 
-#[doc(hidden)]
-pub use crate::renamed::store_postgres::*;
-
-#[doc(hidden)]
-#[expect(deprecated, reason = "released versions expose these names")]
-pub use crate::renamed::store_postgres_seat as seat;
-
-#[doc(hidden)]
-#[expect(deprecated, reason = "released versions expose these names")]
-pub use crate::renamed::store_postgres_schema as schema;
-
 /// The shard of the namespace `default`. It is the only shard until another namespace is created.
 pub const SHARD: ShardNo = 0;
 

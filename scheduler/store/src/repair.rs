@@ -4,11 +4,9 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use windlass_core::catalog::{Catalog, CatalogWrite, mirror_writes, read_catalog};
 use windlass_core::cluster::Nonce;
-use windlass_core::namespace::{
-    Catalog, CatalogWrite, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, mirror_writes,
-    read_catalog,
-};
+use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::repair::{Effects, Loss, check_queues, reconcile};
 use windlass_core::requests::NamespaceChange;
 use windlass_core::store::keys::region;

@@ -2,10 +2,11 @@
 
 use bytes::Bytes;
 use windlass_core::access::{AccessTokenId, AccessTokenRecord, AuditRecord, Role, encode_audit};
+use windlass_core::catalog::{CatalogWrite, store_write};
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{AttemptOutcome, ChunkIds, JobSpec, Payload};
-use windlass_core::namespace::{CatalogWrite, NamespaceRecord, store_write};
+use windlass_core::namespace::NamespaceRecord;
 use windlass_core::queue::GroupRecord;
 use windlass_core::schedule::{CatchUp, FiringLog, Plan, ScheduleRecord, ScheduleSpec, When};
 use windlass_core::series::Row;

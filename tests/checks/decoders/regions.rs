@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 
 use bytes::Bytes;
 use windlass_core::access::{decode_audit, decode_token, encode_audit, encode_token};
+use windlass_core::catalog::{decode_catalog, store_write};
 use windlass_core::id::QueueName;
 use windlass_core::job::{ChunkIds, JobSpec, Payload};
-use windlass_core::namespace::{decode_catalog, store_write};
 use windlass_core::queue::{GroupRecord, QueueRecord, Recovery};
 use windlass_core::routing::{MessageFacts, Topology};
 use windlass_core::schedule::{FiringLog, decode_schedule};

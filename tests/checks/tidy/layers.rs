@@ -6,8 +6,8 @@ use crate::lexer::{code, without_tests};
 use crate::report;
 use crate::tree::{files, root};
 
-/// The files that may name any module: the roots of the crates and the aliases of released names.
-const EXEMPT: [&str; 3] = ["lib", "main", "renamed"];
+/// The files that may name any module: the roots of the crates.
+const EXEMPT: [&str; 2] = ["lib", "main"];
 
 /// Returns the modules that the code map lists for a crate, from top to bottom.
 fn layers(folder: &str) -> Vec<String> {
@@ -75,28 +75,11 @@ fn no_folder_imports_from_one_above_it() {
     report("a folder uses only those below it in the code map of ARCHITECTURE.md", &findings);
 }
 
-/// Returns `text` with an import added for each item that it names and that `renamed.rs` exports under its
-/// own name. Such an item can be defined above the module through which a file imports it.
-fn with_imports_behind_aliases(text: &str, renamed: &str) -> String {
-    let (code, mut text) = (code(text), text.to_owned());
-    let is_in_name = |c: char| c.is_alphanumeric() || c == '_';
-    for export in renamed.split("pub use ").skip(1).filter_map(|rest| Some(rest.split_once(';')?.0)) {
-        let items = export.rsplit("::").next().unwrap_or_default();
-        let is_named =
-            |item: &str| !item.is_empty() && code.split(|c| !is_in_name(c)).any(|word| word == item);
-        if !items.contains(" as ") && items.split(|c| !is_in_name(c)).any(is_named) {
-            text.insert_str(0, &format!("use {export};\n"));
-        }
-    }
-    text
-}
-
 /// Unlike those of the server, all top-level files of `core` are in the map. Tests are exempt, because they
 /// need the engine to build their data and to check their results.
 #[test]
 fn no_module_of_core_imports_from_one_above_it() {
     let (layers, mut upward, mut findings) = (layers("core"), Vec::new(), Vec::new());
-    let renamed = std::fs::read_to_string(root().join("core/src/renamed.rs")).expect("the file exists");
     for file in files(&[".rs"]) {
         let Some(path) = file.path.strip_prefix("core/src/") else { continue };
         let module = path.split(['/', '.']).next().unwrap_or_default();
@@ -107,23 +90,13 @@ fn no_module_of_core_imports_from_one_above_it() {
             findings.push(format!("{}: the code map does not list {module}", file.path));
             continue;
         }
-        let text = with_imports_behind_aliases(without_tests(&file.text), &renamed);
-        let imports = upward_imports(&layers, path, &text).into_iter();
+        let imports = upward_imports(&layers, path, without_tests(&file.text)).into_iter();
         upward.extend(imports.map(|layer| (format!("{} uses {layer}", file.path), "it is above".to_owned())));
     }
     let missing = layers.iter().filter(|layer| !root().join(format!("core/src/{layer}.rs")).exists());
     findings.extend(missing.map(|layer| format!("the code map lists {layer}, which does not exist")));
     findings.extend(except("upward import", upward));
     report("a module of core uses only those below it in the code map of ARCHITECTURE.md", &findings);
-}
-
-#[test]
-fn upward_import_is_found_behind_an_alias() {
-    let layers = ["top", "middle", "bottom"].map(str::to_owned);
-    let renamed = "mod bottom { pub use crate::top::{One, Two}; pub use crate::top::New as Old; }";
-    let upward = |text| upward_imports(&layers, "middle.rs", &with_imports_behind_aliases(text, renamed));
-    assert_eq!(upward("use crate::bottom::Two;"), ["top"]);
-    assert!(upward("use crate::bottom::{New, Twofold}; // One").is_empty());
 }
 
 #[test]

@@ -444,7 +444,7 @@ fn fifty_kills_under_load_cause_no_gap_and_no_further_base() -> Result<()> {
     let of_shop = |name| records(&namespaces::directories(&site.path(name))?[0]);
     let (mut copy, mut original) = (of_shop("copy")?, of_shop("data")?);
     // A restore adds the name of the namespace, and makes its streams distinguishable from the original's.
-    copy.retain(|key, _| *key != *windlass_core::namespace::own_record_write(&Default::default()).key());
+    copy.retain(|key, _| *key != *windlass_core::catalog::own_record_write(&Default::default()).key());
     ensure!(original.remove(&incarnation_base()[..]).is_some() && copy == original);
     Ok(())
 }

@@ -6,7 +6,8 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, ensure};
 use serde_json::{Value, json};
-use windlass_core::namespace::{CatalogWrite, NamespaceRecord, NamespaceState, mirror_writes, read_catalog};
+use windlass_core::catalog::{CatalogWrite, mirror_writes, read_catalog};
+use windlass_core::namespace::{NamespaceRecord, NamespaceState};
 use windlass_core::store::Batch;
 use windlass_scheduler::store::{self, StoreConfig, namespaces};
 use windlass_tests::api::{Api, text};
@@ -25,7 +26,7 @@ fn content(dir: &Path) -> Result<Content> {
     let read = |record| {
         let mut records = records(&namespaces::directory(dir, record))?;
         // A namespace may get another shard, which is in its own record.
-        let own = windlass_core::namespace::own_record_write(record);
+        let own = windlass_core::catalog::own_record_write(record);
         records.retain(|key, _| key[..] != own.key()[..]);
         Ok((record.name.to_string(), records))
     };

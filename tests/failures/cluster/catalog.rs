@@ -5,7 +5,8 @@ use std::collections::BTreeMap;
 
 use anyhow::Result;
 use bytes::Bytes;
-use windlass_core::namespace::{CatalogWrite, NamespaceRecord, store_write};
+use windlass_core::catalog::{CatalogWrite, store_write};
+use windlass_core::namespace::NamespaceRecord;
 use windlass_core::store::Store;
 use windlass_core::store::conformance::{delete, put};
 use windlass_scheduler::store::postgres::catalog::{self, CatalogError, StoredCatalog};

@@ -4,7 +4,8 @@ use std::path::{Path, PathBuf};
 
 use serde_json::json;
 use windlass_core::access::Role;
-use windlass_core::namespace::{CatalogWrite, NamespaceState, read_catalog, store_write};
+use windlass_core::catalog::{CatalogWrite, read_catalog, store_write};
+use windlass_core::namespace::NamespaceState;
 use windlass_core::requests::{ErrorCode, Request};
 use windlass_core::store::Batch;
 use windlass_scheduler::node::NodeConfig;

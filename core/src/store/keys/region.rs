@@ -1,9 +1,6 @@
 //! Defines the regions of the store. A region consists of all keys with the same first byte. The regions `0`
 //! to `?` are *guarded*: a version that does not know such a region refuses to open a store that contains it.
 
-#[doc(hidden)]
-pub use crate::renamed::store_keys_region::*;
-
 /// Store-wide values.
 pub const META: u8 = b'm';
 /// Queue records.

@@ -1,8 +1,9 @@
 //! This module has the checks of `windlass store check` that apply only to a database with namespaces.
 
 use tokio_postgres::Row;
+use windlass_core::catalog::{Catalog, decode_catalog};
 use windlass_core::cluster::ShardNo;
-use windlass_core::namespace::{Catalog, DEFAULT_SHARD, decode_catalog};
+use windlass_core::namespace::DEFAULT_SHARD;
 
 use super::findings::Finding;
 use crate::store::postgres::database::{DbConnection, DbError};

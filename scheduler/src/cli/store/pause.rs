@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use serde_json::json;
-use windlass_core::horizon::paused::pause_copy;
+use windlass_core::backup::paused::pause_copy;
 
 use super::{check_exists, refusal};
 use crate::cli::error::CliError;

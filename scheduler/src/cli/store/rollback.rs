@@ -6,7 +6,8 @@ use std::io::IsTerminal;
 use std::path::Path;
 
 use windlass_core::backup::rollback::{Corrections, State};
-use windlass_core::namespace::{NamespaceName, NamespaceRecord, guard_write, read_own_record, store_write};
+use windlass_core::catalog::{guard_write, read_own_record, store_write};
+use windlass_core::namespace::{NamespaceName, NamespaceRecord};
 use windlass_core::store::Store;
 
 use super::refusal;

@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use litemap::LiteMap;
 
+use windlass_core::catalog::{Catalog, decode_catalog};
 use windlass_core::cluster::{ShardNo, ShardSpec};
 use windlass_core::limits;
-use windlass_core::namespace::{Catalog, DEFAULT_SHARD, NamespaceRecord, decode_catalog};
+use windlass_core::namespace::{DEFAULT_SHARD, NamespaceRecord};
 use windlass_core::store::Epoch;
 use windlass_core::time::Mono;
 

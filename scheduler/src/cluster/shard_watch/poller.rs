@@ -6,10 +6,11 @@ use std::time::{Duration, Instant};
 
 use litemap::LiteMap;
 use tokio::time::MissedTickBehavior;
+use windlass_core::catalog::Catalog;
 use windlass_core::cluster::{LeaderRow, RowReading, ShardNo};
 use windlass_core::id::NodeName;
 use windlass_core::limits;
-use windlass_core::namespace::{Catalog, DEFAULT_SHARD, NamespaceRecord};
+use windlass_core::namespace::{DEFAULT_SHARD, NamespaceRecord};
 use windlass_core::time::{Mono, millis};
 
 use super::main_database::MainDatabase;

@@ -11,7 +11,8 @@ use windlass_core::backup::{
     Archive, Changes, Claim, Contents, Gap, Host, LagStarts, Mark, Settings, Source, StoreId, Target,
     TargetError, Uploader,
 };
-use windlass_core::namespace::{Catalog, NamespaceId, NamespaceRecord};
+use windlass_core::catalog::Catalog;
+use windlass_core::namespace::{NamespaceId, NamespaceRecord};
 use windlass_core::store::{Space, Store};
 use windlass_core::time::Timestamp;
 

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 
 use bytes::Bytes;
 use tempfile::TempDir;
-use windlass_core::namespace::{Catalog, read_catalog};
+use windlass_core::catalog::{Catalog, read_catalog};
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{CommitError, ReadError, Store, features};
 

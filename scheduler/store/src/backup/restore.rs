@@ -9,10 +9,9 @@ use std::path::Path;
 
 use bytes::{Buf, Bytes};
 use windlass_core::backup::{BASES, Base, Claim, Contents, PARTS, Replay, StoreId, Target, TargetError};
+use windlass_core::catalog::{Catalog, CatalogWrite, mirror_writes, own_record_write, read_catalog};
 use windlass_core::cluster::Nonce;
-use windlass_core::namespace::{
-    Catalog, CatalogWrite, NamespaceName, NamespaceRecord, mirror_writes, own_record_write, read_catalog,
-};
+use windlass_core::namespace::{NamespaceName, NamespaceRecord};
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Epoch, Store, features};
 use windlass_core::stream::keys::incarnation_base;

@@ -1,8 +1,7 @@
 //! Changes the catalog of a store that no server runs on, with either engine.
 
-use windlass_core::namespace::{
-    Catalog, CatalogWrite, NamespaceRecord, decode_catalog, guard_write, read_catalog, store_write,
-};
+use windlass_core::catalog::{Catalog, CatalogWrite, decode_catalog, guard_write, read_catalog, store_write};
+use windlass_core::namespace::NamespaceRecord;
 use windlass_core::store::{Batch, ReadError, Write};
 
 use super::CopyError;

@@ -2,7 +2,8 @@
 
 use std::sync::Arc;
 
-use windlass_core::namespace::{Catalog, NamespaceRecord, mirror_writes, store_write};
+use windlass_core::catalog::{Catalog, mirror_writes, store_write};
+use windlass_core::namespace::NamespaceRecord;
 use windlass_core::store::{Batch, CommitError, ReadError, Store};
 
 use super::CopyError;

@@ -7,10 +7,9 @@
 
 use std::collections::BTreeMap;
 
+use windlass_core::catalog::{Catalog, decode_catalog, read_own_record};
 use windlass_core::cluster::ShardNo;
-use windlass_core::namespace::{
-    Catalog, MAIN_DATABASE, NamespaceName, NamespaceRecord, NamespaceState, decode_catalog, read_own_record,
-};
+use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange};
 use windlass_core::store::Store;
 

@@ -1,9 +1,8 @@
 //! Adds the backup of one namespace to a store that no server runs on, as a new namespace.
 
 use windlass_core::backup::rollback::Corrections;
-use windlass_core::namespace::{
-    NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, read_own_record,
-};
+use windlass_core::catalog::read_own_record;
+use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange};
 use windlass_core::store::keys::{region, region_range};
 use windlass_core::store::{Batch, Store, Write};

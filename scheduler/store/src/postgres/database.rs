@@ -24,9 +24,6 @@ use super::url;
 pub use super::url::{DatabaseUrl, accepted_off, is_database_url};
 use crate::support::mutex::lock;
 
-#[doc(hidden)]
-pub use crate::renamed::store_postgres_database::*;
-
 const LOG_TARGET: &str = "windlass_scheduler::store::postgres::database";
 
 /// Timeout of a statement, counted from when all earlier statements have completed. A statement that timed
