@@ -66,5 +66,5 @@ budget *args:
 
 # Counts the lines of the product's Rust sources at a commit, without tests.
 lines commit="HEAD":
-    @git grep -I '' {{commit}} -- 'core/src/*.rs' 'worker/*src/*.rs' 'scheduler/*src/*.rs' 'dashboard/src/*.rs' ':!*_test.rs' ':!*/tests.rs' | awk -F: \
+    @git grep -I '' {{commit}} -- 'core/*src/*.rs' 'worker/*src/*.rs' 'scheduler/*src/*.rs' 'dashboard/src/*.rs' ':!*_test.rs' ':!*/tests.rs' | awk -F: \
         '$2 != file { file = $2; tests = 0 } /^[^:]*:[^:]*:mod tests [{]/ { tests = 1; lines-- } !tests { lines++ } END { print lines }'

@@ -31,7 +31,7 @@ pub use self::contents::{Contents, Replay};
 pub use self::objects::{Base, fuzz};
 pub use self::restorable::{Omission, Period};
 pub use self::survey::Survey;
-pub use self::uploader::{BackupStatus, Settings, Uploader};
+pub use self::uploader::{Settings, Uploader};
 use crate::store::Epoch;
 use crate::time::Timestamp;
 

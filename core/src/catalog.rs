@@ -11,8 +11,9 @@ use crate::access::{AccessTokenId, AccessTokenRecord};
 use crate::limits;
 use crate::namespace::record::ShardNo;
 use crate::namespace::{
-    DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace,
+    DEFAULT_SHARD, MAIN_DATABASE, NamespaceId, NamespaceName, NamespaceRecord, NamespaceState,
 };
+use crate::requests::no_namespace;
 use crate::requests::{ApiError, ErrorCode, NamespaceChange};
 
 /// The namespaces and cluster tokens of a server or cluster. The default value is the catalog of a store that

@@ -5,7 +5,7 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::series::Tier;
+use crate::series::{Tier, row_key};
 use crate::store::features::Feature;
 use crate::store::keys::meta_key;
 use crate::store::{ReadError, Store, Write};
@@ -105,7 +105,7 @@ impl Horizon {
     /// [`ReadError`] if the store cannot be read.
     pub fn of_series(store: &dyn Store) -> Result<Option<Horizon>, ReadError> {
         let (tier, mut last) = (Tier::STORED[0], None);
-        store.scan_keys(&tier.key(Timestamp(0)), &tier.key(Timestamp::MAX), &mut |key| {
+        store.scan_keys(&row_key(tier, Timestamp(0)), &row_key(tier, Timestamp::MAX), &mut |key| {
             last = Tier::time_of(key);
             true
         })?;

@@ -1,15 +1,6 @@
-//! Defines the output of a job: the values and log lines that its handler emits, and its progress.
-//!
-//! The output is a list of events that only grows. It is stored in chunks among the job's
-//! [steps](crate::step), so it is counted, copied and deleted with them. The progress is a header of the job.
+//! Stores the output of jobs in chunks among their [steps](crate::step), so that it is counted, copied and
+//! deleted with them.
 
-mod head;
-#[doc(hidden)]
 pub mod stored;
 
-#[doc(hidden)]
-pub use head::{OutputHead, Run};
-
-#[doc(hidden)]
-pub use crate::requests::jobs::output::OutputText;
-pub use crate::requests::jobs::output::{Emitted, JobProgress, JsonText, OutputContent, OutputEvent};
+pub use windlass_protocol::output::*;

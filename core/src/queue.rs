@@ -68,7 +68,6 @@ pub use notes::{JobWarning, LeaseNote};
 pub use running::abilities::Kinds;
 pub use running::lease_batches::LeaseRecords;
 pub use running::suspects::Suspects;
-pub use snapshot::preview;
 pub use storage::chunks::ChunkShape;
 pub use storage::record::{GroupRecord, LeaseBatch, LeaseRecord, QueueRecord};
 pub use storage::recover::Recovery;

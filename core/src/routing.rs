@@ -13,8 +13,7 @@
 //!   against bindings.
 //! - `change` defines requests and plans. `queues`, `streams`, `feeds`, `exchanges`, `subscriptions` and
 //!   `imports` validate them, and `rights` authorises them.
-//! - `records` has the stored form and recovery. `settings` defines how a queue's settings affect its
-//!   messages.
+//! - `records` has the stored form and recovery.
 //! - `views` converts the routing table to the form that clients see.
 
 mod change;
@@ -31,7 +30,6 @@ mod records;
 mod rights;
 #[cfg(test)]
 mod rules_test;
-mod settings;
 pub(crate) mod streams;
 mod subscriptions;
 mod topology;
@@ -48,7 +46,6 @@ pub use patterns::TopicSet;
 pub use records::record_without_expiry;
 pub use records::{RecoverError, Recovered};
 pub use rights::{ConnectionNo, Requester};
-pub use settings::{DeadLetterTarget, QueueSettings, QueueType, expiry_after};
 pub use streams::{Feed, StreamRecord, no_stream, not_a_queue};
-pub use subscriptions::check_topic;
 pub use topology::{Binding, DeclaredQueue, Destination, ExchangeRecord, Topology};
+pub use windlass_protocol::routing::*;

@@ -44,20 +44,16 @@ use jiff::tz::TimeZoneDatabase;
 pub use crontab::weekday_note;
 pub use dealt::{CORRECTION_MS, Dealt};
 pub use due::{Due, LATE_MS_MAX, MISSED_COUNT_MAX};
-pub use firing::{Firing, firing_id};
+pub use firing::Firing;
 pub use log::{FIRINGS_MAX, FiringLog};
 pub use plan::Plan;
 pub use record::{ScheduleRecord, decode_schedule, encode_schedule};
 pub use turn::{Decision, Fire, ScheduleState, Turn};
+pub use windlass_protocol::schedule::*;
 pub use zone::local_time;
 
 use crate::id::{JobId, NAME_SIGNS, check_name};
 use crate::limits;
-pub use crate::requests::schedules::{
-    BadSchedule, CATCH_UP_DEFAULT, CATCH_UP_MAX, CatchUp, HEADER_ERROR, HEADER_NOMINAL, HEADER_OPTIONS,
-    HEADER_SCHEDULE, HEADER_TRIGGER, Overlap, RUNS_MAX, Run, RunState, ScheduleOptions, ScheduleRun,
-    ScheduleSpec, When,
-};
 use crate::time::Timestamp;
 
 /// The shortest interval in milliseconds. For anything faster, use a loop in a worker.
@@ -65,46 +61,44 @@ pub const EVERY_MS_MIN: u64 = 1_000;
 /// The longest interval in milliseconds, which equals the longest delay of a job.
 pub const EVERY_MS_MAX: u64 = limits::DELAY_MS_MAX;
 
-impl ScheduleSpec {
-    /// Validates the schedule's name, timing and job.
-    ///
-    /// # Errors
-    /// [`BadSchedule`] with a message that states the first violated rule.
-    pub fn validate(&self, now: Timestamp) -> Result<(), BadSchedule> {
-        self.validate_in(now, &TimeZoneDatabase::none())
-    }
+/// Validates the schedule's name, timing and job.
+///
+/// # Errors
+/// [`BadSchedule`] with a message that states the first violated rule.
+pub fn validate(spec: &ScheduleSpec, now: Timestamp) -> Result<(), BadSchedule> {
+    validate_in(spec, now, &TimeZoneDatabase::none())
+}
 
-    /// Validates the schedule with the time zone rules in `zones`. See [`Plan::parse_in`].
-    ///
-    /// # Errors
-    /// The same as for [`ScheduleSpec::validate`].
-    pub fn validate_in(&self, now: Timestamp, zones: &TimeZoneDatabase) -> Result<(), BadSchedule> {
-        check_name("schedule name", &self.name, limits::SCHEDULE_NAME_BYTES_MAX, NAME_SIGNS)
-            .map_err(|error| BadSchedule::Name(error.0))?;
-        let plan = Plan::parse_in(self, now, zones)?;
-        // An `until` in the past is accepted, because applications store their schedules at every start.
-        if plan.next_ignoring_bounds(now).is_none() {
-            return Err(BadSchedule::Never);
-        }
-        self.validate_options()?;
-        if self.options().from.is_some() && plan.next_after(Timestamp(0)).is_none() {
-            let text = "the schedule never fires: none of its times lies between from and until";
-            return Err(BadSchedule::Options(text.to_owned()));
-        }
-        if self.job.options.as_ref().is_some_and(|options| options.expires_at.is_some()) {
-            return Err(BadSchedule::Job(
-                "the job has a fixed expiry time, so every job enqueued after that time would expire; \
-                 remove the expiry"
-                    .to_owned(),
-            ));
-        }
-        // Validate the job including the headers that a firing adds.
-        let firing = Firing { id: JobId([0; 16]), nominal: now, manual: true };
-        if self.options().workflow {
-            self.validate_workflow(&firing, now)?;
-        }
-        firing.job(self).validate(now).map_err(|e| BadSchedule::Job(e.0))
+/// Validates the schedule with the time zone rules in `zones`. See [`Plan::parse_in`].
+///
+/// # Errors
+/// The same as for [`validate`].
+pub fn validate_in(spec: &ScheduleSpec, now: Timestamp, zones: &TimeZoneDatabase) -> Result<(), BadSchedule> {
+    check_name("schedule name", &spec.name, limits::SCHEDULE_NAME_BYTES_MAX, NAME_SIGNS)
+        .map_err(|error| BadSchedule::Name(error.0))?;
+    let plan = Plan::parse_in(spec, now, zones)?;
+    // An `until` in the past is accepted, because applications store their schedules at every start.
+    if plan.next_ignoring_bounds(now).is_none() {
+        return Err(BadSchedule::Never);
     }
+    options::validate_options(spec)?;
+    if spec.options().from.is_some() && plan.next_after(Timestamp(0)).is_none() {
+        let text = "the schedule never fires: none of its times lies between from and until";
+        return Err(BadSchedule::Options(text.to_owned()));
+    }
+    if spec.job.options.as_ref().is_some_and(|options| options.expires_at.is_some()) {
+        return Err(BadSchedule::Job(
+            "the job has a fixed expiry time, so every job enqueued after that time would expire; \
+             remove the expiry"
+                .to_owned(),
+        ));
+    }
+    // Validate the job including the headers that a firing adds.
+    let firing = Firing { id: JobId([0; 16]), nominal: now, manual: true };
+    if spec.options().workflow {
+        workflow::validate_workflow(spec, &firing, now)?;
+    }
+    firing.job(spec).validate(now).map_err(|e| BadSchedule::Job(e.0))
 }
 
 #[cfg(test)]
@@ -128,12 +122,12 @@ mod tests {
     fn validation_checks_the_name_zone_job_and_timing() {
         let now = Timestamp(1_780_000_000_000);
         let good = spec(When::Cron("0 3 * * *".to_owned()), "Europe/Berlin");
-        assert_eq!(good.validate(now), Ok(()));
+        assert_eq!(validate(&good, now), Ok(()));
 
         let refused = |change: fn(&mut ScheduleSpec)| {
             let mut bad = good.clone();
             change(&mut bad);
-            bad.validate(now).expect_err("must be refused").to_string()
+            validate(&bad, now).expect_err("must be refused").to_string()
         };
         assert!(refused(|s| s.name.clear()).contains("1 to 128 bytes"));
         assert!(refused(|s| s.name = "two words".to_owned()).contains("' '"));

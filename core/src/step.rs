@@ -7,23 +7,21 @@
 //! If a saved step has the same name as a wait or signal, the later of the two has the key of the name's
 //! twin (see `names::twin`). That key exists only while the other one does.
 
-mod failure;
 pub(crate) mod names;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use bincode::{Decode, Encode};
 use bytes::Bytes;
-pub use failure::StepFailure;
-use serde_json::Value;
+pub use windlass_protocol::step::{StepFailure, first_signal};
 
 use crate::id::{InvalidName, JobId};
-use crate::job::{AWAITS, JobOptions, JobState, OTHER_WAITS, Payload, Stepping};
+use crate::job::Payload;
 use crate::limits;
 pub use crate::requests::calls::steps::{SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY};
 use crate::requests::calls::{EmitOutput, OpenWait};
 use crate::requests::jobs::output::Emitted;
-use crate::requests::{Forgotten, JobView, StepKind, StepPage, StepState, StepView};
+use crate::requests::{Forgotten, StepKind, StepPage, StepState, StepView};
 use crate::store::ReadError;
 use crate::store::keys::{self, QueueNo, region};
 use crate::store::reads::{Reads, each_pair};
@@ -271,7 +269,7 @@ impl StepCommand {
         if call.events.len() > limits::OUTPUT_EVENTS_MAX {
             return Err(InvalidName(format!("send at most {} events at a time", limits::OUTPUT_EVENTS_MAX)));
         }
-        call.events.iter().try_for_each(Emitted::validate)?;
+        call.events.iter().try_for_each(validate_event)?;
         let command = StepCommand::new(crate::job::OUTPUT.to_owned(), StepAction::Attach(call.lease.token))?;
         Ok(StepCommand { call: Some(StepCall::Emit(call)), ..command })
     }
@@ -343,13 +341,6 @@ pub const SERIES_ADVANCED: u64 = 2;
 /// The answer to [`StepAction::AwaitRoom`] if the job is not running, and so cannot be made to wait.
 pub const NOT_RUNNING: u64 = 0;
 
-/// Returns the outcome of a wait for the first of several signals.
-#[must_use]
-pub fn first_signal(name: &str, value: &Payload) -> Payload {
-    let (name, value) = (Value::from(name), String::from_utf8_lossy(&value.data));
-    Payload::json(format!(r#"{{"signal":{name},"value":{value}}}"#))
-}
-
 impl StepAction {
     /// Returns the value that the action stores.
     pub(crate) fn value(&self) -> Option<&Payload> {
@@ -364,46 +355,6 @@ impl StepAction {
     }
 }
 
-/// Returns the reason that is shown for a job which is suspended on this name.
-#[must_use]
-pub fn suspended_at(name: &str) -> String {
-    format!("suspended at the wait {name:?}")
-}
-
-impl JobOptions {
-    /// Marks the job as suspended at these waits.
-    pub(crate) fn set_awaited(&mut self, waits: &[OpenWait]) {
-        let Some((first, others)) = waits.split_first() else { return };
-        self.set_steps(Stepping::Suspended(&first.name));
-        if !first.signals.is_empty() {
-            self.headers.push((AWAITS.to_owned(), Value::from(&*first.signals).to_string()));
-        }
-        if !others.is_empty() {
-            let pairs: Value =
-                others.iter().map(|wait| serde_json::json!([wait.name, wait.signals])).collect();
-            self.headers.push((OTHER_WAITS.to_owned(), pairs.to_string()));
-        }
-    }
-}
-
-impl JobView {
-    /// Returns the name of the wait at which the job is suspended.
-    #[must_use]
-    pub fn awaited(&self, now: Timestamp) -> Option<&str> {
-        // In an ordered group, a suspended job keeps its place among the ready jobs.
-        let waits = matches!(self.state, JobState::Scheduled | JobState::Ready) && self.run_at > now;
-        let Stepping::Suspended(name) = Stepping::of(&self.headers)? else { return None };
-        waits.then_some(name)
-    }
-
-    /// Whether the job is suspended without a deadline. Its `run_at` is then the latest possible time.
-    #[must_use]
-    pub fn has_no_deadline(&self, now: Timestamp) -> bool {
-        let suspended_at = self.attempts.last().and_then(|run| run.ended_at);
-        self.awaited(now).and(suspended_at).is_some_and(|at| self.run_at >= at.plus_ms(limits::DELAY_MS_MAX))
-    }
-}
-
 fn validate_name(name: &str) -> Result<(), InvalidName> {
     let max = limits::STEP_NAME_BYTES_MAX;
     let rule = match name {
@@ -415,15 +366,13 @@ fn validate_name(name: &str) -> Result<(), InvalidName> {
     Err(InvalidName(format!("the name of a step or signal {rule}")))
 }
 
-impl Emitted {
-    fn validate(&self) -> Result<(), InvalidName> {
-        let given =
-            [self.value.is_some(), self.log.is_some(), self.progress.is_some(), self.discard.is_some()];
-        if given.into_iter().filter(|is_given| *is_given).count() != 1 {
-            return Err(InvalidName("an event must have one of value, log, progress and discard".to_owned()));
-        }
-        self.names().try_for_each(|name| validate_name(name))
+fn validate_event(event: &Emitted) -> Result<(), InvalidName> {
+    let given =
+        [event.value.is_some(), event.log.is_some(), event.progress.is_some(), event.discard.is_some()];
+    if given.into_iter().filter(|is_given| *is_given).count() != 1 {
+        return Err(InvalidName("an event must have one of value, log, progress and discard".to_owned()));
     }
+    event.names().try_for_each(|name| validate_name(name))
 }
 
 fn validate_wait(

@@ -6,7 +6,6 @@
 
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
-pub(crate) mod disk;
 mod ended;
 pub mod features;
 pub mod keys;
@@ -14,13 +13,11 @@ pub mod memory;
 pub(crate) mod reads;
 #[cfg(any(test, feature = "testing"))]
 pub mod scripted;
-pub(crate) mod token;
 pub(crate) mod versioned;
 
 use bytes::Bytes;
-
-/// The fencing number of a store's writer. It increases every time the store is opened.
-pub type Epoch = u64;
+pub use windlass_protocol::store::{Epoch, StoreStats};
+pub(crate) use windlass_protocol::store::{disk, token};
 
 /// See [`Batch::claim_reserve`].
 const RESERVE_MARK: &[u8] = b"mreserve";
@@ -190,25 +187,6 @@ impl Room {
     pub fn admits(self, needed: Room) -> bool {
         self <= needed
     }
-}
-
-/// Statistics of a store.
-#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, bincode::Encode, bincode::Decode)]
-pub struct StoreStats {
-    /// Engine name, such as `sled`.
-    pub engine: String,
-    /// Bytes on disk in total.
-    pub disk_bytes: u64,
-    /// Bytes of recently changed keys in memory.
-    pub memory_bytes: u64,
-    /// Journal bytes that a restart would replay.
-    pub journal_bytes: u64,
-    /// The number of commit groups that have become durable since the store was opened.
-    pub groups: u64,
-    /// Completed checkpoints since the start.
-    pub checkpoints: u64,
-    /// Whether new work is refused because space is low.
-    pub space_low: bool,
 }
 
 /// The content of a store between two commits. Later commits do not change it. The store cannot reuse the

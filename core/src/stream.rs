@@ -27,7 +27,6 @@ mod readers;
 mod recent;
 pub(crate) mod repair;
 mod retention;
-mod unsent;
 mod views;
 
 use bincode::{Decode, Encode};
@@ -41,7 +40,8 @@ pub use position::{Position, Reader};
 pub use read::{Entry, Page, PageSize, Selection, offset_at, read_cached_page, read_cached_tail, read_page};
 pub use readers::{LateReaders, Readers, endangered_below};
 pub use retention::{StreamRetention, Trim, expired, is_over_limits, leftovers};
-pub use unsent::UnsentPage;
+pub use views::consumer_view;
+pub use windlass_protocol::stream::UnsentPage;
 
 pub use crate::job::length::QueueLoad;
 pub use crate::routing::streams::StreamNo;

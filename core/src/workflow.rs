@@ -16,7 +16,6 @@
 
 mod ancestors;
 mod census;
-mod digest;
 mod failure;
 mod family;
 mod graph;
@@ -32,13 +31,12 @@ mod view;
 
 pub use ancestors::{Ancestor, check_child};
 pub use census::{Census, Stall};
-pub use digest::{DIGEST_BYTES_MAX, digests_agree};
-pub use family::{END_SIGNAL_PREFIX, end_signal_name};
 pub use members::MemberPage;
 pub use record::{JobTargets, Workflow};
 pub use round::{
-    Bookmarks, Chore, NodeJob, RoundInput, RoundPlan, WorkflowCommand, WorkflowStart, child_name, plan_round,
+    Bookmarks, Chore, NodeJob, RoundInput, RoundPlan, WorkflowCommand, WorkflowStart, plan_round,
 };
 pub use validate::{check_addition, check_options, check_spec};
+pub use windlass_protocol::workflow::*;
 
 pub use crate::ends::EndRecord;

@@ -14,6 +14,8 @@
 //! - `i18n`, `format`, `chart`, `cluster_diagram`, `workflow_graph`, `pretty_json`: translations, formatting
 //!   and diagrams.
 
+extern crate windlass_protocol as windlass_core;
+
 mod api;
 mod assets;
 mod base_path;
@@ -53,7 +55,8 @@ use windlass_core::access::{Attempt, Caller, Denial, Operation, Principal, witho
 use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::clip;
-use windlass_core::namespace::{NamespaceName, no_namespace};
+use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
     ApiError, ErrorCode, JobAct, JobView, LengthView, QueueView, Request, Response, WorkOptions, WorkRequest,
     WorkResponse,
@@ -278,7 +281,7 @@ pub trait Backend: Send + Sync + 'static {
     }
 
     /// Returns the state of the namespace's continuous backup. The default returns `None`.
-    fn continuous_backup(&self) -> Option<windlass_core::backup::BackupStatus> {
+    fn continuous_backup(&self) -> Option<windlass_core::requests::BackupStatus> {
         None
     }
 

@@ -23,8 +23,9 @@ use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, HttpResponse, Resp
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use windlass_core::access::{Caller, Denial, Principal, TokenRole};
-use windlass_core::namespace::{NamespaceName, choose, no_namespace};
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_core::requests::{choose_namespace, no_namespace};
 
 pub(crate) use self::browser_sessions::BrowserSessions;
 pub use self::browser_sessions::{SavedSessions, Session};
@@ -161,7 +162,7 @@ fn behind_proxy(mut caller: Caller, req: &HttpRequest) -> Result<Caller, ApiErro
 /// Authenticates a token for the dashboard's namespace.
 fn check_token(dashboard: &Dashboard, token: Option<&str>, req: &HttpRequest) -> Result<Caller, ApiError> {
     let inner = &dashboard.inner;
-    choose(Some(&inner.namespace), token)?;
+    choose_namespace(Some(&inner.namespace), token)?;
     // A missing namespace and a foreign one give the same error, so that a token cannot probe for names.
     let not_valid = || {
         let name = &inner.namespace;

@@ -167,6 +167,8 @@
 //! - `opentelemetry_0_33`: spans for enqueuing and running jobs, through the global tracer provider of
 //!   version 0.33 of the crate `opentelemetry`.
 
+extern crate windlass_protocol as windlass_core;
+
 mod access_token;
 mod address;
 mod attempt_log;

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use windlass_core::namespace::no_namespace;
+use windlass_core::requests::no_namespace;
 use windlass_core::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
 
 use crate::peer_test::{MockConnection, MockServer, TIMEOUT, delivery, view};

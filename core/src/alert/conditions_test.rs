@@ -5,10 +5,11 @@ use super::outcome::Outcome::{Repaired, Unrepaired};
 use super::*;
 use crate::failure::Cause;
 use crate::horizon::{Hold, Horizon};
-use crate::id::JobId;
+use crate::id::{JobId, QueueName};
 use crate::job::JobState;
 use crate::requests::{AccessTokenView, DiskSpace, QueueView, StreamConsumer, StreamView, Usage};
-use crate::series::{HOUR_MS, MINUTE_MS};
+use crate::series::{DAY_MS, HOUR_MS, MINUTE_MS};
+use crate::time::Timestamp;
 use crate::workflow::Stall;
 
 const NOW: Timestamp = Timestamp(100 * DAY_MS);

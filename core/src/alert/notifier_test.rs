@@ -3,7 +3,10 @@
 use super::facts::{Facts, ScheduleFacts};
 use super::*;
 use crate::failure::Cause;
+use crate::id::QueueName;
+use crate::requests::calls::SilenceAlert;
 use crate::series::MINUTE_MS;
+use crate::time::Timestamp;
 
 fn alert(code: AlertCode, subject: u64) -> KeyedAlert {
     KeyedAlert::new(code, subject, "broken".to_owned())

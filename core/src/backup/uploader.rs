@@ -12,6 +12,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use super::objects::{Base, LastBase, Tracks};
 use super::{Host, LagStarts, Mark, Source, StoreId, Target, TargetError};
+use crate::requests::BackupStatus;
 use crate::series::MINUTE_MS;
 use crate::time::Timestamp;
 
@@ -45,20 +46,6 @@ impl Default for Settings {
             object_bytes: 8 << 20,
         }
     }
-}
-
-/// The state of the backup of one namespace.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct BackupStatus {
-    /// The age of the oldest confirmed change that cannot be restored, in milliseconds.
-    pub lag_ms: u64,
-    /// Whether the last upload has failed.
-    pub is_failing: bool,
-    /// The oldest time that can be restored.
-    pub oldest: Option<Timestamp>,
-    /// The number of gaps since then, whose times cannot be restored.
-    pub gaps: usize,
 }
 
 /// The records up to `lsn` have become durable between the times `since` and `at`.

@@ -2,10 +2,9 @@
 
 use std::sync::Arc;
 
-use super::{JobProgress, OutputContent, OutputEvent, OutputHead, Run};
+use super::{OutputContent, OutputHead, Run, progress_hash};
 use crate::job::{Job, JobState, OUTPUT, OnCancel, PROGRESS, Payload};
 use crate::requests::calls::{FollowedJob, OutputPage};
-use crate::requests::jobs::output::read_progress;
 use crate::requests::{JobView, StepState};
 use crate::step::{StepOwner, StepRecord, names};
 use crate::store::ReadError;
@@ -21,17 +20,6 @@ const CHUNK_BYTES: usize = 16 * 1024;
 const PAGE_BYTES: usize = 64 * 1024;
 /// The value of the header [`OUTPUT`] in a finished job whose output has been deleted.
 const ERASED: &str = "erased";
-
-/// Returns a hash that is the same in every version.
-pub(super) fn hash(text: &str) -> u32 {
-    text.bytes().fold(1, |hash, byte| crate::retry::mix(hash ^ u64::from(byte))) as u32
-}
-
-/// Returns the value of the header [`PROGRESS`] for a report that follows this offset.
-#[must_use]
-pub fn write_progress(offset: u64, progress: &JobProgress) -> String {
-    serde_json::to_string(&(offset, progress)).unwrap_or_default()
-}
 
 /// Stores the token of a job's successful run in a header, so that readers can work out the last events of
 /// the output. The queue cannot write these events itself, because it has not read the [`OutputHead`] if the
@@ -131,14 +119,12 @@ impl OutputTip {
         read_head(store, owner).map(|head| head.end())
     }
 
-    fn progress_hash(&self) -> u32 {
-        self.progress.as_deref().map_or(0, hash)
-    }
-
     /// Returns whether the job has an event, a progress or an end that this follower has not seen.
     #[must_use]
     pub fn has_news_for(&self, reader: &FollowedJob) -> bool {
-        self.end.is_some() || self.offset > reader.offset || reader.seen != Some(self.progress_hash())
+        self.end.is_some()
+            || self.offset > reader.offset
+            || reader.seen != Some(progress_hash(self.progress.as_deref()))
     }
 
     /// Reads a follower's next page, and returns it with its stored size in bytes.
@@ -177,52 +163,22 @@ impl OutputTip {
         if is_erased || !page.more && page.offset < self.offset {
             page.skip_to(self.offset);
         }
-        Ok((self.complete(page, reader), bytes))
-    }
-
-    /// Adds the progress and the end to a page of stored events.
-    #[must_use]
-    pub fn complete(&self, mut page: OutputPage, reader: &FollowedJob) -> OutputPage {
-        (page.queue, page.seen) = (reader.queue.clone().unwrap_or_default(), self.progress_hash());
-        match self.progress.as_deref().filter(|_| reader.seen != Some(page.seen)).and_then(read_progress) {
-            Some((offset, _)) if page.more && offset > page.offset => page.seen = 0,
-            Some((offset, progress)) => {
-                let offset = offset.max(reader.offset).min(page.offset);
-                let at = page.events.partition_point(|event| event.offset <= offset);
-                page.events.insert(at, OutputEvent { content: OutputContent::Progress(progress), offset });
-            }
-            None => {}
-        }
-        if let Some(state) = self.end.filter(|_| !page.more) {
-            page.events.push(OutputEvent { content: OutputContent::End { state }, offset: page.offset });
-        }
-        page
+        page.complete(reader, self.progress.as_deref(), self.end);
+        Ok((page, bytes))
     }
 }
 
-impl OutputPage {
-    /// Creates an empty page.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn at(offset: u64) -> OutputPage {
-        OutputPage { offset, ..OutputPage::default() }
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
 
-    /// Adds those of the events after the offset `start` that the reader does not have.
-    #[doc(hidden)]
-    pub fn extend(&mut self, start: u64, events: Vec<OutputContent>) {
-        if start > self.offset {
-            self.skip_to(start);
-        }
-        for content in events.into_iter().skip(usize::try_from(self.offset - start).unwrap_or(usize::MAX)) {
-            self.offset = self.offset.saturating_add(1);
-            self.events.push(OutputEvent { content, offset: self.offset });
-        }
-    }
-
-    fn skip_to(&mut self, offset: u64) {
-        self.offset = self.offset.max(offset);
-        let content = OutputContent::Dropped { reason: "it is no longer kept".to_owned() };
-        self.events.push(OutputEvent { content, offset: self.offset });
+    /// The tests of [`OutputHead`] have the bytes of the head and of the events.
+    #[test]
+    fn stored_chunk_keeps_its_name_and_layout() {
+        let events = vec![OutputContent::Dropped { reason: "r".to_owned() }; 5];
+        let (name, chunk) = chunks(&events, 5).remove(0);
+        let mut expected = vec![1, 0];
+        crate::codec::encode_into(&mut expected, &events);
+        assert_eq!((&*name, &*chunk.value.unwrap().data), ("\u{4}0000000000000004", &*expected));
     }
 }

@@ -86,21 +86,19 @@ impl Declarations {
 /// The cause for which a worker without the operator's role stores nothing.
 const DENIED: &str = "its access token lacks the role operator";
 
-impl DeclarationResult {
-    fn done(subject: String, has_changed: bool) -> DeclarationResult {
-        let outcome = if has_changed { DeclarationOutcome::Stored } else { DeclarationOutcome::Unchanged };
-        DeclarationResult { subject, outcome, warning: None }
-    }
+fn done(subject: String, has_changed: bool) -> DeclarationResult {
+    let outcome = if has_changed { DeclarationOutcome::Stored } else { DeclarationOutcome::Unchanged };
+    DeclarationResult { subject, outcome, warning: None }
+}
 
-    fn skipped(subject: String, cause: &str, is_missing: bool) -> DeclarationResult {
-        let (outcome, effect) = match is_missing {
-            true => (DeclarationOutcome::Missing, ", and takes no jobs of that queue until it is stored"),
-            false => (DeclarationOutcome::Kept, ""),
-        };
-        let warning = format!(
-            "a starting worker does not store {subject}, because {cause}{effect}; apply() with an operator's \
+fn skipped(subject: String, cause: &str, is_missing: bool) -> DeclarationResult {
+    let (outcome, effect) = match is_missing {
+        true => (DeclarationOutcome::Missing, ", and takes no jobs of that queue until it is stored"),
+        false => (DeclarationOutcome::Kept, ""),
+    };
+    let warning = format!(
+        "a starting worker does not store {subject}, because {cause}{effect}; apply() with an operator's \
              token stores it"
-        );
-        DeclarationResult { subject, outcome, warning: Some(warning) }
-    }
+    );
+    DeclarationResult { subject, outcome, warning: Some(warning) }
 }

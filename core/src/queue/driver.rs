@@ -18,7 +18,7 @@ mod state;
 mod storage;
 mod unsent;
 
-pub use consumers::{Consumer, ConsumerOp, EXPIRES_ON_ARRIVAL};
+pub use consumers::{Consumer, ConsumerOp};
 pub use op::{DeadAct, Op, Output, Progress, SessionLink, Shell, StoreFindings, StoreQuery, WorkerEvent};
 
 use std::collections::VecDeque;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use super::HeaderValue;
 use crate::filter::{Filter, PreparedJob};
 use crate::job::JobSpec;
-use crate::queue::preview;
+use crate::requests::preview;
 use crate::requests::{ApiError, ErrorCode, JobView};
 
 /// Gives bindings access to the properties of the message that is being routed.

@@ -9,15 +9,10 @@ use std::collections::BTreeMap;
 use std::ops::Bound;
 
 use super::change::check_length;
-use super::{RoutingError, check_topic};
+use super::{RoutingError, check_topic, words};
 
 const ONE: &str = "*";
 const ANY: &str = "#";
-
-/// Splits a pattern or routing key into words. An empty text has no words.
-pub(super) fn words(text: &str) -> impl Iterator<Item = &str> {
-    text.split('.').filter(|_| !text.is_empty())
-}
 
 /// The key of a pattern in the map.
 pub(super) fn map_key(pattern: &str) -> String {
@@ -97,7 +92,7 @@ impl TopicSet {
     pub fn check(patterns: &[String]) -> Result<(), RoutingError> {
         patterns
             .iter()
-            .try_for_each(|pattern| check_length("topic", pattern).and_then(|()| check_topic(pattern)))
+            .try_for_each(|pattern| check_length("topic", pattern).and_then(|()| Ok(check_topic(pattern)?)))
     }
 
     /// Returns whether one of the patterns matches.

@@ -1,47 +1,34 @@
 //! Applies and checks the [options](super::ScheduleOptions) of a schedule.
 
-use super::{BadSchedule, CATCH_UP_MAX, Overlap, ScheduleSpec, When, crontab, firing_id};
+use super::{BadSchedule, CATCH_UP_MAX, Overlap, ScheduleSpec, When, crontab};
 use crate::limits;
-use crate::time::Timestamp;
 
-impl ScheduleSpec {
-    /// Returns the number of milliseconds by which `spread_ms` delays the jobs of this schedule.
-    #[must_use]
-    pub fn spread_delay_ms(&self) -> u64 {
-        let hash = u128::from_be_bytes(firing_id(&self.name, Timestamp(0), Timestamp(0)).0);
-        let delay = hash.checked_rem(self.options().spread_ms.into()).unwrap_or(0);
-        u64::try_from(delay).expect("the remainder is less than a u64")
-    }
+/// Whether versions without these options and without `L`, `W` and `#` would run the schedule wrongly.
+pub(super) fn needs_new_version(spec: &ScheduleSpec) -> bool {
+    spec.options_header().is_some() || matches!(&spec.when, When::Cron(text) if crontab::has_day_rules(text))
+}
 
-    /// Whether versions without these options and without `L`, `W` and `#` would run the schedule wrongly.
-    pub(super) fn needs_new_version(&self) -> bool {
-        self.options_header().is_some()
-            || matches!(&self.when, When::Cron(text) if crontab::has_day_rules(text))
-    }
-
-    /// Checks the ranges of the options, and their combination with the job.
-    pub(super) fn validate_options(&self) -> Result<(), BadSchedule> {
-        let options = self.read_options()?;
-        let overlap = options.overlap_name();
-        let problem = if options.catch_up_max.is_some_and(|max| !(1..=CATCH_UP_MAX).contains(&max)) {
-            format!("catch_up_max must be from 1 to {CATCH_UP_MAX}")
-        } else if options.spread_ms > limits::DELAY_MS_MAX / 2 {
-            "the spread must be at most five years".to_owned()
-        } else if options.workflow && options.starts_retry {
-            "overlap retry applies to a job; use skip for a workflow".to_owned()
-        } else if options.workflow && (self.job.destination().is_some() || self.job.unique_option().is_some())
-        {
-            "a schedule with a workflow cannot publish a message or have a unique key".to_owned()
-        } else if options.overlap != Overlap::Allow && self.job.destination().is_some() {
-            format!(
-                "overlap {overlap} cannot be combined with publish, because a message has a job in each of \
-                 its queues; use a unique key instead"
-            )
-        } else if options.overlap != Overlap::Allow && self.job.unique_option().is_some() {
-            format!("overlap {overlap} cannot be combined with a unique key; remove one of them")
-        } else {
-            return Ok(());
-        };
-        Err(BadSchedule::Options(problem))
-    }
+/// Checks the ranges of the options, and their combination with the job.
+pub(super) fn validate_options(spec: &ScheduleSpec) -> Result<(), BadSchedule> {
+    let options = spec.read_options()?;
+    let overlap = options.overlap_name();
+    let problem = if options.catch_up_max.is_some_and(|max| !(1..=CATCH_UP_MAX).contains(&max)) {
+        format!("catch_up_max must be from 1 to {CATCH_UP_MAX}")
+    } else if options.spread_ms > limits::DELAY_MS_MAX / 2 {
+        "the spread must be at most five years".to_owned()
+    } else if options.workflow && options.starts_retry {
+        "overlap retry applies to a job; use skip for a workflow".to_owned()
+    } else if options.workflow && (spec.job.destination().is_some() || spec.job.unique_option().is_some()) {
+        "a schedule with a workflow cannot publish a message or have a unique key".to_owned()
+    } else if options.overlap != Overlap::Allow && spec.job.destination().is_some() {
+        format!(
+            "overlap {overlap} cannot be combined with publish, because a message has a job in each of \
+             its queues; use a unique key instead"
+        )
+    } else if options.overlap != Overlap::Allow && spec.job.unique_option().is_some() {
+        format!("overlap {overlap} cannot be combined with a unique key; remove one of them")
+    } else {
+        return Ok(());
+    };
+    Err(BadSchedule::Options(problem))
 }

@@ -90,7 +90,7 @@ impl ScheduleRecord {
         writes.extend(
             self.spec.options().starts_retry.then(|| crate::store::features::Feature::RetryOverlap.marker()),
         );
-        if self.spec.needs_new_version() {
+        if super::options::needs_new_version(&self.spec) {
             let key = keys::region_range(keys::region::SCHEDULE_OPTIONS).0;
             writes.push(Write::Put { key, value: Bytes::new() });
         }

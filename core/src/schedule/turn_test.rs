@@ -7,7 +7,7 @@ use bytes::Bytes;
 use super::*;
 use crate::job::RunAt;
 use crate::requests::body;
-use crate::schedule::{FIRINGS_MAX, HEADER_OPTIONS, ScheduleSpec};
+use crate::schedule::{FIRINGS_MAX, HEADER_OPTIONS, ScheduleSpec, validate};
 use crate::store::{Write, keys};
 
 const HOUR: u64 = 3_600_000;
@@ -41,7 +41,7 @@ impl Bench {
     }
 
     fn of(spec: ScheduleSpec) -> Bench {
-        spec.validate(START).unwrap();
+        validate(&spec, START).unwrap();
         Bench {
             plan: Plan::parse(&spec, START).unwrap(),
             state: ScheduleState { record: ScheduleRecord::new(spec, START), log: FiringLog::default() },
@@ -269,7 +269,7 @@ fn nothing_is_due_before_from_or_after_until() {
     bench.run_until(9);
     assert_eq!(bench.lines(), ["3 fired", "4 fired", "5 fired"]);
     assert!(bench.state.record.view(Some(&bench.plan), bench.now).is_finished());
-    assert_eq!(hourly(&bounds).validate(bench.now), Ok(()), "an application may store it again");
+    assert_eq!(validate(&hourly(&bounds), bench.now), Ok(()), "an application may store it again");
 
     let extended = bench.state.record.replaced(hourly(&format!(r#""until":{}"#, hour(20).0)), bench.now);
     assert_eq!(extended.dealt_until, bench.now, "the times after the old end are not caught up");
@@ -316,7 +316,7 @@ fn backfill_has_the_id_of_the_planned_firing_and_needs_a_past_time_of_the_schedu
 
 #[test]
 fn invalid_options_are_refused() {
-    let refusal = |keys: &str| hourly(keys).validate(START).unwrap_err().to_string();
+    let refusal = |keys: &str| validate(&hourly(keys), START).unwrap_err().to_string();
     assert!(refusal(r#""overlap":"skip","publish":"a""#).contains("publish"));
     assert!(refusal(r#""overlap":"queue","unique":{"key":"a"}"#).contains("unique"));
     assert!(refusal(r#""catch_up":"all","catch_up_max":0"#).contains("1 to 1000"));
@@ -324,7 +324,7 @@ fn invalid_options_are_refused() {
     assert!(refusal(r#""from":"2027-01-01T00:10Z","until":"2027-01-01T00:20Z""#).contains("never fires"));
     let mut spec = hourly(r#""zone":"UTC""#);
     spec.job.options_mut().headers.push((HEADER_OPTIONS.to_owned(), r#"{"jitter":1}"#.to_owned()));
-    assert!(spec.validate(START).unwrap_err().to_string().contains("jitter"));
+    assert!(validate(&spec, START).unwrap_err().to_string().contains("jitter"));
 }
 
 #[test]

@@ -7,13 +7,15 @@ use crate::requests::{NodeWork, WorkflowOptions, WorkflowSpec};
 use crate::time::Timestamp;
 use crate::workflow::{check_options, check_spec};
 
-impl ScheduleSpec {
-    /// Checks the workflow as a firing would start it.
-    pub(super) fn validate_workflow(&self, firing: &Firing, now: Timestamp) -> Result<(), BadSchedule> {
-        let (mut workflow, options) = firing.workflow_with_options(self, now)?;
-        let checked = check_spec(&mut workflow, now).and_then(|()| check_options(&workflow, &options));
-        checked.map_err(|error| bad(error.message))
-    }
+/// Checks the workflow as a firing would start it.
+pub(super) fn validate_workflow(
+    spec: &ScheduleSpec,
+    firing: &Firing,
+    now: Timestamp,
+) -> Result<(), BadSchedule> {
+    let (mut workflow, options) = firing.workflow_with_options(spec, now)?;
+    let checked = check_spec(&mut workflow, now).and_then(|()| check_options(&workflow, &options));
+    checked.map_err(|error| bad(error.message))
 }
 
 impl Firing {

@@ -6,26 +6,14 @@ use std::collections::BTreeMap;
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
-use super::Histogram;
+use super::{KindStats, OTHER};
 use crate::codec::{decode_exact, encode_into, encoded_len};
 use crate::failure::Cause;
 use crate::id::QueueName;
-use crate::job::AttemptOutcome;
 use crate::requests::Annotation;
 
-/// The name under which the kinds and queues beyond a limit are counted together.
-pub const OTHER: &str = "*other";
 /// The maximum size of a stored row in bytes.
 pub const ROW_BYTES_MAX: usize = 64 * 1024;
-/// Each outcome with its name, in the order of [`KindStats::outcomes`].
-pub const OUTCOMES: [(AttemptOutcome, &str); 6] = [
-    (AttemptOutcome::Succeeded, "succeeded"),
-    (AttemptOutcome::Failed, "failed"),
-    (AttemptOutcome::Snoozed, "snoozed"),
-    (AttemptOutcome::Released, "released"),
-    (AttemptOutcome::Lost, "lost"),
-    (AttemptOutcome::Cancelled, "cancelled"),
-];
 /// The maximum number of kinds that a row has for one queue, besides [`OTHER`].
 pub(crate) const KINDS_MAX: usize = 32;
 /// The maximum number of causes that a row has for one queue. Further failures are only counted by kind.
@@ -36,49 +24,6 @@ const ANNOTATIONS_MAX: usize = 48;
 const RESERVED_BYTES: usize = 1_024;
 /// The first byte of a stored row.
 const VERSION: u8 = 1;
-
-/// The ended attempts of one kind of job.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
-pub struct KindStats {
-    /// The number of attempts with each of the [`OUTCOMES`].
-    pub outcomes: [u64; OUTCOMES.len()],
-    /// How long the jobs were ready before the attempts started.
-    pub wait: Histogram,
-    /// How long the attempts ran.
-    pub run: Histogram,
-}
-
-impl KindStats {
-    /// Counts one attempt.
-    #[inline]
-    pub fn record(&mut self, outcome: AttemptOutcome, wait_ms: u64, run_ms: u64) {
-        self.outcomes[outcome as usize] += 1;
-        self.wait.record(wait_ms);
-        self.run.record(run_ms);
-    }
-
-    /// Adds other attempts.
-    pub fn add(&mut self, other: &KindStats) {
-        for (count, more) in self.outcomes.iter_mut().zip(other.outcomes) {
-            *count = count.saturating_add(more);
-        }
-        self.wait.add(&other.wait);
-        self.run.add(&other.run);
-    }
-
-    /// Returns the number of attempts that succeeded.
-    #[must_use]
-    pub fn succeeded(&self) -> u64 {
-        self.outcomes[AttemptOutcome::Succeeded as usize]
-    }
-
-    /// Returns the number of attempts that failed or lost their worker.
-    #[must_use]
-    pub fn failed(&self) -> u64 {
-        self.outcomes[AttemptOutcome::Failed as usize]
-            .saturating_add(self.outcomes[AttemptOutcome::Lost as usize])
-    }
-}
 
 /// The statistics of one queue for an interval.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
@@ -230,6 +175,8 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
+    use crate::job::AttemptOutcome;
+    use crate::series::OUTCOMES;
     use crate::time::Timestamp;
 
     /// A row of one minute with an attempt for each queue, kind and duration. Odd durations fail.

@@ -93,7 +93,7 @@ pub use groups::{
     kind_rate_key,
 };
 pub use history::kept_range;
-pub(crate) use history::{counts_steps_key, declared_settings_key, is_retention_key, retention_key};
+pub(crate) use history::{counts_steps_key, declared_settings_key, retention_key};
 pub use positions::{ChunkKey, ChunkPosition, JobPosition, chunk_range, level_range};
 
 /// The numeric id that identifies a queue in keys. It is assigned when the queue is created.

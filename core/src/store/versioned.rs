@@ -1,8 +1,5 @@
 //! Encodes the records of workflows, steps and streams. Each begins with a byte that names its layout.
 
-use bincode::de::{BorrowDecoder, Decoder};
-use bincode::enc::Encoder;
-use bincode::error::{DecodeError, EncodeError};
 use bytes::Bytes;
 
 use super::ReadError;
@@ -16,43 +13,6 @@ pub(crate) fn encode(record: &impl bincode::Encode) -> Bytes {
     let mut bytes = vec![LAYOUT];
     codec::encode_into(&mut bytes, record);
     bytes.into()
-}
-
-/// A field that takes no bytes in a record or frame whose layout was released without it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
-#[serde(transparent)]
-pub(crate) struct Unencoded<T>(pub(crate) T);
-
-impl<T> std::ops::Deref for Unencoded<T> {
-    type Target = T;
-
-    fn deref(&self) -> &T {
-        &self.0
-    }
-}
-
-impl<T> std::ops::DerefMut for Unencoded<T> {
-    fn deref_mut(&mut self) -> &mut T {
-        &mut self.0
-    }
-}
-
-impl<T> bincode::Encode for Unencoded<T> {
-    fn encode<E: Encoder>(&self, _: &mut E) -> Result<(), EncodeError> {
-        Ok(())
-    }
-}
-
-impl<C, T: Default> bincode::Decode<C> for Unencoded<T> {
-    fn decode<D: Decoder<Context = C>>(_: &mut D) -> Result<Unencoded<T>, DecodeError> {
-        Ok(Unencoded::default())
-    }
-}
-
-impl<'de, C, T: Default> bincode::BorrowDecode<'de, C> for Unencoded<T> {
-    fn borrow_decode<D: BorrowDecoder<'de, Context = C>>(_: &mut D) -> Result<Unencoded<T>, DecodeError> {
-        Ok(Unencoded::default())
-    }
 }
 
 /// Encodes a record with its extension. If that has its default value, older versions can read the record.

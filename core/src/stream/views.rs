@@ -5,11 +5,11 @@
 
 use super::{Bounds, Logs, Position, Reader, Readers};
 use crate::access::Grant;
+use crate::codec::Unencoded;
 use crate::id::QueueName;
 use crate::quantity::duration_text;
 use crate::requests::{StreamConsumer, StreamView, TOPIC_EXCHANGE};
 use crate::routing::{Destination, Feed, Topology};
-use crate::store::versioned::Unencoded;
 use crate::time::Timestamp;
 
 /// A subscription that has messages and has not advanced for this many minutes needs an operator.
@@ -46,7 +46,7 @@ impl Topology {
         let record = self.stream(name)?;
         let bounds = logs.bounds(record.no)?;
         let named = logs.positions(record.no).filter_map(|(reader, position)| match reader {
-            Reader::Consumer(name) => Some(StreamConsumer::of(name, *position, bounds, now)),
+            Reader::Consumer(name) => Some(consumer_view(name, *position, bounds, now)),
             Reader::Feed(_) => None,
         });
         let feeds = self.feeds().filter(|(queue, feed)| feed.stream == record.no && grant.covers(queue));
@@ -54,7 +54,7 @@ impl Topology {
         let readers = logs.readers(record.no)?;
         let unstored = |name: &str, position| StreamConsumer {
             is_connection: Unencoded(true),
-            ..StreamConsumer::of(name, position, bounds, now)
+            ..consumer_view(name, position, bounds, now)
         };
         let connected = readers.connected.values().map(|(name, position)| unstored(name, *position));
         let others =
@@ -109,7 +109,7 @@ impl Topology {
             filter: feed.filter.text().to_owned(),
             waits_because: Unencoded(hold.map(|(hold, _)| hold.to_string()).unwrap_or_default()),
             problem: Unencoded(problem),
-            ..StreamConsumer::of(queue.as_str(), position, logs.bounds(feed.stream)?, now)
+            ..consumer_view(queue.as_str(), position, logs.bounds(feed.stream)?, now)
         })
     }
 
@@ -123,15 +123,12 @@ impl Topology {
     }
 }
 
-impl StreamConsumer {
-    /// Describes a consumer. Messages that it can no longer read already count as missed.
-    #[doc(hidden)]
-    #[must_use]
-    pub fn of(name: &str, position: Position, bounds: Bounds, now: Timestamp) -> StreamConsumer {
-        let first = bounds.first.offset;
-        let Position { offset: readable, missed, missed_at } =
-            position.moved(position.offset.max(first), first, now);
-        let (offset, lag) = (position.offset, bounds.end.offset.saturating_sub(readable));
-        StreamConsumer { name: name.to_owned(), offset, lag, missed, missed_at, ..StreamConsumer::default() }
-    }
+/// Describes a consumer. Messages that it can no longer read already count as missed.
+#[must_use]
+pub fn consumer_view(name: &str, position: Position, bounds: Bounds, now: Timestamp) -> StreamConsumer {
+    let first = bounds.first.offset;
+    let Position { offset: readable, missed, missed_at } =
+        position.moved(position.offset.max(first), first, now);
+    let (offset, lag) = (position.offset, bounds.end.offset.saturating_sub(readable));
+    StreamConsumer { name: name.to_owned(), offset, lag, missed, missed_at, ..StreamConsumer::default() }
 }

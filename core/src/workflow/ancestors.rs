@@ -17,15 +17,6 @@ pub struct Ancestor {
     pub group_by: Option<String>,
 }
 
-impl JobSpec {
-    /// Returns the group that the job gets in a queue which takes groups from the path `group_by`.
-    #[must_use]
-    pub fn group_with(&self, group_by: Option<&str>) -> Option<String> {
-        let own = self.options.as_ref().and_then(|options| options.group());
-        own.map(str::to_owned).or_else(|| self.payload.group_at(group_by?))
-    }
-}
-
 /// Checks a child against its ancestors, which begin with its parent.
 ///
 /// # Errors

@@ -4,18 +4,8 @@
 //! until all descendants have ended, and the dead ones among them are cancelled, so that no retry runs them.
 
 use super::record::{ParentSignal, Workflow};
-use crate::id::WorkflowId;
 use crate::requests::WorkflowState;
 use crate::time::Timestamp;
-
-/// The text before the id in an [`end_signal_name`].
-pub const END_SIGNAL_PREFIX: &str = "end of ";
-
-/// Returns the name of the signal which tells a woken job that these children have ended.
-#[must_use]
-pub fn end_signal_name(children: WorkflowId) -> String {
-    format!("{END_SIGNAL_PREFIX}{children}")
-}
 
 impl Workflow {
     /// Whether the dead jobs of the workflow and of its descendants are cancelled.

@@ -3,6 +3,7 @@
 use super::WorkflowStart;
 use super::failure::Extension;
 use super::record::{Link, Node, Parent, ParentSignal, Phase, Work, Workflow};
+use crate::codec::Unencoded;
 use crate::ends::Outcome;
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::limits;
@@ -10,7 +11,6 @@ use crate::requests::{
     ApiError, BatchCounts, EdgeKind, ErrorCode, NodeSpec, NodeWork, WorkflowNodeState as State,
     WorkflowParent, WorkflowState,
 };
-use crate::store::versioned::Unencoded;
 use crate::time::Timestamp;
 
 /// What an edge says about the node that it leads to. If edges disagree, the greatest value applies.

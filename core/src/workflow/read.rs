@@ -4,9 +4,10 @@
 
 use std::ops::Range;
 
+use super::children_prefix;
 pub use super::members::members;
 use super::record::{ParentSignal, Workflow};
-use super::round::{CHORE_INTERVAL_MS, Chore, children_prefix};
+use super::round::{CHORE_INTERVAL_MS, Chore};
 use super::{end_signal_name, input, keys};
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::job::Payload;

@@ -7,13 +7,14 @@ use bytes::Bytes;
 
 use super::failure::Extension;
 use crate::access::Grant;
+use crate::codec::Unencoded;
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::limits;
 use crate::requests::{
     ApiError, BatchCounts, EdgeKind, ErrorCode, WorkflowNodeState as State, WorkflowParent, WorkflowState,
 };
 use crate::store::ReadError;
-use crate::store::versioned::{Unencoded, decode_extended, encode_extended};
+use crate::store::versioned::{decode_extended, encode_extended};
 use crate::time::Timestamp;
 
 /// A workflow with the states of its nodes. The jobs of the nodes and their results are separate records.

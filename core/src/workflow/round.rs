@@ -17,8 +17,7 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use bytes::Bytes;
 
 pub use bookmarks::Bookmarks;
-pub(super) use commands::children_prefix;
-pub use commands::{WorkflowCommand, WorkflowStart, child_name};
+pub use commands::{WorkflowCommand, WorkflowStart};
 use overlay::Overlay;
 
 use super::census::Standing;

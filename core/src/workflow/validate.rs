@@ -119,19 +119,6 @@ pub fn check_addition(addition: &mut BatchAddition, now: Timestamp) -> Result<()
     Ok(())
 }
 
-impl WorkflowSpec {
-    /// Returns the approximate size of the nodes in bytes.
-    #[must_use]
-    pub fn bytes(&self) -> usize {
-        let node_bytes = |node: &NodeSpec| {
-            let edges = node.after.iter().map(|edge| 8 + edge.field.as_ref().map_or(0, String::len));
-            let job = if let NodeWork::Job { job, .. } = &node.work { job.weight() } else { 0 };
-            node.name.len() + job + edges.sum::<usize>()
-        };
-        self.nodes.iter().map(node_bytes).sum()
-    }
-}
-
 fn shown(name: &str) -> String {
     clip(name.to_owned(), limits::WORKFLOW_NODE_NAME_BYTES_MAX)
 }

@@ -10,16 +10,6 @@ use crate::requests::{Edge, WorkflowNode, WorkflowNodeState as State, WorkflowSu
 /// The maximum number of nodes that a reason names.
 const NAMED_MAX: usize = 5;
 
-impl WorkflowNode {
-    /// Whether the node has died, and was then cancelled so that the failure node could run. The reason of
-    /// every cancelled node then begins with its name, by which the libraries find it too.
-    #[must_use]
-    pub fn has_failed_workflow(&self) -> bool {
-        let error = self.reason.strip_prefix(&self.name).and_then(|rest| rest.strip_prefix(": "));
-        self.state == State::Cancelled && error.is_some_and(|error| !error.ends_with("cancelled or deleted"))
-    }
-}
-
 impl Workflow {
     /// Returns the workflow with its nodes.
     #[must_use]

@@ -13,7 +13,7 @@ mod usage;
 use std::fmt::Write as _;
 
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
-use windlass_core::namespace::no_namespace;
+use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
     ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request, StreamView,
     WorkflowCounts, WorkflowState,

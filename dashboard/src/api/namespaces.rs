@@ -3,7 +3,8 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
-use windlass_core::namespace::{NamespaceName, no_namespace};
+use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::no_namespace;
 use windlass_core::requests::{ApiError, NamespaceChange, NamespaceView, Request, body};
 
 use super::{forward, json, path, query, read_body};

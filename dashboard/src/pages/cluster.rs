@@ -74,7 +74,7 @@ pub(crate) struct ClusterPage {
     drawn: ClusterDiagram,
     rows: Vec<NodeRow>,
     names: ShardNames,
-    backup: Option<windlass_core::backup::BackupStatus>,
+    backup: Option<windlass_core::requests::BackupStatus>,
     backup_error: Option<String>,
     last_backup_at: Option<windlass_core::time::Timestamp>,
 }

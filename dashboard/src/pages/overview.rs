@@ -107,7 +107,7 @@ pub(crate) struct OverviewPage {
     table: FailureTable,
     outboxes: Vec<OutboxView>,
     usage: Usage,
-    backup: Option<windlass_core::backup::BackupStatus>,
+    backup: Option<windlass_core::requests::BackupStatus>,
     backup_error: Option<String>,
     last_backup_at: Option<windlass_core::time::Timestamp>,
 }

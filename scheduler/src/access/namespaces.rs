@@ -3,8 +3,9 @@
 use windlass_core::access::{
     AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Operation, Principal, Role,
 };
-use windlass_core::namespace::{NamespaceName, choose, no_namespace};
+use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{AccessTokenView, ApiError, ErrorCode};
+use windlass_core::requests::{choose_namespace, no_namespace};
 use windlass_core::text;
 
 use super::secret::matches;
@@ -29,7 +30,7 @@ impl Access {
         token: Option<&str>,
         origin: &PeerOrigin,
     ) -> Result<Caller, ApiError> {
-        let (name, scope) = (choose(address, token)?, self.scope());
+        let (name, scope) = (choose_namespace(address, token)?, self.scope());
         if name == *scope.name() {
             return self.identify(token, &origin.peer().to_string(), &|| origin.check_user());
         }

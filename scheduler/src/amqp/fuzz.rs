@@ -4,7 +4,7 @@ use bytes::{Bytes, BytesMut};
 use windlass_core::access::Caller;
 use windlass_core::id::QueueName;
 use windlass_core::job::amqp::{is_well_formed, values};
-use windlass_core::queue::preview;
+use windlass_core::requests::preview;
 use windlass_core::requests::{Declaration, Declared};
 use windlass_core::routing::{DeadLetterTarget, QueueSettings, Topology, TopologyLimits};
 use windlass_core::time::Timestamp;

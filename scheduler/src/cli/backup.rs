@@ -203,7 +203,7 @@ async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Vec<Imported>, Cli
                 (args.client.in_namespace(Some(record.name.clone())), namespaces::directory(staging, record));
             let copied = copy_from(&client, &dir).await;
             all.push(copied.map_err(|error| {
-                match error.text.contains(&windlass_core::namespace::no_namespace(&record.name).message) {
+                match error.text.contains(&windlass_core::requests::no_namespace(&record.name).message) {
                     // The copy of `default` still lists it, so the backup would not be complete without it.
                     true => CliError::failure(format!(
                         "namespace {} was deleted during the backup; repeat it",

@@ -193,7 +193,7 @@ impl Backend for Dispatcher {
             .unwrap_or_default()
     }
 
-    fn continuous_backup(&self) -> Option<windlass_core::backup::BackupStatus> {
+    fn continuous_backup(&self) -> Option<windlass_core::requests::BackupStatus> {
         let parts = self.parts.upgrade()?;
         let scope = parts.access.scope();
         Some(scope.backup.as_ref()?.uploader().status(u128::from_be_bytes(scope.record.id.0)))

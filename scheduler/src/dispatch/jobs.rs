@@ -10,8 +10,8 @@ use windlass_core::id::{JobId, QueueName, RequestId};
 use windlass_core::job::{GROUP, JobState, needs_in};
 use windlass_core::limits;
 use windlass_core::queue::{Command, Queue};
+use windlass_core::requests::suspended_at;
 use windlass_core::requests::{ApiError, ErrorCode, GroupView, JobView, StartRate};
-use windlass_core::step::suspended_at;
 use windlass_core::time::{Now, Timestamp};
 
 use super::DispatcherParts;

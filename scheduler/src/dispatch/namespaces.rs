@@ -8,7 +8,8 @@ use tokio::time::{Instant, sleep};
 use windlass_core::access::{Caller, Grant};
 use windlass_core::catalog::CatalogWrite;
 use windlass_core::job::JobState;
-use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, NamespaceState, no_namespace};
+use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
+use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
     ApiError, AuditPage, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response,
     ScheduleView,

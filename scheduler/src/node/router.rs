@@ -11,7 +11,7 @@ use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
 use windlass_core::cluster::ShardNo;
-use windlass_core::namespace::choose;
+use windlass_core::requests::choose_namespace;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::table::{Place, Table};
@@ -130,7 +130,7 @@ impl ConnectionRouter {
     /// Finds the namespace's thread or connects to its owner. Keeps trying for up to [`OWNER_WAIT`].
     async fn find(&self, login: &Login, origin: &PeerOrigin) -> Result<Route, ApiError> {
         let (table, token) = (&self.table, login.token.as_deref());
-        let name = choose(login.namespace.as_ref(), token)?;
+        let name = choose_namespace(login.namespace.as_ref(), token)?;
         let deadline = Instant::now() + OWNER_WAIT;
         let why = loop {
             let why = match table.locate(&name, deadline).await {

@@ -17,7 +17,7 @@ use windlass_core::alert::KeyedAlert;
 use windlass_core::requests::{AlertCode, ApiError, ErrorCode, Request, Response};
 use windlass_core::schedule::{
     Fire, Firing, FiringLog, HEADER_ERROR, ScheduleRecord, ScheduleSpec, ScheduleState, decode_schedule,
-    encode_schedule,
+    encode_schedule, validate_in,
 };
 use windlass_core::store::{Store, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
@@ -408,7 +408,7 @@ impl ScheduleActor {
         }
         // Applications store their schedules at every start, also after the last time of one has passed.
         let kept = old.filter(|old| old.spec.has_same_times(&spec));
-        spec.validate_in(kept.map_or(now, |old| old.created_at.min(now)), &self.zones)?;
+        validate_in(&spec, kept.map_or(now, |old| old.created_at.min(now)), &self.zones)?;
         // Store the options in one form, however the client wrote their header.
         spec.set_options(spec.options());
         if old.is_none() && self.entries.len() >= SCHEDULES_MAX {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use windlass_core::series::{HOUR_MS, Row, SeriesBuilder, Tier};
+use windlass_core::series::{HOUR_MS, Row, SeriesBuilder, Tier, row_key};
 use windlass_core::store::{CommitError, ReadError, Space, Store, Write};
 use windlass_core::time::Timestamp;
 
@@ -17,7 +17,7 @@ pub(super) async fn read(
     tier: Tier,
     now: Timestamp,
 ) -> Result<SeriesBuilder, ReadError> {
-    let (from, to) = (tier.key(builder.start()), tier.key(now.plus_ms(tier.step_ms)));
+    let (from, to) = (row_key(tier, builder.start()), row_key(tier, now.plus_ms(tier.step_ms)));
     let reading = writer.read(move |store| {
         store.scan(&from, &to, &mut |key, value| {
             if let (Some(at), Some(row)) = (Tier::time_of(key), Row::from_bytes(&value)) {
@@ -32,7 +32,7 @@ pub(super) async fn read(
 
 /// Returns whether any minute of the hour before the minute of `at` is stored.
 pub(super) async fn has_rows_before(writer: &StoreWriter, at: Timestamp) -> Result<bool, ReadError> {
-    let [from, to] = [Timestamp(at.0.saturating_sub(HOUR_MS)), at].map(|at| Tier::STORED[0].key(at));
+    let [from, to] = [Timestamp(at.0.saturating_sub(HOUR_MS)), at].map(|at| row_key(Tier::STORED[0], at));
     let reading = writer.read(move |store| {
         let mut found = false;
         store.scan(&from, &to, &mut |_, _| {
@@ -66,7 +66,7 @@ fn writes_for(
     let (mut rows, mut writes) = (BTreeMap::new(), Vec::new());
     for tier in Tier::STORED {
         for (at, minute) in minutes.iter().filter(|(at, _)| *at >= tier.oldest(now)) {
-            let row = match rows.entry(tier.key(*at)) {
+            let row = match rows.entry(row_key(tier, *at)) {
                 Entry::Occupied(entry) => entry.into_mut(),
                 Entry::Vacant(entry) => {
                     let stored = store.get(entry.key())?.and_then(|bytes| Row::from_bytes(&bytes));
@@ -75,7 +75,7 @@ fn writes_for(
             };
             row.add(minute);
         }
-        store.scan(&tier.key(Timestamp(0)), &tier.key(tier.oldest(now)), &mut |key, _| {
+        store.scan(&row_key(tier, Timestamp(0)), &row_key(tier, tier.oldest(now)), &mut |key, _| {
             writes.push(Write::Delete { key: key.to_vec().into() });
             true
         })?;

@@ -43,7 +43,7 @@ pub fn cron(data: &[u8]) {
         Ok(plan) => plan,
         Err(error) => return check_error(&error),
     };
-    if let Err(error) = spec.validate(Timestamp(STARTS[0])) {
+    if let Err(error) = windlass_core::schedule::validate(&spec, Timestamp(STARTS[0])) {
         check_error(&error);
         assert!(
             plan.next_after(Timestamp(STARTS[0])).is_none(),

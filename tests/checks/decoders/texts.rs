@@ -9,7 +9,7 @@ use windlass_core::filter::{self, FILTER_BYTES_MAX, Filter};
 use windlass_core::id::{JobId, NodeName, QueueName, WorkerId};
 use windlass_core::job::{JobSpec, Membership, Payload, WORKFLOW};
 use windlass_core::namespace::NamespaceName;
-use windlass_core::queue::preview;
+use windlass_core::requests::preview;
 use windlass_core::requests::{ApiError, ErrorCode, HeldLease, QueueFull, Retention, json, topic_matches};
 use windlass_core::retry::Backoff;
 use windlass_core::routing::{MessageFilter, TopicSet, check_topic};

@@ -50,7 +50,7 @@ fn source_code_contains_no_banned_calls() {
 #[test]
 fn core_has_no_io_clock_or_randomness() {
     check("the core must not use I/O, clocks or randomness", IN_CORE, |path| {
-        path.starts_with("core/src/") && !path.ends_with("_test.rs")
+        path.starts_with("core/") && !path.ends_with("_test.rs")
     });
 }
 

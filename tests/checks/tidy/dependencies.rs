@@ -9,10 +9,11 @@ use crate::tree::{files, root};
 
 /// Each workspace member and the workspace crates that it may depend on.
 const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
-    ("core", &[]),
-    ("worker", &["windlass-core", "windlass-derive"]),
+    ("core", &["windlass-protocol"]),
+    ("core/protocol", &[]),
+    ("worker", &["windlass-derive", "windlass-protocol"]),
     ("worker/derive", &[]),
-    ("dashboard", &["windlass-core"]),
+    ("dashboard", &["windlass-core", "windlass-protocol"]),
     ("scheduler", &["windlass-core", "windlass-dashboard", "windlass-store", "windlass-worker"]),
     ("scheduler/store", &["windlass-core"]),
     ("tests/features", &["windlass-core", "windlass-scheduler"]),
@@ -66,6 +67,7 @@ const CORE_MAY_USE: &[&str] = &[
     "unicode-normalization",
     "utoipa",
     "uuid",
+    "windlass-protocol",
 ];
 
 /// The only places in the scheduler that may use the worker crate: the command line, the tests, and the
@@ -103,7 +105,7 @@ fn crates_have_only_allowed_dependencies() {
             ours.filter(|name| !allowed.contains(&name.as_str())).map(|name| format!("{member} uses {name}")),
         );
     }
-    report("core ← worker, dashboard, store ← scheduler ← examples, tests", &findings);
+    report("the crates depend on each other as ARCHITECTURE.md describes", &findings);
 }
 
 #[test]
@@ -116,7 +118,7 @@ fn every_workspace_member_has_a_list_of_allowed_dependencies() {
 
 #[test]
 fn core_has_no_runtime_or_io_dependencies() {
-    let used = dependencies("core");
+    let used = &dependencies("core") | &dependencies("core/protocol");
     let findings: Vec<String> = used
         .iter()
         .filter(|name| !CORE_MAY_USE.contains(&name.as_str()))
@@ -146,6 +148,15 @@ fn crates_with_features(selection: &[&str]) -> BTreeSet<String> {
         .expect("cargo starts");
     assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     String::from_utf8_lossy(&output.stdout).lines().map(|line| line.replace(" (*)", "")).collect()
+}
+
+/// An application that uses the library must not compile the engine, and an edit of the engine must not
+/// rebuild its clients.
+#[test]
+fn clients_do_not_depend_on_the_engine() {
+    let crates = crates_with_features(&["--edges=normal", "-pwindlass-worker", "-pwindlass-dashboard"]);
+    let has = |name| crates.iter().any(|line| line.starts_with(name));
+    assert!(has("windlass-protocol ") && !has("windlass-core "), "{crates:#?}");
 }
 
 #[test]

@@ -25,17 +25,21 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ),
     ("#[allow(", "tests/manual/src/released.rs", "the lints that fire depend on the release"),
     ("#[allow(", "worker/src/tls.rs", "only newer versions of rustls warn, and the application chooses one"),
-    ("SystemTime", "core/src/time.rs", "only a conversion, which does not read the clock"),
+    ("SystemTime", "core/protocol/src/time.rs", "only a conversion, which does not read the clock"),
     // Do not add to these imports. Move the type down, or move the rule up.
-    ("upward import", "core/src/access/operation.rs uses requests", OPERATION_OF_REQUEST),
-    ("upward import", "core/src/access/table.rs uses requests", OPERATION_OF_REQUEST),
-    ("upward import", "core/src/access/target.rs uses requests", OPERATION_OF_REQUEST),
+    ("upward import", "core/protocol/src/access/operation.rs uses requests", OPERATION_OF_REQUEST),
+    ("upward import", "core/protocol/src/access/table.rs uses requests", OPERATION_OF_REQUEST),
+    ("upward import", "core/protocol/src/access/target.rs uses requests", OPERATION_OF_REQUEST),
     (
         "upward import",
         "core/src/routing/feeds.rs uses stream",
         "a subscription is checked like a reader's `Selection`",
     ),
-    ("function length", "core/src/access/target.rs", "one match lists the requests that name an object"),
+    (
+        "function length",
+        "core/protocol/src/access/target.rs",
+        "one match lists the requests that name an object",
+    ),
     ("function length", "scheduler/src/dispatch/execute.rs", EVERY_REQUEST),
 ];
 

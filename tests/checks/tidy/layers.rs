@@ -14,7 +14,7 @@ fn layers(folder: &str) -> Vec<String> {
     let page = std::fs::read_to_string(root().join("ARCHITECTURE.md")).expect("the page exists");
     let from_heading = page.lines().skip_while(|line| !line.starts_with(&format!("{folder}/ ")));
     let entries = from_heading.skip(1).map_while(|line| line.strip_prefix("  ")?.split(' ').next());
-    // The other lines are the headings of layers, or continue a description.
+    // The other lines continue a description.
     entries
         .filter_map(|entry| entry.strip_suffix('/').or(entry.strip_suffix(".rs")))
         .map(str::to_owned)
@@ -79,22 +79,26 @@ fn no_folder_imports_from_one_above_it() {
 /// need the engine to build their data and to check their results.
 #[test]
 fn no_module_of_core_imports_from_one_above_it() {
-    let (layers, mut upward, mut findings) = (layers("core"), Vec::new(), Vec::new());
-    for file in files(&[".rs"]) {
-        let Some(path) = file.path.strip_prefix("core/src/") else { continue };
-        let module = path.split(['/', '.']).next().unwrap_or_default();
-        if EXEMPT.contains(&module) || path.ends_with("_test.rs") || path.contains("/tests") {
-            continue;
+    let (mut upward, mut findings) = (Vec::new(), Vec::new());
+    for folder in ["core", "core/protocol"] {
+        let layers = layers(folder);
+        for file in files(&[".rs"]) {
+            let Some(path) = file.path.strip_prefix(&format!("{folder}/src/")) else { continue };
+            let module = path.split(['/', '.']).next().unwrap_or_default();
+            if EXEMPT.contains(&module) || path.ends_with("_test.rs") || path.contains("/tests") {
+                continue;
+            }
+            if !layers.iter().any(|layer| layer == module) {
+                findings.push(format!("{}: the code map does not list {module}", file.path));
+                continue;
+            }
+            for layer in upward_imports(&layers, path, without_tests(&file.text)) {
+                upward.push((format!("{} uses {layer}", file.path), "it is above".to_owned()));
+            }
         }
-        if !layers.iter().any(|layer| layer == module) {
-            findings.push(format!("{}: the code map does not list {module}", file.path));
-            continue;
-        }
-        let imports = upward_imports(&layers, path, without_tests(&file.text)).into_iter();
-        upward.extend(imports.map(|layer| (format!("{} uses {layer}", file.path), "it is above".to_owned())));
+        let missing = layers.iter().filter(|layer| !root().join(format!("{folder}/src/{layer}.rs")).exists());
+        findings.extend(missing.map(|layer| format!("the code map lists {layer}, which does not exist")));
     }
-    let missing = layers.iter().filter(|layer| !root().join(format!("core/src/{layer}.rs")).exists());
-    findings.extend(missing.map(|layer| format!("the code map lists {layer}, which does not exist")));
     findings.extend(except("upward import", upward));
     report("a module of core uses only those below it in the code map of ARCHITECTURE.md", &findings);
 }

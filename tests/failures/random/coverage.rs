@@ -37,8 +37,8 @@ fn matched_texts(source: &'static str) -> Vec<&'static str> {
 
 fn requests_of_the_product() -> Result<BTreeSet<String>> {
     let lists = [
-        ("native", variants(include_str!("../../../core/src/requests/request.rs"), "Request")),
-        ("frame", variants(include_str!("../../../core/src/wire/message.rs"), "ClientFrame")),
+        ("native", variants(include_str!("../../../core/protocol/src/requests/request.rs"), "Request")),
+        ("frame", variants(include_str!("../../../core/protocol/src/wire/message.rs"), "ClientFrame")),
         ("button", matched_texts(include_str!("../../../dashboard/src/forms/action.rs"))),
         ("Faktory", matched_texts(include_str!("../../../scheduler/src/faktory/parse.rs"))),
         ("AMQP", METHODS.iter().map(|(_, name)| *name).collect()),

@@ -69,7 +69,14 @@ pub(crate) fn described() -> Vec<Source> {
 
 /// The Rust sources of the program.
 pub(crate) fn sources() -> Vec<Source> {
-    let folders = ["core/src", "worker/src", "scheduler/src", "scheduler/store/src", "dashboard/src"];
+    let folders = [
+        "core/src",
+        "core/protocol/src",
+        "worker/src",
+        "scheduler/src",
+        "scheduler/store/src",
+        "dashboard/src",
+    ];
     folders.into_iter().flat_map(below).filter(|file| file.ends_with(".rs")).collect()
 }
 

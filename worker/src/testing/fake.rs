@@ -7,7 +7,7 @@ use std::sync::Arc;
 use serde::Serialize;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::queue::preview;
+use windlass_core::requests::preview;
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, JobView, Request, Response, body};
 
 use super::fake_output::FakeOutput;

@@ -1,8 +1,7 @@
 //! Keeps the output of one job of a [`Fake`](super::Fake), by the rules of the server.
 
 use windlass_core::job::{JobState, Payload};
-use windlass_core::output::stored::{OutputTip, write_progress};
-use windlass_core::output::{JobProgress, OutputContent, OutputHead, Run};
+use windlass_core::output::{JobProgress, OutputContent, OutputHead, Run, write_progress};
 use windlass_core::requests::calls::{EmitOutput, FollowedJob, OutputPage};
 use windlass_core::wire::Token;
 
@@ -10,7 +9,8 @@ use windlass_core::wire::Token;
 pub(super) struct FakeOutput {
     head: OutputHead,
     events: Vec<OutputContent>,
-    tip: OutputTip,
+    last_progress: Option<String>,
+    end: Option<JobState>,
     /// The number of runs. A test may run the same attempt twice, so their tokens do not tell them apart.
     runs: u64,
     /// The reports that were sent with the output.
@@ -19,7 +19,7 @@ pub(super) struct FakeOutput {
 
 impl FakeOutput {
     pub(super) fn begin_run(&mut self) {
-        (self.runs, self.tip.end) = (self.runs + 1, None);
+        (self.runs, self.end) = (self.runs + 1, None);
     }
 
     fn run(&self, has_steps: bool) -> Run {
@@ -28,7 +28,7 @@ impl FakeOutput {
 
     pub(super) fn emit(&mut self, call: EmitOutput, has_steps: bool) {
         if let Some((offset, progress)) = self.head.emit(self.run(has_steps), call.index, call.events, true) {
-            self.tip.progress = Some(write_progress(offset, &progress).into());
+            self.last_progress = Some(write_progress(offset, &progress));
             self.progress.push((progress.percent, progress.message));
         }
     }
@@ -36,7 +36,7 @@ impl FakeOutput {
     pub(super) fn set_progress(&mut self, percent: u8, message: String) {
         // Such a report precedes the output of its run, but the fake may get it later.
         if self.progress.is_empty() {
-            self.tip.progress = Some(write_progress(0, &JobProgress::new(percent, message, None)).into());
+            self.last_progress = Some(write_progress(0, &JobProgress::new(percent, message, None)));
         }
     }
 
@@ -48,14 +48,14 @@ impl FakeOutput {
         if state == Some(JobState::Succeeded) {
             self.head.succeed(self.run(false));
         }
-        self.tip.end = state.map(Some);
+        self.end = state;
     }
 
     pub(super) fn read(&mut self, reader: &FollowedJob) -> OutputPage {
         self.events.extend(self.head.take_events());
-        self.tip.offset = self.head.end();
         let mut page = OutputPage::at(reader.offset);
         page.extend(0, self.events.clone());
-        self.tip.complete(page, reader)
+        page.complete(reader, self.last_progress.as_deref(), self.end.map(Some));
+        page
     }
 }

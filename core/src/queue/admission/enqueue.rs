@@ -13,7 +13,7 @@ use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::queue::storage::split::check_enqueue_size;
 
 use crate::id::{JobId, RequestId};
-use crate::job::{Chunk, ChunkIds, DeletedBitmap, Job, JobSpec};
+use crate::job::{Chunk, ChunkIds, DeletedBitmap, Job, JobSpec, accepted};
 use crate::limits;
 use crate::queue::Lookup;
 use crate::queue::storage::unflushed::UnflushedState;
@@ -286,21 +286,6 @@ impl Queue {
 /// Whether two jobs agree in all properties that decide their lane.
 fn share_a_lane(a: &Job, b: &Job) -> bool {
     a.group() == b.group() && a.priority == b.priority && a.kind == b.kind && a.needs().eq(b.needs())
-}
-
-/// Creates a new job from its specification.
-pub(crate) fn accepted(now: Now, id: JobId, mut spec: JobSpec) -> Job {
-    Job {
-        redelivers: spec.settle_redeliver(),
-        id,
-        kind: spec.kind,
-        payload: spec.payload,
-        priority: spec.priority,
-        enqueued_at: now.wall,
-        run_at: spec.run_at.after(now.wall),
-        options: spec.options,
-        past: None,
-    }
 }
 
 impl ChunkShape {

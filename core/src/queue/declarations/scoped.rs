@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{DENIED, Mode};
+use super::{DENIED, Mode, done, skipped};
 use crate::limits::{GROUP_LIMITS_MAX, KIND_LIMITS_MAX};
 use crate::queue::effect::Refusal;
 use crate::queue::groups::check_pattern;
@@ -112,7 +112,7 @@ impl Table {
             Mode::Apply | Mode::Operate => None,
             // The stored setting stays, but has the declared effect.
             _ if current == next && (mode == Mode::Compare || is_from_operator) => {
-                return DeclarationResult::done(subject, false);
+                return done(subject, false);
             }
             Mode::Compare => Some(DENIED),
             Mode::Start if current.at_once == Some(0) && next.at_once != Some(0) => {
@@ -130,7 +130,7 @@ impl Table {
             if !is_same || mode == Mode::Operate {
                 self.change(name, wanted);
             }
-            return DeclarationResult::done(subject, !is_same);
+            return done(subject, !is_same);
         };
         // A limit that an operator has removed from the declared ones counts as stored.
         let removed = if own.is_empty() { own } else { last };
@@ -139,7 +139,7 @@ impl Table {
             self.change(name, with_missing(own, current, wanted));
             is_missing = false;
         }
-        DeclarationResult::skipped(subject, cause, is_missing)
+        skipped(subject, cause, is_missing)
     }
 
     fn change(&mut self, name: &str, limits: GroupSetting) {

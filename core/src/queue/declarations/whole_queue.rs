@@ -2,7 +2,7 @@
 
 use serde_json::Value;
 
-use super::{DENIED, Mode};
+use super::{DENIED, Mode, done, skipped};
 use crate::job::JobState;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::calls::{DeclarationResult, DeclareQueue};
@@ -50,7 +50,7 @@ fn store_one(
     let has_changed = before.iter().zip(&after).any(|(old, new)| old.value != new.value);
     after.retain(|it| wanted.get(&it.name).is_some_and(|value| *value != it.value));
     if after.is_empty() {
-        return DeclarationResult::done(subject, has_changed);
+        return done(subject, has_changed);
     }
     // A limit that an operator has removed counts as stored.
     let is_missing = declared.at_once.is_some()
@@ -60,7 +60,7 @@ fn store_one(
         Vec::from_iter(after.iter().map(|it| format!("{} {}", it.name, shown(&it.value)))).join(", ");
     let cause =
         if mode == Mode::Compare { DENIED } else { harm.unwrap_or("an operator has set another value") };
-    DeclarationResult::skipped(subject, &format!("{cause} (stored: {stored})"), is_missing)
+    skipped(subject, &format!("{cause} (stored: {stored})"), is_missing)
 }
 
 /// Removes the members that would delete jobs or end a drain, and returns the reason if there are any.

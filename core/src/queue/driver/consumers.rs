@@ -18,10 +18,7 @@ use crate::limits;
 use crate::queue::{Command, Length, NewJobs, QueueOutput};
 use crate::time::{Now, Timestamp};
 use crate::wire::Token;
-
-/// The expiry of a [published](super::Op::Publish) job with a time to live of 0. The job is offered to the
-/// consumers when it reaches its queue, however long that takes, and expires if none of them has credit.
-pub const EXPIRES_ON_ARRIVAL: Timestamp = Timestamp(0);
+use windlass_protocol::routing::EXPIRES_ON_ARRIVAL;
 
 /// A subscriber to which the queue pushes jobs, as far as its credit allows. Job sizes are measured by
 /// [`Job::weight`].

@@ -59,11 +59,6 @@ pub(crate) fn declared_settings_key(queue: QueueNo) -> Bytes {
     of_queue(region::QUEUE_NOTES, queue, &[b"d"])
 }
 
-/// Whether this is the [`retention_key`] of some queue.
-pub(crate) fn is_retention_key(key: &[u8]) -> bool {
-    key.len() == retention_key(0).len() && matches!(key, [region::LIMITS, .., b'h'])
-}
-
 /// Key of the retention of a queue.
 pub(crate) fn retention_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"h"])

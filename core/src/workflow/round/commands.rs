@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 
 use bytes::Bytes;
 use serde_json::value::RawValue;
-use sha2::{Digest, Sha256};
 
 use super::{Opened, Round};
 use crate::access::QueuePattern;
-use crate::id::{JobId, QueueName, WorkflowId};
+use crate::id::{QueueName, WorkflowId};
 use crate::job::{JobSpec, Payload};
 use crate::limits;
 use crate::requests::{
@@ -20,7 +19,7 @@ use crate::store::versioned::{decode, encode};
 use crate::store::{ReadError, Write};
 use crate::time::Timestamp;
 use crate::workflow::record::{ParentSignal, Phase, Workflow};
-use crate::workflow::{end_signal_name, keys};
+use crate::workflow::{child_name, end_signal_name, keys};
 
 /// A command for the coordinator. The answers are those of the corresponding requests.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -140,23 +139,6 @@ impl WorkflowCommand {
 }
 
 pub(super) type Answer = Result<Response, ApiError>;
-
-fn hex(hash: Sha256, bytes: usize) -> String {
-    hash.finalize().iter().take(bytes).map(|byte| format!("{byte:02x}")).collect()
-}
-
-/// Returns the start of the names of the workflows that a job has started. The hash separates jobs that have
-/// the same id.
-pub(in crate::workflow) fn children_prefix(queue: &QueueName, job: JobId, enqueued_at: Timestamp) -> String {
-    let hash = Sha256::new().chain_update(enqueued_at.0.to_be_bytes()).chain_update(queue.as_str());
-    format!("{job}.{}.", hex(hash, 4))
-}
-
-/// Returns the name of the workflow that a job starts for its wait `step`.
-#[must_use]
-pub fn child_name(queue: &QueueName, job: JobId, enqueued_at: Timestamp, step: &str) -> String {
-    children_prefix(queue, job, enqueued_at) + &hex(Sha256::new().chain_update(step), 8)
-}
 
 impl<S: Reads + ?Sized> Round<'_, S> {
     pub(super) fn execute(&mut self, command: WorkflowCommand) -> Result<Answer, ReadError> {

@@ -3,7 +3,6 @@
 use bytes::Bytes;
 
 use super::Round;
-use super::commands::children_prefix;
 use super::descendants::ParentEnd;
 use crate::ends::{self, EndRecord, JobEnd, Outcome};
 use crate::id::QueueName;
@@ -12,6 +11,7 @@ use crate::store::ReadError;
 use crate::store::keys::QueueNo;
 use crate::store::reads::{Reads, each_pair};
 use crate::store::versioned::encode;
+use crate::workflow::children_prefix;
 use crate::workflow::keys;
 
 impl<S: Reads + ?Sized> Round<'_, S> {

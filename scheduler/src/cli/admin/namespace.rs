@@ -266,7 +266,7 @@ async fn set(
 
 async fn get(server: &Server, name: &NamespaceName, out: Output) -> Result<(), CliError> {
     let view = find(server, name).await?;
-    let view = view.ok_or_else(|| CliError::api(&windlass_core::namespace::no_namespace(name)))?;
+    let view = view.ok_or_else(|| CliError::api(&windlass_core::requests::no_namespace(name)))?;
     if out.json { out.json_value(&view) } else { show(&view, out) }
 }
 

@@ -8,7 +8,7 @@ use serde_json::json;
 use windlass_core::id::QueueName;
 use windlass_core::job::{GROUP, JobSpec, Payload};
 use windlass_core::requests::{GroupLimits, GroupsView, Request, ScheduleView};
-use windlass_core::schedule::{BadSchedule, CatchUp, ScheduleSpec, When};
+use windlass_core::schedule::{BadSchedule, CatchUp, ScheduleSpec, When, validate_in};
 use windlass_core::shown::{shell_word, shown};
 
 use super::crontab_file::{Entry, REBOOT, parse, word};
@@ -98,7 +98,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
     let mut stored = BTreeMap::from_iter(stored.into_iter().map(|it| (it.spec.name.clone(), it.spec)));
     let (zones, mut has_limit) = (Zones::of_system().database, args.dry_run);
     for Line { number: line, mut spec, .. } in args.named(specs, &stored) {
-        if matches!(spec.validate_in(value::now(), &zones), Err(BadSchedule::Never)) {
+        if matches!(validate_in(&spec, value::now(), &zones), Err(BadSchedule::Never)) {
             report.notes.insert(format!("line {line} is left out, because no day matches its times"));
             continue;
         }
@@ -122,7 +122,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
                 twin.name, twin.queue
             ));
         }
-        if let Err(error) = spec.validate_in(value::now(), &zones) {
+        if let Err(error) = validate_in(&spec, value::now(), &zones) {
             report.refused.push(format!("line {line}: {error}"));
             continue;
         }

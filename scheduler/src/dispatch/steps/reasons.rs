@@ -4,7 +4,8 @@ use windlass_core::access::Grant;
 use windlass_core::job::waits_in;
 use windlass_core::limits;
 use windlass_core::requests::JobView;
-use windlass_core::step::{StepFailure, suspended_at};
+use windlass_core::requests::suspended_at;
+use windlass_core::step::StepFailure;
 use windlass_core::workflow::END_SIGNAL_PREFIX;
 
 use super::owner_of;

@@ -7,7 +7,7 @@
 
 use windlass_core::limits::{STREAM_CONSUMER_NAME_BYTES_MAX, STREAM_CONSUMERS_MAX};
 use windlass_core::requests::{ApiError, ErrorCode, StreamConsumer, StreamStart};
-use windlass_core::stream::{Position, Reader, StreamNo};
+use windlass_core::stream::{Position, Reader, StreamNo, consumer_view};
 
 use super::deleted;
 use crate::queue::unwritten;
@@ -81,7 +81,7 @@ impl Router {
             };
             let write = reader.write(stream, Some(position));
             logs.set_position(stream, reader, Some(position));
-            (StreamConsumer::of(name, position, bounds, now), self.submit_in_order(write))
+            (consumer_view(name, position, bounds, now), self.submit_in_order(write))
         };
         written.await.map(|()| view)
     }

@@ -1,5 +1,5 @@
 //! Copies the core's sources into the build directory and injects the bugs from `src/plants.rs` into the
-//! copy.
+//! copy. The protocol crate becomes the module `protocol` of the copy, because it has some rules too.
 //!
 //! The core itself is never modified. Whitespace is ignored when searching for the text to replace. If that
 //! text does not occur exactly once in its file, the bug is skipped and listed in `stale.rs`, which fails the
@@ -17,15 +17,18 @@ use plants::Plant;
 /// The placeholder that an injected bug uses in its code. It is replaced with a check of whether that bug is
 /// enabled.
 const SWITCH: &str = "PLANTED";
+/// The sources of the protocol crate, relative to those of the core.
+const PROTOCOL: &str = "../protocol/src";
 
 fn main() {
     let here = PathBuf::from(env::var_os("CARGO_MANIFEST_DIR").expect("cargo sets CARGO_MANIFEST_DIR"));
-    let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR"));
+    let out = PathBuf::from(env::var_os("OUT_DIR").expect("cargo sets OUT_DIR")).join("src");
     let core = here.join("../../../../core/src");
-    println!("cargo::rerun-if-changed={}", core.display());
+    println!("cargo::rerun-if-changed={}", core.join("..").display());
     println!("cargo::rerun-if-changed=src");
     println!("cargo::rerun-if-changed=build.rs");
-    copy(&core, &out);
+    copy(&core, &out, ("windlass_protocol::", "crate::protocol::"));
+    copy(&core.join(PROTOCOL), &out.join(PROTOCOL), ("crate::", "crate::protocol::"));
     let plants = plants::all();
     let stale: Vec<String> = plants
         .iter()
@@ -33,21 +36,22 @@ fn main() {
         .filter_map(|(number, plant)| set(&core, &out, number, plant).err())
         .collect();
     fs::write(out.join("stale.rs"), format!("&{stale:?}")).expect("stale.rs can be written");
-    root(&out.join("lib.rs"));
+    root(&out.join("lib.rs"), &out.join(PROTOCOL).join("lib.rs"));
 }
 
-/// Copies a folder of sources.
-fn copy(from: &Path, to: &Path) {
+/// Copies a folder of sources, and replaces the beginning of some paths in them.
+fn copy(from: &Path, to: &Path, (old, new): (&str, &str)) {
     fs::create_dir_all(to).expect("the output directory can be created");
     for entry in fs::read_dir(from).expect("the core's sources can be listed") {
         let path = entry.expect("a readable entry").path();
         let copied = to.join(path.file_name().expect("an entry has a name"));
         if path.is_dir() {
-            copy(&path, &copied);
+            copy(&path, &copied, (old, new));
         } else {
             // Disable the core's unit tests in the copy.
             let text = fs::read_to_string(&path)
                 .expect("the source file is UTF-8")
+                .replace(old, new)
                 .replace("#[cfg(test)]", "#[cfg(any())]");
             fs::write(&copied, text).expect("the copy can be written");
         }
@@ -106,10 +110,11 @@ fn places(text: &str, find: &str) -> Vec<Range<usize>> {
 }
 
 /// Removes inner doc comments and inner attributes from the crate root, because `include!` does not allow
-/// them.
-fn root(path: &Path) {
+/// them, and declares the module `protocol`.
+fn root(path: &Path, protocol: &Path) {
     let text = fs::read_to_string(path).expect("the crate root can be read");
     let kept: Vec<&str> =
         text.lines().filter(|line| !line.starts_with("//!") && !line.starts_with("#![")).collect();
-    fs::write(path, kept.join("\n")).expect("the crate root can be written");
+    fs::write(path, format!("{}\n#[path = {protocol:?}]\npub mod protocol;\n", kept.join("\n")))
+        .expect("the crate root can be written");
 }

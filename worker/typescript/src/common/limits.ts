@@ -6,7 +6,7 @@ import { type Duration, milliseconds, parseDuration } from "./duration.js";
 import { byteLength, isObject, type JsonOptions, toJson } from "./json.js";
 import { sum } from "./lists.js";
 
-// These limits are those of `core/src/limits.rs`.
+// These limits are those of `core/protocol/src/limits.rs`.
 export const DELAY_MS_MAX = 10 * 366 * 86_400_000;
 export const UNIQUE_KEY_BYTES_MAX = 1_024;
 const KIND_BYTES_MAX = 255;

@@ -10,4 +10,4 @@
 pub mod planted;
 pub mod plants;
 
-include!(concat!(env!("OUT_DIR"), "/lib.rs"));
+include!(concat!(env!("OUT_DIR"), "/src/lib.rs"));

@@ -5,7 +5,7 @@ use std::cell::Cell;
 use crate::plants;
 
 /// An error message for each bug that could not be injected because the core has changed.
-pub const STALE: &[&str] = include!(concat!(env!("OUT_DIR"), "/stale.rs"));
+pub const STALE: &[&str] = include!(concat!(env!("OUT_DIR"), "/src/stale.rs"));
 
 /// The value of `ON` when no bug is enabled.
 const NONE: usize = usize::MAX;

@@ -1,4 +1,4 @@
-"""The server's rules for a job, from `core/src/limits.rs`.
+"""The server's rules for a job, from `core/protocol/src/limits.rs`.
 
 The server sees a job of a transaction only after the commit, when it cannot report a mistake to the caller. These
 checks must never be stricter than the server's, except that they refuse a job that expires before it is due.

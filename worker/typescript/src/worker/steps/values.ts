@@ -3,7 +3,7 @@
 import { byteLength, quote, stringifyExactly } from "../../common.js";
 import type { Forget, StepBackend, StepJson } from "./step-backend.js";
 
-// Every run loads all steps. These limits are those of `core/src/limits.rs`.
+// Every run loads all steps. These limits are those of `core/protocol/src/limits.rs`.
 const STEPS_MAX = 10_000;
 const STEPS_BYTES_MAX = 64 * 1024 * 1024;
 

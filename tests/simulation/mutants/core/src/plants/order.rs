@@ -30,7 +30,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "Jitter shortens the retry delay instead of lengthening it.",
         caught_by: &["never early"],
         edits: &[Edit {
-            file: "retry.rs",
+            file: "../protocol/src/retry.rs",
             find: "wait.saturating_add(u64::try_from(extra).unwrap_or(u64::MAX))",
             plant: "if PLANTED { wait.saturating_sub(u64::try_from(extra).unwrap_or(u64::MAX)) }\n\
                     else { wait.saturating_add(u64::try_from(extra).unwrap_or(u64::MAX)) }",

@@ -1,0 +1,295 @@
+//! Defines the requests and responses that the native protocol, the HTTP API, the dashboard and the CLI
+//! share.
+//!
+//! JSON keys of the HTTP API are the serde names of these types. Times in JSON are milliseconds since the
+//! epoch.
+
+pub mod body;
+pub mod calls;
+mod deletion;
+mod errors;
+mod full_view;
+mod http_workers;
+pub mod jobs;
+pub mod leases;
+mod older_clients;
+#[cfg(feature = "openapi")]
+mod openapi;
+pub mod queues;
+mod request;
+mod routing;
+pub mod schedules;
+mod server;
+mod value;
+pub(crate) mod versions;
+mod view;
+mod workflows;
+
+use std::collections::BTreeMap;
+
+use bincode::{Decode, Encode};
+use serde::{Deserialize, Serialize};
+
+pub use deletion::{Deletion, DeletionCount};
+pub use errors::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, RetryAdvice};
+pub use full_view::FullView;
+pub use http_workers::{
+    FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkOptions, WorkRequest, WorkResponse,
+    worker_from_text, worker_to_text,
+};
+pub use jobs::act::JobAct;
+pub use jobs::bulk::{BulkAct, BulkSpec, BulkState, BulkView};
+pub use jobs::copy::{JobChanges, JobCopyRequest};
+pub use jobs::show::{preview, show, suspended_at};
+pub use jobs::steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};
+pub use jobs::summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
+pub use jobs::update::JobUpdate;
+pub use queues::group_setting::GroupSetting;
+pub use queues::length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
+pub use queues::limits::{
+    GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, QueueLimits, QueueLimitsView, StartRate,
+    WEIGHT_MAX, validate_path,
+};
+pub use queues::retention::{Retention, RetentionChange, RetentionView};
+pub use queues::setting_sources::DeclaredSettings;
+pub use queues::setting_sources::{SettingSource, SourcedSetting};
+pub use queues::settings::{
+    QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsView,
+};
+pub use request::Request;
+pub use routing::declarations::{DECLARATIONS_MAX, Declaration, Declared};
+pub use routing::messages::{
+    Binding, BindingView, EVENTS_EXCHANGE, ExchangeKind, ExchangeView, Publish, Published, QueueEvents,
+    QueueRoutingView, ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE, topic_matches,
+};
+pub use routing::streams::{
+    IncarnationPage, PublishMany, PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage,
+    StreamPage, StreamRead, StreamStart, StreamSubscription, StreamView,
+};
+pub use schedules::firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
+pub use server::backup::{BackupPart, BackupStatus, BackupView, RestoreRecords, RestoreSpec};
+pub use server::choice::{choose_namespace, no_namespace};
+pub use server::cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
+pub use server::free_slots::FreeSlots;
+pub use server::namespaces::{NamespaceChange, NamespaceFigures, NamespaceView};
+pub use server::outbox::{OutboxView, RefusedRow};
+pub use server::series::{
+    Annotation, FailureSeries, KindSeries, Percentiles, QueueTrend, SeriesPoint, SeriesQuery, SeriesView,
+};
+pub use server::status::{Alert, AlertCode, ConnectionView, QueueStatus};
+pub use server::tokens::{AccessTokenSpec, AccessTokenView, AuditEntry, AuditPage, CreatedAccessToken};
+pub use server::usage::{SizedQueue, Usage};
+pub use view::{
+    AttemptView, HistoryPoint, JobView, NodeView, Overview, PayloadJson, QueueView, ScheduleView, WorkerJob,
+    WorkerView, base64,
+};
+pub use workflows::{
+    BatchAdded, BatchAddition, BatchCounts, Edge, EdgeKind, NodeRef, NodeResults, NodeSpec, NodeWork,
+    ParentSpec, WorkflowCounts, WorkflowNode, WorkflowNodeState, WorkflowOptions, WorkflowPage,
+    WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowStarted, WorkflowState, WorkflowSummary,
+    WorkflowView,
+};
+
+pub use crate::failure::FailureId;
+pub use crate::store::disk::DiskSpace;
+
+use crate::id::{JobId, QueueName};
+use crate::job::JobState;
+
+/// Accepts JSON as other languages write it, with unpaired surrogates in strings and with whole numbers such
+/// as `5.0`.
+pub mod json {
+    pub use crate::json::{Millis, millis, syntax, unescaped, whole, without_lone_surrogates};
+}
+
+/// Selects a page of jobs by queue, state and kind.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct JobQuery {
+    /// Selects only jobs of this queue.
+    pub queue: Option<QueueName>,
+    /// Selects only jobs in this state. By default all states are listed, in the order of [`JobState::ALL`].
+    pub state: Option<JobState>,
+    /// Selects only jobs of this kind.
+    pub kind: Option<String>,
+    /// The value of [`JobPage::next`] from the previous page.
+    pub cursor: Option<String>,
+    /// The page size, from 1 to [`crate::limits::PAGE_MAX`]. Defaults to 50.
+    pub limit: Option<u32>,
+}
+
+/// Selects a page of jobs with a [filter](crate::filter).
+#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
+pub struct JobSearch {
+    /// The filter. An empty filter matches all jobs.
+    pub filter: String,
+    /// The value of [`JobPage::next`] from the previous page.
+    pub cursor: Option<String>,
+    /// The page size, from 1 to [`crate::limits::PAGE_MAX`]. Defaults to 50.
+    pub limit: Option<u32>,
+}
+
+/// The response to a request.
+#[derive(Debug, Clone, PartialEq, Encode, Decode, Serialize)]
+#[serde(untagged)]
+pub enum Response {
+    /// One entry per job, in the order of the request.
+    Enqueued(Vec<Enqueued>),
+    /// A job.
+    Job(Box<JobView>),
+    /// A page of jobs.
+    Jobs(JobPage),
+    /// Success.
+    Done {
+        /// Number of changed objects.
+        count: u64,
+    },
+    /// Queues, sorted by name.
+    Queues(Vec<QueueView>),
+    /// Workers, sorted by name.
+    Workers(Vec<WorkerView>),
+    /// The totals, rates and history of the node.
+    Overview(Box<Overview>),
+    /// A schedule.
+    Schedule(Box<ScheduleView>),
+    /// Schedules, sorted by name.
+    Schedules(Vec<ScheduleView>),
+    /// A bulk operation.
+    Bulk(Box<BulkView>),
+    /// Bulk operations, newest first.
+    Bulks(Vec<BulkView>),
+    /// A new access token.
+    TokenMade(Box<CreatedAccessToken>),
+    /// Access tokens, sorted by name.
+    Tokens(Vec<AccessTokenView>),
+    /// A page of the audit log.
+    Audit(AuditPage),
+    /// The cluster.
+    Cluster(Box<ClusterView>),
+    /// A message was published.
+    Published(Published),
+    /// Exchanges, sorted by name.
+    Exchanges(Vec<ExchangeView>),
+    /// Bindings, sorted by queue.
+    Bindings(Vec<BindingView>),
+    /// The limits of a queue.
+    QueueLimits(QueueLimitsView),
+    /// The final job states for which a queue publishes an event.
+    QueueEvents(QueueEvents),
+    /// The groups of a queue.
+    Groups(GroupsView),
+    /// The bindings and declared settings of a queue.
+    QueueRouting(Box<QueueRoutingView>),
+    /// The outboxes that the server reads.
+    Outboxes(Vec<OutboxView>),
+    /// The length of a queue and its length limits.
+    QueueLength(LengthView),
+    /// The retention of a queue.
+    Retention(Box<RetentionView>),
+    /// A backup was started.
+    Backup(BackupView),
+    /// A part of a backup's archive.
+    BackupPart(BackupPart),
+    /// A namespace.
+    Namespace(Box<NamespaceView>),
+    /// Namespaces: `default`, then the others sorted by name.
+    Namespaces(Vec<NamespaceView>),
+    /// A queue.
+    Queue(Box<QueueStatus>),
+    /// The jobs that match a filter.
+    Summary(Box<JobSummary>),
+    /// The causes for which jobs have failed.
+    Failures(Box<FailureList>),
+    /// A part of the history.
+    Series(Box<SeriesView>),
+    /// Alerts, most urgent first.
+    Alerts(Vec<Alert>),
+    /// Open connections, oldest first.
+    Connections(Vec<ConnectionView>),
+    /// A workflow was started.
+    WorkflowStarted(WorkflowStarted),
+    /// A workflow.
+    Workflow(Box<WorkflowView>),
+    /// A page of workflows.
+    Workflows(WorkflowPage),
+    /// A page of the results of a node.
+    NodeResults(NodeResults),
+    /// Jobs were added to a batch.
+    BatchAdded(BatchAdded),
+    /// A step or signal of a job.
+    Step(Box<StepView>),
+    /// A page of the steps and signals of a job.
+    Steps(StepPage),
+    /// A signal was stored.
+    SignalSent(SignalSent),
+    /// The latest firings of a schedule.
+    Firings(FiringList),
+    /// The outcome of each declaration, in the order of the request.
+    Declared(Vec<Declared>),
+    /// Several messages were published.
+    PublishedMany(PublishedMany),
+    /// A stream.
+    Stream(Box<StreamView>),
+    /// Streams, sorted by name.
+    Streams(Vec<StreamView>),
+    /// A page of a stream.
+    StreamPage(StreamPage),
+    /// A consumer of a stream.
+    StreamConsumer(Box<StreamConsumer>),
+    /// The settings of a queue.
+    QueueSettings(Box<SettingsView>),
+    /// The defaults for new queues.
+    QueueDefaults(Box<QueueDefaults>),
+    /// The size and the quota of the namespace.
+    Usage(Box<Usage>),
+    /// The numbers of workflows.
+    WorkflowCounts(WorkflowCounts),
+    /// A page of a stream, with the stream's incarnation.
+    IncarnationPage(IncarnationPage),
+    /// The counts of the items that a deletion would remove.
+    DeletionCount(DeletionCount),
+    /// The names of nodes or databases.
+    Names(Vec<String>),
+    /// Positions in [`Request::WaitJobs`], each with the ended job or the reason why it cannot be awaited.
+    EndedJobs(Vec<(u32, Result<Box<JobView>, ApiError>)>),
+    /// The form in which protocol 5 carries namespaces and streams. The client library unwraps it.
+    #[serde(skip)]
+    FullView(FullView),
+    /// The result of a call.
+    Output(calls::CallOutput),
+}
+
+/// The result of enqueueing one job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+pub struct Enqueued {
+    /// Id of the job.
+    pub id: JobId,
+    /// Whether a job with this id or [unique key](crate::unique) was already known, so that no second job was
+    /// created.
+    pub duplicate: bool,
+}
+
+impl Enqueued {
+    /// Clears the `duplicate` flag if it refers to `id`, which the client library generated itself. The
+    /// server can only have seen such an id in an earlier try of the same request, so the job is not a real
+    /// duplicate.
+    #[must_use]
+    pub fn for_generated(self, id: JobId) -> Enqueued {
+        Enqueued { duplicate: self.duplicate && self.id != id, ..self }
+    }
+}
+
+/// One page of jobs.
+#[derive(Debug, Clone, PartialEq, Default, Encode, Decode, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct JobPage {
+    /// The jobs.
+    pub jobs: Vec<JobView>,
+    /// The cursor for the next page, or `None` if this is the last page.
+    pub next: Option<String>,
+    /// The number of jobs that were scanned, including those that the filter excluded.
+    pub scanned: u64,
+}
+
+/// Number of jobs by state.
+pub type StateCounts = BTreeMap<JobState, u64>;

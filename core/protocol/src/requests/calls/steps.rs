@@ -1,0 +1,378 @@
+//! Defines the calls about the steps, waits and signals of jobs.
+
+use serde::{Deserialize, Serialize};
+
+use super::Arguments;
+use crate::access::Target;
+use crate::id::{JobId, QueueName};
+use crate::job::Payload;
+use crate::json::millis;
+use crate::requests::leases::LeaseRef;
+use crate::requests::{Forgotten, NodeRef, Request, StepView};
+use crate::time::Timestamp;
+
+/// The count in the response to a save if the job was cancelled and has asked to be woken. The usual count is
+/// 1. The worker should let the running steps finish, and then release the job for its compensation.
+pub const SAVED_AFTER_CANCELLATION: u64 = 2;
+/// The count in the response to a save if the job has kept its expiry time, and that time has passed.
+pub const SAVED_AFTER_EXPIRY: u64 = 3;
+
+/// Saves a step of a running job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SaveValue {
+    /// The job's lease.
+    pub lease: LeaseRef,
+    /// The name of the step.
+    pub name: String,
+    /// Any JSON value of up to 4 MiB.
+    #[serde(with = "json_payload")]
+    pub value: Payload,
+    /// The steps and waits to delete in the same commit, unless the value is unchanged.
+    pub forget: Option<Forgotten>,
+    /// Further waits to delete with `forget`. A signal with such a name stays, unless it was sent for a turn.
+    #[serde(default)]
+    pub abandon: Vec<String>,
+    /// A series that takes no further signals.
+    pub close: Option<String>,
+    /// Whether the job's attempts stay as they are. By default a new step resets them.
+    #[serde(default)]
+    pub keep_attempts: bool,
+    /// The earliest time that the step may get, in milliseconds since 1970. It gives the job the header
+    /// [`STEP_ORDER`](crate::job::STEP_ORDER).
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_before_ms: Option<Timestamp>,
+}
+
+impl SaveValue {
+    /// Creates the call without options.
+    #[must_use]
+    pub fn new(lease: LeaseRef, name: String, value: Payload) -> SaveValue {
+        SaveValue {
+            lease,
+            name,
+            value,
+            forget: None,
+            abandon: Vec::new(),
+            close: None,
+            keep_attempts: false,
+            not_before_ms: None,
+        }
+    }
+
+    /// Returns whether [`without_options`](SaveValue::without_options) would lose something.
+    #[must_use]
+    pub fn has_options(&self) -> bool {
+        self.keep_attempts || self.close.is_some() || !self.abandon.is_empty() || self.not_before_ms.is_some()
+    }
+
+    /// Returns the binary request, which has only `forget`, and which servers before 0.1.3 know too.
+    #[must_use]
+    pub fn without_options(self) -> Request {
+        let SaveValue { lease, name, value, .. } = self;
+        match self.forget.map(Box::new) {
+            Some(forgotten) => Request::SaveAndForget { lease, name, value, forgotten },
+            None => Request::SaveStep { lease, name, value },
+        }
+    }
+}
+
+impl Arguments for SaveValue {
+    fn target(&self) -> Target<'_> {
+        Target::Queue(&self.lease.queue)
+    }
+}
+
+/// Confirms that a value is saved.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct StepSaved {
+    /// Always 1.
+    pub count: u64,
+    /// Present if the job was cancelled and has asked to be woken. Let its running steps finish, and
+    /// then release it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled: bool,
+    /// Present if the job has `keep_expiry` and that time has passed. Release it instead of beginning a step.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub expired: bool,
+    /// The time of the step, in milliseconds since 1970. Present if the request had `not_before_ms`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub at: Option<Timestamp>,
+}
+
+impl StepSaved {
+    /// Converts the count that answers [`Request::SaveStep`].
+    #[must_use]
+    pub fn of_count(count: u64) -> StepSaved {
+        StepSaved {
+            count: 1,
+            cancelled: count == SAVED_AFTER_CANCELLATION,
+            expired: count == SAVED_AFTER_EXPIRY,
+            at: None,
+        }
+    }
+}
+
+/// A wait of a running job. The first request with its name fixes its deadline.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct OpenWait {
+    /// The name of the wait, and of its signal unless there are `signals`.
+    pub name: String,
+    /// How long to wait, in milliseconds. Defaults to no limit.
+    #[serde(default, deserialize_with = "millis")]
+    pub timeout_ms: Option<u64>,
+    /// When the wait times out, in milliseconds since 1970. With `timeout_ms`, the earlier one applies.
+    pub until_ms: Option<Timestamp>,
+    /// Waits for the first of up to 16 signals. The value is then `{"signal", "value"}`.
+    #[serde(default)]
+    pub signals: Vec<String>,
+}
+
+impl OpenWait {
+    /// Creates a wait for the first of `signals`, or for its own name if there are none.
+    #[must_use]
+    pub fn new(name: String, signals: Vec<String>, timeout_ms: Option<u64>) -> OpenWait {
+        OpenWait { name, timeout_ms, until_ms: None, signals }
+    }
+
+    /// Returns the deadline of the wait if it begins `now`. It may have passed.
+    #[must_use]
+    pub fn deadline(&self, now: Timestamp) -> Option<Timestamp> {
+        self.timeout_ms.map(|ms| now.plus_ms(ms)).into_iter().chain(self.until_ms).min()
+    }
+}
+
+/// Returns those of a running job's waits that have ended, or suspends the job until one does.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct AwaitAny {
+    /// The job's lease.
+    pub lease: LeaseRef,
+    /// 1 to 256 waits with different names.
+    pub waits: Vec<OpenWait>,
+    /// Whether the job's attempts stay as they are. By default a suspension resets them.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub keep_attempts: bool,
+    /// As in [`CheckWaits`].
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub not_before_ms: Option<Timestamp>,
+}
+
+impl AwaitAny {
+    /// Creates the call.
+    #[must_use]
+    pub fn new(lease: LeaseRef, waits: Vec<OpenWait>) -> AwaitAny {
+        AwaitAny { lease, waits, keep_attempts: false, not_before_ms: None }
+    }
+}
+
+impl Arguments for AwaitAny {
+    fn target(&self) -> Target<'_> {
+        Target::Queue(&self.lease.queue)
+    }
+}
+
+/// The waits that have ended.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct EndedWaits {
+    /// The waits in the order of their ends, or only the first ones if their values are large. If there is
+    /// none, the job is suspended and its lease has ended.
+    pub ended: Vec<StepView>,
+}
+
+/// Begins waits of a running job, and returns those that have ended. The job keeps its lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct CheckWaits {
+    /// The job's lease.
+    pub lease: LeaseRef,
+    /// 1 to 256 waits with different names.
+    pub waits: Vec<OpenWait>,
+    /// The earliest time that a new wait may get, in milliseconds since 1970. A wait that has not ended will
+    /// end after this time. It gives the job the header [`STEP_ORDER`](crate::job::STEP_ORDER).
+    pub not_before_ms: Option<Timestamp>,
+}
+
+impl CheckWaits {
+    /// Creates the call.
+    #[must_use]
+    pub fn new(lease: LeaseRef, waits: Vec<OpenWait>, not_before_ms: Option<Timestamp>) -> CheckWaits {
+        CheckWaits { lease, waits, not_before_ms }
+    }
+}
+
+impl Arguments for CheckWaits {
+    fn target(&self) -> Target<'_> {
+        Target::Queue(&self.lease.queue)
+    }
+}
+
+/// The waits that have ended.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = EndedWaits))]
+pub struct CheckedWaits {
+    /// The waits in the order of their ends, or only the first ones if their values are large. If there is
+    /// none and the request may suspend the job, the job is suspended and its lease has ended.
+    pub ended: Vec<StepView>,
+    /// Present if the job was cancelled and has asked to be woken. Let its running steps finish, and
+    /// then release it.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub cancelled: bool,
+}
+
+/// Wakes a suspended job, because its handler has called a step or wait after the suspension. The job's
+/// header `windlass-late-calls` lists the names of the last such calls. Any other job is not changed.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct ReportLateCall {
+    /// The lease that the suspension has ended.
+    pub lease: LeaseRef,
+    /// The name of the step or wait.
+    pub name: String,
+}
+
+impl ReportLateCall {
+    /// Creates the call.
+    #[must_use]
+    pub fn new(lease: LeaseRef, name: String) -> ReportLateCall {
+        ReportLateCall { lease, name }
+    }
+}
+
+impl Arguments for ReportLateCall {
+    fn target(&self) -> Target<'_> {
+        Target::Queue(&self.lease.queue)
+    }
+}
+
+/// Whether a late call has woken its job.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct JobWoken {
+    /// 1 if the job was woken, or 0 if it was not suspended.
+    pub count: u64,
+}
+
+/// The job that gets a signal.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum Recipient {
+    /// A job, and its queue if that is known.
+    Job(JobId, Option<QueueName>),
+    /// The job of a node.
+    Node(NodeRef),
+}
+
+/// Sends a signal to a job.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[non_exhaustive]
+pub struct SendSignal {
+    /// The job.
+    pub to: Recipient,
+    /// The name of the signal.
+    pub name: String,
+    /// Any JSON value of up to 4 MiB.
+    #[serde(with = "json_payload")]
+    pub value: Payload,
+    /// The idempotency key. A signal with the same name and key is a duplicate, also in a later turn.
+    pub key: Option<String>,
+    /// The turn that the job must be in, such as `turns:3` or `shops:1@pages:7`. By default any turn takes
+    /// it.
+    pub turn: Option<String>,
+}
+
+impl SendSignal {
+    /// Creates the call for any turn.
+    #[must_use]
+    pub fn new(to: Recipient, name: String, value: Payload, key: Option<String>) -> SendSignal {
+        SendSignal { to, name, value, key, turn: None }
+    }
+
+    /// Returns the request without the key and the turn, which servers before 0.1.3 know too.
+    #[must_use]
+    pub fn without_options(self) -> Request {
+        let SendSignal { to, name, value, .. } = self;
+        match to {
+            Recipient::Job(id, queue) => Request::SignalJob { id, queue, name, value, replace: false },
+            Recipient::Node(node) => Request::SignalNode { node, name, value },
+        }
+    }
+}
+
+impl Arguments for SendSignal {
+    fn target(&self) -> Target<'_> {
+        match &self.to {
+            Recipient::Job(id, queue) => Target::Job(*id, queue.as_ref()),
+            // The queues of a workflow are checked when its record has been read.
+            Recipient::Node(_) => Target::Nothing,
+        }
+    }
+}
+
+/// Deletes the saved failures that have made jobs dead, so that a retry runs these steps again.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct ResetFailures {
+    /// Selects among the dead jobs, such as `kind:bill`.
+    pub filter: String,
+    /// The member `next` of the previous response.
+    pub cursor: Option<String>,
+}
+
+impl ResetFailures {
+    /// Selects the dead jobs that match a filter.
+    #[must_use]
+    pub fn new(filter: String) -> ResetFailures {
+        ResetFailures { filter, cursor: None }
+    }
+}
+
+impl Arguments for ResetFailures {
+    fn target(&self) -> Target<'_> {
+        Target::Nothing
+    }
+
+    fn details(&self) -> String {
+        format!("{:.400}", self.filter)
+    }
+}
+
+/// The result for one page of dead jobs.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct FailuresReset {
+    /// The number of jobs whose failure was deleted.
+    pub count: u64,
+    /// The cursor for the next request, or null after the last page.
+    pub next: Option<String>,
+}
+
+/// Embeds a payload in the JSON of a call without changing its text.
+mod json_payload {
+    use serde::{Deserialize, Deserializer, Serialize, Serializer};
+    use serde_json::value::RawValue;
+
+    use crate::job::Payload;
+    use crate::requests::PayloadJson;
+
+    pub(super) fn serialize<S: Serializer>(value: &Payload, out: S) -> Result<S::Ok, S::Error> {
+        PayloadJson(value).serialize(out)
+    }
+
+    pub(super) fn deserialize<'de, D: Deserializer<'de>>(from: D) -> Result<Payload, D::Error> {
+        Box::<RawValue>::deserialize(from).map(|json| Payload::json(json.get().to_owned()))
+    }
+}

@@ -1,0 +1,256 @@
+//! Defines the requests of HTTP workers. These workers have no permanent connection and can be written with
+//! curl.
+//!
+//! HTTP workers can do the same as workers on the native port: wait for jobs and fetch them, renew the leases
+//! of running jobs, and report results.
+
+use std::str::FromStr;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::URL_SAFE_NO_PAD;
+
+use crate::id::{InvalidName, JobId, QueueName, WorkerId};
+use crate::requests::leases::{Delivery, LeaseRef, ReportResult, Verdict};
+use crate::shown::is_plain_word;
+use crate::store::Epoch;
+use crate::store::token::Token;
+
+/// A lease and the worker that holds it.
+///
+/// The worker sends the lease as text in every request about the job. The text consists of the epoch, the
+/// delivery number, the worker and the queue, but not the job's id:
+/// `7.42.0f1e2d3c4b5a69788796a5b4c3d2e1f0.mail`.
+///
+/// ```
+/// use windlass_protocol::requests::HeldLease;
+/// let id = "01890a5d-ac96-774b-bcce-b302099a8057".parse().unwrap();
+/// let lease = HeldLease::from_text(id, "7.42.0f1e2d3c4b5a69788796a5b4c3d2e1f0.mail.eu/high").unwrap();
+/// assert_eq!((lease.lease.queue.as_str(), lease.lease.token.delivery), ("mail.eu/high", 42));
+/// assert_eq!(lease.to_text(), "7.42.0f1e2d3c4b5a69788796a5b4c3d2e1f0.mail.eu/high");
+/// assert!(HeldLease::from_text(id, "7.42.mail").is_err());
+/// ```
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct HeldLease {
+    /// The worker.
+    pub worker: WorkerId,
+    /// The lease.
+    pub lease: LeaseRef,
+}
+
+impl HeldLease {
+    /// Returns the text form of the lease.
+    #[must_use]
+    pub fn to_text(&self) -> String {
+        let Token { epoch, delivery } = self.lease.token;
+        let worker = uuid::Uuid::from_bytes(self.worker.0);
+        format!("{epoch}.{delivery}.{}.{}", worker.simple(), self.lease.queue.to_word())
+    }
+
+    /// Parses the text form of a lease for the job `id`.
+    ///
+    /// # Errors
+    /// [`InvalidName`] if the text is not a lease.
+    pub fn from_text(id: JobId, text: &str) -> Result<HeldLease, InvalidName> {
+        let broken =
+            || InvalidName("the lease is malformed; send it exactly as the fetch returned it".to_owned());
+        let mut parts = text.splitn(4, '.');
+        let mut next = || parts.next().ok_or_else(broken);
+        let epoch: Epoch = next()?.parse().map_err(|_| broken())?;
+        let delivery = next()?.parse().map_err(|_| broken())?;
+        let worker = worker_from_text(next()?).map_err(|_| broken())?;
+        let queue = QueueName::from_word(next()?).ok_or_else(broken)?;
+        Ok(HeldLease { worker, lease: LeaseRef { queue, id, token: Token { epoch, delivery } } })
+    }
+}
+
+impl QueueName {
+    /// Encodes the name for use inside a lease or a cursor, which scripts paste into JSON and shell commands
+    /// without quoting. A name that contains characters other than letters, digits and `_-.:/@` becomes `~`
+    /// followed by the name in Base64.
+    #[must_use]
+    pub fn to_word(&self) -> String {
+        match self.as_str() {
+            name if is_plain_word(name) => name.to_owned(),
+            name => format!("~{}", URL_SAFE_NO_PAD.encode(name)),
+        }
+    }
+
+    /// Reverses [`QueueName::to_word`]. Returns `None` if the word does not encode a valid name.
+    #[must_use]
+    pub fn from_word(word: &str) -> Option<QueueName> {
+        match word.strip_prefix('~') {
+            Some(encoded) => {
+                QueueName::new(std::str::from_utf8(&URL_SAFE_NO_PAD.decode(encoded).ok()?).ok()?).ok()
+            }
+            None => word.parse().ok(),
+        }
+    }
+}
+
+/// Formats a worker's id as a full UUID. The `Display` form is shortened.
+#[must_use]
+pub fn worker_to_text(worker: WorkerId) -> String {
+    uuid::Uuid::from_bytes(worker.0).to_string()
+}
+
+/// Parses a worker's id from a UUID.
+///
+/// # Errors
+/// [`InvalidName`] if the text is not a UUID.
+pub fn worker_from_text(text: &str) -> Result<WorkerId, InvalidName> {
+    uuid::Uuid::from_str(text).map(|uuid| WorkerId(*uuid.as_bytes())).map_err(|_| {
+        InvalidName(
+            "the worker id must be a UUID; use the one from the response to the worker's first fetch"
+                .to_owned(),
+        )
+    })
+}
+
+/// An HTTP worker's description of itself. All fields are optional.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+pub struct HttpWorkerInfo {
+    /// The worker's id. With `None`, the server generates an id and returns it in the response.
+    pub id: Option<WorkerId>,
+    /// A human-readable name.
+    pub name: String,
+    /// The host that the worker runs on.
+    pub host: String,
+    /// The worker's process id.
+    pub pid: u32,
+    /// Name and version of the client.
+    pub client: String,
+    /// The job kinds that the worker has handlers for. It receives only these kinds, or all kinds if the list
+    /// is empty.
+    pub kinds: Vec<String>,
+    /// The worker's labels. It does not receive jobs that need other labels.
+    pub labels: Vec<String>,
+}
+
+/// A request to fetch jobs.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct FetchJobs {
+    /// The worker.
+    pub worker: HttpWorkerInfo,
+    /// The queues with their weights. With `strict`, the weights are ignored and earlier queues go first.
+    pub queues: Vec<(QueueName, u32)>,
+    /// Whether a later queue is only served when all earlier ones are empty.
+    pub strict: bool,
+    /// The maximum number of jobs to fetch, from 1 to [`crate::limits::FETCH_JOBS_MAX`].
+    pub count: u32,
+    /// How long to wait for the first job. At most [`crate::limits::FETCH_WAIT_MS_MAX`].
+    pub wait_ms: u64,
+    /// How long a lease is valid without a heartbeat. Defaults to the node's lease time.
+    pub lease_ms: Option<u64>,
+}
+
+/// A request of an HTTP worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WorkRequest {
+    /// Fetch jobs. Answer: [`WorkResponse::Fetched`], empty after a timeout.
+    Fetch(FetchJobs),
+    /// Report the outcome of an attempt. Answer: [`WorkResponse::Reported`], when durable.
+    Report {
+        /// The lease.
+        lease: HeldLease,
+        /// The outcome of the attempt.
+        verdict: Verdict,
+    },
+    /// Renew the leases of running jobs, which must all belong to one worker. Answer:
+    /// [`WorkResponse::Standing`].
+    Heartbeat {
+        /// The leases, 1 to [`crate::limits::HEARTBEAT_LEASES_MAX`].
+        leases: Vec<HeldLease>,
+    },
+    /// Report progress, which also renews the lease. Answer: [`WorkResponse::Standing`] with this lease.
+    Progress {
+        /// The lease.
+        lease: HeldLease,
+        /// The progress in percent, from 0 to 100.
+        percent: u8,
+        /// A human-readable description of the progress.
+        message: String,
+    },
+    /// Unregister a worker that is shutting down. Its remaining jobs are delivered to other workers. Answer:
+    /// [`WorkResponse::Left`].
+    Leave {
+        /// The worker.
+        worker: WorkerId,
+    },
+    /// Report the outcomes of several attempts of one worker in one queue, which are committed together.
+    /// Answer: [`WorkResponse::ReportedMany`], when durable.
+    ReportMany {
+        /// The worker.
+        worker: WorkerId,
+        /// The queue.
+        queue: QueueName,
+        /// The job id, lease token and outcome of each attempt. At most [`crate::limits::HTTP_REPORTS_MAX`].
+        outcomes: Vec<(JobId, Token, Verdict)>,
+    },
+    /// Unregister a worker that has crashed, on behalf of its supervisor. Its jobs count as lost. Answer:
+    /// [`WorkResponse::Left`].
+    Lose {
+        /// The worker.
+        worker: WorkerId,
+        /// The reason, which is recorded in the history of each job.
+        reason: String,
+    },
+    /// A request of a worker that enforces the timeouts of its jobs itself. The server then accepts late
+    /// reports, and ends an attempt only [far beyond](crate::limits::TIMEOUT_OVERRUN_MS) its timeout.
+    SelfTimed(Box<WorkRequest>),
+}
+
+/// The optional parts of a [`WorkRequest`], whose released variants cannot gain fields.
+#[derive(Debug, Clone, PartialEq, Eq, Default)]
+#[non_exhaustive]
+pub struct WorkOptions {
+    /// The number of free slots to show while a [fetch](WorkRequest::Fetch) waits, if the worker asks for
+    /// fewer jobs than it has room for.
+    pub free_slots: u32,
+    /// The jobs that a [lost](WorkRequest::Lose) worker has started. Its other jobs are released. By default
+    /// all count as lost.
+    pub started: Option<Vec<JobId>>,
+}
+
+/// State of a lease.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum LeaseStatus {
+    /// The lease is valid.
+    Held,
+    /// The lease is valid, but the worker should cancel the job.
+    Cancelled,
+    /// The lease has ended, because another worker has the job or the job no longer exists.
+    Lost,
+}
+
+/// The response to an HTTP worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum WorkResponse {
+    /// The fetched jobs.
+    Fetched(Fetched),
+    /// Whether the report was accepted.
+    Reported(ReportResult),
+    /// The state of the leases in a heartbeat or progress report.
+    Standing {
+        /// The state of each lease, in the order of the request.
+        leases: Vec<LeaseStatus>,
+        /// How long the leases are valid from now, in milliseconds.
+        lease_ms: u64,
+    },
+    /// The worker has been unregistered.
+    Left,
+    /// Whether each report was accepted, in the order of the request.
+    ReportedMany(Vec<ReportResult>),
+}
+
+/// Jobs for a worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Fetched {
+    /// The worker's id, which it sends with its next requests.
+    pub worker: WorkerId,
+    /// The jobs.
+    pub jobs: Vec<Delivery>,
+    /// How long a lease is valid without a heartbeat.
+    pub lease_ms: u64,
+    /// How often to send a heartbeat.
+    pub heartbeat_ms: u64,
+}

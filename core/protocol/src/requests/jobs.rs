@@ -1,0 +1,12 @@
+//! Defines the requests and responses about jobs.
+
+pub(super) mod act;
+pub(super) mod bulk;
+pub(super) mod copy;
+pub(super) mod json;
+pub mod output;
+pub(super) mod read;
+pub(super) mod show;
+pub(super) mod steps;
+pub(super) mod summary;
+pub(super) mod update;

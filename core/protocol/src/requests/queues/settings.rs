@@ -1,0 +1,290 @@
+//! Defines the settings of a queue as one document, and the defaults for new queues.
+//!
+//! These types are sent as JSON on the native port too, so that later versions can add members.
+
+use std::collections::BTreeSet;
+
+use serde::de::{Error, IgnoredAny};
+use serde::{Deserialize, Deserializer, Serialize};
+
+use super::retention::present;
+use crate::job::JobState;
+use crate::requests::body::Object;
+use crate::requests::{
+    ApiError, ErrorCode, LengthLimits, QueueEvents, QueueLimits, Retention, RetentionChange, StartRate,
+    validate_path,
+};
+
+/// Implements the native encoding of a type as its JSON text.
+macro_rules! encode_as_json {
+    ($name:ty) => {
+        impl bincode::Encode for $name {
+            fn encode<E: bincode::enc::Encoder>(
+                &self,
+                out: &mut E,
+            ) -> Result<(), bincode::error::EncodeError> {
+                let text = serde_json::to_string(self);
+                text.map_err(|error| bincode::error::EncodeError::OtherString(error.to_string()))?.encode(out)
+            }
+        }
+
+        impl<C> bincode::Decode<C> for $name {
+            fn decode<D: bincode::de::Decoder<Context = C>>(
+                from: &mut D,
+            ) -> Result<Self, bincode::error::DecodeError> {
+                serde_json::from_str(&<String as bincode::Decode<C>>::decode(from)?)
+                    .map_err(|error| bincode::error::DecodeError::OtherString(error.to_string()))
+            }
+        }
+
+        bincode::impl_borrow_decode!($name);
+    };
+}
+pub(crate) use encode_as_json;
+
+/// All settings of a queue, except the limits of its groups and kinds.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = QueueSettings))]
+pub struct SettingsView {
+    /// Whether the queue delivers no jobs.
+    pub paused: bool,
+    /// The maximum number of jobs that run at the same time, or null for no limit.
+    pub at_once: Option<u32>,
+    /// The rate limit for starting jobs, or null for no limit.
+    pub rate: Option<StartRate>,
+    /// The maximum number of waiting jobs, or null for no limit.
+    pub max_length: Option<u64>,
+    /// The maximum total size of the payloads of the waiting jobs in bytes, or null for no limit.
+    pub max_bytes: Option<u64>,
+    /// The payload path from which new jobs get their group, or null.
+    pub group_by: Option<String>,
+    /// The final states for which the queue publishes an event.
+    #[cfg_attr(feature = "openapi", schema(value_type = Vec<crate::requests::openapi::EndState>, inline))]
+    pub events: BTreeSet<JobState>,
+    /// How long ended jobs are kept.
+    pub retention: RetentionSettings,
+    /// The arguments with which an AMQP client or a subscription has declared the queue, or null. They cannot
+    /// be changed through this document.
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
+    pub declared: Option<super::declared::QueueSettings>,
+    /// Each setting with its source. Servers before 0.1.3 send none.
+    pub sources: Vec<crate::requests::SourcedSetting>,
+}
+encode_as_json!(SettingsView);
+
+/// The retention in the settings of a queue.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct RetentionSettings {
+    /// How many finished jobs that are not stored on disk stay in memory until a restart.
+    pub finished_max: u32,
+    /// The retention times and the size limit.
+    #[serde(flatten)]
+    pub stored: Retention,
+}
+
+/// A change to the settings of a queue. A member that is left out stays as it is, and `null` restores its
+/// default.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = QueueSettingsChange))]
+pub struct SettingsChange {
+    /// Whether the queue delivers no jobs. Defaults to false.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub paused: Option<Option<bool>>,
+    /// The maximum number of jobs that run at the same time, across all workers. By default there is no
+    /// limit.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(minimum = 1))]
+    pub at_once: Option<Option<u32>>,
+    /// The rate limit for starting jobs, which is replaced as a whole. By default there is no limit.
+    #[serde(deserialize_with = "object", skip_serializing_if = "Option::is_none")]
+    pub rate: Option<Option<StartRate>>,
+    /// The maximum number of waiting jobs. By default there is no limit.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub max_length: Option<Option<u64>>,
+    /// The maximum total size of the payloads of the waiting jobs, in bytes. By default there is no limit.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub max_bytes: Option<Option<u64>>,
+    /// The payload path from which new jobs get their group, such as `customer.id`. By default there is none.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    pub group_by: Option<Option<String>>,
+    /// The final states for which the queue publishes an event. By default there are none.
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<crate::requests::openapi::EndState>>, inline))]
+    pub events: Option<Option<BTreeSet<JobState>>>,
+    /// The members of the retention to change. `null` restores all of them.
+    #[serde(deserialize_with = "object", skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Option<RetentionChange>>,
+    /// Lets a client send back the settings that it has read.
+    #[serde(deserialize_with = "read_only", skip_serializing)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
+    pub declared: Option<()>,
+    /// Ignored, so that a client can send back the settings that it has read.
+    #[serde(skip_serializing)]
+    #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<Object>>))]
+    pub sources: Option<Vec<serde_json::Value>>,
+    /// Whether an application declares these values, as at each of its starts. A setting that an operator has
+    /// changed then stays as it is. Servers before 0.1.3 refuse this.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub as_declaration: bool,
+}
+
+/// Like [`present`], but refuses a list, which serde would read as the members in their order.
+fn object<'de, T: Deserialize<'de>, D: Deserializer<'de>>(value: D) -> Result<Option<Option<T>>, D::Error> {
+    Ok(Some(Option::<Object<T>>::deserialize(value)?.map(|Object(member)| member)))
+}
+
+fn read_only<'de, D: Deserializer<'de>>(value: D) -> Result<Option<()>, D::Error> {
+    Option::<IgnoredAny>::deserialize(value)?
+        .map_or(Ok(None), |_| Err(D::Error::custom("the member \"declared\" is read-only; leave it out")))
+}
+
+fn parse<T: for<'de> Deserialize<'de>>(json: &str) -> Result<T, ApiError> {
+    serde_json::from_str(json)
+        .map(|Object(change)| change)
+        .map_err(|error| ApiError::new(ErrorCode::Invalid, format!("the settings: {error}")))
+}
+
+/// Returns the change that a `retention` member stands for.
+fn retention_change(member: Option<Option<RetentionChange>>) -> RetentionChange {
+    let reset =
+        RetentionChange::default().succeeded(None).cancelled(None).expired(None).dead(None).max_bytes(None);
+    member.map_or_else(RetentionChange::default, |change| {
+        change.unwrap_or(RetentionChange { finished_max: Some(None), ..reset })
+    })
+}
+
+impl SettingsChange {
+    /// Reads and checks the JSON of a change.
+    ///
+    /// # Errors
+    /// Returns `Invalid` for an unknown member or an invalid value.
+    pub fn from_json(json: &str) -> Result<SettingsChange, ApiError> {
+        let change: SettingsChange = parse(json)?;
+        change.validate().map(|()| change)
+    }
+
+    /// Returns the JSON that [`ChangeQueueSettings`](crate::requests::Request::ChangeQueueSettings) takes.
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        // Serialising plain data cannot fail.
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// Checks the new values.
+    ///
+    /// # Errors
+    /// Returns `Invalid` with the first value that is not allowed.
+    pub fn validate(&self) -> Result<(), ApiError> {
+        self.limits(QueueLimits::default()).validate()?;
+        self.group_by.iter().flatten().try_for_each(|path| validate_path(path))?;
+        QueueEvents { states: self.events.clone().flatten().unwrap_or_default() }.validate()?;
+        self.retention_change().validate()
+    }
+
+    /// Returns the concurrency and rate limits after this change.
+    #[must_use]
+    pub fn limits(&self, before: QueueLimits) -> QueueLimits {
+        QueueLimits {
+            at_once: self.at_once.unwrap_or(before.at_once),
+            rate: self.rate.unwrap_or(before.rate),
+        }
+    }
+
+    /// Returns the length limits after this change.
+    #[must_use]
+    pub fn length_limits(&self, before: LengthLimits) -> LengthLimits {
+        LengthLimits::new(
+            self.max_length.unwrap_or(before.max_length),
+            self.max_bytes.unwrap_or(before.max_bytes),
+        )
+    }
+
+    /// Returns the change to the retention, which is empty if the member is left out.
+    #[must_use]
+    pub fn retention_change(&self) -> RetentionChange {
+        retention_change(self.retention)
+    }
+}
+
+impl From<QueueLimits> for SettingsChange {
+    fn from(limits: QueueLimits) -> SettingsChange {
+        SettingsChange { at_once: Some(limits.at_once), rate: Some(limits.rate), ..SettingsChange::default() }
+    }
+}
+
+impl From<LengthLimits> for SettingsChange {
+    fn from(limits: LengthLimits) -> SettingsChange {
+        let (max_length, max_bytes) = (Some(limits.max_length), Some(limits.max_bytes));
+        SettingsChange { max_length, max_bytes, ..SettingsChange::default() }
+    }
+}
+
+impl From<QueueEvents> for SettingsChange {
+    fn from(events: QueueEvents) -> SettingsChange {
+        SettingsChange { events: Some(Some(events.states)), ..SettingsChange::default() }
+    }
+}
+
+impl From<RetentionChange> for SettingsChange {
+    fn from(change: RetentionChange) -> SettingsChange {
+        SettingsChange { retention: Some(Some(change)), ..SettingsChange::default() }
+    }
+}
+
+/// The settings that a queue gets when its first job or setting is stored.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct QueueDefaults {
+    /// How long a new queue keeps its ended jobs.
+    pub retention: Retention,
+}
+encode_as_json!(QueueDefaults);
+
+/// A change to the defaults for new queues. A member that is left out stays as it is, and `null` removes it.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields, default)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+#[non_exhaustive]
+pub struct QueueDefaultsChange {
+    /// The members of the retention to change, except `finished_max`.
+    #[serde(deserialize_with = "object", skip_serializing_if = "Option::is_none")]
+    pub retention: Option<Option<RetentionChange>>,
+}
+
+impl QueueDefaultsChange {
+    /// Reads and checks the JSON of a change.
+    ///
+    /// # Errors
+    /// Returns `Invalid` for an unknown member or an invalid value.
+    pub fn from_json(json: &str) -> Result<QueueDefaultsChange, ApiError> {
+        let change: QueueDefaultsChange = parse(json)?;
+        if change.retention.flatten().is_some_and(|retention| retention.finished_max.is_some()) {
+            let text = "finished_max has no default for new queues; set it for each queue";
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
+        retention_change(change.retention).validate().map(|()| change)
+    }
+
+    /// Returns the JSON that [`ChangeQueueDefaults`](crate::requests::Request::ChangeQueueDefaults) takes.
+    #[must_use]
+    pub fn to_json(&self) -> String {
+        // Serialising plain data cannot fail.
+        serde_json::to_string(self).unwrap_or_default()
+    }
+
+    /// Returns the defaults after this change.
+    #[must_use]
+    pub fn apply_to(&self, before: QueueDefaults) -> QueueDefaults {
+        QueueDefaults { retention: retention_change(self.retention).apply_to(before.retention) }
+    }
+}
+
+impl From<RetentionChange> for QueueDefaultsChange {
+    fn from(change: RetentionChange) -> QueueDefaultsChange {
+        QueueDefaultsChange { retention: Some(Some(change)) }
+    }
+}

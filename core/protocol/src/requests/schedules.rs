@@ -1,0 +1,14 @@
+//! Defines schedules as clients send and receive them. The module [`schedule`](crate::schedule) decides when
+//! they fire.
+
+pub(super) mod firings;
+mod options;
+mod runs;
+mod spec;
+pub mod workflow;
+
+pub use options::{CATCH_UP_DEFAULT, CATCH_UP_MAX, HEADER_OPTIONS, Overlap, ScheduleOptions};
+pub use runs::{RUNS_MAX, Run, RunState, ScheduleRun};
+pub use spec::{
+    BadSchedule, CatchUp, HEADER_ERROR, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, ScheduleSpec, When,
+};

@@ -1,0 +1,53 @@
+//! Defines the values of steps and waits that the server and the libraries must agree on.
+
+mod failure;
+
+pub use failure::StepFailure;
+use serde_json::Value;
+
+use crate::job::{AWAITS, JobOptions, JobState, OTHER_WAITS, Payload, Stepping};
+use crate::limits;
+use crate::requests::JobView;
+use crate::requests::calls::OpenWait;
+use crate::time::Timestamp;
+
+/// Returns the outcome of a wait for the first of several signals.
+#[must_use]
+pub fn first_signal(name: &str, value: &Payload) -> Payload {
+    let (name, value) = (Value::from(name), String::from_utf8_lossy(&value.data));
+    Payload::json(format!(r#"{{"signal":{name},"value":{value}}}"#))
+}
+
+impl JobOptions {
+    /// Marks the job as suspended at these waits.
+    pub fn set_awaited(&mut self, waits: &[OpenWait]) {
+        let Some((first, others)) = waits.split_first() else { return };
+        self.set_steps(Stepping::Suspended(&first.name));
+        if !first.signals.is_empty() {
+            self.headers.push((AWAITS.to_owned(), Value::from(&*first.signals).to_string()));
+        }
+        if !others.is_empty() {
+            let pairs: Value =
+                others.iter().map(|wait| serde_json::json!([wait.name, wait.signals])).collect();
+            self.headers.push((OTHER_WAITS.to_owned(), pairs.to_string()));
+        }
+    }
+}
+
+impl JobView {
+    /// Returns the name of the wait at which the job is suspended.
+    #[must_use]
+    pub fn awaited(&self, now: Timestamp) -> Option<&str> {
+        // In an ordered group, a suspended job keeps its place among the ready jobs.
+        let waits = matches!(self.state, JobState::Scheduled | JobState::Ready) && self.run_at > now;
+        let Stepping::Suspended(name) = Stepping::of(&self.headers)? else { return None };
+        waits.then_some(name)
+    }
+
+    /// Whether the job is suspended without a deadline. Its `run_at` is then the latest possible time.
+    #[must_use]
+    pub fn has_no_deadline(&self, now: Timestamp) -> bool {
+        let suspended_at = self.attempts.last().and_then(|run| run.ended_at);
+        self.awaited(now).and(suspended_at).is_some_and(|at| self.run_at >= at.plus_ms(limits::DELAY_MS_MAX))
+    }
+}
