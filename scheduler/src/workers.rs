@@ -6,12 +6,12 @@
 //! - `leases` and `keeper` renew leases on behalf of workers until they expire.
 //! - `outbound` holds the outgoing frames, calls in flight and leases of one connection.
 //! - `http_workers` serves workers that use the HTTP API.
-//! - `kinds` and `labels` determine which jobs a worker may receive.
+//! - `kinds` and `labels` check what a worker declares about the jobs that it may receive.
 
 pub(crate) mod http_workers;
 pub(crate) mod inbox;
 pub(crate) mod keeper;
-pub(crate) mod kinds;
+mod kinds;
 pub(crate) mod labels;
 pub(crate) mod leases;
 pub(crate) mod outages;

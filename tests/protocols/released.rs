@@ -67,9 +67,8 @@ fn current_lines() -> BTreeSet<String> {
         let mut bytes = Vec::new();
         encode_into(&mut bytes, &request);
         format!(
-            "request {} protocol={} repeat={} {:?} {}",
+            "request {} repeat={} {:?} {}",
             Operation::of(&request).name(),
-            request.first_protocol(),
             request.may_be_repeated(),
             Target::of(&request),
             crate::native::hex(&bytes)

@@ -402,7 +402,8 @@ async fn handshake(
         }
     };
     if welcome.protocol < PROTOCOL {
-        let text = format!("the server {} is too old for this client; upgrade the server", welcome.server);
+        let text =
+            format!("the server {} is older than this client; upgrade the server first", welcome.server);
         return Err(TransportError::Refused(ApiError::new(ErrorCode::Unsupported, text)));
     }
     let mut nodes = None;

@@ -12,7 +12,6 @@ mod full_view;
 mod http_workers;
 pub mod jobs;
 pub mod leases;
-mod older_clients;
 #[cfg(feature = "openapi")]
 mod openapi;
 pub mod queues;

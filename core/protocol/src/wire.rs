@@ -18,12 +18,12 @@ pub use message::{
 pub use crate::codec::{FrameError, decode_exact, encode_into};
 use crate::codec::{complete, decode_front};
 pub use crate::requests::leases::{Delivery, LeaseRef, ReportResult, Verdict};
-pub use crate::requests::versions::{
-    PROTOCOL, PROTOCOL_CALLS, PROTOCOL_CREDIT_AFTER_QUIET, PROTOCOL_EXPIRY, PROTOCOL_GOSSIP, PROTOCOL_JOB_OF,
-    PROTOCOL_LABELS, PROTOCOL_NODES, PROTOCOL_OLDEST, PROTOCOL_QUEUE_NAMES,
-};
 pub use crate::store::token::Token;
 
+/// The protocol version that this crate speaks. A client refuses a server with a lower version.
+pub const PROTOCOL: u16 = 7;
+/// The oldest version that a server accepts, so that servers can be upgraded before their clients.
+pub const PROTOCOL_OLDEST: u16 = 6;
 /// The size in bytes of the length prefix before a frame's body.
 pub const PREFIX_BYTES: usize = 4;
 

@@ -46,8 +46,6 @@ pub(super) struct SessionActor {
     pub(super) parts: SessionParts,
     pub(super) link: Arc<Outbound>,
     caller: Arc<Caller>,
-    /// The negotiated protocol version.
-    protocol: u16,
     pub(super) worker: Option<WorkerSession>,
     queues: HashMap<QueueName, QueueHandle, foldhash::fast::RandomState>,
     /// The operations produced by the current batch of frames, grouped by queue and in order.
@@ -174,7 +172,6 @@ impl SessionActor {
         parts: SessionParts,
         link: Arc<Outbound>,
         caller: Arc<Caller>,
-        protocol: u16,
         worker: Option<(WorkerId, Kinds)>,
         inherited: Vec<QueueHandle>,
     ) -> (SessionActor, oneshot::Receiver<ConnectionEnd>) {
@@ -186,7 +183,6 @@ impl SessionActor {
             parts,
             link,
             caller,
-            protocol,
             worker,
             queues: HashMap::default(),
             gathered: BTreeMap::new(),
@@ -394,16 +390,8 @@ impl SessionActor {
         // connection.
         self.post_gathered();
         let (calling, link) = (self.parts.api.call(body), Arc::clone(&self.link));
-        let reads_all_names = self.protocol >= windlass_core::wire::PROTOCOL_QUEUE_NAMES;
-        let adapt = if self.protocol >= Request::CountWorkflows.first_protocol() {
-            Response::wrap_full_view
-        } else {
-            Response::with_released_codes
-        };
         self.spawn_call(async move {
-            let result = calling.await.map(adapt);
-            let result =
-                if reads_all_names { result } else { result.and_then(Response::with_plain_names_only) };
+            let result = calling.await.map(Response::wrap_full_view);
             let reply = ServerFrame::Reply { request, result };
             match link.try_send(&reply, if is_read { priority } else { Priority::Work }) {
                 Ok(()) => {}

@@ -12,8 +12,9 @@ use tokio::time::{timeout, timeout_at};
 use windlass_core::access::{Caller, Denial, Need, Operation, allows};
 use windlass_core::connection_memory::Priority;
 use windlass_core::limits;
+use windlass_core::queue::Kinds;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::wire::{FrameError, Hello, PROTOCOL, PROTOCOL_GOSSIP, ServerFrame, Welcome};
+use windlass_core::wire::{FrameError, Hello, PROTOCOL, ServerFrame, Welcome};
 
 use super::actor::{ConnectionClosed, SessionActor};
 use super::handshake::{handshake_timeout, read_first_frame, rejection};
@@ -27,7 +28,6 @@ use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, native_ref
 use crate::poll::on_own_wake;
 use crate::queue::QueueHandle;
 use crate::task;
-use crate::workers::kinds;
 use crate::workers::outbound::Outbound;
 use crate::workers::worker_registry::RegisterWorker;
 
@@ -98,18 +98,15 @@ impl Serve for SessionParts {
             None => (self.budget.memory.requests(), Need::Enqueue),
         };
         let link = Outbound::new(self.clock.now().mono, Arc::clone(&self.lingering), &unsent);
-        let welcome = welcome(&hello, &self);
-        let protocol = welcome.protocol;
-        link.send(&ServerFrame::Welcome(welcome));
-        let updates = NodeUpdates::begin(protocol, &link, &self);
+        link.send(&ServerFrame::Welcome(welcome(&hello, &self)));
+        let updates = NodeUpdates::begin(&link, &self);
         let inherited = match register_worker(&hello, peer, &link, &caller, &self) {
             Ok(inherited) => inherited,
             Err(error) => return refuse(&mut writer, peer, error, &self.budget).await,
         };
         invite_to_gossip(&hello, &link, &self);
-        let worker = hello.worker.as_ref().map(|w| (w.id, kinds::from_hello(w, &hello.client, protocol)));
-        let (actor, read) =
-            SessionActor::new(self.clone(), link.clone(), caller.clone(), protocol, worker, inherited);
+        let worker = hello.worker.as_ref().map(|w| (w.id, Kinds::new(&w.kinds)));
+        let (actor, read) = SessionActor::new(self.clone(), link.clone(), caller.clone(), worker, inherited);
         let actor = SessionActor::create(|ctx| {
             ctx.set_mailbox_capacity(MAILBOX_MESSAGES_MAX);
             let memory = (self.budget.memory.requests(), Priority::of(caller.grant.role, need));
@@ -233,9 +230,7 @@ fn register_worker(
 
 /// Sends the key of the gossip to a worker that wants to join, if there is room. No other client gets it.
 fn invite_to_gossip(hello: &Hello, link: &Outbound, parts: &SessionParts) {
-    if let Some(worker) = hello.worker.as_ref().filter(|worker| !worker.gossip_id.is_empty())
-        && hello.protocol >= PROTOCOL_GOSSIP
-    {
+    if let Some(worker) = hello.worker.as_ref().filter(|worker| !worker.gossip_id.is_empty()) {
         let invitation = parts.greeting.gossip.clone().filter(|_| parts.api.invites(&worker.gossip_id));
         link.send(&ServerFrame::Gossip(invitation));
     }

@@ -75,7 +75,8 @@ pub(super) async fn read_first_frame(
     }
     if hello.protocol < PROTOCOL_OLDEST {
         let text = format!(
-            "protocol {} is too old, this server supports {PROTOCOL_OLDEST} to {PROTOCOL}; update the client",
+            "the client speaks protocol {}, but this server supports only {PROTOCOL_OLDEST} to {PROTOCOL}; rebuild the \
+             client with the current library",
             hello.protocol
         );
         return refuse(ErrorCode::Unsupported, &text);

@@ -1,9 +1,9 @@
-//! Sends the list of cluster nodes to clients that use protocol version 2 or later.
+//! Sends the list of cluster nodes to clients.
 
 use std::convert::Infallible;
 
 use tokio::sync::watch;
-use windlass_core::wire::{NodeAt, Nodes, PROTOCOL_NODES, ServerFrame};
+use windlass_core::wire::{NodeAt, Nodes, ServerFrame};
 
 use super::SessionParts;
 use crate::workers::outbound::Outbound;
@@ -26,15 +26,13 @@ impl ClusterPeers {
     }
 }
 
-/// The source of node updates for one client. It holds `None` if the client's protocol is too old or the
-/// server is standalone.
+/// The source of node updates for one client. It holds `None` if the server is standalone.
 pub(super) struct NodeUpdates(Option<ClusterPeers>);
 
 impl NodeUpdates {
-    /// Sends the initial node list if the client's protocol supports it. Called right after `Welcome` is
-    /// sent.
-    pub(super) fn begin(protocol: u16, link: &Outbound, parts: &SessionParts) -> NodeUpdates {
-        let mut peers = parts.peers.clone().filter(|_| protocol >= PROTOCOL_NODES);
+    /// Sends the initial node list. Called right after `Welcome` is sent.
+    pub(super) fn begin(link: &Outbound, parts: &SessionParts) -> NodeUpdates {
+        let mut peers = parts.peers.clone();
         if let Some(peers) = &mut peers {
             link.send(&peers.frame());
         }
@@ -65,8 +63,7 @@ impl NodeUpdates {
         {
             return peers.frame();
         }
-        // There is nothing more to send: either the node list can no longer change, or this client does not
-        // receive updates.
+        // There is nothing more to send: the node list can no longer change, or the server is standalone.
         std::future::pending().await
     }
 }

@@ -4,10 +4,11 @@
 //! Usage: `upgrade --old DIR --new DIR
 //! [--calm SECONDS]`, where each directory contains `windlass` and `soak`.
 //!
-//! Three nodes with one PostgreSQL database start on the old version. Clients and workers of both versions
+//! Three nodes with one PostgreSQL database start on the old version. Clients and workers of that version
 //! run throughout. Each node in turn is shut down gracefully and restarted on the new version. If the old
-//! version still accepts the store, the nodes are then downgraded in the same way. Finally the owner is
-//! killed while the standbys run different versions.
+//! version still accepts the store, the nodes are then downgraded in the same way. Next the owner is killed
+//! while the standbys run different versions. Finally all nodes are upgraded, and only then do new clients
+//! and workers start, because they refuse an older server.
 //!
 //! The program prints statistics for each step. It exits with 1 if a confirmed job was lost, if a job ran
 //! twice before the owner was killed, or if any other guarantee was violated.
@@ -75,27 +76,39 @@ async fn run(wanted: &Args) -> Result<()> {
     let versions = Version::both(&wanted.old, &wanted.new);
     let mut nodes = Nodes::start(postgres, &versions[0], recorder.clone())?;
     let servers = nodes.addresses().join(",");
-    let mut workers = workers(&versions, &servers, history.path(), &recorder)?;
-    let producers = Producers::start(&versions[0], &nodes.addresses(), &recorder).await?;
+    let mut workers = start_workers(&versions[0], &servers, history.path(), &recorder)?;
+    let mut producers = Producers::start_old(&versions[0], &nodes.addresses(), &recorder)?;
     table.step(&nodes, "all old, calm");
     tokio::time::sleep(wanted.calm).await;
     let orderly = roll(&mut nodes, &versions, wanted.calm, &mut table).await;
     let orderly_until = table.step(&nodes, "an owner killed, both versions");
-    let killed = match orderly {
-        Ok(()) => kill_an_owner(&mut nodes, &versions, wanted.calm).await,
-        Err(error) => Err(error),
+    let killed = async {
+        orderly?;
+        kill_an_owner(&mut nodes, &versions, wanted.calm).await?;
+        replace_all(&mut nodes, &versions[1], wanted.calm, &mut table).await?;
+        table.step(&nodes, "clients of both versions");
+        workers.extend(start_workers(&versions[1], &servers, history.path(), &recorder)?);
+        producers.add_new(&nodes.addresses(), &recorder).await?;
+        tokio::time::sleep(wanted.calm).await;
+        anyhow::Ok(())
     };
+    let killed = killed.await;
     table.step(&nodes, "rest");
     let ended = producers.stop().await;
-    let client = Client::connect(servers).await?;
-    let outcome = killed.and(ended).and(drain(&client).await);
-    let dump = Dump::take(&client).await;
+    let dump = async {
+        killed.and(ended)?;
+        let client = Client::connect(servers).await?;
+        drain(&client).await?;
+        Dump::take(&client).await
+    };
+    let dump = dump.await;
     let stopped = workers.iter_mut().map(WorkerProcess::stop).fold(Ok(()), Result::and);
     let figures = table.print(history.path())?;
-    if let Err(error) = outcome.and(stopped) {
-        bail!("{error:#}\nthe history is kept in {}", history.keep().display());
-    }
-    let report = check::must_hold(history, dump?, &Options { torn_max: 0, ..Options::default() })?;
+    let dump = match dump.and_then(|dump| stopped.map(|()| dump)) {
+        Ok(dump) => dump,
+        Err(error) => bail!("{error:#}\nthe history is kept in {}", history.keep().display()),
+    };
+    let report = check::must_hold(history, dump, &Options { torn_max: 0, ..Options::default() })?;
     println!("{report}");
     let again = figures.again_before(orderly_until);
     ensure!(again == 0, "{again} jobs ran twice although every node was shut down gracefully");
@@ -103,50 +116,49 @@ async fn run(wanted: &Args) -> Result<()> {
     Ok(())
 }
 
-/// Starts two workers of each version, one with gossip and one without.
-fn workers(
-    versions: &[Version; 2],
+/// Starts two workers, one with gossip and one without.
+fn start_workers(
+    version: &Version,
     servers: &str,
     history: &Path,
     recorder: &Recorder,
 ) -> Result<Vec<WorkerProcess>> {
-    let mut workers = Vec::new();
-    for version in versions {
-        for number in 1..=2 {
-            let plan = WorkerPlan {
-                server: servers.to_owned(),
-                history: history.to_owned(),
-                name: format!("{}-worker-{number}", version.name),
-                queues: QUEUES.map(str::to_owned).to_vec(),
-                concurrency: 16,
-                gossip: number == 1,
-            };
-            workers.push(WorkerProcess::of(&version.program("soak"), plan, recorder)?);
-        }
-    }
-    Ok(workers)
+    let start = |number| {
+        let plan = WorkerPlan {
+            server: servers.to_owned(),
+            history: history.to_owned(),
+            name: format!("{}-worker-{number}", version.name),
+            queues: QUEUES.map(str::to_owned).to_vec(),
+            concurrency: 16,
+            gossip: number == 1,
+        };
+        WorkerProcess::of(&version.program("soak"), plan, recorder)
+    };
+    (1..=2).map(start).collect()
 }
 
-/// Upgrades the nodes one by one, and then downgrades them if the old version still accepts the store. The
-/// owner is always replaced last.
-async fn roll(nodes: &mut Nodes, versions: &[Version; 2], calm: Duration, table: &mut Table) -> Result<()> {
-    let [old, new] = versions;
-    for to in [new, old] {
-        if to.name == old.name
-            && let Err(why) = nodes.accepts_store(old)
-        {
-            println!("a downgrade is not possible: {why:#}");
-            return Ok(());
-        }
-        for name in nodes.standbys_first()? {
+/// Upgrades the nodes, and then downgrades them if the old version still accepts the store.
+async fn roll(nodes: &mut Nodes, [old, new]: &[Version; 2], calm: Duration, table: &mut Table) -> Result<()> {
+    replace_all(nodes, new, calm, table).await?;
+    if let Err(why) = nodes.accepts_store(old) {
+        println!("a downgrade is not possible: {why:#}");
+        return Ok(());
+    }
+    replace_all(nodes, old, calm, table).await
+}
+
+/// Replaces the nodes of the other version one by one, and the owner last.
+async fn replace_all(nodes: &mut Nodes, to: &Version, calm: Duration, table: &mut Table) -> Result<()> {
+    for name in nodes.standbys_first()? {
+        if nodes.version(&name) != to.name {
             let part = if nodes.owner()? == name { "owner" } else { "standby" };
             table.step(nodes, &format!("{part} {name} becomes {}", to.name));
             nodes.replace(&name, to).await?;
             tokio::time::sleep(calm).await;
         }
-        table.step(nodes, &format!("all {}, calm", to.name));
-        tokio::time::sleep(calm).await;
     }
+    table.step(nodes, &format!("all {}, calm", to.name));
+    tokio::time::sleep(calm).await;
     Ok(())
 }
 

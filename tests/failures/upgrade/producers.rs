@@ -35,17 +35,32 @@ fn work() -> Work {
 }
 
 impl Producers {
-    /// Starts the producers: two clients with the addresses of all nodes, one client per node with only that
-    /// node's address, and a loop that enqueues by running the CLI of version `old`.
-    pub(crate) async fn start(old: &Version, addresses: &[String], recorder: &Recorder) -> Result<Producers> {
+    /// Starts two loops that enqueue with the command line of version `old`: one with the addresses of all
+    /// nodes, and one with only the first node's address.
+    pub(crate) fn start_old(old: &Version, addresses: &[String], recorder: &Recorder) -> Result<Producers> {
         let stop = Arc::new(AtomicBool::new(false));
         let mut tasks = Vec::new();
+        for (number, servers) in [addresses.join(","), addresses[0].clone()].into_iter().enumerate() {
+            let recorder = recorder.named(&format!("old-client-{number}"))?;
+            let (old, stop) = (old.clone(), Arc::clone(&stop));
+            tasks.push(tokio::task::spawn_blocking(move || {
+                while !stop.load(Ordering::Relaxed) {
+                    enqueue(&old, &servers, &recorder);
+                }
+            }));
+        }
+        Ok(Producers { stop, tasks })
+    }
+
+    /// Adds clients of this version: two with the addresses of all nodes, and one for each node with only
+    /// that node's address.
+    pub(crate) async fn add_new(&mut self, addresses: &[String], recorder: &Recorder) -> Result<()> {
         let all = addresses.join(",");
         for (number, servers) in addresses.iter().chain([&all, &all]).enumerate() {
             let producer =
                 Producer::connect(servers.clone(), recorder.named(&format!("new-client-{number}"))?).await?;
-            let stop = Arc::clone(&stop);
-            tasks.push(tokio::spawn(async move {
+            let stop = Arc::clone(&self.stop);
+            self.tasks.push(tokio::spawn(async move {
                 while !stop.load(Ordering::Relaxed) {
                     // Ignore the result, because the producer records it in the history.
                     let _ = producer.enqueue(&work()).await;
@@ -53,13 +68,7 @@ impl Producers {
                 }
             }));
         }
-        let (old, recorder, stopped) = (old.clone(), recorder.named("old-client")?, Arc::clone(&stop));
-        tasks.push(tokio::task::spawn_blocking(move || {
-            while !stopped.load(Ordering::Relaxed) {
-                enqueue(&old, &all, &recorder);
-            }
-        }));
-        Ok(Producers { stop, tasks })
+        Ok(())
     }
 
     /// Stops the producers after their requests in flight have completed.

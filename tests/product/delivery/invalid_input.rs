@@ -35,7 +35,7 @@ async fn invalid_handshake_gets_an_error_and_closes_the_connection() {
     };
     let too_old = {
         let mut hello = hello(None);
-        hello.protocol = 0;
+        hello.protocol = windlass_core::wire::PROTOCOL_OLDEST - 1;
         hello
     };
     let cases: Vec<(&str, Vec<u8>, ErrorCode)> = vec![

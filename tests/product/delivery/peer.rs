@@ -53,7 +53,7 @@ pub(crate) fn worker_hello(id: u8) -> WorkerHello {
         name: format!("worker-{id}"),
         host: "here".to_owned(),
         pid: 1,
-        kinds: vec!["a".to_owned()],
+        kinds: Vec::new(),
         gossip_id: String::new(),
     }
 }

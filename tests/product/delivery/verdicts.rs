@@ -4,7 +4,7 @@
 use windlass_core::job::{AttemptOutcome, JobState, Payload};
 use windlass_core::requests::{ErrorCode, Request};
 use windlass_core::retry::Backoff;
-use windlass_core::wire::{Hello, ReportResult, Token, Verdict};
+use windlass_core::wire::{Hello, PROTOCOL_OLDEST, ReportResult, Token, Verdict};
 use windlass_scheduler::testing::TestServer;
 
 use crate::delivery::peer::{Peer, hello, job, kinds, outcome, queue, worker_hello};
@@ -150,7 +150,7 @@ async fn native_worker_receives_only_the_job_kinds_that_it_declares() {
     let server = TestServer::start();
     let mut client = Peer::client(server.native_addr()).await;
     let mut greeting = worker_hello(1);
-    greeting.kinds = vec![String::new(), "orders.#".to_owned()];
+    greeting.kinds = vec!["orders.#".to_owned()];
     let mut worker = Peer::greeted(server.native_addr(), hello(Some(greeting))).await;
     worker.subscribe(&[("q", 1)], true).await;
     worker.credit(2).await;
@@ -159,15 +159,16 @@ async fn native_worker_receives_only_the_job_kinds_that_it_declares() {
     assert_eq!(client.view(ids[0].id).await.reason, "no worker of queue q has a handler for the kind mail");
 }
 
-/// The server must filter for a worker built with version 0.1.0, because such a worker fails every job for
-/// which it has no handler and so uses up the job's attempts.
+/// Servers are upgraded first, so they must serve the workers of the previous release.
 #[tokio::test]
-async fn worker_with_protocol_version_2_receives_only_jobs_that_it_has_handlers_for() {
+async fn worker_with_the_oldest_protocol_receives_only_jobs_that_it_has_handlers_for() {
     let server = TestServer::start();
     let mut client = Peer::client(server.native_addr()).await;
     let ids = client.enqueue("q", vec![job("new"), job("a"), job("new"), job("a")]).await;
-    let mut old =
-        Peer::greeted(server.native_addr(), Hello { protocol: 2, ..hello(Some(worker_hello(1))) }).await;
+    let mut greeting = worker_hello(1);
+    greeting.kinds = vec!["a".to_owned()];
+    let greeting = Hello { protocol: PROTOCOL_OLDEST, ..hello(Some(greeting)) };
+    let mut old = Peer::greeted(server.native_addr(), greeting).await;
     old.subscribe(&[("q", 1)], true).await;
     old.credit(2).await;
     let jobs = old.jobs(2).await;

@@ -96,7 +96,9 @@ async fn server_with_an_older_protocol_is_refused() {
     let peer = MockServer::bind().await;
     let older = peer.accept_with(Welcome { protocol: PROTOCOL - 1, ..welcome() });
     let (client, _conn) = tokio::join!(crate::Client::connect(peer.address()), older);
-    assert_eq!(client.expect_err("it is refused").code(), Some(ErrorCode::Unsupported));
+    let error = client.expect_err("it is refused");
+    assert_eq!(error.code(), Some(ErrorCode::Unsupported));
+    assert!(error.to_string().contains("upgrade the server first"), "{error}");
 }
 
 #[tokio::test]

@@ -80,7 +80,7 @@ pub enum Verdict {
     Released,
     /// Postpones the job and starts no other job of its group for a while, for example because an external
     /// service has asked for a pause. This does not count as an attempt. A job without a group is only
-    /// postponed. Requires [`PROTOCOL_LABELS`](super::versions::PROTOCOL_LABELS).
+    /// postponed.
     Throttle {
         /// The length of the pause in milliseconds.
         ms: u64,

@@ -3,8 +3,6 @@
 use bincode::{Decode, Encode};
 
 use super::{Delivery, LeaseRef, ReportResult, Token, Verdict};
-#[cfg(doc)]
-use super::{PROTOCOL_LABELS, PROTOCOL_NODES};
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::namespace::NamespaceName;
 use crate::requests::{ApiError, Request, Response};
@@ -35,9 +33,8 @@ pub struct WorkerHello {
     pub host: String,
     /// The worker's process id.
     pub pid: u32,
-    /// The job kinds and topic patterns that the worker has handlers for. The server restricts deliveries to
-    /// these kinds if the list includes an empty string, if the worker uses the Rust library, or if it speaks
-    /// version 1 or 2. Other workers receive every kind.
+    /// The job kinds and topic patterns that the worker has handlers for. It receives only jobs of these
+    /// kinds, or every job if the list is empty.
     pub kinds: Vec<String>,
     /// The worker's gossip id, or empty if the worker does not use gossip.
     pub gossip_id: String,
@@ -186,7 +183,7 @@ pub enum ClientFrame {
     Quiet,
     /// The client disconnects gracefully.
     Goodbye,
-    /// Sets the worker's labels. Sent before [`ClientFrame::Subscribe`]. Requires [`PROTOCOL_LABELS`].
+    /// Sets the worker's labels. Sent before [`ClientFrame::Subscribe`].
     Labels(Vec<String>),
     /// Starts the handshake in a namespace, instead of [`ClientFrame::Hello`]. A server without namespaces
     /// refuses it with [`Invalid`](crate::requests::ErrorCode::Invalid) and a message that begins with "the
@@ -242,10 +239,9 @@ pub enum ServerFrame {
     /// The server is about to shut down. The client should reconnect shortly, and keep its jobs running.
     Draining,
     /// Lists the nodes of the cluster. Sent after the handshake and after every change, but only if there can
-    /// be several nodes. Requires [`PROTOCOL_NODES`].
+    /// be several nodes.
     Nodes(Nodes),
-    /// The owner is releasing its shards, and the node at this address is expected to take over. Requires
-    /// [`PROTOCOL_NODES`].
+    /// The owner is releasing its shards, and the node at this address is expected to take over.
     Moved {
         /// The advertised address of the next owner's native port, as `host:port`.
         to: String,

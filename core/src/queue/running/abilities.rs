@@ -22,19 +22,9 @@ impl Kinds {
     /// `#` any number of words.
     #[must_use]
     pub fn new(names: &[impl AsRef<str>]) -> Kinds {
-        Kinds::with_patterns(names, literal_prefix)
-    }
-
-    /// Creates a set of literal kinds, in which `*` and `#` are ordinary characters.
-    #[must_use]
-    pub fn exact(names: &[impl AsRef<str>]) -> Kinds {
-        Kinds::with_patterns(names, |_| None)
-    }
-
-    fn with_patterns(names: &[impl AsRef<str>], prefix_of: fn(&str) -> Option<usize>) -> Kinds {
         let exact = names.iter().map(|name| name.as_ref().to_owned()).collect::<BTreeSet<_>>();
         let patterns =
-            exact.iter().filter_map(|name| prefix_of(name).map(|len| (name.clone(), len))).collect();
+            exact.iter().filter_map(|name| literal_prefix(name).map(|len| (name.clone(), len))).collect();
         Kinds((!exact.is_empty()).then(|| Arc::new(Handlers { exact, patterns })))
     }
 
@@ -98,9 +88,7 @@ mod tests {
     }
 
     #[test]
-    fn empty_kind_list_accepts_every_kind_and_exact_kinds_match_literally() {
+    fn empty_kind_list_accepts_every_kind() {
         assert!(Kinds::new(&[] as &[&str]).has("anything"));
-        let exact = Kinds::exact(&["orders.*"]);
-        assert!(exact.has("orders.*") && !exact.has("orders.eu"));
     }
 }

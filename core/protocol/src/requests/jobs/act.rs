@@ -25,7 +25,6 @@ pub enum JobAct {
 
 impl JobAct {
     /// Builds the request for this operation. Without `queue`, the server searches all queues for the id.
-    /// Servers before [`PROTOCOL_JOB_OF`](crate::wire::PROTOCOL_JOB_OF) only support that form.
     #[must_use]
     pub fn on(self, id: JobId, queue: Option<QueueName>) -> Request {
         match (queue, self) {
