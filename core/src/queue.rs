@@ -39,7 +39,6 @@ mod lifecycle;
 mod machine;
 mod notes;
 pub mod read;
-mod released;
 mod reply;
 mod running;
 mod settings;

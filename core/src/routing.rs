@@ -42,8 +42,6 @@ pub use filter::{MessageFacts, MessageFilter};
 pub use headers::{HeaderRule, HeaderValue};
 pub use options::{DeclaredOptions, DelayedRetry, OptionArguments, QueueDeclaration, RetriedReturns};
 pub use patterns::TopicSet;
-#[expect(deprecated, reason = "released versions expose this name")]
-pub use records::record_without_expiry;
 pub use records::{RecoverError, Recovered};
 pub use rights::{ConnectionNo, Requester};
 pub use streams::{Feed, StreamRecord, no_stream, not_a_queue};

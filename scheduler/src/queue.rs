@@ -64,7 +64,7 @@ use actix::dev::SendError;
 use actix::{Addr, Message};
 use windlass_core::id::{JobId, QueueName, RequestId};
 use windlass_core::queue::{Command, Known, Length, Queue, Refusal, Reply};
-use windlass_core::requests::{ApiError, ErrorCode, JobView};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, SettingsChange};
 use windlass_core::store::CommitError;
 use windlass_core::store::keys::QueueNo;
 use windlass_core::time::Now;
@@ -296,7 +296,7 @@ impl QueueHandle {
     /// # Errors
     /// See [`QueueHandle::request`].
     pub async fn set_paused(&self, paused: bool) -> Result<u64, ApiError> {
-        self.request(|reply| Command::SetPaused { reply, paused }).await
+        self.request(|reply| Command::change_settings(reply, SettingsChange::pausing(paused))).await
     }
 
     /// Reads the queue's in-memory state. `look` runs on the queue's thread, so it must not block.

@@ -310,11 +310,10 @@ pub use windlass_core::job::{JobState, Payload};
 pub use windlass_core::output::{JobProgress, JsonText, OutputContent, OutputEvent};
 pub use windlass_core::requests::{
     ApiError, DiskSpace, Enqueued, ErrorCode, ErrorEffect, ErrorMeaning, FiringLine, FiringList,
-    FiringOutcome, FreeSlots, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView, LengthLimit,
-    LengthLimits, LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView, QueueView,
-    Request, Response, Retention, RetentionChange, RetentionSettings, RetentionView, RetryAdvice,
-    ScheduleView, SettingSource, SettingsChange, SettingsView, SkipReason, SourcedSetting, StartRate, Usage,
-    WorkerView, calls,
+    FiringOutcome, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits,
+    LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView, QueueView, Request, Response,
+    Retention, RetentionChange, RetentionSettings, RetentionView, RetryAdvice, ScheduleView, SettingSource,
+    SettingsChange, SettingsView, SkipReason, SourcedSetting, StartRate, Usage, WorkerView, calls,
 };
 pub use windlass_core::requests::{
     BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepKind, StepState, StepView, StreamChange,

@@ -12,8 +12,6 @@ pub const KIND_BYTES_MAX: usize = 255;
 /// The maximum payload size of a job in bytes. Put larger data in an object store and its address in the
 /// payload.
 pub const PAYLOAD_BYTES_MAX: usize = 4 * 1024 * 1024;
-/// The payload size in bytes up to which filters of versions before 0.1.2 could read `args`. It is unused.
-pub const FILTERED_BYTES_MAX: usize = 64 * 1024;
 /// The maximum size of an attempt's result in bytes. Results are kept in memory with the finished jobs.
 pub const RESULT_BYTES_MAX: usize = 1024 * 1024;
 /// The maximum length of an attempt's error text in bytes. Longer text is truncated.

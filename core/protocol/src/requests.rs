@@ -69,7 +69,6 @@ pub use schedules::firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
 pub use server::backup::{BackupPart, BackupStatus, BackupView, RestoreRecords, RestoreSpec};
 pub use server::choice::{choose_namespace, no_namespace};
 pub use server::cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
-pub use server::free_slots::FreeSlots;
 pub use server::namespaces::{NamespaceChange, NamespaceFigures, NamespaceView};
 pub use server::outbox::{OutboxView, RefusedRow};
 pub use server::series::{

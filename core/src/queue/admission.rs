@@ -148,8 +148,6 @@ impl Command {
                 | Command::AdoptDead { .. }
                 | Command::ChangeSettings { .. }
                 | Command::Declare { .. }
-                | Command::ChangeRetention { .. }
-                | Command::SetPaused { .. }
                 | Command::EvictFinished(_)
                 | Command::Loaded { from: History { .. } | Kept { .. }, .. }
         )

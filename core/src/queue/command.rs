@@ -5,10 +5,7 @@ use std::sync::Arc;
 use super::{Horizon, Length, PurgeStep, Ticket};
 use crate::id::{JobId, QueueName, RequestId, WorkerId};
 use crate::job::{AttemptRecord, Job, JobSpec};
-use crate::requests::{
-    GroupLimits, JobUpdate, LengthLimits, QueueDefaults, QueueEvents, QueueLimits, RetentionChange,
-    SettingsChange,
-};
+use crate::requests::{GroupLimits, JobUpdate, QueueDefaults, QueueLimits, SettingsChange};
 use crate::step::StepCommand;
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, JobPosition, PageNo};
@@ -210,38 +207,6 @@ pub enum Command {
         /// The job.
         id: JobId,
     },
-    /// Pauses or resumes the delivery of jobs.
-    SetPaused {
-        /// The request to answer.
-        reply: RequestId,
-        /// Whether to pause.
-        paused: bool,
-    },
-    /// Sets how many finished jobs the queue keeps in memory.
-    SetRetention {
-        /// The request to answer.
-        reply: RequestId,
-        /// The maximum number of finished jobs.
-        finished_max: u32,
-    },
-    /// Sets the concurrency limit and rate limit of the queue.
-    ///
-    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
-    SetLimits {
-        /// The request to answer.
-        reply: RequestId,
-        /// The new limits.
-        limits: QueueLimits,
-    },
-    /// Sets the final job states for which the queue publishes an event.
-    ///
-    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
-    SetEvents {
-        /// The request to answer.
-        reply: RequestId,
-        /// The states that cause an event.
-        events: QueueEvents,
-    },
     /// Sets the concurrency limit and rate limit of one or more groups.
     SetGroupLimits {
         /// The request to answer.
@@ -266,15 +231,6 @@ pub enum Command {
         kind: String,
         /// The new limits.
         limits: QueueLimits,
-    },
-    /// Sets the payload field from which new jobs take their group.
-    ///
-    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
-    SetGroupBy {
-        /// The request to answer.
-        reply: RequestId,
-        /// The path of the field, such as `customer.id`. `None` switches this off.
-        path: Option<String>,
     },
     /// Sets the labels of a worker. They apply until the worker disconnects or is lost.
     SetLabels {
@@ -303,11 +259,6 @@ pub enum Command {
     },
     /// Drops ready jobs from the front until the queue is within this length.
     Trim(Length),
-    /// Sets whether every job that [`Command::Trim`] removes becomes a dead letter. By default (`false`),
-    /// only messages with the [dead-letter header](crate::job::DEAD_LETTER) do. The setting is not stored.
-    ///
-    /// The server never sends this command. It uses [`Command::SetDeclared`] instead.
-    SetTrimToDead(bool),
     /// Reports that all batches up to this ticket are durable.
     Durable(Ticket),
     /// Processes timers and deadlines. It must be sent no later than [`super::Queue::next_deadline`].
@@ -329,15 +280,6 @@ pub enum Command {
         /// The job as read from the store, if it is not in memory.
         known: Known,
     },
-    /// Sets the length limits of the queue. Jobs that are already waiting stay.
-    ///
-    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
-    SetLengthLimits {
-        /// The request to answer.
-        reply: RequestId,
-        /// The new limits.
-        limits: LengthLimits,
-    },
     /// Executes one step of a purge. The reply has the number of deleted jobs.
     Purge {
         /// The request to answer.
@@ -346,15 +288,6 @@ pub enum Command {
         step: Box<PurgeStep>,
         /// The result of [`PurgeStep::read`]. The driver fills it in.
         found: Vec<Stored>,
-    },
-    /// Changes how long the queue keeps its ended jobs.
-    ///
-    /// The server never sends this command. It uses [`Command::ChangeSettings`] instead.
-    ChangeRetention {
-        /// The request to answer.
-        reply: RequestId,
-        /// The settings to change.
-        change: Box<RetentionChange>,
     },
     /// Changes a waiting job.
     Update {
@@ -480,6 +413,11 @@ pub enum Ending {
 }
 
 impl Command {
+    /// Returns the command that makes a [valid](SettingsChange::validate) change to the settings.
+    pub fn change_settings(reply: RequestId, change: impl Into<SettingsChange>) -> Command {
+        Command::ChangeSettings { reply, change: Box::new(change.into()) }
+    }
+
     /// Returns the id of the request, or `None` if the command has no reply.
     #[must_use]
     pub fn request(&self) -> Option<RequestId> {
@@ -500,22 +438,15 @@ impl Command {
             | Command::RetryDead { reply, .. }
             | Command::DeleteDead { reply, .. }
             | Command::Watch { reply, .. }
-            | Command::SetPaused { reply, .. }
             | Command::AddDead { reply, .. }
             | Command::AdoptDead { reply, .. }
             | Command::Step { reply, .. }
-            | Command::SetRetention { reply, .. }
-            | Command::ChangeRetention { reply, .. }
-            | Command::SetLimits { reply, .. }
-            | Command::SetLengthLimits { reply, .. }
             | Command::Purge { reply, .. }
-            | Command::SetEvents { reply, .. }
             | Command::ChangeSettings { reply, .. }
             | Command::Declare { reply, .. }
             | Command::SetGroupLimits { reply, .. }
             | Command::ChangeGroupLimits { reply, .. }
-            | Command::SetKindLimits { reply, .. }
-            | Command::SetGroupBy { reply, .. } => Some(*reply),
+            | Command::SetKindLimits { reply, .. } => Some(*reply),
             Command::Fetch { .. }
             | Command::Take { .. }
             | Command::Progress { .. }
@@ -529,7 +460,6 @@ impl Command {
             | Command::SetKinds { .. }
             | Command::Loaded { .. }
             | Command::Trim(_)
-            | Command::SetTrimToDead(_)
             | Command::SetDefaults(_)
             | Command::SetDeclared(_)
             | Command::SetShortage(_)

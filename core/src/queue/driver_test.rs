@@ -312,7 +312,7 @@ fn length_limit_is_applied_after_earlier_publishes_are_enqueued() {
 fn full_queue_accepts_messages_that_were_already_published() {
     let mut bench = Bench::new();
     let limits = crate::requests::LengthLimits::new(Some(0), None);
-    bench.driver.take([Op::Ask(Command::SetLengthLimits { reply: RequestId(9), limits }, 9), publish(1)]);
+    bench.driver.take([Op::Ask(Command::change_settings(RequestId(9), limits), 9), publish(1)]);
     bench.all_durable();
     assert_eq!(bench.driver.queue().ready_count(), 1);
     assert_eq!(bench.enqueue(2), ["answer 2: false"]);

@@ -354,14 +354,7 @@ impl Queue {
             change @ (Command::ChangeSettings { .. }
             | Command::SetGroupLimits { .. }
             | Command::ChangeGroupLimits { .. }
-            | Command::SetKindLimits { .. }
-            | Command::SetPaused { .. }
-            | Command::SetRetention { .. }
-            | Command::ChangeRetention { .. }
-            | Command::SetLimits { .. }
-            | Command::SetLengthLimits { .. }
-            | Command::SetEvents { .. }
-            | Command::SetGroupBy { .. }) => self.apply_settings(now, change, fx)?,
+            | Command::SetKindLimits { .. }) => self.apply_settings(now, change, fx)?,
             Command::SetDefaults(defaults) => self.set_defaults(*defaults),
             Command::SetDeclared(declared) => self.admission.declared = declared,
             Command::SetShortage(shortage) => self.shortage.set(shortage, &self.steps.sizes),
@@ -370,7 +363,6 @@ impl Queue {
             Command::SetKinds { worker, kinds } => self.ready.workers_mut().set_kinds(worker, kinds),
             Command::Loaded { from, found, exhausted } => self.loaded(now, from, found, exhausted, fx),
             Command::Trim(max) => self.trim(now, max, fx),
-            Command::SetTrimToDead(to_dead) => self.admission.declared.has_dead_letters = to_dead,
             Command::Durable(ticket) => self.made_durable(ticket),
             Command::Tick => self.end_overdue_leases(now, fx),
         }
@@ -388,7 +380,8 @@ impl Queue {
                 self.set_group_limits(&change.groups, setting, fx)?;
             }
             Command::SetKindLimits { kind, limits, .. } => self.set_kind_limits(&kind, limits, fx)?,
-            other => self.change_settings(now, other.into_settings().unwrap_or_default(), fx),
+            Command::ChangeSettings { change, .. } => self.change_settings(now, *change, fx),
+            _ => {}
         }
         fx.reply(reply, super::Reply::Done(1));
         Ok(())

@@ -90,38 +90,6 @@ pub(super) fn put_policies_record(policies: Option<&Arc<str>>) -> Vec<Write> {
     put_if_any(key(POLICIES, ""), policies.map(|text| json(&&**text)))
 }
 
-/// Returns a stored record without the settings that delete queues, messages or consumers of streams as time
-/// passes. Returns `None` for a record that cannot have such settings.
-#[must_use]
-#[deprecated = "a paused copy now holds its horizon instead"]
-pub fn record_without_expiry(key: &[u8], value: &[u8]) -> Option<Vec<u8>> {
-    let changed = match *key.first_chunk()? {
-        [region::ROUTING, QUEUE] => {
-            let mut stored: StoredQueue = serde_json::from_slice(value).ok()?;
-            let declared = stored.queue.as_declared().clone();
-            let settings = &mut stored.queue.settings;
-            (settings.expires_ms, settings.message_ttl_ms, settings.auto_delete) = (None, None, false);
-            if !settings.refuses_beyond {
-                // Messages that expire in other queues would arrive as dead letters and displace these.
-                (settings.max_length, settings.max_length_bytes) = (None, None);
-            }
-            // Clients still declare the queue with its original settings.
-            stored.queue.without_policy = (declared != *settings).then(|| Box::new(declared));
-            json(&stored)
-        }
-        [region::ROUTING, OPTIONS] => {
-            json(&DeclaredOptions { consumer_expiry_ms: None, ..serde_json::from_slice(value).ok()? })
-        }
-        streams::RECORDS => {
-            let mut record: StreamRecord = serde_json::from_slice(value).ok()?;
-            record.limits.max_age_ms = None;
-            json(&record)
-        }
-        _ => return None,
-    };
-    Some(changed.into_bytes())
-}
-
 impl Binding {
     fn key(&self) -> Bytes {
         let is_plain = self.headers.is_empty() && self.filter.is_empty() && self.arguments.is_none();

@@ -180,6 +180,7 @@ fn bindings_match_on_headers_and_filters() {
     assert!(MessageFilter::parse("state:dead").is_err() && MessageFilter::parse("args.a>").is_err());
 }
 
+/// Released versions have removed these settings from the queues of a paused copy.
 #[test]
 fn queues_without_expiry_stay_and_accept_their_original_declarations() {
     let mut server = Server::default();
@@ -192,14 +193,14 @@ fn queues_without_expiry_stay_and_accept_their_original_declarations() {
     declarations.iter().for_each(|change| drop(server.admin(change.clone()).unwrap()));
     let ending = |table: &Topology| table.expired_queues(Mono(90_000)).len() + table.transient_queues().len();
     assert_eq!(ending(&server.table), 3);
-    let mut writes = Vec::new();
-    let mut change = |key: &[u8], value: bytes::Bytes| {
-        #[expect(deprecated, reason = "copies of released versions have such records")]
-        let changed = super::record_without_expiry(key, &value);
-        writes.extend(changed.map(|value| Write::Put { key: key.to_vec().into(), value: value.into() }));
-        true
+    let without_expiry = |(name, queue): (&QueueName, &DeclaredQueue)| {
+        let (mut queue, declared) = (queue.clone(), queue.settings.clone());
+        let settings = &mut queue.settings;
+        (settings.expires_ms, settings.message_ttl_ms, settings.max_length) = (None, None, None);
+        (settings.auto_delete, queue.without_policy) = (false, Some(Box::new(declared)));
+        super::records::put_queue_record(name, &queue, false)
     };
-    server.store.scan(&[], &[0xff], &mut change).unwrap();
+    let writes = server.table.queues().map(without_expiry).collect();
     server.commit(writes);
     server.restart();
     declarations.into_iter().for_each(|change| drop(server.admin(change).unwrap()));

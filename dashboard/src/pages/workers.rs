@@ -25,7 +25,7 @@ struct WorkerRow {
 
 /// Returns the number of a worker's slots, if it is known.
 fn slots_of(view: &WorkerView) -> Option<u64> {
-    view.free_slots.get().map(|free| u64::from(view.running_count) + u64::from(free))
+    view.free_slots.map(|free| u64::from(view.running_count) + u64::from(free))
 }
 
 fn slots_text(slots: Option<u64>) -> String {

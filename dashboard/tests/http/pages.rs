@@ -340,7 +340,7 @@ async fn worker_slot_totals_include_workers_that_are_not_listed() {
     {
         let mut world = fake.world.lock().unwrap();
         let mut worker = world.workers[0].clone();
-        (worker.running_count, worker.free_slots) = (1, 1.into());
+        (worker.running_count, worker.free_slots) = (1, Some(1));
         world.workers = vec![worker; 400];
     }
     let text = site(fake, Options::default()).await.page("/workers").await.text;

@@ -168,7 +168,7 @@ fn worker(n: u8, name: &str, queues: &[(&str, u32)], slots: u32, running: Vec<Wo
         queues: queues.iter().map(|(name, weight)| (queue(name), *weight)).collect(),
         strict: false,
         kinds: vec!["send_email".to_owned(), "resize_image".to_owned()],
-        free_slots: (slots - running_count).into(),
+        free_slots: Some(slots - running_count),
         running,
         running_count,
         connected_at: Timestamp(now().0 - 7_400_000),

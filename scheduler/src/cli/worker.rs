@@ -301,7 +301,7 @@ pub(super) fn row(worker: &WorkerView) -> Vec<TableCell> {
         worker.gossip.clone(),
         cell(&queues.join(",")),
         worker.running_count.to_string(),
-        worker.free_slots.get().map_or_else(|| "?".to_owned(), |free| free.to_string()),
+        worker.free_slots.map_or_else(|| "?".to_owned(), |free| free.to_string()),
         span(worker.heartbeat_age_ms),
         cell(&job),
     ]

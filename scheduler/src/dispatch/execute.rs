@@ -432,7 +432,10 @@ impl DispatcherParts {
     }
 
     async fn set_retention(&self, queue: &QueueName, finished_max: u32) -> Reply {
-        self.queue(queue)?.request(|reply| Command::SetRetention { reply, finished_max }).await.map(done)
+        self.queue(queue)?
+            .request(|reply| Command::change_settings(reply, SettingsChange::keeping_finished(finished_max)))
+            .await
+            .map(done)
     }
 
     async fn purge_queue(&self, caller: &Caller, queue: QueueName, all: bool) -> Reply {

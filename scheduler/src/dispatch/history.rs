@@ -2,7 +2,6 @@
 //! the last ten minutes. It also passes each second to the long-term [history](crate::series).
 
 use std::collections::{HashMap, VecDeque};
-use std::panic::AssertUnwindSafe;
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -49,9 +48,9 @@ pub(super) struct Rates {
 #[derive(Clone, Default)]
 pub struct History {
     inner: Arc<Mutex<HistoryState>>,
-    /// The long-term history. The wrapper keeps this type `UnwindSafe`, as it is in released versions.
-    pub(crate) series: Arc<AssertUnwindSafe<Series>>,
-    pub(crate) alerts: Arc<AssertUnwindSafe<crate::alerts::Alerts>>,
+    /// The long-term history.
+    pub(crate) series: Arc<Series>,
+    pub(crate) alerts: Arc<crate::alerts::Alerts>,
 }
 
 #[derive(Default)]

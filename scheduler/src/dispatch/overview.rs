@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use windlass_core::access::{Grant, Need};
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::requests::{
-    ApiError, ConnectionView, FreeSlots, NodeView, Overview, QueueView, StateCounts, WorkerView,
+    ApiError, ConnectionView, NodeView, Overview, QueueView, StateCounts, WorkerView,
 };
 use windlass_core::store::Room;
 use windlass_core::store::StoreStats;
@@ -197,7 +197,7 @@ fn serves(grant: &Grant, worker: &mut WorkerView) -> bool {
         // Hide the worker's job kinds and free slots, which would reveal information about queues that the
         // caller may not see.
         worker.kinds.clear();
-        worker.free_slots = FreeSlots::UNKNOWN;
+        worker.free_slots = None;
     }
     !worker.queues.is_empty() || worker.running_count > 0
 }

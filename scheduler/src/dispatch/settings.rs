@@ -41,9 +41,9 @@ pub(super) async fn change_settings(
     queue: &QueueName,
     change: impl Into<SettingsChange>,
 ) -> Result<QueueHandle, ApiError> {
-    let change = Box::new(change.into());
+    let change = change.into();
     change.validate()?;
-    set(registry, queue, |reply| Command::ChangeSettings { reply, change }).await
+    set(registry, queue, |reply| Command::change_settings(reply, change)).await
 }
 
 pub(super) async fn set_group_limits(

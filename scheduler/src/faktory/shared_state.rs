@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use windlass_core::access::Grant;
 use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::id::{QueueName, WorkerId};
-use windlass_core::requests::{FreeSlots, WorkerJob, WorkerView};
+use windlass_core::requests::{WorkerJob, WorkerView};
 use windlass_core::time::{Now, Timestamp};
 
 use super::processes::{Process, ProcessKey, ProcessState as WorkerState, Processes};
@@ -194,7 +194,7 @@ fn view(key: ProcessKey, process: &Process, mut running: Vec<WorkerJob>, now: No
         queues: process.queues.iter().map(|queue| (queue.clone(), 1)).collect(),
         strict: true,
         kinds: Vec::new(),
-        free_slots: FreeSlots::UNKNOWN,
+        free_slots: None,
         running,
         running_count,
         connected_at: process.info.connected_at,

@@ -346,7 +346,7 @@ fn unreadable(error: impl std::fmt::Display) -> StartError {
 
 fn history(router: &Router, clock: &Clock, alerts: Alerts) -> History {
     let (mut history, registry, router) = (History::default(), router.registry().clone(), router.clone());
-    history.alerts = Arc::new(std::panic::AssertUnwindSafe(alerts));
+    history.alerts = Arc::new(alerts);
     history.follow_with(registry, clock.clone(), move |queue| router.is_temporary(queue));
     history
 }

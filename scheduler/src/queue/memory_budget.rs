@@ -42,11 +42,6 @@ pub struct MemoryBudget {
     ids: [AtomicUsize; 3],
 }
 
-// This type was unwind safe in version 0.1.0, and these impls keep it so for compatibility. The semaphore
-// only counts permits, so a panic cannot leave it inconsistent.
-impl std::panic::UnwindSafe for MemoryBudget {}
-impl std::panic::RefUnwindSafe for MemoryBudget {}
-
 impl MemoryBudget {
     /// Creates a budget of approximately `bytes_max` bytes for waiting jobs.
     #[must_use]

@@ -37,8 +37,8 @@ impl WorkerLimits {
     /// Lowers the free slots in a worker's view to its limit, and names the limit in its status.
     pub(crate) fn show_in(&self, worker: &mut WorkerView) {
         let Some(limit) = self.of(&worker.id) else { return };
-        if let Some(free) = worker.free_slots.get() {
-            worker.free_slots = free.min(limit.saturating_sub(worker.running_count)).into();
+        if let Some(free) = worker.free_slots {
+            worker.free_slots = Some(free.min(limit.saturating_sub(worker.running_count)));
         }
         if worker.status == "connected" {
             worker.status = if limit == 0 { "quiet".to_owned() } else { format!("limited to {limit}") };

@@ -485,7 +485,7 @@ impl RegisteredWorker {
             queues: subscribed.queues,
             strict: subscribed.strict,
             kinds: self.hello.kinds.clone(),
-            free_slots: self.link.free_slots().into(),
+            free_slots: Some(self.link.free_slots()),
             running: Vec::new(),
             running_count: 0,
             connected_at: self.connected_at,

@@ -10,6 +10,7 @@ use windlass_core::queue::{
     ChunkShape, Command, DispatchMode, Effects, Known, LoadFrom, Memory, NewJobs, Queue, QueueConfig,
     QueueOutput, QueueRecord, Release, Reply, Ticket, Window, invariants, read,
 };
+use windlass_core::requests::SettingsChange;
 use windlass_core::retry::Backoff;
 use windlass_core::store::keys::{self, region};
 use windlass_core::store::memory::MemoryStore;
@@ -411,9 +412,9 @@ impl World<'_> {
     fn settings(&mut self) {
         let reply = self.request();
         let command = if self.input.flag() {
-            Command::SetPaused { reply, paused: self.input.below(4) == 0 }
+            Command::change_settings(reply, SettingsChange::pausing(self.input.below(4) == 0))
         } else {
-            Command::SetRetention { reply, finished_max: self.input.number() as u32 }
+            Command::change_settings(reply, SettingsChange::keeping_finished(self.input.number() as u32))
         };
         self.apply(command);
     }

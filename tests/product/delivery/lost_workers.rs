@@ -181,10 +181,7 @@ async fn worker_list_shows_status_and_running_jobs() {
         (listed.name.as_str(), listed.client.as_str(), listed.status.as_str()),
         ("worker-7", "test/2", "connected")
     );
-    assert_eq!(
-        (listed.free_slots.get(), listed.running_count, listed.running[0].id),
-        (Some(3), 1, held[0].id)
-    );
+    assert_eq!((listed.free_slots, listed.running_count, listed.running[0].id), (Some(3), 1, held[0].id));
     assert_eq!(listed.queues.len(), 2);
     assert_eq!(listed.gossip, "unknown");
     let q = client.queues().await.into_iter().find(|queue| queue.name.as_str() == "q").unwrap();

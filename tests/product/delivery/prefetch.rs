@@ -52,7 +52,7 @@ async fn finished(calls: &Calls, count: u32) {
 async fn settles_at(peer: &mut Peer, running: u32, credit: u32) {
     let is_settled = async || {
         let worker = peer.workers().await.remove(0);
-        (worker.running_count, worker.free_slots.get()) == (running, Some(credit)) && worker.status != "quiet"
+        (worker.running_count, worker.free_slots) == (running, Some(credit)) && worker.status != "quiet"
     };
     until("the worker holds no extra jobs or credit", TIMEOUT, is_settled).await.expect("in time");
 }

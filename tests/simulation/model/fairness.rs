@@ -145,7 +145,7 @@ fn rate(starts: u32) -> QueueLimits {
 #[test]
 fn groups_share_the_rate_limit_in_proportion_to_their_weights() {
     let of_kind = Command::SetKindLimits { reply: REPLY, kind: "work".to_owned(), limits: rate(10) };
-    for command in [Command::SetLimits { reply: REPLY, limits: rate(10) }, of_kind] {
+    for command in [Command::change_settings(REPLY, rate(10)), of_kind] {
         for weight in [1, 3] {
             let mut queue = StoredQueue::new(Window::default());
             queue.apply(command.clone());
@@ -162,7 +162,7 @@ fn groups_share_the_rate_limit_in_proportion_to_their_weights() {
 #[test]
 fn groups_get_equal_worker_time_if_workers_are_the_bottleneck() {
     let mut queue = StoredQueue::new(Window::default());
-    queue.apply(Command::SetLimits { reply: REPLY, limits: rate(1_000) });
+    queue.apply(Command::change_settings(REPLY, rate(1_000)));
     let [fast, slow] = starts(&mut queue, 1);
     assert!((4..=6).contains(&slow) && fast > 200, "{fast} and {slow}");
 }

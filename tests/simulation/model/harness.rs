@@ -8,7 +8,7 @@ use windlass_core::queue::{
     ChunkShape, Command, DispatchMode, Effects, Known, LoadFrom, Memory, NewJobs, PurgeStep, Queue,
     QueueConfig, QueueOutput, QueueRecord, Refusal, Release, Reply, Stored, Window, invariants, read,
 };
-use windlass_core::requests::JobUpdate;
+use windlass_core::requests::{JobUpdate, SettingsChange};
 use windlass_core::retry::Backoff;
 use windlass_core::series::KindStats;
 use windlass_core::store::keys::{self, region};
@@ -230,12 +230,14 @@ impl Harness {
                 self.apply(Command::DeleteDead { reply, dead });
             }
             Step::Purge(all) => self.purge(*all, reply),
-            Step::LimitLength(limits) => self.apply(Command::SetLengthLimits { reply, limits: *limits }),
-            Step::Pause(paused) => self.apply(Command::SetPaused { reply, paused: *paused }),
-            Step::Retain(change) => self.apply(Command::ChangeRetention { reply, change: Box::new(*change) }),
+            Step::LimitLength(limits) => self.apply(Command::change_settings(reply, *limits)),
+            Step::Pause(paused) => {
+                self.apply(Command::change_settings(reply, SettingsChange::pausing(*paused)))
+            }
+            Step::Retain(change) => self.apply(Command::change_settings(reply, *change)),
             Step::Remember(count) => {
                 let finished_max = u32::try_from(*count).expect("the generated count is small");
-                self.apply(Command::SetRetention { reply, finished_max });
+                self.apply(Command::change_settings(reply, SettingsChange::keeping_finished(finished_max)));
             }
             _ => unreachable!("the other steps are not operator commands"),
         }

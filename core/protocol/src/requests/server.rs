@@ -3,7 +3,6 @@
 pub(super) mod backup;
 pub(super) mod choice;
 pub(super) mod cluster;
-pub(super) mod free_slots;
 pub(super) mod namespaces;
 pub(super) mod outbox;
 pub(super) mod series;

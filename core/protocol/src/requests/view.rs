@@ -13,7 +13,7 @@ use serde_json::value::RawValue;
 
 use super::body::is_json;
 use super::jobs::read;
-use super::{FreeSlots, StateCounts};
+use super::StateCounts;
 use crate::attempt_log::without_log;
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
@@ -354,8 +354,8 @@ pub struct WorkerView {
     pub kinds: Vec<String>,
     /// The number of free slots that the worker has reported. It is unknown (null) for a Faktory worker, and
     /// for a worker that also serves queues which the caller may not see.
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<u32>, required = true))]
-    pub free_slots: FreeSlots,
+    #[cfg_attr(feature = "openapi", schema(required = true))]
+    pub free_slots: Option<u32>,
     /// The jobs that the worker is running. At most 100 are listed.
     pub running: Vec<WorkerJob>,
     /// The number of jobs that the worker is running.

@@ -158,12 +158,4 @@ mod tests {
         let option: UniqueOption = serde_json::from_str(r#"{"rerun":true,"until":"end"}"#).unwrap();
         assert!(parse(&option.to_json()).unwrap_err().contains("with rerun"));
     }
-
-    /// Version 0.1.0 parses the header as a [`Unique`].
-    #[test]
-    fn released_parser_refuses_rerun_and_reads_every_other_option() {
-        let unique = Unique::by(["a"]).per_queue().or_replace();
-        assert!(serde_json::from_str::<Unique>(&UniqueOption::rerun(unique.clone()).to_json()).is_err());
-        assert_eq!(UniqueOption::from(unique.clone()).to_json(), unique.to_json());
-    }
 }

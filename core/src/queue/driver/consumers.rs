@@ -8,7 +8,6 @@
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::fmt::Debug;
-use std::panic::RefUnwindSafe;
 use std::sync::Arc;
 
 use super::{Driver, Shell};
@@ -25,9 +24,7 @@ use windlass_protocol::routing::EXPIRES_ON_ARRIVAL;
 ///
 /// Credit may be shared with consumers of other queues, so the driver queries the credit before each delivery
 /// and deducts the delivered jobs immediately.
-///
-/// The [`RefUnwindSafe`] bound keeps [`Driver`] and [`Op`](super::Op) unwind safe.
-pub trait Consumer: Debug + Send + Sync + RefUnwindSafe {
+pub trait Consumer: Debug + Send + Sync {
     /// Returns how much the consumer can accept now, given that the next job has about `next_bytes`. A
     /// delivery ends with the job that reaches the byte limit. If the result allows no jobs, the consumer is
     /// skipped until [`ConsumerOp::Wake`].

@@ -223,11 +223,3 @@ fn waiting_worker_is_woken_if_the_woken_consumer_has_no_credit() {
     bench.publish(1);
     assert_eq!((bench.received[0], bench.wake_ups), (0, 1));
 }
-
-/// Losing an auto trait would break applications that use these types with `catch_unwind`.
-#[test]
-fn driver_and_operations_are_unwind_safe() {
-    fn assert_unwind_safe<T: std::panic::UnwindSafe + std::panic::RefUnwindSafe>() {}
-    assert_unwind_safe::<Driver<Plain>>();
-    assert_unwind_safe::<Op<Plain>>();
-}

@@ -9,7 +9,7 @@ use crate::id::{JobId, RequestId};
 use crate::job::{JobSpec, JobState, Payload};
 use crate::queue::driver::Op;
 use crate::queue::*;
-use crate::requests::{JobView, RetentionChange};
+use crate::requests::{JobView, RetentionChange, SettingsChange};
 use crate::store::Store;
 use crate::store::keys::{self, region};
 use crate::unique::Unique;
@@ -42,7 +42,7 @@ fn run(bench: &mut Bench, job: JobSpec, verdict: Verdict) {
 }
 
 fn retain(bench: &mut Bench, change: RetentionChange) {
-    bench.take(Op::Ask(Command::ChangeRetention { reply: REPLY, change: Box::new(change) }, ())).unwrap();
+    bench.take(Op::Ask(Command::change_settings(REPLY, change), ())).unwrap();
 }
 
 fn wait(bench: &mut Bench, id: JobId) -> Option<JobView> {
@@ -229,7 +229,7 @@ fn new_job_with_a_forgotten_id_replaces_the_stored_one() {
 #[test]
 fn job_that_a_unique_key_had_kept_is_replaced_once_its_id_is_free() {
     let (mut bench, mut unique) = (Bench::new(), job(1));
-    bench.take(Op::Ask(Command::SetRetention { reply: REPLY, finished_max: 0 }, ())).unwrap();
+    bench.take(Op::Ask(Command::change_settings(REPLY, SettingsChange::keeping_finished(0)), ())).unwrap();
     unique.set_unique(Some(&Unique::key("a").once_per(Duration::from_millis(2 * HOUR_MS))));
     run(&mut bench, unique, returns("1"));
     [2 * HOUR_MS, DAY_MS - HOUR_MS].into_iter().for_each(|ms| bench.pass(ms));

@@ -4,7 +4,7 @@
 use crate::id::{JobId, QueueName, RequestId, WorkerId};
 use crate::job::{JobSpec, JobState, Payload};
 use crate::queue::*;
-use crate::requests::{JobView, RetentionChange};
+use crate::requests::{JobView, RetentionChange, SettingsChange};
 use crate::retry::Backoff;
 use crate::store::keys::{queue_key, queue_range, region};
 use crate::store::memory::MemoryStore;
@@ -52,7 +52,7 @@ impl Rig {
         let mut rig = Rig { queue, store: MemoryStore::new(), now, memory, outs: Vec::new() };
         rig.take(effects);
         // Keep no finished jobs in memory, so that only the store can detect duplicates.
-        rig.apply(Command::SetRetention { reply: RequestId(0), finished_max: 0 });
+        rig.apply(Command::change_settings(RequestId(0), SettingsChange::keeping_finished(0)));
         rig
     }
 
@@ -277,7 +277,7 @@ fn bloom_filter_of_job_ids_does_not_grow_with_the_number_of_ended_jobs() {
 fn job_that_expires_before_its_retry_reports_its_last_error() {
     let mut rig = Rig::new();
     let end = rig.now.wall.plus_ms(1_000);
-    rig.apply(Command::SetRetention { reply: RequestId(0), finished_max: 10 });
+    rig.apply(Command::change_settings(RequestId(0), SettingsChange::keeping_finished(10)));
     rig.enqueue(&[chosen(7)], |spec| {
         spec.options_mut().expires_at = Some(end);
         spec.options_mut().backoff = Some(Backoff::Fixed { delay_ms: 5_000, jitter_percent: 0 });
@@ -304,7 +304,7 @@ fn id_that_was_forgotten_early_leaves_one_stored_job() {
     };
     let by_the_clock = |rig: &mut Rig| {
         let change = RetentionChange::default().succeeded(std::time::Duration::from_millis(7 * DAY));
-        rig.apply(Command::ChangeRetention { reply: RequestId(0), change: Box::new(change) });
+        rig.apply(Command::change_settings(RequestId(0), change));
         let right = rig.now.wall;
         rig.pass(2 * DAY);
         rig.now.wall = right;

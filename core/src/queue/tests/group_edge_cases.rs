@@ -5,7 +5,7 @@ use super::rules::{ANN, BOB, Rules, retry};
 use crate::id::{JobId, RequestId};
 use crate::job::{JobState, Payload};
 use crate::queue::*;
-use crate::requests::{GroupLimits, StartRate};
+use crate::requests::{GroupLimits, SettingsChange, StartRate};
 use crate::wire::Verdict;
 
 #[test]
@@ -97,7 +97,12 @@ fn job_that_expires_in_a_paused_group_never_runs() {
 #[test]
 fn waiting_jobs_keep_their_group_when_the_group_by_path_changes() {
     let mut rules = Rules::new();
-    let by = |path: &str| Command::SetGroupBy { reply: RequestId(0), path: Some(path.to_owned()) };
+    let by = |path: &str| {
+        Command::change_settings(
+            RequestId(0),
+            SettingsChange { group_by: Some(Some(path.to_owned())), ..SettingsChange::default() },
+        )
+    };
     let pay = |spec: &mut crate::job::JobSpec| spec.payload = Payload::json(r#"{"a":"x","b":"y"}"#);
     rules.apply(by("a"));
     rules.enqueue(1, pay);

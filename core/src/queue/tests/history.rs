@@ -46,7 +46,7 @@ impl Bench {
     }
 
     fn retain(&mut self, change: RetentionChange) {
-        let command = Command::ChangeRetention { reply: RequestId(9), change: Box::new(change) };
+        let command = Command::change_settings(RequestId(9), change);
         self.take(Op::Ask(command, ())).unwrap();
     }
 

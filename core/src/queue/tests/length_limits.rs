@@ -14,7 +14,7 @@ use crate::wire::Verdict;
 const REPLY: RequestId = RequestId(0);
 
 fn limit(rig: &mut Rig, max_length: Option<u64>, max_bytes: Option<u64>) {
-    rig.apply(Command::SetLengthLimits { reply: REPLY, limits: LengthLimits::new(max_length, max_bytes) });
+    rig.apply(Command::change_settings(REPLY, LengthLimits::new(max_length, max_bytes)));
 }
 
 /// Enqueues a job that must be refused, and returns the limit that the error names.

@@ -7,7 +7,7 @@ use super::rules::{ANN, BOB, Rules};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{JobSpec, JobState, Payload, RunAt};
 use crate::queue::*;
-use crate::requests::{GroupLimits, QueueLimits, StartRate};
+use crate::requests::{GroupLimits, QueueLimits, SettingsChange, StartRate};
 use crate::store::keys::JobPosition;
 use crate::wire::Verdict;
 
@@ -246,7 +246,10 @@ fn group_resumes_when_the_option_to_block_on_dead_jobs_is_switched_off() {
 fn group_is_taken_from_the_payload_if_the_client_sets_none() {
     let mut rules = Rules::new();
     let path = Some("customer".to_owned());
-    rules.apply(Command::SetGroupBy { reply: RequestId(0), path });
+    rules.apply(Command::change_settings(
+        RequestId(0),
+        SettingsChange { group_by: Some(path), ..SettingsChange::default() },
+    ));
     rules.enqueue(1, |spec| spec.payload = crate::job::Payload::json(r#"{"customer":7}"#));
     rules.enqueue(2, |spec| {
         spec.payload = crate::job::Payload::json(r#"{"customer":8}"#);

@@ -22,7 +22,7 @@ fn job(n: u8) -> JobSpec {
 fn commands(rate: Option<StartRate>) -> [Command; 3] {
     let (reply, limits) = (RequestId(1), QueueLimits { at_once: None, rate });
     [
-        Command::SetLimits { reply, limits },
+        Command::change_settings(reply, limits),
         Command::SetKindLimits { reply, kind: "k".to_owned(), limits },
         Command::SetGroupLimits {
             reply,

@@ -3,7 +3,7 @@
 use crate::id::{JobId, QueueName, RequestId, WorkerId};
 use crate::job::{AttemptOutcome, Job, JobSpec, JobState, Payload, RunAt};
 use crate::queue::*;
-use crate::requests::{EVENTS_EXCHANGE, QueueEvents, QueueLimits, StartRate};
+use crate::requests::{EVENTS_EXCHANGE, QueueEvents, QueueLimits, SettingsChange, StartRate};
 use crate::retry::Backoff;
 use crate::store::keys::JobPosition;
 use crate::store::memory::MemoryStore;
@@ -296,7 +296,7 @@ fn cancelled_job_ends_if_its_worker_never_received_it() {
 #[test]
 fn cancel_returns_the_job_even_if_the_queue_retains_no_finished_jobs() {
     let mut rules = Rules::new();
-    rules.apply(Command::SetRetention { reply: RequestId(0), finished_max: 0 });
+    rules.apply(Command::change_settings(RequestId(0), SettingsChange::keeping_finished(0)));
     rules.enqueue(1, |_| {});
     let outs = rules.apply(Command::Cancel { reply: RequestId(7), id: JobId([1; 16]), known: None });
     let answered = |out: &QueueOutput| matches!(out, QueueOutput::Reply(RequestId(7), Reply::Job(job)) if job.state == JobState::Cancelled);
@@ -306,10 +306,10 @@ fn cancel_returns_the_job_even_if_the_queue_retains_no_finished_jobs() {
 #[test]
 fn paused_queue_delivers_nothing_and_wakes_workers_when_it_is_resumed() {
     let mut rules = Rules::new();
-    rules.apply(Command::SetPaused { reply: RequestId(0), paused: true });
+    rules.apply(Command::change_settings(RequestId(0), SettingsChange::pausing(true)));
     rules.enqueue(1, |_| {});
     assert_eq!(rules.order(1), [0u8; 0]);
-    let outs = rules.apply(Command::SetPaused { reply: RequestId(0), paused: false });
+    let outs = rules.apply(Command::change_settings(RequestId(0), SettingsChange::pausing(false)));
     assert!(outs.contains(&QueueOutput::WakeUp { worker: ANN }));
 }
 
@@ -334,8 +334,7 @@ fn job_enqueued_with_additional_writes_is_delivered_only_after_the_commit() {
 #[test]
 fn queue_at_its_limit_delivers_nothing_and_wakes_workers_once_a_job_may_start() {
     let mut rules = Rules::new();
-    let limits =
-        |at_once, rate| Command::SetLimits { reply: RequestId(0), limits: QueueLimits { at_once, rate } };
+    let limits = |at_once, rate| Command::change_settings(RequestId(0), QueueLimits { at_once, rate });
     rules.apply(limits(Some(2), None));
     (1..=6).for_each(|n| assert!(!rules.enqueue(n, |_| {})));
     let held = rules.fetch(ANN, 5);
@@ -397,7 +396,7 @@ fn length_limit_cancels_or_dead_letters_the_oldest_jobs() {
 fn job_event_is_written_in_the_commit_that_ends_the_job() {
     let mut rules = Rules::new();
     let states = [JobState::Cancelled].into();
-    rules.apply(Command::SetEvents { reply: RequestId(0), events: QueueEvents { states } });
+    rules.apply(Command::change_settings(RequestId(0), QueueEvents { states }));
     let event = |spec: &mut JobSpec| spec.publish_to(EVENTS_EXCHANGE, "job.dead.other");
     for (n, change) in [(1, (|_| {}) as fn(&mut JobSpec)), (2, event)] {
         rules.enqueue(n, change);

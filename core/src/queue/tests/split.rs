@@ -56,7 +56,7 @@ impl Bench {
         let mut bench =
             Bench { queue, store: MemoryStore::new(), now, largest: 0, batches: 0, crashes: false };
         let states = [JobState::Succeeded, JobState::Dead, JobState::Cancelled, JobState::Expired];
-        bench.apply(Command::SetEvents { reply: REPLY, events: QueueEvents { states: states.into() } });
+        bench.apply(Command::change_settings(REPLY, QueueEvents { states: states.into() }));
         let payload = Payload::json(vec![b'1'; payload_bytes]);
         let job = |n| {
             let mut job = JobSpec { id: Some(id(n)), ..JobSpec::new("work", payload.clone()) };

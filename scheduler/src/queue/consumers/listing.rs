@@ -159,7 +159,7 @@ impl ConsumerTable {
             queues: subscribed.into_iter().collect(),
             strict: false,
             kinds: Vec::new(),
-            free_slots: u32::try_from(free.values().sum::<u64>()).unwrap_or(u32::MAX).into(),
+            free_slots: Some(u32::try_from(free.values().sum::<u64>()).unwrap_or(u32::MAX)),
             running: Vec::new(),
             running_count: 0,
             connected_at: connection.info.connected_at,

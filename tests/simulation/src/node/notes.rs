@@ -139,7 +139,9 @@ impl Notes {
             Command::Delete { id, .. } => About::Job(call, Act::Delete, *id),
             Command::RetryDead { dead, .. } => About::Dead(true, page(dead)),
             Command::DeleteDead { dead, .. } => About::Dead(false, page(dead)),
-            Command::SetPaused { paused, .. } => About::Paused(call, *paused),
+            Command::ChangeSettings { change, .. } => {
+                change.paused.flatten().map_or(About::Else, |paused| About::Paused(call, paused))
+            }
             _ => About::Else,
         }
     }

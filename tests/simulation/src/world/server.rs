@@ -4,7 +4,7 @@ use windlass_core::job::RunAt;
 use windlass_core::limits;
 use windlass_core::queue::driver::DeadAct;
 use windlass_core::queue::{ChunkShape, Command, NewJobs, Queue, QueueConfig, QueueRecord, Window, read};
-use windlass_core::requests::JobUpdate;
+use windlass_core::requests::{JobUpdate, SettingsChange};
 use windlass_core::store::keys;
 
 use super::{Answer, Body, Event, NodeEvent, Planted, World, queue_name};
@@ -166,7 +166,7 @@ impl World {
         let limits = self.setup.limits;
         for index in 0..self.setup.queues {
             if !limits.is_empty() && self.disk.get(&keys::limits_key(index as u32 + 1)).is_none() {
-                self.node.ask(index, Then::Nobody, |reply| Command::SetLimits { reply, limits });
+                self.node.ask(index, Then::Nobody, |reply| Command::change_settings(reply, limits));
             }
         }
         for index in 0..self.setup.queues {
@@ -270,7 +270,9 @@ impl World {
                 self.send_reply(0, then, Answer::Acted(Acted::Done));
             }
             Body::Pause { queue, paused } => {
-                self.node.ask(queue, then, |reply| Command::SetPaused { reply, paused });
+                self.node.ask(queue, then, |reply| {
+                    Command::change_settings(reply, SettingsChange::pausing(paused))
+                });
             }
             Body::Dead { queue, retry } => {
                 let act = if retry { DeadAct::Retry } else { DeadAct::Delete };

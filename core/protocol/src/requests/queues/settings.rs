@@ -68,7 +68,7 @@ pub struct SettingsView {
     /// be changed through this document.
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Object>))]
     pub declared: Option<super::declared::QueueSettings>,
-    /// Each setting with its source. Servers before 0.1.3 send none.
+    /// Each setting with its source.
     pub sources: Vec<crate::requests::SourcedSetting>,
 }
 encode_as_json!(SettingsView);
@@ -126,7 +126,7 @@ pub struct SettingsChange {
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<Object>>))]
     pub sources: Option<Vec<serde_json::Value>>,
     /// Whether an application declares these values, as at each of its starts. A setting that an operator has
-    /// changed then stays as it is. Servers before 0.1.3 refuse this.
+    /// changed then stays as it is.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub as_declaration: bool,
 }
@@ -206,6 +206,20 @@ impl SettingsChange {
     #[must_use]
     pub fn retention_change(&self) -> RetentionChange {
         retention_change(self.retention)
+    }
+}
+
+impl SettingsChange {
+    /// Returns the change that pauses or resumes a queue.
+    #[must_use]
+    pub fn pausing(paused: bool) -> SettingsChange {
+        SettingsChange { paused: Some(Some(paused)), ..SettingsChange::default() }
+    }
+
+    /// Returns the change of how many finished jobs a queue keeps in memory.
+    #[must_use]
+    pub fn keeping_finished(max: u32) -> SettingsChange {
+        RetentionChange { finished_max: Some(Some(max)), ..RetentionChange::default() }.into()
     }
 }
 

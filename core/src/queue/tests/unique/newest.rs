@@ -2,7 +2,7 @@
 //! changes nothing.
 
 use super::*;
-use crate::requests::{GroupLimits, JobView};
+use crate::requests::{GroupLimits, JobView, SettingsChange};
 use crate::store::Write;
 
 impl Bench {
@@ -130,7 +130,15 @@ fn replacing_the_payload_of_a_unique_job_also_updates_its_kind_and_group() {
     for one_request in [false, true] {
         let mut bench = Bench::new();
         let path = Some("args.via".to_owned());
-        bench.take(Op::Ask(Command::SetGroupBy { reply: RequestId(4), path }, ())).unwrap();
+        bench
+            .take(Op::Ask(
+                Command::change_settings(
+                    RequestId(4),
+                    SettingsChange { group_by: Some(path), ..SettingsChange::default() },
+                ),
+                (),
+            ))
+            .unwrap();
         bench.set_group_limits("email", GroupLimits { at_once: Some(0), ..GroupLimits::default() });
         for jobs in [of(1, "email"), of(2, "sms")].chunks(if one_request { 2 } else { 1 }) {
             bench.enqueue(jobs.to_vec()).unwrap();
@@ -247,7 +255,10 @@ fn missing_payload_path_for_a_unique_key_or_group_causes_a_warning() {
     assert_eq!(warning(&bench, ["a", "b"]), None);
     assert!(warning(&bench, ["a", "c"]).unwrap().contains("no value at c (its keys are a, b)"));
     for (path, warns) in [("a", false), ("b", true), ("c", true)] {
-        let command = Command::SetGroupBy { reply: RequestId(4), path: Some(path.to_owned()) };
+        let command = Command::change_settings(
+            RequestId(4),
+            SettingsChange { group_by: Some(Some(path.to_owned())), ..SettingsChange::default() },
+        );
         bench.take(Op::Ask(command, ())).unwrap();
         assert_eq!(warning(&bench, ["a", "b"]).is_some(), warns, "{path}");
     }

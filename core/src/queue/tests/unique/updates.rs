@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use super::*;
-use crate::requests::{GroupLimits, JobUpdate, JobView};
+use crate::requests::{GroupLimits, JobUpdate, JobView, SettingsChange};
 
 fn command(n: u8, update: JobUpdate) -> Op<Plain> {
     let (reply, update) = (RequestId(6), Box::new(update));
@@ -114,7 +114,15 @@ fn updated_job_is_not_delivered_before_the_update_is_durable() {
 fn group_from_the_payload_follows_a_new_payload() {
     let mut bench = Bench::new();
     let path = Some("shop".to_owned());
-    bench.take(Op::Ask(Command::SetGroupBy { reply: RequestId(4), path }, ())).unwrap();
+    bench
+        .take(Op::Ask(
+            Command::change_settings(
+                RequestId(4),
+                SettingsChange { group_by: Some(path), ..SettingsChange::default() },
+            ),
+            (),
+        ))
+        .unwrap();
     for (n, own_group, expected) in [(1, None, "b"), (2, Some("own"), "own")] {
         let mut spec =
             JobSpec { payload: Payload::json(r#"{"shop":"a"}"#), ..job(n, &Unique::key(n.to_string())) };
@@ -139,7 +147,15 @@ fn ordered_group_keeps_its_order_when_jobs_are_updated() {
 #[test]
 fn job_keeps_its_backoff_when_a_new_payload_moves_it_to_another_ordered_group() {
     let mut bench = Bench::new();
-    bench.take(Op::Ask(Command::SetGroupBy { reply: RequestId(3), path: Some("c".to_owned()) }, ())).unwrap();
+    bench
+        .take(Op::Ask(
+            Command::change_settings(
+                RequestId(3),
+                SettingsChange { group_by: Some(Some("c".to_owned())), ..SettingsChange::default() },
+            ),
+            (),
+        ))
+        .unwrap();
     bench.set_group_limits("*", GroupLimits { in_order: true, ..GroupLimits::default() });
     bench.one(JobSpec { id: Some(id(1)), ..JobSpec::new("work", Payload::json(r#"{"c":"a"}"#)) });
     bench.end(Verdict::Retry { error: "no".to_owned(), retry_in_ms: Some(3_600_000) });
