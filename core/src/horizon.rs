@@ -6,7 +6,6 @@
 use serde::{Deserialize, Serialize};
 
 use crate::series::{Tier, row_key};
-use crate::store::features::Feature;
 use crate::store::keys::meta_key;
 use crate::store::{ReadError, Store, Write};
 use crate::time::Timestamp;
@@ -112,18 +111,11 @@ impl Horizon {
         Ok(last.map(Horizon::new))
     }
 
-    /// Returns the writes that store this horizon in place of one that had the hold `before`.
+    /// Returns the write that stores this horizon.
     #[must_use]
-    pub fn writes(self, before: Hold) -> Vec<Write> {
+    pub fn write(self) -> Write {
         // Serialising plain data cannot fail.
-        let put =
-            Write::Put { key: meta_key(KEY), value: serde_json::to_vec(&self).unwrap_or_default().into() };
-        let marker = Feature::PausedCopy.marker();
-        match (self.hold, before) {
-            (Hold::PausedCopy, _) => vec![put, marker],
-            (_, Hold::PausedCopy) => vec![put, Write::Delete { key: marker.key().clone() }],
-            _ => vec![put],
-        }
+        Write::Put { key: meta_key(KEY), value: serde_json::to_vec(&self).unwrap_or_default().into() }
     }
 }
 

@@ -20,7 +20,7 @@ const KEY: &str = "paused";
 /// [`ReadError`] if the store cannot be read.
 pub fn pause_copy(store: &dyn Store, now: Timestamp) -> Result<Vec<Write>, ReadError> {
     let horizon = Horizon { hold: Hold::PausedCopy, ..Horizon::new(now) };
-    Ok([Pausable::read(store)?.pause(now), horizon.writes(Hold::Off)].concat())
+    Ok([Pausable::read(store)?.pause(now), vec![horizon.write()]].concat())
 }
 
 /// The queues and schedules of a store.

@@ -16,19 +16,13 @@ use crate::store::keys;
 use crate::time::Now;
 
 impl EffectsBuilder {
-    /// Stores a setting as JSON, or deletes it if it has its default. Returns whether it is stored.
-    pub(super) fn put_setting<T: Serialize + Default + PartialEq>(
-        &mut self,
-        key: Bytes,
-        setting: &T,
-    ) -> bool {
+    /// Stores a setting as JSON, or deletes it if it has its default.
+    pub(super) fn put_setting<T: Serialize + Default + PartialEq>(&mut self, key: Bytes, setting: &T) {
         if *setting == T::default() {
-            self.delete(key);
-            return false;
+            return self.delete(key);
         }
         // Serialising plain data cannot fail.
         self.put(key, serde_json::to_vec(setting).unwrap_or_default().into());
-        true
     }
 }
 
@@ -73,10 +67,8 @@ impl Queue {
             self.limiter.set(now.mono, change.limits(self.limiter.limits()), no, fx);
         }
         let length = change.length_limits(self.admission.limits);
-        if std::mem::replace(&mut self.admission.limits, length) != length
-            && fx.put_setting(keys::length_limits_key(no), &length)
-        {
-            fx.writes.push(keys::new_settings_marker());
+        if std::mem::replace(&mut self.admission.limits, length) != length {
+            fx.put_setting(keys::length_limits_key(no), &length);
         }
         self.change_retention(now.wall, &change.retention_change(), fx);
         if let Some(states) = change.events.map(Option::unwrap_or_default)

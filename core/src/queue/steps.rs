@@ -27,7 +27,6 @@ use crate::step::{
     NOT_RUNNING, SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY, StepAction, StepCall, StepCommand,
     StepOptions, StepRecord, StoredSteps, names,
 };
-use crate::store::features::Feature;
 use crate::time::{Now, Timestamp};
 use crate::wire::{Token, Verdict};
 
@@ -231,7 +230,6 @@ impl Queue {
         let kept = unchanged_since.filter(|at| records.not_before.is_some_and(|earliest| earliest <= *at));
         let at = kept.unwrap_or_else(|| self.steps.time_of_save(records, now.wall));
         if let Some(series) = &options.close {
-            fx.writes.push(Feature::ClosedSeries.marker());
             self.put_step(records, &names::closed(series), StepRecord::new(StepState::Saved, None, at), fx);
         }
         self.change_output(records, fx, |head, run| head.save(run, name, &value));
@@ -272,13 +270,12 @@ impl Queue {
     }
 
     fn remove_expiry(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
-        match self.lease_of(id).filter(|lease| lease.job.expires_at().is_some()) {
-            Some(lease) if lease.job.keeps_expiry() => fx.writes.push(Feature::KeptExpiry.marker()),
-            Some(_) => {
-                self.warnings.insert(JobWarning::ExpiryRemoved, *id);
-                self.change_running(id, fx, |job| job.options.get_or_insert_default().expires_at = None);
-            }
-            None => {}
+        if self
+            .lease_of(id)
+            .is_some_and(|lease| lease.job.expires_at().is_some() && !lease.job.keeps_expiry())
+        {
+            self.warnings.insert(JobWarning::ExpiryRemoved, *id);
+            self.change_running(id, fx, |job| job.options.get_or_insert_default().expires_at = None);
         }
     }
 
@@ -296,7 +293,6 @@ impl Queue {
             return self.interrupt(now, id, Verdict::Released, fx);
         }
         if self.lease_of(&id).is_some_and(|lease| lease.job.on_cancel().is_none()) {
-            fx.writes.push(Feature::Compensation.marker());
             self.change_running(&id, fx, |job| {
                 let options = job.options.get_or_insert_default();
                 options.set_steps(Stepping::Active);

@@ -56,7 +56,8 @@ impl<'a> Planner<'a> {
     }
 
     pub(super) fn put_exchange(&mut self, name: &str, record: ExchangeRecord) {
-        let writes = if self.table.stores(&record) { put_exchange_record(name, &record) } else { Vec::new() };
+        let writes =
+            if self.table.stores(&record) { vec![put_exchange_record(name, &record)] } else { Vec::new() };
         self.plan.push(Edit::PutExchange(name.to_owned(), record), writes);
     }
 
@@ -181,7 +182,7 @@ impl<'a> Planner<'a> {
             return Err(ApiError::new(ErrorCode::TooLarge, text).into());
         }
         for binding in new {
-            let writes = if table.is_durable(&binding) { binding.put_record() } else { Vec::new() };
+            let writes = if table.is_durable(&binding) { vec![binding.put_record()] } else { Vec::new() };
             self.plan.push(Edit::Bind(Arc::new(binding)), writes);
         }
         self.remove_bindings(old, None);

@@ -128,7 +128,7 @@ impl Topology {
 impl Planner<'_> {
     pub(super) fn put_options(&mut self, name: &QueueName, options: DeclaredOptions) {
         if self.table.options(name) != options {
-            self.plan.push(Edit::PutOptions(name.clone(), options), put_options_record(name, options));
+            self.plan.push(Edit::PutOptions(name.clone(), options), vec![put_options_record(name, options)]);
         }
     }
 
@@ -138,7 +138,7 @@ impl Planner<'_> {
         if self.table.policies() != policies {
             // Policies apply to queues of any name.
             requester.check_unlimited(Operation::Declare, "policies")?;
-            self.plan.push(Edit::PutPolicies(policies.cloned()), put_policies_record(policies));
+            self.plan.push(Edit::PutPolicies(policies.cloned()), vec![put_policies_record(policies)]);
         }
         Ok(())
     }

@@ -142,7 +142,7 @@ impl Planner<'_> {
             && queue.is_inherited_in_a_move()
             && (is_new || self.table.is_unconsumed(name))
             && self.table.consumers(name) == 0;
-        let writes = put_queue_record(name, &queue, is_unconsumed);
+        let writes = vec![put_queue_record(name, &queue, is_unconsumed)];
         self.plan.push(Edit::SetUnconsumed(name.clone(), is_unconsumed), Vec::new());
         self.plan.open = Some(name.clone());
         self.plan.push(Edit::PutQueue(name.clone(), Box::new(queue)), writes);
@@ -150,7 +150,8 @@ impl Planner<'_> {
 
     pub(super) fn note_first_consumer(&mut self, name: &QueueName) {
         if let Some(queue) = self.table.queue(name).filter(|_| self.table.is_unconsumed(name)) {
-            self.plan.push(Edit::SetUnconsumed(name.clone(), false), put_queue_record(name, queue, false));
+            self.plan
+                .push(Edit::SetUnconsumed(name.clone(), false), vec![put_queue_record(name, queue, false)]);
         }
     }
 

@@ -14,14 +14,13 @@ use std::sync::Arc;
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-use super::streams::{self, StreamRecord, StreamTable};
+use super::streams::StreamTable;
 use super::topology::Edit;
 use super::{
     Binding, DeclaredOptions, DeclaredQueue, Destination, ExchangeRecord, Plan, Topology, TopologyLimits,
 };
 use crate::id::QueueName;
-use crate::store::features::Feature;
-use crate::store::keys::{new_settings_marker, region};
+use crate::store::keys::region;
 use crate::store::{ReadError, Store, Write};
 use crate::time::Mono;
 
@@ -40,10 +39,8 @@ pub(super) fn json(record: &impl Serialize) -> String {
     serde_json::to_string(record).expect("all map keys in a record are strings")
 }
 
-pub(super) fn put_exchange_record(name: &str, record: &ExchangeRecord) -> Vec<Write> {
-    let is_new = record.is_delayed || record.has_policy;
-    let record = Write::Put { key: key(EXCHANGE, name), value: json(record).into() };
-    [record].into_iter().chain(is_new.then(new_settings_marker)).collect()
+pub(super) fn put_exchange_record(name: &str, record: &ExchangeRecord) -> Write {
+    Write::Put { key: key(EXCHANGE, name), value: json(record).into() }
 }
 
 pub(super) fn delete_exchange_record(name: &str) -> Write {
@@ -60,33 +57,27 @@ struct StoredQueue {
     is_unconsumed: bool,
 }
 
-pub(super) fn put_queue_record(name: &QueueName, queue: &DeclaredQueue, is_unconsumed: bool) -> Vec<Write> {
-    let settings = &queue.settings;
-    let is_new = settings.is_quorum()
-        || settings.single_active_consumer
-        || name.check_plain().is_err()
-        || queue.without_policy.is_some();
+pub(super) fn put_queue_record(name: &QueueName, queue: &DeclaredQueue, is_unconsumed: bool) -> Write {
     let stored = StoredQueue { queue: queue.clone(), is_unconsumed };
-    let record = Write::Put { key: key(QUEUE, name.as_str()), value: json(&stored).into() };
-    [record].into_iter().chain(is_new.then(new_settings_marker)).collect()
+    Write::Put { key: key(QUEUE, name.as_str()), value: json(&stored).into() }
 }
 
 pub(super) fn delete_queue_record(name: &QueueName) -> Write {
     Write::Delete { key: key(QUEUE, name.as_str()) }
 }
 
-fn put_if_any(key: Bytes, value: Option<String>) -> Vec<Write> {
+fn put_if_any(key: Bytes, value: Option<String>) -> Write {
     match value {
-        Some(value) => vec![Write::Put { key, value: value.into() }, Feature::RoutingOptions.marker()],
-        None => vec![Write::Delete { key }],
+        Some(value) => Write::Put { key, value: value.into() },
+        None => Write::Delete { key },
     }
 }
 
-pub(super) fn put_options_record(name: &QueueName, options: DeclaredOptions) -> Vec<Write> {
+pub(super) fn put_options_record(name: &QueueName, options: DeclaredOptions) -> Write {
     put_if_any(key(OPTIONS, name.as_str()), (options != DeclaredOptions::default()).then(|| json(&options)))
 }
 
-pub(super) fn put_policies_record(policies: Option<&Arc<str>>) -> Vec<Write> {
+pub(super) fn put_policies_record(policies: Option<&Arc<str>>) -> Write {
     put_if_any(key(POLICIES, ""), policies.map(|text| json(&&**text)))
 }
 
@@ -109,9 +100,8 @@ impl Binding {
         Some(Binding::new(exchange, routing_key, Destination::Queue(QueueName::new(queue).ok()?)))
     }
 
-    pub(super) fn put_record(&self) -> Vec<Write> {
-        let record = Write::Put { key: self.key(), value: Bytes::new() };
-        [record].into_iter().chain(self.arguments.map(|_| new_settings_marker())).collect()
+    pub(super) fn put_record(&self) -> Write {
+        Write::Put { key: self.key(), value: Bytes::new() }
     }
 
     pub(super) fn delete_record(&self) -> Write {

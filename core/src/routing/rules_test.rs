@@ -7,7 +7,6 @@ use crate::access::{AccessTokenId, Grant, Operation, Role};
 use crate::id::QueueName;
 use crate::job::{JobSpec, Payload};
 use crate::requests::{self, ApiError, ErrorCode, ExchangeKind, Subscribe, TOPIC_EXCHANGE};
-use crate::store::keys::region;
 use crate::store::memory::MemoryStore;
 use crate::store::{Batch, Store, Write};
 use crate::time::Mono;
@@ -92,8 +91,8 @@ impl Server {
         self.table.route(exchange, key, MessageFacts::NONE).unwrap().iter().map(ToString::to_string).collect()
     }
 
-    fn is_guarded(&self) -> bool {
-        self.store.get(&[region::NEW_SETTINGS]).unwrap().is_some()
+    fn is_quorum(&self, queue: &str) -> bool {
+        self.table.queue(&name(queue)).unwrap().settings.is_quorum()
     }
 }
 
@@ -231,9 +230,9 @@ fn queue_stored_without_a_type_gets_the_type_of_its_next_declaration() {
     server.restart();
     let quorum = QueueSettings { queue_type: Some(QueueType::Quorum), ..classic() };
     server.request(client(&grant(Role::Producer, &[]), 1), &declare("old", quorum.clone())).unwrap();
-    assert!(!server.is_guarded(), "a producer is accepted, but cannot add the delivery limit");
+    assert!(!server.is_quorum("old"), "a producer is accepted, but cannot add the delivery limit");
     server.request(client(&grant(Role::Worker, &[]), 2), &declare("old", quorum)).unwrap();
-    assert!(server.is_guarded());
+    assert!(server.is_quorum("old"));
     assert!(server.admin(declare("old", classic())).unwrap_err().message.contains("x-queue-type"));
 }
 
@@ -531,12 +530,11 @@ fn error_for_unbinding_an_unknown_key_lists_the_existing_bindings() {
 }
 
 #[test]
-fn declaring_an_unusual_queue_name_makes_older_versions_refuse_the_store() {
+fn declared_queue_may_have_an_unusual_name() {
     let mut server = Server::default();
     assert_eq!(server.admin(subscribe("a,b", &[], None)).unwrap_err().code, ErrorCode::Invalid);
     assert!(server.admin(declare("amq.mine", classic())).is_err());
     server.admin(declare("plain", classic())).unwrap();
-    assert!(!server.is_guarded());
     for queue in ["a,b", " plain", "a\0b", "..", &"ö".repeat(127)] {
         server.admin(declare(queue, classic())).unwrap();
         server.admin(subscribe(queue, &["a"], None)).unwrap();
@@ -546,7 +544,6 @@ fn declaring_an_unusual_queue_name_makes_older_versions_refuse_the_store() {
             "{queue:?}"
         );
     }
-    assert!(server.is_guarded());
 }
 
 #[test]

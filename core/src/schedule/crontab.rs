@@ -110,16 +110,6 @@ pub(super) fn parse(text: &str) -> Result<Crontab, BadSchedule> {
     build(&[second?, minute?, hour?], &day?, &month?, &weekday?, &year?)
 }
 
-/// Returns whether a valid expression has `L`, `W` or `#`.
-pub(super) fn has_day_rules(text: &str) -> bool {
-    let fields: Vec<&str> = text.split_whitespace().collect();
-    let day = if fields.len() == 5 { 2 } else { 3 };
-    let has_rule = |field: &CronField, at: usize| {
-        fields.get(at).is_some_and(|text| text.split(',').any(|item| field.day_rule(item).is_some()))
-    };
-    has_rule(&DAY, day) || has_rule(&WEEKDAY, day + 2)
-}
-
 /// Returns a warning if the expression has numeric weekdays and a `?`, which suggests that it was copied from
 /// Quartz. Sunday is 1 in Quartz but 0 in crontab, so such numbers would be off by one day.
 ///

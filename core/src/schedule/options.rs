@@ -1,12 +1,7 @@
 //! Applies and checks the [options](super::ScheduleOptions) of a schedule.
 
-use super::{BadSchedule, CATCH_UP_MAX, Overlap, ScheduleSpec, When, crontab};
+use super::{BadSchedule, CATCH_UP_MAX, Overlap, ScheduleSpec};
 use crate::limits;
-
-/// Whether versions without these options and without `L`, `W` and `#` would run the schedule wrongly.
-pub(super) fn needs_new_version(spec: &ScheduleSpec) -> bool {
-    spec.options_header().is_some() || matches!(&spec.when, When::Cron(text) if crontab::has_day_rules(text))
-}
 
 /// Checks the ranges of the options, and their combination with the job.
 pub(super) fn validate_options(spec: &ScheduleSpec) -> Result<(), BadSchedule> {

@@ -75,26 +75,10 @@ impl ScheduleRecord {
     #[must_use]
     pub fn writes(&self) -> Vec<Write> {
         let name = &self.spec.name;
-        let mut writes = vec![
+        vec![
             Write::Put { key: keys::schedule_key(name), value: encode_schedule(self) },
             Write::Put { key: keys::schedule_clock_key(name), value: self.dealt.to_bytes(self.dealt_until) },
-        ];
-        if self.spec.job.destination().is_some() {
-            let key = keys::region_range(keys::region::PUBLISHING_SCHEDULES).0;
-            writes.push(Write::Put { key, value: Bytes::new() });
-        }
-        if self.spec.job.unique_option().is_some_and(|option| option.rerun) {
-            // Older versions would enqueue the schedule's jobs without their unique key.
-            writes.push(keys::new_settings_marker());
-        }
-        writes.extend(
-            self.spec.options().starts_retry.then(|| crate::store::features::Feature::RetryOverlap.marker()),
-        );
-        if super::options::needs_new_version(&self.spec) {
-            let key = keys::region_range(keys::region::SCHEDULE_OPTIONS).0;
-            writes.push(Write::Put { key, value: Bytes::new() });
-        }
-        writes
+        ]
     }
 
     /// The writes that delete a schedule.
@@ -318,17 +302,6 @@ mod tests {
              7265706f727400027b7d000000fc40420f0000fc40420f0001fc80841e0001070707070707070707070707070707070300"
         );
         assert_eq!(decode_schedule(&bytes), Ok(record()));
-    }
-
-    #[test]
-    fn older_versions_refuse_the_store_only_if_a_schedule_publishes_messages() {
-        let mut record = record();
-        let guarded = |record: &ScheduleRecord| {
-            record.writes().iter().any(|write| (b'0'..=b'?').contains(&write.key()[0]))
-        };
-        assert!(!guarded(&record));
-        record.spec.job.publish_to("amq.topic", "reports.due");
-        assert!(guarded(&record));
     }
 
     #[test]

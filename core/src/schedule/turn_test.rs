@@ -335,18 +335,3 @@ fn options_stay_out_of_the_jobs_and_an_older_client_can_still_choose_skip() {
     spec.catch_up = CatchUp::Skip;
     assert_eq!((spec.options().catch_up_max, spec.options().overlap), (None, Overlap::Skip));
 }
-
-#[test]
-fn older_versions_refuse_the_store_only_if_a_schedule_has_new_options_or_day_rules() {
-    let is_guarded = |cron: &str, keys: &str| {
-        let mut bench =
-            Bench::of(ScheduleSpec { when: crate::schedule::When::Cron(cron.into()), ..hourly(keys) });
-        bench.restart_after(24 * 400);
-        bench.store.keys().any(|key| (b'0'..=b'?').contains(&key[0]))
-    };
-    assert!(!is_guarded("0 0 1 JUL WED", r#""overlap":"allow""#));
-    assert!(is_guarded("@hourly", r#""overlap":"skip""#));
-    for cron in ["0 0 L * *", "0 0 0 1,15w * ?", "0 0 * * Mon#2", "0 0 0 ? * 5L 2026"] {
-        assert!(is_guarded(cron, r#""overlap":"allow""#), "{cron}");
-    }
-}

@@ -1,40 +1,33 @@
 //! Names the stored features that an older version would ignore or misread.
 //!
 //! The commit that first uses such a feature also writes the key `?name`. A version refuses to open, take
-//! over or restore a store with a name that it does not know. Versions up to 0.1.1 refuse the whole region.
+//! over or restore a store with a name that it does not know.
 
 use bytes::Bytes;
 
 use super::Write;
 use super::keys::region;
 
+/// The names that released versions have written. Version 0.1.4 supports these features, so they are no
+/// longer written, but stores still have them.
+const EARLIER: [&str; 11] = [
+    "closed-series",
+    "compensation",
+    "default-retention",
+    "kept-expiry",
+    "output",
+    "paused-copy",
+    "retry-overlap",
+    "routing-options",
+    "several-waits",
+    "signal-records",
+    "workflow-endings",
+];
+
 /// A feature that a version must support to open a store that has used it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Feature {
-    /// The namespace has a retention for new queues.
-    DefaultRetention,
-    /// A job has asked to be woken by a cancellation.
-    Compensation,
-    /// A job has a series of signals, waits for several, or has a step and a signal with the same name.
-    SignalRecords,
-    /// A workflow has a deadline, a failure node, a scope or signals for a held node, or its dead jobs have
-    /// outlived their parent or a cancellation.
-    WorkflowEndings,
-    /// Policies are stored, or a queue or stream has [options](crate::routing::DeclaredOptions).
-    RoutingOptions,
-    /// A job has been suspended at several waits.
-    SeveralWaits,
-    /// A job has closed a series of signals.
-    ClosedSeries,
-    /// A job with steps has kept its expiry.
-    KeptExpiry,
-    /// A job has emitted output.
-    Output,
-    /// A schedule has the overlap `retry`.
-    RetryOverlap,
-    /// The store is a paused copy, in which nothing expires.
-    PausedCopy,
     /// The limits of a group or pattern follow a wider pattern.
     InheritedLimits,
     /// A token may subscribe only to some topics.
@@ -42,37 +35,12 @@ pub enum Feature {
 }
 
 impl Feature {
-    const ALL: [Feature; 13] = [
-        Feature::DefaultRetention,
-        Feature::Compensation,
-        Feature::SignalRecords,
-        Feature::WorkflowEndings,
-        Feature::RoutingOptions,
-        Feature::SeveralWaits,
-        Feature::ClosedSeries,
-        Feature::KeptExpiry,
-        Feature::Output,
-        Feature::RetryOverlap,
-        Feature::PausedCopy,
-        Feature::InheritedLimits,
-        Feature::TokenTopics,
-    ];
+    const ALL: [Feature; 2] = [Feature::InheritedLimits, Feature::TokenTopics];
 
     /// Returns the stored name, which must never change.
     #[must_use]
     pub fn name(self) -> &'static str {
         match self {
-            Feature::DefaultRetention => "default-retention",
-            Feature::Compensation => "compensation",
-            Feature::SignalRecords => "signal-records",
-            Feature::WorkflowEndings => "workflow-endings",
-            Feature::RoutingOptions => "routing-options",
-            Feature::SeveralWaits => "several-waits",
-            Feature::ClosedSeries => "closed-series",
-            Feature::KeptExpiry => "kept-expiry",
-            Feature::Output => "output",
-            Feature::RetryOverlap => "retry-overlap",
-            Feature::PausedCopy => "paused-copy",
             Feature::InheritedLimits => "inherited-limits",
             Feature::TokenTopics => "token-topics",
         }
@@ -90,14 +58,13 @@ impl Feature {
 /// # Errors
 /// If the key names an unknown feature, returns a message that continues the words "the store".
 pub fn ensure_known(key: &[u8]) -> Result<(), String> {
+    let known = || Feature::ALL.map(Feature::name).into_iter().chain(EARLIER);
     match key.split_first() {
-        Some((&region::FEATURES, name)) if Feature::ALL.iter().all(|it| it.name().as_bytes() != name) => {
-            Err(format!(
-                "uses the feature {:?}, which this program does not support; use the Windlass version that \
+        Some((&region::FEATURES, name)) if known().all(|it| it.as_bytes() != name) => Err(format!(
+            "uses the feature {:?}, which this program does not support; use the Windlass version that \
                  wrote the store, or a later version",
-                String::from_utf8_lossy(name)
-            ))
-        }
+            String::from_utf8_lossy(name)
+        )),
         _ => Ok(()),
     }
 }
@@ -108,8 +75,8 @@ mod tests {
 
     #[test]
     fn only_unknown_feature_names_are_refused() {
-        assert_eq!(Feature::DefaultRetention.marker().key(), "?default-retention");
-        for key in ["?default-retention", "rjob", ""] {
+        assert_eq!(Feature::TokenTopics.marker().key(), "?token-topics");
+        for key in ["?token-topics", "?default-retention", "rjob", ""] {
             assert_eq!(ensure_known(key.as_bytes()), Ok(()));
         }
         for name in ["default-retention-2", "default", ""] {

@@ -56,8 +56,7 @@
 //! of the page's deleted jobs |
 //! | `p` queue, `s` | empty; marks that the size limit of the retention includes steps |
 //! | `7` `x` exchange, `q` queue, `b` binding | declared exchanges, queues and bindings, as JSON |
-//! | `:` | empty; marks that some schedule publishes messages, or did so in the past |
-//! | `>` | empty; marks that some queue has, or had, a setting that version 0.1.0 would ignore |
+//! | `:`, `;`, `>` | empty; markers that versions up to 0.1.4 have written, and that nothing reads |
 //! | `?` name | empty; marks that the store has used a [feature](super::features) |
 //! | `e` queue, then the same fields as a `c`, `C` or `2` key | the time-based ids of a chunk's jobs; kept
 //! longer than the chunk, since these jobs have no index entries |
@@ -237,12 +236,6 @@ pub fn events_key(queue: QueueNo) -> Bytes {
 #[must_use]
 pub fn length_limits_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"n"])
-}
-
-/// Returns the write of a marker key that makes older versions refuse to open the store. It accompanies
-/// records that those versions would misread.
-pub(crate) fn new_settings_marker() -> super::Write {
-    super::Write::Put { key: Bytes::from_static(&[region::NEW_SETTINGS]), value: Bytes::new() }
 }
 
 /// Key of the index entry of a job.

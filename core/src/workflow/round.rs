@@ -21,7 +21,6 @@ pub use commands::{WorkflowCommand, WorkflowStart};
 use overlay::Overlay;
 
 use super::census::Standing;
-use super::failure::Extension;
 use super::input::{InputError, payload_for};
 use super::keys;
 use super::record::{JobTargets, Node, Phase, Work, Workflow};
@@ -373,9 +372,6 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         let record = workflow.to_bytes();
         if record == stored {
             return;
-        }
-        if *workflow.extension != Extension::default() {
-            self.use_feature();
         }
         self.store.put(key, record);
         let wanted = index_keys(&workflow);

@@ -31,7 +31,7 @@ impl DispatcherParts {
         if !dry_run {
             // The change comes before the write, because a full disk may need the deletions first.
             let new = self.registry.change_horizon(|_| Horizon::new(self.clock.system_wall()));
-            self.writer.write_when_space(&new.writes(old.hold)).await.map_err(unwritten)?;
+            self.writer.write_when_space(&[new.write()]).await.map_err(unwritten)?;
         }
         Ok(held)
     }

@@ -5,7 +5,6 @@ use std::sync::Mutex;
 use windlass_core::job::BadRecord;
 use windlass_core::queue::Command;
 use windlass_core::requests::{ApiError, QueueDefaults, QueueDefaultsChange};
-use windlass_core::store::features::Feature;
 use windlass_core::store::keys::meta_key;
 use windlass_core::store::{Store, Write};
 
@@ -56,13 +55,12 @@ impl QueueRegistry {
         let defaults = &self.notices().defaults;
         let _changing = defaults.changing.lock().await;
         let new = change.apply_to(self.defaults());
-        let (key, marker) = (meta_key(KEY), Feature::DefaultRetention.marker());
         if new == self.defaults() {
             return Ok(new);
         }
         // Serialising plain data cannot fail.
         let value = serde_json::to_vec(&new).unwrap_or_default().into();
-        self.writer().write(vec![Write::Put { key, value }, marker], true).await.map_err(unwritten)?;
+        self.writer().write(vec![Write::Put { key: meta_key(KEY), value }], true).await.map_err(unwritten)?;
         *lock(&defaults.current) = new;
         for queue in self.all() {
             queue.tell(vec![Op::Tell(Command::SetDefaults(Box::new(new)))]);

@@ -95,7 +95,7 @@ impl QueueRegistry {
             if reference == ClockReference::Stored
                 && horizon.hold != Hold::PausedCopy
                 && horizon.outdates(stored)
-                && self.writer().write(horizon.writes(Hold::Off), true).await.is_ok()
+                && self.writer().write(vec![horizon.write()], true).await.is_ok()
             {
                 stored = horizon;
             }

@@ -198,40 +198,6 @@ fn with_store_of(version: &str, test: impl FnOnce(&Api)) {
     test(&Api::new(server.http));
 }
 
-/// The upper half of the format number in the manifest has a bit for each key prefix from `0` on that the
-/// store has used. A version refuses a store with a bit that it does not know.
-#[test]
-fn only_the_first_workflow_or_step_makes_older_versions_refuse_the_store() {
-    for prefix in [8, 9] {
-        let dir = tempfile::tempdir().unwrap();
-        let mut server = Server::start(dir.path(), &[]).unwrap();
-        let api = Api::new(server.http);
-        let prefixes = || {
-            let manifest = std::fs::read(dir.path().join("MANIFEST")).unwrap();
-            u16::from_le_bytes([manifest[10], manifest[11]])
-        };
-        api.ok("POST /jobs", &json!({"kind": "plain"}));
-        let job = api.take("plain");
-        assert_eq!((job.steps(), api.get("/workflows")["workflows"].take()), (json!({}), json!([])));
-        assert_eq!(prefixes(), 0);
-        match prefix {
-            8 => drop(api.start("w", json!({"node": {}}))),
-            _ => job.save("account", json!(7)),
-        }
-        server.kill().unwrap();
-        assert_eq!(prefixes(), 1 << prefix);
-        let Some(previous) = std::env::var_os("WINDLASS_PREVIOUS") else { continue };
-        server.setting.program = Some(previous.into());
-        if server.restart().is_ok() {
-            assert_eq!(
-                api.answer("GET /workflows", &Value::Null).status,
-                200,
-                "a version without workflows has started"
-            );
-        }
-    }
-}
-
 /// If `WINDLASS_PREVIOUS` is set, restarts the server with that binary on the same data. The binary must be
 /// the latest release, because only that release can read the stores of all released versions.
 fn downgrade(server: &mut Server, facts: &Path) {

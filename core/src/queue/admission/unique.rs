@@ -112,8 +112,6 @@ pub(crate) struct KeyChanges {
     replaced: Vec<(JobId, UniqueKey, usize)>,
     /// The ids of the new jobs that are deduplicated, each with the id of the job that holds its key.
     aliases: BTreeMap<JobId, JobId>,
-    /// Whether a new job has the setting [`rerun`](UniqueOption::rerun).
-    has_rerun: bool,
     /// The number of bytes by which the payload of each job in `holders` grows.
     pub(crate) grown_bytes: BTreeMap<JobId, u64>,
     /// Approximate size of the jobs in `holders` and `replaced`, which are written again.
@@ -189,11 +187,9 @@ impl Queue {
                 answer.duplicate = changes.aliases.remove(&answer.id).is_none();
             }
             let job = &new.jobs[index];
-            let Some(UniqueOption { unique, rerun }) = job.unique_option().filter(|_| !answer.duplicate)
-            else {
+            let Some(UniqueOption { unique, .. }) = job.unique_option().filter(|_| !answer.duplicate) else {
                 continue;
             };
-            changes.has_rerun |= rerun;
             let key = unique.key_of(&job.kind, &job.payload);
             let how = unique.on_conflict;
             let id = if let Some(&earlier) = changes.takes.get(&key) {
@@ -288,10 +284,6 @@ impl Queue {
         answers: &[Enqueued],
         fx: &mut EffectsBuilder,
     ) {
-        if changes.has_rerun {
-            // Older versions would ignore the unique key of such a job.
-            fx.writes.push(keys::new_settings_marker());
-        }
         for (key, index) in changes.takes {
             self.take_key(key, answers[index].id, fx);
         }

@@ -39,10 +39,7 @@ use crate::time::Timestamp;
 impl EndedJobs {
     /// Writes the retention of the queue to the store.
     pub(crate) fn save_retention(&self, no: QueueNo, fx: &mut EffectsBuilder) {
-        let retention = self.history.retention();
-        if fx.put_setting(keys::retention_key(no), &retention) {
-            fx.writes.push(keys::new_settings_marker());
-        }
+        fx.put_setting(keys::retention_key(no), &self.history.retention());
         if self.history.counts_steps() {
             fx.put(keys::counts_steps_key(no), bytes::Bytes::new());
         } else {

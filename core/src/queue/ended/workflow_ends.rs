@@ -5,7 +5,6 @@ use crate::ends::{self, JobEnd, Outcome};
 use crate::job::{Job, JobState};
 use crate::queue::effect::QueueOutput;
 use crate::queue::machine::{EffectsBuilder, Queue, WITH_BATCH};
-use crate::store::features::Feature;
 use crate::store::keys::{End, JobPosition};
 use crate::time::Timestamp;
 
@@ -36,7 +35,6 @@ impl EffectsBuilder {
     /// Reports that a job is cancelled without compensation, which also applies to its children.
     pub(crate) fn report_terminated(&mut self, job: &Job) {
         if job.has_steps() {
-            self.writes.push(Feature::Compensation.marker());
             self.report_end(JobEnd::Terminated { job: job.id, enqueued_at: job.enqueued_at });
         }
     }

@@ -12,7 +12,6 @@ use crate::queue::effect::{QueueOutput, Ticket};
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::calls::EmitOutput;
 use crate::step::{StoredSteps, names};
-use crate::store::features::Feature;
 use crate::wire::Token;
 
 /// The progress and the output of one run.
@@ -46,7 +45,6 @@ impl Queue {
             call.events.into_iter().next_back().and_then(|event| Some((offset, event.progress?)))
         } else {
             if self.lease_of(&id).is_some_and(|lease| !lease.job.has_output()) {
-                fx.writes.push(Feature::Output.marker());
                 self.change_running(&id, fx, |job| {
                     job.options.get_or_insert_default().set_header(OUTPUT, "1");
                 });

@@ -13,7 +13,6 @@ use crate::queue::effect::Ticket;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::{StepKind, StepState};
 use crate::step::{StepAction, StepCommand, StepOwner, StepRecord, StoredSteps, names};
-use crate::store::features::Feature;
 use crate::time::Timestamp;
 
 /// The maximum number of jobs for which the time of the last signal is kept in memory.
@@ -162,9 +161,6 @@ impl Queue {
         fx: &mut EffectsBuilder,
     ) {
         let name = self.steps.place_of_step(records, name, step.state.kind());
-        if name.contains(char::is_control) {
-            fx.writes.push(Feature::SignalRecords.marker());
-        }
         self.write_step(records, &name, Some(step), fx);
     }
 

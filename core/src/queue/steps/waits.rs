@@ -13,7 +13,6 @@ use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::calls::OpenWait;
 use crate::requests::{StepKind, StepState, StepView};
 use crate::step::{StepOptions, StepRecord, first_signal, names};
-use crate::store::features::Feature;
 use crate::time::{Now, Timestamp};
 use crate::wire::Verdict;
 
@@ -216,11 +215,6 @@ impl Queue {
         if let Some(past) = &mut job.past {
             past.crashes = 0;
             past.attempts = if options.keep_attempts { past.attempts } else { 0 };
-        }
-        match waits {
-            [only] if only.signals.is_empty() => {}
-            [_] => fx.writes.push(Feature::SignalRecords.marker()),
-            _ => fx.writes.push(Feature::SeveralWaits.marker()),
         }
         // A job that is only on disk expires when it is loaded, so it must be due by then.
         let due = deadline.into_iter().chain(job.expires_at()).min();

@@ -107,14 +107,14 @@ fn changed_retention_applies_to_the_stored_jobs() {
 }
 
 #[test]
-fn store_is_marked_for_older_versions_only_when_a_retention_is_set() {
+fn retention_is_stored_only_while_it_differs_from_the_default() {
     let mut count_only = change().dead(None);
     count_only.finished_max = Some(Some(5));
     let mut bench = Bench::with_retention(count_only);
     let has = |bench: &Bench, key: &[u8]| Store::get(&bench.store, key).unwrap().is_some();
-    assert!(!has(&bench, &[region::NEW_SETTINGS]) && bench.retention().finished_max == 5);
+    assert!(!has(&bench, &keys::retention_key(1)) && bench.retention().finished_max == 5);
     bench.retain(change().dead(MINUTE));
-    assert!(has(&bench, &[region::NEW_SETTINGS]) && has(&bench, &keys::retention_key(1)));
+    assert!(has(&bench, &keys::retention_key(1)));
     bench.retain(change().dead(None));
     assert!(!has(&bench, &keys::retention_key(1)));
 }

@@ -6,8 +6,6 @@ use crate::job::{JobSpec, JobState, Payload, RunAt};
 use crate::limits;
 use crate::queue::*;
 use crate::requests::{ApiError, GroupLimits, JobUpdate, LengthLimit, LengthLimits, QueueFull};
-use crate::store::Store;
-use crate::store::keys::region;
 use crate::unique::Unique;
 use crate::wire::Verdict;
 
@@ -51,9 +49,7 @@ fn length_limits_count_delayed_jobs_on_disk_and_survive_a_restart() {
     for together in ids(&rig, 0..jobs).chunks(1_000).flat_map(|ids| [&ids[..1], &ids[1..]]) {
         rig.enqueue(together, |job| (job.run_at, job.payload) = (RunAt::AfterMs(500), Payload::json("10")));
     }
-    assert_eq!(rig.store.get(&[region::NEW_SETTINGS]).unwrap(), None);
     limit(&mut rig, Some(jobs), None);
-    assert!(rig.store.get(&[region::NEW_SETTINGS]).unwrap().is_some());
     assert_eq!(refused(&mut rig), LengthLimit::MaxLength);
     limit(&mut rig, None, Some(2 * jobs));
     rig.restart();

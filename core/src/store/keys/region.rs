@@ -65,12 +65,6 @@ pub const UNIQUE: u8 = b'4';
 /// Settings of queues, such as limits. Older versions refuse to open a store with such keys, because ignoring
 /// them would deliver too many jobs.
 pub const LIMITS: u8 = b'6';
-/// A marker key that exists if some schedule publishes messages. Older versions refuse to open a store with
-/// this key, because they would enqueue jobs instead of publishing.
-pub const PUBLISHING_SCHEDULES: u8 = b':';
-/// A marker key that exists if some schedule has had options or cron syntax that older versions would ignore
-/// or could not parse.
-pub const SCHEDULE_OPTIONS: u8 = b';';
 /// Exchanges, their bindings and declared queues. Older versions refuse to open a store with such keys,
 /// because ignoring them would lose messages.
 pub const ROUTING: u8 = b'7';
@@ -88,8 +82,6 @@ pub(crate) const STREAM_CHUNKS: [u8; 2] = [STREAMS, b'c'];
 /// The catalog of namespaces, in the store of `default`. Older versions refuse to open a store with such
 /// keys, because they would accept the clients of other namespaces as their own.
 pub const NAMESPACES: u8 = b'=';
-/// A one-byte marker key that exists if some queue has settings that older versions would ignore.
-pub const NEW_SETTINGS: u8 = b'>';
 /// The names of the [features](crate::store::features) that the store has used.
 pub const FEATURES: u8 = b'?';
 

@@ -13,7 +13,6 @@ use crate::limits;
 use crate::requests::{
     ApiError, ErrorCode, NodeWork, Response, SignalSent, WorkflowOptions, WorkflowSpec, WorkflowStarted,
 };
-use crate::store::features::Feature;
 use crate::store::reads::Reads;
 use crate::store::versioned::{decode, encode};
 use crate::store::{ReadError, Write};
@@ -291,13 +290,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             return Ok(Err(ApiError::new(ErrorCode::TooLarge, text)));
         }
         self.store.put(key, encode(&job));
-        self.use_feature();
         Ok(Ok(Response::SignalSent(SignalSent { duplicate: !is_new })))
-    }
-
-    /// Keeps older versions from opening the store.
-    pub(super) fn use_feature(&mut self) {
-        self.store.put(Feature::WorkflowEndings.marker().key().clone(), Bytes::new());
     }
 }
 

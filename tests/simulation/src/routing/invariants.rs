@@ -55,11 +55,10 @@ fn durable_part(table: &Topology) -> BTreeSet<String> {
         .collect()
 }
 
-/// Checks that each batch is within the size limit. A batch with a single record is exempt, even if it also
-/// writes the marker key that makes older versions refuse the store.
+/// Checks that each batch is within the size limit. A batch with a single record is exempt.
 pub(super) fn check_batches(plan: &Plan) -> Result<(), Violation> {
     plan.batches.iter().try_for_each(|writes| {
-        let records = writes.iter().filter(|write| write.key().len() > 1).count();
+        let records = writes.len();
         let bytes = Batch { writes: writes.clone(), ..Batch::default() }.bytes();
         ensure(records == 1 || bytes <= LIMITS.batch_bytes, BOUNDED, || format!("a batch has {bytes} bytes"))
     })

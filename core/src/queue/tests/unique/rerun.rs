@@ -144,16 +144,6 @@ fn running_job_is_retried_if_the_job_that_waited_for_it_has_ended() {
 }
 
 #[test]
-fn store_is_marked_for_older_versions_only_when_rerun_is_used() {
-    let is_marked = |bench: &Bench| Store::get(&bench.store, &[region::NEW_SETTINGS]).unwrap().is_some();
-    let mut bench = Bench::new();
-    bench.one(job(1, &Unique::key("b").until_start()));
-    assert!(!is_marked(&bench));
-    bench.one(plain(2));
-    assert!(is_marked(&bench));
-}
-
-#[test]
 fn lookup_by_key_finds_the_holder_also_if_it_is_only_on_disk() {
     let (mut bench, spec) = (Bench::new(), |n| job(n, &Unique::payload()));
     bench.enqueue((1..=9).map(spec).collect()).unwrap();
