@@ -180,7 +180,9 @@ pub fn filter(text: &str) -> Result<EnvFilter, String> {
         };
         return Err(format!("not a log level; {advice}"));
     }
-    EnvFilter::try_new(parts.join(",")).map_err(|error| format!("not a valid log filter: {error}"))
+    // The module `store` is a crate of its own, whose name begins the targets of its log lines.
+    EnvFilter::try_new(parts.join(",").replace("windlass_scheduler::store", "windlass_store"))
+        .map_err(|error| format!("not a valid log filter: {error}"))
 }
 
 /// Starts logging to standard error. `filter` uses the `tracing` syntax, such as `info` or
@@ -211,6 +213,13 @@ pub fn init(filter: &str, format: Format) -> Result<(), String> {
 #[cfg(test)]
 mod tests {
     use super::filter;
+
+    #[test]
+    fn store_is_selected_by_its_path_in_this_crate() {
+        let selected = filter("windlass_scheduler::store=debug").unwrap().to_string();
+        assert_eq!(selected, "windlass_store=debug");
+        assert!(std::any::type_name::<windlass_store::StoreConfig>().starts_with("windlass_store::"));
+    }
 
     #[test]
     fn log_filter_that_would_turn_off_all_logging_is_rejected() {

@@ -8,8 +8,6 @@ use windlass_core::time::millis;
 
 use crate::mutex::lock;
 
-/// Users filter the log lines of all outboxes by the prefix `windlass_scheduler::outbox`.
-const LOG_TARGET: &str = "windlass_scheduler::outbox::status";
 /// The overview shows a warning if a row has waited this much longer than the poll interval.
 const LATE: Duration = Duration::from_secs(10);
 
@@ -104,9 +102,9 @@ impl Status {
         let (outbox, database) = (self.name(), view.database.clone());
         drop(state);
         if let Some(error) = error {
-            tracing::warn!(target: LOG_TARGET, outbox, database, error, "an outbox cannot be read; retrying until it can");
+            tracing::warn!(outbox, database, error, "an outbox cannot be read; retrying until it can");
         } else {
-            tracing::info!(target: LOG_TARGET, outbox, database, "reading an outbox");
+            tracing::info!(outbox, database, "reading an outbox");
         }
     }
 

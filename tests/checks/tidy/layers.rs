@@ -121,19 +121,3 @@ fn upward_import_is_found_in_every_form() {
         assert!(upward("middle/part.rs", text).is_empty(), "{text}");
     }
 }
-
-/// Users' log filters select the store by its path in `windlass_scheduler`, and not by the name of its crate.
-#[test]
-fn log_lines_of_the_store_name_their_target() {
-    let mut findings = Vec::new();
-    for file in files(&[".rs"]).iter().filter(|file| file.path.starts_with("scheduler/store/")) {
-        let code = code(&file.text);
-        for call in code.split("tracing::").skip(1) {
-            let arguments = call.split_once("!(").map_or("", |(_, arguments)| arguments.trim_start());
-            if !arguments.starts_with("target: LOG_TARGET") {
-                findings.push(file.path.clone());
-            }
-        }
-    }
-    report("each call of a tracing macro in the store begins with `target: LOG_TARGET`", &findings);
-}

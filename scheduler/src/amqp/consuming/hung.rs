@@ -74,7 +74,7 @@ impl AmqpSession {
     }
 
     async fn close_hung(&mut self, number: u16, overdue: Option<u64>, text: String) {
-        tracing::warn!(target: "windlass_scheduler::amqp::hung", from = self.caller.from, "closing an AMQP channel: {text}");
+        tracing::warn!(from = self.caller.from, "closing an AMQP channel: {text}");
         self.return_uncounted(number, overdue);
         // No method of the client has caused this error.
         self.method = (0, 0);

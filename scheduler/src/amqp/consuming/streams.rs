@@ -261,7 +261,7 @@ impl AmqpSession {
         let Some(channel) = self.channels.get_mut(&consumer.channel) else { return };
         if missed > 0 {
             // The protocol has no way to tell the consumer, apart from the gap in its offsets.
-            tracing::warn!(target: "windlass_scheduler::amqp::streams", stream = %consumer.name, tag = &*consumer.tag, missed, "messages were deleted before an AMQP consumer had read them");
+            tracing::warn!(stream = %consumer.name, tag = &*consumer.tag, missed, "messages were deleted before an AMQP consumer had read them");
         }
         consumer.listed.moved(next, consumer.cursor.offset + missed);
         consumer.cursor.offset = next;

@@ -22,8 +22,6 @@ use crate::sled::{Tail, files};
 use crate::support::mutex::lock;
 use crate::{OpenError, SledStore, StoreConfig, is_in, namespaces};
 
-pub(super) const LOG_TARGET: &str = "windlass_scheduler::store::backup";
-
 /// The file in the data directory that has its [`Claim`].
 const CLAIM_FILE: &str = "BACKUP";
 /// The file in the data directory that has its [`LagStarts`], while there are any.
@@ -106,7 +104,7 @@ impl Host for Surroundings {
             }
         };
         if let Err(error) = saved {
-            tracing::warn!(target: LOG_TARGET, %error, "cannot save the lag of the backup, so it may be wrong after a restart");
+            tracing::warn!(%error, "cannot save the lag of the backup, so it may be wrong after a restart");
         }
     }
 }
@@ -119,7 +117,7 @@ impl Source for Tail {
     fn read(&self, after: Mark, until: u64, bytes: usize) -> Result<Changes, Gap> {
         Tail::read(self, after, until, bytes).inspect_err(|_| {
             if until > after.lsn {
-                tracing::warn!(target: LOG_TARGET, "the journal no longer has all unsent changes, so the backup has a gap until its next full copy");
+                tracing::warn!("the journal no longer has all unsent changes, so the backup has a gap until its next full copy");
             }
         })
     }
@@ -161,7 +159,9 @@ fn check_directory(target: &Path, data_dir: &Path) -> Result<(), String> {
         return Err("it is inside the data directory; choose a directory on another disk".to_owned());
     }
     if device(target) == device(data_dir) {
-        tracing::warn!(target: LOG_TARGET, "the backup is on the same file system as the data, so it does not survive the loss of that disk");
+        tracing::warn!(
+            "the backup is on the same file system as the data, so it does not survive the loss of that disk"
+        );
     }
     Ok(())
 }
@@ -199,7 +199,7 @@ impl ContinuousBackup {
                     std::thread::Builder::new().spawn(move || report.send(check_directory(&path, &dir)));
                 checking.map_err(|error| error.to_string())?;
                 result.recv_timeout(DIRECTORY_TIMEOUT).unwrap_or_else(|_| {
-                    tracing::warn!(target: LOG_TARGET, "the directory of the backup does not respond");
+                    tracing::warn!("the directory of the backup does not respond");
                     Ok(())
                 })?;
             }
@@ -251,7 +251,7 @@ impl ContinuousBackup {
         let _ = finished.recv_timeout(STOP_TIMEOUT);
         self.uploader.save_lag(0);
         if let lag_ms @ 1.. = self.uploader.lag_ms() {
-            tracing::warn!(target: LOG_TARGET, lag_ms, "the backup lacks the last changes; the next start sends them");
+            tracing::warn!(lag_ms, "the backup lacks the last changes; the next start sends them");
         }
     }
 }
@@ -288,9 +288,9 @@ fn keep_sending_log(uploader: &Uploader, noted: &Receiver<bool>, wake_bases: &Sy
         let sent =
             if is_check_due { uploader.check_run() } else { Ok(()) }.and_then(|()| uploader.send_log());
         match (&sent, std::mem::replace(&mut is_failing, sent.is_err())) {
-            (Ok(_), true) => tracing::info!(target: LOG_TARGET, "the backup works again"),
+            (Ok(_), true) => tracing::info!("the backup works again"),
             (Err(error), was_failing) if is_check_due || !was_failing => {
-                tracing::warn!(target: LOG_TARGET, %error, "changes are not being backed up; will retry");
+                tracing::warn!(%error, "changes are not being backed up; will retry");
             }
             _ => {}
         }
@@ -311,10 +311,10 @@ fn keep_sending_bases(uploader: &Uploader, logged: &Receiver<()>) {
         match uploader.prune().and(uploader.send_bases()) {
             Ok(()) => {}
             Err(error @ TargetError::Damaged(_)) => {
-                tracing::error!(target: LOG_TARGET, %error, "objects of the backup were deleted, so it begins again with full copies; remove any expiry rule");
+                tracing::error!(%error, "objects of the backup were deleted, so it begins again with full copies; remove any expiry rule");
             }
             Err(error) => {
-                tracing::warn!(target: LOG_TARGET, %error, "the backup cannot make a full copy or delete an old one; will retry");
+                tracing::warn!(%error, "the backup cannot make a full copy or delete an old one; will retry");
                 std::thread::sleep(RETRY_PAUSE);
             }
         }

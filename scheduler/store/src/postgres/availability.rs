@@ -8,8 +8,6 @@ use windlass_core::store::{CommitError, Room, Space};
 
 use crate::support::mutex::lock;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::availability";
-
 /// Outages shorter than this are not reported to clients, because reconnecting usually resolves them.
 const OUTAGE_GRACE: Duration = Duration::from_millis(500);
 /// How long an outage may last before a node that is shutting down stops waiting for the database.
@@ -49,7 +47,7 @@ impl Availability {
     /// space.
     pub(super) fn mark_available(&self, written: bool) {
         if let Some(trouble) = self.trouble().take_if(|trouble| written || !trouble.full) {
-            tracing::info!(target: LOG_TARGET, seconds = trouble.since.elapsed().as_secs_f32(), "PostgreSQL is available again");
+            tracing::info!(seconds = trouble.since.elapsed().as_secs_f32(), "PostgreSQL is available again");
         }
     }
 
@@ -58,7 +56,7 @@ impl Availability {
         match &mut *trouble {
             Some(trouble) => trouble.text = text,
             None => {
-                tracing::warn!(target: LOG_TARGET, error = text, "PostgreSQL is not responding; retrying");
+                tracing::warn!(error = text, "PostgreSQL is not responding; retrying");
                 *trouble = Some(DatabaseOutage { since: Instant::now(), text, full: false });
             }
         }
@@ -68,7 +66,7 @@ impl Availability {
         let mut trouble = self.trouble();
         let since = trouble.as_ref().filter(|trouble| trouble.full).map(|full| full.since);
         if since.is_none() {
-            tracing::warn!(target: LOG_TARGET, error = text, "PostgreSQL is out of space or other resources; retrying");
+            tracing::warn!(error = text, "PostgreSQL is out of space or other resources; retrying");
         }
         *trouble = Some(DatabaseOutage { since: since.unwrap_or_else(Instant::now), text, full: true });
     }
@@ -77,9 +75,9 @@ impl Availability {
     pub(super) fn set_unsafe_setting(&self, found: Option<String>) {
         let mut before = lock(&self.unsafe_setting);
         match (&*before, &found) {
-            (None, Some(reason)) => tracing::error!(target: LOG_TARGET, reason, "no new jobs are taken"),
+            (None, Some(reason)) => tracing::error!(reason, "no new jobs are taken"),
             (Some(_), None) => {
-                tracing::info!(target: LOG_TARGET, "PostgreSQL's durability settings are safe again");
+                tracing::info!("PostgreSQL's durability settings are safe again");
             }
             _ => {}
         }

@@ -25,8 +25,6 @@ use super::leader_row::{column, proof, shard_column};
 use crate::lsm::{BlockId, BlockIndex, BlockName, BlockSnapshot, BlocksError, Compaction};
 use crate::support::mutex::lock;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::checkpoint";
-
 /// Delay after a failed checkpoint.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// Delay before retrying the activation of a block index when the outcome of the previous attempt is unknown.
@@ -99,13 +97,13 @@ impl<'a> Checkpointer<'a> {
             CheckpointError::Blocks(BlocksError::Stopped) => {}
             // The next commit or heartbeat detects the new owner and stops the store.
             CheckpointError::Fenced => {
-                tracing::warn!(target: LOG_TARGET, "a checkpoint was refused because another node has become the owner");
+                tracing::warn!("a checkpoint was refused because another node has become the owner");
             }
             CheckpointError::Blocks(BlocksError::Damaged(damage)) => {
                 self.engine.fail(CommitError::Failed(format!("failed to move data into blocks: {damage}")));
             }
             error => {
-                tracing::warn!(target: LOG_TARGET, %error, "a checkpoint has failed and will be tried again");
+                tracing::warn!(%error, "a checkpoint has failed and will be tried again");
             }
         }
     }
@@ -155,7 +153,7 @@ impl<'a> Checkpointer<'a> {
         engine.tree.checkpoints.fetch_add(1, Ordering::Relaxed);
         engine.work.notify_one();
         self.delete_replaced(seq, before)?;
-        tracing::debug!(target: LOG_TARGET, seq, ms = started.elapsed().as_millis() as u64, "checkpoint");
+        tracing::debug!(seq, ms = started.elapsed().as_millis() as u64, "checkpoint");
         Ok(())
     }
 
@@ -244,7 +242,7 @@ impl<'a> Checkpointer<'a> {
         let left: Vec<_> =
             block_store.ids()?.into_iter().filter(|id| *id < own && !needed.contains(id)).collect();
         if !left.is_empty() {
-            tracing::info!(target: LOG_TARGET, blocks = left.len(), "removing unused blocks left by an earlier owner");
+            tracing::info!(blocks = left.len(), "removing unused blocks left by an earlier owner");
             block_store.remove(left)?;
         }
         Ok(())

@@ -32,8 +32,6 @@ use super::error::{DbError, source_text};
 use super::{pooler, tls};
 use crate::support::mutex::lock;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::connection";
-
 /// How long a closing connection waits for a pending statement before it sends a cancel request.
 const CLOSE_WAIT: Duration = Duration::from_secs(1);
 /// Maximum number of cancel requests sent when a connection is closed. This is one more than the maximum
@@ -213,7 +211,7 @@ async fn read(wire: &mut Wire, unreplicated: &AtomicBool) {
         if is_unreplicated_commit(&notice) {
             unreplicated.store(true, Ordering::Release);
         }
-        tracing::debug!(target: LOG_TARGET, severity = notice.severity(), text = notice.message(), "notice from PostgreSQL");
+        tracing::debug!(severity = notice.severity(), text = notice.message(), "notice from PostgreSQL");
     }
 }
 

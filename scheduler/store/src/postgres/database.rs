@@ -24,8 +24,6 @@ use super::url;
 pub use super::url::{DatabaseUrl, accepted_off, is_database_url};
 use crate::support::mutex::lock;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::database";
-
 /// Timeout of a statement, counted from when all earlier statements have completed. A statement that timed
 /// out may still have been executed.
 pub(super) const STATEMENT_WAIT: Duration = Duration::from_secs(10);
@@ -78,7 +76,6 @@ impl Database {
         let login = Arc::new(Mutex::new(Login::new(url.clone())?));
         if !url.needless.is_empty() {
             tracing::info!(
-                target: LOG_TARGET,
                 options = url.needless.join(", "),
                 "ignoring options in the database URL that have no effect"
             );

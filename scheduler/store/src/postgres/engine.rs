@@ -20,8 +20,6 @@ use super::opening::Replayed;
 use crate::lsm::{GuardedRegions, LsmTree, MergedView, batch_bytes, newest_format};
 use crate::support::mutex::lock;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::engine";
-
 /// Maximum size of a batch. PostgreSQL itself would accept values of up to a gigabyte.
 pub(super) const BATCH_BYTES_MAX: usize = windlass_core::limits::COMMIT_BYTES_MAX;
 /// Size limit of a journal row, in bytes. Once it is reached, further batches of the commit group go into the
@@ -179,7 +177,7 @@ impl PgEngine {
     pub(super) fn fail(&self, error: CommitError) {
         let reason = error.to_string();
         if self.tree.fail(error) {
-            tracing::error!(target: LOG_TARGET, shard = self.shard, reason, "the store has stopped writing");
+            tracing::error!(shard = self.shard, reason, "the store has stopped writing");
         }
         self.work.notify_one();
     }

@@ -8,8 +8,6 @@ use super::tls;
 use super::url::{DatabaseUrl, is_database_url};
 use crate::support::text_file;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::login";
-
 pub(super) struct Login {
     pub(super) url: DatabaseUrl,
     pub(super) tls: MakeRustlsConnect,
@@ -42,7 +40,7 @@ impl Login {
             return false;
         }
         let Ok(new) = Login::new(url) else { return false };
-        tracing::info!(target: LOG_TARGET, database = new.url.place(), "using a new password or certificate");
+        tracing::info!(database = new.url.place(), "using a new password or certificate");
         *self = new;
         true
     }

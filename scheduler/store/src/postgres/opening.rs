@@ -24,8 +24,6 @@ use crate::lsm::{BlockIndex, GuardedRegions, MergedView, file_crc, newest_format
 use crate::support::rng::Rng;
 use crate::{Damage, OpenError, StoreConfig};
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::opening";
-
 /// Maximum number of journal rows that one query reads during replay.
 const REPLAY_ROWS: u64 = 4_096;
 /// Maximum number of journal bytes that one query reads during replay. The last row may exceed the limit.
@@ -136,7 +134,6 @@ impl PgStore {
         let ms = millis(started.elapsed());
         let groups = claimed.seq - claimed.rested;
         tracing::info!(
-            target: LOG_TARGET,
             shard = who.shard,
             epoch = claimed.epoch,
             groups,

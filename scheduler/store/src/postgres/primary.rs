@@ -15,8 +15,6 @@ use super::connection::Connection;
 use super::database::{Database, DbError};
 use crate::support::mutex::lock;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::primary";
-
 /// How long the other hosts have to answer once one has. A dead host delays a fail-over by this much.
 const COMPARISON_WAIT: Duration = Duration::from_secs(1);
 /// The search for a new primary begins when the known one has been silent for this long.
@@ -141,7 +139,7 @@ impl Database {
         for other in futures_util::future::join_all(probes).await.into_iter().flatten().flatten() {
             let (first, second) = (hosts[newest.0.host].to_string(), hosts[other.0.host].to_string());
             if other.0.timeline != newest.0.timeline {
-                tracing::warn!(target: LOG_TARGET, first, second, "two database hosts accept writes; stop the old primary");
+                tracing::warn!(first, second, "two database hosts accept writes; stop the old primary");
             }
             if other.0.is_newer_than(&newest.0)
                 || is_of_known_system(&other.0) && !is_of_known_system(&newest.0)

@@ -13,8 +13,6 @@ use super::database::{Database, DbConnection, DbError};
 use super::engine::PgEngine;
 use super::row_versions::find_slowdown;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::settings";
-
 /// Interval at which the settings are checked.
 const POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Long transactions are looked for in one of this many checks.
@@ -90,7 +88,7 @@ async fn poll(session: Arc<tokio::sync::Mutex<DbConnection>>, report: impl Fn(Pr
             // log a warning.
             if std::mem::replace(&mut had_standbys, found.standbys) && !found.standbys {
                 let text = "commits no longer wait for a synchronous standby: a PostgreSQL fail-over may now lose confirmed jobs";
-                tracing::warn!(target: LOG_TARGET, "{text}");
+                tracing::warn!("{text}");
             }
         }
         if round == POLLS_PER_SLOWDOWN

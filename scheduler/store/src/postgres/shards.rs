@@ -12,8 +12,6 @@ use super::database::{Database, DbConnection, DbError, Param};
 use super::leader_row::shard_column;
 use super::{SHARD, Unfit, migrations, prepare};
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::shards";
-
 /// The tables with a shard's data, each with the second column of its primary key.
 const TABLES: [(&str, &str); 4] =
     [("journal", "seq"), ("block", "id"), ("directory", "number"), ("move", "epoch")];
@@ -100,7 +98,7 @@ pub async fn delete(database: &Database, namespace: &NamespaceRecord) -> Result<
     let found = database.run(async move { remove(&mut session, &record).await }).await;
     if !found.map_err(|error| ShardError::of(database, error))? {
         let (namespace, database) = (namespace.name.to_string(), database.place());
-        tracing::warn!(target: LOG_TARGET, namespace, database, "the database has no data of the deleted namespace");
+        tracing::warn!(namespace, database, "the database has no data of the deleted namespace");
     }
     Ok(())
 }

@@ -21,8 +21,6 @@ use windlass_core::pem;
 
 use crate::support::{text_file, trust};
 
-const LOG_TARGET: &str = "windlass_scheduler::store::postgres::tls";
-
 /// How a server's certificate is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Check {
@@ -153,7 +151,7 @@ impl ServerCertVerifier for Verifier {
             Err(error) if self.check == Check::Nothing => {
                 if !self.logged.swap(true, Ordering::Relaxed) {
                     let advice = "the server could be impersonated; set sslmode=verify-full in the database URL to prevent that";
-                    tracing::info!(target: LOG_TARGET, %error, advice, "connected to PostgreSQL over TLS without verifying its certificate");
+                    tracing::info!(%error, advice, "connected to PostgreSQL over TLS without verifying its certificate");
                 }
             }
             other => other?,

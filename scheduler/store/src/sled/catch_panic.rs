@@ -8,8 +8,6 @@ use std::cell::{Cell, RefCell};
 use std::panic::{self, AssertUnwindSafe, PanicHookInfo, catch_unwind};
 use std::sync::Once;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::sled::catch_panic";
-
 thread_local! {
     /// Nesting depth of [`run`] on this thread.
     static INSIDE: Cell<u32> = const { Cell::new(0) };
@@ -46,7 +44,7 @@ fn handle_panic(info: &PanicHookInfo<'_>, before: &dyn Fn(&PanicHookInfo<'_>)) {
     } else if std::thread::current().name().is_some_and(|name| name.starts_with("sled-")) {
         // A panic on one of sled's own threads is only logged. That is safe, because callers that wait for
         // the thread get an error and all reads are verified by checksum.
-        tracing::warn!(target: LOG_TARGET, text = message(), "a thread of sled has panicked");
+        tracing::warn!(text = message(), "a thread of sled has panicked");
     } else {
         before(info);
     }

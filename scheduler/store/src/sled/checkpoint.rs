@@ -36,8 +36,6 @@ use crate::lsm::{
 use crate::support::fault::{self, Point};
 use crate::support::mutex::lock;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::sled::checkpoint";
-
 /// Delay after a failed checkpoint.
 const RETRY_AFTER: Duration = Duration::from_secs(1);
 /// After this time, one full journal segment is enough for a checkpoint. Under a light load, the journal and
@@ -193,7 +191,7 @@ impl<'a> Checkpointer<'a> {
         } else {
             self.failures += 1;
         }
-        tracing::warn!(target: LOG_TARGET, %error, "a checkpoint has failed and will be tried again");
+        tracing::warn!(%error, "a checkpoint has failed and will be tried again");
         // After an error, sled keeps returning that error until it is reopened. Errors from files outside
         // sled need no reopening.
         let of_sled = matches!(error, CheckpointError::Blocks(_));
@@ -202,7 +200,7 @@ impl<'a> Checkpointer<'a> {
                 BlocksError::Damaged(damage) => {
                     engine.fail(format!("failed to reopen sled: {damage}"));
                 }
-                _ => tracing::warn!(target: LOG_TARGET, %error, "failed to reopen sled"),
+                _ => tracing::warn!(%error, "failed to reopen sled"),
             }
         }
         if self.failures >= FAILURES_MAX {
@@ -357,7 +355,7 @@ impl<'a> Checkpointer<'a> {
         }
         (self.completed, self.took) = (Instant::now(), started.elapsed());
         engine.tree.checkpoints.fetch_add(1, Ordering::Relaxed);
-        tracing::debug!(target: LOG_TARGET, lsn, ms = started.elapsed().as_millis() as u64, "checkpoint");
+        tracing::debug!(lsn, ms = started.elapsed().as_millis() as u64, "checkpoint");
         Ok(())
     }
 
@@ -435,7 +433,7 @@ impl<'a> Checkpointer<'a> {
             let unread = Arc::strong_count(blocks) == 1;
             if unread && let Err(error) = fs::remove_dir_all(&blocks.dir) {
                 let path = blocks.dir.display();
-                tracing::warn!(target: LOG_TARGET, %path, %error, "failed to remove a sled directory that was replaced");
+                tracing::warn!(%path, %error, "failed to remove a sled directory that was replaced");
             }
             !unread
         });
@@ -481,7 +479,6 @@ impl<'a> Checkpointer<'a> {
         self.retired.iter_mut().for_each(|retired| retired.blocks.clear());
         self.retired.push(replaced);
         tracing::info!(
-            target: LOG_TARGET,
             bytes = disk,
             "rewrote the store to reclaim disk space; its old files will be removed"
         );

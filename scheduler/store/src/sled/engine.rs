@@ -26,8 +26,6 @@ use crate::lsm::{BlockStore, BlocksError, GuardedRegions, LsmTree, MergedView, b
 use crate::support::fault::{self, Point};
 use crate::support::mutex::lock;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::sled::engine";
-
 /// Interval at which a blocked commit checks whether it can continue or must fail.
 const WAIT_STEP: Duration = Duration::from_millis(100);
 /// The free space in the active journal segment, in bytes, above which a small commit is certain to fit.
@@ -217,7 +215,7 @@ impl SledEngine {
     /// Stops all writing permanently. Only the first reason is kept.
     pub(super) fn fail(&self, reason: String) {
         if self.tree.fail(CommitError::Failed(reason.clone())) {
-            tracing::error!(target: LOG_TARGET, reason, "the store has stopped writing");
+            tracing::error!(reason, "the store has stopped writing");
         }
         self.progress.notify_all();
     }
@@ -256,7 +254,7 @@ impl SledEngine {
             Err(error) => return self.fail(format!("failed to seal the journal: {error}")),
         };
         if let Err(error) = self.note_tail(last_lsn) {
-            tracing::warn!(target: LOG_TARGET, %error, "failed to record the journal's end in the manifest");
+            tracing::warn!(%error, "failed to record the journal's end in the manifest");
         }
     }
 

@@ -11,8 +11,6 @@ use std::path::{Path, PathBuf};
 
 use crate::lsm::BlocksError;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::sled::files";
-
 /// The free and total space of a file system.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct FileSystem {
@@ -52,7 +50,7 @@ pub(super) fn enter_data_dir(dir: &Path) -> io::Result<()> {
     let mode = dir.metadata()?.permissions().mode();
     if mode & OTHERS != 0 {
         let (dir, mode) = (dir.display(), format!("{:03o}", mode & 0o777));
-        tracing::warn!(target: LOG_TARGET, %dir, mode, "other users can access the data directory; restrict it with `chmod 700 {dir}`");
+        tracing::warn!(%dir, mode, "other users can access the data directory; restrict it with `chmod 700 {dir}`");
     }
     Ok(())
 }
@@ -106,7 +104,7 @@ pub(super) fn install(temporary: &Path, path: &Path) -> io::Result<()> {
 /// Removes a file that is no longer needed. A failure is only logged, because it merely wastes space.
 pub(super) fn remove_unneeded(path: &Path) {
     if let Err(error) = fs::remove_file(path) {
-        tracing::warn!(target: LOG_TARGET, path = %path.display(), %error, "failed to remove a file that is not needed any more");
+        tracing::warn!(path = %path.display(), %error, "failed to remove a file that is not needed any more");
     }
 }
 

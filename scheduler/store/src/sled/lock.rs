@@ -10,8 +10,6 @@ use rustix::fs::{Access, FlockOperation, access, flock};
 use super::files;
 use crate::OpenError;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::sled::lock";
-
 /// Name of the lock file. It contains the holder's process id, which is used only in error messages.
 const FILE: &str = "LOCK";
 
@@ -35,7 +33,7 @@ impl Lock {
         };
         // The lock works even if a full disk has no room for the process id.
         if let Err(error) = write_pid(&mut file) {
-            tracing::warn!(target: LOG_TARGET, %error, "failed to write the process id to the lock file");
+            tracing::warn!(%error, "failed to write the process id to the lock file");
         }
         Ok(Lock { file })
     }

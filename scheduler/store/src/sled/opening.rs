@@ -28,8 +28,6 @@ use crate::support::fault::{self, Point};
 use crate::support::mutex::lock;
 use crate::{Damage, OpenError, StoreConfig};
 
-const LOG_TARGET: &str = "windlass_scheduler::store::sled::opening";
-
 /// Name of the journal's directory.
 pub(super) const JOURNAL_DIR: &str = "journal";
 /// A marker file that exists while a new store is being created. If it is present, store files without a
@@ -214,7 +212,7 @@ fn reopen(
     }
     let view = view?;
     for damage in &replayed.harmless {
-        tracing::warn!(target: LOG_TARGET, %damage, "the journal is damaged; {HARMLESS}");
+        tracing::warn!(%damage, "the journal is damaged; {HARMLESS}");
     }
     if replayed.torn {
         let (path, offset) = &replayed.tail;
@@ -259,7 +257,7 @@ fn keep_invalid_tail(dir: &Path, path: &Path, offset: u64) {
         files::replace(&file, &tail[..tail.len().min(KEPT_BYTES_MAX)])
     });
     let copy = saved.map_or_else(|error| format!("none: {error}"), |()| file.display().to_string());
-    tracing::warn!(target: LOG_TARGET, path = %path.display(), offset, copy, "{INVALID_TAIL}; discarding it");
+    tracing::warn!(path = %path.display(), offset, copy, "{INVALID_TAIL}; discarding it");
 }
 
 /// Makes the new epoch durable by writing an empty journal record. Prefers journal space that is already
@@ -355,14 +353,14 @@ fn remove_leftovers(
     blocks.remove(retired)?;
     if unfinished + retired.len() > 0 {
         blocks.sync()?;
-        tracing::info!(target: LOG_TARGET, unfinished, retired = retired.len(), "removed unused blocks");
+        tracing::info!(unfinished, retired = retired.len(), "removed unused blocks");
     }
     let keep =
         [directory_name(manifest.directory), block_store::dir_name(manifest.rest), JOURNAL_DIR.to_owned()];
     for path in leftovers(dir)? {
         let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
         if !keep.contains(&name) {
-            tracing::info!(target: LOG_TARGET, path = %path.display(), "removed a file left by an unfinished checkpoint");
+            tracing::info!(path = %path.display(), "removed a file left by an unfinished checkpoint");
             remove(&path)?;
         }
     }

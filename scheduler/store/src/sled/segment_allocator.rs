@@ -11,8 +11,6 @@ use super::files;
 use super::journal::PREPARED_SEGMENTS;
 use crate::support::mutex::lock;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::sled::segment_allocator";
-
 /// Interval at which free disk space is checked. This is also the longest time that a full store takes to
 /// notice freed space and accept work again.
 const PROBE_INTERVAL: Duration = Duration::from_secs(1);
@@ -94,7 +92,7 @@ fn prepare(engine: &SledEngine) -> Result<(), Unprepared> {
                     // Drop the unusable file from the free list. Retrying it for ever would block new work,
                     // although the next file may be fine.
                     let path = free.display();
-                    tracing::warn!(target: LOG_TARGET, %path, %error, "a free journal segment cannot be reused and is skipped");
+                    tracing::warn!(%path, %error, "a free journal segment cannot be reused and is skipped");
                     return Ok(());
                 }
                 lock(&engine.journal).log.give_back(free);
@@ -132,18 +130,17 @@ fn probe(engine: &SledEngine, unprepared: Option<Unprepared>) {
     if low != was_low {
         match (low, shortage) {
             (true, Some(reason)) => {
-                tracing::warn!(target: LOG_TARGET, reason, reserve, "new work is refused; existing jobs are still processed");
+                tracing::warn!(reason, reserve, "new work is refused; existing jobs are still processed");
             }
             (true, None) => {
                 tracing::warn!(
-                    target: LOG_TARGET,
                     free,
                     needed,
                     reserve,
                     "disk space is low; new work is refused, existing jobs are still processed"
                 );
             }
-            (false, _) => tracing::info!(target: LOG_TARGET, free, "new work is accepted again"),
+            (false, _) => tracing::info!(free, "new work is accepted again"),
         }
         engine.progress.notify_all();
         engine.tree.wake_checkpoint();

@@ -12,8 +12,6 @@ use rustix::fs::{CWD, RenameFlags, renameat_with};
 
 use super::files;
 
-const LOG_TARGET: &str = "windlass_scheduler::store::sled::undo";
-
 /// A copy of sled's directory from before it was opened.
 pub(super) struct Undo {
     original: PathBuf,
@@ -36,7 +34,7 @@ impl Undo {
             if has_room { files::copy_dir(&original, &copy) } else { Err(io::ErrorKind::StorageFull.into()) };
         let Err(error) = copied else { return Ok(Some(Undo { original, copy })) };
         let _ = fs::remove_dir_all(&copy);
-        tracing::warn!(target: LOG_TARGET, %error, "opening the store without a safety copy of its blocks");
+        tracing::warn!(%error, "opening the store without a safety copy of its blocks");
         Ok(None)
     }
 
@@ -48,7 +46,7 @@ impl Undo {
         } else if let Err(error) = self.put_back() {
             let (copy, advice) =
                 (self.copy.display(), "keep this copy of them, which the next start deletes");
-            tracing::error!(target: LOG_TARGET, %error, %copy, advice, "failed to put the blocks back");
+            tracing::error!(%error, %copy, advice, "failed to put the blocks back");
         }
     }
 

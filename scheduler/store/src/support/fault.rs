@@ -15,8 +15,6 @@ use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::time::Duration;
 
-const LOG_TARGET: &str = "windlass_scheduler::fault";
-
 /// The environment variable that sets the faults.
 pub const VARIABLE: &str = "WINDLASS_FAULT_POINTS";
 /// Maximum length of a pause, in milliseconds.
@@ -140,7 +138,7 @@ pub fn arm_from_environment() -> Result<usize, BadFaults> {
     let orders = parse(&text)?;
     let count = orders.len();
     if count > 0 && ORDERS.set(orders).is_ok() {
-        tracing::warn!(target: LOG_TARGET, points = text, "FAULT POINTS ARE ARMED: this process will fail on purpose");
+        tracing::warn!(points = text, "FAULT POINTS ARE ARMED: this process will fail on purpose");
         ARMED.store(true, Ordering::Relaxed);
     }
     Ok(count)
@@ -169,7 +167,7 @@ fn act(point: Point) -> io::Result<()> {
         if order.at.is_some_and(|at| at != passing) {
             continue;
         }
-        tracing::warn!(target: LOG_TARGET, point = point.name(), action = ?order.action, passing, "fault point");
+        tracing::warn!(point = point.name(), action = ?order.action, passing, "fault point");
         match order.action {
             FaultAction::Kill => kill(),
             FaultAction::Pause(time) => std::thread::sleep(time),

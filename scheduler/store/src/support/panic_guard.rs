@@ -6,8 +6,6 @@
 
 use tokio_util::sync::CancellationToken;
 
-const LOG_TARGET: &str = "windlass_scheduler::panic_guard";
-
 /// Creates guards and waits for the first panic in a guarded component. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct PanicGuards {
@@ -38,7 +36,6 @@ impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             tracing::error!(
-                target: LOG_TARGET,
                 part = self.whose,
                 "a component of the node has panicked; the node is shutting down"
             );

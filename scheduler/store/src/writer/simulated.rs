@@ -14,8 +14,6 @@ use super::{
     WriterSender, WriterShared,
 };
 
-const LOG_TARGET: &str = "windlass_scheduler::store::writer::simulated";
-
 /// The simulated duration of a read from the store.
 pub(super) const READ: Duration = Duration::from_millis(1);
 
@@ -57,7 +55,7 @@ async fn run(shared: Arc<WriterShared>, mut receiver: mpsc::Receiver<WriterOrder
         committer.report(group, results);
     }
     if let Err(error) = committer.shared.store.close() {
-        tracing::error!(target: LOG_TARGET, %error, "the simulated store was not closed cleanly");
+        tracing::error!(%error, "the simulated store was not closed cleanly");
     }
 }
 

@@ -23,7 +23,6 @@ use windlass_core::backup::{Target, TargetError};
 use windlass_core::text;
 
 use super::{FORMAT, header, unpack};
-use crate::backup::continuous::LOG_TARGET;
 use crate::support::trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -172,7 +171,7 @@ impl Transport {
             let found = rustls_native_certs::load_certs_from_paths(Some(path.as_ref()), None);
             // The variable may be meant for another program, and the system's certificates may be enough.
             if roots.add_parsable_certificates(found.certs).0 == 0 {
-                tracing::warn!(target: LOG_TARGET, path = %path.display(), errors = ?found.errors, "AWS_CA_BUNDLE has no certificate");
+                tracing::warn!(path = %path.display(), errors = ?found.errors, "AWS_CA_BUNDLE has no certificate");
             }
         }
         let connector = HttpsConnectorBuilder::new()
