@@ -69,7 +69,7 @@ struct Wait {
     _queue: Option<QueueName>,
 }
 
-/// Other parameters are accepted, because version 0.1.0 ignored them on this route.
+/// The route has further parameters, which are read separately.
 #[derive(Deserialize)]
 struct Retry {
     #[serde(default)]

@@ -72,7 +72,7 @@ pub(crate) async fn find(dashboard: &Dashboard, name: &QueueName) -> Result<Box<
 pub(crate) async fn put_retention(request: Settings<RetentionChange>) -> HttpResult {
     let JsonRequest { dashboard, req, body } = request;
     let queue = path(&req, "queue")?;
-    // As in version 0.1.0, setting only the number of finished jobs does not create the queue.
+    // Setting only the number of finished jobs does not create the queue.
     if body.finished_max.is_some() && !body.changes_stored_jobs() {
         find(&dashboard, &queue).await?;
     }

@@ -90,6 +90,8 @@ pub fn arguments(bytes: &[u8]) {
     let twice = [&once[..], &once].concat();
     let outcomes = import::rehearse(empty, limits, &Caller::process(), &twice, |_| None);
     for (first, second) in outcomes.iter().zip(&outcomes[once.len()..]) {
-        assert!(matches!(first, Declared::Refused(_)) || *second == Declared::Unchanged, "{outcomes:?}");
+        let is_unchanged =
+            matches!(second, Declared::Unchanged | Declared::Described { is_changed: false, .. });
+        assert!(matches!(first, Declared::Refused(_)) || is_unchanged, "{outcomes:?}");
     }
 }

@@ -195,7 +195,7 @@ async fn note_workflows(server: &Server, filter: &str, act: BulkAct) {
         (SummaryQuery::needed_by_workflows(filter, act), "the workflows of"),
         (SummaryQuery::with_steps(filter, act), "any children that were started by"),
     ] {
-        // Older servers cannot count them.
+        // The count is only a note, so a failure must not prevent the operation.
         let Ok(summary) = server.get::<Box<JobSummary>>(Request::SummarizeJobs(query)).await else { return };
         let (jobs, at_least) =
             (summary.counts.values().sum(), if summary.scan.complete { "" } else { "at least " });

@@ -258,14 +258,6 @@ impl Server {
         response.output().ok_or_else(|| unexpected(&response))
     }
 
-    /// Like [`invoke`](Server::invoke), but returns `None` if the server is too old for the call.
-    pub(crate) async fn invoke_if_known<C: Callable>(&self, call: C) -> Result<Option<C::Output>, CliError> {
-        match self.invoke(call).await {
-            Err(error) if error.code == windlass_core::requests::ErrorCode::Unsupported.name() => Ok(None),
-            other => other.map(Some),
-        }
-    }
-
     /// Sends a request and prints the response, as JSON with `--json` and otherwise by calling `print`.
     ///
     /// # Errors

@@ -8,16 +8,12 @@ use super::connect::Server;
 use super::error::CliError;
 use super::output::{self, count, jobs};
 
-/// Counts what a request would delete. Returns `None` if the server is too old for that, or if the request
-/// itself will report that there is no such queue.
+/// Counts what a request would delete. Returns `None` if the request deletes nothing, or if it
+/// will itself report that there is no such queue.
 pub(super) async fn count_for(server: &Server, request: &Request) -> Result<Option<DeletionCount>, CliError> {
     let Some((queue, deletion)) = Deletion::of(request) else { return Ok(None) };
     match server.get(deletion.count_in(queue)).await {
-        Err(error)
-            if [ErrorCode::Unsupported, ErrorCode::NotFound].iter().any(|it| it.name() == error.code) =>
-        {
-            Ok(None)
-        }
+        Err(error) if error.code == ErrorCode::NotFound.name() => Ok(None),
         counted => counted.map(Some),
     }
 }

@@ -245,17 +245,7 @@ pub(crate) enum Order {
 
 async fn list(server: &Server, order: Order, out: Output) -> Result<(), CliError> {
     let queues: Vec<QueueView> = server.get(Request::ListQueues).await?;
-    let usage: Box<Usage> = match server.get(Request::GetUsage).await {
-        // An older server does not measure its queues.
-        Err(error) if error.code == ErrorCode::Unsupported.name() && order == Order::Name => {
-            return if out.json {
-                out.json_value(&queues)
-            } else {
-                out.table(&HEADERS, queues.iter().map(row).collect())
-            };
-        }
-        usage => usage?,
-    };
+    let usage: Box<Usage> = server.get(Request::GetUsage).await?;
     let mut queues = usage.with_sizes(queues);
     if order == Order::Size {
         queues.sort_by_key(|queue| std::cmp::Reverse(queue.stored_bytes));

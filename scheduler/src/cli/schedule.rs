@@ -228,9 +228,7 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
                 entries.iter().try_for_each(|entry| out.enqueued(entry))
             }
             other if out.json => out.json_value(other),
-            Response::Schedules(all) => {
-                list(all, &server.invoke_if_known(ListLastRuns::default()).await?.unwrap_or_default(), out)
-            }
+            Response::Schedules(all) => list(all, &server.invoke(ListLastRuns::default()).await?, out),
             Response::Schedule(schedule) => show(schedule, out),
             Response::Enqueued(entries) => {
                 if entries.iter().any(|entry| entry.duplicate) {

@@ -84,7 +84,7 @@ async fn fetch_snapshot(server: &Server) -> Result<TopSnapshot, CliError> {
     )?;
     // The screen may have room for only a few queues.
     queues.sort_by_key(|queue| std::cmp::Reverse(queue.oldest_wait_ms));
-    // Older servers do not know failures, and the display must not wait for a long scan.
+    // The display must not wait for a long scan.
     let query = FailureQuery { within_ms: Some(FAILURES_WITHIN_MS), ..FailureQuery::default() };
     let listed = server.get::<Box<FailureList>>(Request::ListFailures(Box::new(query))).await;
     let failures = listed.unwrap_or_default().failures.into_iter().take(FAILURES_SHOWN).collect();

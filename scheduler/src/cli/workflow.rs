@@ -176,7 +176,7 @@ pub(crate) fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
 }
 
 async fn get(server: &Server, GetArgs { name, all }: GetArgs, out: Output) -> Result<(), CliError> {
-    // Older servers do not know the size.
+    // If the workflow does not exist, the next request reports that.
     let size = match out.json {
         true => None,
         false => server.get(Request::MeasureWorkflow { workflow: name.clone() }).await.ok(),

@@ -155,8 +155,6 @@ pub(crate) fn rehearse(
     declarations: &[Declaration],
     contents: impl Fn(&QueueName) -> Option<Contents>,
 ) -> Vec<Declared> {
-    // Older clients send no policies, and cannot read a description.
-    let describes = declarations.iter().any(|it| matches!(it, Declaration::Policies { .. }));
     let declare = |topology: &mut Topology,
                    declaration: &Declaration|
      -> Result<(Declared, String), String> {
@@ -166,14 +164,14 @@ pub(crate) fn rehearse(
         let context = Context { requester: Requester::of(caller, None), queue, now: Mono::default(), limits };
         let plan = topology.plan(&change, context).map_err(|error| error.to_string())?;
         let effect = match (topology.effect_of(&plan), &change) {
-            (Declared::Created, Change::DeclareQueueWith(_)) if describes && is_stored => Declared::Changed,
+            (Declared::Created, Change::DeclareQueueWith(_)) if is_stored => Declared::Changed,
             (effect, _) => effect,
         };
-        let before = (describes && effect != Declared::Created).then(|| values(topology, &change));
+        let before = (effect != Declared::Created).then(|| values(topology, &change));
         topology.apply(plan);
         let text =
             before.map(|before| describe(&before, &values(topology, &change), &change)).unwrap_or_default();
-        Ok((effect, if describes && !note.is_empty() { note.to_owned() } else { text }))
+        Ok((effect, if note.is_empty() { text } else { note.to_owned() }))
     };
     let mut rehearse = |declaration: &Declaration| {
         let affected = affected_by(&topology, declaration);

@@ -11,9 +11,9 @@ use serde::ser::SerializeMap;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
+use super::StateCounts;
 use super::body::is_json;
 use super::jobs::read;
-use super::StateCounts;
 use crate::attempt_log::without_log;
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
@@ -519,8 +519,7 @@ impl ScheduleView {
         Ok(())
     }
 
-    /// Writes the further options. Those with their default value are left out, so that an older server
-    /// accepts the JSON of a schedule that does not use them.
+    /// Writes the further options. Those with their default value are left out.
     fn serialize_options<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
         let options = self.spec.options();
         if options.overlap != Overlap::Allow {

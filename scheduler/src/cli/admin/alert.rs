@@ -6,7 +6,6 @@ use clap::Subcommand;
 use windlass_core::alert::AlertRules;
 use windlass_core::id::QueueName;
 use windlass_core::requests::calls::{AlertStatus, GetAlerts, SetQueueAlerts, SilenceAlert, TestAlerts};
-use windlass_core::requests::{Alert, Request};
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
 
@@ -102,12 +101,7 @@ pub(crate) fn run(args: AlertArgs, out: Output) -> Result<(), CliError> {
 }
 
 async fn list(server: &Server, exit_code: bool, out: Output) -> Result<(), CliError> {
-    let all = match server.invoke_if_known(GetAlerts::default()).await? {
-        Some(AlertStatus { alerts, .. }) => alerts,
-        None => {
-            server.get::<Vec<Alert>>(Request::ListAlerts).await?.into_iter().map(|it| it.keyed("")).collect()
-        }
-    };
+    let AlertStatus { alerts: all, .. } = server.invoke(GetAlerts::default()).await?;
     let (alerts, silenced): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.silenced_until.is_none());
     if out.json {
         out.json_value(&alerts)?;

@@ -94,10 +94,9 @@ async fn read_status(client: &ClientArgs, kept: &mut Option<Server>) -> Result<S
         None => Server::connect(client).await?,
     };
     let view: Box<ClusterView> = server.get(Request::GetCluster).await?;
-    // Older servers have no maintenance.
+    // These only add to the status, which must be shown even if they cannot be read.
     let maintenance = server.get(Request::ListMaintenance).await.unwrap_or_default();
     let names = names(&server, &view).await;
-    // Older servers have no alerts either.
     let alerts: Vec<Alert> = server.get(Request::ListAlerts).await.unwrap_or_default();
     let is_new = |text: &String| view.trouble.as_ref().is_none_or(|trouble| !text.starts_with(trouble));
     let problems = alerts

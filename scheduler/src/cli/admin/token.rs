@@ -151,12 +151,11 @@ fn announce(made: &CreatedAccessToken, out: Output) -> Result<(), CliError> {
 
 async fn list(server: &Server, has_token: bool, out: Output) -> Result<(), CliError> {
     let own: Vec<AccessTokenView> = server.get(Request::ListTokens).await?;
-    // The admin of one namespace may not see the cluster tokens, and an older server has none.
-    let for_all: Vec<AccessTokenView> = server.get(Request::ListClusterTokens).await.or_else(|error| {
-        let is_expected =
-            [ErrorCode::Denied, ErrorCode::Unsupported].iter().any(|code| code.name() == error.code);
-        if is_expected { Ok(Vec::new()) } else { Err(error) }
-    })?;
+    // The admin of one namespace may not see the cluster tokens.
+    let for_all: Vec<AccessTokenView> = server
+        .get(Request::ListClusterTokens)
+        .await
+        .or_else(|error| if error.code == ErrorCode::Denied.name() { Ok(Vec::new()) } else { Err(error) })?;
     let listed = |token, all_namespaces| Listed { token, all_namespaces };
     let tokens = own.into_iter().map(|token| listed(token, false));
     let tokens: Vec<Listed> = tokens.chain(for_all.into_iter().map(|token| listed(token, true))).collect();

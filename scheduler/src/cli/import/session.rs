@@ -5,9 +5,7 @@ use std::collections::BTreeMap;
 use windlass_core::access::{AccessTokenText, Caller};
 use windlass_core::limits::NAMESPACES_MAX;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{
-    Declaration, Declared, ErrorCode, NamespaceView, Request, Response, StreamChange,
-};
+use windlass_core::requests::{Declaration, Declared, ErrorCode, NamespaceView, Request, StreamChange};
 use windlass_core::routing::{Topology, TopologyLimits};
 
 use super::definitions::Definitions;
@@ -76,20 +74,14 @@ fn describe(deletions: &[String]) -> String {
     format!("{}{}", shown.join("\n"), more.unwrap_or_default())
 }
 
-/// Returns the stored policies, or `None` if the server is too old to store any.
-async fn stored_policies(server: &Server) -> Result<Option<PolicyLists>, CliError> {
+async fn stored_policies(server: &Server) -> Result<PolicyLists, CliError> {
     let probe = Request::Declare {
         objects: vec![Declaration::Policies { json: None, replace: false }],
         dry_run: true,
     };
-    let outcomes: Vec<Declared> = match server.client().call(probe.clone()).await {
-        Ok(Response::Declared(outcomes)) => outcomes,
-        Err(error) if error.code() == Some(ErrorCode::Unsupported) => return Ok(None),
-        // The repetition reports the error with the usual advice and exit code.
-        _ => server.get(probe).await?,
-    };
+    let outcomes: Vec<Declared> = server.get(probe).await?;
     let json = if let [Declared::Policies(json)] = &outcomes[..] { json } else { "{}" };
-    PolicyLists::parse(json).map(Some).map_err(CliError::failure)
+    PolicyLists::parse(json).map_err(CliError::failure)
 }
 
 impl Import {
@@ -144,11 +136,7 @@ impl Import {
             }
         }
         let server = Server::connect(&client.in_namespace(Some(name.clone()))).await?;
-        let stored = stored_policies(&server).await?;
-        self.objects = declarations(&self.host, stored.clone().unwrap_or_default())?;
-        if stored.is_none() {
-            self.leave_out_policies();
-        }
+        self.objects = declarations(&self.host, stored_policies(&server).await?)?;
         // A dry run remembers nothing between requests, so its bindings must come with their queues.
         self.outcomes = server.get(Request::Declare { objects: self.objects.clone(), dry_run: true }).await?;
         Ok(())
@@ -178,14 +166,6 @@ impl Import {
         Ok(found)
     }
 
-    fn leave_out_policies(&mut self) {
-        crate::cli::output::note(
-            "this server cannot store policies; they apply only to the objects of the file",
-        );
-        self.objects.retain(|object| !matches!(object, Declaration::Policies { .. }));
-        self.outcomes.truncate(self.objects.len());
-    }
-
     async fn apply(&mut self, client: &ClientArgs) -> Result<(), CliError> {
         let name = self.namespace.clone();
         if self.is_new {
@@ -193,9 +173,6 @@ impl Import {
             self.connect_to_cluster(client).await?.call(create).await?;
         }
         let server = Server::connect(&client.in_namespace(Some(name))).await?;
-        if self.is_new && stored_policies(&server).await?.is_none() {
-            self.leave_out_policies();
-        }
         let chunks = self.objects.chunks(DECLARATIONS_PER_REQUEST);
         for (objects, predicted) in chunks.zip(self.outcomes.chunks_mut(DECLARATIONS_PER_REQUEST)) {
             let outcomes: Vec<Declared> =

@@ -137,11 +137,8 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
     } else {
         let mut signal = SendSignal::new(Recipient::Job(id, queue), name, value, key);
         signal.turn = turn;
-        match server.invoke(signal.clone()).await {
-            Err(error) if error.code == "unsupported" && signal.turn.is_none() => signal.without_options(),
-            sent if out.json => return out.json_value(&sent?),
-            sent => return print(sent?),
-        }
+        let sent = server.invoke(signal).await?;
+        return if out.json { out.json_value(&sent) } else { print(sent) };
     };
     server.show(request, out, print).await
 }

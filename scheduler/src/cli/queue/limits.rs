@@ -207,15 +207,9 @@ async fn of_queue(
         true => Request::ChangeQueueSettings { queue: queue.clone(), change: change.to_json() },
         false => Request::GetQueueSettings { queue: queue.clone() },
     };
-    let declared = match server.get::<Box<SettingsView>>(request).await {
-        Err(error) if error.code == ErrorCode::Unsupported.name() => {
-            change_on_older_server(server, &queue, &change).await?;
-            None
-        }
-        settings => settings?.declared,
-    };
+    let declared = server.get::<Box<SettingsView>>(request).await?.declared;
     let view: QueueLimitsView = server.get(Request::GetQueueLimits { queue: queue.clone() }).await?;
-    let length = length_of(server, &queue).await?;
+    let length: LengthView = or_none(server.get(Request::GetQueueLength { queue: queue.clone() }).await)?;
     if out.json {
         return out.json_value(&AllLimits { view, length });
     }
@@ -263,34 +257,6 @@ fn show_declared(declared: &QueueSettings, out: Output) -> Result<(), CliError> 
     let show =
         |max| out.line(format!("declared over AMQP: at most {max} may be ready; beyond that, {beyond}"));
     limits.into_iter().flatten().try_for_each(show)
-}
-
-async fn length_of(server: &Server, queue: &QueueName) -> Result<LengthView, CliError> {
-    match server.get(Request::GetQueueLength { queue: queue.clone() }).await {
-        // Version 0.1.0 has no length limits.
-        Err(error) if error.code == ErrorCode::Unsupported.name() => Ok(LengthView::default()),
-        known => or_none(known),
-    }
-}
-
-/// Changes limits on a server before 0.1.2, whose requests replace two limits at a time.
-async fn change_on_older_server(
-    server: &Server,
-    queue: &QueueName,
-    change: &SettingsChange,
-) -> Result<(), CliError> {
-    let known = length_of(server, queue).await?.limits();
-    let limits = change.length_limits(known);
-    if limits != known {
-        server.get::<LengthView>(Request::SetQueueLength { queue: queue.clone(), limits }).await?;
-    }
-    if change.at_once.is_some() || change.rate.is_some() {
-        let known: QueueLimitsView =
-            or_none(server.get(Request::GetQueueLimits { queue: queue.clone() }).await)?;
-        let limits = change.limits(QueueLimits { at_once: known.at_once, rate: known.rate });
-        server.get::<QueueLimitsView>(Request::SetQueueLimits { queue: queue.clone(), limits }).await?;
-    }
-    Ok(())
 }
 
 /// Warns about the more specific groups that do not follow a new limit of a pattern.

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::Value;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    ErrorCode, KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SeriesView, SettingSource,
-    SettingsView, SourcedSetting,
+    KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SeriesView, SettingSource, SettingsView,
+    SourcedSetting,
 };
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
@@ -30,10 +30,7 @@ pub(crate) struct StatusArgs {
 pub(super) async fn run(server: &Server, args: StatusArgs, out: Output) -> Result<(), CliError> {
     let status: Box<QueueStatus> = server.get(Request::GetQueue { queue: args.name.clone() }).await?;
     let settings: Box<SettingsView> =
-        match server.get(Request::GetQueueSettings { queue: args.name.clone() }).await {
-            Err(error) if error.code == ErrorCode::Unsupported.name() => Box::default(),
-            settings => settings?,
-        };
+        server.get(Request::GetQueueSettings { queue: args.name.clone() }).await?;
     let query =
         SeriesQuery { queue: Some(args.name), range_ms: Some(millis(args.range)), ..SeriesQuery::default() };
     let series: Box<SeriesView> = server.get(Request::GetSeries(Box::new(query))).await?;

@@ -16,7 +16,7 @@ use crate::requests::{Edge, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec, b
 use crate::retry::Backoff;
 use crate::time::Timestamp;
 
-/// The kind that older clients show for the job of such a schedule.
+/// The kind of the job of such a schedule.
 const KIND: &str = "workflow";
 
 /// Returns the error for an invalid workflow.
@@ -90,7 +90,6 @@ impl ScheduleSpec {
         let entry = |node: &NodeSpec| Ok(format!("{}:{}", json(&node.name), node_json(node)?));
         let nodes = workflow.nodes.iter().map(entry).collect::<Result<Vec<_>, BadSchedule>>()?.join(",");
         let (name, retention_ms) = (json(&workflow.name), json(&workflow.retention_ms));
-        // Older servers refuse these keys.
         let deadline = options.deadline_ms.map(|ms| format!(r#""deadline_ms":{ms},"#));
         let failure = options.on_failure.as_ref().map(|node| format!(r#""on_failure":{},"#, json(node)));
         let options: String = deadline.into_iter().chain(failure).collect();
