@@ -25,7 +25,7 @@ const RULES: &str = "alert-rules";
 
 /// The settings `alert_url`, `ping_url` and `dashboard_url`.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct AlertSettings {
+pub struct AlertSettings {
     pub(crate) url: Option<Webhook>,
     pub(crate) ping: Option<Webhook>,
     /// It has no slash at its end.

@@ -5,22 +5,22 @@
 //! Flags override environment variables, which override the file, which overrides the defaults. Unknown keys
 //! in the file are refused with a suggestion.
 
-mod extras;
 mod field;
 mod file;
 mod flags;
 mod outbox;
 mod resolve;
+mod services;
 
+use std::collections::BTreeMap;
 use std::net::SocketAddr;
 use std::path::PathBuf;
 use std::time::Duration;
 
-pub(crate) use extras::{ExtraConfig, uses_role};
 pub use field::{FIELDS, Field, reference};
 pub use flags::ServerFlags;
-pub(crate) use resolve::resolve_with_extras;
 pub use resolve::{Origin, Resolved, Setting, environment, resolve};
+pub(crate) use services::uses_role;
 
 pub use crate::store::Engine as StoreKind;
 pub use crate::telemetry::Format as LogFormat;
@@ -29,11 +29,15 @@ use windlass_core::limits;
 
 use windlass_core::id::NodeName;
 
+use self::outbox::OutboxConfig;
 use crate::access::AdminToken;
+use crate::alerts::AlertSettings;
 use crate::faktory::Password;
 use crate::listener::TlsFiles;
 use crate::node::NodeMemory;
+use crate::queue::horizon::ClockReference;
 use crate::store::DatabaseUrl;
+use crate::store::backup::ContinuousConfig;
 
 /// The configuration file in the working directory.
 pub const FILE_NAME: &str = "windlass.toml";
@@ -56,7 +60,7 @@ pub const GOSSIP_DEFAULT: &str = "127.0.0.1:7422";
 
 /// The configuration of a server. [`FIELDS`] lists the flag, environment variable and file key of each
 /// setting.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Config {
     /// Directory of the store. Defaults to `./windlass-data`.
     pub data_dir: PathBuf,
@@ -132,6 +136,19 @@ pub struct Config {
     /// How long after a job has ended its id is still recognised as a duplicate, if a client library or the
     /// server generated the id. Defaults to 10 min.
     pub remember_made_ids: Duration,
+    pub(crate) outboxes: OutboxConfig,
+    /// The additional databases that namespaces can be stored in, by name.
+    pub(crate) databases: BTreeMap<String, DatabaseUrl>,
+    database_file: Option<PathBuf>,
+    pub(crate) rebalance: bool,
+    pub(crate) alerts: AlertSettings,
+    alert_url_file: Option<PathBuf>,
+    pub(crate) backup: ContinuousConfig,
+    pub(crate) trace_url: Option<String>,
+    pub(crate) celery_failures: bool,
+    pub(crate) reserve_management: bool,
+    /// The command chooses this, and not the user.
+    pub(crate) clock_reference: ClockReference,
     /// The log filter, which sets the log level overall or per module. Defaults to `info`.
     pub log: String,
     /// Format of log lines. Defaults to text on a terminal and JSON elsewhere.
@@ -174,6 +191,17 @@ impl Default for Config {
             grace: Duration::from_millis(limits::RESUME_GRACE_MS_DEFAULT),
             remember_ids: Duration::from_millis(limits::ID_MEMORY_MS_DEFAULT),
             remember_made_ids: Duration::from_millis(limits::MADE_ID_MEMORY_MS_DEFAULT),
+            outboxes: OutboxConfig::default(),
+            databases: BTreeMap::new(),
+            database_file: None,
+            rebalance: true,
+            alerts: AlertSettings::default(),
+            alert_url_file: None,
+            backup: ContinuousConfig::default(),
+            trace_url: None,
+            celery_failures: true,
+            reserve_management: false,
+            clock_reference: ClockReference::default(),
             log: "info".to_owned(),
             log_format: LogFormat::Auto,
         }
@@ -238,29 +266,25 @@ impl Config {
 
 #[cfg(test)]
 mod tests {
-    use super::field::{ROWS, Row};
     use super::*;
 
-    /// Returns the values of all settings after `row` has been set to `text`.
-    fn values_with(row: &Row, text: &str) -> Result<Vec<String>, String> {
-        let (mut config, mut extras) = (Config::default(), ExtraConfig::default());
-        row.set(&mut config, &mut extras, text)?;
-        Ok(ROWS.iter().map(|row| row.get(&config, &extras)).collect())
+    /// Returns the values of all settings after `field` has been set to `text`.
+    fn values_with(field: &Field, text: &str) -> Result<Vec<String>, String> {
+        let mut config = Config::default();
+        (field.set)(&mut config, text)?;
+        Ok(FIELDS.iter().map(|field| (field.get)(&config)).collect())
     }
 
     #[test]
     fn default_config_is_valid_and_matches_the_documented_defaults() {
-        let defaults = || (Config::default(), ExtraConfig::default());
         Config::default().validate().expect("the defaults are valid");
-        assert_eq!(FIELDS.len(), ROWS.len());
-        for (field, row) in FIELDS.iter().zip(ROWS) {
-            let (mut config, mut extras) = defaults();
-            assert_eq!(row.get(&config, &extras), field.default, "default of {}", field.key);
-            assert_eq!(field.key, row.field.key);
+        for field in FIELDS {
+            let mut config = Config::default();
+            assert_eq!((field.get)(&config), field.default, "default of {}", field.key);
             assert_eq!(field.flag, field.key.replace('_', "-"));
             assert!(field.doc.contains("Defaults to "), "the help of {} states its default", field.key);
-            row.set(&mut config, &mut extras, field.default).expect("a default can be set");
-            let [after, before] = [(config, extras), defaults()].map(|all| format!("{all:?}"));
+            (field.set)(&mut config, field.default).expect("a default can be set");
+            let [after, before] = [config, Config::default()].map(|all| format!("{all:?}"));
             assert_eq!(after, before, "setting the default of {} changes nothing", field.key);
         }
     }
@@ -269,13 +293,13 @@ mod tests {
     fn every_setting_has_a_field_of_its_own() {
         let examples = "true off 2h 20s 64MiB 127.0.0.1:1 memory fsync debug json role http://a/b \
                         http://a/{trace_id} postgres://a/b eu=postgres://a/b";
-        for row in ROWS {
+        for row in FIELDS {
             let changes_only_itself = |values: Vec<String>| {
                 let changed = FIELDS.iter().zip(values).filter(|(field, value)| field.default != *value);
-                changed.map(|(field, _)| field.key).eq([row.field.key])
+                changed.map(|(field, _)| field.key).eq([row.key])
             };
             let mut accepted = examples.split(' ').filter_map(|text| values_with(row, text).ok());
-            assert!(accepted.any(changes_only_itself), "no example changes only {}", row.field.key);
+            assert!(accepted.any(changes_only_itself), "no example changes only {}", row.key);
         }
     }
 

@@ -65,7 +65,6 @@ mod term;
 pub use compose::LocalNode;
 pub use config::{FAKTORY_PORT, GOSSIP_PORT, HTTP_PORT, NATIVE_PORT, NodeConfig, NodeMemory};
 pub use handle::{Node, RunningNode};
-pub(crate) use run::{CommonSettings, NodeExtras};
 
 use std::net::SocketAddr;
 

@@ -37,7 +37,7 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The outboxes of a node. The default has none.
 #[derive(Debug, Clone, Default)]
-pub(crate) struct Outboxes {
+pub struct Outboxes {
     databases: Vec<(String, Database)>,
     /// The outboxes of all namespaces.
     all: Vec<(String, Database)>,

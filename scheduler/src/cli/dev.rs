@@ -17,9 +17,7 @@ use super::process::{Signals, UNOPTIMISED, raise_file_limit};
 use super::{runner, server, shell};
 use crate::access::AdminToken;
 use crate::clock::Clock;
-use crate::config::{
-    Config, ExtraConfig, NATIVE_DEFAULT, Origin, ServerFlags, StoreKind, environment, resolve_with_extras,
-};
+use crate::config::{Config, NATIVE_DEFAULT, Origin, ServerFlags, StoreKind, environment, resolve};
 use crate::node::RunningNode;
 use crate::store::backup::Location;
 use crate::telemetry::StatusPrinter;
@@ -68,7 +66,7 @@ pub(crate) fn run(mut args: DevArgs, out: Output) -> Result<(), CliError> {
     super::secrets::hide_process()?;
     let flags = std::mem::take(&mut args.flags);
     let flags = if args.ephemeral { flags.or("store", "memory") } else { flags };
-    let (resolved, extras) = resolve_with_extras(&flags, &environment)?;
+    let resolved = resolve(&flags, &environment)?;
     let mut config = resolved.config;
     if config.tls_files().is_some() {
         let text = "dev: TLS is not supported, because this command is for local use; run `windlass \
@@ -88,21 +86,21 @@ pub(crate) fn run(mut args: DevArgs, out: Output) -> Result<(), CliError> {
     server::is_new(&config)?;
     server::start_log(&config)?;
     raise_file_limit();
-    runner::block_on(serve(config, extras, args, out))
+    runner::block_on(serve(config, args, out))
 }
 
-async fn serve(mut config: Config, extras: ExtraConfig, args: DevArgs, out: Output) -> Result<(), CliError> {
+async fn serve(mut config: Config, args: DevArgs, out: Output) -> Result<(), CliError> {
     let mut signals = Signals::listen(StatusPrinter::default())?;
     // The built-in worker and the demo use a token that is generated for this process, so that they still
     // have access if the server requires access tokens, now or later.
     let token: String = rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect();
     config.own_token = AdminToken::new(&token).ok();
-    let nodes = start_nodes(&config, &extras, args.nodes, &mut signals).await?;
+    let nodes = start_nodes(&config, args.nodes, &mut signals).await?;
     let node = &nodes[0];
     let native = node.native_addr().unwrap_or(config.native);
     let natives = nodes.iter().filter_map(RunningNode::native_addr).map(reachable);
     let all = natives.collect::<Vec<_>>().join(",");
-    let backs_up_to_bucket = matches!(extras.node.backup.location, Some(Location::Bucket(..)));
+    let backs_up_to_bucket = matches!(config.backup.location, Some(Location::Bucket(..)));
     let mut worker = runner::start(&all, shell_worker(&all, &token, args.concurrency, backs_up_to_bucket))?;
     let traffic = if args.demo { Some(demo::start(&all, &token).await?) } else { None };
     announce(&nodes, &config, native, &args, out)?;
@@ -136,7 +134,6 @@ async fn serve(mut config: Config, extras: ExtraConfig, args: DevArgs, out: Outp
 /// Starts the servers one after the other. The first server is the gossip seed for the others.
 async fn start_nodes(
     config: &Config,
-    extras: &ExtraConfig,
     count: u16,
     signals: &mut Signals,
 ) -> Result<Vec<RunningNode>, CliError> {
@@ -157,7 +154,7 @@ async fn start_nodes(
             config.seeds =
                 nodes.first().and_then(RunningNode::gossip_addr).iter().map(ToString::to_string).collect();
         }
-        nodes.push(server::start(&config, extras, Clock::system(), signals).await?);
+        nodes.push(server::start(&config, Clock::system(), signals).await?);
     }
     Ok(nodes)
 }

@@ -12,11 +12,9 @@ use super::error::{CliError, Exit};
 use super::output::Output;
 use super::process::{Signals, raise_file_limit};
 use crate::clock::Clock;
-use crate::config::{
-    Config, ExtraConfig, Origin, ServerFlags, StoreKind, environment, resolve, resolve_with_extras,
-};
+use crate::config::{Config, Origin, ServerFlags, StoreKind, environment, resolve};
 use crate::fault;
-use crate::node::{Node, NodeConfig, NodeExtras, NodeMemory, RunningNode, StartError};
+use crate::node::{Node, NodeConfig, NodeMemory, RunningNode, StartError};
 use crate::outbox::Outboxes;
 use crate::store::{OpenError, StoreConfig, is_in};
 use crate::telemetry::{self, StatusPrinter};
@@ -47,13 +45,12 @@ pub(crate) struct ServerArgs {
 pub(crate) fn run(args: ServerArgs, out: Output) -> Result<(), CliError> {
     let (flags, clock) =
         if args.test { (test_flags(args.flags)?, Clock::for_tests()) } else { (args.flags, Clock::system()) };
-    let (resolved, mut extras) = resolve_with_extras(&flags, &environment)?;
+    let mut config = resolve(&flags, &environment)?.config;
     if !args.test {
-        extras.node.common.clock_reference = crate::queue::horizon::ClockReference::Stored;
+        config.clock_reference = crate::queue::horizon::ClockReference::Stored;
     }
-    let config = resolved.config;
     let printer = start_log(&config)?;
-    let ended = serve(&config, &extras, clock, printer, out);
+    let ended = serve(&config, clock, printer, out);
     if let Err(error) = &ended
         && printer.is_json()
         && !out.json
@@ -92,13 +89,7 @@ fn test_flags(flags: ServerFlags) -> Result<ServerFlags, CliError> {
     Ok(flags.or("store", "memory"))
 }
 
-fn serve(
-    config: &Config,
-    extras: &ExtraConfig,
-    clock: Clock,
-    printer: StatusPrinter,
-    out: Output,
-) -> Result<(), CliError> {
+fn serve(config: &Config, clock: Clock, printer: StatusPrinter, out: Output) -> Result<(), CliError> {
     fault::arm_from_environment().map_err(|e| CliError::usage(e.to_string()))?;
     for (name, near) in unknown_variables() {
         if let Some(near) = near {
@@ -111,7 +102,7 @@ fn serve(
         // Install the signal handlers first, because the parent process may send a signal as soon as the
         // server is ready.
         let mut signals = Signals::listen(printer)?;
-        let node = start(config, extras, clock, &mut signals).await?;
+        let node = start(config, clock, &mut signals).await?;
         if is_new {
             let advice = "if you expected an existing store, stop the server and check that the disk is \
                 mounted and the path is correct";
@@ -171,14 +162,12 @@ pub(super) fn start_log(config: &Config) -> Result<StatusPrinter, CliError> {
 /// store is damaged, and otherwise 1.
 pub(super) async fn start(
     config: &Config,
-    extras: &ExtraConfig,
     clock: Clock,
     signals: &mut Signals,
 ) -> Result<RunningNode, CliError> {
-    let settings = NodeConfig { clock, ..node_config(config) };
-    let outboxes = Outboxes::new(&extras.outboxes.urls, extras.outboxes.poll).map_err(CliError::usage)?;
-    let extras = NodeExtras { outboxes, ..extras.node.clone() };
-    let starting = tokio::task::spawn_blocking(move || Node::start_with(settings, extras));
+    let outboxes = Outboxes::new(&config.outboxes.urls, config.outboxes.poll).map_err(CliError::usage)?;
+    let settings = NodeConfig { outboxes, clock, ..node_config(config) };
+    let starting = tokio::task::spawn_blocking(move || Node::start(settings));
     tokio::select! {
         started = starting => match started {
             Ok(started) => started.map_err(|e| advise(config, &e)),
@@ -219,6 +208,14 @@ pub(super) fn node_config(config: &Config) -> NodeConfig {
     node.insecure_bind = config.insecure_bind;
     node.require_tables = config.require_store;
     node.read_only_dashboard = config.read_only_dashboard;
+    node.backup.clone_from(&config.backup);
+    node.databases.clone_from(&config.databases);
+    node.rebalance = config.rebalance;
+    node.alerts.clone_from(&config.alerts);
+    node.trace_url.clone_from(&config.trace_url);
+    node.celery_failures = config.celery_failures;
+    node.reserve_management = config.reserve_management;
+    node.clock_reference = config.clock_reference;
     node.lease_ms = millis(config.lease);
     node.heartbeat_ms = millis(config.heartbeat);
     node.resume_grace_ms = millis(config.grace);

@@ -26,7 +26,7 @@ use self::rollback::{Plan, States, TokenFlags};
 use super::backup::continuous::{self, TargetChecks};
 use super::error::{CliError, Exit};
 use super::output::{self, Output, bytes, count};
-use crate::config::{ServerFlags, environment, resolve, resolve_with_extras};
+use crate::config::{ServerFlags, environment, resolve};
 use crate::store::copy::{Copied, CopyError, copy_into};
 use crate::store::postgres::database::{Database, DbConnection, DbError, accepted_off, is_database_url};
 use crate::store::postgres::migrations::{self, Schema};
@@ -352,7 +352,7 @@ fn check(place: DatabaseArgs, mut flags: TargetChecks, out: Output) -> Result<()
         }
         Some(_) => None,
         None => {
-            let backup = resolve_with_extras(&place.trust.server_flags(), &environment)?.1.node.backup;
+            let backup = resolve(&place.trust.server_flags(), &environment)?.config.backup;
             flags.credentials.with_role.get_or_insert(backup.with_role);
             backup.location
         }

@@ -10,12 +10,12 @@ use std::time::Duration;
 use windlass_core::id::NodeName;
 use windlass_core::{limits, quantity, text};
 
-use super::extras::{
+use super::outbox::{outbox, outbox_poll, outbox_text};
+use super::services::{
     backup_interval, backup_keep, backup_to, credentials_text, dashboard_url, database, database_text,
     trace_url, unless_off, uses_role, webhook, webhook_text,
 };
-use super::outbox::{outbox, outbox_poll, outbox_text};
-use super::{Config, ExtraConfig, LogFormat, StoreKind};
+use super::{Config, LogFormat, StoreKind};
 use crate::node::NodeMemory;
 use crate::store::DatabaseUrl;
 use crate::store::postgres::database::{accepted_off, is_database_url};
@@ -43,7 +43,7 @@ pub struct Field {
     pub default: &'static str,
     /// Parses a value and stores it in the configuration. The error is a reason such as `not a duration`.
     pub set: fn(&mut Config, &str) -> Result<(), String>,
-    /// Formats the setting's current value.
+    /// Formats the setting's current value, without any secret that it contains.
     pub get: fn(&Config) -> String,
 }
 
@@ -55,86 +55,35 @@ impl Field {
     }
 }
 
-/// One row of the table of settings.
-pub(super) struct Row {
-    pub(super) field: Field,
-    /// Set if the value is stored in [`ExtraConfig`], because the released [`Config`] cannot get more fields.
-    extra: Option<ExtraField>,
-}
-
-/// The equivalents of [`Field::set`] and [`Field::get`] for a field of [`ExtraConfig`].
-struct ExtraField {
-    set: fn(&mut ExtraConfig, &str) -> Result<(), String>,
-    get: fn(&ExtraConfig) -> String,
-}
-
-impl Row {
-    /// Parses a value and stores it in the setting's field.
-    pub(super) fn set(
-        &self,
-        config: &mut Config,
-        extras: &mut ExtraConfig,
-        text: &str,
-    ) -> Result<(), String> {
-        match &self.extra {
-            Some(extra) => (extra.set)(extras, text),
-            None => (self.field.set)(config, text),
-        }
-    }
-
-    /// Formats the setting's current value, without any secret that it contains.
-    pub(super) fn get(&self, config: &Config, extras: &ExtraConfig) -> String {
-        self.extra.as_ref().map_or_else(|| (self.field.get)(config), |extra| (extra.get)(extras))
-    }
-}
-
-/// Defines a row. `$read` parses the value and `$write` formats it. In the first form, the key is also the
-/// name of a field of `Config`. The second form gives the path of a field within `ExtraConfig`. The public
-/// `Field` cannot reach that field, so its `set` does nothing and its `get` returns the default. A row that
-/// fits neither form uses `@row`, and supplies these two functions itself.
+/// Defines a setting. `$read` parses the value and `$write` formats it. In the first form, the key is also
+/// the name of a field of `Config`. The second form gives the path of a field. A setting that fits neither
+/// form uses `@row`, and supplies [`Field::set`] and [`Field::get`] itself.
 macro_rules! setting {
     ($key:ident $flag:literal $value:literal = $default:expr, $read:ident $write:path, $doc:literal) => {
-        setting!(@row $key $flag $value $default, $doc,
-            |config, text| $read(text).map(|value| config.$key = value), |config| $write(&config.$key), None)
+        setting!($key $flag $value = $default, in $key, $read $write, $doc)
     };
     ($key:ident $flag:literal $value:literal = $default:expr, in $($path:ident).+, $read:ident $write:path,
      $doc:literal) => {
-        setting!(@row $key $flag $value $default, $doc, |_, _| Ok(()), |_| $default.to_owned(), Some(ExtraField {
-            set: |extras, text| $read(text).map(|value| extras.$($path).+ = value),
-            get: |extras| $write(&extras.$($path).+),
-        }))
+        setting!(@row $key $flag $value $default, $doc,
+            |config, text| $read(text).map(|value| config.$($path).+ = value),
+            |config| $write(&config.$($path).+))
     };
-    (@row $key:ident $flag:literal $value:literal $default:expr, $doc:literal, $set:expr, $get:expr,
-     $extra:expr) => {
-        Row {
-            field: Field {
-                key: stringify!($key),
-                flag: $flag,
-                value: $value,
-                switch: matches!($value.as_bytes(), b"BOOL"),
-                doc: $doc,
-                default: $default,
-                set: $set,
-                get: $get,
-            },
-            extra: $extra,
+    (@row $key:ident $flag:literal $value:literal $default:expr, $doc:literal, $set:expr, $get:expr) => {
+        Field {
+            key: stringify!($key),
+            flag: $flag,
+            value: $value,
+            switch: matches!($value.as_bytes(), b"BOOL"),
+            doc: $doc,
+            default: $default,
+            set: $set,
+            get: $get,
         }
     };
 }
 
 /// All settings, in the order in which the help and the manual list them.
-pub const FIELDS: &[Field] = &{
-    let mut fields = [const { Field { ..ROWS[0].field } }; ROWS.len()];
-    let mut index = 0;
-    while index < ROWS.len() {
-        fields[index] = Field { ..ROWS[index].field };
-        index += 1;
-    }
-    fields
-};
-
-/// The table of settings. A new setting needs a row here, and a field within [`ExtraConfig`].
-pub(super) const ROWS: &[Row] = &[
+pub const FIELDS: &[Field] = &[
     setting!(data_dir "data-dir" "DIR" = "./windlass-data", path path_text,
         "Directory of the embedded store. It is created if missing, and only one process can use it at a \
          time. Defaults to ./windlass-data"),
@@ -145,7 +94,7 @@ pub(super) const ROWS: &[Row] = &[
         "Where jobs are stored: sled (in the data directory), memory (lost on exit), or the URL of a \
          PostgreSQL database that several servers can share, such as \
          postgres://user@host/database?sslmode=require. Defaults to sled",
-        store, |c| c.database.as_ref().map_or_else(|| c.store.name().to_owned(), DatabaseUrl::place), None),
+        store, |c| c.database.as_ref().map_or_else(|| c.store.name().to_owned(), DatabaseUrl::place)),
     setting!(store_file "store-file" "FILE|none" = "none", file file_text,
         "File containing the PostgreSQL URL, which keeps the password off the command line. Overrides \
          --store. Defaults to none"),
@@ -199,7 +148,7 @@ pub(super) const ROWS: &[Row] = &[
          that it listens on. Defaults to auto"),
     setting!(@row seed "seed" "HOST:PORT,…|none" "none",
         "Comma-separated gossip addresses of other servers to contact at startup. Defaults to none",
-        seeds, |c| list_text(&c.seeds), None),
+        seeds, |c| list_text(&c.seeds)),
     setting!(insecure_bind "insecure-bind" "BOOL" = "false", boolean bool::to_string,
         "While no access token exists, give full access to every user, and allow listening on addresses that \
          other machines can reach. Defaults to false"),
@@ -230,54 +179,52 @@ pub(super) const ROWS: &[Row] = &[
          namespace other than default. It keeps passwords out of the process list. Defaults to none"),
     setting!(outbox_poll "outbox-poll" "DURATION" = "100ms", in outboxes.poll, outbox_poll span_text,
         "Interval at which an outbox is checked for new rows, from 10ms to 1h. Defaults to 100ms"),
-    setting!(database "database" "NAME=URL|none" = "none", in node.databases, database database_text,
+    setting!(database "database" "NAME=URL|none" = "none", in databases, database database_text,
         "An additional PostgreSQL database that namespaces can be stored in. Every node needs it under the \
          same name. Defaults to none"),
-    setting!(database_file "database-file" "FILE|none" = "none", in database_file, file file_text,
+    setting!(database_file "database-file" "FILE|none" = "none", file file_text,
         "File with additional databases, one per line in the form NAME URL. It keeps passwords out of the \
          process list. Defaults to none"),
-    setting!(rebalance "rebalance" "on|off" = "on", in node.rebalance, on_off on_off_text,
+    setting!(rebalance "rebalance" "on|off" = "on", on_off on_off_text,
         "Whether this node hands namespaces over to nodes that own fewer. Pins and drains apply in either \
          case. Defaults to on"),
-    setting!(alert_url "alert-url" "URL|none" = "none", in node.common.alerts.url, webhook webhook_text,
+    setting!(alert_url "alert-url" "URL|none" = "none", in alerts.url, webhook webhook_text,
         "URL to which alerts are posted when they begin and end, such as an incoming webhook of Slack or \
          Mattermost. Defaults to none"),
-    setting!(alert_url_file "alert-url-file" "FILE|none" = "none", in alert_url_file, file file_text,
+    setting!(alert_url_file "alert-url-file" "FILE|none" = "none", file file_text,
         "File containing that URL, which keeps it off the command line. Overrides \
          --alert-url. Defaults to none"),
-    setting!(ping_url "ping-url" "URL|none" = "none", in node.common.alerts.ping, webhook webhook_text,
+    setting!(ping_url "ping-url" "URL|none" = "none", in alerts.ping, webhook webhook_text,
         "URL that gets a GET request every minute, so that an outside monitor notices a dead \
          server. Defaults to none"),
     setting!(dashboard_url "dashboard-url" "URL|none" = "none",
-        in node.common.alerts.dashboard, dashboard_url optional_text,
+        in alerts.dashboard, dashboard_url optional_text,
         "Address of the dashboard in the links of alerts. Without it, they use the HTTP port and the first \
          name of --hosts or --advertise. Defaults to none"),
-    setting!(backup_to "backup-to" "DIR|URL|none" = "none", in node.backup.location, backup_to optional_text,
+    setting!(backup_to "backup-to" "DIR|URL|none" = "none", in backup.location, backup_to optional_text,
         "Back up the embedded store continuously, to a directory on another disk or to s3://BUCKET/PREFIX. \
          Defaults to none"),
     setting!(backup_keep "backup-keep" "DURATION" = "3d",
-        in node.backup.settings.keep_ms, backup_keep ms_text,
+        in backup.settings.keep_ms, backup_keep ms_text,
         "How far back the continuous backup can be restored, at least 1h. Defaults to 3d"),
     setting!(backup_interval "backup-interval" "DURATION" = "1s",
-        in node.backup.interval, backup_interval span_text,
+        in backup.interval, backup_interval span_text,
         "Shortest time between two uploads of the continuous backup, from 100ms to 1m. Defaults to 1s"),
     setting!(backup_credentials "backup-credentials" "keys|role" = "keys",
-        in node.backup.with_role, uses_role credentials_text,
+        in backup.with_role, uses_role credentials_text,
         "How to sign in to the bucket: with the keys in AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or with \
          the role of the machine or pod. Defaults to keys"),
     setting!(backup_take_over "backup-take-over" "RUN|none" = "none",
-        in node.backup.settings.take_over, unless_off optional_text,
+        in backup.settings.take_over, unless_off optional_text,
         "Continue a backup that another data directory has written. The server's alert names the run. \
          Defaults to none"),
-    setting!(trace_url "trace-url" "URL|none" = "none", in node.common.trace_url, trace_url optional_text,
+    setting!(trace_url "trace-url" "URL|none" = "none", trace_url optional_text,
         "URL of a trace in your tracing system, with {trace_id} in place of its id. The page of a job links to \
          it. Defaults to none"),
-    setting!(celery_failures "celery-failures" "BOOL" = "true",
-        in node.common.celery_failures, boolean bool::to_string,
+    setting!(celery_failures "celery-failures" "BOOL" = "true", boolean bool::to_string,
         "Store a Celery task that raises an exception as a dead job with its traceback. The Celery workers \
          must be started with -E. Defaults to true"),
-    setting!(reserve_management "reserve-management" "BOOL" = "false",
-        in node.common.reserve_management, boolean bool::to_string,
+    setting!(reserve_management "reserve-management" "BOOL" = "false", boolean bool::to_string,
         "Let only cluster tokens manage namespaces, cluster tokens and nodes, and silence alerts about the \
          whole server, from the start. Otherwise the tokens of the namespace default may do so too, until there \
          are a second namespace and an admin cluster token. Defaults to false"),

@@ -6,9 +6,9 @@ use std::time::Duration;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::text;
 
+use super::ConfigError;
 use super::field::{duration, optional_text, span_text};
 use super::resolve::from_file;
-use super::{Config, ConfigError};
 use crate::store::DatabaseUrl;
 
 /// The name of an outbox that is given only by its URL.
@@ -25,7 +25,7 @@ const POLL_MAX: Duration = Duration::from_secs(3_600);
 const REMEMBER_IDS_MIN: Duration = Duration::from_secs(3_600);
 
 /// The settings `outbox`, `outbox_file` and `outbox_poll`.
-#[derive(Debug)]
+#[derive(Debug, Clone)]
 pub(crate) struct OutboxConfig {
     /// The name and the database of each outbox.
     pub(crate) urls: Vec<(String, DatabaseUrl)>,
@@ -42,13 +42,13 @@ impl Default for OutboxConfig {
 
 impl OutboxConfig {
     /// Reads `outbox_file`, and checks the outboxes against the other settings.
-    pub(super) fn complete(&mut self, config: &Config) -> Result<(), ConfigError> {
+    pub(super) fn complete(&mut self, remember_ids: Duration) -> Result<(), ConfigError> {
         if let Some(path) = self.file.clone() {
             let given = self.urls.len();
             from_file("outbox_file", &path, |text| self.add_lines(text))?;
             self.urls[given..].iter_mut().for_each(|(_, url)| url.reload_from(Some(path.clone())));
         }
-        if !self.urls.is_empty() && config.remember_ids < REMEMBER_IDS_MIN {
+        if !self.urls.is_empty() && remember_ids < REMEMBER_IDS_MIN {
             return Err(ConfigError(format!(
                 "remember_ids: must be at least {} with an outbox, or a restart could turn one row into two \
                  jobs; set remember_ids = \"1day\"",
@@ -138,7 +138,7 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::config::{ExtraConfig, ServerFlags, resolve_with_extras};
+    use crate::config::{ServerFlags, resolve};
 
     fn names(text: &str) -> Result<Vec<String>, String> {
         let mut config = OutboxConfig::default();
@@ -176,11 +176,12 @@ mod tests {
     fn outbox_settings_are_checked_and_never_show_the_password() {
         let resolve = |key, value| {
             let flags = ServerFlags::default().or(key, value).or("outbox", "postgres://u:hunter2@a/b");
-            resolve_with_extras(&flags, &|_| None)
+            resolve(&flags, &|_| None)
         };
-        let (resolved, ExtraConfig { outboxes, .. }) = resolve("remember_ids", "1h").unwrap();
+        let resolved = resolve("remember_ids", "1h").unwrap();
+        let outboxes = &resolved.config.outboxes;
         assert_eq!((outboxes.urls.len(), outboxes.poll), (1, Duration::from_millis(100)));
-        let shown = format!("{resolved:?} {outboxes:?}");
+        let shown = format!("{resolved:?}");
         assert!(shown.contains("value: \"postgres://a:5432/b\"") && !shown.contains("hunter2"), "{shown}");
         for (key, value, cause) in [
             ("remember_ids", "59m", "at least 1h"),

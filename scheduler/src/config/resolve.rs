@@ -4,10 +4,9 @@
 use std::fmt;
 use std::path::{Path, PathBuf};
 
-use super::field::ROWS;
 use super::{
-    ADMIN_TOKEN_ENV, Config, ConfigError, ExtraConfig, FAKTORY_PASSWORD_ENV, FILE_ENV, FILE_NAME,
-    FILE_SYSTEM, ServerFlags, StoreKind, file,
+    ADMIN_TOKEN_ENV, Config, ConfigError, FAKTORY_PASSWORD_ENV, FIELDS, FILE_ENV, FILE_NAME, FILE_SYSTEM,
+    ServerFlags, StoreKind, file,
 };
 use windlass_core::text;
 
@@ -52,11 +51,11 @@ pub struct Setting {
 }
 
 /// A complete configuration with the origin of each value.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone)]
 pub struct Resolved {
     /// The validated configuration.
     pub config: Config,
-    /// The effective values, in the order of [`FIELDS`](super::FIELDS).
+    /// The effective values, in the order of [`FIELDS`].
     pub settings: Vec<Setting>,
     /// The file that was read, if any.
     pub file: Option<PathBuf>,
@@ -75,14 +74,6 @@ pub fn environment(name: &str) -> Option<String> {
 /// # Errors
 /// Returns a [`ConfigError`] that names the setting, its origin, the reason and the fix.
 pub fn resolve(flags: &ServerFlags, env: &dyn Fn(&str) -> Option<String>) -> Result<Resolved, ConfigError> {
-    resolve_with_extras(flags, env).map(|(resolved, _)| resolved)
-}
-
-/// Like [`resolve`], but also returns the settings that [`Config`] has no fields for.
-pub(crate) fn resolve_with_extras(
-    flags: &ServerFlags,
-    env: &dyn Fn(&str) -> Option<String>,
-) -> Result<(Resolved, ExtraConfig), ConfigError> {
     // The `store` commands have no `--config`, through which the variable would be read.
     let variable = || env(FILE_ENV).filter(|path| !text::value(path).is_empty()).map(PathBuf::from);
     let (path, entries) = match find_file(flags.file.clone().or_else(variable))? {
@@ -92,10 +83,9 @@ pub(crate) fn resolve_with_extras(
         }
         None => (None, Vec::new()),
     };
-    let (mut config, mut extras) = (Config::default(), ExtraConfig::default());
-    let mut settings = Vec::with_capacity(ROWS.len());
-    for row in ROWS {
-        let field = &row.field;
+    let mut config = Config::default();
+    let mut settings = Vec::with_capacity(FIELDS.len());
+    for field in FIELDS {
         let flag = flags.given.get(field.key).map(|v| (v.clone(), Origin::Flag(field.flag)));
         // Docker Compose turns an unset variable into an empty one.
         let given = |v: &String| !text::value(v).is_empty();
@@ -119,7 +109,7 @@ pub(crate) fn resolve_with_extras(
                  needed"
             )));
         }
-        row.set(&mut config, &mut extras, bare).map_err(|reason| {
+        (field.set)(&mut config, bare).map_err(|reason| {
             // Do not print values that may contain a secret. Users sometimes pass a secret where a file name
             // is expected.
             let is_secret = value.contains("://")
@@ -132,16 +122,15 @@ pub(crate) fn resolve_with_extras(
             ))
         })?;
         // The settings of the backup are shown as the user wrote them, and all others in their standard form.
-        let value =
-            if field.key.starts_with("backup_") { bare.to_owned() } else { row.get(&config, &extras) };
+        let value = if field.key.starts_with("backup_") { bare.to_owned() } else { (field.get)(&config) };
         settings.push(Setting { key: field.key, value, origin });
     }
     configure_database(&mut config, &mut settings)?;
     config.faktory_password = faktory_password(&config, env)?;
     config.admin_token = admin_token(&config, env)?;
     config.validate()?;
-    extras.complete(&config)?;
-    Ok((Resolved { config, settings, file: path }, extras))
+    config.complete()?;
+    Ok(Resolved { config, settings, file: path })
 }
 
 /// Reads the database URL from `store_file` if that is set, and applies `store_ca` and `store_accept_off`.

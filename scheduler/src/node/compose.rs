@@ -23,7 +23,7 @@ use super::ports::presence;
 use super::table::RESPONSE_TIMEOUT;
 use super::{NodeConfig, StartError, quota};
 use crate::access::{Access, Audit, ConfiguredTokens};
-use crate::alerts::{AlertSettings, Alerts};
+use crate::alerts::Alerts;
 use crate::amqp::{self, AmqpParts, AmqpState, AmqpStateParts};
 use crate::clock::Clock;
 use crate::cluster::facts::{self, Facts};
@@ -38,7 +38,6 @@ use crate::namespaces::Scope;
 use crate::native::{self, ClusterPeers, Greeting, SessionParts};
 use crate::outbox::{OutboxRelays, Outboxes};
 use crate::queue::consumers::ByteLimits;
-use crate::queue::horizon::ClockReference;
 use crate::queue::{MemoryBudget, Op, QueueRegistry, QueueRegistryParts};
 use crate::rng::Rng;
 use crate::routing::Router;
@@ -66,10 +65,6 @@ pub(super) struct Setup {
     pub(super) node: String,
     pub(super) scope: Scope,
     pub(super) outboxes: Outboxes,
-    /// Whether failed Celery tasks are stored as dead jobs.
-    pub(super) celery_failures: bool,
-    pub(super) alerts: AlertSettings,
-    pub(super) clock_reference: ClockReference,
     pub(super) shares: ConnectionShares,
     pub(super) memory: ConnectionMemory,
     pub(super) tls: Option<Tls>,
@@ -114,7 +109,6 @@ pub struct LocalNode {
     pub(super) connections: Vec<Arc<ConnectionLimit>>,
     pub(super) phases: ShutdownPhases,
     outbox_relays: OutboxRelays,
-    celery_failures: bool,
 }
 
 /// The addresses of the ports.
@@ -159,9 +153,6 @@ impl LocalNode {
             node,
             scope: Scope::default(),
             outboxes: Outboxes::default(),
-            celery_failures: true,
-            alerts: AlertSettings::default(),
-            clock_reference: ClockReference::Unchecked,
             shares,
             memory: ConnectionMemory::default(),
             tls: None,
@@ -179,12 +170,11 @@ impl LocalNode {
         setup: Setup,
         writer: StoreWriter,
     ) -> Result<(LocalNode, SessionParts), StartError> {
-        let Setup { node, scope, outboxes, alerts, clock_reference, shares, tls, joined, .. } = setup;
+        let Setup { node, scope, outboxes, shares, tls, joined, .. } = setup;
         let (clock, rng) = (config.clock.clone(), config.chance.clone());
         task::guarded("check the clock", clock.clone().keep_pace());
         let guards = guards(config, scope.clone(), &writer)?;
-        let (registry, workers) =
-            (recover(config, &scope, &writer, clock_reference)?, start_worker_registry(config));
+        let (registry, workers) = (recover(config, &scope, &writer)?, start_worker_registry(config));
         let router = router(config, &registry, &writer).await?;
         quota::count_workflows(&scope, &writer).await?;
         Workflows::of(&router).coordinate(rng.clone());
@@ -206,7 +196,11 @@ impl LocalNode {
             faktory: faktory_state(config, shares, &registry, &budget),
             polls: polls(config, &registry, &workers, &guards.0, &phases, &budget),
             bulks: BulkOperations::new(registry.clone(), guards.clone(), clock.clone()),
-            history: history(&router, &clock, Alerts::load(alerts, &writer).map_err(unreadable)?),
+            history: history(
+                &router,
+                &clock,
+                Alerts::load(config.alerts.clone(), &writer).map_err(unreadable)?,
+            ),
             started_at: clock.now().wall,
             registry,
             router,
@@ -234,17 +228,7 @@ impl LocalNode {
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
         let sessions = sessions(config, &parts, peers, &phases);
         let connections = vec![Arc::clone(&parts.budget.connection_limit)];
-        Ok((
-            LocalNode {
-                api: parts,
-                listeners: Vec::new(),
-                connections,
-                phases,
-                outbox_relays,
-                celery_failures: setup.celery_failures,
-            },
-            sessions,
-        ))
+        Ok((LocalNode { api: parts, listeners: Vec::new(), connections, phases, outbox_relays }, sessions))
     }
 
     /// Recovers the reservations of Faktory workers, and then accepts their connections.
@@ -280,7 +264,7 @@ impl LocalNode {
         };
         if let Some(amqp) = amqp {
             let state = amqp_state(&self.api, config, shares).await?;
-            if self.celery_failures {
+            if config.celery_failures {
                 state.store_celery_failures();
             }
             self.connections.push(state.connection_limit());
@@ -351,12 +335,7 @@ fn history(router: &Router, clock: &Clock, alerts: Alerts) -> History {
     history
 }
 
-fn recover(
-    config: &NodeConfig,
-    scope: &Scope,
-    writer: &StoreWriter,
-    reference: ClockReference,
-) -> Result<QueueRegistry, StartError> {
+fn recover(config: &NodeConfig, scope: &Scope, writer: &StoreWriter) -> Result<QueueRegistry, StartError> {
     let budget = if scope.name().is_default() { MemoryBudget::new } else { MemoryBudget::for_namespace };
     let parts = QueueRegistryParts {
         writer: writer.clone(),
@@ -370,6 +349,7 @@ fn recover(
         memory: budget(config.memory.window_bytes()),
         ids: config.ids,
     };
+    let reference = config.clock_reference;
     let horizon = reference.horizon(&**writer.store(), &config.clock).map_err(unreadable)?;
     // No worker can resume its leases until all queues have been read.
     let registry = config.clock.stall_during(|| QueueRegistry::recover_at(parts, horizon))?;

@@ -1,5 +1,6 @@
 //! Defines the settings of a node as plain data.
 
+use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
 use windlass_core::id::NodeName;
@@ -7,11 +8,15 @@ use windlass_core::limits;
 
 use super::StartError;
 use crate::access::{AdminToken, ConfiguredTokens};
+use crate::alerts::AlertSettings;
 use crate::clock::Clock;
 use crate::faktory::Password;
 use crate::listener::TlsFiles;
+use crate::outbox::Outboxes;
+use crate::queue::horizon::ClockReference;
 use crate::rng::Rng;
-use crate::store::StoreConfig;
+use crate::store::backup::ContinuousConfig;
+use crate::store::{DatabaseUrl, StoreConfig};
 
 /// Default port of the Faktory Work Protocol.
 pub const FAKTORY_PORT: u16 = 7_419;
@@ -141,6 +146,24 @@ pub struct NodeConfig {
     /// How long the ids of finished jobs are retained to detect duplicates. Defaults to a day, and to ten
     /// minutes for ids that client libraries generate.
     pub ids: windlass_core::queue::Memory,
+    /// The outboxes that are turned into jobs. Defaults to none.
+    pub outboxes: Outboxes,
+    /// The continuous backup of an embedded store. Defaults to none.
+    pub backup: ContinuousConfig,
+    /// The additional databases that namespaces can be stored in, by name. Defaults to none.
+    pub databases: BTreeMap<String, DatabaseUrl>,
+    /// Whether the node hands namespaces over to nodes that own fewer. Defaults to `true`.
+    pub rebalance: bool,
+    /// Where alerts are sent. By default they are not sent.
+    pub alerts: AlertSettings,
+    /// The URL of a trace, with `{trace_id}` in place of its id. Defaults to none.
+    pub trace_url: Option<String>,
+    /// Whether failed Celery tasks are stored as dead jobs. Defaults to `true`.
+    pub celery_failures: bool,
+    /// Whether only cluster tokens may manage the installation, from the start. Defaults to `false`.
+    pub reserve_management: bool,
+    /// The time with which the clock is compared when a namespace is opened. Defaults to none.
+    pub clock_reference: ClockReference,
     /// The node's clock. Defaults to the system clock.
     pub clock: Clock,
     /// The random number generator. Defaults to one seeded by the operating system.
@@ -177,6 +200,15 @@ impl NodeConfig {
             heartbeat_ms: limits::HEARTBEAT_MS_DEFAULT,
             resume_grace_ms: limits::RESUME_GRACE_MS_DEFAULT,
             ids: windlass_core::queue::Memory::default(),
+            outboxes: Outboxes::default(),
+            backup: ContinuousConfig::default(),
+            databases: BTreeMap::new(),
+            rebalance: true,
+            alerts: AlertSettings::default(),
+            trace_url: None,
+            celery_failures: true,
+            reserve_management: false,
+            clock_reference: ClockReference::default(),
             clock: Clock::system(),
             chance: Rng::system(),
         }

@@ -24,14 +24,14 @@ use super::front::Front;
 use super::host::Host;
 use super::keeper::{self, CatalogStorage};
 use super::ports::Ports;
-use super::run::{NodeExtras, NodeOrder, StartedSender};
+use super::run::{NodeOrder, StartedSender};
 use super::table::Table;
 use super::term::{Term, TermPlan, memory_of, store_config_of};
 use super::{NodeConfig, StartError};
 use crate::clock::Clock;
 use crate::namespaces::{CatalogEditor, Scope, SharedCatalog};
 use crate::queue::unwritten;
-use crate::store::backup::{ContinuousBackup, ContinuousConfig, Surroundings};
+use crate::store::backup::{ContinuousBackup, Surroundings};
 use crate::store::writer::StoreWriter;
 use crate::store::{self, Engine, OpenError, StoreConfig, namespaces};
 use crate::task;
@@ -47,14 +47,13 @@ const REOPEN_MAX: Duration = Duration::from_secs(60);
 /// Fails only if the node has not started.
 pub(super) async fn run(
     config: NodeConfig,
-    NodeExtras { outboxes, common, backup, .. }: NodeExtras,
     ready: &StartedSender,
     orders: watch::Receiver<NodeOrder>,
 ) -> Result<(), StartError> {
     let shares = ConnectionShares::share(raise_limit(), config.amqp.is_some());
     let ports = Ports::bind(&config)?;
     let catalog = SharedCatalog::default();
-    let backup = prepare_backup(backup, &config, catalog.clone()).await?;
+    let backup = prepare_backup(&config, catalog.clone()).await?;
     let store = match &backup {
         Some(backup) => backup.open(&config.store, &NamespaceRecord::default())?,
         None => store::open(&config.store)?,
@@ -64,7 +63,7 @@ pub(super) async fn run(
         let table = load_table(&config, &ports, &writer, catalog).await?;
         task::guarded("check the clock", config.clock.clone().keep_pace_silently());
         let joined = JoinedCluster::alone(&config, &table.node, ports.addrs).await?;
-        let host = Host::new(config, outboxes, common, ports, shares, table, joined, None);
+        let host = Host::new(config, ports, shares, table, joined, None);
         serve(&Rc::new(Host { backup: backup.clone(), ..host }), &writer, ready, orders).await
     };
     let result = served.await;
@@ -76,7 +75,6 @@ pub(super) async fn run(
 }
 
 async fn prepare_backup(
-    backup: ContinuousConfig,
     config: &NodeConfig,
     catalog: SharedCatalog,
 ) -> Result<Option<Arc<ContinuousBackup>>, StartError> {
@@ -86,6 +84,7 @@ async fn prepare_backup(
         now: Box::new(move || clock.now().wall),
         catalog: Box::new(move || catalog.get()),
     };
+    let backup = config.backup.clone();
     let prepared = blocking(move || Ok(ContinuousBackup::new(backup, server))).await;
     Ok(prepared.flatten().map_err(StartError::Failed)?.map(Arc::new))
 }

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 
 use tokio::sync::watch;
 
-use super::run::{NodeExtras, NodeOrder, Started, run};
+use super::run::{NodeOrder, Started, run};
 use super::{NodeConfig, StartError};
 use crate::dispatch::Dispatcher;
 
@@ -29,18 +29,13 @@ impl Node {
     /// # Errors
     /// Returns [`StartError`] if the node cannot start. No part of it is left running.
     pub fn start(config: NodeConfig) -> Result<RunningNode, StartError> {
-        Node::start_with(config, NodeExtras::default())
-    }
-
-    /// Like [`Node::start`], with further settings.
-    pub(crate) fn start_with(config: NodeConfig, extras: NodeExtras) -> Result<RunningNode, StartError> {
         config.validate()?;
         let orders = watch::Sender::new(NodeOrder::Run);
         let sender = orders.clone();
         let (ended_sender, ended) = watch::channel(false);
         let (ready, is_ready) = std::sync::mpsc::sync_channel(1);
         let thread = std::thread::Builder::new().name("windlass-node".to_owned()).spawn(move || {
-            run(config, extras, ready, sender);
+            run(config, ready, sender);
             ended_sender.send_replace(true);
         })?;
         let silent =

@@ -17,16 +17,10 @@ use super::run::{NodeOrder, Started};
 use super::table::Table;
 use crate::dispatch::Dispatcher;
 use crate::listener::{ConnectionLimit, ProxyHeaders};
-use crate::outbox::Outboxes;
 
 /// The parts of a node that belong to no namespace. They live on the node's thread.
 pub(super) struct Host {
     pub(super) config: NodeConfig,
-    pub(super) outboxes: Outboxes,
-    pub(super) celery_failures: bool,
-    pub(super) alerts: crate::alerts::AlertSettings,
-    pub(super) reserve_management: bool,
-    pub(super) clock_reference: crate::queue::horizon::ClockReference,
     pub(super) backup: Option<Arc<crate::store::backup::ContinuousBackup>>,
     pub(super) shares: ConnectionShares,
     pub(super) ports: Ports,
@@ -47,11 +41,8 @@ pub(super) struct Host {
 }
 
 impl Host {
-    #[expect(clippy::too_many_arguments, reason = "the parts are created separately, and all types differ")]
     pub(super) fn new(
-        config: NodeConfig,
-        outboxes: Outboxes,
-        common: super::CommonSettings,
+        mut config: NodeConfig,
         ports: Ports,
         shares: ConnectionShares,
         table: Table,
@@ -71,17 +62,15 @@ impl Host {
             tls,
         };
         let gateway = Gateway::new(Arc::new(table.clone()), options);
-        if let Some(url) = common.trace_url {
+        if let Some(url) = config.trace_url.clone() {
             gateway.link_traces(url);
         }
-        let mut alerts = common.alerts;
         let host = config.hosts.first().or(config.advertise.as_ref()).map(String::as_str);
         let own =
             ports.addrs.http.map(|addr| super::compose::advertised_addr(addr, host)).unwrap_or_default();
-        alerts.dashboard.get_or_insert(format!("{}://{own}", if tls { "https" } else { "http" }));
+        config.alerts.dashboard.get_or_insert(format!("{}://{own}", if tls { "https" } else { "http" }));
         Host {
             gateway,
-            alerts,
             connection_memory: NodeBudget::new(config.memory.0),
             native_limit: Arc::new(ConnectionLimit::new(shares.native)),
             amqp_limit: Arc::new(ConnectionLimit::new(shares.amqp)),
@@ -89,10 +78,6 @@ impl Host {
             orders: watch::Sender::new(NodeOrder::Run),
             tasks: TaskTracker::new(),
             config,
-            outboxes,
-            celery_failures: common.celery_failures,
-            reserve_management: common.reserve_management,
-            clock_reference: common.clock_reference,
             backup: None,
             shares,
             ports,

@@ -38,7 +38,7 @@ use super::host::Host;
 use super::maintenance::has_other_candidate;
 use super::port_roles::PortRoles;
 use super::ports::{Ports, RelayShared, Relays, presence};
-use super::run::{NodeExtras, NodeOrder, StartedSender};
+use super::run::{NodeOrder, StartedSender};
 use super::table::{MEASURE_TIMEOUT, Table};
 use super::{NodeConfig, StartError};
 use crate::cluster::leadership_view::OwnerHistory;
@@ -101,7 +101,6 @@ struct Inputs {
 /// Fails only if the node has not started.
 pub(super) async fn run(
     config: NodeConfig,
-    extras: NodeExtras,
     ready: &StartedSender,
     mut orders: watch::Receiver<NodeOrder>,
 ) -> Result<(), StartError> {
@@ -110,7 +109,7 @@ pub(super) async fn run(
         _ = NodeOrder::next(&mut orders) => {
             return Err(StartError::Failed("the node was stopped during startup".to_owned()));
         }
-        begun = SharedNode::begin(config, extras, ready.clone()) => begun?,
+        begun = SharedNode::begin(config, ready.clone()) => begun?,
     };
     let node = Rc::new(node);
     let [http, native, faktory, gossip] = node.host.addrs().shown();
@@ -137,17 +136,13 @@ pub(super) async fn run(
 }
 
 impl SharedNode {
-    async fn begin(
-        config: NodeConfig,
-        NodeExtras { outboxes, mut common, databases, rebalance, .. }: NodeExtras,
-        ready: StartedSender,
-    ) -> Result<(SharedNode, Inputs), StartError> {
+    async fn begin(mut config: NodeConfig, ready: StartedSender) -> Result<(SharedNode, Inputs), StartError> {
         let shares = ConnectionShares::share(raise_limit(), config.amqp.is_some());
         let ports = Ports::bind(&config)?;
         let (name, clock) = (node_name(&config, &ports)?, config.clock.clone());
         let url = config.store.database.clone();
         let url = url.ok_or_else(|| StartError::Failed("no database URL is configured".to_owned()))?;
-        let databases = Database::new(url).and_then(|main| Databases::new(main, databases));
+        let databases = Database::new(url).and_then(|main| Databases::new(main, config.databases.clone()));
         let databases = databases.map_err(StartError::Failed)?;
         let names = databases.names().map(str::to_owned).collect();
         let table = Table::new(name.to_string(), names, &config, ports.tls.clone(), Default::default());
@@ -161,7 +156,7 @@ impl SharedNode {
             relays.close().await;
         }
         let shared_key = prepared?;
-        let first_claim_at = compare_at_start(databases.main(), &clock, &mut common.clock_reference).await;
+        let first_claim_at = compare_at_start(databases.main(), &clock, &mut config.clock_reference).await;
         task::guarded("check the clock", clock.clone().keep_pace());
         let presence = presence(ports.addrs, config.advertise.as_deref());
         let cluster = gossip(&config, name.as_str(), own_facts(&presence), shared_key).await?;
@@ -171,17 +166,20 @@ impl SharedNode {
             me: name.clone(),
             presence: presence.clone(),
             key,
-            rebalance,
+            rebalance: config.rebalance,
             databases: databases.clone(),
             cluster: cluster.clone(),
             clock: clock.clone(),
         });
         table.watch.get_or_init(|| watch.clone());
-        task::guarded("report the namespaces", table.clone().keep_reporting(watch.clone(), outboxes.names()));
+        task::guarded(
+            "report the namespaces",
+            table.clone().keep_reporting(watch.clone(), config.outboxes.names()),
+        );
         let (owners, seats, drains) = OwnerHistory::new();
         let joined = JoinedCluster { cluster, seats: Some(seats), others: Some(peers.others()), traffic };
         let headers = ProxyHeaders::of_node(key.into(), clock);
-        let host = Rc::new(Host::new(config, outboxes, common, ports, shares, table, joined, Some(headers)));
+        let host = Rc::new(Host::new(config, ports, shares, table, joined, Some(headers)));
         let node = SharedNode {
             roles: PortRoles::open(Rc::clone(&host), relay_shared),
             releases: RefCell::default(),

@@ -1,6 +1,5 @@
 //! Defines the orders for a running node, and starts the node's own thread.
 
-use std::collections::BTreeMap;
 use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, RwLock};
 
@@ -9,62 +8,11 @@ use tokio::sync::watch;
 use super::compose::Addrs;
 use super::{NodeConfig, StartError, embedded, leadership};
 use crate::dispatch::Dispatcher;
-use crate::outbox::Outboxes;
-use crate::store::backup::ContinuousConfig;
-use crate::store::{DatabaseUrl, Engine};
+use crate::store::Engine;
 use crate::task;
 
 /// Number of threads for blocking reads from the store. More threads would only wait for the disk.
 const BLOCKING_THREADS: usize = 8;
-
-/// The settings of a node that are not in [`NodeConfig`], whose list of fields is part of the released API.
-#[derive(Debug, Clone)]
-pub(crate) struct NodeExtras {
-    pub(crate) outboxes: Outboxes,
-    pub(crate) common: CommonSettings,
-    pub(crate) backup: ContinuousConfig,
-    /// The additional databases that namespaces can be stored in, by name.
-    pub(crate) databases: BTreeMap<String, DatabaseUrl>,
-    /// Whether the node hands namespaces over to nodes that own fewer.
-    pub(crate) rebalance: bool,
-}
-
-/// The settings that apply to every namespace of a node.
-#[derive(Debug, Clone)]
-pub(crate) struct CommonSettings {
-    pub(crate) alerts: crate::alerts::AlertSettings,
-    /// The URL of a trace, with `{trace_id}` in place of its id.
-    pub(crate) trace_url: Option<String>,
-    /// Whether failed Celery tasks are stored as dead jobs.
-    pub(crate) celery_failures: bool,
-    /// Whether only cluster tokens may manage the installation.
-    pub(crate) reserve_management: bool,
-    pub(crate) clock_reference: crate::queue::horizon::ClockReference,
-}
-
-impl Default for CommonSettings {
-    fn default() -> CommonSettings {
-        CommonSettings {
-            alerts: crate::alerts::AlertSettings::default(),
-            trace_url: None,
-            celery_failures: true,
-            reserve_management: false,
-            clock_reference: crate::queue::horizon::ClockReference::default(),
-        }
-    }
-}
-
-impl Default for NodeExtras {
-    fn default() -> NodeExtras {
-        NodeExtras {
-            outboxes: Outboxes::default(),
-            common: CommonSettings::default(),
-            backup: ContinuousConfig::default(),
-            databases: BTreeMap::new(),
-            rebalance: true,
-        }
-    }
-}
 
 /// A command to a running node or namespace. `Stop` overrides `Run`, and `Kill` overrides both.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -105,12 +53,7 @@ pub(super) fn current_thread() -> tokio::runtime::Runtime {
 }
 
 /// Runs a node until it stops.
-pub(super) fn run(
-    config: NodeConfig,
-    extras: NodeExtras,
-    ready: StartedSender,
-    sender: watch::Sender<NodeOrder>,
-) {
+pub(super) fn run(config: NodeConfig, ready: StartedSender, sender: watch::Sender<NodeOrder>) {
     let system = actix_rt::System::with_tokio_rt(current_thread);
     let result = system.block_on(async {
         let orders = sender.subscribe();
@@ -119,8 +62,8 @@ pub(super) fn run(
             sender.send_replace(NodeOrder::Kill);
         });
         match config.store.engine {
-            Engine::Postgres => leadership::run(config, extras, &ready, orders).await,
-            Engine::Sled | Engine::Memory => embedded::run(config, extras, &ready, orders).await,
+            Engine::Postgres => leadership::run(config, &ready, orders).await,
+            Engine::Sled | Engine::Memory => embedded::run(config, &ready, orders).await,
         }
     });
     drop(system);

@@ -227,7 +227,7 @@ fn thread_parts(
 ) -> Result<ThreadParts, StartError> {
     let is_default = record.name.is_default();
     if is_default {
-        host.outboxes.warn_about_missing_namespaces(&host.table.catalog.get());
+        host.config.outboxes.warn_about_missing_namespaces(&host.table.catalog.get());
     }
     // A Faktory client cannot name a namespace.
     let faktory = if is_default { host.ports.duplicate(Protocol::Faktory)? } else { None };
@@ -236,10 +236,7 @@ fn thread_parts(
     let (catalog, places) = (host.table.catalog.clone(), Arc::new(host.table.clone()));
     let setup = Setup {
         node: host.table.node.clone(),
-        outboxes: host.outboxes.of(&record.name),
-        celery_failures: host.celery_failures,
-        alerts: host.alerts.clone(),
-        clock_reference: host.clock_reference,
+        outboxes: host.config.outboxes.of(&record.name),
         shares: host.shares,
         memory: host.connection_memory.namespace(&record.name),
         tls: host.ports.tls.clone(),
@@ -250,7 +247,7 @@ fn thread_parts(
             catalog,
             editor,
             places: Some(places),
-            reserves_management: host.reserve_management,
+            reserves_management: host.config.reserve_management,
             backup: host.backup.clone(),
         },
     };

@@ -16,7 +16,7 @@ const CHECK_INTERVAL: Duration = Duration::from_secs(1);
 
 /// The time with which a namespace compares the system clock when it is opened.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub(crate) enum ClockReference {
+pub enum ClockReference {
     /// Nothing, because the server is for development or tests.
     #[default]
     Unchecked,

@@ -97,7 +97,7 @@ pub fn config(data: &[u8]) {
                     writeln!(written, "{} = {value}", setting.key).expect("writing to a string cannot fail");
                 }
                 let again = read(&written).expect("an accepted configuration can be read back");
-                assert_eq!(again.config, resolved.config, "{written}");
+                assert_eq!(format!("{:?}", again.config), format!("{:?}", resolved.config), "{written}");
             }
             Err(error) => {
                 let message = error.to_string();

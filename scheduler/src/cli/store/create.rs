@@ -6,7 +6,7 @@ use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
 use crate::cli::server::{advise, is_new, node_config};
 use crate::clock::Clock;
-use crate::config::{ServerFlags, StoreKind, environment, resolve_with_extras};
+use crate::config::{ServerFlags, StoreKind, environment, resolve};
 use crate::namespaces::SharedCatalog;
 use crate::store;
 use crate::store::backup::{ContinuousBackup, Surroundings};
@@ -19,7 +19,7 @@ pub(super) fn run(dir: Option<&str>, out: Output) -> Result<(), CliError> {
         ));
     }
     let flags = dir.into_iter().fold(ServerFlags::default(), |flags, dir| flags.or("data_dir", dir));
-    let (resolved, extras) = resolve_with_extras(&flags, &environment)?;
+    let resolved = resolve(&flags, &environment)?;
     let config = resolved.config;
     let is_created = is_new(&config).map_err(|error| match error.exit {
         Exit::NotFound => CliError::new(
@@ -36,7 +36,7 @@ pub(super) fn run(dir: Option<&str>, out: Output) -> Result<(), CliError> {
             now: Box::new(|| Clock::system().now().wall),
             catalog: Box::new(|| SharedCatalog::default().get()),
         };
-        let checked = ContinuousBackup::new(extras.node.backup, server);
+        let checked = ContinuousBackup::new(config.backup.clone(), server);
         checked.map_err(|why| CliError::failure(format!("store: {why}")))?;
         let created =
             store::open(&node_config(&config).store).map_err(|error| advise(&config, &error.into()))?;

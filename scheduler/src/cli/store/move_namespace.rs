@@ -11,7 +11,7 @@ use super::rollback::{self, States, TokenFlags};
 use super::{DatabaseFlags, check_exists, refusal, with_progress};
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, bytes, count};
-use crate::config::{environment, resolve_with_extras};
+use crate::config::{environment, resolve};
 use crate::store::StoreConfig;
 use crate::store::copy::Copied;
 use crate::store::copy::relocate::{DatabaseUrls, MoveError, relocate};
@@ -82,10 +82,10 @@ impl MoreDatabases {
                 flags = flags.or(key, value);
             }
         }
-        let (resolved, extras) = resolve_with_extras(&flags, &environment)?;
+        let resolved = resolve(&flags, &environment)?;
         let text = "store: the server configuration does not use PostgreSQL; pass --store or --store-file";
         let main = resolved.config.database.ok_or_else(|| CliError::usage(text))?;
-        Ok(DatabaseUrls { main, named: extras.node.databases })
+        Ok(DatabaseUrls { main, named: resolved.config.databases })
     }
 }
 

@@ -39,16 +39,23 @@ const RETRY_PAUSE: Duration = Duration::from_secs(20);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The settings of a continuous backup.
-#[derive(Debug, Clone, Default)]
+#[derive(Debug, Clone)]
 #[non_exhaustive]
 pub struct ContinuousConfig {
     /// The target, or `None` for no backup.
     pub location: Option<Location>,
     /// Whether the keys come from the role of the machine.
     pub with_role: bool,
-    /// The shortest time between uploads.
+    /// The shortest time between uploads. Defaults to a second.
     pub interval: Duration,
     pub settings: Settings,
+}
+
+impl Default for ContinuousConfig {
+    fn default() -> ContinuousConfig {
+        let interval = Duration::from_secs(1);
+        ContinuousConfig { location: None, with_role: false, interval, settings: Settings::default() }
+    }
 }
 
 /// The data directory, clock and catalog of the server.

@@ -1,8 +1,6 @@
-//! Holds and parses the settings that are separate from [`Config`], whose list of fields is part of the
-//! released API: those of the outboxes, the backup, alerts, namespaces and a cluster.
+//! Parses and checks the settings of the backup, alerts, traces and additional databases.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::time::Duration;
 
 use windlass_core::namespace::MAIN_DATABASE;
@@ -12,67 +10,48 @@ use windlass_core::time::millis;
 use windlass_core::{limits, quantity, text};
 
 use super::field::{optional, optional_text, path};
-use super::outbox::{OutboxConfig, check_name, each_line, url_of_line};
+use super::outbox::{check_name, each_line, url_of_line};
 use super::resolve::from_file;
 use super::{Config, ConfigError, StoreKind};
 use crate::alerts::Webhook;
-use crate::node::NodeExtras;
 use crate::store::DatabaseUrl;
 use crate::store::backup::Location;
 
-/// The settings that [`Config`] has no fields for.
-#[derive(Debug)]
-pub(crate) struct ExtraConfig {
-    /// Its `outboxes` stay empty here, because each node opens its own when it starts.
-    pub(crate) node: NodeExtras,
-    pub(crate) outboxes: OutboxConfig,
-    pub(super) database_file: Option<PathBuf>,
-    pub(super) alert_url_file: Option<PathBuf>,
-}
-
-impl Default for ExtraConfig {
-    fn default() -> ExtraConfig {
-        let mut node = NodeExtras::default();
-        node.backup.interval = Duration::from_secs(1);
-        ExtraConfig { node, outboxes: OutboxConfig::default(), database_file: None, alert_url_file: None }
-    }
-}
-
-impl ExtraConfig {
-    /// Reads the files, and checks these settings against the others.
-    pub(super) fn complete(&mut self, config: &Config) -> Result<(), ConfigError> {
+impl Config {
+    /// Reads the files of these settings and of the outboxes, and checks them against the other settings.
+    pub(super) fn complete(&mut self) -> Result<(), ConfigError> {
         if let Some(path) = &self.alert_url_file {
-            self.node.common.alerts.url = Some(from_file("alert_url_file", path, Webhook::parse)?);
+            self.alerts.url = Some(from_file("alert_url_file", path, Webhook::parse)?);
         }
         if let Some(path) = &self.database_file {
             from_file("database_file", path, |text| {
                 each_line(text, |line| {
                     let (name, url) = line.split_once(text::is_blank).unwrap_or_default();
-                    add_database(&mut self.node.databases, name, url)
+                    add_database(&mut self.databases, name, url)
                         .map_err(|why| format!("write NAME URL; {why}"))
                 })
             })?;
         }
-        if config.store != StoreKind::Postgres && !self.node.databases.is_empty() {
+        if self.store != StoreKind::Postgres && !self.databases.is_empty() {
             return Err(ConfigError(
                 "database: additional databases need PostgreSQL as the store; set store = \
                  \"postgres://user@host/database\""
                     .to_owned(),
             ));
         }
-        if config.store != StoreKind::Sled && self.node.backup.location.is_some() {
+        if self.store != StoreKind::Sled && self.backup.location.is_some() {
             return Err(ConfigError(
                 "backup_to: the continuous backup needs the embedded store; back up PostgreSQL with its own tools, \
                  or run `windlass backup` regularly"
                     .to_owned(),
             ));
         }
-        for url in self.node.databases.values_mut() {
-            url.trust(config.store_ca.clone());
+        for url in self.databases.values_mut() {
+            url.trust(self.store_ca.clone());
             url.reload_from(self.database_file.clone());
-            url.accept_off(config.store_accept_off.clone());
+            url.accept_off(self.store_accept_off.clone());
         }
-        self.outboxes.complete(config)
+        self.outboxes.complete(self.remember_ids)
     }
 }
 
@@ -165,12 +144,12 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::config::{ServerFlags, resolve_with_extras};
+    use crate::config::ServerFlags;
 
-    fn resolve(flags: &[(&'static str, &str)]) -> Result<ExtraConfig, String> {
+    fn resolve(flags: &[(&'static str, &str)]) -> Result<Config, String> {
         let flags = flags.iter().fold(ServerFlags::default(), |all, (key, value)| all.or(key, value));
-        let resolved = resolve_with_extras(&flags.or("store", "postgres://u@main/db"), &|_| None);
-        resolved.map(|(_, extras)| extras).map_err(|error| error.to_string())
+        let resolved = crate::config::resolve(&flags.or("store", "postgres://u@main/db"), &|_| None);
+        resolved.map(|resolved| resolved.config).map_err(|error| error.to_string())
     }
 
     #[test]
@@ -178,13 +157,13 @@ mod tests {
         let file = tempfile::NamedTempFile::new().unwrap();
         std::fs::write(&file, "\u{feff}# regions\r\n eu2 \t postgres://u:hunter2@b/db \r\n").unwrap();
         let path = file.path().to_str().unwrap();
-        let extras =
+        let config =
             resolve(&[("database", "eu1 = postgres://u@a/db?sslmode=disable"), ("database_file", path)]);
-        let extras = extras.unwrap();
+        let config = config.unwrap();
         let places: Vec<_> =
-            extras.node.databases.iter().map(|(name, url)| format!("{name} {}", url.place())).collect();
+            config.databases.iter().map(|(name, url)| format!("{name} {}", url.place())).collect();
         assert_eq!(places, ["eu1 postgres://a:5432/db", "eu2 postgres://b:5432/db"]);
-        assert!(extras.node.rebalance && !resolve(&[("rebalance", "OFF")]).unwrap().node.rebalance);
+        assert!(config.rebalance && !resolve(&[("rebalance", "OFF")]).unwrap().rebalance);
         let twice = resolve(&[("database", "eu2=postgres://a/db"), ("database_file", path)]).unwrap_err();
         assert!(twice.contains("line 2") && twice.contains("used twice"), "{twice}");
     }
