@@ -103,7 +103,7 @@ pub(crate) fn client() -> Vec<(&'static str, ClientFrame)> {
         let client = "example/1".to_owned();
         ClientFrame::Hello(Hello { magic: *b"WLSS", protocol, client, token: None, worker })
     };
-    let hello = |worker| hello_of(1, worker);
+    let hello = |worker| hello_of(7, worker);
     let worker = WorkerHello {
         id: WorkerId([7; 16]),
         name: "w".to_owned(),
@@ -155,7 +155,7 @@ pub(crate) fn client() -> Vec<(&'static str, ClientFrame)> {
 /// Returns the example server frames with their names.
 pub(crate) fn server() -> Vec<(&'static str, ServerFrame)> {
     let welcome = Welcome {
-        protocol: 1,
+        protocol: 7,
         server: "windlass/0.1.0".to_owned(),
         node: "n1".to_owned(),
         gossip_addr: String::new(),
