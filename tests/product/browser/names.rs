@@ -118,6 +118,9 @@ async fn long_name_moves_no_column() -> Result<()> {
     let mut edges = Vec::new();
     for name in ["q".to_owned(), "W".repeat(128)] {
         site.enqueue(&name, &name).await?;
+        // The alert appears a moment later. With the long name, it makes the overview taller than the window.
+        browser.goto(&site.page("/")).await?;
+        browser.until_text(&format!("No worker takes jobs from queue {name:.1}")).await?;
         for page in ["/", "/queues", "/jobs"] {
             browser.goto(&site.page(page)).await?;
             edges.push(browser.eval(EDGES).await?);
