@@ -1,53 +1,39 @@
-//! This module implements the command line, with one file per command. Most commands are clients of a running
-//! server. `server`, `dev` and `bench` start a server, `doctor` and `store` access a store directly, and
-//! `check` only reads the configuration.
+//! Parses the command line, and has the commands that need the engine, a store or the settings of a server.
+//! The other commands are only clients of a running server, and are in the crate `windlass-cli`.
 //!
 //! Commands write data to stdout and messages to stderr, and report the result in the exit code.
 //! `docs/reference/cli.md` documents these conventions.
 
-mod admin;
 mod backup;
-mod bench;
-mod bulk;
 mod check;
-mod connect;
-mod deletion;
 mod dev;
 mod doctor;
-mod error;
-mod failure;
 mod import;
-mod job;
-mod messaging;
+mod namespace;
 mod outbox;
-mod output;
-mod process;
-mod queue;
-mod runner;
 mod schedule;
 mod secrets;
 mod server;
-mod shell;
 mod store;
-mod top;
-mod value;
-mod worker;
-mod workflow;
 
 use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
+use windlass_cli::admin::{alert, annotation, audit, clock, cluster, node, token};
+pub use windlass_cli::error::{CliError, Exit};
+pub use windlass_cli::job::payloads_of_rows;
+use windlass_cli::messaging::{self, exchange, message, stream};
+use windlass_cli::output::{self, Output};
+use windlass_cli::{
+    bulk, connect, deletion, error, failure, job, process, queue, runner, shell, top, value, worker, workflow,
+};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::shown::shown;
 
-use admin::{alert, annotation, audit, clock, cluster, namespace, node, token};
-pub use error::{CliError, Exit};
 #[doc(hidden)]
 pub use import::{fuzz_crontab, fuzz_definitions};
-pub use job::payloads_of_rows;
-use messaging::{exchange, message, stream};
-use output::Output;
 
+use crate::config::ConfigError;
 use crate::schedules::Zones;
 
 /// Windlass is a job queue, scheduler and message broker in a single binary
@@ -145,7 +131,7 @@ enum CliCommand {
     /// Show a live view of queues and workers
     Top(top::TopArgs),
     /// Measure throughput and latency with no-op jobs
-    Bench(bench::BenchArgs),
+    Bench(windlass_bench::BenchArgs),
     /// Copy the store of a running server into a new data directory, and verify the copy
     Backup(backup::BackupArgs),
     /// Migrate or check a PostgreSQL store, or copy one store to another
@@ -282,7 +268,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Stream(args) => stream::run(args, out),
         CliCommand::Exchange(args) => exchange::run(args, out),
         CliCommand::Import(args) => import::run(args, out),
-        CliCommand::Worker(args) => worker::run(args, out),
+        CliCommand::Worker(args) => worker::run(args, secrets::hidden_variables(false), out),
         CliCommand::Schedule(args) => schedule::run(args, out),
         CliCommand::Outbox(args) => outbox::run(args, out),
         CliCommand::Namespace(args) => namespace::run(args, out),
@@ -291,7 +277,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Cluster(args) => cluster::run(args, out),
         CliCommand::Node(args) => node::run(args, out),
         CliCommand::Top(args) => top::run(args, out),
-        CliCommand::Bench(args) => bench::run(args, out),
+        CliCommand::Bench(args) => windlass_bench::run(args, out),
         CliCommand::Backup(args) => backup::run(args, out),
         CliCommand::Store(args) => store::run(args, out),
         CliCommand::Doctor(args) => doctor::run(args, out),
@@ -332,6 +318,12 @@ fn version(out: Output) -> Result<(), CliError> {
         );
     }
     out.line(format!("windlass {version} ({zones})"))
+}
+
+impl From<ConfigError> for CliError {
+    fn from(error: ConfigError) -> CliError {
+        CliError::usage(error.0)
+    }
 }
 
 #[cfg(test)]

@@ -19,11 +19,13 @@ use std::time::Duration;
 
 pub use field::{FIELDS, Field, reference};
 pub use flags::ServerFlags;
-pub use resolve::{Origin, Resolved, Setting, environment, resolve};
+pub use resolve::{Origin, Resolved, Setting, resolve};
 pub(crate) use services::uses_role;
 
 pub use crate::store::Engine as StoreKind;
+pub use crate::system::environment;
 pub use crate::telemetry::Format as LogFormat;
+pub use windlass_core::wire::NATIVE_DEFAULT;
 
 use windlass_core::limits;
 
@@ -47,8 +49,6 @@ pub const FILE_SYSTEM: &str = "/etc/windlass/windlass.toml";
 pub const FILE_ENV: &str = "WINDLASS_CONFIG";
 /// Default address of the HTTP port.
 pub const HTTP_DEFAULT: &str = "127.0.0.1:7420";
-/// Default address of the native port.
-pub const NATIVE_DEFAULT: &str = "127.0.0.1:7421";
 /// Default address of the Faktory port.
 pub const FAKTORY_DEFAULT: &str = "127.0.0.1:7419";
 /// The environment variable that contains the password of the Faktory port.
@@ -308,5 +308,12 @@ mod tests {
         let config =
             Config { lease: Duration::from_secs(2), heartbeat: Duration::from_secs(1), ..Config::default() };
         assert!(config.validate().expect_err("too short").to_string().starts_with("lease: 2s"));
+    }
+
+    #[test]
+    fn store_is_selected_by_its_path_in_this_crate() {
+        let selected = crate::telemetry::filter("windlass_scheduler::store=debug").unwrap().to_string();
+        assert_eq!(selected, "windlass_store=debug");
+        assert!(std::any::type_name::<windlass_store::StoreConfig>().starts_with("windlass_store::"));
     }
 }

@@ -61,16 +61,14 @@ pub mod routing;
 pub mod schedules;
 mod series;
 mod support;
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
-pub mod telemetry;
 pub mod testing;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod workers;
 mod workflows;
 
-use support::{counted_bytes, mailbox, poll, system, task};
+use support::{counted_bytes, mailbox, poll, task};
 #[doc(inline)]
 pub use windlass_store as store;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub use windlass_store::support::{fault, panic_guard, rng};
-use windlass_store::support::{mutex, text_file};
+use windlass_support::{mutex, system, telemetry, text_file};

@@ -4,5 +4,4 @@ pub(crate) mod counted_bytes;
 pub(crate) mod mailbox;
 pub(crate) mod poll;
 pub(crate) mod socket_owner;
-pub(crate) mod system;
 pub(crate) mod task;

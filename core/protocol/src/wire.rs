@@ -38,6 +38,9 @@ pub fn encode_frame<T: bincode::Encode>(out: &mut BytesMut, frame: &T) {
     out[start..start + PREFIX_BYTES].copy_from_slice(&prefix.to_le_bytes());
 }
 
+/// Default address of the native port.
+pub const NATIVE_DEFAULT: &str = "127.0.0.1:7421";
+
 /// The hint at the end of the message that [`other_port`] returns.
 pub const NATIVE_PORT_IS: &str = "the native one is 7421 by default";
 

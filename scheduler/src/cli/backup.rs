@@ -33,7 +33,6 @@ use crate::store::backup::{
     ArchiveError, Destination, ImportError, ImportProgress, Imported, Location, clear, import,
 };
 use crate::store::namespaces;
-use crate::task;
 use crate::telemetry::StatusPrinter;
 
 /// The number of parts of the archive that may wait for the thread that writes them.
@@ -227,7 +226,7 @@ fn on_signal() -> Result<CancellationToken, CliError> {
     let mut signals = Signals::listen(StatusPrinter::default())?;
     let interrupted = CancellationToken::new();
     let interrupt = interrupted.clone();
-    task::spawn(async move {
+    tokio::spawn(async move {
         signals.next().await;
         interrupt.cancel();
         signals.exit_on_next().await;

@@ -63,7 +63,7 @@ pub(crate) struct DevArgs {
 /// # Errors
 /// Fails with the same exit codes as `windlass server`.
 pub(crate) fn run(mut args: DevArgs, out: Output) -> Result<(), CliError> {
-    super::secrets::hide_process()?;
+    super::process::hide_process()?;
     let flags = std::mem::take(&mut args.flags);
     let flags = if args.ephemeral { flags.or("store", "memory") } else { flags };
     let resolved = resolve(&flags, &environment)?;
@@ -172,7 +172,9 @@ fn shell_worker(servers: &str, token: &str, concurrency: u32, backs_up_to_bucket
         .queues(["default"])
         .concurrency(concurrency)
         .stop_deadline(STOP_TIMEOUT)
-        .handle(shell::KIND, move |job: windlass_worker::JobCtx| shell::handle(job, backs_up_to_bucket))
+        .handle(shell::KIND, move |job: windlass_worker::JobCtx| {
+            shell::handle(job, super::secrets::hidden_variables(backs_up_to_bucket))
+        })
         .build()
 }
 

@@ -53,19 +53,6 @@ fn is_secret(id: &str, value: &str) -> bool {
     }
 }
 
-/// Closes the environment and the memory of this process to other processes of its user, such as its shell
-/// jobs, which could otherwise read the hidden variables in `/proc`. This also disables its core dumps. The
-/// commands of the jobs are not affected, because `exec` resets the flag. Only Linux has such a flag.
-pub(super) fn hide_process() -> Result<(), CliError> {
-    #[cfg(target_os = "linux")]
-    rustix::process::set_dumpable_behavior(rustix::process::DumpableBehavior::NotDumpable).map_err(
-        |error| {
-            CliError::failure(format!("cannot hide the environment of this process from shell jobs: {error}"))
-        },
-    )?;
-    Ok(())
-}
-
 /// Returns the variables that shell jobs do not inherit, because anyone who can enqueue such a job could read
 /// them. Those of AWS are the jobs' own, unless this process backs up to a bucket.
 pub(super) fn hidden_variables(backs_up_to_bucket: bool) -> Vec<OsString> {

@@ -15,6 +15,7 @@ use std::collections::BTreeMap;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
+use super::value::read_place;
 use clap::Subcommand;
 use serde_json::json;
 use windlass_core::namespace::{NamespaceName, NamespaceRecord};
@@ -32,7 +33,6 @@ use crate::store::postgres::database::{Database, DbConnection, DbError, accepted
 use crate::store::postgres::migrations::{self, Schema};
 use crate::store::postgres::{SHARD, leader_row};
 use crate::store::{DatabaseUrl, OpenError, StoreConfig, is_in};
-use crate::text_file;
 
 /// Arguments of `windlass store`.
 #[derive(Debug, clap::Args)]
@@ -291,7 +291,7 @@ fn named_databases(
     })
 }
 
-pub(super) fn db_error(place: &str, error: &DbError) -> CliError {
+fn db_error(place: &str, error: &DbError) -> CliError {
     let exit = match error {
         DbError::Away(_) | DbError::Lost(_) => Exit::Unreachable,
         DbError::Full(_) | DbError::Refused(_) => Exit::Failure,
@@ -449,14 +449,6 @@ async fn run_checks(session: &mut DbConnection) -> Vec<Finding> {
         checks.extend(namespace_checks::run(session).await);
     }
     checks
-}
-
-/// Returns a store's directory or URL. `@FILE` stands for the content of that file.
-pub(super) fn read_place(text: &str) -> Result<String, CliError> {
-    let Some(file) = text.strip_prefix('@') else { return Ok(text.to_owned()) };
-    let read =
-        text_file::read(file.as_ref()).map_err(|why| CliError::usage(format!("store: {file} {why}")))?;
-    Ok(text::value(&read).trim_start_matches('@').to_owned())
 }
 
 fn store(text: &str, trust: &DatabaseFlags) -> Result<StoreConfig, CliError> {

@@ -61,13 +61,6 @@ pub struct Resolved {
     pub file: Option<PathBuf>,
 }
 
-/// Reads an environment variable. Bytes that are not UTF-8 become U+FFFD, which [`resolve`] refuses. Ignoring
-/// such a variable would silently apply the default.
-#[must_use]
-pub fn environment(name: &str) -> Option<String> {
-    std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
-}
-
 /// Combines flags, environment variables and the file into a configuration. `env` reads an environment
 /// variable, so that tests need not change the environment of the process.
 ///

@@ -2,8 +2,8 @@
 
 pub(crate) mod epoch;
 pub mod fault;
-pub mod mutex;
 pub mod panic_guard;
 pub mod rng;
-pub mod text_file;
 pub mod trust;
+
+pub(crate) use windlass_support::{mutex, text_file};

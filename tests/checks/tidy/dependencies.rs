@@ -14,8 +14,25 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("worker", &["windlass-derive", "windlass-protocol"]),
     ("worker/derive", &[]),
     ("dashboard", &["windlass-core", "windlass-protocol"]),
-    ("scheduler", &["windlass-core", "windlass-dashboard", "windlass-store", "windlass-worker"]),
-    ("scheduler/store", &["windlass-core"]),
+    (
+        "scheduler",
+        &[
+            "windlass-bench",
+            "windlass-cli",
+            "windlass-core",
+            "windlass-dashboard",
+            "windlass-store",
+            "windlass-support",
+            "windlass-worker",
+        ],
+    ),
+    (
+        "scheduler/bench",
+        &["windlass-cli", "windlass-protocol", "windlass-store", "windlass-support", "windlass-worker"],
+    ),
+    ("scheduler/cli", &["windlass-protocol", "windlass-support", "windlass-worker"]),
+    ("scheduler/store", &["windlass-core", "windlass-support"]),
+    ("scheduler/support", &["windlass-protocol"]),
     ("tests/features", &["windlass-core", "windlass-scheduler"]),
     (
         "examples",
@@ -70,9 +87,11 @@ const CORE_MAY_USE: &[&str] = &[
     "windlass-protocol",
 ];
 
-/// The only places in the scheduler that may use the worker crate: the command line, the tests, and the
+/// The only places in the scheduler that may use the client crates: the command line, the tests, and the
 /// gossip, whose encrypted socket servers and workers share.
 const WORKER_MAY_BE_USED_IN: &[&str] = &[
+    "scheduler/bench/",
+    "scheduler/cli/",
     "scheduler/src/cli.rs",
     "scheduler/src/cli/",
     "scheduler/src/cluster/gossip.rs",
@@ -128,14 +147,15 @@ fn core_has_no_runtime_or_io_dependencies() {
 }
 
 #[test]
-fn server_code_does_not_use_the_worker_crate() {
+fn server_code_does_not_use_the_client_crates() {
     let uses =
         files(&[".rs"]).into_iter().filter(|file| file.path.starts_with("scheduler/")).filter(|file| {
             let excepted = WORKER_MAY_BE_USED_IN.iter().any(|place| file.path.starts_with(place));
-            !excepted && code(&file.text).contains("windlass_worker")
+            !excepted
+                && ["windlass_worker", "windlass_cli"].iter().any(|name| code(&file.text).contains(name))
         });
     let findings: Vec<String> = uses.map(|file| file.path).collect();
-    report("only the command line and the gossip of the scheduler use the worker crate", &findings);
+    report("only the command line and the gossip of the scheduler use the client crates", &findings);
 }
 
 /// Returns one line for each crate that a command compiles, with its version and features.
@@ -154,7 +174,12 @@ fn crates_with_features(selection: &[&str]) -> BTreeSet<String> {
 /// rebuild its clients.
 #[test]
 fn clients_do_not_depend_on_the_engine() {
-    let crates = crates_with_features(&["--edges=normal", "-pwindlass-worker", "-pwindlass-dashboard"]);
+    let crates = crates_with_features(&[
+        "--edges=normal",
+        "-pwindlass-worker",
+        "-pwindlass-cli",
+        "-pwindlass-dashboard",
+    ]);
     let has = |name| crates.iter().any(|line| line.starts_with(name));
     assert!(has("windlass-protocol ") && !has("windlass-core "), "{crates:#?}");
 }

@@ -74,7 +74,10 @@ pub(crate) fn sources() -> Vec<Source> {
         "core/protocol/src",
         "worker/src",
         "scheduler/src",
+        "scheduler/bench/src",
+        "scheduler/cli/src",
         "scheduler/store/src",
+        "scheduler/support/src",
         "dashboard/src",
     ];
     folders.into_iter().flat_map(below).filter(|file| file.ends_with(".rs")).collect()

@@ -20,7 +20,6 @@ use self::traffic::job;
 use crate::cli::connect::translate;
 use crate::cli::error::CliError;
 use crate::cli::runner::{self, RunningWorker};
-use crate::task;
 
 /// The running producer and workers of the demo.
 pub(crate) struct Demo {
@@ -48,7 +47,7 @@ pub(crate) async fn start(server: &str, token: &str) -> Result<Demo, CliError> {
     let produce = async move {
         tokio::join!(traffic::produce(client.clone(), outage), workflows::produce(&client));
     };
-    Ok(Demo { workers: workers.collect::<Result<_, _>>()?, producer: task::spawn(produce) })
+    Ok(Demo { workers: workers.collect::<Result<_, _>>()?, producer: tokio::spawn(produce) })
 }
 
 async fn set_up(server: &str, token: &str) -> Result<Client, Error> {

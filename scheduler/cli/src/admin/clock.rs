@@ -1,0 +1,83 @@
+//! `windlass clock`: ends a hold on deletions.
+
+use std::io::IsTerminal;
+
+use clap::Subcommand;
+use windlass_core::requests::Request;
+use windlass_core::requests::calls::{AcceptClock, HeldData};
+
+use crate::cli::connect::{ClientCommand, Server, block_on};
+use crate::cli::error::CliError;
+use crate::cli::output::{self, Output, count};
+
+/// Arguments of `windlass clock`.
+pub type ClockArgs = ClientCommand<ClockVerb>;
+
+#[derive(Debug, Subcommand)]
+#[command(before_help = "\
+Examples:
+  # After a downtime of more than a day
+  windlass clock accept
+  # Put a paused copy into use
+  windlass clock accept --resume")]
+pub enum ClockVerb {
+    /// Confirm the server's time, so that the namespace deletes old data again
+    Accept {
+        /// Also resume the queues and schedules that were paused with the copy; missed firings are skipped
+        #[arg(long)]
+        resume: bool,
+        /// Do not ask
+        #[arg(long, short)]
+        yes: bool,
+    },
+}
+
+fn describe(held: &HeldData) -> String {
+    if held.since.is_none() {
+        return "this namespace already follows the clock".to_owned();
+    }
+    let timers = if held.paused_copy {
+        "; waiting jobs past their expiry expire, and workflows past their deadline run their failure nodes"
+    } else {
+        ""
+    };
+    format!(
+        "up to {} ended jobs and {} messages are deleted if they are past their retention{timers}",
+        count(held.jobs),
+        count(held.messages)
+    )
+}
+
+/// Runs `windlass clock`.
+pub fn run(args: ClockArgs, out: Output) -> Result<(), CliError> {
+    let ClockVerb::Accept { resume, yes } = args.verb;
+    block_on(async {
+        let (server, mut only_count) = (Server::connect(&args.client).await?, AcceptClock::default());
+        only_count.dry_run = true;
+        let held = server.invoke(only_count).await?;
+        let report = |text: &str| if out.json { out.json_value(&held) } else { out.line(text) };
+        let (effect, yes) = (describe(&held), yes || held.since.is_none());
+        if !yes && !std::io::stdin().is_terminal() {
+            return Err(CliError::usage(format!("clock: if you pass --yes, {effect}")));
+        }
+        if !yes && !output::confirmed(format!("{effect}; go on?"))? {
+            return report("nothing was changed");
+        }
+        // The hold ends last, so that the command can be repeated after an error.
+        let queues = held.paused_queues.iter().map(|queue| Request::ResumeQueue { queue: queue.clone() });
+        let schedules =
+            held.paused_schedules.iter().map(|name| Request::ResumeSchedule { name: name.clone() });
+        let paused: Vec<_> = queues.chain(schedules).collect();
+        for request in paused.iter().filter(|_| resume) {
+            server.call(request.clone()).await?;
+        }
+        server.invoke(AcceptClock::default()).await?;
+        report(&match (paused.len(), resume) {
+            (0, _) => effect,
+            (number, true) => format!("{effect}; resumed queues and schedules: {number}"),
+            (number, false) => {
+                format!("{effect}; queues and schedules that stay paused without --resume: {number}")
+            }
+        })
+    })
+}

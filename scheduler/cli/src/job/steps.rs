@@ -1,0 +1,217 @@
+//! This module implements `windlass job steps`, `signal` and `reset`, and the workflow and the steps in `job
+//! get`.
+
+use windlass_core::id::{JobId, QueueName};
+use windlass_core::job::{Membership, steps_in};
+use windlass_core::requests::calls::{FailuresReset, Recipient, ResetFailures, SendSignal};
+use windlass_core::requests::{
+    JobView, Request, SignalSent, StepKind, StepPage, StepState, StepView, WorkflowView,
+};
+use windlass_core::time::Timestamp;
+
+use super::by_key;
+use crate::cli::connect::{ClientArgs, Server, new_id};
+use crate::cli::error::CliError;
+use crate::cli::output::{self, Output, TableCell, cell, relative};
+use crate::cli::value;
+
+/// The number of steps that `job get` shows.
+const STEPS_IN_GET: u32 = 20;
+const HEADERS: [&str; 4] = ["STEP", "STATE", "WHEN", "VALUE"];
+
+/// Arguments of `windlass job steps`.
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass job steps 01890a5d-ac96-774b-bcce-b302099a8057
+  windlass job steps 01890a5d-ac96-774b-bcce-b302099a8057 --json")]
+pub struct StepsArgs {
+    /// Id of the job
+    #[arg(value_parser = by_key::job_id)]
+    id: JobId,
+    /// The job's queue; only needed if several queues have a job with this id
+    #[arg(long, short)]
+    queue: Option<QueueName>,
+}
+
+/// Arguments of `windlass job signal`.
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass job signal 01890a5d-ac96-774b-bcce-b302099a8057 confirmed
+  windlass job signal 01890a5d-ac96-774b-bcce-b302099a8057 approved \\
+      --payload '{\"by\":\"ada\"}'")]
+pub struct SignalArgs {
+    /// Id of the job
+    #[arg(value_parser = by_key::job_id)]
+    id: JobId,
+    /// Name of the signal, as in the handler's wait
+    #[arg(value_parser = value::name)]
+    name: String,
+    /// The signal's value: JSON, @FILE to read a file, or - to read stdin
+    #[arg(long, value_name = "JSON|@FILE|-", default_value = "null", allow_negative_numbers = true)]
+    payload: String,
+    /// Correct the value of a signal that a waiting or dead job already has
+    #[arg(long)]
+    replace: bool,
+    /// Append the signal to the series with this name
+    #[arg(long, conflicts_with = "replace")]
+    series: bool,
+    /// Refuse the signal unless the job is in this turn of its loop
+    #[arg(long, value_name = "LOOP:NUMBER", conflicts_with_all = ["replace", "series"], value_parser = value::name)]
+    turn: Option<String>,
+    /// The job's queue; only needed if several queues have a job with this id
+    #[arg(long, short)]
+    queue: Option<QueueName>,
+}
+
+/// Arguments of `windlass job reset`.
+#[derive(Debug, clap::Args)]
+#[command(before_help = "\
+Examples:
+  windlass job reset 01890a5d-ac96-774b-bcce-b302099a8057 --step charge
+  windlass job reset 01890a5d-ac96-774b-bcce-b302099a8057 --wait approved")]
+#[command(group = clap::ArgGroup::new("name").args(["step", "wait"]).required(true))]
+pub struct ResetArgs {
+    /// Id of the job
+    #[arg(value_parser = by_key::job_id)]
+    id: JobId,
+    /// Name of a saved step, whose function then runs again
+    #[arg(long, value_name = "NAME", value_parser = value::name)]
+    step: Option<String>,
+    /// Name of a wait or signal; for a wait for children, all of them run again
+    #[arg(long, value_name = "NAME", value_parser = value::name)]
+    wait: Option<String>,
+    /// The job's queue; only needed if several queues have a job with this id
+    #[arg(long, short)]
+    queue: Option<QueueName>,
+}
+
+/// Runs `windlass job steps`.
+pub(super) async fn list(
+    server: &Server,
+    StepsArgs { id, queue }: StepsArgs,
+    out: Output,
+) -> Result<(), CliError> {
+    let server = server.about(format!("job {id}"));
+    let (mut rows, mut cursor) = (Vec::new(), None);
+    loop {
+        let page: StepPage =
+            server.get(Request::ListSteps { id, queue: queue.clone(), cursor, limit: None }).await?;
+        if out.json {
+            out.json_value(&page)?;
+        } else {
+            rows.extend(page.steps.iter().map(row));
+        }
+        cursor = page.next;
+        if cursor.is_none() {
+            break;
+        }
+    }
+    if !rows.is_empty() {
+        return table(rows, out);
+    }
+    if !out.json {
+        out.hint(format!("job {id} has no steps; they are deleted when a job ends, unless it is dead"));
+    }
+    Ok(())
+}
+
+/// Runs `windlass job signal`.
+pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -> Result<(), CliError> {
+    let SignalArgs { id, name, payload, replace, series, turn, queue } = args;
+    let value = value::json_payload(&payload)?;
+    let print = |sent: SignalSent| match sent.duplicate {
+        true => out.line(format!(
+            "{id} already has the signal {}; its first value stays unless you pass --replace",
+            cell(&name)
+        )),
+        false => out.line(format!("{id} signalled")),
+    };
+    let server = Server::connect(client).await?.about(format!("job {id}"));
+    let (name, key) = (name.clone(), Some(new_id().to_string()));
+    let request = if series {
+        Request::AppendSignal { id, queue, name, value, key }
+    } else if replace {
+        Request::SignalJob { id, queue, name, value, replace }
+    } else {
+        let mut signal = SendSignal::new(Recipient::Job(id, queue), name, value, key);
+        signal.turn = turn;
+        let sent = server.invoke(signal).await?;
+        return if out.json { out.json_value(&sent) } else { print(sent) };
+    };
+    server.show(request, out, print).await
+}
+
+/// Deletes the saved failures that have made the matching jobs dead.
+pub(crate) async fn reset_failures(server: &Server, filter: String, out: Output) -> Result<(), CliError> {
+    let (mut call, mut total) = (ResetFailures::new(filter), 0);
+    loop {
+        let FailuresReset { count, next } = server.invoke(call.clone()).await?;
+        (total, call.cursor) = (total + count, next);
+        if call.cursor.is_none() {
+            out.hint(format!("reset the failed step of {}", output::jobs(total)));
+            return Ok(());
+        }
+    }
+}
+
+/// Runs `windlass job reset`.
+pub(super) async fn reset(server: &Server, args: ResetArgs, out: Output) -> Result<(), CliError> {
+    let ResetArgs { id, step, wait, queue } = args;
+    let kind = if step.is_some() { StepKind::Step } else { StepKind::Wait };
+    let name = step.or(wait).unwrap_or_default();
+    let line = format!("{id}: {} was deleted", cell(&name));
+    let request = Request::ResetStep { id, queue, name, kind };
+    server.about(format!("job {id}")).show(request, out, |_: u64| out.line(line)).await
+}
+
+/// Describes the place of a job in its workflow, if it has one and the workflow can be read.
+pub(super) async fn workflow_of(server: &Server, job: &JobView) -> Option<String> {
+    let Membership { workflow, node, member } = Membership::of(&job.headers)?;
+    // The workflow may be deleted already, or use queues that the access token does not cover.
+    let found = server
+        .get::<Box<WorkflowView>>(Request::GetWorkflow { workflow: workflow.to_string() })
+        .await
+        .ok()?;
+    let node = found.nodes.get(usize::from(node))?;
+    Some(match node.batch {
+        Some(_) => format!("{}, job {} of batch {}", found.name, output::count(member + 1), cell(&node.name)),
+        None => format!("{}, node {}", found.name, cell(&node.name)),
+    })
+}
+
+/// Prints the first steps of a job, if it has any.
+pub(super) async fn print_first(server: &Server, job: &JobView, out: Output) -> Result<(), CliError> {
+    if steps_in(&job.headers).is_none() {
+        return Ok(());
+    }
+    let (id, queue) = (job.id, Some(job.queue.clone()));
+    let page: StepPage =
+        server.get(Request::ListSteps { id, queue, cursor: None, limit: Some(STEPS_IN_GET) }).await?;
+    if !page.steps.is_empty() {
+        out.line("")?;
+        table(page.steps.iter().map(row).collect(), out)?;
+    }
+    page.next.map_or(Ok(()), |_| out.line(format!("… for all steps, run `windlass job steps {id}`")))
+}
+
+/// Prints the rows in the order of their times.
+fn table(mut rows: Vec<(Timestamp, Vec<TableCell>)>, out: Output) -> Result<(), CliError> {
+    rows.sort_by_key(|(at, _)| *at);
+    out.table(&HEADERS, rows.into_iter().map(|(_, row)| row).collect())
+}
+
+fn row(step: &StepView) -> (Timestamp, Vec<TableCell>) {
+    let now = value::now();
+    let failure = step.failure();
+    let state = match (&failure, step.deadline.filter(|_| step.state == StepState::Suspended)) {
+        (Some(failure), _) => if failure.unsaved { "value not saved" } else { "failed" }.to_owned(),
+        (None, Some(deadline)) => format!("{} until {}", step.state.name(), deadline.to_rfc3339()),
+        (None, None) => step.state.name().to_owned(),
+    };
+    let value = step.value.as_ref().map(|value| cell(&String::from_utf8_lossy(&value.data)));
+    let value = failure.map(|failure| cell(&failure.error)).or(value);
+    let cells = [step.name.clone(), state, relative(step.at, now), value.unwrap_or_default()];
+    (step.at, cells.map(TableCell::from).to_vec())
+}

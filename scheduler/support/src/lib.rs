@@ -1,0 +1,7 @@
+//! What the server, its stores and the command line all need from their process: the log, files with
+//! settings, and facts about the machine. The items may change in any version.
+
+pub mod mutex;
+pub mod system;
+pub mod telemetry;
+pub mod text_file;
