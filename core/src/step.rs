@@ -18,9 +18,9 @@ pub use windlass_protocol::step::{StepFailure, first_signal};
 use crate::id::{InvalidName, JobId};
 use crate::job::Payload;
 use crate::limits;
-pub use crate::requests::calls::steps::{SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY};
-use crate::requests::calls::{EmitOutput, OpenWait};
 use crate::requests::jobs::output::Emitted;
+pub use crate::requests::ops::steps::{SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY};
+use crate::requests::ops::{EmitOutput, OpenWait};
 use crate::requests::{Forgotten, StepKind, StepPage, StepState, StepView};
 use crate::store::ReadError;
 use crate::store::keys::{self, QueueNo, region};
@@ -123,8 +123,8 @@ pub enum StepAction {
     Reset(StepKind),
 }
 
-/// The options of a [save](crate::requests::calls::SaveValue) or a
-/// [signal](crate::requests::calls::SendSignal).
+/// The options of a [save](crate::requests::ops::SaveValue) or a
+/// [signal](crate::requests::ops::SendSignal).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StepOptions {
     /// Whether a save or a suspension leaves the attempts of the job as they are.
@@ -222,7 +222,7 @@ impl StepCommand {
     }
 
     /// Like [`wait_for_any`](StepCommand::wait_for_any), but the job keeps its lease. The reply converts to
-    /// [`CheckedWaits`](crate::requests::calls::CheckedWaits).
+    /// [`CheckedWaits`](crate::requests::ops::CheckedWaits).
     ///
     /// # Errors
     /// [`InvalidName`] in the same cases.
@@ -243,7 +243,7 @@ impl StepCommand {
         Ok(StepCommand { call, ..StepCommand::new(crate::job::STEPS.to_owned(), action)? })
     }
 
-    /// Creates the command for a [late call](crate::requests::calls::ReportLateCall). The reply is `Done(1)`,
+    /// Creates the command for a [late call](crate::requests::ops::ReportLateCall). The reply is `Done(1)`,
     /// or `Done(0)` if the job is not suspended.
     ///
     /// # Errors
@@ -256,7 +256,7 @@ impl StepCommand {
     }
 
     /// Sets the earliest time for a saved step or a new wait. The reply to a save then converts only to
-    /// [`StepSaved`](crate::requests::calls::StepSaved).
+    /// [`StepSaved`](crate::requests::ops::StepSaved).
     pub fn set_not_before(&mut self, time: Option<Timestamp>) {
         self.not_before = time;
     }

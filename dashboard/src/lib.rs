@@ -59,7 +59,7 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
     ApiError, ErrorCode, JobAct, JobView, LengthView, QueueView, Request, Response, WorkOptions, WorkRequest,
-    WorkResponse,
+    WorkResponse, ops,
 };
 use windlass_core::time::{Timestamp, millis};
 
@@ -433,8 +433,9 @@ impl Dashboard {
         self.inner.backend.work_with(self.known()?, request, options).await
     }
 
-    pub(crate) async fn call(&self, request: Request) -> Result<Response, ApiError> {
-        self.inner.backend.call(self.known()?, request).await
+    /// Executes an operation with the rights of the request's caller.
+    pub(crate) async fn call<C: ops::Call>(&self, call: C) -> Result<C::Output, ApiError> {
+        self.inner.backend.call(self.known()?, call.into()).await?.output()
     }
 
     /// Executes a request and converts its response to `T`.
@@ -443,14 +444,6 @@ impl Dashboard {
         T: TryFrom<Response, Error = Response>,
     {
         T::try_from(self.call(request).await?).map_err(|other| api::unexpected(&other))
-    }
-
-    pub(crate) async fn invoke<C: windlass_core::requests::calls::Callable>(
-        &self,
-        call: C,
-    ) -> Result<C::Output, ApiError> {
-        let response = self.call(call.into_request()).await?;
-        response.output().ok_or_else(|| api::unexpected(&response))
     }
 
     /// The same dashboard with the rights of `caller`.

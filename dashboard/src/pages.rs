@@ -29,7 +29,7 @@ use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
 use windlass_core::access::{Need, Operation};
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::{FailureId, JobAct, Request};
+use windlass_core::requests::{FailureId, JobAct, Request, ops};
 
 use crate::api::Segment;
 use crate::api::queues::find;
@@ -155,10 +155,16 @@ impl View {
         let found = match self {
             View::Queue(name) => find(dashboard, name).await.map(drop),
             View::Job(id, queue) => ask(dashboard, JobAct::Get.on(*id, queue.clone())).await,
-            View::Workflow(name) => ask(dashboard, Request::GetWorkflow { workflow: name.clone() }).await,
-            View::Firings(name) => ask(dashboard, Request::GetSchedule { name: name.clone() }).await,
-            View::Stream(name) => ask(dashboard, Request::GetStream { stream: name.clone() }).await,
-            View::Bulk(id) => ask(dashboard, Request::GetBulk { id: *id }).await,
+            View::Workflow(name) => {
+                ask(dashboard, Request::from(ops::GetWorkflow { workflow: name.clone() })).await
+            }
+            View::Firings(name) => {
+                ask(dashboard, Request::from(ops::GetSchedule { name: name.clone() })).await
+            }
+            View::Stream(name) => {
+                ask(dashboard, Request::from(ops::GetStream { stream: name.clone() })).await
+            }
+            View::Bulk(id) => ask(dashboard, Request::from(ops::GetBulk { id: *id })).await,
             _ => return Ok(()),
         };
         match found {

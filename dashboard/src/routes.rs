@@ -16,9 +16,8 @@ use windlass_core::requests::{
     RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
 };
 use windlass_core::requests::{
-    BatchAdded, IncarnationPage, NodeResults, PublishedMany, Request, SignalSent, StepPage, StepView,
-    StreamChange, StreamConsumer, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView,
-    calls,
+    BatchAdded, IncarnationPage, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange,
+    StreamConsumer, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView, ops,
 };
 
 use crate::api::http_workers::{self as work, Count};
@@ -130,7 +129,7 @@ macro_rules! route {
 macro_rules! request {
     ($verb:ident $path:literal => $name:ident $({ $($field:ident),+ })?, $doc:expr) => {
         Route::new(RouteMethod::$verb, Gate::Needs(Operation::$name.need()), $path, || {
-            api::operations::request(|_req| Ok(Request::$name $({ $($field: api::path(_req, stringify!($field))?),+ })?))
+            api::operations::request(|_req| Ok(ops::$name $({ $($field: api::path(_req, stringify!($field))?),+ })?.into()))
         })
         .of(Operation::$name)
         .doc($doc)
@@ -147,7 +146,7 @@ macro_rules! call {
         Route::new(RouteMethod::$verb, Gate::Needs(Operation::$least.need()), $path, || {
             api::operations::call(Operation::$name)
         })
-        .doc($doc.returns::<<calls::$name as calls::Callable>::Output>())
+        .doc($doc.returns::<<ops::$name as ops::Call>::Output>())
     };
 }
 
@@ -225,7 +224,7 @@ pub const ROUTES: &[Route] = &[
     route!(Post Look "/api/v1/jobs/wait" => wait_many::wait_for_jobs,
         doc("jobs", "route.wait_many").body::<wait_many::WaitForJobs>().returns::<wait_many::EndedJobs>()),
     route!(Post Look "/api/v1/jobs/follow" => output::follow_many,
-        doc("jobs", "route.follow").body::<calls::FollowJobs>().returns::<calls::OutputPages>()),
+        doc("jobs", "route.follow").body::<ops::FollowJobs>().returns::<ops::OutputPages>()),
     route!(Get Read "/api/v1/jobs/summary" => insights::summary,
         doc("jobs", "route.summary").query(query::SUMMARY).returns::<JobSummary>().errors(&[404, 422]))
     .of(Operation::SummarizeJobs),
@@ -234,7 +233,7 @@ pub const ROUTES: &[Route] = &[
     route!(Get Look "/api/v1/jobs/{id}/wait" => api::jobs::wait,
         doc("jobs", "route.wait").query(query::WAIT).returns::<JobView>().errors(&[404, 409, 410, 422, 504])),
     route!(Get Look "/api/v1/jobs/{id}/output" => output::read,
-        doc("jobs", "route.output").query(query::OUTPUT).returns::<calls::OutputPage>()
+        doc("jobs", "route.output").query(query::OUTPUT).returns::<ops::OutputPage>()
             .errors(&[404, 409, 422])),
     route!(Post Enqueue "/api/v1/jobs/{id}/cancel" => api::jobs::cancel,
         doc("jobs", "route.cancel").query(query::ONE_JOB).returns::<JobView>().errors(&[404, 409, 422])),
@@ -275,24 +274,24 @@ pub const ROUTES: &[Route] = &[
         doc("work", "route.progress").body::<work::ProgressBody>().returns::<work::Standing>()
             .errors(&[409])),
     route!(Post Work "/api/v1/jobs/{id}/output" => output::emit,
-        doc("work", "route.emit").body::<output::NewOutput>().returns::<calls::Accepted>().errors(&[409])),
+        doc("work", "route.emit").body::<output::NewOutput>().returns::<ops::Accepted>().errors(&[409])),
     route!(Post Work "/api/v1/output" => output::emit_many,
         doc("work", "route.emit_many").body::<output::NewOutputs>().returns::<output::OutputStored>()),
     route!(Get Look "/api/v1/jobs/{id}/steps" => steps::list,
         doc("steps", "route.steps").query(query::STEPS).returns::<StepPage>().errors(&[404, 409, 422])),
     route!(Put Work "/api/v1/jobs/{id}/steps/{name}" => steps::save,
-        doc("steps", "route.step_save").body::<steps::SaveBody<'_>>().returns::<calls::StepSaved>()
+        doc("steps", "route.step_save").body::<steps::SaveBody<'_>>().returns::<ops::StepSaved>()
             .errors(&[404, 409])),
     route!(Post Work "/api/v1/jobs/{id}/steps/{name}/wait" => steps::wait,
         doc("steps", "route.step_wait").body::<steps::WaitBody>().returns::<StepView>().errors(&[404, 409])),
     route!(Post Work "/api/v1/jobs/{id}/waits" => steps::wait_for_any,
-        doc("steps", "route.waits").body::<steps::WaitsBody>().returns::<calls::CheckedWaits>()
+        doc("steps", "route.waits").body::<steps::WaitsBody>().returns::<ops::CheckedWaits>()
             .errors(&[404, 409])),
     route!(Post Work "/api/v1/jobs/{id}/wake" => steps::wake,
-        doc("steps", "route.wake").body::<steps::LateCallBody>().returns::<calls::JobWoken>()
+        doc("steps", "route.wake").body::<steps::LateCallBody>().returns::<ops::JobWoken>()
             .errors(&[404, 409])),
     call!(Post "/api/v1/step-failures/reset" => ResetFailures,
-        doc("steps", "route.failures_reset").body::<calls::ResetFailures>()),
+        doc("steps", "route.failures_reset").body::<ops::ResetFailures>()),
     call!(Get "/api/v1/time" => GetTime, doc("steps", "route.time")),
     route!(Post Enqueue "/api/v1/jobs/{id}/signals/{name}" => steps::signal,
         doc("steps", "route.signal").query(query::SIGNAL).optional_body::<SignalValue>()
@@ -402,7 +401,7 @@ pub const ROUTES: &[Route] = &[
     route!(Post Steer "/api/v1/queues/{queue}/dead/delete" => queues::delete_dead,
         doc("queues", "route.dead_delete").query(query::DEAD_JOBS).returns::<Count>().errors(&[404])),
     call!(Post "/api/v1/queues/{queue}/dead-letters/return" => ReturnDeadLetters,
-        doc("queues", "route.letters_return").optional_body::<calls::ReturnDeadLetters>().errors(&[404])),
+        doc("queues", "route.letters_return").optional_body::<ops::ReturnDeadLetters>().errors(&[404])),
     request!(Get "/api/v1/workers" => ListWorkers,
         doc("workers", "route.workers").returns_list::<WorkerView>()),
     route!(Delete Work "/api/v1/workers/{worker}" => work::leave,
@@ -414,23 +413,23 @@ pub const ROUTES: &[Route] = &[
     call!(Post "/api/v1/workers/{worker}/blocked" => AnnounceBlock,
         doc("work", "route.worker_blocked").errors(&[404, 422])),
     call!(Put "/api/v1/workers/{worker}/limit" => LimitWorker,
-        doc("workers", "route.worker_limit").body::<calls::LimitWorker>().errors(&[404])),
+        doc("workers", "route.worker_limit").body::<ops::LimitWorker>().errors(&[404])),
     route!(Get Replay "/api/v1/demand" => queues::demand,
-        doc("workers", "route.demand").query(query::DEMAND).returns::<calls::Demand>().errors(&[422])),
+        doc("workers", "route.demand").query(query::DEMAND).returns::<ops::Demand>().errors(&[422])),
     request!(Get "/api/v1/connections" => ListConnections,
         doc("workers", "route.connections").returns_list::<ConnectionView>()),
     request!(Get "/api/v1/alerts" => ListAlerts,
         doc("overview", "route.alerts").returns_list::<Alert>()),
     call!(Get "/api/v1/alerts/status" => GetAlerts, doc("overview", "route.alert_status")),
     call!(Post "/api/v1/alerts/silence" => SilenceAlert,
-        doc("overview", "route.alert_silence").body::<calls::SilenceAlert>().errors(&[409])),
+        doc("overview", "route.alert_silence").body::<ops::SilenceAlert>().errors(&[409])),
     call!(Post "/api/v1/alerts/test" => TestAlerts, doc("overview", "route.alert_test").errors(&[409])),
     call!(Post "/api/v1/clock/accept" => AcceptClock,
-        doc("overview", "route.clock_accept").optional_body::<calls::AcceptClock>()),
+        doc("overview", "route.clock_accept").optional_body::<ops::AcceptClock>()),
     call!(Put "/api/v1/queues/{queue}/alerts" => SetQueueAlerts,
-        doc("queues", "route.queue_alerts").optional_body::<calls::SetQueueAlerts>().errors(&[409])),
+        doc("queues", "route.queue_alerts").optional_body::<ops::SetQueueAlerts>().errors(&[409])),
     call!(Post CompareDeclarations "/api/v1/queues/{queue}/declarations" => DeclareQueue,
-        doc("queues", "route.queue_declare").body::<calls::DeclareQueue>().errors(&[409])),
+        doc("queues", "route.queue_declare").body::<ops::DeclareQueue>().errors(&[409])),
     route!(Get Read "/api/v1/series" => insights::series,
         doc("overview", "route.series").query(query::SERIES).returns::<SeriesView>().errors(&[422])),
     route!(Post Enqueue "/api/v1/annotations" => insights::annotate,

@@ -11,7 +11,7 @@ use serde::de::DeserializeOwned;
 use windlass_core::alert::{AlertRules, Deaths, MissingLimits};
 use windlass_core::id::QueueName;
 use windlass_core::requests::ApiError;
-use windlass_core::requests::calls::Accepted;
+use windlass_core::requests::ops::Accepted;
 use windlass_core::store::keys::meta_key;
 use windlass_core::store::{ReadError, Write};
 

@@ -49,7 +49,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
 use windlass_core::requests::{
-    ApiError, ErrorCode, Request, Response, WorkOptions, WorkRequest, WorkResponse,
+    ApiError, ErrorCode, Request, Response, WorkOptions, WorkRequest, WorkResponse, ops,
 };
 use windlass_core::store::{Room, Space};
 use windlass_core::time::Timestamp;
@@ -152,8 +152,15 @@ impl Dispatcher {
         self.parts.upgrade().filter(|parts| !parts.stopping.load(Ordering::Relaxed))
     }
 
-    /// Executes a request. Dropping the future stops waiting, but does not cancel the request.
-    pub fn call(&self, request: Request) -> impl Future<Output = Result<Response, ApiError>> + Send + use<> {
+    /// Executes an operation. Dropping the future stops waiting, but does not cancel the operation.
+    pub fn call<C: ops::Call>(
+        &self,
+        call: C,
+    ) -> impl Future<Output = Result<C::Output, ApiError>> + Send + use<C> {
+        futures_util::FutureExt::map(self.request(call.into()), |response| response?.output())
+    }
+
+    fn request(&self, request: Request) -> impl Future<Output = Result<Response, ApiError>> + Send + use<> {
         let parts = self.running();
         let caller = Arc::clone(&self.caller);
         async move {

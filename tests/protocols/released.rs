@@ -1,12 +1,12 @@
-//! Compares the requests, rights, audit names, routes and OpenAPI document with those of the newest release.
-//! They may gain entries, but every recorded one must stay as it is.
+//! Compares the operations, frames, routes and OpenAPI document with those of the newest release.
 
 use std::collections::BTreeSet;
 
 use serde_json::Value;
-use windlass_core::access::{Operation, Target};
+use windlass_core::access::Operation;
 use windlass_core::id::JobId;
-use windlass_core::wire::encode_into;
+use windlass_core::requests::{ErrorCode, Request};
+use windlass_core::wire::{decode_exact, encode_into};
 use windlass_dashboard::ROUTES;
 
 use crate::access::native::requests;
@@ -58,36 +58,116 @@ fn openapi_lines() -> Vec<String> {
     lines.iter().map(|line| line.replace('"', "").replace("#/components/schemas/", "")).collect()
 }
 
-fn current_lines() -> BTreeSet<String> {
-    let operations = Operation::ALL.iter().map(|it| {
-        let (name, need, audited, all) = (it.name(), it.need(), it.is_audited(), it.reaches_everything());
-        format!("operation {name} {} {need:?} audited={audited} all_queues={all}", *it as usize)
-    });
-    let requests = requests("a", "s", JobId([7; 16])).into_iter().map(|(request, _)| {
-        let mut bytes = Vec::new();
-        encode_into(&mut bytes, &request);
-        format!(
-            "request {} repeat={} {:?} {}",
-            Operation::of(&request).name(),
-            request.may_be_repeated(),
-            Target::of(&request),
-            crate::native::hex(&bytes)
-        )
-    });
+/// The recorded operations that are now part of another one.
+const MERGED: &[(&str, Operation)] = &[
+    // Jobs and queues
+
+    // Steps and workflows
+
+    // Messages, streams, schedules and alerts
+];
+
+/// The recorded requests that the ordinary producers and workers of the release send.
+const KEPT_REQUESTS: &[&str] = &[
+    "batch.add",
+    "batch.close",
+    "job.delay.explain",
+    "job.enqueue",
+    "job.find",
+    "job.get",
+    "job.output.emit",
+    "job.wait",
+    "job.wait.many",
+    "job.wake_on_cancel",
+    "message.publish",
+    "message.publish.many",
+    "queue.subscribe",
+    "step.list",
+    "step.save",
+    "step.save.forget",
+    "step.save.options",
+    "step.wait.any",
+    "time.get",
+    "worker.blocked",
+    "workflow.start",
+];
+
+fn successor(name: &str) -> Operation {
+    let current = Operation::ALL.iter().copied().find(|it| it.name() == name);
+    let merged = MERGED.iter().find(|(old, _)| *old == name).map(|(_, new)| *new);
+    current.or(merged).unwrap_or_else(|| panic!("add the operation that replaces {name} to MERGED"))
+}
+
+fn rights(operation: Operation) -> String {
+    let (need, audited, all) = (operation.need(), operation.is_audited(), operation.reaches_everything());
+    format!("{need:?} audited={audited} all_queues={all}")
+}
+
+fn properties(request: &Request) -> String {
+    format!("repeat={} {:?}", request.may_be_repeated(), request.target())
+}
+
+fn http_lines() -> BTreeSet<String> {
     let routes = ROUTES.iter().map(|it| format!("route {} {} {:?}", it.path, it.verb.name(), it.gate));
-    operations.chain(requests).chain(routes).chain(openapi_lines()).collect()
+    routes.chain(openapi_lines()).collect()
+}
+
+/// Returns the name and the rest of each recorded line of one kind.
+fn recorded(kind: &str) -> Vec<(String, String)> {
+    let text = std::fs::read_to_string(RECORD).unwrap();
+    let lines = text.lines().filter_map(|line| line.strip_prefix(kind)?.strip_prefix(' ')?.split_once(' '));
+    let lines = Vec::from_iter(lines.map(|(name, rest)| (name.to_owned(), rest.to_owned())));
+    assert!(lines.len() > 100, "the record of each {kind} is incomplete");
+    lines
 }
 
 #[test]
-fn released_requests_rights_and_routes_are_unchanged() {
-    let (recorded, current) = (std::fs::read_to_string(RECORD).unwrap(), current_lines());
-    assert!(recorded.lines().count() > 1_000, "the record is incomplete");
-    let changed: Vec<_> = recorded.lines().filter(|line| !current.contains(*line)).collect();
+fn released_routes_are_unchanged() {
+    let lines = ["route", "openapi", "schema"].into_iter().flat_map(|kind| {
+        recorded(kind).into_iter().map(move |(name, rest)| format!("{kind} {name} {rest}"))
+    });
+    let current = http_lines();
+    let changed: Vec<_> = lines.filter(|line| !current.contains(line)).collect();
     assert!(changed.is_empty(), "these entries have changed or are missing: {changed:#?}");
+}
+
+#[test]
+fn released_operations_and_their_successors_need_the_same_rights() {
+    for (name, released) in recorded("operation") {
+        assert_eq!(rights(successor(&name)), released, "{name}");
+    }
+}
+
+#[test]
+fn released_request_keeps_its_meaning_or_is_unsupported() {
+    for (name, line) in recorded("request") {
+        let (released, hex) = line.rsplit_once(' ').unwrap();
+        let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap();
+        let bytes = Vec::from_iter((0..hex.len()).step_by(2).map(byte));
+        match decode_exact::<Request>(&bytes).unwrap_or_else(|error| panic!("{name}: {error}")) {
+            Request::Unknown(request) => {
+                assert!(!KEPT_REQUESTS.contains(&name.as_str()), "{name} must stay");
+                assert_eq!(request.error.code, ErrorCode::Unsupported, "{name}");
+                assert!(request.error.message.contains("rebuild"), "{name}");
+            }
+            request => {
+                assert_eq!(Operation::of(&request), successor(&name), "{name}");
+                assert_eq!(properties(&request), released, "{name}");
+            }
+        }
+    }
 }
 
 #[test]
 #[ignore = "rewrites the record; run it for a release"]
 fn manual_record_the_interfaces() {
-    std::fs::write(RECORD, Vec::from_iter(current_lines()).join("\n") + "\n").unwrap();
+    let mut lines = http_lines();
+    lines.extend(Operation::ALL.iter().map(|it| format!("operation {} {}", it.name(), rights(*it))));
+    for (request, _) in requests("a", "s", JobId([7; 16])) {
+        let mut bytes = Vec::new();
+        encode_into(&mut bytes, &request);
+        let (name, hex) = (Operation::of(&request).name(), crate::native::hex(&bytes));
+        lines.insert(format!("request {name} {} {hex}", properties(&request)));
+    }
+    std::fs::write(RECORD, Vec::from_iter(lines).join("\n") + "\n").unwrap();
 }

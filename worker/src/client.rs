@@ -36,8 +36,8 @@ use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::requests::calls::{Call, Callable, SaveValue, SendSignal};
-use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request, Response};
+use windlass_core::requests::ops::Call;
+use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request, Response, ops};
 use windlass_core::wire::Token;
 
 pub use admin::{IntoSchedule, Schedule};
@@ -309,24 +309,20 @@ impl Client {
         }
     }
 
-    /// Sends one of the [calls](windlass_core::requests::calls), and returns its result.
-    ///
-    /// # Errors
-    /// Fails like [`call`](Client::call).
-    pub async fn invoke<C: Callable>(&self, call: C) -> Result<C::Output, Error> {
-        self.call(call.into_request()).await?.output().ok_or(Error::UnexpectedAnswer("call"))
-    }
-
-    /// Sends any request and returns the server's response. Use it for requests that have no method of their
-    /// own.
+    /// Executes any [operation](crate::ops) and returns its result. Use it for operations that have no method
+    /// of their own.
     ///
     /// # Errors
     /// Returns [`Error::Server`] if the server rejects the request, and [`Error::AnswerLost`] if the
     /// connection was lost and the request is not safe to resend.
-    pub async fn call(&self, mut body: Request) -> Result<Response, Error> {
+    pub async fn call<C: Call>(&self, call: C) -> Result<C::Output, Error> {
+        self.send(call.into()).await?.output().map_err(Error::Server)
+    }
+
+    async fn send(&self, mut body: Request) -> Result<Response, Error> {
         // Jobs and messages get their ids here, so that the server recognises a resent request.
         match &mut body {
-            Request::Enqueue { jobs, .. } => {
+            Request::Enqueue(ops::Enqueue { jobs, .. }) => {
                 jobs.iter_mut().for_each(|spec| _ = spec.id.get_or_insert_with(new_id));
             }
             Request::PublishMany(messages) => {
@@ -349,28 +345,26 @@ impl Client {
     /// Passes a request to the connection loop and waits for the response.
     async fn call_directly(&self, body: Request) -> Result<Response, Error> {
         let (jobs, bytes) = match &body {
-            Request::Enqueue { jobs, .. } => (jobs.len(), jobs.iter().map(wire_bytes).sum()),
+            Request::Enqueue(ops::Enqueue { jobs, .. }) => (jobs.len(), jobs.iter().map(wire_bytes).sum()),
             Request::PublishMany(many) => (many.jobs.len(), many.jobs.iter().map(wire_bytes).sum()),
             Request::Publish(message) => (1, wire_bytes(&message.job)),
-            Request::AddToBatch(addition) | Request::AddToBatchAt { addition, .. } => {
+            Request::AddToBatch(ops::AddToBatch { addition })
+            | Request::AddToBatchAt(ops::AddToBatchAt { addition, .. }) => {
                 (addition.jobs.len(), addition.jobs.iter().map(|(_, job)| wire_bytes(job)).sum())
             }
-            Request::Call(call) => match &**call {
-                Call::SaveValue(SaveValue { value, .. }) | Call::SendSignal(SendSignal { value, .. }) => {
-                    (1, CALL_BYTES + value.data.len())
-                }
-                _ => (1, CALL_BYTES),
-            },
-            Request::AppendSignal { value, .. } | Request::SignalJob { value, .. } => {
-                (1, CALL_BYTES + value.data.len())
-            }
+            Request::SaveValue(save) => (1, CALL_BYTES + save.value.data.len()),
+            Request::SendSignal(signal) => (1, CALL_BYTES + signal.value.data.len()),
+            Request::AppendSignal(ops::AppendSignal { value, .. })
+            | Request::SignalJob(ops::SignalJob { value, .. }) => (1, CALL_BYTES + value.data.len()),
             _ => (1, CALL_BYTES),
         };
         let hold = self.shared.pending_limit.hold(jobs, bytes, &self.shared.connection).await?;
         let (reply, answer) = oneshot::channel();
+        let operation = windlass_core::access::Operation::of(&body);
         let submit = Submit::Call { body: Box::new(body), reply, hold };
         self.shared.submit.send(submit).await.map_err(|_| self.closed_error())?;
-        answer.await.map_err(|_| self.closed_error())?
+        let response = answer.await.map_err(|_| self.closed_error())??;
+        operation.parse_response(response).map_err(Error::Server)
     }
 
     /// Passes jobs to the connection loop and waits for the response. Every job must already have an id.

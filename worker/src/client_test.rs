@@ -378,7 +378,7 @@ async fn waiting_for_a_job_returns_its_result_or_an_error_that_explains_why_ther
     let id = JobId([1; 16]);
     let serve = async {
         let (request, asked) = conn.call().await;
-        assert!(matches!(asked, Request::WaitJob { .. }), "{asked:?}");
+        assert!(matches!(asked, Request::WaitJob(_)), "{asked:?}");
         conn.reply(request, Ok(Response::Job(Box::new(view(id, JobState::Succeeded, Some(b"[1,2]")))))).await;
         let (request, _) = conn.call().await;
         conn.reply(request, Ok(Response::Job(Box::new(view(id, JobState::Dead, None))))).await;
@@ -389,7 +389,7 @@ async fn waiting_for_a_job_returns_its_result_or_an_error_that_explains_why_ther
         let (request, _) = conn.call().await;
         conn.reply(request, Err(ApiError::new(ErrorCode::Timeout, "not yet"))).await;
         let (request, asked) = conn.call().await;
-        assert!(matches!(asked, Request::GetJob { .. }), "{asked:?}");
+        assert!(matches!(asked, Request::GetJob(_)), "{asked:?}");
         let retrying = JobView { reason: "a missing field".to_owned(), ..view(id, JobState::Retrying, None) };
         conn.reply(request, Ok(Response::Job(Box::new(retrying)))).await;
     };

@@ -109,7 +109,7 @@ pub(crate) fn start(
 /// worker runs.
 async fn subscribe(client: Client, wanted: Subscribe) {
     loop {
-        let pause = match client.ask::<u64>(Request::Subscribe(wanted.clone())).await {
+        let pause = match client.ask::<u64>(Request::from(wanted.clone())).await {
             Ok(_) => match wanted.expires_ms {
                 Some(expires_ms) => Duration::from_millis(expires_ms / 4),
                 None => return,

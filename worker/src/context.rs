@@ -16,7 +16,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Payload, THROTTLES, redeliver_in};
 use windlass_core::output::JobProgress;
 use windlass_core::requests::Enqueued;
-use windlass_core::requests::calls::ExplainDelay;
+use windlass_core::requests::ops::ExplainDelay;
 use windlass_core::time::{Timestamp, millis};
 use windlass_core::wire::{ClientFrame, Delivery, LeaseRef, Token, encode_frame};
 
@@ -451,7 +451,7 @@ impl JobCtx {
         let call = ExplainDelay::new(lease_of(&self.0.delivery), format!("{reason:#}"));
         let client = self.own_client();
         if client.connection().is_up()
-            && let Err(error) = client.invoke(call).await
+            && let Err(error) = client.call(call).await
         {
             tracing::debug!(%error, "the reason for the delay was not stored");
         }

@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response, ops};
 use windlass_core::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
 
 use crate::client::{Client, Connection};
@@ -132,8 +132,8 @@ async fn unanswered_enqueue_is_resent_to_the_next_server_after_a_disconnect() {
     let (mut jobs, mut triggered) = (None, false);
     while jobs.is_none() || !triggered {
         match conn.call().await {
-            (_, Request::Enqueue { jobs: specs, .. }) => jobs = Some(specs),
-            (_, Request::TriggerSchedule { .. }) => triggered = true,
+            (_, Request::Enqueue(ops::Enqueue { jobs: specs, .. })) => jobs = Some(specs),
+            (_, Request::TriggerSchedule(_)) => triggered = true,
             (_, other) => panic!("{other:?}"),
         }
     }

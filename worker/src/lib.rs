@@ -313,7 +313,7 @@ pub use windlass_core::requests::{
     FiringOutcome, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits,
     LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView, QueueView, Request, Response,
     Retention, RetentionChange, RetentionSettings, RetentionView, RetryAdvice, ScheduleView, SettingSource,
-    SettingsChange, SettingsView, SkipReason, SourcedSetting, StartRate, Usage, WorkerView, calls,
+    SettingsChange, SettingsView, SkipReason, SourcedSetting, StartRate, Usage, WorkerView, ops,
 };
 pub use windlass_core::requests::{
     BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepKind, StepState, StepView, StreamChange,

@@ -7,7 +7,7 @@ use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
 use windlass_core::job::{BY_ID, COMPARE};
 use windlass_core::requests::{
-    Publish, PublishMany, Published, PublishedMany, Request, Subscribe, TOPIC_EXCHANGE,
+    Publish, PublishMany, Published, PublishedMany, Request, Subscribe, TOPIC_EXCHANGE, ops,
 };
 use windlass_core::routing::check_topic;
 use windlass_core::time::millis;
@@ -198,7 +198,7 @@ impl Client {
     ) -> Result<(), Error> {
         let (queue, topics) = (QueueName::new(queue)?, topics.into_iter().map(Into::into).collect());
         let wanted = Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None };
-        self.execute(Request::Subscribe(wanted)).await
+        self.execute(Request::from(wanted)).await
     }
 
     /// Like [`Client::subscribe_where`], but the queue keeps its other topics, whose number is returned. Use
@@ -214,7 +214,7 @@ impl Client {
     ) -> Result<u64, Error> {
         let (queue, topics) = (QueueName::new(queue)?, topics.into_iter().map(Into::into).collect());
         let wanted = Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None };
-        self.ask(Request::AddTopics(wanted)).await
+        self.ask(Request::from(ops::AddTopics { wanted })).await
     }
 }
 

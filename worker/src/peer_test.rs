@@ -9,7 +9,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{ApiError, Enqueued, JobView, Request, Response};
+use windlass_core::requests::{ApiError, Enqueued, JobView, Request, Response, ops};
 use windlass_core::retry::Backoff;
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{
@@ -148,7 +148,7 @@ impl MockConnection {
     /// Reads the next call, which must be an enqueue, and returns its number, queue and jobs.
     pub(crate) async fn enqueue(&mut self) -> (u64, QueueName, Vec<JobSpec>) {
         match self.call().await {
-            (request, Request::Enqueue { queue, jobs }) => (request, queue, jobs),
+            (request, Request::Enqueue(ops::Enqueue { queue, jobs })) => (request, queue, jobs),
             other => panic!("expected an enqueue, got {other:?}"),
         }
     }

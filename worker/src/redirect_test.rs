@@ -10,6 +10,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
+use windlass_core::requests::ops;
 use windlass_core::wire::{ClientFrame, NodeAt, Nodes, ServerFrame};
 
 use crate::client::{Client, Connection};
@@ -99,7 +100,9 @@ async fn client_moves_from_a_standby_to_the_owner_after_its_pending_requests_are
     relayed.expect_goodbye().await;
     let mut taken = 0;
     while taken < 1 {
-        if let (request, windlass_core::requests::Request::Enqueue { jobs, .. }) = direct.call().await {
+        if let (request, windlass_core::requests::Request::Enqueue(ops::Enqueue { jobs, .. })) =
+            direct.call().await
+        {
             assert_eq!(jobs.len(), 1);
             direct.accept_jobs(request, &jobs).await;
             taken += 1;

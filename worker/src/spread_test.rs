@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use windlass_core::requests::no_namespace;
+use windlass_core::requests::{no_namespace, ops};
 use windlass_core::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
 
 use crate::peer_test::{MockConnection, MockServer, TIMEOUT, delivery, view};
@@ -90,7 +90,7 @@ async fn job_is_unknown_only_if_every_namespace_says_so() {
 async fn queue_changes_reach_all_namespaces_and_lists_are_refused() {
     let server = MockServer::bind().await;
     let (client, [mut first, mut second]) = connect(&server).await;
-    let done = |count| Ok(Response::Done { count });
+    let done = |count| Ok(Response::Done(ops::Done { count }));
     for (of_first, of_second, expected) in [
         (done(2), done(3), Some(5)),
         (failure(ErrorCode::NotFound), done(3), Some(3)),
@@ -141,7 +141,9 @@ async fn job_that_gets_no_slot_is_released_and_a_stopping_worker_can_still_enque
     let ClientFrame::Heartbeat { seq } = second.next().await else { panic!("expected a heartbeat") };
     second.send(ServerFrame::HeartbeatAck { seq }).await;
     gate.add_permits(1);
-    let (number, Request::Enqueue { jobs, .. }) = second.call().await else { panic!("expected an enqueue") };
+    let (number, Request::Enqueue(ops::Enqueue { jobs, .. })) = second.call().await else {
+        panic!("expected an enqueue")
+    };
     second.accept_jobs(number, &jobs).await;
     assert!(matches!(first.record().await[0].verdict, WireVerdict::Done(_)));
     tokio::join!(first.expect_goodbye(), second.expect_goodbye());

@@ -29,7 +29,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use windlass_core::id::JobId;
 use windlass_core::job::{Payload, STEP_ORDER, WOKEN_BY, steps_in};
-use windlass_core::requests::calls::SaveValue;
+use windlass_core::requests::ops::SaveValue;
 use windlass_core::requests::{ErrorCode, Forgotten, StepKind, StepState};
 use windlass_core::step::StepFailure;
 

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
     IncarnationPage, Request, StreamChange, StreamConsumer, StreamMessage, StreamRead, StreamStart,
-    StreamSubscription, StreamView,
+    StreamSubscription, StreamView, ops,
 };
 use windlass_core::time::millis;
 
@@ -129,7 +129,7 @@ impl StreamHandle {
     /// # Errors
     /// See [`StreamHandle`].
     pub async fn get(&self) -> Result<StreamView, Error> {
-        self.client.ask_view(Request::GetStream { stream: self.name()? }).await
+        self.client.ask_view(Request::from(ops::GetStream { stream: self.name()? })).await
     }
 
     /// Deletes the stream with its messages, consumers and subscriptions. Returns the number of messages.
@@ -137,7 +137,7 @@ impl StreamHandle {
     /// # Errors
     /// See [`StreamHandle`].
     pub async fn delete(&self) -> Result<u64, Error> {
-        self.client.ask(Request::DeleteStream { stream: self.name()? }).await
+        self.client.ask(Request::from(ops::DeleteStream { stream: self.name()? })).await
     }
 
     /// Moves a consumer. Stop its readers first, because they would overwrite the position.
@@ -155,7 +155,7 @@ impl StreamHandle {
         if_new: bool,
     ) -> Result<StreamConsumer, Error> {
         let (stream, consumer) = (self.name()?, consumer.to_owned());
-        let request = Request::SetStreamConsumer { stream, consumer, position, if_new };
+        let request = Request::from(ops::SetStreamConsumer { stream, consumer, position, if_new });
         self.client.ask_view(request).await
     }
 
@@ -164,7 +164,8 @@ impl StreamHandle {
     /// # Errors
     /// Also fails if there is no such consumer.
     pub async fn delete_consumer(&self, consumer: &str) -> Result<(), Error> {
-        let request = Request::DeleteStreamConsumer { stream: self.name()?, consumer: consumer.to_owned() };
+        let request =
+            Request::from(ops::DeleteStreamConsumer { stream: self.name()?, consumer: consumer.to_owned() });
         self.client.execute(request).await
     }
 
@@ -250,7 +251,8 @@ impl StreamReader {
             skip_deleted: self.stored.is_some(),
             ..self.handle.read.clone()
         };
-        let request = Request::ReadIncarnation { read: Box::new(read), incarnation: self.incarnation };
+        let request =
+            Request::from(ops::ReadIncarnation { read: Box::new(read), incarnation: self.incarnation });
         let IncarnationPage { mut page, incarnation } = self.handle.client.ask(request).await?;
         self.incarnation = Some(incarnation);
         if page.missed > 0 {
@@ -283,8 +285,12 @@ impl StreamReader {
             && offset != stored
         {
             let (stream, position) = (self.handle.name()?, StreamStart::Offset(offset));
-            let request =
-                Request::StorePosition { stream, consumer: consumer.clone(), position, incarnation };
+            let request = Request::from(ops::StorePosition {
+                stream,
+                consumer: consumer.clone(),
+                position,
+                incarnation,
+            });
             self.handle.client.ask::<Box<StreamConsumer>>(request).await?;
             self.stored = Some((offset, Instant::now()));
         }

@@ -19,7 +19,6 @@
 mod operation;
 mod proxy;
 mod record;
-pub mod table;
 mod target;
 mod token_text;
 pub(crate) mod topics;
@@ -32,9 +31,11 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 pub use operation::Flag;
+pub(crate) use operation::Resend;
 pub use record::{AccessTokenRecord, AuditRecord, decode_audit, decode_token, encode_audit, encode_token};
-pub use table::Operation;
 pub use target::Target;
+
+pub use crate::requests::ops::Operation;
 pub use token_text::{AccessTokenId, AccessTokenText, without_secrets};
 
 pub use web::{TokenRole, plain_name};

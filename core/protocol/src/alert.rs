@@ -3,8 +3,8 @@
 use std::collections::BTreeMap;
 
 use crate::id::QueueName;
-pub use crate::requests::calls::alerts::{AlertRules, KeyedAlert, QueueAlerts};
-use crate::requests::calls::{SetQueueAlerts, SilenceAlert};
+pub use crate::requests::ops::alerts::{AlertRules, KeyedAlert, QueueAlerts};
+use crate::requests::ops::{SetQueueAlerts, SilenceAlert};
 use crate::requests::{Alert, AlertCode, ApiError, ErrorCode};
 use crate::series::DAY_MS;
 use crate::time::Timestamp;

@@ -5,7 +5,6 @@
 //! epoch.
 
 pub mod body;
-pub mod calls;
 mod deletion;
 mod errors;
 mod full_view;
@@ -14,12 +13,11 @@ pub mod jobs;
 pub mod leases;
 #[cfg(feature = "openapi")]
 mod openapi;
+pub mod ops;
 pub mod queues;
-mod request;
 mod routing;
 pub mod schedules;
 mod server;
-mod value;
 pub(crate) mod versions;
 mod view;
 mod workflows;
@@ -43,6 +41,7 @@ pub use jobs::show::{preview, show, suspended_at};
 pub use jobs::steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};
 pub use jobs::summary::{FailureList, FailureQuery, FailureView, JobSummary, ScanProgress, SummaryQuery};
 pub use jobs::update::JobUpdate;
+pub use ops::{Request, Response};
 pub use queues::group_setting::GroupSetting;
 pub use queues::length_limits::{LengthLimit, LengthLimits, LengthView, QueueFull};
 pub use queues::limits::{
@@ -55,7 +54,6 @@ pub use queues::setting_sources::{SettingSource, SourcedSetting};
 pub use queues::settings::{
     QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsView,
 };
-pub use request::Request;
 pub use routing::declarations::{DECLARATIONS_MAX, Declaration, Declared};
 pub use routing::messages::{
     Binding, BindingView, EVENTS_EXCHANGE, ExchangeKind, ExchangeView, Publish, Published, QueueEvents,
@@ -125,136 +123,6 @@ pub struct JobSearch {
     pub cursor: Option<String>,
     /// The page size, from 1 to [`crate::limits::PAGE_MAX`]. Defaults to 50.
     pub limit: Option<u32>,
-}
-
-/// The response to a request.
-#[derive(Debug, Clone, PartialEq, Encode, Decode, Serialize)]
-#[serde(untagged)]
-pub enum Response {
-    /// One entry per job, in the order of the request.
-    Enqueued(Vec<Enqueued>),
-    /// A job.
-    Job(Box<JobView>),
-    /// A page of jobs.
-    Jobs(JobPage),
-    /// Success.
-    Done {
-        /// Number of changed objects.
-        count: u64,
-    },
-    /// Queues, sorted by name.
-    Queues(Vec<QueueView>),
-    /// Workers, sorted by name.
-    Workers(Vec<WorkerView>),
-    /// The totals, rates and history of the node.
-    Overview(Box<Overview>),
-    /// A schedule.
-    Schedule(Box<ScheduleView>),
-    /// Schedules, sorted by name.
-    Schedules(Vec<ScheduleView>),
-    /// A bulk operation.
-    Bulk(Box<BulkView>),
-    /// Bulk operations, newest first.
-    Bulks(Vec<BulkView>),
-    /// A new access token.
-    TokenMade(Box<CreatedAccessToken>),
-    /// Access tokens, sorted by name.
-    Tokens(Vec<AccessTokenView>),
-    /// A page of the audit log.
-    Audit(AuditPage),
-    /// The cluster.
-    Cluster(Box<ClusterView>),
-    /// A message was published.
-    Published(Published),
-    /// Exchanges, sorted by name.
-    Exchanges(Vec<ExchangeView>),
-    /// Bindings, sorted by queue.
-    Bindings(Vec<BindingView>),
-    /// The limits of a queue.
-    QueueLimits(QueueLimitsView),
-    /// The final job states for which a queue publishes an event.
-    QueueEvents(QueueEvents),
-    /// The groups of a queue.
-    Groups(GroupsView),
-    /// The bindings and declared settings of a queue.
-    QueueRouting(Box<QueueRoutingView>),
-    /// The outboxes that the server reads.
-    Outboxes(Vec<OutboxView>),
-    /// The length of a queue and its length limits.
-    QueueLength(LengthView),
-    /// The retention of a queue.
-    Retention(Box<RetentionView>),
-    /// A backup was started.
-    Backup(BackupView),
-    /// A part of a backup's archive.
-    BackupPart(BackupPart),
-    /// A namespace.
-    Namespace(Box<NamespaceView>),
-    /// Namespaces: `default`, then the others sorted by name.
-    Namespaces(Vec<NamespaceView>),
-    /// A queue.
-    Queue(Box<QueueStatus>),
-    /// The jobs that match a filter.
-    Summary(Box<JobSummary>),
-    /// The causes for which jobs have failed.
-    Failures(Box<FailureList>),
-    /// A part of the history.
-    Series(Box<SeriesView>),
-    /// Alerts, most urgent first.
-    Alerts(Vec<Alert>),
-    /// Open connections, oldest first.
-    Connections(Vec<ConnectionView>),
-    /// A workflow was started.
-    WorkflowStarted(WorkflowStarted),
-    /// A workflow.
-    Workflow(Box<WorkflowView>),
-    /// A page of workflows.
-    Workflows(WorkflowPage),
-    /// A page of the results of a node.
-    NodeResults(NodeResults),
-    /// Jobs were added to a batch.
-    BatchAdded(BatchAdded),
-    /// A step or signal of a job.
-    Step(Box<StepView>),
-    /// A page of the steps and signals of a job.
-    Steps(StepPage),
-    /// A signal was stored.
-    SignalSent(SignalSent),
-    /// The latest firings of a schedule.
-    Firings(FiringList),
-    /// The outcome of each declaration, in the order of the request.
-    Declared(Vec<Declared>),
-    /// Several messages were published.
-    PublishedMany(PublishedMany),
-    /// A stream.
-    Stream(Box<StreamView>),
-    /// Streams, sorted by name.
-    Streams(Vec<StreamView>),
-    /// A page of a stream.
-    StreamPage(StreamPage),
-    /// A consumer of a stream.
-    StreamConsumer(Box<StreamConsumer>),
-    /// The settings of a queue.
-    QueueSettings(Box<SettingsView>),
-    /// The defaults for new queues.
-    QueueDefaults(Box<QueueDefaults>),
-    /// The size and the quota of the namespace.
-    Usage(Box<Usage>),
-    /// The numbers of workflows.
-    WorkflowCounts(WorkflowCounts),
-    /// A page of a stream, with the stream's incarnation.
-    IncarnationPage(IncarnationPage),
-    /// The counts of the items that a deletion would remove.
-    DeletionCount(DeletionCount),
-    /// The names of nodes or databases.
-    Names(Vec<String>),
-    /// Positions in [`Request::WaitJobs`], each with the ended job or the reason why it cannot be awaited.
-    EndedJobs(Vec<(u32, Result<Box<JobView>, ApiError>)>),
-    /// The form in which protocol 5 carries namespaces and streams. The client library unwraps it.
-    #[serde(skip)]
-    FullView(FullView),
-    /// The result of a call.
-    Output(calls::CallOutput),
 }
 
 /// The result of enqueueing one job.

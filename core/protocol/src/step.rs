@@ -8,7 +8,7 @@ use serde_json::Value;
 use crate::job::{AWAITS, JobOptions, JobState, OTHER_WAITS, Payload, Stepping};
 use crate::limits;
 use crate::requests::JobView;
-use crate::requests::calls::OpenWait;
+use crate::requests::ops::OpenWait;
 use crate::time::Timestamp;
 
 /// Returns the outcome of a wait for the first of several signals.

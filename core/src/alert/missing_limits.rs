@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::id::QueueName;
-use crate::requests::calls::{DeclarationOutcome, QueueDeclared};
+use crate::requests::ops::{DeclarationOutcome, QueueDeclared};
 use crate::time::Timestamp;
 
 /// A waiting worker repeats its declarations every five seconds. After this time without them, it has gone.

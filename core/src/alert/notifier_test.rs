@@ -4,7 +4,7 @@ use super::facts::{Facts, ScheduleFacts};
 use super::*;
 use crate::failure::Cause;
 use crate::id::QueueName;
-use crate::requests::calls::SilenceAlert;
+use crate::requests::ops::SilenceAlert;
 use crate::series::MINUTE_MS;
 use crate::time::Timestamp;
 

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::{OutputContent, OutputHead, Run, progress_hash};
 use crate::job::{Job, JobState, OUTPUT, OnCancel, PROGRESS, Payload};
-use crate::requests::calls::{FollowedJob, OutputPage};
+use crate::requests::ops::{FollowedJob, OutputPage};
 use crate::requests::{JobView, StepState};
 use crate::step::{StepOwner, StepRecord, names};
 use crate::store::ReadError;

@@ -221,7 +221,7 @@ pub enum Command {
         /// The request to answer.
         reply: RequestId,
         /// The change.
-        change: Box<crate::requests::calls::ChangeGroupLimits>,
+        change: Box<crate::requests::ops::ChangeGroupLimits>,
     },
     /// Sets the concurrency limit and rate limit of one kind of job.
     SetKindLimits {

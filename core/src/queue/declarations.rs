@@ -10,7 +10,7 @@ mod whole_queue;
 use super::effect::{Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use crate::id::RequestId;
-use crate::requests::calls::{DeclarationOutcome, DeclarationResult, DeclareQueue, QueueDeclared};
+use crate::requests::ops::{DeclarationOutcome, DeclarationResult, DeclareQueue, QueueDeclared};
 use crate::requests::{ApiError, ErrorCode};
 use crate::time::Now;
 

@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 
 use super::Reply;
 use crate::job::Payload;
-use crate::requests::calls::{CheckedWaits, QueueDeclared, StepSaved};
+use crate::requests::ops::{CheckedWaits, QueueDeclared, StepSaved};
 use crate::requests::{ApiError, Enqueued, ErrorCode, JobView, StepState, StepView};
 use crate::time::Timestamp;
 use crate::wire::ReportResult;

@@ -21,7 +21,7 @@ use super::machine::{EffectsBuilder, Queue};
 use super::running::leases::Lease;
 use crate::id::{JobId, RequestId};
 use crate::job::{EARLY_SIGNALS, Job, JobState, LATE_CALLS, OnCancel, Payload, STEP_ORDER, Stepping};
-use crate::requests::calls::{CheckedWaits, OpenWait, StepSaved};
+use crate::requests::ops::{CheckedWaits, OpenWait, StepSaved};
 use crate::requests::{Forgotten, StepKind, StepState};
 use crate::step::{
     NOT_RUNNING, SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY, StepAction, StepCall, StepCommand,

@@ -5,7 +5,7 @@ use actix_web::http::header::{ContentDisposition, ContentEncoding};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::stream;
-use windlass_core::requests::{ApiError, BackupPart, BackupView, Request};
+use windlass_core::requests::{ApiError, BackupPart, BackupView, Request, ops};
 use windlass_core::time::Timestamp;
 
 use crate::Dashboard;
@@ -52,7 +52,7 @@ impl Download {
             return Ok(None);
         }
         let part: BackupPart =
-            self.dashboard.ask(Request::ReadBackup { id: self.id, offset: self.offset }).await?;
+            self.dashboard.ask(Request::from(ops::ReadBackup { id: self.id, offset: self.offset })).await?;
         self.offset += part.data.len() as u64;
         self.is_complete = part.is_last;
         Ok(Some((part.data.into(), self)))
@@ -64,7 +64,7 @@ impl Drop for Download {
         // Without a runtime the server is stopping, which ends all backups.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let (dashboard, id) = (self.dashboard.clone(), self.id);
-            runtime.spawn(async move { dashboard.call(Request::EndBackup { id }).await });
+            runtime.spawn(async move { dashboard.call(Request::from(ops::EndBackup { id })).await });
         }
     }
 }

@@ -4,7 +4,7 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde::Deserialize;
 use utoipa::ToSchema;
-use windlass_core::requests::{FailureId, FailureQuery, Request};
+use windlass_core::requests::{FailureId, FailureQuery, Request, ops};
 
 use super::{JsonRequest, Segment, forward, json, path, query};
 use crate::Dashboard;
@@ -47,5 +47,5 @@ pub(crate) struct NewAnnotation {
 
 pub(crate) async fn annotate(request: JsonRequest<NewAnnotation, ANNOTATION_BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body: NewAnnotation { text }, .. } = request;
-    Ok(json(StatusCode::CREATED, &dashboard.call(Request::AddAnnotation { text }).await?))
+    Ok(json(StatusCode::CREATED, &dashboard.call(Request::from(ops::AddAnnotation { text })).await?))
 }

@@ -7,7 +7,7 @@ use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    Enqueued, ErrorCode, GroupsView, JobAct, JobCopyRequest, JobView, Request, body,
+    Enqueued, ErrorCode, GroupsView, JobAct, JobCopyRequest, JobView, Request, body, ops,
 };
 
 use super::jobs::{IdempotencyKey, Taken, queue_of, submit};
@@ -51,8 +51,10 @@ pub(crate) async fn execute(
     let original: Box<JobView> = match dashboard.ask(JobAct::Get.on(copy.id, copy.queue.cloned())).await {
         // An earlier try of this request may have deleted the original.
         Err(error) if error.code == ErrorCode::NotFound => {
-            let made: Box<JobView> =
-                dashboard.ask(Request::GetJob { id: copy.copy_id() }).await.map_err(|_| error)?;
+            let made: Box<JobView> = dashboard
+                .ask(Request::from(ops::GetJob { id: copy.copy_id(), queue: None }))
+                .await
+                .map_err(|_| error)?;
             return Ok((made.queue, Enqueued { id: made.id, duplicate: true }));
         }
         original => original?,
@@ -60,7 +62,8 @@ pub(crate) async fn execute(
     let (queue, mut job) = copy.apply(&original, deletes, dashboard.now())?;
     let (is_changed, replaces) = (job.payload != original.payload, deletes && queue == original.queue);
     if original.group().is_some() && (is_changed || replaces) {
-        let groups: GroupsView = dashboard.ask(Request::ListGroups { queue: original.queue.clone() }).await?;
+        let groups: GroupsView =
+            dashboard.ask(Request::from(ops::ListGroups { queue: original.queue.clone() })).await?;
         JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref().filter(|_| is_changed));
         if replaces {
             copy.check_order(&job, &groups)?;

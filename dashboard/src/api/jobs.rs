@@ -15,7 +15,7 @@ use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::limits;
 use windlass_core::requests::{
     Enqueued, ErrorCode, JobAct, JobQuery, JobSearch, JobView, Published, Request, Response, TOPIC_EXCHANGE,
-    body,
+    body, ops,
 };
 
 use windlass_core::unique::Unique;
@@ -315,7 +315,7 @@ pub(crate) async fn submit(
     jobs: Vec<JobSpec>,
 ) -> Result<Vec<Enqueued>, Problem> {
     let count = jobs.len();
-    match dashboard.call(Request::Enqueue { queue, jobs }).await? {
+    match dashboard.call(Request::from(ops::Enqueue { queue, jobs })).await? {
         Response::Enqueued(entries) if entries.len() == count => Ok(entries),
         other => Err(unexpected(&other).into()),
     }
@@ -341,7 +341,7 @@ pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     }
     let fields = JobQuery { queue, state, kind, ..JobQuery::default() };
     let filter = search(&fields, filter.as_deref().unwrap_or(""))?;
-    forward(&dashboard, Request::SearchJobs(JobSearch { filter, cursor, limit })).await
+    forward(&dashboard, Request::from(ops::SearchJobs { search: JobSearch { filter, cursor, limit } })).await
 }
 
 /// Combines fields and a filter into one filter.
@@ -396,27 +396,37 @@ pub(crate) async fn cancel(dashboard: Dashboard, req: HttpRequest) -> HttpResult
 }
 
 pub(crate) async fn terminate(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::TerminateJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await
+    forward(&dashboard, Request::from(ops::TerminateJob { id: path(&req, "id")?, queue: queue_of(&req)? }))
+        .await
 }
 
 pub(crate) async fn retry(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     if !query::<Retry>(&req)?.reset_attempts {
         return act_on_job(&dashboard, &req, JobAct::Retry).await;
     }
-    forward(&dashboard, Request::ResetAndRetryJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await
+    forward(
+        &dashboard,
+        Request::from(ops::ResetAndRetryJob { id: path(&req, "id")?, queue: queue_of(&req)? }),
+    )
+    .await
 }
 
 pub(crate) async fn update(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let update = Box::new(body::object::<body::UpdateBody<'_>>(&body.bytes)?.into_update(dashboard.now())?);
-    forward(&dashboard, Request::UpdateJob { id: path(&req, "id")?, queue: queue_of(&req)?, update }).await
+    forward(
+        &dashboard,
+        Request::from(ops::UpdateJob { id: path(&req, "id")?, queue: queue_of(&req)?, update }),
+    )
+    .await
 }
 
 pub(crate) async fn find(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let (queue, job) =
         body::object::<body::JobBody<'_>>(&body.bytes)?.into_spec(body::blank(), dashboard.now())?;
-    forward(&dashboard, Request::FindJob { queue: queue.unwrap_or_default(), job: Box::new(job) }).await
+    forward(&dashboard, Request::from(ops::FindJob { queue: queue.unwrap_or_default(), job: Box::new(job) }))
+        .await
 }
 
 pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

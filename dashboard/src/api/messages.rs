@@ -14,7 +14,7 @@ use windlass_core::job::{COMPARE, JobSpec, Payload};
 use windlass_core::requests::body::JobBody;
 use windlass_core::requests::{
     ApiError, Binding, ErrorCode, ExchangeKind, Publish, Published, Request, StreamStart, StreamSubscription,
-    Subscribe, body,
+    Subscribe, body, ops,
 };
 
 use super::events::payload_of;
@@ -196,7 +196,7 @@ pub(crate) async fn subscribe(request: Settings<Topics>) -> HttpResult {
         (None, None) => {
             return Err(Problem::invalid("the key topics is missing; give topics, a stream, or both"));
         }
-        (None, Some(topics)) => Request::Subscribe(Subscribe { queue, topics, filter, expires_ms }),
+        (None, Some(topics)) => Request::from(Subscribe { queue, topics, filter, expires_ms }),
         (Some(_), _) if expires_ms.is_some() => {
             return Err(Problem::invalid("a subscription to a stream cannot have expires_ms"));
         }
@@ -230,7 +230,7 @@ pub(crate) struct AddedTopics {
 pub(crate) async fn add_topics(request: Settings<AddedTopics>) -> HttpResult {
     let JsonRequest { dashboard, req, body: AddedTopics { topics, filter } } = request;
     let wanted = Subscribe { queue: path(&req, "queue")?, topics, filter, expires_ms: None };
-    forward(&dashboard, Request::AddTopics(wanted)).await
+    forward(&dashboard, Request::from(ops::AddTopics { wanted })).await
 }
 
 /// An exchange to create. Its type decides how it routes messages to queues.
@@ -244,7 +244,7 @@ pub(crate) struct NewExchange {
 
 pub(crate) async fn put_exchange(request: Settings<NewExchange>) -> HttpResult {
     let JsonRequest { dashboard, req, body: NewExchange { kind } } = request;
-    forward(&dashboard, Request::PutExchange { exchange: path(&req, "exchange")?, kind }).await
+    forward(&dashboard, Request::from(ops::PutExchange { exchange: path(&req, "exchange")?, kind })).await
 }
 
 /// A queue to bind, and the routing key of the binding.
@@ -268,12 +268,12 @@ impl NewBinding {
 
 pub(crate) async fn bind(request: Settings<NewBinding>) -> HttpResult {
     let JsonRequest { dashboard, req, body: bound } = request;
-    forward(&dashboard, Request::BindQueue(bound.to(path(&req, "exchange")?))).await
+    forward(&dashboard, Request::from(ops::BindQueue { binding: bound.to(path(&req, "exchange")?) })).await
 }
 
 pub(crate) async fn unbind(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let bound: NewBinding = query(&req)?;
-    forward(&dashboard, Request::UnbindQueue(bound.to(path(&req, "exchange")?))).await
+    forward(&dashboard, Request::from(ops::UnbindQueue { binding: bound.to(path(&req, "exchange")?) })).await
 }
 
 #[derive(Deserialize)]
@@ -286,5 +286,5 @@ struct RouteQuery {
 
 pub(crate) async fn route(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let RouteQuery { key, exchange } = query(&req)?;
-    forward(&dashboard, Request::RouteMessage { exchange, routing_key: key }).await
+    forward(&dashboard, Request::from(ops::RouteMessage { exchange, routing_key: key })).await
 }

@@ -5,7 +5,7 @@ use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::no_namespace;
-use windlass_core::requests::{ApiError, NamespaceChange, NamespaceView, Request, body};
+use windlass_core::requests::{ApiError, NamespaceChange, NamespaceView, Request, body, ops};
 
 use super::{forward, json, path, query, read_body};
 use crate::Dashboard;
@@ -48,8 +48,8 @@ pub(crate) async fn put(dashboard: Dashboard, req: HttpRequest, payload: web::Pa
     let change = Box::new(change);
     // Look first instead of trying both requests, so that the audit log shows no failure for a creation.
     let (status, request) = match find(&dashboard, &name).await? {
-        Some(_) => (StatusCode::OK, Request::ChangeNamespace { name, change }),
-        None => (StatusCode::CREATED, Request::CreateNamespace { name, change }),
+        Some(_) => (StatusCode::OK, Request::from(ops::ChangeNamespace { name, change })),
+        None => (StatusCode::CREATED, Request::from(ops::CreateNamespace { name, change })),
     };
     let view: Box<NamespaceView> = dashboard.ask(request).await?;
     Ok(json(status, &view))
@@ -57,5 +57,5 @@ pub(crate) async fn put(dashboard: Dashboard, req: HttpRequest, payload: web::Pa
 
 pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let Deletion { force } = query(&req)?;
-    forward(&dashboard, Request::DeleteNamespace { name: name(&req)?, force }).await
+    forward(&dashboard, Request::from(ops::DeleteNamespace { name: name(&req)?, force })).await
 }

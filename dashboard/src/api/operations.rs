@@ -6,7 +6,6 @@ use actix_web::{HttpRequest, Route, web};
 use serde_json::value::{RawValue, to_raw_value};
 use windlass_core::access::Operation;
 use windlass_core::id::QueueName;
-use windlass_core::requests::calls::Call;
 use windlass_core::requests::{Request, body};
 
 use super::{JOB_BODY_BYTES_MAX, Segment, forward, read_body, unexpected};
@@ -22,8 +21,8 @@ pub(crate) fn request(read: fn(&HttpRequest) -> Result<Request, Problem>) -> Rou
 pub(crate) fn call(operation: Operation) -> Route {
     handler::to(move |dashboard: Dashboard, req: HttpRequest, payload: web::Payload| async move {
         let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
-        let call = Call::parse(operation.name(), &arguments(&req, &body.bytes)?);
-        forward(&dashboard, Request::Call(Box::new(call.ok_or_else(|| unexpected(&operation))??))).await
+        let request = Request::parse(operation.name(), &arguments(&req, &body.bytes)?);
+        forward(&dashboard, request.ok_or_else(|| unexpected(&operation))??).await
     })
 }
 

@@ -5,10 +5,10 @@ use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
-use windlass_core::requests::calls::{Callable, ChangeGroupLimits, GetDemand};
+use windlass_core::requests::ops::{ChangeGroupLimits, GetDemand};
 use windlass_core::requests::{
     ErrorCode, LengthLimits, QueueEvents, QueueLimits, QueueStatus, QueueView, Request, RetentionChange,
-    StartRate, body,
+    StartRate, body, ops,
 };
 
 use super::{JsonRequest, forward, path, query, read_body};
@@ -53,7 +53,8 @@ struct Deletion {
 
 pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let Deletion { if_empty, running } = query(&req)?;
-    forward(&dashboard, Request::DeleteQueue { queue: path(&req, "queue")?, if_empty, running }).await
+    forward(&dashboard, Request::from(ops::DeleteQueue { queue: path(&req, "queue")?, if_empty, running }))
+        .await
 }
 
 /// Looks up a queue by name.
@@ -65,7 +66,7 @@ pub(crate) async fn find(dashboard: &Dashboard, name: &QueueName) -> Result<Box<
     if !dashboard.known()?.grant.covers(name) {
         return Err(unknown());
     }
-    let status = dashboard.ask(Request::GetQueue { queue: name.clone() }).await;
+    let status = dashboard.ask(Request::from(ops::GetQueue { queue: name.clone() })).await;
     status.map_err(|error| if error.code == ErrorCode::NotFound { unknown() } else { error.into() })
 }
 
@@ -76,17 +77,17 @@ pub(crate) async fn put_retention(request: Settings<RetentionChange>) -> HttpRes
     if body.finished_max.is_some() && !body.changes_stored_jobs() {
         find(&dashboard, &queue).await?;
     }
-    forward(&dashboard, Request::ChangeRetention { queue, change: Box::new(body) }).await
+    forward(&dashboard, Request::from(ops::ChangeRetention { queue, change: Box::new(body) })).await
 }
 
 pub(crate) async fn put_limits(request: Settings<QueueLimits>) -> HttpResult {
     let JsonRequest { dashboard, req, body: limits } = request;
-    forward(&dashboard, Request::SetQueueLimits { queue: path(&req, "queue")?, limits }).await
+    forward(&dashboard, Request::from(ops::SetQueueLimits { queue: path(&req, "queue")?, limits })).await
 }
 
 pub(crate) async fn put_length(request: Settings<LengthLimits>) -> HttpResult {
     let JsonRequest { dashboard, req, body: limits } = request;
-    forward(&dashboard, Request::SetQueueLength { queue: path(&req, "queue")?, limits }).await
+    forward(&dashboard, Request::from(ops::SetQueueLength { queue: path(&req, "queue")?, limits })).await
 }
 
 /// Selects the jobs that a purge deletes.
@@ -100,12 +101,12 @@ pub(crate) struct Purge {
 pub(crate) async fn purge(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let bytes = read_body(&req, payload, SETTINGS_BODY_BYTES_MAX).await?.bytes;
     let Purge { all } = if bytes.is_empty() { Purge::default() } else { body::object(&bytes)? };
-    forward(&dashboard, Request::PurgeQueue { queue: path(&req, "queue")?, all }).await
+    forward(&dashboard, Request::from(ops::PurgeQueue { queue: path(&req, "queue")?, all })).await
 }
 
 pub(crate) async fn put_events(request: Settings<QueueEvents>) -> HttpResult {
     let JsonRequest { dashboard, req, body: events } = request;
-    forward(&dashboard, Request::SetQueueEvents { queue: path(&req, "queue")?, events }).await
+    forward(&dashboard, Request::from(ops::SetQueueEvents { queue: path(&req, "queue")?, events })).await
 }
 
 /// Replaces the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`). A limit
@@ -169,26 +170,26 @@ pub(crate) async fn put_groups(request: Settings<LimitsOfGroups>) -> HttpResult 
     (change.at_once, change.rate, change.weight) = (at_once.map(Some), rate.map(Some), weight.map(Some));
     (change.in_order, change.dead_blocks) = (in_order.map(Some), dead_blocks.map(Some));
     (change.replace, change.inherit) = (inherit != Some(true), inherit);
-    dashboard.invoke(change).await?;
-    forward(&dashboard, Request::ListGroups { queue }).await
+    dashboard.call(change).await?;
+    forward(&dashboard, Request::from(ops::ListGroups { queue })).await
 }
 
 pub(crate) async fn put_kinds(request: Settings<LimitsOfKind>) -> HttpResult {
     let JsonRequest { dashboard, req, body: LimitsOfKind { kind, at_once, rate } } = request;
     let limits = QueueLimits { at_once, rate };
-    forward(&dashboard, Request::SetKindLimits { queue: path(&req, "queue")?, kind, limits }).await
+    forward(&dashboard, Request::from(ops::SetKindLimits { queue: path(&req, "queue")?, kind, limits })).await
 }
 
 pub(crate) async fn put_group_by(request: Settings<GroupBy>) -> HttpResult {
     let JsonRequest { dashboard, req, body: GroupBy { path: by } } = request;
-    forward(&dashboard, Request::SetGroupBy { queue: path(&req, "queue")?, path: by }).await
+    forward(&dashboard, Request::from(ops::SetGroupBy { queue: path(&req, "queue")?, path: by })).await
 }
 
 pub(crate) async fn retry_dead(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let (RetryDead { kind, reset_attempts }, queue) = (query(&req)?, path(&req, "queue")?);
     let request = match reset_attempts {
-        true => Request::ResetAndRetryDead { queue, kind },
-        false => Request::RetryDead { queue, kind },
+        true => Request::from(ops::ResetAndRetryDead { queue, kind }),
+        false => Request::from(ops::RetryDead { queue, kind }),
     };
     forward(&dashboard, request).await
 }
@@ -203,10 +204,10 @@ pub(crate) async fn demand(dashboard: Dashboard, req: HttpRequest) -> HttpResult
     for name in names.queues.split(',').map(str::trim).filter(|name| !name.is_empty()) {
         call.queues.push(name.parse()?);
     }
-    super::forward(&dashboard, call.into_request()).await
+    super::forward(&dashboard, call.into()).await
 }
 
 pub(crate) async fn delete_dead(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let of: OfKind = query(&req)?;
-    forward(&dashboard, Request::DeleteDead { queue: path(&req, "queue")?, kind: of.kind }).await
+    forward(&dashboard, Request::from(ops::DeleteDead { queue: path(&req, "queue")?, kind: of.kind })).await
 }

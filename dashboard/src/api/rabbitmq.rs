@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Overview, QueueStatus, QueueView, Request, StateCounts, StreamView};
+use windlass_core::requests::{Overview, QueueStatus, QueueView, Request, StateCounts, StreamView, ops};
 
 use super::{json, path, percent_decode, query, rabbitmq_hosts};
 use crate::Dashboard;
@@ -80,7 +80,9 @@ async fn lags(dashboard: &Dashboard) -> Result<HashMap<String, u64>, Problem> {
         if stream.consumers.len() < stream.consumer_count as usize
             && stream.consumers.last().is_some_and(|it| it.lag > 0)
         {
-            stream = *dashboard.ask::<Box<StreamView>>(Request::GetStream { stream: stream.name }).await?;
+            stream = *dashboard
+                .ask::<Box<StreamView>>(Request::from(ops::GetStream { stream: stream.name }))
+                .await?;
         }
         lags.extend(stream.consumers.into_iter().filter(|it| it.is_queue).map(|it| (it.name, it.lag)));
     }
@@ -188,7 +190,7 @@ pub(super) fn paged(req: &HttpRequest, all: &[Value]) -> HttpResult {
 
 pub(crate) async fn queue(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let (host, queue): (_, QueueName) = (virtual_host(&dashboard, &req)?, path(&req, "queue")?);
-    let status: Box<QueueStatus> = dashboard.ask(Request::GetQueue { queue }).await?;
+    let status: Box<QueueStatus> = dashboard.ask(Request::from(ops::GetQueue { queue })).await?;
     Ok(json(StatusCode::OK, &describe(&status.queue, &host, &lags(&dashboard).await?)))
 }
 

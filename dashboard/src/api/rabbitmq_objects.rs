@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use windlass_core::access::Role;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
-    BindingView, ConnectionView, ErrorCode, ExchangeView, Overview, Request, WorkerView,
+    BindingView, ConnectionView, ErrorCode, ExchangeView, Overview, Request, WorkerView, ops,
 };
 
 use super::namespaces::find;
@@ -48,7 +48,10 @@ pub(crate) async fn put_virtual_host(dashboard: Dashboard, req: HttpRequest) -> 
         // The backend of a missing namespace is that of `default`, which keeps the catalog.
         let inner = MountedNamespace::new(NamespaceName::default(), Arc::clone(&dashboard.inner.backend));
         let dashboard = Dashboard { inner: Arc::new(inner), ..dashboard };
-        match dashboard.call(Request::CreateNamespace { name: name.clone(), change: Box::default() }).await {
+        match dashboard
+            .call(Request::from(ops::CreateNamespace { name: name.clone(), change: Box::default() }))
+            .await
+        {
             Ok(_) => return Ok(HttpResponse::Created().finish()),
             // Another instance of the application has just created it.
             Err(error) if error.code == ErrorCode::Conflict && find(&dashboard, &name).await?.is_some() => {}

@@ -13,8 +13,8 @@ use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::body::{self, Object};
-use windlass_core::requests::calls::{Callable, ExplainDelay};
 use windlass_core::requests::json::{Millis, millis};
+use windlass_core::requests::ops::ExplainDelay;
 use windlass_core::requests::{ApiError, ErrorCode, HeldLease, WorkRequest, WorkResponse};
 use windlass_core::wire::{ReportResult, Token, Verdict};
 
@@ -156,7 +156,7 @@ impl SnoozeOutcome {
         if let Some(reason) = self.reason {
             // The outcome must be recorded even without its reason, and the report gets any lasting error
             // too.
-            let _ = dashboard.call(ExplainDelay::new(held.lease.clone(), reason).into_request()).await;
+            let _ = dashboard.call(ExplainDelay::new(held.lease.clone(), reason)).await;
         }
         let Millis(ms) = self.delay_ms;
         if self.throttle { Verdict::Throttle { ms } } else { Verdict::Snooze { ms } }

@@ -5,7 +5,7 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use windlass_core::requests::body::TriggerBody;
-use windlass_core::requests::{Request, Response, body};
+use windlass_core::requests::{Request, Response, body, ops};
 
 use super::jobs::Taken;
 use super::{JOB_BODY_BYTES_MAX, forward, json, path, read_body, unexpected};
@@ -20,7 +20,7 @@ pub(crate) async fn put(dashboard: Dashboard, req: HttpRequest, payload: web::Pa
     let name = req.match_info().get("name").map(|_| path(&req, "name")).transpose()?;
     let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let spec = body::schedule(&body.bytes)?.into_spec(name, dashboard.now())?;
-    forward(&dashboard, Request::PutSchedule(spec)).await
+    forward(&dashboard, Request::from(ops::PutSchedule { spec })).await
 }
 
 pub(crate) async fn trigger(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -28,10 +28,10 @@ pub(crate) async fn trigger(dashboard: Dashboard, req: HttpRequest, payload: web
     let bytes = read_body(&req, payload, TRIGGER_BODY_BYTES_MAX).await?.bytes;
     let wanted = if bytes.trim_ascii().is_empty() { TriggerBody::default() } else { body::object(&bytes)? };
     let request = match wanted.nominal()? {
-        Some(nominal) => Request::TriggerScheduleFor { name, nominal },
-        None => Request::TriggerSchedule { name },
+        Some(nominal) => Request::from(ops::TriggerScheduleFor { name, nominal }),
+        None => Request::from(ops::TriggerSchedule { name }),
     };
-    let is_repeatable = matches!(request, Request::TriggerScheduleFor { .. });
+    let is_repeatable = matches!(request, Request::TriggerScheduleFor(_));
     match dashboard.call(request).await? {
         Response::Enqueued(entries) if entries.len() == 1 => {
             let status =

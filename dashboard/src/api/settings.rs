@@ -1,6 +1,6 @@
 //! Changes the settings of a queue as one document, and the defaults for new queues.
 
-use windlass_core::requests::{QueueDefaultsChange, Request, SettingsChange};
+use windlass_core::requests::{QueueDefaultsChange, Request, SettingsChange, ops};
 
 use super::queues::Settings;
 use super::{JsonRequest, forward, path};
@@ -8,11 +8,14 @@ use crate::problem::HttpResult;
 
 pub(crate) async fn patch(request: Settings<SettingsChange>) -> HttpResult {
     let JsonRequest { dashboard, req, body } = request;
-    forward(&dashboard, Request::ChangeQueueSettings { queue: path(&req, "queue")?, change: body.to_json() })
-        .await
+    forward(
+        &dashboard,
+        Request::from(ops::ChangeQueueSettings { queue: path(&req, "queue")?, change: body.to_json() }),
+    )
+    .await
 }
 
 pub(crate) async fn patch_defaults(request: Settings<QueueDefaultsChange>) -> HttpResult {
     let JsonRequest { dashboard, body, .. } = request;
-    forward(&dashboard, Request::ChangeQueueDefaults { change: body.to_json() }).await
+    forward(&dashboard, Request::from(ops::ChangeQueueDefaults { change: body.to_json() })).await
 }

@@ -14,11 +14,11 @@ use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::job::Payload;
 use windlass_core::limits;
-use windlass_core::requests::calls::{
-    AwaitAny, Callable, CheckWaits, OpenWait, Recipient, ReportLateCall, SaveValue, SendSignal, StepSaved,
-};
 use windlass_core::requests::json::millis;
-use windlass_core::requests::{Forgotten, HeldLease, Request, StepKind, body};
+use windlass_core::requests::ops::{
+    AwaitAny, CheckWaits, OpenWait, Recipient, ReportLateCall, SaveValue, SendSignal, StepSaved,
+};
+use windlass_core::requests::{Forgotten, HeldLease, Request, StepKind, body, ops};
 use windlass_core::time::Timestamp;
 
 use super::http_workers::LeaseBody;
@@ -118,7 +118,8 @@ struct SignalQuery {
 
 pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let ListQuery { queue, cursor, limit } = query(&req)?;
-    let request = Request::ListSteps { id: path(&req, "id")?, queue, cursor, limit: page_limit(limit)? };
+    let request =
+        Request::from(ops::ListSteps { id: path(&req, "id")?, queue, cursor, limit: page_limit(limit)? });
     forward(&dashboard, request).await
 }
 
@@ -131,7 +132,7 @@ pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::P
     (save.forget, save.abandon, save.close, save.keep_attempts) = (forget, abandon, close, keep_attempts);
     save.not_before_ms = not_before_ms;
     if save.has_options() {
-        return forward(&dashboard, save.into_request()).await;
+        return forward(&dashboard, save.into()).await;
     }
     Ok(json(StatusCode::OK, &StepSaved::of_count(dashboard.ask(save.without_options()).await?)))
 }
@@ -141,8 +142,8 @@ pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?.lease;
     let name = path(&req, "name")?;
     let request = match signals {
-        Some(signals) => Request::AwaitFirst { lease, name, signals, timeout_ms },
-        None => Request::AwaitSignal { lease, name, timeout_ms },
+        Some(signals) => Request::from(ops::AwaitFirst { lease, name, signals, timeout_ms }),
+        None => Request::from(ops::AwaitSignal { lease, name, timeout_ms }),
     };
     forward(&dashboard, request).await
 }
@@ -151,22 +152,21 @@ pub(crate) async fn wait_for_any(request: JsonRequest<WaitsBody, VALUE_BODY_BYTE
     let WaitsBody { lease, waits, keep_attempts, suspend, not_before_ms } = request.body;
     let lease = HeldLease::from_text(path(&request.req, "id")?, &lease)?.lease;
     if suspend == Some(false) {
-        return forward(&request.dashboard, CheckWaits::new(lease, waits, not_before_ms).into_request())
-            .await;
+        return forward(&request.dashboard, CheckWaits::new(lease, waits, not_before_ms).into()).await;
     }
     let mut call = AwaitAny::new(lease, waits);
     (call.keep_attempts, call.not_before_ms) = (keep_attempts, not_before_ms);
-    forward(&request.dashboard, call.into_request()).await
+    forward(&request.dashboard, call.into()).await
 }
 
 pub(crate) async fn wake(request: JsonRequest<LateCallBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
     let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
-    forward(&request.dashboard, ReportLateCall::new(lease, request.body.name).into_request()).await
+    forward(&request.dashboard, ReportLateCall::new(lease, request.body.name).into()).await
 }
 
 pub(crate) async fn wake_on_cancel(request: JsonRequest<LeaseBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
     let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
-    forward(&request.dashboard, Request::WakeOnCancel { lease }).await
+    forward(&request.dashboard, Request::from(ops::WakeOnCancel { lease })).await
 }
 
 pub(crate) async fn reset_step(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -179,7 +179,7 @@ pub(crate) async fn reset_signal(dashboard: Dashboard, req: HttpRequest) -> Http
 
 async fn reset(dashboard: &Dashboard, req: &HttpRequest, kind: StepKind) -> HttpResult {
     let (id, queue, name) = (path(req, "id")?, queue_of(req)?, path(req, "name")?);
-    forward(dashboard, Request::ResetStep { id, queue, name, kind }).await
+    forward(dashboard, Request::from(ops::ResetStep { id, queue, name, kind })).await
 }
 
 pub(crate) async fn append(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -187,7 +187,7 @@ pub(crate) async fn append(dashboard: Dashboard, req: HttpRequest, payload: web:
     let (id, queue, name) = (path(&req, "id")?, queue_of(&req)?, path(&req, "name")?);
     let (value, key) =
         (signal_value(&body.bytes)?, IdempotencyKey::of(&req)?.map(|key| key.as_str().to_owned()));
-    forward(&dashboard, Request::AppendSignal { id, queue, name, value, key }).await
+    forward(&dashboard, Request::from(ops::AppendSignal { id, queue, name, value, key })).await
 }
 
 pub(crate) async fn signal_node(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -210,12 +210,14 @@ async fn send_signal(
     let key = IdempotencyKey::of(req)?.map(|key| key.as_str().to_owned());
     let request = match to {
         _ if replace && turn.is_some() => return Err(Problem::invalid("give replace or turn, not both")),
-        Recipient::Job(id, queue) if replace => Request::SignalJob { id, queue, name, value, replace },
+        Recipient::Job(id, queue) if replace => {
+            Request::from(ops::SignalJob { id, queue, name, value, replace })
+        }
         _ if key.is_none() && turn.is_none() => SendSignal::new(to, name, value, None).without_options(),
         _ => {
             let mut signal = SendSignal::new(to, name, value, key);
             signal.turn = turn;
-            signal.into_request()
+            signal.into()
         }
     };
     forward(dashboard, request).await

@@ -12,7 +12,7 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::requests::{
     ApiError, ErrorCode, IncarnationPage, Request, StreamChange, StreamMessage, StreamPage, StreamRead,
-    StreamStart,
+    StreamStart, ops,
 };
 
 use super::messages::Settings;
@@ -56,15 +56,15 @@ pub(crate) async fn put_consumer(request: Settings<NewPosition>) -> HttpResult {
     let (stream, consumer) = (path(&req, "stream")?, path(&req, "name")?);
     let request = match incarnation {
         Some(_) if if_new => return Err(Problem::malformed("if_new cannot be combined with incarnation")),
-        Some(incarnation) => Request::StorePosition { stream, consumer, position, incarnation },
-        None => Request::SetStreamConsumer { stream, consumer, position, if_new },
+        Some(incarnation) => Request::from(ops::StorePosition { stream, consumer, position, incarnation }),
+        None => Request::from(ops::SetStreamConsumer { stream, consumer, position, if_new }),
     };
     forward(&dashboard, request).await
 }
 
 pub(crate) async fn delete_consumer(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let (stream, consumer) = (path(&req, "stream")?, path(&req, "name")?);
-    forward(&dashboard, Request::DeleteStreamConsumer { stream, consumer }).await
+    forward(&dashboard, Request::from(ops::DeleteStreamConsumer { stream, consumer })).await
 }
 
 /// A read with the incarnation that the stream must have.
@@ -129,7 +129,7 @@ pub(super) async fn page(
     (read, incarnation): Read,
 ) -> Result<IncarnationPage, ApiError> {
     tokio::select! {
-        page = dashboard.ask(Request::ReadIncarnation { read: Box::new(read), incarnation }) => page,
+        page = dashboard.ask(Request::ReadIncarnation(ops::ReadIncarnation { read: Box::new(read), incarnation })) => page,
         () = dashboard.inner.live.stopped() => Err(ApiError::new(ErrorCode::Unavailable, "the server is stopping")),
     }
 }

@@ -6,7 +6,7 @@ use actix_web::http::StatusCode;
 use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::access::{QueuePattern, TokenRole};
-use windlass_core::requests::{AccessTokenSpec, CreatedAccessToken, Request, Response};
+use windlass_core::requests::{AccessTokenSpec, CreatedAccessToken, Request, Response, ops};
 
 use super::{JsonRequest, forward, json, path, query, unexpected};
 use crate::Dashboard;
@@ -53,19 +53,21 @@ impl NewAccessToken {
 
 pub(crate) async fn create(request: JsonRequest<NewAccessToken, BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body, .. } = request;
-    let made: Box<CreatedAccessToken> = dashboard.ask(Request::CreateToken(body.into_spec()?)).await?;
+    let made: Box<CreatedAccessToken> =
+        dashboard.ask(Request::from(ops::CreateToken { spec: body.into_spec()? })).await?;
     Ok(json(StatusCode::CREATED, &made))
 }
 
 pub(crate) async fn create_for_cluster(request: JsonRequest<NewAccessToken, BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body, .. } = request;
-    let made: Box<CreatedAccessToken> = dashboard.ask(Request::CreateClusterToken(body.into_spec()?)).await?;
+    let made: Box<CreatedAccessToken> =
+        dashboard.ask(Request::from(ops::CreateClusterToken { spec: body.into_spec()? })).await?;
     Ok(json(StatusCode::CREATED, &made))
 }
 
 pub(crate) async fn revoke(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let token: String = path(&req, "token")?;
-    match dashboard.call(Request::RevokeToken { token }).await? {
+    match dashboard.call(Request::from(ops::RevokeToken { token })).await? {
         Response::Tokens(tokens) if tokens.len() == 1 => Ok(json(StatusCode::OK, &tokens[0])),
         other => Err(unexpected(&other).into()),
     }
@@ -80,5 +82,5 @@ struct AuditQuery {
 
 pub(crate) async fn audit(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let AuditQuery { before, limit } = query(&req)?;
-    forward(&dashboard, Request::ListAudit { before, limit }).await
+    forward(&dashboard, Request::from(ops::ListAudit { before, limit })).await
 }

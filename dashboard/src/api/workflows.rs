@@ -8,7 +8,7 @@ use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use windlass_core::requests::{
-    BatchAddition, NodeRef, NodeWork, Request, WorkflowQuery, WorkflowStarted, WorkflowState, body,
+    BatchAddition, NodeRef, NodeWork, Request, WorkflowQuery, WorkflowStarted, WorkflowState, body, ops,
 };
 
 use super::jobs::{IdempotencyKey, derived_id, wait_timeout};
@@ -77,25 +77,30 @@ pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 /// Returns the request for a page of all workflows, or of those whose names begin with `name`.
 pub(crate) fn listing(name: Option<String>, query: WorkflowQuery) -> Request {
     match name.filter(|name| !name.is_empty()) {
-        Some(name) => Request::FindWorkflows { name, query },
-        None => Request::ListWorkflows(query),
+        Some(name) => Request::from(ops::FindWorkflows { name, query }),
+        None => Request::from(ops::ListWorkflows { query }),
     }
 }
 
 pub(crate) async fn wait(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let timeout_ms = wait_timeout(query::<Wait>(&req)?.timeout_ms)?;
-    forward(&dashboard, Request::WaitWorkflow { workflow: path(&req, "workflow")?, timeout_ms }).await
+    forward(&dashboard, Request::from(ops::WaitWorkflow { workflow: path(&req, "workflow")?, timeout_ms }))
+        .await
 }
 
 pub(crate) async fn size(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let bytes = dashboard.ask(Request::MeasureWorkflow { workflow: path(&req, "workflow")? }).await?;
+    let bytes =
+        dashboard.ask(Request::from(ops::MeasureWorkflow { workflow: path(&req, "workflow")? })).await?;
     Ok(json(StatusCode::OK, &WorkflowSize { bytes }))
 }
 
 pub(crate) async fn results(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let ResultsQuery { cursor, limit } = query(&req)?;
-    forward(&dashboard, Request::ListResults { node: node_of(&req)?, cursor, limit: page_limit(limit)? })
-        .await
+    forward(
+        &dashboard,
+        Request::from(ops::ListResults { node: node_of(&req)?, cursor, limit: page_limit(limit)? }),
+    )
+    .await
 }
 
 pub(crate) async fn add(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -108,17 +113,17 @@ pub(crate) async fn add(dashboard: Dashboard, req: HttpRequest, payload: web::Pa
     let key = IdempotencyKey::of(&req)?.map(|key| key.as_str().to_owned());
     let addition = Box::new(BatchAddition { to: node_of(&req)?, jobs, key });
     let request = match req.match_info().get("offset") {
-        Some(offset) => Request::AddToBatchAt {
+        Some(offset) => Request::from(ops::AddToBatchAt {
             addition,
             offset: offset.parse().map_err(|_| Problem::invalid("the offset must be a whole number"))?,
-        },
-        None => Request::AddToBatch(addition),
+        }),
+        None => Request::from(ops::AddToBatch { addition }),
     };
     forward(&dashboard, request).await
 }
 
 pub(crate) async fn close(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::CloseBatch(node_of(&req)?)).await
+    forward(&dashboard, Request::from(ops::CloseBatch { node: node_of(&req)? })).await
 }
 
 pub(super) fn node_of(req: &HttpRequest) -> Result<NodeRef, Problem> {

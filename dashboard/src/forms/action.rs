@@ -6,8 +6,8 @@ use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
 use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::calls::{Callable, LimitWorker, SilenceAlert};
-use windlass_core::requests::{BulkAct, JobAct, Request, Response, StepKind, StreamView};
+use windlass_core::requests::ops::{LimitWorker, SilenceAlert};
+use windlass_core::requests::{BulkAct, JobAct, Request, Response, StepKind, StreamView, ops};
 use windlass_core::time::millis;
 use windlass_core::{limits, quantity};
 
@@ -68,19 +68,22 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         "job:retry" => jobs(JobAct::Retry, "job_retried", BulkAct::Retry),
         "job:reset" => {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
-            one(Request::ResetAndRetryJob { id, queue }, "job_retried", None)
+            one(Request::from(ops::ResetAndRetryJob { id, queue }), "job_retried", None)
         }
         "job:cancel" => jobs(JobAct::Cancel, "job_cancelled", BulkAct::Cancel),
         "job:delete" => jobs(JobAct::Delete, "job_deleted", BulkAct::Delete),
-        "queue:pause" => one(Request::PauseQueue { queue: queue()? }, "queue_paused", None),
-        "queue:resume" => one(Request::ResumeQueue { queue: queue()? }, "queue_resumed", None),
+        "queue:pause" => one(Request::from(ops::PauseQueue { queue: queue()? }), "queue_paused", None),
+        "queue:resume" => one(Request::from(ops::ResumeQueue { queue: queue()? }), "queue_resumed", None),
         "queue:delete" => {
-            let request = Request::DeleteQueue { queue: queue()?, if_empty: false, running: false };
+            let request =
+                Request::from(ops::DeleteQueue { queue: queue()?, if_empty: false, running: false });
             one(request, "queue_deleted", Some("queue_delete"))
         }
-        "queue:purge" => {
-            one(Request::PurgeQueue { queue: queue()?, all: false }, "job_deleted", Some("queue_purge"))
-        }
+        "queue:purge" => one(
+            Request::from(ops::PurgeQueue { queue: queue()?, all: false }),
+            "job_deleted",
+            Some("queue_purge"),
+        ),
         "length:set" => one(queue_settings::length_request(fields)?, "limits_saved", None),
         "limits:remove" => {
             one(super::queue_limits::removal(fields)?, "limits_removed", Some("limits_remove"))
@@ -90,30 +93,40 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         }
         "groups:by" => {
             let path = fields.given("path").map(str::to_owned);
-            one(Request::SetGroupBy { queue: queue()?, path }, "groups_by_saved", None)
+            one(Request::from(ops::SetGroupBy { queue: queue()?, path }), "groups_by_saved", None)
         }
-        "dead:retry" => {
-            one(Request::RetryDead { queue: queue()?, kind: kind() }, "job_retried", Some("retry_dead"))
-        }
-        "dead:delete" => {
-            one(Request::DeleteDead { queue: queue()?, kind: kind() }, "job_deleted", Some("delete_dead"))
-        }
+        "dead:retry" => one(
+            Request::from(ops::RetryDead { queue: queue()?, kind: kind() }),
+            "job_retried",
+            Some("retry_dead"),
+        ),
+        "dead:delete" => one(
+            Request::from(ops::DeleteDead { queue: queue()?, kind: kind() }),
+            "job_deleted",
+            Some("delete_dead"),
+        ),
         "alert:silence" => {
             let length = quantity::duration(fields.get("for")).map_err(Problem::invalid)?;
-            one(SilenceAlert::new(name(), millis(length)).into_request(), "alert_silenced", None)
+            one(SilenceAlert::new(name(), millis(length)).into(), "alert_silenced", None)
         }
-        "alert:unsilence" => one(SilenceAlert::new(name(), 0).into_request(), "alert_unsilenced", None),
-        "worker:limit" => one(LimitWorker::new(name(), concurrency()?).into_request(), "limits_saved", None),
-        "schedule:pause" => one(Request::PauseSchedule { name: name() }, "schedule_paused", None),
-        "schedule:resume" => one(Request::ResumeSchedule { name: name() }, "schedule_resumed", None),
-        "schedule:trigger" => one(Request::TriggerSchedule { name: name() }, "schedule_triggered", None),
-        "schedule:delete" => {
-            one(Request::DeleteSchedule { name: name() }, "schedule_deleted", Some("schedule_delete"))
+        "alert:unsilence" => one(SilenceAlert::new(name(), 0).into(), "alert_unsilenced", None),
+        "worker:limit" => one(LimitWorker::new(name(), concurrency()?).into(), "limits_saved", None),
+        "schedule:pause" => one(Request::from(ops::PauseSchedule { name: name() }), "schedule_paused", None),
+        "schedule:resume" => {
+            one(Request::from(ops::ResumeSchedule { name: name() }), "schedule_resumed", None)
         }
+        "schedule:trigger" => {
+            one(Request::from(ops::TriggerSchedule { name: name() }), "schedule_triggered", None)
+        }
+        "schedule:delete" => one(
+            Request::from(ops::DeleteSchedule { name: name() }),
+            "schedule_deleted",
+            Some("schedule_delete"),
+        ),
         "bulk:stop" => {
             let id = super::number(fields, "bulk", "the id of the bulk operation")?;
             let id = id.ok_or_else(|| Problem::invalid("the id of the bulk operation is missing"))?;
-            one(Request::CancelBulk { id }, "bulk_stopped", Some("bulk_stop"))
+            one(Request::from(ops::CancelBulk { id }), "bulk_stopped", Some("bulk_stop"))
         }
         _ => read_workflow_action(fields),
     }
@@ -124,35 +137,43 @@ fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
     let workflow = fields.get("workflow").to_owned();
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
     match fields.get("do") {
-        "workflow:retry" => one(Request::RetryWorkflow { workflow }, "job_retried", None),
-        "workflow:cancel" => {
-            one(Request::CancelWorkflow { workflow }, "workflow_cancelled", Some("workflow_cancel"))
-        }
-        "workflow:terminate" => {
-            one(Request::TerminateWorkflow { workflow }, "workflow_cancelled", Some("workflow_terminate"))
-        }
+        "workflow:retry" => one(Request::from(ops::RetryWorkflow { workflow }), "job_retried", None),
+        "workflow:cancel" => one(
+            Request::from(ops::CancelWorkflow { workflow }),
+            "workflow_cancelled",
+            Some("workflow_cancel"),
+        ),
+        "workflow:terminate" => one(
+            Request::from(ops::TerminateWorkflow { workflow }),
+            "workflow_cancelled",
+            Some("workflow_terminate"),
+        ),
         "job:terminate" => {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
-            one(Request::TerminateJob { id, queue }, "job_cancelled", Some("job_terminate"))
+            one(Request::from(ops::TerminateJob { id, queue }), "job_cancelled", Some("job_terminate"))
         }
         action @ ("step:reset" | "signal:reset") => {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
             let kind = if action == "step:reset" { StepKind::Step } else { StepKind::Wait };
             one(
-                Request::ResetStep { id, queue, name: fields.get("name").to_owned(), kind },
+                Request::from(ops::ResetStep { id, queue, name: fields.get("name").to_owned(), kind }),
                 "step_reset",
                 Some("step_reset"),
             )
         }
         "workflow:delete" => {
-            one(Request::DeleteWorkflow { workflow }, "workflow_deleted", Some("workflow_delete"))
+            one(Request::from(ops::DeleteWorkflow { workflow }), "workflow_deleted", Some("workflow_delete"))
         }
         "signal:send" => {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
             let (name, value) =
                 (fields.get("name").to_owned(), json_payload(fields.given("value").unwrap_or("null"))?);
             let replace = fields.get("replace") == "yes";
-            one(Request::SignalJob { id, queue, name, value, replace }, "signal_sent", Some("signal_send"))
+            one(
+                Request::from(ops::SignalJob { id, queue, name, value, replace }),
+                "signal_sent",
+                Some("signal_send"),
+            )
         }
         _ => read_cluster_action(fields),
     }
@@ -164,21 +185,26 @@ fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
     match fields.get("do") {
         "node:drain" => {
-            let request = Request::DrainNode { node: Some(name()), hold_ms: limits::DRAIN_HOLD_MS_DEFAULT };
+            let request =
+                Request::from(ops::DrainNode { node: Some(name()), hold_ms: limits::DRAIN_HOLD_MS_DEFAULT });
             one(request, "node_draining", Some("node_drain"))
         }
-        "node:maintain" => {
-            one(Request::SetMaintenance { node: name(), is_on: true }, "node_draining", Some("node_maintain"))
+        "node:maintain" => one(
+            Request::from(ops::SetMaintenance { node: name(), is_on: true }),
+            "node_draining",
+            Some("node_maintain"),
+        ),
+        "node:resume" => {
+            one(Request::from(ops::SetMaintenance { node: name(), is_on: false }), "node_resumed", None)
         }
-        "node:resume" => one(Request::SetMaintenance { node: name(), is_on: false }, "node_resumed", None),
         "namespace:delete" => {
-            let request = Request::DeleteNamespace { name: name().parse()?, force: false };
+            let request = Request::from(ops::DeleteNamespace { name: name().parse()?, force: false });
             one(request, "namespace_deleted", Some("namespace_delete"))
         }
         "token:revoke" => {
             // By its id, because a new token may have taken the name since the page was loaded.
             let token = fields.get("token").to_owned();
-            one(Request::RevokeToken { token }, "token_revoked", Some("token_revoke"))
+            one(Request::from(ops::RevokeToken { token }), "token_revoked", Some("token_revoke"))
         }
         other => Err(Problem::invalid(format!("there is no action {other:?}"))),
     }
@@ -187,7 +213,8 @@ fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
 /// Reads the form that moves a reader of a stream. A queue keeps the topics and the filter that it has now.
 async fn read_seek(dashboard: &Dashboard, fields: &Fields) -> Result<Action, Problem> {
     let (stream, position) = (QueueName::new(fields.get("stream"))?, start_of(fields.get("from").trim())?);
-    let view: Box<StreamView> = dashboard.ask(Request::GetStream { stream: stream.clone() }).await?;
+    let view: Box<StreamView> =
+        dashboard.ask(Request::from(ops::GetStream { stream: stream.clone() })).await?;
     let reader = view.consumers.iter().find(|it| pages::stream::key_of(it) == fields.get("reader"));
     let request = reader.and_then(|it| it.seek(stream, position));
     let request = request.ok_or_else(|| Problem::conflict("the stream no longer has this reader"))?;
@@ -224,13 +251,15 @@ async fn execute(dashboard: &Dashboard, action: Action) -> Result<Done, Problem>
         Action::One { request, notice, .. } => {
             // A firing may start a job, a workflow or a message, and the schedule's page shows each of them.
             let page = match &*request {
-                Request::TriggerSchedule { name } => Some(format::schedule_address(name)),
+                Request::TriggerSchedule(ops::TriggerSchedule { name }) => {
+                    Some(format::schedule_address(name))
+                }
                 _ => None,
             };
             let response = dashboard.call(*request).await?;
             let count = match response {
                 // Only the actions that retry or delete the jobs of a queue show a count in their notice.
-                Response::Done { count } if notice.starts_with("job_") => count,
+                Response::Done(ops::Done { count }) if notice.starts_with("job_") => count,
                 _ => 1,
             };
             Ok(Done { notice: notice_of(notice, &response), count, page })
@@ -317,7 +346,7 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Field
         counted.check_agreed(agreed)?;
         // A queue that was shown as empty must also be empty at the moment of its deletion.
         if let Action::One { request, .. } = &mut action
-            && let Request::DeleteQueue { if_empty, .. } = &mut **request
+            && let Request::DeleteQueue(ops::DeleteQueue { if_empty, .. }) = &mut **request
         {
             *if_empty = agreed == 0;
         }

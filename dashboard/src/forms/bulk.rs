@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use actix_web::HttpRequest;
-use windlass_core::requests::{BulkAct, BulkSpec, BulkView, Request};
+use windlass_core::requests::{BulkAct, BulkSpec, BulkView, Request, ops};
 
 use super::{Fields, number};
 use crate::problem::{HttpResult, Problem};
@@ -29,13 +29,13 @@ fn read(fields: &Fields) -> Result<BulkSpec, Problem> {
 }
 
 async fn begin(dashboard: &Dashboard, spec: BulkSpec) -> Result<Box<BulkView>, Problem> {
-    let mut view: Box<BulkView> = dashboard.ask(Request::StartBulk(spec)).await?;
+    let mut view: Box<BulkView> = dashboard.ask(Request::from(ops::StartBulk { spec })).await?;
     for _ in 0..POLLS_MAX {
         if view.state.is_over() || !view.dry_run {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        view = dashboard.ask(Request::GetBulk { id: view.id }).await?;
+        view = dashboard.ask(Request::from(ops::GetBulk { id: view.id })).await?;
     }
     Ok(view)
 }

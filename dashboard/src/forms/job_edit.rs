@@ -3,7 +3,7 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::{JobState, RunAt};
-use windlass_core::requests::{JobAct, JobUpdate, JobView, Request};
+use windlass_core::requests::{JobAct, JobUpdate, JobView, Request, ops};
 
 use super::{Fields, json_payload, number, redirect_with_notice};
 use crate::api::jobs::queue_of;
@@ -83,13 +83,15 @@ async fn save(dashboard: &Dashboard, job: &JobView, fields: &Fields) -> Result<&
     let (id, queue, update) = (job.id, Some(job.queue.clone()), read(fields)?);
     fields.check_edits(&values_of(job))?;
     if update != JobUpdate::default() {
-        dashboard.call(Request::UpdateJob { id, queue: queue.clone(), update: Box::new(update) }).await?;
+        dashboard
+            .call(Request::from(ops::UpdateJob { id, queue: queue.clone(), update: Box::new(update) }))
+            .await?;
     }
     // The job may have died while the form was open, and the user has not asked for a retry then.
     if job.state != JobState::Dead || fields.get("retry") != "yes" {
         return Ok("job_updated");
     }
-    dashboard.call(Request::ResetAndRetryJob { id, queue }).await?;
+    dashboard.call(Request::from(ops::ResetAndRetryJob { id, queue })).await?;
     Ok("job_retried")
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use windlass_core::job::waits_in;
 use windlass_core::requests::{
-    ApiError, Deletion, DeletionCount, JobAct, JobView, Request, StreamPage, StreamRead,
+    ApiError, Deletion, DeletionCount, JobAct, JobView, Request, StreamPage, StreamRead, ops,
 };
 
 use crate::i18n::Lang;
@@ -47,7 +47,7 @@ pub(super) async fn effect(
     requests: &[Request],
 ) -> Result<String, ApiError> {
     let (stream, name, from) = match requests {
-        [Request::SetStreamConsumer { stream, consumer, position, .. }] => {
+        [Request::SetStreamConsumer(ops::SetStreamConsumer { stream, consumer, position, .. })] => {
             (stream, consumer.as_str(), *position)
         }
         [Request::SubscribeToStream(wanted)] => (&wanted.stream, wanted.queue.as_str(), wanted.from),
@@ -71,7 +71,7 @@ async fn effect_of_signal(
     lang: Lang,
     requests: &[Request],
 ) -> Result<String, ApiError> {
-    let [Request::SignalJob { id, queue, name, replace: false, .. }] = requests else {
+    let [Request::SignalJob(ops::SignalJob { id, queue, name, replace: false, .. })] = requests else {
         return Ok(String::new());
     };
     let (job, now): (Box<JobView>, _) =

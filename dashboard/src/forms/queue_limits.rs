@@ -6,8 +6,10 @@ use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::limits::RATE_WINDOW_MS_MAX;
 use windlass_core::quantity;
-use windlass_core::requests::calls::ChangeGroupLimits;
-use windlass_core::requests::{GroupLimits, GroupsView, QueueLimits, QueueLimitsView, Request, StartRate};
+use windlass_core::requests::ops::ChangeGroupLimits;
+use windlass_core::requests::{
+    GroupLimits, GroupsView, QueueLimits, QueueLimitsView, Request, StartRate, ops,
+};
 use windlass_core::time::millis;
 
 use super::{Fields, check_edit, number, redirect_with_notice};
@@ -82,9 +84,9 @@ impl LimitTarget {
     fn request(self, queue: QueueName, limits: GroupLimits) -> Request {
         let common = QueueLimits { at_once: limits.at_once, rate: limits.rate };
         match self {
-            LimitTarget::Queue => Request::SetQueueLimits { queue, limits: common },
-            LimitTarget::Kind(kind) => Request::SetKindLimits { queue, kind, limits: common },
-            LimitTarget::Groups(groups) => Request::SetGroupLimits { queue, groups, limits },
+            LimitTarget::Queue => Request::from(ops::SetQueueLimits { queue, limits: common }),
+            LimitTarget::Kind(kind) => Request::from(ops::SetKindLimits { queue, kind, limits: common }),
+            LimitTarget::Groups(groups) => Request::from(ops::SetGroupLimits { queue, groups, limits }),
         }
     }
 
@@ -93,7 +95,7 @@ impl LimitTarget {
         let with = |at_once, rate| GroupLimits { at_once, rate, ..GroupLimits::default() };
         match self {
             LimitTarget::Queue => {
-                let request = Request::GetQueueLimits { queue: queue.clone() };
+                let request = Request::from(ops::GetQueueLimits { queue: queue.clone() });
                 let view: QueueLimitsView = dashboard.ask(request).await?;
                 Ok(with(view.at_once, view.rate))
             }
@@ -109,7 +111,7 @@ impl LimitTarget {
 
 /// The groups and kinds of a queue, with their limits.
 pub(crate) async fn groups(dashboard: &Dashboard, queue: &QueueName) -> Result<GroupsView, Problem> {
-    Ok(dashboard.ask(Request::ListGroups { queue: queue.clone() }).await?)
+    Ok(dashboard.ask(Request::from(ops::ListGroups { queue: queue.clone() })).await?)
 }
 
 /// Builds the request for the button that removes limits.
@@ -288,7 +290,7 @@ async fn save(
     if stands_alone {
         (change.replace, change.inherit, change.in_order) = (true, Some(false), Some(Some(limits.in_order)));
     }
-    dashboard.invoke(change).await?;
+    dashboard.call(change).await?;
     Ok(())
 }
 

@@ -4,7 +4,7 @@
 use windlass_core::access::Target;
 use windlass_core::id::QueueName;
 use windlass_core::quantity;
-use windlass_core::requests::{LengthView, Request, RetentionView, SettingsChange};
+use windlass_core::requests::{LengthView, Request, RetentionView, SettingsChange, ops};
 
 use super::{Fields, number, queue_limits, retention};
 use crate::Dashboard;
@@ -26,7 +26,10 @@ pub(super) fn length_request(fields: &Fields) -> Result<Request, Problem> {
     change.max_length =
         fields.is_edited("max_length").then_some(number(fields, "max_length", "the number of jobs")?);
     change.max_bytes = fields.is_edited("max_bytes").then_some(max_bytes);
-    Ok(Request::ChangeQueueSettings { queue: QueueName::new(fields.get("queue"))?, change: change.to_json() })
+    Ok(Request::from(ops::ChangeQueueSettings {
+        queue: QueueName::new(fields.get("queue"))?,
+        change: change.to_json(),
+    }))
 }
 
 /// Checks that a request neither creates a deleted queue again nor overwrites a setting that someone else has
@@ -36,21 +39,22 @@ pub(super) async fn check_unchanged(
     request: &Request,
     fields: &Fields,
 ) -> Result<(), Problem> {
-    let Target::Queue(queue) = Target::of(request) else { return Ok(()) };
+    let Target::Queue(queue) = request.target() else { return Ok(()) };
     find(dashboard, queue).await?;
     let present = match request {
-        Request::ChangeQueueSettings { .. } => {
-            let [jobs, bytes] =
-                length_values(&dashboard.ask(Request::GetQueueLength { queue: queue.clone() }).await?);
+        Request::ChangeQueueSettings(_) => {
+            let [jobs, bytes] = length_values(
+                &dashboard.ask(Request::from(ops::GetQueueLength { queue: queue.clone() })).await?,
+            );
             Fields::of([("max_length", jobs), ("max_bytes", bytes)])
         }
-        Request::ChangeRetention { .. } => {
+        Request::ChangeRetention(_) => {
             let view: Box<RetentionView> =
-                dashboard.ask(Request::GetRetention { queue: queue.clone() }).await?;
+                dashboard.ask(Request::from(ops::GetRetention { queue: queue.clone() })).await?;
             let inputs = retention::inputs(Lang::En, &view.retention).into_iter();
             Fields(inputs.map(|input| (input.name.to_owned(), input.value)).collect())
         }
-        Request::SetGroupBy { .. } => {
+        Request::SetGroupBy(_) => {
             Fields::of([("path", queue_limits::groups(dashboard, queue).await?.group_by.unwrap_or_default())])
         }
         _ => return Ok(()),

@@ -2,7 +2,7 @@
 
 use windlass_core::id::QueueName;
 use windlass_core::quantity::{duration_text, size_text};
-use windlass_core::requests::{Request, Retention, RetentionChange};
+use windlass_core::requests::{Request, Retention, RetentionChange, ops};
 
 use super::Fields;
 use crate::i18n::Lang;
@@ -41,5 +41,8 @@ pub(super) fn request(fields: &Fields) -> Result<Request, Problem> {
     change.expired_ms = read("expired", Retention::parse_time_ms)?;
     change.dead_ms = read("dead", Retention::parse_time_ms)?;
     change.max_bytes = read("max_bytes", Retention::parse_bytes)?;
-    Ok(Request::ChangeRetention { queue: QueueName::new(fields.get("queue"))?, change: Box::new(change) })
+    Ok(Request::from(ops::ChangeRetention {
+        queue: QueueName::new(fields.get("queue"))?,
+        change: Box::new(change),
+    }))
 }

@@ -5,7 +5,7 @@ use actix_web::http::StatusCode;
 use askama::Template;
 use windlass_core::access::{QueuePattern, TokenRole, plain_name};
 use windlass_core::quantity;
-use windlass_core::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, Request};
+use windlass_core::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, Request, ops};
 use windlass_core::time::millis;
 
 use super::Fields;
@@ -92,7 +92,7 @@ async fn create(dashboard: &Dashboard, fields: &Fields) -> Result<Box<CreatedAcc
     let expires_in_ms = lifetime.map_err(|why| Problem::invalid(format!("the lifetime: {why}")))?.map(millis);
     let spec =
         AccessTokenSpec { name, role, queues, topics: fields.list("topics"), expires_in_ms, faktory: false };
-    Ok(dashboard.ask(Request::CreateToken(spec)).await?)
+    Ok(dashboard.ask(Request::from(ops::CreateToken { spec })).await?)
 }
 
 pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {

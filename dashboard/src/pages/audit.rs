@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::limits;
-use windlass_core::requests::{AuditEntry, AuditPage, Request};
+use windlass_core::requests::{AuditEntry, AuditPage, Request, ops};
 
 use super::parts::listing::Listing;
 use crate::Dashboard;
@@ -64,7 +64,7 @@ async fn load(dashboard: &Dashboard, req: &HttpRequest) -> Result<AuditLogPage, 
     // The log has a limited number of entries, so a search may read all of them.
     loop {
         let page: AuditPage =
-            dashboard.ask(Request::ListAudit { before, limit: Some(limits::PAGE_MAX) }).await?;
+            dashboard.ask(Request::from(ops::ListAudit { before, limit: Some(limits::PAGE_MAX) })).await?;
         entries.extend(page.entries.into_iter().filter(matches));
         before = page.next;
         if before.is_none() || entries.len() > 2 * SHOWN {

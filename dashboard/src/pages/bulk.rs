@@ -7,6 +7,7 @@ use windlass_core::filter::{Filter, quote};
 use windlass_core::job::JobState;
 use windlass_core::requests::{
     BulkAct, BulkState, BulkView, FailureId, FailureList, FailureQuery, JobSummary, Request, SummaryQuery,
+    ops,
 };
 
 use super::parts::row::JobRow;
@@ -187,7 +188,7 @@ async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String
 }
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> Result<BulkPage, Problem> {
-    let view: Box<BulkView> = dashboard.ask(Request::GetBulk { id }).await?;
+    let view: Box<BulkView> = dashboard.ask(Request::from(ops::GetBulk { id })).await?;
     let mut page = BulkPage {
         shell,
         op: BulkProgress { view: *view },

@@ -3,8 +3,8 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::calls::ListRuns;
-use windlass_core::requests::{FiringLine, FiringList, Request, ScheduleView};
+use windlass_core::requests::ops::ListRuns;
+use windlass_core::requests::{FiringLine, FiringList, Request, ScheduleView, ops};
 use windlass_core::schedule::{RunState, ScheduleRun};
 use windlass_core::shown::without_colours;
 
@@ -77,11 +77,12 @@ pub(crate) async fn load(
     shell: PageLayout,
     name: String,
 ) -> Result<FiringsPage, Problem> {
-    let view: Box<ScheduleView> = dashboard.ask(Request::GetSchedule { name: name.clone() }).await?;
-    let mut runs = dashboard.invoke(ListRuns::new(name.clone())).await?.runs;
+    let view: Box<ScheduleView> =
+        dashboard.ask(Request::from(ops::GetSchedule { name: name.clone() })).await?;
+    let mut runs = dashboard.call(ListRuns::new(name.clone())).await?.runs;
     runs.iter_mut().for_each(|run| run.output = without_colours(&run.output).into_owned());
     let schedule = ScheduleRow { view: *view, last_runs: Vec::new() };
-    let list = dashboard.ask(Request::ListFirings { name }).await?;
+    let list = dashboard.ask(Request::from(ops::ListFirings { name })).await?;
     Ok(FiringsPage { shell, schedule, list, runs })
 }
 

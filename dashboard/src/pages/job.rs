@@ -16,7 +16,7 @@ use windlass_core::job::{
     SHELL_KIND, amqp, waits_in,
 };
 use windlass_core::requests::{
-    AttemptView, JobAct, JobPage, JobSearch, JobView, Request, StepKind, StepView,
+    AttemptView, JobAct, JobPage, JobSearch, JobView, Request, StepKind, StepView, ops,
 };
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::HEADER_SCHEDULE;
@@ -426,7 +426,7 @@ async fn copies_of(dashboard: &Dashboard, id: JobId) -> Vec<JobRow> {
         return Vec::new();
     }
     let search = JobSearch { filter: format!("id:{id}"), cursor: None, limit: Some(COPIES_SHOWN) };
-    let page: JobPage = dashboard.ask(Request::SearchJobs(search)).await.unwrap_or_default();
+    let page: JobPage = dashboard.ask(Request::from(ops::SearchJobs { search })).await.unwrap_or_default();
     page.jobs.into_iter().map(|view| JobRow { view }).collect()
 }
 

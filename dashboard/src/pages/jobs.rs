@@ -9,7 +9,7 @@ use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::requests::{
     BulkAct, JobPage, JobQuery, JobSearch, JobSummary, QueueView, Request, ScanProgress, StateCounts,
-    SummaryQuery,
+    SummaryQuery, ops,
 };
 
 use super::parts::row::JobRow;
@@ -242,7 +242,7 @@ async fn in_order(
     cursor: Option<String>,
 ) -> Result<JobSummary, Problem> {
     let search = JobSearch { filter, cursor, limit: Some(PAGE) };
-    let JobPage { jobs, next, .. } = dashboard.ask(Request::SearchJobs(search)).await?;
+    let JobPage { jobs, next, .. } = dashboard.ask(Request::from(ops::SearchJobs { search })).await?;
     Ok(JobSummary {
         jobs,
         next,

@@ -4,7 +4,7 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::access::Operation;
 use windlass_core::alert::{KeyedAlert, is_of_whole_server};
-use windlass_core::requests::calls::GetAlerts;
+use windlass_core::requests::ops::GetAlerts;
 use windlass_core::requests::{AlertCode, OutboxView, QueueView, Request, SeriesQuery, SeriesView, Usage};
 
 use super::failures::FailureTable;
@@ -138,7 +138,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Ove
     let (mut all, series, mut status, outboxes) = tokio::try_join!(
         dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
         dashboard.ask::<Box<SeriesView>>(Request::GetSeries(Box::new(query))),
-        dashboard.invoke(GetAlerts::default()),
+        dashboard.call(GetAlerts),
         crate::api::outboxes::visible(dashboard),
     )?;
     let figures = figures(&shell, &all.iter().collect::<Vec<_>>(), None, &series);

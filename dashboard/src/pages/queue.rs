@@ -13,6 +13,7 @@ use windlass_core::job::JobState;
 use windlass_core::requests::{
     BindingView, JobPage, JobQuery, JobSearch, KindSeries, LengthView, Percentiles, QueueLimitsView,
     QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SeriesView, SettingsView, StreamView,
+    ops,
 };
 
 use self::length::LengthCard;
@@ -119,7 +120,7 @@ async fn running(dashboard: &Dashboard, queue: &QueueName) -> Result<Vec<JobRow>
     let fields =
         JobQuery { queue: Some(queue.clone()), state: Some(JobState::Running), ..JobQuery::default() };
     let search = JobSearch { filter: jobs::search(&fields, "")?, cursor: None, limit: Some(RUNNING_SHOWN) };
-    let JobPage { jobs: found, .. } = dashboard.ask(Request::SearchJobs(search)).await?;
+    let JobPage { jobs: found, .. } = dashboard.ask(Request::from(ops::SearchJobs { search })).await?;
     Ok(found.into_iter().map(|view| JobRow { view }).collect())
 }
 
@@ -139,17 +140,20 @@ pub(crate) async fn load(
     let series: Box<SeriesView> = dashboard.ask(Request::GetSeries(Box::new(query))).await?;
     let filter = format!("queue:{}", windlass_core::filter::quote(name.as_str()));
     let panels = &[(Panel::Throughput, 110), (Panel::Backlog, 58), (Panel::Wait, 58)];
-    let own: QueueLimitsView = dashboard.ask(Request::GetQueueLimits { queue: name.clone() }).await?;
+    let own: QueueLimitsView =
+        dashboard.ask(Request::from(ops::GetQueueLimits { queue: name.clone() })).await?;
     let mut known = groups(dashboard, name).await?;
     let limits = limit_rows(&shell, name, &own, &known, ROWS_MAX);
     let mut groups = group_rows(&shell, name, std::mem::take(&mut known.groups));
     groups.truncate(ROWS_MAX);
     let routing: Box<QueueRoutingView> =
-        dashboard.ask(Request::GetQueueRouting { queue: name.clone() }).await?;
+        dashboard.ask(Request::from(ops::GetQueueRouting { queue: name.clone() })).await?;
     let settings: Box<SettingsView> =
-        dashboard.ask(Request::GetQueueSettings { queue: name.clone() }).await?;
-    let length: LengthView = dashboard.ask(Request::GetQueueLength { queue: name.clone() }).await?;
-    let kept: Box<RetentionView> = dashboard.ask(Request::GetRetention { queue: name.clone() }).await?;
+        dashboard.ask(Request::from(ops::GetQueueSettings { queue: name.clone() })).await?;
+    let length: LengthView =
+        dashboard.ask(Request::from(ops::GetQueueLength { queue: name.clone() })).await?;
+    let kept: Box<RetentionView> =
+        dashboard.ask(Request::from(ops::GetRetention { queue: name.clone() })).await?;
     Ok(QueuePage {
         length: LengthCard::new(shell.lang, &length),
         retention: retention::inputs(shell.lang, &kept.retention),
@@ -183,7 +187,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
         // Bindings and alerts name a stream as they name a queue.
         Err(problem) if problem.status == StatusCode::NOT_FOUND => {
             let stream: Box<StreamView> =
-                dashboard.ask(Request::GetStream { stream: name }).await.or(Err(problem))?;
+                dashboard.ask(Request::from(ops::GetStream { stream: name })).await.or(Err(problem))?;
             Ok(super::redirect(&super::streams::address(&stream)))
         }
         page => super::send(&req, &page?),

@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::calls::ListLastRuns;
+use windlass_core::requests::ops::ListLastRuns;
 use windlass_core::requests::{Request, ScheduleView};
 use windlass_core::schedule::{HEADER_ERROR, Overlap, ScheduleRun, When};
 use windlass_core::time::Timestamp;
@@ -158,7 +158,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Sch
         "last" => views.sort_by_key(|view| std::cmp::Reverse(view.last_fired)),
         _ => {}
     }
-    let runs = dashboard.invoke(ListLastRuns::default()).await?;
+    let runs = dashboard.call(ListLastRuns).await?;
     let schedules = listing
         .page_of(views)
         .into_iter()

@@ -5,7 +5,7 @@ use actix_web::http::StatusCode;
 use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    Request, StreamConsumer, StreamMessage, StreamPage, StreamRead, StreamStart, StreamView,
+    Request, StreamConsumer, StreamMessage, StreamPage, StreamRead, StreamStart, StreamView, ops,
 };
 
 use crate::Dashboard;
@@ -115,7 +115,7 @@ pub(crate) async fn load(
 ) -> Result<StreamDetailPage, Problem> {
     Ok(StreamDetailPage {
         shell,
-        stream: dashboard.ask(Request::GetStream { stream }).await?,
+        stream: dashboard.ask(Request::from(ops::GetStream { stream })).await?,
         found: Ok(StreamPage::default()),
     })
 }

@@ -7,7 +7,7 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::Payload;
 use windlass_core::requests::{
-    EdgeKind, ErrorCode, NodeRef, NodeResults, Request, WorkflowNodeState, WorkflowState, WorkflowView,
+    EdgeKind, ErrorCode, NodeRef, NodeResults, Request, WorkflowNodeState, WorkflowState, WorkflowView, ops,
 };
 
 use self::node::NodeRow;
@@ -180,7 +180,7 @@ async fn results(
     cursor: Option<String>,
 ) -> Result<Results, Problem> {
     let node = NodeRef { workflow: view.id.to_string(), node: position.to_string() };
-    let request = Request::ListResults { node, cursor, limit: Some(RESULTS_SHOWN) };
+    let request = Request::from(ops::ListResults { node, cursor, limit: Some(RESULTS_SHOWN) });
     let (page, refusal) = match dashboard.ask::<NodeResults>(request).await {
         Err(error) if error.code == ErrorCode::Conflict => (NodeResults::default(), Some(error.message)),
         page => (page?, None),
@@ -201,7 +201,7 @@ pub(crate) async fn load(
     let filter = shell.parameter("state").map(|name| WorkflowNodeState::named(&name).ok_or_else(unknown));
     let filter = filter.transpose()?;
     let mut view: Box<WorkflowView> =
-        dashboard.ask(Request::GetWorkflow { workflow: name.to_owned() }).await?;
+        dashboard.ask(Request::from(ops::GetWorkflow { workflow: name.to_owned() })).await?;
     let has_dead_jobs = view.nodes.iter().any(|node| {
         node.batch.map_or(node.state == WorkflowNodeState::Dead && node.job.is_some(), |all| all.dead > 0)
     });

@@ -5,7 +5,7 @@ use askama::Template;
 use futures_util::future::join_all;
 use windlass_core::requests::{
     Request, WorkflowCounts, WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowState, WorkflowSummary,
-    WorkflowView,
+    WorkflowView, ops,
 };
 
 use super::workflow::node;
@@ -134,7 +134,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Wor
 
 /// Adds what the first running node waits for, which only the queues know.
 async fn explain(dashboard: &Dashboard, workflow: &mut WorkflowSummary) {
-    let request = Request::GetWorkflow { workflow: workflow.id.to_string() };
+    let request = Request::from(ops::GetWorkflow { workflow: workflow.id.to_string() });
     // The workflow may have been deleted since it was listed.
     let Ok(view) = dashboard.ask::<Box<WorkflowView>>(request).await else { return };
     if let Some(node) = view.nodes.iter().find(|node| node.state == WorkflowNodeState::Running) {

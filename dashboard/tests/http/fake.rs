@@ -21,7 +21,7 @@ use windlass_core::requests::{
     ApiError, AuditEntry, AuditPage, BulkAct, BulkSpec, ClusterView, CreatedAccessToken, Enqueued, ErrorCode,
     HistoryPoint, JobPage, JobSearch, JobView, LeaseStatus, LengthView, NodeView, Overview, Published,
     QueueEvents, QueueView, Request, Response, ScheduleView, StateCounts, WorkRequest, WorkResponse,
-    WorkerView,
+    WorkerView, ops,
 };
 use windlass_core::schedule::{ScheduleSpec, When};
 use windlass_core::store::StoreStats;
@@ -233,8 +233,13 @@ impl World {
         if let Some(error) = &self.broken {
             return Err(error.clone());
         }
+        if let windlass_core::access::Target::Job(id, Some(queue)) = request.target()
+            && self.jobs.get(&id).is_none_or(|view| view.queue != *queue)
+        {
+            return Err(missing("job"));
+        }
         match request {
-            Request::Enqueue { queue, jobs } => {
+            Request::Enqueue(ops::Enqueue { queue, jobs }) => {
                 let taken = jobs.into_iter().map(|spec| {
                     let known = spec.id.filter(|id| self.jobs.contains_key(id));
                     let id = known.unwrap_or_else(|| self.enqueue(&queue, spec, now()));
@@ -242,16 +247,12 @@ impl World {
                 });
                 Ok(Response::Enqueued(taken.collect()))
             }
-            Request::JobOf { queue, id, act } => {
-                let is_there = self.jobs.get(&id).is_some_and(|view| view.queue == queue);
-                if is_there { self.call(act.on(id, None)) } else { Err(missing("job")) }
-            }
-            Request::GetJob { id } | Request::UpdateJob { id, .. } | Request::TerminateJob { id, .. } => {
-                self.job(id)
-            }
-            Request::FindJob { .. } => self.job(*self.jobs.keys().next().ok_or_else(|| missing("job"))?),
-            Request::SearchJobs(search) => self.list(&search),
-            Request::CancelJob { id } => {
+            Request::GetJob(ops::GetJob { id, .. })
+            | Request::UpdateJob(ops::UpdateJob { id, .. })
+            | Request::TerminateJob(ops::TerminateJob { id, .. }) => self.job(id),
+            Request::FindJob(_) => self.job(*self.jobs.keys().next().ok_or_else(|| missing("job"))?),
+            Request::SearchJobs(ops::SearchJobs { search }) => self.list(&search),
+            Request::CancelJob(ops::CancelJob { id, .. }) => {
                 let view = self.jobs.get_mut(&id).ok_or_else(|| missing("job"))?;
                 if view.state.is_final() {
                     return Err(ApiError::new(
@@ -267,7 +268,7 @@ impl World {
                 }
                 self.job(id)
             }
-            Request::RetryJob { id } => {
+            Request::RetryJob(ops::RetryJob { id, .. }) => {
                 let view = self.jobs.get_mut(&id).ok_or_else(|| missing("job"))?;
                 if matches!(view.state, JobState::Running | JobState::Succeeded) {
                     return Err(ApiError::new(ErrorCode::Conflict, format!("the job is {}", view.state)));
@@ -276,14 +277,14 @@ impl World {
                 view.ended_at = None;
                 self.job(id)
             }
-            Request::DeleteJob { id } => {
+            Request::DeleteJob(ops::DeleteJob { id, .. }) => {
                 if self.jobs.get(&id).ok_or_else(|| missing("job"))?.state == JobState::Running {
                     return Err(ApiError::new(ErrorCode::Conflict, "the job is running; cancel it first"));
                 }
                 self.jobs.remove(&id);
-                Ok(Response::Done { count: 1 })
+                Ok(Response::Done(ops::Done { count: 1 }))
             }
-            Request::WaitJob { id, .. } => {
+            Request::WaitJob(ops::WaitJob { id, .. }) => {
                 let view = self.jobs.get(&id).ok_or_else(|| missing("job"))?;
                 if view.state.is_final() {
                     self.job(id)
@@ -300,39 +301,39 @@ impl World {
 
     fn queue_call(&mut self, request: Request) -> Result<Response, ApiError> {
         match request {
-            Request::RetryDead { queue, kind } => {
+            Request::RetryDead(ops::RetryDead { queue, kind }) => {
                 let ids = self.dead(&queue, kind.as_deref());
                 for id in &ids {
                     self.jobs.get_mut(id).expect("listed").state = JobState::Ready;
                 }
-                Ok(Response::Done { count: ids.len() as u64 })
+                Ok(Response::Done(ops::Done { count: ids.len() as u64 }))
             }
-            Request::DeleteDead { queue, kind } => {
+            Request::DeleteDead(ops::DeleteDead { queue, kind }) => {
                 let ids = self.dead(&queue, kind.as_deref());
                 for id in &ids {
                     self.jobs.remove(id);
                 }
-                Ok(Response::Done { count: ids.len() as u64 })
+                Ok(Response::Done(ops::Done { count: ids.len() as u64 }))
             }
-            Request::DeleteQueue { queue, .. } => {
+            Request::DeleteQueue(ops::DeleteQueue { queue, .. }) => {
                 let before = self.jobs.len();
                 self.jobs.retain(|_, job| job.queue != queue);
-                Ok(Response::Done { count: (before - self.jobs.len()) as u64 })
+                Ok(Response::Done(ops::Done { count: (before - self.jobs.len()) as u64 }))
             }
-            Request::PauseQueue { queue } => {
+            Request::PauseQueue(ops::PauseQueue { queue }) => {
                 self.paused.insert(queue, now());
-                Ok(Response::Done { count: 1 })
+                Ok(Response::Done(ops::Done { count: 1 }))
             }
-            Request::ResumeQueue { queue } => {
+            Request::ResumeQueue(ops::ResumeQueue { queue }) => {
                 self.paused.remove(&queue);
-                Ok(Response::Done { count: 1 })
+                Ok(Response::Done(ops::Done { count: 1 }))
             }
-            Request::SetRetention { .. } => Ok(Response::Done { count: 1 }),
-            Request::CountDeletion { .. } => {
+            Request::SetRetention(_) => Ok(Response::Done(ops::Done { count: 1 })),
+            Request::CountDeletion(_) => {
                 Ok(Response::DeletionCount(windlass_core::requests::DeletionCount::default()))
             }
-            Request::GetRetention { .. } => Ok(Response::Retention(Box::default())),
-            change @ Request::ChangeRetention { .. } => {
+            Request::GetRetention(_) => Ok(Response::Retention(Box::default())),
+            change @ Request::ChangeRetention(_) => {
                 self.limited.push(change);
                 Ok(Response::Retention(Box::default()))
             }
@@ -342,26 +343,26 @@ impl World {
             }
             Request::Subscribe(_)
             | Request::AddTopics(_)
-            | Request::PutExchange { .. }
-            | Request::DeleteExchange { .. }
+            | Request::PutExchange(_)
+            | Request::DeleteExchange(_)
             | Request::BindQueue(_)
-            | Request::UnbindQueue(_) => Ok(Response::Done { count: 1 }),
-            Request::RouteMessage { .. } => Ok(Response::Bindings(exchanges().remove(0).bindings)),
+            | Request::UnbindQueue(_) => Ok(Response::Done(ops::Done { count: 1 })),
+            Request::RouteMessage(_) => Ok(Response::Bindings(exchanges().remove(0).bindings)),
             Request::ListExchanges => Ok(Response::Exchanges(exchanges())),
-            Request::SetQueueEvents { events, .. } => Ok(Response::QueueEvents(events)),
+            Request::SetQueueEvents(ops::SetQueueEvents { events, .. }) => Ok(Response::QueueEvents(events)),
             Request::ListOutboxes => Ok(outboxes()),
-            Request::GetQueueRouting { .. } => Ok(Response::QueueRouting(Box::default())),
-            Request::GetQueueLength { .. } | Request::SetQueueLength { .. } => {
+            Request::GetQueueRouting(_) => Ok(Response::QueueRouting(Box::default())),
+            Request::GetQueueLength(_) | Request::SetQueueLength(_) => {
                 Ok(Response::QueueLength(LengthView::default()))
             }
-            Request::GetQueueEvents { .. } => Ok(Response::QueueEvents(QueueEvents::default())),
-            limits @ (Request::SetQueueLimits { .. }
-            | Request::SetKindLimits { .. }
-            | Request::SetGroupLimits { .. }
-            | Request::Call(_)
-            | Request::SetGroupBy { .. }
-            | Request::GetQueueLimits { .. }
-            | Request::ListGroups { .. }) => {
+            Request::GetQueueEvents(_) => Ok(Response::QueueEvents(QueueEvents::default())),
+            limits @ (Request::SetQueueLimits(_)
+            | Request::SetKindLimits(_)
+            | Request::SetGroupLimits(_)
+            | Request::ChangeGroupLimits(_)
+            | Request::SetGroupBy(_)
+            | Request::GetQueueLimits(_)
+            | Request::ListGroups(_)) => {
                 self.limited.push(limits.clone());
                 Ok(limits_answer(limits))
             }
@@ -376,7 +377,7 @@ impl World {
             Ok(Response::Schedule(Box::new(view.clone())))
         };
         match request {
-            Request::PutSchedule(spec) => {
+            Request::PutSchedule(ops::PutSchedule { spec }) => {
                 if matches!(&spec.when, When::Cron(cron) if cron.split_whitespace().count() < 5) {
                     return Err(ApiError::new(
                         ErrorCode::Invalid,
@@ -388,19 +389,22 @@ impl World {
                 Ok(Response::Schedule(Box::new(view)))
             }
             Request::ListSchedules => Ok(Response::Schedules(self.schedules.values().cloned().collect())),
-            Request::GetSchedule { name } => change(&name, |_| {}),
-            Request::PauseSchedule { name } => change(&name, |view| view.paused = true),
-            Request::ResumeSchedule { name } => change(&name, |view| view.paused = false),
-            Request::ListFirings { name } => change(&name, |_| {})
+            Request::GetSchedule(ops::GetSchedule { name }) => change(&name, |_| {}),
+            Request::PauseSchedule(ops::PauseSchedule { name }) => change(&name, |view| view.paused = true),
+            Request::ResumeSchedule(ops::ResumeSchedule { name }) => {
+                change(&name, |view| view.paused = false)
+            }
+            Request::ListFirings(ops::ListFirings { name }) => change(&name, |_| {})
                 .map(|_| Response::Firings(windlass_core::requests::FiringList::default())),
-            Request::TriggerSchedule { name } | Request::TriggerScheduleFor { name, .. } => {
+            Request::TriggerSchedule(ops::TriggerSchedule { name })
+            | Request::TriggerScheduleFor(ops::TriggerScheduleFor { name, .. }) => {
                 let spec = self.schedules.get(&name).ok_or_else(|| missing("schedule"))?.spec.clone();
                 let id = self.enqueue(&spec.queue, spec.job, now());
                 Ok(Response::Enqueued(vec![Enqueued { id, duplicate: false }]))
             }
-            Request::DeleteSchedule { name } => {
+            Request::DeleteSchedule(ops::DeleteSchedule { name }) => {
                 self.schedules.remove(&name).ok_or_else(|| missing("schedule"))?;
-                Ok(Response::Done { count: 1 })
+                Ok(Response::Done(ops::Done { count: 1 }))
             }
             other => self.other_call(other),
         }
@@ -408,10 +412,11 @@ impl World {
 
     fn other_call(&mut self, request: Request) -> Result<Response, ApiError> {
         match request {
-            Request::StartBackup | Request::ReadBackup { .. } | Request::EndBackup { .. } => {
+            Request::StartBackup | Request::ReadBackup(_) | Request::EndBackup(_) => {
                 Ok(super::made::backup(&request))
             }
-            Request::CreateToken(spec) | Request::CreateClusterToken(spec) => {
+            Request::CreateToken(ops::CreateToken { spec })
+            | Request::CreateClusterToken(ops::CreateClusterToken { spec }) => {
                 Ok(Response::TokenMade(Box::new(CreatedAccessToken {
                     view: token_view(&spec.name, spec.role),
                     secret: "wl_x".to_owned(),
@@ -421,8 +426,10 @@ impl World {
             Request::ListTokens | Request::ListClusterTokens => {
                 Ok(Response::Tokens(self.tokens.iter().map(|(name, role)| token_view(name, *role)).collect()))
             }
-            Request::RevokeToken { token } => Ok(Response::Tokens(vec![token_view(&token, Role::Viewer)])),
-            Request::ListAudit { .. } => {
+            Request::RevokeToken(ops::RevokeToken { token }) => {
+                Ok(Response::Tokens(vec![token_view(&token, Role::Viewer)]))
+            }
+            Request::ListAudit(_) => {
                 let entry = AuditEntry {
                     seq: 1,
                     at: now(),
@@ -436,33 +443,33 @@ impl World {
                 };
                 Ok(Response::Audit(AuditPage { entries: vec![entry], next: None }))
             }
-            Request::StartBulk(spec) if spec.filter.is_empty() => {
+            Request::StartBulk(ops::StartBulk { spec }) if spec.filter.is_empty() => {
                 Err(ApiError::new(ErrorCode::Invalid, "an operation on many jobs needs a filter"))
             }
-            Request::StartBulk(spec) => {
+            Request::StartBulk(ops::StartBulk { spec }) => {
                 let view = bulk(spec.act, &spec.filter);
                 self.begun.push(spec);
                 Ok(Response::Bulk(Box::new(view)))
             }
             Request::ListBulks => Ok(Response::Bulks(vec![bulk(BulkAct::Delete, "state:dead")])),
-            Request::GetBulk { id: 1 } | Request::CancelBulk { id: 1 } => {
+            Request::GetBulk(ops::GetBulk { id: 1 }) | Request::CancelBulk(ops::CancelBulk { id: 1 }) => {
                 Ok(Response::Bulk(Box::new(bulk(BulkAct::Cancel, "kind:a"))))
             }
-            Request::GetBulk { id: 2 } => Ok(Response::Bulk(Box::new(counted()))),
+            Request::GetBulk(ops::GetBulk { id: 2 }) => Ok(Response::Bulk(Box::new(counted()))),
             Request::GetCluster => {
                 let view = self.cluster.clone().unwrap_or_else(alone);
                 Ok(Response::Cluster(Box::new(view)))
             }
-            Request::WaitJobs { .. } => Ok(Response::EndedJobs(Vec::new())),
+            Request::WaitJobs(_) => Ok(Response::EndedJobs(Vec::new())),
             Request::ListMaintenance | Request::ListOutboxDatabases => Ok(Response::Names(Vec::new())),
-            Request::SetMaintenance { .. } => Ok(Response::Done { count: 1 }),
-            Request::DrainNode { .. } if self.cluster.is_none() => {
+            Request::SetMaintenance(_) => Ok(Response::Done(ops::Done { count: 1 })),
+            Request::DrainNode(_) if self.cluster.is_none() => {
                 let text = "there is no other node to take over; stop the server instead";
                 Err(ApiError::new(ErrorCode::Conflict, text))
             }
-            Request::DrainNode { node, .. } => {
+            Request::DrainNode(ops::DrainNode { node, .. }) => {
                 self.drained.extend(node);
-                Ok(Response::Done { count: 1 })
+                Ok(Response::Done(ops::Done { count: 1 }))
             }
             other => workflows::respond(self, &other).unwrap_or_else(|| super::made::namespaces(other)),
         }

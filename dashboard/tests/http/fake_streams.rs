@@ -3,7 +3,7 @@
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{
-    IncarnationPage, PublishedMany, Request, Response, StreamConsumer, StreamPage, StreamView,
+    IncarnationPage, PublishedMany, Request, Response, StreamConsumer, StreamPage, StreamView, ops,
 };
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store};
@@ -21,19 +21,19 @@ pub(super) fn respond(request: &Request) -> Option<Response> {
             Response::PublishedMany(PublishedMany { routed: many.jobs.len() as u32, unrouted: 0 })
         }
         Request::ListStreams => Response::Streams(vec![view()]),
-        Request::GetStream { .. } | Request::PutStream { .. } | Request::PutStreamWith { .. } => {
+        Request::GetStream(_) | Request::PutStream(_) | Request::PutStreamWith(_) => {
             Response::Stream(Box::new(view()))
         }
         Request::ReadStream(_) => Response::StreamPage(page()),
-        Request::ReadIncarnation { .. } => {
+        Request::ReadIncarnation(_) => {
             Response::IncarnationPage(IncarnationPage { page: page(), incarnation: 1 })
         }
-        Request::SetStreamConsumer { .. } | Request::StorePosition { .. } => {
+        Request::SetStreamConsumer(_) | Request::StorePosition(_) => {
             Response::StreamConsumer(Box::new(consumer()))
         }
-        Request::DeleteStream { .. }
-        | Request::DeleteStreamConsumer { .. }
-        | Request::SubscribeToStream(_) => Response::Done { count: 1 },
+        Request::DeleteStream(_) | Request::DeleteStreamConsumer(_) | Request::SubscribeToStream(_) => {
+            Response::Done(ops::Done { count: 1 })
+        }
         _ => return None,
     })
 }

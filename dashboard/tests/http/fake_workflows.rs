@@ -6,7 +6,7 @@ use windlass_core::job::Payload;
 use windlass_core::requests::{
     ApiError, BatchAdded, BatchCounts, Edge, EdgeKind, ErrorCode, NodeResults, Request, Response, SignalSent,
     StepPage, StepState, StepView, WorkflowCounts, WorkflowNode, WorkflowNodeState, WorkflowPage,
-    WorkflowParent, WorkflowStarted, WorkflowState, WorkflowSummary, WorkflowView,
+    WorkflowParent, WorkflowStarted, WorkflowState, WorkflowSummary, WorkflowView, ops,
 };
 use windlass_core::time::Timestamp;
 
@@ -20,53 +20,56 @@ const START: Timestamp = Timestamp(1_780_000_000_000);
 pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Response, ApiError>> {
     let duplicate = world.workflow_requests.contains(request);
     let response = match request {
-        Request::GetWorkflow { workflow } if workflow == "missing" => {
+        Request::GetWorkflow(ops::GetWorkflow { workflow }) if workflow == "missing" => {
             return Some(Err(ApiError::new(ErrorCode::NotFound, "there is no such workflow")));
         }
         Request::CountWorkflows => {
             Response::WorkflowCounts(WorkflowCounts { dead: 1, ..WorkflowCounts::default() })
         }
-        Request::StartWorkflow(spec) | Request::StartWorkflowWith(spec, _) => {
+        Request::StartWorkflow(ops::StartWorkflow { spec })
+        | Request::StartWorkflowWith(ops::StartWorkflowWith { spec, options: _ }) => {
             let name = spec.name.clone().unwrap_or_else(|| ID.to_string());
             Response::WorkflowStarted(WorkflowStarted { id: ID, name, duplicate })
         }
-        Request::ListWorkflows(query) | Request::FindWorkflows { query, .. } => {
+        Request::ListWorkflows(ops::ListWorkflows { query })
+        | Request::FindWorkflows(ops::FindWorkflows { query, .. }) => {
             let matches = query.state.is_none_or(|state| state == WorkflowState::Dead);
             Response::Workflows(WorkflowPage {
                 workflows: matches.then(summary).into_iter().collect(),
                 next: None,
             })
         }
-        Request::GetWorkflow { .. }
-        | Request::WaitWorkflow { .. }
-        | Request::CancelWorkflow { .. }
-        | Request::TerminateWorkflow { .. } => Response::Workflow(Box::new(view())),
-        Request::RetryWorkflow { .. }
-        | Request::DeleteWorkflow { .. }
-        | Request::MeasureWorkflow { .. }
-        | Request::CloseBatch(_) => Response::Done { count: 2 },
-        Request::ListResults { .. } => Response::NodeResults(NodeResults {
+        Request::GetWorkflow(_)
+        | Request::WaitWorkflow(_)
+        | Request::CancelWorkflow(_)
+        | Request::TerminateWorkflow(_) => Response::Workflow(Box::new(view())),
+        Request::RetryWorkflow(_)
+        | Request::DeleteWorkflow(_)
+        | Request::MeasureWorkflow(_)
+        | Request::CloseBatch(_) => Response::Done(ops::Done { count: 2 }),
+        Request::ListResults(_) => Response::NodeResults(NodeResults {
             results: vec![Some(value()), None],
             next: Some("2&".to_owned()),
         }),
-        Request::AddToBatch(addition) | Request::AddToBatchAt { addition, .. } => {
+        Request::AddToBatch(ops::AddToBatch { addition })
+        | Request::AddToBatchAt(ops::AddToBatchAt { addition, .. }) => {
             Response::BatchAdded(BatchAdded { total: addition.jobs.len() as u64, duplicate })
         }
-        Request::ListSteps { .. } => Response::Steps(StepPage {
+        Request::ListSteps(_) => Response::Steps(StepPage {
             steps: StepState::ALL.map(step).to_vec(),
             next: Some("a&b".to_owned()),
         }),
-        Request::SaveStep { .. }
-        | Request::SaveAndForget { .. }
-        | Request::WakeOnCancel { .. }
-        | Request::ResetStep { .. } => Response::Done { count: 1 },
-        Request::AwaitSignal { .. } | Request::AwaitFirst { .. } => {
+        Request::SaveStep(_)
+        | Request::SaveAndForget(_)
+        | Request::WakeOnCancel(_)
+        | Request::ResetStep(_) => Response::Done(ops::Done { count: 1 }),
+        Request::AwaitSignal(_) | Request::AwaitFirst(_) => {
             Response::Step(Box::new(step(StepState::Suspended)))
         }
-        Request::SignalJob { .. } | Request::AppendSignal { .. } | Request::SignalNode { .. } => {
+        Request::SignalJob(_) | Request::AppendSignal(_) | Request::SignalNode(_) => {
             Response::SignalSent(SignalSent { duplicate })
         }
-        Request::GetStream { stream } if ["none", HOSTILE].contains(&stream.as_str()) => {
+        Request::GetStream(ops::GetStream { stream }) if ["none", HOSTILE].contains(&stream.as_str()) => {
             return Some(Err(ApiError::new(ErrorCode::NotFound, "there is no such stream")));
         }
         other => super::streams::respond(other)?,

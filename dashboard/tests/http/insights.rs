@@ -8,7 +8,7 @@ use windlass_core::job::JobState;
 use windlass_core::requests::{
     Alert, AlertCode, Annotation, ApiError, ConnectionView, ErrorCode, FailureId, FailureList, FailureQuery,
     FailureView, JobSummary, JobView, KindSeries, Percentiles, QueueStatus, QueueTrend, Request, Response,
-    ScanProgress, SeriesPoint, SeriesView, SummaryQuery,
+    ScanProgress, SeriesPoint, SeriesView, SummaryQuery, ops,
 };
 use windlass_core::time::Timestamp;
 
@@ -29,7 +29,7 @@ pub(crate) fn failure_id() -> FailureId {
 pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Response, ApiError>> {
     let missing = || ApiError::new(ErrorCode::NotFound, "there is no such thing");
     Some(match request {
-        Request::GetQueue { queue } => {
+        Request::GetQueue(ops::GetQueue { queue }) => {
             let view = world.queues().into_iter().find(|view| view.name == *queue).ok_or_else(missing);
             view.map(|queue| {
                 Response::Queue(Box::new(QueueStatus { queue, waits_because: None, growth_per_minute: None }))
@@ -40,43 +40,14 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
             list if query.id.is_some() && list.failures.is_empty() => Err(missing()),
             list => Ok(Response::Failures(Box::new(list))),
         },
-        Request::PurgeQueue { .. } => Ok(Response::Done { count: 0 }),
+        Request::PurgeQueue(_) => Ok(Response::Done(ops::Done { count: 0 })),
         Request::GetSeries(_) => Ok(Response::Series(Box::new(series(world)))),
-        Request::GetQueueSettings { .. } | Request::ChangeQueueSettings { .. } => Ok(super::made::settings()),
-        Request::Call(call) if call.operation().name() == "queue.groups.change" => return None,
-        Request::Call(call) => Ok(Response::of_call(match call.operation().name() {
-            "dead_letter.return" => serde_json::json!({"count": 0, "queues": {}, "skipped": {}}),
-            "step.reset.failures" => serde_json::json!({"count": 0, "next": null}),
-            "step.wait.any" | "step.wait.check" => serde_json::json!({"ended": []}),
-            "worker.limit" | "step.late" => serde_json::json!({"count": 1}),
-            "queue.demand" => serde_json::json!({"demand": 1}),
-            "queue.declare" => serde_json::json!({"may_work": true, "declarations": [
-                {"subject": "the limit of the queue default", "outcome": "stored"}
-            ]}),
-            "job.follow" => {
-                let events = serde_json::json!([{"type": "output", "offset": 1, "value": "a"}]);
-                serde_json::json!({"jobs": [
-                    {"index": 0, "queue": "default", "events": events, "offset": 1, "seen": 0, "more": false}
-                ]})
-            }
-            "alert.status" => {
-                let alerts = world
-                    .problems
-                    .iter()
-                    .map(|text| Alert::new(AlertCode::Server, text.clone()).keyed("store"));
-                serde_json::json!({"alerts": Vec::from_iter(alerts), "complete": true, "rules": {"silences": {}, "queues": {}}})
-            }
-            "schedule.runs" => serde_json::json!({"runs": []}),
-            "schedule.runs.last" => serde_json::json!({"runs": {}, "open": {}}),
-            "clock.accept" => serde_json::json!(windlass_core::requests::calls::HeldData::default()),
-            "time.get" => serde_json::json!({"now_ms": 1}),
-            _ => serde_json::json!({}),
-        })),
-        Request::GetQueueDefaults | Request::ChangeQueueDefaults { .. } => {
+        Request::GetQueueSettings(_) | Request::ChangeQueueSettings(_) => Ok(super::made::settings()),
+        Request::GetQueueDefaults | Request::ChangeQueueDefaults(_) => {
             Ok(Response::QueueDefaults(Box::default()))
         }
         Request::GetUsage => Ok(Response::Usage(Box::default())),
-        Request::AddAnnotation { .. } => Ok(Response::Done { count: 1 }),
+        Request::AddAnnotation(_) => Ok(Response::Done(ops::Done { count: 1 })),
         Request::ListAlerts => {
             let alerts = world.problems.iter().map(|text| Alert::new(AlertCode::Server, text.clone()));
             Ok(Response::Alerts(alerts.collect()))
@@ -89,7 +60,7 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
             connected_at: Timestamp(now().0 / MINUTE_MS * MINUTE_MS),
             worker: false,
         }])),
-        _ => return None,
+        other => Ok(Response::Json(json_result(world, other)?.to_string())),
     })
 }
 
@@ -171,4 +142,37 @@ fn series(world: &World) -> SeriesView {
         }],
         ..empty
     }
+}
+
+fn json_result(world: &World, request: &Request) -> Option<serde_json::Value> {
+    Some(match windlass_core::access::Operation::of(request).name() {
+        "dead_letter.return" => serde_json::json!({"count": 0, "queues": {}, "skipped": {}}),
+        "step.reset.failures" => serde_json::json!({"count": 0, "next": null}),
+        "step.wait.any" | "step.wait.check" => serde_json::json!({"ended": []}),
+        "worker.limit" | "step.late" => serde_json::json!({"count": 1}),
+        "queue.demand" => serde_json::json!({"demand": 1}),
+        "queue.declare" => serde_json::json!({"may_work": true, "declarations": [
+            {"subject": "the limit of the queue default", "outcome": "stored"}
+        ]}),
+        "job.follow" => {
+            let events = serde_json::json!([{"type": "output", "offset": 1, "value": "a"}]);
+            serde_json::json!({"jobs": [
+                {"index": 0, "queue": "default", "events": events, "offset": 1, "seen": 0, "more": false}
+            ]})
+        }
+        "alert.status" => {
+            let alerts =
+                world.problems.iter().map(|text| Alert::new(AlertCode::Server, text.clone()).keyed("store"));
+            serde_json::json!({"alerts": Vec::from_iter(alerts), "complete": true, "rules": {"silences": {}, "queues": {}}})
+        }
+        "schedule.runs" => serde_json::json!({"runs": []}),
+        "schedule.runs.last" => serde_json::json!({"runs": {}, "open": {}}),
+        "clock.accept" => serde_json::json!(windlass_core::requests::ops::HeldData::default()),
+        "time.get" => serde_json::json!({"now_ms": 1}),
+        "step.save.options" | "job.delay.explain" | "worker.stopping" | "worker.blocked"
+        | "job.signal.options" | "job.output.emit" | "alert.silence" | "queue.alerts.set" | "alert.test" => {
+            serde_json::json!({})
+        }
+        _ => return None,
+    })
 }

@@ -10,7 +10,7 @@ use windlass_core::requests::{
     AccessTokenView, ApiError, AttemptView, BackupPart, BackupView, BindingView, BulkAct, BulkState,
     BulkView, ClusterNode, ClusterView, ErrorCode, ExchangeKind, ExchangeView, FetchJobs, Fetched,
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, MoveView, NamespaceChange, NamespaceView,
-    NodeState, OutboxView, QueueLimits, QueueLimitsView, Request, Response, ShardView, StartRate,
+    NodeState, OutboxView, QueueLimits, QueueLimitsView, Request, Response, ShardView, StartRate, ops,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, Token};
@@ -235,17 +235,19 @@ pub(crate) fn limits_answer(request: Request) -> Response {
     let own =
         QueueLimits { at_once: Some(5), rate: Some(StartRate { starts: 100, per_ms: 60_000, burst: None }) };
     match request {
-        Request::SetQueueLimits { limits, .. } => queue_limits(limits),
-        Request::GetQueueLimits { .. } => queue_limits(own),
-        Request::SetGroupLimits { groups, limits, .. } => {
+        Request::SetQueueLimits(ops::SetQueueLimits { limits, .. }) => queue_limits(limits),
+        Request::GetQueueLimits(_) => queue_limits(own),
+        Request::SetGroupLimits(ops::SetGroupLimits { groups, limits, .. }) => {
             Response::Groups(GroupsView { limits: vec![GroupLimitsView { groups, limits }], ..groups_view() })
         }
-        Request::Call(_) => Response::of_call(serde_json::json!({})),
-        Request::SetKindLimits { kind, limits, .. } => {
+        Request::ChangeGroupLimits(_) => ops::Accepted {}.into(),
+        Request::SetKindLimits(ops::SetKindLimits { kind, limits, .. }) => {
             let kinds = vec![KindView { kind, limits, running: 1, next_start_at: None }];
             Response::Groups(GroupsView { kinds, ..groups_view() })
         }
-        Request::SetGroupBy { path, .. } => Response::Groups(GroupsView { group_by: path, ..groups_view() }),
+        Request::SetGroupBy(ops::SetGroupBy { path, .. }) => {
+            Response::Groups(GroupsView { group_by: path, ..groups_view() })
+        }
         _ => Response::Groups(groups_view()),
     }
 }
@@ -330,9 +332,9 @@ pub(crate) fn backup(request: &Request) -> Response {
     let part = |data: &[u8], is_last| Response::BackupPart(BackupPart::new(data.to_vec(), is_last));
     match request {
         Request::StartBackup => Response::Backup(BackupView::default()),
-        Request::ReadBackup { offset: 0, .. } => part(b"one", false),
-        Request::ReadBackup { offset: 3, .. } => part(b"two", true),
-        _ => Response::Done { count: 1 },
+        Request::ReadBackup(ops::ReadBackup { offset: 0, .. }) => part(b"one", false),
+        Request::ReadBackup(ops::ReadBackup { offset: 3, .. }) => part(b"two", true),
+        _ => Response::Done(ops::Done { count: 1 }),
     }
 }
 
@@ -357,10 +359,16 @@ pub(crate) fn namespaces(request: Request) -> Result<Response, ApiError> {
             (damaged.error, damaged.database) = (Some(HOSTILE.to_owned()), Some("eu2".to_owned()));
             Ok(Response::Namespaces(vec![view("default"), damaged, shop]))
         }
-        Request::CreateNamespace { name, change } if name.as_str() != "shop" => changed(name, change),
-        Request::ChangeNamespace { name, change } if name.as_str() == "shop" => changed(name, change),
-        Request::DeleteNamespace { force: true, .. } => Ok(Response::Done { count: 1 }),
-        Request::DeleteNamespace { .. } => Err(ApiError::new(ErrorCode::Conflict, "the namespace has jobs")),
+        Request::CreateNamespace(ops::CreateNamespace { name, change }) if name.as_str() != "shop" => {
+            changed(name, change)
+        }
+        Request::ChangeNamespace(ops::ChangeNamespace { name, change }) if name.as_str() == "shop" => {
+            changed(name, change)
+        }
+        Request::DeleteNamespace(ops::DeleteNamespace { force: true, .. }) => {
+            Ok(Response::Done(ops::Done { count: 1 }))
+        }
+        Request::DeleteNamespace(_) => Err(ApiError::new(ErrorCode::Conflict, "the namespace has jobs")),
         other => Err(ApiError::new(ErrorCode::Unsupported, format!("{other:?}"))),
     }
 }

@@ -5,7 +5,7 @@ use actix_web::test::TestRequest;
 use windlass_core::id::{JobId, WorkflowId};
 use windlass_core::job::{JobState, Membership, Payload, STEPS};
 use windlass_core::limits;
-use windlass_core::requests::{NodeRef, Request};
+use windlass_core::requests::{NodeRef, Request, ops};
 use windlass_dashboard::Options;
 
 use crate::fake::Fake;
@@ -58,7 +58,9 @@ async fn addition_of_ten_thousand_jobs_is_passed_on_with_its_key() {
         site.ask(with_key("/api/v1/workflows/news:1/nodes/100%25%20m%C3%A4ils/jobs", "k-1", &jobs)).await
     };
     assert_eq!(add(limits::BATCH_JOBS_MAX).await.json()["total"], limits::BATCH_JOBS_MAX);
-    let Request::AddToBatch(addition) = last_request(&fake) else { panic!("not an addition") };
+    let Request::AddToBatch(ops::AddToBatch { addition }) = last_request(&fake) else {
+        panic!("not an addition")
+    };
     assert_eq!(addition.to, NodeRef { workflow: "news:1".to_owned(), node: "100% mäils".to_owned() });
     assert_eq!(addition.key.as_deref(), Some("k-1"));
     assert_eq!(add(limits::BATCH_JOBS_MAX + 1).await.status, StatusCode::UNPROCESSABLE_ENTITY);
@@ -73,7 +75,9 @@ async fn step_is_saved_with_its_decoded_name_and_the_largest_value() {
         let save = TestRequest::put().uri(&format!("{JOB}/steps/a%2Fb%252F+c"));
         let reply = site.ask(save.set_payload(format!(r#"{{"lease":"{LEASE}"{field}}}"#))).await;
         assert_eq!(reply.text, r#"{"count":1}"#);
-        let Request::SaveStep { lease, name, value } = last_request(&fake) else { panic!("not a step") };
+        let Request::SaveStep(ops::SaveStep { lease, name, value }) = last_request(&fake) else {
+            panic!("not a step")
+        };
         assert_eq!((lease.queue.as_str(), lease.token.delivery, &*name), ("mail", 4, "a/b%2F+c"));
         assert!(value.data == expected);
     }
@@ -86,7 +90,9 @@ async fn body_of_a_signal_is_its_exact_value_and_an_empty_body_is_null() {
     let uri = format!("{JOB}/signals/go?queue=mail");
     for (body, expected) in [("\u{feff}[1.10]\n", "[1.10]"), ("", "null"), (" \n", "null")] {
         assert_eq!(site.post(&uri, body).await.status, StatusCode::OK);
-        let Request::SignalJob { queue, value, .. } = last_request(&fake) else { panic!("not a signal") };
+        let Request::SignalJob(ops::SignalJob { queue, value, .. }) = last_request(&fake) else {
+            panic!("not a signal")
+        };
         assert_eq!((queue.unwrap().as_str(), value), ("mail", Payload::json(expected)));
     }
     assert_eq!(site.post(&uri, "yes").await.status, StatusCode::BAD_REQUEST);
@@ -146,7 +152,7 @@ async fn cancelling_a_workflow_needs_confirmation_and_a_read_only_node_offers_no
     assert!(site.form("/do", &cancel[..3]).await.text.contains("Cancel the workflow order-42?"));
     assert!(fake.world.lock().unwrap().workflow_requests.is_empty());
     assert_eq!(site.form("/do", &cancel).await.status, StatusCode::SEE_OTHER);
-    assert_eq!(last_request(&fake), Request::CancelWorkflow { workflow: "w".to_owned() });
+    assert_eq!(last_request(&fake), Request::from(ops::CancelWorkflow { workflow: "w".to_owned() }));
     let read_only = crate::site(fake, Options { read_only: true, ..Options::default() }).await;
     for page in ["/workflows/order-42", &job] {
         assert!(site.page(page).await.text.contains("method=\"post\""), "{page}");

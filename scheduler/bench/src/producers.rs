@@ -11,7 +11,7 @@ use indicatif::ProgressBar;
 use tokio::task::JoinSet;
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::job::{JobSpec, Payload, RunAt};
-use windlass_protocol::requests::{ErrorCode, Request, Response};
+use windlass_protocol::requests::{ErrorCode, Request, Response, ops};
 use windlass_protocol::time::Timestamp;
 use windlass_worker::{Client, Error};
 
@@ -234,7 +234,7 @@ impl RequestLoop {
         loop {
             let queue = self.load.queues[turn].clone();
             let jobs = self.specs(first, count, sent_at);
-            let error = match self.client.call(Request::Enqueue { queue, jobs }).await {
+            let error = match self.client.call(Request::from(ops::Enqueue { queue, jobs })).await {
                 Ok(Response::Enqueued(entries)) if entries.len() as u64 == count => return Ok(()),
                 Ok(other) => return Err(unexpected(&other)),
                 Err(error) => error,

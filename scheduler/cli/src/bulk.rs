@@ -7,7 +7,9 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::filter::Filter;
-use windlass_core::requests::{BulkAct, BulkSpec, BulkState, BulkView, JobSummary, Request, SummaryQuery};
+use windlass_core::requests::{
+    BulkAct, BulkSpec, BulkState, BulkView, JobSummary, Request, SummaryQuery, ops,
+};
 
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
@@ -105,8 +107,10 @@ pub fn run(args: BulkArgs, out: Output) -> Result<(), CliError> {
             }
             BulkVerb::Return(args) => dead_letters::run(&server, args, out).await,
             BulkVerb::List => server.show(Request::ListBulks, out, |views: Vec<_>| list(&views, out)).await,
-            BulkVerb::Show(args) => show_one(&server, Request::GetBulk { id: args.id }, out).await,
-            BulkVerb::Stop(args) => show_one(&server, Request::CancelBulk { id: args.id }, out).await,
+            BulkVerb::Show(args) => show_one(&server, Request::from(ops::GetBulk { id: args.id }), out).await,
+            BulkVerb::Stop(args) => {
+                show_one(&server, Request::from(ops::CancelBulk { id: args.id }), out).await
+            }
         }
     })
 }
@@ -145,8 +149,12 @@ pub(super) async fn act(
     }
     let mut confirmed = 0;
     if args.dry_run || asks {
-        let counted =
-            wait_until_finished(server, server.get(Request::StartBulk(spec.clone())).await?, out).await?;
+        let counted = wait_until_finished(
+            server,
+            server.get(Request::from(ops::StartBulk { spec: spec.clone() })).await?,
+            out,
+        )
+        .await?;
         if args.dry_run || counted.state != BulkState::Done {
             return print_outcome(&counted, out);
         }
@@ -166,7 +174,8 @@ pub(super) async fn act(
     if args.reset_failure {
         super::job::steps::reset_failures(server, spec.filter.clone(), out).await?;
     }
-    let started: Box<BulkView> = server.get(Request::StartBulk(BulkSpec { dry_run: false, ..spec })).await?;
+    let started: Box<BulkView> =
+        server.get(Request::from(ops::StartBulk { spec: BulkSpec { dry_run: false, ..spec } })).await?;
     if args.detach {
         return show(&started, out);
     }
@@ -218,7 +227,7 @@ async fn wait_until_finished(
             last_printed = now;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        view = server.get(Request::GetBulk { id: view.id }).await?;
+        view = server.get(Request::from(ops::GetBulk { id: view.id })).await?;
     }
     Ok(view)
 }

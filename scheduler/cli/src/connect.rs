@@ -11,7 +11,7 @@ use windlass_core::access::AccessTokenText;
 use windlass_core::access::Operation;
 use windlass_core::id::JobId;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::calls::Callable;
+use windlass_core::requests::ops::Call;
 use windlass_core::requests::{ErrorCode, Request, Response};
 use windlass_core::text;
 use windlass_core::time::millis;
@@ -252,12 +252,6 @@ impl Server {
         self.call(request).await?.try_into().map_err(|other| unexpected(&other))
     }
 
-    /// Sends a call, and returns its result.
-    pub async fn invoke<C: Callable>(&self, call: C) -> Result<C::Output, CliError> {
-        let response = self.call(call.into_request()).await?;
-        response.output().ok_or_else(|| unexpected(&response))
-    }
-
     /// Sends a request and prints the response, as JSON with `--json` and otherwise by calling `print`.
     ///
     /// # Errors
@@ -283,7 +277,12 @@ impl Server {
     ///
     /// # Errors
     /// Fails if the server returns an error or cannot be reached.
-    pub async fn call(&self, request: Request) -> Result<Response, CliError> {
+    pub async fn call<C: Call>(&self, call: C) -> Result<C::Output, CliError> {
+        let response = self.send(call.into()).await?;
+        response.output().map_err(|error| translate(&self.address, &Error::Server(error)))
+    }
+
+    async fn send(&self, request: Request) -> Result<Response, CliError> {
         let begun = Instant::now();
         loop {
             let error = match self.send_once(request.clone()).await {
@@ -327,10 +326,7 @@ fn retry_delay(request: &Request, error: &Error) -> Option<Duration> {
         ErrorCode::Busy | ErrorCode::StoreFull => {
             matches!(
                 request,
-                Request::Enqueue { .. }
-                    | Request::Publish(_)
-                    | Request::StartWorkflow(_)
-                    | Request::SignalJob { .. }
+                Request::Enqueue(_) | Request::Publish(_) | Request::StartWorkflow(_) | Request::SignalJob(_)
             ) || Operation::of(request) == Operation::SendSignal
         }
         _ => false,

@@ -21,7 +21,7 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
 use windlass_core::limits;
-use windlass_core::requests::{JobAct, JobPage, JobQuery, JobSearch, JobView, Request};
+use windlass_core::requests::{JobAct, JobPage, JobQuery, JobSearch, JobView, Request, ops};
 
 pub use self::rows::payloads_of_rows;
 use super::connect::{ClientCommand, Server, block_on};
@@ -164,7 +164,13 @@ pub fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
                 cancel(&connecting.await?, args, |id, queue| JobAct::Cancel.on(id, queue), out).await
             }
             JobVerb::Terminate(args) => {
-                cancel(&connecting.await?, args, |id, queue| Request::TerminateJob { id, queue }, out).await
+                cancel(
+                    &connecting.await?,
+                    args,
+                    |id, queue| Request::TerminateJob(ops::TerminateJob { id, queue }),
+                    out,
+                )
+                .await
             }
             JobVerb::Retry(args) => actions::retry(&connecting.await?, args, out).await,
             JobVerb::Delete(args) => actions::delete(&connecting.await?, args, out).await,
@@ -205,10 +211,10 @@ async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliErr
         Filter::parse(&terms).map_err(|e| CliError::usage(format!("invalid filter: {e}\n  {terms}")))?;
     let mut request = if filter.is_empty() {
         // Without a filter, use `ListJobs`, which all server versions support.
-        Request::ListJobs(JobQuery { cursor, ..fields })
+        Request::from(ops::ListJobs { query: JobQuery { cursor, ..fields } })
     } else {
         let filter = Filter::of_query(&fields).and(filter).to_string();
-        Request::SearchJobs(JobSearch { filter, cursor, limit: Some(limit) })
+        Request::from(ops::SearchJobs { search: JobSearch { filter, cursor, limit: Some(limit) } })
     };
     let (mut shown, mut scanned) = (0, 0);
     loop {
@@ -232,8 +238,8 @@ async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliErr
             }
             break;
         }
-        if let Request::ListJobs(JobQuery { cursor, .. }) | Request::SearchJobs(JobSearch { cursor, .. }) =
-            &mut request
+        if let Request::ListJobs(ops::ListJobs { query: JobQuery { cursor, .. } })
+        | Request::SearchJobs(ops::SearchJobs { search: JobSearch { cursor, .. } }) = &mut request
         {
             *cursor = Some(next);
         }

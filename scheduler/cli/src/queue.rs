@@ -11,7 +11,7 @@ use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    ApiError, ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, Usage,
+    ApiError, ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, Usage, ops,
 };
 
 use self::limits::LimitsArgs;
@@ -124,10 +124,24 @@ pub fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
             QueueVerb::List { sort } => list(&server, sort, out).await,
             QueueVerb::Get(args) => status::run(&server, args, out).await,
             QueueVerb::Pause(NameArgs { names }) => {
-                send_to_each(&server, names, |queue| Request::PauseQueue { queue }, "paused", out).await
+                send_to_each(
+                    &server,
+                    names,
+                    |queue| Request::PauseQueue(ops::PauseQueue { queue }),
+                    "paused",
+                    out,
+                )
+                .await
             }
             QueueVerb::Resume(NameArgs { names }) => {
-                send_to_each(&server, names, |queue| Request::ResumeQueue { queue }, "resumed", out).await
+                send_to_each(
+                    &server,
+                    names,
+                    |queue| Request::ResumeQueue(ops::ResumeQueue { queue }),
+                    "resumed",
+                    out,
+                )
+                .await
             }
             QueueVerb::Purge(args) => purge::run(&server, args, out).await,
             QueueVerb::Delete(args) => delete(&server, &args, out).await,
@@ -143,9 +157,9 @@ async fn events(server: &Server, args: EventsArgs, out: Output) -> Result<(), Cl
     let EventsArgs { name: queue, states, off } = args;
     let request = if off || !states.is_empty() {
         let events = QueueEvents { states: states.into_iter().collect() };
-        Request::SetQueueEvents { queue: queue.clone(), events }
+        Request::from(ops::SetQueueEvents { queue: queue.clone(), events })
     } else {
-        Request::GetQueueEvents { queue: queue.clone() }
+        Request::from(ops::GetQueueEvents { queue: queue.clone() })
     };
     let print = |events: QueueEvents| {
         let states: Vec<_> = events.states.iter().map(|state| state.name()).collect();
@@ -171,7 +185,9 @@ async fn delete_one(
     args: &DeleteArgs,
     out: Output,
 ) -> Result<(), CliError> {
-    let request = |if_empty| Request::DeleteQueue { queue: queue.clone(), if_empty, running: args.running };
+    let request = |if_empty| {
+        Request::DeleteQueue(ops::DeleteQueue { queue: queue.clone(), if_empty, running: args.running })
+    };
     let counted = if args.yes { None } else { deletion::count_for(server, &request(false)).await? };
     // The server takes a queue for empty if only the default retention keeps its jobs.
     let attempt = match counted.filter(|it| it.stored > 0 && it.stored == it.jobs() && it.workflows == 0) {
@@ -198,9 +214,9 @@ async fn delete_one(
     };
     match deleted.map_err(|e| e.about(format!("queue {queue}")))? {
         response if out.json => out.json_value(&response),
-        Response::Done { count: 0 } => out.line(format!("queue {queue} deleted")),
-        Response::Done { count: 1 } => out.line(format!("queue {queue} deleted, with 1 job")),
-        Response::Done { count: jobs } => {
+        Response::Done(ops::Done { count: 0 }) => out.line(format!("queue {queue} deleted")),
+        Response::Done(ops::Done { count: 1 }) => out.line(format!("queue {queue} deleted, with 1 job")),
+        Response::Done(ops::Done { count: jobs }) => {
             out.line(format!("queue {queue} deleted, with {} jobs", count(jobs)))
         }
         other => Err(unexpected(&other)),

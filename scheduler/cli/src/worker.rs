@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::id::QueueName;
-use windlass_core::requests::calls::LimitWorker;
+use windlass_core::requests::ops::LimitWorker;
 use windlass_core::requests::{ConnectionView, Request, WorkerView};
 use windlass_core::text;
 
@@ -146,7 +146,7 @@ pub fn run(args: WorkerArgs, hidden: Vec<OsString>, out: Output) -> Result<(), C
 fn limit(client: &ClientArgs, chosen: Chosen, concurrency: Option<u32>, out: Output) -> Result<(), CliError> {
     connect::block_on(async {
         let changed =
-            Server::connect(client).await?.invoke(LimitWorker::new(chosen.worker, concurrency)).await?;
+            Server::connect(client).await?.call(LimitWorker::new(chosen.worker, concurrency)).await?;
         if out.json {
             return out.json_value(&serde_json::json!(changed));
         }

@@ -11,7 +11,7 @@ use clap::Subcommand;
 use windlass_core::limits;
 use windlass_core::requests::{
     NodeRef, NodeResults, PayloadJson, Request, Response, SignalSent, WorkflowPage, WorkflowQuery,
-    WorkflowState, WorkflowView,
+    WorkflowState, WorkflowView, ops,
 };
 
 use super::connect::{ClientCommand, Server, block_on, unexpected};
@@ -155,10 +155,22 @@ pub fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
             WorkflowVerb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
             WorkflowVerb::Results(args) => results(&connecting.await?, args, out).await,
             WorkflowVerb::Cancel(args) => {
-                each(&connecting.await?, args, |workflow| Request::CancelWorkflow { workflow }, out).await
+                each(
+                    &connecting.await?,
+                    args,
+                    |workflow| Request::CancelWorkflow(ops::CancelWorkflow { workflow }),
+                    out,
+                )
+                .await
             }
             WorkflowVerb::Terminate(args) => {
-                each(&connecting.await?, args, |workflow| Request::TerminateWorkflow { workflow }, out).await
+                each(
+                    &connecting.await?,
+                    args,
+                    |workflow| Request::TerminateWorkflow(ops::TerminateWorkflow { workflow }),
+                    out,
+                )
+                .await
             }
             WorkflowVerb::Signal(SignalArgs { workflow, node, name, payload }) => {
                 let (node, value) = (NodeRef { workflow, node }, value::json_payload(&payload)?);
@@ -166,10 +178,16 @@ pub fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
                     true => out.line("the node already has this signal; its first value stays"),
                     false => out.line("signalled"),
                 };
-                connecting.await?.show(Request::SignalNode { node, name, value }, out, print).await
+                connecting.await?.show(Request::from(ops::SignalNode { node, name, value }), out, print).await
             }
             WorkflowVerb::Retry(args) => {
-                each(&connecting.await?, args, |workflow| Request::RetryWorkflow { workflow }, out).await
+                each(
+                    &connecting.await?,
+                    args,
+                    |workflow| Request::RetryWorkflow(ops::RetryWorkflow { workflow }),
+                    out,
+                )
+                .await
             }
         }
     })
@@ -179,10 +197,10 @@ async fn get(server: &Server, GetArgs { name, all }: GetArgs, out: Output) -> Re
     // If the workflow does not exist, the next request reports that.
     let size = match out.json {
         true => None,
-        false => server.get(Request::MeasureWorkflow { workflow: name.clone() }).await.ok(),
+        false => server.get(Request::from(ops::MeasureWorkflow { workflow: name.clone() })).await.ok(),
     };
     let print = |workflow: Box<WorkflowView>| show::workflow(&workflow, size, all, out);
-    server.show(Request::GetWorkflow { workflow: name }, out, print).await
+    server.show(Request::from(ops::GetWorkflow { workflow: name }), out, print).await
 }
 
 async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliError> {
@@ -191,8 +209,8 @@ async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliErr
     loop {
         let query = WorkflowQuery { state, cursor, limit: Some(limit) };
         let request = match name.clone() {
-            Some(name) => Request::FindWorkflows { name, query },
-            None => Request::ListWorkflows(query),
+            Some(name) => Request::from(ops::FindWorkflows { name, query }),
+            None => Request::from(ops::ListWorkflows { query }),
         };
         let page: WorkflowPage = server.get(request).await?;
         if out.json {
@@ -223,7 +241,7 @@ async fn results(server: &Server, args: ResultsArgs, out: Output) -> Result<(), 
     let (node, mut cursor) = (NodeRef { workflow: args.name, node: args.node }, None);
     loop {
         let page: NodeResults =
-            server.get(Request::ListResults { node: node.clone(), cursor, limit: None }).await?;
+            server.get(Request::from(ops::ListResults { node: node.clone(), cursor, limit: None })).await?;
         if out.json {
             out.json_value(&page)?;
         } else {
@@ -256,7 +274,9 @@ async fn each(
                 out.line(format!("{name} is being cancelled"))
             }
             Ok(Response::Workflow(workflow)) => out.line(format!("{name} {}", workflow.state.name())),
-            Ok(Response::Done { count }) => out.line(format!("{name}: {} retried", output::jobs(count))),
+            Ok(Response::Done(ops::Done { count })) => {
+                out.line(format!("{name}: {} retried", output::jobs(count)))
+            }
             Ok(other) => Err(unexpected(&other)),
             Err(error) => Err(error.about(format!("workflow {name}"))),
         });

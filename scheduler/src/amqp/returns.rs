@@ -9,7 +9,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::amqp::values_of;
 use windlass_core::job::{Job, JobOptions, JobState, dead_letter};
 use windlass_core::queue::{Length, Origin, read};
-use windlass_core::requests::calls::{ReturnDeadLetters, ReturnedLetters};
+use windlass_core::requests::ops::{ReturnDeadLetters, ReturnedLetters};
 use windlass_core::requests::{ApiError, JobQuery, JobView, ROUTING_KEY_BYTES_MAX};
 use windlass_core::time::Timestamp;
 

@@ -7,7 +7,7 @@ use windlass_core::id::NodeName;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
 use windlass_core::quantity::size_text;
 use windlass_core::requests::{
-    ApiError, ErrorCode, NamespaceChange, NamespaceView, Request, Retention, Usage,
+    ApiError, ErrorCode, NamespaceChange, NamespaceView, Request, Retention, Usage, ops,
 };
 use windlass_core::shown::shown;
 use windlass_core::text;
@@ -154,7 +154,7 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
                 let mut change = quotas.change();
                 change.database = database.map(|name| text::value(&name).to_owned());
                 let print = |view: Box<NamespaceView>| announce(&view, out);
-                server.show(Request::CreateNamespace { name, change }, out, print).await
+                server.show(Request::from(ops::CreateNamespace { name, change }), out, print).await
             }
             NamespaceVerb::List => {
                 server.show(Request::ListNamespaces, out, |all: Vec<_>| list(&all, out)).await
@@ -188,7 +188,7 @@ async fn delete(
 ) -> Result<(), CliError> {
     let send = async |force| {
         let print = |_: u64| out.line(format!("namespace {name} deleted"));
-        server.show(Request::DeleteNamespace { name: name.clone(), force }, out, print).await
+        server.show(Request::from(ops::DeleteNamespace { name: name.clone(), force }), out, print).await
     };
     if asks && !may_delete_if_empty(server, name).await? {
         output::note("nothing was deleted");
@@ -260,7 +260,9 @@ async fn set(
     out: Output,
 ) -> Result<(), CliError> {
     server
-        .show(Request::ChangeNamespace { name, change }, out, |view: Box<NamespaceView>| show(&view, out))
+        .show(Request::from(ops::ChangeNamespace { name, change }), out, |view: Box<NamespaceView>| {
+            show(&view, out)
+        })
         .await
 }
 

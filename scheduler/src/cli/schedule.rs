@@ -7,8 +7,8 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::job::{EXCHANGE, JobOptions, ROUTING_KEY};
-use windlass_core::requests::calls::{LastRuns, ListLastRuns};
-use windlass_core::requests::{Request, Response, ScheduleView, TOPIC_EXCHANGE};
+use windlass_core::requests::ops::{LastRuns, ListLastRuns};
+use windlass_core::requests::{Request, Response, ScheduleView, TOPIC_EXCHANGE, ops};
 use windlass_core::schedule::{
     CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleOptions, ScheduleSpec, When,
     local_time, weekday_note,
@@ -162,11 +162,12 @@ enum OverlapFlag {
 
 /// Asks on a terminal before a schedule is replaced by a different one.
 async fn may_replace(server: &Server, request: &Request) -> Result<bool, CliError> {
-    let (Request::PutSchedule(new), true) = (request, std::io::IsTerminal::is_terminal(&std::io::stdin()))
+    let (Request::PutSchedule(ops::PutSchedule { spec: new }), true) =
+        (request, std::io::IsTerminal::is_terminal(&std::io::stdin()))
     else {
         return Ok(true);
     };
-    match server.call(Request::GetSchedule { name: new.name.clone() }).await {
+    match server.call(Request::from(ops::GetSchedule { name: new.name.clone() })).await {
         Ok(Response::Schedule(view)) => {
             let old = &view.spec;
             let options = |spec: &ScheduleSpec| {
@@ -196,15 +197,23 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
             ScheduleVerb::Add(add) => {
                 let spec = add.spec()?;
                 let name = spec.name.clone();
-                (Request::PutSchedule(spec), name)
+                (Request::from(ops::PutSchedule { spec }), name)
             }
             ScheduleVerb::List => (Request::ListSchedules, String::new()),
-            ScheduleVerb::Show(NameArgs { name }) => (Request::GetSchedule { name: name.clone() }, name),
-            ScheduleVerb::Pause(NameArgs { name }) => (Request::PauseSchedule { name: name.clone() }, name),
-            ScheduleVerb::Resume(NameArgs { name }) => (Request::ResumeSchedule { name: name.clone() }, name),
+            ScheduleVerb::Show(NameArgs { name }) => {
+                (Request::from(ops::GetSchedule { name: name.clone() }), name)
+            }
+            ScheduleVerb::Pause(NameArgs { name }) => {
+                (Request::from(ops::PauseSchedule { name: name.clone() }), name)
+            }
+            ScheduleVerb::Resume(NameArgs { name }) => {
+                (Request::from(ops::ResumeSchedule { name: name.clone() }), name)
+            }
             ScheduleVerb::Trigger(TriggerArgs { name, nominal }) => match nominal {
-                Some(nominal) => (Request::TriggerScheduleFor { name: name.clone(), nominal }, name),
-                None => (Request::TriggerSchedule { name: name.clone() }, name),
+                Some(nominal) => {
+                    (Request::from(ops::TriggerScheduleFor { name: name.clone(), nominal }), name)
+                }
+                None => (Request::from(ops::TriggerSchedule { name: name.clone() }), name),
             },
             ScheduleVerb::Firings(NameArgs { name }) => {
                 return firings::list(&Server::connect(&args.client).await?, name, out).await;
@@ -215,7 +224,9 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
             ScheduleVerb::Backfill(range) => {
                 return firings::backfill(&Server::connect(&args.client).await?, range, out).await;
             }
-            ScheduleVerb::Delete(NameArgs { name }) => (Request::DeleteSchedule { name: name.clone() }, name),
+            ScheduleVerb::Delete(NameArgs { name }) => {
+                (Request::from(ops::DeleteSchedule { name: name.clone() }), name)
+            }
         };
         let server = Server::connect(&args.client).await?;
         let about = |e: CliError| if name.is_empty() { e } else { e.about(format!("schedule {name}")) };
@@ -228,7 +239,7 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
                 entries.iter().try_for_each(|entry| out.enqueued(entry))
             }
             other if out.json => out.json_value(other),
-            Response::Schedules(all) => list(all, &server.invoke(ListLastRuns::default()).await?, out),
+            Response::Schedules(all) => list(all, &server.call(ListLastRuns).await?, out),
             Response::Schedule(schedule) => show(schedule, out),
             Response::Enqueued(entries) => {
                 if entries.iter().any(|entry| entry.duplicate) {
@@ -238,7 +249,7 @@ pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
                 }
                 entries.iter().try_for_each(|entry| out.line(entry.id.to_string()))
             }
-            Response::Done { .. } => out.line(format!("schedule {name} deleted")),
+            Response::Done(_) => out.line(format!("schedule {name} deleted")),
             other => Err(unexpected(other)),
         }
     })

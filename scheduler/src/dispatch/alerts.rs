@@ -20,7 +20,7 @@ use windlass_core::alert::facts::{DroppedMessage, Facts};
 use windlass_core::alert::{AlertRules, KeyedAlert, abridged};
 use windlass_core::horizon::Hold;
 use windlass_core::id::QueueName;
-use windlass_core::requests::calls::AlertStatus;
+use windlass_core::requests::ops::AlertStatus;
 use windlass_core::requests::{Alert, ApiError, EVENTS_EXCHANGE, QueueView};
 use windlass_core::store::Room;
 

@@ -8,10 +8,10 @@ use windlass_core::access::{
 };
 use windlass_core::id::QueueName;
 use windlass_core::job::RunAt;
-use windlass_core::requests::calls::{Call, ChangeGroupLimits};
+use windlass_core::requests::ops::ChangeGroupLimits;
 use windlass_core::requests::{
     AccessTokenSpec, ApiError, ErrorCode, GroupLimits, JobAct, JobUpdate, QueueLimits, Request, Response,
-    WorkRequest,
+    WorkRequest, ops,
 };
 use windlass_core::wire::ClientFrame;
 
@@ -80,11 +80,11 @@ impl DispatcherParts {
         if !caller.grant.is_limited() {
             return Ok(());
         }
-        if let Request::PutSchedule(spec) = request {
+        if let Request::PutSchedule(ops::PutSchedule { spec }) = request {
             spec.job.destination().map_or(Ok(()), |(exchange, _)| check_exchange(caller, exchange))?;
             check_queues(caller, operation, &spec.queues(self.clock.now().wall))?;
         }
-        match Target::of(request) {
+        match request.target() {
             Target::Queue(name) | Target::Stream(name) => check_queues(caller, operation, [name]),
             Target::Schedule(name) => match self.may_see_schedule(caller, name).await? {
                 true => Ok(()),
@@ -114,7 +114,7 @@ impl DispatcherParts {
     }
 
     async fn may_see_schedule(&self, caller: &Caller, name: &str) -> Result<bool, ApiError> {
-        match self.schedules.call(Request::GetSchedule { name: name.to_owned() }).await? {
+        match self.schedules.call(Request::from(ops::GetSchedule { name: name.to_owned() })).await? {
             Response::Schedule(view) => Ok(may_see(&caller.grant, &view.spec, self.clock.now().wall)),
             _ => Err(ApiError::new(
                 ErrorCode::Internal,
@@ -127,94 +127,135 @@ impl DispatcherParts {
 /// Describes the target of a request for the log and the audit log.
 pub(crate) fn describe(request: &Request) -> String {
     match request {
-        Request::Call(call) => describe_call(call),
-        Request::StartBulk(spec) => {
+        Request::ReturnDeadLetters(it) => {
+            format!("queue {}: {}{:.400}", it.queue, if it.dry_run { "only counted " } else { "" }, it.filter)
+                .trim_end_matches([':', ' '])
+                .to_owned()
+        }
+        Request::SilenceAlert(it) => match it.for_ms {
+            0 => format!("{:.400}, ended", it.key),
+            ms => format!("{:.400} for {}", it.key, windlass_core::quantity::duration_text(ms)),
+        },
+        Request::SetQueueAlerts(it) => match (it.off, it.max_wait_ms) {
+            (true, _) => format!("queue {}: off", it.queue),
+            (false, Some(ms)) => format!("queue {}: wait {ms} ms", it.queue),
+            (false, None) => format!("queue {}", it.queue),
+        },
+        Request::AcceptClock(it) if it.dry_run => "only counted".to_owned(),
+        Request::ResetFailures(it) => format!("{:.400}", it.filter.trim()),
+        Request::LimitWorker(it) => {
+            let limit = it.concurrency.map_or("no limit".to_owned(), |limit| format!("concurrency {limit}"));
+            format!("{:.256}: {limit}", it.worker)
+        }
+        Request::StartBulk(ops::StartBulk { spec }) => {
             let count = if spec.dry_run { "only counted: " } else { "" };
             let reason = if spec.reason.is_empty() { String::new() } else { format!(" ({})", spec.reason) };
             format!("{count}{} {}{reason}", spec.act.name(), spec.filter)
         }
-        Request::TriggerScheduleFor { name, nominal } => {
+        Request::TriggerScheduleFor(ops::TriggerScheduleFor { name, nominal }) => {
             format!("schedule {name}, for {}", nominal.to_rfc3339())
         }
-        Request::Declare { objects, dry_run: false } => format!("{} declarations", objects.len()),
-        Request::Declare { .. } => "a dry run".to_owned(),
-        Request::GetBulk { id } | Request::CancelBulk { id } => format!("bulk {id}"),
-        Request::DrainNode { node, hold_ms } => {
+        Request::Declare(ops::Declare { objects, dry_run: false }) => {
+            format!("{} declarations", objects.len())
+        }
+        Request::Declare(_) => "a dry run".to_owned(),
+        Request::GetBulk(ops::GetBulk { id }) | Request::CancelBulk(ops::CancelBulk { id }) => {
+            format!("bulk {id}")
+        }
+        Request::DrainNode(ops::DrainNode { node, hold_ms }) => {
             format!("node {}, for {hold_ms} ms", node.as_deref().unwrap_or("that was asked"))
         }
-        Request::SetMaintenance { node, is_on } => {
+        Request::SetMaintenance(ops::SetMaintenance { node, is_on }) => {
             format!("node {node}: {}", if *is_on { "begin" } else { "end" })
         }
         Request::StartRestore(spec) => format!("namespace {}: {}", spec.name, spec.settings),
-        Request::EndRestore { records, .. } => {
+        Request::EndRestore(ops::EndRestore { records, .. }) => {
             records.map_or_else(|| "cancelled".to_owned(), |count| format!("{count} records"))
         }
-        Request::CreateToken(spec) => describe_token(spec, ""),
-        Request::CreateClusterToken(spec) => describe_token(spec, ", all namespaces"),
-        Request::CreateNamespace { name, change } | Request::ChangeNamespace { name, change } => {
+        Request::CreateToken(ops::CreateToken { spec }) => describe_token(spec, ""),
+        Request::CreateClusterToken(ops::CreateClusterToken { spec }) => {
+            describe_token(spec, ", all namespaces")
+        }
+        Request::CreateNamespace(ops::CreateNamespace { name, change })
+        | Request::ChangeNamespace(ops::ChangeNamespace { name, change }) => {
             format!("namespace {name}: {change}")
         }
-        Request::ResetStep { id, queue, name, .. } => {
+        Request::ResetStep(ops::ResetStep { id, queue, name, .. }) => {
             format!("{}: {name:?}", describe(&JobAct::Get.on(*id, queue.clone())))
         }
-        Request::CancelWorkflow { workflow }
-        | Request::TerminateWorkflow { workflow }
-        | Request::RetryWorkflow { workflow }
-        | Request::DeleteWorkflow { workflow } => {
+        Request::CancelWorkflow(ops::CancelWorkflow { workflow })
+        | Request::TerminateWorkflow(ops::TerminateWorkflow { workflow })
+        | Request::RetryWorkflow(ops::RetryWorkflow { workflow })
+        | Request::DeleteWorkflow(ops::DeleteWorkflow { workflow }) => {
             format!("workflow {workflow}")
         }
-        Request::DeleteNamespace { name, .. } => format!("namespace {name}"),
-        Request::RevokeToken { token } => format!("token {}", without_secrets(token)),
-        Request::RetryDead { queue, kind: Some(kind) }
-        | Request::ResetAndRetryDead { queue, kind: Some(kind) }
-        | Request::DeleteDead { queue, kind: Some(kind) } => {
+        Request::DeleteNamespace(ops::DeleteNamespace { name, .. }) => format!("namespace {name}"),
+        Request::RevokeToken(ops::RevokeToken { token }) => format!("token {}", without_secrets(token)),
+        Request::RetryDead(ops::RetryDead { queue, kind: Some(kind) })
+        | Request::ResetAndRetryDead(ops::ResetAndRetryDead { queue, kind: Some(kind) })
+        | Request::DeleteDead(ops::DeleteDead { queue, kind: Some(kind) }) => {
             format!("queue {queue}, kind {kind}")
         }
-        Request::UpdateJob { id, queue, update } => {
+        Request::UpdateJob(ops::UpdateJob { id, queue, update }) => {
             format!("{}: {}", describe(&JobAct::Get.on(*id, queue.clone())), describe_update(update))
         }
         other => describe_queue_change(other),
     }
 }
 
-fn describe_call(call: &Call) -> String {
-    let target = describe_target(call.arguments().target());
-    if let Call::ChangeGroupLimits(change) = call {
-        return format!("{target}, group {}: {}", change.groups, describe_group_change(change));
-    }
-    let details = call.arguments().details();
-    Vec::from_iter([&*target, details.trim()].into_iter().filter(|part| !part.is_empty())).join(": ")
-}
-
 fn describe_queue_change(request: &Request) -> String {
     match request {
-        Request::SetRetention { queue, finished_max } => {
+        Request::SetRetention(ops::SetRetention { queue, finished_max }) => {
             format!("queue {queue}: keep {finished_max} finished jobs")
         }
-        Request::ChangeRetention { queue, change } => format!("queue {queue}: {change}"),
-        Request::ChangeQueueSettings { queue, change } => format!("queue {queue}: {change:.400}"),
-        Request::ChangeQueueDefaults { change } => format!("new queues: {change:.400}"),
-        Request::SetQueueLimits { queue, limits } => format!("queue {queue}: {}", describe_limits(*limits)),
-        Request::SetQueueLength { queue, limits } => {
+        Request::ChangeRetention(ops::ChangeRetention { queue, change }) => {
+            format!("queue {queue}: {change}")
+        }
+        Request::ChangeQueueSettings(ops::ChangeQueueSettings { queue, change }) => {
+            format!("queue {queue}: {change:.400}")
+        }
+        Request::ChangeQueueDefaults(ops::ChangeQueueDefaults { change }) => {
+            format!("new queues: {change:.400}")
+        }
+        Request::SetQueueLimits(ops::SetQueueLimits { queue, limits }) => {
+            format!("queue {queue}: {}", describe_limits(*limits))
+        }
+        Request::SetQueueLength(ops::SetQueueLength { queue, limits }) => {
             let [jobs, bytes] = [limits.max_length, limits.max_bytes]
                 .map(|max| max.map_or_else(|| "none".to_owned(), |max| max.to_string()));
             format!("queue {queue}: max_length {jobs}, max_bytes {bytes}")
         }
-        Request::PurgeQueue { queue, all: true } => format!("queue {queue}, with dead and finished jobs"),
-        Request::SetKindLimits { queue, kind, limits } => {
+        Request::PurgeQueue(ops::PurgeQueue { queue, all: true }) => {
+            format!("queue {queue}, with dead and finished jobs")
+        }
+        Request::SetKindLimits(ops::SetKindLimits { queue, kind, limits }) => {
             format!("queue {queue}, kind {kind}: {}", describe_limits(*limits))
         }
-        Request::SetGroupLimits { queue, groups, limits } => {
+        Request::SetGroupLimits(ops::SetGroupLimits { queue, groups, limits }) => {
             format!("queue {queue}, group {groups}: {}", describe_group_limits(limits))
         }
-        Request::SetGroupBy { queue, path: Some(path) } => format!("queue {queue}: group by {path}"),
-        Request::SetGroupBy { queue, path: None } => format!("queue {queue}: no grouping by payload"),
-        Request::SetQueueEvents { queue, events } => {
+        Request::ChangeGroupLimits(it) => {
+            format!("queue {}, group {}: {}", it.queue, it.groups, describe_group_change(it))
+        }
+        Request::DeclareQueue(it) => {
+            let mut members = serde_json::json!(it);
+            if let Some(members) = members.as_object_mut() {
+                members.retain(|name, it| name != "queue" && !it.is_null() && *it != serde_json::json!([]));
+            }
+            format!("queue {}: {:.400}", it.queue, members.to_string())
+        }
+        Request::SetGroupBy(ops::SetGroupBy { queue, path: Some(path) }) => {
+            format!("queue {queue}: group by {path}")
+        }
+        Request::SetGroupBy(ops::SetGroupBy { queue, path: None }) => {
+            format!("queue {queue}: no grouping by payload")
+        }
+        Request::SetQueueEvents(ops::SetQueueEvents { queue, events }) => {
             let states: Vec<&str> = events.states.iter().map(|state| state.name()).collect();
             let states = if states.is_empty() { "no events".to_owned() } else { states.join(", ") };
             format!("queue {queue}: {states}")
         }
-        other => describe_target(Target::of(other)),
+        other => describe_target(other.target()),
     }
 }
 
@@ -311,11 +352,14 @@ fn list_limits(limits: &GroupLimits) -> Vec<String> {
 /// Returns the number of changed objects that a response reports.
 pub(crate) fn count(response: &Response) -> u64 {
     match response {
-        Response::Done { count } => *count,
+        Response::Done(ops::Done { count }) => *count,
         Response::Enqueued(jobs) => jobs.len() as u64,
         // The count is zero here, because the bulk operation has only just started. A second audit entry
         // records the final count when the operation ends.
         Response::Bulk(bulk) => bulk.done,
-        other => other.output::<serde_json::Value>().and_then(|it| it["count"].as_u64()).unwrap_or(1),
+        Response::ReturnedLetters(it) => it.count,
+        Response::FailuresReset(it) => it.count,
+        Response::LimitedWorkers(it) => it.count,
+        _ => 1,
     }
 }

@@ -5,7 +5,7 @@ use windlass_core::catalog::{Catalog, CatalogWrite};
 use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::requests::{
-    ApiError, ClusterNode, ClusterView, ErrorCode, NamespaceFigures, NodeState, Response, ShardView,
+    ApiError, ClusterNode, ClusterView, ErrorCode, NamespaceFigures, NodeState, Response, ShardView, ops,
 };
 
 use super::history::TotalsSample;
@@ -96,7 +96,7 @@ impl DispatcherParts {
         if !nodes.iter().any(|known| other(&known)) {
             return Err(cluster::no_other_node());
         }
-        self.seats.drain(node, hold_ms).await.map(|()| Response::Done { count: 1 })
+        self.seats.drain(node, hold_ms).await.map(|()| Response::Done(ops::Done { count: 1 }))
     }
 
     pub(super) async fn set_maintenance(&self, node: &str, is_on: bool) -> Result<Response, ApiError> {
@@ -111,7 +111,7 @@ impl DispatcherParts {
             };
             scope.editor()?.edit(rewrite).await?;
         }
-        scope.places()?.set_maintenance(node, is_on).await.map(|()| Response::Done { count: 1 })
+        scope.places()?.set_maintenance(node, is_on).await.map(|()| Response::Done(ops::Done { count: 1 }))
     }
 
     async fn nodes(&self, view: &cluster::LeadershipView) -> Result<Vec<ClusterNode>, ApiError> {

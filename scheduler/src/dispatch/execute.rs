@@ -6,7 +6,7 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Ending, LeaseNote};
-use windlass_core::requests::calls::{Accepted, Call, ExplainDelay, ServerTime};
+use windlass_core::requests::ops::{self, Accepted, ServerTime};
 use windlass_core::requests::{
     ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request, Response,
     ScheduleView, SettingsChange, WorkflowOptions,
@@ -30,239 +30,123 @@ use crate::routing::ExistingConsumer;
 
 type Reply = Result<Response, ApiError>;
 
+/// Matches a request, and makes the compiler check that each arm returns the result of its operation.
+macro_rules! execute {
+    ($request:expr; $($op:ident $({ $($fields:tt)* })? $(($whole:ident))? => $result:expr,)+) => {
+        match $request {
+            $(Request::$op $((ops::$op { $($fields)* }))? $(($whole))? => {
+                let result: Result<<ops::$op as ops::Call>::Output, ApiError> = $result;
+                result.map(Response::from)
+            })+
+            Request::Unknown(request) => Err(request.error),
+        }
+    };
+}
+
+// Until every handler returns its own type.
+fn untyped<T: ops::Output>(reply: Reply) -> Result<T, ApiError> {
+    reply?.output()
+}
+
 impl DispatcherParts {
     /// Executes a request that has already been authorised.
     #[expect(clippy::too_many_lines, reason = "the match is a table with one arm for each request")]
     pub(super) async fn execute(&self, caller: &Caller, request: Request) -> Reply {
         let grant = &caller.grant;
-        match request {
-            Request::Enqueue { queue, jobs } => self.enqueue(&queue, jobs).await,
-            Request::Call(call) => Box::pin(self.execute_call(caller, *call)).await,
-            Request::ListJobs(query) => self.query_jobs(grant, &query).await,
-            Request::SearchJobs(search) => self.search_jobs(grant, &search).await,
-            Request::GetJob { id } => self.one_job(grant, id, None, JobAct::Get).await,
-            Request::CancelJob { id } => self.one_job(grant, id, None, JobAct::Cancel).await,
-            Request::RetryJob { id } => self.one_job(grant, id, None, JobAct::Retry).await,
-            Request::DeleteJob { id } => self.one_job(grant, id, None, JobAct::Delete).await,
-            Request::WaitJob { id, timeout_ms } => {
-                self.one_job(grant, id, None, JobAct::Wait { timeout_ms }).await
-            }
-            Request::WaitJobs { jobs, timeout_ms } => self.wait_jobs(grant, jobs, timeout_ms).await,
-            Request::JobOf { queue, id, act } => self.one_job(grant, id, Some(&queue), act).await,
-            Request::UpdateJob { id, queue, update } => self.update_job(grant, id, queue, update).await,
-            Request::FindJob { queue, job } => self.find_by_key(grant, &queue, &job).await,
-            Request::ResetAndRetryJob { id, queue } => self.reset_and_retry(grant, id, queue).await,
-            Request::ResetAndRetryDead { queue, kind } => {
-                self.act_on_dead(&queue, Act::ResetAndRetry, kind).await
-            }
-            Request::RetryDead { queue, kind } => self.act_on_dead(&queue, Act::Retry, kind).await,
-            Request::DeleteDead { queue, kind } => self.act_on_dead(&queue, Act::Delete, kind).await,
-            Request::StartBulk(spec) => self.bulks.start(caller, spec, self.changes.token()),
-            Request::ListBulks => Ok(self.bulks.list(grant)),
-            Request::GetBulk { id } => self.bulks.get(grant, id),
-            Request::CancelBulk { id } => self.bulks.cancel(grant, id),
-            Request::ListQueues => self.list_queues(grant).await.map(Response::Queues),
-            Request::PauseQueue { queue } => self.queue(&queue)?.set_paused(true).await.map(done),
-            Request::ResumeQueue { queue } => self.queue(&queue)?.set_paused(false).await.map(done),
-            Request::DeleteQueue { queue, if_empty, running } => {
-                self.delete_queue(caller, queue, if_empty, running).await
-            }
-            Request::SetRetention { queue, finished_max } => self.set_retention(&queue, finished_max).await,
-            Request::ChangeRetention { queue, change } => {
-                retention_of(&change_settings(&self.registry, &queue, *change).await?).await
-            }
-            Request::CountDeletion { queue, deletion } => {
-                self.count_deletion(&queue, deletion).await.map(Response::DeletionCount)
-            }
-            Request::GetRetention { queue } => retention_of(&self.queue(&queue)?).await,
-            Request::GetQueueLimits { queue } => limits_of(&self.queue(&queue)?).await,
-            Request::SetQueueLimits { queue, limits } => {
-                limits_of(&change_settings(&self.registry, &queue, limits).await?).await
-            }
-            Request::GetQueueLength { queue } => length_of(&self.queue(&queue)?).await,
-            Request::SetQueueLength { queue, limits } => {
-                length_of(&change_settings(&self.registry, &queue, limits).await?).await
-            }
-            Request::PurgeQueue { queue, all } => self.purge_queue(caller, queue, all).await,
-            Request::GetQueueEvents { queue } => events_of(&self.queue(&queue)?).await,
-            Request::SetQueueEvents { queue, events } => {
-                events_of(&change_settings(&self.registry, &queue, events).await?).await
-            }
-            Request::ListGroups { queue } => groups_of(&self.queue(&queue)?).await,
-            Request::SetGroupLimits { queue, groups, limits } => {
-                settings::set_group_limits(&self.registry, &queue, groups, limits).await
-            }
-            Request::SetKindLimits { queue, kind, limits } => {
-                settings::set_kind_limits(&self.registry, &queue, kind, limits).await
-            }
-            Request::SetGroupBy { queue, path } => settings::set_group_by(&self.registry, &queue, path).await,
-            Request::GetQueueSettings { queue } => settings_of(&self.router, &self.queue(&queue)?).await,
-            Request::ChangeQueueSettings { queue, change } => {
+        execute! {
+            request;
+
+            // Jobs
+            Enqueue { queue, jobs } => untyped(self.enqueue(&queue, jobs).await),
+            GetJob { id, queue } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Get).await),
+            WaitJob { id, queue, timeout_ms } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Wait { timeout_ms }).await),
+            WaitJobs { jobs, timeout_ms } => untyped(self.wait_jobs(grant, jobs, timeout_ms).await),
+            FindJob { queue, job } => untyped(self.find_by_key(grant, &queue, &job).await),
+            ListJobs { query } => untyped(self.query_jobs(grant, &query).await),
+            SearchJobs { search } => untyped(self.search_jobs(grant, &search).await),
+            SummarizeJobs(query) => untyped(self.summarize(grant, *query).await.map(Box::new).map(Response::Summary)),
+            UpdateJob { id, queue, update } => untyped(self.update_job(grant, id, queue, update).await),
+            CancelJob { id, queue } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Cancel).await),
+            TerminateJob { id, queue } => untyped({
+                let command = Command::End { reply: next_request(), id, known: None, how: Ending::AtOnce };
+                let job = self.act(Wanted { id, queue: queue.as_ref(), grant }, command).await?;
+                job.map(Response::Job).ok_or_else(wrong_response)
+            }),
+            RetryJob { id, queue } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Retry).await),
+            ResetAndRetryJob { id, queue } => untyped(self.reset_and_retry(grant, id, queue).await),
+            DeleteJob { id, queue } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Delete).await),
+            RetryDead { queue, kind } => untyped(self.act_on_dead(&queue, Act::Retry, kind).await),
+            ResetAndRetryDead { queue, kind } => untyped(self.act_on_dead(&queue, Act::ResetAndRetry, kind).await),
+            DeleteDead { queue, kind } => untyped(self.act_on_dead(&queue, Act::Delete, kind).await),
+            StartBulk { spec } => untyped(self.bulks.start(caller, spec, self.changes.token())),
+            ListBulks => untyped(Ok(self.bulks.list(grant))),
+            GetBulk { id } => untyped(self.bulks.get(grant, id)),
+            CancelBulk { id } => untyped(self.bulks.cancel(grant, id)),
+
+            // Queues
+            ListQueues => untyped(self.list_queues(grant).await.map(Response::Queues)),
+            GetQueue { queue } => untyped(self.queue_status(grant, &queue).await.map(Box::new).map(Response::Queue)),
+            PauseQueue { queue } => untyped(self.queue(&queue)?.set_paused(true).await.map(done)),
+            ResumeQueue { queue } => untyped(self.queue(&queue)?.set_paused(false).await.map(done)),
+            PurgeQueue { queue, all } => untyped(self.purge_queue(caller, queue, all).await),
+            DeleteQueue { queue, if_empty, running } => untyped(self.delete_queue(caller, queue, if_empty, running).await),
+            CountDeletion { queue, deletion } => untyped(self.count_deletion(&queue, deletion).await.map(Response::DeletionCount)),
+            GetDemand(call) => self.demand(caller, &call.queues).await,
+            GetQueueSettings { queue } => untyped(settings_of(&self.router, &self.queue(&queue)?).await),
+            ChangeQueueSettings { queue, change } => untyped({
                 let queue =
                     change_settings(&self.registry, &queue, SettingsChange::from_json(&change)?).await?;
                 settings_of(&self.router, &queue).await
-            }
-            Request::GetQueueDefaults => Ok(Response::QueueDefaults(Box::new(self.registry.defaults()))),
-            Request::ChangeQueueDefaults { change } => {
+            }),
+            DeclareQueue(call) => untyped(super::settings::declare(self, caller, *call).await),
+            SetRetention { queue, finished_max } => untyped(self.set_retention(&queue, finished_max).await),
+            ChangeRetention { queue, change } => untyped(retention_of(&change_settings(&self.registry, &queue, *change).await?).await),
+            GetRetention { queue } => untyped(retention_of(&self.queue(&queue)?).await),
+            SetQueueLimits { queue, limits } => untyped(limits_of(&change_settings(&self.registry, &queue, limits).await?).await),
+            GetQueueLimits { queue } => untyped(limits_of(&self.queue(&queue)?).await),
+            SetQueueLength { queue, limits } => untyped(length_of(&change_settings(&self.registry, &queue, limits).await?).await),
+            GetQueueLength { queue } => untyped(length_of(&self.queue(&queue)?).await),
+            SetQueueEvents { queue, events } => untyped(events_of(&change_settings(&self.registry, &queue, events).await?).await),
+            GetQueueEvents { queue } => untyped(events_of(&self.queue(&queue)?).await),
+            ListGroups { queue } => untyped(groups_of(&self.queue(&queue)?).await),
+            SetGroupLimits { queue, groups, limits } => untyped(settings::set_group_limits(&self.registry, &queue, groups, limits).await),
+            ChangeGroupLimits(call) => untyped(super::settings::change_group_limits(&self.registry, *call).await),
+            SetKindLimits { queue, kind, limits } => untyped(settings::set_kind_limits(&self.registry, &queue, kind, limits).await),
+            SetGroupBy { queue, path } => untyped(settings::set_group_by(&self.registry, &queue, path).await),
+            GetQueueDefaults => untyped(Ok(Response::QueueDefaults(Box::new(self.registry.defaults())))),
+            ChangeQueueDefaults { change } => untyped({
                 let change = QueueDefaultsChange::from_json(&change)?;
                 self.change_defaults(change).await.map(Box::new).map(Response::QueueDefaults)
-            }
-            Request::GetUsage => Ok(Response::Usage(Box::new(self.usage(grant)))),
-            Request::Publish(message) => self.publish(*message).await,
-            Request::PublishMany(messages) => self.publish_many(*messages).await,
-            Request::PutStream { stream, change } => self.put_stream(caller, stream, *change).await,
-            Request::ListStreams => Ok(streams::list(&self.router, grant)),
-            Request::GetStream { stream } => {
-                self.router.describe_stream(grant, &stream).map(Box::new).map(Response::Stream)
-            }
-            Request::DeleteStream { stream } => {
-                self.change_routing(caller, Change::DeleteStream(stream)).await
-            }
-            Request::ReadStream(read) => {
-                self.read_stream(*read, None).await.map(|it| Response::StreamPage(it.page))
-            }
-            Request::ReadIncarnation { read, incarnation } => {
-                self.read_stream(*read, incarnation).await.map(Response::IncarnationPage)
-            }
-            Request::StorePosition { stream, consumer, position, incarnation } => {
-                let (existing, incarnation) = (ExistingConsumer::Move, Some(incarnation));
-                self.set_stream_consumer(caller, stream, consumer, position, existing, incarnation).await
-            }
-            Request::PutStreamWith { stream, change, consumer_expiry_ms } => {
-                let expiry = consumer_expiry_ms.map(std::time::Duration::from_millis);
-                self.put_stream(caller, stream, change.consumer_expiry(expiry)).await
-            }
-            Request::SetStreamConsumer { stream, consumer, position, if_new } => {
-                let existing = if if_new { ExistingConsumer::Keep } else { ExistingConsumer::Move };
-                self.set_stream_consumer(caller, stream, consumer, position, existing, None).await
-            }
-            Request::DeleteStreamConsumer { stream, consumer } => {
-                self.delete_stream_consumer(caller, &stream, &consumer).await
-            }
-            Request::SubscribeToStream(wanted) => self.subscribe_to_stream(caller, wanted).await,
-            Request::Subscribe(topics) => self.change_routing(caller, Change::Subscribe(topics)).await,
-            Request::AddTopics(topics) => self.change_routing(caller, Change::AddTopics(topics)).await,
-            Request::BindQueue(binding) => self.change_routing(caller, Change::BindQueue(binding)).await,
-            Request::UnbindQueue(binding) => self.change_routing(caller, Change::UnbindQueue(binding)).await,
-            Request::ListExchanges => {
-                Ok(Response::Exchanges(self.router.with_table(|table| table.list_exchanges(grant))))
-            }
-            Request::PutExchange { exchange, kind } => self.put_exchange(caller, exchange, kind).await,
-            Request::DeleteExchange { exchange } => self.delete_exchange(caller, exchange).await,
-            Request::RouteMessage { exchange, routing_key } => {
-                messages::route(&self.router, grant, exchange, &routing_key)
-            }
-            Request::GetQueueRouting { queue } => Ok(Response::QueueRouting(Box::new(
-                self.router.with_table(|table| table.describe_queue(grant, &queue)),
-            ))),
-            Request::ListSchedules => self.list_schedules(grant).await,
-            Request::PutSchedule(spec) => self.put_schedule(spec).await,
-            Request::GetSchedule { .. }
-            | Request::PauseSchedule { .. }
-            | Request::ResumeSchedule { .. }
-            | Request::TriggerSchedule { .. }
-            | Request::TriggerScheduleFor { .. }
-            | Request::ListFirings { .. }
-            | Request::DeleteSchedule { .. } => self.schedules.call(request).await,
-            Request::CreateToken(spec) => {
-                self.access.create(spec).await.map(Box::new).map(Response::TokenMade)
-            }
-            Request::ListTokens => Ok(Response::Tokens(self.access.list_for(caller))),
-            Request::RevokeToken { token } => {
-                Ok(Response::Tokens(vec![self.access.revoke_for(caller, &token).await?]))
-            }
-            Request::ListAudit { before, limit } => {
-                self.audit_page(caller, before, limit).map(Response::Audit)
-            }
-            Request::StartBackup => self.start_backup(caller).await,
-            Request::ReadBackup { id, offset } => self.read_backup(id, offset).await,
-            Request::EndBackup { id } => Ok(done(self.writer.backups().end(id).into())),
-            Request::ListWorkers => self.list_workers(grant).await.map(Response::Workers),
-            Request::GetOverview => self.overview(grant).await.map(Box::new).map(Response::Overview),
-            Request::ListOutboxes => Ok(Response::Outboxes(self.router.outboxes().list())),
-            Request::ListOutboxDatabases => Ok(Response::Names(self.router.outboxes().databases())),
-            Request::GetCluster => self.cluster_view(caller).await.map(Response::Cluster),
-            Request::DrainNode { node, hold_ms } => self.drain(node, hold_ms).await,
-            Request::SetMaintenance { node, is_on } => self.set_maintenance(&node, is_on).await,
-            Request::ListMaintenance => Ok(Response::Names(cluster::nodes_in_maintenance(&self.access))),
-            Request::StartRestore(spec) => restore::start(&self.access, *spec).await,
-            Request::WriteRestore { id, records } => restore::write(&self.access, id, records).await,
-            Request::EndRestore { id, records } => restore::end(&self.access, id, records).await,
-            Request::ListNamespaces => namespaces::list(&self.access).await.map(Response::Namespaces),
-            Request::CreateNamespace { name, change } => {
-                namespaces::create(&self.access, name, *change).await
-            }
-            Request::ChangeNamespace { name, change } => {
-                namespaces::change(&self.access, name, *change).await
-            }
-            Request::DeleteNamespace { name, force } => namespaces::delete(&self.access, name, force).await,
-            Request::CreateClusterToken(spec) => {
-                self.access.create_for_cluster(spec).await.map(Box::new).map(Response::TokenMade)
-            }
-            Request::ListClusterTokens => Ok(Response::Tokens(self.access.list_for_cluster())),
-            Request::GetQueue { queue } => {
-                self.queue_status(grant, &queue).await.map(Box::new).map(Response::Queue)
-            }
-            Request::SummarizeJobs(query) => {
-                self.summarize(grant, *query).await.map(Box::new).map(Response::Summary)
-            }
-            Request::ListFailures(query) => {
-                Box::pin(self.failures(grant, *query)).await.map(Box::new).map(Response::Failures)
-            }
-            Request::GetSeries(query) => self.series(grant, *query).await.map(Box::new).map(Response::Series),
-            Request::AddAnnotation { text } => self.annotate(&text).await.map(|()| done(1)),
-            Request::ListAlerts => Ok(Response::Alerts(self.alerts(grant).await)),
-            Request::Declare { objects, dry_run } => self.declare(caller, &objects, dry_run).await,
-            Request::ListConnections => Ok(Response::Connections(self.connections(grant))),
-            Request::StartWorkflow(spec) => {
-                self.start_workflow(caller, *spec, WorkflowOptions::default()).await
-            }
-            Request::StartWorkflowWith(spec, options) => self.start_workflow(caller, *spec, *options).await,
-            Request::FindWorkflows { name, query } => self.list_workflows(grant, Some(name), query).await,
-            Request::CountWorkflows => Ok(Response::WorkflowCounts(self.workflows().census(Census::counts))),
-            Request::TerminateWorkflow { workflow } => self.terminate_workflow(grant, &workflow).await,
-            Request::SignalNode { node, name, value } => {
-                self.signal_node(grant, &node, name, value, StepOptions::default()).await
-            }
-            Request::ListWorkflows(query) => self.list_workflows(grant, None, query).await,
-            Request::GetWorkflow { workflow } => self.get_workflow(grant, &workflow).await,
-            Request::WaitWorkflow { workflow, timeout_ms } => {
-                self.wait_workflow(grant, &workflow, timeout_ms).await
-            }
-            Request::CancelWorkflow { workflow } => self.cancel_workflow(grant, &workflow).await,
-            Request::DeleteWorkflow { workflow } => self.delete_workflow(grant, &workflow).await,
-            Request::MeasureWorkflow { workflow } => self.measure_workflow(grant, &workflow).await,
-            Request::RetryWorkflow { workflow } => self.retry_workflow(grant, &workflow).await,
-            Request::ListResults { node, cursor, limit } => {
-                self.list_results(grant, &node, cursor, limit).await
-            }
-            Request::AddToBatch(addition) => self.add_to_batch(caller, *addition, None).await,
-            Request::AddToBatchAt { addition, offset } => {
-                self.add_to_batch(caller, *addition, Some(offset)).await
-            }
-            Request::CloseBatch(node) => self.close_batch(grant, &node).await,
-            Request::ListSteps { id, queue, cursor, limit } => {
-                self.list_steps(Wanted { id, queue: queue.as_ref(), grant }, cursor, limit).await
-            }
-            Request::SaveStep { lease, name, value } => {
-                self.registry.under_lease(&lease, name, StepAction::Save(lease.token, value)).await
-            }
-            Request::SaveAndForget { lease, name, value, forgotten } => {
+            }),
+
+            // Steps, signals and output
+            ListSteps { id, queue, cursor, limit } => untyped(self.list_steps(Wanted { id, queue: queue.as_ref(), grant }, cursor, limit).await),
+            SaveStep { lease, name, value } => untyped(self.registry.under_lease(&lease, name, StepAction::Save(lease.token, value)).await),
+            SaveAndForget { lease, name, value, forgotten } => untyped({
                 self.registry
                     .under_lease(&lease, name, StepAction::SaveAndForget(lease.token, value, *forgotten))
                     .await
-            }
-            Request::AwaitSignal { lease, name, timeout_ms } => {
+            }),
+            SaveValue(call) => self.registry.save_value(*call).await,
+            AwaitSignal { lease, name, timeout_ms } => untyped({
                 self.registry
                     .under_lease(&lease, name, StepAction::Wait { token: lease.token, timeout_ms })
                     .await
-            }
-            Request::AwaitFirst { lease, name, signals, timeout_ms } => {
+            }),
+            AwaitFirst { lease, name, signals, timeout_ms } => untyped({
                 let action = StepAction::WaitForFirst { token: lease.token, timeout_ms, signals };
                 self.registry.under_lease(&lease, name, action).await
-            }
-            Request::WakeOnCancel { lease } => self.wake_on_cancel(&lease).await,
-            Request::SignalJob { id, queue, name, value, replace } => {
+            }),
+            AwaitAny(call) => self.registry.await_any(*call).await,
+            CheckWaits(call) => self.registry.check_waits(*call).await,
+            ReportLateCall(call) => self.registry.report_late_call(*call).await,
+            WakeOnCancel { lease } => untyped(self.wake_on_cancel(&lease).await),
+            ExplainDelay(call) => {
+                let ops::ExplainDelay { lease, reason, .. } = *call;
+                self.queue(&lease.queue)?.note(LeaseNote::DelayReason(lease.id, lease.token, reason));
+                Ok(Accepted {})
+            },
+            SignalJob { id, queue, name, value, replace } => untyped({
                 let action = match replace {
                     true => StepAction::Replace(value),
                     false => StepAction::Signal { value, even_if_dead: false },
@@ -274,8 +158,8 @@ impl DispatcherParts {
                     StepOptions::default(),
                 )
                 .await
-            }
-            Request::AppendSignal { id, queue, name, value, key } => {
+            }),
+            AppendSignal { id, queue, name, value, key } => untyped({
                 let action = StepAction::Append { value, key };
                 self.signal_job(
                     Wanted { id, queue: queue.as_ref(), grant },
@@ -284,76 +168,155 @@ impl DispatcherParts {
                     StepOptions::default(),
                 )
                 .await
-            }
-            Request::ResetStep { id, queue, name, kind } => {
-                self.reset_step(Wanted { id, queue: queue.as_ref(), grant }, name, kind).await
-            }
-            Request::TerminateJob { id, queue } => {
-                let command = Command::End { reply: next_request(), id, known: None, how: Ending::AtOnce };
-                let job = self.act(Wanted { id, queue: queue.as_ref(), grant }, command).await?;
-                job.map(Response::Job).ok_or_else(wrong_response)
-            }
-        }
-    }
+            }),
+            SignalNode { node, name, value } => untyped(self.signal_node(grant, &node, name, value, StepOptions::default()).await),
+            SendSignal(call) => self.send_signal(&caller.grant, *call).await,
+            ResetStep { id, queue, name, kind } => untyped(self.reset_step(Wanted { id, queue: queue.as_ref(), grant }, name, kind).await),
+            ResetFailures(call) => {
+                self.reset_failures(&caller.grant, *call).await
+            },
+            EmitOutput(call) => self.registry.emit(*call).await,
+            FollowJobs(call) => self.follow_jobs(&caller.grant, *call).await,
+            GetTime => Ok(ServerTime { now_ms: self.clock.now().wall }),
 
-    async fn execute_call(&self, caller: &Caller, call: Call) -> Reply {
-        match call {
-            Call::ReturnDeadLetters(wanted) => {
+            // Workflows
+            StartWorkflow { spec } => untyped(self.start_workflow(caller, *spec, WorkflowOptions::default()).await),
+            StartWorkflowWith { spec, options } => untyped(self.start_workflow(caller, *spec, *options).await),
+            ListWorkflows { query } => untyped(self.list_workflows(grant, None, query).await),
+            FindWorkflows { name, query } => untyped(self.list_workflows(grant, Some(name), query).await),
+            CountWorkflows => untyped(Ok(Response::WorkflowCounts(self.workflows().census(Census::counts)))),
+            GetWorkflow { workflow } => untyped(self.get_workflow(grant, &workflow).await),
+            MeasureWorkflow { workflow } => untyped(self.measure_workflow(grant, &workflow).await),
+            WaitWorkflow { workflow, timeout_ms } => untyped(self.wait_workflow(grant, &workflow, timeout_ms).await),
+            CancelWorkflow { workflow } => untyped(self.cancel_workflow(grant, &workflow).await),
+            TerminateWorkflow { workflow } => untyped(self.terminate_workflow(grant, &workflow).await),
+            RetryWorkflow { workflow } => untyped(self.retry_workflow(grant, &workflow).await),
+            DeleteWorkflow { workflow } => untyped(self.delete_workflow(grant, &workflow).await),
+            ListResults { node, cursor, limit } => untyped(self.list_results(grant, &node, cursor, limit).await),
+            AddToBatch { addition } => untyped(self.add_to_batch(caller, *addition, None).await),
+            AddToBatchAt { addition, offset } => untyped(self.add_to_batch(caller, *addition, Some(offset)).await),
+            CloseBatch { node } => untyped(self.close_batch(grant, &node).await),
+
+            // Messages
+            Publish(message) => untyped(self.publish(*message).await),
+            PublishMany(messages) => untyped(self.publish_many(*messages).await),
+            Subscribe(topics) => untyped(self.change_routing(caller, Change::Subscribe(*topics)).await),
+            AddTopics { wanted: topics } => untyped(self.change_routing(caller, Change::AddTopics(topics)).await),
+            ListExchanges => untyped(Ok(Response::Exchanges(self.router.with_table(|table| table.list_exchanges(grant))))),
+            PutExchange { exchange, kind } => untyped(self.put_exchange(caller, exchange, kind).await),
+            DeleteExchange { exchange } => untyped(self.delete_exchange(caller, exchange).await),
+            BindQueue { binding } => untyped(self.change_routing(caller, Change::BindQueue(binding)).await),
+            UnbindQueue { binding } => untyped(self.change_routing(caller, Change::UnbindQueue(binding)).await),
+            RouteMessage { exchange, routing_key } => untyped(messages::route(&self.router, grant, exchange, &routing_key)),
+            GetQueueRouting { queue } => untyped(Ok(Response::QueueRouting(Box::new(
+                self.router.with_table(|table| table.describe_queue(grant, &queue)),
+            )))),
+            Declare { objects, dry_run } => untyped(self.declare(caller, &objects, dry_run).await),
+            ReturnDeadLetters(wanted) => {
                 let (from, is_stopping) = (self.queue(&wanted.queue)?, || self.changes.is_closed());
-                let returning = return_dead_letters(&self.router, &caller.grant, &from, wanted, is_stopping);
-                returning.await.map(Response::of_call)
-            }
-            Call::SaveValue(call) => self.registry.save_value(call).await.map(Response::of_call),
-            Call::ExplainDelay(ExplainDelay { lease, reason, .. }) => {
-                self.queue(&lease.queue)?.note(LeaseNote::DelayReason(lease.id, lease.token, reason));
-                Ok(Response::of_call(Accepted::default()))
-            }
-            Call::AnnounceStop(call) => self
+                let returning = return_dead_letters(&self.router, &caller.grant, &from, *wanted, is_stopping);
+                returning.await
+            },
+
+            // Streams
+            PutStream { stream, change } => untyped(self.put_stream(caller, stream, *change).await),
+            PutStreamWith { stream, change, consumer_expiry_ms } => untyped({
+                let expiry = consumer_expiry_ms.map(std::time::Duration::from_millis);
+                self.put_stream(caller, stream, change.consumer_expiry(expiry)).await
+            }),
+            ListStreams => untyped(Ok(streams::list(&self.router, grant))),
+            GetStream { stream } => untyped(self.router.describe_stream(grant, &stream).map(Box::new).map(Response::Stream)),
+            DeleteStream { stream } => untyped(self.change_routing(caller, Change::DeleteStream(stream)).await),
+            ReadStream(read) => untyped(self.read_stream(*read, None).await.map(|it| Response::StreamPage(it.page))),
+            ReadIncarnation { read, incarnation } => untyped(self.read_stream(*read, incarnation).await.map(Response::IncarnationPage)),
+            SetStreamConsumer { stream, consumer, position, if_new } => untyped({
+                let existing = if if_new { ExistingConsumer::Keep } else { ExistingConsumer::Move };
+                self.set_stream_consumer(caller, stream, consumer, position, existing, None).await
+            }),
+            StorePosition { stream, consumer, position, incarnation } => untyped({
+                let (existing, incarnation) = (ExistingConsumer::Move, Some(incarnation));
+                self.set_stream_consumer(caller, stream, consumer, position, existing, incarnation).await
+            }),
+            DeleteStreamConsumer { stream, consumer } => untyped(self.delete_stream_consumer(caller, &stream, &consumer).await),
+            SubscribeToStream(wanted) => untyped(self.subscribe_to_stream(caller, wanted).await),
+
+            // Schedules
+            PutSchedule { spec } => untyped(self.put_schedule(spec).await),
+            ListSchedules => untyped(self.list_schedules(grant).await),
+            GetSchedule(it) => untyped(self.schedules.call(it.into()).await),
+            PauseSchedule(it) => untyped(self.schedules.call(it.into()).await),
+            ResumeSchedule(it) => untyped(self.schedules.call(it.into()).await),
+            TriggerSchedule(it) => untyped(self.schedules.call(it.into()).await),
+            TriggerScheduleFor(it) => untyped(self.schedules.call(it.into()).await),
+            DeleteSchedule(it) => untyped(self.schedules.call(it.into()).await),
+            ListFirings(it) => untyped(self.schedules.call(it.into()).await),
+            ListRuns(call) => self.list_runs(&caller.grant, call.name).await,
+            ListLastRuns => {
+                Ok(schedule_runs::last_runs(self, &caller.grant).await)
+            },
+
+            // Workers
+            ListWorkers => untyped(self.list_workers(grant).await.map(Response::Workers)),
+            LimitWorker(call) => self.limit_workers(*call).await,
+            AnnounceStop(call) => self
                 .polls
                 .announce_stop(caller, &call.worker)
-                .map(|()| Response::of_call(Accepted::default())),
-            Call::AnnounceBlock(call) => self
+                .map(|()| Accepted {}),
+            AnnounceBlock(call) => self
                 .polls
                 .announce_block(caller, &call.worker)
-                .map(|()| Response::of_call(Accepted::default())),
-            Call::LimitWorker(call) => self.limit_workers(call).await.map(Response::of_call),
-            Call::GetDemand(call) => self.demand(caller, &call.queues).await.map(Response::of_call),
-            Call::AwaitAny(call) => self.registry.await_any(call).await.map(Response::of_call),
-            Call::CheckWaits(call) => self.registry.check_waits(call).await.map(Response::of_call),
-            Call::ReportLateCall(call) => self.registry.report_late_call(call).await.map(Response::of_call),
-            Call::SendSignal(call) => self.send_signal(&caller.grant, call).await.map(Response::of_call),
-            Call::ResetFailures(call) => {
-                self.reset_failures(&caller.grant, call).await.map(Response::of_call)
-            }
-            Call::EmitOutput(call) => self.registry.emit(call).await.map(Response::of_call),
-            Call::FollowJobs(call) => self.follow_jobs(&caller.grant, call).await.map(Response::of_call),
-            Call::GetAlerts(_) => Ok(Response::of_call(self.alert_status(&caller.grant).await)),
-            Call::SilenceAlert(call) => {
+                .map(|()| Accepted {}),
+
+            // Monitoring
+            GetOverview => untyped(self.overview(grant).await.map(Box::new).map(Response::Overview)),
+            GetUsage => untyped(Ok(Response::Usage(Box::new(self.usage(grant))))),
+            ListFailures(query) => untyped(Box::pin(self.failures(grant, *query)).await.map(Box::new).map(Response::Failures)),
+            GetSeries(query) => untyped(self.series(grant, *query).await.map(Box::new).map(Response::Series)),
+            AddAnnotation { text } => untyped(self.annotate(&text).await.map(|()| done(1))),
+            ListAlerts => untyped(Ok(Response::Alerts(self.alerts(grant).await))),
+            GetAlerts => Ok(self.alert_status(&caller.grant).await),
+            SilenceAlert(call) => {
                 self.access.check_silence(caller, &call.key)?;
                 let now = self.clock.now().wall;
                 self.history
                     .alerts
-                    .change(&self.writer, |rules| rules.silence(call, now))
+                    .change(&self.writer, |rules| rules.silence(*call, now))
                     .await
-                    .map(Response::of_call)
-            }
-            Call::SetQueueAlerts(call) => self
+            },
+            SetQueueAlerts(call) => self
                 .history
                 .alerts
                 .change(&self.writer, |rules| rules.set_queue(&call))
-                .await
-                .map(Response::of_call),
-            Call::TestAlerts(_) => super::alerts::sender::send_test(self).await.map(Response::of_call),
-            Call::ListRuns(call) => self.list_runs(&caller.grant, call.name).await.map(Response::of_call),
-            Call::ListLastRuns(_) => {
-                Ok(Response::of_call(schedule_runs::last_runs(self, &caller.grant).await))
-            }
-            Call::AcceptClock(call) => self.accept_clock(call.dry_run).await.map(Response::of_call),
-            Call::GetTime(_) => Ok(Response::of_call(ServerTime { now_ms: self.clock.now().wall })),
-            Call::ChangeGroupLimits(call) => super::settings::change_group_limits(&self.registry, call).await,
-            Call::DeclareQueue(call) => super::settings::declare(self, caller, call).await,
-            Call::Unknown(call) => Err(call.error),
-            _ => Err(wrong_response()),
+                .await,
+            TestAlerts => super::alerts::sender::send_test(self).await,
+            ListConnections => untyped(Ok(Response::Connections(self.connections(grant)))),
+            ListOutboxes => untyped(Ok(Response::Outboxes(self.router.outboxes().list()))),
+            ListOutboxDatabases => untyped(Ok(Response::Names(self.router.outboxes().databases()))),
+
+            // Access
+            CreateToken { spec } => untyped(self.access.create(spec).await.map(Box::new).map(Response::TokenMade)),
+            ListTokens => untyped(Ok(Response::Tokens(self.access.list_for(caller)))),
+            RevokeToken { token } => untyped(Ok(Response::Tokens(vec![self.access.revoke_for(caller, &token).await?]))),
+            CreateClusterToken { spec } => untyped(self.access.create_for_cluster(spec).await.map(Box::new).map(Response::TokenMade)),
+            ListClusterTokens => untyped(Ok(Response::Tokens(self.access.list_for_cluster()))),
+            ListAudit { before, limit } => untyped(self.audit_page(caller, before, limit).map(Response::Audit)),
+
+            // Nodes, namespaces and backups
+            GetCluster => untyped(self.cluster_view(caller).await.map(Response::Cluster)),
+            DrainNode { node, hold_ms } => untyped(self.drain(node, hold_ms).await),
+            SetMaintenance { node, is_on } => untyped(self.set_maintenance(&node, is_on).await),
+            ListMaintenance => untyped(Ok(Response::Names(cluster::nodes_in_maintenance(&self.access)))),
+            AcceptClock(call) => self.accept_clock(call.dry_run).await,
+            ListNamespaces => untyped(namespaces::list(&self.access).await.map(Response::Namespaces)),
+            CreateNamespace { name, change } => untyped(namespaces::create(&self.access, name, *change).await),
+            ChangeNamespace { name, change } => untyped(namespaces::change(&self.access, name, *change).await),
+            DeleteNamespace { name, force } => untyped(namespaces::delete(&self.access, name, force).await),
+            StartBackup => untyped(self.start_backup(caller).await),
+            ReadBackup { id, offset } => untyped(self.read_backup(id, offset).await),
+            EndBackup { id } => untyped(Ok(done(self.writer.backups().end(id).into()))),
+            StartRestore(spec) => untyped(restore::start(&self.access, *spec).await),
+            WriteRestore { id, records } => untyped(restore::write(&self.access, id, records).await),
+            EndRestore { id, records } => untyped(restore::end(&self.access, id, records).await),
         }
     }
 
@@ -375,7 +338,7 @@ impl DispatcherParts {
     async fn put_schedule(&self, spec: ScheduleSpec) -> Reply {
         spec.queues(self.clock.now().wall).iter().try_for_each(|queue| self.registry.check_name(queue))?;
         self.router.check_destination(&spec.job)?;
-        self.schedules.call(Request::PutSchedule(spec)).await
+        self.schedules.call(Request::from(ops::PutSchedule { spec })).await
     }
 
     async fn act_on_dead(&self, queue: &QueueName, act: Act, kind: Option<String>) -> Reply {
@@ -408,9 +371,10 @@ impl DispatcherParts {
             JobAct::Retry => {
                 self.act(wanted, Act::Retry.command(id)).await?.map(Response::Job).ok_or_else(wrong_response)
             }
-            JobAct::Delete => {
-                self.act(wanted, Act::Delete.command(id)).await.map(|_| Response::Done { count: 1 })
-            }
+            JobAct::Delete => self
+                .act(wanted, Act::Delete.command(id))
+                .await
+                .map(|_| Response::Done(ops::Done { count: 1 })),
             JobAct::Wait { timeout_ms } => self.wait_job(wanted, timeout_ms).await.map(Response::Job),
         }
     }
@@ -440,7 +404,7 @@ impl DispatcherParts {
 
     async fn purge_queue(&self, caller: &Caller, queue: QueueName, all: bool) -> Reply {
         let handle = self.queue(&queue)?;
-        self.audit.note_purge_start(caller, describe(&Request::PurgeQueue { queue, all })).await;
+        self.audit.note_purge_start(caller, describe(&Request::from(ops::PurgeQueue { queue, all }))).await;
         // A shutdown waits for audited requests, so a long purge must end early.
         let is_stopping = || self.changes.is_closed();
         self.registry.purge(&handle, all, is_stopping).await.map(done)
@@ -448,5 +412,5 @@ impl DispatcherParts {
 }
 
 fn done(count: u64) -> Response {
-    Response::Done { count }
+    Response::Done(ops::Done { count })
 }

@@ -4,7 +4,7 @@ use futures_util::future::try_join_all;
 use windlass_core::backup::paused::Pausable;
 use windlass_core::horizon::{Hold, Horizon};
 use windlass_core::requests::ApiError;
-use windlass_core::requests::calls::HeldData;
+use windlass_core::requests::ops::HeldData;
 
 use super::DispatcherParts;
 use crate::queue::{unreadable, unwritten};

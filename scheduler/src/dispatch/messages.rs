@@ -8,7 +8,7 @@ use windlass_core::id::QueueName;
 use windlass_core::quantity::duration_text;
 use windlass_core::requests::{
     ApiError, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish, PublishMany,
-    Response, TOPIC_EXCHANGE,
+    Response, TOPIC_EXCHANGE, ops,
 };
 use windlass_core::routing::{
     Binding, Change, DeleteConditions, Destination, ExchangeRecord, Feed, RoutingError, Topology,
@@ -121,7 +121,7 @@ impl DispatcherParts {
         {
             self.audit.note_change(caller, operation, target).await;
         }
-        Ok(Response::Done { count: changed.count })
+        Ok(Response::Done(ops::Done { count: changed.count }))
     }
 }
 

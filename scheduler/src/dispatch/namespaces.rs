@@ -12,7 +12,7 @@ use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, Name
 use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
     ApiError, AuditPage, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response,
-    ScheduleView,
+    ScheduleView, ops,
 };
 use windlass_core::workflow::read::has_unfinished;
 
@@ -182,7 +182,7 @@ pub(super) async fn delete(access: &Access, name: NamespaceName, force: bool) ->
     let decided = async { decided.await.ok().map(|catalog| Arc::clone(&catalog)) };
     let Ok(Some(decided)) = tokio::time::timeout(SETTLE_TIMEOUT, decided).await else {
         if !closes {
-            return Ok(Response::Done { count: 1 });
+            return Ok(Response::Done(ops::Done { count: 1 }));
         }
         let text =
             format!("namespace {name} will be deleted if it is still empty; see `windlass namespace list`");
@@ -196,7 +196,7 @@ pub(super) async fn delete(access: &Access, name: NamespaceName, force: bool) ->
         catalog.of_shard(shard).is_none_or(|record| record.state == NamespaceState::Deleted)
     });
     let _ = tokio::time::timeout(SETTLE_TIMEOUT, deleted).await;
-    Ok(Response::Done { count: 1 })
+    Ok(Response::Done(ops::Done { count: 1 }))
 }
 
 async fn check_empty(access: &Access, record: &NamespaceRecord) -> Result<(), ApiError> {

@@ -2,7 +2,9 @@
 
 use windlass_core::catalog::{Catalog, CatalogWrite};
 use windlass_core::namespace::{NamespaceId, NamespaceRecord, NamespaceState};
-use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange, Response, RestoreRecords, RestoreSpec};
+use windlass_core::requests::{
+    ApiError, ErrorCode, NamespaceChange, Response, RestoreRecords, RestoreSpec, ops,
+};
 
 use crate::access::Access;
 use crate::namespaces::restores::{Step, ended, failure};
@@ -12,7 +14,7 @@ use crate::store::copy::incoming::last_shard;
 
 type Reply = Result<Response, ApiError>;
 
-const DONE: Reply = Ok(Response::Done { count: 1 });
+const DONE: Reply = Ok(Response::Done(ops::Done { count: 1 }));
 
 pub(super) async fn start(access: &Access, mut spec: RestoreSpec) -> Reply {
     let scope = access.scope();

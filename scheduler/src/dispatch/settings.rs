@@ -4,7 +4,7 @@
 use windlass_core::access::{Caller, Operation};
 use windlass_core::id::{QueueName, RequestId};
 use windlass_core::queue::{Command, Declarations, Queue};
-use windlass_core::requests::calls::{Accepted, ChangeGroupLimits, DeclareQueue, QueueDeclared};
+use windlass_core::requests::ops::{Accepted, ChangeGroupLimits, DeclareQueue, QueueDeclared};
 use windlass_core::requests::{
     ApiError, GroupLimits, QueueDefaults, QueueDefaultsChange, QueueLimits, Response, SettingsChange,
 };
@@ -58,7 +58,7 @@ pub(super) async fn set_group_limits(
 pub(super) async fn change_group_limits(registry: &QueueRegistry, change: ChangeGroupLimits) -> Reply {
     let (queue, change) = (change.queue.clone(), Box::new(change));
     set(registry, &queue, |reply| Command::ChangeGroupLimits { reply, change }).await?;
-    Ok(Response::of_call(Accepted::default()))
+    Ok(Response::from(Accepted::default()))
 }
 
 pub(super) async fn set_kind_limits(
@@ -83,7 +83,7 @@ pub(super) async fn declare(parts: &DispatcherParts, caller: &Caller, call: Decl
     let queue = open(&parts.registry, &name).await?;
     let result: QueueDeclared = queue.request(|reply| Command::Declare { reply, declarations }).await?;
     lock(&parts.history.alerts.missing_limits).note(&name, &result, parts.clock.now().wall);
-    Ok(Response::of_call(result))
+    Ok(Response::from(result))
 }
 
 async fn open(registry: &QueueRegistry, queue: &QueueName) -> Result<QueueHandle, ApiError> {

@@ -7,9 +7,9 @@ use windlass_core::access::Grant;
 use windlass_core::job::{ON_CANCEL, steps_in};
 use windlass_core::limits;
 use windlass_core::queue::Command;
-use windlass_core::requests::calls::{Recipient, SendSignal};
+use windlass_core::requests::ops::{Recipient, SendSignal};
 use windlass_core::requests::{
-    ApiError, ErrorCode, JobView, Response, SignalSent, StepPage, StepState, StepView,
+    ApiError, ErrorCode, JobView, Response, SignalSent, StepPage, StepState, StepView, ops,
 };
 use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOptions, StepOwner, first_signal};
 use windlass_core::wire::LeaseRef;
@@ -59,7 +59,7 @@ impl DispatcherParts {
                 _ => {}
             }
         }
-        Ok(Response::Done { count: 1 })
+        Ok(Response::Done(ops::Done { count: 1 }))
     }
 
     pub(super) async fn send_signal(&self, grant: &Grant, call: SendSignal) -> Result<SignalSent, ApiError> {

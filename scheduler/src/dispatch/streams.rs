@@ -8,7 +8,7 @@ use windlass_core::id::QueueName;
 use windlass_core::limits;
 use windlass_core::requests::{
     ApiError, ErrorCode, IncarnationPage, Response, StreamChange, StreamMessage, StreamPage, StreamRead,
-    StreamStart, StreamSubscription, StreamView,
+    StreamStart, StreamSubscription, StreamView, ops,
 };
 use windlass_core::routing::Change;
 use windlass_core::stream::{PageSize, Selection, StreamNo};
@@ -131,7 +131,7 @@ impl DispatcherParts {
         self.router.delete_consumer(self.router.stream_no(stream)?, consumer).await?;
         let target = format!("stream {stream}, consumer {consumer:?}");
         self.audit.note_change(caller, Operation::DeleteStreamConsumer, target).await;
-        Ok(Response::Done { count: 1 })
+        Ok(Response::Done(ops::Done { count: 1 }))
     }
 
     pub(super) async fn subscribe_to_stream(

@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use windlass_core::access::{Caller, Grant, Operation, QueuePattern};
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::queue::Queue;
-use windlass_core::requests::calls::{Demand, LimitWorker, LimitedWorkers};
+use windlass_core::requests::ops::{Demand, LimitWorker, LimitedWorkers};
 use windlass_core::requests::{ApiError, ErrorCode, WorkerView, worker_from_text};
 use windlass_core::store::ReadError;
 

@@ -9,7 +9,7 @@ use windlass_core::job::{JobState, Payload};
 use windlass_core::limits;
 use windlass_core::requests::{
     ApiError, BatchAddition, ErrorCode, NodeRef, NodeWork, Response, WorkflowNode, WorkflowNodeState,
-    WorkflowOptions, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
+    WorkflowOptions, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView, ops,
 };
 use windlass_core::step::{StepAction, StepOptions};
 use windlass_core::store::Room;
@@ -195,17 +195,20 @@ impl DispatcherParts {
                 retried => retried?,
             };
         }
-        Ok(Response::Done { count })
+        Ok(Response::Done(ops::Done { count }))
     }
 
     pub(super) async fn delete_workflow(&self, grant: &Grant, name: &str) -> Reply {
         let workflow = self.find_workflow(grant, name).await?;
-        self.workflows().delete(&workflow).await.map(|count| Response::Done { count })
+        self.workflows().delete(&workflow).await.map(|count| Response::Done(ops::Done { count }))
     }
 
     pub(super) async fn measure_workflow(&self, grant: &Grant, name: &str) -> Reply {
         let id = self.find_workflow(grant, name).await?.id();
-        self.workflows().read(move |store| read::size(store, id)).await.map(|count| Response::Done { count })
+        self.workflows()
+            .read(move |store| read::size(store, id))
+            .await
+            .map(|count| Response::Done(ops::Done { count }))
     }
 
     pub(super) async fn list_results(
@@ -237,7 +240,7 @@ impl DispatcherParts {
 
     pub(super) async fn close_batch(&self, grant: &Grant, node: &NodeRef) -> Reply {
         let (workflow, at) = self.find_node(grant, node).await?;
-        self.workflows().close(workflow.id(), at).await.map(|count| Response::Done { count })
+        self.workflows().close(workflow.id(), at).await.map(|count| Response::Done(ops::Done { count }))
     }
 
     /// Returns the view of a workflow, with what the queues know about its running nodes.

@@ -12,7 +12,7 @@ use windlass_core::connection_memory::{Account, Priority};
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::limits;
 use windlass_core::queue::{Command, Kinds, NewJobs, Reply};
-use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
+use windlass_core::requests::{ApiError, ErrorCode, Request, Response, ops};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::wire::{ClientFrame, LeaseRef, Report, ServerFrame, Token, Verdict};
 
@@ -205,7 +205,7 @@ impl SessionActor {
         let mut missing = BTreeSet::new();
         for (frame, _) in frames {
             match frame {
-                ClientFrame::Call { body: Request::Enqueue { queue, .. }, .. }
+                ClientFrame::Call { body: Request::Enqueue(ops::Enqueue { queue, .. }), .. }
                     if !self.queues.contains_key(queue)
                         && !queue.is_amqp_reply()
                         && check_queues(&self.caller, Operation::Enqueue, [queue]).is_ok() =>
@@ -349,7 +349,7 @@ impl SessionActor {
         }
         match body {
             // The dispatcher checks that a reply queue still exists.
-            Request::Enqueue { queue, mut jobs } if !queue.is_amqp_reply() => {
+            Request::Enqueue(ops::Enqueue { queue, mut jobs }) if !queue.is_amqp_reply() => {
                 if let Err(error) = check_queues(&self.caller, Operation::Enqueue, [&queue]) {
                     refused(&self.parts.access, &self.caller, Operation::Enqueue, queue.as_str(), &error);
                     return reply(Err(error));

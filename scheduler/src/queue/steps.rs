@@ -2,11 +2,11 @@
 
 use windlass_core::id::InvalidName;
 use windlass_core::queue::{Command, Reply};
-use windlass_core::requests::calls::{
+use windlass_core::requests::ops::{
     Accepted, AwaitAny, CheckWaits, CheckedWaits, EmitOutput, EndedWaits, JobWoken, ReportLateCall,
     SaveValue, StepSaved,
 };
-use windlass_core::requests::{ApiError, ErrorCode, Response};
+use windlass_core::requests::{ApiError, ErrorCode, Response, ops};
 use windlass_core::step::{StepAction, StepCommand, StepOptions};
 use windlass_core::wire::LeaseRef;
 
@@ -33,7 +33,7 @@ impl QueueRegistry {
         let step = step_command(name, action)?;
         match is_wait {
             true => self.ask_leased(lease, step).await.map(Response::Step),
-            false => self.ask_leased(lease, step).await.map(|count| Response::Done { count }),
+            false => self.ask_leased(lease, step).await.map(|count| Response::Done(ops::Done { count })),
         }
     }
 

@@ -14,7 +14,7 @@ use jiff::tz::TimeZoneDatabase;
 use tokio::sync::oneshot;
 use windlass_core::access::Grant;
 use windlass_core::alert::KeyedAlert;
-use windlass_core::requests::{AlertCode, ApiError, ErrorCode, Request, Response};
+use windlass_core::requests::{AlertCode, ApiError, ErrorCode, Request, Response, ops};
 use windlass_core::schedule::{
     Fire, Firing, FiringLog, HEADER_ERROR, ScheduleRecord, ScheduleSpec, ScheduleState, decode_schedule,
     encode_schedule, validate_in,
@@ -324,7 +324,7 @@ impl ScheduleActor {
         let response = match (outcome, view) {
             (ChangeOutcome::Enqueued(jobs), _) => Response::Enqueued(jobs),
             (ChangeOutcome::Committed, Some(view)) => Response::Schedule(Box::new(view)),
-            (ChangeOutcome::Committed, None) => Response::Done { count: 1 },
+            (ChangeOutcome::Committed, None) => Response::Done(ops::Done { count: 1 }),
         };
         // Ignore a send error, because the requester may have stopped waiting.
         let _ = reply.send(Ok(response));
@@ -489,11 +489,11 @@ impl Handler<ScheduleRequest> for ScheduleActor {
                 let views = self.entries.values().filter_map(|entry| entry.view(now, &*self.persistence));
                 Ok(Response::Schedules(views.collect()))
             }
-            Request::GetSchedule { name } => {
+            Request::GetSchedule(ops::GetSchedule { name }) => {
                 let view = self.entries.get(&name).and_then(|entry| entry.view(now, &*self.persistence));
                 view.map(|view| Response::Schedule(Box::new(view))).ok_or_else(|| no_schedule(&name))
             }
-            Request::ListFirings { name } => return self.list_firings(&name, reply, ctx),
+            Request::ListFirings(ops::ListFirings { name }) => return self.list_firings(&name, reply, ctx),
             request => match ChangeRequest::of(request) {
                 Some((name, change_request)) => return self.submit(&name, change_request, reply, ctx),
                 None => Err(ApiError::new(

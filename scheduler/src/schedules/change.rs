@@ -1,7 +1,7 @@
 //! Defines the changes to a schedule: how they are requested, which writes they need, and their outcome.
 
 use tokio::sync::oneshot;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response, ops};
 use windlass_core::schedule::{Fire, FiringLog, ScheduleRecord, ScheduleSpec, ScheduleState};
 use windlass_core::store::Write;
 use windlass_core::time::Timestamp;
@@ -23,14 +23,18 @@ impl ChangeRequest {
     /// The change that a request asks for, with the schedule's name.
     pub(super) fn of(request: Request) -> Option<(String, ChangeRequest)> {
         match request {
-            Request::PutSchedule(spec) => Some((spec.name.clone(), ChangeRequest::Put(Box::new(spec)))),
-            Request::PauseSchedule { name } => Some((name, ChangeRequest::Pause)),
-            Request::ResumeSchedule { name } => Some((name, ChangeRequest::Resume)),
-            Request::TriggerSchedule { name } => Some((name, ChangeRequest::Trigger(None))),
-            Request::TriggerScheduleFor { name, nominal } => {
+            Request::PutSchedule(ops::PutSchedule { spec }) => {
+                Some((spec.name.clone(), ChangeRequest::Put(Box::new(spec))))
+            }
+            Request::PauseSchedule(ops::PauseSchedule { name }) => Some((name, ChangeRequest::Pause)),
+            Request::ResumeSchedule(ops::ResumeSchedule { name }) => Some((name, ChangeRequest::Resume)),
+            Request::TriggerSchedule(ops::TriggerSchedule { name }) => {
+                Some((name, ChangeRequest::Trigger(None)))
+            }
+            Request::TriggerScheduleFor(ops::TriggerScheduleFor { name, nominal }) => {
                 Some((name, ChangeRequest::Trigger(Some(nominal))))
             }
-            Request::DeleteSchedule { name } => Some((name, ChangeRequest::Delete)),
+            Request::DeleteSchedule(ops::DeleteSchedule { name }) => Some((name, ChangeRequest::Delete)),
             _ => None,
         }
     }

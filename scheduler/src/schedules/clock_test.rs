@@ -1,7 +1,7 @@
 //! Tests schedules after the clock was ahead and has been corrected.
 
 use windlass_core::access::Grant;
-use windlass_core::requests::Request;
+use windlass_core::requests::{Request, ops};
 use windlass_core::schedule::{CatchUp, When};
 
 use super::ScheduleHandle;
@@ -111,10 +111,11 @@ fn schedule_paused_while_the_clock_was_ahead_fires_after_resume() {
         let (world, clock) = (World::new(), ManualClock::new(START.plus_ms(40 * 24 * HOUR)));
         let handle = world.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
-        order(&handle, |name| Request::PauseSchedule { name }).await.unwrap();
+        order(&handle, |name| Request::PauseSchedule(ops::PauseSchedule { name })).await.unwrap();
         clock.set_back_ms(40 * 24 * HOUR);
         settle(&handle).await;
-        let resumed = view(order(&handle, |name| Request::ResumeSchedule { name }).await);
+        let resumed =
+            view(order(&handle, |name| Request::ResumeSchedule(ops::ResumeSchedule { name })).await);
         assert_eq!(resumed.next[0], START.plus_ms(MINUTE));
         clock.advance_ms(MINUTE);
         settle(&handle).await;

@@ -11,6 +11,7 @@ use windlass_core::job::{
     AttemptOutcome, AttemptRecord, Chunk, DeletedBitmap, Job, JobState, Payload, encode_job,
 };
 use windlass_core::queue::{LeaseBatch, LeaseRecord, QueueRecord};
+use windlass_core::requests::ops;
 use windlass_core::schedule::{CatchUp, ScheduleRecord, ScheduleSpec, When, encode_schedule};
 use windlass_core::store::keys::{self, ChunkKey, ChunkPosition, JobPosition};
 use windlass_core::store::{Batch, Write};
@@ -179,13 +180,13 @@ fn job() -> Job {
 
 fn of_records(seeds: &mut Seeds) {
     let mut worked = job();
-    let enqueued =
-        frames::client().into_iter().find_map(|(name, frame)| match frame {
-            ClientFrame::Call {
-                body: windlass_core::requests::Request::Enqueue { mut jobs, .. }, ..
-            } if name == "enqueue-options" => jobs.pop(),
-            _ => None,
-        });
+    let enqueued = frames::client().into_iter().find_map(|(name, frame)| match frame {
+        ClientFrame::Call {
+            body: windlass_core::requests::Request::Enqueue(ops::Enqueue { mut jobs, .. }),
+            ..
+        } if name == "enqueue-options" => jobs.pop(),
+        _ => None,
+    });
     worked.options = enqueued.expect("the frame enqueue-options exists").options;
     let past = worked.past_mut();
     past.attempts = 2;

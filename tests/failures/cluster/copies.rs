@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use windlass_core::id::JobId;
-use windlass_core::requests::{JobQuery, Request, Response};
+use windlass_core::requests::{JobQuery, Request, Response, ops};
 use windlass_tests::postgres::Postgres;
 use windlass_tests::process::{Server, binary};
 use windlass_worker::{Client, Job, RawPayload, Worker};
@@ -25,7 +25,7 @@ async fn ids(client: &Client) -> Result<Vec<JobId>> {
     let (mut ids, mut cursor) = (Vec::new(), None);
     loop {
         let query = JobQuery { cursor, limit: Some(100), ..JobQuery::default() };
-        let Response::Jobs(page) = client.call(Request::ListJobs(query)).await? else {
+        let Response::Jobs(page) = client.call(Request::from(ops::ListJobs { query })).await? else {
             anyhow::bail!("expected a page of jobs")
         };
         ids.extend(page.jobs.iter().map(|job| job.id));

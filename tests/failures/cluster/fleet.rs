@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{JobQuery, Request, Response};
+use windlass_core::requests::{JobQuery, Request, Response, ops};
 use windlass_core::schedule::{CatchUp, HEADER_NOMINAL, ScheduleSpec, When};
 use windlass_tests::http;
 use windlass_tests::ledger::Ledger;
@@ -115,7 +115,7 @@ pub(crate) async fn schedule_every_second(client: &Client) -> Result<()> {
         queue: QueueName::new("ticks").expect("a name"),
         job: JobSpec::new("tick", Payload::json("null")),
     };
-    client.call(Request::PutSchedule(spec)).await?;
+    client.call(Request::from(ops::PutSchedule { spec })).await?;
     Ok(())
 }
 
@@ -125,7 +125,7 @@ pub(crate) async fn firings(client: &Client) -> Result<(usize, usize, usize)> {
     let (mut times, mut count, mut cursor) = (BTreeSet::new(), 0, None);
     loop {
         let query = JobQuery { cursor, limit: Some(100), ..JobQuery::default() };
-        let Response::Jobs(page) = client.call(Request::ListJobs(query)).await? else {
+        let Response::Jobs(page) = client.call(Request::from(ops::ListJobs { query })).await? else {
             bail!("expected a page of jobs")
         };
         for job in page.jobs {
@@ -141,7 +141,8 @@ pub(crate) async fn firings(client: &Client) -> Result<(usize, usize, usize)> {
     }
     let (first, last) = (times.first().context("the schedule never fired")?, times.last().context("none")?);
     let expected = (last - first) / 1_000 + 1;
-    let Response::Schedule(view) = client.call(Request::GetSchedule { name: "often".to_owned() }).await?
+    let Response::Schedule(view) =
+        client.call(Request::from(ops::GetSchedule { name: "often".to_owned() })).await?
     else {
         bail!("expected a schedule")
     };

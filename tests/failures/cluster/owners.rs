@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use windlass_core::limits;
-use windlass_core::requests::{NodeState, Request, Response};
+use windlass_core::requests::{NodeState, Request, Response, ops};
 use windlass_tests::process::cycles;
 use windlass_worker::Client;
 
@@ -155,7 +155,7 @@ async fn draining_the_owner_moves_the_shard_and_updates_the_cluster_view() -> Re
             view.nodes
         );
         let asked = Instant::now();
-        client.call(Request::DrainNode { node: Some(owner.clone()), hold_ms: 1_000 }).await?;
+        client.call(Request::from(ops::DrainNode { node: Some(owner.clone()), hold_ms: 1_000 })).await?;
         let (next, later) = fleet.wait_for_new_owner(&owner, Duration::from_secs(20)).await?;
         println!("{owner} drained, {next} owns epoch {later} after {:?}", asked.elapsed());
     }
@@ -183,7 +183,7 @@ async fn drain_request_is_answered_before_the_connection_closes() -> Result<()> 
         tokio::time::sleep(Duration::from_millis(2_500)).await;
         let asked = if round % 2 == 0 { &owner } else { standby };
         let mut client = Native::open(dial("127.0.0.1", fleet.nodes[asked].native)?, b"")?;
-        let answer = client.call(Request::DrainNode { node: Some(owner.clone()), hold_ms: 1_000 });
+        let answer = client.call(Request::from(ops::DrainNode { node: Some(owner.clone()), hold_ms: 1_000 }));
         answer.with_context(|| format!("round {round}: {owner} of epoch {epoch} through {asked}"))?;
         fleet.wait_for_new_owner(&owner, Duration::from_secs(20)).await?;
     }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use windlass_core::cluster::Nonce;
 use windlass_core::id::QueueName;
-use windlass_core::requests::Request;
+use windlass_core::requests::{Request, ops};
 use windlass_scheduler::clock::Clock;
 use windlass_scheduler::listener::ProxyHeaderKey;
 use windlass_tests::http;
@@ -24,7 +24,7 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 fn drain(at: SocketAddr) -> Result<()> {
     let begun = Instant::now();
     loop {
-        let order = Request::DrainNode { node: None, hold_ms: 60_000 };
+        let order = Request::from(ops::DrainNode { node: None, hold_ms: 60_000 });
         match Native::open(dial("127.0.0.1", at)?, b"").and_then(|mut native| native.call(order)) {
             Err(error) if begun.elapsed() > TIMEOUT => return Err(error),
             Err(_) => std::thread::sleep(Duration::from_millis(100)),
@@ -36,7 +36,7 @@ fn drain(at: SocketAddr) -> Result<()> {
 /// Sends the prefix `before`, such as a PROXY header, and then pauses a queue over the native protocol.
 fn native(from: &str, to: SocketAddr, before: &[u8]) -> Result<()> {
     let queue = QueueName::new("native").expect("a name");
-    Native::open(dial(from, to)?, before)?.call(Request::PauseQueue { queue })?;
+    Native::open(dial(from, to)?, before)?.call(Request::from(ops::PauseQueue { queue }))?;
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{Publish, Request};
+use windlass_core::requests::{Publish, Request, ops};
 use windlass_tests::api::{Api, Leased, TIMEOUT, text};
 use windlass_tests::wait::until_blocking;
 
@@ -97,7 +97,7 @@ impl Site {
         let _ = self.api.answer("POST /jobs", &json!({"queue": "enqueue.http", "kind": "k"}));
         native::send(
             &mut self.world,
-            Request::Enqueue { queue: "enqueue.native".parse()?, jobs: vec![job.clone()] },
+            Request::from(ops::Enqueue { queue: "enqueue.native".parse()?, jobs: vec![job.clone()] }),
             "",
         )?;
         let push = json!({"jid": format!("job-{:08}", self.world.ledger.request), "jobtype": "k", "args": [], "queue": "enqueue.faktory"});

@@ -26,6 +26,15 @@ fn variants(source: &'static str, name: &str) -> Vec<&'static str> {
     names.filter_map(|line| line.split(|c: char| !c.is_alphanumeric()).next()).collect()
 }
 
+/// Extracts the names of the requests from the table of operations.
+fn operations(source: &'static str) -> Vec<&'static str> {
+    let rows = source.lines().take_while(|line| *line != "    rights {");
+    let rows = rows
+        .filter_map(|line| line.strip_prefix("        "))
+        .filter(|line| line.starts_with(char::is_uppercase));
+    rows.filter_map(|line| line.split([':', ' ']).next()).collect()
+}
+
 /// Extracts the string literals in `match` patterns from source code.
 fn matched_texts(source: &'static str) -> Vec<&'static str> {
     let patterns = source.lines().filter_map(|line| Some(line.trim().split_once(" =>")?.0));
@@ -37,7 +46,7 @@ fn matched_texts(source: &'static str) -> Vec<&'static str> {
 
 fn requests_of_the_product() -> Result<BTreeSet<String>> {
     let lists = [
-        ("native", variants(include_str!("../../../core/protocol/src/requests/request.rs"), "Request")),
+        ("native", operations(include_str!("../../../core/protocol/src/requests/ops/table.rs"))),
         ("frame", variants(include_str!("../../../core/protocol/src/wire/message.rs"), "ClientFrame")),
         ("button", matched_texts(include_str!("../../../dashboard/src/forms/action.rs"))),
         ("Faktory", matched_texts(include_str!("../../../scheduler/src/faktory/parse.rs"))),

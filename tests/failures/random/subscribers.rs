@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use windlass_core::id::QueueName;
 use windlass_core::job::STREAM_OFFSET;
-use windlass_core::requests::{Request, Response, StreamConsumer, StreamSubscription};
+use windlass_core::requests::{Request, Response, StreamConsumer, StreamSubscription, ops};
 
 use crate::random::checks::KEPT;
 use crate::random::ledger::{Mark, SUBSCRIBER, mark_of};
@@ -20,7 +20,8 @@ fn queue_of(stream: &QueueName) -> Result<QueueName> {
 
 /// Returns the subscription, unless the stream or the queue has been deleted.
 fn subscription(world: &mut World, stream: &QueueName) -> Result<Option<StreamConsumer>> {
-    let Ok(Response::Stream(view)) = world.ask(Request::GetStream { stream: stream.clone() })? else {
+    let Ok(Response::Stream(view)) = world.ask(Request::from(ops::GetStream { stream: stream.clone() }))?
+    else {
         return Ok(None);
     };
     Ok(view.consumers.into_iter().find(|reader| reader.name.starts_with(SUBSCRIBER)))
@@ -28,7 +29,9 @@ fn subscription(world: &mut World, stream: &QueueName) -> Result<Option<StreamCo
 
 fn remove(world: &mut World, stream: &QueueName) -> Result<()> {
     world.ledger.subscribed.remove(stream.as_str());
-    world.ask(Request::DeleteQueue { queue: queue_of(stream)?, if_empty: false, running: true }).map(drop)
+    world
+        .ask(Request::from(ops::DeleteQueue { queue: queue_of(stream)?, if_empty: false, running: true }))
+        .map(drop)
 }
 
 /// Subscribes a queue to the later messages of a stream that exists and has no such queue.

@@ -8,7 +8,7 @@ use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{JobState, Membership};
 use windlass_core::requests::{
     BulkAct, BulkSpec, EdgeKind, NodeRef, Request, Response, WorkflowNode, WorkflowNodeState as NodeState,
-    WorkflowQuery, WorkflowState, WorkflowView,
+    WorkflowQuery, WorkflowState, WorkflowView, ops,
 };
 
 use crate::random::checks::KEPT;
@@ -32,13 +32,15 @@ impl Jobs {
 fn list_workflows(world: &mut World) -> Result<Vec<WorkflowView>> {
     let (mut views, mut query) = (Vec::new(), WorkflowQuery::default());
     loop {
-        let Response::Workflows(page) = world.admin(Request::ListWorkflows(query.clone()))? else {
+        let Response::Workflows(page) =
+            world.admin(Request::from(ops::ListWorkflows { query: query.clone() }))?
+        else {
             bail!("expected a page of workflows")
         };
         for summary in page.workflows {
             // The workflow's retention may have ended meanwhile.
             if let Ok(Response::Workflow(view)) =
-                world.ask(Request::GetWorkflow { workflow: summary.id.to_string() })?
+                world.ask(Request::from(ops::GetWorkflow { workflow: summary.id.to_string() }))?
             {
                 views.push(*view);
             }
@@ -161,7 +163,7 @@ pub(crate) fn check(world: &mut World) -> Result<Vec<WorkflowView>> {
 fn cancel_jobs(world: &mut World) -> Result<()> {
     let filter = "header.windlass-workflow:*/*".to_owned();
     let spec = BulkSpec { act: BulkAct::Cancel, filter, reason: String::new(), pace: None, dry_run: false };
-    world.admin(Request::StartBulk(spec))?;
+    world.admin(Request::from(ops::StartBulk { spec }))?;
     let started = Instant::now();
     while matches!(world.admin(Request::ListBulks)?, Response::Bulks(all) if all.iter().any(|it| !it.state.is_over()))
     {
@@ -204,9 +206,8 @@ pub(crate) fn drain(world: &mut World) -> Result<String> {
         }
         if busy.is_empty() {
             for (id, node) in open {
-                world.admin(Request::CloseBatch(NodeRef {
-                    workflow: id.to_string(),
-                    node: node.name.clone(),
+                world.admin(Request::from(ops::CloseBatch {
+                    node: NodeRef { workflow: id.to_string(), node: node.name.clone() },
                 }))?;
             }
         } else if !has_run {

@@ -11,7 +11,7 @@ use windlass_core::job::{JobState, clip};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
     ApiError, Binding, EVENTS_EXCHANGE, ExchangeKind, JobQuery, JobView, QueueFull, QueueView, Request,
-    Response,
+    Response, ops,
 };
 use windlass_tests::process::Server;
 
@@ -143,7 +143,8 @@ impl World {
             started: Instant::now(),
         };
         if let Some(name) = namespace {
-            world.admin(Request::CreateNamespace { name: name.clone(), change: Box::default() })?;
+            world
+                .admin(Request::from(ops::CreateNamespace { name: name.clone(), change: Box::default() }))?;
             (world.namespace, world.own, world.nodes.shard) = (Some(name), None, 1);
         }
         let unlimited = ["admin", "producer", "worker", "viewer"].map(|role| (role, vec![]));
@@ -154,7 +155,8 @@ impl World {
             let faktory = world.nodes.shard == 0;
             let spec =
                 json!({"name": name, "role": role, "queues": queues, "topics": topics, "faktory": faktory});
-            let made = world.admin(Request::CreateToken(serde_json::from_value(spec)?))?;
+            let made =
+                world.admin(Request::from(ops::CreateToken { spec: serde_json::from_value(spec)? }))?;
             world.tokens.push(Token::of(&serde_json::to_value(made)?));
         }
         if world.namespace.is_none() {
@@ -167,11 +169,14 @@ impl World {
 
     /// Creates the queues in which the checks look for dead letters and events.
     pub(crate) fn bind_own_queues(&mut self) -> Result<()> {
-        self.admin(Request::PutExchange { exchange: LETTERS.to_owned(), kind: ExchangeKind::Fanout })?;
+        self.admin(Request::from(ops::PutExchange {
+            exchange: LETTERS.to_owned(),
+            kind: ExchangeKind::Fanout,
+        }))?;
         for (exchange, queue) in [(LETTERS, LETTERS), (EVENTS_EXCHANGE, EVENTS)] {
             let (exchange, queue) = (exchange.to_owned(), queue.parse()?);
             let binding = Binding { exchange, queue, routing_key: "#".to_owned(), filter: String::new() };
-            self.admin(Request::BindQueue(binding))?;
+            self.admin(Request::from(ops::BindQueue { binding }))?;
         }
         Ok(())
     }
@@ -282,7 +287,7 @@ impl World {
             .pick(&[Ready, Ready, Ready, Scheduled, Running, Retrying, Dead, Dead, Cancelled, Expired]);
         let (queue, state) = (self.queue_with(state)?, Some(state));
         let query = JobQuery { queue: Some(queue.clone()), state, limit: Some(3), ..JobQuery::default() };
-        Ok(match self.ask(Request::ListJobs(query))? {
+        Ok(match self.ask(Request::from(ops::ListJobs { query }))? {
             Ok(Response::Jobs(page)) if !page.jobs.is_empty() => job_ref(&self.dice.pick(&page.jobs)),
             _ => JobRef {
                 queue: queue.to_string(),
@@ -369,7 +374,9 @@ impl World {
         let mut query =
             JobQuery { queue: queue.cloned(), state: Some(state), limit: Some(1_000), ..JobQuery::default() };
         // A queue that does not exist has no jobs.
-        while let Ok(Response::Jobs(page)) = self.ask(Request::ListJobs(query.clone()))? {
+        while let Ok(Response::Jobs(page)) =
+            self.ask(Request::from(ops::ListJobs { query: query.clone() }))?
+        {
             page.jobs.iter().for_each(&mut visit);
             query.cursor = page.next;
             if query.cursor.is_none() {

@@ -2,6 +2,7 @@
 
 use anyhow::Result;
 use windlass_core::job::JobState;
+use windlass_core::requests::ops;
 use windlass_worker::Job;
 
 use crate::browser::chromium::{Look, open};
@@ -181,11 +182,15 @@ async fn page_of_a_job_follows_its_payload_and_its_deletion() -> Result<()> {
     let mut update = windlass_core::requests::JobUpdate::default();
     update.payload = Some(windlass_core::job::Payload::json("\"corrected\""));
     site.client
-        .call(windlass_core::requests::Request::UpdateJob { id, queue: None, update: Box::new(update) })
+        .call(windlass_core::requests::Request::from(ops::UpdateJob {
+            id,
+            queue: None,
+            update: Box::new(update),
+        }))
         .await?;
     browser.until("document.querySelector('#input').innerText.includes('corrected')").await?;
     site.client
-        .call(windlass_core::requests::Request::PurgeQueue { queue: "mail".parse()?, all: true })
+        .call(windlass_core::requests::Request::from(ops::PurgeQueue { queue: "mail".parse()?, all: true }))
         .await?;
     browser.until_text("This has been deleted").await?;
     browser.until("document.querySelector('#job-head form button').offsetParent === null").await?;

@@ -2,6 +2,7 @@
 
 use anyhow::{Context, Result};
 use windlass_core::job::JobState;
+use windlass_core::requests::ops;
 use windlass_worker::Job;
 
 use crate::browser::chromium::{Browser, Look, open};
@@ -18,7 +19,7 @@ async fn backlog(site: &Site, kind: &str, count: u32) -> Result<()> {
 async fn ready(site: &Site) -> Result<usize> {
     use windlass_core::requests::{JobSearch, Request, Response};
     let search = JobSearch { filter: "state:ready".to_owned(), cursor: None, limit: Some(200) };
-    match site.client.call(Request::SearchJobs(search)).await? {
+    match site.client.call(Request::from(ops::SearchJobs { search })).await? {
         Response::Jobs(page) => Ok(page.jobs.len()),
         other => anyhow::bail!("{other:?}"),
     }

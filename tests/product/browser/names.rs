@@ -4,7 +4,7 @@ use anyhow::{Context, Result, ensure};
 use serde_json::json;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use windlass_core::limits::QUEUE_NAME_BYTES_MAX;
-use windlass_core::requests::{GroupLimits, QueueLimits, Request, Subscribe};
+use windlass_core::requests::{GroupLimits, QueueLimits, Request, Subscribe, ops};
 use windlass_tests::http;
 use windlass_worker::{Job, QueueName};
 
@@ -69,9 +69,9 @@ async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
     let of_groups = GroupLimits { in_order: true, ..GroupLimits::default() };
     let topics = vec!["t".repeat(200)];
     for request in [
-        Request::SetKindLimits { queue: queue.clone(), kind: long.clone(), limits },
-        Request::SetGroupLimits { queue: queue.clone(), groups: long.clone(), limits: of_groups },
-        Request::Subscribe(Subscribe { queue, topics, filter: format!("tag:{long}"), expires_ms: None }),
+        Request::from(ops::SetKindLimits { queue: queue.clone(), kind: long.clone(), limits }),
+        Request::from(ops::SetGroupLimits { queue: queue.clone(), groups: long.clone(), limits: of_groups }),
+        Request::from(Subscribe { queue, topics, filter: format!("tag:{long}"), expires_ms: None }),
     ] {
         site.client.call(request).await?;
     }
@@ -143,7 +143,9 @@ async fn dashboard_links_and_buttons_work_for_queue_names_with_special_character
     for name in names {
         let mut job = windlass_core::job::JobSpec::new("k", windlass_worker::Payload::json("1"));
         job.id = Some(id);
-        site.client.call(Request::Enqueue { queue: QueueName::new(name)?, jobs: vec![job] }).await?;
+        site.client
+            .call(Request::from(ops::Enqueue { queue: QueueName::new(name)?, jobs: vec![job] }))
+            .await?;
     }
     for name in names {
         browser.goto(&site.page("/queues")).await?;

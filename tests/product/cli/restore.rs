@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use windlass_core::namespace::NamespaceId;
-use windlass_core::requests::{Request, RestoreSpec};
+use windlass_core::requests::{Request, RestoreSpec, ops};
 use windlass_tests::wait::until;
 use windlass_worker::Client;
 
@@ -68,7 +68,8 @@ async fn incomplete_restore_is_removed_after_a_wrong_count_or_a_crash() {
         if crashes {
             server.kill_and_restart();
         } else {
-            let error = client.call(Request::EndRestore { id, records: Some(1) }).await.unwrap_err();
+            let error =
+                client.call(Request::from(ops::EndRestore { id, records: Some(1) })).await.unwrap_err();
             assert!(error.to_string().contains("0 of 1 records"), "{error}");
         }
         let is_gone = async || !server.run(&["namespace", "list"]).ok().out.contains("shop");

@@ -7,7 +7,7 @@ use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits;
-use windlass_core::requests::{ApiError, ErrorCode, Request};
+use windlass_core::requests::{ApiError, ErrorCode, Request, ops};
 use windlass_core::wire::{ClientFrame, ServerFrame, encode_frame};
 use windlass_scheduler::access::AdminToken;
 use windlass_scheduler::testing::TestServer;
@@ -122,7 +122,7 @@ async fn batch_with_an_invalid_job_is_rejected_entirely_and_the_connection_stays
         (vec![job("fine"), too_large], ErrorCode::Invalid),
         (vec![job("fine"), job("")], ErrorCode::Invalid),
     ] {
-        let error = client.call(Request::Enqueue { queue: queue("q"), jobs }).await.unwrap_err();
+        let error = client.call(Request::from(ops::Enqueue { queue: queue("q"), jobs })).await.unwrap_err();
         assert_eq!(error.code, code, "{error}");
     }
     assert!(client.queues().await.iter().all(|queue| queue.enqueued_total == 0));
@@ -153,7 +153,7 @@ async fn every_pipelined_request_gets_a_reply() {
     let mut out = BytesMut::new();
     const CALLS: u64 = 20_000;
     for request in 0..CALLS {
-        let body = Request::Enqueue { queue: queue("q"), jobs: vec![job("a")] };
+        let body = Request::from(ops::Enqueue { queue: queue("q"), jobs: vec![job("a")] });
         encode_frame(&mut out, &ClientFrame::Call { request, body });
     }
     client.stream.write_all(&out).await.unwrap();

@@ -11,7 +11,7 @@ use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits::FRAME_BYTES_MAX;
 use windlass_core::requests::{
-    ApiError, Enqueued, JobPage, JobQuery, JobView, QueueView, Request, Response, WorkerView,
+    ApiError, Enqueued, JobPage, JobQuery, JobView, QueueView, Request, Response, WorkerView, ops,
 };
 use windlass_core::wire::{
     ClientFrame, Delivery, Hello, LeaseRef, Outcome, PROTOCOL, Report, ReportResult, ServerFrame,
@@ -165,21 +165,21 @@ impl Peer {
     }
 
     pub(crate) async fn enqueue(&mut self, name: &str, jobs: Vec<JobSpec>) -> Vec<Enqueued> {
-        match self.call(Request::Enqueue { queue: queue(name), jobs }).await {
+        match self.call(Request::from(ops::Enqueue { queue: queue(name), jobs })).await {
             Ok(Response::Enqueued(answers)) => answers,
             other => panic!("expected Response::Enqueued, got {other:?}"),
         }
     }
 
     pub(crate) async fn view(&mut self, id: JobId) -> JobView {
-        match self.call(Request::GetJob { id }).await {
+        match self.call(Request::from(ops::GetJob { id, queue: None })).await {
             Ok(Response::Job(view)) => *view,
             other => panic!("expected job {id}, got {other:?}"),
         }
     }
 
     pub(crate) async fn wait(&mut self, id: JobId, timeout_ms: u64) -> Result<JobView, ApiError> {
-        match self.call(Request::WaitJob { id, timeout_ms }).await {
+        match self.call(Request::from(ops::WaitJob { id, queue: None, timeout_ms })).await {
             Ok(Response::Job(view)) => Ok(*view),
             Ok(other) => panic!("expected a job, got {other:?}"),
             Err(error) => Err(error),
@@ -187,7 +187,7 @@ impl Peer {
     }
 
     pub(crate) async fn page(&mut self, query: JobQuery) -> JobPage {
-        match self.call(Request::ListJobs(query)).await {
+        match self.call(Request::from(ops::ListJobs { query })).await {
             Ok(Response::Jobs(page)) => page,
             other => panic!("expected a page, got {other:?}"),
         }
@@ -209,7 +209,7 @@ impl Peer {
 
     pub(crate) async fn done(&mut self, body: Request) -> u64 {
         match self.call(body).await {
-            Ok(Response::Done { count }) => count,
+            Ok(Response::Done(ops::Done { count })) => count,
             other => panic!("expected done, got {other:?}"),
         }
     }

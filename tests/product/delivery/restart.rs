@@ -2,7 +2,7 @@
 //! continue.
 
 use windlass_core::job::{JobState, RunAt};
-use windlass_core::requests::Request;
+use windlass_core::requests::{Request, ops};
 use windlass_core::wire::{ServerFrame, Verdict};
 use windlass_scheduler::node::{Node, NodeConfig, RunningNode};
 use windlass_scheduler::store::StoreConfig;
@@ -27,7 +27,7 @@ async fn check_restart(end: impl AsyncFnOnce(&RunningNode)) {
     let specs = vec![low, job("dead"), job("retry"), job("running"), job("done"), later];
     let ids: Vec<_> = client.enqueue("q", specs).await.iter().map(|e| e.id).collect();
     client.enqueue("paused", vec![job("held")]).await;
-    client.done(Request::PauseQueue { queue: queue("paused") }).await;
+    client.done(Request::from(ops::PauseQueue { queue: queue("paused") })).await;
     let mut worker = Peer::worker_of(node.native_addr().expect("the port is enabled"), 1, "q", 4).await;
     let held = worker.jobs(4).await;
     assert_eq!(kinds(&held), ["dead", "retry", "running", "done"]);

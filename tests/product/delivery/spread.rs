@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
+use windlass_core::requests::ops;
 
 use tokio::sync::Barrier;
 use windlass_scheduler::testing::TestServer;
@@ -18,7 +19,10 @@ async fn spread() -> (TestServer, Client) {
     let server = TestServer::start();
     let admin = client(&server).await;
     for name in &NAMES[1..] {
-        let create = Request::CreateNamespace { name: name.parse().expect("a name"), change: Box::default() };
+        let create = Request::from(ops::CreateNamespace {
+            name: name.parse().expect("a name"),
+            change: Box::default(),
+        });
         admin.call(create).await.expect("the namespace is created");
     }
     let connecting = Client::builder(server.native_addr().to_string()).spread(NAMES).connect();

@@ -7,7 +7,7 @@ use std::time::Duration;
 use futures_util::{StreamExt, TryStreamExt};
 use windlass_core::job::JobState;
 use windlass_scheduler::testing::TestServer;
-use windlass_worker::calls::ResetFailures;
+use windlass_worker::ops::ResetFailures;
 use windlass_worker::{Error, Job, JobCtx};
 
 use super::library::{TIMEOUT, client, start, wait_until, worker};
@@ -36,7 +36,7 @@ async fn reset_deletes_the_saved_panic_that_made_jobs_dead_but_no_caught_failure
     }
     fix.store(true, Ordering::Release);
     for (filter, count) in [("kind:other", 0), ("kind:k", 20), ("kind:k", 0)] {
-        assert_eq!(client.invoke(ResetFailures::new(filter.to_owned())).await.unwrap().count, count);
+        assert_eq!(client.call(ResetFailures::new(filter.to_owned())).await.unwrap().count, count);
     }
     client.job(ids[19]).retry().await.unwrap();
     assert_eq!(client.wait::<(Option<u8>, u8)>(ids[19], TIMEOUT).await.unwrap(), (None, 1));

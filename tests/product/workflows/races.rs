@@ -6,7 +6,7 @@ use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use windlass_core::job::Payload;
-use windlass_core::requests::{HeldLease, Request, Response, StepState};
+use windlass_core::requests::{HeldLease, Request, Response, StepState, ops};
 use windlass_tests::api::{Leased, text};
 use windlass_worker::{Client, Job};
 
@@ -18,9 +18,14 @@ async fn wait([worker, sender]: &[Client; 2], job: &Leased, is_first_run: bool) 
     let lease = HeldLease::from_text(text(&job.job["id"]).parse()?, text(&job.job["lease"]))?.lease;
     let (name, value) = ("go".to_owned(), Payload::json(job.payload().to_string()));
     let queue = Some(lease.queue.clone());
-    let signal =
-        Request::SignalJob { id: lease.id, queue, name: name.clone(), value: value.clone(), replace: false };
-    let wait = Request::AwaitSignal { lease, name, timeout_ms: None };
+    let signal = Request::from(ops::SignalJob {
+        id: lease.id,
+        queue,
+        name: name.clone(),
+        value: value.clone(),
+        replace: false,
+    });
+    let wait = Request::from(ops::AwaitSignal { lease, name, timeout_ms: None });
     let answer = match (is_first_run, job.payload().as_u64().unwrap_or(0) % 2) {
         (false, _) => worker.call(wait).await?,
         (true, 0) => tokio::try_join!(worker.call(wait), sender.call(signal))?.0,

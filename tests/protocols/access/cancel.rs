@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use windlass_core::access::Role;
 use windlass_core::limits::AUDIT_ENTRIES_MAX;
-use windlass_core::requests::{AuditPage, ErrorCode, JobUpdate, Request, Response};
+use windlass_core::requests::{AuditPage, ErrorCode, JobUpdate, Request, Response, ops};
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::Error;
 
@@ -46,7 +46,7 @@ impl Shop {
     }
 
     async fn audit(&self, before: Option<u64>) -> AuditPage {
-        match self.server.api().call(Request::ListAudit { before, limit: Some(1_000) }).await {
+        match self.server.api().call(Request::from(ops::ListAudit { before, limit: Some(1_000) })).await {
             Ok(Response::Audit(page)) => page,
             other => panic!("{other:?}"),
         }
@@ -67,7 +67,10 @@ async fn producer_and_worker_can_cancel_waiting_jobs_of_their_queues_with_an_aud
             let (status, job) = shop.cancel(&shop.enqueue("shop", delay_ms));
             assert_eq!((status, &job["state"]), (200, &json!("cancelled")), "{role}: {job}");
             let id = shop.enqueue("shop", delay_ms).parse().expect("an id");
-            client.call(Request::CancelJob { id }).await.expect("the job is cancelled");
+            client
+                .call(Request::from(ops::CancelJob { id, queue: None }))
+                .await
+                .expect("the job is cancelled");
         }
         assert!(shop.fetch("shop").is_null());
         assert_eq!(shop.cancel(&shop.enqueue("other", 0)).0, 404);
@@ -91,7 +94,8 @@ async fn producer_cannot_push_the_entries_of_operators_out_of_the_audit_log() {
     let id = shop.enqueue("shop", 0).parse().expect("an id");
     shop.as_admin("/queues/shop/pause", json!({}));
     let client = connect(&shop.server, &shop.token).await.expect("the token is accepted");
-    let update = Request::UpdateJob { id, queue: None, update: Box::new(JobUpdate::default().priority(1)) };
+    let update =
+        Request::from(ops::UpdateJob { id, queue: None, update: Box::new(JobUpdate::default().priority(1)) });
     for _ in 0..=AUDIT_ENTRIES_MAX / 50 {
         try_join_all((0..50).map(|_| client.call(update.clone()))).await.expect("the job is updated");
     }
@@ -123,7 +127,8 @@ async fn only_an_operator_can_cancel_a_job_that_a_worker_has_received() {
         shop.as_admin(&format!("/jobs/{id}/{verb}"), body);
         let (status, problem) = shop.cancel(&id);
         assert!(status == 409 && problem.to_string().contains("only an operator"), "{verb}: {problem}");
-        let native = client.call(Request::CancelJob { id: id.parse().expect("an id") }).await;
+        let native =
+            client.call(Request::from(ops::CancelJob { id: id.parse().expect("an id"), queue: None })).await;
         assert!(matches!(&native, Err(Error::Server(e)) if e.code == ErrorCode::Conflict), "{native:?}");
         shop.as_admin(&format!("/jobs/{id}/cancel"), json!({}));
     }

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpStream};
 use sha2::{Digest, Sha256};
 use windlass_core::access::Role;
 use windlass_core::job::JobState;
-use windlass_core::requests::{AccessTokenSpec, JobQuery, Request, Response};
+use windlass_core::requests::{AccessTokenSpec, JobQuery, Request, Response, ops};
 use windlass_tests::wait::until;
 
 use crate::access::support::{limited, make, server_with_tokens};
@@ -126,7 +126,7 @@ async fn token_queue_scope_and_revocation_apply_to_faktory_clients() {
     assert_eq!(peer.ask(r#"ACK {"jid":"job-mail-aaaa"}"#), "+OK");
     assert_eq!(peer.ask(r#"PUSH {"jid":"job-held-aaaa","jobtype":"k","queue":"mail","args":[]}"#), "+OK");
     assert!(peer.ask("FETCH mail").starts_with('$'));
-    server.api().call(Request::RevokeToken { token: "mail".to_owned() }).await.expect("revoked");
+    server.api().call(Request::from(ops::RevokeToken { token: "mail".to_owned() })).await.expect("revoked");
     let last = peer.line();
     assert!(last.contains("revoked"), "{last}");
     assert_eq!(peer.ask("FETCH mail"), "", "the connection is closed");
@@ -134,7 +134,7 @@ async fn token_queue_scope_and_revocation_apply_to_faktory_clients() {
     // The job is released despite its 30-minute reservation, because its worker can no longer report.
     until("the job is ready again", Duration::from_secs(20), async || {
         let ready = JobQuery { state: Some(JobState::Ready), ..JobQuery::default() };
-        match server.api().call(Request::ListJobs(ready)).await {
+        match server.api().call(Request::from(ops::ListJobs { query: ready })).await {
             Ok(Response::Jobs(page)) => page.jobs.iter().any(|job| job.crashes == 0 && job.attempt == 0),
             other => panic!("{other:?}"),
         }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use serde_json::{Value, json};
 use windlass_core::access::{Operation, Role};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{CreatedAccessToken, Request, Response};
+use windlass_core::requests::{CreatedAccessToken, Request, Response, ops};
 use windlass_dashboard::ROUTES;
 use windlass_scheduler::clock::ManualClock;
 use windlass_scheduler::testing::{CLOCK_START, TestServer};
@@ -107,7 +107,7 @@ impl World {
             if index == 2 {
                 spec.run_at = windlass_core::job::RunAt::AfterMs(3_600_000);
             }
-            let done = api.call(Request::Enqueue { queue: queue(name), jobs: vec![spec] }).await;
+            let done = api.call(Request::from(ops::Enqueue { queue: queue(name), jobs: vec![spec] })).await;
             done.expect("enqueued");
         }
         let called = if name == OWN { "mine" } else { "spy" };
@@ -130,14 +130,17 @@ impl World {
         );
         assert_eq!(failed.status, 200, "{}", failed.body);
         let plan = if name == OWN { "nightly" } else { "payday" };
-        api.call(Request::PutSchedule(crate::access::native::schedule(&format!("{plan}-{name}"), name)))
-            .await
-            .expect("the schedule is saved");
+        api.call(Request::from(ops::PutSchedule {
+            spec: crate::access::native::schedule(&format!("{plan}-{name}"), name),
+        }))
+        .await
+        .expect("the schedule is saved");
         let workflow = crate::access::workflows::start(&format!("{plan}-{name}"), &[name]);
         api.call(workflow).await.expect("the workflow is started");
-        let stream = Request::PutStream { stream: queue(&format!("{name}.log")), change: Box::default() };
+        let stream =
+            Request::from(ops::PutStream { stream: queue(&format!("{name}.log")), change: Box::default() });
         api.call(stream).await.expect("the stream is created");
-        api.call(Request::PauseQueue { queue: queue(name) }).await.expect("paused");
+        api.call(Request::from(ops::PauseQueue { queue: queue(name) })).await.expect("paused");
     }
 
     fn http(&self) -> SocketAddr {
@@ -318,9 +321,7 @@ async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
                 continue;
             }
             // The jobs would be cancelled in the background, while later answers are compared.
-            if matches!(&request, Request::CancelWorkflow { .. } | Request::TerminateWorkflow { .. })
-                && name == OWN
-            {
+            if matches!(&request, Request::CancelWorkflow(_) | Request::TerminateWorkflow(_)) && name == OWN {
                 continue;
             }
             asked.insert(Operation::of(&request));
@@ -405,7 +406,8 @@ async fn schedule_name_conflict_does_not_reveal_the_queue_of_the_existing_schedu
     let world = World::make(true).await;
     let client =
         connect(&world.server, &world.tokens[&Role::Operator].secret).await.expect("the token is accepted");
-    let put = Request::PutSchedule(crate::access::native::schedule("payday-payroll", OWN));
+    let put =
+        Request::from(ops::PutSchedule { spec: crate::access::native::schedule("payday-payroll", OWN) });
     let error =
         client.call(put).await.expect_err("the name belongs to a schedule of another queue").to_string();
     assert!(error.contains("is not available") && !error.contains("queue"), "{error}");

@@ -5,16 +5,16 @@ use windlass_core::access::{Operation, Role};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::calls::{
-    AcceptClock, AnnounceBlock, AwaitAny, Call, Callable, ChangeGroupLimits, CheckWaits, DeclareQueue,
-    EmitOutput, ExplainDelay, FollowJobs, FollowedJob, GetAlerts, GetDemand, GetTime, LimitWorker,
-    ListLastRuns, ListRuns, OpenWait, Recipient, ReportLateCall, ResetFailures, ReturnDeadLetters, SaveValue,
-    SendSignal, SetQueueAlerts, SilenceAlert, TestAlerts,
+use windlass_core::requests::ops::{
+    AcceptClock, AnnounceBlock, AwaitAny, ChangeGroupLimits, CheckWaits, DeclareQueue, EmitOutput,
+    ExplainDelay, FollowJobs, FollowedJob, GetAlerts, GetDemand, GetTime, LimitWorker, ListLastRuns,
+    ListRuns, OpenWait, Recipient, ReportLateCall, ResetFailures, ReturnDeadLetters, SaveValue, SendSignal,
+    SetQueueAlerts, SilenceAlert, TestAlerts,
 };
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
     JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, StepKind,
-    Subscribe, WorkflowQuery,
+    Subscribe, WorkflowQuery, ops,
 };
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_core::wire::{LeaseRef, Token};
@@ -56,33 +56,33 @@ fn binding(queue_name: &str) -> Binding {
 
 fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
     vec![
-        (Request::GetQueueSettings { queue: queue.clone() }, "voa"),
-        (Request::ChangeQueueSettings { queue: queue.clone(), change: "{}".to_owned() }, "oa"),
+        (Request::from(ops::GetQueueSettings { queue: queue.clone() }), "voa"),
+        (Request::from(ops::ChangeQueueSettings { queue: queue.clone(), change: "{}".to_owned() }), "oa"),
         (Request::GetQueueDefaults, "voa"),
-        (Request::ChangeQueueDefaults { change: "{}".to_owned() }, "oa"),
+        (Request::from(ops::ChangeQueueDefaults { change: "{}".to_owned() }), "oa"),
         (Request::GetUsage, "voa"),
         (windlass_core::requests::Deletion::Queue.count_in(queue), "voa"),
-        (Request::SetMaintenance { node: "n".to_owned(), is_on: true }, "oa"),
+        (Request::from(ops::SetMaintenance { node: "n".to_owned(), is_on: true }), "oa"),
         (Request::ListMaintenance, "voa"),
         (Request::ListOutboxDatabases, "pwoa"),
-        (
-            Request::Call(Box::new(Call::named(
-                "worker.stopping".to_owned(),
-                r#"{"worker":"w"}"#.to_owned(),
-            ))),
-            "wa",
-        ),
-        (ReturnDeadLetters::new(queue.clone()).into_request(), "oa"),
-        (Request::Call(Box::new(Call::named("no.such".to_owned(), String::new()))), "pwvoa"),
+        (Request::named("worker.stopping".to_owned(), r#"{"worker":"w"}"#.to_owned()), "wa"),
+        (ReturnDeadLetters::new(queue.clone()).into(), "oa"),
+        (Request::named("no.such".to_owned(), String::new()), "pwvoa"),
         (Request::StartRestore(Box::default()), "a"),
         (
-            Request::WriteRestore {
+            Request::from(ops::WriteRestore {
                 id: windlass_core::namespace::NamespaceId([1; 16]),
                 records: windlass_core::requests::RestoreRecords::default(),
-            },
+            }),
             "a",
         ),
-        (Request::EndRestore { id: windlass_core::namespace::NamespaceId([1; 16]), records: None }, "a"),
+        (
+            Request::from(ops::EndRestore {
+                id: windlass_core::namespace::NamespaceId([1; 16]),
+                records: None,
+            }),
+            "a",
+        ),
     ]
 }
 
@@ -99,62 +99,72 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     all.extend(of_history(&queue()));
     all.extend(of_workflows(&queue(), plan, id));
     all.extend([
-        (Request::Enqueue { queue: queue(), jobs: vec![job()] }, "pwoa"),
-        (Request::GetJob { id }, "pwvoa"),
-        (Request::WaitJobs { jobs: vec![(id, None)], timeout_ms: 1 }, "pwvoa"),
-        (Request::WaitJob { id, timeout_ms: 1 }, "pwvoa"),
-        (Request::ListJobs(JobQuery::default()), "voa"),
-        (Request::SearchJobs(JobSearch::default()), "voa"),
+        (Request::from(ops::Enqueue { queue: queue(), jobs: vec![job()] }), "pwoa"),
+        (Request::from(ops::GetJob { id, queue: None }), "pwvoa"),
+        (Request::from(ops::WaitJobs { jobs: vec![(id, None)], timeout_ms: 1 }), "pwvoa"),
+        (Request::from(ops::WaitJob { id, queue: None, timeout_ms: 1 }), "pwvoa"),
+        (Request::from(ops::ListJobs { query: JobQuery::default() }), "voa"),
+        (Request::from(ops::SearchJobs { search: JobSearch::default() }), "voa"),
         (Request::ListQueues, "voa"),
         (Request::ListWorkers, "voa"),
         (Request::GetOverview, "voa"),
         (Request::ListSchedules, "voa"),
-        (Request::GetSchedule { name: name() }, "voa"),
+        (Request::from(ops::GetSchedule { name: name() }), "voa"),
         (Request::ListBulks, "voa"),
-        (Request::GetBulk { id: 1 }, "voa"),
-        (Request::CancelJob { id }, "pwoa"),
-        (Request::JobOf { queue: queue(), id, act: JobAct::Get }, "pwvoa"),
-        (Request::RetryJob { id }, "oa"),
-        (Request::DeleteJob { id }, "oa"),
-        (Request::RetryDead { queue: queue(), kind: None }, "oa"),
-        (Request::DeleteDead { queue: queue(), kind: None }, "oa"),
-        (Request::PauseQueue { queue: queue() }, "oa"),
-        (Request::ResumeQueue { queue: queue() }, "oa"),
-        (Request::SetRetention { queue: queue(), finished_max: 5 }, "oa"),
-        (Request::ChangeRetention { queue: queue(), change: Box::default() }, "oa"),
-        (Request::GetRetention { queue: queue() }, "voa"),
-        (Request::SetQueueLimits { queue: queue(), limits: QueueLimits::default() }, "oa"),
-        (Request::GetQueueLimits { queue: queue() }, "voa"),
-        (Request::SetQueueLength { queue: queue(), limits: LengthLimits::default() }, "oa"),
-        (Request::GetQueueLength { queue: queue() }, "voa"),
-        (Request::PurgeQueue { queue: queue(), all: false }, "oa"),
-        (Request::SetQueueEvents { queue: queue(), events: QueueEvents::default() }, "oa"),
-        (Request::GetQueueEvents { queue: queue() }, "voa"),
-        (Request::PutSchedule(schedule(plan, queue_name)), "oa"),
-        (Request::PauseSchedule { name: name() }, "oa"),
-        (Request::ResumeSchedule { name: name() }, "oa"),
-        (Request::TriggerSchedule { name: name() }, "oa"),
-        (Request::TriggerScheduleFor { name: name(), nominal: windlass_core::time::Timestamp(0) }, "oa"),
-        (Request::ListFirings { name: name() }, "voa"),
-        (Request::DeleteSchedule { name: name() }, "oa"),
-        (Request::StartBulk(bulk()), "oa"),
-        (Request::CancelBulk { id: 1 }, "oa"),
+        (Request::from(ops::GetBulk { id: 1 }), "voa"),
+        (Request::from(ops::CancelJob { id, queue: None }), "pwoa"),
+        (Request::from(ops::RetryJob { id, queue: None }), "oa"),
+        (Request::from(ops::DeleteJob { id, queue: None }), "oa"),
+        (Request::from(ops::RetryDead { queue: queue(), kind: None }), "oa"),
+        (Request::from(ops::DeleteDead { queue: queue(), kind: None }), "oa"),
+        (Request::from(ops::PauseQueue { queue: queue() }), "oa"),
+        (Request::from(ops::ResumeQueue { queue: queue() }), "oa"),
+        (Request::from(ops::SetRetention { queue: queue(), finished_max: 5 }), "oa"),
+        (Request::from(ops::ChangeRetention { queue: queue(), change: Box::default() }), "oa"),
+        (Request::from(ops::GetRetention { queue: queue() }), "voa"),
+        (Request::from(ops::SetQueueLimits { queue: queue(), limits: QueueLimits::default() }), "oa"),
+        (Request::from(ops::GetQueueLimits { queue: queue() }), "voa"),
+        (Request::from(ops::SetQueueLength { queue: queue(), limits: LengthLimits::default() }), "oa"),
+        (Request::from(ops::GetQueueLength { queue: queue() }), "voa"),
+        (Request::from(ops::PurgeQueue { queue: queue(), all: false }), "oa"),
+        (Request::from(ops::SetQueueEvents { queue: queue(), events: QueueEvents::default() }), "oa"),
+        (Request::from(ops::GetQueueEvents { queue: queue() }), "voa"),
+        (Request::from(ops::PutSchedule { spec: schedule(plan, queue_name) }), "oa"),
+        (Request::from(ops::PauseSchedule { name: name() }), "oa"),
+        (Request::from(ops::ResumeSchedule { name: name() }), "oa"),
+        (Request::from(ops::TriggerSchedule { name: name() }), "oa"),
+        (
+            Request::from(ops::TriggerScheduleFor {
+                name: name(),
+                nominal: windlass_core::time::Timestamp(0),
+            }),
+            "oa",
+        ),
+        (Request::from(ops::ListFirings { name: name() }), "voa"),
+        (Request::from(ops::DeleteSchedule { name: name() }), "oa"),
+        (Request::from(ops::StartBulk { spec: bulk() }), "oa"),
+        (Request::from(ops::CancelBulk { id: 1 }), "oa"),
         (Request::GetCluster, "voa"),
-        (Request::DrainNode { node: None, hold_ms: 1 }, "oa"),
-        (Request::ListAudit { before: None, limit: None }, "oa"),
+        (Request::from(ops::DrainNode { node: None, hold_ms: 1 }), "oa"),
+        (Request::from(ops::ListAudit { before: None, limit: None }), "oa"),
         (Request::Publish(Box::new(publish())), "pwoa"),
-        (Request::Subscribe(subscribe(queue())), "pwoa"),
-        (Request::AddTopics(subscribe(queue())), "pwoa"),
+        (Request::from(subscribe(queue())), "pwoa"),
+        (Request::from(ops::AddTopics { wanted: subscribe(queue()) }), "pwoa"),
         (Request::ListExchanges, "voa"),
         (Request::ListOutboxes, "voa"),
-        (Request::GetQueueRouting { queue: queue() }, "voa"),
-        (Request::RouteMessage { exchange: None, routing_key: String::new() }, "voa"),
-        (Request::PutExchange { exchange: "x".to_owned(), kind: ExchangeKind::Fanout }, "pwoa"),
-        (Request::BindQueue(binding(queue_name)), "pwoa"),
-        (Request::BindQueue(Binding { exchange: EVENTS_EXCHANGE.to_owned(), ..binding(queue_name) }), "oa"),
-        (Request::UnbindQueue(binding(queue_name)), "woa"),
-        (Request::DeleteExchange { exchange: "x".to_owned() }, "oa"),
-        (Request::DeleteQueue { queue: gone, if_empty: false, running: false }, "oa"),
+        (Request::from(ops::GetQueueRouting { queue: queue() }), "voa"),
+        (Request::from(ops::RouteMessage { exchange: None, routing_key: String::new() }), "voa"),
+        (Request::from(ops::PutExchange { exchange: "x".to_owned(), kind: ExchangeKind::Fanout }), "pwoa"),
+        (Request::from(ops::BindQueue { binding: binding(queue_name) }), "pwoa"),
+        (
+            Request::from(ops::BindQueue {
+                binding: Binding { exchange: EVENTS_EXCHANGE.to_owned(), ..binding(queue_name) },
+            }),
+            "oa",
+        ),
+        (Request::from(ops::UnbindQueue { binding: binding(queue_name) }), "woa"),
+        (Request::from(ops::DeleteExchange { exchange: "x".to_owned() }), "oa"),
+        (Request::from(ops::DeleteQueue { queue: gone, if_empty: false, running: false }), "oa"),
     ]);
     all
 }
@@ -163,17 +173,17 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
 fn of_admins() -> Vec<(Request, &'static str)> {
     vec![
         (Request::ListTokens, "a"),
-        (Request::CreateToken(spec("new", Role::Viewer)), "a"),
-        (Request::RevokeToken { token: "nobody".to_owned() }, "a"),
+        (Request::from(ops::CreateToken { spec: spec("new", Role::Viewer) }), "a"),
+        (Request::from(ops::RevokeToken { token: "nobody".to_owned() }), "a"),
         (Request::ListNamespaces, "a"),
-        (Request::CreateNamespace { name: NamespaceName::default(), change: Box::default() }, "a"),
-        (Request::ChangeNamespace { name: NamespaceName::default(), change: Box::default() }, "a"),
-        (Request::DeleteNamespace { name: NamespaceName::default(), force: false }, "a"),
-        (Request::CreateClusterToken(spec("everywhere", Role::Viewer)), "a"),
+        (Request::from(ops::CreateNamespace { name: NamespaceName::default(), change: Box::default() }), "a"),
+        (Request::from(ops::ChangeNamespace { name: NamespaceName::default(), change: Box::default() }), "a"),
+        (Request::from(ops::DeleteNamespace { name: NamespaceName::default(), force: false }), "a"),
+        (Request::from(ops::CreateClusterToken { spec: spec("everywhere", Role::Viewer) }), "a"),
         (Request::ListClusterTokens, "a"),
         (Request::StartBackup, "a"),
-        (Request::ReadBackup { id: 1, offset: 0 }, "a"),
-        (Request::EndBackup { id: 1 }, "a"),
+        (Request::from(ops::ReadBackup { id: 1, offset: 0 }), "a"),
+        (Request::from(ops::EndBackup { id: 1 }), "a"),
     ]
 }
 
@@ -181,16 +191,16 @@ fn of_admins() -> Vec<(Request, &'static str)> {
 fn of_updates(queue: &QueueName, id: JobId) -> Vec<(Request, &'static str)> {
     vec![
         (
-            Request::UpdateJob {
+            Request::from(ops::UpdateJob {
                 id,
                 queue: None,
                 update: Box::new(windlass_core::requests::JobUpdate::default().priority(1)),
-            },
+            }),
             "pwoa",
         ),
-        (Request::FindJob { queue: queue.clone(), job: Box::new(job()) }, "pwvoa"),
-        (Request::ResetAndRetryJob { id, queue: None }, "oa"),
-        (Request::ResetAndRetryDead { queue: queue.clone(), kind: None }, "oa"),
+        (Request::from(ops::FindJob { queue: queue.clone(), job: Box::new(job()) }), "pwvoa"),
+        (Request::from(ops::ResetAndRetryJob { id, queue: None }), "oa"),
+        (Request::from(ops::ResetAndRetryDead { queue: queue.clone(), kind: None }), "oa"),
     ]
 }
 
@@ -198,14 +208,14 @@ fn of_updates(queue: &QueueName, id: JobId) -> Vec<(Request, &'static str)> {
 fn of_history(queue: &QueueName) -> Vec<(Request, &'static str)> {
     let of_queue = SeriesQuery { queue: Some(queue.clone()), ..SeriesQuery::default() };
     vec![
-        (Request::GetQueue { queue: queue.clone() }, "voa"),
+        (Request::from(ops::GetQueue { queue: queue.clone() }), "voa"),
         (Request::SummarizeJobs(Box::default()), "voa"),
         (Request::ListFailures(Box::default()), "voa"),
         (Request::GetSeries(Box::new(of_queue)), "voa"),
-        (Request::AddAnnotation { text: "deploy".to_owned() }, "pwoa"),
+        (Request::from(ops::AddAnnotation { text: "deploy".to_owned() }), "pwoa"),
         (Request::ListAlerts, "voa"),
         (Request::ListConnections, "voa"),
-        (Request::Declare { objects: Vec::new(), dry_run: false }, "oa"),
+        (Request::from(ops::Declare { objects: Vec::new(), dry_run: false }), "oa"),
     ]
 }
 
@@ -224,29 +234,46 @@ fn of_streams(queue: &QueueName) -> Vec<(Request, &'static str)> {
     let position = StreamStart::First;
     vec![
         (Request::PublishMany(Box::new(many)), "pwoa"),
-        (Request::PutStream { stream: stream(), change: Box::default() }, "pwoa"),
+        (Request::from(ops::PutStream { stream: stream(), change: Box::default() }), "pwoa"),
         (
-            Request::PutStreamWith { stream: stream(), change: Box::default(), consumer_expiry_ms: None },
+            Request::from(ops::PutStreamWith {
+                stream: stream(),
+                change: Box::default(),
+                consumer_expiry_ms: None,
+            }),
             "pwoa",
         ),
         (
-            Request::ReadIncarnation {
+            Request::from(ops::ReadIncarnation {
                 read: Box::new(StreamRead { stream: stream(), ..StreamRead::default() }),
                 incarnation: None,
-            },
+            }),
             "wvoa",
         ),
-        (Request::StorePosition { stream: stream(), consumer: consumer(), position, incarnation: 1 }, "woa"),
-        (Request::ListStreams, "voa"),
-        (Request::GetStream { stream: stream() }, "wvoa"),
-        (Request::ReadStream(Box::new(StreamRead { stream: stream(), ..StreamRead::default() })), "wvoa"),
         (
-            Request::SetStreamConsumer { stream: stream(), consumer: consumer(), position, if_new: false },
+            Request::from(ops::StorePosition {
+                stream: stream(),
+                consumer: consumer(),
+                position,
+                incarnation: 1,
+            }),
             "woa",
         ),
-        (Request::DeleteStreamConsumer { stream: stream(), consumer: consumer() }, "woa"),
+        (Request::ListStreams, "voa"),
+        (Request::from(ops::GetStream { stream: stream() }), "wvoa"),
+        (Request::ReadStream(Box::new(StreamRead { stream: stream(), ..StreamRead::default() })), "wvoa"),
+        (
+            Request::from(ops::SetStreamConsumer {
+                stream: stream(),
+                consumer: consumer(),
+                position,
+                if_new: false,
+            }),
+            "woa",
+        ),
+        (Request::from(ops::DeleteStreamConsumer { stream: stream(), consumer: consumer() }), "woa"),
         (Request::SubscribeToStream(Box::new(subscription)), "woa"),
-        (Request::DeleteStream { stream: stream() }, "oa"),
+        (Request::from(ops::DeleteStream { stream: stream() }), "oa"),
     ]
 }
 
@@ -256,62 +283,67 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
     let (name, value) = (|| "step".to_owned(), || Payload::json("1"));
     let mut all = vec![
         (workflows::start("new", &[queue.as_str()]), "pwoa"),
-        (Request::ListWorkflows(WorkflowQuery::default()), "voa"),
-        (Request::ListSteps { id, queue: None, cursor: None, limit: None }, "pwvoa"),
-        (Request::SaveStep { lease: lease.clone(), name: name(), value: value() }, "wa"),
-        (SaveValue::new(lease.clone(), name(), value()).into_request(), "wa"),
-        (AwaitAny::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)]).into_request(), "wa"),
+        (Request::from(ops::ListWorkflows { query: WorkflowQuery::default() }), "voa"),
+        (Request::from(ops::ListSteps { id, queue: None, cursor: None, limit: None }), "pwvoa"),
+        (Request::from(ops::SaveStep { lease: lease.clone(), name: name(), value: value() }), "wa"),
+        (SaveValue::new(lease.clone(), name(), value()).into(), "wa"),
+        (AwaitAny::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)]).into(), "wa"),
+        (CheckWaits::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)], None).into(), "wa"),
+        (ReportLateCall::new(lease.clone(), name()).into(), "wa"),
+        (SendSignal::new(Recipient::Job(id, None), name(), value(), None).into(), "pwoa"),
+        (ResetFailures::new(String::new()).into(), "oa"),
+        (EmitOutput::new(lease.clone(), None, Vec::new()).into(), "wa"),
+        (FollowJobs::from(FollowedJob::new(id, None, 0)).into(), "pwvoa"),
+        (GetTime.into(), "pwvoa"),
+        (GetAlerts.into(), "voa"),
+        (GetDemand::default().into(), "wvoa"),
+        (LimitWorker::new(name(), None).into(), "oa"),
+        (AnnounceBlock::new(name()).into(), "wa"),
+        (SilenceAlert::new("wait".to_owned(), 0).into(), "oa"),
+        (SetQueueAlerts::new(lease.queue.clone()).into(), "oa"),
+        (ChangeGroupLimits::new(lease.queue.clone(), "*").into(), "oa"),
+        (DeclareQueue::new(lease.queue.clone()).into(), "woa"),
+        (TestAlerts.into(), "oa"),
+        (AcceptClock::default().into(), "a"),
+        (ListRuns::new(name()).into(), "voa"),
+        (ListLastRuns.into(), "voa"),
+        (ExplainDelay::new(lease.clone(), name()).into(), "wa"),
         (
-            CheckWaits::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)], None)
-                .into_request(),
-            "wa",
-        ),
-        (ReportLateCall::new(lease.clone(), name()).into_request(), "wa"),
-        (SendSignal::new(Recipient::Job(id, None), name(), value(), None).into_request(), "pwoa"),
-        (ResetFailures::new(String::new()).into_request(), "oa"),
-        (EmitOutput::new(lease.clone(), None, Vec::new()).into_request(), "wa"),
-        (FollowJobs::from(FollowedJob::new(id, None, 0)).into_request(), "pwvoa"),
-        (GetTime::default().into_request(), "pwvoa"),
-        (GetAlerts::default().into_request(), "voa"),
-        (GetDemand::default().into_request(), "wvoa"),
-        (LimitWorker::new(name(), None).into_request(), "oa"),
-        (AnnounceBlock::new(name()).into_request(), "wa"),
-        (SilenceAlert::new("wait".to_owned(), 0).into_request(), "oa"),
-        (SetQueueAlerts::new(lease.queue.clone()).into_request(), "oa"),
-        (ChangeGroupLimits::new(lease.queue.clone(), "*").into_request(), "oa"),
-        (DeclareQueue::new(lease.queue.clone()).into_request(), "woa"),
-        (TestAlerts::default().into_request(), "oa"),
-        (AcceptClock::default().into_request(), "a"),
-        (ListRuns::new(name()).into_request(), "voa"),
-        (ListLastRuns::default().into_request(), "voa"),
-        (ExplainDelay::new(lease.clone(), name()).into_request(), "wa"),
-        (
-            Request::SaveAndForget {
+            Request::from(ops::SaveAndForget {
                 lease: lease.clone(),
                 name: name(),
                 value: value(),
                 forgotten: Box::default(),
-            },
+            }),
             "wa",
         ),
         (
-            Request::AwaitFirst {
+            Request::from(ops::AwaitFirst {
                 lease: lease.clone(),
                 name: name(),
                 signals: vec!["a".to_owned()],
                 timeout_ms: None,
-            },
+            }),
             "wa",
         ),
-        (Request::WakeOnCancel { lease: lease.clone() }, "wa"),
-        (Request::AppendSignal { id, queue: None, name: name(), value: value(), key: None }, "pwoa"),
-        (Request::ResetStep { id, queue: None, name: name(), kind: StepKind::Step }, "oa"),
-        (Request::TerminateJob { id, queue: None }, "oa"),
-        (Request::StartWorkflowWith(Box::default(), Box::default()), "pwoa"),
-        (Request::FindWorkflows { name: "pay".to_owned(), query: WorkflowQuery::default() }, "voa"),
+        (Request::from(ops::WakeOnCancel { lease: lease.clone() }), "wa"),
+        (
+            Request::from(ops::AppendSignal { id, queue: None, name: name(), value: value(), key: None }),
+            "pwoa",
+        ),
+        (Request::from(ops::ResetStep { id, queue: None, name: name(), kind: StepKind::Step }), "oa"),
+        (Request::from(ops::TerminateJob { id, queue: None }), "oa"),
+        (Request::from(ops::StartWorkflowWith { spec: Box::default(), options: Box::default() }), "pwoa"),
+        (
+            Request::from(ops::FindWorkflows { name: "pay".to_owned(), query: WorkflowQuery::default() }),
+            "voa",
+        ),
         (Request::CountWorkflows, "voa"),
-        (Request::AwaitSignal { lease, name: name(), timeout_ms: None }, "wa"),
-        (Request::SignalJob { id, queue: None, name: name(), value: value(), replace: false }, "pwoa"),
+        (Request::from(ops::AwaitSignal { lease, name: name(), timeout_ms: None }), "wa"),
+        (
+            Request::from(ops::SignalJob { id, queue: None, name: name(), value: value(), replace: false }),
+            "pwoa",
+        ),
     ];
     all.extend(workflows::about(workflow, queue.as_str()));
     all
@@ -322,10 +354,10 @@ fn of_groups(queue: &QueueName) -> Vec<(Request, &'static str)> {
     let (groups, limits) = ("*".to_owned(), GroupLimits::default());
     let (kind, kind_limits) = ("send".to_owned(), QueueLimits::default());
     vec![
-        (Request::SetGroupLimits { queue: queue.clone(), groups, limits }, "oa"),
-        (Request::SetKindLimits { queue: queue.clone(), kind, limits: kind_limits }, "oa"),
-        (Request::SetGroupBy { queue: queue.clone(), path: None }, "oa"),
-        (Request::ListGroups { queue: queue.clone() }, "voa"),
+        (Request::from(ops::SetGroupLimits { queue: queue.clone(), groups, limits }), "oa"),
+        (Request::from(ops::SetKindLimits { queue: queue.clone(), kind, limits: kind_limits }), "oa"),
+        (Request::from(ops::SetGroupBy { queue: queue.clone(), path: None }), "oa"),
+        (Request::from(ops::ListGroups { queue: queue.clone() }), "voa"),
     ]
 }
 
@@ -336,8 +368,7 @@ async fn each_role_may_send_only_its_permitted_native_requests() {
     let mut asked: Vec<Operation> = requests.iter().map(|(request, _)| Operation::of(request)).collect();
     asked.sort_unstable();
     asked.dedup();
-    let of_queues = requests.iter().filter(|(request, _)| matches!(request, Request::JobOf { .. })).count();
-    assert_eq!(asked.len() + of_queues, requests.len(), "each operation must be listed once");
+    assert_eq!(asked.len(), requests.len(), "each operation must be listed once");
     // The table must cover every operation, except those that have no `Request`: HTTP worker calls, Faktory
     // commands, the handshake, and operations that depend on the role.
     let others = Operation::ALL.len() - asked.len();
@@ -362,7 +393,11 @@ async fn each_role_may_send_only_its_permitted_native_requests() {
         ]
         .len()
     );
-    server.api().call(Request::Enqueue { queue: queue("a"), jobs: vec![job()] }).await.expect("a queue");
+    server
+        .api()
+        .call(Request::from(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }))
+        .await
+        .expect("a queue");
     for (role, token) in &tokens {
         let client = connect(&server, &token.secret).await.expect("the token is accepted");
         for (request, who) in &requests {
@@ -419,8 +454,12 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
         let mut spec = job();
         spec.id = Some(JobId::v7(windlass_core::time::Timestamp(1_700_000_000_000), rand::random()));
         ids.extend(spec.id);
-        api.call(Request::Enqueue { queue: queue(name), jobs: vec![spec] }).await.expect("enqueued");
-        api.call(Request::PutSchedule(schedule(name, name))).await.expect("the schedule is saved");
+        api.call(Request::from(ops::Enqueue { queue: queue(name), jobs: vec![spec] }))
+            .await
+            .expect("enqueued");
+        api.call(Request::from(ops::PutSchedule { spec: schedule(name, name) }))
+            .await
+            .expect("the schedule is saved");
     }
     let client = connect(&server, &token.secret).await.expect("the token is accepted");
     let code = |result: Result<Response, Error>| match result {
@@ -431,15 +470,21 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
     // Send each request once for a queue that the token covers, and once for another queue.
     type Make = fn(&str, JobId) -> Request;
     let pairs: [(Make, ErrorCode); 9] = [
-        (|name, _| Request::Enqueue { queue: queue(name), jobs: vec![job()] }, ErrorCode::Denied),
-        (|name, _| Request::PauseQueue { queue: queue(name) }, ErrorCode::Denied),
-        (|name, _| Request::PutSchedule(schedule("new", name)), ErrorCode::Denied),
-        (|name, _| Request::GetSchedule { name: name.to_owned() }, ErrorCode::NotFound),
-        (|name, _| Request::DeleteSchedule { name: name.to_owned() }, ErrorCode::NotFound),
-        (|_, id| Request::GetJob { id }, ErrorCode::NotFound),
-        (|_, id| Request::CancelJob { id }, ErrorCode::NotFound),
-        (|_, id| Request::RetryJob { id }, ErrorCode::NotFound),
-        (|_, id| Request::DeleteJob { id }, ErrorCode::NotFound),
+        (
+            |name, _| Request::Enqueue(ops::Enqueue { queue: queue(name), jobs: vec![job()] }),
+            ErrorCode::Denied,
+        ),
+        (|name, _| Request::PauseQueue(ops::PauseQueue { queue: queue(name) }), ErrorCode::Denied),
+        (|name, _| Request::PutSchedule(ops::PutSchedule { spec: schedule("new", name) }), ErrorCode::Denied),
+        (|name, _| Request::GetSchedule(ops::GetSchedule { name: name.to_owned() }), ErrorCode::NotFound),
+        (
+            |name, _| Request::DeleteSchedule(ops::DeleteSchedule { name: name.to_owned() }),
+            ErrorCode::NotFound,
+        ),
+        (|_, id| ops::GetJob { id, queue: None }.into(), ErrorCode::NotFound),
+        (|_, id| ops::CancelJob { id, queue: None }.into(), ErrorCode::NotFound),
+        (|_, id| ops::RetryJob { id, queue: None }.into(), ErrorCode::NotFound),
+        (|_, id| ops::DeleteJob { id, queue: None }.into(), ErrorCode::NotFound),
     ];
     for (make, refusal) in pairs {
         let asked = make("mail.eu", ids[0]);
@@ -449,19 +494,21 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
     }
     // A schedule of another queue cannot be moved into the token's queue.
     assert_eq!(
-        code(client.call(Request::PutSchedule(schedule("other", "mail.eu"))).await),
+        code(client.call(Request::from(ops::PutSchedule { spec: schedule("other", "mail.eu") })).await),
         Some(ErrorCode::Denied)
     );
     let Ok(Response::Queues(queues)) = client.call(Request::ListQueues).await else { panic!("queues") };
     assert_eq!(queues.iter().map(|q| q.name.as_str()).collect::<Vec<_>>(), ["mail.eu"]);
-    let Ok(Response::Jobs(page)) = client.call(Request::SearchJobs(JobSearch::default())).await else {
+    let Ok(Response::Jobs(page)) =
+        client.call(Request::from(ops::SearchJobs { search: JobSearch::default() })).await
+    else {
         panic!("jobs")
     };
     assert!(!page.jobs.is_empty() && page.jobs.iter().all(|job| job.queue.as_str() == "mail.eu"));
     let Ok(Response::Schedules(all)) = client.call(Request::ListSchedules).await else { panic!("schedules") };
     assert!(all.iter().all(|schedule| schedule.spec.queue.as_str() == "mail.eu"));
     assert!(
-        server.api().call(Request::GetJob { id: ids[1] }).await.is_ok(),
+        server.api().call(Request::from(ops::GetJob { id: ids[1], queue: None })).await.is_ok(),
         "the job in the other queue still exists"
     );
 
@@ -495,7 +542,7 @@ async fn first_token_must_be_an_admin_and_the_last_admin_cannot_be_revoked() {
             .expect_err("the first token must be an admin token that does not expire");
         assert!(error.code == ErrorCode::Invalid && error.message.contains("--role admin"), "{error}");
     }
-    open.call(Request::CreateToken(spec("first", Role::Admin)))
+    open.call(Request::from(ops::CreateToken { spec: spec("first", Role::Admin) }))
         .await
         .expect("the creator of the first token gets its response");
     let error = open.call(Request::ListQueues).await;
@@ -507,7 +554,7 @@ async fn first_token_must_be_an_admin_and_the_last_admin_cannot_be_revoked() {
     ] {
         assert_eq!(make(&server, again).await.expect_err("refused").code, code);
     }
-    let revoke = |token: &str| server.api().call(Request::RevokeToken { token: token.to_owned() });
+    let revoke = |token: &str| server.api().call(Request::from(ops::RevokeToken { token: token.to_owned() }));
     assert_eq!(
         revoke("first").await.expect_err("the last admin token cannot be revoked").code,
         ErrorCode::Conflict

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use windlass_core::access::Role;
-use windlass_core::requests::{AccessTokenSpec, Request, Response, Subscribe};
+use windlass_core::requests::{AccessTokenSpec, Request, Response, Subscribe, ops};
 use windlass_scheduler::testing::TestServer;
 use windlass_tests::api::Api;
 use windlass_tests::http::send;
@@ -87,7 +87,9 @@ async fn topics_are_set_and_enforced_on_the_native_port() {
     let spec = limited("blog", Role::Worker, &["blog", "amq.topic"]);
     let spec = AccessTokenSpec { topics: vec!["posts.#".to_owned()], ..spec };
     let admin = connect(&server, &admin).await.expect("the token is accepted");
-    let Ok(Response::TokenMade(made)) = admin.call(Request::CreateToken(spec.clone())).await else {
+    let Ok(Response::TokenMade(made)) =
+        admin.call(Request::from(ops::CreateToken { spec: spec.clone() })).await
+    else {
         panic!("no token")
     };
     assert_eq!((&made.view.queues, &made.view.topics), (&spec.queues, &spec.topics));
@@ -95,7 +97,7 @@ async fn topics_are_set_and_enforced_on_the_native_port() {
     for (topic, is_allowed) in [("posts.new", true), ("#", false)] {
         let topics = vec![topic.to_owned()];
         let wanted = Subscribe { queue: queue("blog"), topics, filter: String::new(), expires_ms: None };
-        for request in [Request::Subscribe(wanted.clone()), Request::AddTopics(wanted)] {
+        for request in [Request::from(wanted.clone()), Request::from(ops::AddTopics { wanted })] {
             let result = blog.call(request).await;
             assert_eq!((result.is_ok(), is_denied(&result)), (is_allowed, !is_allowed), "{result:?}");
         }

@@ -3,6 +3,7 @@
 use windlass_core::access::Role;
 use windlass_core::requests::{
     BatchAddition, ErrorCode, NodeRef, NodeSpec, NodeWork, Request, Response, WorkflowQuery, WorkflowSpec,
+    ops,
 };
 use windlass_worker::Error;
 
@@ -15,15 +16,13 @@ pub(crate) fn start(name: &str, queues: &[&str]) -> Request {
         .iter()
         .map(|name| node(name, NodeWork::Job { queue: queue(name), job: job(), has_payload: true }));
     let nodes = std::iter::once(node("batch", NodeWork::Batch { results: true })).chain(jobs).collect();
-    Request::StartWorkflow(Box::new(WorkflowSpec {
-        name: Some(name.to_owned()),
-        nodes,
-        ..WorkflowSpec::default()
-    }))
+    Request::from(ops::StartWorkflow {
+        spec: Box::new(WorkflowSpec { name: Some(name.to_owned()), nodes, ..WorkflowSpec::default() }),
+    })
 }
 
 fn add(name: &str, into: &str) -> Request {
-    Request::AddToBatch(addition(name, into))
+    Request::from(ops::AddToBatch { addition: addition(name, into) })
 }
 
 fn addition(name: &str, into: &str) -> Box<BatchAddition> {
@@ -36,18 +35,21 @@ pub(crate) fn about(name: &str, into: &str) -> Vec<(Request, &'static str)> {
     let workflow = || name.to_owned();
     let node = || NodeRef { workflow: workflow(), node: "batch".to_owned() };
     vec![
-        (Request::GetWorkflow { workflow: workflow() }, "pwvoa"),
-        (Request::ListResults { node: node(), cursor: None, limit: None }, "pwvoa"),
+        (Request::from(ops::GetWorkflow { workflow: workflow() }), "pwvoa"),
+        (Request::from(ops::ListResults { node: node(), cursor: None, limit: None }), "pwvoa"),
         (add(name, into), "pwoa"),
-        (Request::AddToBatchAt { addition: addition(name, into), offset: 0 }, "pwoa"),
-        (Request::SignalNode { node: node(), name: "go".to_owned(), value: job().payload }, "pwoa"),
-        (Request::CloseBatch(node()), "pwoa"),
-        (Request::RetryWorkflow { workflow: workflow() }, "oa"),
-        (Request::MeasureWorkflow { workflow: workflow() }, "pwvoa"),
-        (Request::DeleteWorkflow { workflow: workflow() }, "oa"),
-        (Request::WaitWorkflow { workflow: workflow(), timeout_ms: 1 }, "pwvoa"),
-        (Request::CancelWorkflow { workflow: workflow() }, "oa"),
-        (Request::TerminateWorkflow { workflow: workflow() }, "oa"),
+        (Request::from(ops::AddToBatchAt { addition: addition(name, into), offset: 0 }), "pwoa"),
+        (
+            Request::from(ops::SignalNode { node: node(), name: "go".to_owned(), value: job().payload }),
+            "pwoa",
+        ),
+        (Request::from(ops::CloseBatch { node: node() }), "pwoa"),
+        (Request::from(ops::RetryWorkflow { workflow: workflow() }), "oa"),
+        (Request::from(ops::MeasureWorkflow { workflow: workflow() }), "pwvoa"),
+        (Request::from(ops::DeleteWorkflow { workflow: workflow() }), "oa"),
+        (Request::from(ops::WaitWorkflow { workflow: workflow(), timeout_ms: 1 }), "pwvoa"),
+        (Request::from(ops::CancelWorkflow { workflow: workflow() }), "oa"),
+        (Request::from(ops::TerminateWorkflow { workflow: workflow() }), "oa"),
     ]
 }
 
@@ -63,7 +65,8 @@ async fn workflow_with_a_queue_that_the_token_does_not_cover_is_not_found_and_no
     for request in [start("mixed", &["mail", "other"]), start("grown", &["mail"]), add("grown", "other")] {
         server.api().call(request).await.unwrap();
     }
-    let Ok(Response::Workflows(page)) = client.call(Request::ListWorkflows(WorkflowQuery::default())).await
+    let Ok(Response::Workflows(page)) =
+        client.call(Request::from(ops::ListWorkflows { query: WorkflowQuery::default() })).await
     else {
         panic!("not a list of workflows")
     };

@@ -1,7 +1,7 @@
 //! Tests that a call and its errors are the same on the native port and over HTTP.
 
 use serde_json::{Value, json};
-use windlass_core::requests::calls::{Call, ReturnDeadLetters};
+use windlass_core::requests::ops::{ ReturnDeadLetters};
 use windlass_core::requests::{ErrorCode, Request};
 use windlass_worker::Client;
 
@@ -16,7 +16,7 @@ async fn call_has_the_same_result_and_audit_entry_on_both_ports() {
     let client = Client::connect(site.server.address()).await.unwrap();
     let mut call = ReturnDeadLetters::new("a/b".parse().unwrap());
     call.filter = "kind:k".to_owned();
-    let result = client.invoke(call).await.unwrap();
+    let result = client.call(call).await.unwrap();
     assert_eq!(result.skipped.values().sum::<u64>(), 1);
     assert_eq!(site.post(RETURN, json!({"filter": "kind:k"})).json(), json!(result));
     let audit = site.get("/api/v1/audit").to_string();
@@ -35,7 +35,7 @@ async fn unreadable_call_gets_an_error_on_the_same_connection() {
         ("dead_letter.return", r#"{"queue":"a","dryrun":true}"#, ErrorCode::Invalid),
         ("dead_letter.return", r#"{"queue":"a"}"#, ErrorCode::NotFound),
     ] {
-        let request = Request::Call(Box::new(Call::named(name.to_owned(), json.to_owned())));
+        let request = Request::named(name.to_owned(), json.to_owned());
         assert_eq!(client.call(request).await.unwrap_err().code(), Some(code), "{name} {json}");
     }
 }

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{ErrorCode, Request};
+use windlass_core::requests::{ErrorCode, Request, ops};
 use windlass_tests::amqp::declare_queue;
 use windlass_tests::http;
 use windlass_tests::wait::until;
@@ -20,7 +20,7 @@ async fn namespace_at_its_size_limit_refuses_jobs_until_it_shrinks() {
     change(&server, "shop", json!({"max_bytes": 1 << 20})).await.unwrap();
     let shop = connect(&server, "/shop").await;
     let large = JobSpec::new("k", Payload::json(format!("{:?}", "x".repeat(100_000))));
-    shop.call(Request::Enqueue { queue: queue("large"), jobs: vec![large; 11] }).await.unwrap();
+    shop.call(Request::from(ops::Enqueue { queue: queue("large"), jobs: vec![large; 11] })).await.unwrap();
     let web = server.node().http_addr().unwrap();
     let post = |name: &str| http::post(web, &format!("/n/{name}/api/v1/jobs"), r#"{"kind":"k"}"#).unwrap();
     let is_refused = async || post("shop").1.contains("namespace shop has reached its size limit");
@@ -41,7 +41,7 @@ async fn namespace_at_its_size_limit_refuses_jobs_until_it_shrinks() {
         200,
         "one full namespace must not empty a load balancer"
     );
-    shop.call(Request::PurgeQueue { queue: queue("large"), all: true }).await.unwrap();
+    shop.call(Request::from(ops::PurgeQueue { queue: queue("large"), all: true })).await.unwrap();
     until("the namespace accepts jobs again", TIMEOUT, async || post("shop").0 < 300).await.unwrap();
 }
 
@@ -50,8 +50,9 @@ async fn full_namespace_refuses_the_first_job_after_a_restart() {
     let dir = tempfile::tempdir().unwrap();
     let server = start(dir.path());
     let large = JobSpec::new("k", Payload::json(format!("{:?}", "x".repeat(10_000))));
-    let request =
-        |number: u32| Request::Enqueue { queue: queue(&format!("q{number}")), jobs: vec![large.clone()] };
+    let request = |number: u32| {
+        Request::Enqueue(ops::Enqueue { queue: queue(&format!("q{number}")), jobs: vec![large.clone()] })
+    };
     for number in 0..200 {
         server.api().call(request(number)).await.unwrap();
     }
@@ -71,7 +72,8 @@ async fn held_nodes_fill_the_quota_from_the_first_request_after_a_restart() {
     change(&server, "default", json!({"max_bytes": 1 << 20})).await.unwrap();
     server.stop().await;
     drop(server);
-    let request = Request::Enqueue { queue: queue("q"), jobs: vec![JobSpec::new("k", Payload::json("1"))] };
+    let request =
+        Request::from(ops::Enqueue { queue: queue("q"), jobs: vec![JobSpec::new("k", Payload::json("1"))] });
     assert_eq!(start(dir.path()).api().call(request).await.unwrap_err().code, ErrorCode::StoreFull);
 }
 

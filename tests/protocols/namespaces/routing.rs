@@ -3,7 +3,7 @@
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use windlass_core::access::AccessTokenText;
-use windlass_core::requests::{ErrorCode, Request};
+use windlass_core::requests::{ErrorCode, Request, ops};
 use windlass_core::wire::{
     ClientFrame, Hello, PROTOCOL, ServerFrame, decode_exact, encode_frame, next_frame,
 };
@@ -69,7 +69,7 @@ async fn request_in_the_same_packet_as_the_handshake_is_executed() {
         Hello { magic: *b"WLSS", protocol: PROTOCOL, client: "test".to_owned(), token: None, worker: None };
     let mut bytes = BytesMut::new();
     encode_frame(&mut bytes, &ClientFrame::HelloIn { namespace: "shop".parse().unwrap(), hello });
-    let body = Request::Enqueue { queue: queue("early"), jobs: vec![job(); 2_000] };
+    let body = Request::from(ops::Enqueue { queue: queue("early"), jobs: vec![job(); 2_000] });
     encode_frame(&mut bytes, &ClientFrame::Call { request: 7, body });
     let mut stream = tokio::net::TcpStream::connect(server.native_addr()).await.unwrap();
     stream.write_all(&bytes).await.unwrap();

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::Value;
-use windlass_core::requests::{ApiError, NamespaceView, QueueView, Request, Response};
+use windlass_core::requests::{ApiError, NamespaceView, QueueView, Request, Response, ops};
 use windlass_scheduler::node::NodeConfig;
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Client, ClientBuilder, Error};
@@ -28,7 +28,8 @@ pub(super) async fn server_with(names: &[&str]) -> TestServer {
 }
 
 pub(super) async fn create(server: &TestServer, name: &str) {
-    let request = Request::CreateNamespace { name: name.parse().expect("a name"), change: Box::default() };
+    let request =
+        Request::from(ops::CreateNamespace { name: name.parse().expect("a name"), change: Box::default() });
     let Ok(Response::Namespace(view)) = server.api().call(request).await else {
         panic!("{name} was refused")
     };
@@ -37,11 +38,17 @@ pub(super) async fn create(server: &TestServer, name: &str) {
 
 pub(super) async fn change(server: &TestServer, name: &str, settings: Value) -> Result<Response, ApiError> {
     let change = serde_json::from_value(settings).expect("valid settings");
-    server.api().call(Request::ChangeNamespace { name: name.parse().expect("a name"), change }).await
+    server
+        .api()
+        .call(Request::from(ops::ChangeNamespace { name: name.parse().expect("a name"), change }))
+        .await
 }
 
 pub(super) async fn delete(server: &TestServer, name: &str, force: bool) -> Result<Response, ApiError> {
-    server.api().call(Request::DeleteNamespace { name: name.parse().expect("a name"), force }).await
+    server
+        .api()
+        .call(Request::from(ops::DeleteNamespace { name: name.parse().expect("a name"), force }))
+        .await
 }
 
 pub(super) async fn view(server: &TestServer, name: &str) -> Option<NamespaceView> {
@@ -72,7 +79,7 @@ pub(super) fn refusal<T>(result: Result<T, Error>) -> ApiError {
 
 pub(super) async fn enqueue(client: &Client, name: &str) {
     client
-        .call(Request::Enqueue { queue: queue(name), jobs: vec![job()] })
+        .call(Request::from(ops::Enqueue { queue: queue(name), jobs: vec![job()] }))
         .await
         .expect("the job is accepted");
 }

@@ -6,7 +6,7 @@ use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{JobSpec, Payload, RunAt};
 use windlass_core::requests::{
     ApiError, ClusterNode, ClusterView, Enqueued, ErrorCode, JobQuery, MoveView, NodeState, Request,
-    Response, ShardView,
+    Response, ShardView, ops,
 };
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
@@ -134,13 +134,16 @@ pub(crate) fn client() -> Vec<(&'static str, ClientFrame)> {
         ("hello", hello(None)),
         ("hello-2", hello_of(2, None)),
         ("hello-worker", hello(Some(worker))),
-        ("enqueue", call(Request::Enqueue { queue: queue(), jobs: vec![small] })),
-        ("enqueue-options", call(Request::Enqueue { queue: queue(), jobs: vec![full_spec()] })),
-        ("wait", call(Request::WaitJob { id: id(), timeout_ms: 30_000 })),
-        ("list-jobs", call(Request::ListJobs(JobQuery { limit: Some(10), ..JobQuery::default() }))),
-        ("put-schedule", call(Request::PutSchedule(schedule))),
+        ("enqueue", call(Request::from(ops::Enqueue { queue: queue(), jobs: vec![small] }))),
+        ("enqueue-options", call(Request::from(ops::Enqueue { queue: queue(), jobs: vec![full_spec()] }))),
+        ("wait", call(Request::from(ops::WaitJob { id: id(), queue: None, timeout_ms: 30_000 }))),
+        (
+            "list-jobs",
+            call(Request::from(ops::ListJobs { query: JobQuery { limit: Some(10), ..JobQuery::default() } })),
+        ),
+        ("put-schedule", call(Request::from(ops::PutSchedule { spec: schedule }))),
         ("get-cluster", call(Request::GetCluster)),
-        ("drain-node", call(Request::DrainNode { node: Some("n2".to_owned()), hold_ms: 30_000 })),
+        ("drain-node", call(Request::from(ops::DrainNode { node: Some("n2".to_owned()), hold_ms: 30_000 }))),
         ("resume", ClientFrame::Resume(vec![lease()])),
         ("subscribe", ClientFrame::Subscribe(Subscription { queues: vec![(queue(), 2)], strict: false })),
         ("credit", ClientFrame::Credit { add: 16 }),
@@ -187,7 +190,7 @@ pub(crate) fn server() -> Vec<(&'static str, ServerFrame)> {
         ("welcome-2", ServerFrame::Welcome(Welcome { protocol: 2, ..welcome })),
         ("refused", ServerFrame::Refused(ApiError::new(ErrorCode::Denied, "no token"))),
         ("reply-enqueued", reply(Ok(Response::Enqueued(vec![Enqueued { id: id(), duplicate: false }])))),
-        ("reply-done", reply(Ok(Response::Done { count: 1 }))),
+        ("reply-done", reply(Ok(Response::Done(ops::Done { count: 1 })))),
         ("reply-error", reply(Err(refusal))),
         ("reply-cluster", reply(Ok(Response::Cluster(Box::new(cluster()))))),
         ("resumed", ServerFrame::Resumed { kept: vec![lease()], lost: Vec::new() }),

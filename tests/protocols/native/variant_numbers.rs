@@ -7,7 +7,7 @@ use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
     AuditPage, BackupPart, BackupView, BulkAct, BulkSpec, ErrorCode, ExchangeKind, GroupLimits, GroupsView,
     JobAct, JobQuery, JobSearch, LengthLimits, LengthView, NodeState, Published, QueueEvents, QueueLimits,
-    QueueLimitsView, Request, Response, Subscribe,
+    QueueLimitsView, Request, Response, Subscribe, ops,
 };
 use windlass_core::requests::{
     BatchAdded, BatchAddition, EdgeKind, NodeRef, NodeResults, NodeWork, SignalSent, StepPage, StepState,
@@ -36,68 +36,68 @@ fn bulk() -> BulkSpec {
 fn request_variants_keep_their_wire_numbers() {
     let (id, queue, name) = (JobId([0; 16]), QueueName::default(), String::new());
     let requests = [
-        (0, Request::Enqueue { queue: queue.clone(), jobs: Vec::new() }),
-        (1, Request::GetJob { id }),
-        (2, Request::ListJobs(JobQuery::default())),
-        (3, Request::CancelJob { id }),
-        (4, Request::RetryJob { id }),
-        (5, Request::DeleteJob { id }),
-        (6, Request::WaitJob { id, timeout_ms: 1 }),
-        (7, Request::RetryDead { queue: queue.clone(), kind: None }),
-        (8, Request::DeleteDead { queue: queue.clone(), kind: None }),
+        (0, Request::from(ops::Enqueue { queue: queue.clone(), jobs: Vec::new() })),
+        (1, Request::from(ops::GetJob { id, queue: None })),
+        (2, Request::from(ops::ListJobs { query: JobQuery::default() })),
+        (3, Request::from(ops::CancelJob { id, queue: None })),
+        (4, Request::from(ops::RetryJob { id, queue: None })),
+        (5, Request::from(ops::DeleteJob { id, queue: None })),
+        (6, Request::from(ops::WaitJob { id, queue: None, timeout_ms: 1 })),
+        (7, Request::from(ops::RetryDead { queue: queue.clone(), kind: None })),
+        (8, Request::from(ops::DeleteDead { queue: queue.clone(), kind: None })),
         (9, Request::ListQueues),
-        (10, Request::PauseQueue { queue: queue.clone() }),
-        (11, Request::ResumeQueue { queue: queue.clone() }),
-        (12, Request::SetRetention { queue: queue.clone(), finished_max: 1 }),
+        (10, Request::from(ops::PauseQueue { queue: queue.clone() })),
+        (11, Request::from(ops::ResumeQueue { queue: queue.clone() })),
+        (12, Request::from(ops::SetRetention { queue: queue.clone(), finished_max: 1 })),
         (13, Request::ListWorkers),
         (14, Request::GetOverview),
         (16, Request::ListSchedules),
-        (17, Request::GetSchedule { name: name.clone() }),
-        (18, Request::PauseSchedule { name: name.clone() }),
-        (19, Request::ResumeSchedule { name: name.clone() }),
-        (20, Request::TriggerSchedule { name: name.clone() }),
-        (21, Request::DeleteSchedule { name }),
-        (22, Request::SearchJobs(JobSearch::default())),
-        (23, Request::StartBulk(bulk())),
+        (17, Request::from(ops::GetSchedule { name: name.clone() })),
+        (18, Request::from(ops::PauseSchedule { name: name.clone() })),
+        (19, Request::from(ops::ResumeSchedule { name: name.clone() })),
+        (20, Request::from(ops::TriggerSchedule { name: name.clone() })),
+        (21, Request::from(ops::DeleteSchedule { name })),
+        (22, Request::from(ops::SearchJobs { search: JobSearch::default() })),
+        (23, Request::from(ops::StartBulk { spec: bulk() })),
         (24, Request::ListBulks),
-        (25, Request::GetBulk { id: 1 }),
-        (26, Request::CancelBulk { id: 1 }),
+        (25, Request::from(ops::GetBulk { id: 1 })),
+        (26, Request::from(ops::CancelBulk { id: 1 })),
         (28, Request::ListTokens),
-        (29, Request::RevokeToken { token: String::new() }),
-        (30, Request::ListAudit { before: None, limit: None }),
+        (29, Request::from(ops::RevokeToken { token: String::new() })),
+        (30, Request::from(ops::ListAudit { before: None, limit: None })),
         (31, Request::GetCluster),
-        (32, Request::DrainNode { node: None, hold_ms: 0 }),
-        (33, Request::JobOf { queue: QueueName::default(), id, act: JobAct::Get }),
-        (34, Request::DeleteQueue { queue: queue.clone(), if_empty: false, running: false }),
-        (36, Request::Subscribe(subscribe())),
-        (132, Request::WaitJobs { jobs: Vec::new(), timeout_ms: 1 }),
-        (131, Request::AddTopics(subscribe())),
+        (32, Request::from(ops::DrainNode { node: None, hold_ms: 0 })),
+        (33, JobAct::Get.on(id, Some(QueueName::default()))),
+        (34, Request::from(ops::DeleteQueue { queue: queue.clone(), if_empty: false, running: false })),
+        (36, Request::from(subscribe())),
+        (132, Request::from(ops::WaitJobs { jobs: Vec::new(), timeout_ms: 1 })),
+        (131, Request::from(ops::AddTopics { wanted: subscribe() })),
         (37, Request::ListExchanges),
-        (38, Request::PutExchange { exchange: String::new(), kind: ExchangeKind::Direct }),
-        (39, Request::DeleteExchange { exchange: String::new() }),
-        (42, Request::RouteMessage { exchange: None, routing_key: String::new() }),
-        (43, Request::SetQueueLimits { queue: queue.clone(), limits: QueueLimits::default() }),
-        (44, Request::GetQueueLimits { queue: queue.clone() }),
-        (45, Request::SetQueueEvents { queue: queue.clone(), events: QueueEvents::default() }),
-        (46, Request::GetQueueEvents { queue: queue.clone() }),
+        (38, Request::from(ops::PutExchange { exchange: String::new(), kind: ExchangeKind::Direct })),
+        (39, Request::from(ops::DeleteExchange { exchange: String::new() })),
+        (42, Request::from(ops::RouteMessage { exchange: None, routing_key: String::new() })),
+        (43, Request::from(ops::SetQueueLimits { queue: queue.clone(), limits: QueueLimits::default() })),
+        (44, Request::from(ops::GetQueueLimits { queue: queue.clone() })),
+        (45, Request::from(ops::SetQueueEvents { queue: queue.clone(), events: QueueEvents::default() })),
+        (46, Request::from(ops::GetQueueEvents { queue: queue.clone() })),
         (
             47,
-            Request::SetGroupLimits {
+            Request::from(ops::SetGroupLimits {
                 queue: queue.clone(),
                 groups: String::new(),
                 limits: GroupLimits::default(),
-            },
+            }),
         ),
-        (48, Request::ListGroups { queue: queue.clone() }),
+        (48, Request::from(ops::ListGroups { queue: queue.clone() })),
         (
             49,
-            Request::SetKindLimits {
+            Request::from(ops::SetKindLimits {
                 queue: queue.clone(),
                 kind: String::new(),
                 limits: QueueLimits::default(),
-            },
+            }),
         ),
-        (50, Request::SetGroupBy { queue, path: None }),
+        (50, Request::from(ops::SetGroupBy { queue, path: None })),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -108,63 +108,75 @@ fn request_variants_keep_their_wire_numbers() {
 fn request_variants_of_protocol_4_keep_their_wire_numbers() {
     let (id, queue) = (JobId([0; 16]), QueueName::default());
     let requests = [
-        (51, Request::GetQueueRouting { queue: queue.clone() }),
+        (51, Request::from(ops::GetQueueRouting { queue: queue.clone() })),
         (52, Request::ListOutboxes),
-        (53, Request::SetQueueLength { queue: queue.clone(), limits: LengthLimits::default() }),
-        (54, Request::GetQueueLength { queue: queue.clone() }),
-        (55, Request::PurgeQueue { queue: queue.clone(), all: false }),
-        (56, Request::ChangeRetention { queue: queue.clone(), change: Box::default() }),
-        (57, Request::GetRetention { queue: queue.clone() }),
-        (58, Request::UpdateJob { id, queue: None, update: Box::default() }),
+        (53, Request::from(ops::SetQueueLength { queue: queue.clone(), limits: LengthLimits::default() })),
+        (54, Request::from(ops::GetQueueLength { queue: queue.clone() })),
+        (55, Request::from(ops::PurgeQueue { queue: queue.clone(), all: false })),
+        (56, Request::from(ops::ChangeRetention { queue: queue.clone(), change: Box::default() })),
+        (57, Request::from(ops::GetRetention { queue: queue.clone() })),
+        (58, Request::from(ops::UpdateJob { id, queue: None, update: Box::default() })),
         (
             59,
-            Request::FindJob {
+            Request::from(ops::FindJob {
                 queue: queue.clone(),
                 job: Box::new(JobSpec::new("kind", Payload::default())),
-            },
+            }),
         ),
-        (60, Request::ResetAndRetryJob { id, queue: None }),
-        (61, Request::ResetAndRetryDead { queue: queue.clone(), kind: None }),
+        (60, Request::from(ops::ResetAndRetryJob { id, queue: None })),
+        (61, Request::from(ops::ResetAndRetryDead { queue: queue.clone(), kind: None })),
         (62, Request::StartBackup),
-        (63, Request::ReadBackup { id: 1, offset: 0 }),
-        (64, Request::EndBackup { id: 1 }),
+        (63, Request::from(ops::ReadBackup { id: 1, offset: 0 })),
+        (64, Request::from(ops::EndBackup { id: 1 })),
         (65, Request::ListNamespaces),
-        (66, Request::CreateNamespace { name: NamespaceName::default(), change: Box::default() }),
-        (67, Request::ChangeNamespace { name: NamespaceName::default(), change: Box::default() }),
-        (68, Request::DeleteNamespace { name: NamespaceName::default(), force: false }),
+        (66, Request::from(ops::CreateNamespace { name: NamespaceName::default(), change: Box::default() })),
+        (67, Request::from(ops::ChangeNamespace { name: NamespaceName::default(), change: Box::default() })),
+        (68, Request::from(ops::DeleteNamespace { name: NamespaceName::default(), force: false })),
         (70, Request::ListClusterTokens),
-        (71, Request::GetQueue { queue }),
+        (71, Request::from(ops::GetQueue { queue })),
         (72, Request::SummarizeJobs(Box::default())),
         (73, Request::ListFailures(Box::default())),
         (74, Request::GetSeries(Box::default())),
-        (75, Request::AddAnnotation { text: String::new() }),
+        (75, Request::from(ops::AddAnnotation { text: String::new() })),
         (76, Request::ListAlerts),
         (77, Request::ListConnections),
-        (91, Request::ListFirings { name: String::new() }),
-        (92, Request::TriggerScheduleFor { name: String::new(), nominal: windlass_core::time::Timestamp(0) }),
-        (93, Request::Declare { objects: Vec::new(), dry_run: false }),
+        (91, Request::from(ops::ListFirings { name: String::new() })),
+        (
+            92,
+            Request::from(ops::TriggerScheduleFor {
+                name: String::new(),
+                nominal: windlass_core::time::Timestamp(0),
+            }),
+        ),
+        (93, Request::from(ops::Declare { objects: Vec::new(), dry_run: false })),
         (96, Request::ListStreams),
         (102, Request::SubscribeToStream(Box::default())),
-        (103, Request::GetQueueSettings { queue: QueueName::default() }),
-        (104, Request::ChangeQueueSettings { queue: QueueName::default(), change: String::new() }),
+        (103, Request::from(ops::GetQueueSettings { queue: QueueName::default() })),
+        (104, Request::from(ops::ChangeQueueSettings { queue: QueueName::default(), change: String::new() })),
         (105, Request::GetQueueDefaults),
-        (106, Request::ChangeQueueDefaults { change: String::new() }),
+        (106, Request::from(ops::ChangeQueueDefaults { change: String::new() })),
         (107, Request::GetUsage),
         (125, windlass_core::requests::Deletion::Queue.count_in(&QueueName::default())),
-        (126, Request::SetMaintenance { node: String::new(), is_on: true }),
+        (126, Request::from(ops::SetMaintenance { node: String::new(), is_on: true })),
         (127, Request::ListMaintenance),
         (133, Request::ListOutboxDatabases),
         (128, Request::StartRestore(Box::default())),
         (
             129,
-            Request::WriteRestore {
+            Request::from(ops::WriteRestore {
                 id: windlass_core::namespace::NamespaceId::default(),
                 records: windlass_core::requests::RestoreRecords::default(),
-            },
+            }),
         ),
-        (130, Request::EndRestore { id: windlass_core::namespace::NamespaceId::default(), records: None }),
-        (108, Request::DeleteWorkflow { workflow: String::new() }),
-        (109, Request::MeasureWorkflow { workflow: String::new() }),
+        (
+            130,
+            Request::from(ops::EndRestore {
+                id: windlass_core::namespace::NamespaceId::default(),
+                records: None,
+            }),
+        ),
+        (108, Request::from(ops::DeleteWorkflow { workflow: String::new() })),
+        (109, Request::from(ops::MeasureWorkflow { workflow: String::new() })),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -177,52 +189,65 @@ fn variants_of_workflows_and_steps_keep_their_wire_numbers() {
     let node = || NodeRef { workflow: text(), node: text() };
     let lease = || LeaseRef { queue: QueueName::default(), id, token: Token { epoch: 1, delivery: 1 } };
     let requests = [
-        (78, Request::StartWorkflow(Box::default())),
-        (79, Request::ListWorkflows(WorkflowQuery::default())),
-        (80, Request::GetWorkflow { workflow: text() }),
-        (81, Request::WaitWorkflow { workflow: text(), timeout_ms: 1 }),
-        (82, Request::CancelWorkflow { workflow: text() }),
-        (83, Request::RetryWorkflow { workflow: text() }),
-        (84, Request::ListResults { node: node(), cursor: None, limit: None }),
-        (85, Request::AddToBatch(Box::new(BatchAddition { to: node(), jobs: Vec::new(), key: None }))),
-        (86, Request::CloseBatch(node())),
-        (87, Request::ListSteps { id, queue: None, cursor: None, limit: None }),
-        (88, Request::SaveStep { lease: lease(), name: text(), value: value() }),
-        (89, Request::AwaitSignal { lease: lease(), name: text(), timeout_ms: None }),
-        (90, Request::SignalJob { id, queue: None, name: text(), value: value(), replace: false }),
+        (78, Request::from(ops::StartWorkflow { spec: Box::default() })),
+        (79, Request::from(ops::ListWorkflows { query: WorkflowQuery::default() })),
+        (80, Request::from(ops::GetWorkflow { workflow: text() })),
+        (81, Request::from(ops::WaitWorkflow { workflow: text(), timeout_ms: 1 })),
+        (82, Request::from(ops::CancelWorkflow { workflow: text() })),
+        (83, Request::from(ops::RetryWorkflow { workflow: text() })),
+        (84, Request::from(ops::ListResults { node: node(), cursor: None, limit: None })),
+        (
+            85,
+            Request::from(ops::AddToBatch {
+                addition: Box::new(BatchAddition { to: node(), jobs: Vec::new(), key: None }),
+            }),
+        ),
+        (86, Request::from(ops::CloseBatch { node: node() })),
+        (87, Request::from(ops::ListSteps { id, queue: None, cursor: None, limit: None })),
+        (88, Request::from(ops::SaveStep { lease: lease(), name: text(), value: value() })),
+        (89, Request::from(ops::AwaitSignal { lease: lease(), name: text(), timeout_ms: None })),
+        (90, Request::from(ops::SignalJob { id, queue: None, name: text(), value: value(), replace: false })),
         (
             110,
-            Request::SaveAndForget {
+            Request::from(ops::SaveAndForget {
                 lease: lease(),
                 name: text(),
                 value: value(),
                 forgotten: Box::default(),
-            },
+            }),
         ),
-        (111, Request::AwaitFirst { lease: lease(), name: text(), signals: Vec::new(), timeout_ms: None }),
-        (112, Request::AppendSignal { id, queue: None, name: text(), value: value(), key: None }),
-        (113, Request::WakeOnCancel { lease: lease() }),
-        (114, Request::TerminateJob { id, queue: None }),
+        (
+            111,
+            Request::from(ops::AwaitFirst {
+                lease: lease(),
+                name: text(),
+                signals: Vec::new(),
+                timeout_ms: None,
+            }),
+        ),
+        (112, Request::from(ops::AppendSignal { id, queue: None, name: text(), value: value(), key: None })),
+        (113, Request::from(ops::WakeOnCancel { lease: lease() })),
+        (114, Request::from(ops::TerminateJob { id, queue: None })),
         (
             115,
-            Request::ResetStep {
+            Request::from(ops::ResetStep {
                 id,
                 queue: None,
                 name: text(),
                 kind: windlass_core::requests::StepKind::Step,
-            },
+            }),
         ),
-        (116, Request::StartWorkflowWith(Box::default(), Box::default())),
+        (116, Request::from(ops::StartWorkflowWith { spec: Box::default(), options: Box::default() })),
         (
             117,
-            Request::AddToBatchAt {
+            Request::from(ops::AddToBatchAt {
                 addition: Box::new(BatchAddition { to: node(), jobs: Vec::new(), key: None }),
                 offset: 0,
-            },
+            }),
         ),
-        (118, Request::TerminateWorkflow { workflow: text() }),
-        (119, Request::SignalNode { node: node(), name: text(), value: value() }),
-        (120, Request::FindWorkflows { name: text(), query: WorkflowQuery::default() }),
+        (118, Request::from(ops::TerminateWorkflow { workflow: text() })),
+        (119, Request::from(ops::SignalNode { node: node(), name: text(), value: value() })),
+        (120, Request::from(ops::FindWorkflows { name: text(), query: WorkflowQuery::default() })),
         (121, Request::CountWorkflows),
     ];
     for (number, request) in requests {
@@ -265,7 +290,7 @@ fn responses_and_values_of_workflows_keep_their_wire_numbers() {
 fn response_variants_keep_their_wire_numbers() {
     let responses = [
         (0, Response::Enqueued(Vec::new())),
-        (3, Response::Done { count: 1 }),
+        (3, Response::Done(ops::Done { count: 1 })),
         (4, Response::Queues(Vec::new())),
         (5, Response::Workers(Vec::new())),
         (8, Response::Schedules(Vec::new())),
@@ -365,23 +390,23 @@ fn job_states_and_other_small_enums_keep_their_wire_numbers() {
 fn requests_about_incarnations_keep_their_wire_numbers() {
     let text = String::new;
     let requests = [
-        (122, Request::ReadIncarnation { read: Box::default(), incarnation: None }),
+        (122, Request::from(ops::ReadIncarnation { read: Box::default(), incarnation: None })),
         (
             123,
-            Request::StorePosition {
+            Request::from(ops::StorePosition {
                 stream: Default::default(),
                 consumer: text(),
                 position: Default::default(),
                 incarnation: 1,
-            },
+            }),
         ),
         (
             124,
-            Request::PutStreamWith {
+            Request::from(ops::PutStreamWith {
                 stream: Default::default(),
                 change: Box::default(),
                 consumer_expiry_ms: None,
-            },
+            }),
         ),
     ];
     for (number, request) in requests {
@@ -391,9 +416,11 @@ fn requests_about_incarnations_keep_their_wire_numbers() {
 
 #[test]
 fn call_is_a_name_and_json() {
-    let call = windlass_core::requests::calls::Call::named("a.b".to_owned(), "{}".to_owned());
-    assert_eq!(super::bytes_of(&Request::Call(Box::new(call)))[4..], *b"\x86\x03a.b\x02{}");
-    assert_eq!(super::bytes_of(&Response::of_call([1]))[4..], *b"\x3b\x03[1]");
+    assert_eq!(
+        super::bytes_of(&Request::named("a.b".to_owned(), "{}".to_owned()))[4..],
+        *b"\x86\x03a.b\x02{}"
+    );
+    assert_eq!(super::bytes_of(&Response::from(ops::Accepted {}))[4..], *b"\x3b\x02{}");
 }
 
 #[test]

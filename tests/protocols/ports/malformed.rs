@@ -15,7 +15,7 @@ use rand::rngs::SmallRng;
 use rand::{Rng, RngExt, SeedableRng};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{ErrorCode, Request};
+use windlass_core::requests::{ErrorCode, Request, ops};
 use windlass_core::wire::{
     ClientFrame, Hello, LeaseRef, PROTOCOL, ServerFrame, Subscription, Token, decode_exact, encode_frame,
     next_frame,
@@ -120,8 +120,8 @@ fn frames() -> Vec<Vec<u8>> {
     let call = |body| ClientFrame::Call { request: 1, body };
     let unknown = "queue-that-is-not".to_owned();
     [
-        call(Request::Enqueue { queue: queue.clone(), jobs: vec![job; 3] }),
-        call(Request::GetJob { id: JobId([9; 16]) }),
+        call(Request::from(ops::Enqueue { queue: queue.clone(), jobs: vec![job; 3] })),
+        call(Request::from(ops::GetJob { id: JobId([9; 16]), queue: None })),
         ClientFrame::Resume(vec![lease.clone(); 4]),
         ClientFrame::Subscribe(Subscription { queues: vec![(queue, 2)], strict: false }),
         ClientFrame::Progress { lease, percent: 50, message: unknown },
@@ -170,7 +170,10 @@ async fn unknown_requests_are_refused_and_the_connection_stays_open() -> Result<
     let mut bytes = encoded(&ClientFrame::Hello(hello));
     // Send an unknown frame (200), a call with an unknown request (200), and then a valid call.
     bytes.extend([3, 0, 0, 0, 200, 1, 2, 5, 0, 0, 0, 1, 7, 200, 1, 2]);
-    let known = ClientFrame::Call { request: 8, body: Request::GetJob { id: JobId([9; 16]) } };
+    let known = ClientFrame::Call {
+        request: 8,
+        body: Request::from(ops::GetJob { id: JobId([9; 16]), queue: None }),
+    };
     bytes.extend(encoded(&known));
     let mut answer = BytesMut::from(&exchange(&mut connect(server.native)?, &bytes)?[..]);
     let mut answers = Vec::new();

@@ -11,7 +11,7 @@ use turmoil::net::TcpStream;
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::limits;
-use windlass_core::requests::{ErrorCode, Request, Response};
+use windlass_core::requests::{ErrorCode, Request, Response, ops};
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{
     ClientFrame, Hello, PROTOCOL, ServerFrame, decode_exact, encode_frame, next_frame,
@@ -49,7 +49,7 @@ impl Peer {
         let id = Some(JobId::v7(Timestamp(WALL), u128::from(number) << 8));
         let job = JobSpec { id, ..JobSpec::new("work", Payload::json(b"null".to_vec())) };
         let queue = "mail".parse().expect("a name");
-        let body = Request::Enqueue { queue, jobs: vec![job] };
+        let body = Request::from(ops::Enqueue { queue, jobs: vec![job] });
         encode_frame(&mut self.out, &ClientFrame::Call { request: number, body });
     }
 

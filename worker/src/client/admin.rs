@@ -7,7 +7,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::RunAt;
 use windlass_core::requests::{
     Enqueued, FiringList, JobPage, JobQuery, JobSummary, JobView, Overview, QueueView, Request, Response,
-    ScheduleView, SummaryQuery, TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body,
+    ScheduleView, SummaryQuery, TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body, ops,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
@@ -72,7 +72,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the cursor or the limit is invalid.
     pub async fn list_jobs(&self, query: JobQuery) -> Result<JobPage, Error> {
-        self.ask(Request::ListJobs(query)).await
+        self.ask(Request::from(ops::ListJobs { query })).await
     }
 
     /// Returns the number of jobs that match a [filter](windlass_core::filter), such as
@@ -106,7 +106,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn pause_queue(&self, queue: &str) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
-        self.execute(Request::PauseQueue { queue }).await
+        self.execute(Request::from(ops::PauseQueue { queue })).await
     }
 
     /// Resumes the delivery of jobs from a paused queue.
@@ -115,7 +115,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn resume_queue(&self, queue: &str) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
-        self.execute(Request::ResumeQueue { queue }).await
+        self.execute(Request::from(ops::ResumeQueue { queue })).await
     }
 
     /// Deletes the waiting jobs of a queue, and returns their number. If `all` is `true`, dead and finished
@@ -126,7 +126,7 @@ impl Client {
     /// is lost. The server continues the purge in that case.
     pub async fn purge_queue(&self, queue: &str, all: bool) -> Result<u64, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::PurgeQueue { queue, all }).await
+        self.ask(Request::from(ops::PurgeQueue { queue, all })).await
     }
 
     /// Deletes a queue with all its jobs, and returns the number of deleted jobs. Running jobs are only
@@ -137,7 +137,7 @@ impl Client {
     /// `conflict` if jobs are running and `running` is `false`.
     pub async fn delete_queue(&self, queue: &str, running: bool) -> Result<u64, Error> {
         let queue = QueueName::new(queue)?;
-        let request = Request::DeleteQueue { queue, if_empty: false, running };
+        let request = Request::from(ops::DeleteQueue { queue, if_empty: false, running });
         self.ask(request).await
     }
 
@@ -148,7 +148,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn retry_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
-        self.ask(Request::RetryDead { queue, kind }).await
+        self.ask(Request::from(ops::RetryDead { queue, kind })).await
     }
 
     /// Like [`retry_dead`](Client::retry_dead), but the jobs get all their attempts again.
@@ -157,7 +157,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn reset_and_retry_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
-        self.ask(Request::ResetAndRetryDead { queue, kind }).await
+        self.ask(Request::from(ops::ResetAndRetryDead { queue, kind })).await
     }
 
     /// Deletes the dead jobs of a queue, and returns their number. If `kind` is given, only jobs of that kind
@@ -167,7 +167,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn delete_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
-        self.ask(Request::DeleteDead { queue, kind }).await
+        self.ask(Request::from(ops::DeleteDead { queue, kind })).await
     }
 
     /// Returns all worker processes, sorted by name.
@@ -193,7 +193,7 @@ impl Client {
     /// expression or the time zone is invalid.
     pub async fn put_schedule(&self, schedule: impl IntoSchedule) -> Result<ScheduleView, Error> {
         let spec = schedule.into_spec()?;
-        self.ask_view(Request::PutSchedule(spec)).await
+        self.ask_view(Request::from(ops::PutSchedule { spec })).await
     }
 
     /// Returns all schedules, sorted by name.
@@ -210,7 +210,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn get_schedule(&self, name: &str) -> Result<ScheduleView, Error> {
         let name = name.to_owned();
-        self.ask_view(Request::GetSchedule { name }).await
+        self.ask_view(Request::from(ops::GetSchedule { name })).await
     }
 
     /// Pauses a schedule, so that it does not fire until it is resumed.
@@ -219,7 +219,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn pause_schedule(&self, name: &str) -> Result<ScheduleView, Error> {
         let name = name.to_owned();
-        self.ask_view(Request::PauseSchedule { name }).await
+        self.ask_view(Request::from(ops::PauseSchedule { name })).await
     }
 
     /// Resumes a paused schedule. The firings that it missed while it was paused are skipped.
@@ -228,7 +228,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn resume_schedule(&self, name: &str) -> Result<ScheduleView, Error> {
         let name = name.to_owned();
-        self.ask_view(Request::ResumeSchedule { name }).await
+        self.ask_view(Request::from(ops::ResumeSchedule { name })).await
     }
 
     /// Fires a schedule now, in addition to its regular firings.
@@ -237,7 +237,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist or its [`Overlap`] forbids a firing, and
     /// [`Error::AnswerLost`] if the connection was lost before the response arrived.
     pub async fn trigger_schedule(&self, name: &str) -> Result<Enqueued, Error> {
-        self.trigger(Request::TriggerSchedule { name: name.to_owned() }).await
+        self.trigger(Request::from(ops::TriggerSchedule { name: name.to_owned() })).await
     }
 
     /// Fires a schedule for one of its past times. The job gets the id of the planned firing.
@@ -246,7 +246,7 @@ impl Client {
     /// The same as for [`trigger_schedule`](Client::trigger_schedule), and [`Error::Server`] if `nominal` is
     /// not a past time of the schedule.
     pub async fn trigger_schedule_for(&self, name: &str, nominal: Timestamp) -> Result<Enqueued, Error> {
-        self.trigger(Request::TriggerScheduleFor { name: name.to_owned(), nominal }).await
+        self.trigger(Request::from(ops::TriggerScheduleFor { name: name.to_owned(), nominal })).await
     }
 
     async fn trigger(&self, request: Request) -> Result<Enqueued, Error> {
@@ -258,7 +258,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn list_firings(&self, name: &str) -> Result<FiringList, Error> {
-        self.ask(Request::ListFirings { name: name.to_owned() }).await
+        self.ask(Request::from(ops::ListFirings { name: name.to_owned() })).await
     }
 
     /// Deletes a schedule. The jobs that it has already enqueued are kept.
@@ -267,7 +267,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn delete_schedule(&self, name: &str) -> Result<(), Error> {
         let name = name.to_owned();
-        self.execute(Request::DeleteSchedule { name }).await
+        self.execute(Request::from(ops::DeleteSchedule { name })).await
     }
 }
 

@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use windlass_core::requests::{BackupPart, BackupView, Request};
+use windlass_core::requests::{BackupPart, BackupView, Request, ops};
 use windlass_core::time::Timestamp;
 
 use super::Client;
@@ -79,7 +79,7 @@ impl Backup {
             self.end().await;
             return Ok(None);
         }
-        let request = Request::ReadBackup { id: self.view.id, offset: self.offset };
+        let request = Request::from(ops::ReadBackup { id: self.view.id, offset: self.offset });
         let BackupPart { data, is_last, .. } = self.client.ask(request).await?;
         self.offset += data.len() as u64;
         self.is_complete = is_last;
@@ -92,7 +92,7 @@ impl Backup {
     }
 
     async fn end(&self) {
-        let ending = self.client.call(Request::EndBackup { id: self.view.id });
+        let ending = self.client.call(Request::from(ops::EndBackup { id: self.view.id }));
         let _ = tokio::time::timeout(END_TIMEOUT, ending).await;
     }
 }

@@ -4,7 +4,7 @@ use futures_util::{Stream, StreamExt, stream};
 use sha2::{Digest, Sha256};
 use windlass_core::id::QueueName;
 use windlass_core::job::{GROUP, JobSpec, Membership};
-use windlass_core::requests::{BatchAdded, BatchAddition, NodeRef, Request};
+use windlass_core::requests::{BatchAdded, BatchAddition, NodeRef, Request, ops};
 
 use super::Client;
 use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX};
@@ -119,7 +119,7 @@ impl BatchHandle {
     /// # Errors
     /// Returns [`Error::Server`] if the batch does not exist.
     pub async fn close(&self) -> Result<u64, Error> {
-        self.client.ask_with_retries(Request::CloseBatch(self.node.clone())).await
+        self.client.ask_with_retries(Request::from(ops::CloseBatch { node: self.node.clone() })).await
     }
 
     async fn add_all(
@@ -159,7 +159,7 @@ impl BatchHandle {
         };
         let count = jobs.len() as u64;
         let addition = BatchAddition { to: self.node.clone(), jobs, key: Some(key.to_string()) };
-        let request = Request::AddToBatch(Box::new(addition));
+        let request = Request::from(ops::AddToBatch { addition: Box::new(addition) });
         let added = match &self.parent {
             Some(parent) => parent.ask::<BatchAdded>(request).await,
             None => self.client.ask_with_retries(request).await,

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use windlass_core::access::{Flag, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, QueueFull, Request, Response};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, QueueFull, Request, Response, ops};
 use windlass_core::wire::{ClientFrame, PREFIX_BYTES, Welcome, encode_frame};
 
 use self::merged_waits::SINGLE_WAITS_MAX;
@@ -206,8 +206,10 @@ impl Calls {
                     if self.open.get(queue) == Some(&number) {
                         self.open.remove(queue);
                     }
-                    let body = Request::Enqueue { queue: queue.clone(), jobs: std::mem::take(jobs) };
-                    if let Request::Enqueue { jobs: back, .. } = encode_call(out, number, body) {
+                    let body =
+                        Request::from(ops::Enqueue { queue: queue.clone(), jobs: std::mem::take(jobs) });
+                    if let Request::Enqueue(ops::Enqueue { jobs: back, .. }) = encode_call(out, number, body)
+                    {
                         *jobs = back;
                     }
                 }

@@ -8,6 +8,7 @@ use tokio::sync::watch;
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
 use windlass_core::limits;
+use windlass_core::requests::ops;
 use windlass_core::wire::{decode_exact, next_frame};
 
 struct Bench {
@@ -67,7 +68,7 @@ fn spec(number: u8) -> JobSpec {
 }
 
 fn ids(request: &Request) -> Vec<u8> {
-    let Request::Enqueue { jobs, .. } = request else { panic!("expected an enqueue") };
+    let Request::Enqueue(ops::Enqueue { jobs, .. }) = request else { panic!("expected an enqueue") };
     jobs.iter().map(|job| job.id.expect("an id").0[0]).collect()
 }
 
@@ -154,9 +155,9 @@ async fn disconnect_resends_idempotent_requests_and_fails_other_requests_in_flig
     let mut bench = Bench::new();
     let mut enqueued = bench.enqueue("a", &[1]).await;
     let mut listed = bench.call(Request::ListQueues).await;
-    let mut triggered = bench.call(Request::TriggerSchedule { name: "s".to_owned() }).await;
+    let mut triggered = bench.call(Request::from(ops::TriggerSchedule { name: "s".to_owned() })).await;
     assert_eq!(bench.written().len(), 3);
-    let mut unwritten = bench.call(Request::TriggerSchedule { name: "t".to_owned() }).await;
+    let mut unwritten = bench.call(Request::from(ops::TriggerSchedule { name: "t".to_owned() })).await;
 
     bench.calls.disconnected();
     assert!(matches!(triggered.try_recv(), Ok(Err(Error::AnswerLost))));
@@ -172,15 +173,15 @@ async fn requests_that_could_take_effect_twice_are_not_resent() {
         serde_json::from_str(json).expect("a valid request")
     }
     let requests = [
-        Request::StartBulk(parsed(r#"{"act":"retry","filter":"state:dead"}"#)),
-        Request::CreateToken(parsed(r#"{"name":"shop","role":"producer"}"#)),
-        Request::RevokeToken { token: "shop".to_owned() },
-        Request::RetryJob { id: JobId([1; 16]) },
-        Request::RetryDead { queue: name("a"), kind: None },
-        Request::DeleteDead { queue: name("a"), kind: None },
-        Request::DeleteExchange { exchange: "shop".to_owned() },
-        Request::UnbindQueue(parsed(r#"{"exchange":"shop","queue":"a"}"#)),
-        Request::DrainNode { node: None, hold_ms: 1 },
+        Request::from(ops::StartBulk { spec: parsed(r#"{"act":"retry","filter":"state:dead"}"#) }),
+        Request::from(ops::CreateToken { spec: parsed(r#"{"name":"shop","role":"producer"}"#) }),
+        Request::from(ops::RevokeToken { token: "shop".to_owned() }),
+        Request::from(ops::RetryJob { id: JobId([1; 16]), queue: None }),
+        Request::from(ops::RetryDead { queue: name("a"), kind: None }),
+        Request::from(ops::DeleteDead { queue: name("a"), kind: None }),
+        Request::from(ops::DeleteExchange { exchange: "shop".to_owned() }),
+        Request::from(ops::UnbindQueue { binding: parsed(r#"{"exchange":"shop","queue":"a"}"#) }),
+        Request::from(ops::DrainNode { node: None, hold_ms: 1 }),
     ];
     let server = welcome();
     for request in requests {
@@ -199,7 +200,7 @@ async fn request_is_not_sent_if_its_future_is_dropped_first() {
     let gone = bench.enqueue("a", &[1, 2]).await;
     let mut stays = bench.enqueue("a", &[3]).await;
     let also_gone = bench.enqueue("b", &[4]).await;
-    let triggered = bench.call(Request::TriggerSchedule { name: "s".to_owned() }).await;
+    let triggered = bench.call(Request::from(ops::TriggerSchedule { name: "s".to_owned() })).await;
     drop((gone, also_gone, triggered));
     let frames = bench.written();
     assert_eq!(frames.iter().map(|(_, request)| ids(request)).collect::<Vec<_>>(), [vec![3]]);
@@ -280,7 +281,7 @@ async fn many_waits_share_requests() {
     let (mut bench, mut answers) = (Bench::new(), Vec::new());
     for n in 0..SINGLE_WAITS_MAX + limits::WAIT_JOBS_MAX + 2 {
         let id = JobId((n as u128).to_be_bytes());
-        answers.push(bench.call(Request::WaitJob { id, timeout_ms: 5_000 }).await);
+        answers.push(bench.call(Request::from(ops::WaitJob { id, queue: None, timeout_ms: 5_000 })).await);
     }
     let server = welcome();
     let mut frames = bench.written_to(&server);
@@ -302,12 +303,22 @@ async fn waits_that_begin_one_after_the_other_share_requests() {
     let (mut bench, mut answers, mut frames) = (Bench::new(), Vec::new(), 0);
     let server = welcome();
     for n in 0..2_000_u128 {
-        answers.push(bench.call(Request::WaitJob { id: JobId(n.to_be_bytes()), timeout_ms: 5_000 }).await);
+        answers.push(
+            bench
+                .call(Request::from(ops::WaitJob {
+                    id: JobId(n.to_be_bytes()),
+                    queue: None,
+                    timeout_ms: 5_000,
+                }))
+                .await,
+        );
         frames += bench.written_to(&server).len();
     }
     assert_eq!(frames, SINGLE_WAITS_MAX + merged_waits::PROMPT_MERGES_MAX);
     tokio::time::sleep_until(bench.calls.next_retry().unwrap()).await;
     bench.calls.wake(Instant::now());
     let rest = bench.written_to(&server);
-    assert!(matches!(&rest[..], [(_, Request::WaitJobs { jobs, .. })] if jobs.len() == 2_000 - frames));
+    assert!(
+        matches!(&rest[..], [(_, Request::WaitJobs(ops::WaitJobs { jobs, .. }))] if jobs.len() == 2_000 - frames)
+    );
 }

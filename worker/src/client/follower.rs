@@ -7,8 +7,8 @@ use futures_util::{FutureExt, Stream, stream};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until};
 use windlass_core::output::{OutputContent, OutputEvent};
-use windlass_core::requests::calls::{Callable, FollowJobs, FollowedJob, OutputPage, OutputPages};
-use windlass_core::requests::{Response, RetryAdvice};
+use windlass_core::requests::RetryAdvice;
+use windlass_core::requests::ops::{FollowJobs, FollowedJob, OutputPage, OutputPages};
 
 use super::job_handle::{OUTBOX_DELAY_MAX, OUTBOX_POLL};
 use super::{Client, JobHandle};
@@ -97,9 +97,8 @@ impl JobHandle<'_> {
 }
 
 async fn read(client: &Client, position: &FollowedJob) -> Result<Option<OutputPage>, Error> {
-    let request = FollowJobs::from(position.clone()).into_request();
-    let response: Response = client.ask_with_retries(request).await?;
-    response.output::<OutputPages>().ok_or(Error::UnexpectedAnswer("follow"))?.single().map_err(Error::Server)
+    let pages: OutputPages = client.ask_with_retries(FollowJobs::from(position.clone()).into()).await?;
+    pages.single().map_err(Error::Server)
 }
 
 impl Follower {

@@ -8,9 +8,9 @@ use tokio::time::Instant;
 use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, Payload};
-use windlass_core::requests::calls::Recipient;
+use windlass_core::requests::ops::Recipient;
 use windlass_core::requests::{
-    ErrorCode, JobAct, JobUpdate, JobView, Request, Response, SignalSent, StepKind, StepPage, StepView,
+    ErrorCode, JobAct, JobUpdate, JobView, Request, Response, SignalSent, StepKind, StepPage, StepView, ops,
 };
 use windlass_core::time::millis;
 
@@ -92,7 +92,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if `job` is invalid, and [`Error::Server`] if it has no unique key.
     pub async fn find(&self, job: impl IntoJob) -> Result<Option<JobView>, Error> {
         let (queue, job) = job.into_job()?.into_parts()?;
-        if_found(self.ask(Request::FindJob { queue, job: Box::new(job) }).await)
+        if_found(self.ask(Request::from(ops::FindJob { queue, job: Box::new(job) })).await)
     }
 }
 
@@ -141,7 +141,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or cannot be retried in its current state.
     pub async fn reset_and_retry(&self) -> Result<JobView, Error> {
-        let request = Request::ResetAndRetryJob { id: self.id, queue: self.queue()? };
+        let request = Request::from(ops::ResetAndRetryJob { id: self.id, queue: self.queue()? });
         self.client.ask_view(request).await
     }
 
@@ -159,7 +159,8 @@ impl JobHandle<'_> {
     /// changed in this way. The job is then unchanged.
     pub async fn update(&self, update: JobUpdate) -> Result<JobView, Error> {
         update.validate(now())?;
-        let request = Request::UpdateJob { id: self.id, queue: self.queue()?, update: Box::new(update) };
+        let request =
+            Request::from(ops::UpdateJob { id: self.id, queue: self.queue()?, update: Box::new(update) });
         self.client.ask_view(request).await
     }
 
@@ -214,7 +215,8 @@ impl JobHandle<'_> {
     ) -> Result<SignalSent, Error> {
         let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
         let (name, key) = (series.to_owned(), Some(key.into()));
-        let request = Request::AppendSignal { id: self.id, queue: self.queue()?, name, value, key };
+        let request =
+            Request::from(ops::AppendSignal { id: self.id, queue: self.queue()?, name, value, key });
         self.client.ask_with_retries(request).await
     }
 
@@ -224,7 +226,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or has ended.
     pub async fn terminate(&self) -> Result<JobView, Error> {
-        let request = Request::TerminateJob { id: self.id, queue: self.queue()? };
+        let request = Request::from(ops::TerminateJob { id: self.id, queue: self.queue()? });
         self.client.ask_view(request).await
     }
 
@@ -233,7 +235,8 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] unless the job is waiting or dead and has such a step.
     pub async fn reset(&self, kind: StepKind, name: &str) -> Result<(), Error> {
-        let request = Request::ResetStep { id: self.id, queue: self.queue()?, name: name.to_owned(), kind };
+        let request =
+            Request::from(ops::ResetStep { id: self.id, queue: self.queue()?, name: name.to_owned(), kind });
         self.client.ask::<u64>(request).await.map(drop)
     }
 
@@ -245,7 +248,8 @@ impl JobHandle<'_> {
     pub async fn steps(&self) -> Result<Vec<StepView>, Error> {
         let (mut all, mut cursor) = (Vec::new(), None);
         loop {
-            let request = Request::ListSteps { id: self.id, queue: self.queue()?, cursor, limit: None };
+            let request =
+                Request::from(ops::ListSteps { id: self.id, queue: self.queue()?, cursor, limit: None });
             let StepPage { steps, next } = self.client.ask_with_retries(request).await?;
             all.extend(steps);
             if next.is_none() {

@@ -6,7 +6,7 @@ use futures_util::TryFutureExt;
 use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::requests::calls::Callable;
+use windlass_core::requests::ops::Call;
 use windlass_core::requests::{Enqueued, Request, Response, RetryAdvice};
 
 use super::Client;
@@ -154,9 +154,9 @@ impl JobCtx {
     }
 
     /// Like [`JobCtx::ask`], for a call.
-    pub(crate) async fn invoke<C: Callable + Clone>(&self, call: C) -> Result<C::Output, Error> {
+    pub(crate) async fn invoke<C: Call + Clone>(&self, call: C) -> Result<C::Output, Error> {
         let client = self.own_client();
-        self.outlast_outage(|| client.invoke(call.clone())).await
+        self.outlast_outage(|| client.call(call.clone())).await
     }
 
     /// Sends a request about this job's steps; see [`JobCtx::outlast_outage`].

@@ -4,7 +4,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
     GroupLimits, GroupsView, LengthLimits, LengthView, QueueEvents, QueueLimits, QueueLimitsView, Request,
-    RetentionChange, RetentionView, SettingsChange, SettingsView, Usage,
+    RetentionChange, RetentionView, SettingsChange, SettingsView, Usage, ops,
 };
 
 use super::Client;
@@ -17,7 +17,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn set_retention(&self, queue: &str, finished_max: u32) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
-        self.execute(Request::SetRetention { queue, finished_max }).await
+        self.execute(Request::from(ops::SetRetention { queue, finished_max })).await
     }
 
     /// Changes how long a queue keeps its ended jobs on disk, and returns the resulting retention. The change
@@ -42,7 +42,8 @@ impl Client {
         queue: &str,
         change: RetentionChange,
     ) -> Result<RetentionView, Error> {
-        let request = Request::ChangeRetention { queue: QueueName::new(queue)?, change: Box::new(change) };
+        let request =
+            Request::from(ops::ChangeRetention { queue: QueueName::new(queue)?, change: Box::new(change) });
         self.ask_view(request).await
     }
 
@@ -52,7 +53,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] if there is no such
     /// queue.
     pub async fn retention(&self, queue: &str) -> Result<RetentionView, Error> {
-        let request = Request::GetRetention { queue: QueueName::new(queue)? };
+        let request = Request::from(ops::GetRetention { queue: QueueName::new(queue)? });
         self.ask_view(request).await
     }
 
@@ -70,7 +71,7 @@ impl Client {
         states: impl IntoIterator<Item = JobState>,
     ) -> Result<(), Error> {
         let events = QueueEvents { states: states.into_iter().collect() };
-        let request = Request::SetQueueEvents { queue: QueueName::new(queue)?, events };
+        let request = Request::from(ops::SetQueueEvents { queue: QueueName::new(queue)?, events });
         self.ask::<QueueEvents>(request).await.map(drop)
     }
 
@@ -81,7 +82,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn set_queue_limits(&self, queue: &str, limits: QueueLimits) -> Result<QueueLimitsView, Error> {
         let queue = QueueName::new(queue)?;
-        let request = Request::SetQueueLimits { queue, limits };
+        let request = Request::from(ops::SetQueueLimits { queue, limits });
         self.ask(request).await
     }
 
@@ -91,7 +92,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn queue_limits(&self, queue: &str) -> Result<QueueLimitsView, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::GetQueueLimits { queue }).await
+        self.ask(Request::from(ops::GetQueueLimits { queue })).await
     }
 
     /// Limits the number and size of the jobs that wait in a queue. Beyond these limits, an enqueue fails
@@ -101,7 +102,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn set_queue_length(&self, queue: &str, limits: LengthLimits) -> Result<LengthView, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::SetQueueLength { queue, limits }).await
+        self.ask(Request::from(ops::SetQueueLength { queue, limits })).await
     }
 
     /// Returns the number and size of the jobs that wait in a queue, and its length limits.
@@ -110,7 +111,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn queue_length(&self, queue: &str) -> Result<LengthView, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::GetQueueLength { queue }).await
+        self.ask(Request::from(ops::GetQueueLength { queue })).await
     }
 
     /// Returns all settings of a queue.
@@ -119,7 +120,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn queue_settings(&self, queue: &str) -> Result<Box<SettingsView>, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::GetQueueSettings { queue }).await
+        self.ask(Request::from(ops::GetQueueSettings { queue })).await
     }
 
     /// Changes settings of a queue in one commit, and returns all of them. The other settings stay as they
@@ -133,7 +134,7 @@ impl Client {
         change: impl Into<SettingsChange>,
     ) -> Result<Box<SettingsView>, Error> {
         let (queue, change) = (QueueName::new(queue)?, change.into().to_json());
-        self.ask(Request::ChangeQueueSettings { queue, change }).await
+        self.ask(Request::from(ops::ChangeQueueSettings { queue, change })).await
     }
 
     /// Returns the size of the namespace and of its queues, its quota, and the free disk space.
@@ -147,7 +148,7 @@ impl Client {
     /// Replaces the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`). A
     /// limit that is `None` or `false` follows the wider patterns, and [`GroupLimits::default`] removes the
     /// setting. To change a single limit or turn an inherited one off, pass
-    /// [`ChangeGroupLimits`](crate::calls::ChangeGroupLimits) to [`invoke`](Client::invoke).
+    /// [`ChangeGroupLimits`](crate::ops::ChangeGroupLimits) to [`call`](Client::call).
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] with the code `invalid`
@@ -159,7 +160,7 @@ impl Client {
         limits: GroupLimits,
     ) -> Result<GroupsView, Error> {
         let (queue, groups) = (QueueName::new(queue)?, groups.into());
-        let request = Request::SetGroupLimits { queue, groups, limits };
+        let request = Request::from(ops::SetGroupLimits { queue, groups, limits });
         self.ask(request).await
     }
 
@@ -176,7 +177,7 @@ impl Client {
         limits: QueueLimits,
     ) -> Result<GroupsView, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.into());
-        let request = Request::SetKindLimits { queue, kind, limits };
+        let request = Request::from(ops::SetKindLimits { queue, kind, limits });
         self.ask(request).await
     }
 
@@ -188,7 +189,7 @@ impl Client {
     /// if the path is invalid.
     pub async fn set_group_by(&self, queue: &str, path: Option<&str>) -> Result<GroupsView, Error> {
         let (queue, path) = (QueueName::new(queue)?, path.map(str::to_owned));
-        self.ask(Request::SetGroupBy { queue, path }).await
+        self.ask(Request::from(ops::SetGroupBy { queue, path })).await
     }
 
     /// Returns the groups of a queue and their limits.
@@ -197,6 +198,6 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn groups(&self, queue: &str) -> Result<GroupsView, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::ListGroups { queue }).await
+        self.ask(Request::from(ops::ListGroups { queue })).await
     }
 }

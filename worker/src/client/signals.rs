@@ -2,8 +2,8 @@
 
 use serde::Serialize;
 use windlass_core::job::Payload;
-use windlass_core::requests::calls::{Callable, Recipient, SendSignal};
-use windlass_core::requests::{Response, SignalSent};
+use windlass_core::requests::SignalSent;
+use windlass_core::requests::ops::{Recipient, SendSignal};
 
 use super::Client;
 use crate::error::Error;
@@ -42,7 +42,6 @@ impl Client {
         let key = options.key.unwrap_or_else(|| random_id().to_string());
         let mut signal = SendSignal::new(to, name.to_owned(), value, Some(key));
         signal.turn = options.turn;
-        let sent = self.ask_with_retries::<Response>(signal.into_request()).await?;
-        sent.output().ok_or(Error::UnexpectedAnswer("signal"))
+        self.ask_with_retries(signal.into()).await
     }
 }

@@ -9,8 +9,8 @@ use futures_util::stream::FuturesUnordered;
 use windlass_core::access::{self, Flag, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::requests::calls::{Call, Recipient, SendSignal};
-use windlass_core::requests::{Enqueued, ErrorCode, NodeRef, Request, Response};
+use windlass_core::requests::ops::Recipient;
+use windlass_core::requests::{Enqueued, ErrorCode, NodeRef, Request, Response, ops};
 
 use super::rendezvous::Rendezvous;
 use super::{Client, Connection};
@@ -66,7 +66,7 @@ impl Spread {
 
     /// Sends a request to the namespaces that it concerns. Its jobs must already have ids.
     pub(super) async fn call(&self, request: Request) -> Result<Response, Error> {
-        match access::Target::of(&request) {
+        match request.target() {
             access::Target::Job(id, _) => {
                 return self.search(self.rendezvous.of_bytes(&id.0), &request).await;
             }
@@ -76,40 +76,40 @@ impl Spread {
             }
             _ => {}
         }
-        if let Request::Call(call) = &request
-            && let Call::SendSignal(SendSignal { to: Recipient::Node(node), .. }) = &**call
+        if let Request::SendSignal(signal) = &request
+            && let Recipient::Node(node) = &signal.to
         {
             return self.search(self.rendezvous.of_bytes(node.workflow.as_bytes()), &request).await;
         }
         match &request {
             Request::ListSchedules => self.members[0].call_directly(request).await,
-            Request::Enqueue { queue, jobs } => self.enqueue(queue, jobs).await,
+            Request::Enqueue(ops::Enqueue { queue, jobs }) => self.enqueue(queue, jobs).await,
             Request::Publish(message) => {
                 let member = &self.members[self.rendezvous.of_job(&message.job)];
                 member.call_directly(request).await
             }
-            Request::FindJob { job, .. } => self.search(self.rendezvous.of_job(job), &request).await,
-            Request::StartWorkflow(spec) | Request::StartWorkflowWith(spec, _) if spec.name.is_some() => {
+            Request::FindJob(ops::FindJob { job, .. }) => self.search(self.rendezvous.of_job(job), &request).await,
+            Request::StartWorkflow(ops::StartWorkflow { spec }) | Request::StartWorkflowWith(ops::StartWorkflowWith { spec, options: _ }) if spec.name.is_some() => {
                 let index = spec.name.as_ref().map_or(0, |name| self.rendezvous.of_bytes(name.as_bytes()));
                 self.members[index].call_directly(request).await
             }
             // The search finds a workflow that is given by its id, or that a job has started in its
             // namespace.
-            Request::GetWorkflow { workflow }
-            | Request::WaitWorkflow { workflow, .. }
-            | Request::CancelWorkflow { workflow }
-            | Request::RetryWorkflow { workflow }
-            | Request::TerminateWorkflow { workflow }
-            | Request::DeleteWorkflow { workflow }
-            | Request::MeasureWorkflow { workflow }
-            | Request::ListResults { node: NodeRef { workflow, .. }, .. }
-            | Request::CloseBatch(NodeRef { workflow, .. }) => {
+            Request::GetWorkflow(ops::GetWorkflow { workflow })
+            | Request::WaitWorkflow(ops::WaitWorkflow { workflow, .. })
+            | Request::CancelWorkflow(ops::CancelWorkflow { workflow })
+            | Request::RetryWorkflow(ops::RetryWorkflow { workflow })
+            | Request::TerminateWorkflow(ops::TerminateWorkflow { workflow })
+            | Request::DeleteWorkflow(ops::DeleteWorkflow { workflow })
+            | Request::MeasureWorkflow(ops::MeasureWorkflow { workflow })
+            | Request::ListResults(ops::ListResults { node: NodeRef { workflow, .. }, .. })
+            | Request::CloseBatch(ops::CloseBatch { node: NodeRef { workflow, .. } }) => {
                 self.search(self.rendezvous.of_bytes(workflow.as_bytes()), &request).await
             }
-            Request::AddToBatch(addition) | Request::AddToBatchAt { addition, .. } => {
+            Request::AddToBatch(ops::AddToBatch { addition }) | Request::AddToBatchAt(ops::AddToBatchAt { addition, .. }) => {
                 self.search(self.rendezvous.of_bytes(addition.to.workflow.as_bytes()), &request).await
             }
-            Request::SetGroupBy { path: Some(_), .. } => Err(Error::Invalid(
+            Request::SetGroupBy(ops::SetGroupBy { path: Some(_), .. }) => Err(Error::Invalid(
                 "group_by cannot be used with spread, because the producer must know a job's group to choose \
                  its namespace; set the group on each job"
                     .to_owned(),
@@ -169,7 +169,7 @@ impl Spread {
         let calls: Vec<_> = self.members.iter().map(|member| member.call_directly(request.clone())).collect();
         // A queue exists only in the namespaces that have had one of its jobs or workers. That is harmless,
         // unless the request is a setting that would be missing when the queue is created.
-        let needs_queue = matches!(request, Request::PauseQueue { .. } | Request::SetRetention { .. });
+        let needs_queue = matches!(request, Request::PauseQueue(_) | Request::SetRetention(_));
         let (mut merged, mut not_found) = (None, None);
         for (index, result) in join_all(calls).await.into_iter().enumerate() {
             match (result, &mut merged) {
@@ -181,7 +181,9 @@ impl Spread {
                     not_found = Some(error);
                 }
                 (Err(error), _) => return Err(error),
-                (Ok(Response::Done { count }), Some(Response::Done { count: sum })) => *sum += count,
+                (Ok(Response::Done(ops::Done { count })), Some(Response::Done(ops::Done { count: sum }))) => {
+                    *sum += count
+                }
                 (Ok(response), merged) => _ = merged.get_or_insert(response),
             }
         }
@@ -198,7 +200,7 @@ async fn enqueue_part(
         return Ok(Vec::new());
     }
     member
-        .call_directly(Request::Enqueue { queue: queue.clone(), jobs })
+        .call_directly(Request::from(ops::Enqueue { queue: queue.clone(), jobs }))
         .await?
         .try_into()
         .map_err(|_| Error::UnexpectedAnswer("enqueue"))

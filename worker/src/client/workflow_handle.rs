@@ -9,10 +9,10 @@ use serde_json::json;
 use tokio::time::Instant;
 use windlass_core::job::Payload;
 use windlass_core::limits;
-use windlass_core::requests::calls::Recipient;
+use windlass_core::requests::ops::Recipient;
 use windlass_core::requests::{
     BatchCounts, ErrorCode, NodeRef, NodeResults, NodeWork, PayloadJson, Request, SignalSent, WorkflowNode,
-    WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState, WorkflowView,
+    WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState, WorkflowView, ops,
 };
 use windlass_core::time::millis;
 
@@ -81,7 +81,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the cursor or the limit is invalid.
     pub async fn list_workflows(&self, query: WorkflowQuery) -> Result<WorkflowPage, Error> {
-        self.ask(Request::ListWorkflows(query)).await
+        self.ask(Request::from(ops::ListWorkflows { query })).await
     }
 }
 
@@ -132,7 +132,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn status(&self) -> Result<Option<WorkflowView>, Error> {
-        if_found(self.client.ask(Request::GetWorkflow { workflow: self.name.clone() }).await)
+        if_found(self.client.ask(Request::from(ops::GetWorkflow { workflow: self.name.clone() })).await)
     }
 
     /// Cancels the workflow for good. Its jobs are cancelled in the background, and then only its failure
@@ -141,7 +141,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] with the code `conflict` if the workflow has succeeded.
     pub async fn cancel(&self) -> Result<WorkflowView, Error> {
-        self.client.ask_view(Request::CancelWorkflow { workflow: self.name.clone() }).await
+        self.client.ask_view(Request::from(ops::CancelWorkflow { workflow: self.name.clone() })).await
     }
 
     /// Like [`cancel`](WorkflowHandle::cancel), but neither the failure node nor the compensation of a job
@@ -150,7 +150,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// The same.
     pub async fn terminate(&self) -> Result<WorkflowView, Error> {
-        self.client.ask_view(Request::TerminateWorkflow { workflow: self.name.clone() }).await
+        self.client.ask_view(Request::from(ops::TerminateWorkflow { workflow: self.name.clone() })).await
     }
 
     /// Sends a [signal](crate::JobHandle::signal) to the job of a node. While the node is held, its signals
@@ -174,7 +174,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] with the code `conflict` if the workflow was cancelled.
     pub async fn retry(&self) -> Result<u64, Error> {
-        self.client.ask(Request::RetryWorkflow { workflow: self.name.clone() }).await
+        self.client.ask(Request::from(ops::RetryWorkflow { workflow: self.name.clone() })).await
     }
 
     /// Deletes the workflow and its results before its retention ends. Its name can then be used again.
@@ -183,7 +183,7 @@ impl WorkflowHandle<'_> {
     /// Returns [`Error::Server`] with the code `conflict` if the workflow is running or dead, or if its
     /// parent can still run.
     pub async fn delete(&self) -> Result<(), Error> {
-        self.client.execute(Request::DeleteWorkflow { workflow: self.name.clone() }).await
+        self.client.execute(Request::from(ops::DeleteWorkflow { workflow: self.name.clone() })).await
     }
 
     /// Waits until the workflow has succeeded, is dead or was cancelled, and returns it.
@@ -196,8 +196,9 @@ impl WorkflowHandle<'_> {
         loop {
             let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, limits::WAIT_MS_MAX);
             let limit = Duration::from_millis(timeout_ms).saturating_add(WAIT_SLACK);
-            let asked =
-                self.client.ask_view(Request::WaitWorkflow { workflow: self.name.clone(), timeout_ms });
+            let asked = self
+                .client
+                .ask_view(Request::from(ops::WaitWorkflow { workflow: self.name.clone(), timeout_ms }));
             match tokio::time::timeout(limit, asked).await {
                 Ok(Ok(workflow)) => return Ok(workflow),
                 Ok(Err(e)) if e.code() != Some(ErrorCode::Timeout) => return Err(e),
@@ -272,12 +273,13 @@ impl WorkflowHandle<'_> {
 
     fn payloads(&self, node: &str) -> stream::BoxStream<'_, Result<Option<Payload>, Error>> {
         let node = self.node(node);
-        let first = Some(Request::ListResults { node: node.clone(), cursor: None, limit: None });
+        let first = Some(Request::from(ops::ListResults { node: node.clone(), cursor: None, limit: None }));
         let pages = stream::try_unfold((first, node), move |(request, node)| async move {
             let Some(request) = request else { return Ok::<_, Error>(None) };
             let NodeResults { results, next } = self.client.ask(request).await?;
-            let next =
-                next.map(|next| Request::ListResults { node: node.clone(), cursor: Some(next), limit: None });
+            let next = next.map(|next| {
+                Request::ListResults(ops::ListResults { node: node.clone(), cursor: Some(next), limit: None })
+            });
             Ok(Some((stream::iter(results).map(Ok::<_, Error>), (next, node))))
         });
         pages.try_flatten().boxed()

@@ -6,7 +6,7 @@ use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
+use windlass_core::requests::{ApiError, ErrorCode, Request, Response, ops};
 use windlass_core::wire::{ClientFrame, PROTOCOL, ServerFrame, Verdict as WireVerdict, Welcome};
 
 use super::*;
@@ -130,9 +130,10 @@ async fn topic_subscription_is_retried_if_the_server_is_unavailable() {
     let _running = builder.build().start();
     let mut conn = peer.accept().await;
     conn.expect_credit().await;
-    for answer in
-        [Err(ApiError::new(ErrorCode::Unavailable, "shutting down")), Ok(Response::Done { count: 1 })]
-    {
+    for answer in [
+        Err(ApiError::new(ErrorCode::Unavailable, "shutting down")),
+        Ok(Response::Done(ops::Done { count: 1 })),
+    ] {
         let (request, asked) = conn.call().await;
         assert!(matches!(asked, Request::Subscribe(_)), "{asked:?}");
         conn.reply(request, answer).await;

@@ -9,7 +9,7 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use windlass_core::requests::calls::AnnounceBlock;
+use windlass_core::requests::ops::AnnounceBlock;
 use windlass_core::requests::worker_to_text;
 
 use crate::client::Client;
@@ -74,7 +74,7 @@ pub(super) fn start(
                 sleep(ANNOUNCE_INTERVAL).await;
                 if is_blocked(&health) {
                     // This only changes the list of workers, so an error is ignored.
-                    let _ = timeout(ANNOUNCE_INTERVAL, member.invoke(call.clone())).await;
+                    let _ = timeout(ANNOUNCE_INTERVAL, member.call(call.clone())).await;
                 }
             }
         });

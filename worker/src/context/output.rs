@@ -10,7 +10,7 @@ use tokio::sync::watch;
 use windlass_core::job::LIVE_LOG;
 use windlass_core::limits;
 use windlass_core::output::{Emitted, JobProgress, JsonText};
-use windlass_core::requests::calls::EmitOutput;
+use windlass_core::requests::ops::EmitOutput;
 use windlass_core::requests::{ErrorCode, RetryAdvice};
 
 use super::{JobCtx, lease_of};
@@ -198,7 +198,7 @@ impl JobCtx {
     /// Sends a request until it is stored. Returns `false` if the server takes no output of this run.
     async fn send_events(&self, call: EmitOutput) -> bool {
         loop {
-            let Err(error) = self.own_client().invoke(call.clone()).await else { return true };
+            let Err(error) = self.own_client().call(call.clone()).await else { return true };
             if error.code() == Some(ErrorCode::StaleLease) || self.0.stop.reason() >= Some(StopLevel::Now) {
                 return false;
             }

@@ -8,7 +8,7 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use windlass_core::requests::calls::OpenWait;
+use windlass_core::requests::ops::OpenWait;
 use windlass_core::time::Timestamp;
 
 use super::open_waits::{Move, OpenWaits};

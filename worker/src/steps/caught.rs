@@ -9,7 +9,7 @@ use std::sync::atomic::Ordering;
 use serde::{Deserialize, Serialize};
 use windlass_core::job::{Payload, clip};
 use windlass_core::requests::StepKind;
-use windlass_core::requests::calls::SaveValue;
+use windlass_core::requests::ops::SaveValue;
 
 use super::failures::ERROR_BYTES_MAX;
 use super::order::Order;

@@ -9,7 +9,7 @@ use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
 use windlass_core::job::Payload;
 use windlass_core::limits;
-use windlass_core::requests::calls::{OpenWait, SaveValue};
+use windlass_core::requests::ops::{OpenWait, SaveValue};
 use windlass_core::requests::{Forgotten, StepKind, StepState};
 use windlass_core::time::Timestamp;
 

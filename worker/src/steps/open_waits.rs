@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use windlass_core::limits::OPEN_WAITS_MAX;
 use windlass_core::requests::StepState;
-use windlass_core::requests::calls::OpenWait;
+use windlass_core::requests::ops::OpenWait;
 use windlass_core::time::Timestamp;
 
 use super::order::{Order, Stage};

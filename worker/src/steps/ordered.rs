@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use windlass_core::requests::calls::{CheckWaits, OpenWait, SaveValue};
+use windlass_core::requests::ops::{CheckWaits, OpenWait, SaveValue};
 use windlass_core::requests::{RetryAdvice, StepKind};
 use windlass_core::time::Timestamp;
 
@@ -154,7 +154,7 @@ impl JobCtx {
 
     async fn check_waits(&self, state: &RunState, waits: Vec<OpenWait>, latest: Timestamp) {
         let call = CheckWaits::new(lease_of(&self.running().delivery), waits.clone(), Some(latest));
-        match self.note_lost_lease(self.own_client().invoke(call).await) {
+        match self.note_lost_lease(self.own_client().call(call).await) {
             Ok(checked) => {
                 state.is_cancelled.fetch_or(checked.cancelled, Ordering::Release);
                 state.note_ends(&waits, checked.ended, Some(latest));

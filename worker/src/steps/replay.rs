@@ -4,7 +4,7 @@
 use std::collections::HashMap;
 
 use windlass_core::job::{OnCancel, PROGRESS, Payload, steps_in};
-use windlass_core::requests::calls::OpenWait;
+use windlass_core::requests::ops::OpenWait;
 use windlass_core::requests::{StepKind, StepState};
 use windlass_core::time::Timestamp;
 use windlass_core::workflow::END_SIGNAL_PREFIX;

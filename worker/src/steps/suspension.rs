@@ -1,6 +1,6 @@
 //! Sends the open waits of a run to the server, and ends the run if that suspends the job.
 
-use windlass_core::requests::calls::{AwaitAny, OpenWait};
+use windlass_core::requests::ops::{AwaitAny, OpenWait};
 use windlass_core::requests::{ErrorCode, StepKind, StepView};
 use windlass_core::time::Timestamp;
 

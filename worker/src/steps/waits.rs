@@ -7,7 +7,7 @@ use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
 use windlass_core::job::{OnCancel, Payload};
 use windlass_core::limits;
-use windlass_core::requests::calls::{GetTime, OpenWait};
+use windlass_core::requests::ops::{GetTime, OpenWait};
 use windlass_core::requests::{StepKind, StepState};
 use windlass_core::time::millis;
 
@@ -75,7 +75,7 @@ impl JobCtx {
     /// # Errors
     /// Returns the errors of [`Client::call`](crate::Client::call).
     pub async fn now(&self) -> Result<SystemTime, Error> {
-        Ok(UNIX_EPOCH + Duration::from_millis(self.invoke(GetTime::default()).await?.now_ms.0))
+        Ok(UNIX_EPOCH + Duration::from_millis(self.invoke(GetTime).await?.now_ms.0))
     }
 
     /// Returns the value of the [signal](crate::JobHandle::signal) `name`, or `None` if it has not arrived

@@ -8,7 +8,7 @@ use serde::Serialize;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::preview;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobAct, JobView, Request, Response, body};
+use windlass_core::requests::{Enqueued, JobView, Request, Response, body, ops};
 
 use super::fake_output::FakeOutput;
 use super::fake_steps::FakeSteps;
@@ -204,22 +204,19 @@ fn answer(kept: &Mutex<FakeJobs>, submit: Submit) {
         }
         Submit::Call { body, reply, .. } => {
             let answer = match *body {
-                Request::Enqueue { queue, jobs } => Ok(Response::Enqueued(kept.take(&queue, jobs))),
-                Request::JobOf { queue, id, act: JobAct::Get } if kept.reused.contains(&id) => {
+                Request::Enqueue(ops::Enqueue { queue, jobs }) => {
+                    Ok(Response::Enqueued(kept.take(&queue, jobs)))
+                }
+                Request::GetJob(ops::GetJob { id, queue: Some(queue) }) if kept.reused.contains(&id) => {
                     let first = kept.known.get(&(queue, id)).cloned().unwrap_or_else(body::blank);
                     Ok(Response::Job(Box::new(JobView { id, ..preview(first) })))
                 }
-                Request::ListSteps { id, .. } => Ok(kept.steps.list(id)),
-                Request::AppendSignal { id, name, value, key, .. } => {
+                Request::ListSteps(ops::ListSteps { id, .. }) => Ok(kept.steps.list(id)),
+                Request::AppendSignal(ops::AppendSignal { id, name, value, key, .. }) => {
                     kept.steps.append(id, &name, value, key)
                 }
-                Request::Call(call) => kept.steps.call(*call),
-                Request::WakeOnCancel { .. } => Ok(Response::Done { count: 1 }),
-                _ => {
-                    let text = "the fake client can only enqueue and keep steps; use \
-                        windlass_scheduler::testing::TestServer for other requests";
-                    Err(ApiError::new(ErrorCode::Unsupported, text))
-                }
+                Request::WakeOnCancel(_) => Ok(Response::Done(ops::Done { count: 1 })),
+                other => kept.steps.call(other),
             };
             let _ = reply.send(answer.map_err(Error::Server));
         }

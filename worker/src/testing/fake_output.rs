@@ -2,7 +2,7 @@
 
 use windlass_core::job::{JobState, Payload};
 use windlass_core::output::{JobProgress, OutputContent, OutputHead, Run, write_progress};
-use windlass_core::requests::calls::{EmitOutput, FollowedJob, OutputPage};
+use windlass_core::requests::ops::{EmitOutput, FollowedJob, OutputPage};
 use windlass_core::wire::Token;
 
 #[derive(Debug, Default)]

@@ -4,12 +4,11 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
-use windlass_core::requests::calls::{
-    Accepted, Call, CheckedWaits, EndedWaits, OpenWait, OutputPages, Recipient, SendSignal, ServerTime,
-    StepSaved,
+use windlass_core::requests::ops::{
+    Accepted, CheckedWaits, EndedWaits, OpenWait, OutputPages, Recipient, SendSignal, ServerTime, StepSaved,
 };
 use windlass_core::requests::{
-    ApiError, ErrorCode, Forgotten, Response, SignalSent, StepKind, StepPage, StepState, StepView,
+    ApiError, ErrorCode, Forgotten, Request, Response, SignalSent, StepKind, StepPage, StepState, StepView,
 };
 use windlass_core::step::first_signal;
 use windlass_core::time::Timestamp;
@@ -43,9 +42,9 @@ impl FakeSteps {
         Response::Steps(StepPage { steps, next: None })
     }
 
-    pub(super) fn call(&mut self, call: Call) -> Result<Response, ApiError> {
-        match call {
-            Call::SaveValue(save) => {
+    pub(super) fn call(&mut self, request: Request) -> Result<Response, ApiError> {
+        match request {
+            Request::SaveValue(save) => {
                 let id = save.lease.id;
                 self.closed.extend(save.close.map(|series| (id, series)));
                 self.forget(id, &save.forget.unwrap_or_default());
@@ -54,37 +53,36 @@ impl FakeSteps {
                 self.put(id, save.name, StepState::Saved, Some(save.value));
                 let mut saved = StepSaved::of_count(1);
                 saved.at = Some(self.last_at);
-                Ok(Response::of_call(saved))
+                Ok(Response::from(saved))
             }
-            Call::EmitOutput(call) => {
+            Request::EmitOutput(call) => {
                 let has_steps = self.has(call.lease.id);
-                self.outputs.entry(call.lease.id).or_default().emit(call, has_steps);
-                Ok(Response::of_call(Accepted::default()))
+                self.outputs.entry(call.lease.id).or_default().emit(*call, has_steps);
+                Ok(Response::from(Accepted::default()))
             }
-            Call::FollowJobs(call) if call.jobs.len() == 1 => Ok(Response::of_call(OutputPages {
+            Request::FollowJobs(call) if call.jobs.len() == 1 => Ok(Response::from(OutputPages {
                 jobs: vec![self.outputs.entry(call.jobs[0].id).or_default().read(&call.jobs[0])],
             })),
-            Call::CheckWaits(call) => {
+            Request::CheckWaits(call) => {
                 let mut checked = CheckedWaits::default();
                 checked.ended = self.check(call.lease.id, &call.waits);
-                Ok(Response::of_call(checked))
+                Ok(Response::from(checked))
             }
-            Call::AwaitAny(call) => {
-                Ok(Response::of_call(EndedWaits { ended: self.wait(call.lease.id, &call.waits)? }))
+            Request::AwaitAny(call) => {
+                Ok(Response::from(EndedWaits { ended: self.wait(call.lease.id, &call.waits)? }))
             }
-            Call::SendSignal(SendSignal {
-                to: Recipient::Job(id, _), name, value, key, turn: None, ..
-            }) => {
+            Request::SendSignal(signal) => {
+                let SendSignal { to: Recipient::Job(id, _), name, value, key, turn: None, .. } = *signal
+                else {
+                    return Err(unsupported());
+                };
                 let is_known = key.is_some_and(|key| !self.keys.insert((id, name.clone(), key)));
                 let sent =
                     if is_known { SignalSent { duplicate: true } } else { self.signal(id, name, value)? };
-                Ok(Response::of_call(sent))
+                Ok(Response::from(sent))
             }
-            Call::GetTime(_) => Ok(Response::of_call(ServerTime { now_ms: now() })),
-            _ => Err(ApiError::new(
-                ErrorCode::Unsupported,
-                "this needs windlass_scheduler::testing::TestServer",
-            )),
+            Request::GetTime => Ok(Response::from(ServerTime { now_ms: now() })),
+            _ => Err(unsupported()),
         }
     }
 
@@ -187,4 +185,9 @@ impl FakeSteps {
         let step = StepView { name: name.clone(), state, value, at: self.last_at, deadline: None };
         self.jobs.entry(id).or_default().insert((name, state == StepState::Saved), step);
     }
+}
+
+fn unsupported() -> ApiError {
+    let text = "the fake client can only enqueue and keep steps; use windlass_scheduler::testing::TestServer for other requests";
+    ApiError::new(ErrorCode::Unsupported, text)
 }

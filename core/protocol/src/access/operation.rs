@@ -1,11 +1,11 @@
-//! Finds the operation of a request, and interprets its row in the [table](super::table).
+//! Finds the operation of a request, and interprets its row in the [table](crate::requests::ops).
 
 use super::{Need, Operation, Role};
-use crate::requests::{EVENTS_EXCHANGE, Request, WorkRequest};
+use crate::requests::{EVENTS_EXCHANGE, Request, WorkRequest, ops};
 
 /// Whether a client may resend a request whose response was lost.
 #[derive(PartialEq, Eq)]
-pub(super) enum Resend {
+pub(crate) enum Resend {
     /// The client sends the request again on the next connection.
     Repeat,
     /// The client returns an error instead of resending, because a second request would have a different
@@ -36,13 +36,6 @@ pub enum Flag {
     Large,
 }
 
-/// The properties of a request.
-pub(super) struct Row {
-    pub(super) operation: Operation,
-    pub(super) resend: Resend,
-    pub(super) first_protocol: u16,
-}
-
 impl Request {
     /// Returns whether a client may send the request again if the connection was lost before the response
     /// arrived.
@@ -50,32 +43,45 @@ impl Request {
     pub fn may_be_repeated(&self) -> bool {
         match self {
             // The next connection may lead to another node, which would then be drained too.
-            Request::DrainNode { node: None, .. } => false,
-            Request::AppendSignal { key, .. } => key.is_some(),
-            Request::StartWorkflow(spec) | Request::StartWorkflowWith(spec, _) => {
+            Request::DrainNode(ops::DrainNode { node: None, .. }) => false,
+            Request::AppendSignal(ops::AppendSignal { key, .. }) => key.is_some(),
+            Request::StartWorkflow(ops::StartWorkflow { spec })
+            | Request::StartWorkflowWith(ops::StartWorkflowWith { spec, .. }) => {
                 spec.name.is_some() || spec.parent.is_some()
             }
-            Request::AddToBatch(addition) => addition.key.is_some(),
+            Request::AddToBatch(ops::AddToBatch { addition }) => addition.key.is_some(),
             Request::PublishMany(messages) => messages.jobs.iter().all(|job| job.id.is_some()),
             // A second restart would run the same messages again.
             Request::SubscribeToStream(wanted) => !wanted.restart,
-            _ => Row::of(self).resend == Resend::Repeat,
+            _ => self.row().1 == Resend::Repeat,
+        }
+    }
+}
+
+impl Request {
+    /// Returns the request that creates or changes a stream. Without an expiry of consumers, older servers
+    /// support it too.
+    #[must_use]
+    pub fn put_stream(stream: crate::id::QueueName, change: crate::requests::StreamChange) -> Request {
+        match (change.consumer_expiry_ms(), Box::new(change)) {
+            (Some(consumer_expiry_ms), change) => {
+                Request::from(ops::PutStreamWith { stream, change, consumer_expiry_ms })
+            }
+            (None, change) => Request::from(ops::PutStream { stream, change }),
         }
     }
 
-    /// Returns the first [protocol version](crate::wire::PROTOCOL) in which servers support the request.
+    /// Returns the request that starts a workflow. Without options, older servers support it too.
     #[must_use]
-    pub fn first_protocol(&self) -> u16 {
-        match self {
-            // An older server would ignore the options, and copy their header into the jobs.
-            Request::PutSchedule(spec) if spec.options_header().is_some() => {
-                Request::ListFirings { name: String::new() }.first_protocol()
+    pub fn start_workflow(
+        spec: crate::requests::WorkflowSpec,
+        options: crate::requests::WorkflowOptions,
+    ) -> Request {
+        match options == crate::requests::WorkflowOptions::default() {
+            true => Request::from(ops::StartWorkflow { spec: Box::new(spec) }),
+            false => {
+                Request::from(ops::StartWorkflowWith { spec: Box::new(spec), options: Box::new(options) })
             }
-            // Schedules that publish messages need a protocol version that supports exchanges.
-            Request::PutSchedule(spec) if spec.job.destination().is_some() => {
-                Request::ListExchanges.first_protocol()
-            }
-            _ => Row::of(self).first_protocol,
         }
     }
 }
@@ -87,8 +93,10 @@ impl Operation {
         match request {
             // Job events reveal the jobs of other queues, so binding to the events exchange needs a stronger
             // right.
-            Request::BindQueue(binding) if binding.exchange == EVENTS_EXCHANGE => Operation::BindEvents,
-            _ => Row::of(request).operation,
+            Request::BindQueue(ops::BindQueue { binding }) if binding.exchange == EVENTS_EXCHANGE => {
+                Operation::BindEvents
+            }
+            _ => request.row().0,
         }
     }
 
@@ -132,38 +140,5 @@ impl Operation {
     #[must_use]
     pub fn reaches_everything(self) -> bool {
         self.has(Flag::AllQueues) || matches!(self.need(), Need::Manage | Need::Review)
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::id::{JobId, QueueName};
-    use crate::requests::versions::PROTOCOL_JOB_OF;
-    use crate::requests::{JobAct, body};
-    use crate::time::Timestamp;
-
-    #[test]
-    fn naming_the_queue_does_not_change_the_operation_of_a_job_request() {
-        let id = JobId([1; 16]);
-        for (act, may_be_repeated) in [(JobAct::Get, true), (JobAct::Retry, false), (JobAct::Delete, false)] {
-            let (plain, of_queue) = (act.on(id, None), act.on(id, Some(QueueName::default())));
-            assert_eq!(Operation::of(&plain), Operation::of(&of_queue));
-            assert_eq!([plain.may_be_repeated(), of_queue.may_be_repeated()], [may_be_repeated; 2]);
-            assert_eq!([plain.first_protocol(), of_queue.first_protocol()], [1, PROTOCOL_JOB_OF]);
-        }
-    }
-
-    #[test]
-    fn schedule_requires_a_protocol_version_that_supports_its_options() {
-        let first_protocol = |json: &str| {
-            let body = body::schedule(json.as_bytes()).unwrap();
-            Request::PutSchedule(body.into_spec(None, Timestamp(0)).unwrap()).first_protocol()
-        };
-        assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"kind":"k"}"#), 1);
-        assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"publish":"a.b"}"#), 3);
-        assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"kind":"k","overlap":"allow"}"#), 1);
-        assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"kind":"k","overlap":"skip"}"#), 4);
-        assert_eq!(first_protocol(r#"{"name":"s","every_ms":1000,"publish":"a","catch_up":"all"}"#), 4);
     }
 }

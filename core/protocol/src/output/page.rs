@@ -2,8 +2,8 @@
 
 use super::{JobProgress, OutputContent, OutputEvent};
 use crate::job::JobState;
-use crate::requests::calls::{FollowedJob, OutputPage};
 use crate::requests::jobs::output::read_progress;
+use crate::requests::ops::{FollowedJob, OutputPage};
 
 /// Returns a hash that is the same in every version.
 pub(super) fn hash(text: &str) -> u32 {

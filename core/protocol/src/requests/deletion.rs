@@ -3,10 +3,11 @@
 use bincode::{Decode, Encode};
 use serde::Serialize;
 
-use super::{ApiError, ErrorCode, JobAct, Request, RetentionChange};
+use super::{ApiError, ErrorCode, Request, RetentionChange};
 use crate::id::{JobId, QueueName};
 use crate::job::JobState;
 use crate::quantity::grouped;
+use crate::requests::ops;
 
 /// A confirmed deletion may grow by one job for this many that were counted.
 const JOBS_PER_ARRIVAL: u64 = 10;
@@ -38,11 +39,16 @@ impl Deletion {
     #[must_use]
     pub fn of(request: &Request) -> Option<(&QueueName, Deletion)> {
         Some(match request {
-            Request::DeleteQueue { queue, .. } => (queue, Deletion::Queue),
-            Request::PurgeQueue { queue, all } => (queue, Deletion::Purge { all: *all }),
-            Request::DeleteDead { queue, kind } => (queue, Deletion::Dead { kind: kind.clone() }),
-            Request::ChangeRetention { queue, change } => (queue, Deletion::Retention(change.clone())),
-            Request::JobOf { queue, id, act: JobAct::Delete | JobAct::Cancel } => {
+            Request::DeleteQueue(ops::DeleteQueue { queue, .. }) => (queue, Deletion::Queue),
+            Request::PurgeQueue(ops::PurgeQueue { queue, all }) => (queue, Deletion::Purge { all: *all }),
+            Request::DeleteDead(ops::DeleteDead { queue, kind }) => {
+                (queue, Deletion::Dead { kind: kind.clone() })
+            }
+            Request::ChangeRetention(ops::ChangeRetention { queue, change }) => {
+                (queue, Deletion::Retention(change.clone()))
+            }
+            Request::DeleteJob(ops::DeleteJob { id, queue: Some(queue) })
+            | Request::CancelJob(ops::CancelJob { id, queue: Some(queue) }) => {
                 (queue, Deletion::Jobs(vec![*id]))
             }
             _ => return None,
@@ -52,7 +58,7 @@ impl Deletion {
     /// Returns the request that counts what the deletion would remove from `queue`.
     #[must_use]
     pub fn count_in(self, queue: &QueueName) -> Request {
-        Request::CountDeletion { queue: queue.clone(), deletion: self }
+        Request::from(ops::CountDeletion { queue: queue.clone(), deletion: self })
     }
 }
 

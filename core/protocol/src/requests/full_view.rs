@@ -6,8 +6,12 @@ use bincode::{Decode, Encode};
 use super::{NamespaceView, Response, StreamView};
 
 /// A response about namespaces or streams with all its fields. Read it with [`Response::unwrap_full_view`].
-#[derive(Debug, Clone, PartialEq, Encode, Decode)]
-pub struct FullView(Views);
+#[derive(Debug, Clone, PartialEq, Encode, Decode, serde::Serialize)]
+pub struct FullView(#[serde(serialize_with = "nothing")] Views);
+
+fn nothing<S: serde::Serializer>(_: &Views, out: S) -> Result<S::Ok, S::Error> {
+    out.serialize_unit()
+}
 
 #[derive(Debug, Clone, PartialEq, Encode, Decode)]
 enum Views {

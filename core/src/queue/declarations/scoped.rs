@@ -10,7 +10,7 @@ use crate::limits::{GROUP_LIMITS_MAX, KIND_LIMITS_MAX};
 use crate::queue::effect::Refusal;
 use crate::queue::groups::check_pattern;
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::requests::calls::{DeclarationResult, DeclareQueue};
+use crate::requests::ops::{DeclarationResult, DeclareQueue};
 use crate::requests::{GroupLimits, GroupSetting, QueueLimits};
 use crate::store::keys;
 

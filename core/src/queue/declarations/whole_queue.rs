@@ -5,7 +5,7 @@ use serde_json::Value;
 use super::{DENIED, Mode, done, skipped};
 use crate::job::JobState;
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::requests::calls::{DeclarationResult, DeclareQueue};
+use crate::requests::ops::{DeclarationResult, DeclareQueue};
 use crate::requests::{RetentionChange, SettingSource, SettingsChange};
 use crate::time::Now;
 

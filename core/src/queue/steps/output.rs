@@ -10,7 +10,7 @@ use crate::output::write_progress;
 use crate::output::{JobProgress, OutputHead, Run};
 use crate::queue::effect::{QueueOutput, Ticket};
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::requests::calls::EmitOutput;
+use crate::requests::ops::EmitOutput;
 use crate::step::{StoredSteps, names};
 use crate::wire::Token;
 

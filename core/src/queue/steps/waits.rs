@@ -10,7 +10,7 @@ use crate::id::JobId;
 use crate::limits;
 use crate::queue::effect::{QueueOutput, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::requests::calls::OpenWait;
+use crate::requests::ops::OpenWait;
 use crate::requests::{StepKind, StepState, StepView};
 use crate::step::{StepOptions, StepRecord, first_signal, names};
 use crate::time::{Now, Timestamp};

@@ -11,7 +11,7 @@ use crate::id::{QueueName, WorkflowId};
 use crate::job::{JobSpec, Payload};
 use crate::limits;
 use crate::requests::{
-    ApiError, ErrorCode, NodeWork, Response, SignalSent, WorkflowOptions, WorkflowSpec, WorkflowStarted,
+    ApiError, ErrorCode, NodeWork, Response, SignalSent, WorkflowOptions, WorkflowSpec, WorkflowStarted, ops,
 };
 use crate::store::reads::Reads;
 use crate::store::versioned::{decode, encode};
@@ -141,7 +141,7 @@ pub(super) type Answer = Result<Response, ApiError>;
 
 impl<S: Reads + ?Sized> Round<'_, S> {
     pub(super) fn execute(&mut self, command: WorkflowCommand) -> Result<Answer, ReadError> {
-        let (now, done) = (self.now, |count| Response::Done { count });
+        let (now, done) = (self.now, |count| Response::Done(ops::Done { count }));
         match command {
             WorkflowCommand::Start { spec, parent_enqueued_at, alongside } => self.start(WorkflowStart {
                 spec: *spec,

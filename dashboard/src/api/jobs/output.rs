@@ -11,14 +11,12 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::output::{Emitted, OutputEvent};
-use windlass_core::requests::calls::{
-    Callable, EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages,
-};
-use windlass_core::requests::{ApiError, ErrorCode, HeldLease, Response};
+use windlass_core::requests::ops::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
+use windlass_core::requests::{ApiError, ErrorCode, HeldLease};
 
 use crate::Dashboard;
 use crate::api::streams::{error_event, event_stream, last_event_id, wants_events};
-use crate::api::{JsonRequest, forward, json, path, query, unexpected};
+use crate::api::{JsonRequest, forward, json, path, query};
 use crate::problem::{HttpResult, Problem};
 
 const BODY_BYTES_MAX: usize = 2 << 20;
@@ -67,7 +65,7 @@ impl NewOutput {
 
 pub(crate) async fn emit(request: JsonRequest<NewOutput, BODY_BYTES_MAX>) -> HttpResult {
     let output = NewOutput { id: Some(path(&request.req, "id")?), ..request.body };
-    forward(&request.dashboard, output.into_call()?.into_request()).await
+    forward(&request.dashboard, output.into_call()?.into()).await
 }
 
 pub(crate) async fn emit_many(request: JsonRequest<NewOutputs, BODY_BYTES_MAX>) -> HttpResult {
@@ -75,7 +73,7 @@ pub(crate) async fn emit_many(request: JsonRequest<NewOutputs, BODY_BYTES_MAX>) 
         return Err(Problem::invalid(format!("jobs may have at most {JOBS_MAX} entries")));
     }
     let calls = request.body.jobs.into_iter().map(NewOutput::into_call).collect::<Result<Vec<_>, _>>()?;
-    let sent = stream::iter(calls).map(|call| request.dashboard.call(call.into_request()));
+    let sent = stream::iter(calls).map(|call| request.dashboard.call(call));
     let mut stale = Vec::new();
     for (index, outcome) in sent.buffered(JOBS_AT_ONCE).collect::<Vec<_>>().await.into_iter().enumerate() {
         match outcome {
@@ -90,9 +88,9 @@ pub(crate) async fn emit_many(request: JsonRequest<NewOutputs, BODY_BYTES_MAX>) 
 
 /// Waits for news, but not beyond the start of the server's stop, which would otherwise wait for this
 /// request.
-async fn wait(dashboard: &Dashboard, call: FollowJobs) -> Result<Response, ApiError> {
+async fn wait(dashboard: &Dashboard, call: FollowJobs) -> Result<OutputPages, ApiError> {
     tokio::select! {
-        pages = dashboard.call(call.into_request()) => pages,
+        pages = dashboard.call(call) => pages,
         () = dashboard.inner.live.stopped() => Err(ApiError::new(ErrorCode::Unavailable, "the server is stopping")),
     }
 }
@@ -107,8 +105,7 @@ pub(crate) async fn next_page(
     dashboard: &Dashboard,
     position: &mut FollowedJob,
 ) -> Result<OutputPage, ApiError> {
-    let response = wait(dashboard, position.clone().into()).await?;
-    let page = response.output::<OutputPages>().ok_or_else(|| unexpected(&response))?.single()?;
+    let page = wait(dashboard, position.clone().into()).await?.single()?;
     Ok(page.inspect(|page| position.advance(page)).unwrap_or_default())
 }
 

@@ -2,7 +2,7 @@
 
 use windlass_core::job::OUTPUT;
 use windlass_core::requests::JobView;
-use windlass_core::requests::calls::FollowedJob;
+use windlass_core::requests::ops::FollowedJob;
 use windlass_core::shown::without_colours;
 
 use crate::Dashboard;

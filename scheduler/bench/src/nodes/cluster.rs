@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use windlass_protocol::namespace::NamespaceName;
-use windlass_protocol::requests::{Request, Response};
+use windlass_protocol::requests::{Request, Response, ops};
 use windlass_worker::Client;
 
 use super::quota::Quota;
@@ -56,7 +56,7 @@ impl BenchCluster {
         for number in 1..count {
             let name: NamespaceName = format!("bench-{number}").parse().expect("the name is valid");
             names.push(name.to_string());
-            self.call(Request::CreateNamespace { name, change: Box::default() }).await?;
+            self.call(Request::from(ops::CreateNamespace { name, change: Box::default() })).await?;
         }
         Ok(names)
     }

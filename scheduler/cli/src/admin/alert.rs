@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use windlass_core::alert::AlertRules;
 use windlass_core::id::QueueName;
-use windlass_core::requests::calls::{AlertStatus, GetAlerts, SetQueueAlerts, SilenceAlert, TestAlerts};
+use windlass_core::requests::ops::{AlertStatus, GetAlerts, SetQueueAlerts, SilenceAlert, TestAlerts};
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
 
@@ -69,7 +69,7 @@ pub fn run(args: AlertArgs, out: Output) -> Result<(), CliError> {
         match args.verb {
             AlertVerb::List { exit_code } => return list(&server, exit_code, out).await,
             AlertVerb::Test => {
-                let done = server.invoke(TestAlerts::default()).await?;
+                let done = server.call(TestAlerts).await?;
                 return if out.json {
                     out.json_value(&done)
                 } else {
@@ -77,31 +77,25 @@ pub fn run(args: AlertArgs, out: Output) -> Result<(), CliError> {
                 };
             }
             AlertVerb::Silence { key, length } => {
-                server.invoke(SilenceAlert::new(key.clone(), millis(length))).await?;
-                if !server
-                    .invoke(GetAlerts::default())
-                    .await?
-                    .alerts
-                    .iter()
-                    .any(|it| it.key.starts_with(&key))
-                {
+                server.call(SilenceAlert::new(key.clone(), millis(length))).await?;
+                if !server.call(GetAlerts).await?.alerts.iter().any(|it| it.key.starts_with(&key)) {
                     output::note("no current alert has this key");
                 }
             }
             AlertVerb::Set { queue, max_wait, off, .. } => {
                 let mut call = SetQueueAlerts::new(queue);
                 (call.off, call.max_wait_ms) = (off, max_wait.map(millis));
-                server.invoke(call).await?;
+                server.call(call).await?;
             }
             AlertVerb::Rules => {}
         }
-        let rules = server.invoke(GetAlerts::default()).await?.rules;
+        let rules = server.call(GetAlerts).await?.rules;
         if out.json { out.json_value(&rules) } else { print_rules(&rules, out) }
     })
 }
 
 async fn list(server: &Server, exit_code: bool, out: Output) -> Result<(), CliError> {
-    let AlertStatus { alerts: all, .. } = server.invoke(GetAlerts::default()).await?;
+    let AlertStatus { alerts: all, .. } = server.call(GetAlerts).await?;
     let (alerts, silenced): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.silenced_until.is_none());
     if out.json {
         out.json_value(&alerts)?;

@@ -3,8 +3,8 @@
 use std::io::IsTerminal;
 
 use clap::Subcommand;
-use windlass_core::requests::Request;
-use windlass_core::requests::calls::{AcceptClock, HeldData};
+use windlass_core::requests::ops::{AcceptClock, HeldData};
+use windlass_core::requests::{Request, ops};
 
 use crate::cli::connect::{ClientCommand, Server, block_on};
 use crate::cli::error::CliError;
@@ -54,7 +54,7 @@ pub fn run(args: ClockArgs, out: Output) -> Result<(), CliError> {
     block_on(async {
         let (server, mut only_count) = (Server::connect(&args.client).await?, AcceptClock::default());
         only_count.dry_run = true;
-        let held = server.invoke(only_count).await?;
+        let held = server.call(only_count).await?;
         let report = |text: &str| if out.json { out.json_value(&held) } else { out.line(text) };
         let (effect, yes) = (describe(&held), yes || held.since.is_none());
         if !yes && !std::io::stdin().is_terminal() {
@@ -64,14 +64,19 @@ pub fn run(args: ClockArgs, out: Output) -> Result<(), CliError> {
             return report("nothing was changed");
         }
         // The hold ends last, so that the command can be repeated after an error.
-        let queues = held.paused_queues.iter().map(|queue| Request::ResumeQueue { queue: queue.clone() });
-        let schedules =
-            held.paused_schedules.iter().map(|name| Request::ResumeSchedule { name: name.clone() });
+        let queues = held
+            .paused_queues
+            .iter()
+            .map(|queue| Request::ResumeQueue(ops::ResumeQueue { queue: queue.clone() }));
+        let schedules = held
+            .paused_schedules
+            .iter()
+            .map(|name| Request::ResumeSchedule(ops::ResumeSchedule { name: name.clone() }));
         let paused: Vec<_> = queues.chain(schedules).collect();
         for request in paused.iter().filter(|_| resume) {
             server.call(request.clone()).await?;
         }
-        server.invoke(AcceptClock::default()).await?;
+        server.call(AcceptClock::default()).await?;
         report(&match (paused.len(), resume) {
             (0, _) => effect,
             (number, true) => format!("{effect}; resumed queues and schedules: {number}"),

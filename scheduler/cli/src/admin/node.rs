@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use windlass_core::namespace::NamespaceState;
-use windlass_core::requests::{ClusterView, NamespaceView, Request};
+use windlass_core::requests::{ClusterView, NamespaceView, Request, ops};
 use windlass_core::time::millis;
 
 use crate::cli::connect::{ClientCommand, Server, block_on};
@@ -60,7 +60,9 @@ pub fn run(args: NodeArgs, out: Output) -> Result<(), CliError> {
             NodeVerb::Maintenance { name, end, timeout } => {
                 let server = Server::connect(&args.client.in_namespace(None)).await?;
                 let name = windlass_core::text::value(&name);
-                server.call(Request::SetMaintenance { node: name.to_owned(), is_on: !end }).await?;
+                server
+                    .call(Request::from(ops::SetMaintenance { node: name.to_owned(), is_on: !end }))
+                    .await?;
                 if !end {
                     wait_until_left(&server, name, timeout).await?;
                 }
@@ -85,7 +87,7 @@ async fn drain(server: &Server, name: Option<String>, hold: Duration, out: Outpu
         None => owner(server).await?,
     };
     let what = format!("node {node}");
-    let request = Request::DrainNode { node: Some(node), hold_ms };
+    let request = Request::from(ops::DrainNode { node: Some(node), hold_ms });
     let print = |_: u64| {
         out.line(format!("{what} is draining and will not become the owner for {}", span(hold_ms)))?;
         out.hint("to see the new owner, run: windlass cluster status");

@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use windlass_core::access::{QueuePattern, TokenRole, plain_name};
 use windlass_core::requests::{
-    AccessTokenSpec, AccessTokenView, ApiError, CreatedAccessToken, ErrorCode, Request,
+    AccessTokenSpec, AccessTokenView, ApiError, CreatedAccessToken, ErrorCode, Request, ops,
 };
 use windlass_core::time::millis;
 
@@ -113,7 +113,7 @@ pub fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
                     out.line(format!("token {} ({}) revoked", plain_name(&t.name), t.id))
                 };
                 let print = |tokens: Vec<_>| tokens.iter().try_for_each(revoked);
-                server.about("token").show(Request::RevokeToken { token }, out, print).await
+                server.about("token").show(Request::from(ops::RevokeToken { token }), out, print).await
             }
         }
     })
@@ -127,7 +127,11 @@ async fn create(server: &Server, args: CreateArgs, out: Output) -> Result<(), Cl
         .map_err(|error| CliError::api(&ApiError::new(ErrorCode::Invalid, error.0)).about("token"))?;
     let spec = AccessTokenSpec { name, role, queues, topics, expires_in_ms: expires.map(millis), faktory };
     let print = |made: Box<CreatedAccessToken>| announce(&made, out);
-    let request = if all_namespaces { Request::CreateClusterToken(spec) } else { Request::CreateToken(spec) };
+    let request = if all_namespaces {
+        Request::from(ops::CreateClusterToken { spec })
+    } else {
+        Request::from(ops::CreateToken { spec })
+    };
     server.about("token").show(request, out, print).await
 }
 

@@ -1,7 +1,7 @@
 //! `windlass bulk return` sends dead letters back to the queues that they came from.
 
 use windlass_core::id::QueueName;
-use windlass_core::requests::calls::{ReturnDeadLetters, ReturnedLetters};
+use windlass_core::requests::ops::{ReturnDeadLetters, ReturnedLetters};
 use windlass_core::shown::shown;
 
 use super::require_terminal;
@@ -32,14 +32,14 @@ pub(super) async fn run(server: &Server, args: ReturnArgs, out: Output) -> Resul
     (call.filter, call.limit, call.dry_run) = (args.filter.join(" "), args.limit, true);
     if !args.dry_run && !args.yes {
         require_terminal("return")?;
-        let counted = server.invoke(call.clone()).await?;
+        let counted = server.call(call.clone()).await?;
         if counted.count > 0 && !confirmed(format!("return {}?", describe(&counted)))? {
             note("no jobs were changed");
             return Ok(());
         }
     }
     call.dry_run = args.dry_run;
-    let result = server.invoke(call).await?;
+    let result = server.call(call).await?;
     if out.json {
         return out.json_value(&result);
     }

@@ -6,7 +6,7 @@ use std::io::IsTerminal;
 use windlass_core::filter::quote;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, OnCancel};
-use windlass_core::requests::{JobAct, JobView, QueueView, Request, Response};
+use windlass_core::requests::{JobAct, JobView, QueueView, Request, Response, ops};
 
 use crate::cli::connect::{Server, unexpected};
 use crate::cli::error::{CliError, Failures};
@@ -65,14 +65,14 @@ pub(super) async fn retry(server: &Server, args: RetryArgs, out: Output) -> Resu
     }
     let Some(name) = queue.as_ref().filter(|_| dead) else {
         let request = |id| match reset_attempts {
-            true => Request::ResetAndRetryJob { id, queue: queue.clone() },
+            true => Request::from(ops::ResetAndRetryJob { id, queue: queue.clone() }),
             false => JobAct::Retry.on(id, queue.clone()),
         };
         return each(server, &ids, request, out).await;
     };
     let request = match reset_attempts {
-        true => Request::ResetAndRetryDead { queue: name.clone(), kind },
-        false => Request::RetryDead { queue: name.clone(), kind },
+        true => Request::from(ops::ResetAndRetryDead { queue: name.clone(), kind }),
+        false => Request::from(ops::RetryDead { queue: name.clone(), kind }),
     };
     all_dead(server, name, request, "made ready", out).await
 }
@@ -99,8 +99,14 @@ pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Resu
         output::note("nothing was deleted");
         return Ok(());
     }
-    all_dead(server, queue, Request::DeleteDead { queue: queue.clone(), kind: args.kind }, "deleted", out)
-        .await
+    all_dead(
+        server,
+        queue,
+        Request::from(ops::DeleteDead { queue: queue.clone(), kind: args.kind }),
+        "deleted",
+        out,
+    )
+    .await
 }
 
 /// Asks on a terminal for each job whose end would cancel a workflow.
@@ -157,7 +163,7 @@ pub(super) async fn each(
                 };
                 out.line(format!("{id} {}{note}", job.state))
             }
-            Ok(Response::Done { .. }) => out.line(format!("{id} deleted")),
+            Ok(Response::Done(_)) => out.line(format!("{id} deleted")),
             Ok(other) => Err(unexpected(&other)),
             Err(error) => Err(error.about(format!("job {id}"))),
         });

@@ -8,7 +8,7 @@ use std::time::Duration;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::Membership;
 use windlass_core::requests::{
-    Enqueued, ErrorCode, GroupsView, JobAct, JobChanges, JobCopyRequest, JobView, Request,
+    Enqueued, ErrorCode, GroupsView, JobAct, JobChanges, JobCopyRequest, JobView, Request, ops,
 };
 use windlass_core::time::millis;
 
@@ -72,7 +72,10 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
     let original: Box<JobView> = match server.get(JobAct::Get.on(args.id, args.queue.clone())).await {
         // An earlier run of this command may have deleted the original.
         Err(error) if error.code == ErrorCode::NotFound.name() => {
-            server.call(Request::GetJob { id: copy.copy_id() }).await.map_err(|_| error)?;
+            server
+                .call(Request::from(ops::GetJob { id: copy.copy_id(), queue: None }))
+                .await
+                .map_err(|_| error)?;
             return announce(&Enqueued { id: copy.copy_id(), duplicate: true }, out);
         }
         original => original?,
@@ -84,14 +87,16 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
     }
     let (is_changed, replaces) = (job.payload != original.payload, args.delete && queue == original.queue);
     if original.group().is_some() && (is_changed || replaces) {
-        let groups: GroupsView = server.get(Request::ListGroups { queue: original.queue.clone() }).await?;
+        let groups: GroupsView =
+            server.get(Request::from(ops::ListGroups { queue: original.queue.clone() })).await?;
         JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref().filter(|_| is_changed));
         if replaces {
             copy.check_order(&job, &groups).map_err(|error| CliError::api(&error))?;
         }
     }
-    for entry in
-        server.get::<Vec<Enqueued>>(Request::Enqueue { queue: queue.clone(), jobs: vec![job] }).await?
+    for entry in server
+        .get::<Vec<Enqueued>>(Request::from(ops::Enqueue { queue: queue.clone(), jobs: vec![job] }))
+        .await?
     {
         let get = JobAct::Get.on(entry.id, Some(queue.clone()));
         let earlier: Option<Box<JobView>> = if entry.duplicate { server.get(get).await.ok() } else { None };

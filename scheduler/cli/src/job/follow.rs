@@ -5,7 +5,7 @@ use std::io::{IsTerminal, Write, stdout};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
 use windlass_core::output::{OutputContent, OutputEvent, OutputText};
-use windlass_core::requests::calls::{FollowJobs, FollowedJob};
+use windlass_core::requests::ops::{FollowJobs, FollowedJob};
 use windlass_core::shown::shown;
 
 use super::by_key;
@@ -41,7 +41,7 @@ pub(super) async fn run(server: &Server, args: FollowArgs, out: Output) -> Resul
     position.last = last;
     loop {
         let Some(page) = server
-            .invoke(FollowJobs::from(position.clone()))
+            .call(FollowJobs::from(position.clone()))
             .await?
             .single()
             .map_err(|error| CliError::api(&error))?

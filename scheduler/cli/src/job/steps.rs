@@ -3,9 +3,9 @@
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Membership, steps_in};
-use windlass_core::requests::calls::{FailuresReset, Recipient, ResetFailures, SendSignal};
+use windlass_core::requests::ops::{FailuresReset, Recipient, ResetFailures, SendSignal};
 use windlass_core::requests::{
-    JobView, Request, SignalSent, StepKind, StepPage, StepState, StepView, WorkflowView,
+    JobView, Request, SignalSent, StepKind, StepPage, StepState, StepView, WorkflowView, ops,
 };
 use windlass_core::time::Timestamp;
 
@@ -96,8 +96,9 @@ pub(super) async fn list(
     let server = server.about(format!("job {id}"));
     let (mut rows, mut cursor) = (Vec::new(), None);
     loop {
-        let page: StepPage =
-            server.get(Request::ListSteps { id, queue: queue.clone(), cursor, limit: None }).await?;
+        let page: StepPage = server
+            .get(Request::from(ops::ListSteps { id, queue: queue.clone(), cursor, limit: None }))
+            .await?;
         if out.json {
             out.json_value(&page)?;
         } else {
@@ -131,13 +132,13 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
     let server = Server::connect(client).await?.about(format!("job {id}"));
     let (name, key) = (name.clone(), Some(new_id().to_string()));
     let request = if series {
-        Request::AppendSignal { id, queue, name, value, key }
+        Request::from(ops::AppendSignal { id, queue, name, value, key })
     } else if replace {
-        Request::SignalJob { id, queue, name, value, replace }
+        Request::from(ops::SignalJob { id, queue, name, value, replace })
     } else {
         let mut signal = SendSignal::new(Recipient::Job(id, queue), name, value, key);
         signal.turn = turn;
-        let sent = server.invoke(signal).await?;
+        let sent = server.call(signal).await?;
         return if out.json { out.json_value(&sent) } else { print(sent) };
     };
     server.show(request, out, print).await
@@ -147,7 +148,7 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
 pub(crate) async fn reset_failures(server: &Server, filter: String, out: Output) -> Result<(), CliError> {
     let (mut call, mut total) = (ResetFailures::new(filter), 0);
     loop {
-        let FailuresReset { count, next } = server.invoke(call.clone()).await?;
+        let FailuresReset { count, next } = server.call(call.clone()).await?;
         (total, call.cursor) = (total + count, next);
         if call.cursor.is_none() {
             out.hint(format!("reset the failed step of {}", output::jobs(total)));
@@ -162,7 +163,7 @@ pub(super) async fn reset(server: &Server, args: ResetArgs, out: Output) -> Resu
     let kind = if step.is_some() { StepKind::Step } else { StepKind::Wait };
     let name = step.or(wait).unwrap_or_default();
     let line = format!("{id}: {} was deleted", cell(&name));
-    let request = Request::ResetStep { id, queue, name, kind };
+    let request = Request::from(ops::ResetStep { id, queue, name, kind });
     server.about(format!("job {id}")).show(request, out, |_: u64| out.line(line)).await
 }
 
@@ -171,7 +172,7 @@ pub(super) async fn workflow_of(server: &Server, job: &JobView) -> Option<String
     let Membership { workflow, node, member } = Membership::of(&job.headers)?;
     // The workflow may be deleted already, or use queues that the access token does not cover.
     let found = server
-        .get::<Box<WorkflowView>>(Request::GetWorkflow { workflow: workflow.to_string() })
+        .get::<Box<WorkflowView>>(Request::from(ops::GetWorkflow { workflow: workflow.to_string() }))
         .await
         .ok()?;
     let node = found.nodes.get(usize::from(node))?;
@@ -187,8 +188,9 @@ pub(super) async fn print_first(server: &Server, job: &JobView, out: Output) -> 
         return Ok(());
     }
     let (id, queue) = (job.id, Some(job.queue.clone()));
-    let page: StepPage =
-        server.get(Request::ListSteps { id, queue, cursor: None, limit: Some(STEPS_IN_GET) }).await?;
+    let page: StepPage = server
+        .get(Request::from(ops::ListSteps { id, queue, cursor: None, limit: Some(STEPS_IN_GET) }))
+        .await?;
     if !page.steps.is_empty() {
         out.line("")?;
         table(page.steps.iter().map(row).collect(), out)?;

@@ -5,7 +5,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
     ApiError, Binding, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, ExchangeView, QueueView, Request, Response,
-    topic_matches,
+    ops, topic_matches,
 };
 
 use super::message;
@@ -87,23 +87,23 @@ pub fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
                     KindFlag::Topic => ExchangeKind::Topic,
                 };
                 let done = format!("exchange {exchange} added");
-                (Request::PutExchange { exchange, kind }, done)
+                (Request::from(ops::PutExchange { exchange, kind }), done)
             }
             ExchangeVerb::Delete { name: exchange } => {
                 let done = format!("exchange {exchange} deleted");
-                (Request::DeleteExchange { exchange }, done)
+                (Request::from(ops::DeleteExchange { exchange }), done)
             }
             ExchangeVerb::Bind(bind) => {
                 let done = format!("queue {} bound to exchange {}", bind.queue, bind.exchange);
-                (Request::BindQueue(binding(bind)), done)
+                (Request::from(ops::BindQueue { binding: binding(bind) }), done)
             }
             ExchangeVerb::Unbind(bind) => {
                 let done = format!("queue {} no longer bound to exchange {}", bind.queue, bind.exchange);
-                (Request::UnbindQueue(binding(bind)), done)
+                (Request::from(ops::UnbindQueue { binding: binding(bind) }), done)
             }
         };
         let not_bound = match &request {
-            Request::UnbindQueue(Binding { queue, exchange, .. }) => {
+            Request::UnbindQueue(ops::UnbindQueue { binding: Binding { queue, exchange, .. } }) => {
                 format!(
                     "queue {queue} is not bound to exchange {}; see `windlass exchange list`",
                     cell(exchange)
@@ -112,16 +112,16 @@ pub fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
             _ => String::new(),
         };
         let server = Server::connect(&args.client).await?;
-        if let Request::BindQueue(binding) = &request {
+        if let Request::BindQueue(ops::BindQueue { binding }) = &request {
             note_unmatched_events(&server, binding).await;
         }
         match server.call(request).await? {
-            Response::Done { count: 0 } if !not_bound.is_empty() => {
+            Response::Done(ops::Done { count: 0 }) if !not_bound.is_empty() => {
                 Err(CliError::api(&ApiError::new(ErrorCode::NotFound, not_bound)))
             }
             response if out.json => out.json_value(&response),
             Response::Exchanges(exchanges) => list(&exchanges, out),
-            Response::Done { .. } => out.line(done),
+            Response::Done(_) => out.line(done),
             other => Err(unexpected(&other)),
         }
     })

@@ -8,7 +8,7 @@ use clap::Subcommand;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, ROUTING_KEY};
 use windlass_core::requests::{
-    BindingView, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, TOPIC_EXCHANGE,
+    BindingView, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, TOPIC_EXCHANGE, ops,
 };
 use windlass_core::time::{Timestamp, millis};
 use windlass_worker::JobCtx;
@@ -129,7 +129,7 @@ pub fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
             MessageVerb::Tail(tail) => tail_messages(&args.client, tail, out).await,
             MessageVerb::Route { topic: routing_key, exchange } => {
                 let server = Server::connect(&args.client).await?;
-                let request = Request::RouteMessage { exchange: Some(exchange), routing_key };
+                let request = Request::from(ops::RouteMessage { exchange: Some(exchange), routing_key });
                 let print = |bindings: Vec<BindingView>| {
                     if bindings.iter().all(|it| it.queue.is_none()) {
                         out.hint(

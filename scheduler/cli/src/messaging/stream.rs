@@ -7,7 +7,7 @@ use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::quantity::grouped;
 use windlass_core::requests::{
-    Request, Retention, StreamChange, StreamConsumer, StreamPage, StreamRead, StreamStart, StreamView,
+    Request, Retention, StreamChange, StreamConsumer, StreamPage, StreamRead, StreamStart, StreamView, ops,
 };
 
 use crate::cli::connect::{ClientCommand, Server, block_on};
@@ -149,7 +149,9 @@ pub fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
             }
             StreamVerb::Get { name: stream } => {
                 server
-                    .show(Request::GetStream { stream }, out, |view: Box<StreamView>| show::one(&view, out))
+                    .show(Request::from(ops::GetStream { stream }), out, |view: Box<StreamView>| {
+                        show::one(&view, out)
+                    })
                     .await
             }
             StreamVerb::Read(read) => read::run(&server, &args.client.server, read, out).await,
@@ -161,7 +163,7 @@ pub fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
 
 async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), CliError> {
     let SeekArgs { name: stream, consumer, position, queue: is_queue } = args;
-    let view: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
+    let view: Box<StreamView> = server.get(Request::from(ops::GetStream { stream: stream.clone() })).await?;
     let find =
         |is_queue| view.consumers.iter().find(|known| known.name == consumer && known.is_queue == is_queue);
     if !is_queue {
@@ -180,7 +182,7 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
                 grouped(moved.lag)
             ))
         };
-        let request = Request::SetStreamConsumer { stream, consumer, position, if_new: false };
+        let request = Request::from(ops::SetStreamConsumer { stream, consumer, position, if_new: false });
         return server.show(request, out, print).await;
     }
     let Some(request) = find(true).and_then(|queue| queue.seek(stream.clone(), position)) else {
@@ -200,7 +202,9 @@ pub async fn count_deleted(
     stream: &QueueName,
     change: &StreamChange,
 ) -> Result<u64, CliError> {
-    let Ok(view) = server.get::<Box<StreamView>>(Request::GetStream { stream: stream.clone() }).await else {
+    let Ok(view) =
+        server.get::<Box<StreamView>>(Request::from(ops::GetStream { stream: stream.clone() })).await
+    else {
         return Ok(0);
     };
     let mut count = 0;
@@ -246,20 +250,22 @@ async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<()
     if let Some(consumer) = consumer {
         let line = format!("consumer {} deleted", cell(&consumer));
         return server
-            .show(Request::DeleteStreamConsumer { stream, consumer }, out, |_: u64| out.line(line))
+            .show(Request::from(ops::DeleteStreamConsumer { stream, consumer }), out, |_: u64| out.line(line))
             .await;
     }
     if !yes {
-        let view: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
+        let view: Box<StreamView> =
+            server.get(Request::from(ops::GetStream { stream: stream.clone() })).await?;
         if view.messages() > 0
             && !may_delete(&format!("stream {stream} has {}", show::messages(view.messages())), "it")?
         {
             note(format!("stream {stream} was not deleted"));
             return Ok(());
         }
-        let now: Box<StreamView> = server.get(Request::GetStream { stream: stream.clone() }).await?;
+        let now: Box<StreamView> =
+            server.get(Request::from(ops::GetStream { stream: stream.clone() })).await?;
         crate::cli::deletion::check_growth(view.messages(), now.messages())?;
     }
     let print = |count: u64| out.line(format!("stream {stream} deleted, with {}", show::messages(count)));
-    server.show(Request::DeleteStream { stream: stream.clone() }, out, print).await
+    server.show(Request::from(ops::DeleteStream { stream: stream.clone() }), out, print).await
 }

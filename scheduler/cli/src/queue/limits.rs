@@ -1,10 +1,10 @@
 //! This module implements `windlass queue limits` and `windlass queue groups`.
 
 use windlass_core::id::QueueName;
-use windlass_core::requests::calls::ChangeGroupLimits;
+use windlass_core::requests::ops::ChangeGroupLimits;
 use windlass_core::requests::{
     ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthView, QueueLimits, QueueLimitsView,
-    Request, SettingsChange, SettingsView, StartRate,
+    Request, SettingsChange, SettingsView, StartRate, ops,
 };
 use windlass_core::routing::QueueSettings;
 use windlass_core::{limits, quantity};
@@ -135,12 +135,12 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
     let (server, queue) = (server.about(format!("queue {name}")), name.clone());
     let known = async || match off {
         true => Ok(GroupsView::default()),
-        false => or_none(server.get(Request::ListGroups { queue: name.clone() }).await),
+        false => or_none(server.get(Request::from(ops::ListGroups { queue: name.clone() })).await),
     };
     let request = match (group_by, group, kind) {
         (Some(path), ..) => {
             let path = Some(path.trim().to_owned()).filter(|path| !path.is_empty());
-            Request::SetGroupBy { queue, path }
+            Request::from(ops::SetGroupBy { queue, path })
         }
         (_, Some(groups), _) if sets => {
             let (mut change, known) = (ChangeGroupLimits::new(queue, groups.trim()), known().await?);
@@ -154,8 +154,8 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
             if no_inherit && own.is_none() {
                 change.dead_blocks.get_or_insert(Some(false));
             }
-            server.invoke(change.clone()).await?;
-            let view = server.get(Request::ListGroups { queue: name.clone() }).await?;
+            server.call(change.clone()).await?;
+            let view = server.get(Request::from(ops::ListGroups { queue: name.clone() })).await?;
             note_narrower(&view, &change);
             return show(&name, view, out);
         }
@@ -164,12 +164,12 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
             let known = known.map(|known| known.limits).unwrap_or_default();
             let limits =
                 QueueLimits { at_once: at_once.unwrap_or(known.at_once), rate: new_rate(known.rate) };
-            Request::SetKindLimits { queue, kind, limits }
+            Request::from(ops::SetKindLimits { queue, kind, limits })
         }
         (_, None, None) => {
             return of_queue(&server, queue, at_once, rate, length, off, out).await;
         }
-        _ => Request::ListGroups { queue },
+        _ => Request::from(ops::ListGroups { queue }),
     };
     show(&name, server.get(request).await?, out)
 }
@@ -194,8 +194,10 @@ async fn of_queue(
     change.at_once = at_once.or(off.then_some(None));
     let known = match rate.flatten().filter(|_| !off) {
         Some(_) => {
-            or_none::<QueueLimitsView>(server.get(Request::GetQueueLimits { queue: queue.clone() }).await)?
-                .rate
+            or_none::<QueueLimitsView>(
+                server.get(Request::from(ops::GetQueueLimits { queue: queue.clone() })).await,
+            )?
+            .rate
         }
         None => None,
     };
@@ -204,12 +206,14 @@ async fn of_queue(
         given_length.map(|flag| flag.map(|it| it.0).or(off.then_some(None)));
     let sets = change != SettingsChange::default();
     let request = match sets {
-        true => Request::ChangeQueueSettings { queue: queue.clone(), change: change.to_json() },
-        false => Request::GetQueueSettings { queue: queue.clone() },
+        true => Request::from(ops::ChangeQueueSettings { queue: queue.clone(), change: change.to_json() }),
+        false => Request::from(ops::GetQueueSettings { queue: queue.clone() }),
     };
     let declared = server.get::<Box<SettingsView>>(request).await?.declared;
-    let view: QueueLimitsView = server.get(Request::GetQueueLimits { queue: queue.clone() }).await?;
-    let length: LengthView = or_none(server.get(Request::GetQueueLength { queue: queue.clone() }).await)?;
+    let view: QueueLimitsView =
+        server.get(Request::from(ops::GetQueueLimits { queue: queue.clone() })).await?;
+    let length: LengthView =
+        or_none(server.get(Request::from(ops::GetQueueLength { queue: queue.clone() })).await)?;
     if out.json {
         return out.json_value(&AllLimits { view, length });
     }
@@ -239,7 +243,7 @@ async fn of_queue(
     if sets {
         return Ok(());
     }
-    show_settings(&server.get(Request::ListGroups { queue }).await?, out)
+    show_settings(&server.get(Request::from(ops::ListGroups { queue })).await?, out)
 }
 
 /// The JSON output for the limits of a queue as a whole.
@@ -296,7 +300,7 @@ fn or_none<T: Default>(known: Result<T, CliError>) -> Result<T, CliError> {
 /// Returns the server's error.
 pub(super) async fn groups(server: &Server, queue: QueueName, out: Output) -> Result<(), CliError> {
     let server = server.about(format!("queue {queue}"));
-    show(&queue, server.get(Request::ListGroups { queue: queue.clone() }).await?, out)
+    show(&queue, server.get(Request::from(ops::ListGroups { queue: queue.clone() })).await?, out)
 }
 
 fn show(queue: &QueueName, view: GroupsView, out: Output) -> Result<(), CliError> {

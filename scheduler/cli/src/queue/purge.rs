@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use windlass_core::id::QueueName;
-use windlass_core::requests::{LengthView, Request, Response};
+use windlass_core::requests::{LengthView, Request, Response, ops};
 
 use super::may_delete;
 use crate::cli::connect::Server;
@@ -39,12 +39,13 @@ pub(super) async fn run(server: &Server, args: PurgeArgs, out: Output) -> Result
     let PurgeArgs { name: queue, all, yes } = args;
     let server = server.about(format!("queue {queue}"));
     let waiting = async || {
-        let view = server.get::<LengthView>(Request::GetQueueLength { queue: queue.clone() }).await;
+        let view =
+            server.get::<LengthView>(Request::from(ops::GetQueueLength { queue: queue.clone() })).await;
         view.map(|view| view.length)
     };
     let before = waiting().await?;
     let what = if all { "all its waiting, dead and finished jobs" } else { "all its waiting jobs" };
-    let request = Request::PurgeQueue { queue: queue.clone(), all };
+    let request = Request::from(ops::PurgeQueue { queue: queue.clone(), all });
     if !yes {
         let counted = deletion::count_for(&server, &request).await?;
         let more = counted.filter(|it| it.jobs() > before || it.workflows > 0 || it.is_partial);
@@ -71,7 +72,7 @@ pub(super) async fn run(server: &Server, args: PurgeArgs, out: Output) -> Result
     bar.finish_and_clear();
     let count = purged?;
     if out.json {
-        return out.json_value(&Response::Done { count });
+        return out.json_value(&Response::Done(ops::Done { count }));
     }
     out.line(format!("queue {queue} purged, {} deleted", jobs(count)))
 }

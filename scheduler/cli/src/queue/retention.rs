@@ -5,7 +5,7 @@ use windlass_core::job::JobState;
 use windlass_core::limits::{FINISHED_JOBS_DEFAULT, FINISHED_MS_DEFAULT, FINISHED_QUEUE_BYTES_DEFAULT};
 use windlass_core::quantity::{duration_text, size_text};
 use windlass_core::requests::{
-    QueueDefaults, QueueDefaultsChange, Request, Retention, RetentionChange, RetentionView,
+    QueueDefaults, QueueDefaultsChange, Request, Retention, RetentionChange, RetentionView, ops,
 };
 
 use crate::cli::connect::Server;
@@ -108,19 +108,19 @@ pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Re
     };
     let (server, queue) = (server.about(format!("queue {name}")), name.clone());
     let request = match (change == RetentionChange::default(), args.finished_max) {
-        (true, None) => Request::GetRetention { queue },
+        (true, None) => Request::from(ops::GetRetention { queue }),
         // A count alone uses the request that servers of all versions support.
         (true, Some(finished_max)) => {
             let max = count(u64::from(finished_max));
             let print = |_: u64| out.line(format!("queue {name} keeps its last {max} finished jobs"));
-            return server.show(Request::SetRetention { queue, finished_max }, out, print).await;
+            return server.show(Request::from(ops::SetRetention { queue, finished_max }), out, print).await;
         }
         (false, finished_max) => {
             change.finished_max = finished_max.map(Some);
-            Request::ChangeRetention { queue, change: Box::new(change) }
+            Request::from(ops::ChangeRetention { queue, change: Box::new(change) })
         }
     };
-    let is_change = matches!(request, Request::ChangeRetention { .. });
+    let is_change = matches!(request, Request::ChangeRetention(_));
     if !args.yes && !deletion::may_go_on(&server, &request, |it| it.jobs() > 0 || it.is_partial).await? {
         return Ok(());
     }
@@ -134,7 +134,9 @@ pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Re
 async fn of_new_queues(server: &Server, change: RetentionChange, out: Output) -> Result<(), CliError> {
     let request = match change == RetentionChange::default() {
         true => Request::GetQueueDefaults,
-        false => Request::ChangeQueueDefaults { change: QueueDefaultsChange::from(change).to_json() },
+        false => {
+            Request::from(ops::ChangeQueueDefaults { change: QueueDefaultsChange::from(change).to_json() })
+        }
     };
     let print = |defaults: Box<QueueDefaults>| {
         show_times(defaults.retention, FINISHED_JOBS_DEFAULT, out)?;

@@ -6,7 +6,7 @@ use serde_json::Value;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
     KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SeriesView, SettingSource, SettingsView,
-    SourcedSetting,
+    SourcedSetting, ops,
 };
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
@@ -28,9 +28,10 @@ pub struct StatusArgs {
 
 /// Runs `windlass queue get`.
 pub(super) async fn run(server: &Server, args: StatusArgs, out: Output) -> Result<(), CliError> {
-    let status: Box<QueueStatus> = server.get(Request::GetQueue { queue: args.name.clone() }).await?;
+    let status: Box<QueueStatus> =
+        server.get(Request::from(ops::GetQueue { queue: args.name.clone() })).await?;
     let settings: Box<SettingsView> =
-        server.get(Request::GetQueueSettings { queue: args.name.clone() }).await?;
+        server.get(Request::from(ops::GetQueueSettings { queue: args.name.clone() })).await?;
     let query =
         SeriesQuery { queue: Some(args.name), range_ms: Some(millis(args.range)), ..SeriesQuery::default() };
     let series: Box<SeriesView> = server.get(Request::GetSeries(Box::new(query))).await?;

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
-use windlass_core::requests::Request;
+use windlass_core::requests::{Request, ops};
 
 use super::{TopSnapshot, draw, fetch_snapshot};
 use crate::cli::connect::Server;
@@ -180,9 +180,9 @@ impl Screen {
         let queue = &self.snapshot.queues[index];
         let (name, paused) = (queue.name.clone(), queue.paused);
         let request = if paused {
-            Request::ResumeQueue { queue: name.clone() }
+            Request::from(ops::ResumeQueue { queue: name.clone() })
         } else {
-            Request::PauseQueue { queue: name.clone() }
+            Request::from(ops::PauseQueue { queue: name.clone() })
         };
         self.message = match server.call(request).await {
             Ok(_) => format!("queue {name} {}", if paused { "resumed" } else { "paused" }),

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use windlass_core::requests::{Request, WorkflowNodeState, WorkflowState, WorkflowView};
+use windlass_core::requests::{Request, WorkflowNodeState, WorkflowState, WorkflowView, ops};
 use windlass_core::time::millis;
 
 use super::show;
@@ -81,15 +81,15 @@ async fn until_end(
         // The server refuses a timeout of zero.
         let timeout_ms = millis(left.min(if has_explained { REQUEST_WAIT_MAX } else { EXPLAIN_AFTER }));
         if timeout_ms == 0 {
-            return server.get(Request::GetWorkflow { workflow: name.to_owned() }).await;
+            return server.get(Request::from(ops::GetWorkflow { workflow: name.to_owned() })).await;
         }
-        match server.get(Request::WaitWorkflow { workflow: name.to_owned(), timeout_ms }).await {
+        match server.get(Request::from(ops::WaitWorkflow { workflow: name.to_owned(), timeout_ms })).await {
             Err(error) if error.code == "timeout" => {}
             ended => return ended,
         }
         if !std::mem::replace(&mut has_explained, true) && left > 2 * EXPLAIN_AFTER {
             let workflow: Box<WorkflowView> =
-                server.get(Request::GetWorkflow { workflow: name.to_owned() }).await?;
+                server.get(Request::from(ops::GetWorkflow { workflow: name.to_owned() })).await?;
             output::note(format!("waiting for {}", explain(&workflow, WorkflowNodeState::Running)));
         }
     }

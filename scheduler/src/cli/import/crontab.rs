@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 use windlass_core::id::QueueName;
 use windlass_core::job::{GROUP, JobSpec, Payload};
-use windlass_core::requests::{GroupLimits, GroupsView, Request, ScheduleView};
+use windlass_core::requests::{GroupLimits, GroupsView, Request, ScheduleView, ops};
 use windlass_core::schedule::{BadSchedule, CatchUp, ScheduleSpec, When, validate_in};
 use windlass_core::shown::{shell_word, shown};
 
@@ -136,7 +136,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
         );
         if !args.dry_run {
             server
-                .call(Request::PutSchedule(spec))
+                .call(Request::from(ops::PutSchedule { spec }))
                 .await
                 .map_err(|error| error.about(format!("line {line}")))?;
         }
@@ -153,7 +153,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
             let text = "stale schedules are no longer in the file, but still fire; --prune deletes them if no line is refused";
             report.notes.insert(text.to_owned());
         } else if !args.dry_run {
-            server.call(Request::DeleteSchedule { name: spec.name }).await?;
+            server.call(Request::from(ops::DeleteSchedule { name: spec.name })).await?;
         }
     }
     report.note_lost_pauses(&paused);
@@ -172,10 +172,10 @@ async fn limit_groups(server: &Server, queue: &QueueName) -> Result<(), CliError
     let groups = format!("{GROUP_PREFIX}*");
     // This fails if the queue does not exist yet. Any other error also fails the next request.
     let known: GroupsView =
-        server.get(Request::ListGroups { queue: queue.clone() }).await.unwrap_or_default();
+        server.get(Request::from(ops::ListGroups { queue: queue.clone() })).await.unwrap_or_default();
     if known.limits.iter().all(|it| it.groups != groups) {
         let limits = GroupLimits { at_once: Some(RUNS_AT_ONCE), ..GroupLimits::default() };
-        server.call(Request::SetGroupLimits { queue: queue.clone(), groups, limits }).await?;
+        server.call(Request::from(ops::SetGroupLimits { queue: queue.clone(), groups, limits })).await?;
     }
     Ok(())
 }

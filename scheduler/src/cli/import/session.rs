@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use windlass_core::access::{AccessTokenText, Caller};
 use windlass_core::limits::NAMESPACES_MAX;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Declaration, Declared, ErrorCode, NamespaceView, Request, StreamChange};
+use windlass_core::requests::{Declaration, Declared, ErrorCode, NamespaceView, Request, StreamChange, ops};
 use windlass_core::routing::{Topology, TopologyLimits};
 
 use super::definitions::Definitions;
@@ -75,10 +75,10 @@ fn describe(deletions: &[String]) -> String {
 }
 
 async fn stored_policies(server: &Server) -> Result<PolicyLists, CliError> {
-    let probe = Request::Declare {
+    let probe = Request::from(ops::Declare {
         objects: vec![Declaration::Policies { json: None, replace: false }],
         dry_run: true,
-    };
+    });
     let outcomes: Vec<Declared> = server.get(probe).await?;
     let json = if let [Declared::Policies(json)] = &outcomes[..] { json } else { "{}" };
     PolicyLists::parse(json).map_err(CliError::failure)
@@ -138,7 +138,8 @@ impl Import {
         let server = Server::connect(&client.in_namespace(Some(name.clone()))).await?;
         self.objects = declarations(&self.host, stored_policies(&server).await?)?;
         // A dry run remembers nothing between requests, so its bindings must come with their queues.
-        self.outcomes = server.get(Request::Declare { objects: self.objects.clone(), dry_run: true }).await?;
+        self.outcomes =
+            server.get(Request::from(ops::Declare { objects: self.objects.clone(), dry_run: true })).await?;
         Ok(())
     }
 
@@ -169,14 +170,14 @@ impl Import {
     async fn apply(&mut self, client: &ClientArgs) -> Result<(), CliError> {
         let name = self.namespace.clone();
         if self.is_new {
-            let create = Request::CreateNamespace { name: name.clone(), change: Box::default() };
+            let create = Request::from(ops::CreateNamespace { name: name.clone(), change: Box::default() });
             self.connect_to_cluster(client).await?.call(create).await?;
         }
         let server = Server::connect(&client.in_namespace(Some(name))).await?;
         let chunks = self.objects.chunks(DECLARATIONS_PER_REQUEST);
         for (objects, predicted) in chunks.zip(self.outcomes.chunks_mut(DECLARATIONS_PER_REQUEST)) {
             let outcomes: Vec<Declared> =
-                server.get(Request::Declare { objects: objects.to_vec(), dry_run: false }).await?;
+                server.get(Request::from(ops::Declare { objects: objects.to_vec(), dry_run: false })).await?;
             for (known, outcome) in predicted.iter_mut().zip(outcomes) {
                 // Only the dry run describes the old values.
                 if !matches!(

@@ -14,7 +14,7 @@ use windlass_core::backup::rollback::State;
 use windlass_core::catalog::{read_catalog, read_own_record};
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord};
-use windlass_core::requests::{ErrorCode, NamespaceChange, Request, RestoreRecords, RestoreSpec, Usage};
+use windlass_core::requests::{ErrorCode, NamespaceChange, Request, RestoreRecords, RestoreSpec, Usage, ops};
 use windlass_core::store::keys::region;
 use windlass_core::store::{ReadError, Store, Write};
 use windlass_core::text;
@@ -221,12 +221,12 @@ async fn upload(
     while let Some(part) = parts.recv().await {
         records += part.0.len() as u64;
         size += part.0.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
-        server.call(Request::WriteRestore { id, records: part }).await?;
+        server.call(Request::from(ops::WriteRestore { id, records: part })).await?;
         bar.set_position(size);
     }
     bar.finish_and_clear();
     reading.await.map_err(unreadable)?.map_err(unreadable)?;
-    server.call(Request::EndRestore { id, records: Some(records) }).await.map(|_| (records, size))
+    server.call(Request::from(ops::EndRestore { id, records: Some(records) })).await.map(|_| (records, size))
 }
 
 /// Refuses a backup that would fill the server's disk, because all namespaces would then refuse jobs.
@@ -288,7 +288,7 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
     };
     if uploaded.is_err() {
         // The server ends an abandoned restore by itself.
-        let cancel = server.client().call(Request::EndRestore { id, records: None });
+        let cancel = server.client().call(Request::from(ops::EndRestore { id, records: None }));
         let _ = tokio::time::timeout(Duration::from_secs(2), cancel).await;
     }
     // Nothing was written, so an error while closing loses nothing.

@@ -1,6 +1,6 @@
 //! `windlass schedule runs` shows how the last runs of a schedule have ended.
 
-use windlass_core::requests::calls::ListRuns;
+use windlass_core::requests::ops::ListRuns;
 use windlass_core::schedule::{RunState, ScheduleRun};
 use windlass_core::shown::shown;
 
@@ -31,7 +31,7 @@ pub(super) fn summary(runs: &[&ScheduleRun]) -> TableCell {
 }
 
 pub(super) async fn list(server: &Server, name: String, out: Output) -> Result<(), CliError> {
-    let list = server.invoke(ListRuns::new(name)).await?;
+    let list = server.call(ListRuns::new(name)).await?;
     if out.json {
         return out.json_value(&list);
     }

@@ -12,7 +12,7 @@ use tokio::sync::watch;
 use tokio::time::sleep;
 use windlass_core::access::Grant;
 use windlass_core::alert::{Message, Notifier};
-use windlass_core::requests::calls::Accepted;
+use windlass_core::requests::ops::Accepted;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::store::ReadError;
 

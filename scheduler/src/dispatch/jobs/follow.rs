@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use windlass_core::access::Grant;
 use windlass_core::limits::FOLLOWED_JOBS_MAX;
 use windlass_core::output::stored::OutputTip;
-use windlass_core::requests::calls::{FollowJobs, FollowedJob, OutputPage, OutputPages};
+use windlass_core::requests::ops::{FollowJobs, FollowedJob, OutputPage, OutputPages};
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::check_timeout;

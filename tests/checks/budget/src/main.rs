@@ -13,7 +13,7 @@ use windlass_core::queue::{
     ChunkShape, Command, DispatchMode, Effects, Memory, NewJobs, Queue, QueueConfig, QueueOutput, Reply,
     Window,
 };
-use windlass_core::requests::{ApiError, Request};
+use windlass_core::requests::{ApiError, Request, ops};
 use windlass_core::time::{Mono, Now, Timestamp};
 use windlass_core::wire::{ClientFrame, Token, Verdict, decode_exact, encode_frame, next_frame};
 
@@ -259,7 +259,7 @@ fn grouped(jobs: u64) {
 fn wire(jobs: u64) {
     for batch in 0..jobs / BATCH {
         let jobs = (0..BATCH).map(|n| spec(batch * BATCH + n, RunAt::Now)).collect();
-        let body = Request::Enqueue { queue: QueueName::default(), jobs };
+        let body = Request::from(ops::Enqueue { queue: QueueName::default(), jobs });
         let mut out = BytesMut::new();
         encode_frame(&mut out, &ClientFrame::Call { request: batch, body });
         let frame = next_frame(&mut out, limits::FRAME_BYTES_MAX)

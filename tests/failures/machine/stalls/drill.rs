@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use serde_json::json;
-use windlass_core::requests::Request;
+use windlass_core::requests::{Request, ops};
 use windlass_core::wire::ClientFrame;
 use windlass_tests::amqp::{method, publish, short, table};
 use windlass_tests::api::{Api, Leased, text};
@@ -42,7 +42,10 @@ fn fill(api: &Api) -> String {
 fn sorts(server: &Server, done: &str) -> Result<Vec<(Option<SocketAddr>, Vec<u8>)>> {
     let id = done.trim_start_matches("/jobs/").parse()?;
     let gets =
-        Vec::from_iter((0..8).map(|request| ClientFrame::Call { request, body: Request::GetJob { id } }));
+        Vec::from_iter((0..8).map(|request| ClientFrame::Call {
+            request,
+            body: Request::from(ops::GetJob { id, queue: None }),
+        }));
     let faktory = |line: &str| format!("HELLO {{\"v\":2}}\r\n{line}").into_bytes();
     let (queue, body) = (short("amqp"), vec![b'x'; LARGE]);
     let mut message = publish(("", "amqp"), &[], &body);

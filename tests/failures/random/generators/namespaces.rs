@@ -4,7 +4,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::json;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceState};
-use windlass_core::requests::{Request, Response, RestoreRecords, RestoreSpec};
+use windlass_core::requests::{Request, Response, RestoreRecords, RestoreSpec, ops};
 use windlass_core::store::keys::meta_key;
 
 use crate::random::node::ROOT_TOKEN;
@@ -28,14 +28,14 @@ pub(super) fn manage(world: &mut World) -> Result<()> {
         "max_connections": world.dice.maybe(0.3, &[0, 1, 100]),
     }))?;
     let Some(view) = all.into_iter().find(|view| view.name == name) else {
-        return send(world, &Request::CreateNamespace { name, change }).map(drop);
+        return send(world, &Request::from(ops::CreateNamespace { name, change })).map(drop);
     };
     match world.dice.below(4) {
-        0 => send(world, &Request::ChangeNamespace { name, change }).map(drop),
+        0 => send(world, &Request::from(ops::ChangeNamespace { name, change })).map(drop),
         1 if view.state == NamespaceState::Active => enqueue(world, name),
         _ => {
             let force = view.figures.jobs > 0 && world.dice.chance(0.7);
-            send(world, &Request::DeleteNamespace { name, force }).map(drop)
+            send(world, &Request::from(ops::DeleteNamespace { name, force })).map(drop)
         }
     }
 }
@@ -45,12 +45,13 @@ fn enqueue(world: &mut World, namespace: NamespaceName) -> Result<()> {
     // The namespace may be restarting or at its connection limit.
     if !client.is_closed() {
         let jobs = vec![JobSpec::new(NEIGHBOUR, Payload::json("1"))];
-        client.call(Request::Enqueue { queue: "shop".parse()?, jobs })?;
+        client.call(Request::from(ops::Enqueue { queue: "shop".parse()?, jobs }))?;
     }
     world.covered.append(&mut client.covered);
     let filter = format!("kind:{NEIGHBOUR}");
-    let search =
-        Request::SearchJobs(windlass_core::requests::JobSearch { filter, cursor: None, limit: Some(1) });
+    let search = Request::from(ops::SearchJobs {
+        search: windlass_core::requests::JobSearch { filter, cursor: None, limit: Some(1) },
+    });
     let Response::Jobs(page) = world.admin(search)? else { bail!("expected jobs") };
     ensure!(page.jobs.is_empty(), "a job of another namespace has appeared: {:?}", page.jobs);
     Ok(())
@@ -65,15 +66,15 @@ pub(super) fn restore(world: &mut World) -> Result<()> {
         return Ok(());
     }
     let records = RestoreRecords(vec![(meta_key("example").to_vec(), vec![1])]);
-    send(world, &Request::WriteRestore { id, records })?;
+    send(world, &Request::from(ops::WriteRestore { id, records }))?;
     let records = world.dice.maybe(0.7, &[1, 1, 2]);
-    send(world, &Request::EndRestore { id, records })?;
-    world.admin(Request::EndRestore { id, records: None }).map(drop)
+    send(world, &Request::from(ops::EndRestore { id, records }))?;
+    world.admin(Request::from(ops::EndRestore { id, records: None })).map(drop)
 }
 
 /// Creates a cluster token, and revokes it again.
 pub(super) fn cluster_token(world: &mut World) -> Result<()> {
     let spec = json!({"name": "everywhere", "role": world.dice.pick(&["worker", "viewer", "admin"])});
-    send(world, &Request::CreateClusterToken(serde_json::from_value(spec)?))?;
-    send(world, &Request::RevokeToken { token: "everywhere".to_owned() }).map(drop)
+    send(world, &Request::from(ops::CreateClusterToken { spec: serde_json::from_value(spec)? }))?;
+    send(world, &Request::from(ops::RevokeToken { token: "everywhere".to_owned() })).map(drop)
 }

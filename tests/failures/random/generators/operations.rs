@@ -7,7 +7,7 @@ use serde_json::json;
 use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
 use windlass_core::requests::{
-    BulkAct, BulkSpec, GroupLimits, JobAct, QueueLimits, Request, Response, StartRate,
+    BulkAct, BulkSpec, GroupLimits, JobAct, QueueLimits, Request, Response, StartRate, ops,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::Timestamp;
@@ -41,10 +41,10 @@ fn act_on_job(world: &mut World) -> Result<()> {
 pub(super) fn act_on_dead(world: &mut World) -> Result<()> {
     let (queue, kind) = (world.queue_with(JobState::Dead)?, world.dice.maybe(0.3, &KINDS).map(str::to_owned));
     if world.dice.chance(0.5) {
-        return send(world, &Request::RetryDead { queue, kind }).map(drop);
+        return send(world, &Request::from(ops::RetryDead { queue, kind })).map(drop);
     }
     let dead = world.jobs_near(Some(&queue), JobState::Dead)?;
-    if !send(world, &Request::DeleteDead { queue, kind })?.is_refused() {
+    if !send(world, &Request::from(ops::DeleteDead { queue, kind }))?.is_refused() {
         dead.iter().for_each(|job| world.ledger.excuse(&job.queue, job.mark));
     }
     Ok(())
@@ -61,7 +61,10 @@ pub(super) fn bulk(world: &mut World) -> Result<()> {
     let filter = format!("queue:{}{state}", json!(queue));
     let (pace, dry_run) = (world.dice.maybe(0.4, &[1, 100]), world.dice.chance(0.15));
     let spec = BulkSpec { act, filter, reason: String::new(), pace, dry_run };
-    if !send(world, &Request::StartBulk(spec))?.is_refused() && act != BulkAct::Retry && !dry_run {
+    if !send(world, &Request::from(ops::StartBulk { spec }))?.is_refused()
+        && act != BulkAct::Retry
+        && !dry_run
+    {
         match jobs {
             Some(jobs) => jobs.iter().for_each(|job| world.ledger.excuse(&job.queue, job.mark)),
             None => world.ledger.excuse_queue(queue.as_str()),
@@ -74,7 +77,7 @@ pub(super) fn bulk(world: &mut World) -> Result<()> {
         };
         let Some(newest) = bulks.first() else { return Ok(()) };
         if pace.is_some() && (!newest.state.is_over() || world.dice.chance(0.2)) {
-            send(world, &Request::CancelBulk { id: newest.id })?;
+            send(world, &Request::from(ops::CancelBulk { id: newest.id }))?;
         }
         if newest.state.is_over() {
             return Ok(());
@@ -87,16 +90,19 @@ pub(super) fn bulk(world: &mut World) -> Result<()> {
 pub(super) fn pause(world: &mut World) -> Result<()> {
     let queue = world.queue();
     let request = match world.dice.below(4) {
-        0 => Request::PauseQueue { queue },
-        1 => Request::SetRetention { queue, finished_max: world.dice.pick(&[0, 1, 10_000, u32::MAX]) },
-        _ => Request::ResumeQueue { queue },
+        0 => Request::from(ops::PauseQueue { queue }),
+        1 => Request::from(ops::SetRetention {
+            queue,
+            finished_max: world.dice.pick(&[0, 1, 10_000, u32::MAX]),
+        }),
+        _ => Request::from(ops::ResumeQueue { queue }),
     };
     send(world, &request).map(drop)
 }
 
 pub(super) fn delete_queue(world: &mut World) -> Result<()> {
     let (queue, if_empty, running) = (world.queue(), world.dice.chance(0.3), world.dice.chance(0.5));
-    let outcome = send(world, &Request::DeleteQueue { queue: queue.clone(), if_empty, running })?;
+    let outcome = send(world, &Request::from(ops::DeleteQueue { queue: queue.clone(), if_empty, running }))?;
     if !outcome.is_refused() && !if_empty {
         world.ledger.excuse_queue(queue.as_str());
     }
@@ -115,21 +121,25 @@ pub(super) fn limits(world: &mut World) -> Result<()> {
     let limits = QueueLimits { at_once, rate };
     let name = dice.chance(0.1).then(|| dice.odd_name());
     let request = match dice.below(6) {
-        0 => Request::SetQueueLimits { queue, limits },
-        1 => Request::SetKindLimits { queue, kind: name.unwrap_or(dice.pick(&KINDS).to_owned()), limits },
+        0 => Request::from(ops::SetQueueLimits { queue, limits }),
+        1 => Request::from(ops::SetKindLimits {
+            queue,
+            kind: name.unwrap_or(dice.pick(&KINDS).to_owned()),
+            limits,
+        }),
         2 => {
             let path = name.or(dice.maybe(0.7, &["customer", "mark", "pad"]).map(str::to_owned));
-            Request::SetGroupBy { queue, path }
+            Request::from(ops::SetGroupBy { queue, path })
         }
         choice => {
             let (weight, in_order) = (dice.maybe(0.2, &[0, 3, 1_000]), dice.chance(0.4));
             let limits = GroupLimits { at_once, rate, weight, in_order, dead_blocks: dice.chance(0.2) };
             let groups = name.unwrap_or(dice.pick(&["*", "g0", "g1*"]).to_owned());
-            Request::SetGroupLimits {
+            Request::from(ops::SetGroupLimits {
                 queue,
                 groups,
                 limits: if choice == 3 { GroupLimits::default() } else { limits },
-            }
+            })
         }
     };
     send(world, &request).map(drop)
@@ -164,7 +174,7 @@ pub(super) fn put_schedule(world: &mut World) -> Result<()> {
         options.until = world.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
         spec.set_options(options);
     }
-    send(world, &Request::PutSchedule(spec)).map(drop)
+    send(world, &Request::from(ops::PutSchedule { spec })).map(drop)
 }
 
 /// Stores a schedule that accepts every action, including a trigger for [`PAST`], and returns its name.
@@ -173,7 +183,7 @@ fn put_daily_schedule(world: &mut World) -> Result<String> {
     let (when, job) = (When::Cron("@daily".to_owned()), JobSpec::new(KINDS[0], Payload::json("null")));
     let queue = world.queue();
     let spec = ScheduleSpec { name: name.clone(), when, zone, catch_up: CatchUp::Latest, queue, job };
-    send(world, &Request::PutSchedule(spec))?;
+    send(world, &Request::from(ops::PutSchedule { spec }))?;
     Ok(name)
 }
 
@@ -191,13 +201,14 @@ pub(super) fn act_on_schedule(world: &mut World) -> Result<()> {
             "DeleteSchedule",
         ];
         let request = match world.pick_request(&actions, |action| format!("native {action}")) {
-            "PauseSchedule" => Request::PauseSchedule { name },
-            "ResumeSchedule" => Request::ResumeSchedule { name },
-            "TriggerSchedule" => Request::TriggerSchedule { name },
-            "TriggerScheduleFor" => {
-                Request::TriggerScheduleFor { name, nominal: world.dice.pick(&[PAST, Timestamp::MAX]) }
-            }
-            _ => Request::DeleteSchedule { name },
+            "PauseSchedule" => Request::from(ops::PauseSchedule { name }),
+            "ResumeSchedule" => Request::from(ops::ResumeSchedule { name }),
+            "TriggerSchedule" => Request::from(ops::TriggerSchedule { name }),
+            "TriggerScheduleFor" => Request::from(ops::TriggerScheduleFor {
+                name,
+                nominal: world.dice.pick(&[PAST, Timestamp::MAX]),
+            }),
+            _ => Request::from(ops::DeleteSchedule { name }),
         };
         send(world, &request)?;
     }
@@ -211,12 +222,16 @@ pub(super) fn tokens(world: &mut World) -> Result<()> {
         let spec = json!({"name": "typed", "role": "worker", "queues": ["mail"], "topics": ["a.#"]});
         let form = json!({"name": "typed", "role": "worker", "queues": "mail", "topics": "a.#"});
         let call = crate::random::ports::http::Call::new("POST /tokens", &[]).form(&form);
-        crate::random::ports::send_or(world, &Request::CreateToken(serde_json::from_value(spec)?), [call])?;
-        return send(world, &Request::RevokeToken { token: "typed".to_owned() }).map(drop);
+        crate::random::ports::send_or(
+            world,
+            &Request::from(ops::CreateToken { spec: serde_json::from_value(spec)? }),
+            [call],
+        )?;
+        return send(world, &Request::from(ops::RevokeToken { token: "typed".to_owned() })).map(drop);
     }
     let name = format!("extra-{}", world.dice.below(2));
     if world.tokens.iter().any(|token| token.name == name) {
-        if send(world, &Request::RevokeToken { token: name.clone() })?.is_accepted() {
+        if send(world, &Request::from(ops::RevokeToken { token: name.clone() }))?.is_accepted() {
             world.tokens.retain(|token| token.name != name);
         }
         return Ok(());
@@ -229,7 +244,7 @@ pub(super) fn tokens(world: &mut World) -> Result<()> {
         "faktory": world.nodes.shard == 0,
     });
     if let crate::random::world::Outcome::Accepted(answer) =
-        send(world, &Request::CreateToken(serde_json::from_value(spec)?))?
+        send(world, &Request::from(ops::CreateToken { spec: serde_json::from_value(spec)? }))?
     {
         world.tokens.push(Token::of(&answer));
     }
@@ -239,7 +254,7 @@ pub(super) fn tokens(world: &mut World) -> Result<()> {
 /// Tries to begin the maintenance of a node that does not exist, or to end it.
 pub(super) fn maintenance(world: &mut World) -> Result<()> {
     let is_on = world.dice.chance(0.5);
-    send(world, &Request::SetMaintenance { node: "nobody".to_owned(), is_on })?;
+    send(world, &Request::from(ops::SetMaintenance { node: "nobody".to_owned(), is_on }))?;
     send(world, &Request::ListMaintenance).map(drop)
 }
 
@@ -247,10 +262,13 @@ pub(super) fn maintenance(world: &mut World) -> Result<()> {
 pub(super) fn drain(world: &mut World) -> Result<()> {
     let owner = if world.dice.chance(0.3) { world.nodes.owner(0)? } else { None };
     let Some((owner, epoch)) = owner else {
-        let request = Request::DrainNode { node: Some("nobody".to_owned()), hold_ms: DRAIN_HOLD_MS_DEFAULT };
+        let request =
+            Request::from(ops::DrainNode { node: Some("nobody".to_owned()), hold_ms: DRAIN_HOLD_MS_DEFAULT });
         return send(world, &request).map(drop);
     };
-    if send(world, &Request::DrainNode { node: Some(owner.to_string()), hold_ms: 500 })?.is_accepted() {
+    if send(world, &Request::from(ops::DrainNode { node: Some(owner.to_string()), hold_ms: 500 }))?
+        .is_accepted()
+    {
         world.nodes.owner(epoch)?;
     }
     world.reconnect()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Publish, Request, Response};
+use windlass_core::requests::{Publish, Request, Response, ops};
 use windlass_core::wire::ClientFrame;
 
 use super::burst::{Burst, Conflict};
@@ -57,10 +57,10 @@ fn send_jobs(world: &mut World, queue: &QueueName, burst: &Burst, port: usize) -
 }
 
 fn request(queue: &QueueName, burst: &Burst) -> Request {
-    Request::Enqueue {
+    Request::from(ops::Enqueue {
         queue: queue.clone(),
         jobs: burst.marks.clone().map(|mark| burst.spec(mark)).collect(),
-    }
+    })
 }
 
 fn cloud_event(burst: &Burst) -> Call {
@@ -104,7 +104,8 @@ fn excuse_replaced(world: &mut World, queue: &str, burst: &Burst, outcome: &Outc
 
 /// Returns the queues that must receive a message, regardless of its headers and payload.
 pub(super) fn destinations(world: &mut World, exchange: &str, key: &str) -> Result<BTreeSet<String>> {
-    let request = Request::RouteMessage { exchange: Some(exchange.to_owned()), routing_key: key.to_owned() };
+    let request =
+        Request::from(ops::RouteMessage { exchange: Some(exchange.to_owned()), routing_key: key.to_owned() });
     let Ok(Response::Bindings(bindings)) = world.ask(request)? else { return Ok(BTreeSet::new()) };
     // Later hops may depend on a filter, and a subscription to a stream gets its copy later.
     let first_hops = bindings.into_iter().filter(|it| it.exchange == exchange && !exchange.is_empty());

@@ -4,9 +4,10 @@ use anyhow::Result;
 use serde_json::{Value, json};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::calls::{Callable, ReturnDeadLetters};
+use windlass_core::requests::ops::ReturnDeadLetters;
 use windlass_core::requests::{
     FailureId, FailureList, FailureQuery, JobAct, JobQuery, JobSearch, Request, SeriesQuery, SummaryQuery,
+    ops,
 };
 use windlass_dashboard::{ROUTES, RouteMethod};
 
@@ -131,8 +132,8 @@ pub(super) fn native(world: &mut World) -> Result<()> {
     let mut letters = ReturnDeadLetters::new(queue.clone());
     letters.dry_run = true;
     let requests = [
-        letters.into_request(),
-        Request::GetQueue { queue: queue.clone() },
+        letters.into(),
+        Request::from(ops::GetQueue { queue: queue.clone() }),
         Request::SummarizeJobs(Box::new(SummaryQuery { filter: filter(world), ..SummaryQuery::default() })),
         Request::ListFailures(Box::new(FailureQuery {
             queue: only.clone(),
@@ -147,22 +148,22 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         })),
         Request::ListAlerts,
         Request::ListConnections,
-        Request::GetJob { id },
-        Request::WaitJob { id, timeout_ms: 5 },
-        Request::WaitJobs { jobs: vec![(id, None), (id, Some(queue.clone()))], timeout_ms: 5 },
+        Request::from(ops::GetJob { id, queue: None }),
+        Request::from(ops::WaitJob { id, queue: None, timeout_ms: 5 }),
+        Request::from(ops::WaitJobs { jobs: vec![(id, None), (id, Some(queue.clone()))], timeout_ms: 5 }),
         JobAct::Get.on(id, Some(queue.clone())),
-        Request::ListJobs(JobQuery { state, limit, ..JobQuery::default() }),
-        Request::SearchJobs(JobSearch { filter: filter(world), cursor: None, limit }),
+        Request::from(ops::ListJobs { query: JobQuery { state, limit, ..JobQuery::default() } }),
+        Request::from(ops::SearchJobs { search: JobSearch { filter: filter(world), cursor: None, limit } }),
         Request::ListQueues,
         Request::ListWorkers,
         Request::GetOverview,
         Request::ListSchedules,
-        Request::GetSchedule { name: schedule_name(world) },
-        Request::ListFirings { name: schedule_name(world) },
+        Request::from(ops::GetSchedule { name: schedule_name(world) }),
+        Request::from(ops::ListFirings { name: schedule_name(world) }),
         Request::ListBulks,
-        Request::GetBulk { id: 1 },
+        Request::from(ops::GetBulk { id: 1 }),
         Request::ListTokens,
-        Request::ListAudit { before: None, limit },
+        Request::from(ops::ListAudit { before: None, limit }),
         Request::GetCluster,
         Request::ListExchanges,
         Request::ListStreams,
@@ -170,17 +171,20 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::ListOutboxDatabases,
         Request::ListNamespaces,
         Request::ListClusterTokens,
-        Request::RouteMessage { exchange: Some(exchange_name(world)), routing_key: routing_key(world) },
-        Request::GetQueueLimits { queue: queue.clone() },
-        Request::GetQueueLength { queue: queue.clone() },
-        Request::GetRetention { queue: queue.clone() },
-        Request::GetQueueSettings { queue: queue.clone() },
+        Request::from(ops::RouteMessage {
+            exchange: Some(exchange_name(world)),
+            routing_key: routing_key(world),
+        }),
+        Request::from(ops::GetQueueLimits { queue: queue.clone() }),
+        Request::from(ops::GetQueueLength { queue: queue.clone() }),
+        Request::from(ops::GetRetention { queue: queue.clone() }),
+        Request::from(ops::GetQueueSettings { queue: queue.clone() }),
         Request::GetQueueDefaults,
         Request::GetUsage,
         windlass_core::requests::Deletion::Purge { all: true }.count_in(&queue),
-        Request::GetQueueEvents { queue: queue.clone() },
-        Request::GetQueueRouting { queue: queue.clone() },
-        Request::ListGroups { queue },
+        Request::from(ops::GetQueueEvents { queue: queue.clone() }),
+        Request::from(ops::GetQueueRouting { queue: queue.clone() }),
+        Request::from(ops::ListGroups { queue }),
     ];
     for _ in 0..READS {
         let request = world.pick_request(&requests, native::name);
@@ -203,6 +207,6 @@ pub(super) fn annotate(world: &mut World) -> Result<()> {
         http::send(world, &Call::new("POST /api/v1/annotations", &[]).json(&json!({ "text": text })))
             .map(drop)
     } else {
-        native::send(world, Request::AddAnnotation { text }, "AddAnnotation").map(drop)
+        native::send(world, Request::from(ops::AddAnnotation { text }), "AddAnnotation").map(drop)
     }
 }

@@ -4,7 +4,7 @@ use anyhow::Result;
 use windlass_core::job::JobState;
 use windlass_core::job::amqp::FieldTableBuilder;
 use windlass_core::requests::{
-    Binding, Declaration, EVENTS_EXCHANGE, ExchangeKind, QueueEvents, Request, Subscribe, TOPIC_EXCHANGE,
+    Binding, Declaration, EVENTS_EXCHANGE, ExchangeKind, QueueEvents, Request, Subscribe, TOPIC_EXCHANGE, ops,
 };
 
 use super::FAN_PREFIX;
@@ -47,9 +47,9 @@ fn filter(world: &mut World) -> String {
 
 pub(super) fn exchange(world: &mut World) -> Result<()> {
     let (exchange, kind) = (exchange_name(world), world.dice.pick(&ExchangeKind::ALL));
-    send(world, &Request::PutExchange { exchange: exchange.clone(), kind })?;
+    send(world, &Request::from(ops::PutExchange { exchange: exchange.clone(), kind }))?;
     if world.dice.chance(0.3) || world.seeks("native DeleteExchange") {
-        send(world, &Request::DeleteExchange { exchange })?;
+        send(world, &Request::from(ops::DeleteExchange { exchange }))?;
     }
     Ok(())
 }
@@ -91,7 +91,7 @@ pub(super) fn import(world: &mut World) -> Result<()> {
             arguments,
         },
     ];
-    let request = Request::Declare { objects, dry_run: world.dice.chance(0.3) };
+    let request = Request::from(ops::Declare { objects, dry_run: world.dice.chance(0.3) });
     let label = format!("{request:?}");
     native::send(world, request, &label).map(drop)
 }
@@ -99,9 +99,9 @@ pub(super) fn import(world: &mut World) -> Result<()> {
 pub(super) fn bind(world: &mut World) -> Result<()> {
     let (exchange, queue) = (exchange_name(world), world.queue());
     let binding = Binding { exchange, queue, routing_key: pattern(world), filter: filter(world) };
-    send(world, &Request::BindQueue(binding.clone()))?;
+    send(world, &Request::from(ops::BindQueue { binding: binding.clone() }))?;
     if world.dice.chance(0.25) {
-        send(world, &Request::UnbindQueue(binding))?;
+        send(world, &Request::from(ops::UnbindQueue { binding }))?;
     }
     Ok(())
 }
@@ -114,7 +114,7 @@ pub(super) fn subscribe(world: &mut World) -> Result<()> {
     let topics = (0..world.dice.below(4)).map(|_| pattern(world)).collect();
     let wanted = Subscribe { queue: queue.clone(), topics, filter: filter(world), expires_ms };
     let adds = expires_ms.is_none() && world.dice.chance(0.4);
-    let request = if adds { Request::AddTopics(wanted) } else { Request::Subscribe(wanted) };
+    let request = if adds { Request::from(ops::AddTopics { wanted }) } else { Request::from(wanted) };
     if !send(world, &request)?.is_refused() && is_temporary {
         world.ledger.add_rule(queue.as_str(), Rule::Temporary, world.token.may_delete);
     }
@@ -134,7 +134,7 @@ fn bind_many(world: &mut World, exchange: &str) -> Result<()> {
     for number in 0..count {
         let (exchange, queue) = (exchange.to_owned(), format!("{FAN_PREFIX}{number}").parse()?);
         let binding = Binding { exchange, queue, routing_key: "#".to_owned(), filter: String::new() };
-        if world.ask(Request::BindQueue(binding))?.is_err() {
+        if world.ask(Request::from(ops::BindQueue { binding }))?.is_err() {
             break;
         }
     }
@@ -150,7 +150,7 @@ fn set_events(world: &mut World) -> Result<()> {
     let queue = world.queue();
     let chance = |state: &JobState| if state.is_final() { 0.7 } else { 0.02 };
     let states = JobState::ALL.into_iter().filter(|state| world.dice.chance(chance(state))).collect();
-    send(world, &Request::SetQueueEvents { queue, events: QueueEvents { states } }).map(drop)
+    send(world, &Request::from(ops::SetQueueEvents { queue, events: QueueEvents { states } })).map(drop)
 }
 
 /// Binds queues to the exchange for job events: usually many new queues, and sometimes one queue whose own
@@ -161,5 +161,5 @@ pub(super) fn listen_to_events(world: &mut World) -> Result<()> {
     }
     let (exchange, routing_key) = (EVENTS_EXCHANGE.to_owned(), "job.#".to_owned());
     let binding = Binding { exchange, queue: world.queue(), routing_key, filter: String::new() };
-    send(world, &Request::BindQueue(binding)).map(drop)
+    send(world, &Request::from(ops::BindQueue { binding })).map(drop)
 }

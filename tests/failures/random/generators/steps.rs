@@ -6,7 +6,8 @@ use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits::STEP_VALUE_BYTES_MAX;
 use windlass_core::requests::{
-    EdgeKind, Forgotten, HeldLease, NodeRef, ParentSpec, Request, Response, StepKind, StepState, WorkflowSpec,
+    EdgeKind, Forgotten, HeldLease, NodeRef, ParentSpec, Request, Response, StepKind, StepState,
+    WorkflowSpec, ops,
 };
 use windlass_core::wire::{LeaseRef, Verdict};
 
@@ -51,7 +52,7 @@ pub(super) fn run_handler(world: &mut World) -> Result<()> {
         let mut job = JobSpec::new(workflows::KIND, Payload::json("null"));
         job.options_mut().set_group(world.dice.maybe(0.3, &["g0", "g1"]).map(str::to_owned));
         // The queue may be full.
-        let _ = world.ask(Request::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
+        let _ = world.ask(Request::from(ops::Enqueue { queue: queue.clone(), jobs: vec![job] }))?;
         jobs = workflows::fetch(world, &queue, 1)?;
     }
     let Some((job, text)) = jobs.first() else { return Ok(()) };
@@ -97,16 +98,17 @@ fn save(world: &mut World, run: &Run) -> Result<()> {
     let call = Call::new("PUT /api/v1/jobs/{id}/steps/{name}", &[&run.id, &name])
         .json(&format!(r#"{{"lease":{},"value":{text}}}"#, json!(run.text)));
     let value = Payload::json(text);
-    let request = Request::SaveStep { lease: run.lease.clone(), name: name.clone(), value: value.clone() };
+    let request =
+        Request::from(ops::SaveStep { lease: run.lease.clone(), name: name.clone(), value: value.clone() });
     let outcome = send_or(world, &request, [call])?;
     let (mut cursor, mut is_listed) = (None, false);
     loop {
-        let list = Request::ListSteps {
+        let list = Request::from(ops::ListSteps {
             id: run.lease.id,
             queue: Some(run.lease.queue.clone()),
             cursor,
             limit: None,
-        };
+        });
         let Ok(Response::Steps(page)) = world.ask(list)? else { return Ok(()) };
         is_listed |= page.steps.iter().any(|step| {
             step.name == name && step.state == StepState::Saved && step.value.as_ref() == Some(&value)
@@ -131,8 +133,11 @@ fn wait(world: &mut World, run: &Run, name: String) -> Result<bool> {
     let timeout_ms = world.dice.maybe(0.7, &[0, 1, 200, HOUR_MS, u64::MAX]);
     let call = Call::new("POST /api/v1/jobs/{id}/steps/{name}/wait", &[&run.id, &name])
         .json(&json!({"lease": run.text, "timeout_ms": timeout_ms}));
-    let outcome =
-        send_or(world, &Request::AwaitSignal { lease: run.lease.clone(), name, timeout_ms }, [call])?;
+    let outcome = send_or(
+        world,
+        &Request::from(ops::AwaitSignal { lease: run.lease.clone(), name, timeout_ms }),
+        [call],
+    )?;
     Ok(matches!(outcome, Outcome::Accepted(step) if step["state"] == "suspended"))
 }
 
@@ -158,7 +163,7 @@ fn wait_for_first(world: &mut World, run: &Run) -> Result<bool> {
             matches!(http::send(world, &call)?, Outcome::Accepted(answer) if answer["ended"] == json!([])),
         );
     }
-    let request = Request::AwaitFirst { lease: run.lease.clone(), name, signals, timeout_ms };
+    let request = Request::from(ops::AwaitFirst { lease: run.lease.clone(), name, signals, timeout_ms });
     Ok(matches!(send_or(world, &request, [call])?, Outcome::Accepted(step) if step["state"] == "suspended"))
 }
 
@@ -169,15 +174,19 @@ fn end_turn(world: &mut World, run: &Run) -> Result<()> {
     let call = Call::new("PUT /api/v1/jobs/{id}/steps/{name}", &[&run.id, "loop"])
         .json(&json!({"lease": run.text, "value": turn, "forget": {"steps": steps, "waits": waits}}));
     let (value, forgotten) = (Payload::json(turn.to_string()), Box::new(Forgotten { steps, waits }));
-    let request =
-        Request::SaveAndForget { lease: run.lease.clone(), name: "loop".to_owned(), value, forgotten };
+    let request = Request::from(ops::SaveAndForget {
+        lease: run.lease.clone(),
+        name: "loop".to_owned(),
+        value,
+        forgotten,
+    });
     send_or(world, &request, [call]).map(drop)
 }
 
 fn wake_on_cancel(world: &mut World, run: &Run) -> Result<()> {
     let call =
         Call::new("POST /api/v1/jobs/{id}/wake-on-cancel", &[&run.id]).json(&json!({"lease": run.text}));
-    send_or(world, &Request::WakeOnCancel { lease: run.lease.clone() }, [call]).map(drop)
+    send_or(world, &Request::from(ops::WakeOnCancel { lease: run.lease.clone() }), [call]).map(drop)
 }
 
 /// Appends a signal to a series of a job in any state, or repairs that job.
@@ -191,7 +200,8 @@ fn append_signal(world: &mut World, id: JobId) -> Result<()> {
         (name(world, &["a", "go", "notes"]), value(world), world.dice.pick(&["k0", "k1", "k2"]));
     let call = Call::new("POST /api/v1/jobs/{id}/series/{name}", &[&id.to_string(), &name]).json(&text);
     let (value, call) = (Payload::json(text), call.header("Idempotency-Key", key));
-    let request = Request::AppendSignal { id, queue: None, name, value, key: Some(key.to_owned()) };
+    let request =
+        Request::from(ops::AppendSignal { id, queue: None, name, value, key: Some(key.to_owned()) });
     send_or(world, &request, [call]).map(drop)
 }
 
@@ -200,7 +210,7 @@ fn repair(world: &mut World, id: JobId) -> Result<()> {
     let mut steps =
         vec![(name(world, &["a", "go", "notes#1"]), world.dice.pick(&[StepKind::Step, StepKind::Wait]))];
     if let Ok(Response::Steps(page)) =
-        world.ask(Request::ListSteps { id, queue: None, cursor: None, limit: Some(4) })?
+        world.ask(Request::from(ops::ListSteps { id, queue: None, cursor: None, limit: Some(4) }))?
     {
         steps.extend(page.steps.into_iter().map(|step| (step.name, step.state.kind())));
     }
@@ -212,13 +222,13 @@ fn repair(world: &mut World, id: JobId) -> Result<()> {
         let form =
             Call::new("POST /do", &[]).form(&json!({"do": action, "id": id, "name": name, "confirm": "yes"}));
         let calls = [Call::new(route, &[&id.to_string(), &name]), form];
-        send_or(world, &Request::ResetStep { id, queue: None, name, kind }, calls)?;
+        send_or(world, &Request::from(ops::ResetStep { id, queue: None, name, kind }), calls)?;
     }
     if world.dice.chance(0.5) {
         let form =
             Call::new("POST /do", &[]).form(&json!({"do": "job:terminate", "id": id, "confirm": "yes"}));
         let calls = [Call::new("POST /api/v1/jobs/{id}/terminate", &[&id.to_string()]), form];
-        send_or(world, &Request::TerminateJob { id, queue: None }, calls)?;
+        send_or(world, &Request::from(ops::TerminateJob { id, queue: None }), calls)?;
     }
     Ok(())
 }
@@ -249,7 +259,8 @@ fn send_signal(world: &mut World, job: &JobRef) -> Result<()> {
         .query(&json!({"queue": queue, "replace": replace}))
         .json(&text);
     let fields = json!({"do": "signal:send", "id": job.id, "queue": queue, "name": name, "value": text, "confirm": "yes"});
-    let request = Request::SignalJob { id: job.id, queue, name, value: Payload::json(text), replace };
+    let request =
+        Request::from(ops::SignalJob { id: job.id, queue, name, value: Payload::json(text), replace });
     send_or(world, &request, [call, Call::new("POST /do", &[]).form(&fields)]).map(drop)
 }
 
@@ -259,7 +270,7 @@ pub(super) fn signal(world: &mut World) -> Result<()> {
     send_signal(world, &job)?;
     let cursor = world.dice.chance(0.1).then(|| world.dice.odd_name());
     let limit = world.dice.maybe(0.5, &[0, 1, 1_000]);
-    let request = Request::ListSteps { id: job.id, queue: None, cursor, limit };
+    let request = Request::from(ops::ListSteps { id: job.id, queue: None, cursor, limit });
     let label = format!("{request:?}");
     native::send(world, request, &label).map(drop)
 }

@@ -12,6 +12,7 @@ use windlass_core::id::QueueName;
 use windlass_core::limits::STREAM_FED_JOBS_MAX;
 use windlass_core::requests::{
     PublishMany, Request, Response, StreamChange, StreamRead, StreamStart, StreamSubscription, StreamView,
+    ops,
 };
 
 use super::burst::Burst;
@@ -77,7 +78,7 @@ pub(super) fn put(world: &mut World) -> Result<()> {
 pub(super) fn delete(world: &mut World) -> Result<()> {
     let stream = name(world);
     let http = call("DELETE …", &stream);
-    if !send_or(world, &Request::DeleteStream { stream: stream.clone() }, [http])?.is_refused() {
+    if !send_or(world, &Request::from(ops::DeleteStream { stream: stream.clone() }), [http])?.is_refused() {
         world.ledger.excuse_queue(stream.as_str());
     }
     put(world)
@@ -126,8 +127,12 @@ pub(super) fn consume(world: &mut World) -> Result<()> {
     let (stream, (position, text), if_new) = (name(world), start(world), world.dice.chance(0.3));
     let consumer = if world.dice.chance(0.1) { world.dice.odd_name() } else { "audit".to_owned() };
     let http = |method: &str| Call::new(&format!("{method} {CONSUMER}"), &[stream.as_str(), &consumer]);
-    let request =
-        Request::SetStreamConsumer { stream: stream.clone(), consumer: consumer.clone(), position, if_new };
+    let request = Request::from(ops::SetStreamConsumer {
+        stream: stream.clone(),
+        consumer: consumer.clone(),
+        position,
+        if_new,
+    });
     send_or(world, &request, [http("PUT").json(&json!({"offset": text, "if_new": if_new}))])?;
     let seek = json!({"do": "stream:seek", "stream": stream, "reader": "consumer:audit", "from": text, "confirm": "yes"});
     http::send(world, &Call::new("POST /do", &[]).form(&seek))?;
@@ -138,20 +143,21 @@ pub(super) fn consume(world: &mut World) -> Result<()> {
     let read =
         StreamRead { stream: stream.clone(), consumer: named, topics, wait_ms, ..StreamRead::default() };
     send_or(world, &Request::ReadStream(Box::new(read.clone())), [page()])?;
-    let request = Request::ReadIncarnation { read: Box::new(read), incarnation: None };
+    let request = Request::from(ops::ReadIncarnation { read: Box::new(read), incarnation: None });
     if let Outcome::Accepted(page) = send_or(world, &request, [page()])? {
         let incarnation = page["incarnation"].as_u64().unwrap_or(0) + u64::from(world.dice.chance(0.2));
-        let request = Request::StorePosition {
+        let request = Request::from(ops::StorePosition {
             stream: stream.clone(),
             consumer: consumer.clone(),
             position,
             incarnation,
-        };
+        });
         send_or(world, &request, [http("PUT").json(&json!({"offset": text, "incarnation": incarnation}))])?;
     }
-    send_or(world, &Request::GetStream { stream: stream.clone() }, [call("GET …", &stream)])?;
+    send_or(world, &Request::from(ops::GetStream { stream: stream.clone() }), [call("GET …", &stream)])?;
     if world.dice.chance(0.4) {
-        let request = Request::DeleteStreamConsumer { stream: stream.clone(), consumer: consumer.clone() };
+        let request =
+            Request::from(ops::DeleteStreamConsumer { stream: stream.clone(), consumer: consumer.clone() });
         send_or(world, &request, [http("DELETE")])?;
     }
     Ok(())
@@ -197,9 +203,9 @@ pub(crate) fn list_messages(world: &mut World, present: &mut BTreeMap<(String, M
 }
 
 fn may_be_full(world: &mut World, queue: QueueName) -> Result<bool> {
-    let length = world.ask(Request::GetQueueLength { queue: queue.clone() })?;
+    let length = world.ask(Request::from(ops::GetQueueLength { queue: queue.clone() }))?;
     let (Ok(Response::QueueLength(length)), Response::QueueRouting(declared)) =
-        (length, world.admin(Request::GetQueueRouting { queue })?)
+        (length, world.admin(Request::from(ops::GetQueueRouting { queue }))?)
     else {
         // The queue was temporary, and is gone.
         return Ok(true);
@@ -217,7 +223,7 @@ pub(crate) fn trim(world: &mut World) -> Result<()> {
         views(world)?.into_iter().filter(|view| view.messages() > MESSAGES_MAX || view.bytes > 32 << 20)
     {
         world.ledger.excuse_queue(view.name.as_str());
-        world.admin(Request::DeleteStream { stream: view.name })?;
+        world.admin(Request::from(ops::DeleteStream { stream: view.name }))?;
     }
     [LASTING, BRIEF].into_iter().try_for_each(|stream| subscribers::add(world, &stream.parse()?))
 }

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState, Payload};
-use windlass_core::requests::{JobAct, JobUpdate, JobView, Request, Response};
+use windlass_core::requests::{JobAct, JobUpdate, JobView, Request, Response, ops};
 use windlass_core::unique::{Unique, UniqueOption};
 
 use super::burst::{HOUR_MS, KINDS};
@@ -34,7 +34,8 @@ pub(super) fn update(world: &mut World) -> Result<()> {
     let payload = |mark| Payload::json(format!(r#"{{"mark":{mark},"customer":9}}"#));
     update.payload = job.mark.filter(|_| dice.chance(0.5)).map(payload);
     update.max_attempts = dice.maybe(0.2, &[0, 1, 5]);
-    let outcome = send(world, &Request::UpdateJob { id, queue: queue.clone(), update: Box::new(update) })?;
+    let outcome =
+        send(world, &Request::from(ops::UpdateJob { id, queue: queue.clone(), update: Box::new(update) }))?;
     if let (Some(before), Some(after)) = (before, look(world, JobAct::Get.on(id, queue))?)
         && outcome != Outcome::Unknown
     {
@@ -59,7 +60,7 @@ pub(super) fn copy(world: &mut World) -> Result<()> {
     };
     if let (Outcome::Accepted(reply), Some(original)) = (http::send(world, &call)?, original)
         && let Some(id) = reply["id"].as_str()
-        && let Some(copy) = look(world, Request::GetJob { id: id.parse()? })?
+        && let Some(copy) = look(world, Request::from(ops::GetJob { id: id.parse()?, queue: None }))?
     {
         ensure!(copy.priority == 7 && copy.kind == original.kind, "{copy:?} is no copy of {original:?}");
     }
@@ -69,10 +70,10 @@ pub(super) fn copy(world: &mut World) -> Result<()> {
 pub(super) fn reset_attempts(world: &mut World) -> Result<()> {
     let request = if world.dice.chance(0.6) {
         let job = world.some_job()?;
-        Request::ResetAndRetryJob { id: job.id, queue: Some(job.queue.parse()?) }
+        Request::from(ops::ResetAndRetryJob { id: job.id, queue: Some(job.queue.parse()?) })
     } else {
         let kind = world.dice.maybe(0.3, &KINDS).map(str::to_owned);
-        Request::ResetAndRetryDead { queue: world.queue_with(JobState::Dead)?, kind }
+        Request::from(ops::ResetAndRetryDead { queue: world.queue_with(JobState::Dead)?, kind })
     };
     send(world, &request).map(drop)
 }
@@ -86,15 +87,16 @@ pub(super) fn find(world: &mut World) -> Result<()> {
         Box::new(job)
     };
     let (kind, key) = (world.dice.pick(&KINDS), world.dice.pick(&["k0", "k1", "r0"]));
-    let request = Request::FindJob { queue: world.queue_with(JobState::Ready)?, job: keyed(kind, key) };
+    let request =
+        Request::from(ops::FindJob { queue: world.queue_with(JobState::Ready)?, job: keyed(kind, key) });
     if let Some(found) = look(world, request)? {
         let has_key = found.unique().is_some_and(|unique| unique.key.as_deref() == Some(key));
         ensure!(has_key && found.kind == kind, "the key {key} of {kind} finds {found:?}");
     }
     let (queue, job): (QueueName, _) = ("test.keys".parse()?, keyed("probe", "probe"));
-    let request = Request::FindJob { queue: queue.clone(), job: job.clone() };
+    let request = Request::from(ops::FindJob { queue: queue.clone(), job: job.clone() });
     let Ok(Response::Enqueued(jobs)) =
-        world.ask(Request::Enqueue { queue: queue.clone(), jobs: vec![*job] })?
+        world.ask(Request::from(ops::Enqueue { queue: queue.clone(), jobs: vec![*job] }))?
     else {
         return Ok(());
     };

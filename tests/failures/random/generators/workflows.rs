@@ -7,7 +7,7 @@ use windlass_core::job::Payload;
 use windlass_core::limits::{RESULT_BYTES_MAX, WORKFLOW_BYTES_MAX, WORKFLOW_NODES_MAX};
 use windlass_core::requests::{
     BatchAddition, Edge, EdgeKind, NodeRef, NodeSpec, NodeWork, Request, Response, WorkflowNodeState,
-    WorkflowOptions, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView,
+    WorkflowOptions, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView, ops,
 };
 use windlass_core::wire::Verdict;
 
@@ -54,7 +54,7 @@ fn burst(world: &mut World) -> Burst {
 /// Returns the name or the id of one of the newest workflows, in this state if there is one.
 pub(super) fn some_name(world: &mut World, state: Option<WorkflowState>) -> String {
     let query = WorkflowQuery { state, cursor: None, limit: Some(6) };
-    match world.ask(Request::ListWorkflows(query)) {
+    match world.ask(Request::from(ops::ListWorkflows { query })) {
         Ok(Ok(Response::Workflows(page))) if !page.workflows.is_empty() && world.dice.chance(0.95) => {
             let workflow = world.dice.pick(&page.workflows);
             if world.dice.chance(0.7) { workflow.name } else { workflow.id.to_string() }
@@ -66,7 +66,7 @@ pub(super) fn some_name(world: &mut World, state: Option<WorkflowState>) -> Stri
 
 fn some_running(world: &mut World) -> Result<Option<Box<WorkflowView>>> {
     let workflow = some_name(world, Some(WorkflowState::Running));
-    Ok(match world.ask(Request::GetWorkflow { workflow })? {
+    Ok(match world.ask(Request::from(ops::GetWorkflow { workflow }))? {
         Ok(Response::Workflow(view)) if view.state == WorkflowState::Running => Some(view),
         _ => None,
     })
@@ -233,9 +233,9 @@ pub(super) fn add_to(world: &mut World, batch: &NodeRef) -> Result<()> {
         let jobs = part.marks.clone().map(|mark| (queue(mark).clone(), part.spec(mark))).collect();
         let addition = Box::new(BatchAddition { to: batch.clone(), jobs, key: key.clone() });
         let request = if has_offset {
-            Request::AddToBatchAt { addition, offset: 0 }
+            Request::from(ops::AddToBatchAt { addition, offset: 0 })
         } else {
-            Request::AddToBatch(addition)
+            Request::from(ops::AddToBatch { addition })
         };
         let outcome = send_or(world, &request, [call.clone()])?;
         record(world, part.marks, &outcome);
@@ -257,7 +257,7 @@ pub(super) fn close(world: &mut World) -> Result<()> {
 
 pub(super) fn close_batch(world: &mut World, batch: NodeRef) -> Result<()> {
     let call = node_call("close", &batch);
-    send_or(world, &Request::CloseBatch(batch), [call]).map(drop)
+    send_or(world, &Request::from(ops::CloseBatch { node: batch }), [call]).map(drop)
 }
 
 /// Cancels, retries or deletes a workflow.
@@ -271,14 +271,14 @@ pub(super) fn steer(world: &mut World) -> Result<()> {
         let api = Call::new(DELETE, &[&name]);
         let fields = json!({"do": "workflow:delete", "workflow": name, "confirm": "yes"});
         let calls = [api, Call::new("POST /do", &[]).form(&fields)];
-        return send_or(world, &Request::DeleteWorkflow { workflow: name }, calls).map(drop);
+        return send_or(world, &Request::from(ops::DeleteWorkflow { workflow: name }), calls).map(drop);
     }
     let state = world.dice.pick(&[WorkflowState::Dead, WorkflowState::Dead, WorkflowState::Running]);
     let name = some_name(world, Some(state));
     let (action, request) = match world.dice.below(6) {
-        0 => ("terminate", Request::TerminateWorkflow { workflow: name.clone() }),
-        1 | 2 => ("cancel", Request::CancelWorkflow { workflow: name.clone() }),
-        _ => ("retry", Request::RetryWorkflow { workflow: name.clone() }),
+        0 => ("terminate", Request::from(ops::TerminateWorkflow { workflow: name.clone() })),
+        1 | 2 => ("cancel", Request::from(ops::CancelWorkflow { workflow: name.clone() })),
+        _ => ("retry", Request::from(ops::RetryWorkflow { workflow: name.clone() })),
     };
     let api = Call::new(&format!("POST /api/v1/workflows/{{workflow}}/{action}"), &[&name]);
     let fields = json!({"do": format!("workflow:{action}"), "workflow": name, "confirm": "yes"});
@@ -290,8 +290,12 @@ pub(super) fn signal(world: &mut World) -> Result<()> {
     let node = NodeRef { workflow, node: world.dice.pick(&["0", "n1", "n2"]).to_owned() };
     let route = "POST /api/v1/workflows/{workflow}/nodes/{node}/signals/{name}";
     let call = Call::new(route, &[&node.workflow, &node.node, "go"]).json(&"1");
-    send_or(world, &Request::SignalNode { node, name: "go".to_owned(), value: Payload::json("1") }, [call])
-        .map(drop)
+    send_or(
+        world,
+        &Request::from(ops::SignalNode { node, name: "go".to_owned(), value: Payload::json("1") }),
+        [call],
+    )
+    .map(drop)
 }
 
 pub(super) fn read(world: &mut World) -> Result<()> {
@@ -300,16 +304,16 @@ pub(super) fn read(world: &mut World) -> Result<()> {
     let (workflow, state) = (some_name(world, None), world.dice.maybe(0.5, &WorkflowState::ALL));
     let node = NodeRef { workflow: workflow.clone(), node: world.dice.pick(&["0", "n1", "n2"]).to_owned() };
     for request in [
-        Request::ListWorkflows(WorkflowQuery { state, cursor: cursor.clone(), limit }),
-        Request::FindWorkflows {
+        Request::from(ops::ListWorkflows { query: WorkflowQuery { state, cursor: cursor.clone(), limit } }),
+        Request::from(ops::FindWorkflows {
             name: workflow.clone(),
             query: WorkflowQuery { state, cursor: cursor.clone(), limit },
-        },
+        }),
         Request::CountWorkflows,
-        Request::GetWorkflow { workflow: workflow.clone() },
-        Request::MeasureWorkflow { workflow: workflow.clone() },
-        Request::WaitWorkflow { workflow, timeout_ms: 5 },
-        Request::ListResults { node, cursor, limit },
+        Request::from(ops::GetWorkflow { workflow: workflow.clone() }),
+        Request::from(ops::MeasureWorkflow { workflow: workflow.clone() }),
+        Request::from(ops::WaitWorkflow { workflow, timeout_ms: 5 }),
+        Request::from(ops::ListResults { node, cursor, limit }),
     ] {
         let label = format!("{request:?}");
         native::send(world, request, &label)?;

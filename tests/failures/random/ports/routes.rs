@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::RunAt;
 use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
-use windlass_core::requests::{GroupLimits, JobAct, JobUpdate, Request, RetentionChange};
+use windlass_core::requests::{GroupLimits,  JobUpdate, Request, RetentionChange, ops};
 use windlass_core::schedule::{ScheduleSpec, When};
 
 use super::http::Call;
@@ -26,19 +26,16 @@ pub(super) fn api(request: &Request) -> Option<Call> {
 
 fn job_action(request: &Request) -> Option<(JobId, Option<&QueueName>, &'static str)> {
     Some(match request {
-        Request::CancelJob { id } => (*id, None, "cancel"),
-        Request::RetryJob { id } => (*id, None, "retry"),
-        Request::DeleteJob { id } => (*id, None, "delete"),
-        Request::JobOf { queue, id, act: JobAct::Cancel } => (*id, Some(queue), "cancel"),
-        Request::JobOf { queue, id, act: JobAct::Retry } => (*id, Some(queue), "retry"),
-        Request::JobOf { queue, id, act: JobAct::Delete } => (*id, Some(queue), "delete"),
+        Request::CancelJob(it) => (it.id, it.queue.as_ref(), "cancel"),
+        Request::RetryJob(it) => (it.id, it.queue.as_ref(), "retry"),
+        Request::DeleteJob(it) => (it.id, it.queue.as_ref(), "delete"),
         _ => return None,
     })
 }
 
 fn update_api(request: &Request) -> Option<Call> {
     Some(match request {
-        Request::UpdateJob { id, queue, update } => {
+        Request::UpdateJob(ops::UpdateJob { id, queue, update }) => {
             let fields = json!({"delay_ms": delay_ms(update), "max_attempts": update.max_attempts});
             // Insert the payload as text, because its mark must stay the first member.
             let payload = update.payload.as_ref().map(|payload| String::from_utf8_lossy(&payload.data));
@@ -49,13 +46,13 @@ fn update_api(request: &Request) -> Option<Call> {
                 .query(&json!({"queue": queue}))
                 .json(&body)
         }
-        Request::FindJob { queue, job } => Call::new("POST /api/v1/jobs/find", &[])
+        Request::FindJob(ops::FindJob { queue, job }) => Call::new("POST /api/v1/jobs/find", &[])
             .json(&json!({"queue": queue, "kind": job.kind, "unique": job.unique_option()})),
-        Request::ResetAndRetryJob { id, queue } => {
+        Request::ResetAndRetryJob(ops::ResetAndRetryJob { id, queue }) => {
             Call::new("POST /api/v1/jobs/{id}/retry", &[&id.to_string()])
                 .query(&json!({"queue": queue, "reset_attempts": true}))
         }
-        Request::ResetAndRetryDead { queue, kind } => {
+        Request::ResetAndRetryDead(ops::ResetAndRetryDead { queue, kind }) => {
             Call::new("POST /api/v1/queues/{queue}/dead/retry", &[queue.as_str()])
                 .query(&json!({"kind": kind, "reset_attempts": true}))
         }
@@ -76,32 +73,44 @@ fn queue_api(request: &Request) -> Option<Call> {
         object
     };
     Some(match request {
-        Request::PauseQueue { queue } => call("POST", queue, "/pause"),
-        Request::ResumeQueue { queue } => call("POST", queue, "/resume"),
-        Request::DeleteQueue { queue, if_empty, running } => {
+        Request::PauseQueue(ops::PauseQueue { queue }) => call("POST", queue, "/pause"),
+        Request::ResumeQueue(ops::ResumeQueue { queue }) => call("POST", queue, "/resume"),
+        Request::DeleteQueue(ops::DeleteQueue { queue, if_empty, running }) => {
             call("DELETE", queue, "").query(&json!({"if_empty": if_empty, "running": running}))
         }
-        Request::RetryDead { queue, kind } => {
+        Request::RetryDead(ops::RetryDead { queue, kind }) => {
             call("POST", queue, "/dead/retry").query(&json!({"kind": kind}))
         }
-        Request::DeleteDead { queue, kind } => {
+        Request::DeleteDead(ops::DeleteDead { queue, kind }) => {
             call("POST", queue, "/dead/delete").query(&json!({"kind": kind}))
         }
-        Request::SetRetention { queue, finished_max } => {
+        Request::SetRetention(ops::SetRetention { queue, finished_max }) => {
             call("PUT", queue, "/retention").json(&json!({"finished_max": finished_max}))
         }
-        Request::ChangeRetention { queue, change } => call("PUT", queue, "/retention").json(&json!(change)),
-        Request::SetQueueLimits { queue, limits } => call("PUT", queue, "/limits").json(&json!(limits)),
-        Request::SetQueueLength { queue, limits } => call("PUT", queue, "/length").json(&json!(limits)),
-        Request::PurgeQueue { queue, all } => call("POST", queue, "/purge").json(&json!({"all": all})),
-        Request::SetQueueEvents { queue, events } => call("PUT", queue, "/events").json(&json!(events)),
-        Request::SetGroupLimits { queue, groups, limits } => {
+        Request::ChangeRetention(ops::ChangeRetention { queue, change }) => {
+            call("PUT", queue, "/retention").json(&json!(change))
+        }
+        Request::SetQueueLimits(ops::SetQueueLimits { queue, limits }) => {
+            call("PUT", queue, "/limits").json(&json!(limits))
+        }
+        Request::SetQueueLength(ops::SetQueueLength { queue, limits }) => {
+            call("PUT", queue, "/length").json(&json!(limits))
+        }
+        Request::PurgeQueue(ops::PurgeQueue { queue, all }) => {
+            call("POST", queue, "/purge").json(&json!({"all": all}))
+        }
+        Request::SetQueueEvents(ops::SetQueueEvents { queue, events }) => {
+            call("PUT", queue, "/events").json(&json!(events))
+        }
+        Request::SetGroupLimits(ops::SetGroupLimits { queue, groups, limits }) => {
             call("PUT", queue, "/groups").json(&with(json!(limits), "groups", groups))
         }
-        Request::SetKindLimits { queue, kind, limits } => {
+        Request::SetKindLimits(ops::SetKindLimits { queue, kind, limits }) => {
             call("PUT", queue, "/kinds").json(&with(json!(limits), "kind", kind))
         }
-        Request::SetGroupBy { queue, path } => call("PUT", queue, "/group-by").json(&json!({"path": path})),
+        Request::SetGroupBy(ops::SetGroupBy { queue, path }) => {
+            call("PUT", queue, "/group-by").json(&json!({"path": path}))
+        }
         _ => return None,
     })
 }
@@ -115,17 +124,21 @@ fn routing_api(request: &Request) -> Option<Call> {
             }
             Call::new("PUT /api/v1/subscriptions/{queue}", &[to.queue.as_str()]).json(&body)
         }
-        Request::AddTopics(to) => {
+        Request::AddTopics(ops::AddTopics { wanted: to }) => {
             Call::new("POST /api/v1/subscriptions/{queue}/topics", &[to.queue.as_str()])
                 .json(&json!({"topics": to.topics, "filter": to.filter}))
         }
-        Request::PutExchange { exchange, kind } => {
+        Request::PutExchange(ops::PutExchange { exchange, kind }) => {
             Call::new("PUT /api/v1/exchanges/{exchange}", &[exchange]).json(&json!({"type": kind}))
         }
-        Request::DeleteExchange { exchange } => Call::new("DELETE /api/v1/exchanges/{exchange}", &[exchange]),
-        Request::BindQueue(it) => Call::new("POST /api/v1/exchanges/{exchange}/bindings", &[&it.exchange])
-            .json(&json!({"queue": it.queue, "routing_key": it.routing_key, "filter": it.filter})),
-        Request::UnbindQueue(it) => {
+        Request::DeleteExchange(ops::DeleteExchange { exchange }) => {
+            Call::new("DELETE /api/v1/exchanges/{exchange}", &[exchange])
+        }
+        Request::BindQueue(ops::BindQueue { binding: it }) => {
+            Call::new("POST /api/v1/exchanges/{exchange}/bindings", &[&it.exchange])
+                .json(&json!({"queue": it.queue, "routing_key": it.routing_key, "filter": it.filter}))
+        }
+        Request::UnbindQueue(ops::UnbindQueue { binding: it }) => {
             Call::new("DELETE /api/v1/exchanges/{exchange}/bindings", &[&it.exchange])
                 .query(&json!({"queue": it.queue, "routing_key": it.routing_key}))
         }
@@ -135,43 +148,62 @@ fn routing_api(request: &Request) -> Option<Call> {
 
 fn other_api(request: &Request) -> Option<Call> {
     Some(match request {
-        Request::PutSchedule(spec) if spec.job.priority == 0 => {
+        Request::PutSchedule(ops::PutSchedule { spec }) if spec.job.priority == 0 => {
             Call::new("POST /api/v1/schedules", &[]).json(&schedule(spec))
         }
-        Request::PutSchedule(spec) => {
+        Request::PutSchedule(ops::PutSchedule { spec }) => {
             Call::new("PUT /api/v1/schedules/{name}", &[&spec.name]).json(&schedule(spec))
         }
-        Request::PauseSchedule { name } => Call::new("POST /api/v1/schedules/{name}/pause", &[name]),
-        Request::ResumeSchedule { name } => Call::new("POST /api/v1/schedules/{name}/resume", &[name]),
-        Request::TriggerSchedule { name } => Call::new("POST /api/v1/schedules/{name}/trigger", &[name]),
-        Request::TriggerScheduleFor { name, nominal } => {
+        Request::PauseSchedule(ops::PauseSchedule { name }) => {
+            Call::new("POST /api/v1/schedules/{name}/pause", &[name])
+        }
+        Request::ResumeSchedule(ops::ResumeSchedule { name }) => {
+            Call::new("POST /api/v1/schedules/{name}/resume", &[name])
+        }
+        Request::TriggerSchedule(ops::TriggerSchedule { name }) => {
+            Call::new("POST /api/v1/schedules/{name}/trigger", &[name])
+        }
+        Request::TriggerScheduleFor(ops::TriggerScheduleFor { name, nominal }) => {
             Call::new("POST /api/v1/schedules/{name}/trigger", &[name]).json(&json!({"nominal": nominal}))
         }
-        Request::DeleteSchedule { name } => Call::new("DELETE /api/v1/schedules/{name}", &[name]),
-        Request::StartBulk(spec) => Call::new("POST /api/v1/bulk", &[]).json(
+        Request::DeleteSchedule(ops::DeleteSchedule { name }) => {
+            Call::new("DELETE /api/v1/schedules/{name}", &[name])
+        }
+        Request::StartBulk(ops::StartBulk { spec }) => Call::new("POST /api/v1/bulk", &[]).json(
             &json!({"act": spec.act, "filter": spec.filter, "pace": spec.pace, "dry_run": spec.dry_run}),
         ),
-        Request::CancelBulk { id } => Call::new("POST /api/v1/bulk/{bulk}/cancel", &[&id.to_string()]),
-        Request::CreateToken(spec) => Call::new("POST /api/v1/tokens", &[]).json(&json!({
-            "name": spec.name, "role": spec.role, "queues": spec.queues, "topics": spec.topics,
-            "expires_in_ms": spec.expires_in_ms, "faktory": spec.faktory,
-        })),
-        Request::CreateClusterToken(spec) => Call::new("POST /api/v1/cluster/tokens", &[])
-            .json(&json!({"name": spec.name, "role": spec.role, "expires_in_ms": spec.expires_in_ms})),
-        Request::CreateNamespace { name, change } | Request::ChangeNamespace { name, change } => {
+        Request::CancelBulk(ops::CancelBulk { id }) => {
+            Call::new("POST /api/v1/bulk/{bulk}/cancel", &[&id.to_string()])
+        }
+        Request::CreateToken(ops::CreateToken { spec }) => {
+            Call::new("POST /api/v1/tokens", &[]).json(&json!({
+                "name": spec.name, "role": spec.role, "queues": spec.queues, "topics": spec.topics,
+                "expires_in_ms": spec.expires_in_ms, "faktory": spec.faktory,
+            }))
+        }
+        Request::CreateClusterToken(ops::CreateClusterToken { spec }) => {
+            Call::new("POST /api/v1/cluster/tokens", &[])
+                .json(&json!({"name": spec.name, "role": spec.role, "expires_in_ms": spec.expires_in_ms}))
+        }
+        Request::CreateNamespace(ops::CreateNamespace { name, change })
+        | Request::ChangeNamespace(ops::ChangeNamespace { name, change }) => {
             Call::new("PUT /api/v1/namespaces/{namespace}", &[name.as_str()]).json(&json!(change))
         }
-        Request::DeleteNamespace { name, force } => {
+        Request::DeleteNamespace(ops::DeleteNamespace { name, force }) => {
             Call::new("DELETE /api/v1/namespaces/{namespace}", &[name.as_str()])
                 .query(&json!({"force": force}))
         }
-        Request::RevokeToken { token } => Call::new("DELETE /api/v1/tokens/{token}", &[token]),
+        Request::RevokeToken(ops::RevokeToken { token }) => {
+            Call::new("DELETE /api/v1/tokens/{token}", &[token])
+        }
         Request::ListMaintenance => Call::new("GET /api/v1/maintenance", &[]),
-        Request::SetMaintenance { node, is_on: true } => Call::new("PUT /api/v1/maintenance/{name}", &[node]),
-        Request::SetMaintenance { node, is_on: false } => {
+        Request::SetMaintenance(ops::SetMaintenance { node, is_on: true }) => {
+            Call::new("PUT /api/v1/maintenance/{name}", &[node])
+        }
+        Request::SetMaintenance(ops::SetMaintenance { node, is_on: false }) => {
             Call::new("DELETE /api/v1/maintenance/{name}", &[node])
         }
-        Request::DrainNode { node: Some(name), hold_ms } => {
+        Request::DrainNode(ops::DrainNode { node: Some(name), hold_ms }) => {
             Call::new("POST /api/v1/nodes/{name}/drain", &[name]).query(&json!({"hold_ms": hold_ms}))
         }
         _ => return None,
@@ -203,7 +235,7 @@ pub(super) fn form(request: &Request) -> Option<Call> {
     }
     let yes = |is_set: bool| is_set.then_some("yes");
     Some(match request {
-        Request::SetGroupLimits { queue, groups, limits } => {
+        Request::SetGroupLimits(ops::SetGroupLimits { queue, groups, limits }) => {
             Call::new("POST /queues/{queue}/limits", &[queue.as_str()]).form(&json!({
                 "groups": groups, "at_once": limits.at_once, "weight": limits.weight,
                 "starts": limits.rate.map(|rate| rate.starts),
@@ -211,17 +243,19 @@ pub(super) fn form(request: &Request) -> Option<Call> {
                 "in_order": yes(limits.in_order), "dead_blocks": yes(limits.dead_blocks),
             }))
         }
-        Request::UpdateJob { id, queue, update } => Call::new("POST /jobs/{id}/edit", &[&id.to_string()])
-            .query(&json!({"queue": queue}))
-            .form(&json!({
-                "priority": update.priority, "max_attempts": update.max_attempts,
-                "delay_s": delay_ms(update).map(|ms| ms / 1_000),
-                "payload": update.payload.as_ref().map(|payload| String::from_utf8_lossy(&payload.data)),
-            })),
-        Request::StartBulk(spec) => Call::new("POST /bulk", &[]).form(
+        Request::UpdateJob(ops::UpdateJob { id, queue, update }) => {
+            Call::new("POST /jobs/{id}/edit", &[&id.to_string()]).query(&json!({"queue": queue})).form(
+                &json!({
+                    "priority": update.priority, "max_attempts": update.max_attempts,
+                    "delay_s": delay_ms(update).map(|ms| ms / 1_000),
+                    "payload": update.payload.as_ref().map(|payload| String::from_utf8_lossy(&payload.data)),
+                }),
+            )
+        }
+        Request::StartBulk(ops::StartBulk { spec }) => Call::new("POST /bulk", &[]).form(
             &json!({"act": spec.act, "filter": spec.filter, "pace": spec.pace, "run": yes(!spec.dry_run)}),
         ),
-        Request::PutSchedule(spec) if spec.job.destination().is_none() => {
+        Request::PutSchedule(ops::PutSchedule { spec }) if spec.job.destination().is_none() => {
             let mut fields = schedule(spec);
             fields["every_s"] = json!(fields["every_ms"].take().as_u64().map(|ms| ms / 1_000));
             Call::new("POST /schedules/new", &[]).form(&fields)
@@ -236,33 +270,55 @@ fn button(request: &Request) -> Option<(String, Value)> {
     }
     let typed = |limit: Option<u64>| limit.map(|limit| limit.to_string()).unwrap_or_default();
     let (action, fields) = match request {
-        Request::ResetAndRetryJob { id, queue } => ("job:reset", json!({"id": id, "queue": queue})),
-        Request::PauseQueue { queue } => ("queue:pause", json!({"queue": queue})),
-        Request::ResumeQueue { queue } => ("queue:resume", json!({"queue": queue})),
-        Request::DeleteQueue { queue, if_empty: false, .. } => ("queue:delete", json!({"queue": queue})),
-        Request::PurgeQueue { queue, all: false } => ("queue:purge", json!({"queue": queue})),
-        Request::SetQueueLength { queue, limits } => (
+        Request::ResetAndRetryJob(ops::ResetAndRetryJob { id, queue }) => {
+            ("job:reset", json!({"id": id, "queue": queue}))
+        }
+        Request::PauseQueue(ops::PauseQueue { queue }) => ("queue:pause", json!({"queue": queue})),
+        Request::ResumeQueue(ops::ResumeQueue { queue }) => ("queue:resume", json!({"queue": queue})),
+        Request::DeleteQueue(ops::DeleteQueue { queue, if_empty: false, .. }) => {
+            ("queue:delete", json!({"queue": queue}))
+        }
+        Request::PurgeQueue(ops::PurgeQueue { queue, all: false }) => {
+            ("queue:purge", json!({"queue": queue}))
+        }
+        Request::SetQueueLength(ops::SetQueueLength { queue, limits }) => (
             "length:set",
             json!({"queue": queue, "max_length": typed(limits.max_length), "max_bytes": typed(limits.max_bytes)}),
         ),
-        Request::SetGroupLimits { queue, groups, limits } if *limits == GroupLimits::default() => {
+        Request::SetGroupLimits(ops::SetGroupLimits { queue, groups, limits })
+            if *limits == GroupLimits::default() =>
+        {
             ("limits:remove", json!({"queue": queue, "groups": groups}))
         }
-        Request::ChangeRetention { queue, change } => ("retention:set", retention_fields(queue, change)),
-        Request::SetGroupBy { queue, path } => ("groups:by", json!({"queue": queue, "path": path})),
-        Request::RetryDead { queue, kind } => ("dead:retry", json!({"queue": queue, "kind": kind})),
-        Request::DeleteDead { queue, kind } => ("dead:delete", json!({"queue": queue, "kind": kind})),
-        Request::PauseSchedule { name } => ("schedule:pause", json!({"name": name})),
-        Request::ResumeSchedule { name } => ("schedule:resume", json!({"name": name})),
-        Request::TriggerSchedule { name } => ("schedule:trigger", json!({"name": name})),
-        Request::DeleteSchedule { name } => ("schedule:delete", json!({"name": name})),
-        Request::DrainNode { node, hold_ms: DRAIN_HOLD_MS_DEFAULT } => ("node:drain", json!({"name": node})),
-        Request::SetMaintenance { node, is_on } => {
+        Request::ChangeRetention(ops::ChangeRetention { queue, change }) => {
+            ("retention:set", retention_fields(queue, change))
+        }
+        Request::SetGroupBy(ops::SetGroupBy { queue, path }) => {
+            ("groups:by", json!({"queue": queue, "path": path}))
+        }
+        Request::RetryDead(ops::RetryDead { queue, kind }) => {
+            ("dead:retry", json!({"queue": queue, "kind": kind}))
+        }
+        Request::DeleteDead(ops::DeleteDead { queue, kind }) => {
+            ("dead:delete", json!({"queue": queue, "kind": kind}))
+        }
+        Request::PauseSchedule(ops::PauseSchedule { name }) => ("schedule:pause", json!({"name": name})),
+        Request::ResumeSchedule(ops::ResumeSchedule { name }) => ("schedule:resume", json!({"name": name})),
+        Request::TriggerSchedule(ops::TriggerSchedule { name }) => {
+            ("schedule:trigger", json!({"name": name}))
+        }
+        Request::DeleteSchedule(ops::DeleteSchedule { name }) => ("schedule:delete", json!({"name": name})),
+        Request::DrainNode(ops::DrainNode { node, hold_ms: DRAIN_HOLD_MS_DEFAULT }) => {
+            ("node:drain", json!({"name": node}))
+        }
+        Request::SetMaintenance(ops::SetMaintenance { node, is_on }) => {
             (if *is_on { "node:maintain" } else { "node:resume" }, json!({"name": node}))
         }
-        Request::DeleteNamespace { name, force: false } => ("namespace:delete", json!({"name": name})),
-        Request::CancelBulk { id } => ("bulk:stop", json!({"bulk": id})),
-        Request::RevokeToken { token } => ("token:revoke", json!({"token": token})),
+        Request::DeleteNamespace(ops::DeleteNamespace { name, force: false }) => {
+            ("namespace:delete", json!({"name": name}))
+        }
+        Request::CancelBulk(ops::CancelBulk { id }) => ("bulk:stop", json!({"bulk": id})),
+        Request::RevokeToken(ops::RevokeToken { token }) => ("token:revoke", json!({"token": token})),
         _ => return None,
     };
     Some((action.to_owned(), fields))

@@ -9,7 +9,7 @@ use std::sync::Arc;
 use windlass_core::id::{JobId, WorkflowId};
 use windlass_core::job::{Job, OnCancel, Payload};
 use windlass_core::queue::{Command, Reply};
-use windlass_core::requests::calls::OpenWait;
+use windlass_core::requests::ops::OpenWait;
 use windlass_core::requests::{
     ApiError, EdgeKind, ErrorCode, NodeSpec, NodeWork, ParentSpec, Response, StepState, StepView,
     WorkflowSpec,

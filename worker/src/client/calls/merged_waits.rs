@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
-use windlass_core::requests::{ApiError, ErrorCode, JobAct, Request, Response};
+use windlass_core::requests::{ApiError, ErrorCode, Request, Response, ops};
 
 use super::{Calls, PendingCall, encode_call};
 
@@ -22,14 +22,8 @@ impl PendingCall {
     /// Returns the job and the timeout in milliseconds, if this is a valid wait for a job.
     pub(super) fn awaited_job(&self) -> Option<((JobId, Option<QueueName>), u64)> {
         let PendingCall::Call { body, .. } = self else { return None };
-        let (job, &timeout_ms) = match &**body {
-            Request::WaitJob { id, timeout_ms } => ((*id, None), timeout_ms),
-            Request::JobOf { id, queue, act: JobAct::Wait { timeout_ms } } => {
-                ((*id, Some(queue.clone())), timeout_ms)
-            }
-            _ => return None,
-        };
-        (timeout_ms <= limits::WAIT_MS_MAX).then_some((job, timeout_ms))
+        let Request::WaitJob(wait) = &**body else { return None };
+        (wait.timeout_ms <= limits::WAIT_MS_MAX).then(|| ((wait.id, wait.queue.clone()), wait.timeout_ms))
     }
 }
 
@@ -53,7 +47,7 @@ impl Calls {
             let (members, (jobs, timeouts)): (_, (_, Vec<_>)) = part.iter().cloned().unzip();
             let timeout_ms = timeouts.into_iter().max().unwrap_or(0);
             self.last += 1;
-            encode_call(out, self.last, Request::WaitJobs { jobs, timeout_ms });
+            encode_call(out, self.last, Request::from(ops::WaitJobs { jobs, timeout_ms }));
             self.waits_in_flight.insert(self.last);
             self.merged.insert(self.last, members);
         }

@@ -3,7 +3,7 @@
 use bincode::{Decode, Encode};
 
 use crate::id::{JobId, QueueName};
-use crate::requests::Request;
+use crate::requests::{Request, ops};
 
 /// Operations on one job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
@@ -27,13 +27,12 @@ impl JobAct {
     /// Builds the request for this operation. Without `queue`, the server searches all queues for the id.
     #[must_use]
     pub fn on(self, id: JobId, queue: Option<QueueName>) -> Request {
-        match (queue, self) {
-            (Some(queue), act) => Request::JobOf { queue, id, act },
-            (None, JobAct::Get) => Request::GetJob { id },
-            (None, JobAct::Cancel) => Request::CancelJob { id },
-            (None, JobAct::Retry) => Request::RetryJob { id },
-            (None, JobAct::Delete) => Request::DeleteJob { id },
-            (None, JobAct::Wait { timeout_ms }) => Request::WaitJob { id, timeout_ms },
+        match self {
+            JobAct::Get => ops::GetJob { id, queue }.into(),
+            JobAct::Cancel => ops::CancelJob { id, queue }.into(),
+            JobAct::Retry => ops::RetryJob { id, queue }.into(),
+            JobAct::Delete => ops::DeleteJob { id, queue }.into(),
+            JobAct::Wait { timeout_ms } => ops::WaitJob { id, queue, timeout_ms }.into(),
         }
     }
 }

@@ -11,7 +11,7 @@ use crate::codec::Unencoded;
 use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{JobSpec, Payload};
 use crate::quantity::{self, duration_text, size_text};
-use crate::requests::{ApiError, ErrorCode, PayloadJson};
+use crate::requests::{ApiError, ErrorCode, PayloadJson, ops};
 use crate::time::{Timestamp, millis};
 
 /// How long a stream keeps its messages. The oldest are deleted when either limit is exceeded.
@@ -400,8 +400,12 @@ impl StreamConsumer {
     pub fn seek(&self, stream: QueueName, position: StreamStart) -> Option<crate::requests::Request> {
         use crate::requests::Request;
         if !self.is_queue {
-            let request =
-                Request::SetStreamConsumer { stream, consumer: self.name.clone(), position, if_new: false };
+            let request = Request::from(ops::SetStreamConsumer {
+                stream,
+                consumer: self.name.clone(),
+                position,
+                if_new: false,
+            });
             return (!*self.is_connection).then_some(request);
         }
         let queue = QueueName::new(&self.name).ok()?;

@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    QueueRoutingView, Request, StreamConsumer, StreamSubscription, StreamView, Subscribe, TOPIC_EXCHANGE,
+    QueueRoutingView, Request, StreamConsumer, StreamSubscription, StreamView, Subscribe, TOPIC_EXCHANGE, ops,
 };
 
 use crate::cli::connect::Server;
@@ -27,7 +27,7 @@ pub(super) async fn subscribe(server: &Server, wanted: Subscribe, out: Output) -
         (topics, filter) => format!("queue {queue} is subscribed to {topics} where {filter}"),
     };
     let before = bound_topics(server, &queue).await;
-    server.show(Request::Subscribe(wanted), out, |_: u64| out.line(line)).await?;
+    server.show(Request::from(wanted), out, |_: u64| out.line(line)).await?;
     note_removed(server, &queue, &topics, before, out).await;
     Ok(())
 }
@@ -55,7 +55,9 @@ pub(super) async fn subscribe_to_stream(
 
 /// Returns no topics if the queue does not exist, or the token may not read it.
 async fn bound_topics(server: &Server, queue: &QueueName) -> Vec<String> {
-    let view = server.get::<Box<QueueRoutingView>>(Request::GetQueueRouting { queue: queue.clone() }).await;
+    let view = server
+        .get::<Box<QueueRoutingView>>(Request::from(ops::GetQueueRouting { queue: queue.clone() }))
+        .await;
     let bindings = view.map(|view| view.bindings).unwrap_or_default();
     bindings.into_iter().filter(|it| it.exchange == TOPIC_EXCHANGE).map(|it| it.routing_key).collect()
 }
@@ -86,7 +88,8 @@ async fn find_lag(
     // A token that may not read streams may not end their subscriptions either.
     let streams: Vec<StreamView> = server.get(Request::ListStreams).await.unwrap_or_default();
     for StreamView { name, .. } in streams.into_iter().filter(|it| it.consumers.iter().any(|it| it.lag > 0)) {
-        let view: Box<StreamView> = server.get(Request::GetStream { stream: name.clone() }).await?;
+        let view: Box<StreamView> =
+            server.get(Request::from(ops::GetStream { stream: name.clone() })).await?;
         let is_behind = |it: &StreamConsumer| it.is_queue && it.name == queue.as_str() && it.lag > 0;
         if let Some(found) = view.consumers.into_iter().find(is_behind) {
             return Ok(Some((name, found)));

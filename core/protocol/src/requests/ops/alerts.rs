@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Arguments;
-use crate::access::Target;
 use crate::failure::FailureId;
 use crate::id::{JobId, QueueName};
 use crate::time::Timestamp;
@@ -53,19 +51,6 @@ pub struct AlertRules {
     pub queues: BTreeMap<String, QueueAlerts>,
 }
 
-/// Gets the alerts with their keys, and the rules for them.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct GetAlerts {}
-
-impl Arguments for GetAlerts {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
-}
-
 /// The current alerts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -100,19 +85,6 @@ impl SilenceAlert {
     }
 }
 
-impl Arguments for SilenceAlert {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
-
-    fn details(&self) -> String {
-        match self.for_ms {
-            0 => format!("{:.400}, ended", self.key),
-            ms => format!("{:.400} for {}", self.key, crate::quantity::duration_text(ms)),
-        }
-    }
-}
-
 /// Replaces the rules for the alerts of a queue, which need not exist yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -134,32 +106,5 @@ impl SetQueueAlerts {
     #[must_use]
     pub fn new(queue: QueueName) -> SetQueueAlerts {
         SetQueueAlerts { queue, off: false, max_wait_ms: None }
-    }
-}
-
-impl Arguments for SetQueueAlerts {
-    fn target(&self) -> Target<'_> {
-        Target::Queue(&self.queue)
-    }
-
-    fn details(&self) -> String {
-        if self.off {
-            "off".to_owned()
-        } else {
-            self.max_wait_ms.map(|ms| format!("wait {ms} ms")).unwrap_or_default()
-        }
-    }
-}
-
-/// Posts a test message to the server's `alert_url`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct TestAlerts {}
-
-impl Arguments for TestAlerts {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
     }
 }

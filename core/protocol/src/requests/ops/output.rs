@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Arguments;
-use crate::access::Target;
 use crate::id::{JobId, QueueName};
 use crate::requests::ApiError;
 use crate::requests::jobs::output::{Emitted, OutputEvent, OutputText};
@@ -34,12 +32,6 @@ impl EmitOutput {
     #[must_use]
     pub fn is_only_progress(&self) -> bool {
         self.index.unwrap_or(0) == 0 && self.events.iter().all(|event| event.progress.is_some())
-    }
-}
-
-impl Arguments for EmitOutput {
-    fn target(&self) -> Target<'_> {
-        Target::Queue(&self.lease.queue)
     }
 }
 
@@ -93,13 +85,6 @@ pub struct FollowJobs {
 impl From<FollowedJob> for FollowJobs {
     fn from(job: FollowedJob) -> FollowJobs {
         FollowJobs { jobs: vec![job], timeout_ms: None }
-    }
-}
-
-impl Arguments for FollowJobs {
-    fn target(&self) -> Target<'_> {
-        // Only the queues that the caller may see are searched.
-        Target::Nothing
     }
 }
 

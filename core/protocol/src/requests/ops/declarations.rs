@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Arguments;
-use crate::access::Target;
 use crate::id::QueueName;
 use crate::requests::queues::retention::present;
 use crate::requests::{GroupSetting, LengthLimits, QueueLimits, RetentionChange, StartRate};
@@ -53,20 +51,6 @@ impl DeclareQueue {
             kinds: Vec::new(),
             groups: Vec::new(),
         }
-    }
-}
-
-impl Arguments for DeclareQueue {
-    fn target(&self) -> Target<'_> {
-        Target::Queue(&self.queue)
-    }
-
-    fn details(&self) -> String {
-        let mut members = serde_json::json!(self);
-        if let Some(members) = members.as_object_mut() {
-            members.retain(|name, it| name != "queue" && !it.is_null() && *it != serde_json::json!([]));
-        }
-        format!("{:.400}", members.to_string())
     }
 }
 

@@ -2,13 +2,11 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Arguments;
-use crate::access::Target;
 use crate::id::{JobId, QueueName};
 use crate::job::Payload;
 use crate::json::millis;
 use crate::requests::leases::LeaseRef;
-use crate::requests::{Forgotten, NodeRef, Request, StepView};
+use crate::requests::{Forgotten, NodeRef, Request, StepView, ops};
 use crate::time::Timestamp;
 
 /// The count in the response to a save if the job was cancelled and has asked to be woken. The usual count is
@@ -72,15 +70,9 @@ impl SaveValue {
     pub fn without_options(self) -> Request {
         let SaveValue { lease, name, value, .. } = self;
         match self.forget.map(Box::new) {
-            Some(forgotten) => Request::SaveAndForget { lease, name, value, forgotten },
-            None => Request::SaveStep { lease, name, value },
+            Some(forgotten) => Request::from(ops::SaveAndForget { lease, name, value, forgotten }),
+            None => Request::from(ops::SaveStep { lease, name, value }),
         }
-    }
-}
-
-impl Arguments for SaveValue {
-    fn target(&self) -> Target<'_> {
-        Target::Queue(&self.lease.queue)
     }
 }
 
@@ -172,12 +164,6 @@ impl AwaitAny {
     }
 }
 
-impl Arguments for AwaitAny {
-    fn target(&self) -> Target<'_> {
-        Target::Queue(&self.lease.queue)
-    }
-}
-
 /// The waits that have ended.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -206,12 +192,6 @@ impl CheckWaits {
     #[must_use]
     pub fn new(lease: LeaseRef, waits: Vec<OpenWait>, not_before_ms: Option<Timestamp>) -> CheckWaits {
         CheckWaits { lease, waits, not_before_ms }
-    }
-}
-
-impl Arguments for CheckWaits {
-    fn target(&self) -> Target<'_> {
-        Target::Queue(&self.lease.queue)
     }
 }
 
@@ -245,12 +225,6 @@ impl ReportLateCall {
     #[must_use]
     pub fn new(lease: LeaseRef, name: String) -> ReportLateCall {
         ReportLateCall { lease, name }
-    }
-}
-
-impl Arguments for ReportLateCall {
-    fn target(&self) -> Target<'_> {
-        Target::Queue(&self.lease.queue)
     }
 }
 
@@ -304,18 +278,10 @@ impl SendSignal {
     pub fn without_options(self) -> Request {
         let SendSignal { to, name, value, .. } = self;
         match to {
-            Recipient::Job(id, queue) => Request::SignalJob { id, queue, name, value, replace: false },
-            Recipient::Node(node) => Request::SignalNode { node, name, value },
-        }
-    }
-}
-
-impl Arguments for SendSignal {
-    fn target(&self) -> Target<'_> {
-        match &self.to {
-            Recipient::Job(id, queue) => Target::Job(*id, queue.as_ref()),
-            // The queues of a workflow are checked when its record has been read.
-            Recipient::Node(_) => Target::Nothing,
+            Recipient::Job(id, queue) => {
+                Request::from(ops::SignalJob { id, queue, name, value, replace: false })
+            }
+            Recipient::Node(node) => Request::from(ops::SignalNode { node, name, value }),
         }
     }
 }
@@ -337,16 +303,6 @@ impl ResetFailures {
     #[must_use]
     pub fn new(filter: String) -> ResetFailures {
         ResetFailures { filter, cursor: None }
-    }
-}
-
-impl Arguments for ResetFailures {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
-
-    fn details(&self) -> String {
-        format!("{:.400}", self.filter)
     }
 }
 

@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Arguments;
-use crate::access::Target;
 use crate::id::QueueName;
 use crate::time::Timestamp;
 
@@ -15,16 +13,6 @@ use crate::time::Timestamp;
 pub struct AcceptClock {
     /// Whether to only count. Defaults to `false`.
     pub dry_run: bool,
-}
-
-impl Arguments for AcceptClock {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
-
-    fn details(&self) -> String {
-        if self.dry_run { "only counted" } else { "" }.to_owned()
-    }
 }
 
 /// The data that a hold has protected.

@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Arguments;
-use crate::access::Target;
 use crate::id::QueueName;
 use crate::requests::queues::retention::present;
 use crate::requests::{GroupSetting, StartRate};
@@ -72,11 +70,5 @@ impl ChangeGroupLimits {
             dead_blocks: self.dead_blocks.unwrap_or(old.dead_blocks.filter(|_| !ends_order)),
         };
         setting.for_groups(&self.groups, self.inherit != Some(false))
-    }
-}
-
-impl Arguments for ChangeGroupLimits {
-    fn target(&self) -> Target<'_> {
-        Target::Queue(&self.queue)
     }
 }

@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Arguments;
-use crate::access::Target;
 use crate::requests::leases::LeaseRef;
 use crate::time::Timestamp;
 
@@ -26,12 +24,6 @@ impl ExplainDelay {
     }
 }
 
-impl Arguments for ExplainDelay {
-    fn target(&self) -> Target<'_> {
-        Target::Queue(&self.lease.queue)
-    }
-}
-
 /// Announces that an HTTP worker is stopping. If it is then killed, its jobs have not crashed it.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -39,24 +31,6 @@ impl Arguments for ExplainDelay {
 pub struct AnnounceStop {
     /// The worker's id.
     pub worker: String,
-}
-
-impl Arguments for AnnounceStop {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
-}
-
-/// Asks for the time of the server's clock, which a test can move.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct GetTime {}
-
-impl Arguments for GetTime {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
 }
 
 /// The time of the server's clock.

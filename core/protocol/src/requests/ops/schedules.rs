@@ -4,8 +4,6 @@ use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
-use super::Arguments;
-use crate::access::Target;
 use crate::requests::schedules::{RunState, ScheduleRun};
 
 /// Lists the last runs of a schedule.
@@ -26,12 +24,6 @@ impl ListRuns {
     }
 }
 
-impl Arguments for ListRuns {
-    fn target(&self) -> Target<'_> {
-        Target::Schedule(&self.name)
-    }
-}
-
 /// The last runs of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
@@ -39,19 +31,6 @@ impl Arguments for ListRuns {
 pub struct RunList {
     /// Up to ten runs, newest first.
     pub runs: Vec<ScheduleRun>,
-}
-
-/// Gets the last outcome of every schedule.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct ListLastRuns {}
-
-impl Arguments for ListLastRuns {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
 }
 
 /// The last outcome of every schedule.

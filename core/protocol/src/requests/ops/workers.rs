@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Arguments;
-use crate::access::Target;
 use crate::id::QueueName;
 
 /// Limits the jobs that the server gives to workers. Their running jobs go on.
@@ -24,17 +22,6 @@ impl LimitWorker {
     #[must_use]
     pub fn new(worker: String, concurrency: Option<u32>) -> LimitWorker {
         LimitWorker { worker, concurrency }
-    }
-}
-
-impl Arguments for LimitWorker {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
-
-    fn details(&self) -> String {
-        let limit = self.concurrency.map_or("no limit".to_owned(), |limit| format!("concurrency {limit}"));
-        format!("{:.256}: {limit}", self.worker)
     }
 }
 
@@ -64,12 +51,6 @@ impl AnnounceBlock {
     }
 }
 
-impl Arguments for AnnounceBlock {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
-}
-
 /// Asks how many slots of workers some queues could use now.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -78,12 +59,6 @@ pub struct GetDemand {
     /// Names, or prefixes followed by `*`. By default these are all that the token covers.
     #[serde(default)]
     pub queues: Vec<QueueName>,
-}
-
-impl Arguments for GetDemand {
-    fn target(&self) -> Target<'_> {
-        Target::Nothing
-    }
 }
 
 /// The figure for autoscalers.

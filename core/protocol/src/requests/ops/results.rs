@@ -1,0 +1,91 @@
+//! The table of results. A row has the variant of [`Response`], its type, and the number of its
+//! [frame](super::encoding) if it travels in binary form.
+
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+
+use super::encoding::{JSON_FRAME, raw_json, to_json};
+use super::*;
+use crate::requests::*;
+
+/// Positions in [`WaitJobs`], each with the ended job or the reason why it cannot be awaited.
+pub(super) type EndedJobs = Vec<(u32, Result<Box<JobView>, ApiError>)>;
+
+results! {
+    Enqueued(Vec<Enqueued>) frame 0;
+    Job(Box<JobView>) frame 1;
+    Jobs(JobPage) frame 2;
+    Done(Done) frame 3;
+    Queues(Vec<QueueView>) frame 4;
+    Workers(Vec<WorkerView>) frame 5;
+    Overview(Box<Overview>) frame 6;
+    Schedule(Box<ScheduleView>) frame 7;
+    Schedules(Vec<ScheduleView>) frame 8;
+    Bulk(Box<BulkView>) frame 9;
+    Bulks(Vec<BulkView>) frame 10;
+    TokenMade(Box<CreatedAccessToken>) frame 11;
+    Tokens(Vec<AccessTokenView>) frame 12;
+    Audit(AuditPage) frame 13;
+    Cluster(Box<ClusterView>) frame 14;
+    Published(Published) frame 15;
+    Exchanges(Vec<ExchangeView>) frame 16;
+    Bindings(Vec<BindingView>) frame 17;
+    QueueLimits(QueueLimitsView) frame 18;
+    QueueEvents(QueueEvents) frame 19;
+    Groups(GroupsView) frame 20;
+    QueueRouting(Box<QueueRoutingView>) frame 21;
+    Outboxes(Vec<OutboxView>) frame 22;
+    QueueLength(LengthView) frame 23;
+    Retention(Box<RetentionView>) frame 24;
+    Backup(BackupView) frame 25;
+    BackupPart(BackupPart) frame 26;
+    Namespace(Box<NamespaceView>) frame 27;
+    Namespaces(Vec<NamespaceView>) frame 28;
+    Queue(Box<QueueStatus>) frame 29;
+    Summary(Box<JobSummary>) frame 30;
+    Failures(Box<FailureList>) frame 31;
+    Series(Box<SeriesView>) frame 32;
+    Alerts(Vec<Alert>) frame 33;
+    Connections(Vec<ConnectionView>) frame 34;
+    WorkflowStarted(WorkflowStarted) frame 35;
+    Workflow(Box<WorkflowView>) frame 36;
+    Workflows(WorkflowPage) frame 37;
+    NodeResults(NodeResults) frame 38;
+    BatchAdded(BatchAdded) frame 39;
+    Step(Box<StepView>) frame 40;
+    Steps(StepPage) frame 41;
+    SignalSent(SignalSent);
+    Firings(FiringList) frame 43;
+    Declared(Vec<Declared>) frame 44;
+    PublishedMany(PublishedMany) frame 45;
+    Stream(Box<StreamView>) frame 46;
+    Streams(Vec<StreamView>) frame 47;
+    StreamPage(StreamPage) frame 48;
+    StreamConsumer(Box<StreamConsumer>) frame 49;
+    QueueSettings(Box<SettingsView>) frame 50;
+    QueueDefaults(Box<QueueDefaults>) frame 51;
+    Usage(Box<Usage>) frame 52;
+    WorkflowCounts(WorkflowCounts) frame 53;
+    IncarnationPage(IncarnationPage) frame 54;
+    DeletionCount(DeletionCount) frame 55;
+    Names(Vec<String>) frame 56;
+    EndedJobs(EndedJobs) frame 57;
+    FullView(FullView) frame 58;
+    ReturnedLetters(ReturnedLetters);
+    StepSaved(StepSaved);
+    Accepted(Accepted);
+    EndedWaits(EndedWaits);
+    FailuresReset(FailuresReset);
+    ServerTime(ServerTime);
+    OutputPages(OutputPages);
+    AlertStatus(Box<AlertStatus>);
+    RunList(RunList);
+    LastRuns(LastRuns);
+    LimitedWorkers(LimitedWorkers);
+    Demand(Demand);
+    HeldData(Box<HeldData>);
+    CheckedWaits(CheckedWaits);
+    JobWoken(JobWoken);
+    QueueDeclared(QueueDeclared);
+}

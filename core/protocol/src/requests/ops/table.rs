@@ -1,0 +1,701 @@
+//! The table of operations. A row has these parts:
+//!
+//! 1. The operation and its arguments: none, `{ fields }`, a `(Type)` from another file, or `_` if that type
+//!    has the name of the operation.
+//! 2. Its result, which must be listed in the [table of results](super::results). A change is durable before
+//!    its result is sent, unless the description says otherwise.
+//! 3. Its name in errors, in the audit log and on the native port.
+//! 4. The [right](Need) that the caller needs, whether a client may [resend](Resend) it, and its [flags](Flag).
+//! 5. Its [`Target`], made from the named arguments.
+//! 6. The number of its [frame](super::encoding), if it travels in binary form.
+//!
+//! Where a job's `queue` is `None`, all queues that the caller may see are searched for its id. A `workflow` is
+//! a name or an id. A `cursor` is the `next` of the previous page.
+
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+
+use super::encoding::{NAMED_FRAME, NoArguments, to_json};
+use super::results::EndedJobs;
+use super::*;
+use crate::access::{Flag, Need, Resend, Target};
+use crate::id::{JobId, QueueName};
+use crate::job::{JobSpec, Payload};
+use crate::namespace::{NamespaceId, NamespaceName};
+use crate::requests::body::BodyError;
+use crate::requests::leases::LeaseRef;
+use crate::requests::schedules::ScheduleSpec;
+use crate::requests::*;
+use crate::time::Timestamp;
+
+operations! {
+    requests {
+        // Jobs
+
+        /// Enqueue jobs into one queue, all or none.
+        Enqueue: {
+            /// The queue; created on first use.
+            queue: QueueName,
+            /// 1 to [`crate::limits::BATCH_JOBS_MAX`] jobs.
+            jobs: Vec<JobSpec>,
+        } -> Vec<Enqueued>, "job.enqueue" Enqueue Repeat Queue(queue) frame 0;
+        /// Get one job.
+        GetJob: { id: JobId, queue: Option<QueueName> } -> JobView,
+            "job.get" Look Repeat [Large] job(id, queue);
+        /// Wait until a job ends. Fails with [`ErrorCode::Timeout`].
+        WaitJob: {
+            id: JobId,
+            queue: Option<QueueName>,
+            /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
+            timeout_ms: u64,
+        } -> JobView, "job.wait" Look Repeat [Waits] job(id, queue);
+        /// Wait until at least one of several jobs has ended. The result is empty after the timeout.
+        WaitJobs: {
+            /// 1 to [`WAIT_JOBS_MAX`](crate::limits::WAIT_JOBS_MAX) jobs, each with its queue if that is
+            /// known.
+            jobs: Vec<(JobId, Option<QueueName>)>,
+            /// The longest wait, in milliseconds.
+            timeout_ms: u64,
+        } -> EndedJobs, "job.wait.many" Look Repeat [Waits] Nothing frame 132;
+        /// Get the job that holds a unique key. Fails with [`ErrorCode::NotFound`].
+        FindJob: {
+            queue: QueueName,
+            /// A job with the same unique key. Only its kind, its payload and its `unique` option are used.
+            job: Box<JobSpec>,
+        } -> JobView, "job.find" Look Repeat [Large] Queue(queue) frame 59;
+        /// List one page of jobs.
+        ListJobs: { query: JobQuery } -> JobPage,
+            "job.list" Read Repeat [Web Large] any_queue(query.queue) frame 2;
+        /// List one page of the jobs that match a filter.
+        SearchJobs: { search: JobSearch } -> JobPage, "job.search" Read Repeat [Web Large] Nothing frame 22;
+        /// Count the jobs that match a filter, and list the newest.
+        SummarizeJobs: (SummaryQuery) -> JobSummary, "job.summary" Read Repeat [Web] Nothing frame 72;
+        /// Change a waiting or dead job.
+        UpdateJob: { id: JobId, queue: Option<QueueName>, update: Box<JobUpdate> } -> JobView,
+            "job.update" Steer Once job(id, queue) frame 58;
+        /// Cancel a job that has not ended; a running handler is notified.
+        CancelJob: { id: JobId, queue: Option<QueueName> } -> JobView,
+            "job.cancel" Steer Repeat [Web] job(id, queue);
+        /// Cancel a job without waking it for its compensation.
+        TerminateJob: { id: JobId, queue: Option<QueueName> } -> JobView,
+            "job.terminate" Steer Repeat job(id, queue) frame 114;
+        /// Make a dead, cancelled, expired or waiting job ready immediately.
+        RetryJob: { id: JobId, queue: Option<QueueName> } -> JobView,
+            "job.retry" Steer Once [Web] job(id, queue);
+        /// Like [`Request::RetryJob`], but the job gets all its attempts again.
+        ResetAndRetryJob: { id: JobId, queue: Option<QueueName> } -> JobView,
+            "job.retry.reset" Steer Once [Web] job(id, queue) frame 60;
+        /// Remove a job that is not running, with its history.
+        DeleteJob: { id: JobId, queue: Option<QueueName> } -> Done, "job.delete" Steer Once job(id, queue);
+        /// Retry the dead jobs of a queue.
+        RetryDead: {
+            queue: QueueName,
+            /// Selects only jobs of this kind. `None` selects all kinds.
+            kind: Option<String>,
+        } -> Done, "dead.retry" Steer Once [Broadcast Stepwise] Queue(queue) frame 7;
+        /// Like [`Request::RetryDead`], but the jobs get all their attempts again.
+        ResetAndRetryDead: {
+            queue: QueueName,
+            /// Selects only jobs of this kind. `None` selects all kinds.
+            kind: Option<String>,
+        } -> Done, "dead.retry.reset" Steer Once [Broadcast Stepwise] Queue(queue) frame 61;
+        /// Delete the dead jobs of a queue.
+        DeleteDead: {
+            queue: QueueName,
+            /// Selects only jobs of this kind. `None` selects all kinds.
+            kind: Option<String>,
+        } -> Done, "dead.delete" Steer Once [Broadcast Stepwise] Queue(queue) frame 8;
+        /// Start a bulk operation on all jobs that match a filter. Returns without waiting for the operation
+        /// to finish.
+        StartBulk: { spec: BulkSpec } -> BulkView, "bulk.start" Steer Once Nothing frame 23;
+        /// List all known bulk operations, newest first.
+        ListBulks -> Vec<BulkView>, "bulk.list" Read Repeat Nothing;
+        /// Get one bulk operation.
+        GetBulk: { id: u64 } -> BulkView, "bulk.get" Read Repeat Nothing frame 25;
+        /// Stop a bulk operation. The changes that it has already made are not undone.
+        CancelBulk: { id: u64 } -> BulkView, "bulk.cancel" Steer Repeat Nothing frame 26;
+
+        // Queues
+
+        /// List all queues.
+        ListQueues -> Vec<QueueView>, "queue.list" Read Repeat Nothing;
+        /// Get one queue, with the reason why its jobs wait.
+        GetQueue: { queue: QueueName } -> QueueStatus, "queue.get" Read Repeat Queue(queue) frame 71;
+        /// Stop delivering the jobs of a queue. The queue stays paused after a restart.
+        PauseQueue: { queue: QueueName } -> Done,
+            "queue.pause" Steer Repeat [Broadcast] Queue(queue) frame 10;
+        /// Resume delivering the jobs of a paused queue.
+        ResumeQueue: { queue: QueueName } -> Done,
+            "queue.resume" Steer Repeat [Broadcast] Queue(queue) frame 11;
+        /// Delete the waiting jobs of a queue, and keep its settings. Returns the number of jobs.
+        PurgeQueue: {
+            queue: QueueName,
+            /// Whether to delete the dead and finished jobs too.
+            all: bool,
+        } -> Done, "queue.purge" Steer Once [Broadcast Stepwise] Queue(queue) frame 55;
+        /// Delete a queue with its jobs. Returns the number of jobs.
+        DeleteQueue: {
+            queue: QueueName,
+            /// Whether to refuse the request if the queue contains jobs.
+            if_empty: bool,
+            /// Whether to delete the queue even if some of its jobs are running.
+            running: bool,
+        } -> Done, "queue.delete" Steer Once [Broadcast Stepwise] Queue(queue) frame 34;
+        /// Count what a deletion would remove, without changing anything.
+        CountDeletion: { queue: QueueName, deletion: Deletion } -> DeletionCount,
+            "queue.deletion.count" Read Repeat Queue(queue) frame 125;
+        /// Count the jobs that run or could start.
+        GetDemand: _ -> Demand, "queue.demand" Replay Repeat Nothing;
+        /// Get all settings of a queue.
+        GetQueueSettings: { queue: QueueName } -> SettingsView,
+            "queue.settings.get" Read Repeat Queue(queue) frame 103;
+        /// Change settings of a queue in one commit.
+        ChangeQueueSettings: {
+            /// The queue, which is created if necessary.
+            queue: QueueName,
+            /// The JSON of a [`SettingsChange`](super::SettingsChange).
+            change: String,
+        } -> SettingsView, "queue.settings.set" Steer Repeat [Broadcast] Queue(queue) frame 104;
+        /// Store the limits and the retention that an application declares.
+        DeclareQueue: _ -> QueueDeclared, "queue.declare" Steer Repeat [Broadcast] Queue(queue);
+        /// Set how many finished jobs a queue keeps.
+        SetRetention: {
+            queue: QueueName,
+            /// The maximum number of finished jobs to keep in memory.
+            finished_max: u32,
+        } -> Done, "queue.retention" Steer Repeat [Broadcast] Queue(queue) frame 12;
+        /// Change how long a queue keeps its ended jobs.
+        ChangeRetention: {
+            /// The queue; created on first use.
+            queue: QueueName,
+            change: Box<RetentionChange>,
+        } -> RetentionView, "queue.retention.set" Steer Repeat [Broadcast] Queue(queue) frame 56;
+        /// Get the retention of a queue.
+        GetRetention: { queue: QueueName } -> RetentionView,
+            "queue.retention.get" Read Repeat Queue(queue) frame 57;
+        /// Set the limits of a queue, or remove them.
+        SetQueueLimits: {
+            /// The queue; created on first use.
+            queue: QueueName,
+            limits: QueueLimits,
+        } -> QueueLimitsView, "queue.limits.set" Steer Repeat [Broadcast] Queue(queue) frame 43;
+        /// Get the limits of a queue.
+        GetQueueLimits: { queue: QueueName } -> QueueLimitsView,
+            "queue.limits.get" Read Repeat Queue(queue) frame 44;
+        /// Set the length limits of a queue, or remove them.
+        SetQueueLength: {
+            /// The queue; created on first use.
+            queue: QueueName,
+            limits: LengthLimits,
+        } -> LengthView, "queue.length.set" Steer Repeat [Broadcast] Queue(queue) frame 53;
+        /// Get the length of a queue and its length limits.
+        GetQueueLength: { queue: QueueName } -> LengthView,
+            "queue.length.get" Read Repeat Queue(queue) frame 54;
+        /// Set the final job states for which a queue publishes an event.
+        SetQueueEvents: {
+            /// The queue; created on first use.
+            queue: QueueName,
+            /// The states that cause an event.
+            events: QueueEvents,
+        } -> QueueEvents, "queue.events.set" Steer Repeat [Broadcast] Queue(queue) frame 45;
+        /// Get the final job states for which a queue publishes an event.
+        GetQueueEvents: { queue: QueueName } -> QueueEvents,
+            "queue.events.get" Read Repeat Queue(queue) frame 46;
+        /// List the groups of a queue and their limits.
+        ListGroups: { queue: QueueName } -> GroupsView, "queue.groups.list" Read Repeat Queue(queue) frame 48;
+        /// Set the limits of groups, or remove them.
+        SetGroupLimits: {
+            /// The queue; created on first use.
+            queue: QueueName,
+            /// A group name, a prefix followed by `*`, or `*` for every group.
+            groups: String,
+            limits: GroupLimits,
+        } -> GroupsView, "queue.groups.set" Steer Repeat [Broadcast] Queue(queue) frame 47;
+        /// Change single limits of job groups.
+        ChangeGroupLimits: _ -> Accepted,
+            "queue.groups.change" Steer Repeat [Broadcast] Queue(queue);
+        /// Set the limits of a kind, or remove them.
+        SetKindLimits: {
+            /// The queue; created on first use.
+            queue: QueueName,
+            kind: String,
+            /// The new limits. Setting `at_once` to 0 pauses the kind.
+            limits: QueueLimits,
+        } -> GroupsView, "queue.kinds.set" Steer Repeat [Broadcast] Queue(queue) frame 49;
+        /// Set the payload path from which new jobs get their group.
+        SetGroupBy: {
+            /// The queue; created on first use.
+            queue: QueueName,
+            /// The path, such as `customer.id`. With `None`, a job only has a group if the client sets one.
+            path: Option<String>,
+        } -> GroupsView, "queue.group_by.set" Steer Repeat [Broadcast] Queue(queue) frame 50;
+        /// Get the defaults for new queues.
+        GetQueueDefaults -> QueueDefaults, "queue.defaults.get" Read Repeat Nothing;
+        /// Change the defaults for new queues.
+        ChangeQueueDefaults: {
+            /// The JSON of a [`QueueDefaultsChange`](super::QueueDefaultsChange).
+            change: String,
+        } -> QueueDefaults,
+            "queue.defaults.set" Steer Repeat [AllQueues Broadcast Stepwise] Nothing frame 106;
+
+        // Steps, signals and output
+
+        /// List one page of the steps and signals of a job.
+        ListSteps: {
+            id: JobId,
+            queue: Option<QueueName>,
+            cursor: Option<String>,
+            limit: Option<u32>,
+        } -> StepPage, "step.list" Look Repeat [Large] job(id, queue) frame 87;
+        /// Save a value of a running job, replacing any earlier value with this name. Returns 1 or
+        /// [`crate::step::SAVED_AFTER_CANCELLATION`], or [`ErrorCode::StaleLease`].
+        SaveStep: { lease: LeaseRef, name: String, value: Payload } -> Done,
+            "step.save" Work Repeat Queue(lease.queue) frame 88;
+        /// Like [`Request::SaveStep`], and deletes other steps in the same commit unless the value is
+        /// unchanged.
+        SaveAndForget: {
+            lease: LeaseRef,
+            name: String,
+            value: Payload,
+            /// The steps, waits and signals to delete.
+            forgotten: Box<Forgotten>,
+        } -> Done, "step.save.forget" Work Repeat Queue(lease.queue) frame 110;
+        /// Save a step with further options.
+        SaveValue: _ -> StepSaved, "step.save.options" Work Repeat Queue(lease.queue);
+        /// Get a signal for a running job, or suspend the job until it arrives. A suspension ends the lease,
+        /// and the worker must not report an outcome. Fails with [`ErrorCode::StaleLease`].
+        AwaitSignal: {
+            lease: LeaseRef,
+            name: String,
+            /// How long to wait after the first request with this name, in milliseconds. `None` means no
+            /// limit.
+            timeout_ms: Option<u64>,
+        } -> StepView, "step.wait" Work Repeat Queue(lease.queue) frame 89;
+        /// Like [`Request::AwaitSignal`], for the first of several signals. The value is `{"signal",
+        /// "value"}`.
+        AwaitFirst: {
+            lease: LeaseRef,
+            name: String,
+            /// The names of 1 to [`crate::limits::AWAITED_SIGNALS_MAX`] signals.
+            signals: Vec<String>,
+            /// How long to wait after the first request with this name, in milliseconds. `None` means no
+            /// limit.
+            timeout_ms: Option<u64>,
+        } -> StepView, "step.wait.first" Work Repeat Queue(lease.queue) frame 111;
+        /// Suspend a running job until one of several waits ends.
+        AwaitAny: _ -> EndedWaits, "step.wait.any" Work Repeat Queue(lease.queue);
+        /// Begin waits without suspending their job.
+        CheckWaits: _ -> CheckedWaits, "step.wait.check" Work Repeat Queue(lease.queue);
+        /// Wake a job that was suspended before one of its calls.
+        ReportLateCall: _ -> JobWoken, "step.late" Work Repeat Queue(lease.queue);
+        /// Make a cancellation wake a job instead of ending it. Fails with [`ErrorCode::StaleLease`].
+        WakeOnCancel: { lease: LeaseRef } -> Done,
+            "job.wake_on_cancel" Work Repeat [Stepwise] Queue(lease.queue) frame 113;
+        /// Give the reason for a snooze or throttle.
+        ExplainDelay: _ -> Accepted, "job.delay.explain" Work Repeat Queue(lease.queue);
+        /// Send a signal to a job that can still run.
+        SignalJob: {
+            id: JobId,
+            queue: Option<QueueName>,
+            name: String,
+            value: Payload,
+            /// Whether to replace the value of a signal that a waiting or dead job already has.
+            replace: bool,
+        } -> SignalSent, "job.signal" Enqueue Repeat [Stepwise] job(id, queue) frame 90;
+        /// Send a job the next signal of a series, which is named `NAME#1`, `NAME#2` and so on.
+        AppendSignal: {
+            id: JobId,
+            queue: Option<QueueName>,
+            name: String,
+            value: Payload,
+            /// An idempotency key. If the series has seen it before, nothing is stored.
+            key: Option<String>,
+        } -> SignalSent, "job.signal.append" Enqueue Repeat job(id, queue) frame 112;
+        /// Send a signal to the job of a node, which may still be held.
+        SignalNode: { node: NodeRef, name: String, value: Payload } -> SignalSent,
+            "workflow.signal" Enqueue Repeat [Stepwise] Nothing frame 119;
+        /// Send a signal with an idempotency key, or for one turn.
+        SendSignal: _ -> SignalSent, "job.signal.options" Enqueue Repeat [Stepwise] recipient(to);
+        /// Delete a step, wait or signal of a waiting or dead job.
+        ResetStep: {
+            id: JobId,
+            queue: Option<QueueName>,
+            name: String,
+            /// Whether the name is that of a saved step, or of a wait or signal.
+            kind: StepKind,
+        } -> Done, "step.reset" Steer Once [Stepwise] job(id, queue) frame 115;
+        /// Delete the saved failures that have made jobs dead.
+        ResetFailures: _ -> FailuresReset,
+            "step.reset.failures" Steer Repeat [Stepwise] Nothing;
+        /// Add to the output of a running job.
+        EmitOutput: _ -> Accepted, "job.output.emit" Work Repeat Queue(lease.queue);
+        /// Read the output and the progress of jobs.
+        FollowJobs: _ -> OutputPages, "job.follow" Look Repeat [Waits] Nothing;
+        /// Get the time of the server's clock.
+        GetTime -> ServerTime, "time.get" Known Repeat Nothing;
+
+        // Workflows
+
+        /// Start a workflow, completely or not at all.
+        StartWorkflow: { spec: Box<WorkflowSpec> } -> WorkflowStarted,
+            "workflow.start" Enqueue Repeat Nothing frame 78;
+        /// Like [`Request::StartWorkflow`], with further options.
+        StartWorkflowWith: { spec: Box<WorkflowSpec>, options: Box<WorkflowOptions> } -> WorkflowStarted,
+            "workflow.start.options" Enqueue Repeat Nothing frame 116;
+        /// List one page of workflows, newest first.
+        ListWorkflows: { query: WorkflowQuery } -> WorkflowPage,
+            "workflow.list" Read Repeat [Web] Nothing frame 79;
+        /// List one page of the workflows whose names begin with a text, in the order of their names.
+        FindWorkflows: {
+            /// The beginning of the names.
+            name: String,
+            /// The state and the page.
+            query: WorkflowQuery,
+        } -> WorkflowPage, "workflow.find" Read Repeat [Web] Nothing frame 120;
+        /// Count the workflows.
+        CountWorkflows -> WorkflowCounts, "workflow.count" Read Repeat [AllQueues] Nothing;
+        /// Get one workflow.
+        GetWorkflow: { workflow: String } -> WorkflowView, "workflow.get" Look Repeat Nothing frame 80;
+        /// Measure what a workflow stores. Returns the number of bytes.
+        MeasureWorkflow: { workflow: String } -> Done, "workflow.size" Look Repeat Nothing frame 109;
+        /// Wait until a workflow stops running. Fails with [`ErrorCode::Timeout`].
+        WaitWorkflow: {
+            workflow: String,
+            /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
+            timeout_ms: u64,
+        } -> WorkflowView, "workflow.wait" Look Repeat [Waits] Nothing frame 81;
+        /// Cancel a workflow that is running or dead. No node starts afterwards, and its jobs are cancelled
+        /// in the background.
+        CancelWorkflow: { workflow: String } -> WorkflowView,
+            "workflow.cancel" Steer Repeat [Web] Nothing frame 82;
+        /// Like [`Request::CancelWorkflow`], but neither the failure node nor the compensation of a job runs.
+        TerminateWorkflow: { workflow: String } -> WorkflowView,
+            "workflow.terminate" Steer Repeat Nothing frame 118;
+        /// Retry the dead jobs of a workflow. Returns their number.
+        RetryWorkflow: { workflow: String } -> Done,
+            "workflow.retry" Steer Once [Stepwise Web] Nothing frame 83;
+        /// Delete a workflow that has succeeded or was cancelled, with its results.
+        DeleteWorkflow: { workflow: String } -> Done, "workflow.delete" Steer Once Nothing frame 108;
+        /// List one page of the results of a node.
+        ListResults: { node: NodeRef, cursor: Option<String>, limit: Option<u32> } -> NodeResults,
+            "workflow.results" Look Repeat [Large] Nothing frame 84;
+        /// Add jobs to a batch that has not ended.
+        AddToBatch: { addition: Box<BatchAddition> } -> BatchAdded,
+            "batch.add" Enqueue Repeat Nothing frame 85;
+        /// Like [`Request::AddToBatch`], but skips the jobs that the batch already has.
+        AddToBatchAt: {
+            addition: Box<BatchAddition>,
+            /// The position of the first job: among the jobs with the addition's key, or else in the batch.
+            offset: u64,
+        } -> BatchAdded, "batch.add.at" Enqueue Repeat Nothing frame 117;
+        /// Close a batch, so that it ends when its jobs have ended. Returns the number of its jobs.
+        CloseBatch: { node: NodeRef } -> Done, "batch.close" Enqueue Repeat Nothing frame 86;
+
+        // Messages
+
+        /// Publish a message atomically: either all matching queues receive it, or none does.
+        Publish: _ -> Published, "message.publish" Enqueue Repeat any_exchange(exchange) frame 35;
+        /// Publish several messages, all or none.
+        PublishMany: _ -> PublishedMany,
+            "message.publish.many" Enqueue Repeat any_exchange(exchange) frame 94;
+        /// Set the topics that a queue subscribes to. Returns the number of changed bindings.
+        Subscribe: _ -> Done, "queue.subscribe" Enqueue Repeat [Broadcast] topics(queue) frame 36;
+        /// Like [`Request::Subscribe`], but the queue also keeps its other topics. Returns their number.
+        AddTopics: { wanted: Subscribe } -> Done,
+            "queue.topics.add" Enqueue Repeat [Broadcast] topics(wanted.queue) frame 131;
+        /// List all exchanges with their bindings, sorted by name.
+        ListExchanges -> Vec<ExchangeView>, "exchange.list" Read Repeat Nothing;
+        /// Create an exchange. Succeeds too if the exchange already exists with the same kind.
+        PutExchange: {
+            exchange: String,
+            /// How the exchange routes messages to queues.
+            kind: ExchangeKind,
+        } -> Done, "exchange.put" Enqueue Repeat [Broadcast] exchange(exchange) frame 38;
+        /// Delete an exchange with its bindings.
+        DeleteExchange: { exchange: String } -> Done,
+            "exchange.delete" Steer Once [Broadcast] exchange(exchange) frame 39;
+        /// Bind a queue to an exchange. The queue is created if it does not exist.
+        BindQueue: { binding: Binding } -> Done,
+            "exchange.bind" Enqueue Repeat [Broadcast] binding(binding) frame 40;
+        /// Remove a binding.
+        UnbindQueue: { binding: Binding } -> Done,
+            "exchange.unbind" Consume Once [Broadcast] binding(binding) frame 41;
+        /// List the bindings that a message would match, without publishing it.
+        RouteMessage: {
+            /// The exchange of the message. Defaults to [`TOPIC_EXCHANGE`].
+            exchange: Option<String>,
+            /// The routing key of the message.
+            routing_key: String,
+        } -> Vec<BindingView>, "exchange.route" Read Repeat any_exchange(exchange) frame 42;
+        /// Get the bindings and declared settings of a queue. Returns even if the queue does not exist.
+        GetQueueRouting: { queue: QueueName } -> QueueRoutingView,
+            "queue.routing.get" Read Repeat Queue(queue) frame 51;
+        /// Declare exchanges, queues and bindings in order. A refused one does not stop the others.
+        Declare: {
+            /// At most [`DECLARATIONS_MAX`](super::DECLARATIONS_MAX) declarations.
+            objects: Vec<Declaration>,
+            /// Whether to report the outcomes without changing anything.
+            dry_run: bool,
+        } -> Vec<Declared>, "routing.import" Steer Repeat [AllQueues Stepwise] Nothing frame 93;
+        /// Return dead letters to the queues that they came from.
+        ReturnDeadLetters: _ -> ReturnedLetters,
+            "dead_letter.return" Steer Once [Stepwise] Queue(queue);
+
+        // Streams
+
+        /// Create or change a stream.
+        PutStream: { stream: QueueName, change: Box<StreamChange> } -> StreamView,
+            "stream.put" Enqueue Repeat Stream(stream) frame 95;
+        /// Like [`Request::PutStream`], and sets the expiry of the stream's consumers.
+        PutStreamWith: {
+            stream: QueueName,
+            /// The other settings.
+            change: Box<StreamChange>,
+            /// The expiry in milliseconds, or `None` for never.
+            consumer_expiry_ms: Option<u64>,
+        } -> StreamView, "stream.put.expiry" Enqueue Repeat Stream(stream) frame 124;
+        /// List all streams.
+        ListStreams -> Vec<StreamView>, "stream.list" Read Repeat Nothing;
+        /// Get one stream with all its consumers.
+        GetStream: { stream: QueueName } -> StreamView, "stream.get" Replay Repeat Stream(stream) frame 97;
+        /// Delete a stream with its messages, consumers and subscriptions. Returns the number of messages.
+        DeleteStream: { stream: QueueName } -> Done, "stream.delete" Steer Once Stream(stream) frame 98;
+        /// Read one page of a stream.
+        ReadStream: (StreamRead) -> StreamPage, "stream.read" Replay Repeat [Waits] Stream(stream) frame 99;
+        /// Like [`Request::ReadStream`], but refused if the stream has another incarnation.
+        ReadIncarnation: {
+            /// The parameters of the read.
+            read: Box<StreamRead>,
+            /// The incarnation of an earlier page, or `None` for any.
+            incarnation: Option<u64>,
+        } -> IncarnationPage, "stream.read.incarnation" Replay Repeat [Waits] Stream(read.stream) frame 122;
+        /// Store the position of a consumer.
+        SetStreamConsumer: {
+            stream: QueueName,
+            /// The name of the consumer, which is created if necessary.
+            consumer: String,
+            /// The next message to read.
+            position: StreamStart,
+            /// Whether an existing consumer keeps its position.
+            if_new: bool,
+        } -> StreamConsumer, "stream.consumer.set" Consume Repeat Stream(stream) frame 100;
+        /// Like [`Request::SetStreamConsumer`], but refused if the stream has another incarnation.
+        StorePosition: {
+            stream: QueueName,
+            /// The name of the consumer, which is created if necessary.
+            consumer: String,
+            /// The next message to read.
+            position: StreamStart,
+            /// The incarnation to which the position belongs.
+            incarnation: u64,
+        } -> StreamConsumer, "stream.consumer.store" Consume Repeat Stream(stream) frame 123;
+        /// Delete the position of a consumer.
+        DeleteStreamConsumer: { stream: QueueName, consumer: String } -> Done,
+            "stream.consumer.delete" Consume Once Stream(stream) frame 101;
+        /// Subscribe a queue to a stream, in place of its topics.
+        SubscribeToStream: (StreamSubscription) -> Done,
+            "stream.subscribe" Consume Repeat Stream(stream) frame 102;
+
+        // Schedules
+
+        /// Create or replace a schedule.
+        PutSchedule: { spec: ScheduleSpec } -> ScheduleView,
+            "schedule.put" Steer Repeat ScheduleInto(spec.name, spec.queue) frame 15;
+        /// List all schedules.
+        ListSchedules -> Vec<ScheduleView>, "schedule.list" Read Repeat Nothing;
+        /// Get one schedule.
+        GetSchedule: { name: String } -> ScheduleView, "schedule.get" Read Repeat Schedule(name) frame 17;
+        /// Stop a schedule from firing.
+        PauseSchedule: { name: String } -> ScheduleView,
+            "schedule.pause" Steer Repeat Schedule(name) frame 18;
+        /// Resume a paused schedule. Firings that were missed during the pause are skipped.
+        ResumeSchedule: { name: String } -> ScheduleView,
+            "schedule.resume" Steer Repeat Schedule(name) frame 19;
+        /// Fire a schedule now, in addition to its regular firings.
+        TriggerSchedule: { name: String } -> Vec<Enqueued>,
+            "schedule.trigger" Steer Once Schedule(name) frame 20;
+        /// Fire a schedule for one of its past times.
+        TriggerScheduleFor: {
+            name: String,
+            /// The time. The job gets the id of the planned firing for this time.
+            nominal: Timestamp,
+        } -> Vec<Enqueued>, "schedule.backfill" Steer Once Schedule(name) frame 92;
+        /// Remove a schedule.
+        DeleteSchedule: { name: String } -> Done, "schedule.delete" Steer Once Schedule(name) frame 21;
+        /// List what a schedule did at its latest times.
+        ListFirings: { name: String } -> FiringList, "schedule.firings" Read Repeat Schedule(name) frame 91;
+        /// List the last runs of a schedule.
+        ListRuns: _ -> RunList, "schedule.runs" Read Repeat Schedule(name);
+        /// Get the last outcome of every schedule.
+        ListLastRuns -> LastRuns, "schedule.runs.last" Read Repeat Nothing;
+
+        // Workers
+
+        /// List all worker processes.
+        ListWorkers -> Vec<WorkerView>, "worker.list" Read Repeat Nothing;
+        /// Limit the jobs that workers get.
+        LimitWorker: _ -> LimitedWorkers, "worker.limit" Steer Repeat [AllQueues] Nothing;
+        /// Announce that an HTTP worker is stopping.
+        AnnounceStop: _ -> Accepted, "worker.stopping" Work Repeat Nothing;
+        /// Announce that the event loop of a worker is blocked.
+        AnnounceBlock: _ -> Accepted, "worker.blocked" Work Repeat Nothing;
+
+        // Monitoring
+
+        /// Get the totals, rates and history of this node.
+        GetOverview -> Overview, "overview" Read Repeat Nothing;
+        /// Get the sizes, the quota and the free space.
+        GetUsage -> Usage, "usage.get" Read Repeat Nothing;
+        /// List the causes for which jobs have failed.
+        ListFailures: (FailureQuery) -> FailureList, "failure.list" Read Repeat any_queue(queue) frame 73;
+        /// Get the history of queues, kinds or a failure.
+        GetSeries: (SeriesQuery) -> SeriesView, "series.get" Read Repeat any_queue(queue) frame 74;
+        /// Mark the current time in the charts, at most [`crate::limits::ANNOTATIONS_PER_HOUR_MAX`] times an
+        /// hour.
+        AddAnnotation: {
+            /// One line of up to [`crate::limits::ANNOTATION_BYTES_MAX`] bytes, such as `deploy 1.4.2`.
+            text: String,
+        } -> Done, "annotation.add" Enqueue Once [AllQueues] Nothing frame 75;
+        /// List what needs the attention of an operator, most urgent first.
+        ListAlerts -> Vec<Alert>, "alert.list" Read Repeat Nothing;
+        /// Get the alerts and their rules.
+        GetAlerts -> AlertStatus, "alert.status" Read Repeat Nothing;
+        /// Silence an alert.
+        SilenceAlert: _ -> Accepted, "alert.silence" Steer Repeat [AllQueues] Nothing;
+        /// Set the rules for the alerts of a queue.
+        SetQueueAlerts: _ -> Accepted, "queue.alerts.set" Steer Repeat Queue(queue);
+        /// Test the URL for alerts.
+        TestAlerts -> Accepted, "alert.test" Steer Once [AllQueues] Nothing;
+        /// List the connections of the native, Faktory and AMQP ports, oldest first.
+        ListConnections -> Vec<ConnectionView>, "connection.list" Read Repeat [AllQueues] Nothing;
+        /// List the outboxes that the server reads, in the order of its settings.
+        ListOutboxes -> Vec<OutboxView>, "outbox.list" Read Repeat [AllQueues] Nothing;
+        /// List the names of the databases whose outboxes feed the namespace.
+        ListOutboxDatabases -> Vec<String>, "outbox.databases" Enqueue Repeat Nothing;
+
+        // Access
+
+        /// Create an access token. The first token must have the role admin.
+        CreateToken: { spec: AccessTokenSpec } -> CreatedAccessToken,
+            "token.create" Manage Once Nothing frame 27;
+        /// List all access tokens, sorted by name.
+        ListTokens -> Vec<AccessTokenView>, "token.list" Manage Repeat [Unaudited] Nothing;
+        /// Revoke an access token, with immediate effect on every port. Returns the revoked token.
+        RevokeToken: {
+            /// The token's name or id.
+            token: String,
+        } -> Vec<AccessTokenView>, "token.revoke" Manage Once Nothing frame 29;
+        /// Create a cluster token, which is valid in all namespaces. [`Request::RevokeToken`] in `default`
+        /// revokes it.
+        CreateClusterToken: { spec: AccessTokenSpec } -> CreatedAccessToken,
+            "token.cluster.create" Manage Once Nothing frame 69;
+        /// List all cluster tokens, sorted by name.
+        ListClusterTokens -> Vec<AccessTokenView>, "token.cluster.list" Manage Repeat [Unaudited] Nothing;
+        /// List one page of the audit log, newest first.
+        ListAudit: {
+            /// Selects only entries whose sequence number is smaller than this.
+            before: Option<u64>,
+            limit: Option<u32>,
+        } -> AuditPage, "audit.list" Review Repeat Nothing frame 30;
+
+        // Nodes, namespaces and backups
+
+        /// Get the cluster's owners, standbys and changes of ownership.
+        GetCluster -> ClusterView, "cluster.get" Read Repeat Nothing;
+        /// Make a node release its shards gracefully and claim none for a while. Returns as soon as the node
+        /// has accepted the request. [`Request::GetCluster`] shows the progress.
+        DrainNode: {
+            /// The node to drain. `None` means the node that receives the request.
+            node: Option<String>,
+            /// How long the node must not claim a shard, in milliseconds. At most
+            /// [`crate::limits::DRAIN_HOLD_MS_MAX`].
+            hold_ms: u64,
+        } -> Done, "node.drain" Steer Repeat [AllQueues] Nothing frame 32;
+        /// Begin or end the maintenance of a node. The node hands its namespaces over afterwards.
+        SetMaintenance: {
+            node: String,
+            /// Whether the maintenance begins.
+            is_on: bool,
+        } -> Done, "node.maintenance.set" Steer Repeat [AllQueues] Nothing frame 126;
+        /// List the nodes that are in maintenance.
+        ListMaintenance -> Vec<String>, "node.maintenance.list" Read Repeat Nothing;
+        /// Let old data be deleted again.
+        AcceptClock: _ -> HeldData, "clock.accept" Manage Repeat [AllQueues] Nothing;
+        /// List all namespaces.
+        ListNamespaces -> Vec<NamespaceView>, "namespace.list" Read Repeat [AllQueues] Nothing;
+        /// Create a namespace. Like all requests that change namespaces or cluster tokens, it must be sent to
+        /// the namespace `default`. Returns when the namespace is active.
+        CreateNamespace: { name: NamespaceName, change: Box<NamespaceChange> } -> NamespaceView,
+            "namespace.create" Manage Once [Stepwise] Nothing frame 66;
+        /// Change the settings of a namespace.
+        ChangeNamespace: { name: NamespaceName, change: Box<NamespaceChange> } -> NamespaceView,
+            "namespace.set" Manage Repeat Nothing frame 67;
+        /// Delete a namespace with all its data.
+        DeleteNamespace: {
+            name: NamespaceName,
+            /// Whether to delete the namespace even if it has jobs or schedules.
+            force: bool,
+        } -> Done, "namespace.delete" Manage Once [Stepwise] Nothing frame 68;
+        /// Start a backup of everything that the server has confirmed so far.
+        StartBackup -> BackupView, "backup.start" Manage Once Nothing;
+        /// Read a part of a backup's archive. The server ends a backup that is not read for
+        /// [`crate::limits::BACKUP_IDLE_MS_MAX`].
+        ReadBackup: {
+            id: u64,
+            /// The number of bytes received so far. The offset of the previous request may be repeated.
+            offset: u64,
+        } -> BackupPart, "backup.read" Manage Repeat [Unaudited] Nothing frame 63;
+        /// End a backup, whether or not it was read completely.
+        EndBackup: { id: u64 } -> Done, "backup.end" Manage Repeat [Unaudited] Nothing frame 64;
+        /// Begin to restore a backup as a new namespace.
+        StartRestore: (RestoreSpec) -> Done, "namespace.restore.start" Manage Repeat Nothing frame 128;
+        /// Add records of the backup to a restore.
+        WriteRestore: { id: NamespaceId, records: RestoreRecords } -> Done,
+            "namespace.restore.write" Manage Repeat [Unaudited] Nothing frame 129;
+        /// Complete or cancel a restore.
+        EndRestore: {
+            id: NamespaceId,
+            /// The number of records that were sent, or `None` to cancel.
+            records: Option<u64>,
+        } -> Done, "namespace.restore.end" Manage Repeat Nothing frame 130;
+    }
+
+    // The operations of ports that have no request here, and those that a lesser role performs instead.
+    rights {
+        /// Open a connection, keep it alive or close it.
+        Greet "greet" Known;
+        /// Bind a queue to the exchange for job events.
+        BindEvents "exchange.bind.events" Steer [Broadcast];
+        /// Delete the jobs that are waiting in a queue.
+        RemoveQueue "queue.remove" Steer;
+        /// Fetch jobs.
+        Fetch "work.fetch" Work;
+        /// Report the outcome of an attempt.
+        Report "work.report" Work;
+        /// Renew leases.
+        Heartbeat "work.heartbeat" Work;
+        /// Report the progress of a running job.
+        Progress "work.progress" Work;
+        /// Unregister a worker.
+        Leave "work.leave" Work;
+        /// Change a set of jobs with Faktory's `MUTATE`.
+        Mutate "faktory.mutate" Steer [AllQueues];
+        /// Delete all jobs with Faktory's `FLUSH`.
+        Flush "faktory.flush" Manage;
+        /// Refer to a queue in an AMQP method.
+        InspectQueue "queue.inspect" Look;
+        /// Add a setting that can remove jobs to an existing queue.
+        RestrictQueue "queue.restrict" Steer;
+        /// Cancel a job that has never been delivered.
+        CancelUnstarted "job.cancel.unstarted" Enqueue [Audited];
+        /// Change a job that has never been delivered.
+        UpdateUnstarted "job.update.unstarted" Enqueue [Audited];
+        /// Change the limits of an existing stream.
+        LimitStream "stream.limits.set" Steer;
+        /// Send a call whose name or arguments the server cannot read.
+        UnknownCall "call.unknown" Known;
+        /// Compare declared limits with the stored ones.
+        CompareDeclarations "queue.declare.compare" Consume;
+    }
+}
