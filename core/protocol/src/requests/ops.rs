@@ -22,7 +22,7 @@ mod output;
 mod results;
 mod runs;
 mod schedules;
-pub(crate) mod steps;
+pub mod steps;
 mod table;
 mod workers;
 
