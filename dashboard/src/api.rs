@@ -249,8 +249,9 @@ fn json(status: StatusCode, body: &impl Serialize) -> HttpResponse {
     }
 }
 
-/// Executes a request and returns its response unchanged.
-async fn forward(dashboard: &Dashboard, request: Request) -> HttpResult {
+/// Executes an operation and returns its result unchanged.
+async fn forward(dashboard: &Dashboard, call: impl Into<Request>) -> HttpResult {
+    let request = call.into();
     let operation = Operation::of(&request);
     let response = dashboard.call(request).await.map_err(|error| Problem::of(error, operation))?;
     Ok(json(StatusCode::OK, &response))

@@ -206,8 +206,8 @@ impl View {
     }
 }
 
-async fn ask(dashboard: &Dashboard, request: Request) -> Result<(), Problem> {
-    dashboard.call(request).await.map(drop).map_err(Problem::from)
+async fn ask(dashboard: &Dashboard, call: impl ops::Call) -> Result<(), Problem> {
+    dashboard.call(call).await.map(drop).map_err(Problem::from)
 }
 
 fn render_error(error: &askama::Error) -> Problem {

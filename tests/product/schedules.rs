@@ -38,18 +38,18 @@ fn spec(every_ms: u64, catch_up: CatchUp) -> ScheduleSpec {
 
 /// Sends a request, either to an embedded server or through a client.
 trait Ask {
-    async fn ask(&self, request: Request) -> Result<Response, String>;
+    async fn ask<C: ops::Call>(&self, call: C) -> Result<C::Output, String>;
 }
 
 impl Ask for RunningNode {
-    async fn ask(&self, request: Request) -> Result<Response, String> {
-        self.api().call(request).await.map_err(|error: ApiError| error.to_string())
+    async fn ask<C: ops::Call>(&self, call: C) -> Result<C::Output, String> {
+        self.api().call(call).await.map_err(|error: ApiError| error.to_string())
     }
 }
 
 impl Ask for Client {
-    async fn ask(&self, request: Request) -> Result<Response, String> {
-        self.call(request).await.map_err(|error| error.to_string())
+    async fn ask<C: ops::Call>(&self, call: C) -> Result<C::Output, String> {
+        self.call(call).await.map_err(|error| error.to_string())
     }
 }
 

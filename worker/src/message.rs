@@ -127,8 +127,7 @@ impl Client {
         let mut message = message.into_publish(Some(self))?;
         message.job.id.get_or_insert_with(new_id);
         let span = Span::enqueue(&message.routing_key, &mut message.job);
-        let request = Request::Publish(Box::new(message));
-        let published = self.ask_to_publish(request).await;
+        let published = self.call_to_publish(message).await;
         span.end(published.as_ref().err());
         published
     }
@@ -165,7 +164,7 @@ impl Client {
         if many.jobs.is_empty() {
             return Ok(PublishedMany::default());
         }
-        let published = self.ask_to_publish(Request::PublishMany(Box::new(many))).await;
+        let published = self.call_to_publish(many).await;
         spans.into_iter().for_each(|span| span.end(published.as_ref().err()));
         published
     }

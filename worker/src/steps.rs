@@ -265,7 +265,7 @@ impl JobCtx {
         }
         save.not_before_ms = state.order(|order| order.next_save());
         self.flush_output().await;
-        let saved = self.note_lost_lease(Box::pin(self.invoke(save.clone())).await)?;
+        let saved = self.note_lost_lease(Box::pin(self.call(save.clone())).await)?;
         state.order(|order| order.latest = order.latest.map(|latest| latest.max(saved.at.unwrap_or(latest))));
         state.is_cancelled.fetch_or(saved.cancelled, Ordering::Release);
         self.running().stop.is_draining.fetch_or(saved.expired, Ordering::Release);

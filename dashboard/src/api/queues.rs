@@ -204,7 +204,7 @@ pub(crate) async fn demand(dashboard: Dashboard, req: HttpRequest) -> HttpResult
     for name in names.queues.split(',').map(str::trim).filter(|name| !name.is_empty()) {
         call.queues.push(name.parse()?);
     }
-    super::forward(&dashboard, call.into()).await
+    super::forward(&dashboard, call).await
 }
 
 pub(crate) async fn delete_dead(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -132,7 +132,7 @@ pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::P
     (save.forget, save.abandon, save.close, save.keep_attempts) = (forget, abandon, close, keep_attempts);
     save.not_before_ms = not_before_ms;
     if save.has_options() {
-        return forward(&dashboard, save.into()).await;
+        return forward(&dashboard, save).await;
     }
     Ok(json(StatusCode::OK, &StepSaved::of_count(dashboard.ask(save.without_options()).await?)))
 }
@@ -152,16 +152,16 @@ pub(crate) async fn wait_for_any(request: JsonRequest<WaitsBody, VALUE_BODY_BYTE
     let WaitsBody { lease, waits, keep_attempts, suspend, not_before_ms } = request.body;
     let lease = HeldLease::from_text(path(&request.req, "id")?, &lease)?.lease;
     if suspend == Some(false) {
-        return forward(&request.dashboard, CheckWaits::new(lease, waits, not_before_ms).into()).await;
+        return forward(&request.dashboard, CheckWaits::new(lease, waits, not_before_ms)).await;
     }
     let mut call = AwaitAny::new(lease, waits);
     (call.keep_attempts, call.not_before_ms) = (keep_attempts, not_before_ms);
-    forward(&request.dashboard, call.into()).await
+    forward(&request.dashboard, call).await
 }
 
 pub(crate) async fn wake(request: JsonRequest<LateCallBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
     let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
-    forward(&request.dashboard, ReportLateCall::new(lease, request.body.name).into()).await
+    forward(&request.dashboard, ReportLateCall::new(lease, request.body.name)).await
 }
 
 pub(crate) async fn wake_on_cancel(request: JsonRequest<LeaseBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {

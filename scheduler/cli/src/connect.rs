@@ -252,24 +252,18 @@ impl Server {
         self.call(request).await?.try_into().map_err(|other| unexpected(&other))
     }
 
-    /// Sends a request and prints the response, as JSON with `--json` and otherwise by calling `print`.
+    /// Executes an operation and prints its result, as JSON with `--json` and otherwise by calling `print`.
     ///
     /// # Errors
     /// Fails like [`call`](Server::call), or if the output cannot be written.
-    pub async fn show<T>(
+    pub async fn show<C: Call>(
         &self,
-        request: Request,
+        call: C,
         out: Output,
-        print: impl FnOnce(T) -> Result<(), CliError>,
-    ) -> Result<(), CliError>
-    where
-        T: TryFrom<Response, Error = Response>,
-    {
-        let response = self.call(request).await?;
-        if out.json {
-            return out.json_value(&response);
-        }
-        print(response.try_into().map_err(|other| unexpected(&other))?)
+        print: impl FnOnce(C::Output) -> Result<(), CliError>,
+    ) -> Result<(), CliError> {
+        let result = self.call(call).await?;
+        if out.json { out.json_value(&result) } else { print(result) }
     }
 
     /// Sends a request, and retries it while the server is shutting down. Requests that store jobs or signals

@@ -8,9 +8,11 @@ use std::time::Duration;
 use anyhow::{Context, Result, bail, ensure};
 use bytes::BytesMut;
 use socket2::{Domain, Socket, Type};
+use windlass_core::access::Operation;
 use windlass_core::id::WorkerId;
 use windlass_core::limits;
-use windlass_core::requests::{Request, Response};
+use windlass_core::requests::Request;
+use windlass_core::requests::ops::Call;
 use windlass_core::wire::{
     ClientFrame, Hello, PROTOCOL, ServerFrame, Welcome, WorkerHello, decode_exact, encode_frame, next_frame,
 };
@@ -81,13 +83,17 @@ impl Native {
     }
 
     /// Sends a request, and reads until the reply arrives or the connection closes.
-    pub(crate) fn call(&mut self, body: Request) -> Result<Response> {
+    pub(crate) fn call<C: Call>(&mut self, call: C) -> Result<C::Output> {
+        let body: Request = call.into();
+        let operation = Operation::of(&body);
         let mut out = BytesMut::new();
         encode_frame(&mut out, &ClientFrame::Call { request: 1, body });
         self.stream.write_all(&out)?;
         loop {
             match frame(&mut self.stream, &mut self.buffer)? {
-                ServerFrame::Reply { result, .. } => return Ok(result?),
+                ServerFrame::Reply { result, .. } => {
+                    return Ok(operation.parse_response(result?)?.output()?);
+                }
                 ServerFrame::Refused(error) => return Err(error.into()),
                 _ => {}
             }

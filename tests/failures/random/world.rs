@@ -318,7 +318,8 @@ impl World {
 
     /// Sends one of the test's own requests with the root token, and retries while the server is busy or
     /// unavailable.
-    pub(crate) fn ask(&mut self, request: Request) -> Result<Result<Response, ApiError>> {
+    pub(crate) fn ask<C: ops::Call>(&mut self, call: C) -> Result<Result<C::Output, ApiError>> {
+        let request: Request = call.into();
         let started = Instant::now();
         loop {
             if self.own.is_none() {
@@ -331,9 +332,10 @@ impl World {
             let answer = own
                 .call(request.clone())
                 .with_context(|| format!("the test's own request {request:?} failed"))?;
-            match &answer {
-                Some(Err(error)) if error.code.is_retryable() && QueueFull::of(error).is_none() => {}
-                Some(_) => return answer.context("the reply was just matched as Some"),
+            match answer {
+                Some(Err(ref error)) if error.code.is_retryable() && QueueFull::of(error).is_none() => {}
+                Some(Err(error)) => return Ok(Err(error)),
+                Some(Ok(response)) => return Ok(Ok(response.output()?)),
                 None => self.own = None,
             }
             self.nodes.check()?;
@@ -353,15 +355,15 @@ impl World {
     }
 
     /// Like [`World::ask`], but fails if the server refuses the request.
-    pub(crate) fn admin(&mut self, request: Request) -> Result<Response> {
-        self.ask(request.clone())?.with_context(|| format!("the server refused {request:?}"))
+    pub(crate) fn admin<C: ops::Call>(&mut self, call: C) -> Result<C::Output> {
+        let request: Request = call.into();
+        let response =
+            self.ask(request.clone())?.with_context(|| format!("the server refused {request:?}"))?;
+        Ok(response.output()?)
     }
 
     pub(crate) fn queues(&mut self) -> Result<Vec<QueueView>> {
-        match self.admin(Request::ListQueues)? {
-            Response::Queues(queues) => Ok(queues),
-            other => bail!("not a list of queues: {other:?}"),
-        }
+        self.admin(ops::ListQueues)
     }
 
     /// Visits every job in `state`, in one queue or, if `queue` is `None`, in all queues.

@@ -7,6 +7,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
+use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits::FRAME_BYTES_MAX;
@@ -144,10 +145,10 @@ impl Peer {
     }
 
     /// Sends a call without waiting for its answer.
-    pub(crate) async fn start_call(&mut self, body: Request) -> u64 {
+    pub(crate) async fn start_call(&mut self, call: impl ops::Call) -> u64 {
         self.request += 1;
         let request = self.request;
-        self.send(ClientFrame::Call { request, body }).await;
+        self.send(ClientFrame::Call { request, body: call.into() }).await;
         request
     }
 
@@ -159,59 +160,39 @@ impl Peer {
         .await
     }
 
-    pub(crate) async fn call(&mut self, body: Request) -> Result<Response, ApiError> {
+    pub(crate) async fn call<C: ops::Call>(&mut self, call: C) -> Result<C::Output, ApiError> {
+        let body: Request = call.into();
+        let operation = Operation::of(&body);
         let request = self.start_call(body).await;
-        self.answer(request).await
+        operation.parse_response(self.answer(request).await?)?.output()
     }
 
     pub(crate) async fn enqueue(&mut self, name: &str, jobs: Vec<JobSpec>) -> Vec<Enqueued> {
-        match self.call(Request::from(ops::Enqueue { queue: queue(name), jobs })).await {
-            Ok(Response::Enqueued(answers)) => answers,
-            other => panic!("expected Response::Enqueued, got {other:?}"),
-        }
+        self.call(ops::Enqueue { queue: queue(name), jobs }).await.expect("the jobs are accepted")
     }
 
     pub(crate) async fn view(&mut self, id: JobId) -> JobView {
-        match self.call(Request::from(ops::GetJob { id, queue: None })).await {
-            Ok(Response::Job(view)) => *view,
-            other => panic!("expected job {id}, got {other:?}"),
-        }
+        self.call(ops::GetJob { id, queue: None }).await.unwrap_or_else(|error| panic!("job {id}: {error}"))
     }
 
     pub(crate) async fn wait(&mut self, id: JobId, timeout_ms: u64) -> Result<JobView, ApiError> {
-        match self.call(Request::from(ops::WaitJob { id, queue: None, timeout_ms })).await {
-            Ok(Response::Job(view)) => Ok(*view),
-            Ok(other) => panic!("expected a job, got {other:?}"),
-            Err(error) => Err(error),
-        }
+        self.call(ops::WaitJob { id, queue: None, timeout_ms }).await
     }
 
     pub(crate) async fn page(&mut self, query: JobQuery) -> JobPage {
-        match self.call(Request::from(ops::ListJobs { query })).await {
-            Ok(Response::Jobs(page)) => page,
-            other => panic!("expected a page, got {other:?}"),
-        }
+        self.call(ops::ListJobs { query }).await.expect("the jobs are listed")
     }
 
     pub(crate) async fn queues(&mut self) -> Vec<QueueView> {
-        match self.call(Request::ListQueues).await {
-            Ok(Response::Queues(queues)) => queues,
-            other => panic!("expected queues, got {other:?}"),
-        }
+        self.call(ops::ListQueues).await.expect("the queues are listed")
     }
 
     pub(crate) async fn workers(&mut self) -> Vec<WorkerView> {
-        match self.call(Request::ListWorkers).await {
-            Ok(Response::Workers(workers)) => workers,
-            other => panic!("expected workers, got {other:?}"),
-        }
+        self.call(ops::ListWorkers).await.expect("the workers are listed")
     }
 
-    pub(crate) async fn done(&mut self, body: Request) -> u64 {
-        match self.call(body).await {
-            Ok(Response::Done(ops::Done { count })) => count,
-            other => panic!("expected done, got {other:?}"),
-        }
+    pub(crate) async fn done(&mut self, call: impl ops::Call<Output = ops::Done>) -> u64 {
+        self.call(call).await.expect("the change is accepted").count
     }
 
     pub(crate) async fn subscribe(&mut self, queues: &[(&str, u32)], strict: bool) {

@@ -73,7 +73,12 @@ impl Retries {
 }
 
 impl Client {
-    /// Like [`Client::ask`], for a request that can be repeated without harm.
+    /// Like [`Client::call`], for an operation that can be repeated without harm.
+    pub(crate) async fn call_with_retries<C: Call + Clone>(&self, call: C) -> Result<C::Output, Error> {
+        let retries = Retries { busy_timeout: BUSY_RETRY_TIMEOUT, ..self.retries() };
+        retries.run(|| self.call(call.clone())).await
+    }
+
     pub(crate) async fn ask_with_retries<T>(&self, request: Request) -> Result<T, Error>
     where
         T: TryFrom<Response>,
@@ -115,11 +120,11 @@ impl Client {
     }
 
     /// Sends messages. They must have ids, which make the request safe to repeat.
-    pub(crate) async fn ask_to_publish<T: TryFrom<Response>>(&self, request: Request) -> Result<T, Error> {
+    pub(crate) async fn call_to_publish<C: Call + Clone>(&self, call: C) -> Result<C::Output, Error> {
         let retries = self.retries();
         let answer = match retries.job {
-            Some(_) => retries.run(|| self.ask(request.clone())).await,
-            None => self.ask(request).await,
+            Some(_) => retries.run(|| self.call(call.clone())).await,
+            None => self.call(call).await,
         };
         note_enqueue(retries.job.as_ref(), answer.as_ref().map(|_| true));
         answer
@@ -153,8 +158,8 @@ impl JobCtx {
         Retries { job: Some(self.clone()), waits_for_room: true, ..Retries::default() }.run(request).await
     }
 
-    /// Like [`JobCtx::ask`], for a call.
-    pub(crate) async fn invoke<C: Call + Clone>(&self, call: C) -> Result<C::Output, Error> {
+    /// Executes an operation for this job; see [`JobCtx::outlast_outage`].
+    pub(crate) async fn call<C: Call + Clone>(&self, call: C) -> Result<C::Output, Error> {
         let client = self.own_client();
         self.outlast_outage(|| client.call(call.clone())).await
     }

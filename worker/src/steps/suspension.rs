@@ -133,7 +133,7 @@ impl JobCtx {
         let mut call = AwaitAny::new(lease_of(&self.running().delivery), waits.to_vec());
         call.keep_attempts = state.keeps_attempts.get() == Some(&true);
         call.not_before_ms = latest;
-        Ok(self.invoke(call).await?.ended)
+        Ok(self.call(call).await?.ended)
     }
 }
 

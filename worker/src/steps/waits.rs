@@ -75,7 +75,7 @@ impl JobCtx {
     /// # Errors
     /// Returns the errors of [`Client::call`](crate::Client::call).
     pub async fn now(&self) -> Result<SystemTime, Error> {
-        Ok(UNIX_EPOCH + Duration::from_millis(self.invoke(GetTime).await?.now_ms.0))
+        Ok(UNIX_EPOCH + Duration::from_millis(self.call(GetTime).await?.now_ms.0))
     }
 
     /// Returns the value of the [signal](crate::JobHandle::signal) `name`, or `None` if it has not arrived

@@ -65,7 +65,7 @@ impl NewOutput {
 
 pub(crate) async fn emit(request: JsonRequest<NewOutput, BODY_BYTES_MAX>) -> HttpResult {
     let output = NewOutput { id: Some(path(&request.req, "id")?), ..request.body };
-    forward(&request.dashboard, output.into_call()?.into()).await
+    forward(&request.dashboard, output.into_call()?).await
 }
 
 pub(crate) async fn emit_many(request: JsonRequest<NewOutputs, BODY_BYTES_MAX>) -> HttpResult {

@@ -8,8 +8,10 @@ use std::time::Duration;
 use anyhow::{Result, bail};
 use bytes::BytesMut;
 use serde_json::Value;
+use windlass_core::access::Operation;
 use windlass_core::limits::FRAME_BYTES_MAX;
 use windlass_core::namespace::NamespaceName;
+use windlass_core::requests::ops::Call;
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
 use windlass_core::wire::{self, ClientFrame, Delivery, Hello, PROTOCOL, ServerFrame, WorkerHello};
 
@@ -59,12 +61,15 @@ impl NativeClient {
     }
 
     /// Sends a request and returns the reply, or `None` if the connection closes first.
-    pub(crate) fn call(&mut self, body: Request) -> Result<Option<Result<Response, ApiError>>> {
+    pub(crate) fn call<C: Call>(&mut self, call: C) -> Result<Option<Result<C::Output, ApiError>>> {
+        let body: Request = call.into();
+        let operation = Operation::of(&body);
         self.send(&ClientFrame::Call { request: 1, body })?;
         let answer = self.wait_for(|frame| match frame {
             ServerFrame::Reply { result, .. } => Some(result.map(Response::unwrap_full_view)),
             _ => None,
         })?;
+        let answer = answer.map(|result| operation.parse_response(result?)?.output::<C::Output>());
         if let Some(Err(error)) = &answer {
             outcome_of_error(error)?;
         }
@@ -114,7 +119,8 @@ pub(crate) fn outcome_of_error(error: &ApiError) -> Result<Outcome> {
 }
 
 /// Sends a request with the current step's token. `label` describes the request in the trace.
-pub(crate) fn send(world: &mut World, request: Request, label: &str) -> Result<Outcome> {
+pub(crate) fn send(world: &mut World, call: impl Call, label: &str) -> Result<Outcome> {
+    let request: Request = call.into();
     let (name, token) = (name(&request), world.token.clone());
     let mut client = NativeClient::connect(world.server().native, &token.secret, None)?;
     let outcome = client.call(request).and_then(|answer| match answer {
