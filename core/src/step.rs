@@ -19,7 +19,6 @@ use crate::id::{InvalidName, JobId};
 use crate::job::Payload;
 use crate::limits;
 use crate::requests::jobs::output::Emitted;
-pub use crate::requests::ops::steps::{SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY};
 use crate::requests::ops::{EmitOutput, OpenWait};
 use crate::requests::{Forgotten, StepKind, StepPage, StepState, StepView};
 use crate::store::ReadError;
@@ -67,18 +66,13 @@ impl StepRecord {
     }
 }
 
-/// An action on one step of a job.
+/// An action on the steps of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StepAction {
-    /// Saves a value under the lease with this token. The reply is `Done(1)`.
+    /// Saves a value under the lease with this token. The reply is `Saved`.
     Save(Token, Payload),
-    /// Returns the signal, or suspends the job. The reply is the step.
-    Wait {
-        /// The token of the job's lease.
-        token: Token,
-        /// How long to wait, in milliseconds. Only the first wait with a name sets the deadline.
-        timeout_ms: Option<u64>,
-    },
+    /// Begins waits, and suspends the job if none has ended. The reply is `Waits`.
+    Wait(Token, Vec<OpenWait>),
     /// Stores a signal. The reply is `Done(1)`, or `Done(0)` if the job already has it.
     Signal {
         /// The value.
@@ -93,40 +87,35 @@ pub enum StepAction {
     /// reply is the job.
     Attach(Token),
     /// Makes a running job wait without using an attempt, if the store has no room for its children. The
-    /// reply is then `StaleLease`. Otherwise it is `Done(1)`, or `Done(0)` if the job is not running. The
-    /// name is not used.
+    /// reply is then `StaleLease`. Otherwise it is `Done(1)`, or `Done(0)` if the job is not running.
     AwaitRoom {
         /// The size of the children, in bytes.
         bytes: u64,
     },
-    /// Like [`Save`](StepAction::Save), and deletes other steps unless the value is unchanged.
-    SaveAndForget(Token, Payload, Forgotten),
-    /// Like [`Wait`](StepAction::Wait), for the first of several signals.
-    WaitForFirst {
-        /// The token of the job's lease.
-        token: Token,
-        /// How long to wait, in milliseconds.
-        timeout_ms: Option<u64>,
-        /// The names of the signals.
-        signals: Vec<String>,
-    },
     /// Stores the next signal of a series. The reply is `Done(1)`, or `Done(0)` if the key is known.
-    Append {
-        /// The value.
-        value: Payload,
-        /// The idempotency key.
-        key: Option<String>,
-    },
-    /// Makes a cancellation wake the job. The reply is `Done(1)`. The name is not used.
+    Append(Payload),
+    /// Makes a cancellation wake the job. The reply is `Done(1)`, or the job if it has been woken.
     WakeOnCancel(Token),
     /// Deletes a step of a waiting or dead job. The reply is `Done(1)`.
     Reset(StepKind),
+    /// Wakes a job whose handler has called a step or wait after the suspension. The reply is `Done(1)`, or
+    /// `Done(0)` if the job is not suspended.
+    LateCall,
+    /// Adds to the output of a running job. The reply is `Done(1)`.
+    Emit(EmitOutput),
+    /// Takes a job from a worker that is too old to run it, for this reason. The reply is `StaleLease`.
+    Withdraw(Token, String),
 }
 
-/// The options of a [save](crate::requests::ops::SaveValue) or a
-/// [signal](crate::requests::ops::SendSignal).
+/// The options of a save, a wait or a signal.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct StepOptions {
+    /// The earliest time for the records that a save or a wait stores.
+    pub not_before: Option<Timestamp>,
+    /// Whether the job keeps running although none of its waits has ended.
+    pub keep_running: bool,
+    /// The steps and waits that a save deletes, unless its value is unchanged.
+    pub forget: Option<Forgotten>,
     /// Whether a save or a suspension leaves the attempts of the job as they are.
     pub keep_attempts: bool,
     /// The waits to abandon. This save ends a turn of a loop, and that turn has not used their outcomes.
@@ -148,14 +137,6 @@ impl StepOptions {
 /// Records from the store, by the names in their keys.
 pub(crate) type StoredSteps = BTreeMap<String, StepRecord>;
 
-/// An action that was added after [`StepAction`] had been released.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) enum StepCall {
-    Waits { token: Token, waits: Vec<OpenWait>, may_suspend: bool },
-    Emit(EmitOutput),
-    Late,
-}
-
 /// A command about one step of a job.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct StepCommand {
@@ -164,121 +145,43 @@ pub struct StepCommand {
     /// The records that the store has for [`StepCommand::names`]. The driver fills them in.
     pub(crate) stored: StoredSteps,
     pub(crate) options: StepOptions,
-    /// If this is set, the queue executes it instead of `action`, whose public type cannot gain variants.
-    pub(crate) call: Option<StepCall>,
-    /// The earliest time for the records that the command stores.
-    pub(crate) not_before: Option<Timestamp>,
     /// Whether the store has room for new work. The driver fills it in.
     pub(crate) has_room: bool,
 }
 
 impl StepCommand {
-    /// Creates a command.
+    /// Creates a command about the step, wait or signal with this name.
     ///
     /// # Errors
-    /// [`InvalidName`] if the name, the value or the timeout is invalid.
+    /// [`InvalidName`] if the name or the action is invalid.
     pub fn new(name: String, action: StepAction) -> Result<StepCommand, InvalidName> {
         validate_name(&name)?;
-        let refuse = |text: String| Err(InvalidName(text));
+        let max = limits::SERIES_NAME_BYTES_MAX;
+        if matches!(action, StepAction::Append(_)) && name.len() > max {
+            return Err(InvalidName(format!("the name of a series must be 1 to {max} bytes long")));
+        }
+        Ok(StepCommand { name, ..StepCommand::unnamed(action)? })
+    }
+
+    /// Creates a command whose action concerns the whole job, or has its own names.
+    ///
+    /// # Errors
+    /// [`InvalidName`] if a value, wait or event is invalid, or there are too many.
+    pub fn unnamed(action: StepAction) -> Result<StepCommand, InvalidName> {
         match &action {
-            StepAction::Wait { timeout_ms, .. } => validate_wait(&name, None, *timeout_ms)?,
-            StepAction::WaitForFirst { timeout_ms, signals, .. } => {
-                validate_wait(&name, Some(signals), *timeout_ms)?;
-            }
-            StepAction::SaveAndForget(.., forgotten) => {
-                let max = limits::FORGOTTEN_STEPS_MAX;
-                if forgotten.names().count() > max || forgotten.steps.contains(&name) {
-                    return refuse(format!(
-                        "a step can forget at most {max} steps and waits, and not itself"
-                    ));
-                }
-                forgotten.names().try_for_each(|(name, _)| validate_name(name))?;
-            }
-            StepAction::Append { .. } if name.len() > limits::SERIES_NAME_BYTES_MAX => {
-                let max = limits::SERIES_NAME_BYTES_MAX;
-                return refuse(format!("the name of a series must be 1 to {max} bytes long"));
-            }
-            _ => {}
+            StepAction::Wait(_, waits) => validate_waits(waits)?,
+            StepAction::Emit(call) => validate_events(&call.events)?,
+            other => other.value().map_or(Ok(()), validate_value)?,
         }
-        action.value().map_or(Ok(()), validate_value)?;
-        Ok(StepCommand {
-            name,
-            action,
-            stored: StoredSteps::new(),
-            options: StepOptions::default(),
-            call: None,
-            not_before: None,
-            has_room: true,
-        })
-    }
-
-    /// Creates a command that returns the waits that have ended, or suspends the job at all of them. Its
-    /// reply converts to a `Vec<StepView>`.
-    ///
-    /// # Errors
-    /// [`InvalidName`] if a wait is invalid, two have the same name, or there are none or too many.
-    pub fn wait_for_any(token: Token, waits: Vec<OpenWait>) -> Result<StepCommand, InvalidName> {
-        StepCommand::of_waits(token, waits, true)
-    }
-
-    /// Like [`wait_for_any`](StepCommand::wait_for_any), but the job keeps its lease. The reply converts to
-    /// [`CheckedWaits`](crate::requests::ops::CheckedWaits).
-    ///
-    /// # Errors
-    /// [`InvalidName`] in the same cases.
-    pub fn check_waits(token: Token, waits: Vec<OpenWait>) -> Result<StepCommand, InvalidName> {
-        StepCommand::of_waits(token, waits, false)
-    }
-
-    fn of_waits(token: Token, waits: Vec<OpenWait>, may_suspend: bool) -> Result<StepCommand, InvalidName> {
-        let (names, max) = (BTreeSet::from_iter(waits.iter().map(|wait| &wait.name)), limits::OPEN_WAITS_MAX);
-        if !(1..=max).contains(&waits.len()) || names.len() < waits.len() {
-            return Err(InvalidName(format!("give 1 to {max} waits with different names")));
-        }
-        for OpenWait { name, signals, timeout_ms, .. } in &waits {
-            validate_wait(name, Some(&signals[..]).filter(|it| !it.is_empty()), *timeout_ms)?;
-        }
-        let action = StepAction::Wait { token, timeout_ms: None };
-        let call = Some(StepCall::Waits { token, waits, may_suspend });
-        Ok(StepCommand { call, ..StepCommand::new(crate::job::STEPS.to_owned(), action)? })
-    }
-
-    /// Creates the command for a [late call](crate::requests::ops::ReportLateCall). The reply is `Done(1)`,
-    /// or `Done(0)` if the job is not suspended.
-    ///
-    /// # Errors
-    /// [`InvalidName`] if the name is invalid.
-    pub fn late_call(name: String) -> Result<StepCommand, InvalidName> {
-        // The action `Reset` makes the driver load the job if it is only in the store, which a late call
-        // needs too.
-        let command = StepCommand::new(name, StepAction::Reset(StepKind::Step))?;
-        Ok(StepCommand { call: Some(StepCall::Late), ..command })
-    }
-
-    /// Sets the earliest time for a saved step or a new wait. The reply to a save then converts only to
-    /// [`StepSaved`](crate::requests::ops::StepSaved).
-    pub fn set_not_before(&mut self, time: Option<Timestamp>) {
-        self.not_before = time;
-    }
-
-    /// Creates a command that adds to the output of a running job. The reply is `Done(1)`.
-    ///
-    /// # Errors
-    /// [`InvalidName`] if an event is invalid, or there are too many.
-    pub fn emit(call: EmitOutput) -> Result<StepCommand, InvalidName> {
-        if call.events.len() > limits::OUTPUT_EVENTS_MAX {
-            return Err(InvalidName(format!("send at most {} events at a time", limits::OUTPUT_EVENTS_MAX)));
-        }
-        call.events.iter().try_for_each(validate_event)?;
-        let command = StepCommand::new(crate::job::OUTPUT.to_owned(), StepAction::Attach(call.lease.token))?;
-        Ok(StepCommand { call: Some(StepCall::Emit(call)), ..command })
+        let (stored, options) = (StoredSteps::new(), StepOptions::default());
+        Ok(StepCommand { name: String::new(), action, stored, options, has_room: true })
     }
 
     /// Sets the options.
     ///
     /// # Errors
     /// [`InvalidName`] if one of them is invalid.
-    pub fn set_options(&mut self, options: StepOptions) -> Result<(), InvalidName> {
+    pub fn with_options(self, options: StepOptions) -> Result<StepCommand, InvalidName> {
         let (loops, max) = (options.loops(), limits::FORGOTTEN_STEPS_MAX);
         if options.turn.as_ref().is_some_and(|turn| turn.len() > TURN_BYTES_MAX) {
             return Err(InvalidName(format!("a turn may have at most {TURN_BYTES_MAX} bytes")));
@@ -286,47 +189,49 @@ impl StepCommand {
         if options.turn.is_some() && loops.is_empty() {
             return Err(InvalidName("a turn has the form LOOP:NUMBER, such as turns:3".to_owned()));
         }
+        if options.turn.is_some() && !matches!(self.action, StepAction::Signal { .. }) {
+            return Err(InvalidName(
+                "a signal for one turn cannot replace another or join a series".to_owned(),
+            ));
+        }
+        if let Some(forgotten) = &options.forget {
+            if forgotten.names().count() > max || forgotten.steps.contains(&self.name) {
+                let text = format!("a step can forget at most {max} steps and waits, and not itself");
+                return Err(InvalidName(text));
+            }
+            forgotten.names().try_for_each(|(name, _)| validate_name(name))?;
+        }
         if options.abandon.len() > max {
             return Err(InvalidName(format!("a step can abandon at most {max} waits")));
         }
         let others = options.abandon.iter().chain(&options.close).map(String::as_str);
         loops.into_iter().map(|(name, _)| name).chain(others).try_for_each(validate_name)?;
-        self.options = options;
-        Ok(())
+        Ok(StepCommand { options, ..self })
     }
 
     /// Returns the names whose records the command needs.
     pub(crate) fn names(&self) -> Vec<String> {
-        let awaited = |signals: &[String]| {
-            Vec::from_iter(
-                signals.iter().cloned().chain(signals.iter().filter_map(|it| names::closed_for(it))),
-            )
-        };
-        if let Some(StepCall::Waits { waits, .. }) = &self.call {
-            return waits
-                .iter()
-                .flat_map(|wait| [awaited(&wait.signals), vec![wait.name.clone()]].concat())
-                .collect();
-        }
-        let others = match &self.action {
-            StepAction::Attach(_) | StepAction::AwaitRoom { .. } | StepAction::WakeOnCancel(_) => {
-                return Vec::new();
+        let StepOptions { forget, abandon, close, key, .. } = &self.options;
+        let others = match (&self.action, forget) {
+            (StepAction::Wait(_, waits), _) => {
+                let signals = waits.iter().flat_map(|wait| &wait.signals);
+                let closed = signals.clone().filter_map(|it| names::closed_for(it));
+                return waits.iter().map(|wait| &wait.name).chain(signals).cloned().chain(closed).collect();
             }
-            StepAction::Append { key, .. } => {
+            (StepAction::Append(_), _) => {
                 let receipt = key.iter().map(|key| names::receipt(&self.name, key));
                 return receipt.chain([names::counter(&self.name), names::closed(&self.name)]).collect();
             }
-            StepAction::SaveAndForget(.., forgotten) => {
+            (StepAction::Save(..), Some(forgotten)) => {
                 let counters =
                     forgotten.waits.iter().filter_map(|name| Some(names::place_in_series(name)?.0));
                 let counters: BTreeSet<_> = counters.collect();
                 forgotten.names().map(|(name, _)| name.clone()).chain(counters).collect()
             }
-            StepAction::Reset(_) => names::place_in_series(&self.name).map(|it| it.0).into_iter().collect(),
-            StepAction::WaitForFirst { signals, .. } => awaited(signals),
-            _ => Vec::new(),
+            (StepAction::Reset(_), _) => Vec::from_iter(names::place_in_series(&self.name).map(|it| it.0)),
+            (StepAction::Save(..) | StepAction::Signal { .. } | StepAction::Replace(_), _) => Vec::new(),
+            _ => return Vec::new(),
         };
-        let StepOptions { abandon, close, key, .. } = &self.options;
         let mut all = [vec![self.name.clone()], others, abandon.clone()].concat();
         all.extend(close.as_deref().map(names::closed));
         all.extend(key.as_deref().map(|key| names::signal_receipt(&self.name, key)));
@@ -346,9 +251,8 @@ impl StepAction {
     pub(crate) fn value(&self) -> Option<&Payload> {
         match self {
             StepAction::Save(_, value)
-            | StepAction::SaveAndForget(_, value, _)
             | StepAction::Signal { value, .. }
-            | StepAction::Append { value, .. }
+            | StepAction::Append(value)
             | StepAction::Replace(value) => Some(value),
             _ => None,
         }
@@ -366,6 +270,13 @@ fn validate_name(name: &str) -> Result<(), InvalidName> {
     Err(InvalidName(format!("the name of a step or signal {rule}")))
 }
 
+fn validate_events(events: &[Emitted]) -> Result<(), InvalidName> {
+    if events.len() > limits::OUTPUT_EVENTS_MAX {
+        return Err(InvalidName(format!("send at most {} events at a time", limits::OUTPUT_EVENTS_MAX)));
+    }
+    events.iter().try_for_each(validate_event)
+}
+
 fn validate_event(event: &Emitted) -> Result<(), InvalidName> {
     let given =
         [event.value.is_some(), event.log.is_some(), event.progress.is_some(), event.discard.is_some()];
@@ -375,19 +286,23 @@ fn validate_event(event: &Emitted) -> Result<(), InvalidName> {
     event.names().try_for_each(|name| validate_name(name))
 }
 
-fn validate_wait(
-    name: &String,
-    signals: Option<&[String]>,
-    timeout_ms: Option<u64>,
-) -> Result<(), InvalidName> {
+fn validate_waits(waits: &[OpenWait]) -> Result<(), InvalidName> {
+    let (names, max) = (BTreeSet::from_iter(waits.iter().map(|wait| &wait.name)), limits::OPEN_WAITS_MAX);
+    if !(1..=max).contains(&waits.len()) || names.len() < waits.len() {
+        return Err(InvalidName(format!("give 1 to {max} waits with different names")));
+    }
+    waits.iter().try_for_each(validate_wait)
+}
+
+fn validate_wait(OpenWait { name, signals, timeout_ms, .. }: &OpenWait) -> Result<(), InvalidName> {
     let max = limits::AWAITED_SIGNALS_MAX;
-    if timeout_ms > Some(limits::DELAY_MS_MAX) {
+    if *timeout_ms > Some(limits::DELAY_MS_MAX) {
         return Err(InvalidName("a timeout must be at most ten years".to_owned()));
     }
-    if signals.is_some_and(|signals| !(1..=max).contains(&signals.len()) || signals.contains(name)) {
+    if signals.len() > max || signals.contains(name) {
         return Err(InvalidName(format!("a wait takes 1 to {max} signals, with other names than its own")));
     }
-    signals.unwrap_or_default().iter().chain([name]).try_for_each(|name| validate_name(name))
+    signals.iter().chain([name]).try_for_each(|name| validate_name(name))
 }
 
 fn validate_value(value: &Payload) -> Result<(), InvalidName> {

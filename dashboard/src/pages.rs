@@ -155,9 +155,7 @@ impl View {
         let found = match self {
             View::Queue(name) => find(dashboard, name).await.map(drop),
             View::Job(id, queue) => ask(dashboard, JobAct::Get.on(*id, queue.clone())).await,
-            View::Workflow(name) => {
-                ask(dashboard, Request::from(ops::GetWorkflow { workflow: name.clone() })).await
-            }
+            View::Workflow(name) => ask(dashboard, ops::GetWorkflow { workflow: name.clone() }).await,
             View::Firings(name) => {
                 ask(dashboard, Request::from(ops::GetSchedule { name: name.clone() })).await
             }

@@ -285,7 +285,7 @@ pub const ROUTES: &[Route] = &[
     route!(Post Work "/api/v1/jobs/{id}/steps/{name}/wait" => steps::wait,
         doc("steps", "route.step_wait").body::<steps::WaitBody>().returns::<StepView>().errors(&[404, 409])),
     route!(Post Work "/api/v1/jobs/{id}/waits" => steps::wait_for_any,
-        doc("steps", "route.waits").body::<steps::WaitsBody>().returns::<ops::CheckedWaits>()
+        doc("steps", "route.waits").body::<steps::WaitsBody>().returns::<ops::EndedWaits>()
             .errors(&[404, 409])),
     route!(Post Work "/api/v1/jobs/{id}/wake" => steps::wake,
         doc("steps", "route.wake").body::<steps::LateCallBody>().returns::<ops::JobWoken>()

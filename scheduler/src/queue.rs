@@ -52,7 +52,7 @@ pub(crate) use query::JobPages;
 pub(crate) use registry::QueueNotices;
 pub use registry::{QueueRecoverError, QueueRegistry, QueueRegistryParts};
 pub(crate) use segments::unreadable;
-pub(crate) use steps::step_command;
+pub(crate) use steps::{step_command, valid_step};
 pub(crate) use summary::{ScanContext, ScanRequest};
 pub(crate) use tally::{FailedJobs, JobRef, Tally};
 pub use windlass_core::queue::driver::{DeadAct, WorkerEvent};

@@ -10,6 +10,7 @@ mod coordinator;
 mod groups;
 
 use std::collections::BTreeMap;
+use std::ops::ControlFlow;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
@@ -17,9 +18,10 @@ use tokio::sync::Notify;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{JobSpec, JobState, Membership, Payload, steps_in};
 use windlass_core::queue::{Command, Length};
+use windlass_core::requests::ops::{Done, Output};
 use windlass_core::requests::{
-    ApiError, BatchAddition, ErrorCode, JobView, NodeWork, Response, WorkflowParent, WorkflowSpec,
-    WorkflowStarted, WorkflowState, WorkflowView,
+    ApiError, BatchAdded, BatchAddition, ErrorCode, JobView, NodeWork, Response, SignalSent, WorkflowParent,
+    WorkflowSpec, WorkflowStarted, WorkflowState, WorkflowView,
 };
 use windlass_core::routing::QueueSettings;
 use windlass_core::step::NOT_RUNNING;
@@ -96,17 +98,16 @@ impl Workflows {
     }
 
     /// Sends a command to the coordinator, and waits until its round is durable.
-    async fn call<T: TryFrom<Response>>(&self, command: WorkflowCommand) -> Result<T, ApiError> {
+    async fn call<T: Output>(&self, command: WorkflowCommand) -> Result<T, ApiError> {
         self.call_with(command, Vec::new()).await
     }
 
-    async fn call_with<T: TryFrom<Response>>(
+    async fn call_with<T: Output>(
         &self,
         command: WorkflowCommand,
         permits: Vec<Permit>,
     ) -> Result<T, ApiError> {
-        let unexpected = |_| ApiError::new(ErrorCode::Internal, "the coordinator sent an unexpected answer");
-        self.inbox().send(command, permits, self.wake()).await?.try_into().map_err(unexpected)
+        self.inbox().send(command, permits, self.wake()).await?.output()
     }
 
     /// Checks and starts a workflow.
@@ -134,7 +135,7 @@ impl Workflows {
             start.ancestor = Membership::of(&parent.headers).map(|of| of.workflow);
         }
         let started: WorkflowStarted =
-            self.call_with(WorkflowCommand::StartWith(Box::new(start)), checked.unwrap_or_default()).await?;
+            self.call_with(WorkflowCommand::Start(Box::new(start)), checked.unwrap_or_default()).await?;
         if let Some(parent) = parent.filter(|_| !started.duplicate)
             && self.has_ended(&parent.queue, parent.id).await?
         {
@@ -173,7 +174,7 @@ impl Workflows {
                 read::LiveChildren::Others if !is_counted => {}
                 _ => return Ok(None),
             }
-            if self.call::<u64>(WorkflowCommand::CountEnds).await? > 0 {
+            if self.call::<Done>(WorkflowCommand::CountEnds).await?.count > 0 {
                 return Err(ApiError::new(ErrorCode::Busy, "the coordinator is behind; try again"));
             }
             is_counted = true;
@@ -187,7 +188,7 @@ impl Workflows {
         node: u16,
         mut addition: BatchAddition,
         offset: Option<u64>,
-    ) -> Result<Response, ApiError> {
+    ) -> Result<BatchAdded, ApiError> {
         let (to, parent) = ((workflow.id(), node), workflow.parent());
         workflow::check_addition(&mut addition, self.now())?;
         let BatchAddition { jobs, key, .. } = addition;
@@ -223,11 +224,7 @@ impl Workflows {
                 return Err(error.clone());
             }
         }
-        let command = match offset {
-            Some(offset) => WorkflowCommand::AddAt { to, jobs, key, offset },
-            None => WorkflowCommand::Add { to, jobs, key },
-        };
-        self.inbox().send(command, checked.unwrap_or_default(), self.wake()).await
+        self.call_with(WorkflowCommand::Add { to, jobs, key, offset }, checked.unwrap_or_default()).await
     }
 
     /// Makes a parent wait without using an attempt if there is no room for more of its children.
@@ -281,31 +278,32 @@ impl Workflows {
     }
 
     /// Closes a batch, and returns the number of its jobs.
-    pub(crate) async fn close(&self, id: WorkflowId, node: u16) -> Result<u64, ApiError> {
+    pub(crate) async fn close(&self, id: WorkflowId, node: u16) -> Result<Done, ApiError> {
         self.call(WorkflowCommand::Close(id, node)).await
     }
 
     /// Cancels a workflow. Its jobs are cancelled in the background.
-    pub(crate) async fn cancel(&self, id: WorkflowId) -> Result<Box<WorkflowView>, ApiError> {
+    pub(crate) async fn cancel(&self, id: WorkflowId) -> Result<WorkflowView, ApiError> {
         self.call(WorkflowCommand::Cancel(id)).await
     }
 
     /// Like [`cancel`](Workflows::cancel), without compensation.
-    pub(crate) async fn terminate(&self, id: WorkflowId) -> Result<Box<WorkflowView>, ApiError> {
+    pub(crate) async fn terminate(&self, id: WorkflowId) -> Result<WorkflowView, ApiError> {
         self.call(WorkflowCommand::Terminate(id)).await
     }
 
-    /// Stores a signal for a held node. For any other node, the response is the workflow.
+    /// Stores a signal for a held node. For any other node, the caller continues with the workflow.
     pub(crate) async fn signal(
         &self,
         id: WorkflowId,
         node: u16,
         name: String,
         value: Payload,
-    ) -> Result<Response, ApiError> {
-        self.inbox()
-            .send(WorkflowCommand::Signal { to: (id, node), name, value }, Vec::new(), self.wake())
-            .await
+    ) -> Result<ControlFlow<SignalSent, WorkflowView>, ApiError> {
+        match self.call::<Response>(WorkflowCommand::Signal { to: (id, node), name, value }).await? {
+            Response::SignalSent(sent) => Ok(ControlFlow::Break(sent)),
+            workflow => workflow.output().map(ControlFlow::Continue),
+        }
     }
 
     /// Reads the counts and the stalled workflows, as of the last round.
@@ -314,12 +312,12 @@ impl Workflows {
     }
 
     /// Deletes a workflow whose parent is going to start its children again.
-    pub(crate) async fn discard(&self, id: WorkflowId) -> Result<u64, ApiError> {
+    pub(crate) async fn discard(&self, id: WorkflowId) -> Result<Done, ApiError> {
         self.call(WorkflowCommand::Delete(id)).await
     }
 
     /// Deletes a finished workflow. Its results are deleted in the background.
-    pub(crate) async fn delete(&self, workflow: &Workflow) -> Result<u64, ApiError> {
+    pub(crate) async fn delete(&self, workflow: &Workflow) -> Result<Done, ApiError> {
         // A parent that does not find its children would start them again.
         if let Some(WorkflowParent { queue, job, .. }) = workflow.parent()
             && !self.has_ended(queue, *job).await?
@@ -335,7 +333,7 @@ impl Workflows {
 
     /// Reads a workflow after the coordinator has counted what has happened in the queues so far.
     pub(crate) async fn counted(&self, id: WorkflowId) -> Result<Workflow, ApiError> {
-        self.call::<u64>(WorkflowCommand::CountEnds).await?;
+        self.call::<Done>(WorkflowCommand::CountEnds).await?;
         self.find(&id.to_string()).await
     }
 
@@ -345,7 +343,7 @@ impl Workflows {
         let commits = || self.inbox().commits.load(Ordering::SeqCst);
         // In this order, a chore is seen either here or as the commit that has started it.
         let (before, had_chores) = (commits(), !lock(&self.inbox().chores).is_empty());
-        self.call::<u64>(WorkflowCommand::CountEnds).await?;
+        self.call::<Done>(WorkflowCommand::CountEnds).await?;
         Ok(!had_chores && commits() == before)
     }
 

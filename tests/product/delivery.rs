@@ -15,6 +15,7 @@ mod many;
 mod membership;
 mod messages;
 mod order;
+mod outdated_workers;
 mod peer;
 mod prefetch;
 mod redelivery;

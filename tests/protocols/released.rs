@@ -63,7 +63,17 @@ const MERGED: &[(&str, Operation)] = &[
     // Jobs and queues
 
     // Steps and workflows
-
+    ("batch.add.at", Operation::AddToBatch),
+    ("job.signal", Operation::SendSignal),
+    ("job.signal.append", Operation::SendSignal),
+    ("step.save", Operation::SaveValue),
+    ("step.save.forget", Operation::SaveValue),
+    ("step.wait", Operation::AwaitAny),
+    ("step.wait.check", Operation::AwaitAny),
+    ("step.wait.first", Operation::AwaitAny),
+    ("workflow.find", Operation::ListWorkflows),
+    ("workflow.signal", Operation::SendSignal),
+    ("workflow.start.options", Operation::StartWorkflow),
     // Messages, streams, schedules and alerts
 ];
 
@@ -87,9 +97,11 @@ const KEPT_REQUESTS: &[&str] = &[
     "step.save.forget",
     "step.save.options",
     "step.wait.any",
+    "step.wait.check",
     "time.get",
     "worker.blocked",
     "workflow.start",
+    "workflow.start.options",
 ];
 
 fn successor(name: &str) -> Operation {
@@ -123,9 +135,9 @@ fn recorded(kind: &str) -> Vec<(String, String)> {
 
 #[test]
 fn released_routes_are_unchanged() {
-    let lines = ["route", "openapi", "schema"].into_iter().flat_map(|kind| {
-        recorded(kind).into_iter().map(move |(name, rest)| format!("{kind} {name} {rest}"))
-    });
+    let lines = ["route", "openapi", "schema"]
+        .into_iter()
+        .flat_map(|kind| recorded(kind).into_iter().map(move |(name, rest)| format!("{kind} {name} {rest}")));
     let current = http_lines();
     let changed: Vec<_> = lines.filter(|line| !current.contains(line)).collect();
     assert!(changed.is_empty(), "these entries have changed or are missing: {changed:#?}");

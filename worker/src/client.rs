@@ -348,14 +348,11 @@ impl Client {
             Request::Enqueue(ops::Enqueue { jobs, .. }) => (jobs.len(), jobs.iter().map(wire_bytes).sum()),
             Request::PublishMany(many) => (many.jobs.len(), many.jobs.iter().map(wire_bytes).sum()),
             Request::Publish(message) => (1, wire_bytes(&message.job)),
-            Request::AddToBatch(ops::AddToBatch { addition })
-            | Request::AddToBatchAt(ops::AddToBatchAt { addition, .. }) => {
+            Request::AddToBatch(ops::AddToBatch { addition, .. }) => {
                 (addition.jobs.len(), addition.jobs.iter().map(|(_, job)| wire_bytes(job)).sum())
             }
             Request::SaveValue(save) => (1, CALL_BYTES + save.value.data.len()),
             Request::SendSignal(signal) => (1, CALL_BYTES + signal.value.data.len()),
-            Request::AppendSignal(ops::AppendSignal { value, .. })
-            | Request::SignalJob(ops::SignalJob { value, .. }) => (1, CALL_BYTES + value.data.len()),
             _ => (1, CALL_BYTES),
         };
         let hold = self.shared.pending_limit.hold(jobs, bytes, &self.shared.connection).await?;

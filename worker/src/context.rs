@@ -448,7 +448,7 @@ impl JobCtx {
     /// Gives the reason for the snooze or [throttle](JobCtx::throttle) that the handler is about to return.
     /// The job's history shows its first 512 bytes. It is dropped if the server is unreachable.
     pub async fn explain_delay(&self, reason: impl Display) {
-        let call = ExplainDelay::new(lease_of(&self.0.delivery), format!("{reason:#}"));
+        let call = ExplainDelay { lease: lease_of(&self.0.delivery), reason: format!("{reason:#}") };
         let client = self.own_client();
         if client.connection().is_up()
             && let Err(error) = client.call(call).await

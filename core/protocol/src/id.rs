@@ -135,7 +135,8 @@ impl From<JobId> for uuid::Uuid {
 }
 
 /// The id of a workflow, which the server generates like the id of a job.
-#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode, Deserialize)]
+#[serde(transparent)]
 pub struct WorkflowId(pub JobId);
 
 impl fmt::Display for WorkflowId {

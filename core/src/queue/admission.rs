@@ -18,7 +18,7 @@ use self::length::Length;
 use super::command::Command;
 use crate::job::{DEAD_LETTER, JobSpec, amqp};
 use crate::requests::{LengthLimits, StepState};
-use crate::step::{StepAction, StepCall};
+use crate::step::StepAction;
 use crate::store::Room;
 use crate::time::Timestamp;
 
@@ -105,14 +105,14 @@ impl Command {
             Command::Update { update, .. } => update.payload.as_ref().map(|_| Room::Ample),
             Command::AddDead { .. } => Some(Room::Low),
             // Without ample room the output is dropped, and only that fact is stored.
-            Command::Step { step, .. } if matches!(&step.call, Some(StepCall::Emit(call)) if !call.is_only_progress()) => {
+            Command::Step { step, .. } if matches!(&step.action, StepAction::Emit(call) if !call.is_only_progress()) => {
                 Some(Room::Exhausted)
             }
             Command::Step { step, .. } => {
                 step.action.value()?;
                 let is_needed = match step.action {
                     // The step has had its effect, so it is stored. Its job may have to wait afterwards.
-                    StepAction::Save(..) | StepAction::SaveAndForget(..) => true,
+                    StepAction::Save(..) => true,
                     // The signal of a child workflow repeats stored results, and lets its parent finish.
                     StepAction::Signal { even_if_dead: true, .. } => true,
                     // A job that is suspended frees its steps only after it has got its signal.
@@ -130,7 +130,7 @@ impl Command {
     /// Returns the approximate stored size of a small signal, or `None` for any other command.
     pub(super) fn small_signal_bytes(&self) -> Option<usize> {
         let Command::Step { step, .. } = self else { return None };
-        let (StepAction::Signal { value, .. } | StepAction::Append { value, .. }) = &step.action else {
+        let (StepAction::Signal { value, .. } | StepAction::Append(value)) = &step.action else {
             return None;
         };
         (value.data.len() <= SMALL_SIGNAL_BYTES_MAX).then_some(value.data.len() + step.name.len() + 64)

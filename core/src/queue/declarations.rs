@@ -78,7 +78,7 @@ impl Declarations {
             plan.store(queue, fx)?;
         }
         let may_work = declarations.iter().all(|it| it.outcome != DeclarationOutcome::Missing);
-        fx.reply(reply, Reply::of_call(&QueueDeclared { may_work, declarations }));
+        fx.reply(reply, Reply::Declared(Box::new(QueueDeclared { may_work, declarations })));
         Ok(())
     }
 }

@@ -4,7 +4,8 @@ use std::sync::Arc;
 
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobState};
-use crate::requests::{ApiError, Enqueued, ErrorCode, JobView, StepView};
+use crate::requests::ops::{EndedWaits, QueueDeclared, StepSaved};
+use crate::requests::{ApiError, Enqueued, ErrorCode, JobView};
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, GroupNo};
 use crate::time::Timestamp;
@@ -203,8 +204,12 @@ pub enum Reply {
     Done(u64),
     /// The command was refused, and nothing has changed.
     Refused(Refusal),
-    /// The state of a wait.
-    Step(Box<StepView>),
+    /// A step was saved.
+    Saved(StepSaved),
+    /// The waits that have ended.
+    Waits(Box<EndedWaits>),
+    /// The outcomes of declarations.
+    Declared(Box<QueueDeclared>),
 }
 
 /// The reason why a queue refused a command. A refused command changes nothing.

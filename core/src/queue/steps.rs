@@ -21,17 +21,16 @@ use super::machine::{EffectsBuilder, Queue};
 use super::running::leases::Lease;
 use crate::id::{JobId, RequestId};
 use crate::job::{EARLY_SIGNALS, Job, JobState, LATE_CALLS, OnCancel, Payload, STEP_ORDER, Stepping};
-use crate::requests::ops::{CheckedWaits, OpenWait, StepSaved};
+use crate::requests::ops::StepSaved;
 use crate::requests::{Forgotten, StepKind, StepState};
-use crate::step::{
-    NOT_RUNNING, SAVED_AFTER_CANCELLATION, SAVED_AFTER_EXPIRY, StepAction, StepCall, StepCommand,
-    StepOptions, StepRecord, StoredSteps, names,
-};
+use crate::step::{NOT_RUNNING, StepAction, StepCommand, StepOptions, StepRecord, StoredSteps, names};
 use crate::time::{Now, Timestamp};
 use crate::wire::{Token, Verdict};
 
 /// How long a parent waits before it tries again to add children for which there was no room.
 const PARENT_DELAY_MS: u64 = 5_000;
+/// How long a job waits after an outdated worker has had it, so that this worker does not run it in a loop.
+const WITHDRAWN_DELAY_MS: u64 = 10_000;
 
 impl Queue {
     pub(super) fn step(
@@ -40,74 +39,26 @@ impl Queue {
         reply: RequestId,
         id: JobId,
         known: Known,
-        mut step: StepCommand,
+        step: StepCommand,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
-        let answer = match step.call.take() {
-            Some(call) => self.step_call(now, id, known, call, step, fx)?,
-            None => self.step_action(now, id, known, step, fx)?,
-        };
-        fx.reply(reply, answer);
-        Ok(())
-    }
-
-    fn step_call(
-        &mut self,
-        now: Now,
-        id: JobId,
-        known: Known,
-        call: StepCall,
-        step: StepCommand,
-        fx: &mut EffectsBuilder,
-    ) -> Result<Reply, Refusal> {
-        Ok(match call {
-            StepCall::Emit(call) => {
-                let records = self.records_of(self.leased(id, call.lease.token)?, step.stored);
-                self.emit(&records, call, step.has_room, fx);
+        let StepCommand { name, action, stored, options, has_room } = step;
+        let answer = match action {
+            StepAction::Save(token, value) => {
+                let records = self.begin_step(id, token, stored, options.not_before, fx)?;
+                self.save(now, &records, &name, value, &options, fx)
+            }
+            StepAction::Wait(token, waits) => {
+                let records = self.begin_step(id, token, stored, options.not_before, fx)?;
+                self.wait(now, &records, &waits, &options, fx)
+            }
+            StepAction::Emit(call) => {
+                let records = self.records_of(self.leased(id, call.lease.token)?, stored);
+                self.emit(&records, call, has_room, fx);
                 Reply::Done(1)
             }
-            StepCall::Waits { token, waits, may_suspend } => {
-                let records = self.begin_step(id, token, step.stored, step.not_before, fx)?;
-                let ended = match may_suspend {
-                    true => self.wait_for_any(now, &records, &waits, &step.options, fx),
-                    false => {
-                        self.mark_running(&id, fx);
-                        Ok(self.check_waits(now.wall, &records, &waits, fx).0)
-                    }
-                };
-                let cancelled = self.is_cancel_requested(&id);
-                ended.map_or_else(|stop| stop, |ended| Reply::of_call(&CheckedWaits { ended, cancelled }))
-            }
-            StepCall::Late => Reply::Done(self.wake_for_late_call(now, id, known, &step.name, fx)?.into()),
-        })
-    }
-
-    fn step_action(
-        &mut self,
-        now: Now,
-        id: JobId,
-        known: Known,
-        step: StepCommand,
-        fx: &mut EffectsBuilder,
-    ) -> Result<Reply, Refusal> {
-        let StepCommand { name, action, stored, options, not_before, .. } = step;
-        Ok(match action {
-            StepAction::Save(token, value) => {
-                let records = self.begin_step(id, token, stored, not_before, fx)?;
-                self.save(now, &records, &name, value, None, &options, fx)
-            }
-            StepAction::SaveAndForget(token, value, forgotten) => {
-                let records = self.begin_step(id, token, stored, not_before, fx)?;
-                self.save(now, &records, &name, value, Some(&forgotten), &options, fx)
-            }
-            StepAction::Wait { token, timeout_ms } => {
-                let records = self.begin_step(id, token, stored, not_before, fx)?;
-                self.wait(now, &records, OpenWait::new(name, Vec::new(), timeout_ms), fx)
-            }
-            StepAction::WaitForFirst { token, timeout_ms, signals } => {
-                let records = self.begin_step(id, token, stored, not_before, fx)?;
-                self.wait(now, &records, OpenWait::new(name, signals, timeout_ms), fx)
-            }
+            StepAction::LateCall => Reply::Done(self.wake_for_late_call(now, id, known, &name, fx)?.into()),
+            StepAction::Withdraw(token, reason) => self.withdraw(now, id, token, reason, fx)?,
             StepAction::AwaitRoom { .. } if self.lease_no(&id).is_none() => Reply::Done(NOT_RUNNING),
             StepAction::AwaitRoom { bytes } => {
                 self.delay_without_room(now, id, bytes, fx).unwrap_or(Reply::Done(1))
@@ -122,10 +73,10 @@ impl Queue {
                 let target = SignalTarget { known, records: &records, name: &name };
                 Reply::Done(self.single_signal(now, target, value, &options, fx)?.into())
             }
-            StepAction::Append { value, key } => {
+            StepAction::Append(value) => {
                 let records = self.records_for_signal(&id, &known, stored)?;
                 let target = SignalTarget { known, records: &records, name: &name };
-                Reply::Done(self.append_signal(now, target, value, key, fx)?)
+                Reply::Done(self.append_signal(now, target, value, options.key, fx)?)
             }
             StepAction::Replace(value) => {
                 let records = self.records_for_signal(&id, &known, stored)?;
@@ -135,7 +86,26 @@ impl Queue {
                 let records = self.records_for_signal(&id, &known, stored)?;
                 self.reset_step(now, known, &records, &name, kind, fx)?
             }
-        })
+        };
+        fx.reply(reply, answer);
+        Ok(())
+    }
+
+    /// Ends a run without using an attempt. A job that must not run twice becomes dead instead.
+    fn withdraw(
+        &mut self,
+        now: Now,
+        id: JobId,
+        token: Token,
+        reason: String,
+        fx: &mut EffectsBuilder,
+    ) -> Result<Reply, Refusal> {
+        if self.leased(id, token)?.runs_at_most_once() {
+            return Ok(self.interrupt(now, id, Verdict::Dead { error: reason }, fx));
+        }
+        self.forget_wait(&id, fx);
+        self.explain_delay(&id, token, reason);
+        Ok(self.interrupt(now, id, Verdict::Snooze { ms: WITHDRAWN_DELAY_MS }, fx))
     }
 
     fn attach(
@@ -187,16 +157,12 @@ impl Queue {
         Ok(records)
     }
 
-    /// Saves the value of a step. `forgotten` has the steps and waits to delete, if the step ends a turn of a
-    /// loop.
-    #[expect(clippy::too_many_arguments, reason = "they are the parts of one request")]
     fn save(
         &mut self,
         now: Now,
         records: &Records,
         name: &str,
         value: Payload,
-        forgotten: Option<&Forgotten>,
         options: &StepOptions,
         fx: &mut EffectsBuilder,
     ) -> Reply {
@@ -207,7 +173,7 @@ impl Queue {
         self.mark_running(&id, fx);
         // A resent request must not delete a signal that has arrived since.
         let unchanged_since = old.as_ref().filter(|old| old.value.as_ref() == Some(&value)).map(|old| old.at);
-        let forgotten = forgotten.filter(|_| unchanged_since.is_none());
+        let forgotten = options.forget.as_ref().filter(|_| unchanged_since.is_none());
         // A new step or a new turn of a loop is progress. A new value for a saved step is not, because the
         // value may merely count the attempts.
         if old.is_none() || forgotten.is_some() {
@@ -235,15 +201,11 @@ impl Queue {
         self.change_output(records, fx, |head, run| head.save(run, name, &value));
         self.put_step(records, name, StepRecord::new(StepState::Saved, Some(value), at), fx);
         // The worker ends the run, because only it knows whether other steps are still running.
-        let count = match self.lease_of(&id) {
-            Some(lease) if lease.must_compensate() => SAVED_AFTER_CANCELLATION,
-            Some(lease) if lease.job.is_expired(now.wall) && lease.job.keeps_expiry() => SAVED_AFTER_EXPIRY,
-            _ => 1,
-        };
-        self.release_without_room(now, id, fx).unwrap_or_else(|| match records.not_before {
-            Some(_) => Reply::of_call(&StepSaved { at: Some(at), ..StepSaved::of_count(count) }),
-            None => Reply::Done(count),
-        })
+        let cancelled = self.is_cancel_requested(&id);
+        let has_expired = |lease: &Lease| lease.job.is_expired(now.wall) && lease.job.keeps_expiry();
+        let expired = !cancelled && self.lease_of(&id).is_some_and(has_expired);
+        let saved = StepSaved { count: 1, cancelled, expired, at: records.not_before.map(|_| at) };
+        self.release_without_room(now, id, fx).unwrap_or(Reply::Saved(saved))
     }
 
     /// Removes the names of late calls from a job. The next turn of a loop uses the same names, and would

@@ -369,7 +369,7 @@ mod tests {
     use crate::requests::{NodeSpec, NodeWork, WorkflowSpec};
     use crate::store::Batch;
     use crate::store::memory::MemoryStore;
-    use crate::workflow::{RoundInput, WorkflowCommand, plan_round};
+    use crate::workflow::{RoundInput, WorkflowCommand, WorkflowStart, plan_round};
 
     #[test]
     fn cancellation_whose_chore_was_lost_is_found_before_its_timer_is_due() {
@@ -383,8 +383,9 @@ mod tests {
         let job = JobSpec::new("mail", Payload::json("1"));
         let work = NodeWork::Job { queue: QueueName::default(), job, has_payload: true };
         let nodes = vec![NodeSpec { name: "a".to_owned(), work, after: Vec::new() }];
-        let spec = Box::new(WorkflowSpec { nodes, ..WorkflowSpec::default() });
-        let (jobs, _) = run(WorkflowCommand::Start { spec, parent_enqueued_at: now, alongside: Vec::new() });
+        let spec = WorkflowSpec { nodes, ..WorkflowSpec::default() };
+        let (jobs, _) =
+            run(WorkflowCommand::Start(Box::new(WorkflowStart { spec, ..WorkflowStart::default() })));
         assert_eq!(interrupted_cancellations(&store, now, 10).unwrap(), []);
         let (_, chores) = run(WorkflowCommand::Cancel(jobs[0].membership.workflow));
         assert_eq!(chores.len(), 1);

@@ -16,7 +16,7 @@ use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
     ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request, StreamView,
-    WorkflowCounts, WorkflowState,
+    WorkflowCounts, WorkflowState, ops,
 };
 use windlass_core::time::Timestamp;
 
@@ -97,7 +97,7 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     outbox_series(&mut text, &super::outboxes::visible(dashboard).await?);
     let figures = dashboard.inner.backend.figures();
     if sees_all {
-        workflow_series(&mut text, dashboard.ask(Request::CountWorkflows).await?);
+        workflow_series(&mut text, dashboard.call(ops::CountWorkflows).await?);
         let help =
             "Requests refused since the start, by reason: invalid token, missing right, or foreign site.";
         let mut series = family(&mut text, "windlass_refused_total", "counter", help);

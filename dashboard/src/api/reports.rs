@@ -156,7 +156,7 @@ impl SnoozeOutcome {
         if let Some(reason) = self.reason {
             // The outcome must be recorded even without its reason, and the report gets any lasting error
             // too.
-            let _ = dashboard.call(ExplainDelay::new(held.lease.clone(), reason)).await;
+            let _ = dashboard.call(ExplainDelay { lease: held.lease.clone(), reason }).await;
         }
         let Millis(ms) = self.delay_ms;
         if self.throttle { Verdict::Throttle { ms } } else { Verdict::Snooze { ms } }

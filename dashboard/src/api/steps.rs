@@ -11,14 +11,15 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
+use windlass_core::access::Operation;
 use windlass_core::id::QueueName;
 use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::json::millis;
 use windlass_core::requests::ops::{
-    AwaitAny, CheckWaits, OpenWait, Recipient, ReportLateCall, SaveValue, SendSignal, StepSaved,
+    AwaitAny, EndedWaits, OpenWait, Recipient, ReportLateCall, SaveValue, SendSignal, SignalMode,
 };
-use windlass_core::requests::{Forgotten, HeldLease, Request, StepKind, body, ops};
+use windlass_core::requests::{Forgotten, HeldLease, StepKind, body, ops};
 use windlass_core::time::Timestamp;
 
 use super::http_workers::LeaseBody;
@@ -118,9 +119,8 @@ struct SignalQuery {
 
 pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let ListQuery { queue, cursor, limit } = query(&req)?;
-    let request =
-        Request::from(ops::ListSteps { id: path(&req, "id")?, queue, cursor, limit: page_limit(limit)? });
-    forward(&dashboard, request).await
+    forward(&dashboard, ops::ListSteps { id: path(&req, "id")?, queue, cursor, limit: page_limit(limit)? })
+        .await
 }
 
 pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -128,45 +128,44 @@ pub(crate) async fn save(dashboard: Dashboard, req: HttpRequest, payload: web::P
     let SaveBody { lease, value, forget, abandon, close, keep_attempts, not_before_ms } =
         body::object(&body.bytes)?;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?.lease;
-    let mut save = SaveValue::new(lease, path(&req, "name")?, payload_of(value));
-    (save.forget, save.abandon, save.close, save.keep_attempts) = (forget, abandon, close, keep_attempts);
-    save.not_before_ms = not_before_ms;
-    if save.has_options() {
-        return forward(&dashboard, save).await;
-    }
-    Ok(json(StatusCode::OK, &StepSaved::of_count(dashboard.ask(save.without_options()).await?)))
+    let (name, value) = (path(&req, "name")?, payload_of(value));
+    forward(
+        &dashboard,
+        SaveValue { lease, name, value, forget, abandon, close, keep_attempts, not_before_ms },
+    )
+    .await
 }
 
 pub(crate) async fn wait(request: JsonRequest<WaitBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, req, body: WaitBody { lease, timeout_ms, signals } } = request;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?.lease;
-    let name = path(&req, "name")?;
-    let request = match signals {
-        Some(signals) => Request::from(ops::AwaitFirst { lease, name, signals, timeout_ms }),
-        None => Request::from(ops::AwaitSignal { lease, name, timeout_ms }),
-    };
-    forward(&dashboard, request).await
+    if signals.as_ref().is_some_and(Vec::is_empty) {
+        return Err(Problem::invalid(format!("a wait takes 1 to {} signals", limits::AWAITED_SIGNALS_MAX)));
+    }
+    let wait = OpenWait::new(path(&req, "name")?, signals.unwrap_or_default(), timeout_ms);
+    let mut waits = await_any(&dashboard, AwaitAny::new(lease, vec![wait])).await?;
+    Ok(json(StatusCode::OK, &waits.ended.pop().or(waits.suspended)))
 }
 
 pub(crate) async fn wait_for_any(request: JsonRequest<WaitsBody, VALUE_BODY_BYTES_MAX>) -> HttpResult {
     let WaitsBody { lease, waits, keep_attempts, suspend, not_before_ms } = request.body;
     let lease = HeldLease::from_text(path(&request.req, "id")?, &lease)?.lease;
-    if suspend == Some(false) {
-        return forward(&request.dashboard, CheckWaits::new(lease, waits, not_before_ms)).await;
-    }
-    let mut call = AwaitAny::new(lease, waits);
-    (call.keep_attempts, call.not_before_ms) = (keep_attempts, not_before_ms);
-    forward(&request.dashboard, call).await
+    let call = AwaitAny { lease, waits, keep_running: suspend == Some(false), keep_attempts, not_before_ms };
+    Ok(json(StatusCode::OK, &EndedWaits { suspended: None, ..await_any(&request.dashboard, call).await? }))
+}
+
+async fn await_any(dashboard: &Dashboard, call: AwaitAny) -> Result<EndedWaits, Problem> {
+    dashboard.call(call).await.map_err(|error| Problem::of(error, Operation::AwaitAny))
 }
 
 pub(crate) async fn wake(request: JsonRequest<LateCallBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
     let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
-    forward(&request.dashboard, ReportLateCall::new(lease, request.body.name)).await
+    forward(&request.dashboard, ReportLateCall { lease, name: request.body.name }).await
 }
 
 pub(crate) async fn wake_on_cancel(request: JsonRequest<LeaseBody, SMALL_BODY_BYTES_MAX>) -> HttpResult {
     let lease = HeldLease::from_text(path(&request.req, "id")?, &request.body.lease)?.lease;
-    forward(&request.dashboard, Request::from(ops::WakeOnCancel { lease })).await
+    forward(&request.dashboard, ops::WakeOnCancel { lease }).await
 }
 
 pub(crate) async fn reset_step(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -179,15 +178,12 @@ pub(crate) async fn reset_signal(dashboard: Dashboard, req: HttpRequest) -> Http
 
 async fn reset(dashboard: &Dashboard, req: &HttpRequest, kind: StepKind) -> HttpResult {
     let (id, queue, name) = (path(req, "id")?, queue_of(req)?, path(req, "name")?);
-    forward(dashboard, Request::from(ops::ResetStep { id, queue, name, kind })).await
+    forward(dashboard, ops::ResetStep { id, queue, name, kind }).await
 }
 
 pub(crate) async fn append(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    let body = read_body(&req, payload, VALUE_BODY_BYTES_MAX).await?;
-    let (id, queue, name) = (path(&req, "id")?, queue_of(&req)?, path(&req, "name")?);
-    let (value, key) =
-        (signal_value(&body.bytes)?, IdempotencyKey::of(&req)?.map(|key| key.as_str().to_owned()));
-    forward(&dashboard, Request::from(ops::AppendSignal { id, queue, name, value, key })).await
+    let signal = read_signal(&req, payload, job_of(&req)?).await?;
+    forward(&dashboard, SendSignal { mode: SignalMode::Append, ..signal }).await
 }
 
 pub(crate) async fn signal_node(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -195,7 +191,7 @@ pub(crate) async fn signal_node(dashboard: Dashboard, req: HttpRequest, payload:
 }
 
 pub(crate) async fn signal(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
-    send_signal(&dashboard, &req, payload, Recipient::Job(path(&req, "id")?, queue_of(&req)?)).await
+    send_signal(&dashboard, &req, payload, job_of(&req)?).await
 }
 
 async fn send_signal(
@@ -204,23 +200,19 @@ async fn send_signal(
     payload: web::Payload,
     to: Recipient,
 ) -> HttpResult {
+    let (signal, SignalQuery { replace, turn }) = (read_signal(req, payload, to).await?, query(req)?);
+    let mode = if replace { SignalMode::Replace } else { SignalMode::Single };
+    forward(dashboard, SendSignal { mode, turn, ..signal }).await
+}
+
+fn job_of(req: &HttpRequest) -> Result<Recipient, Problem> {
+    Ok(Recipient::Job(path(req, "id")?, queue_of(req)?))
+}
+
+async fn read_signal(req: &HttpRequest, payload: web::Payload, to: Recipient) -> Result<SendSignal, Problem> {
     let body = read_body(req, payload, VALUE_BODY_BYTES_MAX).await?;
-    let (name, value, SignalQuery { replace, turn }) =
-        (path(req, "name")?, signal_value(&body.bytes)?, query(req)?);
-    let key = IdempotencyKey::of(req)?.map(|key| key.as_str().to_owned());
-    let request = match to {
-        _ if replace && turn.is_some() => return Err(Problem::invalid("give replace or turn, not both")),
-        Recipient::Job(id, queue) if replace => {
-            Request::from(ops::SignalJob { id, queue, name, value, replace })
-        }
-        _ if key.is_none() && turn.is_none() => SendSignal::new(to, name, value, None).without_options(),
-        _ => {
-            let mut signal = SendSignal::new(to, name, value, key);
-            signal.turn = turn;
-            signal.into()
-        }
-    };
-    forward(dashboard, request).await
+    let signal = SendSignal::new(to, path(req, "name")?, signal_value(&body.bytes)?);
+    Ok(SendSignal { key: IdempotencyKey::of(req)?.map(|key| key.as_str().to_owned()), ..signal })
 }
 
 /// Parses the value of a signal. An empty text means null.

@@ -7,9 +7,7 @@
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
-use windlass_core::requests::{
-    BatchAddition, NodeRef, NodeWork, Request, WorkflowQuery, WorkflowStarted, WorkflowState, body, ops,
-};
+use windlass_core::requests::{BatchAddition, NodeRef, NodeWork, WorkflowQuery, body, ops};
 
 use super::jobs::{IdempotencyKey, derived_id, wait_timeout};
 use super::{BATCH_BODY_BYTES_MAX, forward, json, page_limit, path, query, read_body};
@@ -20,15 +18,6 @@ use crate::{Dashboard, trace_context};
 #[serde(deny_unknown_fields)]
 struct Wait {
     timeout_ms: Option<u64>,
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct ListQuery {
-    name: Option<String>,
-    state: Option<WorkflowState>,
-    cursor: Option<String>,
-    limit: Option<u32>,
 }
 
 #[derive(Deserialize)]
@@ -60,8 +49,9 @@ pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::
     }
     // The parent is changed before the start, and checked again after it.
     let has_parent = spec.parent.is_some();
-    let started = dashboard.ask(Request::start_workflow(spec, options)).await;
-    let started: WorkflowStarted = started.map_err(|error| Problem::from(error).after_part(has_parent))?;
+    let started =
+        dashboard.call(ops::StartWorkflow { spec: Box::new(spec), options: Box::new(options) }).await;
+    let started = started.map_err(|error| Problem::from(error).after_part(has_parent))?;
     let mut response = json(if started.duplicate { StatusCode::OK } else { StatusCode::CREATED }, &started);
     if let Ok(location) = header::HeaderValue::from_str(&format!("/api/v1/workflows/{}", started.id)) {
         response.headers_mut().insert(header::LOCATION, location);
@@ -70,37 +60,24 @@ pub(crate) async fn start(dashboard: Dashboard, req: HttpRequest, payload: web::
 }
 
 pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let ListQuery { name, state, cursor, limit } = query(&req)?;
-    forward(&dashboard, listing(name, WorkflowQuery { state, cursor, limit: page_limit(limit)? })).await
-}
-
-/// Returns the request for a page of all workflows, or of those whose names begin with `name`.
-pub(crate) fn listing(name: Option<String>, query: WorkflowQuery) -> Request {
-    match name.filter(|name| !name.is_empty()) {
-        Some(name) => Request::from(ops::FindWorkflows { name, query }),
-        None => Request::from(ops::ListWorkflows { query }),
-    }
+    let WorkflowQuery { name, state, cursor, limit } = query(&req)?;
+    let name = name.filter(|name| !name.is_empty());
+    forward(&dashboard, WorkflowQuery { name, state, cursor, limit: page_limit(limit)? }).await
 }
 
 pub(crate) async fn wait(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let timeout_ms = wait_timeout(query::<Wait>(&req)?.timeout_ms)?;
-    forward(&dashboard, Request::from(ops::WaitWorkflow { workflow: path(&req, "workflow")?, timeout_ms }))
-        .await
+    forward(&dashboard, ops::WaitWorkflow { workflow: path(&req, "workflow")?, timeout_ms }).await
 }
 
 pub(crate) async fn size(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let bytes =
-        dashboard.ask(Request::from(ops::MeasureWorkflow { workflow: path(&req, "workflow")? })).await?;
+    let bytes = dashboard.call(ops::MeasureWorkflow { workflow: path(&req, "workflow")? }).await?.count;
     Ok(json(StatusCode::OK, &WorkflowSize { bytes }))
 }
 
 pub(crate) async fn results(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let ResultsQuery { cursor, limit } = query(&req)?;
-    forward(
-        &dashboard,
-        Request::from(ops::ListResults { node: node_of(&req)?, cursor, limit: page_limit(limit)? }),
-    )
-    .await
+    forward(&dashboard, ops::ListResults { node: node_of(&req)?, cursor, limit: page_limit(limit)? }).await
 }
 
 pub(crate) async fn add(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -112,18 +89,13 @@ pub(crate) async fn add(dashboard: Dashboard, req: HttpRequest, payload: web::Pa
     }
     let key = IdempotencyKey::of(&req)?.map(|key| key.as_str().to_owned());
     let addition = Box::new(BatchAddition { to: node_of(&req)?, jobs, key });
-    let request = match req.match_info().get("offset") {
-        Some(offset) => Request::from(ops::AddToBatchAt {
-            addition,
-            offset: offset.parse().map_err(|_| Problem::invalid("the offset must be a whole number"))?,
-        }),
-        None => Request::from(ops::AddToBatch { addition }),
-    };
-    forward(&dashboard, request).await
+    let offset = req.match_info().get("offset").map(str::parse).transpose();
+    let offset = offset.map_err(|_| Problem::invalid("the offset must be a whole number"))?;
+    forward(&dashboard, ops::AddToBatch { addition, offset }).await
 }
 
 pub(crate) async fn close(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::from(ops::CloseBatch { node: node_of(&req)? })).await
+    forward(&dashboard, ops::CloseBatch { node: node_of(&req)? }).await
 }
 
 pub(super) fn node_of(req: &HttpRequest) -> Result<NodeRef, Problem> {

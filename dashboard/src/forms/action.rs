@@ -137,17 +137,13 @@ fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
     let workflow = fields.get("workflow").to_owned();
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
     match fields.get("do") {
-        "workflow:retry" => one(Request::from(ops::RetryWorkflow { workflow }), "job_retried", None),
-        "workflow:cancel" => one(
-            Request::from(ops::CancelWorkflow { workflow }),
-            "workflow_cancelled",
-            Some("workflow_cancel"),
-        ),
-        "workflow:terminate" => one(
-            Request::from(ops::TerminateWorkflow { workflow }),
-            "workflow_cancelled",
-            Some("workflow_terminate"),
-        ),
+        "workflow:retry" => one(ops::RetryWorkflow { workflow }.into(), "job_retried", None),
+        "workflow:cancel" => {
+            one(ops::CancelWorkflow { workflow }.into(), "workflow_cancelled", Some("workflow_cancel"))
+        }
+        "workflow:terminate" => {
+            one(ops::TerminateWorkflow { workflow }.into(), "workflow_cancelled", Some("workflow_terminate"))
+        }
         "job:terminate" => {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
             one(Request::from(ops::TerminateJob { id, queue }), "job_cancelled", Some("job_terminate"))
@@ -156,24 +152,23 @@ fn read_workflow_action(fields: &Fields) -> Result<Action, Problem> {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
             let kind = if action == "step:reset" { StepKind::Step } else { StepKind::Wait };
             one(
-                Request::from(ops::ResetStep { id, queue, name: fields.get("name").to_owned(), kind }),
+                ops::ResetStep { id, queue, name: fields.get("name").to_owned(), kind }.into(),
                 "step_reset",
                 Some("step_reset"),
             )
         }
         "workflow:delete" => {
-            one(Request::from(ops::DeleteWorkflow { workflow }), "workflow_deleted", Some("workflow_delete"))
+            one(ops::DeleteWorkflow { workflow }.into(), "workflow_deleted", Some("workflow_delete"))
         }
         "signal:send" => {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
             let (name, value) =
                 (fields.get("name").to_owned(), json_payload(fields.given("value").unwrap_or("null"))?);
-            let replace = fields.get("replace") == "yes";
-            one(
-                Request::from(ops::SignalJob { id, queue, name, value, replace }),
-                "signal_sent",
-                Some("signal_send"),
-            )
+            let mut signal = ops::SendSignal::new(ops::Recipient::Job(id, queue), name, value);
+            if fields.get("replace") == "yes" {
+                signal.mode = ops::SignalMode::Replace;
+            }
+            one(signal.into(), "signal_sent", Some("signal_send"))
         }
         _ => read_cluster_action(fields),
     }

@@ -71,7 +71,10 @@ async fn effect_of_signal(
     lang: Lang,
     requests: &[Request],
 ) -> Result<String, ApiError> {
-    let [Request::SignalJob(ops::SignalJob { id, queue, name, replace: false, .. })] = requests else {
+    let [Request::SendSignal(signal)] = requests else { return Ok(String::new()) };
+    let ops::SendSignal { to: ops::Recipient::Job(id, queue), name, mode: ops::SignalMode::Single, .. } =
+        &**signal
+    else {
         return Ok(String::new());
     };
     let (job, now): (Box<JobView>, _) =

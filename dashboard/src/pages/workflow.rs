@@ -7,7 +7,7 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::Payload;
 use windlass_core::requests::{
-    EdgeKind, ErrorCode, NodeRef, NodeResults, Request, WorkflowNodeState, WorkflowState, WorkflowView, ops,
+    EdgeKind, ErrorCode, NodeRef, NodeResults, WorkflowNodeState, WorkflowState, WorkflowView, ops,
 };
 
 use self::node::NodeRow;
@@ -46,7 +46,7 @@ struct Tab {
 #[template(path = "workflow.html", blocks = ["head", "graph", "nodes", "results", "facts"])]
 pub(crate) struct WorkflowDetailPage {
     shell: PageLayout,
-    view: Box<WorkflowView>,
+    view: WorkflowView,
     /// Whether a job is dead and can still be retried.
     has_dead_jobs: bool,
     /// The state of the nodes that the table lists.
@@ -180,8 +180,8 @@ async fn results(
     cursor: Option<String>,
 ) -> Result<Results, Problem> {
     let node = NodeRef { workflow: view.id.to_string(), node: position.to_string() };
-    let request = Request::from(ops::ListResults { node, cursor, limit: Some(RESULTS_SHOWN) });
-    let (page, refusal) = match dashboard.ask::<NodeResults>(request).await {
+    let request = ops::ListResults { node, cursor, limit: Some(RESULTS_SHOWN) };
+    let (page, refusal) = match dashboard.call(request).await {
         Err(error) if error.code == ErrorCode::Conflict => (NodeResults::default(), Some(error.message)),
         page => (page?, None),
     };
@@ -200,8 +200,7 @@ pub(crate) async fn load(
     };
     let filter = shell.parameter("state").map(|name| WorkflowNodeState::named(&name).ok_or_else(unknown));
     let filter = filter.transpose()?;
-    let mut view: Box<WorkflowView> =
-        dashboard.ask(Request::from(ops::GetWorkflow { workflow: name.to_owned() })).await?;
+    let mut view = dashboard.call(ops::GetWorkflow { workflow: name.to_owned() }).await?;
     let has_dead_jobs = view.nodes.iter().any(|node| {
         node.batch.map_or(node.state == WorkflowNodeState::Dead && node.job.is_some(), |all| all.dead > 0)
     });

@@ -4,12 +4,10 @@ use actix_web::HttpRequest;
 use askama::Template;
 use futures_util::future::join_all;
 use windlass_core::requests::{
-    Request, WorkflowCounts, WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowState, WorkflowSummary,
-    WorkflowView, ops,
+    WorkflowCounts, WorkflowNodeState, WorkflowQuery, WorkflowState, WorkflowSummary, ops,
 };
 
 use super::workflow::node;
-use crate::api::workflows::listing;
 use crate::format::encode;
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
@@ -108,8 +106,8 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Wor
         if missing == 0 {
             break;
         }
-        let query = WorkflowQuery { state, cursor: next, limit: Some(missing) };
-        let page: WorkflowPage = dashboard.ask(listing(Some(name.clone()), query)).await?;
+        let name = Some(name.clone()).filter(|name| !name.is_empty());
+        let page = dashboard.call(WorkflowQuery { name, state, cursor: next, limit: Some(missing) }).await?;
         workflows.extend(page.workflows);
         next = page.next;
         if next.is_none() {
@@ -118,7 +116,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Wor
     }
     let sees_all = dashboard.caller.as_ref().is_some_and(|caller| !caller.grant.is_limited());
     let counts = match sees_all && name.is_empty() {
-        true => Some(dashboard.ask(Request::CountWorkflows).await?),
+        true => Some(dashboard.call(ops::CountWorkflows).await?),
         false => None,
     };
     let running =
@@ -134,9 +132,9 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Wor
 
 /// Adds what the first running node waits for, which only the queues know.
 async fn explain(dashboard: &Dashboard, workflow: &mut WorkflowSummary) {
-    let request = Request::from(ops::GetWorkflow { workflow: workflow.id.to_string() });
+    let request = ops::GetWorkflow { workflow: workflow.id.to_string() };
     // The workflow may have been deleted since it was listed.
-    let Ok(view) = dashboard.ask::<Box<WorkflowView>>(request).await else { return };
+    let Ok(view) = dashboard.call(request).await else { return };
     if let Some(node) = view.nodes.iter().find(|node| node.state == WorkflowNodeState::Running) {
         workflow.reason = format!("{}: {}", node.name, node.reason);
     }

@@ -26,13 +26,11 @@ pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Res
         Request::CountWorkflows => {
             Response::WorkflowCounts(WorkflowCounts { dead: 1, ..WorkflowCounts::default() })
         }
-        Request::StartWorkflow(ops::StartWorkflow { spec })
-        | Request::StartWorkflowWith(ops::StartWorkflowWith { spec, options: _ }) => {
+        Request::StartWorkflow(ops::StartWorkflow { spec, .. }) => {
             let name = spec.name.clone().unwrap_or_else(|| ID.to_string());
             Response::WorkflowStarted(WorkflowStarted { id: ID, name, duplicate })
         }
-        Request::ListWorkflows(ops::ListWorkflows { query })
-        | Request::FindWorkflows(ops::FindWorkflows { query, .. }) => {
+        Request::ListWorkflows(query) => {
             let matches = query.state.is_none_or(|state| state == WorkflowState::Dead);
             Response::Workflows(WorkflowPage {
                 workflows: matches.then(summary).into_iter().collect(),
@@ -51,24 +49,19 @@ pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Res
             results: vec![Some(value()), None],
             next: Some("2&".to_owned()),
         }),
-        Request::AddToBatch(ops::AddToBatch { addition })
-        | Request::AddToBatchAt(ops::AddToBatchAt { addition, .. }) => {
+        Request::AddToBatch(ops::AddToBatch { addition, .. }) => {
             Response::BatchAdded(BatchAdded { total: addition.jobs.len() as u64, duplicate })
         }
         Request::ListSteps(_) => Response::Steps(StepPage {
             steps: StepState::ALL.map(step).to_vec(),
             next: Some("a&b".to_owned()),
         }),
-        Request::SaveStep(_)
-        | Request::SaveAndForget(_)
-        | Request::WakeOnCancel(_)
-        | Request::ResetStep(_) => Response::Done(ops::Done { count: 1 }),
-        Request::AwaitSignal(_) | Request::AwaitFirst(_) => {
-            Response::Step(Box::new(step(StepState::Suspended)))
+        Request::SaveValue(_) => ops::StepSaved::PLAIN.into(),
+        Request::WakeOnCancel(_) | Request::ResetStep(_) => ops::Done { count: 1 }.into(),
+        Request::AwaitAny(_) => {
+            ops::EndedWaits { suspended: Some(step(StepState::Suspended)), ..Default::default() }.into()
         }
-        Request::SignalJob(_) | Request::AppendSignal(_) | Request::SignalNode(_) => {
-            Response::SignalSent(SignalSent { duplicate })
-        }
+        Request::SendSignal(_) => SignalSent { duplicate }.into(),
         Request::GetStream(ops::GetStream { stream }) if ["none", HOSTILE].contains(&stream.as_str()) => {
             return Some(Err(ApiError::new(ErrorCode::NotFound, "there is no such stream")));
         }

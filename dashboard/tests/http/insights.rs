@@ -148,7 +148,6 @@ fn json_result(world: &World, request: &Request) -> Option<serde_json::Value> {
     Some(match windlass_core::access::Operation::of(request).name() {
         "dead_letter.return" => serde_json::json!({"count": 0, "queues": {}, "skipped": {}}),
         "step.reset.failures" => serde_json::json!({"count": 0, "next": null}),
-        "step.wait.any" | "step.wait.check" => serde_json::json!({"ended": []}),
         "worker.limit" | "step.late" => serde_json::json!({"count": 1}),
         "queue.demand" => serde_json::json!({"demand": 1}),
         "queue.declare" => serde_json::json!({"may_work": true, "declarations": [
@@ -169,8 +168,8 @@ fn json_result(world: &World, request: &Request) -> Option<serde_json::Value> {
         "schedule.runs.last" => serde_json::json!({"runs": {}, "open": {}}),
         "clock.accept" => serde_json::json!(windlass_core::requests::ops::HeldData::default()),
         "time.get" => serde_json::json!({"now_ms": 1}),
-        "step.save.options" | "job.delay.explain" | "worker.stopping" | "worker.blocked"
-        | "job.signal.options" | "job.output.emit" | "alert.silence" | "queue.alerts.set" | "alert.test" => {
+        "job.delay.explain" | "worker.stopping" | "worker.blocked" | "job.output.emit" | "alert.silence"
+        | "queue.alerts.set" | "alert.test" => {
             serde_json::json!({})
         }
         _ => return None,

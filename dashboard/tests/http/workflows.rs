@@ -58,7 +58,7 @@ async fn addition_of_ten_thousand_jobs_is_passed_on_with_its_key() {
         site.ask(with_key("/api/v1/workflows/news:1/nodes/100%25%20m%C3%A4ils/jobs", "k-1", &jobs)).await
     };
     assert_eq!(add(limits::BATCH_JOBS_MAX).await.json()["total"], limits::BATCH_JOBS_MAX);
-    let Request::AddToBatch(ops::AddToBatch { addition }) = last_request(&fake) else {
+    let Request::AddToBatch(ops::AddToBatch { addition, .. }) = last_request(&fake) else {
         panic!("not an addition")
     };
     assert_eq!(addition.to, NodeRef { workflow: "news:1".to_owned(), node: "100% mäils".to_owned() });
@@ -75,9 +75,8 @@ async fn step_is_saved_with_its_decoded_name_and_the_largest_value() {
         let save = TestRequest::put().uri(&format!("{JOB}/steps/a%2Fb%252F+c"));
         let reply = site.ask(save.set_payload(format!(r#"{{"lease":"{LEASE}"{field}}}"#))).await;
         assert_eq!(reply.text, r#"{"count":1}"#);
-        let Request::SaveStep(ops::SaveStep { lease, name, value }) = last_request(&fake) else {
-            panic!("not a step")
-        };
+        let Request::SaveValue(save) = last_request(&fake) else { panic!("not a step") };
+        let ops::SaveValue { lease, name, value, .. } = *save;
         assert_eq!((lease.queue.as_str(), lease.token.delivery, &*name), ("mail", 4, "a/b%2F+c"));
         assert!(value.data == expected);
     }
@@ -90,10 +89,9 @@ async fn body_of_a_signal_is_its_exact_value_and_an_empty_body_is_null() {
     let uri = format!("{JOB}/signals/go?queue=mail");
     for (body, expected) in [("\u{feff}[1.10]\n", "[1.10]"), ("", "null"), (" \n", "null")] {
         assert_eq!(site.post(&uri, body).await.status, StatusCode::OK);
-        let Request::SignalJob(ops::SignalJob { queue, value, .. }) = last_request(&fake) else {
-            panic!("not a signal")
-        };
-        assert_eq!((queue.unwrap().as_str(), value), ("mail", Payload::json(expected)));
+        let Request::SendSignal(signal) = last_request(&fake) else { panic!("not a signal") };
+        assert!(matches!(&signal.to, ops::Recipient::Job(_, Some(queue)) if queue.as_str() == "mail"));
+        assert_eq!(signal.value, Payload::json(expected));
     }
     assert_eq!(site.post(&uri, "yes").await.status, StatusCode::BAD_REQUEST);
 }
@@ -152,7 +150,7 @@ async fn cancelling_a_workflow_needs_confirmation_and_a_read_only_node_offers_no
     assert!(site.form("/do", &cancel[..3]).await.text.contains("Cancel the workflow order-42?"));
     assert!(fake.world.lock().unwrap().workflow_requests.is_empty());
     assert_eq!(site.form("/do", &cancel).await.status, StatusCode::SEE_OTHER);
-    assert_eq!(last_request(&fake), Request::from(ops::CancelWorkflow { workflow: "w".to_owned() }));
+    assert_eq!(last_request(&fake), ops::CancelWorkflow { workflow: "w".to_owned() }.into());
     let read_only = crate::site(fake, Options { read_only: true, ..Options::default() }).await;
     for page in ["/workflows/order-42", &job] {
         assert!(site.page(page).await.text.contains("method=\"post\""), "{page}");

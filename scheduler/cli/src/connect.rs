@@ -8,7 +8,6 @@ use std::time::{Duration, Instant};
 
 use clap::builder::{FalseyValueParser, PathBufValueParser, TypedValueParser};
 use windlass_core::access::AccessTokenText;
-use windlass_core::access::Operation;
 use windlass_core::id::JobId;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::ops::Call;
@@ -320,8 +319,11 @@ fn retry_delay(request: &Request, error: &Error) -> Option<Duration> {
         ErrorCode::Busy | ErrorCode::StoreFull => {
             matches!(
                 request,
-                Request::Enqueue(_) | Request::Publish(_) | Request::StartWorkflow(_) | Request::SignalJob(_)
-            ) || Operation::of(request) == Operation::SendSignal
+                Request::Enqueue(_)
+                    | Request::Publish(_)
+                    | Request::StartWorkflow(_)
+                    | Request::SendSignal(_)
+            )
         }
         _ => false,
     };

@@ -10,11 +10,10 @@ mod wait;
 use clap::Subcommand;
 use windlass_core::limits;
 use windlass_core::requests::{
-    NodeRef, NodeResults, PayloadJson, Request, Response, SignalSent, WorkflowPage, WorkflowQuery,
-    WorkflowState, WorkflowView, ops,
+    NodeRef, PayloadJson, SignalSent, WorkflowQuery, WorkflowState, WorkflowView, ops,
 };
 
-use super::connect::{ClientCommand, Server, block_on, unexpected};
+use super::connect::{ClientCommand, Server, block_on};
 use super::error::{CliError, Failures};
 use super::output::{self, Output};
 use super::value;
@@ -155,22 +154,12 @@ pub fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
             WorkflowVerb::Wait(args) => wait::run(&connecting.await?, &args, out).await,
             WorkflowVerb::Results(args) => results(&connecting.await?, args, out).await,
             WorkflowVerb::Cancel(args) => {
-                each(
-                    &connecting.await?,
-                    args,
-                    |workflow| Request::CancelWorkflow(ops::CancelWorkflow { workflow }),
-                    out,
-                )
-                .await
+                each(&connecting.await?, args, |workflow| ops::CancelWorkflow { workflow }, stopped, out)
+                    .await
             }
             WorkflowVerb::Terminate(args) => {
-                each(
-                    &connecting.await?,
-                    args,
-                    |workflow| Request::TerminateWorkflow(ops::TerminateWorkflow { workflow }),
-                    out,
-                )
-                .await
+                each(&connecting.await?, args, |workflow| ops::TerminateWorkflow { workflow }, stopped, out)
+                    .await
             }
             WorkflowVerb::Signal(SignalArgs { workflow, node, name, payload }) => {
                 let (node, value) = (NodeRef { workflow, node }, value::json_payload(&payload)?);
@@ -178,16 +167,13 @@ pub fn run(args: WorkflowArgs, out: Output) -> Result<(), CliError> {
                     true => out.line("the node already has this signal; its first value stays"),
                     false => out.line("signalled"),
                 };
-                connecting.await?.show(Request::from(ops::SignalNode { node, name, value }), out, print).await
+                let signal = ops::SendSignal::new(ops::Recipient::Node(node), name, value);
+                connecting.await?.show(signal, out, print).await
             }
             WorkflowVerb::Retry(args) => {
-                each(
-                    &connecting.await?,
-                    args,
-                    |workflow| Request::RetryWorkflow(ops::RetryWorkflow { workflow }),
-                    out,
-                )
-                .await
+                let retried =
+                    |name: &str, done: &ops::Done| format!("{name}: {} retried", output::jobs(done.count));
+                each(&connecting.await?, args, |workflow| ops::RetryWorkflow { workflow }, retried, out).await
             }
         }
     })
@@ -197,22 +183,18 @@ async fn get(server: &Server, GetArgs { name, all }: GetArgs, out: Output) -> Re
     // If the workflow does not exist, the next request reports that.
     let size = match out.json {
         true => None,
-        false => server.get(Request::from(ops::MeasureWorkflow { workflow: name.clone() })).await.ok(),
+        false => server.call(ops::MeasureWorkflow { workflow: name.clone() }).await.ok().map(|it| it.count),
     };
-    let print = |workflow: Box<WorkflowView>| show::workflow(&workflow, size, all, out);
-    server.show(Request::from(ops::GetWorkflow { workflow: name }), out, print).await
+    let print = |workflow: WorkflowView| show::workflow(&workflow, size, all, out);
+    server.show(ops::GetWorkflow { workflow: name }, out, print).await
 }
 
 async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliError> {
     let ListArgs { state, name, limit, mut cursor, all } = args;
     let mut is_empty = true;
     loop {
-        let query = WorkflowQuery { state, cursor, limit: Some(limit) };
-        let request = match name.clone() {
-            Some(name) => Request::from(ops::FindWorkflows { name, query }),
-            None => Request::from(ops::ListWorkflows { query }),
-        };
-        let page: WorkflowPage = server.get(request).await?;
+        let page =
+            server.call(WorkflowQuery { name: name.clone(), state, cursor, limit: Some(limit) }).await?;
         if out.json {
             out.json_value(&page)?;
         } else if !page.workflows.is_empty() {
@@ -240,8 +222,7 @@ async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliErr
 async fn results(server: &Server, args: ResultsArgs, out: Output) -> Result<(), CliError> {
     let (node, mut cursor) = (NodeRef { workflow: args.name, node: args.node }, None);
     loop {
-        let page: NodeResults =
-            server.get(Request::from(ops::ListResults { node: node.clone(), cursor, limit: None })).await?;
+        let page = server.call(ops::ListResults { node: node.clone(), cursor, limit: None }).await?;
         if out.json {
             out.json_value(&page)?;
         } else {
@@ -259,25 +240,26 @@ async fn results(server: &Server, args: ResultsArgs, out: Output) -> Result<(), 
     }
 }
 
+fn stopped(name: &str, workflow: &WorkflowView) -> String {
+    match workflow.state {
+        WorkflowState::Running => format!("{name} is being cancelled"),
+        state => format!("{name} {}", state.name()),
+    }
+}
+
 /// Sends one request for each workflow, and continues after errors. The first error determines the exit code.
-async fn each(
+async fn each<C: ops::Call>(
     server: &Server,
     NamesArgs { names }: NamesArgs,
-    request: fn(String) -> Request,
+    request: fn(String) -> C,
+    describe: fn(&str, &C::Output) -> String,
     out: Output,
 ) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for name in names {
         failures.record(match server.call(request(name.clone())).await {
-            Ok(response) if out.json => out.json_value(&response),
-            Ok(Response::Workflow(workflow)) if workflow.state == WorkflowState::Running => {
-                out.line(format!("{name} is being cancelled"))
-            }
-            Ok(Response::Workflow(workflow)) => out.line(format!("{name} {}", workflow.state.name())),
-            Ok(Response::Done(ops::Done { count })) => {
-                out.line(format!("{name}: {} retried", output::jobs(count)))
-            }
-            Ok(other) => Err(unexpected(&other)),
+            Ok(result) if out.json => out.json_value(&result),
+            Ok(result) => out.line(describe(&name, &result)),
             Err(error) => Err(error.about(format!("workflow {name}"))),
         });
     }

@@ -9,11 +9,10 @@ use windlass_core::queue::{Command, Ending, LeaseNote};
 use windlass_core::requests::ops::{self, Accepted, ServerTime};
 use windlass_core::requests::{
     ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request, Response,
-    ScheduleView, SettingsChange, WorkflowOptions,
+    ScheduleView, SettingsChange,
 };
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
-use windlass_core::step::{StepAction, StepOptions};
 use windlass_core::workflow::Census;
 
 use super::authorization::describe;
@@ -32,13 +31,13 @@ type Reply = Result<Response, ApiError>;
 
 /// Matches a request, and makes the compiler check that each arm returns the result of its operation.
 macro_rules! execute {
-    ($request:expr; $($op:ident $({ $($fields:tt)* })? $(($whole:ident))? => $result:expr,)+) => {
+    ($request:expr; $unknown:ident => $error:expr; $($op:ident $({ $($fields:tt)* })? $(($whole:ident))? => $result:expr,)+) => {
         match $request {
             $(Request::$op $((ops::$op { $($fields)* }))? $(($whole))? => {
                 let result: Result<<ops::$op as ops::Call>::Output, ApiError> = $result;
                 result.map(Response::from)
             })+
-            Request::Unknown(request) => Err(request.error),
+            Request::Unknown($unknown) => Err($error),
         }
     };
 }
@@ -55,6 +54,7 @@ impl DispatcherParts {
         let grant = &caller.grant;
         execute! {
             request;
+            unknown => self.refuse_unknown(caller, *unknown).await;
 
             // Jobs
             Enqueue { queue, jobs } => untyped(self.enqueue(&queue, jobs).await),
@@ -120,82 +120,40 @@ impl DispatcherParts {
             }),
 
             // Steps, signals and output
-            ListSteps { id, queue, cursor, limit } => untyped(self.list_steps(Wanted { id, queue: queue.as_ref(), grant }, cursor, limit).await),
-            SaveStep { lease, name, value } => untyped(self.registry.under_lease(&lease, name, StepAction::Save(lease.token, value)).await),
-            SaveAndForget { lease, name, value, forgotten } => untyped({
-                self.registry
-                    .under_lease(&lease, name, StepAction::SaveAndForget(lease.token, value, *forgotten))
-                    .await
-            }),
+            ListSteps { id, queue, cursor, limit } => {
+                self.list_steps(Wanted { id, queue: queue.as_ref(), grant }, cursor, limit).await
+            },
             SaveValue(call) => self.registry.save_value(*call).await,
-            AwaitSignal { lease, name, timeout_ms } => untyped({
-                self.registry
-                    .under_lease(&lease, name, StepAction::Wait { token: lease.token, timeout_ms })
-                    .await
-            }),
-            AwaitFirst { lease, name, signals, timeout_ms } => untyped({
-                let action = StepAction::WaitForFirst { token: lease.token, timeout_ms, signals };
-                self.registry.under_lease(&lease, name, action).await
-            }),
             AwaitAny(call) => self.registry.await_any(*call).await,
-            CheckWaits(call) => self.registry.check_waits(*call).await,
-            ReportLateCall(call) => self.registry.report_late_call(*call).await,
-            WakeOnCancel { lease } => untyped(self.wake_on_cancel(&lease).await),
-            ExplainDelay(call) => {
-                let ops::ExplainDelay { lease, reason, .. } = *call;
+            ReportLateCall { lease, name } => self.registry.report_late_call(&lease, name).await,
+            WakeOnCancel { lease } => self.wake_on_cancel(&lease).await,
+            ExplainDelay { lease, reason } => {
                 self.queue(&lease.queue)?.note(LeaseNote::DelayReason(lease.id, lease.token, reason));
                 Ok(Accepted {})
             },
-            SignalJob { id, queue, name, value, replace } => untyped({
-                let action = match replace {
-                    true => StepAction::Replace(value),
-                    false => StepAction::Signal { value, even_if_dead: false },
-                };
-                self.signal_job(
-                    Wanted { id, queue: queue.as_ref(), grant },
-                    name,
-                    action,
-                    StepOptions::default(),
-                )
-                .await
-            }),
-            AppendSignal { id, queue, name, value, key } => untyped({
-                let action = StepAction::Append { value, key };
-                self.signal_job(
-                    Wanted { id, queue: queue.as_ref(), grant },
-                    name,
-                    action,
-                    StepOptions::default(),
-                )
-                .await
-            }),
-            SignalNode { node, name, value } => untyped(self.signal_node(grant, &node, name, value, StepOptions::default()).await),
-            SendSignal(call) => self.send_signal(&caller.grant, *call).await,
-            ResetStep { id, queue, name, kind } => untyped(self.reset_step(Wanted { id, queue: queue.as_ref(), grant }, name, kind).await),
-            ResetFailures(call) => {
-                self.reset_failures(&caller.grant, *call).await
+            SendSignal(call) => self.send_signal(grant, *call).await,
+            ResetStep { id, queue, name, kind } => {
+                self.reset_step(Wanted { id, queue: queue.as_ref(), grant }, name, kind).await
             },
+            ResetFailures(call) => self.reset_failures(grant, *call).await,
             EmitOutput(call) => self.registry.emit(*call).await,
-            FollowJobs(call) => self.follow_jobs(&caller.grant, *call).await,
+            FollowJobs(call) => self.follow_jobs(grant, *call).await,
             GetTime => Ok(ServerTime { now_ms: self.clock.now().wall }),
 
             // Workflows
-            StartWorkflow { spec } => untyped(self.start_workflow(caller, *spec, WorkflowOptions::default()).await),
-            StartWorkflowWith { spec, options } => untyped(self.start_workflow(caller, *spec, *options).await),
-            ListWorkflows { query } => untyped(self.list_workflows(grant, None, query).await),
-            FindWorkflows { name, query } => untyped(self.list_workflows(grant, Some(name), query).await),
-            CountWorkflows => untyped(Ok(Response::WorkflowCounts(self.workflows().census(Census::counts)))),
-            GetWorkflow { workflow } => untyped(self.get_workflow(grant, &workflow).await),
-            MeasureWorkflow { workflow } => untyped(self.measure_workflow(grant, &workflow).await),
-            WaitWorkflow { workflow, timeout_ms } => untyped(self.wait_workflow(grant, &workflow, timeout_ms).await),
-            CancelWorkflow { workflow } => untyped(self.cancel_workflow(grant, &workflow).await),
-            TerminateWorkflow { workflow } => untyped(self.terminate_workflow(grant, &workflow).await),
-            RetryWorkflow { workflow } => untyped(self.retry_workflow(grant, &workflow).await),
-            DeleteWorkflow { workflow } => untyped(self.delete_workflow(grant, &workflow).await),
-            ListResults { node, cursor, limit } => untyped(self.list_results(grant, &node, cursor, limit).await),
-            AddToBatch { addition } => untyped(self.add_to_batch(caller, *addition, None).await),
-            AddToBatchAt { addition, offset } => untyped(self.add_to_batch(caller, *addition, Some(offset)).await),
-            CloseBatch { node } => untyped(self.close_batch(grant, &node).await),
+            StartWorkflow { spec, options } => self.start_workflow(caller, *spec, *options).await,
+            ListWorkflows(query) => self.list_workflows(grant, *query).await,
+            CountWorkflows => Ok(self.workflows().census(Census::counts)),
+            GetWorkflow { workflow } => self.get_workflow(grant, &workflow).await,
+            MeasureWorkflow { workflow } => self.measure_workflow(grant, &workflow).await,
+            WaitWorkflow { workflow, timeout_ms } => self.wait_workflow(grant, &workflow, timeout_ms).await,
+            CancelWorkflow { workflow } => self.cancel_workflow(grant, &workflow).await,
+            TerminateWorkflow { workflow } => self.terminate_workflow(grant, &workflow).await,
+            RetryWorkflow { workflow } => self.retry_workflow(grant, &workflow).await,
+            DeleteWorkflow { workflow } => self.delete_workflow(grant, &workflow).await,
+            ListResults { node, cursor, limit } => self.list_results(grant, &node, cursor, limit).await,
+            AddToBatch { addition, offset } => self.add_to_batch(caller, *addition, offset).await,
+            CloseBatch { node } => self.close_batch(grant, &node).await,
 
             // Messages
             Publish(message) => untyped(self.publish(*message).await),

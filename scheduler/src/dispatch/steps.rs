@@ -3,21 +3,22 @@
 mod reasons;
 mod resets;
 
-use windlass_core::access::Grant;
-use windlass_core::job::{ON_CANCEL, steps_in};
+use windlass_core::access::{Caller, Grant, Operation};
+use windlass_core::job::steps_in;
 use windlass_core::limits;
 use windlass_core::queue::Command;
-use windlass_core::requests::ops::{Recipient, SendSignal};
-use windlass_core::requests::{
-    ApiError, ErrorCode, JobView, Response, SignalSent, StepPage, StepState, StepView, ops,
+use windlass_core::requests::ops::{
+    AwaitAny, Done, OpenWait, Recipient, SendSignal, SignalMode, UnknownRequest,
 };
-use windlass_core::step::{SERIES_ADVANCED, StepAction, StepOptions, StepOwner, first_signal};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, SignalSent, StepPage, StepView};
+use windlass_core::step::{SERIES_ADVANCED, StepAction, StepCommand, StepOptions, StepOwner, first_signal};
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::end_signal_name;
 
+use super::DispatcherParts;
 use super::workflows::page_size;
-use super::{DispatcherParts, wrong_response};
-use crate::queue::{Op, Purpose, QueueHandle, Wanted, stale_lease, step_command, unreadable};
+use crate::access::rights::check_queues;
+use crate::queue::{Op, Purpose, QueueHandle, Wanted, stale_lease, step_command, unreadable, valid_step};
 use crate::store::writer::StoreWriter;
 
 impl DispatcherParts {
@@ -26,69 +27,85 @@ impl DispatcherParts {
         wanted: Wanted<'_>,
         cursor: Option<String>,
         limit: Option<u32>,
-    ) -> Result<Response, ApiError> {
+    ) -> Result<StepPage, ApiError> {
         let limit = page_size(limit, limits::PAGE_MAX)?;
         let (queue, job) = self.registry.find_job(wanted, Purpose::Read).await?;
         if steps_in(&job.headers).is_none() {
-            return Ok(Response::Steps(StepPage::default()));
+            return Ok(StepPage::default());
         }
         // The job may have been delivered again before the last step of its previous run became durable.
         queue.ask::<u64>(Op::Flush).await?;
         let owner = owner_of(&queue, &job);
         let page =
             self.writer.read(move |store| owner.page(store, cursor.as_deref().unwrap_or_default(), limit));
-        page.await.map(Response::Steps).map_err(unreadable)
+        page.await.map_err(unreadable)
     }
 
     /// Makes a cancellation wake the job. If a cancellation has already woken it, the job is suspended until
     /// the children that were cancelled with it have ended.
-    pub(super) async fn wake_on_cancel(&self, lease: &LeaseRef) -> Result<Response, ApiError> {
-        let (id, token) = (lease.id, lease.token);
-        let step = step_command(ON_CANCEL.to_owned(), StepAction::WakeOnCancel(token))?;
+    pub(super) async fn wake_on_cancel(&self, lease: &LeaseRef) -> Result<Done, ApiError> {
+        let step = StepCommand::unnamed(StepAction::WakeOnCancel(lease.token));
         let woken: Option<Box<JobView>> = self.registry.ask_leased(lease, step).await?;
         let mut last = None;
         while let Some(woken) = &woken
             && let Some(children) = self.workflows().ending_children(woken).await?
         {
-            let wait = StepAction::Wait { token, timeout_ms: None };
-            match self.registry.under_lease(lease, end_signal_name(children), wait).await? {
-                Response::Step(step) if step.state == StepState::Suspended => return Err(stale_lease(id)),
-                // The wait has ended although these children have not, so a user has sent the signal to end
-                // it.
-                _ if last.replace(children) == Some(children) => break,
-                _ => {}
+            let wait = OpenWait::new(end_signal_name(children), Vec::new(), None);
+            if self.registry.await_any(AwaitAny::new(lease.clone(), vec![wait])).await?.ended.is_empty() {
+                return Err(stale_lease(lease.id));
+            }
+            // The wait has ended although these children have not, so a user has sent the signal to end it.
+            if last.replace(children) == Some(children) {
+                break;
             }
         }
-        Ok(Response::Done(ops::Done { count: 1 }))
+        Ok(Done { count: 1 })
+    }
+
+    /// Returns the error for a request that this server cannot read. If a worker has sent it for a job, that
+    /// job's lease ends first, so that the worker cannot go on without the request's effect.
+    pub(super) async fn refuse_unknown(&self, caller: &Caller, request: UnknownRequest) -> ApiError {
+        if let Some(lease) = request.lease()
+            && check_queues(caller, Operation::Report, [&lease.queue]).is_ok()
+        {
+            let reason = format!("the job needs a current worker, because {}", request.error.message);
+            let step = StepCommand::unnamed(StepAction::Withdraw(lease.token, reason));
+            // A worker repeats its request after an error such as `Busy`, and the job is then withdrawn.
+            if let Err(error) = self.registry.ask_leased::<u64>(&lease, step).await
+                && error.code.is_retryable()
+            {
+                return error;
+            }
+        }
+        request.error
     }
 
     pub(super) async fn send_signal(&self, grant: &Grant, call: SendSignal) -> Result<SignalSent, ApiError> {
-        let SendSignal { to, name, value, key, turn, .. } = call;
-        let options = StepOptions { key, turn, ..StepOptions::default() };
-        let sent = match to {
-            Recipient::Job(id, queue) => {
-                let action = StepAction::Signal { value, even_if_dead: false };
-                self.signal_job(Wanted { id, queue: queue.as_ref(), grant }, name, action, options).await?
-            }
-            Recipient::Node(node) => self.signal_node(grant, &node, name, value, options).await?,
+        let SendSignal { name, value, key, turn, mode, .. } = call.clone();
+        let action = match mode {
+            SignalMode::Single => StepAction::Signal { value, even_if_dead: false },
+            SignalMode::Append => StepAction::Append(value),
+            SignalMode::Replace => StepAction::Replace(value),
         };
-        sent.try_into().map_err(|_| wrong_response())
+        let options = StepOptions { key, turn, ..StepOptions::default() };
+        let step = valid_step(StepCommand::new(name, action).and_then(|step| step.with_options(options)))?;
+        match &call.to {
+            Recipient::Job(id, queue) => {
+                self.signal_job(Wanted { id: *id, queue: queue.as_ref(), grant }, &call, step).await
+            }
+            Recipient::Node(node) => self.signal_node(grant, node, &call, step).await,
+        }
     }
 
-    /// Stores, appends or replaces a signal.
+    /// Stores, appends or replaces a signal with the command `step`.
     pub(super) async fn signal_job(
         &self,
         wanted: Wanted<'_>,
-        name: String,
-        action: StepAction,
-        options: StepOptions,
-    ) -> Result<Response, ApiError> {
-        let is_single = matches!(action, StepAction::Signal { .. });
-        let correction = if let StepAction::Replace(value) = &action { Some(value.clone()) } else { None };
-        let mut step = step_command(name.clone(), action)?;
-        step.set_options(options).map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))?;
+        SendSignal { name, mode, value, .. }: &SendSignal,
+        step: Box<StepCommand>,
+    ) -> Result<SignalSent, ApiError> {
         let (queue, job) = self.registry.find_job(wanted, Purpose::Change).await?;
-        if is_single && self.workflows().children_of(&job, &name).await.is_some() {
+        if *mode == SignalMode::Single && self.workflows().children_of(&job, name).await.is_some() {
             let text =
                 format!("job {} gets {name:?} from the jobs that it has started, not from a signal", job.id);
             return Err(ApiError::new(ErrorCode::Conflict, text));
@@ -99,11 +116,11 @@ impl DispatcherParts {
                 .request(|reply| Command::Step { reply, id: job.id, known: None, step: step.clone() })
                 .await?;
         }
-        if let Some(value) = correction {
-            change_waits(&self.writer, &queue, &job, &name, StepAction::Replace(first_signal(&name, &value)))
+        if *mode == SignalMode::Replace {
+            change_waits(&self.writer, &queue, &job, name, StepAction::Replace(first_signal(name, value)))
                 .await?;
         }
-        Ok(Response::SignalSent(SignalSent { duplicate: stored == 0 }))
+        Ok(SignalSent { duplicate: stored == 0 })
     }
 }
 

@@ -1,32 +1,33 @@
 //! Handles the requests about workflows. A caller that is limited to some queues sees a workflow only if it
 //! may see all of the workflow's queues.
 
+use std::ops::ControlFlow;
 use std::time::Duration;
 
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::WorkflowId;
-use windlass_core::job::{JobState, Payload};
+use windlass_core::job::JobState;
 use windlass_core::limits;
+use windlass_core::requests::ops::{Done, SendSignal, SignalMode};
 use windlass_core::requests::{
-    ApiError, BatchAddition, ErrorCode, NodeRef, NodeWork, Response, WorkflowNode, WorkflowNodeState,
-    WorkflowOptions, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView, ops,
+    ApiError, BatchAdded, BatchAddition, ErrorCode, NodeRef, NodeResults, NodeWork, SignalSent, WorkflowNode,
+    WorkflowNodeState, WorkflowOptions, WorkflowPage, WorkflowQuery, WorkflowSpec, WorkflowStarted,
+    WorkflowState, WorkflowView,
 };
-use windlass_core::step::{StepAction, StepOptions};
+use windlass_core::step::StepCommand;
 use windlass_core::store::Room;
 use windlass_core::workflow::{Workflow, WorkflowStart, read};
 
 use super::DispatcherParts;
 use super::jobs::check_timeout;
 use crate::access::rights::check_queues;
-use crate::queue::{Wanted, step_command};
+use crate::queue::Wanted;
 use crate::workflows::{Workflows, no_workflow};
 
 /// The default number of workflows in a page.
 const PAGE_DEFAULT: u32 = 50;
 /// The maximum number of running nodes whose jobs are looked up for one response.
 const EXPLAINED_MAX: usize = 200;
-
-type Reply = Result<Response, ApiError>;
 
 /// Returns the page size that a request asks for.
 pub(super) fn page_size(limit: Option<u32>, default: u32) -> Result<usize, ApiError> {
@@ -66,14 +67,14 @@ impl DispatcherParts {
         caller: &Caller,
         spec: WorkflowSpec,
         options: WorkflowOptions,
-    ) -> Reply {
+    ) -> Result<WorkflowStarted, ApiError> {
         let queues = spec.nodes.iter().filter_map(|node| match &node.work {
             NodeWork::Job { queue, .. } => Some(queue),
             NodeWork::Batch { .. } => None,
         });
         check_queues(caller, Operation::StartWorkflow, queues)?;
         if let Some(parent) = &spec.parent {
-            check_queues(caller, Operation::AwaitSignal, [&parent.lease.queue])?;
+            check_queues(caller, Operation::AwaitAny, [&parent.lease.queue])?;
         }
         let mut start = WorkflowStart::new(spec, options);
         start.scope.clone_from(&caller.grant.queues);
@@ -87,34 +88,38 @@ impl DispatcherParts {
             let found = self.find_workflow(&caller.grant, &started.id.to_string()).await;
             found.map_err(|_| ApiError::new(ErrorCode::Denied, text))?;
         }
-        Ok(Response::WorkflowStarted(started))
+        Ok(started)
     }
 
     pub(super) async fn list_workflows(
         &self,
         grant: &Grant,
-        name: Option<String>,
         query: WorkflowQuery,
-    ) -> Reply {
+    ) -> Result<WorkflowPage, ApiError> {
         let page =
             (parse_cursor(query.cursor.as_deref())?.map(WorkflowId), page_size(query.limit, PAGE_DEFAULT)?);
         let (workflows, grant) = (self.workflows(), grant.clone());
         let listed = workflows.read(move |store| {
             let is_visible = |found: &Workflow| found.is_visible_to(&grant);
-            match name {
+            match query.name {
                 Some(name) => read::list_named(store, (&name, query.state), page, is_visible),
                 None => read::list(store, query.state, page, is_visible),
             }
         });
-        listed.await.map(Response::Workflows)
+        listed.await
     }
 
-    pub(super) async fn get_workflow(&self, grant: &Grant, name: &str) -> Reply {
+    pub(super) async fn get_workflow(&self, grant: &Grant, name: &str) -> Result<WorkflowView, ApiError> {
         let workflow = self.find_workflow(grant, name).await?;
-        Ok(Response::Workflow(self.explained(grant, &workflow).await))
+        Ok(self.explained(grant, &workflow).await)
     }
 
-    pub(super) async fn wait_workflow(&self, grant: &Grant, name: &str, timeout_ms: u64) -> Reply {
+    pub(super) async fn wait_workflow(
+        &self,
+        grant: &Grant,
+        name: &str,
+        timeout_ms: u64,
+    ) -> Result<WorkflowView, ApiError> {
         let timeout = check_timeout(timeout_ms).map(|()| Duration::from_millis(timeout_ms))?;
         let id = self.find_workflow(grant, name).await?.id();
         let workflow = self.workflows().wait(id, timeout).await?;
@@ -123,7 +128,7 @@ impl DispatcherParts {
         }
         let view = self.explained(grant, &workflow).await;
         if view.state != WorkflowState::Running {
-            return Ok(Response::Workflow(view));
+            return Ok(view);
         }
         let running = view.nodes.iter().find(|node| node.state == WorkflowNodeState::Running);
         let status = running.map(|node| format!("; {}: {}", node.name, node.reason)).unwrap_or_default();
@@ -131,38 +136,48 @@ impl DispatcherParts {
         Err(ApiError::new(ErrorCode::Timeout, text))
     }
 
-    pub(super) async fn cancel_workflow(&self, grant: &Grant, name: &str) -> Reply {
+    pub(super) async fn cancel_workflow(&self, grant: &Grant, name: &str) -> Result<WorkflowView, ApiError> {
         let id = self.find_workflow(grant, name).await?.id();
-        self.workflows().cancel(id).await.map(Response::Workflow)
+        self.workflows().cancel(id).await
     }
 
-    pub(super) async fn terminate_workflow(&self, grant: &Grant, name: &str) -> Reply {
+    pub(super) async fn terminate_workflow(
+        &self,
+        grant: &Grant,
+        name: &str,
+    ) -> Result<WorkflowView, ApiError> {
         let id = self.find_workflow(grant, name).await?.id();
-        self.workflows().terminate(id).await.map(Response::Workflow)
+        self.workflows().terminate(id).await
     }
 
     pub(super) async fn signal_node(
         &self,
         grant: &Grant,
         node: &NodeRef,
-        name: String,
-        value: Payload,
-        options: StepOptions,
-    ) -> Reply {
-        let action = StepAction::Signal { value: value.clone(), even_if_dead: false };
-        step_command(name.clone(), action.clone())?;
+        signal: &SendSignal,
+        step: Box<StepCommand>,
+    ) -> Result<SignalSent, ApiError> {
+        if signal.mode != SignalMode::Single {
+            let text =
+                "a node takes only single signals; to replace or append one, send it to the node's job";
+            return Err(ApiError::new(ErrorCode::Invalid, text));
+        }
         let (workflow, at) = self.find_node(grant, node).await?;
         let mut view = workflow.view();
         if view.nodes[usize::from(at)].job.is_none() {
-            if options.turn.is_some() {
+            if signal.turn.is_some() {
                 return Err(ApiError::new(
                     ErrorCode::Conflict,
                     "the node has not begun, so it is in no turn of a loop",
                 ));
             }
-            match self.workflows().signal(workflow.id(), at, name.clone(), value).await? {
-                Response::Workflow(newer) => view = *newer,
-                sent => return Ok(sent),
+            match self
+                .workflows()
+                .signal(workflow.id(), at, signal.name.clone(), signal.value.clone())
+                .await?
+            {
+                ControlFlow::Break(sent) => return Ok(sent),
+                ControlFlow::Continue(newer) => view = newer,
             }
         }
         let node = &view.nodes[usize::from(at)];
@@ -175,7 +190,7 @@ impl DispatcherParts {
                 None => refuse(ErrorCode::Conflict, &format!("is {}, and will not run", node.state.name())),
             };
         };
-        match self.signal_job(Wanted { id, queue: node.queues.first(), grant }, name, action, options).await {
+        match self.signal_job(Wanted { id, queue: node.queues.first(), grant }, signal, step).await {
             Err(error) if error.code == ErrorCode::NotFound && node.state == WorkflowNodeState::Running => {
                 refuse(ErrorCode::Busy, "has a job that is on its way to or from its queue; try again")
             }
@@ -184,7 +199,7 @@ impl DispatcherParts {
         }
     }
 
-    pub(super) async fn retry_workflow(&self, grant: &Grant, name: &str) -> Reply {
+    pub(super) async fn retry_workflow(&self, grant: &Grant, name: &str) -> Result<Done, ApiError> {
         let id = self.find_workflow(grant, name).await?.id();
         let workflows = self.workflows();
         let mut count = workflows.retry(id).await?;
@@ -195,20 +210,17 @@ impl DispatcherParts {
                 retried => retried?,
             };
         }
-        Ok(Response::Done(ops::Done { count }))
+        Ok(Done { count })
     }
 
-    pub(super) async fn delete_workflow(&self, grant: &Grant, name: &str) -> Reply {
+    pub(super) async fn delete_workflow(&self, grant: &Grant, name: &str) -> Result<Done, ApiError> {
         let workflow = self.find_workflow(grant, name).await?;
-        self.workflows().delete(&workflow).await.map(|count| Response::Done(ops::Done { count }))
+        self.workflows().delete(&workflow).await
     }
 
-    pub(super) async fn measure_workflow(&self, grant: &Grant, name: &str) -> Reply {
+    pub(super) async fn measure_workflow(&self, grant: &Grant, name: &str) -> Result<Done, ApiError> {
         let id = self.find_workflow(grant, name).await?.id();
-        self.workflows()
-            .read(move |store| read::size(store, id))
-            .await
-            .map(|count| Response::Done(ops::Done { count }))
+        self.workflows().read(move |store| read::size(store, id)).await.map(|count| Done { count })
     }
 
     pub(super) async fn list_results(
@@ -217,11 +229,11 @@ impl DispatcherParts {
         node: &NodeRef,
         cursor: Option<String>,
         limit: Option<u32>,
-    ) -> Reply {
+    ) -> Result<NodeResults, ApiError> {
         let page = (parse_cursor(cursor.as_deref())?.unwrap_or(0), page_size(limit, limits::PAGE_MAX)?);
         let (workflow, at) = self.find_node(grant, node).await?;
         let results = self.workflows().read(move |store| read::results(store, (&workflow, at), page)).await?;
-        results.map(Response::NodeResults).ok_or_else(|| {
+        results.ok_or_else(|| {
             let text = format!("batch {} keeps no results; start it with the option `results`", node.node);
             ApiError::new(ErrorCode::Conflict, text)
         })
@@ -232,20 +244,20 @@ impl DispatcherParts {
         caller: &Caller,
         addition: BatchAddition,
         offset: Option<u64>,
-    ) -> Reply {
+    ) -> Result<BatchAdded, ApiError> {
         check_queues(caller, Operation::AddToBatch, addition.jobs.iter().map(|(queue, _)| queue))?;
         let (workflow, at) = self.find_node(&caller.grant, &addition.to).await?;
         self.workflows().add(&workflow, at, addition, offset).await
     }
 
-    pub(super) async fn close_batch(&self, grant: &Grant, node: &NodeRef) -> Reply {
+    pub(super) async fn close_batch(&self, grant: &Grant, node: &NodeRef) -> Result<Done, ApiError> {
         let (workflow, at) = self.find_node(grant, node).await?;
-        self.workflows().close(workflow.id(), at).await.map(|count| Response::Done(ops::Done { count }))
+        self.workflows().close(workflow.id(), at).await
     }
 
     /// Returns the view of a workflow, with what the queues know about its running nodes.
-    async fn explained(&self, grant: &Grant, workflow: &Workflow) -> Box<WorkflowView> {
-        let mut view = Box::new(workflow.view());
+    async fn explained(&self, grant: &Grant, workflow: &Workflow) -> WorkflowView {
+        let mut view = workflow.view();
         let running = view.nodes.iter_mut().filter(|node| node.state == WorkflowNodeState::Running);
         let mut explanations = Vec::new();
         for node in running.take(EXPLAINED_MAX) {

@@ -46,6 +46,8 @@ pub(super) struct SessionActor {
     pub(super) parts: SessionParts,
     pub(super) link: Arc<Outbound>,
     caller: Arc<Caller>,
+    /// The protocol version of the client.
+    protocol: u16,
     pub(super) worker: Option<WorkerSession>,
     queues: HashMap<QueueName, QueueHandle, foldhash::fast::RandomState>,
     /// The operations produced by the current batch of frames, grouped by queue and in order.
@@ -172,6 +174,7 @@ impl SessionActor {
         parts: SessionParts,
         link: Arc<Outbound>,
         caller: Arc<Caller>,
+        protocol: u16,
         worker: Option<(WorkerId, Kinds)>,
         inherited: Vec<QueueHandle>,
     ) -> (SessionActor, oneshot::Receiver<ConnectionEnd>) {
@@ -183,6 +186,7 @@ impl SessionActor {
             parts,
             link,
             caller,
+            protocol,
             worker,
             queues: HashMap::default(),
             gathered: BTreeMap::new(),
@@ -389,9 +393,10 @@ impl SessionActor {
         // Post pending operations first, so that this request sees the effects of all earlier frames on the
         // connection.
         self.post_gathered();
+        let convert = body.response_converter(self.protocol);
         let (calling, link) = (self.parts.api.call(body), Arc::clone(&self.link));
         self.spawn_call(async move {
-            let result = calling.await.map(Response::wrap_full_view);
+            let result = calling.await.map(convert).map(Response::wrap_full_view);
             let reply = ServerFrame::Reply { request, result };
             match link.try_send(&reply, if is_read { priority } else { Priority::Work }) {
                 Ok(()) => {}

@@ -106,7 +106,8 @@ impl Serve for SessionParts {
         };
         invite_to_gossip(&hello, &link, &self);
         let worker = hello.worker.as_ref().map(|w| (w.id, Kinds::new(&w.kinds)));
-        let (actor, read) = SessionActor::new(self.clone(), link.clone(), caller.clone(), worker, inherited);
+        let (actor, read) =
+            SessionActor::new(self.clone(), link.clone(), caller.clone(), hello.protocol, worker, inherited);
         let actor = SessionActor::create(|ctx| {
             ctx.set_mailbox_capacity(MAILBOX_MESSAGES_MAX);
             let memory = (self.budget.memory.requests(), Priority::of(caller.grant.role, need));

@@ -9,6 +9,7 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{JobState, Membership};
 use windlass_core::queue::{Command, Ending};
+use windlass_core::requests::ops::Done;
 use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
 use windlass_core::step::StepAction;
 use windlass_core::workflow::{Chore, Workflow, WorkflowCommand, read};
@@ -104,7 +105,7 @@ impl Workflows {
             retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
             count += self.registry().act_on_all(&queue, Act::Retry, JobState::Dead, &is_selected).await?;
         }
-        self.call::<u64>(WorkflowCommand::CountEnds).await?;
+        self.call::<Done>(WorkflowCommand::CountEnds).await?;
         Ok(count)
     }
 
@@ -229,6 +230,6 @@ impl Workflows {
                 retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
             }
         }
-        had_effect(self.call::<u64>(done).await).map(drop)
+        had_effect(self.call::<Done>(done).await).map(drop)
     }
 }

@@ -4,6 +4,7 @@ use bytes::Bytes;
 use windlass_core::id::{JobId, QueueName, RequestId, WorkerId};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::queue::{ChunkShape, Command, DispatchMode, Memory, NewJobs, Queue, QueueConfig, Window};
+use windlass_core::requests::ops::OpenWait;
 use windlass_core::requests::{Edge, EdgeKind, NodeSpec, NodeWork, ParentSpec, Response, WorkflowSpec};
 use windlass_core::step::{StepAction, StepCommand};
 use windlass_core::store::keys::region;
@@ -11,7 +12,7 @@ use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store, Write};
 use windlass_core::time::{Mono, Now, Timestamp};
 use windlass_core::wire::{LeaseRef, Token, Verdict};
-use windlass_core::workflow::{RoundInput, RoundPlan, WorkflowCommand, plan_round};
+use windlass_core::workflow::{RoundInput, RoundPlan, WorkflowCommand, WorkflowStart, plan_round};
 
 const NOW: Now = Now { wall: Timestamp(1_000), mono: Mono(0) };
 const REPLY: RequestId = RequestId(1);
@@ -109,8 +110,12 @@ fn start() -> WorkflowCommand {
     let lease = LeaseRef { queue: queue_name(), id: JobId([7; 16]), token: token(9) };
     let parent =
         Some(ParentSpec { lease, step: "p".to_owned(), node: "c".to_owned(), on: EdgeKind::Success });
-    let spec = Box::new(WorkflowSpec { name: None, nodes, retention_ms: None, parent });
-    WorkflowCommand::Start { spec, parent_enqueued_at: Timestamp(5), alongside: Vec::new() }
+    let spec = WorkflowSpec { name: None, nodes, retention_ms: None, parent };
+    WorkflowCommand::Start(Box::new(WorkflowStart {
+        spec,
+        parent_enqueued_at: Timestamp(5),
+        ..WorkflowStart::default()
+    }))
 }
 
 /// Returns the keys and values of workflows and steps, in the order in which they are written.
@@ -120,14 +125,16 @@ pub fn stored() -> Vec<(Bytes, Bytes)> {
     let Ok(Response::WorkflowStarted(started)) = &plan.answers[0] else { panic!("{plan:?}") };
     let first = server.lease(&plan);
     server.step(first, "saved", StepAction::Save(token(1), Payload::json("1")));
-    server.step(first, "late", StepAction::Wait { token: token(1), timeout_ms: Some(0) });
-    server.step(first, "wait", StepAction::Wait { token: token(1), timeout_ms: Some(50) });
+    for (name, timeout_ms) in [("late", 0), ("wait", 50)] {
+        let wait = OpenWait::new(name.to_owned(), Vec::new(), Some(timeout_ms));
+        server.step(first, name, StepAction::Wait(token(1), vec![wait]));
+    }
     server.step(first, "wait", StepAction::Signal { value: Payload::json("2"), even_if_dead: false });
     server.apply(Command::Fetch { worker: WorkerId([1; 16]), slots: 1 });
     server.report(first, token(2), Verdict::Done(Some(Payload::json("3"))));
 
     let (jobs, key) = (vec![(queue_name(), job())], Some("key".to_owned()));
-    let plan = server.round(WorkflowCommand::Add { to: (started.id, 1), jobs, key });
+    let plan = server.round(WorkflowCommand::Add { to: (started.id, 1), jobs, key, offset: None });
     let member = server.lease(&plan);
     server.report(member, token(3), Verdict::Dead { error: "no".to_owned() });
     server.apply(Command::Retry { reply: REPLY, id: member, known: None });

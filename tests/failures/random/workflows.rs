@@ -32,17 +32,11 @@ impl Jobs {
 fn list_workflows(world: &mut World) -> Result<Vec<WorkflowView>> {
     let (mut views, mut query) = (Vec::new(), WorkflowQuery::default());
     loop {
-        let Response::Workflows(page) =
-            world.admin(Request::from(ops::ListWorkflows { query: query.clone() }))?
-        else {
-            bail!("expected a page of workflows")
-        };
+        let page = world.admin(query.clone())?;
         for summary in page.workflows {
             // The workflow's retention may have ended meanwhile.
-            if let Ok(Response::Workflow(view)) =
-                world.ask(Request::from(ops::GetWorkflow { workflow: summary.id.to_string() }))?
-            {
-                views.push(*view);
+            if let Ok(view) = world.ask(ops::GetWorkflow { workflow: summary.id.to_string() })? {
+                views.push(view);
             }
         }
         query.cursor = page.next;
@@ -206,9 +200,9 @@ pub(crate) fn drain(world: &mut World) -> Result<String> {
         }
         if busy.is_empty() {
             for (id, node) in open {
-                world.admin(Request::from(ops::CloseBatch {
+                world.admin(ops::CloseBatch {
                     node: NodeRef { workflow: id.to_string(), node: node.name.clone() },
-                }))?;
+                })?;
             }
         } else if !has_run {
             cancel_jobs(world)?;

@@ -12,7 +12,7 @@ use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{BatchAddition, NodeRef, Request, ops};
+use windlass_core::requests::{BatchAddition, NodeRef, ops};
 use windlass_tests::api::{Api, node};
 use windlass_tests::process::{Server, job_count};
 use windlass_tests::wait::until;
@@ -64,9 +64,9 @@ async fn produce(client: Client, progress: Arc<Progress>) -> Result<()> {
         }
         // The client resends a request with a key until it is answered.
         let addition = BatchAddition { to: to.clone(), jobs, key: Some(first.to_string()) };
-        client.call(Request::from(ops::AddToBatch { addition: Box::new(addition) })).await?;
+        client.call(ops::AddToBatch { addition: Box::new(addition), offset: None }).await?;
     }
-    client.call(Request::from(ops::CloseBatch { node: to })).await?;
+    client.call(ops::CloseBatch { node: to }).await?;
     Ok(())
 }
 

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops::{AwaitAny, OpenWait};
 use windlass_core::wire::LeaseRef;
 use windlass_tests::api::Api;
 use windlass_tests::process::{Server, job_count};
@@ -21,11 +21,9 @@ const TIMEOUT: Duration = Duration::from_secs(3_600);
 
 async fn suspend(_: u64, job: JobCtx, State(client): State<Arc<Client>>) {
     let lease = LeaseRef { queue: job.queue().clone(), id: job.id(), token: job.token() };
-    let timeout_ms = Some(WEEK.as_secs() * 1_000);
+    let wait = OpenWait::new("confirmed".to_owned(), Vec::new(), Some(WEEK.as_secs() * 1_000));
     // The test waits for the count of scheduled jobs, which shows a failure.
-    let _ = client
-        .call(Request::from(ops::AwaitSignal { lease, name: "confirmed".to_owned(), timeout_ms }))
-        .await;
+    let _ = client.call(AwaitAny::new(lease, vec![wait])).await;
 }
 
 /// Makes `count` jobs wait for a week, and prints the server's resident memory then and after a restart.

@@ -36,7 +36,10 @@ async fn reset_deletes_the_saved_panic_that_made_jobs_dead_but_no_caught_failure
     }
     fix.store(true, Ordering::Release);
     for (filter, count) in [("kind:other", 0), ("kind:k", 20), ("kind:k", 0)] {
-        assert_eq!(client.call(ResetFailures::new(filter.to_owned())).await.unwrap().count, count);
+        assert_eq!(
+            client.call(ResetFailures { filter: filter.to_owned(), cursor: None }).await.unwrap().count,
+            count
+        );
     }
     client.job(ids[19]).retry().await.unwrap();
     assert_eq!(client.wait::<(Option<u8>, u8)>(ids[19], TIMEOUT).await.unwrap(), (None, 1));

@@ -6,7 +6,8 @@ use anyhow::{Result, bail, ensure};
 use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use windlass_core::job::Payload;
-use windlass_core::requests::{HeldLease, Request, Response, StepState, ops};
+use windlass_core::requests::ops::{AwaitAny, OpenWait, Recipient, SendSignal};
+use windlass_core::requests::{HeldLease, StepState};
 use windlass_tests::api::{Leased, text};
 use windlass_worker::{Client, Job};
 
@@ -17,23 +18,17 @@ use super::Site;
 async fn wait([worker, sender]: &[Client; 2], job: &Leased, is_first_run: bool) -> Result<bool> {
     let lease = HeldLease::from_text(text(&job.job["id"]).parse()?, text(&job.job["lease"]))?.lease;
     let (name, value) = ("go".to_owned(), Payload::json(job.payload().to_string()));
-    let queue = Some(lease.queue.clone());
-    let signal = Request::from(ops::SignalJob {
-        id: lease.id,
-        queue,
-        name: name.clone(),
-        value: value.clone(),
-        replace: false,
-    });
-    let wait = Request::from(ops::AwaitSignal { lease, name, timeout_ms: None });
+    let signal =
+        SendSignal::new(Recipient::Job(lease.id, Some(lease.queue.clone())), name.clone(), value.clone());
+    let wait = AwaitAny::new(lease, vec![OpenWait::new(name, Vec::new(), None)]);
     let answer = match (is_first_run, job.payload().as_u64().unwrap_or(0) % 2) {
         (false, _) => worker.call(wait).await?,
         (true, 0) => tokio::try_join!(worker.call(wait), sender.call(signal))?.0,
         (true, _) => tokio::try_join!(sender.call(signal), worker.call(wait))?.1,
     };
-    match answer {
-        Response::Step(step) if step.state == StepState::Signalled && step.value == Some(value) => Ok(true),
-        Response::Step(step) if step.state == StepState::Suspended && is_first_run => Ok(false),
+    match &answer.ended[..] {
+        [step] if step.state == StepState::Signalled && step.value == Some(value) => Ok(true),
+        [] if is_first_run => Ok(false),
         other => bail!("job {} got {other:?}", job.payload()),
     }
 }

@@ -6,10 +6,10 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::ops::{
-    AcceptClock, AnnounceBlock, AwaitAny, ChangeGroupLimits, CheckWaits, DeclareQueue, EmitOutput,
-    ExplainDelay, FollowJobs, FollowedJob, GetAlerts, GetDemand, GetTime, LimitWorker, ListLastRuns,
-    ListRuns, OpenWait, Recipient, ReportLateCall, ResetFailures, ReturnDeadLetters, SaveValue, SendSignal,
-    SetQueueAlerts, SilenceAlert, TestAlerts,
+    AcceptClock, AnnounceBlock, AwaitAny, ChangeGroupLimits, DeclareQueue, EmitOutput, ExplainDelay,
+    FollowJobs, FollowedJob, GetAlerts, GetDemand, GetTime, LimitWorker, ListLastRuns, ListRuns, OpenWait,
+    Recipient, ReportLateCall, ResetFailures, ReturnDeadLetters, SaveValue, SendSignal, SetQueueAlerts,
+    SilenceAlert, TestAlerts,
 };
 use windlass_core::requests::{
     Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
@@ -281,18 +281,25 @@ fn of_streams(queue: &QueueName) -> Vec<(Request, &'static str)> {
 fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &'static str)> {
     let lease = LeaseRef { queue: queue.clone(), id, token: Token { epoch: 1, delivery: 99 } };
     let (name, value) = (|| "step".to_owned(), || Payload::json("1"));
+    let signal =
+        |mode| SendSignal { mode, ..SendSignal::new(Recipient::Job(id, None), name(), value()) }.into();
     let mut all = vec![
         (workflows::start("new", &[queue.as_str()]), "pwoa"),
-        (Request::from(ops::ListWorkflows { query: WorkflowQuery::default() }), "voa"),
-        (Request::from(ops::ListSteps { id, queue: None, cursor: None, limit: None }), "pwvoa"),
-        (Request::from(ops::SaveStep { lease: lease.clone(), name: name(), value: value() }), "wa"),
+        (WorkflowQuery::default().into(), "voa"),
+        (WorkflowQuery { name: Some("pay".to_owned()), ..WorkflowQuery::default() }.into(), "voa"),
+        (Request::CountWorkflows, "voa"),
+        (ops::ListSteps { id, queue: None, cursor: None, limit: None }.into(), "pwvoa"),
         (SaveValue::new(lease.clone(), name(), value()).into(), "wa"),
         (AwaitAny::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)]).into(), "wa"),
-        (CheckWaits::new(lease.clone(), vec![OpenWait::new(name(), Vec::new(), None)], None).into(), "wa"),
-        (ReportLateCall::new(lease.clone(), name()).into(), "wa"),
-        (SendSignal::new(Recipient::Job(id, None), name(), value(), None).into(), "pwoa"),
-        (ResetFailures::new(String::new()).into(), "oa"),
-        (EmitOutput::new(lease.clone(), None, Vec::new()).into(), "wa"),
+        (ReportLateCall { lease: lease.clone(), name: name() }.into(), "wa"),
+        (ExplainDelay { lease: lease.clone(), reason: name() }.into(), "wa"),
+        (ops::WakeOnCancel { lease: lease.clone() }.into(), "wa"),
+        (signal(ops::SignalMode::Single), "pwoa"),
+        (signal(ops::SignalMode::Append), "pwoa"),
+        (signal(ops::SignalMode::Replace), "pwoa"),
+        (ops::ResetStep { id, queue: None, name: name(), kind: StepKind::Step }.into(), "oa"),
+        (ResetFailures { filter: String::new(), cursor: None }.into(), "oa"),
+        (EmitOutput { lease: lease.clone(), index: None, events: Vec::new() }.into(), "wa"),
         (FollowJobs::from(FollowedJob::new(id, None, 0)).into(), "pwvoa"),
         (GetTime.into(), "pwvoa"),
         (GetAlerts.into(), "voa"),
@@ -307,43 +314,7 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (AcceptClock::default().into(), "a"),
         (ListRuns::new(name()).into(), "voa"),
         (ListLastRuns.into(), "voa"),
-        (ExplainDelay::new(lease.clone(), name()).into(), "wa"),
-        (
-            Request::from(ops::SaveAndForget {
-                lease: lease.clone(),
-                name: name(),
-                value: value(),
-                forgotten: Box::default(),
-            }),
-            "wa",
-        ),
-        (
-            Request::from(ops::AwaitFirst {
-                lease: lease.clone(),
-                name: name(),
-                signals: vec!["a".to_owned()],
-                timeout_ms: None,
-            }),
-            "wa",
-        ),
-        (Request::from(ops::WakeOnCancel { lease: lease.clone() }), "wa"),
-        (
-            Request::from(ops::AppendSignal { id, queue: None, name: name(), value: value(), key: None }),
-            "pwoa",
-        ),
-        (Request::from(ops::ResetStep { id, queue: None, name: name(), kind: StepKind::Step }), "oa"),
         (Request::from(ops::TerminateJob { id, queue: None }), "oa"),
-        (Request::from(ops::StartWorkflowWith { spec: Box::default(), options: Box::default() }), "pwoa"),
-        (
-            Request::from(ops::FindWorkflows { name: "pay".to_owned(), query: WorkflowQuery::default() }),
-            "voa",
-        ),
-        (Request::CountWorkflows, "voa"),
-        (Request::from(ops::AwaitSignal { lease, name: name(), timeout_ms: None }), "wa"),
-        (
-            Request::from(ops::SignalJob { id, queue: None, name: name(), value: value(), replace: false }),
-            "pwoa",
-        ),
     ];
     all.extend(workflows::about(workflow, queue.as_str()));
     all

@@ -2,8 +2,7 @@
 
 use windlass_core::access::Role;
 use windlass_core::requests::{
-    BatchAddition, ErrorCode, NodeRef, NodeSpec, NodeWork, Request, Response, WorkflowQuery, WorkflowSpec,
-    ops,
+    BatchAddition, ErrorCode, NodeRef, NodeSpec, NodeWork, Request, WorkflowQuery, WorkflowSpec, ops,
 };
 use windlass_worker::Error;
 
@@ -18,11 +17,12 @@ pub(crate) fn start(name: &str, queues: &[&str]) -> Request {
     let nodes = std::iter::once(node("batch", NodeWork::Batch { results: true })).chain(jobs).collect();
     Request::from(ops::StartWorkflow {
         spec: Box::new(WorkflowSpec { name: Some(name.to_owned()), nodes, ..WorkflowSpec::default() }),
+        options: Box::default(),
     })
 }
 
 fn add(name: &str, into: &str) -> Request {
-    Request::from(ops::AddToBatch { addition: addition(name, into) })
+    ops::AddToBatch { addition: addition(name, into), offset: None }.into()
 }
 
 fn addition(name: &str, into: &str) -> Box<BatchAddition> {
@@ -35,21 +35,18 @@ pub(crate) fn about(name: &str, into: &str) -> Vec<(Request, &'static str)> {
     let workflow = || name.to_owned();
     let node = || NodeRef { workflow: workflow(), node: "batch".to_owned() };
     vec![
-        (Request::from(ops::GetWorkflow { workflow: workflow() }), "pwvoa"),
-        (Request::from(ops::ListResults { node: node(), cursor: None, limit: None }), "pwvoa"),
+        (ops::GetWorkflow { workflow: workflow() }.into(), "pwvoa"),
+        (ops::ListResults { node: node(), cursor: None, limit: None }.into(), "pwvoa"),
         (add(name, into), "pwoa"),
-        (Request::from(ops::AddToBatchAt { addition: addition(name, into), offset: 0 }), "pwoa"),
-        (
-            Request::from(ops::SignalNode { node: node(), name: "go".to_owned(), value: job().payload }),
-            "pwoa",
-        ),
-        (Request::from(ops::CloseBatch { node: node() }), "pwoa"),
-        (Request::from(ops::RetryWorkflow { workflow: workflow() }), "oa"),
-        (Request::from(ops::MeasureWorkflow { workflow: workflow() }), "pwvoa"),
-        (Request::from(ops::DeleteWorkflow { workflow: workflow() }), "oa"),
-        (Request::from(ops::WaitWorkflow { workflow: workflow(), timeout_ms: 1 }), "pwvoa"),
-        (Request::from(ops::CancelWorkflow { workflow: workflow() }), "oa"),
-        (Request::from(ops::TerminateWorkflow { workflow: workflow() }), "oa"),
+        (ops::AddToBatch { addition: addition(name, into), offset: Some(0) }.into(), "pwoa"),
+        (ops::SendSignal::new(ops::Recipient::Node(node()), "go".to_owned(), job().payload).into(), "pwoa"),
+        (ops::CloseBatch { node: node() }.into(), "pwoa"),
+        (ops::RetryWorkflow { workflow: workflow() }.into(), "oa"),
+        (ops::MeasureWorkflow { workflow: workflow() }.into(), "pwvoa"),
+        (ops::DeleteWorkflow { workflow: workflow() }.into(), "oa"),
+        (ops::WaitWorkflow { workflow: workflow(), timeout_ms: 1 }.into(), "pwvoa"),
+        (ops::CancelWorkflow { workflow: workflow() }.into(), "oa"),
+        (ops::TerminateWorkflow { workflow: workflow() }.into(), "oa"),
     ]
 }
 
@@ -65,11 +62,7 @@ async fn workflow_with_a_queue_that_the_token_does_not_cover_is_not_found_and_no
     for request in [start("mixed", &["mail", "other"]), start("grown", &["mail"]), add("grown", "other")] {
         server.api().call(request).await.unwrap();
     }
-    let Ok(Response::Workflows(page)) =
-        client.call(Request::from(ops::ListWorkflows { query: WorkflowQuery::default() })).await
-    else {
-        panic!("not a list of workflows")
-    };
+    let page = client.call(WorkflowQuery::default()).await.unwrap();
     assert_eq!(page.workflows.iter().map(|workflow| &*workflow.name).collect::<Vec<_>>(), ["own"]);
     for name in ["own", "mixed", "grown"] {
         for (request, _) in about(name, "mail") {

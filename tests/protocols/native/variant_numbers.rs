@@ -10,8 +10,8 @@ use windlass_core::requests::{
     QueueLimitsView, Request, Response, Subscribe, ops,
 };
 use windlass_core::requests::{
-    BatchAdded, BatchAddition, EdgeKind, NodeRef, NodeResults, NodeWork, SignalSent, StepPage, StepState,
-    WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState,
+    BatchAdded, BatchAddition, EdgeKind, NodeRef, NodeResults, NodeWork, StepPage, StepState,
+    WorkflowNodeState, WorkflowStarted, WorkflowState,
 };
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{CatchUp, When};
@@ -175,8 +175,6 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
                 records: None,
             }),
         ),
-        (108, Request::from(ops::DeleteWorkflow { workflow: String::new() })),
-        (109, Request::from(ops::MeasureWorkflow { workflow: String::new() })),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -185,70 +183,18 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
 
 #[test]
 fn variants_of_workflows_and_steps_keep_their_wire_numbers() {
-    let (id, text, value) = (JobId([0; 16]), String::new, Payload::default);
+    let (id, text) = (JobId([0; 16]), String::new);
     let node = || NodeRef { workflow: text(), node: text() };
     let lease = || LeaseRef { queue: QueueName::default(), id, token: Token { epoch: 1, delivery: 1 } };
+    let addition = Box::new(BatchAddition { to: node(), jobs: Vec::new(), key: None });
     let requests = [
-        (78, Request::from(ops::StartWorkflow { spec: Box::default() })),
-        (79, Request::from(ops::ListWorkflows { query: WorkflowQuery::default() })),
-        (80, Request::from(ops::GetWorkflow { workflow: text() })),
-        (81, Request::from(ops::WaitWorkflow { workflow: text(), timeout_ms: 1 })),
-        (82, Request::from(ops::CancelWorkflow { workflow: text() })),
-        (83, Request::from(ops::RetryWorkflow { workflow: text() })),
         (84, Request::from(ops::ListResults { node: node(), cursor: None, limit: None })),
-        (
-            85,
-            Request::from(ops::AddToBatch {
-                addition: Box::new(BatchAddition { to: node(), jobs: Vec::new(), key: None }),
-            }),
-        ),
-        (86, Request::from(ops::CloseBatch { node: node() })),
-        (87, Request::from(ops::ListSteps { id, queue: None, cursor: None, limit: None })),
-        (88, Request::from(ops::SaveStep { lease: lease(), name: text(), value: value() })),
-        (89, Request::from(ops::AwaitSignal { lease: lease(), name: text(), timeout_ms: None })),
-        (90, Request::from(ops::SignalJob { id, queue: None, name: text(), value: value(), replace: false })),
-        (
-            110,
-            Request::from(ops::SaveAndForget {
-                lease: lease(),
-                name: text(),
-                value: value(),
-                forgotten: Box::default(),
-            }),
-        ),
-        (
-            111,
-            Request::from(ops::AwaitFirst {
-                lease: lease(),
-                name: text(),
-                signals: Vec::new(),
-                timeout_ms: None,
-            }),
-        ),
-        (112, Request::from(ops::AppendSignal { id, queue: None, name: text(), value: value(), key: None })),
-        (113, Request::from(ops::WakeOnCancel { lease: lease() })),
+        (86, ops::CloseBatch { node: node() }.into()),
+        (87, ops::ListSteps { id, queue: None, cursor: None, limit: None }.into()),
+        (113, ops::WakeOnCancel { lease: lease() }.into()),
         (114, Request::from(ops::TerminateJob { id, queue: None })),
-        (
-            115,
-            Request::from(ops::ResetStep {
-                id,
-                queue: None,
-                name: text(),
-                kind: windlass_core::requests::StepKind::Step,
-            }),
-        ),
-        (116, Request::from(ops::StartWorkflowWith { spec: Box::default(), options: Box::default() })),
-        (
-            117,
-            Request::from(ops::AddToBatchAt {
-                addition: Box::new(BatchAddition { to: node(), jobs: Vec::new(), key: None }),
-                offset: 0,
-            }),
-        ),
-        (118, Request::from(ops::TerminateWorkflow { workflow: text() })),
-        (119, Request::from(ops::SignalNode { node: node(), name: text(), value: value() })),
-        (120, Request::from(ops::FindWorkflows { name: text(), query: WorkflowQuery::default() })),
-        (121, Request::CountWorkflows),
+        (116, ops::StartWorkflow { spec: Box::default(), options: Box::default() }.into()),
+        (135, ops::AddToBatch { addition, offset: None }.into()),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -263,11 +209,9 @@ fn responses_and_values_of_workflows_keep_their_wire_numbers() {
             35,
             Response::WorkflowStarted(WorkflowStarted { id: WorkflowId(id), name: text(), duplicate: false }),
         ),
-        (37, Response::Workflows(WorkflowPage::default())),
         (38, Response::NodeResults(NodeResults::default())),
         (39, Response::BatchAdded(BatchAdded { total: 0, duplicate: false })),
         (41, Response::Steps(StepPage::default())),
-        (42, Response::SignalSent(SignalSent { duplicate: false })),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");
@@ -324,7 +268,6 @@ fn response_variants_keep_their_wire_numbers() {
         (50, Response::QueueSettings(Box::default())),
         (51, Response::QueueDefaults(Box::default())),
         (52, Response::Usage(Box::default())),
-        (53, Response::WorkflowCounts(windlass_core::requests::WorkflowCounts::default())),
         (54, Response::IncarnationPage(windlass_core::requests::IncarnationPage::default())),
         (55, Response::DeletionCount(windlass_core::requests::DeletionCount::default())),
         (57, Response::EndedJobs(Vec::new())),

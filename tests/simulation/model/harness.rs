@@ -438,7 +438,9 @@ impl Harness {
             Reply::Done(count) => Answer::Done(count),
             Reply::Refused(Refusal::NoJob(id)) => Answer::Gone(request, number(&id)),
             Reply::Refused(other) => panic!("unexpected reply: {other}"),
-            step @ Reply::Step(_) => panic!("unexpected reply: {step:?}"),
+            other @ (Reply::Saved(_) | Reply::Waits(_) | Reply::Declared(_)) => {
+                panic!("unexpected reply: {other:?}")
+            }
         });
     }
 

@@ -4,7 +4,7 @@ use futures_util::{Stream, StreamExt, stream};
 use sha2::{Digest, Sha256};
 use windlass_core::id::QueueName;
 use windlass_core::job::{GROUP, JobSpec, Membership};
-use windlass_core::requests::{BatchAdded, BatchAddition, NodeRef, Request, ops};
+use windlass_core::requests::{BatchAddition, NodeRef, ops};
 
 use super::Client;
 use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX};
@@ -119,7 +119,7 @@ impl BatchHandle {
     /// # Errors
     /// Returns [`Error::Server`] if the batch does not exist.
     pub async fn close(&self) -> Result<u64, Error> {
-        self.client.ask_with_retries(Request::from(ops::CloseBatch { node: self.node.clone() })).await
+        Ok(self.client.call_with_retries(ops::CloseBatch { node: self.node.clone() }).await?.count)
     }
 
     async fn add_all(
@@ -159,10 +159,10 @@ impl BatchHandle {
         };
         let count = jobs.len() as u64;
         let addition = BatchAddition { to: self.node.clone(), jobs, key: Some(key.to_string()) };
-        let request = Request::from(ops::AddToBatch { addition: Box::new(addition) });
+        let add = ops::AddToBatch { addition: Box::new(addition), offset: None };
         let added = match &self.parent {
-            Some(parent) => parent.ask::<BatchAdded>(request).await,
-            None => self.client.ask_with_retries(request).await,
+            Some(parent) => parent.call(add).await,
+            None => self.client.call_with_retries(add).await,
         };
         spans.into_iter().for_each(|span| span.end(added.as_ref().err()));
         added.map(|_| count)

@@ -8,7 +8,7 @@ use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until};
 use windlass_core::output::{OutputContent, OutputEvent};
 use windlass_core::requests::RetryAdvice;
-use windlass_core::requests::ops::{FollowJobs, FollowedJob, OutputPage, OutputPages};
+use windlass_core::requests::ops::{FollowJobs, FollowedJob, OutputPage};
 
 use super::job_handle::{OUTBOX_DELAY_MAX, OUTBOX_POLL};
 use super::{Client, JobHandle};
@@ -97,7 +97,7 @@ impl JobHandle<'_> {
 }
 
 async fn read(client: &Client, position: &FollowedJob) -> Result<Option<OutputPage>, Error> {
-    let pages: OutputPages = client.ask_with_retries(FollowJobs::from(position.clone()).into()).await?;
+    let pages = client.call_with_retries(FollowJobs::from(position.clone())).await?;
     pages.single().map_err(Error::Server)
 }
 

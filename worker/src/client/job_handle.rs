@@ -8,7 +8,7 @@ use tokio::time::Instant;
 use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, Payload};
-use windlass_core::requests::ops::Recipient;
+use windlass_core::requests::ops::{Recipient, SendSignal, SignalMode};
 use windlass_core::requests::{
     ErrorCode, JobAct, JobUpdate, JobView, Request, Response, SignalSent, StepKind, StepPage, StepView, ops,
 };
@@ -214,10 +214,10 @@ impl JobHandle<'_> {
         key: impl Into<String>,
     ) -> Result<SignalSent, Error> {
         let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
-        let (name, key) = (series.to_owned(), Some(key.into()));
-        let request =
-            Request::from(ops::AppendSignal { id: self.id, queue: self.queue()?, name, value, key });
-        self.client.ask_with_retries(request).await
+        let signal = SendSignal::new(Recipient::Job(self.id, self.queue()?), series.to_owned(), value);
+        self.client
+            .call_with_retries(SendSignal { mode: SignalMode::Append, key: Some(key.into()), ..signal })
+            .await
     }
 
     /// Like [`cancel`](JobHandle::cancel), but the job's [compensation](crate::JobCtx::on_cancel) does not
@@ -235,9 +235,8 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] unless the job is waiting or dead and has such a step.
     pub async fn reset(&self, kind: StepKind, name: &str) -> Result<(), Error> {
-        let request =
-            Request::from(ops::ResetStep { id: self.id, queue: self.queue()?, name: name.to_owned(), kind });
-        self.client.ask::<u64>(request).await.map(drop)
+        let reset = ops::ResetStep { id: self.id, queue: self.queue()?, name: name.to_owned(), kind };
+        self.client.call(reset).await.map(drop)
     }
 
     /// Returns the job's saved steps, waits and signals, sorted by name. They are deleted when the job ends,
@@ -248,9 +247,8 @@ impl JobHandle<'_> {
     pub async fn steps(&self) -> Result<Vec<StepView>, Error> {
         let (mut all, mut cursor) = (Vec::new(), None);
         loop {
-            let request =
-                Request::from(ops::ListSteps { id: self.id, queue: self.queue()?, cursor, limit: None });
-            let StepPage { steps, next } = self.client.ask_with_retries(request).await?;
+            let list = ops::ListSteps { id: self.id, queue: self.queue()?, cursor, limit: None };
+            let StepPage { steps, next } = self.client.call_with_retries(list).await?;
             all.extend(steps);
             if next.is_none() {
                 return Ok(all);

@@ -163,13 +163,4 @@ impl JobCtx {
         let client = self.own_client();
         self.outlast_outage(|| client.call(call.clone())).await
     }
-
-    /// Sends a request about this job's steps; see [`JobCtx::outlast_outage`].
-    pub(crate) async fn ask<T>(&self, request: Request) -> Result<T, Error>
-    where
-        T: TryFrom<Response>,
-    {
-        let client = self.own_client();
-        self.outlast_outage(|| client.ask(request.clone())).await
-    }
 }

@@ -39,9 +39,8 @@ impl Client {
         options: SignalOptions,
     ) -> Result<SignalSent, Error> {
         let value = Payload::json(crate::json::to_vec(value).map_err(Error::Encode)?);
-        let key = options.key.unwrap_or_else(|| random_id().to_string());
-        let mut signal = SendSignal::new(to, name.to_owned(), value, Some(key));
-        signal.turn = options.turn;
-        self.ask_with_retries(signal.into()).await
+        let key = Some(options.key.unwrap_or_else(|| random_id().to_string()));
+        let signal = SendSignal { key, turn: options.turn, ..SendSignal::new(to, name.to_owned(), value) };
+        self.call_with_retries(signal).await
     }
 }

@@ -89,7 +89,7 @@ impl Spread {
                 member.call_directly(request).await
             }
             Request::FindJob(ops::FindJob { job, .. }) => self.search(self.rendezvous.of_job(job), &request).await,
-            Request::StartWorkflow(ops::StartWorkflow { spec }) | Request::StartWorkflowWith(ops::StartWorkflowWith { spec, options: _ }) if spec.name.is_some() => {
+            Request::StartWorkflow(ops::StartWorkflow { spec, .. }) if spec.name.is_some() => {
                 let index = spec.name.as_ref().map_or(0, |name| self.rendezvous.of_bytes(name.as_bytes()));
                 self.members[index].call_directly(request).await
             }
@@ -106,7 +106,7 @@ impl Spread {
             | Request::CloseBatch(ops::CloseBatch { node: NodeRef { workflow, .. } }) => {
                 self.search(self.rendezvous.of_bytes(workflow.as_bytes()), &request).await
             }
-            Request::AddToBatch(ops::AddToBatch { addition }) | Request::AddToBatchAt(ops::AddToBatchAt { addition, .. }) => {
+            Request::AddToBatch(ops::AddToBatch { addition, .. }) => {
                 self.search(self.rendezvous.of_bytes(addition.to.workflow.as_bytes()), &request).await
             }
             Request::SetGroupBy(ops::SetGroupBy { path: Some(_), .. }) => Err(Error::Invalid(

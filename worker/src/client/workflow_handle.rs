@@ -11,7 +11,7 @@ use windlass_core::job::Payload;
 use windlass_core::limits;
 use windlass_core::requests::ops::Recipient;
 use windlass_core::requests::{
-    BatchCounts, ErrorCode, NodeRef, NodeResults, NodeWork, PayloadJson, Request, SignalSent, WorkflowNode,
+    BatchCounts, ErrorCode, NodeRef, NodeResults, NodeWork, PayloadJson, SignalSent, WorkflowNode,
     WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState, WorkflowView, ops,
 };
 use windlass_core::time::millis;
@@ -64,7 +64,8 @@ impl Client {
                 spans.push(Span::enqueue(queue.as_str(), job));
             }
         }
-        let started = self.ask_with_retries(Request::start_workflow(spec, options)).await;
+        let start = ops::StartWorkflow { spec: Box::new(spec), options: Box::new(options) };
+        let started = self.call_with_retries(start).await;
         spans.into_iter().for_each(|span| span.end(started.as_ref().err()));
         let WorkflowStarted { name, duplicate, .. } = started?;
         Ok(WorkflowHandle { is_duplicate: duplicate && is_named, ..self.workflow(name) })
@@ -81,7 +82,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the cursor or the limit is invalid.
     pub async fn list_workflows(&self, query: WorkflowQuery) -> Result<WorkflowPage, Error> {
-        self.ask(Request::from(ops::ListWorkflows { query })).await
+        self.call(query).await
     }
 }
 
@@ -132,7 +133,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn status(&self) -> Result<Option<WorkflowView>, Error> {
-        if_found(self.client.ask(Request::from(ops::GetWorkflow { workflow: self.name.clone() })).await)
+        if_found(self.client.call(ops::GetWorkflow { workflow: self.name.clone() }).await)
     }
 
     /// Cancels the workflow for good. Its jobs are cancelled in the background, and then only its failure
@@ -141,7 +142,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] with the code `conflict` if the workflow has succeeded.
     pub async fn cancel(&self) -> Result<WorkflowView, Error> {
-        self.client.ask_view(Request::from(ops::CancelWorkflow { workflow: self.name.clone() })).await
+        self.client.call(ops::CancelWorkflow { workflow: self.name.clone() }).await
     }
 
     /// Like [`cancel`](WorkflowHandle::cancel), but neither the failure node nor the compensation of a job
@@ -150,7 +151,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// The same.
     pub async fn terminate(&self) -> Result<WorkflowView, Error> {
-        self.client.ask_view(Request::from(ops::TerminateWorkflow { workflow: self.name.clone() })).await
+        self.client.call(ops::TerminateWorkflow { workflow: self.name.clone() }).await
     }
 
     /// Sends a [signal](crate::JobHandle::signal) to the job of a node. While the node is held, its signals
@@ -174,7 +175,7 @@ impl WorkflowHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] with the code `conflict` if the workflow was cancelled.
     pub async fn retry(&self) -> Result<u64, Error> {
-        self.client.ask(Request::from(ops::RetryWorkflow { workflow: self.name.clone() })).await
+        Ok(self.client.call(ops::RetryWorkflow { workflow: self.name.clone() }).await?.count)
     }
 
     /// Deletes the workflow and its results before its retention ends. Its name can then be used again.
@@ -183,7 +184,7 @@ impl WorkflowHandle<'_> {
     /// Returns [`Error::Server`] with the code `conflict` if the workflow is running or dead, or if its
     /// parent can still run.
     pub async fn delete(&self) -> Result<(), Error> {
-        self.client.execute(Request::from(ops::DeleteWorkflow { workflow: self.name.clone() })).await
+        self.client.call(ops::DeleteWorkflow { workflow: self.name.clone() }).await.map(drop)
     }
 
     /// Waits until the workflow has succeeded, is dead or was cancelled, and returns it.
@@ -196,9 +197,7 @@ impl WorkflowHandle<'_> {
         loop {
             let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, limits::WAIT_MS_MAX);
             let limit = Duration::from_millis(timeout_ms).saturating_add(WAIT_SLACK);
-            let asked = self
-                .client
-                .ask_view(Request::from(ops::WaitWorkflow { workflow: self.name.clone(), timeout_ms }));
+            let asked = self.client.call(ops::WaitWorkflow { workflow: self.name.clone(), timeout_ms });
             match tokio::time::timeout(limit, asked).await {
                 Ok(Ok(workflow)) => return Ok(workflow),
                 Ok(Err(e)) if e.code() != Some(ErrorCode::Timeout) => return Err(e),
@@ -272,15 +271,12 @@ impl WorkflowHandle<'_> {
     }
 
     fn payloads(&self, node: &str) -> stream::BoxStream<'_, Result<Option<Payload>, Error>> {
-        let node = self.node(node);
-        let first = Some(Request::from(ops::ListResults { node: node.clone(), cursor: None, limit: None }));
-        let pages = stream::try_unfold((first, node), move |(request, node)| async move {
-            let Some(request) = request else { return Ok::<_, Error>(None) };
-            let NodeResults { results, next } = self.client.ask(request).await?;
-            let next = next.map(|next| {
-                Request::ListResults(ops::ListResults { node: node.clone(), cursor: Some(next), limit: None })
-            });
-            Ok(Some((stream::iter(results).map(Ok::<_, Error>), (next, node))))
+        let first = ops::ListResults { node: self.node(node), cursor: None, limit: None };
+        let pages = stream::try_unfold(Some(first), move |list| async move {
+            let Some(list) = list else { return Ok::<_, Error>(None) };
+            let NodeResults { results, next } = self.client.call(list.clone()).await?;
+            let next = next.map(|next| ops::ListResults { cursor: Some(next), ..list });
+            Ok(Some((stream::iter(results).map(Ok::<_, Error>), next)))
         });
         pages.try_flatten().boxed()
     }

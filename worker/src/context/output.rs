@@ -57,7 +57,8 @@ impl Unsent {
             call.events.is_empty() || event.is_some() && *bytes < REQUEST_BYTES
         };
         if !self.requests.back().is_some_and(takes_it) {
-            self.requests.push_back((EmitOutput::new(lease_of(&job.0.delivery), None, Vec::new()), 0));
+            let call = EmitOutput { lease: lease_of(&job.0.delivery), index: None, events: Vec::new() };
+            self.requests.push_back((call, 0));
             self.begun += 1;
         }
         let Some((call, bytes)) = self.requests.back_mut() else { return };

@@ -4,9 +4,10 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
+use windlass_core::requests::ops::StartWorkflow;
 use windlass_core::requests::{
-    ApiError, EdgeKind, ErrorCode, NodeRef, NodeSpec, NodeWork, ParentSpec, Request, StepKind,
-    WorkflowOptions, WorkflowSpec, WorkflowStarted,
+    ApiError, EdgeKind, ErrorCode, NodeRef, NodeSpec, NodeWork, ParentSpec, StepKind, WorkflowOptions,
+    WorkflowSpec,
 };
 use windlass_core::workflow::digests_agree;
 
@@ -142,7 +143,7 @@ impl JobCtx {
             ..WorkflowSpec::default()
         };
         let options = WorkflowOptions { digest: Some(digest.to_owned()), ..WorkflowOptions::default() };
-        let started: WorkflowStarted = self.ask(Request::start_workflow(spec, options)).await?;
+        let started = self.call(StartWorkflow { spec: Box::new(spec), options: Box::new(options) }).await?;
         Ok(BatchHandle::of_parent(self, NodeRef { workflow: started.id.to_string(), node }))
     }
 }

@@ -11,7 +11,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use windlass_core::job::{CANCELLED_AT, JobState, OnCancel, clip};
 use windlass_core::limits::DELAY_MS_MAX;
-use windlass_core::requests::{Forgotten, Request, StepKind, ops};
+use windlass_core::requests::{Forgotten, StepKind, ops};
 use windlass_core::step::StepFailure;
 use windlass_core::time::{Timestamp, millis};
 
@@ -235,7 +235,7 @@ impl JobCtx {
         let lease = lease_of(&self.running().delivery);
         let ask = async {
             self.flush_output().await;
-            self.note_lost_lease(Box::pin(self.ask::<u64>(Request::from(ops::WakeOnCancel { lease }))).await)
+            self.note_lost_lease(Box::pin(self.call(ops::WakeOnCancel { lease })).await)
         };
         match OnCancel::of(self.headers()) {
             None => _ = ask.await?,

@@ -7,7 +7,7 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use windlass_core::requests::ops::{CheckWaits, OpenWait, SaveValue};
+use windlass_core::requests::ops::{AwaitAny, OpenWait, SaveValue};
 use windlass_core::requests::{RetryAdvice, StepKind};
 use windlass_core::time::Timestamp;
 
@@ -153,7 +153,8 @@ impl JobCtx {
     }
 
     async fn check_waits(&self, state: &RunState, waits: Vec<OpenWait>, latest: Timestamp) {
-        let call = CheckWaits::new(lease_of(&self.running().delivery), waits.clone(), Some(latest));
+        let call = AwaitAny::new(lease_of(&self.running().delivery), waits.clone());
+        let call = AwaitAny { keep_running: true, not_before_ms: Some(latest), ..call };
         match self.note_lost_lease(self.own_client().call(call).await) {
             Ok(checked) => {
                 state.is_cancelled.fetch_or(checked.cancelled, Ordering::Release);

@@ -211,11 +211,6 @@ fn answer(kept: &Mutex<FakeJobs>, submit: Submit) {
                     let first = kept.known.get(&(queue, id)).cloned().unwrap_or_else(body::blank);
                     Ok(Response::Job(Box::new(JobView { id, ..preview(first) })))
                 }
-                Request::ListSteps(ops::ListSteps { id, .. }) => Ok(kept.steps.list(id)),
-                Request::AppendSignal(ops::AppendSignal { id, name, value, key, .. }) => {
-                    kept.steps.append(id, &name, value, key)
-                }
-                Request::WakeOnCancel(_) => Ok(Response::Done(ops::Done { count: 1 })),
                 other => kept.steps.call(other),
             };
             let _ = reply.send(answer.map_err(Error::Server));

@@ -5,7 +5,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use windlass_core::id::JobId;
 use windlass_core::job::Payload;
 use windlass_core::requests::ops::{
-    Accepted, CheckedWaits, EndedWaits, OpenWait, OutputPages, Recipient, SendSignal, ServerTime, StepSaved,
+    Accepted, Done, EndedWaits, OpenWait, OutputPages, Recipient, SendSignal, ServerTime, SignalMode,
+    StepSaved,
 };
 use windlass_core::requests::{
     ApiError, ErrorCode, Forgotten, Request, Response, SignalSent, StepKind, StepPage, StepState, StepView,
@@ -37,13 +38,13 @@ impl FakeSteps {
         self.jobs.contains_key(&id)
     }
 
-    pub(super) fn list(&self, id: JobId) -> Response {
-        let steps = self.jobs.get(&id).into_iter().flat_map(BTreeMap::values).cloned().collect();
-        Response::Steps(StepPage { steps, next: None })
-    }
-
     pub(super) fn call(&mut self, request: Request) -> Result<Response, ApiError> {
         match request {
+            Request::ListSteps(list) => {
+                let steps = self.jobs.get(&list.id).into_iter().flat_map(BTreeMap::values).cloned().collect();
+                Ok(Response::from(StepPage { steps, next: None }))
+            }
+            Request::WakeOnCancel(_) => Ok(Response::from(Done { count: 1 })),
             Request::SaveValue(save) => {
                 let id = save.lease.id;
                 self.closed.extend(save.close.map(|series| (id, series)));
@@ -51,9 +52,7 @@ impl FakeSteps {
                 self.last_at = self.last_at.max(save.not_before_ms.unwrap_or_default());
                 self.outputs.entry(id).or_default().save(&save.name, &save.value);
                 self.put(id, save.name, StepState::Saved, Some(save.value));
-                let mut saved = StepSaved::of_count(1);
-                saved.at = Some(self.last_at);
-                Ok(Response::from(saved))
+                Ok(Response::from(StepSaved { at: Some(self.last_at), ..StepSaved::PLAIN }))
             }
             Request::EmitOutput(call) => {
                 let has_steps = self.has(call.lease.id);
@@ -63,24 +62,12 @@ impl FakeSteps {
             Request::FollowJobs(call) if call.jobs.len() == 1 => Ok(Response::from(OutputPages {
                 jobs: vec![self.outputs.entry(call.jobs[0].id).or_default().read(&call.jobs[0])],
             })),
-            Request::CheckWaits(call) => {
-                let mut checked = CheckedWaits::default();
-                checked.ended = self.check(call.lease.id, &call.waits);
-                Ok(Response::from(checked))
-            }
             Request::AwaitAny(call) => {
-                Ok(Response::from(EndedWaits { ended: self.wait(call.lease.id, &call.waits)? }))
+                let (id, waits) = (call.lease.id, &call.waits);
+                let ended = if call.keep_running { self.check(id, waits) } else { self.wait(id, waits)? };
+                Ok(Response::from(EndedWaits { ended, ..EndedWaits::default() }))
             }
-            Request::SendSignal(signal) => {
-                let SendSignal { to: Recipient::Job(id, _), name, value, key, turn: None, .. } = *signal
-                else {
-                    return Err(unsupported());
-                };
-                let is_known = key.is_some_and(|key| !self.keys.insert((id, name.clone(), key)));
-                let sent =
-                    if is_known { SignalSent { duplicate: true } } else { self.signal(id, name, value)? };
-                Ok(Response::from(sent))
-            }
+            Request::SendSignal(signal) => self.send(*signal).map(Response::from),
             Request::GetTime => Ok(Response::from(ServerTime { now_ms: now() })),
             _ => Err(unsupported()),
         }
@@ -91,21 +78,23 @@ impl FakeSteps {
         forgotten.names().for_each(|(name, kind)| _ = steps.remove(&(name.clone(), kind == StepKind::Step)));
     }
 
-    pub(super) fn append(
-        &mut self,
-        id: JobId,
-        series: &str,
-        value: Payload,
-        key: Option<String>,
-    ) -> Result<Response, ApiError> {
-        if self.closed.contains(&(id, series.to_owned())) {
+    fn send(&mut self, signal: SendSignal) -> Result<SignalSent, ApiError> {
+        use SignalMode::{Append, Single};
+        let SendSignal { to: Recipient::Job(id, _), mode: Single | Append, turn: None, .. } = signal else {
+            return Err(unsupported());
+        };
+        let SendSignal { mut name, mode, value, key, .. } = signal;
+        if mode == Append && self.closed.contains(&(id, name.clone())) {
             return Err(ApiError::new(ErrorCode::Conflict, "the job has closed this series"));
         }
-        if key.is_some_and(|key| !self.keys.insert((id, series.to_owned(), key))) {
-            return Ok(Response::SignalSent(SignalSent { duplicate: true }));
+        if key.is_some_and(|key| !self.keys.insert((id, name.clone(), key))) {
+            return Ok(SignalSent { duplicate: true });
         }
-        let number = *self.series.entry((id, series.to_owned())).and_modify(|count| *count += 1).or_insert(1);
-        self.signal(id, format!("{series}#{number}"), value).map(Response::SignalSent)
+        if mode == Append {
+            let number = self.series.entry((id, name.clone())).and_modify(|count| *count += 1).or_insert(1);
+            name = format!("{name}#{number}");
+        }
+        self.signal(id, name, value)
     }
 
     fn signal(&mut self, id: JobId, name: String, value: Payload) -> Result<SignalSent, ApiError> {

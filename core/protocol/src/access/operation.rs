@@ -44,12 +44,9 @@ impl Request {
         match self {
             // The next connection may lead to another node, which would then be drained too.
             Request::DrainNode(ops::DrainNode { node: None, .. }) => false,
-            Request::AppendSignal(ops::AppendSignal { key, .. }) => key.is_some(),
-            Request::StartWorkflow(ops::StartWorkflow { spec })
-            | Request::StartWorkflowWith(ops::StartWorkflowWith { spec, .. }) => {
-                spec.name.is_some() || spec.parent.is_some()
-            }
-            Request::AddToBatch(ops::AddToBatch { addition }) => addition.key.is_some(),
+            Request::SendSignal(it) => it.mode != ops::SignalMode::Append || it.key.is_some(),
+            Request::StartWorkflow(it) => it.spec.name.is_some() || it.spec.parent.is_some(),
+            Request::AddToBatch(it) => it.addition.key.is_some() || it.offset.is_some(),
             Request::PublishMany(messages) => messages.jobs.iter().all(|job| job.id.is_some()),
             // A second restart would run the same messages again.
             Request::SubscribeToStream(wanted) => !wanted.restart,
@@ -68,20 +65,6 @@ impl Request {
                 Request::from(ops::PutStreamWith { stream, change, consumer_expiry_ms })
             }
             (None, change) => Request::from(ops::PutStream { stream, change }),
-        }
-    }
-
-    /// Returns the request that starts a workflow. Without options, older servers support it too.
-    #[must_use]
-    pub fn start_workflow(
-        spec: crate::requests::WorkflowSpec,
-        options: crate::requests::WorkflowOptions,
-    ) -> Request {
-        match options == crate::requests::WorkflowOptions::default() {
-            true => Request::from(ops::StartWorkflow { spec: Box::new(spec) }),
-            false => {
-                Request::from(ops::StartWorkflowWith { spec: Box::new(spec), options: Box::new(options) })
-            }
         }
     }
 }

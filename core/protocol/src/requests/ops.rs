@@ -22,7 +22,7 @@ mod output;
 mod results;
 mod runs;
 mod schedules;
-pub mod steps;
+mod steps;
 mod table;
 mod workers;
 
@@ -39,11 +39,11 @@ pub use encoding::UnknownRequest;
 pub use group_limits::ChangeGroupLimits;
 pub use output::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
 pub use results::Response;
-pub use runs::{AnnounceStop, ExplainDelay, ServerTime};
+pub use runs::{AnnounceStop, ServerTime};
 pub use schedules::{LastRuns, ListRuns, RunList};
 pub use steps::{
-    AwaitAny, CheckWaits, CheckedWaits, EndedWaits, FailuresReset, JobWoken, OpenWait, Recipient,
-    ReportLateCall, ResetFailures, SaveValue, SendSignal, StepSaved,
+    AwaitAny, EndedWaits, FailuresReset, JobWoken, OpenWait, Recipient, ResetFailures, SaveValue, SendSignal,
+    SignalMode, StepSaved,
 };
 pub use table::*;
 pub use workers::{AnnounceBlock, Demand, GetDemand, LimitWorker, LimitedWorkers};

@@ -4,7 +4,7 @@ mod spec;
 mod view;
 
 use bincode::{Decode, Encode};
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 
 pub use spec::{Edge, EdgeKind, NodeSpec, NodeWork, ParentSpec, WorkflowOptions, WorkflowSpec};
 pub use view::{
@@ -16,9 +16,11 @@ use crate::id::QueueName;
 use crate::job::JobSpec;
 
 /// Selects a page of workflows, newest first.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct WorkflowQuery {
+    /// Selects only workflows whose names begin with this text, and orders them by their names.
+    pub name: Option<String>,
     /// Selects only workflows in this state.
     pub state: Option<WorkflowState>,
     /// The value of [`WorkflowPage::next`] from the previous page.
@@ -28,7 +30,7 @@ pub struct WorkflowQuery {
 }
 
 /// Identifies a node of a workflow.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, serde::Serialize, serde::Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 pub struct NodeRef {
     /// The workflow's name or id.
     pub workflow: String,

@@ -124,7 +124,7 @@ impl Queue {
     /// Returns the read from the store that a command about a step needs, if any.
     pub(crate) fn step_query(&self, id: JobId, step: &StepCommand) -> Option<StoreQuery> {
         let (job, mut wanted) = (self.in_memory(&id).map(|(job, _)| job), step.names());
-        if let StepAction::Append { .. } = step.action {
+        if let StepAction::Append(_) = step.action {
             // The counter in the store may be out of date.
             let records = job.map(|job| self.records_of(job, StoredSteps::new()));
             let counter =
@@ -135,9 +135,10 @@ impl Queue {
         let needs_job = matches!(
             step.action,
             StepAction::Signal { .. }
-                | StepAction::Append { .. }
+                | StepAction::Append(_)
                 | StepAction::Replace(_)
                 | StepAction::Reset(_)
+                | StepAction::LateCall
         );
         let is_needed = job.map_or(needs_job && self.may_store(&id), |job| {
             wanted.retain(|name| self.steps.sizes.may_have(job, name));

@@ -10,7 +10,7 @@ use crate::id::JobId;
 use crate::limits;
 use crate::queue::effect::{QueueOutput, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::requests::ops::OpenWait;
+use crate::requests::ops::{EndedWaits, OpenWait};
 use crate::requests::{StepKind, StepState, StepView};
 use crate::step::{StepOptions, StepRecord, first_signal, names};
 use crate::time::{Now, Timestamp};
@@ -72,50 +72,38 @@ impl Steps {
 }
 
 impl Queue {
-    /// Like [`Queue::wait_for_any`] for one wait. The reply is that wait, also if the job is suspended.
+    /// Replies with the waits that have ended, in the order of their ends. If there is none, suspends the job
+    /// unless it keeps running.
     pub(super) fn wait(
-        &mut self,
-        now: Now,
-        records: &Records,
-        wait: OpenWait,
-        fx: &mut EffectsBuilder,
-    ) -> Reply {
-        match (
-            self.wait_for_any(now, records, std::slice::from_ref(&wait), &StepOptions::default(), fx),
-            self.steps.find_step(records, &wait.name, StepKind::Wait),
-        ) {
-            (Ok(_), Some(step)) => Reply::Step(Box::new(step.into_view(wait.name))),
-            (Ok(_), None) => Reply::Done(0),
-            (Err(stop), _) => stop,
-        }
-    }
-
-    /// Returns the waits that have ended, in the order of their ends. If there is none, suspends the job.
-    /// The error is the reply for a job that was cancelled.
-    pub(super) fn wait_for_any(
         &mut self,
         now: Now,
         records: &Records,
         waits: &[OpenWait],
         options: &StepOptions,
         fx: &mut EffectsBuilder,
-    ) -> Result<Vec<StepView>, Reply> {
+    ) -> Reply {
         let id = records.owner.job;
-        if let Some(stop) = self.yield_to_cancellation(now, id, fx) {
-            return Err(stop);
+        if !options.keep_running
+            && let Some(stop) = self.yield_to_cancellation(now, id, fx)
+        {
+            return stop;
         }
         // The waits are counted first, because a job whose cancellation was requested ends when it is
         // suspended.
         let (ended, deadline) = self.check_waits(now.wall, records, waits, fx);
-        match ended.is_empty() {
-            true => self.suspend(now, &id, waits, options, deadline, fx),
-            false => self.mark_running(&id, fx),
+        let mut result = EndedWaits { ended, cancelled: self.is_cancel_requested(&id), suspended: None };
+        if result.ended.is_empty() && !options.keep_running {
+            let first = self.steps.find_step(records, &waits[0].name, StepKind::Wait);
+            result.suspended = first.map(|wait| wait.into_view(waits[0].name.clone()));
+            self.suspend(now, &id, waits, options, deadline, fx);
+        } else {
+            self.mark_running(&id, fx);
         }
-        Ok(ended)
+        Reply::Waits(Box::new(result))
     }
 
     /// Stores the waits, and returns those that have ended and the earliest deadline.
-    pub(super) fn check_waits(
+    fn check_waits(
         &mut self,
         now: Timestamp,
         records: &Records,

@@ -6,6 +6,7 @@ use crate::id::{JobId, QueueName, RequestId, WorkerId};
 use crate::job::{JobSpec, Payload};
 use crate::queue::driver::{Driver, Op, Output, Progress, Shell, WorkerEvent};
 use crate::queue::*;
+use crate::requests::ops::{OpenWait, StepSaved};
 use crate::requests::{ApiError, ErrorCode, QueueDefaults, RetentionChange, SettingsChange};
 use crate::step::{StepAction, StepCommand};
 use crate::store::memory::MemoryStore;
@@ -14,6 +15,7 @@ use crate::time::{Mono, Now, Timestamp};
 use crate::wire::{Token, Verdict};
 
 const REPLY: RequestId = RequestId(1);
+const SAVED: Reply = Reply::Saved(StepSaved::PLAIN);
 const NOW: Now = Now { wall: Timestamp(1_000), mono: Mono(0) };
 const WORKER: (WorkerId, u64) = (WorkerId([1; 16]), 1);
 
@@ -54,6 +56,10 @@ fn config() -> QueueConfig {
 fn job(n: u8) -> NewJobs {
     let job = JobSpec { id: Some(JobId([n; 16])), ..JobSpec::new("work", Payload::json("1")) };
     NewJobs { jobs: vec![job], ..NewJobs::default() }
+}
+
+fn wait(token: Token, name: &str) -> StepAction {
+    StepAction::Wait(token, vec![OpenWait::new(name.to_owned(), Vec::new(), None)])
 }
 
 fn value(bytes: usize) -> Payload {
@@ -210,7 +216,7 @@ fn step_far_beyond_the_allowance_is_stored_and_its_job_waits_without_using_an_at
     (1..=2).for_each(|n| rig.enqueue(n));
     let (id, token, _) = rig.fetch().unwrap();
     rig.set_room(Room::Low);
-    assert_eq!(rig.step(id, "a", StepAction::Save(token, value(1))), Ok(Reply::Done(1)));
+    assert_eq!(rig.step(id, "a", StepAction::Save(token, value(1))), Ok(SAVED));
     let signal = || StepAction::Signal { value: value(1), even_if_dead: false };
     assert_eq!(rig.step(id, "s", signal()), Ok(Reply::Done(1)));
     rig.set_room(Room::Exhausted);
@@ -219,7 +225,7 @@ fn step_far_beyond_the_allowance_is_stored_and_its_job_waits_without_using_an_at
     let before = rig.size();
     let mut save = |n: u8| rig.step(id, &n.to_string(), StepAction::Save(token, value(1_000_000)));
     // The queue may grow by 16 MiB, and then its one remaining job by as much again.
-    (0..33).for_each(|n| assert_eq!(save(n), Ok(Reply::Done(1))));
+    (0..33).for_each(|n| assert_eq!(save(n), Ok(SAVED)));
     assert_eq!(save(33), Err(ErrorCode::StaleLease));
     assert!(rig.size() > before + 34_000_000);
     for room in [Room::Exhausted, Room::Closed, Room::Exhausted] {
@@ -245,7 +251,7 @@ fn jobs_that_have_begun_overtake_the_others_and_finish_beyond_the_allowance() {
         let running: Vec<_> = (0..40).map(|_| rig.fetch().unwrap()).collect();
         rig.set_room(Room::Exhausted);
         for (id, token, _) in &running {
-            assert_eq!(rig.step(*id, "a", StepAction::Save(*token, value(500_000))), Ok(Reply::Done(1)));
+            assert_eq!(rig.step(*id, "a", StepAction::Save(*token, value(500_000))), Ok(SAVED));
         }
         assert_eq!((rig.fetch(), rig.driver.queue().held_by_shortage()), (None, Some(Shortage::Steps)));
         for lease in running {
@@ -253,7 +259,7 @@ fn jobs_that_have_begun_overtake_the_others_and_finish_beyond_the_allowance() {
         }
         let mut order = Vec::new();
         while let Some(lease) = rig.fetch() {
-            assert_eq!(rig.step(lease.0, "b", StepAction::Save(lease.1, value(1))), Ok(Reply::Done(1)));
+            assert_eq!(rig.step(lease.0, "b", StepAction::Save(lease.1, value(1))), Ok(SAVED));
             rig.report(lease, Verdict::Done(None));
             order.push(lease.0.0[0]);
         }
@@ -307,7 +313,7 @@ fn jobs_that_save_no_steps_and_jobs_that_only_end_overtake_a_waiting_finisher() 
     rig.report(second, Verdict::Snooze { ms: 0 });
     let next = |rig: &mut Rig| rig.fetch().map(|(id, ..)| id.0[0]);
     assert_eq!((next(&mut rig), next(&mut rig)), (Some(4), None));
-    rig.step(first.0, "approval", StepAction::Wait { token: first.1, timeout_ms: None }).unwrap();
+    rig.step(first.0, "approval", wait(first.1, "approval")).unwrap();
     assert_eq!((next(&mut rig), next(&mut rig)), (Some(2), None));
 }
 
@@ -429,7 +435,7 @@ fn jobs_that_need_little_or_no_space_go_on_beyond_the_allowance() {
     assert_eq!(rig.driver.queue().held_by_shortage(), Some(Shortage::Children));
     let (other, token, _) = rig.fetch().unwrap();
     assert_ne!(other, parent);
-    assert_eq!(rig.step(other, "a", StepAction::Save(token, value(1))), Ok(Reply::Done(1)));
+    assert_eq!(rig.step(other, "a", StepAction::Save(token, value(1))), Ok(SAVED));
     rig.set_room(Room::Low);
     assert_eq!((rig.fetch(), rig.driver.queue().held_by_shortage()), (None, None));
 }
@@ -442,7 +448,7 @@ fn job_with_steps_may_add_children_and_gets_a_small_signal_beyond_the_allowance(
     rig.step(id, "a", StepAction::Save(token, value(9_000))).unwrap();
     rig.set_room(Room::Exhausted);
     assert_eq!(rig.step(id, "c", StepAction::AwaitRoom { bytes: 1_000 }), Ok(Reply::Done(1)));
-    rig.step(id, "s", StepAction::Wait { token, timeout_ms: None }).unwrap();
+    rig.step(id, "s", wait(token, "s")).unwrap();
     let signal = |bytes| StepAction::Signal { value: value(bytes), even_if_dead: false };
     assert_eq!(rig.step(id, "s", signal(5_000)), Err(ErrorCode::StoreFull));
     assert_eq!(rig.step(id, "s", signal(10)), Ok(Reply::Done(1)));
@@ -492,7 +498,7 @@ fn output_is_counted_and_is_dropped_without_ample_room() {
         let events =
             serde_json::json!([{"value": "x".repeat(20_000)}, {"log": "x"}, {"progress": {"percent": 1}}]);
         let call = serde_json::from_str(&format!(r#"{{"lease":{lease},"events":{events}}}"#)).unwrap();
-        let step = Box::new(StepCommand::emit(call).unwrap());
+        let step = Box::new(StepCommand::unnamed(StepAction::Emit(call)).unwrap());
         assert_eq!(
             rig.ask(Command::Step { reply: REPLY, id: run.0, known: None, step }),
             Some(Ok(Reply::Done(1)))

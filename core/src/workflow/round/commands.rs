@@ -24,14 +24,7 @@ use crate::workflow::{child_name, end_signal_name, keys};
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum WorkflowCommand {
     /// Starts a workflow.
-    Start {
-        /// The [checked](crate::workflow::check_spec) workflow.
-        spec: Box<WorkflowSpec>,
-        /// When the parent was enqueued, if there is one.
-        parent_enqueued_at: Timestamp,
-        /// Writes to commit with the start, even if it is a duplicate.
-        alongside: Vec<Write>,
-    },
+    Start(Box<WorkflowStart>),
     /// Adds jobs to a batch.
     Add {
         /// The workflow and the position of the batch.
@@ -40,6 +33,9 @@ pub enum WorkflowCommand {
         jobs: Vec<(QueueName, JobSpec)>,
         /// The idempotency key.
         key: Option<String>,
+        /// The position of the first job: among the jobs with this key, or else in the batch. The jobs that
+        /// the batch already has are then skipped.
+        offset: Option<u64>,
     },
     /// Closes the batch at this position.
     Close(WorkflowId, u16),
@@ -51,19 +47,6 @@ pub enum WorkflowCommand {
     CountEnds,
     /// Deletes a workflow that has finished, as the end of its retention does.
     Delete(WorkflowId),
-    /// Like [`Start`](WorkflowCommand::Start), with further options.
-    StartWith(Box<WorkflowStart>),
-    /// Like [`Add`](WorkflowCommand::Add), but skips the jobs that the batch already has.
-    AddAt {
-        /// The workflow and the position of the batch.
-        to: (WorkflowId, u16),
-        /// The [checked](crate::workflow::check_addition) jobs.
-        jobs: Vec<(QueueName, JobSpec)>,
-        /// The idempotency key.
-        key: Option<String>,
-        /// The position of the first job: among the jobs with this key, or else in the batch.
-        offset: u64,
-    },
     /// Cancels a workflow without compensation.
     Terminate(WorkflowId),
     /// Stores a signal for a node whose job has not been enqueued. Otherwise the answer is the workflow.
@@ -81,7 +64,6 @@ pub enum WorkflowCommand {
 
 /// A workflow to start. See [`WorkflowCommand::Start`].
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
 pub struct WorkflowStart {
     /// The [checked](crate::workflow::check_spec) workflow.
     pub spec: WorkflowSpec,
@@ -118,20 +100,16 @@ impl WorkflowCommand {
     /// Whether the command can make a workflow use another queue.
     #[must_use]
     pub fn names_queues(&self) -> bool {
-        use WorkflowCommand::{Add, AddAt, Start, StartWith};
-        matches!(self, Start { .. } | StartWith(_) | Add { .. } | AddAt { .. })
+        matches!(self, WorkflowCommand::Start(_) | WorkflowCommand::Add { .. })
     }
 
     /// Returns the approximate size in memory, in bytes.
     #[must_use]
     pub fn bytes(&self) -> usize {
         1024 + match self {
-            WorkflowCommand::Start { spec, .. } => spec.bytes(),
-            WorkflowCommand::StartWith(start) => start.spec.bytes(),
+            WorkflowCommand::Start(start) => start.spec.bytes(),
             WorkflowCommand::Signal { value, .. } => value.data.len(),
-            WorkflowCommand::Add { jobs, .. } | WorkflowCommand::AddAt { jobs, .. } => {
-                jobs.iter().map(|(_, job)| job.weight()).sum()
-            }
+            WorkflowCommand::Add { jobs, .. } => jobs.iter().map(|(_, job)| job.weight()).sum(),
             _ => 0,
         }
     }
@@ -143,18 +121,9 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     pub(super) fn execute(&mut self, command: WorkflowCommand) -> Result<Answer, ReadError> {
         let (now, done) = (self.now, |count| Response::Done(ops::Done { count }));
         match command {
-            WorkflowCommand::Start { spec, parent_enqueued_at, alongside } => self.start(WorkflowStart {
-                spec: *spec,
-                parent_enqueued_at,
-                alongside,
-                ..WorkflowStart::default()
-            }),
-            WorkflowCommand::StartWith(start) => self.start(*start),
-            WorkflowCommand::Add { to: (id, node), jobs, key } => {
-                self.add(id, node, jobs, key.as_deref(), None)
-            }
-            WorkflowCommand::AddAt { to: (id, node), jobs, key, offset } => {
-                self.add(id, node, jobs, key.as_deref(), Some(offset))
+            WorkflowCommand::Start(start) => self.start(*start),
+            WorkflowCommand::Add { to: (id, node), jobs, key, offset } => {
+                self.add(id, node, jobs, key.as_deref(), offset)
             }
             WorkflowCommand::Cancel(id) => self.stop(id, Workflow::cancel),
             WorkflowCommand::Terminate(id) => self.stop(id, Workflow::terminate),

@@ -59,7 +59,8 @@ pub(crate) struct OutputStored {
 impl NewOutput {
     fn into_call(self) -> Result<EmitOutput, Problem> {
         let id = self.id.ok_or_else(|| Problem::invalid("each job needs an id"))?;
-        Ok(EmitOutput::new(HeldLease::from_text(id, &self.lease)?.lease, self.index, self.events))
+        let lease = HeldLease::from_text(id, &self.lease)?.lease;
+        Ok(EmitOutput { lease, index: self.index, events: self.events })
     }
 }
 

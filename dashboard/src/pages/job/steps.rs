@@ -2,9 +2,7 @@
 
 use windlass_core::job::{Membership, Payload, steps_in};
 use windlass_core::limits;
-use windlass_core::requests::{
-    ErrorCode, JobView, Request, StepPage, StepState, StepView, WorkflowView, ops,
-};
+use windlass_core::requests::{ErrorCode, JobView, StepPage, StepState, StepView, ops};
 use windlass_core::workflow::child_name;
 
 use crate::i18n::Lang;
@@ -110,12 +108,11 @@ pub(super) async fn steps(
     }
     let (queue, limit) = (Some(job.queue.clone()), Some(limits::PAGE_MAX));
     let is_later_page = cursor.is_some();
-    let mut page: StepPage =
-        match dashboard.ask(Request::from(ops::ListSteps { id: job.id, queue, cursor, limit })).await {
-            // The job has been deleted since it was read.
-            Err(error) if error.code == ErrorCode::NotFound => StepPage::default(),
-            page => page?,
-        };
+    let mut page = match dashboard.call(ops::ListSteps { id: job.id, queue, cursor, limit }).await {
+        // The job has been deleted since it was read.
+        Err(error) if error.code == ErrorCode::NotFound => StepPage::default(),
+        page => page?,
+    };
     // The server pages by name. Sorting one page by time would suggest that it has skipped steps.
     let is_paged = is_later_page || page.next.is_some();
     if !is_paged {
@@ -132,7 +129,7 @@ pub(super) async fn steps(
 /// Returns the URL of the workflow that a suspended job waits for, if it has started one.
 pub(super) async fn children(dashboard: &Dashboard, job: &JobView) -> Option<String> {
     let workflow = child_name(&job.queue, job.id, job.enqueued_at, job.awaited(dashboard.now())?);
-    let view: Box<WorkflowView> = dashboard.ask(Request::from(ops::GetWorkflow { workflow })).await.ok()?;
+    let view = dashboard.call(ops::GetWorkflow { workflow }).await.ok()?;
     Some(format!("/workflows/{}", view.id))
 }
 
@@ -147,8 +144,7 @@ pub(super) struct Place {
 /// Returns `None` if the job has no workflow, the workflow is no longer kept, or the user may not see it.
 pub(super) async fn place(dashboard: &Dashboard, job: &JobView) -> Option<Place> {
     let Membership { workflow, node, .. } = Membership::of(&job.headers)?;
-    let request = Request::from(ops::GetWorkflow { workflow: workflow.to_string() });
-    let view: Box<WorkflowView> = dashboard.ask(request).await.ok()?;
+    let view = dashboard.call(ops::GetWorkflow { workflow: workflow.to_string() }).await.ok()?;
     Some(Place {
         address: format!("/workflows/{workflow}#node-{node}"),
         node: view.nodes.get(usize::from(node))?.name.clone(),

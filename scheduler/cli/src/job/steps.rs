@@ -3,10 +3,8 @@
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{Membership, steps_in};
-use windlass_core::requests::ops::{FailuresReset, Recipient, ResetFailures, SendSignal};
-use windlass_core::requests::{
-    JobView, Request, SignalSent, StepKind, StepPage, StepState, StepView, WorkflowView, ops,
-};
+use windlass_core::requests::ops::{FailuresReset, Recipient, ResetFailures, SendSignal, SignalMode};
+use windlass_core::requests::{JobView, SignalSent, StepKind, StepState, StepView, ops};
 use windlass_core::time::Timestamp;
 
 use super::by_key;
@@ -96,9 +94,7 @@ pub(super) async fn list(
     let server = server.about(format!("job {id}"));
     let (mut rows, mut cursor) = (Vec::new(), None);
     loop {
-        let page: StepPage = server
-            .get(Request::from(ops::ListSteps { id, queue: queue.clone(), cursor, limit: None }))
-            .await?;
+        let page = server.call(ops::ListSteps { id, queue: queue.clone(), cursor, limit: None }).await?;
         if out.json {
             out.json_value(&page)?;
         } else {
@@ -130,23 +126,18 @@ pub(super) async fn signal(args: SignalArgs, client: &ClientArgs, out: Output) -
         false => out.line(format!("{id} signalled")),
     };
     let server = Server::connect(client).await?.about(format!("job {id}"));
-    let (name, key) = (name.clone(), Some(new_id().to_string()));
-    let request = if series {
-        Request::from(ops::AppendSignal { id, queue, name, value, key })
-    } else if replace {
-        Request::from(ops::SignalJob { id, queue, name, value, replace })
-    } else {
-        let mut signal = SendSignal::new(Recipient::Job(id, queue), name, value, key);
-        signal.turn = turn;
-        let sent = server.call(signal).await?;
-        return if out.json { out.json_value(&sent) } else { print(sent) };
+    let mode = match (series, replace) {
+        (true, _) => SignalMode::Append,
+        (_, true) => SignalMode::Replace,
+        _ => SignalMode::Single,
     };
-    server.show(request, out, print).await
+    let (to, key) = (Recipient::Job(id, queue), Some(new_id().to_string()));
+    server.show(SendSignal { to, name: name.clone(), mode, value, key, turn }, out, print).await
 }
 
 /// Deletes the saved failures that have made the matching jobs dead.
 pub(crate) async fn reset_failures(server: &Server, filter: String, out: Output) -> Result<(), CliError> {
-    let (mut call, mut total) = (ResetFailures::new(filter), 0);
+    let (mut call, mut total) = (ResetFailures { filter, cursor: None }, 0);
     loop {
         let FailuresReset { count, next } = server.call(call.clone()).await?;
         (total, call.cursor) = (total + count, next);
@@ -163,18 +154,15 @@ pub(super) async fn reset(server: &Server, args: ResetArgs, out: Output) -> Resu
     let kind = if step.is_some() { StepKind::Step } else { StepKind::Wait };
     let name = step.or(wait).unwrap_or_default();
     let line = format!("{id}: {} was deleted", cell(&name));
-    let request = Request::from(ops::ResetStep { id, queue, name, kind });
-    server.about(format!("job {id}")).show(request, out, |_: u64| out.line(line)).await
+    let request = ops::ResetStep { id, queue, name, kind };
+    server.about(format!("job {id}")).show(request, out, |_| out.line(line)).await
 }
 
 /// Describes the place of a job in its workflow, if it has one and the workflow can be read.
 pub(super) async fn workflow_of(server: &Server, job: &JobView) -> Option<String> {
     let Membership { workflow, node, member } = Membership::of(&job.headers)?;
     // The workflow may be deleted already, or use queues that the access token does not cover.
-    let found = server
-        .get::<Box<WorkflowView>>(Request::from(ops::GetWorkflow { workflow: workflow.to_string() }))
-        .await
-        .ok()?;
+    let found = server.call(ops::GetWorkflow { workflow: workflow.to_string() }).await.ok()?;
     let node = found.nodes.get(usize::from(node))?;
     Some(match node.batch {
         Some(_) => format!("{}, job {} of batch {}", found.name, output::count(member + 1), cell(&node.name)),
@@ -188,9 +176,7 @@ pub(super) async fn print_first(server: &Server, job: &JobView, out: Output) -> 
         return Ok(());
     }
     let (id, queue) = (job.id, Some(job.queue.clone()));
-    let page: StepPage = server
-        .get(Request::from(ops::ListSteps { id, queue, cursor: None, limit: Some(STEPS_IN_GET) }))
-        .await?;
+    let page = server.call(ops::ListSteps { id, queue, cursor: None, limit: Some(STEPS_IN_GET) }).await?;
     if !page.steps.is_empty() {
         out.line("")?;
         table(page.steps.iter().map(row).collect(), out)?;

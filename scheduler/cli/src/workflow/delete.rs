@@ -3,7 +3,7 @@
 use futures_util::future::join_all;
 use windlass_core::id::WorkflowId;
 use windlass_core::limits;
-use windlass_core::requests::{ErrorCode, Request, WorkflowPage, WorkflowQuery, WorkflowState, ops};
+use windlass_core::requests::{ErrorCode, WorkflowQuery, WorkflowState, ops};
 
 use crate::cli::connect::Server;
 use crate::cli::error::{CliError, Failures};
@@ -37,13 +37,11 @@ pub(super) async fn run(server: &Server, args: DeleteArgs, out: Output) -> Resul
     }
     let mut failures = Failures::default();
     for name in args.names {
-        failures.record(
-            match server.call(Request::from(ops::DeleteWorkflow { workflow: name.clone() })).await {
-                Ok(response) if out.json => out.json_value(&response),
-                Ok(_) => out.line(format!("{name} deleted")),
-                Err(error) => Err(error.about(format!("workflow {name}"))),
-            },
-        );
+        failures.record(match server.call(ops::DeleteWorkflow { workflow: name.clone() }).await {
+            Ok(response) if out.json => out.json_value(&response),
+            Ok(_) => out.line(format!("{name} deleted")),
+            Err(error) => Err(error.about(format!("workflow {name}"))),
+        });
     }
     failures.finish()
 }
@@ -57,8 +55,7 @@ async fn delete_finished(server: &Server, is_confirmed: bool, out: Output) -> Re
     }
     let (mut deleted, mut kept) = (0, 0);
     for ids in ids.chunks(IN_FLIGHT_MAX) {
-        let requests =
-            ids.iter().map(|id| server.call(Request::from(ops::DeleteWorkflow { workflow: id.to_string() })));
+        let requests = ids.iter().map(|id| server.call(ops::DeleteWorkflow { workflow: id.to_string() }));
         for answer in join_all(requests).await {
             match answer {
                 Ok(_) => deleted += 1,
@@ -88,8 +85,8 @@ fn plural(workflows: u64, verb_for_one: &str, verb: &str) -> String {
 async fn list_finished(server: &Server) -> Result<Vec<WorkflowId>, CliError> {
     let (mut ids, mut cursor) = (Vec::new(), None);
     loop {
-        let query = WorkflowQuery { state: None, cursor, limit: Some(limits::PAGE_MAX) };
-        let page: WorkflowPage = server.get(Request::from(ops::ListWorkflows { query })).await?;
+        let query = WorkflowQuery { cursor, limit: Some(limits::PAGE_MAX), ..WorkflowQuery::default() };
+        let page = server.call(query).await?;
         let is_finished = |state| matches!(state, WorkflowState::Succeeded | WorkflowState::Cancelled);
         ids.extend(page.workflows.iter().filter(|found| is_finished(found.state)).map(|found| found.id));
         if page.next.is_none() {

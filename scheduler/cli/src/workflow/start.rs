@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use windlass_core::limits;
-use windlass_core::requests::{Request, WorkflowOptions, WorkflowSpec, WorkflowStarted, body};
+use windlass_core::requests::{WorkflowOptions, WorkflowSpec, body, ops};
 
 use super::wait;
 use crate::cli::connect::{ClientArgs, Server};
@@ -53,7 +53,8 @@ pub(super) async fn run(args: StartArgs, client: &ClientArgs, out: Output) -> Re
         spec.name = Some(crate::cli::connect::new_id().to_string());
     }
     let server = Server::connect(client).await?;
-    let mut started: WorkflowStarted = server.get(Request::start_workflow(spec, options)).await?;
+    let mut started =
+        server.call(ops::StartWorkflow { spec: Box::new(spec), options: Box::new(options) }).await?;
     started.duplicate &= is_named;
     if started.duplicate && !out.json {
         output::note(format!(

@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use windlass_core::requests::{Request, WorkflowNodeState, WorkflowState, WorkflowView, ops};
+use windlass_core::requests::{WorkflowNodeState, WorkflowState, WorkflowView, ops};
 use windlass_core::time::millis;
 
 use super::show;
@@ -70,26 +70,21 @@ pub(super) async fn one(
 }
 
 /// Returns the workflow when it has stopped running or the time is up.
-async fn until_end(
-    server: &Server,
-    name: &str,
-    limit: Option<Duration>,
-) -> Result<Box<WorkflowView>, CliError> {
+async fn until_end(server: &Server, name: &str, limit: Option<Duration>) -> Result<WorkflowView, CliError> {
     let (begun, mut has_explained) = (Instant::now(), false);
     loop {
         let left = limit.map_or(Duration::MAX, |limit| limit.saturating_sub(begun.elapsed()));
         // The server refuses a timeout of zero.
         let timeout_ms = millis(left.min(if has_explained { REQUEST_WAIT_MAX } else { EXPLAIN_AFTER }));
         if timeout_ms == 0 {
-            return server.get(Request::from(ops::GetWorkflow { workflow: name.to_owned() })).await;
+            return server.call(ops::GetWorkflow { workflow: name.to_owned() }).await;
         }
-        match server.get(Request::from(ops::WaitWorkflow { workflow: name.to_owned(), timeout_ms })).await {
+        match server.call(ops::WaitWorkflow { workflow: name.to_owned(), timeout_ms }).await {
             Err(error) if error.code == "timeout" => {}
             ended => return ended,
         }
         if !std::mem::replace(&mut has_explained, true) && left > 2 * EXPLAIN_AFTER {
-            let workflow: Box<WorkflowView> =
-                server.get(Request::from(ops::GetWorkflow { workflow: name.to_owned() })).await?;
+            let workflow = server.call(ops::GetWorkflow { workflow: name.to_owned() }).await?;
             output::note(format!("waiting for {}", explain(&workflow, WorkflowNodeState::Running)));
         }
     }

@@ -6,8 +6,8 @@ use windlass_core::filter::Filter;
 use windlass_core::job::steps_in;
 use windlass_core::limits;
 use windlass_core::queue::Command;
-use windlass_core::requests::ops::{FailuresReset, ResetFailures};
-use windlass_core::requests::{ApiError, ErrorCode, JobView, Response, StepKind, StepState, ops};
+use windlass_core::requests::ops::{Done, FailuresReset, ResetFailures};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, StepKind, StepState};
 use windlass_core::step::StepAction;
 use windlass_core::time::Timestamp;
 use windlass_core::workflow::{Workflow, read};
@@ -88,7 +88,7 @@ impl DispatcherParts {
         wanted: Wanted<'_>,
         name: String,
         kind: StepKind,
-    ) -> Result<Response, ApiError> {
+    ) -> Result<Done, ApiError> {
         let step = step_command(name.clone(), StepAction::Reset(kind))?;
         let (queue, job) = self.registry.find_job(wanted, Purpose::Change).await?;
         // The children must be deleted too. Otherwise the next run would find them finished and wait for
@@ -119,7 +119,7 @@ impl DispatcherParts {
             }
             let signal = taken.map_or(name, |it| it.1);
             change_waits(&self.writer, &queue, &job, &signal, StepAction::Reset(kind)).await?;
-            return Ok(Response::Done(ops::Done { count }));
+            return Ok(Done { count });
         }
         let count = reset(step).await?;
         for (id, parent) in children.iter().filter_map(|it| Some((it.id(), it.parent()?))) {
@@ -129,7 +129,7 @@ impl DispatcherParts {
             discarded.err().filter(|error| error.code != ErrorCode::NotFound).map_or(Ok(()), Err)?;
             wait.err().filter(|error| error.code != ErrorCode::Conflict).map_or(Ok(()), Err)?;
         }
-        Ok(Response::Done(ops::Done { count }))
+        Ok(Done { count })
     }
 }
 

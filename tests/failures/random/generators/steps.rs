@@ -5,9 +5,9 @@ use serde_json::json;
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits::STEP_VALUE_BYTES_MAX;
+use windlass_core::requests::ops::{AwaitAny, OpenWait, Recipient, SaveValue, SendSignal, SignalMode};
 use windlass_core::requests::{
-    EdgeKind, Forgotten, HeldLease, NodeRef, ParentSpec, Request, Response, StepKind, StepState,
-    WorkflowSpec, ops,
+    EdgeKind, Forgotten, HeldLease, NodeRef, ParentSpec, StepKind, StepState, WorkflowSpec, ops,
 };
 use windlass_core::wire::{LeaseRef, Verdict};
 
@@ -15,7 +15,7 @@ use super::burst::HOUR_MS;
 use super::{workers, workflows};
 use crate::random::ledger::JobRef;
 use crate::random::ports::http::{self, Call};
-use crate::random::ports::{native, send_or};
+use crate::random::ports::send_or;
 use crate::random::world::{Outcome, World};
 
 const SIGNALS: [&str; 3] = ["go", "go", "stop/now"];
@@ -52,13 +52,13 @@ pub(super) fn run_handler(world: &mut World) -> Result<()> {
         let mut job = JobSpec::new(workflows::KIND, Payload::json("null"));
         job.options_mut().set_group(world.dice.maybe(0.3, &["g0", "g1"]).map(str::to_owned));
         // The queue may be full.
-        let _ = world.ask(Request::from(ops::Enqueue { queue: queue.clone(), jobs: vec![job] }))?;
+        let _ = world.ask(ops::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
         jobs = workflows::fetch(world, &queue, 1)?;
     }
     let Some((job, text)) = jobs.first() else { return Ok(()) };
     let run =
         Run { id: job.id.to_string(), text: text.clone(), lease: HeldLease::from_text(job.id, text)?.lease };
-    if world.seeks("native AppendSignal") {
+    if world.seeks("POST /api/v1/jobs/{id}/series/{name}") {
         append_signal(world, job.id)?;
     }
     if [RESET_STEP, "button step:reset"].iter().any(|it| world.seeks(it)) && world.dice.chance(0.5) {
@@ -98,18 +98,13 @@ fn save(world: &mut World, run: &Run) -> Result<()> {
     let call = Call::new("PUT /api/v1/jobs/{id}/steps/{name}", &[&run.id, &name])
         .json(&format!(r#"{{"lease":{},"value":{text}}}"#, json!(run.text)));
     let value = Payload::json(text);
-    let request =
-        Request::from(ops::SaveStep { lease: run.lease.clone(), name: name.clone(), value: value.clone() });
+    let request = SaveValue::new(run.lease.clone(), name.clone(), value.clone());
     let outcome = send_or(world, &request, [call])?;
     let (mut cursor, mut is_listed) = (None, false);
     loop {
-        let list = Request::from(ops::ListSteps {
-            id: run.lease.id,
-            queue: Some(run.lease.queue.clone()),
-            cursor,
-            limit: None,
-        });
-        let Ok(Response::Steps(page)) = world.ask(list)? else { return Ok(()) };
+        let list =
+            ops::ListSteps { id: run.lease.id, queue: Some(run.lease.queue.clone()), cursor, limit: None };
+        let Ok(page) = world.ask(list)? else { return Ok(()) };
         is_listed |= page.steps.iter().any(|step| {
             step.name == name && step.state == StepState::Saved && step.value.as_ref() == Some(&value)
         });
@@ -133,17 +128,22 @@ fn wait(world: &mut World, run: &Run, name: String) -> Result<bool> {
     let timeout_ms = world.dice.maybe(0.7, &[0, 1, 200, HOUR_MS, u64::MAX]);
     let call = Call::new("POST /api/v1/jobs/{id}/steps/{name}/wait", &[&run.id, &name])
         .json(&json!({"lease": run.text, "timeout_ms": timeout_ms}));
-    let outcome = send_or(
-        world,
-        &Request::from(ops::AwaitSignal { lease: run.lease.clone(), name, timeout_ms }),
-        [call],
-    )?;
-    Ok(matches!(outcome, Outcome::Accepted(step) if step["state"] == "suspended"))
+    send_wait(world, run, OpenWait::new(name, Vec::new(), timeout_ms), call)
+}
+
+/// Sends one wait, natively or as `call`, and returns whether the job was suspended.
+fn send_wait(world: &mut World, run: &Run, wait: OpenWait, call: Call) -> Result<bool> {
+    let outcome = send_or(world, &AwaitAny::new(run.lease.clone(), vec![wait]), [call])?;
+    Ok(matches!(outcome, Outcome::Accepted(it) if it["state"] == "suspended" || it["ended"] == json!([])))
 }
 
 fn wait_for_first(world: &mut World, run: &Run) -> Result<bool> {
     let mut output = json!({"lease": run.text, "events": [{"value": world.dice.odd_name()}, {"log": "a"}]});
-    http::send(world, &Call::new("POST /api/v1/jobs/{id}/output", &[&run.id]).json(&output))?;
+    let events = serde_json::from_str(&output["events"].to_string())?;
+    let emit = ops::EmitOutput { lease: run.lease.clone(), index: None, events };
+    send_or(world, &emit, [Call::new("POST /api/v1/jobs/{id}/output", &[&run.id]).json(&output)])?;
+    let explain = ops::ExplainDelay { lease: run.lease.clone(), reason: world.dice.odd_name() };
+    send_or(world, &explain, [])?;
     output["id"] = json!(run.id);
     http::send(world, &Call::new("POST /api/v1/output", &[]).json(&json!({"jobs": [output]})))?;
     let (signals, name) = (vec![name(world, &SIGNALS), "notes#1".to_owned()], name(world, &["first"]));
@@ -156,15 +156,15 @@ fn wait_for_first(world: &mut World, run: &Run) -> Result<bool> {
         http::send(world, &Call::new("POST /api/v1/jobs/{id}/waits", &[&run.id]).json(&check))?;
         // The job is running, so this changes nothing.
         let late = json!({"lease": run.text, "name": name});
-        http::send(world, &Call::new("POST /api/v1/jobs/{id}/wake", &[&run.id]).json(&late))?;
+        let late = Call::new("POST /api/v1/jobs/{id}/wake", &[&run.id]).json(&late);
+        send_or(world, &ops::ReportLateCall { lease: run.lease.clone(), name }, [late])?;
         let call = Call::new("POST /api/v1/jobs/{id}/waits", &[&run.id])
             .json(&json!({"lease": run.text, "waits": waits}));
         return Ok(
             matches!(http::send(world, &call)?, Outcome::Accepted(answer) if answer["ended"] == json!([])),
         );
     }
-    let request = Request::from(ops::AwaitFirst { lease: run.lease.clone(), name, signals, timeout_ms });
-    Ok(matches!(send_or(world, &request, [call])?, Outcome::Accepted(step) if step["state"] == "suspended"))
+    send_wait(world, run, OpenWait::new(name, signals, timeout_ms), call)
 }
 
 /// Acts like the end of a turn of a loop.
@@ -173,20 +173,14 @@ fn end_turn(world: &mut World, run: &Run) -> Result<()> {
     let turn = world.ledger.request;
     let call = Call::new("PUT /api/v1/jobs/{id}/steps/{name}", &[&run.id, "loop"])
         .json(&json!({"lease": run.text, "value": turn, "forget": {"steps": steps, "waits": waits}}));
-    let (value, forgotten) = (Payload::json(turn.to_string()), Box::new(Forgotten { steps, waits }));
-    let request = Request::from(ops::SaveAndForget {
-        lease: run.lease.clone(),
-        name: "loop".to_owned(),
-        value,
-        forgotten,
-    });
-    send_or(world, &request, [call]).map(drop)
+    let save = SaveValue::new(run.lease.clone(), "loop".to_owned(), Payload::json(turn.to_string()));
+    send_or(world, &SaveValue { forget: Some(Forgotten { steps, waits }), ..save }, [call]).map(drop)
 }
 
 fn wake_on_cancel(world: &mut World, run: &Run) -> Result<()> {
     let call =
         Call::new("POST /api/v1/jobs/{id}/wake-on-cancel", &[&run.id]).json(&json!({"lease": run.text}));
-    send_or(world, &Request::from(ops::WakeOnCancel { lease: run.lease.clone() }), [call]).map(drop)
+    send_or(world, &ops::WakeOnCancel { lease: run.lease.clone() }, [call]).map(drop)
 }
 
 /// Appends a signal to a series of a job in any state, or repairs that job.
@@ -200,8 +194,8 @@ fn append_signal(world: &mut World, id: JobId) -> Result<()> {
         (name(world, &["a", "go", "notes"]), value(world), world.dice.pick(&["k0", "k1", "k2"]));
     let call = Call::new("POST /api/v1/jobs/{id}/series/{name}", &[&id.to_string(), &name]).json(&text);
     let (value, call) = (Payload::json(text), call.header("Idempotency-Key", key));
-    let request =
-        Request::from(ops::AppendSignal { id, queue: None, name, value, key: Some(key.to_owned()) });
+    let signal = SendSignal::new(Recipient::Job(id, None), name, value);
+    let request = SendSignal { mode: SignalMode::Append, key: Some(key.to_owned()), ..signal };
     send_or(world, &request, [call]).map(drop)
 }
 
@@ -209,9 +203,7 @@ fn append_signal(world: &mut World, id: JobId) -> Result<()> {
 fn repair(world: &mut World, id: JobId) -> Result<()> {
     let mut steps =
         vec![(name(world, &["a", "go", "notes#1"]), world.dice.pick(&[StepKind::Step, StepKind::Wait]))];
-    if let Ok(Response::Steps(page)) =
-        world.ask(Request::from(ops::ListSteps { id, queue: None, cursor: None, limit: Some(4) }))?
-    {
+    if let Ok(page) = world.ask(ops::ListSteps { id, queue: None, cursor: None, limit: Some(4) })? {
         steps.extend(page.steps.into_iter().map(|step| (step.name, step.state.kind())));
     }
     for (name, kind) in steps {
@@ -222,13 +214,13 @@ fn repair(world: &mut World, id: JobId) -> Result<()> {
         let form =
             Call::new("POST /do", &[]).form(&json!({"do": action, "id": id, "name": name, "confirm": "yes"}));
         let calls = [Call::new(route, &[&id.to_string(), &name]), form];
-        send_or(world, &Request::from(ops::ResetStep { id, queue: None, name, kind }), calls)?;
+        send_or(world, &ops::ResetStep { id, queue: None, name, kind }, calls)?;
     }
     if world.dice.chance(0.5) {
         let form =
             Call::new("POST /do", &[]).form(&json!({"do": "job:terminate", "id": id, "confirm": "yes"}));
         let calls = [Call::new("POST /api/v1/jobs/{id}/terminate", &[&id.to_string()]), form];
-        send_or(world, &Request::from(ops::TerminateJob { id, queue: None }), calls)?;
+        send_or(world, &ops::TerminateJob { id, queue: None }, calls)?;
     }
     Ok(())
 }
@@ -259,18 +251,21 @@ fn send_signal(world: &mut World, job: &JobRef) -> Result<()> {
         .query(&json!({"queue": queue, "replace": replace}))
         .json(&text);
     let fields = json!({"do": "signal:send", "id": job.id, "queue": queue, "name": name, "value": text, "confirm": "yes"});
+    let mode = if replace { SignalMode::Replace } else { SignalMode::Single };
     let request =
-        Request::from(ops::SignalJob { id: job.id, queue, name, value: Payload::json(text), replace });
+        SendSignal { mode, ..SendSignal::new(Recipient::Job(job.id, queue), name, Payload::json(text)) };
     send_or(world, &request, [call, Call::new("POST /do", &[]).form(&fields)]).map(drop)
 }
 
-/// Sends a signal to a job in any state, and lists its steps.
+/// Sends a signal to a job in any state, reads its steps and output, and resets failed steps.
 pub(super) fn signal(world: &mut World) -> Result<()> {
     let job = world.some_job()?;
     send_signal(world, &job)?;
     let cursor = world.dice.chance(0.1).then(|| world.dice.odd_name());
     let limit = world.dice.maybe(0.5, &[0, 1, 1_000]);
-    let request = Request::from(ops::ListSteps { id: job.id, queue: None, cursor, limit });
-    let label = format!("{request:?}");
-    native::send(world, request, &label).map(drop)
+    let follow = ops::FollowJobs::from(ops::FollowedJob::new(job.id, None, 0));
+    send_or(world, &ops::FollowJobs { timeout_ms: Some(5), ..follow }, [])?;
+    send_or(world, &ops::ResetFailures { filter: format!("kind:{}", workflows::KIND), cursor: None }, [])?;
+    send_or(world, &ops::GetTime, [])?;
+    send_or(world, &ops::ListSteps { id: job.id, queue: None, cursor, limit }, []).map(drop)
 }

@@ -6,8 +6,8 @@ use windlass_core::id::QueueName;
 use windlass_core::job::Payload;
 use windlass_core::limits::{RESULT_BYTES_MAX, WORKFLOW_BYTES_MAX, WORKFLOW_NODES_MAX};
 use windlass_core::requests::{
-    BatchAddition, Edge, EdgeKind, NodeRef, NodeSpec, NodeWork, Request, Response, WorkflowNodeState,
-    WorkflowOptions, WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView, ops,
+    BatchAddition, Edge, EdgeKind, NodeRef, NodeSpec, NodeWork, Request, WorkflowNodeState, WorkflowOptions,
+    WorkflowQuery, WorkflowSpec, WorkflowState, WorkflowView, ops,
 };
 use windlass_core::wire::Verdict;
 
@@ -53,9 +53,9 @@ fn burst(world: &mut World) -> Burst {
 
 /// Returns the name or the id of one of the newest workflows, in this state if there is one.
 pub(super) fn some_name(world: &mut World, state: Option<WorkflowState>) -> String {
-    let query = WorkflowQuery { state, cursor: None, limit: Some(6) };
-    match world.ask(Request::from(ops::ListWorkflows { query })) {
-        Ok(Ok(Response::Workflows(page))) if !page.workflows.is_empty() && world.dice.chance(0.95) => {
+    let query = WorkflowQuery { state, limit: Some(6), ..WorkflowQuery::default() };
+    match world.ask(query) {
+        Ok(Ok(page)) if !page.workflows.is_empty() && world.dice.chance(0.95) => {
             let workflow = world.dice.pick(&page.workflows);
             if world.dice.chance(0.7) { workflow.name } else { workflow.id.to_string() }
         }
@@ -64,12 +64,9 @@ pub(super) fn some_name(world: &mut World, state: Option<WorkflowState>) -> Stri
     }
 }
 
-fn some_running(world: &mut World) -> Result<Option<Box<WorkflowView>>> {
+fn some_running(world: &mut World) -> Result<Option<WorkflowView>> {
     let workflow = some_name(world, Some(WorkflowState::Running));
-    Ok(match world.ask(Request::from(ops::GetWorkflow { workflow }))? {
-        Ok(Response::Workflow(view)) if view.state == WorkflowState::Running => Some(view),
-        _ => None,
-    })
+    Ok(world.ask(ops::GetWorkflow { workflow })?.ok().filter(|view| view.state == WorkflowState::Running))
 }
 
 /// The nodes of a workflow for both protocols.
@@ -161,7 +158,8 @@ pub(super) fn send_start(
     let deadline_ms = world.dice.maybe(0.2, &[200, HOUR_MS]);
     (body["on_failure"], body["deadline_ms"]) = (json!(on_failure), json!(deadline_ms));
     let options = WorkflowOptions { on_failure, deadline_ms, digest: None };
-    let request = Request::start_workflow(WorkflowSpec { nodes: graph.specs, ..spec }, options);
+    let spec = Box::new(WorkflowSpec { nodes: graph.specs, ..spec });
+    let request = ops::StartWorkflow { spec, options: Box::new(options) };
     let outcome = send_or(world, &request, [Call::new("POST /api/v1/workflows", &[]).json(&body)])?;
     record(world, graph.marks, &outcome);
     Ok(outcome)
@@ -232,11 +230,7 @@ pub(super) fn add_to(world: &mut World, batch: &NodeRef) -> Result<()> {
         let call = key.iter().fold(call, |call, key| call.header("Idempotency-Key", key));
         let jobs = part.marks.clone().map(|mark| (queue(mark).clone(), part.spec(mark))).collect();
         let addition = Box::new(BatchAddition { to: batch.clone(), jobs, key: key.clone() });
-        let request = if has_offset {
-            Request::from(ops::AddToBatchAt { addition, offset: 0 })
-        } else {
-            Request::from(ops::AddToBatch { addition })
-        };
+        let request = ops::AddToBatch { addition, offset: has_offset.then_some(0) };
         let outcome = send_or(world, &request, [call.clone()])?;
         record(world, part.marks, &outcome);
         if outcome.is_accepted()
@@ -257,7 +251,7 @@ pub(super) fn close(world: &mut World) -> Result<()> {
 
 pub(super) fn close_batch(world: &mut World, batch: NodeRef) -> Result<()> {
     let call = node_call("close", &batch);
-    send_or(world, &Request::from(ops::CloseBatch { node: batch }), [call]).map(drop)
+    send_or(world, &ops::CloseBatch { node: batch }, [call]).map(drop)
 }
 
 /// Cancels, retries or deletes a workflow.
@@ -271,14 +265,14 @@ pub(super) fn steer(world: &mut World) -> Result<()> {
         let api = Call::new(DELETE, &[&name]);
         let fields = json!({"do": "workflow:delete", "workflow": name, "confirm": "yes"});
         let calls = [api, Call::new("POST /do", &[]).form(&fields)];
-        return send_or(world, &Request::from(ops::DeleteWorkflow { workflow: name }), calls).map(drop);
+        return send_or(world, &ops::DeleteWorkflow { workflow: name }, calls).map(drop);
     }
     let state = world.dice.pick(&[WorkflowState::Dead, WorkflowState::Dead, WorkflowState::Running]);
     let name = some_name(world, Some(state));
-    let (action, request) = match world.dice.below(6) {
-        0 => ("terminate", Request::from(ops::TerminateWorkflow { workflow: name.clone() })),
-        1 | 2 => ("cancel", Request::from(ops::CancelWorkflow { workflow: name.clone() })),
-        _ => ("retry", Request::from(ops::RetryWorkflow { workflow: name.clone() })),
+    let (action, request): (_, Request) = match world.dice.below(6) {
+        0 => ("terminate", ops::TerminateWorkflow { workflow: name.clone() }.into()),
+        1 | 2 => ("cancel", ops::CancelWorkflow { workflow: name.clone() }.into()),
+        _ => ("retry", ops::RetryWorkflow { workflow: name.clone() }.into()),
     };
     let api = Call::new(&format!("POST /api/v1/workflows/{{workflow}}/{action}"), &[&name]);
     let fields = json!({"do": format!("workflow:{action}"), "workflow": name, "confirm": "yes"});
@@ -290,12 +284,8 @@ pub(super) fn signal(world: &mut World) -> Result<()> {
     let node = NodeRef { workflow, node: world.dice.pick(&["0", "n1", "n2"]).to_owned() };
     let route = "POST /api/v1/workflows/{workflow}/nodes/{node}/signals/{name}";
     let call = Call::new(route, &[&node.workflow, &node.node, "go"]).json(&"1");
-    send_or(
-        world,
-        &Request::from(ops::SignalNode { node, name: "go".to_owned(), value: Payload::json("1") }),
-        [call],
-    )
-    .map(drop)
+    let signal = ops::SendSignal::new(ops::Recipient::Node(node), "go".to_owned(), Payload::json("1"));
+    send_or(world, &signal, [call]).map(drop)
 }
 
 pub(super) fn read(world: &mut World) -> Result<()> {
@@ -304,16 +294,13 @@ pub(super) fn read(world: &mut World) -> Result<()> {
     let (workflow, state) = (some_name(world, None), world.dice.maybe(0.5, &WorkflowState::ALL));
     let node = NodeRef { workflow: workflow.clone(), node: world.dice.pick(&["0", "n1", "n2"]).to_owned() };
     for request in [
-        Request::from(ops::ListWorkflows { query: WorkflowQuery { state, cursor: cursor.clone(), limit } }),
-        Request::from(ops::FindWorkflows {
-            name: workflow.clone(),
-            query: WorkflowQuery { state, cursor: cursor.clone(), limit },
-        }),
+        WorkflowQuery { name: None, state, cursor: cursor.clone(), limit }.into(),
+        WorkflowQuery { name: Some(workflow.clone()), state, cursor: cursor.clone(), limit }.into(),
         Request::CountWorkflows,
-        Request::from(ops::GetWorkflow { workflow: workflow.clone() }),
-        Request::from(ops::MeasureWorkflow { workflow: workflow.clone() }),
-        Request::from(ops::WaitWorkflow { workflow, timeout_ms: 5 }),
-        Request::from(ops::ListResults { node, cursor, limit }),
+        ops::GetWorkflow { workflow: workflow.clone() }.into(),
+        ops::MeasureWorkflow { workflow: workflow.clone() }.into(),
+        ops::WaitWorkflow { workflow, timeout_ms: 5 }.into(),
+        ops::ListResults { node, cursor, limit }.into(),
     ] {
         let label = format!("{request:?}");
         native::send(world, request, &label)?;

@@ -64,7 +64,7 @@ impl World {
         key: Option<String>,
     ) -> WorkflowCommand {
         let jobs = (0..count).map(|_| (queue_name(self.any_queue()), self.new_job('m', actions))).collect();
-        WorkflowCommand::Add { to, jobs, key }
+        WorkflowCommand::Add { to, jobs, key, offset: None }
     }
 
     fn new_node(&mut self, at: u64) -> NodeSpec {
@@ -115,7 +115,7 @@ impl World {
             options.deadline_ms = self.rng.chance(300).then(|| self.rng.between(1, 4_000));
         }
         check_spec(&mut spec, self.now.wall).and_then(|()| check_options(&spec, &options)).map_err(fault)?;
-        self.coordinator.send(WorkflowCommand::StartWith(Box::new(WorkflowStart::new(spec, options))), None);
+        self.coordinator.send(WorkflowCommand::Start(Box::new(WorkflowStart::new(spec, options))), None);
         Ok(())
     }
 

@@ -80,19 +80,19 @@ struct Run {
 }
 
 impl Run {
-    /// Returns the command for an action. Half of the jobs have two more waits, which never end. The job must
-    /// wake wherever its real wait is.
-    fn command(&self, action: StepAction) -> StepCommand {
-        let place = usize::from(result_of(self.job.id) / 16 % 6);
-        let (&StepAction::Wait { timeout_ms, .. }, 0..=2) = (&action, place) else {
-            return StepCommand::new(self.actions[0].clone(), action).expect("the step is valid");
+    /// Returns the wait of the next action. Half of the jobs have two more waits, which never end. The job
+    /// must wake wherever its real wait is.
+    fn wait(&self, timeout_ms: Option<u64>) -> StepAction {
+        let real = OpenWait::new(self.actions[0].clone(), Vec::new(), timeout_ms);
+        let place @ 0..=2 = usize::from(result_of(self.job.id) / 16 % 6) else {
+            return StepAction::Wait(self.token, vec![real]);
         };
         let mut waits = vec![
             OpenWait::new("never".to_owned(), Vec::new(), None),
             OpenWait::new("none".to_owned(), vec!["unsent".to_owned()], None),
         ];
-        waits.insert(place, OpenWait::new(self.actions[0].clone(), Vec::new(), timeout_ms));
-        StepCommand::wait_for_any(self.token, waits).expect("the waits are valid")
+        waits.insert(place, real);
+        StepAction::Wait(self.token, waits)
     }
 
     fn go_on(&mut self) {
@@ -230,13 +230,11 @@ impl World {
             Stage::AddChildren(id, offset) => {
                 let count = run.part.min(child_count(run.job.id) - offset);
                 let jobs = (0..count).map(|_| self.new_child(&run.job)).collect();
-                let command = WorkflowCommand::AddAt { to: (id, 0), jobs, key: None, offset };
+                let command = WorkflowCommand::Add { to: (id, 0), jobs, key: None, offset: Some(offset) };
                 self.coordinator.send(command, caller);
             }
             Stage::CloseChildren(id) => self.coordinator.send(WorkflowCommand::Close(id, 0), caller),
-            Stage::AwaitChildren => {
-                self.ask_step(&run, then, StepAction::Wait { token: run.token, timeout_ms: None });
-            }
+            Stage::AwaitChildren => self.ask_step(&run, then, run.wait(None)),
         }
         self.handlers.runs.insert(number, run);
         Ok(true)
@@ -276,10 +274,10 @@ impl World {
                     self.report(run, Then::Nobody, Verdict::Released);
                 }
             }
-            Some('w') => self.ask_step(run, then, StepAction::Wait { token, timeout_ms: None }),
+            Some('w') => self.ask_step(run, then, run.wait(None)),
             Some('t') => {
                 let timeout_ms = Some(u64::from(result_of(id) % 4) * 400);
-                self.ask_step(run, then, StepAction::Wait { token, timeout_ms });
+                self.ask_step(run, then, run.wait(timeout_ms));
             }
             Some('k') => {
                 self.handlers.compensating.entry(id).or_default();
@@ -326,7 +324,7 @@ impl World {
     }
 
     fn ask_step(&mut self, run: &Run, then: Then, action: StepAction) {
-        let step = Box::new(run.command(action));
+        let step = Box::new(StepCommand::new(run.actions[0].clone(), action).expect("the step is valid"));
         self.ask(run.queue, then, |reply| Command::Step { reply, id: run.job.id, known: None, step });
     }
 
@@ -352,21 +350,15 @@ impl World {
                 });
             }
             (_, Ok(Reply::Job(_))) => run.stage = Stage::StartChildren,
-            (_, Ok(Reply::Step(step))) if step.state == StepState::Suspended => {
-                self.check_deadline(id, &step)?;
-                return self.check_suspension(&run);
-            }
-            (_, Ok(Reply::Step(list))) if list.state == StepState::Saved => {
-                let mut ended = Vec::<StepView>::try_from(Reply::Step(list)).expect("a list of waits");
-                let Some(step) = ended.pop() else { return self.check_suspension(&run) };
-                ensure(ended.is_empty() && step.name == run.actions[0], WOKEN, || {
+            (_, Ok(Reply::Waits(mut waits))) => {
+                if let Some(step) = waits.suspended.as_ref().filter(|step| step.name == run.actions[0]) {
+                    self.check_deadline(id, step)?;
+                }
+                let Some(step) = waits.ended.pop() else { return self.check_suspension(&run) };
+                ensure(waits.ended.is_empty() && step.name == run.actions[0], WOKEN, || {
                     format!("job {id} got {step:?}")
                 })?;
                 self.check_outcome(id, step)?;
-                run.go_on();
-            }
-            (_, Ok(Reply::Step(step))) => {
-                self.check_outcome(id, *step)?;
                 run.go_on();
             }
             (_, Ok(_)) if run.actions[0].starts_with('k') => {
@@ -417,9 +409,10 @@ fn start_children(run: &Run) -> WorkflowCommand {
     };
     let nodes = vec![NodeSpec { name, work: NodeWork::Batch { results: true }, after: Vec::new() }];
     let retention_ms = (result_of(id) & 8 == 0).then_some(1_000);
-    let mut start = WorkflowStart::default();
-    start.spec = WorkflowSpec { name: None, nodes, retention_ms, parent: Some(parent) };
-    (start.parent_enqueued_at, start.ancestor) =
-        (run.job.enqueued_at, run.job.membership().map(|of| of.workflow));
-    WorkflowCommand::StartWith(Box::new(start))
+    WorkflowCommand::Start(Box::new(WorkflowStart {
+        spec: WorkflowSpec { name: None, nodes, retention_ms, parent: Some(parent) },
+        parent_enqueued_at: run.job.enqueued_at,
+        ancestor: run.job.membership().map(|of| of.workflow),
+        ..WorkflowStart::default()
+    }))
 }

@@ -174,18 +174,21 @@ impl Ledger {
         match (command, answer) {
             // The check of a quiet system shows whether the workflow was rightly deleted.
             (_, Err(error)) if error.code == ErrorCode::NotFound => {}
-            (WorkflowCommand::Start { spec, .. }, Ok(Response::WorkflowStarted(started))) => {
-                self.record_start(disk, spec, started)?;
-            }
-            (WorkflowCommand::StartWith(start), Ok(Response::WorkflowStarted(started))) => {
+            (WorkflowCommand::Start(start), Ok(Response::WorkflowStarted(started))) => {
                 self.record_start(disk, &start.spec, started)?;
             }
-            (WorkflowCommand::AddAt { to: (id, at), jobs, offset, .. }, Ok(Response::BatchAdded(added))) => {
+            (
+                WorkflowCommand::Add { to: (id, at), jobs, offset: Some(offset), .. },
+                Ok(Response::BatchAdded(added)),
+            ) => {
                 let node = self.node(*id, *at);
                 node.added = node.added.max(*offset as usize + jobs.len());
                 ensure(added.total == node.added as u64, STARTED_ONCE, || format!("{node:?} has {added:?}"))?;
             }
-            (WorkflowCommand::Add { to: (id, at), jobs, key }, Ok(Response::BatchAdded(added))) => {
+            (
+                WorkflowCommand::Add { to: (id, at), jobs, key, offset: None },
+                Ok(Response::BatchAdded(added)),
+            ) => {
                 let node = self.node(*id, *at);
                 let is_repeated = key.clone().is_some_and(|key| !node.keys.insert(key));
                 node.added += if is_repeated { 0 } else { jobs.len() };
@@ -194,11 +197,7 @@ impl Ledger {
                 })?;
                 self.note(if is_repeated { "repeated addition" } else { "addition" });
             }
-            (
-                WorkflowCommand::Add { to: (id, at), key, .. }
-                | WorkflowCommand::AddAt { to: (id, at), key, .. },
-                Err(error),
-            ) => {
+            (WorkflowCommand::Add { to: (id, at), key, .. }, Err(error)) => {
                 let (flow, at) = (&self.flows[id], usize::from(*at));
                 let node = &flow.nodes[at];
                 let has_ended = !node.is_open && node.jobs.iter().all(|job| self.jobs[job].has_ended());

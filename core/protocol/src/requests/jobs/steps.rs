@@ -24,7 +24,8 @@ named_enum! {
 }
 
 /// The two kinds of records of a job, which have separate names.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum StepKind {
     /// A saved value.
     Step,
@@ -114,7 +115,7 @@ pub struct StepPage {
 }
 
 /// The result of sending a signal.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SignalSent {
     /// Whether the job already had this signal. Its first value stays.

@@ -14,6 +14,8 @@ use serde_json::value::RawValue;
 
 use super::{CancelJob, DeleteJob, GetJob, Request, Response, RetryJob, WaitJob};
 use crate::id::{JobId, QueueName};
+use crate::requests::body::{self, BodyError};
+use crate::requests::leases::LeaseRef;
 use crate::requests::{ApiError, ErrorCode, JobAct};
 
 /// A request that consists of the name of its operation and the JSON of its arguments.
@@ -43,11 +45,26 @@ pub struct UnknownRequest {
     pub error: ApiError,
 }
 
+/// The arguments of any request that a worker sends for a running job.
+#[derive(Serialize, Deserialize)]
+struct ForJob {
+    lease: LeaseRef,
+}
+
+impl UnknownRequest {
+    /// Returns the lease of the job for which a worker has sent a request that this version does not have.
+    #[must_use]
+    pub fn lease(&self) -> Option<LeaseRef> {
+        let arguments: ForJob = serde_json::from_str(&self.json).ok()?;
+        (self.error.code == ErrorCode::Unsupported).then_some(arguments.lease)
+    }
+}
+
 impl Request {
     /// Creates a request from its name and the JSON of its arguments, even if this version cannot read them.
     #[must_use]
     pub fn named(name: String, json: String) -> Request {
-        let error = match Request::parse(&name, json.as_bytes()) {
+        let error = match Request::parse(&name, json.as_bytes()).or_else(|| parse_twin(&name, &json)) {
             Some(Ok(request)) => return request,
             Some(Err(error)) => ApiError::new(ErrorCode::Invalid, error.to_string()),
             None => ApiError::new(
@@ -104,15 +121,69 @@ impl<C> Decode<C> for Request {
             WAIT_FRAME => {
                 Decode::decode(from).map(|(id, timeout_ms)| JobAct::Wait { timeout_ms }.on(id, None))
             }
-            frame => Ok(Request::decode_row(frame, from)?.unwrap_or_else(|| {
-                // A request is the last part of its frame, so its arguments are all the remaining bytes.
-                while from.reader().peek_read(1).is_some() {
-                    from.reader().consume(1);
-                }
-                Request::named(format!("number {frame}"), String::new())
-            })),
+            frame => Ok(match Request::decode_row(frame, from)? {
+                Some(request) => request,
+                None => decode_twin(frame, from)?.unwrap_or_else(|| skip_unknown(frame, from)),
+            }),
         }
     }
+}
+
+/// Skips the arguments of an unknown request, apart from a lease at their start.
+fn skip_unknown<D: Decoder>(frame: u32, from: &mut D) -> Request {
+    let json = LeaseRef::decode(from).ok().and_then(|lease| to_json(&ForJob { lease }).ok());
+    // A request is the last part of its frame, so its arguments are all the remaining bytes.
+    while from.reader().peek_read(1).is_some() {
+        from.reader().consume(1);
+    }
+    Request::named(format!("number {frame}"), json.unwrap_or_default())
+}
+
+/// The protocol version whose producers and workers send some operations in shorter forms, called twins.
+const PROTOCOL_WITH_TWINS: u16 = 6;
+
+fn decode_twin<D: Decoder>(frame: u32, from: &mut D) -> Result<Option<Request>, DecodeError> {
+    Ok(Some(match frame {
+        78 => super::StartWorkflow { spec: Decode::decode(from)?, options: Box::default() }.into(),
+        85 => super::AddToBatch { addition: Decode::decode(from)?, offset: None }.into(),
+        88 | 110 => {
+            let (lease, name, value) = Decode::decode(from)?;
+            let forget = if frame == 110 { Some(Decode::decode(from)?) } else { None };
+            super::SaveValue { forget, ..super::SaveValue::new(lease, name, value) }.into()
+        }
+        _ => return Ok(None),
+    }))
+}
+
+fn parse_twin(name: &str, json: &str) -> Option<Result<Request, BodyError>> {
+    let check = |waits| super::AwaitAny { keep_running: true, ..waits }.into();
+    (name == "step.wait.check").then(|| body::object(json.as_bytes()).map(check))
+}
+
+impl Request {
+    /// Returns the function that converts the response for a client of this protocol version.
+    #[must_use]
+    pub fn response_converter(&self, protocol: u16) -> fn(Response) -> Response {
+        let is_twin = |save: &super::SaveValue| {
+            !save.keep_attempts
+                && save.close.is_none()
+                && save.abandon.is_empty()
+                && save.not_before_ms.is_none()
+        };
+        match self {
+            Request::SaveValue(save) if protocol == PROTOCOL_WITH_TWINS && is_twin(save) => saved_as_count,
+            _ => std::convert::identity,
+        }
+    }
+}
+
+fn saved_as_count(response: Response) -> Response {
+    let count = match response {
+        Response::StepSaved(saved) if saved.cancelled => 2,
+        Response::StepSaved(saved) if saved.expired => 3,
+        _ => 1,
+    };
+    super::Done { count }.into()
 }
 
 bincode::impl_borrow_decode!(Request);

@@ -10,7 +10,6 @@ use crate::requests::leases::LeaseRef;
 /// Adds events to the output of a running job. The response follows their commit.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct EmitOutput {
     /// The job's lease.
     pub lease: LeaseRef,
@@ -22,12 +21,6 @@ pub struct EmitOutput {
 }
 
 impl EmitOutput {
-    /// Creates the call.
-    #[must_use]
-    pub fn new(lease: LeaseRef, index: Option<u64>, events: Vec<Emitted>) -> EmitOutput {
-        EmitOutput { lease, index, events }
-    }
-
     /// Returns whether the call only reports progress, and so needs no write.
     #[must_use]
     pub fn is_only_progress(&self) -> bool {
@@ -72,7 +65,6 @@ impl FollowedJob {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct FollowJobs {
     /// The jobs.
     #[cfg_attr(feature = "openapi", schema(min_items = 1, max_items = 256))]

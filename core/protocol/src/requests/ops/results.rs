@@ -49,11 +49,10 @@ results! {
     Alerts(Vec<Alert>) frame 33;
     Connections(Vec<ConnectionView>) frame 34;
     WorkflowStarted(WorkflowStarted) frame 35;
-    Workflow(Box<WorkflowView>) frame 36;
-    Workflows(WorkflowPage) frame 37;
+    Workflow(Box<WorkflowView>);
+    Workflows(WorkflowPage);
     NodeResults(NodeResults) frame 38;
     BatchAdded(BatchAdded) frame 39;
-    Step(Box<StepView>) frame 40;
     Steps(StepPage) frame 41;
     SignalSent(SignalSent);
     Firings(FiringList) frame 43;
@@ -66,7 +65,7 @@ results! {
     QueueSettings(Box<SettingsView>) frame 50;
     QueueDefaults(Box<QueueDefaults>) frame 51;
     Usage(Box<Usage>) frame 52;
-    WorkflowCounts(WorkflowCounts) frame 53;
+    WorkflowCounts(WorkflowCounts);
     IncarnationPage(IncarnationPage) frame 54;
     DeletionCount(DeletionCount) frame 55;
     Names(Vec<String>) frame 56;
@@ -75,7 +74,7 @@ results! {
     ReturnedLetters(ReturnedLetters);
     StepSaved(StepSaved);
     Accepted(Accepted);
-    EndedWaits(EndedWaits);
+    EndedWaits(Box<EndedWaits>);
     FailuresReset(FailuresReset);
     ServerTime(ServerTime);
     OutputPages(OutputPages);
@@ -85,7 +84,6 @@ results! {
     LimitedWorkers(LimitedWorkers);
     Demand(Demand);
     HeldData(Box<HeldData>);
-    CheckedWaits(CheckedWaits);
     JobWoken(JobWoken);
     QueueDeclared(QueueDeclared);
 }

@@ -6,19 +6,12 @@ use crate::id::{JobId, QueueName};
 use crate::job::Payload;
 use crate::json::millis;
 use crate::requests::leases::LeaseRef;
-use crate::requests::{Forgotten, NodeRef, Request, StepView, ops};
+use crate::requests::{Forgotten, NodeRef, StepView};
 use crate::time::Timestamp;
-
-/// The count in the response to a save if the job was cancelled and has asked to be woken. The usual count is
-/// 1. The worker should let the running steps finish, and then release the job for its compensation.
-pub const SAVED_AFTER_CANCELLATION: u64 = 2;
-/// The count in the response to a save if the job has kept its expiry time, and that time has passed.
-pub const SAVED_AFTER_EXPIRY: u64 = 3;
 
 /// Saves a step of a running job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SaveValue {
     /// The job's lease.
     pub lease: LeaseRef,
@@ -58,22 +51,6 @@ impl SaveValue {
             not_before_ms: None,
         }
     }
-
-    /// Returns whether [`without_options`](SaveValue::without_options) would lose something.
-    #[must_use]
-    pub fn has_options(&self) -> bool {
-        self.keep_attempts || self.close.is_some() || !self.abandon.is_empty() || self.not_before_ms.is_some()
-    }
-
-    /// Returns the binary request, which has only `forget`, and which servers before 0.1.3 know too.
-    #[must_use]
-    pub fn without_options(self) -> Request {
-        let SaveValue { lease, name, value, .. } = self;
-        match self.forget.map(Box::new) {
-            Some(forgotten) => Request::from(ops::SaveAndForget { lease, name, value, forgotten }),
-            None => Request::from(ops::SaveStep { lease, name, value }),
-        }
-    }
 }
 
 /// Confirms that a value is saved.
@@ -95,23 +72,14 @@ pub struct StepSaved {
 }
 
 impl StepSaved {
-    /// Converts the count that answers [`Request::SaveStep`].
-    #[must_use]
-    pub fn of_count(count: u64) -> StepSaved {
-        StepSaved {
-            count: 1,
-            cancelled: count == SAVED_AFTER_CANCELLATION,
-            expired: count == SAVED_AFTER_EXPIRY,
-            at: None,
-        }
-    }
+    /// The result of a save after which the job simply goes on.
+    pub const PLAIN: StepSaved = StepSaved { count: 1, cancelled: false, expired: false, at: None };
 }
 
 /// A wait of a running job. The first request with its name fixes its deadline.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct OpenWait {
     /// The name of the wait, and of its signal unless there are `signals`.
     pub name: String,
@@ -142,63 +110,34 @@ impl OpenWait {
 /// Returns those of a running job's waits that have ended, or suspends the job until one does.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct AwaitAny {
     /// The job's lease.
     pub lease: LeaseRef,
     /// 1 to 256 waits with different names.
     pub waits: Vec<OpenWait>,
+    /// Whether the job keeps running, and keeps its lease, although no wait has ended.
+    #[serde(default)]
+    pub keep_running: bool,
     /// Whether the job's attempts stay as they are. By default a suspension resets them.
-    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default)]
     pub keep_attempts: bool,
-    /// As in [`CheckWaits`].
-    #[serde(default, skip_serializing_if = "Option::is_none")]
+    /// The earliest time that a new wait may get, in milliseconds since 1970. A wait that has not ended will
+    /// end after this time. The job's steps are then ordered by their times in every run.
     pub not_before_ms: Option<Timestamp>,
 }
 
 impl AwaitAny {
-    /// Creates the call.
+    /// Creates the call without options.
     #[must_use]
     pub fn new(lease: LeaseRef, waits: Vec<OpenWait>) -> AwaitAny {
-        AwaitAny { lease, waits, keep_attempts: false, not_before_ms: None }
-    }
-}
-
-/// The waits that have ended.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct EndedWaits {
-    /// The waits in the order of their ends, or only the first ones if their values are large. If there is
-    /// none, the job is suspended and its lease has ended.
-    pub ended: Vec<StepView>,
-}
-
-/// Begins waits of a running job, and returns those that have ended. The job keeps its lease.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct CheckWaits {
-    /// The job's lease.
-    pub lease: LeaseRef,
-    /// 1 to 256 waits with different names.
-    pub waits: Vec<OpenWait>,
-    /// The earliest time that a new wait may get, in milliseconds since 1970. A wait that has not ended will
-    /// end after this time. It gives the job the header [`STEP_ORDER`](crate::job::STEP_ORDER).
-    pub not_before_ms: Option<Timestamp>,
-}
-
-impl CheckWaits {
-    /// Creates the call.
-    #[must_use]
-    pub fn new(lease: LeaseRef, waits: Vec<OpenWait>, not_before_ms: Option<Timestamp>) -> CheckWaits {
-        CheckWaits { lease, waits, not_before_ms }
+        AwaitAny { lease, waits, keep_running: false, keep_attempts: false, not_before_ms: None }
     }
 }
 
 /// The waits that have ended.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = EndedWaits))]
-pub struct CheckedWaits {
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct EndedWaits {
     /// The waits in the order of their ends, or only the first ones if their values are large. If there is
     /// none and the request may suspend the job, the job is suspended and its lease has ended.
     pub ended: Vec<StepView>,
@@ -206,32 +145,15 @@ pub struct CheckedWaits {
     /// then release it.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub cancelled: bool,
-}
-
-/// Wakes a suspended job, because its handler has called a step or wait after the suspension. The job's
-/// header `windlass-late-calls` lists the names of the last such calls. Any other job is not changed.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct ReportLateCall {
-    /// The lease that the suspension has ended.
-    pub lease: LeaseRef,
-    /// The name of the step or wait.
-    pub name: String,
-}
-
-impl ReportLateCall {
-    /// Creates the call.
-    #[must_use]
-    pub fn new(lease: LeaseRef, name: String) -> ReportLateCall {
-        ReportLateCall { lease, name }
-    }
+    /// The first wait of the request, if the job was suspended.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    #[cfg_attr(feature = "openapi", schema(ignore))]
+    pub suspended: Option<StepView>,
 }
 
 /// Whether a late call has woken its job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct JobWoken {
     /// 1 if the job was woken, or 0 if it was not suspended.
     pub count: u64,
@@ -247,15 +169,30 @@ pub enum Recipient {
     Node(NodeRef),
 }
 
+/// How a signal is stored. The job of a node takes only single signals.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
+pub enum SignalMode {
+    /// The signal is stored under its name, unless the job already has it.
+    #[default]
+    Single,
+    /// The signal is the next one of a series, and is named `NAME#1`, `NAME#2` and so on.
+    Append,
+    /// The signal replaces the value of one that a waiting or dead job already has.
+    Replace,
+}
+
 /// Sends a signal to a job.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-#[non_exhaustive]
 pub struct SendSignal {
     /// The job.
     pub to: Recipient,
-    /// The name of the signal.
+    /// The name of the signal, or of its series.
     pub name: String,
+    /// How the signal is stored.
+    #[serde(default)]
+    pub mode: SignalMode,
     /// Any JSON value of up to 4 MiB.
     #[serde(with = "json_payload")]
     pub value: Payload,
@@ -267,22 +204,10 @@ pub struct SendSignal {
 }
 
 impl SendSignal {
-    /// Creates the call for any turn.
+    /// Creates the call for a single signal without options.
     #[must_use]
-    pub fn new(to: Recipient, name: String, value: Payload, key: Option<String>) -> SendSignal {
-        SendSignal { to, name, value, key, turn: None }
-    }
-
-    /// Returns the request without the key and the turn, which servers before 0.1.3 know too.
-    #[must_use]
-    pub fn without_options(self) -> Request {
-        let SendSignal { to, name, value, .. } = self;
-        match to {
-            Recipient::Job(id, queue) => {
-                Request::from(ops::SignalJob { id, queue, name, value, replace: false })
-            }
-            Recipient::Node(node) => Request::from(ops::SignalNode { node, name, value }),
-        }
+    pub fn new(to: Recipient, name: String, value: Payload) -> SendSignal {
+        SendSignal { to, name, mode: SignalMode::Single, value, key: None, turn: None }
     }
 }
 
@@ -290,20 +215,11 @@ impl SendSignal {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct ResetFailures {
     /// Selects among the dead jobs, such as `kind:bill`.
     pub filter: String,
     /// The member `next` of the previous response.
     pub cursor: Option<String>,
-}
-
-impl ResetFailures {
-    /// Selects the dead jobs that match a filter.
-    #[must_use]
-    pub fn new(filter: String) -> ResetFailures {
-        ResetFailures { filter, cursor: None }
-    }
 }
 
 /// The result for one page of dead jobs.

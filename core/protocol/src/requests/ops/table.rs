@@ -21,7 +21,7 @@ use super::results::EndedJobs;
 use super::*;
 use crate::access::{Flag, Need, Resend, Target};
 use crate::id::{JobId, QueueName};
-use crate::job::{JobSpec, Payload};
+use crate::job::JobSpec;
 use crate::namespace::{NamespaceId, NamespaceName};
 use crate::requests::body::BodyError;
 use crate::requests::leases::LeaseRef;
@@ -241,155 +241,71 @@ operations! {
 
         // Steps, signals and output
 
-        /// List one page of the steps and signals of a job.
-        ListSteps: {
-            id: JobId,
-            queue: Option<QueueName>,
-            cursor: Option<String>,
-            limit: Option<u32>,
-        } -> StepPage, "step.list" Look Repeat [Large] job(id, queue) frame 87;
-        /// Save a value of a running job, replacing any earlier value with this name. Returns 1 or
-        /// [`crate::step::SAVED_AFTER_CANCELLATION`], or [`ErrorCode::StaleLease`].
-        SaveStep: { lease: LeaseRef, name: String, value: Payload } -> Done,
-            "step.save" Work Repeat Queue(lease.queue) frame 88;
-        /// Like [`Request::SaveStep`], and deletes other steps in the same commit unless the value is
-        /// unchanged.
-        SaveAndForget: {
-            lease: LeaseRef,
-            name: String,
-            value: Payload,
-            /// The steps, waits and signals to delete.
-            forgotten: Box<Forgotten>,
-        } -> Done, "step.save.forget" Work Repeat Queue(lease.queue) frame 110;
-        /// Save a step with further options.
+        /// Lists one page of the steps and signals of a job.
+        ListSteps: { id: JobId, queue: Option<QueueName>, cursor: Option<String>, limit: Option<u32> }
+            -> StepPage, "step.list" Look Repeat [Large] job(id, queue) frame 87;
+        /// Saves a step of a running job, replacing any earlier value with this name.
         SaveValue: _ -> StepSaved, "step.save.options" Work Repeat Queue(lease.queue);
-        /// Get a signal for a running job, or suspend the job until it arrives. A suspension ends the lease,
-        /// and the worker must not report an outcome. Fails with [`ErrorCode::StaleLease`].
-        AwaitSignal: {
-            lease: LeaseRef,
-            name: String,
-            /// How long to wait after the first request with this name, in milliseconds. `None` means no
-            /// limit.
-            timeout_ms: Option<u64>,
-        } -> StepView, "step.wait" Work Repeat Queue(lease.queue) frame 89;
-        /// Like [`Request::AwaitSignal`], for the first of several signals. The value is `{"signal",
-        /// "value"}`.
-        AwaitFirst: {
-            lease: LeaseRef,
-            name: String,
-            /// The names of 1 to [`crate::limits::AWAITED_SIGNALS_MAX`] signals.
-            signals: Vec<String>,
-            /// How long to wait after the first request with this name, in milliseconds. `None` means no
-            /// limit.
-            timeout_ms: Option<u64>,
-        } -> StepView, "step.wait.first" Work Repeat Queue(lease.queue) frame 111;
-        /// Suspend a running job until one of several waits ends.
+        /// Returns the waits of a running job that have ended, or suspends the job until one does.
         AwaitAny: _ -> EndedWaits, "step.wait.any" Work Repeat Queue(lease.queue);
-        /// Begin waits without suspending their job.
-        CheckWaits: _ -> CheckedWaits, "step.wait.check" Work Repeat Queue(lease.queue);
-        /// Wake a job that was suspended before one of its calls.
-        ReportLateCall: _ -> JobWoken, "step.late" Work Repeat Queue(lease.queue);
-        /// Make a cancellation wake a job instead of ending it. Fails with [`ErrorCode::StaleLease`].
+        /// Wakes a suspended job whose handler has called the step or wait `name` after the suspension.
+        ReportLateCall: { lease: LeaseRef, name: String } -> JobWoken,
+            "step.late" Work Repeat Queue(lease.queue);
+        /// Makes a cancellation wake a job instead of ending it.
         WakeOnCancel: { lease: LeaseRef } -> Done,
             "job.wake_on_cancel" Work Repeat [Stepwise] Queue(lease.queue) frame 113;
-        /// Give the reason for a snooze or throttle.
-        ExplainDelay: _ -> Accepted, "job.delay.explain" Work Repeat Queue(lease.queue);
-        /// Send a signal to a job that can still run.
-        SignalJob: {
-            id: JobId,
-            queue: Option<QueueName>,
-            name: String,
-            value: Payload,
-            /// Whether to replace the value of a signal that a waiting or dead job already has.
-            replace: bool,
-        } -> SignalSent, "job.signal" Enqueue Repeat [Stepwise] job(id, queue) frame 90;
-        /// Send a job the next signal of a series, which is named `NAME#1`, `NAME#2` and so on.
-        AppendSignal: {
-            id: JobId,
-            queue: Option<QueueName>,
-            name: String,
-            value: Payload,
-            /// An idempotency key. If the series has seen it before, nothing is stored.
-            key: Option<String>,
-        } -> SignalSent, "job.signal.append" Enqueue Repeat job(id, queue) frame 112;
-        /// Send a signal to the job of a node, which may still be held.
-        SignalNode: { node: NodeRef, name: String, value: Payload } -> SignalSent,
-            "workflow.signal" Enqueue Repeat [Stepwise] Nothing frame 119;
-        /// Send a signal with an idempotency key, or for one turn.
+        /// Gives the reason for the snooze or throttle that the worker is about to report.
+        ExplainDelay: { lease: LeaseRef, reason: String } -> Accepted,
+            "job.delay.explain" Work Repeat Queue(lease.queue);
+        /// Sends a signal to a job that can still run.
         SendSignal: _ -> SignalSent, "job.signal.options" Enqueue Repeat [Stepwise] recipient(to);
-        /// Delete a step, wait or signal of a waiting or dead job.
-        ResetStep: {
-            id: JobId,
-            queue: Option<QueueName>,
-            name: String,
-            /// Whether the name is that of a saved step, or of a wait or signal.
-            kind: StepKind,
-        } -> Done, "step.reset" Steer Once [Stepwise] job(id, queue) frame 115;
-        /// Delete the saved failures that have made jobs dead.
-        ResetFailures: _ -> FailuresReset,
-            "step.reset.failures" Steer Repeat [Stepwise] Nothing;
-        /// Add to the output of a running job.
+        /// Deletes a step, wait or signal of a waiting or dead job.
+        ResetStep: { id: JobId, queue: Option<QueueName>, name: String, kind: StepKind } -> Done,
+            "step.reset" Steer Once [Stepwise] job(id, queue);
+        /// Deletes the saved failures that have made jobs dead.
+        ResetFailures: _ -> FailuresReset, "step.reset.failures" Steer Repeat [Stepwise] Nothing;
+        /// Adds to the output of a running job.
         EmitOutput: _ -> Accepted, "job.output.emit" Work Repeat Queue(lease.queue);
-        /// Read the output and the progress of jobs.
+        /// Reads the output and the progress of jobs.
         FollowJobs: _ -> OutputPages, "job.follow" Look Repeat [Waits] Nothing;
-        /// Get the time of the server's clock.
+        /// Gets the time of the server's clock.
         GetTime -> ServerTime, "time.get" Known Repeat Nothing;
 
         // Workflows
 
-        /// Start a workflow, completely or not at all.
-        StartWorkflow: { spec: Box<WorkflowSpec> } -> WorkflowStarted,
-            "workflow.start" Enqueue Repeat Nothing frame 78;
-        /// Like [`Request::StartWorkflow`], with further options.
-        StartWorkflowWith: { spec: Box<WorkflowSpec>, options: Box<WorkflowOptions> } -> WorkflowStarted,
-            "workflow.start.options" Enqueue Repeat Nothing frame 116;
-        /// List one page of workflows, newest first.
-        ListWorkflows: { query: WorkflowQuery } -> WorkflowPage,
-            "workflow.list" Read Repeat [Web] Nothing frame 79;
-        /// List one page of the workflows whose names begin with a text, in the order of their names.
-        FindWorkflows: {
-            /// The beginning of the names.
-            name: String,
-            /// The state and the page.
-            query: WorkflowQuery,
-        } -> WorkflowPage, "workflow.find" Read Repeat [Web] Nothing frame 120;
-        /// Count the workflows.
+        /// Starts a workflow, completely or not at all.
+        StartWorkflow: { spec: Box<WorkflowSpec>, options: Box<WorkflowOptions> } -> WorkflowStarted,
+            "workflow.start" Enqueue Repeat Nothing frame 116;
+        /// Lists one page of workflows.
+        ListWorkflows: (WorkflowQuery) -> WorkflowPage, "workflow.list" Read Repeat [Web] Nothing;
+        /// Counts the workflows.
         CountWorkflows -> WorkflowCounts, "workflow.count" Read Repeat [AllQueues] Nothing;
-        /// Get one workflow.
-        GetWorkflow: { workflow: String } -> WorkflowView, "workflow.get" Look Repeat Nothing frame 80;
-        /// Measure what a workflow stores. Returns the number of bytes.
-        MeasureWorkflow: { workflow: String } -> Done, "workflow.size" Look Repeat Nothing frame 109;
-        /// Wait until a workflow stops running. Fails with [`ErrorCode::Timeout`].
-        WaitWorkflow: {
-            workflow: String,
-            /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
-            timeout_ms: u64,
-        } -> WorkflowView, "workflow.wait" Look Repeat [Waits] Nothing frame 81;
-        /// Cancel a workflow that is running or dead. No node starts afterwards, and its jobs are cancelled
-        /// in the background.
-        CancelWorkflow: { workflow: String } -> WorkflowView,
-            "workflow.cancel" Steer Repeat [Web] Nothing frame 82;
-        /// Like [`Request::CancelWorkflow`], but neither the failure node nor the compensation of a job runs.
-        TerminateWorkflow: { workflow: String } -> WorkflowView,
-            "workflow.terminate" Steer Repeat Nothing frame 118;
-        /// Retry the dead jobs of a workflow. Returns their number.
-        RetryWorkflow: { workflow: String } -> Done,
-            "workflow.retry" Steer Once [Stepwise Web] Nothing frame 83;
-        /// Delete a workflow that has succeeded or was cancelled, with its results.
-        DeleteWorkflow: { workflow: String } -> Done, "workflow.delete" Steer Once Nothing frame 108;
-        /// List one page of the results of a node.
+        /// Gets one workflow.
+        GetWorkflow: { workflow: String } -> WorkflowView, "workflow.get" Look Repeat Nothing;
+        /// Returns the number of bytes that a workflow stores.
+        MeasureWorkflow: { workflow: String } -> Done, "workflow.size" Look Repeat Nothing;
+        /// Waits until a workflow stops running. Fails with [`ErrorCode::Timeout`].
+        WaitWorkflow: { workflow: String, timeout_ms: u64 } -> WorkflowView,
+            "workflow.wait" Look Repeat [Waits] Nothing;
+        /// Cancels a running or dead workflow. Its jobs are cancelled in the background.
+        CancelWorkflow: { workflow: String } -> WorkflowView, "workflow.cancel" Steer Repeat [Web] Nothing;
+        /// Cancels a workflow without running its failure node or the compensations of its jobs.
+        TerminateWorkflow: { workflow: String } -> WorkflowView, "workflow.terminate" Steer Repeat Nothing;
+        /// Retries the dead jobs of a workflow. Returns their number.
+        RetryWorkflow: { workflow: String } -> Done, "workflow.retry" Steer Once [Stepwise Web] Nothing;
+        /// Deletes a workflow that has succeeded or was cancelled, with its results.
+        DeleteWorkflow: { workflow: String } -> Done, "workflow.delete" Steer Once Nothing;
+        /// Lists one page of the results of a node.
         ListResults: { node: NodeRef, cursor: Option<String>, limit: Option<u32> } -> NodeResults,
             "workflow.results" Look Repeat [Large] Nothing frame 84;
-        /// Add jobs to a batch that has not ended.
-        AddToBatch: { addition: Box<BatchAddition> } -> BatchAdded,
-            "batch.add" Enqueue Repeat Nothing frame 85;
-        /// Like [`Request::AddToBatch`], but skips the jobs that the batch already has.
-        AddToBatchAt: {
+        /// Adds jobs to a batch that has not ended.
+        AddToBatch: {
             addition: Box<BatchAddition>,
             /// The position of the first job: among the jobs with the addition's key, or else in the batch.
-            offset: u64,
-        } -> BatchAdded, "batch.add.at" Enqueue Repeat Nothing frame 117;
-        /// Close a batch, so that it ends when its jobs have ended. Returns the number of its jobs.
+            /// The jobs that the batch already has are then skipped.
+            offset: Option<u64>,
+        } -> BatchAdded, "batch.add" Enqueue Repeat Nothing frame 135;
+        /// Closes a batch, so that it ends when its jobs have ended. Returns the number of its jobs.
         CloseBatch: { node: NodeRef } -> Done, "batch.close" Enqueue Repeat Nothing frame 86;
 
         // Messages

@@ -60,7 +60,7 @@ pub struct WorkflowStarted {
 }
 
 /// A workflow with its nodes.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Workflow))]
 pub struct WorkflowView {
     /// The id, which every request accepts in place of the name.
@@ -82,7 +82,7 @@ pub struct WorkflowView {
 }
 
 /// The job that waits for a workflow.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkflowParent {
     /// The job's queue.
@@ -94,7 +94,7 @@ pub struct WorkflowParent {
 }
 
 /// A node of a workflow.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkflowNode {
     /// The name.
@@ -149,7 +149,7 @@ impl BatchCounts {
 }
 
 /// A workflow in a list.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkflowSummary {
     /// The id.
@@ -170,7 +170,7 @@ pub struct WorkflowSummary {
 }
 
 /// One page of workflows, newest first.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkflowPage {
     /// The workflows. A page may be short or empty although more pages follow.
@@ -180,7 +180,7 @@ pub struct WorkflowPage {
 }
 
 /// The numbers of the workflows that a namespace keeps.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct WorkflowCounts {
     /// The number of running workflows.

@@ -1,6 +1,7 @@
 //! Tests the unique setting `rerun`: at most one job with the key runs, and at most one waits.
 
 use super::*;
+use crate::requests::ops::OpenWait;
 use crate::step::{StepAction, StepCommand};
 use crate::unique::UniqueOption;
 
@@ -166,7 +167,8 @@ fn lookup_by_key_prefers_the_waiting_job_to_the_running_one() {
 impl Bench {
     /// Makes the running job 1 wait for a signal.
     fn suspend(&mut self, token: Token) {
-        let step = StepCommand::new("children".to_owned(), StepAction::Wait { token, timeout_ms: None });
+        let wait = OpenWait::new("children".to_owned(), Vec::new(), None);
+        let step = StepCommand::unnamed(StepAction::Wait(token, vec![wait]));
         let step = Box::new(step.unwrap());
         self.take(Op::Ask(Command::Step { reply: RequestId(6), id: id(1), known: None, step }, ())).unwrap();
     }
