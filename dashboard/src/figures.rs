@@ -1,8 +1,35 @@
 //! Defines the figures that a [`Backend`](crate::Backend) provides besides its responses to requests.
 
+use std::collections::HashMap;
+
 use windlass_core::id::QueueName;
+use windlass_core::requests::{BackupStatus, LengthView};
 use windlass_core::series::KindStats;
 use windlass_core::time::Timestamp;
+
+/// The figures of a namespace that only its metrics show.
+#[derive(Debug, Default)]
+pub struct MetricFigures {
+    /// The usage of the length limits, for the given queues that have some.
+    pub lengths: HashMap<QueueName, LengthView>,
+    /// The milliseconds for which the jobs of the given queues may wait without a worker.
+    pub acceptable_delays: HashMap<QueueName, u64>,
+    /// The attempts since the start, in all queues.
+    pub attempts: Vec<AttemptTotals>,
+    /// The number of messages that were refused or dropped since the start, by reason.
+    pub dropped_messages: Vec<(&'static str, u64)>,
+}
+
+/// The state of the backups of a namespace.
+#[derive(Debug, Default)]
+pub struct BackupFigures {
+    /// The continuous backup, if there is one.
+    pub continuous: Option<BackupStatus>,
+    /// Why its last upload has failed.
+    pub error: Option<String>,
+    /// When a backup of the store was last read to its end.
+    pub last_read_at: Option<Timestamp>,
+}
 
 /// The attempts of one kind of job in one queue since the server started.
 #[derive(Debug, Clone, PartialEq, Eq)]

@@ -43,28 +43,23 @@ mod trace_context;
 mod ui;
 mod workflow_graph;
 
-use std::collections::HashMap;
 use std::future::Future;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix_web::HttpRequest;
-use futures_util::future::OptionFuture;
 use windlass_core::access::{Attempt, Caller, Denial, Operation, Principal, without_secrets};
 use windlass_core::connection_memory::ConnectionMemory;
-use windlass_core::id::{JobId, QueueName};
+use windlass_core::id::QueueName;
 use windlass_core::job::clip;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
-    ApiError, ErrorCode, JobAct, JobView, LengthView, QueueView, Request, Response, WorkOptions, WorkRequest,
-    WorkResponse, ops,
+    ApiError, ErrorCode, QueueView, Request, Response, WorkCall, WorkRequest, WorkResponse, no_namespace, ops,
 };
-use windlass_core::time::{Timestamp, millis};
+use windlass_core::time::Timestamp;
 
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
-pub use figures::{AttemptTotals, ExchangeTraffic, UnroutedKey};
+pub use figures::{AttemptTotals, BackupFigures, ExchangeTraffic, MetricFigures, UnroutedKey};
 pub use gateway::{
     ConnectFuture, ConnectionOrigin, CurrentTurn, Directory, Gateway, Hangup, Location, LocationFuture,
     Owner, OwnerStream, Turn, UserCheck,
@@ -84,13 +79,6 @@ pub type ResponseFuture = Pin<Box<dyn Future<Output = Result<Response, ApiError>
 
 /// The response of [`Backend::work`].
 pub type WorkResponseFuture = Pin<Box<dyn Future<Output = Result<WorkResponse, ApiError>> + Send>>;
-
-/// The position of a job in [`Backend::wait_for_jobs`], with the ended job or the reason why it cannot be
-/// awaited.
-pub type EndedJob = (usize, Result<Box<JobView>, ApiError>);
-
-/// The response of [`Backend::wait_for_jobs`].
-pub type EndedJobsFuture = Pin<Box<dyn Future<Output = Result<Vec<EndedJob>, ApiError>> + Send>>;
 
 /// The server behind the dashboard.
 pub trait Backend: Send + Sync + 'static {
@@ -155,30 +143,6 @@ pub trait Backend: Send + Sync + 'static {
         Box::pin(async move { Err(ApiError::new(ErrorCode::Unsupported, text)) })
     }
 
-    /// Like [`work`](Backend::work), with options. By default they are ignored.
-    fn work_with(&self, caller: &Arc<Caller>, request: WorkRequest, _: WorkOptions) -> WorkResponseFuture {
-        self.work(caller, request)
-    }
-
-    /// Waits until one of the jobs has ended or cannot be found, and returns it with some or all of the
-    /// others that have. Returns none after `timeout`. By default it waits only for the first job.
-    fn wait_for_jobs(
-        &self,
-        caller: &Arc<Caller>,
-        jobs: Vec<(JobId, Option<QueueName>)>,
-        timeout: Duration,
-    ) -> EndedJobsFuture {
-        let wait = JobAct::Wait { timeout_ms: millis(timeout) };
-        let asked = jobs.into_iter().next().map(|(id, queue)| self.call(caller, wait.on(id, queue)));
-        Box::pin(async move {
-            Ok(match OptionFuture::from(asked).await {
-                Some(Ok(Response::Job(job))) => vec![(0, Ok(job))],
-                Some(Err(error)) if error.code != ErrorCode::Timeout => vec![(0, Err(error))],
-                _ => Vec::new(),
-            })
-        })
-    }
-
     /// Lists a caller that has read a stream up to `offset` among its readers, until the returned function is
     /// dropped. That function takes the reader's later offsets. The consumer that it has named does not
     /// expire meanwhile. By default no reader is listed.
@@ -227,51 +191,20 @@ pub trait Backend: Send + Sync + 'static {
         self.ready()
     }
 
-    /// Returns the sizes of the queues and streams that `grant` covers, the quota and the free space. The
-    /// default returns none of them.
-    fn usage(&self, grant: &windlass_core::access::Grant) -> windlass_core::requests::Usage {
-        let _ = grant;
-        windlass_core::requests::Usage::default()
-    }
-
     /// State of the node itself. Served as `/metrics/node` without authentication. By default it is empty.
     fn figures(&self) -> NodeFigures {
         NodeFigures::default()
     }
 
-    /// Returns the number of messages that were refused or dropped since the start, by reason. The default
-    /// returns no counters.
-    fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
-        Vec::new()
+    /// Returns the figures that only `/metrics` shows, for the queues that the caller may see. By default
+    /// there are none.
+    fn metrics(&self, _queues: &[QueueView]) -> MetricFigures {
+        MetricFigures::default()
     }
 
-    /// Returns the usage of a queue's length limits, or `None` if it has no such limits, which is the
-    /// default. The dashboard calls this only for queues that the caller may see.
-    fn limited_length(&self, queue: &QueueName) -> Option<LengthView> {
-        let _ = queue;
-        None
-    }
-
-    /// Returns the milliseconds after which a queue passes its messages to a dead-letter exchange, if it
-    /// does. The default returns `None`.
-    fn delay_ms_of(&self, _queue: &QueueName) -> Option<u64> {
-        None
-    }
-
-    /// Returns the milliseconds for which the jobs of these queues may wait without a worker. The default
-    /// uses [`delay_ms_of`](Self::delay_ms_of).
-    fn acceptable_delays(&self, queues: &[QueueView]) -> HashMap<QueueName, u64> {
-        queues.iter().filter_map(|queue| Some((queue.name.clone(), self.delay_ms_of(&queue.name)?))).collect()
-    }
-
-    /// Returns the exclusive, auto-delete and expiring queues. The default returns none. Like the next two
-    /// methods, it covers all queues, and the dashboard leaves out what the caller may not see.
+    /// Returns the exclusive, auto-delete and expiring queues. The default returns none. Like the next
+    /// method, it covers all queues, and the dashboard leaves out what the caller may not see.
     fn temporary_queues(&self) -> Vec<QueueName> {
-        Vec::new()
-    }
-
-    /// Returns the attempts since the start by queue and kind. The default returns none.
-    fn attempt_totals(&self) -> Vec<AttemptTotals> {
         Vec::new()
     }
 
@@ -280,19 +213,9 @@ pub trait Backend: Send + Sync + 'static {
         Vec::new()
     }
 
-    /// Returns the state of the namespace's continuous backup. The default returns `None`.
-    fn continuous_backup(&self) -> Option<windlass_core::requests::BackupStatus> {
-        None
-    }
-
-    /// Returns why the last upload of the continuous backup has failed. The default returns `None`.
-    fn backup_error(&self) -> Option<String> {
-        None
-    }
-
-    /// Returns when a backup of the store was last read to its end. The default returns `None`.
-    fn last_backup_at(&self) -> Option<Timestamp> {
-        None
+    /// Returns the state of the namespace's backups. By default there are none.
+    fn backups(&self) -> BackupFigures {
+        BackupFigures::default()
     }
 
     /// Returns the time of the node's wall clock. The default returns the time of this machine.
@@ -421,16 +344,9 @@ impl Dashboard {
         self.inner.backend.has_test_clock()
     }
 
-    pub(crate) async fn work(&self, request: WorkRequest) -> Result<WorkResponse, ApiError> {
-        self.work_with(request, WorkOptions::default()).await
-    }
-
-    pub(crate) async fn work_with(
-        &self,
-        request: WorkRequest,
-        options: WorkOptions,
-    ) -> Result<WorkResponse, ApiError> {
-        self.inner.backend.work_with(self.known()?, request, options).await
+    /// Executes the operation of an HTTP worker with the rights of the request's caller.
+    pub(crate) async fn work<C: WorkCall>(&self, call: C) -> Result<C::Output, ApiError> {
+        C::output(self.inner.backend.work(self.known()?, call.into()).await?)
     }
 
     /// Executes an operation with the rights of the request's caller.

@@ -418,7 +418,7 @@ pub const ROUTES: &[Route] = &[
         doc("workers", "route.demand").query(query::DEMAND).returns::<ops::Demand>().errors(&[422])),
     request!(Get "/api/v1/connections" => ListConnections,
         doc("workers", "route.connections").returns_list::<ConnectionView>()),
-    request!(Get "/api/v1/alerts" => ListAlerts,
+    route!(Get Read "/api/v1/alerts" => insights::alerts,
         doc("overview", "route.alerts").returns_list::<Alert>()),
     call!(Get "/api/v1/alerts/status" => GetAlerts, doc("overview", "route.alert_status")),
     call!(Post "/api/v1/alerts/silence" => SilenceAlert,

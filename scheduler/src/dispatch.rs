@@ -48,9 +48,7 @@ use windlass_core::access::{Caller, Flag, Operation, Principal};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
-use windlass_core::requests::{
-    ApiError, ErrorCode, Request, Response, WorkOptions, WorkRequest, WorkResponse, ops,
-};
+use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkRequest, WorkResponse, ops};
 use windlass_core::store::{Room, Space};
 use windlass_core::time::Timestamp;
 
@@ -180,14 +178,6 @@ impl Dispatcher {
         &self,
         request: WorkRequest,
     ) -> impl Future<Output = Result<WorkResponse, ApiError>> + Send + use<> {
-        self.work_with(request, WorkOptions::default())
-    }
-
-    fn work_with(
-        &self,
-        request: WorkRequest,
-        options: WorkOptions,
-    ) -> impl Future<Output = Result<WorkResponse, ApiError>> + Send + use<> {
         let parts = self.running();
         let caller = Arc::clone(&self.caller);
         async move {
@@ -206,7 +196,7 @@ impl Dispatcher {
             // alive.
             let polls = parts.polls.clone();
             drop(parts);
-            ownership::confirmed(polls.writer(), polls.call_with(&caller, request, options).await).await
+            ownership::confirmed(polls.writer(), polls.call(&caller, request).await).await
         }
     }
 

@@ -75,6 +75,7 @@ const MERGED: &[(&str, Operation)] = &[
     ("workflow.signal", Operation::SendSignal),
     ("workflow.start.options", Operation::StartWorkflow),
     // Messages, streams, schedules and alerts
+    ("alert.list", Operation::GetAlerts),
 ];
 
 /// The recorded requests that the ordinary producers and workers of the release send.

@@ -309,7 +309,7 @@ pub use windlass_core::id::{JobId, QueueName, WorkerId, WorkflowId};
 pub use windlass_core::job::{JobState, Payload};
 pub use windlass_core::output::{JobProgress, JsonText, OutputContent, OutputEvent};
 pub use windlass_core::requests::{
-    ApiError, DiskSpace, Enqueued, ErrorCode, ErrorEffect, ErrorMeaning, FiringLine, FiringList,
+    ApiError, DiskSpace, Enqueued, ErrorCode, ErrorEffect, ErrorMeaning, ErrorReason, FiringLine, FiringList,
     FiringOutcome, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits,
     LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView, QueueView, Request, Response,
     Retention, RetentionChange, RetentionSettings, RetentionView, RetryAdvice, ScheduleView, SettingSource,

@@ -28,11 +28,12 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 pub use deletion::{Deletion, DeletionCount};
-pub use errors::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, RetryAdvice};
+pub use errors::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, ErrorReason, RetryAdvice};
 pub use full_view::FullView;
 pub use http_workers::{
-    FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, WorkOptions, WorkRequest, WorkResponse,
-    worker_from_text, worker_to_text,
+    Crash, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, Leave, RenewLeases, Renewed,
+    ReportOutcomes, ReportProgress, Timeouts, WorkCall, WorkRequest, WorkResponse, worker_from_text,
+    worker_to_text,
 };
 pub use jobs::act::JobAct;
 pub use jobs::bulk::{BulkAct, BulkSpec, BulkState, BulkView};

@@ -7,7 +7,7 @@ pub mod token;
 pub type Epoch = u64;
 
 /// Statistics of a store.
-#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, bincode::Encode, bincode::Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, serde::Serialize, serde::Deserialize)]
 pub struct StoreStats {
     /// Engine name, such as `sled`.
     pub engine: String,

@@ -58,7 +58,7 @@ fn incomplete_list_ends_nothing() {
 #[test]
 fn alert_is_sent_when_its_silence_ends() {
     let mut rules = AlertRules::default();
-    rules.silence(SilenceAlert::new("full".to_owned(), 500_000), Timestamp(0)).unwrap();
+    rules.silence(SilenceAlert { key: "full".to_owned(), for_ms: 500_000 }, Timestamp(0)).unwrap();
     let sent = messages(|second| {
         let mut alerts = vec![alert(AlertCode::Full, 0)];
         rules.apply(&mut alerts, Timestamp(second * 1_000));

@@ -8,19 +8,19 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
-use windlass_core::id::{JobId, QueueName, WorkerId};
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
 use windlass_core::requests::body::{self, BodyError};
 use windlass_core::requests::json::{Millis, millis};
 use windlass_core::requests::{
-    ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, PayloadJson, WorkOptions,
-    WorkRequest, WorkResponse, worker_from_text, worker_to_text,
+    Crash, ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, Leave, PayloadJson,
+    RenewLeases, Renewed, ReportOutcomes, ReportProgress, Timeouts, worker_from_text, worker_to_text,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, ReportResult, Token, Verdict};
 
 use super::reports::{AckOutcome, FailOutcome, FailedAs, SnoozeOutcome, refusal};
-use super::{JsonRequest, LimitedBody, json, path, read_body, read_up_to, unexpected};
+use super::{JsonRequest, LimitedBody, json, path, read_body, read_up_to};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
@@ -241,13 +241,12 @@ pub(crate) struct LeaseStanding {
     state: &'static str,
 }
 
-/// Marks the request if its worker has declared that it enforces timeouts itself.
-pub(super) fn timed(req: &HttpRequest, request: WorkRequest) -> WorkRequest {
-    let is_own = req
-        .headers()
-        .get("windlass-timeouts")
-        .is_some_and(|by| by.as_bytes().eq_ignore_ascii_case(b"worker"));
-    if is_own { WorkRequest::SelfTimed(Box::new(request)) } else { request }
+/// Returns the side that enforces timeouts, which a worker declares in a header.
+pub(super) fn timeouts(req: &HttpRequest) -> Timeouts {
+    match req.headers().get("windlass-timeouts") {
+        Some(by) if by.as_bytes().eq_ignore_ascii_case(b"worker") => Timeouts::Worker,
+        _ => Timeouts::Server,
+    }
 }
 
 pub(crate) async fn fetch(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
@@ -270,13 +269,10 @@ pub(crate) async fn fetch(dashboard: Dashboard, req: HttpRequest, payload: web::
         count: wanted.count.unwrap_or(1),
         wait_ms: wanted.wait_ms.unwrap_or(FETCH_WAIT_MS_DEFAULT),
         lease_ms: wanted.lease_ms,
+        free_slots: wanted.free_slots,
+        timeouts: timeouts(&req),
     };
-    let mut options = WorkOptions::default();
-    options.free_slots = wanted.free_slots;
-    match dashboard.work_with(timed(&req, WorkRequest::Fetch(fetch)), options).await? {
-        WorkResponse::Fetched(fetched) => Ok(json(StatusCode::OK, &fetched_json(&fetched))),
-        other => Err(unexpected(&other).into()),
-    }
+    Ok(json(StatusCode::OK, &fetched_json(&dashboard.work(fetch).await?)))
 }
 
 fn fetched_json(fetched: &Fetched) -> FetchedJson<'_> {
@@ -376,18 +372,20 @@ pub(crate) async fn release(request: SmallBody<LeaseBody>) -> HttpResult {
 }
 
 async fn report(dashboard: &Dashboard, req: &HttpRequest, lease: &str, verdict: Verdict) -> HttpResult {
-    let lease = HeldLease::from_text(path(req, "id")?, lease)?;
-    match dashboard.work(timed(req, WorkRequest::Report { lease, verdict })).await? {
-        WorkResponse::Reported(ReportResult::Recorded) => Ok(json(StatusCode::OK, &Count { count: 1 })),
-        WorkResponse::Reported(ReportResult::Refused(code)) => Err(refusal(code)),
-        other => Err(unexpected(&other).into()),
+    let HeldLease { worker, lease } = HeldLease::from_text(path(req, "id")?, lease)?;
+    let outcomes = vec![(lease.id, lease.token, verdict)];
+    let report = ReportOutcomes { worker, queue: lease.queue, outcomes, timeouts: timeouts(req) };
+    match dashboard.work(report).await?[0] {
+        ReportResult::Recorded => Ok(json(StatusCode::OK, &Count { count: 1 })),
+        ReportResult::Refused(code) => Err(refusal(code)),
     }
 }
 
 pub(crate) async fn heartbeat(request: SmallBody<LeaseBody>) -> HttpResult {
     let JsonRequest { dashboard, req, body: LeaseBody { lease } } = request;
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?;
-    renew_one(&dashboard, lease.lease.id, timed(&req, WorkRequest::Heartbeat { leases: vec![lease] })).await
+    let (id, timeouts) = (lease.lease.id, timeouts(&req));
+    standing(id, &dashboard.work(RenewLeases { leases: vec![lease], timeouts }).await?)
 }
 
 pub(crate) async fn progress(request: SmallBody<ProgressBody>) -> HttpResult {
@@ -396,64 +394,46 @@ pub(crate) async fn progress(request: SmallBody<ProgressBody>) -> HttpResult {
         return Err(Problem::invalid(format!("percent must be from 0 to 100, not {percent}")));
     }
     let lease = HeldLease::from_text(path(&req, "id")?, &lease)?;
-    renew_one(&dashboard, lease.lease.id, timed(&req, WorkRequest::Progress { lease, percent, message }))
-        .await
+    let (id, timeouts) = (lease.lease.id, timeouts(&req));
+    standing(id, &dashboard.work(ReportProgress { lease, percent, message, timeouts }).await?)
 }
 
-/// Executes a request about one lease. Returns an error if the lease has ended.
-async fn renew_one(dashboard: &Dashboard, id: JobId, request: WorkRequest) -> HttpResult {
-    match dashboard.work(request).await? {
-        WorkResponse::Standing { leases, lease_ms } => match leases.first() {
-            Some(LeaseStatus::Lost) | None => Err(refusal(ErrorCode::StaleLease)),
-            Some(standing) => {
-                let state = state_name(*standing);
-                Ok(json(StatusCode::OK, &Standing { id, state, lease_ms }))
-            }
-        },
-        other => Err(unexpected(&other).into()),
+/// Responds to a request about one lease. Returns an error if the lease has ended.
+fn standing(id: JobId, renewed: &Renewed) -> HttpResult {
+    match renewed.leases[0] {
+        LeaseStatus::Lost => Err(refusal(ErrorCode::StaleLease)),
+        status => {
+            Ok(json(StatusCode::OK, &Standing { id, state: state_name(status), lease_ms: renewed.lease_ms }))
+        }
     }
 }
 
 pub(crate) async fn heartbeat_all(request: SmallBody<HeartbeatBody>) -> HttpResult {
     let JsonRequest { dashboard, req, body: named } = request;
-    let ids: Vec<JobId> = named.leases.iter().map(|lease| lease.id).collect();
     let leases = named.leases.iter().map(|named| HeldLease::from_text(named.id, &named.lease));
     let leases = leases.collect::<Result<_, _>>()?;
-    match dashboard.work(timed(&req, WorkRequest::Heartbeat { leases })).await? {
-        WorkResponse::Standing { leases, lease_ms } => {
-            let leases = ids
-                .into_iter()
-                .zip(leases)
-                .map(|(id, standing)| LeaseStanding { id, state: state_name(standing) })
-                .collect();
-            Ok(json(StatusCode::OK, &Standings { lease_ms, leases }))
-        }
-        other => Err(unexpected(&other).into()),
-    }
+    let Renewed { leases, lease_ms } =
+        dashboard.work(RenewLeases { leases, timeouts: timeouts(&req) }).await?;
+    let of = |(named, status): (&NamedLease, _)| LeaseStanding { id: named.id, state: state_name(status) };
+    Ok(json(
+        StatusCode::OK,
+        &Standings { lease_ms, leases: named.leases.iter().zip(leases).map(of).collect() },
+    ))
 }
 
 pub(crate) async fn leave(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    unregister(&dashboard, &req, WorkOptions::default(), |worker| WorkRequest::Leave { worker }).await
+    unregister(&dashboard, &req, None).await
 }
 
 pub(crate) async fn lose(request: SmallBody<LostBody>) -> HttpResult {
     let JsonRequest { dashboard, req, body: LostBody { reason, started } } = request;
-    let mut options = WorkOptions::default();
-    options.started = started;
-    unregister(&dashboard, &req, options, |worker| WorkRequest::Lose { worker, reason }).await
+    unregister(&dashboard, &req, Some(Crash { reason, started })).await
 }
 
-async fn unregister(
-    dashboard: &Dashboard,
-    req: &HttpRequest,
-    options: WorkOptions,
-    request: impl FnOnce(WorkerId) -> WorkRequest,
-) -> HttpResult {
+async fn unregister(dashboard: &Dashboard, req: &HttpRequest, crash: Option<Crash>) -> HttpResult {
     let worker = worker_from_text(req.match_info().query("worker")).map_err(|e| Problem::malformed(e.0))?;
-    match dashboard.work_with(request(worker), options).await? {
-        WorkResponse::Left => Ok(json(StatusCode::OK, &Count { count: 1 })),
-        other => Err(unexpected(&other).into()),
-    }
+    dashboard.work(Leave { worker, crash }).await?;
+    Ok(json(StatusCode::OK, &Count { count: 1 }))
 }
 
 fn state_name(standing: LeaseStatus) -> &'static str {

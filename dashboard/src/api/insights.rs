@@ -4,7 +4,7 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde::Deserialize;
 use utoipa::ToSchema;
-use windlass_core::requests::{FailureId, FailureQuery, Request, ops};
+use windlass_core::requests::{Alert, FailureId, FailureQuery, Request, ops};
 
 use super::{JsonRequest, Segment, forward, json, path, query};
 use crate::Dashboard;
@@ -20,12 +20,12 @@ impl Segment for FailureId {
 }
 
 pub(crate) async fn failures(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::ListFailures(Box::new(query(&req)?))).await
+    forward(&dashboard, query::<FailureQuery>(&req)?).await
 }
 
 pub(crate) async fn failure(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let query = FailureQuery { id: Some(path(&req, "failure")?), ..query(&req)? };
-    forward(&dashboard, Request::ListFailures(Box::new(query))).await
+    forward(&dashboard, query).await
 }
 
 pub(crate) async fn summary(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -33,7 +33,12 @@ pub(crate) async fn summary(dashboard: Dashboard, req: HttpRequest) -> HttpResul
 }
 
 pub(crate) async fn series(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::GetSeries(Box::new(query(&req)?))).await
+    forward(&dashboard, query::<ops::GetSeries>(&req)?).await
+}
+
+pub(crate) async fn alerts(dashboard: Dashboard) -> HttpResult {
+    let status = dashboard.call(ops::GetAlerts { brief: true }).await?;
+    Ok(json(StatusCode::OK, &Vec::from_iter(status.alerts.into_iter().map(Alert::from))))
 }
 
 /// An event to mark in the charts at the current time.
@@ -47,5 +52,5 @@ pub(crate) struct NewAnnotation {
 
 pub(crate) async fn annotate(request: JsonRequest<NewAnnotation, ANNOTATION_BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body: NewAnnotation { text }, .. } = request;
-    Ok(json(StatusCode::CREATED, &dashboard.call(Request::from(ops::AddAnnotation { text })).await?))
+    Ok(json(StatusCode::CREATED, &dashboard.call(ops::AddAnnotation { text }).await?))
 }

@@ -13,20 +13,20 @@ mod usage;
 use std::fmt::Write as _;
 
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
-use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
     ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request, StreamView,
     WorkflowCounts, WorkflowState, ops,
 };
+use windlass_core::requests::{no_namespace, ops};
 use windlass_core::time::Timestamp;
 
 pub(crate) use queues::OtherQueues;
 use queues::{length_series, queue_series};
 
-use crate::Dashboard;
 use crate::format::float;
 use crate::gateway::routing::Addressed;
 use crate::problem::{HttpResult, Problem};
+use crate::{Dashboard, MetricFigures};
 
 /// Content type of metrics.
 pub const METRICS_TYPE: &str = "text/plain; version=0.0.4; charset=utf-8";
@@ -73,22 +73,23 @@ fn workflow_series(out: &mut String, counts: WorkflowCounts) {
 /// Renders the metrics of one namespace, as far as the caller may see them. With `only_shard`, the
 /// ownership of other shards is left out.
 async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Result<String, ApiError> {
-    let overview: Box<Overview> = dashboard.ask(Request::GetOverview).await?;
+    let overview = dashboard.call(ops::GetOverview).await?;
     let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
     let mut cluster: Box<ClusterView> = dashboard.ask(Request::GetCluster).await?;
     cluster.shards.retain(|shard| only_shard.is_none_or(|only| only == shard.shard));
     let sees_all = dashboard.caller.as_ref().is_some_and(|caller| !caller.grant.is_limited());
     let mut text = render(&overview, sees_all);
     let patterns = dashboard.caller.as_ref().map_or(&[][..], |caller| &caller.grant.queues);
-    length_series(&mut text, &queues, |queue| dashboard.inner.backend.limited_length(queue));
+    let MetricFigures { lengths, acceptable_delays, mut attempts, dropped_messages } =
+        dashboard.inner.backend.metrics(&queues);
+    length_series(&mut text, &queues, |queue| lengths.get(queue).copied());
     let temporary = dashboard.inner.backend.temporary_queues().into_iter().collect();
-    let delays = dashboard.inner.backend.acceptable_delays(&queues);
-    let delay_ms_of = |queue: &_| delays.get(queue).copied();
+    let delay_ms_of = |queue: &_| acceptable_delays.get(queue).copied();
     queue_series(&mut text, queues, &temporary, delay_ms_of, patterns, &dashboard.inner.other_queues);
-    let (grant, mut totals) = (&dashboard.known()?.grant, dashboard.inner.backend.attempt_totals());
-    totals.retain(|totals| totals.queue.as_ref().map_or(sees_all, |queue| grant.covers(queue)));
-    attempts::attempt_series(&mut text, &totals);
-    usage::usage_series(&mut text, &dashboard.inner.backend.usage(grant));
+    let grant = &dashboard.known()?.grant;
+    attempts.retain(|totals| totals.queue.as_ref().map_or(sees_all, |queue| grant.covers(queue)));
+    attempts::attempt_series(&mut text, &attempts);
+    usage::usage_series(&mut text, &dashboard.call(ops::GetUsage).await?);
     streams::stream_series(&mut text, &dashboard.ask::<Vec<StreamView>>(Request::ListStreams).await?);
     shard_series(&mut text, &cluster);
     let help = "Whether accepted jobs are delivered, as they are at a quota or on a low disk.";
@@ -104,16 +105,17 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
         figures.refused.iter().for_each(|(why, count)| series.line(&[("why", why)], float(*count)));
         let help = "Messages refused or dropped since the start, by reason.";
         let mut series = family(&mut text, "windlass_messages_dropped_total", "counter", help);
-        for (reason, count) in dashboard.inner.backend.dropped_messages() {
+        for (reason, count) in dropped_messages {
             series.line(&[("reason", reason)], float(count));
         }
         let help = "When a backup was last read to its end, or 0 if none ever was.";
-        let last = dashboard.inner.backend.last_backup_at().unwrap_or_default();
+        let backups = dashboard.inner.backend.backups();
+        let last = backups.last_read_at.unwrap_or_default();
         family(&mut text, "windlass_last_backup_time_seconds", "gauge", help)
             .line(&[], float(last.0) / 1_000.0);
         let help = "Age of the oldest confirmed change that the continuous backup cannot restore.";
         let mut series = family(&mut text, "windlass_backup_lag_seconds", "gauge", help);
-        if let Some(status) = dashboard.inner.backend.continuous_backup() {
+        if let Some(status) = backups.continuous {
             series.line(&[], float(status.lag_ms) / 1_000.0);
         }
     }

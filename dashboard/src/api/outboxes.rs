@@ -1,6 +1,6 @@
 //! Lists the outboxes that a caller may see.
 
-use windlass_core::requests::{ApiError, OutboxView, Request};
+use windlass_core::requests::{ApiError, OutboxView, ops};
 
 use crate::Dashboard;
 
@@ -8,5 +8,5 @@ use crate::Dashboard;
 /// because an outbox has rows for all queues.
 pub(crate) async fn visible(dashboard: &Dashboard) -> Result<Vec<OutboxView>, ApiError> {
     let sees_all = dashboard.caller.as_ref().is_some_and(|caller| !caller.grant.is_limited());
-    if sees_all { dashboard.ask(Request::ListOutboxes).await } else { Ok(Vec::new()) }
+    if sees_all { dashboard.call(ops::ListOutboxes).await } else { Ok(Vec::new()) }
 }

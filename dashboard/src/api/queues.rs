@@ -36,10 +36,7 @@ pub(super) type Settings<T> = JsonRequest<T, SETTINGS_BODY_BYTES_MAX>;
 
 pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
     let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
-    Ok(super::json(
-        StatusCode::OK,
-        &dashboard.inner.backend.usage(&dashboard.known()?.grant).with_sizes(queues),
-    ))
+    Ok(super::json(StatusCode::OK, &dashboard.call(ops::GetUsage).await?.with_sizes(queues)))
 }
 
 #[derive(Deserialize)]

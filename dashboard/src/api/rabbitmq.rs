@@ -129,8 +129,8 @@ pub(crate) async fn overview(dashboard: Dashboard, req: HttpRequest) -> HttpResu
 }
 
 pub(super) async fn own_overview(dashboard: &Dashboard) -> Result<Value, Problem> {
-    let overview: Box<Overview> = dashboard.ask(Request::GetOverview).await?;
-    let Overview { node, totals: [enqueued, succeeded, ..], .. } = &*overview;
+    let overview = dashboard.call(ops::GetOverview).await?;
+    let Overview { node, totals: [enqueued, succeeded, ..], .. } = &overview;
     Ok(json!({
         "product_name": "Windlass",
         "product_version": node.version,

@@ -15,9 +15,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 use windlass_core::access::Role;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{
-    BindingView, ConnectionView, ErrorCode, ExchangeView, Overview, Request, WorkerView, ops,
-};
+use windlass_core::requests::{BindingView, ErrorCode, ExchangeView, Request, ops};
 
 use super::namespaces::find;
 use super::rabbitmq::{host_name, own_overview, paged, virtual_host};
@@ -66,7 +64,7 @@ pub(crate) async fn virtual_hosts(dashboard: Dashboard, req: HttpRequest) -> Htt
 }
 
 async fn own_node(dashboard: &Dashboard) -> Result<Value, Problem> {
-    let node = dashboard.ask::<Box<Overview>>(Request::GetOverview).await?.node;
+    let node = dashboard.call(ops::GetOverview).await?.node;
     Ok(json!({
         "name": node.id, "type": "disc", "running": true, "partitions": [],
         "mem_used": node.rss_bytes, "sockets_used": node.connections,
@@ -129,7 +127,7 @@ pub(crate) async fn connections(dashboard: Dashboard, req: HttpRequest) -> HttpR
 
 async fn own_connections(dashboard: &Dashboard) -> Result<Value, Problem> {
     let host = host_name(&dashboard.inner.namespace);
-    let all: Vec<ConnectionView> = dashboard.ask(Request::ListConnections).await?;
+    let all = dashboard.call(ops::ListConnections).await?;
     let blocks = dashboard.inner.backend.ready().is_err();
     Ok(all.iter().map(|it| {
         // A connection without consumers is taken for a publisher.
@@ -154,7 +152,7 @@ pub(crate) async fn channels(dashboard: Dashboard, req: HttpRequest) -> HttpResu
 /// Lists one channel for each AMQP connection, because only a connection's own task knows its channels.
 async fn own_channels(dashboard: &Dashboard) -> Result<Value, Problem> {
     let host = host_name(&dashboard.inner.namespace);
-    let all: Vec<ConnectionView> = dashboard.ask(Request::ListConnections).await?;
+    let all = dashboard.call(ops::ListConnections).await?;
     Ok(all
         .iter()
         .filter(|it| it.protocol == "amqp")
@@ -174,7 +172,7 @@ pub(crate) async fn consumers(dashboard: Dashboard, req: HttpRequest) -> HttpRes
 /// Lists each worker once for each of its queues.
 async fn own_consumers(dashboard: &Dashboard) -> Result<Value, Problem> {
     let host = &host_name(&dashboard.inner.namespace);
-    let all: Vec<WorkerView> = dashboard.ask(Request::ListWorkers).await?;
+    let all = dashboard.call(ops::ListWorkers).await?;
     Ok(all
         .iter()
         .flat_map(|worker| {

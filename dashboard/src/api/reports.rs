@@ -15,11 +15,11 @@ use windlass_core::limits;
 use windlass_core::requests::body::{self, Object};
 use windlass_core::requests::json::{Millis, millis};
 use windlass_core::requests::ops::ExplainDelay;
-use windlass_core::requests::{ApiError, ErrorCode, HeldLease, WorkRequest, WorkResponse};
+use windlass_core::requests::{ApiError, ErrorCode, HeldLease, ReportOutcomes};
 use windlass_core::wire::{ReportResult, Token, Verdict};
 
-use super::http_workers::timed;
-use super::{BATCH_BODY_BYTES_MAX, json, read_body, unexpected};
+use super::http_workers::timeouts;
+use super::{BATCH_BODY_BYTES_MAX, json, read_body};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
@@ -247,18 +247,14 @@ async fn submit(
     queue: QueueName,
     QueueReports { indexes, outcomes }: QueueReports,
 ) -> Vec<(usize, Problem)> {
-    let error = match dashboard.work(timed(req, WorkRequest::ReportMany { worker, queue, outcomes })).await {
-        Ok(WorkResponse::ReportedMany(results)) if results.len() == indexes.len() => {
-            let refused = |(index, result)| match result {
-                ReportResult::Recorded => None,
-                ReportResult::Refused(code) => Some((index, refusal(code))),
-            };
-            return indexes.into_iter().zip(results).filter_map(refused).collect();
-        }
-        Ok(other) => unexpected(&other),
-        Err(error) => error,
+    let refused = |(index, result)| match result {
+        ReportResult::Recorded => None,
+        ReportResult::Refused(code) => Some((index, refusal(code))),
     };
-    indexes.into_iter().map(|index| (index, error.clone().into())).collect()
+    match dashboard.work(ReportOutcomes { worker, queue, outcomes, timeouts: timeouts(req) }).await {
+        Ok(results) => indexes.into_iter().zip(results).filter_map(refused).collect(),
+        Err(error) => indexes.into_iter().map(|index| (index, error.clone().into())).collect(),
+    }
 }
 
 /// Returns the error for a request about a lease that the queue has refused with `code`.

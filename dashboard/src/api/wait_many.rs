@@ -3,8 +3,6 @@
 //! It responds within half a second after the first job has ended, with up to about 4 MiB of jobs. A
 //! namespace can have 100,000 jobs awaited in this way.
 
-use std::time::Duration;
-
 use actix_web::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
@@ -12,7 +10,7 @@ use utoipa::ToSchema;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
 use windlass_core::limits::WAIT_JOBS_MAX;
-use windlass_core::requests::{ApiError, ErrorCode, JobView};
+use windlass_core::requests::{ApiError, ErrorCode, JobView, ops};
 
 use super::jobs::wait_timeout;
 use super::{JsonRequest, json};
@@ -73,7 +71,7 @@ struct WaitError {
 
 pub(crate) async fn wait_for_jobs(request: JsonRequest<WaitForJobs, BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body: WaitForJobs { jobs, timeout_ms }, .. } = request;
-    let timeout = Duration::from_millis(wait_timeout(timeout_ms)?);
+    let timeout_ms = wait_timeout(timeout_ms)?;
     let count =
         u32::try_from(jobs.len()).ok().filter(|count| (1..=WAIT_JOBS_MAX).contains(&(*count as usize)));
     let count = count.ok_or_else(|| {
@@ -88,8 +86,7 @@ pub(crate) async fn wait_for_jobs(request: JsonRequest<WaitForJobs, BODY_BYTES_M
     })?;
     let wanted = jobs.iter().map(|job| (job.id, job.queue.clone())).collect();
     let mut ended = EndedJobs::default();
-    for (index, outcome) in dashboard.inner.backend.wait_for_jobs(dashboard.known()?, wanted, timeout).await?
-    {
+    for (index, outcome) in dashboard.call(ops::WaitJobs { jobs: wanted, timeout_ms }).await? {
         let (code, detail) = match outcome {
             Ok(job) => {
                 let Some(Problem { code, detail, .. }) = job.lost_result().map(Problem::result_gone) else {
@@ -100,7 +97,8 @@ pub(crate) async fn wait_for_jobs(request: JsonRequest<WaitForJobs, BODY_BYTES_M
             }
             Err(error) => (error.code.name(), error.message),
         };
-        ended.errors.push(WaitError { id: jobs[index].id, queue: jobs[index].queue.clone(), code, detail });
+        let AwaitedJob { id, queue } = &jobs[index as usize];
+        ended.errors.push(WaitError { id: *id, queue: queue.clone(), code, detail });
     }
     Ok(json(StatusCode::OK, &ended))
 }

@@ -107,10 +107,12 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         ),
         "alert:silence" => {
             let length = quantity::duration(fields.get("for")).map_err(Problem::invalid)?;
-            one(SilenceAlert::new(name(), millis(length)).into(), "alert_silenced", None)
+            one(SilenceAlert { key: name(), for_ms: millis(length) }.into(), "alert_silenced", None)
         }
-        "alert:unsilence" => one(SilenceAlert::new(name(), 0).into(), "alert_unsilenced", None),
-        "worker:limit" => one(LimitWorker::new(name(), concurrency()?).into(), "limits_saved", None),
+        "alert:unsilence" => one(SilenceAlert { key: name(), for_ms: 0 }.into(), "alert_unsilenced", None),
+        "worker:limit" => {
+            one(LimitWorker { worker: name(), concurrency: concurrency()? }.into(), "limits_saved", None)
+        }
         "schedule:pause" => one(Request::from(ops::PauseSchedule { name: name() }), "schedule_paused", None),
         "schedule:resume" => {
             one(Request::from(ops::ResumeSchedule { name: name() }), "schedule_resumed", None)

@@ -6,8 +6,7 @@ use askama::Template;
 use windlass_core::filter::{Filter, quote};
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    BulkAct, BulkState, BulkView, FailureId, FailureList, FailureQuery, JobSummary, Request, SummaryQuery,
-    ops,
+    BulkAct, BulkState, BulkView, FailureId, FailureQuery, JobSummary, Request, SummaryQuery, ops,
 };
 
 use super::parts::row::JobRow;
@@ -172,7 +171,7 @@ async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String
     // The failure says which kind the jobs have.
     if let Some(id) = failure_in(&op.filter) {
         let query = FailureQuery { id: Some(id), within_ms: Some(scan::QUICK_MS), ..FailureQuery::default() };
-        let list = dashboard.ask::<Box<FailureList>>(Request::ListFailures(Box::new(query))).await.ok();
+        let list = dashboard.call(query).await.ok();
         let kind = list.and_then(|mut list| list.failures.pop()).map(|failure| quote(&failure.kind));
         like += &kind.map(|kind| format!(" kind:{kind}")).unwrap_or_default();
     }

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::requests::{
-    CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NamespaceView, NodeState, Overview, Request,
+    CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NamespaceView, NodeState, Overview, Request, ops,
 };
 
 use crate::cluster_diagram::{ClusterDiagram, ShardNames};
@@ -65,7 +65,7 @@ impl NodeRow {
 pub(crate) struct ClusterPage {
     shell: PageLayout,
     view: Box<ClusterView>,
-    overview: Box<Overview>,
+    overview: Overview,
     lead: String,
     /// Warnings for operators.
     notes: Vec<String>,
@@ -74,9 +74,7 @@ pub(crate) struct ClusterPage {
     drawn: ClusterDiagram,
     rows: Vec<NodeRow>,
     names: ShardNames,
-    backup: Option<windlass_core::requests::BackupStatus>,
-    backup_error: Option<String>,
-    last_backup_at: Option<windlass_core::time::Timestamp>,
+    backups: crate::BackupFigures,
 }
 
 impl ClusterPage {
@@ -88,6 +86,13 @@ impl ClusterPage {
 }
 
 super::fragments!(ClusterPage: "notes" as_notes, "map" as_map, "nodes" as_nodes, "node" as_node, "moves" as_moves);
+
+/// Returns the state of the backups. Only a caller that sees all queues gets the error of an upload.
+pub(super) fn backups(dashboard: &Dashboard, shell: &PageLayout) -> crate::BackupFigures {
+    let mut backups = dashboard.inner.backend.backups();
+    backups.error.take_if(|_| !shell.sees_all_queues());
+    backups
+}
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<ClusterPage, Problem> {
     let view: Box<ClusterView> = dashboard.ask(Request::GetCluster).await?;
@@ -113,10 +118,8 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Clu
     };
     let rows = view.nodes.iter().map(row).collect();
     Ok(ClusterPage {
-        overview: dashboard.ask(Request::GetOverview).await?,
-        backup: dashboard.inner.backend.continuous_backup(),
-        backup_error: dashboard.inner.backend.backup_error().filter(|_| shell.sees_all_queues()),
-        last_backup_at: dashboard.inner.backend.last_backup_at(),
+        overview: dashboard.call(ops::GetOverview).await?,
+        backups: backups(dashboard, &shell),
         shell,
         lead,
         notes,

@@ -6,9 +6,7 @@ use actix_web::http::StatusCode;
 use askama::Template;
 use windlass_core::filter::quote;
 use windlass_core::job::JobState;
-use windlass_core::requests::{
-    ErrorCode, FailureId, FailureList, FailureQuery, Request, ScanProgress, SeriesQuery, SeriesView,
-};
+use windlass_core::requests::{ErrorCode, FailureId, FailureList, FailureQuery, ScanProgress, SeriesQuery};
 
 use super::failures::{FailureRow, chosen_queue};
 use super::job::error;
@@ -66,13 +64,13 @@ impl FailurePage {
     }
 }
 
-async fn list(dashboard: &Dashboard, query: FailureQuery) -> Result<Box<FailureList>, Problem> {
-    match dashboard.ask(Request::ListFailures(Box::new(query))).await {
+async fn list(dashboard: &Dashboard, query: FailureQuery) -> Result<FailureList, Problem> {
+    match dashboard.call(query).await {
         // An open page must keep working after the last job of its failure has been retried.
-        Err(error) if error.code == ErrorCode::NotFound => Ok(Box::new(FailureList {
+        Err(error) if error.code == ErrorCode::NotFound => Ok(FailureList {
             scan: ScanProgress { complete: true, ..ScanProgress::default() },
             ..FailureList::default()
-        })),
+        }),
         list => Ok(list?),
     }
 }
@@ -90,7 +88,7 @@ pub(crate) async fn load(
         found = list(dashboard, FailureQuery { within_ms: Some(scan::within_ms(0)), ..query }).await?;
     }
     let query = SeriesQuery { queue: queue.clone(), failure: Some(id), range_ms, ..SeriesQuery::default() };
-    let series: Box<SeriesView> = dashboard.ask(Request::GetSeries(Box::new(query))).await?;
+    let series = dashboard.call(query).await?;
     let of_queue = queue.as_ref().map(|queue| format!(" queue:{}", quote(queue.as_str())));
     let filter = format!("failure:{id}{}", of_queue.unwrap_or_default());
     let is_counted = found.scan.complete && found.unlisted_jobs == 0;

@@ -11,7 +11,7 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::{FailureList, FailureQuery, FailureView, QueueView, Request};
+use windlass_core::requests::{FailureList, FailureQuery, FailureView, QueueView};
 
 use super::parts::{range, scan};
 use crate::format::{self, encode};
@@ -136,7 +136,7 @@ impl FailureTable {
             range_ms: range::chosen(shell)?,
             within_ms: Some(within_ms),
         };
-        let mut list: Box<FailureList> = dashboard.ask(Request::ListFailures(Box::new(query))).await?;
+        let mut list = dashboard.call(query).await?;
         let is_counted = list.scan.complete && list.unlisted_jobs == 0;
         let rows: Vec<_> = list
             .failures

@@ -4,8 +4,7 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::access::Operation;
 use windlass_core::alert::{KeyedAlert, is_of_whole_server};
-use windlass_core::requests::ops::GetAlerts;
-use windlass_core::requests::{AlertCode, OutboxView, QueueView, Request, SeriesQuery, SeriesView, Usage};
+use windlass_core::requests::{AlertCode, OutboxView, QueueView, Request, SeriesQuery, Usage, ops};
 
 use super::failures::FailureTable;
 use super::parts::range;
@@ -107,9 +106,7 @@ pub(crate) struct OverviewPage {
     table: FailureTable,
     outboxes: Vec<OutboxView>,
     usage: Usage,
-    backup: Option<windlass_core::requests::BackupStatus>,
-    backup_error: Option<String>,
-    last_backup_at: Option<windlass_core::time::Timestamp>,
+    backups: crate::BackupFigures,
 }
 
 super::fragments!(OverviewPage:
@@ -137,8 +134,8 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Ove
     let query = SeriesQuery { range_ms: range::chosen(&shell)?, compare: true, ..SeriesQuery::default() };
     let (mut all, series, mut status, outboxes) = tokio::try_join!(
         dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
-        dashboard.ask::<Box<SeriesView>>(Request::GetSeries(Box::new(query))),
-        dashboard.call(GetAlerts),
+        dashboard.call(query),
+        dashboard.call(ops::GetAlerts { brief: false }),
         crate::api::outboxes::visible(dashboard),
     )?;
     let figures = figures(&shell, &all.iter().collect::<Vec<_>>(), None, &series);
@@ -165,10 +162,8 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Ove
         queue_count,
         table,
         outboxes,
-        backup: dashboard.inner.backend.continuous_backup(),
-        backup_error: dashboard.inner.backend.backup_error().filter(|_| shell.sees_all_queues()),
-        last_backup_at: dashboard.inner.backend.last_backup_at(),
-        usage: dashboard.inner.backend.usage(&dashboard.known()?.grant),
+        backups: super::cluster::backups(dashboard, &shell),
+        usage: dashboard.call(ops::GetUsage).await?,
         shell,
     })
 }

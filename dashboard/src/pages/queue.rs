@@ -12,8 +12,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
     BindingView, JobPage, JobQuery, JobSearch, KindSeries, LengthView, Percentiles, QueueLimitsView,
-    QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SeriesView, SettingsView, StreamView,
-    ops,
+    QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SettingsView, StreamView, ops,
 };
 
 use self::length::LengthCard;
@@ -137,7 +136,7 @@ pub(crate) async fn load(
         compare: true,
         ..SeriesQuery::default()
     };
-    let series: Box<SeriesView> = dashboard.ask(Request::GetSeries(Box::new(query))).await?;
+    let series = dashboard.call(query).await?;
     let filter = format!("queue:{}", windlass_core::filter::quote(name.as_str()));
     let panels = &[(Panel::Throughput, 110), (Panel::Backlog, 58), (Panel::Wait, 58)];
     let own: QueueLimitsView =

@@ -6,7 +6,7 @@ use std::collections::HashSet;
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::JobState;
-use windlass_core::requests::{QueueView, Request, SeriesView, Usage};
+use windlass_core::requests::{QueueView, Request, SeriesView, Usage, ops};
 
 use super::parts::listing::Listing;
 use super::parts::range;
@@ -161,12 +161,12 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Que
     let mut listing = Listing::of(&shell, &["wait", "name", "ready", "running", "dead", "done", "size"])?;
     let (mut all, series) = tokio::try_join!(
         dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
-        dashboard.ask::<Box<SeriesView>>(Request::GetSeries(Box::default())),
+        dashboard.call(ops::GetSeries::default()),
     )?;
     all.retain(|queue| listing.matches([queue.name.as_str()]));
     let shows_temporary = !listing.search.is_empty() || shell.parameter("temporary").is_some();
     let temporary = if shows_temporary { 0 } else { take_temporary(dashboard, &mut all).len() as u64 };
-    let usage = dashboard.inner.backend.usage(&dashboard.known()?.grant);
+    let usage = dashboard.call(ops::GetUsage).await?;
     let count = |queue: &QueueView, state| (queue.counts.get(&state).copied().unwrap_or(0), 0);
     // The queues are already sorted by name, and the sort is stable.
     all.sort_by_cached_key(|queue| {

@@ -4,7 +4,7 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::access::Operation;
-use windlass_core::requests::{ConnectionView, Request, WorkerJob, WorkerView, worker_to_text};
+use windlass_core::requests::{ConnectionView, WorkerJob, WorkerView, ops, worker_to_text};
 
 use super::parts::listing::Listing;
 use crate::layout::{NavItem, PageLayout};
@@ -121,7 +121,7 @@ async fn other_connections(
     if dashboard.known()?.grant.is_limited() {
         return Ok((Vec::new(), 0));
     }
-    let mut all: Vec<ConnectionView> = dashboard.ask(Request::ListConnections).await?;
+    let mut all = dashboard.call(ops::ListConnections).await?;
     all.retain(|one| {
         let texts =
             [one.protocol.as_str(), &one.address, &one.client, one.token.as_deref().unwrap_or_default()];
@@ -134,7 +134,7 @@ async fn other_connections(
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<WorkerListPage, Problem> {
     let mut listing = Listing::of(&shell, &["name", "busy", "connected"])?;
-    let mut views: Vec<WorkerView> = dashboard.ask(Request::ListWorkers).await?;
+    let mut views = dashboard.call(ops::ListWorkers).await?;
     views.retain(|view| {
         let queues = view.queues.iter().map(|(queue, _)| queue.as_str());
         listing.matches([view.name.as_str(), &view.host, &view.client].into_iter().chain(queues))

@@ -20,7 +20,7 @@ use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
 use windlass_core::requests::{
     ApiError, AuditEntry, AuditPage, BulkAct, BulkSpec, ClusterView, CreatedAccessToken, Enqueued, ErrorCode,
     HistoryPoint, JobPage, JobSearch, JobView, LeaseStatus, LengthView, NodeView, Overview, Published,
-    QueueEvents, QueueView, Request, Response, ScheduleView, StateCounts, WorkRequest, WorkResponse,
+    QueueEvents, QueueView, Renewed, Request, Response, ScheduleView, StateCounts, WorkRequest, WorkResponse,
     WorkerView, ops,
 };
 use windlass_core::schedule::{ScheduleSpec, When};
@@ -101,21 +101,20 @@ impl Backend for Fake {
             return Box::pin(async move { Err(ApiError::new(ErrorCode::Denied, refused.to_string())) });
         }
         let broken = self.world.lock().expect("the lock is not poisoned").broken.clone();
+        let renewed = |status, count| Renewed { leases: vec![status; count], lease_ms: 8_000 };
         let answer = match (broken, request) {
             (Some(error), _) => Err(error),
-            (None, WorkRequest::Fetch(fetch)) => Ok(WorkResponse::Fetched(fetched(&fetch))),
-            (None, WorkRequest::Report { .. }) => Ok(WorkResponse::Reported(ReportResult::Recorded)),
-            (None, WorkRequest::ReportMany { outcomes, .. }) => {
-                Ok(WorkResponse::ReportedMany(vec![ReportResult::Recorded; outcomes.len()]))
+            (None, WorkRequest::Fetch(fetch)) => Ok(WorkResponse::Fetch(fetched(&fetch))),
+            (None, WorkRequest::Report(it)) => {
+                Ok(WorkResponse::Report(vec![ReportResult::Recorded; it.outcomes.len()]))
             }
-            (None, WorkRequest::Heartbeat { leases }) => {
-                Ok(WorkResponse::Standing { leases: vec![LeaseStatus::Held; leases.len()], lease_ms: 8_000 })
+            (None, WorkRequest::Heartbeat(it)) => {
+                Ok(WorkResponse::Heartbeat(renewed(LeaseStatus::Held, it.leases.len())))
             }
-            (None, WorkRequest::Progress { .. }) => {
-                Ok(WorkResponse::Standing { leases: vec![LeaseStatus::Cancelled], lease_ms: 8_000 })
+            (None, WorkRequest::Progress(_)) => {
+                Ok(WorkResponse::Progress(renewed(LeaseStatus::Cancelled, 1)))
             }
-            (None, WorkRequest::Leave { .. } | WorkRequest::Lose { .. }) => Ok(WorkResponse::Left),
-            (None, WorkRequest::SelfTimed(request)) => return self.work(caller, *request),
+            (None, WorkRequest::Leave(_)) => Ok(WorkResponse::Leave(())),
         };
         Box::pin(async move { answer })
     }

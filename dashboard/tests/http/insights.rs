@@ -48,10 +48,6 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
         }
         Request::GetUsage => Ok(Response::Usage(Box::default())),
         Request::AddAnnotation(_) => Ok(Response::Done(ops::Done { count: 1 })),
-        Request::ListAlerts => {
-            let alerts = world.problems.iter().map(|text| Alert::new(AlertCode::Server, text.clone()));
-            Ok(Response::Alerts(alerts.collect()))
-        }
         Request::ListConnections => Ok(Response::Connections(vec![ConnectionView {
             protocol: "amqp".to_owned(),
             address: "127.0.0.1:51234".to_owned(),

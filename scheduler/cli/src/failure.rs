@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{BulkAct, FailureId, FailureList, FailureQuery, FailureView, Request};
+use windlass_core::requests::{BulkAct, FailureId, FailureList, FailureQuery, FailureView};
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
 
@@ -86,9 +86,9 @@ async fn fetch(
 ) -> Result<FailureList, CliError> {
     let query = FailureQuery { id, queue: scope.queue, range_ms: Some(millis(scope.range)), within_ms: None };
     loop {
-        let list: Box<FailureList> = server.get(Request::ListFailures(Box::new(query.clone()))).await?;
+        let list = server.call(query.clone()).await?;
         if list.scan.complete {
-            return Ok(*list);
+            return Ok(list);
         }
         out.hint(format!("counted {} of {} jobs", count(list.scan.scanned), count(list.scan.total)));
     }

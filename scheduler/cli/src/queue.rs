@@ -11,7 +11,7 @@ use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    ApiError, ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, Usage, ops,
+    ApiError, ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, ops,
 };
 
 use self::limits::LimitsArgs;
@@ -261,7 +261,7 @@ pub enum Order {
 
 async fn list(server: &Server, order: Order, out: Output) -> Result<(), CliError> {
     let queues: Vec<QueueView> = server.get(Request::ListQueues).await?;
-    let usage: Box<Usage> = server.get(Request::GetUsage).await?;
+    let usage = server.call(ops::GetUsage).await?;
     let mut queues = usage.with_sizes(queues);
     if order == Order::Size {
         queues.sort_by_key(|queue| std::cmp::Reverse(queue.stored_bytes));

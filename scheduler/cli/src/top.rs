@@ -8,9 +8,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde_json::json;
-use windlass_core::requests::{
-    FailureList, FailureQuery, FailureView, Overview, QueueView, Request, WorkerView,
-};
+use windlass_core::requests::{FailureQuery, FailureView, Overview, QueueView, Request, WorkerView, ops};
 
 use super::connect::{ClientArgs, Server, block_on};
 use super::error::CliError;
@@ -52,7 +50,7 @@ pub struct TopArgs {
 /// The data fetched from the server for one refresh.
 #[derive(Debug, Clone)]
 struct TopSnapshot {
-    overview: Box<Overview>,
+    overview: Overview,
     queues: Vec<QueueView>,
     workers: Vec<WorkerView>,
     /// The failures with the most dead and retrying jobs.
@@ -78,15 +76,15 @@ pub fn run(args: TopArgs, out: Output) -> Result<(), CliError> {
 async fn fetch_snapshot(server: &Server) -> Result<TopSnapshot, CliError> {
     // The requests are sent concurrently.
     let (overview, mut queues, workers): (_, Vec<QueueView>, _) = tokio::try_join!(
-        server.get(Request::GetOverview),
+        server.call(ops::GetOverview),
         server.get(Request::ListQueues),
-        server.get(Request::ListWorkers),
+        server.call(ops::ListWorkers),
     )?;
     // The screen may have room for only a few queues.
     queues.sort_by_key(|queue| std::cmp::Reverse(queue.oldest_wait_ms));
     // The display must not wait for a long scan.
     let query = FailureQuery { within_ms: Some(FAILURES_WITHIN_MS), ..FailureQuery::default() };
-    let listed = server.get::<Box<FailureList>>(Request::ListFailures(Box::new(query))).await;
+    let listed = server.call(query).await;
     let failures = listed.unwrap_or_default().failures.into_iter().take(FAILURES_SHOWN).collect();
     Ok(TopSnapshot { overview, queues, workers, failures })
 }

@@ -5,8 +5,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::id::QueueName;
-use windlass_core::requests::ops::LimitWorker;
-use windlass_core::requests::{ConnectionView, Request, WorkerView};
+use windlass_core::requests::{ConnectionView, WorkerView, ops};
 use windlass_core::text;
 
 use super::connect::{ClientArgs, ClientCommand, Server};
@@ -130,11 +129,9 @@ pub fn run(args: WorkerArgs, hidden: Vec<OsString>, out: Output) -> Result<(), C
         WorkerVerb::List { all } => connect::block_on(async {
             let server = Server::connect(&args.client).await?;
             if all {
-                return server
-                    .show(Request::ListConnections, out, |open: Vec<_>| list_connections(&open, out))
-                    .await;
+                return server.show(ops::ListConnections, out, |open| list_connections(&open, out)).await;
             }
-            server.show(Request::ListWorkers, out, |workers: Vec<_>| list(&workers, out)).await
+            server.show(ops::ListWorkers, out, |workers| list(&workers, out)).await
         }),
         WorkerVerb::Quiet(chosen) => limit(&args.client, chosen, Some(0), out),
         WorkerVerb::Set { chosen, concurrency } => limit(&args.client, chosen, Some(concurrency), out),
@@ -145,8 +142,10 @@ pub fn run(args: WorkerArgs, hidden: Vec<OsString>, out: Output) -> Result<(), C
 
 fn limit(client: &ClientArgs, chosen: Chosen, concurrency: Option<u32>, out: Output) -> Result<(), CliError> {
     connect::block_on(async {
-        let changed =
-            Server::connect(client).await?.call(LimitWorker::new(chosen.worker, concurrency)).await?;
+        let changed = Server::connect(client)
+            .await?
+            .call(ops::LimitWorker { worker: chosen.worker, concurrency })
+            .await?;
         if out.json {
             return out.json_value(&serde_json::json!(changed));
         }

@@ -6,9 +6,7 @@ use clap::Subcommand;
 use windlass_core::id::NodeName;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
 use windlass_core::quantity::size_text;
-use windlass_core::requests::{
-    ApiError, ErrorCode, NamespaceChange, NamespaceView, Request, Retention, Usage, ops,
-};
+use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange, NamespaceView, Request, Retention, ops};
 use windlass_core::shown::shown;
 use windlass_core::text;
 
@@ -275,7 +273,7 @@ async fn get(server: &Server, name: &NamespaceName, out: Output) -> Result<(), C
 /// Shows the size and the quota to a caller who may read only this namespace. Returns `None` for any other.
 async fn own_usage(client: &ClientArgs, name: NamespaceName, out: Output) -> Option<Result<(), CliError>> {
     let server = Server::connect(&client.in_namespace(Some(name.clone()))).await.ok()?;
-    let usage: Box<Usage> = server.get(Request::GetUsage).await.ok()?;
+    let usage = server.call(ops::GetUsage).await.ok()?;
     if out.json {
         return Some(out.json_value(
             &serde_json::json!({"name": name, "bytes": usage.bytes, "max_bytes": usage.max_bytes}),

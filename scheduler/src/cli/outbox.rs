@@ -1,7 +1,7 @@
 //! `windlass outbox`: prints the table that applications insert jobs into, and shows the state of outboxes.
 
 use clap::Subcommand;
-use windlass_core::requests::{OutboxView, Request};
+use windlass_core::requests::{OutboxView, ops};
 use windlass_core::shown::shown;
 
 use super::connect::{ClientCommand, Server, block_on};
@@ -37,7 +37,7 @@ pub(crate) fn run(args: OutboxArgs, out: Output) -> Result<(), CliError> {
         OutboxVerb::Sql => out.line(CREATE_TABLE.trim_end()),
         OutboxVerb::List => block_on(async move {
             let server = Server::connect(&args.client).await?;
-            server.show(Request::ListOutboxes, out, |outboxes: Vec<_>| list(&outboxes, out)).await
+            server.show(ops::ListOutboxes, out, |outboxes| list(&outboxes, out)).await
         }),
     }
 }

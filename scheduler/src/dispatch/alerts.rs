@@ -38,22 +38,18 @@ const NAMED_MAX: usize = 5;
 /// The maximum number of alerts with the same code in the list that has keys.
 const LISTED_MAX: usize = 100;
 
-/// Converts alerts to the short list, which has neither keys nor silenced alerts.
-fn short_list(mut alerts: Vec<KeyedAlert>) -> Vec<Alert> {
+/// Converts alerts to the short list, which has no silenced alerts.
+fn short_list(mut alerts: Vec<KeyedAlert>) -> Vec<KeyedAlert> {
     alerts.retain(|alert| alert.silenced_until.is_none());
-    abridged(&alerts, NAMED_MAX).into_iter().map(Alert::from).collect()
+    abridged(&alerts, NAMED_MAX)
 }
 
 impl DispatcherParts {
-    pub(super) async fn alerts(&self, grant: &Grant) -> Vec<Alert> {
-        short_list(gather(self, grant).await.alerts(&self.history.alerts.rules()))
-    }
-
-    pub(crate) async fn alert_status(&self, grant: &Grant) -> AlertStatus {
-        let (facts, mut status) = (gather(self, grant).await, AlertStatus::default());
-        let rules = self.history.alerts.rules();
-        (status.alerts, status.complete) = (listed(&facts, &rules), !facts.is_incomplete);
-        status.rules.clone_from(&rules);
+    pub(super) async fn alerts(&self, grant: &Grant, brief: bool) -> AlertStatus {
+        let (facts, rules) = (gather(self, grant).await, self.history.alerts.rules());
+        let alerts = if brief { short_list(facts.alerts(&rules)) } else { listed(&facts, &rules) };
+        let mut status =
+            AlertStatus { alerts, complete: !facts.is_incomplete, rules: AlertRules::clone(&rules) };
         status.rules.silences.retain(|_, until| *until > facts.now && !grant.is_limited());
         status.rules.queues.retain(|name, _| QueueName::new(name).is_ok_and(|name| grant.covers(&name)));
         status
@@ -65,7 +61,8 @@ impl DispatcherParts {
         gathering.add_waiting_work(queues).await;
         // The other problems may say why the store does not respond.
         let _ = timeout(READ_TIMEOUT, gathering.add_hold()).await;
-        short_list(gathering.facts.problems(&self.history.alerts.rules()))
+        let alerts = short_list(gathering.facts.problems(&self.history.alerts.rules()));
+        alerts.into_iter().map(Alert::from).collect()
     }
 }
 

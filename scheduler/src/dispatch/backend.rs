@@ -1,20 +1,15 @@
 //! Serves the dashboard and the HTTP API from a [`Dispatcher`].
 
-use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
-use std::time::Duration;
 
 use windlass_core::access::{Attempt, Caller, Operation, allows};
 use windlass_core::connection_memory::ConnectionMemory;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::{
-    ApiError, JobAct, LengthView, NodeState, QueueView, Request, Response, WorkOptions, WorkRequest,
-};
+use windlass_core::id::QueueName;
+use windlass_core::requests::{ApiError, NodeState, QueueView, Request, Response, WorkRequest};
 use windlass_core::time::Timestamp;
 use windlass_dashboard::{
-    AttemptTotals, Backend, EndedJobsFuture, ExchangeTraffic, NodeFigures, SavedSessions, Session, UserCheck,
+    Backend, BackupFigures, ExchangeTraffic, MetricFigures, NodeFigures, SavedSessions, Session, UserCheck,
     WorkResponseFuture,
 };
 
@@ -33,31 +28,6 @@ impl Backend for Dispatcher {
 
     fn work(&self, caller: &Arc<Caller>, request: WorkRequest) -> WorkResponseFuture {
         Box::pin(self.on_behalf_of(Arc::clone(caller)).work(request))
-    }
-
-    fn work_with(
-        &self,
-        caller: &Arc<Caller>,
-        request: WorkRequest,
-        options: WorkOptions,
-    ) -> WorkResponseFuture {
-        Box::pin(self.on_behalf_of(Arc::clone(caller)).work_with(request, options))
-    }
-
-    fn wait_for_jobs(
-        &self,
-        caller: &Arc<Caller>,
-        jobs: Vec<(JobId, Option<QueueName>)>,
-        timeout: Duration,
-    ) -> EndedJobsFuture {
-        let (parts, caller) = (self.parts.upgrade(), Arc::clone(caller));
-        Box::pin(async move {
-            let parts = parts.filter(|parts| !parts.stopping.load(Ordering::Relaxed)).ok_or_else(stopping)?;
-            // The caller needs the rights for a single wait, and finds only the jobs of its queues.
-            parts.check(&caller, &JobAct::Wait { timeout_ms: 0 }.on(JobId([0; 16]), None)).await?;
-            let ended = parts.access.hold(&caller, parts.wait_for_jobs(&caller.grant, jobs, timeout)).await;
-            super::ownership::confirmed(&parts.writer, ended).await
-        })
     }
 
     fn identify(
@@ -158,32 +128,22 @@ impl Backend for Dispatcher {
         if obstacles.is_empty() { Ok(()) } else { Err(obstacles) }
     }
 
-    fn usage(&self, grant: &windlass_core::access::Grant) -> windlass_core::requests::Usage {
-        self.parts.upgrade().map(|parts| parts.usage(grant)).unwrap_or_default()
-    }
-
-    fn dropped_messages(&self) -> Vec<(&'static str, u64)> {
-        self.parts.upgrade().map(|parts| parts.router.dropped().totals()).unwrap_or_default()
-    }
-
-    fn limited_length(&self, queue: &QueueName) -> Option<LengthView> {
-        self.parts.upgrade()?.registry.find(queue)?.limited_length()
-    }
-
-    fn delay_ms_of(&self, queue: &QueueName) -> Option<u64> {
-        self.parts.upgrade()?.router.delay_ms_of(queue)
-    }
-
-    fn acceptable_delays(&self, queues: &[QueueView]) -> HashMap<QueueName, u64> {
-        self.parts.upgrade().map(|parts| super::alerts::acceptable_delays(&parts, queues)).unwrap_or_default()
+    fn metrics(&self, queues: &[QueueView]) -> MetricFigures {
+        let Some(parts) = self.parts.upgrade() else { return MetricFigures::default() };
+        let length = |QueueView { name, .. }: &QueueView| {
+            let length = parts.registry.find(name)?.limited_length()?;
+            Some((name.clone(), length))
+        };
+        MetricFigures {
+            lengths: queues.iter().filter_map(length).collect(),
+            acceptable_delays: super::alerts::acceptable_delays(&parts, queues),
+            attempts: parts.history.series.totals(),
+            dropped_messages: parts.router.dropped().totals(),
+        }
     }
 
     fn temporary_queues(&self) -> Vec<QueueName> {
         self.parts.upgrade().map(|parts| parts.router.temporary_queues()).unwrap_or_default()
-    }
-
-    fn attempt_totals(&self) -> Vec<AttemptTotals> {
-        self.parts.upgrade().map(|parts| parts.history.series.totals()).unwrap_or_default()
     }
 
     fn exchange_traffic(&self) -> Vec<ExchangeTraffic> {
@@ -193,21 +153,16 @@ impl Backend for Dispatcher {
             .unwrap_or_default()
     }
 
-    fn continuous_backup(&self) -> Option<windlass_core::requests::BackupStatus> {
-        let parts = self.parts.upgrade()?;
+    fn backups(&self) -> BackupFigures {
+        let Some(parts) = self.parts.upgrade() else { return BackupFigures::default() };
         let scope = parts.access.scope();
-        Some(scope.backup.as_ref()?.uploader().status(u128::from_be_bytes(scope.record.id.0)))
-    }
-
-    fn backup_error(&self) -> Option<String> {
-        let parts = self.parts.upgrade()?;
-        // The error names the target, which belongs to the installation.
-        let scope = Some(parts.access.scope()).filter(|scope| scope.name().is_default())?;
-        scope.backup.as_ref()?.uploader().last_error()
-    }
-
-    fn last_backup_at(&self) -> Option<Timestamp> {
-        self.parts.upgrade()?.writer.backups().last_completed_at()
+        let backup = scope.backup.as_ref();
+        BackupFigures {
+            continuous: backup.map(|it| it.uploader().status(u128::from_be_bytes(scope.record.id.0))),
+            // The error names the target, which belongs to the installation.
+            error: backup.filter(|_| scope.name().is_default()).and_then(|it| it.uploader().last_error()),
+            last_read_at: parts.writer.backups().last_completed_at(),
+        }
     }
 
     fn now(&self) -> Timestamp {

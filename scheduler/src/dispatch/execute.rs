@@ -214,42 +214,28 @@ impl DispatcherParts {
             },
 
             // Workers
-            ListWorkers => untyped(self.list_workers(grant).await.map(Response::Workers)),
+            ListWorkers => self.list_workers(grant).await,
             LimitWorker(call) => self.limit_workers(*call).await,
-            AnnounceStop(call) => self
-                .polls
-                .announce_stop(caller, &call.worker)
-                .map(|()| Accepted {}),
-            AnnounceBlock(call) => self
-                .polls
-                .announce_block(caller, &call.worker)
-                .map(|()| Accepted {}),
+            AnnounceStop { worker } => self.polls.announce_stop(caller, &worker).map(|()| Accepted {}),
+            AnnounceBlock { worker } => self.polls.announce_block(caller, &worker).map(|()| Accepted {}),
 
             // Monitoring
-            GetOverview => untyped(self.overview(grant).await.map(Box::new).map(Response::Overview)),
-            GetUsage => untyped(Ok(Response::Usage(Box::new(self.usage(grant))))),
-            ListFailures(query) => untyped(Box::pin(self.failures(grant, *query)).await.map(Box::new).map(Response::Failures)),
-            GetSeries(query) => untyped(self.series(grant, *query).await.map(Box::new).map(Response::Series)),
-            AddAnnotation { text } => untyped(self.annotate(&text).await.map(|()| done(1))),
-            ListAlerts => untyped(Ok(Response::Alerts(self.alerts(grant).await))),
-            GetAlerts => Ok(self.alert_status(&caller.grant).await),
+            GetOverview => self.overview(grant).await,
+            GetUsage => Ok(self.usage(grant)),
+            ListFailures(query) => Box::pin(self.failures(grant, *query)).await,
+            GetSeries(query) => self.series(grant, *query).await,
+            AddAnnotation { text } => self.annotate(&text).await.map(|()| ops::Done { count: 1 }),
+            GetAlerts { brief } => Ok(self.alerts(grant, brief).await),
             SilenceAlert(call) => {
                 self.access.check_silence(caller, &call.key)?;
                 let now = self.clock.now().wall;
-                self.history
-                    .alerts
-                    .change(&self.writer, |rules| rules.silence(*call, now))
-                    .await
+                self.history.alerts.change(&self.writer, |rules| rules.silence(*call, now)).await
             },
-            SetQueueAlerts(call) => self
-                .history
-                .alerts
-                .change(&self.writer, |rules| rules.set_queue(&call))
-                .await,
+            SetQueueAlerts(call) => self.history.alerts.change(&self.writer, |it| it.set_queue(&call)).await,
             TestAlerts => super::alerts::sender::send_test(self).await,
-            ListConnections => untyped(Ok(Response::Connections(self.connections(grant)))),
-            ListOutboxes => untyped(Ok(Response::Outboxes(self.router.outboxes().list()))),
-            ListOutboxDatabases => untyped(Ok(Response::Names(self.router.outboxes().databases()))),
+            ListConnections => Ok(self.connections(grant)),
+            ListOutboxes => Ok(self.router.outboxes().list()),
+            ListOutboxDatabases => Ok(self.router.outboxes().databases()),
 
             // Access
             CreateToken { spec } => untyped(self.access.create(spec).await.map(Box::new).map(Response::TokenMade)),

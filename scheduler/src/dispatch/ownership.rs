@@ -9,7 +9,6 @@ use std::time::Duration;
 use windlass_core::requests::{ApiError, ErrorCode, LeaseStatus, Response, WorkResponse};
 use windlass_core::store::Room;
 use windlass_core::wire::ReportResult;
-use windlass_dashboard::EndedJob;
 
 use crate::store::writer::StoreWriter;
 
@@ -36,17 +35,12 @@ impl Absence for ReportResult {
 impl Absence for WorkResponse {
     fn reports_absence(&self) -> bool {
         match self {
-            WorkResponse::Standing { leases, .. } => leases.contains(&LeaseStatus::Lost),
-            WorkResponse::Reported(result) => result.reports_absence(),
-            WorkResponse::ReportedMany(results) => results.iter().any(Absence::reports_absence),
-            WorkResponse::Fetched(_) | WorkResponse::Left => false,
+            WorkResponse::Heartbeat(it) | WorkResponse::Progress(it) => {
+                it.leases.contains(&LeaseStatus::Lost)
+            }
+            WorkResponse::Report(results) => results.iter().any(Absence::reports_absence),
+            WorkResponse::Fetch(_) | WorkResponse::Leave(()) => false,
         }
-    }
-}
-
-impl Absence for Vec<EndedJob> {
-    fn reports_absence(&self) -> bool {
-        self.iter().any(|(_, outcome)| outcome.as_ref().is_err_and(|error| error.code.reports_absence()))
     }
 }
 

@@ -13,7 +13,6 @@ use windlass_core::limits::WAIT_JOBS_MAX;
 use windlass_core::queue::{Command, Reply};
 use windlass_core::requests::{ApiError, ErrorCode, JobView, Response};
 use windlass_core::time::Timestamp;
-use windlass_dashboard::EndedJob;
 
 use super::DispatcherParts;
 use super::jobs::check_timeout;
@@ -30,6 +29,9 @@ const PAUSE_PER_JOB: Duration = Duration::from_micros(100);
 const GATHER_TIME_MAX: Duration = Duration::from_millis(500);
 /// The number of jobs on disk that are registered in one message. Reading them blocks the queue.
 const STORED_AT_ONCE: usize = 8;
+
+/// The position of a job in the request, with the ended job or the reason why it cannot be awaited.
+type EndedJob = (usize, Result<Box<JobView>, ApiError>);
 
 /// The jobs of one queue, with their positions in the request.
 type JobsOfQueue = (QueueHandle, Vec<(usize, JobId)>);
@@ -148,8 +150,9 @@ impl DispatcherParts {
         Ok(Response::EndedJobs(ended.collect()))
     }
 
-    /// See [`windlass_dashboard::Backend::wait_for_jobs`].
-    pub(super) async fn wait_for_jobs(
+    /// Waits until one of the jobs has ended or cannot be found, and returns it with some or all of the others
+    /// that have. Returns none after `timeout`.
+    async fn wait_for_jobs(
         &self,
         grant: &Grant,
         jobs: Vec<(JobId, Option<QueueName>)>,

@@ -42,8 +42,7 @@ impl DispatcherParts {
         };
         let keys: BTreeSet<_> = workers.iter().filter(|it| is_chosen(it)).map(|it| key_of(&it.id)).collect();
         let is_chosen = |it: &WorkerView| keys.contains(&key_of(&it.id));
-        let mut chosen = LimitedWorkers::default();
-        chosen.count = workers.iter().filter(|it| is_chosen(it)).count() as u64;
+        let chosen = LimitedWorkers { count: workers.iter().filter(|it| is_chosen(it)).count() as u64 };
         if chosen.count == 0 {
             let text = format!("no worker has the id, name or host {text:?}; see `windlass worker list`");
             return Err(ApiError::new(ErrorCode::NotFound, text));

@@ -14,7 +14,7 @@ use tokio::time::{timeout, timeout_at};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use windlass_core::requests::ApiError;
-use windlass_core::wire::{ServerFrame, encode_frame, is_http};
+use windlass_core::wire::{PROTOCOL_OLDEST, ServerFrame, is_http};
 
 use super::connection_limit::{ConnectionLimit, ConnectionPermit};
 use super::log_limiter::LogLimiter;
@@ -283,10 +283,10 @@ pub(crate) fn not_http(port: &str) -> Bytes {
     format!("{head}this is the {port} port of Windlass; HTTP is on 7420 by default\n").into()
 }
 
-/// Returns the frame that refuses a client of the native protocol.
+/// Returns the frame that refuses a native client before the handshake, when its version is not yet agreed.
 pub(crate) fn native_refusal(error: ApiError) -> Bytes {
     let mut out = BytesMut::new();
-    encode_frame(&mut out, &ServerFrame::Refused(error));
+    ServerFrame::Refused(error).encode_for(PROTOCOL_OLDEST, &mut out);
     out.freeze()
 }
 

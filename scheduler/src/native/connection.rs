@@ -97,7 +97,7 @@ impl Serve for SessionParts {
             Some(_) => (self.budget.memory.deliveries(), Need::Work),
             None => (self.budget.memory.requests(), Need::Enqueue),
         };
-        let link = Outbound::new(self.clock.now().mono, Arc::clone(&self.lingering), &unsent);
+        let link = Outbound::new(self.clock.now().mono, hello.protocol, Arc::clone(&self.lingering), &unsent);
         link.send(&ServerFrame::Welcome(welcome(&hello, &self)));
         let updates = NodeUpdates::begin(&link, &self);
         let inherited = match register_worker(&hello, peer, &link, &caller, &self) {
@@ -334,6 +334,7 @@ mod tests {
         let (ours, mut theirs) = tokio::io::duplex(64);
         let link = Outbound::new(
             windlass_core::time::Mono(0),
+            PROTOCOL,
             Arc::default(),
             &ConnectionMemory::default().requests(),
         );

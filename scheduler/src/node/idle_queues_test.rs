@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{FetchJobs, GroupLimits, HttpWorkerInfo, Request, WorkRequest, ops};
+use windlass_core::requests::{FetchJobs, GroupLimits, HttpWorkerInfo, Request, Timeouts, ops};
 
 use super::{Node, NodeConfig};
 use crate::queue::QueueHandle;
@@ -27,16 +27,24 @@ async fn alerts_wake_only_queues_with_running_jobs_or_ordered_groups() {
         api.call(Request::from(ops::Enqueue { queue, jobs: vec![job.clone()] })).await.unwrap();
     }
     let (worker, queues) = (HttpWorkerInfo::default(), vec![(name("running"), 1)]);
-    let fetch =
-        FetchJobs { worker, queues, strict: false, count: 1, wait_ms: 10_000, lease_ms: Some(600_000) };
-    api.work(WorkRequest::Fetch(fetch)).await.unwrap();
+    let fetch = FetchJobs {
+        worker,
+        queues,
+        strict: false,
+        count: 1,
+        wait_ms: 10_000,
+        lease_ms: Some(600_000),
+        free_slots: 0,
+        timeouts: Timeouts::Server,
+    };
+    api.work(fetch.into()).await.unwrap();
 
     let (queues, mut woken) = (api.queues(), Vec::new());
     // A queue counts as idle a second after its last message, and background tasks also send some.
     for _ in 0..20 {
         tokio::time::sleep(Duration::from_millis(1_500)).await;
         let before: Vec<_> = queues.iter().map(QueueHandle::messages_sent).collect();
-        api.call(Request::ListAlerts).await.unwrap();
+        api.call(ops::GetAlerts { brief: true }).await.unwrap();
         let changed = queues.iter().zip(before).filter(|(queue, sent)| queue.messages_sent() != *sent);
         woken = changed.map(|(queue, _)| queue.name().as_str()).collect();
         if !woken.contains(&"waiting") {

@@ -38,14 +38,13 @@ use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::queue::{Command, Kinds};
 use windlass_core::requests::{
-    ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, LeaseStatus, WorkOptions, WorkRequest, WorkResponse,
-    worker_from_text, worker_to_text,
+    ApiError, ErrorCode, FetchJobs, Fetched, HeldLease, LeaseStatus, Leave, RenewLeases, Renewed,
+    ReportOutcomes, ReportProgress, Timeouts, WorkRequest, WorkResponse, worker_from_text, worker_to_text,
 };
 use windlass_core::time::Mono;
 use windlass_core::wire::{Delivery, LeaseRef};
 
-use self::registration::Crash;
-use self::table::{HttpLease, HttpTable, HttpWorker, KnownWorker, Timeouts, key};
+use self::table::{HttpLease, HttpTable, HttpWorker, KnownWorker, key};
 use super::inbox::{Inbox, JobRequest, OnEvent, TakenJob};
 use super::keeper::{keep, renew};
 use super::labels;
@@ -172,63 +171,43 @@ impl HttpWorkers {
     /// Returns `Invalid` for a bad request, `Busy`, `Unavailable`, or a queue's error. A stale lease is
     /// reported in the response and is not an error.
     pub async fn call(&self, caller: &Arc<Caller>, request: WorkRequest) -> Result<WorkResponse, ApiError> {
-        self.call_with(caller, request, WorkOptions::default()).await
-    }
-
-    pub(crate) async fn call_with(
-        &self,
-        caller: &Arc<Caller>,
-        request: WorkRequest,
-        options: WorkOptions,
-    ) -> Result<WorkResponse, ApiError> {
-        let (request, timeouts) = match request {
-            WorkRequest::SelfTimed(request) => (*request, Timeouts::Worker),
-            request => (request, Timeouts::Server),
-        };
-        let sender = Sender { caller, timeouts };
-        match request {
+        let sender = |timeouts| Sender { caller, timeouts };
+        Ok(match request {
             WorkRequest::Fetch(fetch) => {
-                self.parts().access.hold(caller, self.fetch(sender, fetch, options.free_slots)).await
+                let fetching = self.fetch(sender(fetch.timeouts), fetch);
+                WorkResponse::Fetch(self.parts().access.hold(caller, fetching).await?)
             }
-            WorkRequest::Report { lease: HeldLease { worker, lease }, verdict } => {
-                let results =
-                    self.report(sender, worker, lease.queue, vec![(lease.id, lease.token, verdict)]);
-                Ok(WorkResponse::Reported(results.await?[0]))
+            WorkRequest::Report(ReportOutcomes { worker, queue, outcomes, timeouts }) => {
+                WorkResponse::Report(self.report(sender(timeouts), worker, queue, outcomes).await?)
             }
-            WorkRequest::ReportMany { worker, queue, outcomes } => {
-                self.report(sender, worker, queue, outcomes).await.map(WorkResponse::ReportedMany)
+            WorkRequest::Heartbeat(RenewLeases { leases, timeouts }) => {
+                WorkResponse::Heartbeat(self.heartbeat(sender(timeouts), leases).await?)
             }
-            WorkRequest::Heartbeat { leases } => self.heartbeat(sender, leases).await,
-            WorkRequest::Progress { lease, percent, message } => {
-                let handle = self.parts().registry.find(&lease.lease.queue);
-                let (id, token) = (lease.lease.id, lease.lease.token);
-                let answer = self.heartbeat(sender, vec![lease]).await?;
-                let lost = matches!(&answer, WorkResponse::Standing { leases, .. } if leases[0] == LeaseStatus::Lost);
-                if let Some(handle) = handle.filter(|_| !lost) {
-                    handle
-                        .post(vec![Op::Tell(Command::Progress { id, token, percent, message })])
-                        .map_err(|_| busy())?;
-                }
-                Ok(answer)
+            WorkRequest::Progress(it) => {
+                WorkResponse::Progress(self.progress(sender(it.timeouts), it).await?)
             }
-            WorkRequest::Leave { worker } => self.leave(caller, worker, None).await,
-            WorkRequest::Lose { worker, reason } => {
-                self.leave(caller, worker, Some(Crash { reason, started: options.started })).await
+            WorkRequest::Leave(Leave { worker, crash }) => {
+                return self.leave(caller, worker, crash).await.map(WorkResponse::Leave);
             }
-            WorkRequest::SelfTimed(_) => {
-                Err(ApiError::new(ErrorCode::Invalid, "the request is marked twice"))
-            }
-        }
+        })
     }
 
-    async fn fetch(
-        &self,
-        sender: Sender<'_>,
-        fetch: FetchJobs,
-        free_slots: u32,
-    ) -> Result<WorkResponse, ApiError> {
+    async fn progress(&self, sender: Sender<'_>, progress: ReportProgress) -> Result<Renewed, ApiError> {
+        let ReportProgress { lease, percent, message, .. } = progress;
+        let handle = self.parts().registry.find(&lease.lease.queue);
+        let (id, token) = (lease.lease.id, lease.lease.token);
+        let renewed = self.heartbeat(sender, vec![lease]).await?;
+        if let Some(handle) = handle.filter(|_| renewed.leases[0] != LeaseStatus::Lost) {
+            handle
+                .post(vec![Op::Tell(Command::Progress { id, token, percent, message })])
+                .map_err(|_| busy())?;
+        }
+        Ok(renewed)
+    }
+
+    async fn fetch(&self, sender: Sender<'_>, fetch: FetchJobs) -> Result<Fetched, ApiError> {
         check(&fetch)?;
-        let FetchJobs { worker: info, queues, strict, count, wait_ms, lease_ms } = fetch;
+        let FetchJobs { worker: info, queues, strict, count, wait_ms, lease_ms, free_slots, .. } = fetch;
         let names: Vec<QueueName> = queues.iter().map(|(name, _)| name.clone()).collect();
         let handles = self.parts().registry.open(&names).await?;
         let queues = handles.into_iter().zip(queues).map(|(handle, (_, weight))| (handle, weight)).collect();
@@ -255,7 +234,7 @@ impl HttpWorkers {
             jobs = taken => jobs.unwrap_or_default(),
         };
         let heartbeat_ms = self.parts().heartbeat_ms;
-        Ok(WorkResponse::Fetched(Fetched { worker: id, jobs, lease_ms, heartbeat_ms }))
+        Ok(Fetched { worker: id, jobs, lease_ms, heartbeat_ms })
     }
 
     /// Shortens the wait of a worker that may have missed a delivery. Its next fetch then shows in time that
@@ -324,7 +303,7 @@ impl HttpWorkers {
         self.table().workers.get(&worker).map_or(self.parts().lease_ms, |known| known.lease_ms)
     }
 
-    async fn heartbeat(&self, sender: Sender<'_>, leases: Vec<HeldLease>) -> Result<WorkResponse, ApiError> {
+    async fn heartbeat(&self, sender: Sender<'_>, leases: Vec<HeldLease>) -> Result<Renewed, ApiError> {
         let invalid = |text: String| Err(ApiError::new(ErrorCode::Invalid, text));
         if leases.is_empty() || leases.len() > limits::HEARTBEAT_LEASES_MAX {
             return invalid(format!(
@@ -342,7 +321,7 @@ impl HttpWorkers {
         if statuses.iter().any(|status| *status != LeaseStatus::Lost) {
             self.table().workers.entry(leases[0].worker).and_modify(|known| known.lists_leases = true);
         }
-        Ok(WorkResponse::Standing { leases: statuses, lease_ms })
+        Ok(Renewed { leases: statuses, lease_ms })
     }
 
     /// Renews leases of one worker, and returns the status of each lease and the lease duration. If the

@@ -16,7 +16,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::Job;
 use windlass_core::requests::{ApiError, IncarnationPage, Response};
 use windlass_core::time::Mono;
-use windlass_core::wire::{Delivery, ServerFrame, Token, encode_frame};
+use windlass_core::wire::{Delivery, ServerFrame, Token};
 
 use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, WorkerLink};
@@ -52,6 +52,8 @@ pub(crate) struct Outbound {
     pub finish: CancellationToken,
     /// Counts the unsent frames.
     pub memory: Account,
+    /// The protocol version of the peer.
+    protocol: u16,
     outgoing: Mutex<OutgoingFrames>,
     wake: Notify,
     lingering: Arc<Lingering>,
@@ -139,13 +141,19 @@ pub(crate) struct Subscribed {
 }
 
 impl Outbound {
-    pub(crate) fn new(now: Mono, lingering: Arc<Lingering>, memory: &Account) -> Arc<Outbound> {
+    pub(crate) fn new(
+        now: Mono,
+        protocol: u16,
+        lingering: Arc<Lingering>,
+        memory: &Account,
+    ) -> Arc<Outbound> {
         static NEXT: AtomicU64 = AtomicU64::new(1);
         Arc::new(Outbound {
             session: NEXT.fetch_add(1, Ordering::Relaxed),
             broken: CancellationToken::new(),
             finish: CancellationToken::new(),
             memory: memory.clone(),
+            protocol,
             outgoing: Mutex::new(OutgoingFrames::new(memory)),
             wake: Notify::new(),
             lingering,
@@ -166,7 +174,7 @@ impl Outbound {
     pub(crate) fn try_send(&self, frame: &ServerFrame, priority: Priority) -> Result<(), ApiError> {
         // A refused frame must not leave the connection's buffer enlarged.
         let mut encoded = BytesMut::with_capacity(SMALL_FRAME_BYTES);
-        encode_frame(&mut encoded, frame);
+        frame.encode_for(self.protocol, &mut encoded);
         if encoded.len() > FREE_BYTES && !self.memory.has_room(encoded.len(), priority) {
             return Err(self.memory.refusal());
         }
@@ -191,7 +199,7 @@ impl Outbound {
             outgoing.bytes.unsplit(encoded);
         } else {
             outgoing.bytes.reserve(SMALL_FRAME_BYTES);
-            encode_frame(&mut outgoing.bytes, frame);
+            frame.encode_for(self.protocol, &mut outgoing.bytes);
         }
         if let ServerFrame::Reply { result: Ok(response), .. } = frame
             && let Response::StreamPage(page) | Response::IncarnationPage(IncarnationPage { page, .. }) =
@@ -373,7 +381,7 @@ mod tests {
     use futures_util::FutureExt;
     use tokio::time::timeout;
     use windlass_core::connection_memory::ConnectionMemory;
-    use windlass_core::wire::{PREFIX_BYTES, next_frame};
+    use windlass_core::wire::{PREFIX_BYTES, PROTOCOL, next_frame};
 
     use super::*;
 
@@ -391,7 +399,7 @@ mod tests {
 
     #[actix_rt::test]
     async fn non_urgent_frame_is_sent_together_with_the_next_urgent_frame() {
-        let link = Outbound::new(Mono(0), Arc::default(), &ConnectionMemory::default().requests());
+        let link = Outbound::new(Mono(0), PROTOCOL, Arc::default(), &ConnectionMemory::default().requests());
         link.send_soon(&frame(1));
         assert!(link.next_outgoing().now_or_never().is_none());
         link.send(&frame(2));
@@ -403,7 +411,7 @@ mod tests {
 
     #[actix_rt::test]
     async fn non_urgent_frame_is_sent_after_a_delay_if_no_other_frame_follows() {
-        let link = Outbound::new(Mono(0), Arc::default(), &ConnectionMemory::default().requests());
+        let link = Outbound::new(Mono(0), PROTOCOL, Arc::default(), &ConnectionMemory::default().requests());
         link.send_soon(&frame(1));
         let sent = timeout(Duration::from_secs(10), link.next_outgoing()).await;
         assert_eq!(sent.map(count), Ok(1));

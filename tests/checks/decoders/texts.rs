@@ -10,7 +10,7 @@ use windlass_core::id::{JobId, NodeName, QueueName, WorkerId};
 use windlass_core::job::{JobSpec, Membership, Payload, WORKFLOW};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::preview;
-use windlass_core::requests::{ApiError, ErrorCode, HeldLease, QueueFull, Retention, json, topic_matches};
+use windlass_core::requests::{HeldLease, Retention, json, topic_matches};
 use windlass_core::retry::Backoff;
 use windlass_core::routing::{MessageFilter, TopicSet, check_topic};
 use windlass_core::time::millis;
@@ -147,9 +147,6 @@ pub fn identifiers(data: &[u8]) {
     }
     if let Some(membership) = Membership::of(&[(WORKFLOW.to_owned(), text.to_owned())]) {
         assert_eq!(Membership::of(&[membership.header()]), Some(membership));
-    }
-    if let Some(full) = QueueFull::of(&ApiError::new(ErrorCode::Busy, text)) {
-        assert_eq!(QueueFull::of(&full.clone().into()), Some(full));
     }
 }
 

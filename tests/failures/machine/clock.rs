@@ -196,7 +196,7 @@ fn clock_that_is_briefly_a_year_ahead_expires_nothing_and_raises_an_alert() -> R
         let job = Job::new(KIND, "kept")?.expires_in(Duration::from_secs(3_600));
         let id = client.enqueue(job).await?.id;
         let has_alert = async || {
-            let alerts = client.call(windlass_core::requests::Request::ListAlerts).await;
+            let alerts = client.call(windlass_core::requests::ops::GetAlerts { brief: true }).await;
             format!("{alerts:?}").contains("the system clock has jumped ahead")
         };
         clock.set_offset(365 * 24 * HOUR)?;

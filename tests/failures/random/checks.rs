@@ -134,9 +134,7 @@ pub(crate) fn wait_until_idle(world: &mut World) -> Result<()> {
     let (mut quiet_since, mut before) = (started, (0, 0));
     loop {
         world.nodes.check()?;
-        let Response::Overview(overview) = world.admin(Request::GetOverview)? else {
-            bail!("expected an overview")
-        };
+        let overview = world.admin(ops::GetOverview)?;
         let stopped = overview.problems.iter().find(|problem| problem.contains("stopped"));
         ensure!(stopped.is_none(), "the overview reports {stopped:?}");
         let running = overview.counts.get(&JobState::Running).copied().unwrap_or(0);

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use serde_json::{Value, json};
 use windlass_core::queue::{QueueRecord, recount};
-use windlass_core::requests::{Request, Response};
+use windlass_core::requests::ops;
 use windlass_core::store::keys::queue_key;
 use windlass_scheduler::store::{self, StoreConfig};
 use windlass_tests::api::{Api, Leased, TIMEOUT, text};
@@ -251,7 +251,7 @@ pub(crate) fn check_sizes(world: &mut World) -> Result<()> {
         ]);
         let output = backup.env("WINDLASS_ACCESS_TOKEN", ROOT_TOKEN).output()?;
         ensure!(output.status.success(), "{output:?}");
-        let Response::Usage(usage) = world.admin(Request::GetUsage)? else { bail!("expected the usage") };
+        let usage = world.admin(ops::GetUsage)?;
         let store = store::open(&StoreConfig::sled(copy))?;
         let mut sizes = vec![(
             "workflows".to_owned(),

@@ -79,7 +79,9 @@ fn check_queue(world: &mut World, reader: &StreamConsumer, mut absent: BTreeSet<
     ensure!(repeated.is_none(), "{queue} has several jobs for the offset {repeated:?}");
     ensure!(absent.len() as u64 <= reader.missed + reader.lag, "{reader:?} lacks the messages {absent:?}");
     let started = Instant::now();
-    while reader.missed > 0 && !format!("{:?}", world.admin(Request::ListAlerts)?).contains(&reader.name) {
+    while reader.missed > 0
+        && !format!("{:?}", world.admin(ops::GetAlerts { brief: true })?).contains(&reader.name)
+    {
         ensure!(started.elapsed() < TIMEOUT, "there is no alert for {reader:?}");
         std::thread::sleep(Duration::from_millis(100));
     }

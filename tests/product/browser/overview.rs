@@ -3,7 +3,7 @@
 use anyhow::Result;
 use serde_json::json;
 use windlass_core::job::JobState;
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops;
 use windlass_worker::Job;
 
 use crate::browser::chromium::{Look, open};
@@ -21,7 +21,7 @@ async fn overview_with_alerts_queues_and_failures_fits_a_laptop_screen() -> Resu
     for n in 0..8 {
         site.enqueue(&format!("unserved-{n}"), "quick").await?;
     }
-    site.client.call(Request::from(ops::AddAnnotation { text: "deploy <b>1.4.2</b>".to_owned() })).await?;
+    site.client.call(ops::AddAnnotation { text: "deploy <b>1.4.2</b>".to_owned() }).await?;
     browser.goto(&site.page("/")).await?;
     let full = "['#queues tbody tr', '#failures tbody tr', '#more-alerts'].map((css) => document.querySelectorAll(css).length)";
     browser

@@ -73,9 +73,7 @@ async fn paused_queue_accepts_jobs_but_delivers_none() {
     worker.no_jobs().await;
     let view = client.queues().await.remove(0);
     assert!(view.paused && view.workers == 1);
-    let Ok(Response::Overview(overview)) = client.call(Request::GetOverview).await else {
-        panic!("no overview")
-    };
+    let overview = client.call(ops::GetOverview).await.expect("an overview");
     assert!(overview.problems.iter().any(|text| text.contains("paused")), "{:?}", overview.problems);
     client.done(Request::from(ops::ResumeQueue { queue: queue("q") })).await;
     assert_eq!(kinds(&worker.jobs(1).await), ["a"]);

@@ -54,10 +54,7 @@ async fn server_is_a_gossip_member() {
     assert_eq!((invited.addr, invited.cluster.as_str()), (addr.to_string(), "windlass"));
     let started = Instant::now();
     loop {
-        let overview = client.call(windlass_core::requests::Request::GetOverview).await;
-        let Ok(windlass_core::requests::Response::Overview(overview)) = overview else {
-            panic!("no overview")
-        };
+        let overview = client.call(windlass_core::requests::ops::GetOverview).await.expect("an overview");
         if overview.node.members.iter().any(|(id, role, _)| *id == welcome.node && role == "server") {
             break;
         }

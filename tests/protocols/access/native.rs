@@ -12,9 +12,9 @@ use windlass_core::requests::ops::{
     SilenceAlert, TestAlerts,
 };
 use windlass_core::requests::{
-    Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobAct, JobQuery,
-    JobSearch, LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, StepKind,
-    Subscribe, WorkflowQuery, ops,
+    Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobQuery, JobSearch,
+    LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, StepKind, Subscribe,
+    WorkflowQuery, ops,
 };
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_core::wire::{LeaseRef, Token};
@@ -212,8 +212,7 @@ fn of_history(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::SummarizeJobs(Box::default()), "voa"),
         (Request::ListFailures(Box::default()), "voa"),
         (Request::GetSeries(Box::new(of_queue)), "voa"),
-        (Request::from(ops::AddAnnotation { text: "deploy".to_owned() }), "pwoa"),
-        (Request::ListAlerts, "voa"),
+        (ops::AddAnnotation { text: "deploy".to_owned() }.into(), "pwoa"),
         (Request::ListConnections, "voa"),
         (Request::from(ops::Declare { objects: Vec::new(), dry_run: false }), "oa"),
     ]
@@ -302,12 +301,12 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (EmitOutput { lease: lease.clone(), index: None, events: Vec::new() }.into(), "wa"),
         (FollowJobs::from(FollowedJob::new(id, None, 0)).into(), "pwvoa"),
         (GetTime.into(), "pwvoa"),
-        (GetAlerts.into(), "voa"),
+        (GetAlerts { brief: true }.into(), "voa"),
         (GetDemand::default().into(), "wvoa"),
-        (LimitWorker::new(name(), None).into(), "oa"),
-        (AnnounceBlock::new(name()).into(), "wa"),
-        (SilenceAlert::new("wait".to_owned(), 0).into(), "oa"),
-        (SetQueueAlerts::new(lease.queue.clone()).into(), "oa"),
+        (LimitWorker { worker: name(), concurrency: None }.into(), "oa"),
+        (AnnounceBlock { worker: name() }.into(), "wa"),
+        (SilenceAlert { key: "wait".to_owned(), for_ms: 0 }.into(), "oa"),
+        (SetQueueAlerts { queue: lease.queue.clone(), off: false, max_wait_ms: None }.into(), "oa"),
         (ChangeGroupLimits::new(lease.queue.clone(), "*").into(), "oa"),
         (DeclareQueue::new(lease.queue.clone()).into(), "woa"),
         (TestAlerts.into(), "oa"),

@@ -6,7 +6,7 @@ use anyhow::Result;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use windlass_core::access::Role;
-use windlass_core::requests::{AccessTokenSpec, Request, Response, ops};
+use windlass_core::requests::{AccessTokenSpec, Request, ops};
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Client, Job, JobCtx, Worker};
 
@@ -91,9 +91,7 @@ async fn alert_names_a_token_in_the_last_fifth_of_its_life() -> Result<()> {
         .await?;
     for (days, expected) in [(7, None), (2, Some("the access token web expires within 24 h")), (2, None)] {
         server.advance_ms(days * DAY_MS);
-        let Response::Alerts(alerts) = server.api().call(Request::ListAlerts).await? else {
-            panic!("not alerts")
-        };
+        let alerts = server.api().call(ops::GetAlerts { brief: true }).await?.alerts;
         assert_eq!(alerts.first().and_then(|alert| alert.text.split(';').next()), expected);
     }
     Ok(())

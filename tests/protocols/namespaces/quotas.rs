@@ -172,10 +172,8 @@ async fn worker_without_a_worker_token_gets_in_at_the_connection_limit() {
 #[tokio::test(flavor = "multi_thread")]
 async fn change_of_memory_restarts_only_that_namespace_and_keeps_its_jobs() {
     let server = server_with(&["shop"]).await;
-    let started = async |client: &windlass_worker::Client| match client.call(Request::GetOverview).await {
-        Ok(windlass_core::requests::Response::Overview(overview)) => Some(overview.node.started_at),
-        _ => None,
-    };
+    let started =
+        async |client: &windlass_worker::Client| client.overview().await.ok().map(|it| it.node.started_at);
     let (default, shop) = (connect(&server, "").await, connect(&server, "/shop").await);
     enqueue(&shop, "orders").await;
     let before = (started(&default).await, started(&shop).await);

@@ -184,7 +184,7 @@ pub(crate) fn server() -> Vec<(&'static str, ServerFrame)> {
     let node = |name: &str, native: &str| NodeAt { name: name.to_owned(), native: native.to_owned() };
     let nodes = Nodes { cluster: id().0, owner: node("n1", "a:7421"), others: vec![node("n2", "b:7421")] };
     let reply = |result| ServerFrame::Reply { request: 1, result };
-    let refusal = ApiError { code: ErrorCode::Busy, message: "later".to_owned(), retry_after_ms: Some(250) };
+    let refusal = ApiError::new(ErrorCode::Busy, "later");
     vec![
         ("welcome", ServerFrame::Welcome(welcome.clone())),
         ("welcome-2", ServerFrame::Welcome(Welcome { protocol: 2, ..welcome })),

@@ -175,7 +175,7 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn list_workers(&self) -> Result<Vec<WorkerView>, Error> {
-        self.ask(Request::ListWorkers).await
+        self.call(ops::ListWorkers).await
     }
 
     /// Returns the node's job totals, rates and recent history.
@@ -183,7 +183,7 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn overview(&self) -> Result<Overview, Error> {
-        self.ask_view(Request::GetOverview).await
+        self.call(ops::GetOverview).await
     }
 
     /// Creates a schedule, or replaces the schedule with the same name.

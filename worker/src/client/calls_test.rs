@@ -241,8 +241,7 @@ async fn abandoned_requests_release_their_buffer_space_while_disconnected() {
 async fn enqueue_is_retried_while_the_server_is_busy_and_fails_after_a_timeout() {
     let mut bench = Bench::new();
     let mut answer = bench.enqueue("a", &[1]).await;
-    let busy =
-        || Err(ApiError { code: ErrorCode::Busy, message: "full".to_owned(), retry_after_ms: Some(40) });
+    let busy = || Err(ApiError { retry_after_ms: Some(40), ..ApiError::new(ErrorCode::Busy, "full") });
     let number = bench.written()[0].0;
     let begin = Instant::now();
     bench.calls.answer(number, busy(), begin);

@@ -5,7 +5,7 @@ use std::sync::{Once, OnceLock};
 use windlass_core::access::AccessTokenText;
 use windlass_core::job::{JobSpec, NAMESPACE};
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Request, Response};
+use windlass_core::requests::ops;
 
 use super::Client;
 use crate::log;
@@ -47,8 +47,7 @@ impl Client {
 
     /// Errors are ignored, because rows are written without a server.
     async fn warn_without_outbox(self) {
-        if matches!(self.call(Request::ListOutboxDatabases).await, Ok(Response::Names(all)) if all.is_empty())
-        {
+        if self.call(ops::ListOutboxDatabases).await.is_ok_and(|all| all.is_empty()) {
             log::warning!(
                 "the server reads no outbox, so its rows will not become jobs; start it with --outbox"
             );

@@ -141,8 +141,8 @@ impl Client {
     ///
     /// # Errors
     /// Fails if the token may not read the namespace.
-    pub async fn usage(&self) -> Result<Box<Usage>, Error> {
-        self.ask(Request::GetUsage).await
+    pub async fn usage(&self) -> Result<Usage, Error> {
+        self.call(ops::GetUsage).await
     }
 
     /// Replaces the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`). A

@@ -11,8 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use windlass_core::access::TOKEN_ENDED;
-use windlass_core::requests::{ErrorCode, Response};
+use windlass_core::requests::{ErrorCode, ErrorReason, Response};
 use windlass_core::wire::{ClientFrame, Nodes, ServerFrame, encode_frame};
 
 use super::alarm::Alarm;
@@ -408,7 +407,7 @@ impl ConnectionLoop {
             match frame {
                 // The server is about to close the connection. The call is then repeated with the new token.
                 ServerFrame::Reply { result: Err(e), .. }
-                    if e.message == TOKEN_ENDED && self.route.token.has_file() => {}
+                    if e.reason == Some(ErrorReason::TokenEnded) && self.route.token.has_file() => {}
                 ServerFrame::Reply { request, result } => {
                     self.calls.answer(request, result.map(Response::unwrap_full_view), Instant::now());
                 }

@@ -68,7 +68,7 @@ pub(super) fn start(
 ) -> JoinSet<()> {
     let mut tasks = JoinSet::new();
     for member in members.into_iter().filter(|_| settings.has_own_thread()) {
-        let (health, call) = (Arc::clone(&health), AnnounceBlock::new(worker_to_text(settings.id)));
+        let (health, call) = (Arc::clone(&health), AnnounceBlock { worker: worker_to_text(settings.id) });
         tasks.spawn(async move {
             loop {
                 sleep(ANNOUNCE_INTERVAL).await;

@@ -102,11 +102,10 @@ impl Operation {
     pub fn of_work(request: &WorkRequest) -> Operation {
         match request {
             WorkRequest::Fetch(_) => Operation::Fetch,
-            WorkRequest::Report { .. } | WorkRequest::ReportMany { .. } => Operation::Report,
-            WorkRequest::Heartbeat { .. } => Operation::Heartbeat,
-            WorkRequest::Progress { .. } => Operation::Progress,
-            WorkRequest::Leave { .. } | WorkRequest::Lose { .. } => Operation::Leave,
-            WorkRequest::SelfTimed(request) => Operation::of_work(request),
+            WorkRequest::Report(_) => Operation::Report,
+            WorkRequest::Heartbeat(_) => Operation::Heartbeat,
+            WorkRequest::Progress(_) => Operation::Progress,
+            WorkRequest::Leave(_) => Operation::Leave,
         }
     }
 

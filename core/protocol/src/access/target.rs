@@ -62,13 +62,10 @@ impl<'a> Target<'a> {
     pub fn of_work(request: &'a WorkRequest) -> Vec<&'a QueueName> {
         match request {
             WorkRequest::Fetch(fetch) => fetch.queues.iter().map(|(queue, _)| queue).collect(),
-            WorkRequest::Report { lease, .. } | WorkRequest::Progress { lease, .. } => {
-                vec![&lease.lease.queue]
-            }
-            WorkRequest::Heartbeat { leases } => leases.iter().map(|held| &held.lease.queue).collect(),
-            WorkRequest::ReportMany { queue, .. } => vec![queue],
-            WorkRequest::Leave { .. } | WorkRequest::Lose { .. } => Vec::new(),
-            WorkRequest::SelfTimed(request) => Target::of_work(request),
+            WorkRequest::Report(it) => vec![&it.queue],
+            WorkRequest::Heartbeat(it) => it.leases.iter().map(|held| &held.lease.queue).collect(),
+            WorkRequest::Progress(it) => vec![&it.lease.lease.queue],
+            WorkRequest::Leave(_) => Vec::new(),
         }
     }
 }

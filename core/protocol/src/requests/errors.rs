@@ -1,5 +1,8 @@
 //! Defines the errors of requests, and what each means for the client.
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
@@ -49,8 +52,24 @@ impl ErrorCode {
     }
 }
 
+/// The cause of an error, where its code has several that a client treats differently.
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[non_exhaustive]
+pub enum ErrorReason {
+    /// `Busy`: a queue has reached one of its length limits.
+    QueueFull(Box<QueueFull>),
+    /// `Busy`: a stream is full, or a queue has reached a length that was declared over AMQP.
+    NoRoom,
+    /// `StoreFull`: the database is unavailable, and neither a quota nor a disk is exhausted.
+    DatabaseUnavailable,
+    /// `Denied`: the access token has expired or was revoked since it was authenticated.
+    TokenEnded,
+    /// `Denied`: the worker has registered with another access token.
+    ForeignWorker,
+}
+
 /// An error response.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize, thiserror::Error)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, thiserror::Error)]
 #[error("{message}")]
 pub struct ApiError {
     /// The kind of the error.
@@ -59,7 +78,38 @@ pub struct ApiError {
     pub message: String,
     /// The number of milliseconds to wait before a retry. `None` if retrying will not help.
     pub retry_after_ms: Option<u64>,
+    /// The cause, if more is known than the code says. HTTP sends its [name](ErrorMeaning::reason).
+    #[serde(skip)]
+    pub reason: Option<ErrorReason>,
 }
+
+/// This number is no code. It and the reason precede the code, so that other errors keep their bytes.
+const REASON_MARK: u32 = 100;
+
+impl Encode for ApiError {
+    fn encode<E: Encoder>(&self, out: &mut E) -> Result<(), EncodeError> {
+        if let Some(reason) = &self.reason {
+            (REASON_MARK, reason).encode(out)?;
+        }
+        (self.code, &self.message, self.retry_after_ms).encode(out)
+    }
+}
+
+impl<C> Decode<C> for ApiError {
+    fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<ApiError, DecodeError> {
+        let (reason, code) = match u32::decode(from)? {
+            REASON_MARK => (Some(ErrorReason::decode(from)?), ErrorCode::decode(from)?),
+            number => {
+                let code = ErrorCode::ALL.get(number as usize).copied();
+                (None, code.ok_or(DecodeError::Other("the error has an unknown code"))?)
+            }
+        };
+        let (message, retry_after_ms) = Decode::decode(from)?;
+        Ok(ApiError { code, message, retry_after_ms, reason })
+    }
+}
+
+bincode::impl_borrow_decode!(ApiError);
 
 /// Whether a request that has failed may have changed something.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
@@ -98,39 +148,30 @@ pub struct ErrorMeaning {
     pub retry: RetryAdvice,
 }
 
-// `ApiError` is released and cannot gain a field, so these texts distinguish the errors that share a code.
-// Released clients match them too.
-const OUTAGE_SUFFIX: &str = " during the outage";
-const FULL_SUFFIX: &str = " is full";
-const FOREIGN_WORKER: &str =
-    "this worker id belongs to another access token; omit the worker id to get a new one";
-
+// Clients of protocol 6 get no reasons, and recognise these errors by their messages.
 impl ApiError {
     /// Creates an error. If the code is retryable, the error suggests a retry after 250 ms.
     #[must_use]
     pub fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
-        ApiError { code, message: message.into(), retry_after_ms: code.is_retryable().then_some(250) }
+        let retry_after_ms = code.is_retryable().then_some(250);
+        ApiError { code, message: message.into(), retry_after_ms, reason: None }
     }
 
-    /// Marks a `StoreFull` error as caused by an unavailable database. The mark is a part of the message,
-    /// because older clients know no other code for it.
+    fn because(self, reason: ErrorReason) -> ApiError {
+        ApiError { reason: Some(reason), ..self }
+    }
+
+    /// Marks a `StoreFull` error as caused by an unavailable database.
     #[must_use]
     pub fn during_outage(mut self) -> ApiError {
-        self.message.push_str(OUTAGE_SUFFIX);
-        self
-    }
-
-    /// Returns whether new work was refused because the database is unavailable, and not because of a quota
-    /// or a disk.
-    #[must_use]
-    pub fn is_outage(&self) -> bool {
-        self.code == ErrorCode::StoreFull && self.message.ends_with(OUTAGE_SUFFIX)
+        self.message.push_str(" during the outage");
+        self.because(ErrorReason::DatabaseUnavailable)
     }
 
     /// Creates the error for a message that a length limit refuses which was declared over AMQP.
     #[must_use]
     pub fn over_declared_length(queue: &QueueName) -> ApiError {
-        ApiError::new(ErrorCode::Busy, format!("queue {queue}{FULL_SUFFIX}"))
+        ApiError::new(ErrorCode::Busy, format!("queue {queue} is full")).because(ErrorReason::NoRoom)
     }
 
     /// Creates the error for a message that a full stream refuses.
@@ -138,41 +179,42 @@ impl ApiError {
     pub fn full_stream(stream: &QueueName) -> ApiError {
         let text = format!(
             "a subscribed queue is too far behind; let it catch up, unsubscribe it, or run `windlass stream set` \
-             with `--max-bytes none`; until then, stream {stream}{FULL_SUFFIX}"
+             with `--max-bytes none`; until then, stream {stream} is full"
         );
-        ApiError::new(ErrorCode::Busy, text)
+        ApiError::new(ErrorCode::Busy, text).because(ErrorReason::NoRoom)
     }
 
     /// Creates the error for a caller whose token has ended since it was authenticated.
     #[must_use]
     pub fn token_ended() -> ApiError {
-        ApiError::new(ErrorCode::Denied, TOKEN_ENDED)
+        ApiError::new(ErrorCode::Denied, TOKEN_ENDED).because(ErrorReason::TokenEnded)
     }
 
     /// Creates the error for the id of a worker that has registered with another token.
     #[must_use]
     pub fn foreign_worker() -> ApiError {
-        ApiError::new(ErrorCode::Denied, FOREIGN_WORKER)
+        let text = "this worker id belongs to another access token; omit the worker id to get a new one";
+        ApiError::new(ErrorCode::Denied, text).because(ErrorReason::ForeignWorker)
     }
 
     /// Returns what the error means for a request that is executed completely or not at all, such as an
     /// enqueue. For others, use [`meaning_for`](ApiError::meaning_for).
     #[must_use]
     pub fn meaning(&self) -> ErrorMeaning {
-        use ErrorCode::{Busy, Denied, Internal, StaleLease, StoreFailed, StoreFull, Timeout, Unavailable};
+        use ErrorCode::{Busy, Internal, StaleLease, StoreFailed, StoreFull, Timeout, Unavailable};
         let name = self.code.name();
-        let (reason, retry) = match self.code {
-            Busy if QueueFull::of(self).is_some() || self.message.ends_with(FULL_SUFFIX) => {
+        let (reason, retry) = match (&self.reason, self.code) {
+            (Some(ErrorReason::QueueFull(_) | ErrorReason::NoRoom), _) => {
                 ("queue_full", RetryAdvice::AfterRoom)
             }
-            Busy | Timeout => (name, RetryAdvice::Soon),
-            StoreFull if self.is_outage() => ("database_unavailable", RetryAdvice::AfterOutage),
-            StoreFull => (name, RetryAdvice::AfterRoom),
+            (Some(ErrorReason::DatabaseUnavailable), _) => ("database_unavailable", RetryAdvice::AfterOutage),
+            (Some(ErrorReason::TokenEnded), _) => ("token_ended", RetryAdvice::Never),
+            (Some(ErrorReason::ForeignWorker), _) => ("foreign_worker", RetryAdvice::Never),
+            (None, Busy | Timeout) => (name, RetryAdvice::Soon),
+            (None, StoreFull) => (name, RetryAdvice::AfterRoom),
             // After a failure of the store, a restart or another node takes over with the same leases.
-            Unavailable | StoreFailed => (name, RetryAdvice::AfterOutage),
-            Denied if self.message == TOKEN_ENDED => ("token_ended", RetryAdvice::Never),
-            Denied if self.message == FOREIGN_WORKER => ("foreign_worker", RetryAdvice::Never),
-            _ => (name, RetryAdvice::Never),
+            (None, Unavailable | StoreFailed) => (name, RetryAdvice::AfterOutage),
+            (None, _) => (name, RetryAdvice::Never),
         };
         // The commit that saves a step can also end its lease.
         let is_in_doubt = matches!(self.code, Unavailable | StoreFailed | Timeout | Internal | StaleLease);
@@ -205,7 +247,8 @@ mod tests {
         let of = |code| ApiError::new(code, "text");
         for (error, reason, effect, retry) in [
             (of(ErrorCode::Invalid), "invalid", None, Never),
-            (of(ErrorCode::Busy), "busy", None, Soon),
+            (ApiError::new(ErrorCode::Busy, "the mailbox is full"), "busy", None, Soon),
+            (ApiError::full_stream(&QueueName::default()), "queue_full", None, AfterRoom),
             (ApiError::over_declared_length(&QueueName::default()), "queue_full", None, AfterRoom),
             (of(ErrorCode::StoreFull), "store_full", None, AfterRoom),
             (of(ErrorCode::StoreFull).during_outage(), "database_unavailable", None, AfterOutage),
@@ -230,6 +273,9 @@ mod tests {
     #[test]
     fn messages_keep_the_texts_that_released_clients_match() {
         assert!(ApiError::token_ended().message.contains("token has expired or was revoked"));
+        let queue = QueueName::default();
+        assert!(ApiError::over_declared_length(&queue).message.ends_with(" is full"));
+        assert!(ApiError::full_stream(&queue).message.ends_with(" is full"));
         assert!(ApiError::foreign_worker().message.contains("omit the worker id"));
         assert_eq!(ApiError::new(ErrorCode::StoreFull, "x").during_outage().message, "x during the outage");
     }

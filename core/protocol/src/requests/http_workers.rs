@@ -11,6 +11,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 
 use crate::id::{InvalidName, JobId, QueueName, WorkerId};
 use crate::requests::leases::{Delivery, LeaseRef, ReportResult, Verdict};
+use crate::requests::{ApiError, ErrorCode};
 use crate::shown::is_plain_word;
 use crate::store::Epoch;
 use crate::store::token::Token;
@@ -126,7 +127,17 @@ pub struct HttpWorkerInfo {
     pub labels: Vec<String>,
 }
 
-/// A request to fetch jobs.
+/// The side that enforces the timeouts of attempts.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Timeouts {
+    /// The server ends an attempt at its timeout.
+    Server,
+    /// The server accepts late reports, and ends an attempt only
+    /// [far beyond](crate::limits::TIMEOUT_OVERRUN_MS) its timeout.
+    Worker,
+}
+
+/// Fetches jobs. The result has none after the wait.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FetchJobs {
     /// The worker.
@@ -141,73 +152,63 @@ pub struct FetchJobs {
     pub wait_ms: u64,
     /// How long a lease is valid without a heartbeat. Defaults to the node's lease time.
     pub lease_ms: Option<u64>,
-}
-
-/// A request of an HTTP worker.
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WorkRequest {
-    /// Fetch jobs. Answer: [`WorkResponse::Fetched`], empty after a timeout.
-    Fetch(FetchJobs),
-    /// Report the outcome of an attempt. Answer: [`WorkResponse::Reported`], when durable.
-    Report {
-        /// The lease.
-        lease: HeldLease,
-        /// The outcome of the attempt.
-        verdict: Verdict,
-    },
-    /// Renew the leases of running jobs, which must all belong to one worker. Answer:
-    /// [`WorkResponse::Standing`].
-    Heartbeat {
-        /// The leases, 1 to [`crate::limits::HEARTBEAT_LEASES_MAX`].
-        leases: Vec<HeldLease>,
-    },
-    /// Report progress, which also renews the lease. Answer: [`WorkResponse::Standing`] with this lease.
-    Progress {
-        /// The lease.
-        lease: HeldLease,
-        /// The progress in percent, from 0 to 100.
-        percent: u8,
-        /// A human-readable description of the progress.
-        message: String,
-    },
-    /// Unregister a worker that is shutting down. Its remaining jobs are delivered to other workers. Answer:
-    /// [`WorkResponse::Left`].
-    Leave {
-        /// The worker.
-        worker: WorkerId,
-    },
-    /// Report the outcomes of several attempts of one worker in one queue, which are committed together.
-    /// Answer: [`WorkResponse::ReportedMany`], when durable.
-    ReportMany {
-        /// The worker.
-        worker: WorkerId,
-        /// The queue.
-        queue: QueueName,
-        /// The job id, lease token and outcome of each attempt. At most [`crate::limits::HTTP_REPORTS_MAX`].
-        outcomes: Vec<(JobId, Token, Verdict)>,
-    },
-    /// Unregister a worker that has crashed, on behalf of its supervisor. Its jobs count as lost. Answer:
-    /// [`WorkResponse::Left`].
-    Lose {
-        /// The worker.
-        worker: WorkerId,
-        /// The reason, which is recorded in the history of each job.
-        reason: String,
-    },
-    /// A request of a worker that enforces the timeouts of its jobs itself. The server then accepts late
-    /// reports, and ends an attempt only [far beyond](crate::limits::TIMEOUT_OVERRUN_MS) its timeout.
-    SelfTimed(Box<WorkRequest>),
-}
-
-/// The optional parts of a [`WorkRequest`], whose released variants cannot gain fields.
-#[derive(Debug, Clone, PartialEq, Eq, Default)]
-#[non_exhaustive]
-pub struct WorkOptions {
-    /// The number of free slots to show while a [fetch](WorkRequest::Fetch) waits, if the worker asks for
-    /// fewer jobs than it has room for.
+    /// The number of free slots to show during the wait, if that is more than `count`.
     pub free_slots: u32,
-    /// The jobs that a [lost](WorkRequest::Lose) worker has started. Its other jobs are released. By default
-    /// all count as lost.
+    /// The side that enforces timeouts.
+    pub timeouts: Timeouts,
+}
+
+/// Reports the outcomes of attempts of one worker in one queue, which are committed together. The result says
+/// for each whether it was accepted.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReportOutcomes {
+    /// The worker.
+    pub worker: WorkerId,
+    /// The queue.
+    pub queue: QueueName,
+    /// The job id, lease token and outcome of each attempt. At most [`crate::limits::HTTP_REPORTS_MAX`].
+    pub outcomes: Vec<(JobId, Token, Verdict)>,
+    /// The side that enforces timeouts.
+    pub timeouts: Timeouts,
+}
+
+/// Renews the leases of running jobs, which must all belong to one worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct RenewLeases {
+    /// The leases, 1 to [`crate::limits::HEARTBEAT_LEASES_MAX`].
+    pub leases: Vec<HeldLease>,
+    /// The side that enforces timeouts.
+    pub timeouts: Timeouts,
+}
+
+/// Reports progress, which also renews the lease.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct ReportProgress {
+    /// The lease.
+    pub lease: HeldLease,
+    /// The progress in percent, from 0 to 100.
+    pub percent: u8,
+    /// A human-readable description of the progress.
+    pub message: String,
+    /// The side that enforces timeouts.
+    pub timeouts: Timeouts,
+}
+
+/// Unregisters a worker. Its remaining jobs are delivered to other workers.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Leave {
+    /// The worker.
+    pub worker: WorkerId,
+    /// Set by a supervisor whose worker has crashed. The jobs then count as lost.
+    pub crash: Option<Crash>,
+}
+
+/// A supervisor's description of the crash of its worker.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Crash {
+    /// The reason, which is recorded in the history of each job.
+    pub reason: String,
+    /// The jobs that the worker has started. Its other jobs are released. By default all count as lost.
     pub started: Option<Vec<JobId>>,
 }
 
@@ -222,24 +223,13 @@ pub enum LeaseStatus {
     Lost,
 }
 
-/// The response to an HTTP worker.
+/// The state of the leases in a heartbeat or progress report.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum WorkResponse {
-    /// The fetched jobs.
-    Fetched(Fetched),
-    /// Whether the report was accepted.
-    Reported(ReportResult),
-    /// The state of the leases in a heartbeat or progress report.
-    Standing {
-        /// The state of each lease, in the order of the request.
-        leases: Vec<LeaseStatus>,
-        /// How long the leases are valid from now, in milliseconds.
-        lease_ms: u64,
-    },
-    /// The worker has been unregistered.
-    Left,
-    /// Whether each report was accepted, in the order of the request.
-    ReportedMany(Vec<ReportResult>),
+pub struct Renewed {
+    /// The state of each lease, in the order of the request.
+    pub leases: Vec<LeaseStatus>,
+    /// How long the leases are valid from now, in milliseconds.
+    pub lease_ms: u64,
 }
 
 /// Jobs for a worker.
@@ -253,4 +243,58 @@ pub struct Fetched {
     pub lease_ms: u64,
     /// How often to send a heartbeat.
     pub heartbeat_ms: u64,
+}
+
+/// The arguments of an operation of HTTP workers. These operations have no frames, so they are not in the
+/// [table](super::ops).
+pub trait WorkCall: Into<WorkRequest> {
+    /// The result of the operation.
+    type Output;
+
+    /// Takes the result out of a response.
+    ///
+    /// # Errors
+    /// `Internal` if the response belongs to another operation, which is a bug in the server.
+    fn output(response: WorkResponse) -> Result<Self::Output, ApiError>;
+}
+
+macro_rules! work {
+    ($($variant:ident($arguments:ty) -> $output:ty;)+) => {
+        /// Any operation of an HTTP worker.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum WorkRequest {
+            $(#[doc = concat!("See [`", stringify!($arguments), "`].")] $variant($arguments),)+
+        }
+
+        /// The result of the [`WorkRequest`] with the same variant.
+        #[derive(Debug, Clone, PartialEq, Eq)]
+        pub enum WorkResponse {
+            $(#[doc = concat!("See [`", stringify!($arguments), "`].")] $variant($output),)+
+        }
+
+        $(impl From<$arguments> for WorkRequest {
+            fn from(arguments: $arguments) -> WorkRequest {
+                WorkRequest::$variant(arguments)
+            }
+        }
+
+        impl WorkCall for $arguments {
+            type Output = $output;
+
+            fn output(response: WorkResponse) -> Result<$output, ApiError> {
+                match response {
+                    WorkResponse::$variant(result) => Ok(result),
+                    _ => Err(ApiError::new(ErrorCode::Internal, "the result has the wrong type")),
+                }
+            }
+        })+
+    };
+}
+
+work! {
+    Fetch(FetchJobs) -> Fetched;
+    Report(ReportOutcomes) -> Vec<ReportResult>;
+    Heartbeat(RenewLeases) -> Renewed;
+    Progress(ReportProgress) -> Renewed;
+    Leave(Leave) -> ();
 }

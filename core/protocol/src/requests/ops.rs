@@ -20,7 +20,6 @@ mod encoding;
 mod group_limits;
 mod output;
 mod results;
-mod runs;
 mod schedules;
 mod steps;
 mod table;
@@ -30,7 +29,7 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 pub use alerts::{AlertStatus, SetQueueAlerts, SilenceAlert};
-pub use clock::{AcceptClock, HeldData};
+pub use clock::{AcceptClock, HeldData, ServerTime};
 pub use dead_letters::{ReturnDeadLetters, ReturnedLetters};
 pub use declarations::{
     DeclarationOutcome, DeclarationResult, DeclareQueue, GroupDeclaration, KindDeclaration, QueueDeclared,
@@ -39,14 +38,13 @@ pub use encoding::UnknownRequest;
 pub use group_limits::ChangeGroupLimits;
 pub use output::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
 pub use results::Response;
-pub use runs::{AnnounceStop, ServerTime};
 pub use schedules::{LastRuns, ListRuns, RunList};
 pub use steps::{
     AwaitAny, EndedWaits, FailuresReset, JobWoken, OpenWait, Recipient, ResetFailures, SaveValue, SendSignal,
     SignalMode, StepSaved,
 };
 pub use table::*;
-pub use workers::{AnnounceBlock, Demand, GetDemand, LimitWorker, LimitedWorkers};
+pub use workers::{Demand, GetDemand, LimitWorker, LimitedWorkers};
 
 use super::ApiError;
 pub use super::{Publish, PublishMany, Subscribe};

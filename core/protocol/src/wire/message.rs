@@ -1,8 +1,9 @@
 //! Defines the frames of the native protocol.
 
 use bincode::{Decode, Encode};
+use bytes::BytesMut;
 
-use super::{Delivery, LeaseRef, ReportResult, Token, Verdict};
+use super::{Delivery, LeaseRef, ReportResult, Token, Verdict, encode_frame};
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::namespace::NamespaceName;
 use crate::requests::{ApiError, Request, Response};
@@ -249,4 +250,76 @@ pub enum ServerFrame {
     /// Sent after the handshake to a worker with a [gossip id](WorkerHello::gossip_id). `None` if gossip is
     /// off or has too many members.
     Gossip(Option<GossipInvitation>),
+}
+
+/// The first version whose clients can decode the reason of an error.
+const PROTOCOL_REASONS: u16 = 7;
+
+impl ServerFrame {
+    /// Appends the frame to `out`, in the form that a client of this protocol version can decode.
+    pub fn encode_for(&self, protocol: u16, out: &mut BytesMut) {
+        let older = if protocol < PROTOCOL_REASONS { self.without_reasons() } else { None };
+        encode_frame(out, older.as_deref().unwrap_or(self));
+    }
+
+    /// Returns a copy without the reasons of its errors, or `None` if the frame cannot contain an error.
+    #[cold]
+    fn without_reasons(&self) -> Option<Box<ServerFrame>> {
+        let plain = |error: &ApiError| ApiError { reason: None, ..error.clone() };
+        Some(Box::new(match self {
+            ServerFrame::Refused(error) => ServerFrame::Refused(plain(error)),
+            ServerFrame::Reply { request, result: Err(error) } => {
+                ServerFrame::Reply { request: *request, result: Err(plain(error)) }
+            }
+            ServerFrame::Reply { request, result: Ok(Response::EndedJobs(jobs)) } => {
+                let jobs = jobs.iter().map(|(index, job)| (*index, job.as_ref().cloned().map_err(plain)));
+                ServerFrame::Reply { request: *request, result: Ok(Response::EndedJobs(jobs.collect())) }
+            }
+            _ => return None,
+        }))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::job::length::Length;
+    use crate::requests::{ErrorCode, LengthLimits};
+    use crate::wire::{PREFIX_BYTES, decode_exact};
+
+    /// Returns each frame that can contain an error, with the bytes before that error.
+    fn frames(error: &ApiError) -> [(ServerFrame, &'static [u8]); 3] {
+        let reply = |result| ServerFrame::Reply { request: 9, result };
+        [
+            (ServerFrame::Refused(error.clone()), &[1]),
+            (reply(Err(error.clone())), &[2, 9, 1]),
+            (reply(Ok(Response::EndedJobs(vec![(4, Err(error.clone()))]))), &[2, 9, 0, 57, 1, 4, 1]),
+        ]
+    }
+
+    fn body(frame: &ServerFrame, protocol: u16) -> Vec<u8> {
+        let mut out = BytesMut::new();
+        frame.encode_for(protocol, &mut out);
+        out[PREFIX_BYTES..].to_vec()
+    }
+
+    #[test]
+    fn reason_precedes_the_code_and_is_left_out_for_protocol_6() {
+        let error = ApiError { message: "x".to_owned(), ..ApiError::token_ended() };
+        let (reason, plain): (&[u8], &[u8]) = (&[100, 3], &[10, 1, b'x', 0]);
+        for (frame, head) in frames(&error) {
+            assert_eq!(body(&frame, 6), [head, plain].concat());
+            assert_eq!(body(&frame, 7), [head, reason, plain].concat());
+        }
+    }
+
+    #[test]
+    fn errors_are_decoded_with_their_codes_and_reasons() {
+        let one = Length { jobs: 1, bytes: 0 };
+        let full = LengthLimits::new(Some(1), None).check(&QueueName::default(), one, one).unwrap_err();
+        let plain = ErrorCode::ALL.map(|code| ApiError::new(code, "text"));
+        for (frame, _) in plain.iter().chain([&full]).flat_map(frames) {
+            assert_eq!(decode_exact::<ServerFrame>(&body(&frame, 7)).unwrap(), frame);
+        }
+    }
 }

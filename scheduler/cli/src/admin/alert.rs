@@ -77,25 +77,29 @@ pub fn run(args: AlertArgs, out: Output) -> Result<(), CliError> {
                 };
             }
             AlertVerb::Silence { key, length } => {
-                server.call(SilenceAlert::new(key.clone(), millis(length))).await?;
-                if !server.call(GetAlerts).await?.alerts.iter().any(|it| it.key.starts_with(&key)) {
+                server.call(SilenceAlert { key: key.clone(), for_ms: millis(length) }).await?;
+                if !server
+                    .call(GetAlerts { brief: false })
+                    .await?
+                    .alerts
+                    .iter()
+                    .any(|it| it.key.starts_with(&key))
+                {
                     output::note("no current alert has this key");
                 }
             }
             AlertVerb::Set { queue, max_wait, off, .. } => {
-                let mut call = SetQueueAlerts::new(queue);
-                (call.off, call.max_wait_ms) = (off, max_wait.map(millis));
-                server.call(call).await?;
+                server.call(SetQueueAlerts { queue, off, max_wait_ms: max_wait.map(millis) }).await?;
             }
             AlertVerb::Rules => {}
         }
-        let rules = server.call(GetAlerts).await?.rules;
+        let rules = server.call(GetAlerts { brief: false }).await?.rules;
         if out.json { out.json_value(&rules) } else { print_rules(&rules, out) }
     })
 }
 
 async fn list(server: &Server, exit_code: bool, out: Output) -> Result<(), CliError> {
-    let AlertStatus { alerts: all, .. } = server.call(GetAlerts).await?;
+    let AlertStatus { alerts: all, .. } = server.call(GetAlerts { brief: false }).await?;
     let (alerts, silenced): (Vec<_>, Vec<_>) = all.into_iter().partition(|it| it.silenced_until.is_none());
     if out.json {
         out.json_value(&alerts)?;

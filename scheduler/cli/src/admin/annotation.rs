@@ -1,7 +1,7 @@
 //! `windlass annotation`: marks an event in the dashboard's charts.
 
 use clap::Subcommand;
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops;
 
 use crate::cli::connect::{ClientCommand, Server, block_on};
 use crate::cli::error::CliError;
@@ -26,7 +26,7 @@ pub enum AnnotationVerb {
 /// Runs `windlass annotation`.
 pub fn run(args: AnnotationArgs, out: Output) -> Result<(), CliError> {
     let AnnotationVerb::Add { text } = args.verb;
-    let request = Request::from(ops::AddAnnotation { text: text.join(" ") });
-    let print = |_: u64| out.line("the annotation was added");
+    let request = ops::AddAnnotation { text: text.join(" ") };
+    let print = |_| out.line("the annotation was added");
     block_on(async { Server::connect(&args.client).await?.show(request, out, print).await })
 }

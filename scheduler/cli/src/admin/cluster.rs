@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use futures_util::future::join_all;
 use windlass_core::requests::{
-    Alert, AlertCode, CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NamespaceView, NodeState,
-    Request, ShardView,
+    AlertCode, CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NamespaceView, NodeState, Request,
+    ShardView, ops,
 };
 use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
@@ -97,11 +97,11 @@ async fn read_status(client: &ClientArgs, kept: &mut Option<Server>) -> Result<S
     // These only add to the status, which must be shown even if they cannot be read.
     let maintenance = server.get(Request::ListMaintenance).await.unwrap_or_default();
     let names = names(&server, &view).await;
-    let alerts: Vec<Alert> = server.get(Request::ListAlerts).await.unwrap_or_default();
+    let alerts = server.call(ops::GetAlerts { brief: true }).await.unwrap_or_default().alerts;
     let is_new = |text: &String| view.trouble.as_ref().is_none_or(|trouble| !text.starts_with(trouble));
     let problems = alerts
         .into_iter()
-        .filter(|it| it.code == AlertCode::Server)
+        .filter(|it| it.known_code() == AlertCode::Server)
         .map(|it| it.text)
         .filter(is_new)
         .collect();

@@ -5,8 +5,8 @@ use std::time::Duration;
 use serde_json::Value;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SeriesView, SettingSource, SettingsView,
-    SourcedSetting, ops,
+    KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SettingSource, SettingsView, SourcedSetting,
+    ops,
 };
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
@@ -34,7 +34,7 @@ pub(super) async fn run(server: &Server, args: StatusArgs, out: Output) -> Resul
         server.get(Request::from(ops::GetQueueSettings { queue: args.name.clone() })).await?;
     let query =
         SeriesQuery { queue: Some(args.name), range_ms: Some(millis(args.range)), ..SeriesQuery::default() };
-    let series: Box<SeriesView> = server.get(Request::GetSeries(Box::new(query))).await?;
+    let series = server.call(query).await?;
     if out.json {
         let all = serde_json::json!({ "status": status, "series": series, "settings": settings.sources });
         return out.json_value(&all);

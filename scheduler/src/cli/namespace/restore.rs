@@ -14,7 +14,7 @@ use windlass_core::backup::rollback::State;
 use windlass_core::catalog::{read_catalog, read_own_record};
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord};
-use windlass_core::requests::{ErrorCode, NamespaceChange, Request, RestoreRecords, RestoreSpec, Usage, ops};
+use windlass_core::requests::{ErrorCode, NamespaceChange, Request, RestoreRecords, RestoreSpec, ops};
 use windlass_core::store::keys::region;
 use windlass_core::store::{ReadError, Store, Write};
 use windlass_core::text;
@@ -231,7 +231,7 @@ async fn upload(
 
 /// Refuses a backup that would fill the server's disk, because all namespaces would then refuse jobs.
 async fn check_space(server: &Server, store: &dyn Store) -> Result<(), CliError> {
-    let Some(disk) = server.get::<Box<Usage>>(Request::GetUsage).await?.disk else { return Ok(()) };
+    let Some(disk) = server.call(ops::GetUsage).await?.disk else { return Ok(()) };
     let needed = store.snapshot().map_err(unreadable)?.estimated_bytes() + EMPTY_STORE_BYTES;
     let free = disk.free_bytes.saturating_sub(disk.reserved_bytes);
     if needed <= free {

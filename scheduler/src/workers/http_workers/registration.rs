@@ -10,8 +10,8 @@ use windlass_core::access::{Caller, Principal};
 use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::clip;
 use windlass_core::limits;
-use windlass_core::requests::{ApiError, ErrorCode, HttpWorkerInfo, WorkResponse};
-use windlass_core::wire::{Verdict, WorkerHello};
+use windlass_core::requests::{ApiError, Crash, ErrorCode, HttpWorkerInfo};
+use windlass_core::wire::{PROTOCOL, Verdict, WorkerHello};
 
 use super::table::{HttpWorker, KnownWorker};
 use super::{HttpWorkers, HttpWorkersParts, OpenInbox, Sender, unknown_worker};
@@ -27,12 +27,6 @@ const WORKERS_PER_TOKEN_MAX: usize = limits::HTTP_WORKERS_MAX / 4 * 3;
 /// Maximum length of the reason for which a worker is reported as lost, in bytes.
 const REASON_BYTES_MAX: usize = 1_024;
 
-/// What a supervisor knows about the crash of its worker.
-pub(super) struct Crash {
-    pub(super) reason: String,
-    pub(super) started: Option<Vec<JobId>>,
-}
-
 impl HttpWorkers {
     /// Unregisters a worker. After a `crash`, its jobs count as lost.
     pub(super) async fn leave(
@@ -40,7 +34,7 @@ impl HttpWorkers {
         caller: &Arc<Caller>,
         id: WorkerId,
         crash: Option<Crash>,
-    ) -> Result<WorkResponse, ApiError> {
+    ) -> Result<(), ApiError> {
         let worker = self.find(caller, &id).ok().flatten().ok_or_else(|| unknown_worker(id))?;
         self.fail_timed_out(id).await;
         if let Some(started) = crash.as_ref().and_then(|crash| crash.started.as_ref()) {
@@ -53,7 +47,7 @@ impl HttpWorkers {
             }
             None => self.unregister(&worker),
         }
-        Ok(WorkResponse::Left)
+        Ok(())
     }
 
     /// Releases the jobs that a crashed worker has not started. A proxy may keep its last fetch open, so it
@@ -128,7 +122,7 @@ impl HttpWorkers {
             return Err(ApiError::new(ErrorCode::Busy, text));
         }
         let last_active = self.parts().clock.now().mono;
-        let link = Outbound::new(last_active, Arc::default(), &self.parts().memory.deliveries());
+        let link = Outbound::new(last_active, PROTOCOL, Arc::default(), &self.parts().memory.deliveries());
         let is_described = AtomicBool::new(info.is_some());
         let (hello, client) = hello(id, info.unwrap_or_default());
         // All of the project's own clients send heartbeats. Others show it with their first one.

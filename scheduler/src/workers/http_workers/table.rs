@@ -13,6 +13,7 @@ use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::job::{AttemptOutcome, Job};
 use windlass_core::limits;
 use windlass_core::requests::LeaseStatus;
+use windlass_core::requests::Timeouts;
 use windlass_core::time::Mono;
 use windlass_core::wire::{LeaseRef, Token, Verdict};
 
@@ -64,13 +65,6 @@ pub(super) struct KnownWorker {
     /// When the worker returned after a restart of the server. `None` once the old leases that it has not
     /// listed have been released, or if there can be none.
     pub(super) resumes_since: Option<Mono>,
-}
-
-/// The side that enforces the timeouts of attempts.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Timeouts {
-    Server,
-    Worker,
 }
 
 impl KnownWorker {

@@ -6,8 +6,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::ops::ReturnDeadLetters;
 use windlass_core::requests::{
-    FailureId, FailureList, FailureQuery, JobAct, JobQuery, JobSearch, Request, SeriesQuery, SummaryQuery,
-    ops,
+    FailureId, FailureQuery, JobAct, JobQuery, JobSearch, Request, SeriesQuery, SummaryQuery, ops,
 };
 use windlass_dashboard::{ROUTES, RouteMethod};
 
@@ -100,8 +99,7 @@ fn segment(world: &mut World, variable: &str, job: &JobRef) -> String {
 
 /// Returns the id of a failure that exists, if there is one.
 fn failure(world: &mut World) -> String {
-    let response = world.ask(Request::ListFailures(Box::default())).ok().and_then(Result::ok);
-    let list = response.and_then(|response| Box::<FailureList>::try_from(response).ok());
+    let list = world.ask(FailureQuery::default()).ok().and_then(Result::ok);
     list.and_then(|list| list.failures.first().map(|failure| failure.id)).unwrap_or(FailureId(0)).to_string()
 }
 
@@ -135,18 +133,12 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         letters.into(),
         Request::from(ops::GetQueue { queue: queue.clone() }),
         Request::SummarizeJobs(Box::new(SummaryQuery { filter: filter(world), ..SummaryQuery::default() })),
-        Request::ListFailures(Box::new(FailureQuery {
-            queue: only.clone(),
-            range_ms,
-            ..FailureQuery::default()
-        })),
-        Request::GetSeries(Box::new(SeriesQuery {
-            queue: only,
-            range_ms,
-            compare: true,
-            ..SeriesQuery::default()
-        })),
-        Request::ListAlerts,
+        FailureQuery { queue: only.clone(), range_ms, ..FailureQuery::default() }.into(),
+        SeriesQuery { queue: only, range_ms, compare: true, ..SeriesQuery::default() }.into(),
+        ops::GetAlerts { brief: world.dice.chance(0.5) }.into(),
+        ops::SilenceAlert { key: format!("wait:{queue}"), for_ms: range_ms.unwrap_or(0) }.into(),
+        ops::SetQueueAlerts { queue: queue.clone(), off: false, max_wait_ms: range_ms }.into(),
+        Request::TestAlerts,
         Request::ListConnections,
         Request::from(ops::GetJob { id, queue: None }),
         Request::from(ops::WaitJob { id, queue: None, timeout_ms: 5 }),
@@ -207,6 +199,6 @@ pub(super) fn annotate(world: &mut World) -> Result<()> {
         http::send(world, &Call::new("POST /api/v1/annotations", &[]).json(&json!({ "text": text })))
             .map(drop)
     } else {
-        native::send(world, Request::from(ops::AddAnnotation { text }), "AddAnnotation").map(drop)
+        native::send(world, ops::AddAnnotation { text }, "AddAnnotation").map(drop)
     }
 }

@@ -212,8 +212,7 @@ fn may_be_full(world: &mut World, queue: QueueName) -> Result<bool> {
     };
     let is_limited =
         !length.limits().is_empty() || declared.max_length.or(declared.max_length_bytes).is_some();
-    let is_short =
-        matches!(world.admin(Request::GetUsage)?, Response::Usage(usage) if usage.max_bytes.is_some());
+    let is_short = world.admin(ops::GetUsage)?.max_bytes.is_some();
     Ok(is_limited || is_short || length.length >= STREAM_FED_JOBS_MAX || length.bytes >= 32 << 20)
 }
 

@@ -14,7 +14,7 @@ use windlass_core::wire::{
 use super::burst::{HOUR_MS, KINDS};
 use crate::random::ledger::{JobRef, mark_of};
 use crate::random::ports::http::{self, Call};
-use crate::random::ports::native::{NativeClient, outcome_of_error};
+use crate::random::ports::native::{self, NativeClient, outcome_of_error};
 use crate::random::world::{Outcome, Token, World};
 
 /// The maximum number of workers per protocol.
@@ -340,6 +340,10 @@ pub(super) fn leave_over_http(world: &mut World) -> Result<()> {
                 &Call::new("POST /do", &[]).form(&json!({"do": "worker:limit", "name": worker.id})),
             )?;
             http::send(world, &Call::new("POST /api/v1/workers/{worker}/stopping", &[&worker.id]))?;
+            let id = || worker.id.clone();
+            native::send(world, ops::AnnounceBlock { worker: id() }, "AnnounceBlock")?;
+            native::send(world, ops::LimitWorker { worker: id(), concurrency: None }, "LimitWorker")?;
+            native::send(world, ops::AnnounceStop { worker: id() }, "AnnounceStop")?;
         }
         let call = match world.dice.chance(0.3) {
             true => Call::new("POST /api/v1/workers/{worker}/lost", &[&worker.id])

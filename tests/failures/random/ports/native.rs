@@ -137,8 +137,9 @@ pub(crate) fn send(world: &mut World, call: impl Call, label: &str) -> Result<Ou
     world.covered.append(&mut client.covered);
     // A request counts as covered unless it was refused, so a wait request that times out also counts. Drain
     // and maintenance requests always count, because a server without a standby refuses them all.
+    // So does the test of alerts, which has no URL.
     if outcome.as_ref().is_ok_and(|outcome| !outcome.is_refused())
-        || ["native DrainNode", "native SetMaintenance"].contains(&name.as_str())
+        || ["native DrainNode", "native SetMaintenance", "native TestAlerts"].contains(&name.as_str())
     {
         world.covered.insert(name);
     }

@@ -11,7 +11,6 @@ use crate::time::Timestamp;
 /// An alert with a key that stays the same while its text changes.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct KeyedAlert {
     /// The code and the subject, such as `no_worker:mail`. Alerts with one cause may share it.
     pub key: String,
@@ -32,7 +31,6 @@ pub struct KeyedAlert {
 /// The rules for the alerts of one queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct QueueAlerts {
     /// Whether the queue raises no alerts, except those with the code `server`.
     pub off: bool,
@@ -43,7 +41,6 @@ pub struct QueueAlerts {
 /// The silences and the queue rules of a namespace.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct AlertRules {
     /// The end of each silence, by the key or the code of its alerts.
     pub silences: BTreeMap<String, Timestamp>,
@@ -54,7 +51,6 @@ pub struct AlertRules {
 /// The current alerts.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct AlertStatus {
     /// The alerts, most urgent first, including the silenced ones. Beyond 100 with one code, they are
     /// counted.
@@ -69,7 +65,6 @@ pub struct AlertStatus {
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct SilenceAlert {
     /// The key of an alert, or its beginning up to a colon for several alerts.
     pub key: String,
@@ -77,19 +72,10 @@ pub struct SilenceAlert {
     pub for_ms: u64,
 }
 
-impl SilenceAlert {
-    /// Creates the call.
-    #[must_use]
-    pub fn new(key: String, for_ms: u64) -> SilenceAlert {
-        SilenceAlert { key, for_ms }
-    }
-}
-
 /// Replaces the rules for the alerts of a queue, which need not exist yet.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct SetQueueAlerts {
     /// The queue.
     #[cfg_attr(feature = "openapi", schema(ignore))]
@@ -99,12 +85,4 @@ pub struct SetQueueAlerts {
     pub off: bool,
     /// How long a ready job may wait. Defaults to five minutes, and to 0 without workers or in a pause.
     pub max_wait_ms: Option<u64>,
-}
-
-impl SetQueueAlerts {
-    /// Creates the call that restores the defaults.
-    #[must_use]
-    pub fn new(queue: QueueName) -> SetQueueAlerts {
-        SetQueueAlerts { queue, off: false, max_wait_ms: None }
-    }
 }

@@ -33,3 +33,11 @@ pub struct HeldData {
     /// The same for schedules.
     pub paused_schedules: Vec<String>,
 }
+
+/// The time of the server's clock.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
+pub struct ServerTime {
+    /// The milliseconds since 1970.
+    pub now_ms: Timestamp,
+}

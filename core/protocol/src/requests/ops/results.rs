@@ -18,8 +18,9 @@ results! {
     Jobs(JobPage) frame 2;
     Done(Done) frame 3;
     Queues(Vec<QueueView>) frame 4;
+    // JSON shows only the beginning of a worker's id.
     Workers(Vec<WorkerView>) frame 5;
-    Overview(Box<Overview>) frame 6;
+    Overview(Box<Overview>);
     Schedule(Box<ScheduleView>) frame 7;
     Schedules(Vec<ScheduleView>) frame 8;
     Bulk(Box<BulkView>) frame 9;
@@ -35,7 +36,7 @@ results! {
     QueueEvents(QueueEvents) frame 19;
     Groups(GroupsView) frame 20;
     QueueRouting(Box<QueueRoutingView>) frame 21;
-    Outboxes(Vec<OutboxView>) frame 22;
+    Outboxes(Vec<OutboxView>);
     QueueLength(LengthView) frame 23;
     Retention(Box<RetentionView>) frame 24;
     Backup(BackupView) frame 25;
@@ -45,9 +46,8 @@ results! {
     Queue(Box<QueueStatus>) frame 29;
     Summary(Box<JobSummary>) frame 30;
     Failures(Box<FailureList>) frame 31;
-    Series(Box<SeriesView>) frame 32;
-    Alerts(Vec<Alert>) frame 33;
-    Connections(Vec<ConnectionView>) frame 34;
+    Series(Box<SeriesView>);
+    Connections(Vec<ConnectionView>);
     WorkflowStarted(WorkflowStarted) frame 35;
     Workflow(Box<WorkflowView>);
     Workflows(WorkflowPage);
@@ -64,11 +64,11 @@ results! {
     StreamConsumer(Box<StreamConsumer>) frame 49;
     QueueSettings(Box<SettingsView>) frame 50;
     QueueDefaults(Box<QueueDefaults>) frame 51;
-    Usage(Box<Usage>) frame 52;
+    Usage(Box<Usage>);
     WorkflowCounts(WorkflowCounts);
     IncarnationPage(IncarnationPage) frame 54;
     DeletionCount(DeletionCount) frame 55;
-    Names(Vec<String>) frame 56;
+    Names(Vec<String>);
     EndedJobs(EndedJobs) frame 57;
     FullView(FullView) frame 58;
     ReturnedLetters(ReturnedLetters);

@@ -448,46 +448,40 @@ operations! {
 
         // Workers
 
-        /// List all worker processes.
+        /// Lists all worker processes.
         ListWorkers -> Vec<WorkerView>, "worker.list" Read Repeat Nothing;
-        /// Limit the jobs that workers get.
+        /// Limits the jobs that workers get.
         LimitWorker: _ -> LimitedWorkers, "worker.limit" Steer Repeat [AllQueues] Nothing;
-        /// Announce that an HTTP worker is stopping.
-        AnnounceStop: _ -> Accepted, "worker.stopping" Work Repeat Nothing;
-        /// Announce that the event loop of a worker is blocked.
-        AnnounceBlock: _ -> Accepted, "worker.blocked" Work Repeat Nothing;
+        /// Announces that an HTTP worker is stopping. If it is then killed, its jobs have not crashed it.
+        AnnounceStop: { worker: String } -> Accepted, "worker.stopping" Work Repeat Nothing;
+        /// Announces that the event loop of a worker is blocked. The worker repeats it every second.
+        AnnounceBlock: { worker: String } -> Accepted, "worker.blocked" Work Repeat Nothing;
 
         // Monitoring
 
-        /// Get the totals, rates and history of this node.
+        /// Returns the totals, rates and history of this node.
         GetOverview -> Overview, "overview" Read Repeat Nothing;
-        /// Get the sizes, the quota and the free space.
+        /// Returns the sizes, the quota and the free space.
         GetUsage -> Usage, "usage.get" Read Repeat Nothing;
-        /// List the causes for which jobs have failed.
+        /// Lists the causes for which jobs have failed.
         ListFailures: (FailureQuery) -> FailureList, "failure.list" Read Repeat any_queue(queue) frame 73;
-        /// Get the history of queues, kinds or a failure.
-        GetSeries: (SeriesQuery) -> SeriesView, "series.get" Read Repeat any_queue(queue) frame 74;
-        /// Mark the current time in the charts, at most [`crate::limits::ANNOTATIONS_PER_HOUR_MAX`] times an
-        /// hour.
-        AddAnnotation: {
-            /// One line of up to [`crate::limits::ANNOTATION_BYTES_MAX`] bytes, such as `deploy 1.4.2`.
-            text: String,
-        } -> Done, "annotation.add" Enqueue Once [AllQueues] Nothing frame 75;
-        /// List what needs the attention of an operator, most urgent first.
-        ListAlerts -> Vec<Alert>, "alert.list" Read Repeat Nothing;
-        /// Get the alerts and their rules.
-        GetAlerts -> AlertStatus, "alert.status" Read Repeat Nothing;
-        /// Silence an alert.
+        /// Returns the history of queues, kinds or a failure.
+        GetSeries: (SeriesQuery) -> SeriesView, "series.get" Read Repeat any_queue(queue);
+        /// Marks the current time in the charts with one line of text, such as `deploy 1.4.2`.
+        AddAnnotation: { text: String } -> Done, "annotation.add" Enqueue Once [AllQueues] Nothing;
+        /// Returns the alerts and their rules. A `brief` list has five of each code, and no silenced ones.
+        GetAlerts: { #[serde(default)] brief: bool } -> AlertStatus, "alert.status" Read Repeat Nothing;
+        /// Silences an alert.
         SilenceAlert: _ -> Accepted, "alert.silence" Steer Repeat [AllQueues] Nothing;
-        /// Set the rules for the alerts of a queue.
+        /// Sets the rules for the alerts of a queue.
         SetQueueAlerts: _ -> Accepted, "queue.alerts.set" Steer Repeat Queue(queue);
-        /// Test the URL for alerts.
+        /// Tests the URL for alerts.
         TestAlerts -> Accepted, "alert.test" Steer Once [AllQueues] Nothing;
-        /// List the connections of the native, Faktory and AMQP ports, oldest first.
+        /// Lists the connections of the native, Faktory and AMQP ports, oldest first.
         ListConnections -> Vec<ConnectionView>, "connection.list" Read Repeat [AllQueues] Nothing;
-        /// List the outboxes that the server reads, in the order of its settings.
+        /// Lists the outboxes that the server reads, in the order of its settings.
         ListOutboxes -> Vec<OutboxView>, "outbox.list" Read Repeat [AllQueues] Nothing;
-        /// List the names of the databases whose outboxes feed the namespace.
+        /// Lists the names of the databases whose outboxes feed the namespace.
         ListOutboxDatabases -> Vec<String>, "outbox.databases" Enqueue Repeat Nothing;
 
         // Access

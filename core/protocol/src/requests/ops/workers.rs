@@ -8,7 +8,6 @@ use crate::id::QueueName;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct LimitWorker {
     /// The id, the name or the host of the workers.
     #[cfg_attr(feature = "openapi", schema(ignore))]
@@ -17,38 +16,12 @@ pub struct LimitWorker {
     pub concurrency: Option<u32>,
 }
 
-impl LimitWorker {
-    /// Creates the call.
-    #[must_use]
-    pub fn new(worker: String, concurrency: Option<u32>) -> LimitWorker {
-        LimitWorker { worker, concurrency }
-    }
-}
-
 /// The workers whose limit was set.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct LimitedWorkers {
     /// Their number.
     pub count: u64,
-}
-
-/// Announces that the event loop of a worker is blocked. The worker repeats it every second.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct AnnounceBlock {
-    /// The worker's id.
-    pub worker: String,
-}
-
-impl AnnounceBlock {
-    /// Creates the call.
-    #[must_use]
-    pub fn new(worker: String) -> AnnounceBlock {
-        AnnounceBlock { worker }
-    }
 }
 
 /// Asks how many slots of workers some queues could use now.

@@ -13,12 +13,10 @@ use serde::{Deserialize, Serialize};
 use crate::id::QueueName;
 use crate::job::length::Length;
 use crate::names::named_enum;
-use crate::requests::{ApiError, ErrorCode};
+use crate::requests::{ApiError, ErrorCode, ErrorReason};
 
 /// The delay that a refused producer is asked to wait, in milliseconds.
 const RETRY_AFTER_MS: u64 = 1_000;
-/// The end of the message of a [`QueueFull`] error.
-const ADVICE: &str = "; try again when the queue is shorter, or raise the limit";
 
 /// The limits on the jobs that wait in a queue, whether they are ready, scheduled or retrying. A field
 /// without a value means no limit, and a limit of 0 refuses every new job.
@@ -51,7 +49,7 @@ pub struct LengthView {
 
 named_enum! {
     /// One of the two length limits of a queue.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
     #[non_exhaustive]
     pub enum LengthLimit {
         /// The limit on the number of waiting jobs.
@@ -62,10 +60,11 @@ named_enum! {
 }
 
 /// The error for new jobs that would take a queue over a length limit. Nothing was enqueued.
-///
-/// The native protocol transmits it as [`ErrorCode::Busy`] with this type's message.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, thiserror::Error)]
-#[error("queue {queue} is full: its {} is {max}{ADVICE}", limit.name())]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, thiserror::Error)]
+#[error(
+    "queue {queue} is full: its {} is {max}; try again when the queue is shorter, or raise the limit",
+    limit.name()
+)]
 #[non_exhaustive]
 pub struct QueueFull {
     /// The name of the queue, with any control characters escaped.
@@ -146,26 +145,22 @@ impl QueueFull {
     /// Returns the details of an error response, if it says that a queue is full.
     #[must_use]
     pub fn of(error: &ApiError) -> Option<QueueFull> {
-        if error.code != ErrorCode::Busy {
-            return None;
+        match &error.reason {
+            Some(ErrorReason::QueueFull(full)) => Some(QueueFull::clone(full)),
+            _ => None,
         }
-        // Read from the end, because the name of a queue may contain any text.
-        let (rest, max) = error.message.strip_suffix(ADVICE)?.rsplit_once(" is ")?;
-        let (queue, limit) = rest.strip_prefix("queue ")?.rsplit_once(" is full: its ")?;
-        Some(QueueFull { queue: queue.to_owned(), limit: LengthLimit::named(limit)?, max: max.parse().ok()? })
     }
 }
 
 impl From<QueueFull> for ApiError {
     fn from(full: QueueFull) -> ApiError {
-        ApiError { code: ErrorCode::Busy, message: full.to_string(), retry_after_ms: Some(RETRY_AFTER_MS) }
+        let (message, reason) = (full.to_string(), Some(ErrorReason::QueueFull(Box::new(full))));
+        ApiError { code: ErrorCode::Busy, message, retry_after_ms: Some(RETRY_AFTER_MS), reason }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use proptest::prelude::*;
-
     use super::*;
 
     /// Checks a request against a queue with 2 waiting jobs of 20 bytes in total.
@@ -200,19 +195,5 @@ mod tests {
             check((Some(2), None), 1, 1).unwrap_err().message,
             "queue mail is full: its max_length is 2; try again when the queue is shorter, or raise the limit"
         );
-    }
-
-    proptest! {
-        #[test]
-        fn queue_full_is_read_back_for_any_queue_name(
-            queue in "(.| is | is full: its max_bytes|queue ){0,9}",
-            limit in prop::sample::select(&LengthLimit::ALL[..]),
-            max: u64,
-        ) {
-            let other = ApiError::new(ErrorCode::Busy, format!("queue {queue} is full"));
-            prop_assert_eq!(QueueFull::of(&other), None);
-            let full = QueueFull { queue, limit, max };
-            prop_assert_eq!(QueueFull::of(&full.clone().into()), Some(full));
-        }
     }
 }

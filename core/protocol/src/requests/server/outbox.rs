@@ -1,13 +1,12 @@
 //! Defines the response that describes the outboxes of a server.
 
-use bincode::{Decode, Encode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::id::JobId;
 
 /// An outbox: a table in an application's PostgreSQL database whose rows the server turns into jobs. The
 /// numbers of rows are refreshed about once a second, and cover the first 200,000 rows of the table.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Outbox))]
 pub struct OutboxView {
     /// The name of the outbox in the server's settings.
@@ -33,7 +32,7 @@ pub struct OutboxView {
 }
 
 /// A row of an outbox that cannot become a job.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RefusedRow {
     /// The row's primary key.

@@ -8,7 +8,7 @@ use crate::requests::FailureId;
 use crate::time::Timestamp;
 
 /// Selects a part of the history. The default is all queues over the default range.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SeriesQuery {
     /// Selects only this queue.
@@ -26,7 +26,7 @@ pub struct SeriesQuery {
 }
 
 /// The history of the selected attempts and jobs.
-#[derive(Debug, Clone, PartialEq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Series))]
 pub struct SeriesView {
     /// The start of the range.
@@ -52,7 +52,7 @@ pub struct SeriesView {
 }
 
 /// The figures of one interval.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct SeriesPoint {
     /// The start of the interval.
@@ -92,7 +92,7 @@ impl SeriesPoint {
 }
 
 /// Percentiles of durations. They are estimated from buckets, each up to twice as long as the one before.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Percentiles {
     /// The median in milliseconds.
@@ -104,7 +104,7 @@ pub struct Percentiles {
 }
 
 /// The attempts of one kind of job.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct KindSeries {
     /// The kind, or `*other` for the sum of the rarest kinds.
@@ -114,7 +114,7 @@ pub struct KindSeries {
 }
 
 /// The throughput of one queue over up to 30 equal parts of the range, oldest first.
-#[derive(Debug, Clone, PartialEq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueTrend {
     /// The queue.
@@ -126,7 +126,7 @@ pub struct QueueTrend {
 }
 
 /// The attempts that failed for one cause.
-#[derive(Debug, Clone, PartialEq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FailureSeries {
     /// The id of the cause.
@@ -148,7 +148,7 @@ pub struct FailureSeries {
 }
 
 /// An event that the charts mark, such as a deployment.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Annotation {
     /// When it happened.

@@ -1,7 +1,7 @@
 //! Defines the responses that describe what needs attention, one queue, and the open connections.
 
 use bincode::{Decode, Encode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, QueueName};
 use crate::names::named_enum;
@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 
 named_enum! {
     /// What an alert is about, most urgent first.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Encode, Decode)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
     #[non_exhaustive]
     pub enum AlertCode {
         /// The store, a certificate or an outbox has a problem.
@@ -37,7 +37,7 @@ named_enum! {
 }
 
 /// Something that needs the attention of an operator.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Alert {
     /// `server`, `no_worker`, `paused`, `wait`, `full`, `failure`, `schedule`, `unrouted`, `stream` or
@@ -103,7 +103,7 @@ impl QueueView {
 }
 
 /// An open connection of the native, Faktory or AMQP port.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Connection))]
 pub struct ConnectionView {
     /// `native`, `faktory` or `amqp`.

@@ -6,7 +6,6 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::QueueName;
 use crate::requests::QueueView;
-use crate::requests::queues::settings::encode_as_json;
 use crate::store::disk::DiskSpace;
 
 /// The size of a namespace and of its parts, its quota, and the free space of the disk.
@@ -30,7 +29,6 @@ pub struct Usage {
     /// The disk of the data directory, or null if the store is not on this machine's disk.
     pub disk: Option<DiskSpace>,
 }
-encode_as_json!(Usage);
 
 /// An entry of a list of queues.
 #[derive(Debug, Clone, PartialEq, Serialize)]

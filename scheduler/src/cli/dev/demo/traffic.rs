@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use serde_json::json;
 use tokio::time::Instant;
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops;
 use windlass_worker::{Backoff, Client, Job, Payload};
 
 use super::{one_of, random_below};
@@ -66,9 +66,7 @@ pub(super) async fn produce(client: Client, outage: Outage) {
         }
         if std::mem::replace(&mut was_down, outage.is_on()) != was_down {
             version += 1;
-            let _ = client
-                .call(Request::from(ops::AddAnnotation { text: format!("deploy 1.4.{version}") }))
-                .await;
+            let _ = client.call(ops::AddAnnotation { text: format!("deploy 1.4.{version}") }).await;
         }
         tokio::time::sleep(STEP).await;
     }
