@@ -1,4 +1,4 @@
-//! The call that ends a hold on deletions.
+//! Defines the arguments and results of the operations on the clock.
 
 use serde::{Deserialize, Serialize};
 
