@@ -159,9 +159,7 @@ impl View {
             View::Firings(name) => {
                 ask(dashboard, Request::from(ops::GetSchedule { name: name.clone() })).await
             }
-            View::Stream(name) => {
-                ask(dashboard, Request::from(ops::GetStream { stream: name.clone() })).await
-            }
+            View::Stream(name) => ask(dashboard, ops::GetStream { stream: name.clone() }).await,
             View::Bulk(id) => ask(dashboard, Request::from(ops::GetBulk { id: *id })).await,
             _ => return Ok(()),
         };

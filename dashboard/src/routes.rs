@@ -16,8 +16,8 @@ use windlass_core::requests::{
     RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
 };
 use windlass_core::requests::{
-    BatchAdded, IncarnationPage, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange,
-    StreamConsumer, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView, ops,
+    BatchAdded, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange, StreamConsumer,
+    StreamPage, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView, ops,
 };
 
 use crate::api::http_workers::{self as work, Count};
@@ -189,7 +189,7 @@ pub const ROUTES: &[Route] = &[
     request!(Delete "/api/v1/streams/{stream}" => DeleteStream { stream },
         doc("streams", "route.stream_delete").returns::<Count>().errors(&[404])),
     route!(Get Replay "/api/v1/streams/{stream}/messages" => streams::read,
-        doc("streams", "route.stream_read").query(query::READ_STREAM).returns::<IncarnationPage>()
+        doc("streams", "route.stream_read").query(query::READ_STREAM).returns::<StreamPage>()
             .errors(&[404, 409, 422])),
     route!(Put Consume "/api/v1/streams/{stream}/consumers/{name}" => streams::put_consumer,
         doc("streams", "route.consumer_put").body::<streams::NewPosition>().returns::<StreamConsumer>()

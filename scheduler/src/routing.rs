@@ -38,9 +38,7 @@ use outbox_status::OutboxStatuses;
 use publish::Transfers;
 pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient, with_permits};
 use streams::Streams;
-pub(crate) use streams::{
-    ConnectedReader, ExistingConsumer, Found, Lane, MemoryWait, PageMemory, StreamCursor,
-};
+pub(crate) use streams::{ConnectedReader, Found, Lane, MemoryWait, PageMemory, StreamCursor};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 use windlass_core::id::QueueName;

@@ -76,6 +76,9 @@ const MERGED: &[(&str, Operation)] = &[
     ("workflow.start.options", Operation::StartWorkflow),
     // Messages, streams, schedules and alerts
     ("alert.list", Operation::GetAlerts),
+    ("stream.consumer.store", Operation::SetStreamConsumer),
+    ("stream.put.expiry", Operation::PutStream),
+    ("stream.read.incarnation", Operation::ReadStream),
 ];
 
 /// The recorded requests that the ordinary producers and workers of the release send.

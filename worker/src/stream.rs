@@ -6,8 +6,7 @@ use std::time::Duration;
 use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    IncarnationPage, Request, StreamChange, StreamConsumer, StreamMessage, StreamRead, StreamStart,
-    StreamSubscription, StreamView, ops,
+    ReadStream, StreamChange, StreamConsumer, StreamMessage, StreamStart, StreamView, SubscribeToStream, ops,
 };
 use windlass_core::time::millis;
 
@@ -39,7 +38,7 @@ impl Client {
     /// # }
     /// ```
     pub fn stream(&self, name: impl Into<String>) -> StreamHandle {
-        let read = StreamRead::default();
+        let read = ReadStream::default();
         StreamHandle { client: self.clone(), name: name.into(), read, follows: true }
     }
 
@@ -48,7 +47,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the token may not read lists.
     pub async fn streams(&self) -> Result<Vec<StreamView>, Error> {
-        self.ask(Request::ListStreams).await
+        self.call(ops::ListStreams).await
     }
 }
 
@@ -61,7 +60,7 @@ impl Client {
 pub struct StreamHandle {
     client: Client,
     name: String,
-    read: StreamRead,
+    read: ReadStream,
     follows: bool,
 }
 
@@ -120,8 +119,7 @@ impl StreamHandle {
     /// # Errors
     /// Also fails if a queue has this name, or if the limits would change and the token is no operator's.
     pub async fn set(&self, change: StreamChange) -> Result<StreamView, Error> {
-        let request = Request::put_stream(self.name()?, change);
-        self.client.ask_view(request).await
+        self.client.call(ops::PutStream { stream: self.name()?, change: Box::new(change) }).await
     }
 
     /// Returns the stream's offsets, size and readers.
@@ -129,7 +127,7 @@ impl StreamHandle {
     /// # Errors
     /// See [`StreamHandle`].
     pub async fn get(&self) -> Result<StreamView, Error> {
-        self.client.ask_view(Request::from(ops::GetStream { stream: self.name()? })).await
+        self.client.call(ops::GetStream { stream: self.name()? }).await
     }
 
     /// Deletes the stream with its messages, consumers and subscriptions. Returns the number of messages.
@@ -137,7 +135,7 @@ impl StreamHandle {
     /// # Errors
     /// See [`StreamHandle`].
     pub async fn delete(&self) -> Result<u64, Error> {
-        self.client.ask(Request::from(ops::DeleteStream { stream: self.name()? })).await
+        Ok(self.client.call(ops::DeleteStream { stream: self.name()? }).await?.count)
     }
 
     /// Moves a consumer. Stop its readers first, because they would overwrite the position.
@@ -145,7 +143,7 @@ impl StreamHandle {
     /// # Errors
     /// Also fails for an offset beyond the end.
     pub async fn seek(&self, consumer: &str, position: StreamStart) -> Result<StreamConsumer, Error> {
-        self.set_consumer(consumer, position, false).await
+        self.set_consumer(consumer, position, false, None).await
     }
 
     async fn set_consumer(
@@ -153,10 +151,10 @@ impl StreamHandle {
         consumer: &str,
         position: StreamStart,
         if_new: bool,
+        incarnation: Option<u64>,
     ) -> Result<StreamConsumer, Error> {
         let (stream, consumer) = (self.name()?, consumer.to_owned());
-        let request = Request::from(ops::SetStreamConsumer { stream, consumer, position, if_new });
-        self.client.ask_view(request).await
+        self.client.call(ops::SetStreamConsumer { stream, consumer, position, if_new, incarnation }).await
     }
 
     /// Deletes the position of a consumer.
@@ -164,9 +162,8 @@ impl StreamHandle {
     /// # Errors
     /// Also fails if there is no such consumer.
     pub async fn delete_consumer(&self, consumer: &str) -> Result<(), Error> {
-        let request =
-            Request::from(ops::DeleteStreamConsumer { stream: self.name()?, consumer: consumer.to_owned() });
-        self.client.execute(request).await
+        let (stream, consumer) = (self.name()?, consumer.to_owned());
+        self.client.call(ops::DeleteStreamConsumer { stream, consumer }).await.map(drop)
     }
 
     /// Makes each selected message a job in `queue`, in place of the queue's topics.
@@ -175,10 +172,10 @@ impl StreamHandle {
     /// # Errors
     /// Also fails if a topic or the filter is invalid.
     pub async fn subscribe(&self, queue: &str) -> Result<(), Error> {
-        let StreamRead { from, topics, filter, .. } = self.read.clone();
+        let ReadStream { from, topics, filter, .. } = self.read.clone();
         let (queue, stream) = (QueueName::new(queue)?, self.name()?);
-        let wanted = StreamSubscription { queue, stream, topics, filter, from, restart: false };
-        self.client.execute(Request::SubscribeToStream(Box::new(wanted))).await
+        let wanted = SubscribeToStream { queue, stream, topics, filter, from, restart: false };
+        self.client.call(wanted).await.map(drop)
     }
 }
 
@@ -225,7 +222,7 @@ impl StreamReader {
     /// Stores the position if it is due, and reads a page if none is left. Returns `false` at the end.
     async fn step(&mut self) -> Result<bool, Error> {
         if let (None, Some(consumer)) = (self.next, &self.handle.read.consumer) {
-            let offset = self.handle.set_consumer(consumer, self.handle.read.from, true).await?.offset;
+            let offset = self.handle.set_consumer(consumer, self.handle.read.from, true, None).await?.offset;
             (self.next, self.stored) = (Some(offset), Some((offset, Instant::now())));
         }
         let has_ended =
@@ -242,19 +239,18 @@ impl StreamReader {
             Some((stored, at)) if Some(stored) != self.next => COMMIT_INTERVAL.saturating_sub(at.elapsed()),
             _ => WAIT,
         };
-        let read = StreamRead {
+        let read = ReadStream {
             stream: self.handle.name()?,
             from: self.next.map_or(self.handle.read.from, StreamStart::Offset),
             consumer: None,
             limit: Some(PAGE_MESSAGES),
             wait_ms: millis(wait),
             skip_deleted: self.stored.is_some(),
+            incarnation: self.incarnation,
             ..self.handle.read.clone()
         };
-        let request =
-            Request::from(ops::ReadIncarnation { read: Box::new(read), incarnation: self.incarnation });
-        let IncarnationPage { mut page, incarnation } = self.handle.client.ask(request).await?;
-        self.incarnation = Some(incarnation);
+        let mut page = self.handle.client.call(read).await?;
+        self.incarnation = Some(page.incarnation);
         if page.missed > 0 {
             log::warning!(
                 stream = self.handle.name,
@@ -284,14 +280,7 @@ impl StreamReader {
             (&self.handle.read.consumer, offset, self.stored, self.incarnation)
             && offset != stored
         {
-            let (stream, position) = (self.handle.name()?, StreamStart::Offset(offset));
-            let request = Request::from(ops::StorePosition {
-                stream,
-                consumer: consumer.clone(),
-                position,
-                incarnation,
-            });
-            self.handle.client.ask::<Box<StreamConsumer>>(request).await?;
+            self.handle.set_consumer(consumer, StreamStart::Offset(offset), false, Some(incarnation)).await?;
             self.stored = Some((offset, Instant::now()));
         }
         Ok(())

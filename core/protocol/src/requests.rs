@@ -61,8 +61,8 @@ pub use routing::messages::{
     QueueRoutingView, ROUTING_KEY_BYTES_MAX, Subscribe, TOPIC_EXCHANGE, topic_matches,
 };
 pub use routing::streams::{
-    IncarnationPage, PublishMany, PublishedMany, StreamChange, StreamConsumer, StreamLimits, StreamMessage,
-    StreamPage, StreamRead, StreamStart, StreamSubscription, StreamView,
+    PublishMany, PublishedMany, ReadStream, StreamChange, StreamConsumer, StreamLimits, StreamMessage,
+    StreamPage, StreamStart, StreamView, SubscribeToStream,
 };
 pub use schedules::firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
 pub use server::backup::{BackupPart, BackupStatus, BackupView, RestoreRecords, RestoreSpec};

@@ -309,7 +309,7 @@ impl DroppedMessage {
 fn reader_problem(stream: &StreamView, reader: &StreamConsumer, now: Timestamp) -> Option<String> {
     let (end, stream, name, missed) = (stream.end, &stream.name, &reader.name, grouped(reader.missed));
     let has_missed = reader.missed_at.is_some_and(|at| now.since_ms(at) < MISSED_ALERT_MS);
-    let text = match reader.problem() {
+    let text = match reader.problem.as_str() {
         // The deleted messages cannot show whether the queue wanted them or already had them.
         _ if has_missed && reader.is_queue => {
             format!(
@@ -327,7 +327,7 @@ fn reader_problem(stream: &StreamView, reader: &StreamConsumer, now: Timestamp) 
         "" => return None,
         problem => format!("the reader '{name}' of stream {stream} {problem}"),
     };
-    Some(if reader.waits_because().is_empty() { text } else { format!("{text}; {}", reader.waits_because()) })
+    Some(if reader.waits_because.is_empty() { text } else { format!("{text}; {}", reader.waits_because) })
 }
 
 impl StalledWorkflow {

@@ -12,7 +12,7 @@ use super::{
 use crate::access::Operation;
 use crate::id::QueueName;
 use crate::requests::{
-    self, Declared, ROUTING_KEY_BYTES_MAX, StreamChange, StreamLimits, StreamSubscription, Subscribe,
+    self, Declared, ROUTING_KEY_BYTES_MAX, StreamChange, StreamLimits, Subscribe, SubscribeToStream,
 };
 use crate::store::Write;
 use crate::time::Mono;
@@ -83,14 +83,14 @@ pub enum Change {
     DeleteStream(QueueName),
     /// Subscribes a queue to a stream. The range begins at the offset that `from` stands for in the stream,
     /// and ends where the stream does.
-    FeedQueue(Box<StreamSubscription>, (StreamNo, Range<u64>)),
+    FeedQueue(Box<SubscribeToStream>, (StreamNo, Range<u64>)),
     /// Like [`DeclareQueue`](Change::DeclareQueue) or [`ImportQueue`](Change::ImportQueue), with options.
     DeclareQueueWith(Box<QueueDeclaration>),
     /// Replaces the [policies](Topology::policies).
     PutPolicies(Option<Arc<str>>),
     /// Like [`FeedQueue`](Change::FeedQueue), for a restart at an offset that the subscription has not
     /// passed. It is no replay, so the messages that a binding has delivered are still skipped.
-    AdvanceFeed(Box<StreamSubscription>, (StreamNo, u64)),
+    AdvanceFeed(Box<SubscribeToStream>, (StreamNo, u64)),
     /// Records that a queue has had a consumer. Only the server sends this request.
     NoteConsumer(QueueName),
 }

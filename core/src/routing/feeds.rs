@@ -14,7 +14,7 @@ use super::{Binding, Destination, Feed, MessageFilter, RoutingError, Topology, n
 use crate::access::Operation;
 use crate::id::QueueName;
 use crate::limits::STREAM_CONSUMERS_MAX;
-use crate::requests::{ExchangeKind, StreamSubscription, Subscribe, TOPIC_EXCHANGE};
+use crate::requests::{ExchangeKind, Subscribe, SubscribeToStream, TOPIC_EXCHANGE};
 use crate::store::Write;
 use crate::stream::Selection;
 
@@ -75,7 +75,7 @@ pub enum BindingConflict {
 impl Planner<'_> {
     pub(super) fn feed_queue(
         &mut self,
-        wanted: &StreamSubscription,
+        wanted: &SubscribeToStream,
         stream: StreamNo,
         past: Range<u64>,
         is_forward: bool,
@@ -180,12 +180,12 @@ impl Planner<'_> {
         let is_same = feed.topics == wanted.topics && feed.filter.text() == wanted.filter.trim();
         let Some((stream, _)) = stream.filter(|_| !is_same) else { return Ok(()) };
         let Subscribe { queue, topics, filter, .. } = wanted.clone();
-        let wanted = StreamSubscription {
+        let wanted = SubscribeToStream {
             queue,
             stream: stream.clone(),
             topics,
             filter,
-            ..StreamSubscription::default()
+            ..SubscribeToStream::default()
         };
         self.feed_queue(&wanted, feed.stream, feed.start..feed.start, false)
     }

@@ -397,7 +397,7 @@ fn added_topic_neither_narrows_a_stream_subscription_nor_removes_its_filter() {
         let mut server = Server::default();
         server.admin(Change::PutStream(name("log"), requests::StreamChange::default())).unwrap();
         let stream = server.table.stream(&name("log")).unwrap().no;
-        let wanted = requests::StreamSubscription {
+        let wanted = requests::SubscribeToStream {
             queue: name("track"),
             stream: name("log"),
             topics: before,

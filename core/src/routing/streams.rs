@@ -227,7 +227,7 @@ impl Planner<'_> {
             }
         }
         if let Some(consumer_expiry_ms) =
-            change.consumer_expiry_ms().filter(|ms| *ms != options.consumer_expiry_ms)
+            change.consumer_expiry_ms.filter(|ms| *ms != options.consumer_expiry_ms)
         {
             if known.is_some() {
                 self.context.requester.check(Operation::LimitStream, Some(name))?;

@@ -5,7 +5,6 @@
 
 use super::{Bounds, Logs, Position, Reader, Readers};
 use crate::access::Grant;
-use crate::codec::Unencoded;
 use crate::id::QueueName;
 use crate::quantity::duration_text;
 use crate::requests::{StreamConsumer, StreamView, TOPIC_EXCHANGE};
@@ -53,7 +52,7 @@ impl Topology {
         let queues = feeds.filter_map(|(queue, feed)| self.describe_feed(name, queue, feed, logs, now));
         let readers = logs.readers(record.no)?;
         let unstored = |name: &str, position| StreamConsumer {
-            is_connection: Unencoded(true),
+            is_connection: true,
             ..consumer_view(name, position, bounds, now)
         };
         let connected = readers.connected.values().map(|(name, position)| unstored(name, *position));
@@ -64,7 +63,7 @@ impl Topology {
         let slowest = logs.needed_from(record.no);
         for reader in consumers.iter_mut().filter(|it| it.lag > 0) {
             if let Some(problem) = lateness(reader, readers, slowest) {
-                *reader.problem = format!("is so far behind that {problem}");
+                reader.problem = format!("is so far behind that {problem}");
             }
         }
         consumers.sort_by_key(|consumer| consumer.offset);
@@ -82,7 +81,7 @@ impl Topology {
             newest_at: (bounds.messages() > 0).then_some(bounds.end.at),
             consumer_count: u32::try_from(consumers.len()).unwrap_or(u32::MAX),
             consumers,
-            consumer_expiry_ms: Unencoded(self.options(name).consumer_expiry_ms),
+            consumer_expiry_ms: self.options(name).consumer_expiry_ms,
         })
     }
 
@@ -107,8 +106,8 @@ impl Topology {
             is_queue: true,
             topics: feed.topics.clone(),
             filter: feed.filter.text().to_owned(),
-            waits_because: Unencoded(hold.map(|(hold, _)| hold.to_string()).unwrap_or_default()),
-            problem: Unencoded(problem),
+            waits_because: hold.map(|(hold, _)| hold.to_string()).unwrap_or_default(),
+            problem,
             ..consumer_view(queue.as_str(), position, logs.bounds(feed.stream)?, now)
         })
     }

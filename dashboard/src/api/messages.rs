@@ -13,8 +13,8 @@ use windlass_core::id::QueueName;
 use windlass_core::job::{COMPARE, JobSpec, Payload};
 use windlass_core::requests::body::JobBody;
 use windlass_core::requests::{
-    ApiError, Binding, ErrorCode, ExchangeKind, Publish, Published, Request, StreamStart, StreamSubscription,
-    Subscribe, body, ops,
+    ApiError, Binding, ErrorCode, ExchangeKind, Publish, Published, Request, StreamStart, Subscribe,
+    SubscribeToStream, body, ops,
 };
 
 use super::events::payload_of;
@@ -202,7 +202,7 @@ pub(crate) async fn subscribe(request: Settings<Topics>) -> HttpResult {
         }
         (Some(stream), topics) => {
             let (topics, from) = (topics.unwrap_or_default(), from.unwrap_or_default());
-            Request::SubscribeToStream(Box::new(StreamSubscription {
+            Request::SubscribeToStream(Box::new(SubscribeToStream {
                 queue,
                 stream,
                 topics,

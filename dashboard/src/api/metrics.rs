@@ -14,8 +14,8 @@ use std::fmt::Write as _;
 
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use windlass_core::requests::{
-    ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request, StreamView,
-    WorkflowCounts, WorkflowState, ops,
+    ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request, WorkflowCounts,
+    WorkflowState, ops,
 };
 use windlass_core::requests::{no_namespace, ops};
 use windlass_core::time::Timestamp;
@@ -90,7 +90,7 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     attempts.retain(|totals| totals.queue.as_ref().map_or(sees_all, |queue| grant.covers(queue)));
     attempts::attempt_series(&mut text, &attempts);
     usage::usage_series(&mut text, &dashboard.call(ops::GetUsage).await?);
-    streams::stream_series(&mut text, &dashboard.ask::<Vec<StreamView>>(Request::ListStreams).await?);
+    streams::stream_series(&mut text, &dashboard.call(ops::ListStreams).await?);
     shard_series(&mut text, &cluster);
     let help = "Whether accepted jobs are delivered, as they are at a quota or on a low disk.";
     family(&mut text, "windlass_delivering", "gauge", help)

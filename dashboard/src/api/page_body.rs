@@ -9,7 +9,7 @@ use std::time::Duration;
 use actix_web::body::{BoxBody, SizedStream};
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use windlass_core::requests::{IncarnationPage, StreamMessage, StreamPage, StreamRead, StreamStart};
+use windlass_core::requests::{ReadStream, StreamMessage, StreamPage, StreamStart};
 use windlass_core::stream::UnsentPage;
 
 use crate::Dashboard;
@@ -34,8 +34,7 @@ struct Unsent {
 /// The text of a page.
 pub(super) struct PageBody {
     dashboard: Dashboard,
-    read: StreamRead,
-    incarnation: u64,
+    read: ReadStream,
     layout: Layout,
     unsent: Rc<RefCell<Unsent>>,
 }
@@ -44,16 +43,17 @@ impl PageBody {
     /// Encodes the result of `read`.
     pub(super) fn new(
         dashboard: &Dashboard,
-        read: &StreamRead,
-        found: &IncarnationPage,
+        read: &ReadStream,
+        found: &StreamPage,
         layout: Layout,
     ) -> PageBody {
-        let read = StreamRead { consumer: None, wait_ms: 0, skip_deleted: false, ..read.clone() };
+        let incarnation = Some(found.incarnation);
+        let read =
+            ReadStream { consumer: None, wait_ms: 0, skip_deleted: false, incarnation, ..read.clone() };
         let unsent =
-            Rc::new(RefCell::new(Unsent { page: UnsentPage::new(found.page.messages.len()), memory: None }));
-        let body =
-            PageBody { dashboard: dashboard.clone(), read, incarnation: found.incarnation, layout, unsent };
-        body.load(&found.page);
+            Rc::new(RefCell::new(Unsent { page: UnsentPage::new(found.messages.len()), memory: None }));
+        let body = PageBody { dashboard: dashboard.clone(), read, layout, unsent };
+        body.load(found);
         body
     }
 
@@ -99,9 +99,8 @@ impl PageBody {
             };
             let Some((offset, count)) = missing else { return Ok(None) };
             (self.read.from, self.read.limit) = (StreamStart::Offset(offset), u32::try_from(count).ok());
-            let found =
-                super::streams::page(&self.dashboard, (self.read.clone(), Some(self.incarnation))).await;
-            let found = found.map_err(|error| io::Error::other(error.message))?.page;
+            let found = super::streams::page(&self.dashboard, self.read.clone()).await;
+            let found = found.map_err(|error| io::Error::other(error.message))?;
             if found.next <= offset {
                 return Err(io::ErrorKind::UnexpectedEof.into());
             }

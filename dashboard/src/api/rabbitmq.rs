@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Overview, QueueStatus, QueueView, Request, StateCounts, StreamView, ops};
+use windlass_core::requests::{Overview, QueueStatus, QueueView, Request, StateCounts, ops};
 
 use super::{json, path, percent_decode, query, rabbitmq_hosts};
 use crate::Dashboard;
@@ -75,14 +75,12 @@ fn lengths(counts: &StateCounts, lag: u64) -> Value {
 /// Returns the lag of each queue that is subscribed to a stream.
 async fn lags(dashboard: &Dashboard) -> Result<HashMap<String, u64>, Problem> {
     let mut lags = HashMap::new();
-    for mut stream in dashboard.ask::<Vec<StreamView>>(Request::ListStreams).await? {
+    for mut stream in dashboard.call(ops::ListStreams).await? {
         // The list has the slowest readers of each stream.
         if stream.consumers.len() < stream.consumer_count as usize
             && stream.consumers.last().is_some_and(|it| it.lag > 0)
         {
-            stream = *dashboard
-                .ask::<Box<StreamView>>(Request::from(ops::GetStream { stream: stream.name }))
-                .await?;
+            stream = dashboard.call(ops::GetStream { stream: stream.name }).await?;
         }
         lags.extend(stream.consumers.into_iter().filter(|it| it.is_queue).map(|it| (it.name, it.lag)));
     }

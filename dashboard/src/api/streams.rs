@@ -11,8 +11,7 @@ use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::requests::{
-    ApiError, ErrorCode, IncarnationPage, Request, StreamChange, StreamMessage, StreamPage, StreamRead,
-    StreamStart, ops,
+    ApiError, ErrorCode, ReadStream, StreamChange, StreamMessage, StreamPage, StreamStart, ops,
 };
 
 use super::messages::Settings;
@@ -31,7 +30,7 @@ const EVENT_PAGE: u32 = 1_000;
 
 pub(crate) async fn put(request: Settings<StreamChange>) -> HttpResult {
     let JsonRequest { dashboard, req, body } = request;
-    forward(&dashboard, Request::put_stream(path(&req, "stream")?, body)).await
+    forward(&dashboard, ops::PutStream { stream: path(&req, "stream")?, change: Box::new(body) }).await
 }
 
 /// The position of a consumer.
@@ -54,26 +53,20 @@ pub(crate) struct NewPosition {
 pub(crate) async fn put_consumer(request: Settings<NewPosition>) -> HttpResult {
     let JsonRequest { dashboard, req, body: NewPosition { offset: position, if_new, incarnation } } = request;
     let (stream, consumer) = (path(&req, "stream")?, path(&req, "name")?);
-    let request = match incarnation {
-        Some(_) if if_new => return Err(Problem::malformed("if_new cannot be combined with incarnation")),
-        Some(incarnation) => Request::from(ops::StorePosition { stream, consumer, position, incarnation }),
-        None => Request::from(ops::SetStreamConsumer { stream, consumer, position, if_new }),
-    };
-    forward(&dashboard, request).await
+    if if_new && incarnation.is_some() {
+        return Err(Problem::malformed("if_new cannot be combined with incarnation"));
+    }
+    forward(&dashboard, ops::SetStreamConsumer { stream, consumer, position, if_new, incarnation }).await
 }
 
 pub(crate) async fn delete_consumer(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let (stream, consumer) = (path(&req, "stream")?, path(&req, "name")?);
-    forward(&dashboard, Request::from(ops::DeleteStreamConsumer { stream, consumer })).await
+    forward(&dashboard, ops::DeleteStreamConsumer { stream, consumer }).await
 }
 
-/// A read with the incarnation that the stream must have.
-type Read = (StreamRead, Option<u64>);
-
 /// Parses the query parameters of a read by hand, because `topic` may be repeated.
-fn read_of(req: &HttpRequest) -> Result<Read, Problem> {
-    let mut incarnation = None;
-    let mut read = StreamRead { stream: path(req, "stream")?, ..StreamRead::default() };
+fn read_of(req: &HttpRequest) -> Result<ReadStream, Problem> {
+    let mut read = ReadStream { stream: path(req, "stream")?, ..ReadStream::default() };
     for (name, value) in query::<Vec<(String, String)>>(req)? {
         let wrong = |form: &str| Problem::malformed(format!("{name} must be {form}, not {value:?}"));
         match name.as_str() {
@@ -83,7 +76,7 @@ fn read_of(req: &HttpRequest) -> Result<Read, Problem> {
             "filter" => read.filter = value,
             "limit" => read.limit = Some(value.parse().map_err(|_| wrong("a whole number"))?),
             "wait_ms" => read.wait_ms = value.parse().map_err(|_| wrong("a whole number"))?,
-            "incarnation" => incarnation = Some(value.parse().map_err(|_| wrong("a whole number"))?),
+            "incarnation" => read.incarnation = Some(value.parse().map_err(|_| wrong("a whole number"))?),
             "skip_deleted" => read.skip_deleted = value.parse().map_err(|_| wrong("true or false"))?,
             _ => {
                 let known = "from, consumer, topic, filter, limit, wait_ms, skip_deleted and incarnation";
@@ -93,7 +86,7 @@ fn read_of(req: &HttpRequest) -> Result<Read, Problem> {
             }
         }
     }
-    Ok((read, incarnation))
+    Ok(read)
 }
 
 /// Parses the query parameter `from`.
@@ -105,9 +98,9 @@ pub(crate) fn start_of(text: &str) -> Result<StreamStart, Problem> {
 }
 
 pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let (mut read, incarnation) = read_of(&req)?;
+    let mut read = read_of(&req)?;
     if !wants_events(&req) {
-        let found = page(&dashboard, (read.clone(), incarnation)).await?;
+        let found = page(&dashboard, read.clone()).await?;
         let body = PageBody::new(&dashboard, &read, &found, as_json(&found));
         return Ok(HttpResponse::Ok().content_type("application/json").body(body.sized()));
     }
@@ -120,43 +113,40 @@ pub(crate) async fn read(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
             .or((id == BEFORE_FIRST).then_some(0));
         go_on_at(&mut read, next.ok_or_else(|| Problem::malformed("Last-Event-ID must be an offset"))?);
     }
-    events(dashboard, (read, incarnation), consumer).await
+    events(dashboard, read, consumer).await
 }
 
 /// Reads a page. It stops waiting when the server stops, which would otherwise wait for this request.
-pub(super) async fn page(
-    dashboard: &Dashboard,
-    (read, incarnation): Read,
-) -> Result<IncarnationPage, ApiError> {
+pub(super) async fn page(dashboard: &Dashboard, read: ReadStream) -> Result<StreamPage, ApiError> {
     tokio::select! {
-        page = dashboard.ask(Request::ReadIncarnation(ops::ReadIncarnation { read: Box::new(read), incarnation })) => page,
+        page = dashboard.call(read) => page,
         () = dashboard.inner.live.stopped() => Err(ApiError::new(ErrorCode::Unavailable, "the server is stopping")),
     }
 }
 
 /// Makes a read continue at an offset. A consumer still skips deleted messages.
-fn go_on_at(read: &mut StreamRead, offset: u64) {
+fn go_on_at(read: &mut ReadStream, offset: u64) {
     read.skip_deleted |= read.consumer.take().is_some();
     read.from = StreamStart::Offset(offset);
 }
 
 /// Responds with one event for each message, until the client disconnects or a read fails.
-async fn events(dashboard: Dashboard, (mut read, incarnation): Read, consumer: Option<String>) -> HttpResult {
+async fn events(dashboard: Dashboard, mut read: ReadStream, consumer: Option<String>) -> HttpResult {
     // The first page is read before the response begins, so that a wrong request gets its status.
     (read.wait_ms, read.limit) = (0, read.limit.or(Some(EVENT_PAGE)));
-    let found = page(&dashboard, (read.clone(), incarnation)).await?;
-    let first = PageBody::new(&dashboard, &read, &found, as_events(&found.page));
-    let (next, incarnation) = (found.page.next, found.incarnation);
-    read.wait_ms = KEEP_ALIVE_MS;
+    let found = page(&dashboard, read.clone()).await?;
+    let first = PageBody::new(&dashboard, &read, &found, as_events(&found));
+    let next = found.next;
+    (read.wait_ms, read.incarnation) = (KEEP_ALIVE_MS, Some(found.incarnation));
     go_on_at(&mut read, next);
     let listed = dashboard.inner.backend.list_reader(dashboard.known()?, (&read.stream, consumer), next);
     let later = stream::unfold(Some((dashboard, read, listed)), move |state| async move {
         let (dashboard, mut read, listed) = state?;
-        Some(match page(&dashboard, (read.clone(), Some(incarnation))).await {
+        Some(match page(&dashboard, read.clone()).await {
             Ok(found) => {
-                go_on_at(&mut read, found.page.next);
-                listed.iter().for_each(|move_to| move_to(found.page.next));
-                let body = PageBody::new(&dashboard, &read, &found, as_events(&found.page));
+                go_on_at(&mut read, found.next);
+                listed.iter().for_each(|move_to| move_to(found.next));
+                let body = PageBody::new(&dashboard, &read, &found, as_events(&found));
                 (body.parts().left_stream(), Some((dashboard, read, listed)))
             }
             Err(error) => (stream::iter([Ok(error_event(&error).into())]).right_stream(), None),
@@ -185,10 +175,8 @@ pub(super) fn event_stream() -> HttpResponseBuilder {
     response
 }
 
-fn as_json(IncarnationPage { page, incarnation }: &IncarnationPage) -> Layout {
-    let page = StreamPage::new(Vec::new(), page.next, page.end, page.missed);
-    let mut head =
-        serde_json::to_string(&IncarnationPage { page, incarnation: *incarnation }).unwrap_or_default();
+fn as_json(page: &StreamPage) -> Layout {
+    let mut head = serde_json::to_string(&StreamPage { messages: Vec::new(), ..*page }).unwrap_or_default();
     let tail = head.split_off(head.find(']').unwrap_or_default());
     let message = |index, message: &StreamMessage, out: &mut BytesMut| {
         out.extend((index > 0).then_some(b','));

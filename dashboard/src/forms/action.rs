@@ -7,7 +7,7 @@ use askama::Template;
 use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::ops::{LimitWorker, SilenceAlert};
-use windlass_core::requests::{BulkAct, JobAct, Request, Response, StepKind, StreamView, ops};
+use windlass_core::requests::{BulkAct, JobAct, Request, Response, StepKind, ops};
 use windlass_core::time::millis;
 use windlass_core::{limits, quantity};
 
@@ -210,8 +210,7 @@ fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
 /// Reads the form that moves a reader of a stream. A queue keeps the topics and the filter that it has now.
 async fn read_seek(dashboard: &Dashboard, fields: &Fields) -> Result<Action, Problem> {
     let (stream, position) = (QueueName::new(fields.get("stream"))?, start_of(fields.get("from").trim())?);
-    let view: Box<StreamView> =
-        dashboard.ask(Request::from(ops::GetStream { stream: stream.clone() })).await?;
+    let view = dashboard.call(ops::GetStream { stream: stream.clone() }).await?;
     let reader = view.consumers.iter().find(|it| pages::stream::key_of(it) == fields.get("reader"));
     let request = reader.and_then(|it| it.seek(stream, position));
     let request = request.ok_or_else(|| Problem::conflict("the stream no longer has this reader"))?;

@@ -3,9 +3,7 @@
 use std::collections::BTreeMap;
 
 use windlass_core::job::waits_in;
-use windlass_core::requests::{
-    ApiError, Deletion, DeletionCount, JobAct, JobView, Request, StreamPage, StreamRead, ops,
-};
+use windlass_core::requests::{ApiError, Deletion, DeletionCount, JobAct, JobView, ReadStream, Request, ops};
 
 use crate::i18n::Lang;
 use crate::{Dashboard, format};
@@ -53,14 +51,14 @@ pub(super) async fn effect(
         [Request::SubscribeToStream(wanted)] => (&wanted.stream, wanted.queue.as_str(), wanted.from),
         _ => return effect_of_signal(dashboard, lang, requests).await,
     };
-    let read = StreamRead {
+    let read = ReadStream {
         stream: stream.clone(),
         from,
         limit: Some(1),
         skip_deleted: true,
-        ..StreamRead::default()
+        ..ReadStream::default()
     };
-    let page: StreamPage = dashboard.ask(Request::ReadStream(Box::new(read))).await?;
+    let page = dashboard.call(read).await?;
     let offset = page.messages.first().map_or(page.end, |message| message.offset);
     let (offset, lag) = (format::number(offset), format::number(page.end.saturating_sub(offset)));
     Ok(format!(" {}", lang.fill("streams.move_effect", &[("name", name), ("offset", &offset), ("n", &lag)])))

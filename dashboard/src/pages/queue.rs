@@ -12,7 +12,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
     BindingView, JobPage, JobQuery, JobSearch, KindSeries, LengthView, Percentiles, QueueLimitsView,
-    QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SettingsView, StreamView, ops,
+    QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SettingsView, ops,
 };
 
 use self::length::LengthCard;
@@ -185,8 +185,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     match load(&dashboard, shell, &name).await {
         // Bindings and alerts name a stream as they name a queue.
         Err(problem) if problem.status == StatusCode::NOT_FOUND => {
-            let stream: Box<StreamView> =
-                dashboard.ask(Request::from(ops::GetStream { stream: name })).await.or(Err(problem))?;
+            let stream = dashboard.call(ops::GetStream { stream: name }).await.or(Err(problem))?;
             Ok(super::redirect(&super::streams::address(&stream)))
         }
         page => super::send(&req, &page?),

@@ -5,7 +5,7 @@ use actix_web::http::StatusCode;
 use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    Request, StreamConsumer, StreamMessage, StreamPage, StreamRead, StreamStart, StreamView, ops,
+    ReadStream, StreamConsumer, StreamMessage, StreamPage, StreamStart, StreamView, ops,
 };
 
 use crate::Dashboard;
@@ -51,7 +51,7 @@ impl StreamDetailPage {
     }
 
     fn consumer_expiry(&self) -> Option<String> {
-        self.stream.consumer_expiry_ms().map(|ms| format::duration(self.shell.lang, ms))
+        self.stream.consumer_expiry_ms.map(|ms| format::duration(self.shell.lang, ms))
     }
 
     fn limits(&self) -> [String; 2] {
@@ -83,11 +83,11 @@ impl StreamDetailPage {
         let topics = Some(topic).filter(|topic| !topic.is_empty()).into_iter().collect();
         let stream = self.stream.name.clone();
         let mut read =
-            StreamRead { stream, from, topics, filter, skip_deleted: true, ..StreamRead::default() };
+            ReadStream { stream, from, topics, filter, skip_deleted: true, ..ReadStream::default() };
         let mut all = StreamPage::default();
         for _ in 0..READS_MAX {
             read.limit = Some(ROWS - all.messages.len() as u32);
-            let page: StreamPage = dashboard.ask(Request::ReadStream(Box::new(read.clone()))).await?;
+            let page = dashboard.call(read.clone()).await?;
             (all.next, all.end, read.from) = (page.next, page.end, StreamStart::Offset(page.next));
             all.messages.extend(page.messages);
             if all.next >= all.end || all.messages.len() >= ROWS as usize {
@@ -115,7 +115,7 @@ pub(crate) async fn load(
 ) -> Result<StreamDetailPage, Problem> {
     Ok(StreamDetailPage {
         shell,
-        stream: dashboard.ask(Request::from(ops::GetStream { stream })).await?,
+        stream: dashboard.call(ops::GetStream { stream }).await?,
         found: Ok(StreamPage::default()),
     })
 }

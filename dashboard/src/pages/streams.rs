@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{Request, StreamView};
+use windlass_core::requests::{StreamView, ops};
 
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
@@ -28,7 +28,7 @@ fn missed(stream: &StreamView) -> u64 {
 }
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<StreamListPage, Problem> {
-    Ok(StreamListPage { shell, streams: dashboard.ask(Request::ListStreams).await? })
+    Ok(StreamListPage { shell, streams: dashboard.call(ops::ListStreams).await? })
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -3,7 +3,7 @@
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{
-    IncarnationPage, PublishedMany, Request, Response, StreamConsumer, StreamPage, StreamView, ops,
+    PublishedMany, Request, Response, StreamConsumer, StreamPage, StreamView, ops,
 };
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store};
@@ -21,16 +21,9 @@ pub(super) fn respond(request: &Request) -> Option<Response> {
             Response::PublishedMany(PublishedMany { routed: many.jobs.len() as u32, unrouted: 0 })
         }
         Request::ListStreams => Response::Streams(vec![view()]),
-        Request::GetStream(_) | Request::PutStream(_) | Request::PutStreamWith(_) => {
-            Response::Stream(Box::new(view()))
-        }
+        Request::GetStream(_) | Request::PutStream(_) => Response::Stream(Box::new(view())),
         Request::ReadStream(_) => Response::StreamPage(page()),
-        Request::ReadIncarnation(_) => {
-            Response::IncarnationPage(IncarnationPage { page: page(), incarnation: 1 })
-        }
-        Request::SetStreamConsumer(_) | Request::StorePosition(_) => {
-            Response::StreamConsumer(Box::new(consumer()))
-        }
+        Request::SetStreamConsumer(_) => Response::StreamConsumer(Box::new(consumer())),
         Request::DeleteStream(_) | Request::DeleteStreamConsumer(_) | Request::SubscribeToStream(_) => {
             Response::Done(ops::Done { count: 1 })
         }
@@ -61,5 +54,6 @@ fn page() -> StreamPage {
     drop(logs.append(appends, (NOW, || JobId([1; 16])), &mut writes));
     store.commit(vec![Batch { writes, ..Batch::default() }]);
     let read = read_page(&store, 1, 0..1, (&Selection::default(), PageSize { messages: 1, bytes: 1 }));
-    StreamPage::new(read.expect("the store works").entries.into_iter().map(Into::into).collect(), 1, 1, 0)
+    let messages = read.expect("the store works").entries.into_iter().map(Into::into).collect();
+    StreamPage { messages, next: 1, end: 1, missed: 0, incarnation: 1 }
 }

@@ -25,7 +25,6 @@ use super::{
 };
 use crate::amqp::return_dead_letters;
 use crate::queue::{Act, Wanted, next_request};
-use crate::routing::ExistingConsumer;
 
 type Reply = Result<Response, ApiError>;
 
@@ -89,7 +88,7 @@ impl DispatcherParts {
             PauseQueue { queue } => untyped(self.queue(&queue)?.set_paused(true).await.map(done)),
             ResumeQueue { queue } => untyped(self.queue(&queue)?.set_paused(false).await.map(done)),
             PurgeQueue { queue, all } => untyped(self.purge_queue(caller, queue, all).await),
-            DeleteQueue { queue, if_empty, running } => untyped(self.delete_queue(caller, queue, if_empty, running).await),
+            DeleteQueue { queue, if_empty, running } => self.delete_queue(caller, queue, if_empty, running).await,
             CountDeletion { queue, deletion } => untyped(self.count_deletion(&queue, deletion).await.map(Response::DeletionCount)),
             GetDemand(call) => self.demand(caller, &call.queues).await,
             GetQueueSettings { queue } => untyped(settings_of(&self.router, &self.queue(&queue)?).await),
@@ -158,13 +157,13 @@ impl DispatcherParts {
             // Messages
             Publish(message) => untyped(self.publish(*message).await),
             PublishMany(messages) => untyped(self.publish_many(*messages).await),
-            Subscribe(topics) => untyped(self.change_routing(caller, Change::Subscribe(*topics)).await),
-            AddTopics { wanted: topics } => untyped(self.change_routing(caller, Change::AddTopics(topics)).await),
+            Subscribe(topics) => self.change_routing(caller, Change::Subscribe(*topics)).await,
+            AddTopics { wanted: topics } => self.change_routing(caller, Change::AddTopics(topics)).await,
             ListExchanges => untyped(Ok(Response::Exchanges(self.router.with_table(|table| table.list_exchanges(grant))))),
-            PutExchange { exchange, kind } => untyped(self.put_exchange(caller, exchange, kind).await),
-            DeleteExchange { exchange } => untyped(self.delete_exchange(caller, exchange).await),
-            BindQueue { binding } => untyped(self.change_routing(caller, Change::BindQueue(binding)).await),
-            UnbindQueue { binding } => untyped(self.change_routing(caller, Change::UnbindQueue(binding)).await),
+            PutExchange { exchange, kind } => self.put_exchange(caller, exchange, kind).await,
+            DeleteExchange { exchange } => self.delete_exchange(caller, exchange).await,
+            BindQueue { binding } => self.change_routing(caller, Change::BindQueue(binding)).await,
+            UnbindQueue { binding } => self.change_routing(caller, Change::UnbindQueue(binding)).await,
             RouteMessage { exchange, routing_key } => untyped(messages::route(&self.router, grant, exchange, &routing_key)),
             GetQueueRouting { queue } => untyped(Ok(Response::QueueRouting(Box::new(
                 self.router.with_table(|table| table.describe_queue(grant, &queue)),
@@ -177,26 +176,14 @@ impl DispatcherParts {
             },
 
             // Streams
-            PutStream { stream, change } => untyped(self.put_stream(caller, stream, *change).await),
-            PutStreamWith { stream, change, consumer_expiry_ms } => untyped({
-                let expiry = consumer_expiry_ms.map(std::time::Duration::from_millis);
-                self.put_stream(caller, stream, change.consumer_expiry(expiry)).await
-            }),
-            ListStreams => untyped(Ok(streams::list(&self.router, grant))),
-            GetStream { stream } => untyped(self.router.describe_stream(grant, &stream).map(Box::new).map(Response::Stream)),
-            DeleteStream { stream } => untyped(self.change_routing(caller, Change::DeleteStream(stream)).await),
-            ReadStream(read) => untyped(self.read_stream(*read, None).await.map(|it| Response::StreamPage(it.page))),
-            ReadIncarnation { read, incarnation } => untyped(self.read_stream(*read, incarnation).await.map(Response::IncarnationPage)),
-            SetStreamConsumer { stream, consumer, position, if_new } => untyped({
-                let existing = if if_new { ExistingConsumer::Keep } else { ExistingConsumer::Move };
-                self.set_stream_consumer(caller, stream, consumer, position, existing, None).await
-            }),
-            StorePosition { stream, consumer, position, incarnation } => untyped({
-                let (existing, incarnation) = (ExistingConsumer::Move, Some(incarnation));
-                self.set_stream_consumer(caller, stream, consumer, position, existing, incarnation).await
-            }),
-            DeleteStreamConsumer { stream, consumer } => untyped(self.delete_stream_consumer(caller, &stream, &consumer).await),
-            SubscribeToStream(wanted) => untyped(self.subscribe_to_stream(caller, wanted).await),
+            PutStream { stream, change } => self.put_stream(caller, stream, *change).await,
+            ListStreams => Ok(streams::list(&self.router, grant)),
+            GetStream { stream } => self.router.describe_stream(grant, &stream),
+            DeleteStream { stream } => self.change_routing(caller, Change::DeleteStream(stream)).await,
+            ReadStream(read) => self.read_stream(*read).await,
+            SetStreamConsumer(call) => self.set_stream_consumer(caller, call).await,
+            DeleteStreamConsumer(call) => self.delete_stream_consumer(caller, call).await,
+            SubscribeToStream(wanted) => self.subscribe_to_stream(caller, wanted).await,
 
             // Schedules
             PutSchedule { spec } => untyped(self.put_schedule(spec).await),

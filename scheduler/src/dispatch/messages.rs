@@ -6,9 +6,10 @@ use std::sync::Arc;
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::quantity::duration_text;
+use windlass_core::requests::ops::Done;
 use windlass_core::requests::{
     ApiError, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish, PublishMany,
-    Response, TOPIC_EXCHANGE, ops,
+    Response, TOPIC_EXCHANGE,
 };
 use windlass_core::routing::{
     Binding, Change, DeleteConditions, Destination, ExchangeRecord, Feed, RoutingError, Topology,
@@ -38,11 +39,11 @@ impl DispatcherParts {
         caller: &Caller,
         name: String,
         kind: ExchangeKind,
-    ) -> Result<Response, ApiError> {
+    ) -> Result<Done, ApiError> {
         self.change_routing(caller, Change::DeclareExchange(name, ExchangeRecord::durable(kind))).await
     }
 
-    pub(super) async fn delete_exchange(&self, caller: &Caller, name: String) -> Result<Response, ApiError> {
+    pub(super) async fn delete_exchange(&self, caller: &Caller, name: String) -> Result<Done, ApiError> {
         self.change_routing(caller, Change::DeleteExchange { name, if_unused: false, must_exist: true }).await
     }
 
@@ -52,7 +53,7 @@ impl DispatcherParts {
         queue: QueueName,
         if_empty: bool,
         running: bool,
-    ) -> Result<Response, ApiError> {
+    ) -> Result<Done, ApiError> {
         // `ListQueues` omits a queue that has never been used. For consistency, deleting such a queue fails
         // with `NotFound`.
         let is_empty = self.queue(&queue)?.is_vacant() && !self.router.is_declared(&queue);
@@ -108,7 +109,7 @@ impl DispatcherParts {
     /// Applies a change to the routing table. The router itself checks the permissions that depend on the
     /// state of the queue, so this function logs the router's denials and audits the operations that it
     /// reports.
-    pub(super) async fn change_routing(&self, caller: &Caller, change: Change) -> Result<Response, ApiError> {
+    pub(super) async fn change_routing(&self, caller: &Caller, change: Change) -> Result<Done, ApiError> {
         let queue = change.queue().cloned();
         let lag = queue.as_ref().map_or(0, |queue| self.router.lag_of(queue));
         let changed = self.router.change(caller, None, change).await.inspect_err(|error| {
@@ -121,7 +122,7 @@ impl DispatcherParts {
         {
             self.audit.note_change(caller, operation, target).await;
         }
-        Ok(Response::Done(ops::Done { count: changed.count }))
+        Ok(Done { count: changed.count })
     }
 }
 

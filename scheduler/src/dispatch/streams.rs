@@ -6,17 +6,16 @@ use std::time::Duration;
 use windlass_core::access::{Caller, Grant, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::limits;
+use windlass_core::requests::ops::{DeleteStreamConsumer, Done, SetStreamConsumer};
 use windlass_core::requests::{
-    ApiError, ErrorCode, IncarnationPage, Response, StreamChange, StreamMessage, StreamPage, StreamRead,
-    StreamStart, StreamSubscription, StreamView, ops,
+    ApiError, ErrorCode, ReadStream, StreamChange, StreamConsumer, StreamMessage, StreamPage, StreamStart,
+    StreamView, SubscribeToStream,
 };
 use windlass_core::routing::Change;
 use windlass_core::stream::{PageSize, Selection, StreamNo};
 
 use super::DispatcherParts;
-use crate::routing::{ExistingConsumer, Lane, MemoryWait, Router, StreamCursor};
-
-type Reply = Result<Response, ApiError>;
+use crate::routing::{Lane, MemoryWait, Router, StreamCursor};
 
 /// The number of messages in a page, unless the reader asks for another.
 const PAGE_MESSAGES_DEFAULT: u32 = 100;
@@ -24,12 +23,17 @@ const PAGE_MESSAGES_DEFAULT: u32 = 100;
 const LISTED_CONSUMERS_MAX: usize = 20;
 
 impl DispatcherParts {
-    pub(super) async fn put_stream(&self, caller: &Caller, stream: QueueName, change: StreamChange) -> Reply {
+    pub(super) async fn put_stream(
+        &self,
+        caller: &Caller,
+        stream: QueueName,
+        change: StreamChange,
+    ) -> Result<StreamView, ApiError> {
         self.change_routing(caller, Change::PutStream(stream.clone(), change)).await?;
         let mut view = self.router.describe_stream(&caller.grant, &stream)?;
         // A producer may create a stream, but may not see who reads it.
         view.consumers.retain(|_| caller.grant.role.allows(windlass_core::access::Need::Replay));
-        Ok(Response::Stream(Box::new(view)))
+        Ok(view)
     }
 
     /// Returns the number of a stream and its incarnation, which must be the expected one.
@@ -51,11 +55,7 @@ impl DispatcherParts {
     }
 
     /// Reads a page. The payload of its first message keeps the page's memory reserved.
-    pub(super) async fn read_stream(
-        &self,
-        read: StreamRead,
-        incarnation: Option<u64>,
-    ) -> Result<IncarnationPage, ApiError> {
+    pub(super) async fn read_stream(&self, read: ReadStream) -> Result<StreamPage, ApiError> {
         let invalid = |text: String| Err(ApiError::new(ErrorCode::Invalid, text));
         let messages = read.limit.unwrap_or(PAGE_MESSAGES_DEFAULT) as usize;
         if !(1..=limits::BATCH_JOBS_MAX).contains(&messages) {
@@ -65,8 +65,8 @@ impl DispatcherParts {
             return invalid(format!("wait_ms must be at most {}", limits::FETCH_WAIT_MS_MAX));
         }
         let selection = Arc::new(Selection::parse(&read.topics, &read.filter)?);
-        let is_continued = incarnation.is_some();
-        let (stream, incarnation) = self.incarnation(&read.stream, incarnation).await?;
+        let is_continued = read.incarnation.is_some();
+        let (stream, incarnation) = self.incarnation(&read.stream, read.incarnation).await?;
         let stored = read.consumer.as_deref().map(|name| self.router.consumer_offset(stream, name));
         let start = stored.transpose()?.flatten().map_or(read.from, StreamStart::Offset);
         let offset = self.router.stream_offset(stream, start).await?;
@@ -94,22 +94,18 @@ impl DispatcherParts {
         if let Some(first) = messages.first_mut() {
             first.payload.data = found.memory.attach(first.payload.data.clone());
         }
-        let page = StreamPage::new(messages, found.next, found.end, found.missed);
-        Ok(IncarnationPage { page, incarnation })
+        Ok(StreamPage { messages, next: found.next, end: found.end, missed: found.missed, incarnation })
     }
 
     pub(super) async fn set_stream_consumer(
         &self,
         caller: &Caller,
-        name: QueueName,
-        consumer: String,
-        position: StreamStart,
-        existing: ExistingConsumer,
-        incarnation: Option<u64>,
-    ) -> Reply {
+        call: SetStreamConsumer,
+    ) -> Result<StreamConsumer, ApiError> {
+        let SetStreamConsumer { stream: name, consumer, position, if_new, incarnation } = call;
         let (stream, _) = self.incarnation(&name, incarnation).await?;
         let before = self.router.consumer_offset(stream, &consumer)?;
-        let view = self.router.set_consumer(stream, &consumer, position, existing).await?;
+        let view = self.router.set_consumer(stream, &consumer, position, if_new).await?;
         // Readers store a later offset every second, which would fill the audit log.
         let is_seek = |old: &u64| {
             view.offset < *old || view.offset > *old && !matches!(position, StreamStart::Offset(_))
@@ -119,26 +115,26 @@ impl DispatcherParts {
                 format!("stream {name}, consumer {consumer:?}: from offset {old} to {}", view.offset);
             self.audit.note_change(caller, Operation::SetStreamConsumer, target).await;
         }
-        Ok(Response::StreamConsumer(Box::new(view)))
+        Ok(view)
     }
 
     pub(super) async fn delete_stream_consumer(
         &self,
         caller: &Caller,
-        stream: &QueueName,
-        consumer: &str,
-    ) -> Reply {
+        call: DeleteStreamConsumer,
+    ) -> Result<Done, ApiError> {
+        let DeleteStreamConsumer { stream, consumer } = &call;
         self.router.delete_consumer(self.router.stream_no(stream)?, consumer).await?;
         let target = format!("stream {stream}, consumer {consumer:?}");
         self.audit.note_change(caller, Operation::DeleteStreamConsumer, target).await;
-        Ok(Response::Done(ops::Done { count: 1 }))
+        Ok(Done { count: 1 })
     }
 
     pub(super) async fn subscribe_to_stream(
         &self,
         caller: &Caller,
-        wanted: Box<StreamSubscription>,
-    ) -> Reply {
+        wanted: Box<SubscribeToStream>,
+    ) -> Result<Done, ApiError> {
         let stream = self.router.stream_no(&wanted.stream)?;
         let end = self.router.stream_bounds(&wanted.stream).map_or(0, |bounds| bounds.end.offset);
         let start = self.router.stream_offset(stream, wanted.from).await?;
@@ -146,10 +142,10 @@ impl DispatcherParts {
     }
 }
 
-pub(super) fn list(router: &Router, grant: &Grant) -> Response {
+pub(super) fn list(router: &Router, grant: &Grant) -> Vec<StreamView> {
     let shorten = |mut view: StreamView| {
         view.consumers.truncate(LISTED_CONSUMERS_MAX);
         view
     };
-    Response::Streams(router.describe_streams(grant).map(shorten).collect())
+    router.describe_streams(grant).map(shorten).collect()
 }

@@ -32,7 +32,6 @@ use windlass_core::stream::{Appended, Appends, Bounds, ChunkCache, Logs, StreamN
 use windlass_core::time::Timestamp;
 
 pub(crate) use connected::ConnectedReader;
-pub(crate) use consumers::ExistingConsumer;
 use memory::PageBudget;
 pub(crate) use memory::{Lane, MemoryWait, PageMemory};
 pub(crate) use read::{Found, StreamCursor};

@@ -14,7 +14,7 @@ use tokio_util::sync::CancellationToken;
 use windlass_core::connection_memory::{Account, FREE_BYTES, Held, Priority};
 use windlass_core::id::QueueName;
 use windlass_core::job::Job;
-use windlass_core::requests::{ApiError, IncarnationPage, Response};
+use windlass_core::requests::{ApiError, Response};
 use windlass_core::time::Mono;
 use windlass_core::wire::{Delivery, ServerFrame, Token};
 
@@ -201,10 +201,7 @@ impl Outbound {
             outgoing.bytes.reserve(SMALL_FRAME_BYTES);
             frame.encode_for(self.protocol, &mut outgoing.bytes);
         }
-        if let ServerFrame::Reply { result: Ok(response), .. } = frame
-            && let Response::StreamPage(page) | Response::IncarnationPage(IncarnationPage { page, .. }) =
-                response
-        {
+        if let ServerFrame::Reply { result: Ok(Response::StreamPage(page)), .. } = frame {
             outgoing.pages.extend(page.messages.first().map(|first| first.payload.data.clone()));
         }
         if outgoing.bytes.len() > OUTGOING_BYTES_MAX {

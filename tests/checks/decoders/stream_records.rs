@@ -3,7 +3,7 @@
 use windlass_core::access::{Caller, Grant};
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{StreamChange, StreamLimits, StreamSubscription, TOPIC_EXCHANGE};
+use windlass_core::requests::{StreamChange, StreamLimits, SubscribeToStream, TOPIC_EXCHANGE};
 use windlass_core::routing::{Change, Context, QueueFacts, Requester, Topology, TopologyLimits};
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store, Write};
@@ -16,7 +16,7 @@ const NOW: Timestamp = Timestamp(1_000);
 pub fn written() -> Vec<Write> {
     let (stream, caller, mut table) = ("s".parse().unwrap(), Caller::process(), Topology::default());
     let subscription =
-        StreamSubscription { queue: "q".parse().unwrap(), stream, ..StreamSubscription::default() };
+        SubscribeToStream { queue: "q".parse().unwrap(), stream, ..SubscribeToStream::default() };
     let put = Change::PutStream(subscription.stream.clone(), StreamChange::default().topics(["a"]));
     let mut writes = Vec::new();
     for change in [put, Change::FeedQueue(Box::new(subscription), (1, 0..0))] {

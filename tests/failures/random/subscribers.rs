@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use windlass_core::id::QueueName;
 use windlass_core::job::STREAM_OFFSET;
-use windlass_core::requests::{Request, Response, StreamConsumer, StreamSubscription, ops};
+use windlass_core::requests::{Request, StreamConsumer, SubscribeToStream, ops};
 
 use crate::random::checks::KEPT;
 use crate::random::ledger::{Mark, SUBSCRIBER, mark_of};
@@ -20,8 +20,7 @@ fn queue_of(stream: &QueueName) -> Result<QueueName> {
 
 /// Returns the subscription, unless the stream or the queue has been deleted.
 fn subscription(world: &mut World, stream: &QueueName) -> Result<Option<StreamConsumer>> {
-    let Ok(Response::Stream(view)) = world.ask(Request::from(ops::GetStream { stream: stream.clone() }))?
-    else {
+    let Ok(view) = world.ask(ops::GetStream { stream: stream.clone() })? else {
         return Ok(None);
     };
     Ok(view.consumers.into_iter().find(|reader| reader.name.starts_with(SUBSCRIBER)))
@@ -40,12 +39,12 @@ pub(crate) fn add(world: &mut World, stream: &QueueName) -> Result<()> {
         return Ok(());
     }
     remove(world, stream)?;
-    let wanted = StreamSubscription {
+    let wanted = SubscribeToStream {
         queue: queue_of(stream)?,
         stream: stream.clone(),
-        ..StreamSubscription::default()
+        ..SubscribeToStream::default()
     };
-    if world.ask(Request::SubscribeToStream(Box::new(wanted)))?.is_ok() {
+    if world.ask(wanted)?.is_ok() {
         world.ledger.subscribed.insert(stream.to_string(), BTreeSet::new());
     }
     Ok(())

@@ -220,7 +220,7 @@ fn of_history(queue: &QueueName) -> Vec<(Request, &'static str)> {
 
 /// Returns the requests about the stream that belongs to a queue.
 fn of_streams(queue: &QueueName) -> Vec<(Request, &'static str)> {
-    use windlass_core::requests::{PublishMany, StreamRead, StreamStart, StreamSubscription};
+    use windlass_core::requests::{PublishMany, ReadStream, StreamStart, SubscribeToStream};
     let (stream, consumer) = (|| self::queue(&format!("{queue}.log")), || "audit".to_owned());
     let many = PublishMany {
         exchange: None,
@@ -229,44 +229,21 @@ fn of_streams(queue: &QueueName) -> Vec<(Request, &'static str)> {
         must_route: false,
     };
     let subscription =
-        StreamSubscription { queue: queue.clone(), stream: stream(), ..StreamSubscription::default() };
+        SubscribeToStream { queue: queue.clone(), stream: stream(), ..SubscribeToStream::default() };
     let position = StreamStart::First;
     vec![
         (Request::PublishMany(Box::new(many)), "pwoa"),
         (Request::from(ops::PutStream { stream: stream(), change: Box::default() }), "pwoa"),
-        (
-            Request::from(ops::PutStreamWith {
-                stream: stream(),
-                change: Box::default(),
-                consumer_expiry_ms: None,
-            }),
-            "pwoa",
-        ),
-        (
-            Request::from(ops::ReadIncarnation {
-                read: Box::new(StreamRead { stream: stream(), ..StreamRead::default() }),
-                incarnation: None,
-            }),
-            "wvoa",
-        ),
-        (
-            Request::from(ops::StorePosition {
-                stream: stream(),
-                consumer: consumer(),
-                position,
-                incarnation: 1,
-            }),
-            "woa",
-        ),
         (Request::ListStreams, "voa"),
         (Request::from(ops::GetStream { stream: stream() }), "wvoa"),
-        (Request::ReadStream(Box::new(StreamRead { stream: stream(), ..StreamRead::default() })), "wvoa"),
+        (Request::ReadStream(Box::new(ReadStream { stream: stream(), ..ReadStream::default() })), "wvoa"),
         (
             Request::from(ops::SetStreamConsumer {
                 stream: stream(),
                 consumer: consumer(),
                 position,
                 if_new: false,
+                incarnation: None,
             }),
             "woa",
         ),

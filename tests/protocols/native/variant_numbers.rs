@@ -142,8 +142,7 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
             }),
         ),
         (93, Request::from(ops::Declare { objects: Vec::new(), dry_run: false })),
-        (96, Request::ListStreams),
-        (102, Request::SubscribeToStream(Box::default())),
+        (122, Request::ReadStream(Box::default())),
         (103, Request::from(ops::GetQueueSettings { queue: QueueName::default() })),
         (104, Request::from(ops::ChangeQueueSettings { queue: QueueName::default(), change: String::new() })),
         (105, Request::GetQueueDefaults),
@@ -250,14 +249,11 @@ fn response_variants_keep_their_wire_numbers() {
         (31, Response::Failures(Box::default())),
         (43, Response::Firings(windlass_core::requests::FiringList::default())),
         (44, Response::Declared(Vec::new())),
-        (47, Response::Streams(Vec::new())),
-        (49, Response::StreamConsumer(Box::default())),
         (50, Response::QueueSettings(Box::default())),
         (51, Response::QueueDefaults(Box::default())),
-        (54, Response::IncarnationPage(windlass_core::requests::IncarnationPage::default())),
+        (54, Response::StreamPage(windlass_core::requests::StreamPage::default())),
         (55, Response::DeletionCount(windlass_core::requests::DeletionCount::default())),
         (57, Response::EndedJobs(Vec::new())),
-        (58, Response::Streams(Vec::new()).wrap_full_view()),
     ];
     for (number, response) in responses {
         assert_eq!(first_byte(&response), number, "{response:?}");
@@ -312,34 +308,6 @@ fn job_states_and_other_small_enums_keep_their_wire_numbers() {
     assert_eq!(policies.map(|policy| first_byte(&policy)), [0, 1, 2]);
     assert_eq!([When::Cron(String::new()), When::EveryMs(1_000)].map(|when| first_byte(&when)), [0, 1]);
     assert_eq!([CatchUp::Latest, CatchUp::Skip].map(|catch_up| first_byte(&catch_up)), [0, 1]);
-}
-
-#[test]
-fn requests_about_incarnations_keep_their_wire_numbers() {
-    let text = String::new;
-    let requests = [
-        (122, Request::from(ops::ReadIncarnation { read: Box::default(), incarnation: None })),
-        (
-            123,
-            Request::from(ops::StorePosition {
-                stream: Default::default(),
-                consumer: text(),
-                position: Default::default(),
-                incarnation: 1,
-            }),
-        ),
-        (
-            124,
-            Request::from(ops::PutStreamWith {
-                stream: Default::default(),
-                change: Box::default(),
-                consumer_expiry_ms: None,
-            }),
-        ),
-    ];
-    for (number, request) in requests {
-        assert_eq!(first_byte(&request), number, "{request:?}");
-    }
 }
 
 #[test]

@@ -55,20 +55,6 @@ impl Request {
     }
 }
 
-impl Request {
-    /// Returns the request that creates or changes a stream. Without an expiry of consumers, older servers
-    /// support it too.
-    #[must_use]
-    pub fn put_stream(stream: crate::id::QueueName, change: crate::requests::StreamChange) -> Request {
-        match (change.consumer_expiry_ms(), Box::new(change)) {
-            (Some(consumer_expiry_ms), change) => {
-                Request::from(ops::PutStreamWith { stream, change, consumer_expiry_ms })
-            }
-            (None, change) => Request::from(ops::PutStream { stream, change }),
-        }
-    }
-}
-
 impl Operation {
     /// Returns the operation of a request.
     #[must_use]

@@ -3,7 +3,7 @@
 
 use bincode::{Decode, Encode};
 
-use super::{NamespaceView, Response, StreamView};
+use super::{NamespaceView, Response};
 
 /// A response about namespaces or streams with all its fields. Read it with [`Response::unwrap_full_view`].
 #[derive(Debug, Clone, PartialEq, Encode, Decode, serde::Serialize)]
@@ -17,8 +17,6 @@ fn nothing<S: serde::Serializer>(_: &Views, out: S) -> Result<S::Ok, S::Error> {
 enum Views {
     Namespace(Box<FullNamespace>),
     Namespaces(Vec<FullNamespace>),
-    Stream(Box<FullStream>),
-    Streams(Vec<FullStream>),
 }
 
 #[derive(Debug, Clone, PartialEq, Encode, Decode)]
@@ -47,29 +45,6 @@ impl FullNamespace {
     }
 }
 
-#[derive(Debug, Clone, PartialEq, Encode, Decode)]
-struct FullStream {
-    view: StreamView,
-    consumer_expiry_ms: Option<u64>,
-    /// The `waits_because` and the `problem` of each consumer in the view.
-    notes: Vec<(String, String)>,
-}
-
-impl FullStream {
-    fn new(view: StreamView) -> FullStream {
-        let notes = view.consumers.iter().map(|it| (it.waits_because().into(), it.problem().into()));
-        FullStream { consumer_expiry_ms: view.consumer_expiry_ms(), notes: notes.collect(), view }
-    }
-
-    fn into_view(mut self) -> StreamView {
-        *self.view.consumer_expiry_ms = self.consumer_expiry_ms;
-        for (consumer, notes) in self.view.consumers.iter_mut().zip(self.notes) {
-            (*consumer.waits_because, *consumer.problem) = notes;
-        }
-        self.view
-    }
-}
-
 impl Response {
     /// Wraps the response in a [`FullView`] if it would lose fields otherwise. The client needs protocol 5.
     #[must_use]
@@ -77,8 +52,6 @@ impl Response {
         Response::FullView(FullView(match self {
             Response::Namespace(one) => Views::Namespace(Box::new(FullNamespace::new(*one))),
             Response::Namespaces(all) => Views::Namespaces(all.into_iter().map(FullNamespace::new).collect()),
-            Response::Stream(one) => Views::Stream(Box::new(FullStream::new(*one))),
-            Response::Streams(all) => Views::Streams(all.into_iter().map(FullStream::new).collect()),
             other => return other,
         }))
     }
@@ -92,8 +65,6 @@ impl Response {
             Views::Namespaces(all) => {
                 Response::Namespaces(all.into_iter().map(FullNamespace::into_view).collect())
             }
-            Views::Stream(one) => Response::Stream(Box::new(one.into_view())),
-            Views::Streams(all) => Response::Streams(all.into_iter().map(FullStream::into_view).collect()),
         }
     }
 }
@@ -102,7 +73,6 @@ impl Response {
 mod tests {
     use super::*;
     use crate::codec::{decode_exact, encode_into};
-    use crate::requests::StreamConsumer;
 
     fn transmit(response: &Response) -> Response {
         let mut bytes = Vec::new();
@@ -116,17 +86,9 @@ mod tests {
         namespace.figures.set_stored_jobs(1);
         namespace.figures.set_stream_messages(2);
         namespace.figures.set_outbox_rows(3);
-        let mut reader = StreamConsumer::default();
-        (*reader.waits_because, *reader.problem) = ("full".to_owned(), "stuck".to_owned());
-        let consumers = vec![StreamConsumer::default(), reader];
-        let mut stream = StreamView { consumers, ..StreamView::default() };
-        *stream.consumer_expiry_ms = Some(1_000);
-        for response in [
-            Response::Namespaces(vec![namespace.clone()]),
-            Response::Namespace(Box::new(namespace)),
-            Response::Streams(vec![stream.clone()]),
-            Response::Stream(Box::new(stream)),
-        ] {
+        for response in
+            [Response::Namespaces(vec![namespace.clone()]), Response::Namespace(Box::new(namespace))]
+        {
             assert_ne!(transmit(&response), response);
             assert_eq!(transmit(&response.clone().wrap_full_view()), response);
         }

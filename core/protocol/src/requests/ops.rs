@@ -47,7 +47,7 @@ pub use table::*;
 pub use workers::{Demand, GetDemand, LimitWorker, LimitedWorkers};
 
 use super::ApiError;
-pub use super::{Publish, PublishMany, Subscribe};
+pub use super::{Publish, PublishMany, ReadStream, Subscribe, SubscribeToStream};
 
 /// The arguments of an operation. A [`Request`] is a call too, whose result is any [`Response`].
 pub trait Call: Into<Request> {

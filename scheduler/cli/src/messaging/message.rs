@@ -8,7 +8,7 @@ use clap::Subcommand;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, ROUTING_KEY};
 use windlass_core::requests::{
-    BindingView, Publish, Published, Request, StreamStart, StreamSubscription, Subscribe, TOPIC_EXCHANGE, ops,
+    BindingView, Publish, Published, Request, StreamStart, Subscribe, SubscribeToStream, TOPIC_EXCHANGE, ops,
 };
 use windlass_core::time::{Timestamp, millis};
 use windlass_worker::JobCtx;
@@ -119,7 +119,7 @@ pub fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
             }
             MessageVerb::Subscribe { queue, topics, filter, stream: Some(stream), from } => {
                 let (from, restart) = (from.unwrap_or_default(), false);
-                let wanted = StreamSubscription { queue, stream, topics, filter, from, restart };
+                let wanted = SubscribeToStream { queue, stream, topics, filter, from, restart };
                 subscription::subscribe_to_stream(&Server::connect(&args.client).await?, wanted, out).await
             }
             MessageVerb::Subscribe { queue, topics, filter, stream: None, .. } => {

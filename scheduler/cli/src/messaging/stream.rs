@@ -6,9 +6,7 @@ mod show;
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::quantity::grouped;
-use windlass_core::requests::{
-    Request, Retention, StreamChange, StreamConsumer, StreamPage, StreamRead, StreamStart, StreamView, ops,
-};
+use windlass_core::requests::{ReadStream, Retention, StreamChange, StreamConsumer, StreamStart, ops};
 
 use crate::cli::connect::{ClientCommand, Server, block_on};
 use crate::cli::error::CliError;
@@ -131,9 +129,7 @@ pub fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
         match args.verb {
             StreamVerb::Set(SetArgs { name: stream, topics, max_age, max_bytes, consumer_expiry, yes }) => {
                 let mut change = StreamChange::default();
-                if let Some(Setting(ms)) = consumer_expiry {
-                    change = change.consumer_expiry(ms.map(std::time::Duration::from_millis));
-                }
+                change.consumer_expiry_ms = consumer_expiry.map(|expiry| expiry.0);
                 (change.max_age_ms, change.max_bytes) =
                     (max_age.map(|age| age.0), max_bytes.map(|size| size.0));
                 change.topics = topics;
@@ -141,18 +137,12 @@ pub fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
                     note("nothing was changed");
                     return Ok(());
                 }
-                let print = |view: Box<StreamView>| show::settings(&view, out);
-                server.show(Request::put_stream(stream, change), out, print).await
+                let call = ops::PutStream { stream, change: Box::new(change) };
+                server.show(call, out, |view| show::settings(&view, out)).await
             }
-            StreamVerb::List => {
-                server.show(Request::ListStreams, out, |all: Vec<StreamView>| show::list(&all, out)).await
-            }
+            StreamVerb::List => server.show(ops::ListStreams, out, |all| show::list(&all, out)).await,
             StreamVerb::Get { name: stream } => {
-                server
-                    .show(Request::from(ops::GetStream { stream }), out, |view: Box<StreamView>| {
-                        show::one(&view, out)
-                    })
-                    .await
+                server.show(ops::GetStream { stream }, out, |view| show::one(&view, out)).await
             }
             StreamVerb::Read(read) => read::run(&server, &args.client.server, read, out).await,
             StreamVerb::Seek(seek) => run_seek(&server, seek, out).await,
@@ -163,7 +153,7 @@ pub fn run(args: StreamArgs, out: Output) -> Result<(), CliError> {
 
 async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), CliError> {
     let SeekArgs { name: stream, consumer, position, queue: is_queue } = args;
-    let view: Box<StreamView> = server.get(Request::from(ops::GetStream { stream: stream.clone() })).await?;
+    let view = server.call(ops::GetStream { stream: stream.clone() }).await?;
     let find =
         |is_queue| view.consumers.iter().find(|known| known.name == consumer && known.is_queue == is_queue);
     if !is_queue {
@@ -174,7 +164,7 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
             )));
         }
         let is = if find(false).is_some() { "is" } else { "is new, and is" };
-        let print = |moved: Box<StreamConsumer>| {
+        let print = |moved: StreamConsumer| {
             out.line(format!(
                 "consumer {} {is} at offset {}; lag: {}",
                 cell(&moved.name),
@@ -182,8 +172,8 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
                 grouped(moved.lag)
             ))
         };
-        let request = Request::from(ops::SetStreamConsumer { stream, consumer, position, if_new: false });
-        return server.show(request, out, print).await;
+        let call = ops::SetStreamConsumer { stream, consumer, position, if_new: false, incarnation: None };
+        return server.show(call, out, print).await;
     }
     let Some(request) = find(true).and_then(|queue| queue.seek(stream.clone(), position)) else {
         return Err(CliError::usage(format!(
@@ -193,7 +183,7 @@ async fn run_seek(server: &Server, args: SeekArgs, out: Output) -> Result<(), Cl
     };
     let queue = QueueName::new(&consumer)?;
     let line = format!("queue {queue} gets the messages of stream {stream} from the new position");
-    server.show(request, out, |_: u64| out.line(line)).await
+    server.show(request, out, |_| out.line(line)).await
 }
 
 /// Estimates how many messages a change of the limits deletes.
@@ -202,9 +192,7 @@ pub async fn count_deleted(
     stream: &QueueName,
     change: &StreamChange,
 ) -> Result<u64, CliError> {
-    let Ok(view) =
-        server.get::<Box<StreamView>>(Request::from(ops::GetStream { stream: stream.clone() })).await
-    else {
+    let Ok(view) = server.call(ops::GetStream { stream: stream.clone() }).await else {
         return Ok(0);
     };
     let mut count = 0;
@@ -213,13 +201,13 @@ pub async fn count_deleted(
         && view.consumers.iter().any(|reader| reader.is_queue && reader.lag > 0);
     let is_stricter = |ms: &u64| may_hold_older || view.max_age_ms.is_none_or(|old| *ms < old);
     if let Some(ms) = change.max_age_ms.flatten().filter(is_stricter) {
-        let read = StreamRead {
+        let read = ReadStream {
             stream: stream.clone(),
             from: StreamStart::AgeMs(ms),
             limit: Some(1),
-            ..StreamRead::default()
+            ..ReadStream::default()
         };
-        let page: StreamPage = server.get(Request::ReadStream(Box::new(read))).await?;
+        let page = server.call(read).await?;
         count = page.messages.first().map_or(page.end, |kept| kept.offset).saturating_sub(view.first);
     }
     if let Some(max) = change.max_bytes.flatten().filter(|max| *max < view.bytes) {
@@ -249,23 +237,20 @@ async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<()
     let DeleteArgs { name: stream, consumer, yes } = args;
     if let Some(consumer) = consumer {
         let line = format!("consumer {} deleted", cell(&consumer));
-        return server
-            .show(Request::from(ops::DeleteStreamConsumer { stream, consumer }), out, |_: u64| out.line(line))
-            .await;
+        return server.show(ops::DeleteStreamConsumer { stream, consumer }, out, |_| out.line(line)).await;
     }
     if !yes {
-        let view: Box<StreamView> =
-            server.get(Request::from(ops::GetStream { stream: stream.clone() })).await?;
+        let view = server.call(ops::GetStream { stream: stream.clone() }).await?;
         if view.messages() > 0
             && !may_delete(&format!("stream {stream} has {}", show::messages(view.messages())), "it")?
         {
             note(format!("stream {stream} was not deleted"));
             return Ok(());
         }
-        let now: Box<StreamView> =
-            server.get(Request::from(ops::GetStream { stream: stream.clone() })).await?;
+        let now = server.call(ops::GetStream { stream: stream.clone() }).await?;
         crate::cli::deletion::check_growth(view.messages(), now.messages())?;
     }
-    let print = |count: u64| out.line(format!("stream {stream} deleted, with {}", show::messages(count)));
-    server.show(Request::from(ops::DeleteStream { stream: stream.clone() }), out, print).await
+    let print =
+        |done: ops::Done| out.line(format!("stream {stream} deleted, with {}", show::messages(done.count)));
+    server.show(ops::DeleteStream { stream: stream.clone() }, out, print).await
 }

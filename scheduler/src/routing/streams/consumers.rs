@@ -29,13 +29,6 @@ fn reader(name: &str) -> Result<Reader, ApiError> {
     Err(ApiError::new(ErrorCode::Invalid, text))
 }
 
-/// The effect of setting a position for a consumer that already has one.
-#[derive(Clone, Copy)]
-pub(crate) enum ExistingConsumer {
-    Keep,
-    Move,
-}
-
 impl Router {
     /// Returns the stored offset of a consumer, if it has one. This postpones its expiry.
     ///
@@ -57,10 +50,9 @@ impl Router {
         stream: StreamNo,
         name: &str,
         start: StreamStart,
-        existing: ExistingConsumer,
+        if_new: bool,
     ) -> Result<StreamConsumer, ApiError> {
-        let is_kept = matches!(existing, ExistingConsumer::Keep);
-        let offset = match self.consumer_offset(stream, name)?.filter(|_| is_kept) {
+        let offset = match self.consumer_offset(stream, name)?.filter(|_| if_new) {
             Some(offset) => offset,
             None => self.stream_offset(stream, start).await?,
         };
@@ -70,7 +62,7 @@ impl Router {
             let bounds = logs.bounds(stream).ok_or_else(deleted)?;
             let named = || logs.positions(stream).filter(|(reader, _)| matches!(reader, Reader::Consumer(_)));
             let position = match logs.position(stream, &reader) {
-                Some(known) if is_kept => known,
+                Some(known) if if_new => known,
                 Some(known) => known.moved(offset, bounds.first.offset, now),
                 None if named().count() >= STREAM_CONSUMERS_MAX => {
                     let text =

@@ -6,13 +6,12 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use serde_json::json;
 use windlass_core::id::QueueName;
 use windlass_core::limits::STREAM_FED_JOBS_MAX;
 use windlass_core::requests::{
-    PublishMany, Request, Response, StreamChange, StreamRead, StreamStart, StreamSubscription, StreamView,
-    ops,
+    PublishMany, ReadStream, Request, Response, StreamChange, StreamStart, SubscribeToStream, ops,
 };
 
 use super::burst::Burst;
@@ -71,14 +70,14 @@ pub(super) fn put(world: &mut World) -> Result<()> {
         (change, body["consumer_expiry_ms"]) = (change.consumer_expiry(Duration::from_secs(1)), json!(1_000));
     }
     let http = call("PUT …", &stream).json(&body);
-    send_or(world, &Request::put_stream(stream.clone(), change), [http])?;
+    send_or(world, &ops::PutStream { stream: stream.clone(), change: Box::new(change) }, [http])?;
     subscribers::add(world, &stream)
 }
 
 pub(super) fn delete(world: &mut World) -> Result<()> {
     let stream = name(world);
     let http = call("DELETE …", &stream);
-    if !send_or(world, &Request::from(ops::DeleteStream { stream: stream.clone() }), [http])?.is_refused() {
+    if !send_or(world, &ops::DeleteStream { stream: stream.clone() }, [http])?.is_refused() {
         world.ledger.excuse_queue(stream.as_str());
     }
     put(world)
@@ -117,8 +116,8 @@ pub(super) fn subscribe(world: &mut World) -> Result<()> {
     let topics: Vec<_> = (0..world.dice.below(2)).map(|_| pattern(world)).collect();
     let http = Call::new("PUT /api/v1/subscriptions/{queue}", &[queue.as_str()])
         .json(&json!({"stream": stream, "topics": topics, "from": text, "restart": restart}));
-    let wanted = StreamSubscription { queue, stream, topics, filter: String::new(), from, restart };
-    send_or(world, &Request::SubscribeToStream(Box::new(wanted)), [http]).map(drop)
+    let wanted = SubscribeToStream { queue, stream, topics, filter: String::new(), from, restart };
+    send_or(world, &wanted, [http]).map(drop)
 }
 
 /// Moves a consumer, reads at its position, and perhaps deletes it.
@@ -127,64 +126,54 @@ pub(super) fn consume(world: &mut World) -> Result<()> {
     let (stream, (position, text), if_new) = (name(world), start(world), world.dice.chance(0.3));
     let consumer = if world.dice.chance(0.1) { world.dice.odd_name() } else { "audit".to_owned() };
     let http = |method: &str| Call::new(&format!("{method} {CONSUMER}"), &[stream.as_str(), &consumer]);
-    let request = Request::from(ops::SetStreamConsumer {
+    let mut set = ops::SetStreamConsumer {
         stream: stream.clone(),
         consumer: consumer.clone(),
         position,
         if_new,
-    });
-    send_or(world, &request, [http("PUT").json(&json!({"offset": text, "if_new": if_new}))])?;
+        incarnation: None,
+    };
+    send_or(world, &set, [http("PUT").json(&json!({"offset": text, "if_new": if_new}))])?;
     let seek = json!({"do": "stream:seek", "stream": stream, "reader": "consumer:audit", "from": text, "confirm": "yes"});
     http::send(world, &Call::new("POST /do", &[]).form(&seek))?;
     let (topic, wait_ms) = (pattern(world), world.dice.pick(&[0, 5]));
     let query = json!({"consumer": consumer, "topic": topic, "wait_ms": wait_ms});
-    let page = || call("GET …/messages", &stream).query(&query);
+    let page = call("GET …/messages", &stream).query(&query);
     let (topics, named) = (vec![topic], Some(consumer.clone()));
     let read =
-        StreamRead { stream: stream.clone(), consumer: named, topics, wait_ms, ..StreamRead::default() };
-    send_or(world, &Request::ReadStream(Box::new(read.clone())), [page()])?;
-    let request = Request::from(ops::ReadIncarnation { read: Box::new(read), incarnation: None });
-    if let Outcome::Accepted(page) = send_or(world, &request, [page()])? {
+        ReadStream { stream: stream.clone(), consumer: named, topics, wait_ms, ..ReadStream::default() };
+    if let Outcome::Accepted(page) = send_or(world, &read, [page])? {
         let incarnation = page["incarnation"].as_u64().unwrap_or(0) + u64::from(world.dice.chance(0.2));
-        let request = Request::from(ops::StorePosition {
-            stream: stream.clone(),
-            consumer: consumer.clone(),
-            position,
-            incarnation,
-        });
-        send_or(world, &request, [http("PUT").json(&json!({"offset": text, "incarnation": incarnation}))])?;
+        (set.if_new, set.incarnation) = (false, Some(incarnation));
+        send_or(world, &set, [http("PUT").json(&json!({"offset": text, "incarnation": incarnation}))])?;
     }
-    send_or(world, &Request::from(ops::GetStream { stream: stream.clone() }), [call("GET …", &stream)])?;
+    send_or(world, &ops::GetStream { stream: stream.clone() }, [call("GET …", &stream)])?;
     if world.dice.chance(0.4) {
-        let request =
-            Request::from(ops::DeleteStreamConsumer { stream: stream.clone(), consumer: consumer.clone() });
+        let request = ops::DeleteStreamConsumer { stream: stream.clone(), consumer: consumer.clone() };
         send_or(world, &request, [http("DELETE")])?;
     }
     Ok(())
 }
 
-fn views(world: &mut World) -> Result<Vec<StreamView>> {
-    let Response::Streams(views) = world.admin(Request::ListStreams)? else { bail!("expected streams") };
-    Ok(views)
-}
-
 /// Describes the settings of the streams, which a refused request must not change.
 pub(crate) fn settings(world: &mut World) -> Result<Vec<String>> {
-    Ok(views(world)?.iter().map(|view| format!("stream {}, {}", view.name, view.limits())).collect())
+    Ok(world
+        .admin(ops::ListStreams)?
+        .iter()
+        .map(|view| format!("stream {}, {}", view.name, view.limits()))
+        .collect())
 }
 
 /// Adds the messages of all streams to `present`. Checks their order, and that no subscription of an idle
 /// node lags without a reason.
 pub(crate) fn list_messages(world: &mut World, present: &mut BTreeMap<(String, Mark), Terms>) -> Result<()> {
-    for view in views(world)? {
+    for view in world.admin(ops::ListStreams)? {
         let (mut next, mut time) = (view.first, None);
         while next < view.end {
             let (stream, from) = (view.name.clone(), StreamStart::Offset(next));
             let read =
-                StreamRead { stream, from, limit: Some(1_000), skip_deleted: true, ..StreamRead::default() };
-            let Response::StreamPage(page) = world.admin(Request::ReadStream(Box::new(read)))? else {
-                bail!("expected a page")
-            };
+                ReadStream { stream, from, limit: Some(1_000), skip_deleted: true, ..ReadStream::default() };
+            let page = world.admin(read)?;
             for message in page.messages {
                 ensure!(message.offset >= next && Some(message.time) >= time, "{message:?} is out of order");
                 (next, time) = (message.offset + 1, Some(message.time));
@@ -218,11 +207,13 @@ fn may_be_full(world: &mut World, queue: QueueName) -> Result<bool> {
 
 /// Deletes the large streams.
 pub(crate) fn trim(world: &mut World) -> Result<()> {
-    for view in
-        views(world)?.into_iter().filter(|view| view.messages() > MESSAGES_MAX || view.bytes > 32 << 20)
+    for view in world
+        .admin(ops::ListStreams)?
+        .into_iter()
+        .filter(|view| view.messages() > MESSAGES_MAX || view.bytes > 32 << 20)
     {
         world.ledger.excuse_queue(view.name.as_str());
-        world.admin(Request::from(ops::DeleteStream { stream: view.name }))?;
+        world.admin(ops::DeleteStream { stream: view.name })?;
     }
     [LASTING, BRIEF].into_iter().try_for_each(|stream| subscribers::add(world, &stream.parse()?))
 }

@@ -360,58 +360,33 @@ operations! {
 
         // Streams
 
-        /// Create or change a stream.
+        /// Creates or changes a stream.
         PutStream: { stream: QueueName, change: Box<StreamChange> } -> StreamView,
-            "stream.put" Enqueue Repeat Stream(stream) frame 95;
-        /// Like [`Request::PutStream`], and sets the expiry of the stream's consumers.
-        PutStreamWith: {
-            stream: QueueName,
-            /// The other settings.
-            change: Box<StreamChange>,
-            /// The expiry in milliseconds, or `None` for never.
-            consumer_expiry_ms: Option<u64>,
-        } -> StreamView, "stream.put.expiry" Enqueue Repeat Stream(stream) frame 124;
-        /// List all streams.
+            "stream.put" Enqueue Repeat Stream(stream);
+        /// Lists all streams.
         ListStreams -> Vec<StreamView>, "stream.list" Read Repeat Nothing;
-        /// Get one stream with all its consumers.
-        GetStream: { stream: QueueName } -> StreamView, "stream.get" Replay Repeat Stream(stream) frame 97;
-        /// Delete a stream with its messages, consumers and subscriptions. Returns the number of messages.
-        DeleteStream: { stream: QueueName } -> Done, "stream.delete" Steer Once Stream(stream) frame 98;
-        /// Read one page of a stream.
-        ReadStream: (StreamRead) -> StreamPage, "stream.read" Replay Repeat [Waits] Stream(stream) frame 99;
-        /// Like [`Request::ReadStream`], but refused if the stream has another incarnation.
-        ReadIncarnation: {
-            /// The parameters of the read.
-            read: Box<StreamRead>,
-            /// The incarnation of an earlier page, or `None` for any.
-            incarnation: Option<u64>,
-        } -> IncarnationPage, "stream.read.incarnation" Replay Repeat [Waits] Stream(read.stream) frame 122;
-        /// Store the position of a consumer.
+        /// Gets one stream with all its consumers.
+        GetStream: { stream: QueueName } -> StreamView, "stream.get" Replay Repeat Stream(stream);
+        /// Deletes a stream with its messages, consumers and subscriptions. Returns the number of messages.
+        DeleteStream: { stream: QueueName } -> Done, "stream.delete" Steer Once Stream(stream);
+        /// Reads one page of a stream.
+        ReadStream: _ -> StreamPage, "stream.read" Replay Repeat [Waits] Stream(stream) frame 122;
+        /// Stores the position of a consumer, which is created if necessary.
         SetStreamConsumer: {
             stream: QueueName,
-            /// The name of the consumer, which is created if necessary.
             consumer: String,
             /// The next message to read.
             position: StreamStart,
             /// Whether an existing consumer keeps its position.
             if_new: bool,
-        } -> StreamConsumer, "stream.consumer.set" Consume Repeat Stream(stream) frame 100;
-        /// Like [`Request::SetStreamConsumer`], but refused if the stream has another incarnation.
-        StorePosition: {
-            stream: QueueName,
-            /// The name of the consumer, which is created if necessary.
-            consumer: String,
-            /// The next message to read.
-            position: StreamStart,
-            /// The incarnation to which the position belongs.
-            incarnation: u64,
-        } -> StreamConsumer, "stream.consumer.store" Consume Repeat Stream(stream) frame 123;
-        /// Delete the position of a consumer.
+            /// The incarnation that the stream must have, or `None` for any.
+            incarnation: Option<u64>,
+        } -> StreamConsumer, "stream.consumer.set" Consume Repeat Stream(stream);
+        /// Deletes the position of a consumer.
         DeleteStreamConsumer: { stream: QueueName, consumer: String } -> Done,
-            "stream.consumer.delete" Consume Once Stream(stream) frame 101;
-        /// Subscribe a queue to a stream, in place of its topics.
-        SubscribeToStream: (StreamSubscription) -> Done,
-            "stream.subscribe" Consume Repeat Stream(stream) frame 102;
+            "stream.consumer.delete" Consume Once Stream(stream);
+        /// Subscribes a queue to a stream, in place of its topics.
+        SubscribeToStream: _ -> Done, "stream.subscribe" Consume Repeat Stream(stream);
 
         // Schedules
 

@@ -7,11 +7,11 @@ use std::str::FromStr;
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
-use crate::codec::Unencoded;
 use crate::id::{InvalidName, JobId, QueueName};
 use crate::job::{JobSpec, Payload};
 use crate::quantity::{self, duration_text, size_text};
-use crate::requests::{ApiError, ErrorCode, PayloadJson, ops};
+use crate::requests::queues::retention::present;
+use crate::requests::{ApiError, ErrorCode, PayloadJson, Request, ops};
 use crate::time::{Timestamp, millis};
 
 /// How long a stream keeps its messages. The oldest are deleted when either limit is exceeded.
@@ -52,7 +52,7 @@ impl fmt::Display for StreamLimits {
 
 /// The settings of a stream to create or change. A missing field keeps its value, or has its default in a new
 /// stream.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -62,29 +62,20 @@ pub struct StreamChange {
     pub topics: Option<Vec<String>>,
     /// The maximum age of a message in milliseconds, or null for no limit. The default of 7 days keeps the
     /// messages that a subscribed queue has yet to get; a limit that is set here deletes them.
-    #[serde(deserialize_with = "present")]
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1_000))]
     pub max_age_ms: Option<Option<u64>>,
     /// The maximum stored size in bytes, or null for no limit. The default of 1 GiB refuses publishers
     /// instead of deleting messages that a subscribed queue has yet to get; a limit that is set here deletes
     /// them.
-    #[serde(deserialize_with = "present")]
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1_024))]
     pub max_bytes: Option<Option<u64>>,
     /// The time in milliseconds after which a consumer that leaves messages unread is deleted, or null for
     /// never, which is the default.
-    #[serde(deserialize_with = "unencoded")]
+    #[serde(deserialize_with = "present", skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>, minimum = 1_000))]
-    consumer_expiry_ms: Unencoded<Option<Option<u64>>>,
-}
-
-fn unencoded<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Unencoded<Option<Option<u64>>>, D::Error> {
-    present(deserializer).map(Unencoded)
-}
-
-/// Distinguishes `null` from a missing key.
-fn present<'de, D: Deserializer<'de>, T: Deserialize<'de>>(deserializer: D) -> Result<Option<T>, D::Error> {
-    T::deserialize(deserializer).map(Some)
+    pub consumer_expiry_ms: Option<Option<u64>>,
 }
 
 impl StreamChange {
@@ -106,17 +97,10 @@ impl StreamChange {
         StreamChange { max_bytes: Some(bytes.into()), ..self }
     }
 
-    /// Sets the time after which a consumer that leaves messages unread is deleted. `None` means never. Send
-    /// such a change with [`Request::put_stream`](crate::requests::Request::put_stream).
+    /// Sets the time after which a consumer that leaves messages unread is deleted. `None` means never.
     #[must_use]
     pub fn consumer_expiry(self, expiry: impl Into<Option<std::time::Duration>>) -> StreamChange {
-        StreamChange { consumer_expiry_ms: Unencoded(Some(expiry.into().map(millis))), ..self }
-    }
-
-    /// Returns what [`consumer_expiry`](StreamChange::consumer_expiry) has set, in milliseconds.
-    #[must_use]
-    pub fn consumer_expiry_ms(&self) -> Option<Option<u64>> {
-        *self.consumer_expiry_ms
+        StreamChange { consumer_expiry_ms: Some(expiry.into().map(millis)), ..self }
     }
 
     /// Returns `limits` with this change.
@@ -200,6 +184,22 @@ impl FromStr for StreamStart {
     }
 }
 
+/// The last time that RFC 3339 can express. All later ones select the same position.
+const LAST_TIME: Timestamp = Timestamp(253_402_300_799_999);
+
+impl Serialize for StreamStart {
+    fn serialize<S: Serializer>(&self, out: S) -> Result<S::Ok, S::Error> {
+        match *self {
+            StreamStart::First => out.serialize_str("first"),
+            StreamStart::Last => out.serialize_str("last"),
+            StreamStart::Next => out.serialize_str("next"),
+            StreamStart::Offset(offset) => out.serialize_u64(offset),
+            StreamStart::Time(at) => out.serialize_str(&at.min(LAST_TIME).to_rfc3339()),
+            StreamStart::AgeMs(ms) => out.serialize_str(&duration_text(ms)),
+        }
+    }
+}
+
 /// Reads a text in the form of [`FromStr`], or a number as an offset.
 impl<'de> Deserialize<'de> for StreamStart {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<StreamStart, D::Error> {
@@ -213,7 +213,7 @@ impl<'de> Deserialize<'de> for StreamStart {
 
 /// A request for one page of a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
-pub struct StreamRead {
+pub struct ReadStream {
     /// The stream.
     pub stream: QueueName,
     /// Where to start, unless `consumer` has a stored position.
@@ -231,6 +231,8 @@ pub struct StreamRead {
     pub wait_ms: u64,
     /// Whether to go on at the first offset if the offset in `from` has been deleted, instead of failing.
     pub skip_deleted: bool,
+    /// The incarnation that the stream must have, as named by an earlier page, or `None` for any.
+    pub incarnation: Option<u64>,
 }
 
 /// A message of a stream.
@@ -273,8 +275,7 @@ impl StreamMessage {
 
 /// One page of a stream.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
+#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = IncarnationPage))]
 pub struct StreamPage {
     /// The messages, in order. With a topic or filter, a page can be empty before the end.
     pub messages: Vec<StreamMessage>,
@@ -284,29 +285,12 @@ pub struct StreamPage {
     pub end: u64,
     /// The number of messages before this page that were skipped because retention had deleted them.
     pub missed: u64,
-}
-
-impl StreamPage {
-    /// Creates a page.
-    #[must_use]
-    pub fn new(messages: Vec<StreamMessage>, next: u64, end: u64, missed: u64) -> StreamPage {
-        StreamPage { messages, next, end, missed }
-    }
-}
-
-/// A page with the incarnation of its stream.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-pub struct IncarnationPage {
-    /// The page.
-    #[serde(flatten)]
-    pub page: StreamPage,
     /// A number that changes if the stream is deleted and created again. Offsets count within it.
     pub incarnation: u64,
 }
 
 /// A stream with its limits and readers.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Stream))]
 pub struct StreamView {
     /// The name of the stream.
@@ -333,17 +317,10 @@ pub struct StreamView {
     /// The number of consumers and subscribed queues.
     pub consumer_count: u32,
     /// The time in milliseconds after which a consumer that leaves messages unread is deleted, or null.
-    #[cfg_attr(feature = "openapi", schema(value_type = Option<u64>))]
-    pub consumer_expiry_ms: Unencoded<Option<u64>>,
+    pub consumer_expiry_ms: Option<u64>,
 }
 
 impl StreamView {
-    /// Returns the expiry of consumers in milliseconds, or `None` if they never expire.
-    #[must_use]
-    pub fn consumer_expiry_ms(&self) -> Option<u64> {
-        *self.consumer_expiry_ms
-    }
-
     /// Returns the number of retained messages.
     #[must_use]
     pub fn messages(&self) -> u64 {
@@ -358,7 +335,7 @@ impl StreamView {
 }
 
 /// A consumer of a stream, or a queue that is subscribed to it.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StreamConsumer {
     /// The name of the consumer or queue.
@@ -378,52 +355,34 @@ pub struct StreamConsumer {
     /// The filter of a subscribed queue.
     pub filter: String,
     /// Why a subscribed queue gets no messages now, or an empty text.
-    #[cfg_attr(feature = "openapi", schema(value_type = String))]
-    pub waits_because: Unencoded<String>,
+    pub waits_because: String,
     /// Why the reader needs an operator, or an empty text.
-    #[cfg_attr(feature = "openapi", schema(value_type = String))]
-    pub problem: Unencoded<String>,
+    pub problem: String,
     /// Whether this stands for connected readers, whose position is not stored.
     #[serde(skip)]
-    pub is_connection: Unencoded<bool>,
+    pub is_connection: bool,
 }
 
 impl StreamConsumer {
-    /// Returns why a subscribed queue gets no messages now, or an empty text.
-    #[must_use]
-    pub fn waits_because(&self) -> &str {
-        &self.waits_because
-    }
-
     /// Returns the request that moves this reader of `stream`, or `None` if it has no stored position.
     #[must_use]
-    pub fn seek(&self, stream: QueueName, position: StreamStart) -> Option<crate::requests::Request> {
-        use crate::requests::Request;
+    pub fn seek(&self, stream: QueueName, position: StreamStart) -> Option<Request> {
         if !self.is_queue {
-            let request = Request::from(ops::SetStreamConsumer {
-                stream,
-                consumer: self.name.clone(),
-                position,
-                if_new: false,
-            });
-            return (!*self.is_connection).then_some(request);
+            let consumer = self.name.clone();
+            let call =
+                ops::SetStreamConsumer { stream, consumer, position, if_new: false, incarnation: None };
+            return (!self.is_connection).then(|| call.into());
         }
         let queue = QueueName::new(&self.name).ok()?;
         let (topics, filter) = (self.topics.clone(), self.filter.clone());
-        let wanted = StreamSubscription { queue, stream, topics, filter, from: position, restart: true };
-        Some(Request::SubscribeToStream(Box::new(wanted)))
-    }
-
-    /// Returns why the reader needs an operator, or an empty text.
-    #[must_use]
-    pub fn problem(&self) -> &str {
-        &self.problem
+        Some(SubscribeToStream { queue, stream, topics, filter, from: position, restart: true }.into())
     }
 }
 
 /// A queue that gets the messages of a stream as jobs.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
-pub struct StreamSubscription {
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct SubscribeToStream {
     /// The queue; created if it does not exist.
     pub queue: QueueName,
     /// The stream.
@@ -460,4 +419,33 @@ pub struct PublishedMany {
     pub routed: u32,
     /// The number of messages that reached none, and were dropped.
     pub unrouted: u32,
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn through_json<T: Serialize + serde::de::DeserializeOwned>(value: &T) -> T {
+        serde_json::from_str(&serde_json::to_string(value).unwrap()).unwrap()
+    }
+
+    #[test]
+    fn positions_survive_json() {
+        use StreamStart::{AgeMs, First, Last, Next, Offset, Time};
+        let times = [Timestamp(0), Timestamp(1_001), LAST_TIME].map(Time);
+        let others =
+            [First, Last, Next, Offset(0), Offset(u64::MAX), AgeMs(0), AgeMs(1_001), AgeMs(u64::MAX)];
+        for start in others.into_iter().chain(times) {
+            assert_eq!(through_json(&start), start);
+        }
+        assert_eq!(through_json(&Time(Timestamp::MAX)), Time(LAST_TIME));
+    }
+
+    #[test]
+    fn removed_limit_differs_from_an_unchanged_one_in_json() {
+        let unchanged = StreamChange::default();
+        for change in [unchanged.clone().max_age(None).max_bytes(None).consumer_expiry(None), unchanged] {
+            assert_eq!(through_json(&change), change);
+        }
+    }
 }

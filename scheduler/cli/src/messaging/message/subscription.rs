@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    QueueRoutingView, Request, StreamConsumer, StreamSubscription, StreamView, Subscribe, TOPIC_EXCHANGE, ops,
+    QueueRoutingView, Request, StreamConsumer, StreamView, Subscribe, SubscribeToStream, TOPIC_EXCHANGE, ops,
 };
 
 use crate::cli::connect::Server;
@@ -34,21 +34,21 @@ pub(super) async fn subscribe(server: &Server, wanted: Subscribe, out: Output) -
 
 pub(super) async fn subscribe_to_stream(
     server: &Server,
-    wanted: StreamSubscription,
+    wanted: SubscribeToStream,
     out: Output,
 ) -> Result<(), CliError> {
-    let StreamSubscription { queue, topics, stream, filter, .. } = wanted.clone();
+    let SubscribeToStream { queue, topics, stream, filter, .. } = wanted.clone();
     if !may_select(server, &queue, &topics, &filter).await? {
         return Ok(());
     }
     let named = if topics.is_empty() { "all topics".to_owned() } else { cell(&topics.join(", ")) };
     let line = format!("queue {queue} is subscribed to {named} of stream {stream}");
-    let print = |changes: u64| match changes {
+    let print = |changes: ops::Done| match changes.count {
         0 => out.line(format!("{line}, as before; `windlass stream seek` moves its position")),
         _ => out.line(line),
     };
     let before = bound_topics(server, &queue).await;
-    server.show(Request::SubscribeToStream(Box::new(wanted)), out, print).await?;
+    server.show(wanted, out, print).await?;
     note_removed(server, &queue, &topics, before, out).await;
     Ok(())
 }
@@ -86,10 +86,9 @@ async fn find_lag(
     queue: &QueueName,
 ) -> Result<Option<(QueueName, StreamConsumer)>, CliError> {
     // A token that may not read streams may not end their subscriptions either.
-    let streams: Vec<StreamView> = server.get(Request::ListStreams).await.unwrap_or_default();
+    let streams = server.call(ops::ListStreams).await.unwrap_or_default();
     for StreamView { name, .. } in streams.into_iter().filter(|it| it.consumers.iter().any(|it| it.lag > 0)) {
-        let view: Box<StreamView> =
-            server.get(Request::from(ops::GetStream { stream: name.clone() })).await?;
+        let view = server.call(ops::GetStream { stream: name.clone() }).await?;
         let is_behind = |it: &StreamConsumer| it.is_queue && it.name == queue.as_str() && it.lag > 0;
         if let Some(found) = view.consumers.into_iter().find(is_behind) {
             return Ok(Some((name, found)));

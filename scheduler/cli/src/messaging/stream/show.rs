@@ -21,7 +21,7 @@ fn oldest(stream: &StreamView) -> String {
 }
 
 pub(super) fn settings(stream: &StreamView, out: Output) -> Result<(), CliError> {
-    let expiry = stream.consumer_expiry_ms().map(|ms| format!(", consumer expiry {}", duration_text(ms)));
+    let expiry = stream.consumer_expiry_ms.map(|ms| format!(", consumer expiry {}", duration_text(ms)));
     let (limits, expiry) = (stream.limits(), expiry.unwrap_or_default());
     out.line(format!("stream {}: topics {}, {limits}{expiry}", stream.name, topics(stream)))?;
     if stream.topics.is_empty() {
@@ -84,11 +84,11 @@ pub(super) fn one(stream: &StreamView, out: Output) -> Result<(), CliError> {
 
 fn explain(reader: &StreamConsumer, out: Output) -> Result<(), CliError> {
     let name = cell(&reader.name);
-    if !reader.problem().is_empty() {
-        out.line(format!("{name} {}", reader.problem()))?;
+    if !reader.problem.is_empty() {
+        out.line(format!("{name} {}", reader.problem))?;
     }
-    if !reader.waits_because().is_empty() {
-        out.line(format!("{name} waits because {}", reader.waits_because()))?;
+    if !reader.waits_because.is_empty() {
+        out.line(format!("{name} waits because {}", reader.waits_because))?;
     }
     Ok(())
 }
