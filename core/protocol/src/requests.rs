@@ -18,7 +18,6 @@ pub mod queues;
 mod routing;
 pub mod schedules;
 mod server;
-pub(crate) mod versions;
 mod view;
 mod workflows;
 
