@@ -12,7 +12,6 @@ use bytes::BytesMut;
 use windlass_core::limits;
 use windlass_core::wire::{
     ClientFrame, FrameError, ServerFrame, decode_exact, decode_known, encode_frame, next_frame,
-    unknown_request,
 };
 
 /// The encoded frames of each protocol version. Add new frames, but never change existing ones. Each version
@@ -115,10 +114,10 @@ fn unknown_frame_and_request_types_are_distinguished_from_malformed_data() {
     assert_eq!(decode_known::<ClientFrame>(&[200, 1, 2, 3]), Ok(None));
     assert_eq!(decode_known::<ServerFrame>(&[200, 1, 2, 3]), Ok(None));
     assert_eq!(decode_known(&[7, 5]), Ok(Some(ClientFrame::Heartbeat { seq: 5 })));
-    assert_eq!(unknown_request(&call(&[200, 1, 2])), Some(1337));
+    let unknown = decode_known(&call(&[200, 1, 2]));
+    assert!(matches!(unknown, Ok(Some(ClientFrame::Call { request: 1337, body: Request::Unknown(_) }))));
     for garbage in [&[][..], &[7], &[7, 5, 0], &call(&[])] {
         assert!(decode_known::<ClientFrame>(garbage).is_err(), "{garbage:?}");
-        assert_eq!(unknown_request(garbage), None, "{garbage:?}");
     }
 }
 

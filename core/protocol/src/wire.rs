@@ -102,14 +102,3 @@ pub fn decode_known<T: bincode::Decode<()>>(body: &[u8]) -> Result<Option<T>, Fr
         decoded => complete(decoded, body).map(Some),
     }
 }
-
-/// Returns the request number of a [`ClientFrame::Call`] that cannot be decoded because its request, or an
-/// option in it, is from a later protocol version. The server should refuse such a call as
-/// [`Unsupported`](crate::requests::ErrorCode::Unsupported).
-#[must_use]
-pub fn unknown_request(body: &[u8]) -> Option<u64> {
-    const CALL: u32 = 1;
-    let Err(DecodeError::UnexpectedVariant { .. }) = decode_front::<ClientFrame>(body) else { return None };
-    let ((frame, request), _) = decode_front::<(u32, u64)>(body).ok()?;
-    (frame == CALL).then_some(request)
-}

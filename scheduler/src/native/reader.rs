@@ -11,9 +11,7 @@ use tokio::time::{Instant, sleep, timeout};
 use windlass_core::connection_memory::{Account, Held, Priority};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::wire::{
-    ClientFrame, FrameError, PREFIX_BYTES, ServerFrame, decode_known, next_frame, unknown_request,
-};
+use windlass_core::wire::{ClientFrame, FrameError, PREFIX_BYTES, decode_known, next_frame};
 
 use super::connection::ConnectionEnd;
 use super::{FRAME_MS_MAX, FRAMES_PER_MESSAGE_MAX, READ_BUFFER_BYTES};
@@ -97,21 +95,12 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
         }
     }
 
-    /// Decodes the next buffered frame. Unknown frames from newer clients are skipped, and unknown requests
-    /// get an error reply.
+    /// Decodes the next buffered frame. Unknown frames are skipped.
     fn buffered(&mut self) -> Result<Option<(ClientFrame, usize)>, FrameError> {
         while let Some(body) = next_frame(&mut self.buffer, limits::FRAME_BYTES_MAX)? {
             self.turn_bytes += PREFIX_BYTES + body.len();
-            match decode_known(&body) {
-                Ok(None) => {}
-                Ok(Some(frame)) => return Ok(Some((frame, body.len()))),
-                Err(error) => {
-                    let request = unknown_request(&body).ok_or(error)?;
-                    let text = "the server does not support this request or one of its options; the server may \
-                                be older than the client";
-                    let result = Err(ApiError::new(ErrorCode::Unsupported, text));
-                    self.link.send(&ServerFrame::Reply { request, result });
-                }
+            if let Some(frame) = decode_known(&body)? {
+                return Ok(Some((frame, body.len())));
             }
         }
         Ok(None)

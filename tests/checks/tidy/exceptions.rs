@@ -3,8 +3,7 @@
 const EVERY_REQUEST: &str =
     "one match lists every request without a wildcard arm, so that a new request cannot be forgotten";
 
-const OPERATION_OF_REQUEST: &str =
-    "one table declares each operation with its right and its request, and a request contains its `Call`";
+const OPERATION_OF_REQUEST: &str = "one table declares each operation with its right and its request";
 
 /// The rule, path and reason of each exception.
 pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
@@ -28,7 +27,7 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ("SystemTime", "core/protocol/src/time.rs", "only a conversion, which does not read the clock"),
     // Do not add to these imports. Move the type down, or move the rule up.
     ("upward import", "core/protocol/src/access/operation.rs uses requests", OPERATION_OF_REQUEST),
-    ("upward import", "core/protocol/src/access/table.rs uses requests", OPERATION_OF_REQUEST),
+    ("upward import", "core/protocol/src/access.rs uses requests", OPERATION_OF_REQUEST),
     ("upward import", "core/protocol/src/access/target.rs uses requests", OPERATION_OF_REQUEST),
     (
         "upward import",
