@@ -156,9 +156,7 @@ impl View {
             View::Queue(name) => find(dashboard, name).await.map(drop),
             View::Job(id, queue) => ask(dashboard, JobAct::Get.on(*id, queue.clone())).await,
             View::Workflow(name) => ask(dashboard, ops::GetWorkflow { workflow: name.clone() }).await,
-            View::Firings(name) => {
-                ask(dashboard, Request::from(ops::GetSchedule { name: name.clone() })).await
-            }
+            View::Firings(name) => ask(dashboard, ops::GetSchedule { name: name.clone() }).await,
             View::Stream(name) => ask(dashboard, ops::GetStream { stream: name.clone() }).await,
             View::Bulk(id) => ask(dashboard, Request::from(ops::GetBulk { id: *id })).await,
             _ => return Ok(()),

@@ -489,7 +489,7 @@ pub const ROUTES: &[Route] = &[
     route!(Post Manage "/api/v1/tokens" => api::tokens::create,
         doc("access", "route.token_create").body::<NewAccessToken>().returns::<CreatedAccessToken>()
             .status(&[201]).errors(&[409])),
-    route!(Delete Manage "/api/v1/tokens/{token}" => api::tokens::revoke,
+    request!(Delete "/api/v1/tokens/{token}" => RevokeToken { token },
         doc("access", "route.token_revoke").returns::<AccessTokenView>().errors(&[404, 409])),
     request!(Get "/api/v1/cluster/tokens" => ListClusterTokens,
         doc("access", "route.cluster_tokens").returns_list::<AccessTokenView>()),

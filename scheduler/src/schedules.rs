@@ -38,7 +38,8 @@ use tokio::sync::oneshot;
 use windlass_core::access::Grant;
 use windlass_core::alert::KeyedAlert;
 use windlass_core::job::BadRecord;
-use windlass_core::requests::{ApiError, Request, Response};
+use windlass_core::requests::ops::Done;
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, FiringList, ScheduleView};
 use windlass_core::schedule::ScheduleSpec;
 use windlass_core::store::ReadError;
 use windlass_core::time::Timestamp;
@@ -50,6 +51,7 @@ use crate::rng::Rng;
 use crate::routing::Router;
 use crate::store::writer::StoreWriter;
 use actor::{FireDue, GetWarnings, ScheduleActor, ScheduleRequest, StopSchedules};
+use change::{ChangeRequest, Changed, Reply};
 use persistence::NodePersistence;
 
 /// Maximum number of schedules per node. Each may fire every second, and all are read at startup.
@@ -133,14 +135,53 @@ fn start_with(
 }
 
 impl ScheduleHandle {
-    /// Executes a schedule request. A change is confirmed once it is durable.
-    ///
-    /// # Errors
-    /// Returns `NotFound` for an unknown schedule, `Busy` if too many changes are pending, an error for an
-    /// invalid request, or the store's error.
-    pub async fn call(&self, request: Request) -> Result<Response, ApiError> {
+    /// Returns all schedules, sorted by name.
+    pub(crate) async fn list(&self) -> Result<Vec<ScheduleView>, ApiError> {
+        self.request(ScheduleRequest::List).await
+    }
+
+    pub(crate) async fn get(&self, name: &str) -> Result<ScheduleView, ApiError> {
+        self.request(|reply| ScheduleRequest::Get(name.to_owned(), reply)).await
+    }
+
+    pub(crate) async fn firings(&self, name: &str) -> Result<FiringList, ApiError> {
+        self.request(|reply| ScheduleRequest::ListFirings(name.to_owned(), reply)).await
+    }
+
+    pub(crate) async fn put(&self, spec: ScheduleSpec) -> Result<ScheduleView, ApiError> {
+        self.update(&spec.name.clone(), ChangeRequest::Put(Box::new(spec))).await
+    }
+
+    pub(crate) async fn pause(&self, name: &str) -> Result<ScheduleView, ApiError> {
+        self.update(name, ChangeRequest::Pause).await
+    }
+
+    pub(crate) async fn resume(&self, name: &str) -> Result<ScheduleView, ApiError> {
+        self.update(name, ChangeRequest::Resume).await
+    }
+
+    /// Fires a schedule for one of its past times, or else for the current time.
+    pub(crate) async fn trigger(&self, name: &str, nominal: Option<Timestamp>) -> Result<Enqueued, ApiError> {
+        let job = self.change(name, ChangeRequest::Trigger(nominal)).await?.job;
+        job.ok_or_else(|| ApiError::new(ErrorCode::Internal, "the firing has enqueued no job"))
+    }
+
+    pub(crate) async fn delete(&self, name: &str) -> Result<Done, ApiError> {
+        self.change(name, ChangeRequest::Delete).await.map(|_| Done { count: 1 })
+    }
+
+    async fn update(&self, name: &str, change: ChangeRequest) -> Result<ScheduleView, ApiError> {
+        self.change(name, change).await?.view.ok_or_else(|| no_schedule(name))
+    }
+
+    /// Returns once the change is durable, or with `Busy` if too many changes are pending.
+    async fn change(&self, name: &str, change: ChangeRequest) -> Result<Changed, ApiError> {
+        self.request(|reply| ScheduleRequest::Change(name.to_owned(), change, reply)).await
+    }
+
+    async fn request<T>(&self, request: impl FnOnce(Reply<T>) -> ScheduleRequest) -> Result<T, ApiError> {
         let (reply, answer) = oneshot::channel();
-        self.addr.try_send(ScheduleRequest { request, reply }).map_err(|refused| match refused {
+        self.addr.try_send(request(reply)).map_err(|refused| match refused {
             actix::dev::SendError::Full(_) => busy(),
             actix::dev::SendError::Closed(_) => stopping(),
         })?;

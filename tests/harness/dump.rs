@@ -2,11 +2,11 @@
 
 use std::collections::{BTreeMap, HashMap};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use serde_json::Value;
 use windlass_core::id::JobId;
 use windlass_core::job::JobState;
-use windlass_core::requests::{JobQuery, JobView, QueueView, Request, Response};
+use windlass_core::requests::{JobQuery, JobView, QueueView, ops};
 use windlass_core::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, When};
 use windlass_worker::Client;
 
@@ -114,9 +114,7 @@ impl Dump {
 }
 
 async fn schedules(client: &Client) -> Result<Vec<DumpedSchedule>> {
-    let Response::Schedules(views) = client.call(Request::ListSchedules).await? else {
-        bail!("the server does not list its schedules");
-    };
+    let views = client.call(ops::ListSchedules).await?;
     let fired = views.into_iter().map(|view| DumpedSchedule {
         every_ms: if let When::EveryMs(ms) = view.spec.when { Some(ms) } else { None },
         name: view.spec.name,

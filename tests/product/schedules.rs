@@ -54,10 +54,7 @@ impl Ask for Client {
 }
 
 async fn view(server: &impl Ask) -> ScheduleView {
-    match server.ask(Request::from(ops::GetSchedule { name: NAME.to_owned() })).await {
-        Ok(Response::Schedule(view)) => *view,
-        other => panic!("not a schedule: {other:?}"),
-    }
+    server.ask(ops::GetSchedule { name: NAME.to_owned() }).await.expect("the schedule exists")
 }
 
 /// Waits until the schedule has fired or skipped `total` occurrences, and returns its status.
@@ -119,11 +116,12 @@ async fn one_firing_per_time(catch_up: CatchUp, queues: u32) {
         for queue in 0..queues {
             let (queue, topics) =
                 (format!("q{queue}").parse().expect("the name is valid"), vec!["reports.*".to_owned()]);
-            let wanted = Subscribe { queue, topics, filter: String::new(), expires_ms: None };
+            let wanted =
+                Subscribe { queue, topics, filter: String::new(), expires_ms: None, keep_others: false };
             node.ask(Request::from(wanted)).await.expect("the request succeeds");
         }
     }
-    node.ask(Request::from(ops::PutSchedule { spec })).await.expect("the request succeeds");
+    node.ask(ops::PutSchedule { spec }).await.expect("the request succeeds");
     let mut minutes = 0;
     for round in 0..12 {
         // In odd rounds, the server is down for five scheduled times.
@@ -208,7 +206,7 @@ async fn system_time_zone_database_is_used_unless_the_built_in_one_is_newer() {
         for (month, hour) in ["1", "7"].into_iter().zip(hours) {
             let when = When::Cron(format!("0 0 5 {month} *"));
             let spec = ScheduleSpec { when, zone: "Europe/Berlin".to_owned(), ..spec(MINUTE, CatchUp::Skip) };
-            client.ask(Request::from(ops::PutSchedule { spec })).await.expect("the request succeeds");
+            client.ask(ops::PutSchedule { spec }).await.expect("the request succeeds");
             let next = view(&client).await.next[0].to_rfc3339();
             assert_eq!(&next[11..13], hour, "{version}: {next}");
         }
@@ -222,10 +220,7 @@ async fn schedule_fires_once_per_second_despite_sigkill() {
     let dir = tempfile::tempdir().expect("the directory is created");
     let mut server = Server::start(dir.path(), &[]).expect("the server starts");
     let client = Client::connect(server.address()).await.expect("connected");
-    client
-        .ask(Request::from(ops::PutSchedule { spec: spec(1_000, CatchUp::Latest) }))
-        .await
-        .expect("the request succeeds");
+    client.ask(ops::PutSchedule { spec: spec(1_000, CatchUp::Latest) }).await.expect("the request succeeds");
     let first = view(&client).await.next[0].0;
     drop(client);
     for _ in 0..cycles(5) {
@@ -235,7 +230,7 @@ async fn schedule_fires_once_per_second_despite_sigkill() {
         server.restart().expect("the server restarts");
     }
     let client = Client::connect(server.address()).await.expect("connected");
-    client.ask(Request::from(ops::PauseSchedule { name: NAME.to_owned() })).await.expect("paused");
+    client.ask(ops::PauseSchedule { name: NAME.to_owned() }).await.expect("paused");
     let view = view(&client).await;
     let times = nominal_times(&jobs(&client).await);
     assert!(times.values().all(|count| *count == 1), "fired twice: {times:?}");

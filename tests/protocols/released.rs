@@ -75,6 +75,8 @@ const MERGED: &[(&str, Operation)] = &[
     ("workflow.signal", Operation::SendSignal),
     ("workflow.start.options", Operation::StartWorkflow),
     // Messages, streams, schedules and alerts
+    ("queue.topics.add", Operation::Subscribe),
+    ("schedule.backfill", Operation::TriggerSchedule),
     ("alert.list", Operation::GetAlerts),
     ("stream.consumer.store", Operation::SetStreamConsumer),
     ("stream.put.expiry", Operation::PutStream),

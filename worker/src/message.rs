@@ -6,9 +6,7 @@ use serde::Serialize;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
 use windlass_core::job::{BY_ID, COMPARE};
-use windlass_core::requests::{
-    Publish, PublishMany, Published, PublishedMany, Request, Subscribe, TOPIC_EXCHANGE, ops,
-};
+use windlass_core::requests::{Publish, PublishMany, Published, PublishedMany, Subscribe, TOPIC_EXCHANGE};
 use windlass_core::routing::check_topic;
 use windlass_core::time::millis;
 
@@ -196,8 +194,9 @@ impl Client {
         filter: &str,
     ) -> Result<(), Error> {
         let (queue, topics) = (QueueName::new(queue)?, topics.into_iter().map(Into::into).collect());
-        let wanted = Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None };
-        self.execute(Request::from(wanted)).await
+        let wanted =
+            Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None, keep_others: false };
+        self.call(wanted).await.map(drop)
     }
 
     /// Like [`Client::subscribe_where`], but the queue keeps its other topics, whose number is returned. Use
@@ -212,8 +211,9 @@ impl Client {
         filter: &str,
     ) -> Result<u64, Error> {
         let (queue, topics) = (QueueName::new(queue)?, topics.into_iter().map(Into::into).collect());
-        let wanted = Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None };
-        self.ask(Request::from(ops::AddTopics { wanted })).await
+        let wanted =
+            Subscribe { queue, topics, filter: filter.to_owned(), expires_ms: None, keep_others: true };
+        Ok(self.call(wanted).await?.count)
     }
 }
 

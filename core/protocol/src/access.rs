@@ -21,7 +21,6 @@ mod proxy;
 mod record;
 mod target;
 mod token_text;
-pub(crate) mod topics;
 mod web;
 
 use std::fmt;

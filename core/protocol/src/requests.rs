@@ -7,7 +7,6 @@
 pub mod body;
 mod deletion;
 mod errors;
-mod full_view;
 mod http_workers;
 pub mod jobs;
 pub mod leases;
@@ -28,7 +27,6 @@ use serde::{Deserialize, Serialize};
 
 pub use deletion::{Deletion, DeletionCount};
 pub use errors::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, ErrorReason, RetryAdvice};
-pub use full_view::FullView;
 pub use http_workers::{
     Crash, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, Leave, RenewLeases, Renewed,
     ReportOutcomes, ReportProgress, Timeouts, WorkCall, WorkRequest, WorkResponse, worker_from_text,
@@ -64,7 +62,7 @@ pub use routing::streams::{
     StreamPage, StreamStart, StreamView, SubscribeToStream,
 };
 pub use schedules::firings::{FiringLine, FiringList, FiringOutcome, SkipReason};
-pub use server::backup::{BackupPart, BackupStatus, BackupView, RestoreRecords, RestoreSpec};
+pub use server::backup::{BackupPart, BackupStatus, BackupView, RestoreRecords, StartRestore};
 pub use server::choice::{choose_namespace, no_namespace};
 pub use server::cluster::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NodeState, ShardView};
 pub use server::namespaces::{NamespaceChange, NamespaceFigures, NamespaceView};

@@ -53,10 +53,8 @@ pub enum Change {
     BindQueue(requests::Binding),
     /// Removes the bindings of a queue with this routing key and filter.
     UnbindQueue(requests::Binding),
-    /// Replaces the topics of a queue, which is created if necessary.
+    /// Sets or adds the topics of a queue, which is created if necessary.
     Subscribe(Subscribe),
-    /// Like `Subscribe`, but keeps the other topics of the queue, and counts those.
-    AddTopics(Subscribe),
     /// Creates a queue with a policy, or replaces the policy of a queue that clients declare in the same way.
     ImportQueue {
         /// The queue.
@@ -141,7 +139,7 @@ impl Change {
                 Destination::Exchange(_) => None,
             },
             Change::BindQueue(binding) | Change::UnbindQueue(binding) => Some(&binding.queue),
-            Change::Subscribe(wanted) | Change::AddTopics(wanted) => Some(&wanted.queue),
+            Change::Subscribe(wanted) => Some(&wanted.queue),
             Change::DeclareExchange(..) | Change::ImportExchange(..) | Change::DeleteExchange { .. } => None,
         }
     }
@@ -157,7 +155,7 @@ impl Change {
             Change::DeclareQueueWith(wanted) => {
                 !wanted.is_generated && !wanted.is_import && wanted.settings.removal_setting().is_some()
             }
-            Change::Subscribe(wanted) | Change::AddTopics(wanted) => wanted.expires_ms.is_some(),
+            Change::Subscribe(wanted) => wanted.expires_ms.is_some(),
             Change::PutStream(..) | Change::DeclareStream { .. } => true,
             _ => false,
         }
@@ -169,7 +167,7 @@ impl Change {
     pub fn needs_job_counts(&self) -> bool {
         match self {
             Change::DeleteQueue(..) => true,
-            Change::Subscribe(wanted) | Change::AddTopics(wanted) => wanted.expires_ms.is_some(),
+            Change::Subscribe(wanted) => wanted.expires_ms.is_some(),
             _ => false,
         }
     }
@@ -319,8 +317,8 @@ impl Topology {
             Change::Unbind(binding) => planner.unbind(binding)?,
             Change::BindQueue(binding) => planner.bind_queue(binding)?,
             Change::UnbindQueue(binding) => planner.unbind_queue(binding)?,
+            Change::Subscribe(wanted) if wanted.keep_others => planner.add_topics(wanted)?,
             Change::Subscribe(wanted) => planner.subscribe(wanted)?,
-            Change::AddTopics(wanted) => planner.add_topics(wanted)?,
             Change::ImportQueue { name, settings, declared } => {
                 planner.import_queue(name, settings, declared)?;
             }

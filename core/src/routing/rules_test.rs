@@ -41,7 +41,13 @@ fn declare(queue: &str, settings: QueueSettings) -> Change {
 
 fn subscribe(queue: &str, topics: &[&str], expires_ms: Option<u64>) -> Change {
     let topics = topics.iter().map(ToString::to_string).collect();
-    Change::Subscribe(Subscribe { queue: name(queue), topics, filter: String::new(), expires_ms })
+    Change::Subscribe(Subscribe {
+        queue: name(queue),
+        topics,
+        filter: String::new(),
+        expires_ms,
+        keep_others: false,
+    })
 }
 
 fn to_queue(exchange: &str, key: &str, queue: &str) -> Binding {
@@ -369,7 +375,10 @@ fn added_topics_keep_and_count_the_others() {
     server.admin(subscribe("billing", &["paid", "refunded"], None)).unwrap();
     let mut add = |topics: &[&str]| {
         let Change::Subscribe(wanted) = subscribe("billing", topics, None) else { unreachable!() };
-        server.admin(Change::AddTopics(wanted)).map(|plan| plan.count).map_err(|error| error.code)
+        server
+            .admin(Change::Subscribe(Subscribe { keep_others: true, ..wanted }))
+            .map(|plan| plan.count)
+            .map_err(|error| error.code)
     };
     assert_eq!([add(&["paid", "paid"]), add(&["sent"]), add(&[])], [Ok(1), Ok(2), Err(ErrorCode::Invalid)]);
     let bindings = server.table.bindings_to(Destination::Queue(name("billing")));
@@ -378,7 +387,7 @@ fn added_topics_keep_and_count_the_others() {
 
 fn add_topic(queue: &str, topic: &str, filter: &str) -> Change {
     let (topics, filter) = (vec![topic.to_owned()], filter.to_owned());
-    Change::AddTopics(Subscribe { queue: name(queue), topics, filter, expires_ms: None })
+    Change::Subscribe(Subscribe { queue: name(queue), topics, filter, expires_ms: None, keep_others: true })
 }
 
 #[test]
@@ -508,7 +517,7 @@ fn binding_that_can_never_match_cannot_be_added_but_can_be_removed() {
         server.admin(Change::BindQueue(typed(events, key, ""))).unwrap();
     }
     let (topics, filter) = (vec!["#".to_owned()], "kind:o.#".to_owned());
-    let wanted = Subscribe { queue: name("jobs"), topics, filter, expires_ms: None };
+    let wanted = Subscribe { queue: name("jobs"), topics, filter, expires_ms: None, keep_others: false };
     assert_eq!(server.admin(Change::Subscribe(wanted)).unwrap_err().code, ErrorCode::Invalid);
 }
 

@@ -5,7 +5,7 @@ use actix_web::http::header::{ContentDisposition, ContentEncoding};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::stream;
-use windlass_core::requests::{ApiError, BackupPart, BackupView, Request, ops};
+use windlass_core::requests::{ApiError, ops};
 use windlass_core::time::Timestamp;
 
 use crate::Dashboard;
@@ -22,7 +22,7 @@ pub(crate) async fn download(dashboard: Dashboard, req: HttpRequest) -> HttpResu
         // A backup that is read without being sent would count as complete in the metrics.
         return Ok(response.streaming(stream::empty::<Result<Bytes, ApiError>>()));
     }
-    let backup: BackupView = dashboard.ask(Request::StartBackup).await?;
+    let backup = dashboard.call(ops::StartBackup).await?;
     let download = Download { dashboard, id: backup.id, offset: 0, is_complete: false };
     // After an error the connection is closed without the last chunk, so the client sees an incomplete body.
     let parts = stream::try_unfold(download, Download::next_part);
@@ -51,8 +51,7 @@ impl Download {
         if self.is_complete {
             return Ok(None);
         }
-        let part: BackupPart =
-            self.dashboard.ask(Request::from(ops::ReadBackup { id: self.id, offset: self.offset })).await?;
+        let part = self.dashboard.call(ops::ReadBackup { id: self.id, offset: self.offset }).await?;
         self.offset += part.data.len() as u64;
         self.is_complete = part.is_last;
         Ok(Some((part.data.into(), self)))
@@ -64,7 +63,7 @@ impl Drop for Download {
         // Without a runtime the server is stopping, which ends all backups.
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             let (dashboard, id) = (self.dashboard.clone(), self.id);
-            runtime.spawn(async move { dashboard.call(Request::from(ops::EndBackup { id })).await });
+            runtime.spawn(async move { dashboard.call(ops::EndBackup { id }).await });
         }
     }
 }

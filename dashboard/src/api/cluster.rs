@@ -3,7 +3,7 @@
 use actix_web::HttpRequest;
 use serde::Deserialize;
 use windlass_core::limits;
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops;
 
 use super::{forward, path, query};
 use crate::Dashboard;
@@ -19,13 +19,13 @@ pub(crate) async fn drain(dashboard: Dashboard, req: HttpRequest) -> HttpResult 
     let Hold { hold_ms } = query(&req)?;
     let node = Some(path(&req, "name")?);
     let hold_ms = hold_ms.unwrap_or(limits::DRAIN_HOLD_MS_DEFAULT);
-    forward(&dashboard, Request::from(ops::DrainNode { node, hold_ms })).await
+    forward(&dashboard, ops::DrainNode { node, hold_ms }).await
 }
 
 pub(crate) async fn begin_maintenance(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::from(ops::SetMaintenance { node: path(&req, "name")?, is_on: true })).await
+    forward(&dashboard, ops::SetMaintenance { node: path(&req, "name")?, is_on: true }).await
 }
 
 pub(crate) async fn end_maintenance(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::from(ops::SetMaintenance { node: path(&req, "name")?, is_on: false })).await
+    forward(&dashboard, ops::SetMaintenance { node: path(&req, "name")?, is_on: false }).await
 }

@@ -116,7 +116,7 @@ pub(crate) async fn publish_many(
     }
     (messages.exchange, messages.must_route) = (exchange, must_route);
     let is_compared = messages.jobs.iter().all(|job| job.unique().is_none());
-    let published = dashboard.call(Request::PublishMany(Box::new(messages))).await;
+    let published = dashboard.call(messages).await;
     Ok(json(StatusCode::CREATED, &published.map_err(|error| problem_of(error, is_compared))?))
 }
 
@@ -148,14 +148,14 @@ async fn publish_once(dashboard: &Dashboard, req: &HttpRequest, mut message: Pub
         message.job.options_mut().headers.push((COMPARE.to_owned(), String::new()));
     }
     // Validation is left to the backend, which also counts refused messages.
-    let published = dashboard.ask(Request::Publish(Box::new(message))).await;
-    let published: Published = published.map_err(|error| problem_of(error, is_compared))?;
+    let published = dashboard.call(message).await;
+    let published = published.map_err(|error| problem_of(error, is_compared))?;
     Ok(json(StatusCode::CREATED, &published))
 }
 
 /// Publishes a message.
 pub(super) async fn send(dashboard: &Dashboard, message: Publish) -> Result<Published, Problem> {
-    Ok(dashboard.ask(Request::Publish(Box::new(message))).await?)
+    Ok(dashboard.call(message).await?)
 }
 
 /// The topics that a queue subscribes to. A topic consists of words separated by dots, where `*` matches one
@@ -196,20 +196,15 @@ pub(crate) async fn subscribe(request: Settings<Topics>) -> HttpResult {
         (None, None) => {
             return Err(Problem::invalid("the key topics is missing; give topics, a stream, or both"));
         }
-        (None, Some(topics)) => Request::from(Subscribe { queue, topics, filter, expires_ms }),
+        (None, Some(topics)) => {
+            Request::from(Subscribe { queue, topics, filter, expires_ms, keep_others: false })
+        }
         (Some(_), _) if expires_ms.is_some() => {
             return Err(Problem::invalid("a subscription to a stream cannot have expires_ms"));
         }
         (Some(stream), topics) => {
             let (topics, from) = (topics.unwrap_or_default(), from.unwrap_or_default());
-            Request::SubscribeToStream(Box::new(SubscribeToStream {
-                queue,
-                stream,
-                topics,
-                filter,
-                from,
-                restart,
-            }))
+            SubscribeToStream { queue, stream, topics, filter, from, restart }.into()
         }
     };
     forward(&dashboard, request).await
@@ -229,8 +224,9 @@ pub(crate) struct AddedTopics {
 
 pub(crate) async fn add_topics(request: Settings<AddedTopics>) -> HttpResult {
     let JsonRequest { dashboard, req, body: AddedTopics { topics, filter } } = request;
-    let wanted = Subscribe { queue: path(&req, "queue")?, topics, filter, expires_ms: None };
-    forward(&dashboard, Request::from(ops::AddTopics { wanted })).await
+    let wanted =
+        Subscribe { queue: path(&req, "queue")?, topics, filter, expires_ms: None, keep_others: true };
+    forward(&dashboard, wanted).await
 }
 
 /// An exchange to create. Its type decides how it routes messages to queues.
@@ -244,7 +240,7 @@ pub(crate) struct NewExchange {
 
 pub(crate) async fn put_exchange(request: Settings<NewExchange>) -> HttpResult {
     let JsonRequest { dashboard, req, body: NewExchange { kind } } = request;
-    forward(&dashboard, Request::from(ops::PutExchange { exchange: path(&req, "exchange")?, kind })).await
+    forward(&dashboard, ops::PutExchange { exchange: path(&req, "exchange")?, kind }).await
 }
 
 /// A queue to bind, and the routing key of the binding.
@@ -268,12 +264,12 @@ impl NewBinding {
 
 pub(crate) async fn bind(request: Settings<NewBinding>) -> HttpResult {
     let JsonRequest { dashboard, req, body: bound } = request;
-    forward(&dashboard, Request::from(ops::BindQueue { binding: bound.to(path(&req, "exchange")?) })).await
+    forward(&dashboard, ops::BindQueue { binding: bound.to(path(&req, "exchange")?) }).await
 }
 
 pub(crate) async fn unbind(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let bound: NewBinding = query(&req)?;
-    forward(&dashboard, Request::from(ops::UnbindQueue { binding: bound.to(path(&req, "exchange")?) })).await
+    forward(&dashboard, ops::UnbindQueue { binding: bound.to(path(&req, "exchange")?) }).await
 }
 
 #[derive(Deserialize)]
@@ -286,5 +282,5 @@ struct RouteQuery {
 
 pub(crate) async fn route(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let RouteQuery { key, exchange } = query(&req)?;
-    forward(&dashboard, Request::from(ops::RouteMessage { exchange, routing_key: key })).await
+    forward(&dashboard, ops::RouteMessage { exchange, routing_key: key }).await
 }

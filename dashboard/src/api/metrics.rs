@@ -75,7 +75,7 @@ fn workflow_series(out: &mut String, counts: WorkflowCounts) {
 async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Result<String, ApiError> {
     let overview = dashboard.call(ops::GetOverview).await?;
     let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
-    let mut cluster: Box<ClusterView> = dashboard.ask(Request::GetCluster).await?;
+    let mut cluster = dashboard.call(ops::GetCluster).await?;
     cluster.shards.retain(|shard| only_shard.is_none_or(|only| only == shard.shard));
     let sees_all = dashboard.caller.as_ref().is_some_and(|caller| !caller.grant.is_limited());
     let mut text = render(&overview, sees_all);

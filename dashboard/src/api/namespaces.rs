@@ -5,7 +5,7 @@ use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::no_namespace;
-use windlass_core::requests::{ApiError, NamespaceChange, NamespaceView, Request, body, ops};
+use windlass_core::requests::{ApiError, NamespaceChange, NamespaceView, body, ops};
 
 use super::{forward, json, path, query, read_body};
 use crate::Dashboard;
@@ -29,7 +29,7 @@ pub(super) async fn find(
     dashboard: &Dashboard,
     name: &NamespaceName,
 ) -> Result<Option<NamespaceView>, ApiError> {
-    let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await?;
+    let all = dashboard.call(ops::ListNamespaces).await?;
     Ok(all.into_iter().find(|view| view.name == *name))
 }
 
@@ -47,15 +47,14 @@ pub(crate) async fn put(dashboard: Dashboard, req: HttpRequest, payload: web::Pa
         if bytes.trim_ascii().is_empty() { NamespaceChange::default() } else { body::object(&bytes)? };
     let change = Box::new(change);
     // Look first instead of trying both requests, so that the audit log shows no failure for a creation.
-    let (status, request) = match find(&dashboard, &name).await? {
-        Some(_) => (StatusCode::OK, Request::from(ops::ChangeNamespace { name, change })),
-        None => (StatusCode::CREATED, Request::from(ops::CreateNamespace { name, change })),
+    let (status, view) = match find(&dashboard, &name).await? {
+        Some(_) => (StatusCode::OK, dashboard.call(ops::ChangeNamespace { name, change }).await?),
+        None => (StatusCode::CREATED, dashboard.call(ops::CreateNamespace { name, change }).await?),
     };
-    let view: Box<NamespaceView> = dashboard.ask(request).await?;
     Ok(json(status, &view))
 }
 
 pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let Deletion { force } = query(&req)?;
-    forward(&dashboard, Request::from(ops::DeleteNamespace { name: name(&req)?, force })).await
+    forward(&dashboard, ops::DeleteNamespace { name: name(&req)?, force }).await
 }

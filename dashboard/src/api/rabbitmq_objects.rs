@@ -15,7 +15,7 @@ use actix_web::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
 use windlass_core::access::Role;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{BindingView, ErrorCode, ExchangeView, Request, ops};
+use windlass_core::requests::{BindingView, ErrorCode, ops};
 
 use super::namespaces::find;
 use super::rabbitmq::{host_name, own_overview, paged, virtual_host};
@@ -46,10 +46,7 @@ pub(crate) async fn put_virtual_host(dashboard: Dashboard, req: HttpRequest) -> 
         // The backend of a missing namespace is that of `default`, which keeps the catalog.
         let inner = MountedNamespace::new(NamespaceName::default(), Arc::clone(&dashboard.inner.backend));
         let dashboard = Dashboard { inner: Arc::new(inner), ..dashboard };
-        match dashboard
-            .call(Request::from(ops::CreateNamespace { name: name.clone(), change: Box::default() }))
-            .await
-        {
+        match dashboard.call(ops::CreateNamespace { name: name.clone(), change: Box::default() }).await {
             Ok(_) => return Ok(HttpResponse::Created().finish()),
             // Another instance of the application has just created it.
             Err(error) if error.code == ErrorCode::Conflict && find(&dashboard, &name).await?.is_some() => {}
@@ -97,7 +94,7 @@ pub(crate) async fn exchanges(dashboard: Dashboard, req: HttpRequest) -> HttpRes
 
 async fn own_exchanges(dashboard: &Dashboard) -> Result<Value, Problem> {
     let host = host_name(&dashboard.inner.namespace);
-    let all: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
+    let all = dashboard.call(ops::ListExchanges).await?;
     Ok(all.iter().map(|it| json!({"name": it.name, "vhost": host, "type": it.kind})).collect())
 }
 
@@ -107,7 +104,7 @@ pub(crate) async fn bindings(dashboard: Dashboard, req: HttpRequest) -> HttpResu
 
 async fn own_bindings(dashboard: &Dashboard) -> Result<Value, Problem> {
     let host = host_name(&dashboard.inner.namespace);
-    let all: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
+    let all = dashboard.call(ops::ListExchanges).await?;
     let describe = |binding: &BindingView| {
         let (kind, destination) = match &binding.queue {
             Some(queue) => ("queue", json!(queue)),

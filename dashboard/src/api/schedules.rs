@@ -5,10 +5,10 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use windlass_core::requests::body::TriggerBody;
-use windlass_core::requests::{Request, Response, body, ops};
+use windlass_core::requests::{body, ops};
 
 use super::jobs::Taken;
-use super::{JOB_BODY_BYTES_MAX, forward, json, path, read_body, unexpected};
+use super::{JOB_BODY_BYTES_MAX, forward, json, path, read_body};
 use crate::Dashboard;
 use crate::problem::HttpResult;
 
@@ -20,24 +20,15 @@ pub(crate) async fn put(dashboard: Dashboard, req: HttpRequest, payload: web::Pa
     let name = req.match_info().get("name").map(|_| path(&req, "name")).transpose()?;
     let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let spec = body::schedule(&body.bytes)?.into_spec(name, dashboard.now())?;
-    forward(&dashboard, Request::from(ops::PutSchedule { spec })).await
+    forward(&dashboard, ops::PutSchedule { spec }).await
 }
 
 pub(crate) async fn trigger(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let name = path(&req, "name")?;
     let bytes = read_body(&req, payload, TRIGGER_BODY_BYTES_MAX).await?.bytes;
     let wanted = if bytes.trim_ascii().is_empty() { TriggerBody::default() } else { body::object(&bytes)? };
-    let request = match wanted.nominal()? {
-        Some(nominal) => Request::from(ops::TriggerScheduleFor { name, nominal }),
-        None => Request::from(ops::TriggerSchedule { name }),
-    };
-    let is_repeatable = matches!(request, Request::TriggerScheduleFor(_));
-    match dashboard.call(request).await? {
-        Response::Enqueued(entries) if entries.len() == 1 => {
-            let status =
-                if entries[0].duplicate && is_repeatable { StatusCode::OK } else { StatusCode::CREATED };
-            Ok(json(status, &Taken::from(&entries[0])))
-        }
-        other => Err(unexpected(&other).into()),
-    }
+    let nominal = wanted.nominal()?;
+    let job = dashboard.call(ops::TriggerSchedule { name, nominal }).await?;
+    let status = if job.duplicate && nominal.is_some() { StatusCode::OK } else { StatusCode::CREATED };
+    Ok(json(status, &Taken::from(&job)))
 }

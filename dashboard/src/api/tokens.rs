@@ -6,9 +6,9 @@ use actix_web::http::StatusCode;
 use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::access::{QueuePattern, TokenRole};
-use windlass_core::requests::{AccessTokenSpec, CreatedAccessToken, Request, Response, ops};
+use windlass_core::requests::{AccessTokenSpec, ops};
 
-use super::{JsonRequest, forward, json, path, query, unexpected};
+use super::{JsonRequest, forward, json, query};
 use crate::Dashboard;
 use crate::problem::{HttpResult, Problem};
 
@@ -53,34 +53,16 @@ impl NewAccessToken {
 
 pub(crate) async fn create(request: JsonRequest<NewAccessToken, BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body, .. } = request;
-    let made: Box<CreatedAccessToken> =
-        dashboard.ask(Request::from(ops::CreateToken { spec: body.into_spec()? })).await?;
+    let made = dashboard.call(ops::CreateToken { spec: body.into_spec()? }).await?;
     Ok(json(StatusCode::CREATED, &made))
 }
 
 pub(crate) async fn create_for_cluster(request: JsonRequest<NewAccessToken, BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body, .. } = request;
-    let made: Box<CreatedAccessToken> =
-        dashboard.ask(Request::from(ops::CreateClusterToken { spec: body.into_spec()? })).await?;
+    let made = dashboard.call(ops::CreateClusterToken { spec: body.into_spec()? }).await?;
     Ok(json(StatusCode::CREATED, &made))
 }
 
-pub(crate) async fn revoke(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let token: String = path(&req, "token")?;
-    match dashboard.call(Request::from(ops::RevokeToken { token })).await? {
-        Response::Tokens(tokens) if tokens.len() == 1 => Ok(json(StatusCode::OK, &tokens[0])),
-        other => Err(unexpected(&other).into()),
-    }
-}
-
-#[derive(Deserialize)]
-#[serde(deny_unknown_fields)]
-struct AuditQuery {
-    before: Option<u64>,
-    limit: Option<u32>,
-}
-
 pub(crate) async fn audit(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let AuditQuery { before, limit } = query(&req)?;
-    forward(&dashboard, Request::from(ops::ListAudit { before, limit })).await
+    forward(&dashboard, query::<ops::ListAudit>(&req)?).await
 }

@@ -117,9 +117,11 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         "schedule:resume" => {
             one(Request::from(ops::ResumeSchedule { name: name() }), "schedule_resumed", None)
         }
-        "schedule:trigger" => {
-            one(Request::from(ops::TriggerSchedule { name: name() }), "schedule_triggered", None)
-        }
+        "schedule:trigger" => one(
+            Request::from(ops::TriggerSchedule { name: name(), nominal: None }),
+            "schedule_triggered",
+            None,
+        ),
         "schedule:delete" => one(
             Request::from(ops::DeleteSchedule { name: name() }),
             "schedule_deleted",
@@ -247,7 +249,7 @@ async fn execute(dashboard: &Dashboard, action: Action) -> Result<Done, Problem>
         Action::One { request, notice, .. } => {
             // A firing may start a job, a workflow or a message, and the schedule's page shows each of them.
             let page = match &*request {
-                Request::TriggerSchedule(ops::TriggerSchedule { name }) => {
+                Request::TriggerSchedule(ops::TriggerSchedule { name, .. }) => {
                     Some(format::schedule_address(name))
                 }
                 _ => None,

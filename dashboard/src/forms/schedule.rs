@@ -11,7 +11,7 @@ use windlass_core::job::{JobSpec, Payload, SHELL_KIND};
 use windlass_core::quantity;
 use windlass_core::requests::body::read_when;
 use windlass_core::requests::json::syntax;
-use windlass_core::requests::{Request, ScheduleView, ops};
+use windlass_core::requests::{ScheduleView, ops};
 use windlass_core::schedule::{
     CATCH_UP_DEFAULT, CatchUp, HEADER_OPTIONS, ScheduleOptions, ScheduleSpec, When,
 };
@@ -109,8 +109,8 @@ fn check_edits(sent: &Fields, present: &Fields) -> Result<(), Problem> {
     })
 }
 
-async fn find(dashboard: &Dashboard, name: &str) -> Result<Box<ScheduleView>, Problem> {
-    Ok(dashboard.ask(Request::from(ops::GetSchedule { name: name.to_owned() })).await?)
+async fn find(dashboard: &Dashboard, name: &str) -> Result<ScheduleView, Problem> {
+    Ok(dashboard.call(ops::GetSchedule { name: name.to_owned() }).await?)
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -235,7 +235,7 @@ async fn save(dashboard: &Dashboard, fields: &Fields, is_change: bool) -> Result
         Some(view) if view.spec.queue.as_str() == fields.get("queue") => view.spec.queue.clone(),
         _ => super::typed_queue(dashboard, fields.get("queue")).await?.unwrap_or_default(),
     };
-    dashboard.call(Request::from(ops::PutSchedule { spec: read(fields, queue, before.as_deref())? })).await?;
+    dashboard.call(ops::PutSchedule { spec: read(fields, queue, before.as_ref())? }).await?;
     Ok(())
 }
 

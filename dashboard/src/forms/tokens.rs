@@ -5,7 +5,7 @@ use actix_web::http::StatusCode;
 use askama::Template;
 use windlass_core::access::{QueuePattern, TokenRole, plain_name};
 use windlass_core::quantity;
-use windlass_core::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, Request, ops};
+use windlass_core::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, ops};
 use windlass_core::time::millis;
 
 use super::Fields;
@@ -70,7 +70,7 @@ impl TokenRow {
 }
 
 async fn page(dashboard: &Dashboard, req: &HttpRequest) -> Result<TokenPage, Problem> {
-    let tokens: Vec<AccessTokenView> = dashboard.ask(Request::ListTokens).await?;
+    let tokens = dashboard.call(ops::ListTokens).await?;
     Ok(TokenPage {
         shell: PageLayout::of(dashboard, req, NavItem::Tokens),
         rows: tokens.into_iter().map(TokenRow::of).collect(),
@@ -84,7 +84,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     pages::send(&req, &page(&dashboard, &req).await?)
 }
 
-async fn create(dashboard: &Dashboard, fields: &Fields) -> Result<Box<CreatedAccessToken>, Problem> {
+async fn create(dashboard: &Dashboard, fields: &Fields) -> Result<CreatedAccessToken, Problem> {
     let (name, role) =
         fields.get("role").parse::<TokenRole>()?.to_stored(fields.get("name").trim().to_owned())?;
     let queues = fields.list("queues").iter().map(|pattern| pattern.parse()).collect::<Result<_, _>>()?;
@@ -92,7 +92,7 @@ async fn create(dashboard: &Dashboard, fields: &Fields) -> Result<Box<CreatedAcc
     let expires_in_ms = lifetime.map_err(|why| Problem::invalid(format!("the lifetime: {why}")))?.map(millis);
     let spec =
         AccessTokenSpec { name, role, queues, topics: fields.list("topics"), expires_in_ms, faktory: false };
-    Ok(dashboard.ask(Request::from(ops::CreateToken { spec })).await?)
+    Ok(dashboard.call(ops::CreateToken { spec }).await?)
 }
 
 pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {

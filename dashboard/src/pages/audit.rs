@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::limits;
-use windlass_core::requests::{AuditEntry, AuditPage, Request, ops};
+use windlass_core::requests::{AuditEntry, ops};
 
 use super::parts::listing::Listing;
 use crate::Dashboard;
@@ -63,8 +63,7 @@ async fn load(dashboard: &Dashboard, req: &HttpRequest) -> Result<AuditLogPage, 
     };
     // The log has a limited number of entries, so a search may read all of them.
     loop {
-        let page: AuditPage =
-            dashboard.ask(Request::from(ops::ListAudit { before, limit: Some(limits::PAGE_MAX) })).await?;
+        let page = dashboard.call(ops::ListAudit { before, limit: Some(limits::PAGE_MAX) }).await?;
         entries.extend(page.entries.into_iter().filter(matches));
         before = page.next;
         if before.is_none() || entries.len() > 2 * SHOWN {

@@ -4,9 +4,7 @@ use std::collections::BTreeSet;
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{
-    CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NamespaceView, NodeState, Overview, Request, ops,
-};
+use windlass_core::requests::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NodeState, Overview, ops};
 
 use crate::cluster_diagram::{ClusterDiagram, ShardNames};
 use crate::layout::{NavItem, PageLayout};
@@ -64,7 +62,7 @@ impl NodeRow {
 #[template(path = "cluster.html", blocks = ["notes", "map", "nodes", "node", "moves"])]
 pub(crate) struct ClusterPage {
     shell: PageLayout,
-    view: Box<ClusterView>,
+    view: ClusterView,
     overview: Overview,
     lead: String,
     /// Warnings for operators.
@@ -95,7 +93,7 @@ pub(super) fn backups(dashboard: &Dashboard, shell: &PageLayout) -> crate::Backu
 }
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<ClusterPage, Problem> {
-    let view: Box<ClusterView> = dashboard.ask(Request::GetCluster).await?;
+    let view = dashboard.call(ops::GetCluster).await?;
     let alive = view.nodes.iter().filter(|node| node.state != NodeState::Gone).count();
     let advice =
         (alive == 1).then(|| shell.lang.t(if is_shared(&view) { "cluster.more" } else { "cluster.why" }));
@@ -103,7 +101,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Clu
     let (lead, notes) = (lead(&shell, &view), notes(&shell, &view, &names, alive));
     let drawn = cluster_diagram::draw(shell.lang, &view, &names, is_shared(&view));
     let maintenance: Vec<String> = match is_shared(&view) {
-        true => dashboard.ask(Request::ListMaintenance).await?,
+        true => dashboard.call(ops::ListMaintenance).await?,
         false => Vec::new(),
     };
     let row = |node: &ClusterNode| {
@@ -141,7 +139,7 @@ async fn shard_names(
         [own] if !shell.namespace.is_default() => [(own.shard, shell.namespace.to_string())].into(),
         [] | [_] => ShardNames::new(),
         _ => {
-            let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await?;
+            let all = dashboard.call(ops::ListNamespaces).await?;
             all.into_iter().map(|namespace| (namespace.shard, namespace.name.to_string())).collect()
         }
     })

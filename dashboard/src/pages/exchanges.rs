@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
-use windlass_core::requests::{BindingView, ExchangeKind, ExchangeView, Request, TOPIC_EXCHANGE, ops};
+use windlass_core::requests::{BindingView, ExchangeKind, ExchangeView, TOPIC_EXCHANGE, ops};
 
 use crate::layout::{NavItem, PageLayout, parameter};
 use crate::problem::{HttpResult, Problem};
@@ -48,7 +48,7 @@ pub(crate) struct ExchangeListPage {
 super::fragments!(ExchangeListPage: "exchanges" as_list);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<ExchangeListPage, Problem> {
-    let mut views: Vec<ExchangeView> = dashboard.ask(Request::ListExchanges).await?;
+    let mut views = dashboard.call(ops::ListExchanges).await?;
     let (grant, all) = (&dashboard.known()?.grant, dashboard.inner.backend.exchange_traffic());
     let mut traffic: BTreeMap<_, _> = all
         .into_iter()
@@ -80,7 +80,7 @@ fn reaches_no_queue(hops: &[BindingView]) -> bool {
 
 async fn route(dashboard: &Dashboard, exchange: &str, key: &str) -> Result<Vec<BindingView>, Problem> {
     let (exchange, routing_key) = (Some(exchange.to_owned()), key.to_owned());
-    Ok(dashboard.ask(Request::from(ops::RouteMessage { exchange, routing_key })).await?)
+    Ok(dashboard.call(ops::RouteMessage { exchange, routing_key }).await?)
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -4,7 +4,7 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::requests::ops::ListRuns;
-use windlass_core::requests::{FiringLine, FiringList, Request, ScheduleView, ops};
+use windlass_core::requests::{FiringLine, FiringList, ops};
 use windlass_core::schedule::{RunState, ScheduleRun};
 use windlass_core::shown::without_colours;
 
@@ -77,12 +77,11 @@ pub(crate) async fn load(
     shell: PageLayout,
     name: String,
 ) -> Result<FiringsPage, Problem> {
-    let view: Box<ScheduleView> =
-        dashboard.ask(Request::from(ops::GetSchedule { name: name.clone() })).await?;
-    let mut runs = dashboard.call(ListRuns::new(name.clone())).await?.runs;
+    let view = dashboard.call(ops::GetSchedule { name: name.clone() }).await?;
+    let mut runs = dashboard.call(ListRuns { name: name.clone() }).await?.runs;
     runs.iter_mut().for_each(|run| run.output = without_colours(&run.output).into_owned());
-    let schedule = ScheduleRow { view: *view, last_runs: Vec::new() };
-    let list = dashboard.ask(Request::from(ops::ListFirings { name })).await?;
+    let schedule = ScheduleRow { view, last_runs: Vec::new() };
+    let list = dashboard.call(ops::ListFirings { name }).await?;
     Ok(FiringsPage { shell, schedule, list, runs })
 }
 

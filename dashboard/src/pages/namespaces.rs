@@ -3,7 +3,7 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::namespace::NamespaceState;
-use windlass_core::requests::{NamespaceView, Request};
+use windlass_core::requests::{NamespaceView, ops};
 
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};
@@ -81,7 +81,7 @@ impl NamespaceListPage {
 super::fragments!(NamespaceListPage: "namespaces" as_list);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<NamespaceListPage, Problem> {
-    let views: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await?;
+    let views = dashboard.call(ops::ListNamespaces).await?;
     let has_databases = views.iter().any(|view| view.database.is_some());
     let rows = views.into_iter().map(|view| NamespaceRow { delete: delete(&shell, &view), view }).collect();
     Ok(NamespaceListPage { shell, rows, has_databases })

@@ -12,7 +12,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
     BindingView, JobPage, JobQuery, JobSearch, KindSeries, LengthView, Percentiles, QueueLimitsView,
-    QueueRoutingView, QueueStatus, Request, RetentionView, SeriesQuery, SettingsView, ops,
+    QueueStatus, Request, RetentionView, SeriesQuery, SettingsView, ops,
 };
 
 use self::length::LengthCard;
@@ -145,8 +145,7 @@ pub(crate) async fn load(
     let limits = limit_rows(&shell, name, &own, &known, ROWS_MAX);
     let mut groups = group_rows(&shell, name, std::mem::take(&mut known.groups));
     groups.truncate(ROWS_MAX);
-    let routing: Box<QueueRoutingView> =
-        dashboard.ask(Request::from(ops::GetQueueRouting { queue: name.clone() })).await?;
+    let routing = dashboard.call(ops::GetQueueRouting { queue: name.clone() }).await?;
     let settings: Box<SettingsView> =
         dashboard.ask(Request::from(ops::GetQueueSettings { queue: name.clone() })).await?;
     let length: LengthView =

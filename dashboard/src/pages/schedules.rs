@@ -3,7 +3,7 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::requests::ops::ListLastRuns;
-use windlass_core::requests::{Request, ScheduleView};
+use windlass_core::requests::{ScheduleView, ops};
 use windlass_core::schedule::{HEADER_ERROR, Overlap, ScheduleRun, When};
 use windlass_core::time::Timestamp;
 
@@ -146,7 +146,7 @@ super::fragments!(ScheduleListPage: "schedules" as_list);
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<ScheduleListPage, Problem> {
     let mut listing = Listing::of(&shell, &["name", "next", "last"])?;
-    let mut views: Vec<ScheduleView> = dashboard.ask(Request::ListSchedules).await?;
+    let mut views = dashboard.call(ops::ListSchedules).await?;
     views.retain(|view| {
         let command =
             super::parts::command::of(&view.spec.job.kind, &view.spec.job.payload).unwrap_or_default();

@@ -26,7 +26,7 @@ const PREVIEW_CHARS: (usize, usize) = (120, 10_000);
 #[template(path = "stream.html", blocks = ["state"])]
 pub(crate) struct StreamDetailPage {
     shell: PageLayout,
-    stream: Box<StreamView>,
+    stream: StreamView,
     /// The messages. They are not updated live, so that they stay in place while they are read.
     found: Result<StreamPage, Problem>,
 }

@@ -341,7 +341,6 @@ impl World {
                 Ok(Response::Published(Published { id, queues: 2 }))
             }
             Request::Subscribe(_)
-            | Request::AddTopics(_)
             | Request::PutExchange(_)
             | Request::DeleteExchange(_)
             | Request::BindQueue(_)
@@ -395,11 +394,10 @@ impl World {
             }
             Request::ListFirings(ops::ListFirings { name }) => change(&name, |_| {})
                 .map(|_| Response::Firings(windlass_core::requests::FiringList::default())),
-            Request::TriggerSchedule(ops::TriggerSchedule { name })
-            | Request::TriggerScheduleFor(ops::TriggerScheduleFor { name, .. }) => {
+            Request::TriggerSchedule(ops::TriggerSchedule { name, .. }) => {
                 let spec = self.schedules.get(&name).ok_or_else(|| missing("schedule"))?.spec.clone();
                 let id = self.enqueue(&spec.queue, spec.job, now());
-                Ok(Response::Enqueued(vec![Enqueued { id, duplicate: false }]))
+                Ok(Enqueued { id, duplicate: false }.into())
             }
             Request::DeleteSchedule(ops::DeleteSchedule { name }) => {
                 self.schedules.remove(&name).ok_or_else(|| missing("schedule"))?;
@@ -425,9 +423,7 @@ impl World {
             Request::ListTokens | Request::ListClusterTokens => {
                 Ok(Response::Tokens(self.tokens.iter().map(|(name, role)| token_view(name, *role)).collect()))
             }
-            Request::RevokeToken(ops::RevokeToken { token }) => {
-                Ok(Response::Tokens(vec![token_view(&token, Role::Viewer)]))
-            }
+            Request::RevokeToken(ops::RevokeToken { token }) => Ok(token_view(&token, Role::Viewer).into()),
             Request::ListAudit(_) => {
                 let entry = AuditEntry {
                     seq: 1,

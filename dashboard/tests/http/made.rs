@@ -329,7 +329,7 @@ pub(crate) fn outboxes() -> Response {
 
 /// Responds to a request of a backup whose archive has two parts.
 pub(crate) fn backup(request: &Request) -> Response {
-    let part = |data: &[u8], is_last| Response::BackupPart(BackupPart::new(data.to_vec(), is_last));
+    let part = |data: &[u8], is_last| Response::BackupPart(BackupPart { data: data.to_vec(), is_last });
     match request {
         Request::StartBackup => Response::Backup(BackupView::default()),
         Request::ReadBackup(ops::ReadBackup { offset: 0, .. }) => part(b"one", false),

@@ -6,7 +6,7 @@ use clap::Subcommand;
 use windlass_core::id::NodeName;
 use windlass_core::namespace::{MAIN_DATABASE, NamespaceName, NamespaceState};
 use windlass_core::quantity::size_text;
-use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange, NamespaceView, Request, Retention, ops};
+use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange, NamespaceView, Retention, ops};
 use windlass_core::shown::shown;
 use windlass_core::text;
 
@@ -151,12 +151,10 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
             NamespaceVerb::Create { name, quotas, database } => {
                 let mut change = quotas.change();
                 change.database = database.map(|name| text::value(&name).to_owned());
-                let print = |view: Box<NamespaceView>| announce(&view, out);
-                server.show(Request::from(ops::CreateNamespace { name, change }), out, print).await
+                let print = |view: NamespaceView| announce(&view, out);
+                server.show(ops::CreateNamespace { name, change }, out, print).await
             }
-            NamespaceVerb::List => {
-                server.show(Request::ListNamespaces, out, |all: Vec<_>| list(&all, out)).await
-            }
+            NamespaceVerb::List => server.show(ops::ListNamespaces, out, |all| list(&all, out)).await,
             NamespaceVerb::Get { name } => match get(&server, &name, out).await {
                 Err(error) if error.code == ErrorCode::Denied.name() => {
                     own_usage(&args.client, name, out).await.unwrap_or(Err(error))
@@ -173,7 +171,7 @@ pub(crate) fn run(args: NamespaceArgs, out: Output) -> Result<(), CliError> {
 }
 
 async fn find(server: &Server, name: &NamespaceName) -> Result<Option<NamespaceView>, CliError> {
-    let all: Vec<NamespaceView> = server.get(Request::ListNamespaces).await?;
+    let all = server.call(ops::ListNamespaces).await?;
     Ok(all.into_iter().find(|view| view.name == *name))
 }
 
@@ -185,8 +183,8 @@ async fn delete(
     out: Output,
 ) -> Result<(), CliError> {
     let send = async |force| {
-        let print = |_: u64| out.line(format!("namespace {name} deleted"));
-        server.show(Request::from(ops::DeleteNamespace { name: name.clone(), force }), out, print).await
+        let print = |_| out.line(format!("namespace {name} deleted"));
+        server.show(ops::DeleteNamespace { name: name.clone(), force }, out, print).await
     };
     if asks && !may_delete_if_empty(server, name).await? {
         output::note("nothing was deleted");
@@ -257,11 +255,7 @@ async fn set(
     change: Box<NamespaceChange>,
     out: Output,
 ) -> Result<(), CliError> {
-    server
-        .show(Request::from(ops::ChangeNamespace { name, change }), out, |view: Box<NamespaceView>| {
-            show(&view, out)
-        })
-        .await
+    server.show(ops::ChangeNamespace { name, change }, out, |view| show(&view, out)).await
 }
 
 async fn get(server: &Server, name: &NamespaceName, out: Output) -> Result<(), CliError> {

@@ -8,14 +8,14 @@ use std::time::Duration;
 use clap::Subcommand;
 use windlass_core::job::{EXCHANGE, JobOptions, ROUTING_KEY};
 use windlass_core::requests::ops::{LastRuns, ListLastRuns};
-use windlass_core::requests::{Request, Response, ScheduleView, TOPIC_EXCHANGE, ops};
+use windlass_core::requests::{ScheduleView, TOPIC_EXCHANGE, ops};
 use windlass_core::schedule::{
     CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleOptions, ScheduleSpec, When,
     local_time, weekday_note,
 };
 use windlass_core::time::{Timestamp, millis};
 
-use super::connect::{ClientCommand, Server, block_on, unexpected};
+use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
 use super::job::flags::JobFlags;
 use super::output::{Output, TableCell, cell, count, one_line, payload_text, relative, span};
@@ -161,14 +161,12 @@ enum OverlapFlag {
 }
 
 /// Asks on a terminal before a schedule is replaced by a different one.
-async fn may_replace(server: &Server, request: &Request) -> Result<bool, CliError> {
-    let (Request::PutSchedule(ops::PutSchedule { spec: new }), true) =
-        (request, std::io::IsTerminal::is_terminal(&std::io::stdin()))
-    else {
+async fn may_replace(server: &Server, new: &ScheduleSpec) -> Result<bool, CliError> {
+    if !std::io::IsTerminal::is_terminal(&std::io::stdin()) {
         return Ok(true);
-    };
-    match server.call(Request::from(ops::GetSchedule { name: new.name.clone() })).await {
-        Ok(Response::Schedule(view)) => {
+    }
+    match server.call(ops::GetSchedule { name: new.name.clone() }).await {
+        Ok(view) => {
             let old = &view.spec;
             let options = |spec: &ScheduleSpec| {
                 (spec.catch_up, spec.job.priority, spec.job.options.clone().unwrap_or_default())
@@ -193,64 +191,59 @@ async fn may_replace(server: &Server, request: &Request) -> Result<bool, CliErro
 /// Runs `windlass schedule`.
 pub(crate) fn run(args: ScheduleArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
-        let (request, name) = match args.verb {
+        let connect = async |name: &str| {
+            Server::connect(&args.client).await.map(|server| server.about(format!("schedule {name}")))
+        };
+        let print = |view: ScheduleView| show(&view, out);
+        match args.verb {
             ScheduleVerb::Add(add) => {
                 let spec = add.spec()?;
-                let name = spec.name.clone();
-                (Request::from(ops::PutSchedule { spec }), name)
+                let server = connect(&spec.name).await?;
+                if !may_replace(&server, &spec).await? {
+                    return Ok(());
+                }
+                server.show(ops::PutSchedule { spec }, out, print).await
             }
-            ScheduleVerb::List => (Request::ListSchedules, String::new()),
+            ScheduleVerb::List => {
+                let server = Server::connect(&args.client).await?;
+                let all = server.call(ops::ListSchedules).await?;
+                if out.json {
+                    out.json_value(&all)
+                } else {
+                    list(&all, &server.call(ListLastRuns).await?, out)
+                }
+            }
             ScheduleVerb::Show(NameArgs { name }) => {
-                (Request::from(ops::GetSchedule { name: name.clone() }), name)
+                connect(&name).await?.show(ops::GetSchedule { name }, out, print).await
             }
             ScheduleVerb::Pause(NameArgs { name }) => {
-                (Request::from(ops::PauseSchedule { name: name.clone() }), name)
+                connect(&name).await?.show(ops::PauseSchedule { name }, out, print).await
             }
             ScheduleVerb::Resume(NameArgs { name }) => {
-                (Request::from(ops::ResumeSchedule { name: name.clone() }), name)
+                connect(&name).await?.show(ops::ResumeSchedule { name }, out, print).await
             }
-            ScheduleVerb::Trigger(TriggerArgs { name, nominal }) => match nominal {
-                Some(nominal) => {
-                    (Request::from(ops::TriggerScheduleFor { name: name.clone(), nominal }), name)
-                }
-                None => (Request::from(ops::TriggerSchedule { name: name.clone() }), name),
-            },
-            ScheduleVerb::Firings(NameArgs { name }) => {
-                return firings::list(&Server::connect(&args.client).await?, name, out).await;
-            }
-            ScheduleVerb::Runs(NameArgs { name }) => {
-                return runs::list(&Server::connect(&args.client).await?, name, out).await;
-            }
-            ScheduleVerb::Backfill(range) => {
-                return firings::backfill(&Server::connect(&args.client).await?, range, out).await;
-            }
-            ScheduleVerb::Delete(NameArgs { name }) => {
-                (Request::from(ops::DeleteSchedule { name: name.clone() }), name)
-            }
-        };
-        let server = Server::connect(&args.client).await?;
-        let about = |e: CliError| if name.is_empty() { e } else { e.about(format!("schedule {name}")) };
-        if !may_replace(&server, &request).await? {
-            return Ok(());
-        }
-        let response = server.call(request).await.map_err(about)?;
-        match &response {
-            Response::Enqueued(entries) if out.json => {
-                entries.iter().try_for_each(|entry| out.enqueued(entry))
-            }
-            other if out.json => out.json_value(other),
-            Response::Schedules(all) => list(all, &server.call(ListLastRuns).await?, out),
-            Response::Schedule(schedule) => show(schedule, out),
-            Response::Enqueued(entries) => {
-                if entries.iter().any(|entry| entry.duplicate) {
-                    crate::cli::output::note(
+            ScheduleVerb::Trigger(TriggerArgs { name, nominal }) => {
+                let job = connect(&name).await?.call(ops::TriggerSchedule { name, nominal }).await?;
+                if job.duplicate && !out.json {
+                    super::output::note(
                         "nothing new was started: this time has fired, or a unique key is held",
                     );
                 }
-                entries.iter().try_for_each(|entry| out.line(entry.id.to_string()))
+                if out.json { out.enqueued(&job) } else { out.line(job.id.to_string()) }
             }
-            Response::Done(_) => out.line(format!("schedule {name} deleted")),
-            other => Err(unexpected(other)),
+            ScheduleVerb::Firings(NameArgs { name }) => {
+                firings::list(&Server::connect(&args.client).await?, name, out).await
+            }
+            ScheduleVerb::Runs(NameArgs { name }) => {
+                runs::list(&Server::connect(&args.client).await?, name, out).await
+            }
+            ScheduleVerb::Backfill(range) => {
+                firings::backfill(&Server::connect(&args.client).await?, range, out).await
+            }
+            ScheduleVerb::Delete(NameArgs { name }) => {
+                let line = format!("schedule {name} deleted");
+                connect(&name).await?.show(ops::DeleteSchedule { name }, out, |_| out.line(line)).await
+            }
         }
     })
 }

@@ -114,13 +114,7 @@ impl DispatcherParts {
     }
 
     async fn may_see_schedule(&self, caller: &Caller, name: &str) -> Result<bool, ApiError> {
-        match self.schedules.call(Request::from(ops::GetSchedule { name: name.to_owned() })).await? {
-            Response::Schedule(view) => Ok(may_see(&caller.grant, &view.spec, self.clock.now().wall)),
-            _ => Err(ApiError::new(
-                ErrorCode::Internal,
-                "internal error: unexpected response about a schedule",
-            )),
-        }
+        Ok(may_see(&caller.grant, &self.schedules.get(name).await?.spec, self.clock.now().wall))
     }
 }
 
@@ -152,7 +146,7 @@ pub(crate) fn describe(request: &Request) -> String {
             let reason = if spec.reason.is_empty() { String::new() } else { format!(" ({})", spec.reason) };
             format!("{count}{} {}{reason}", spec.act.name(), spec.filter)
         }
-        Request::TriggerScheduleFor(ops::TriggerScheduleFor { name, nominal }) => {
+        Request::TriggerSchedule(ops::TriggerSchedule { name, nominal: Some(nominal) }) => {
             format!("schedule {name}, for {}", nominal.to_rfc3339())
         }
         Request::Declare(ops::Declare { objects, dry_run: false }) => {

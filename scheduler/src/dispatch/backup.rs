@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use windlass_core::access::Caller;
 use windlass_core::catalog::{mirror_writes, own_record_write, read_own_record};
-use windlass_core::requests::{ApiError, ErrorCode, Response};
+use windlass_core::requests::{ApiError, BackupPart, BackupView, ErrorCode};
 use windlass_core::store::{ReadError, Write};
 
 use super::DispatcherParts;
@@ -15,7 +15,7 @@ const START_TIMEOUT: Duration = Duration::from_secs(20);
 const RECORD_TIMEOUT: Duration = Duration::from_secs(5);
 
 impl DispatcherParts {
-    pub(super) async fn start_backup(&self, caller: &Caller) -> Result<Response, ApiError> {
+    pub(super) async fn start_backup(&self, caller: &Caller) -> Result<BackupView, ApiError> {
         let now = self.clock.now().wall;
         // An owner that was replaced without noticing would miss the changes that its successor has
         // confirmed. Only the current owner can commit, so a commit rules this out.
@@ -39,7 +39,6 @@ impl DispatcherParts {
         let backups = self.writer.backups();
         let is_operator = self.access.sees_namespaces(caller);
         if is_operator { backups.start_reserved(now).await } else { backups.start(now).await }
-            .map(Response::Backup)
     }
 
     /// Returns the writes that add the catalog to a backup of `default`, or its own record to that of another
@@ -64,13 +63,13 @@ impl DispatcherParts {
         (stored.as_ref() != Some(&record)).then(|| own_record_write(&record))
     }
 
-    pub(super) async fn read_backup(&self, id: u64, offset: u64) -> Result<Response, ApiError> {
+    pub(super) async fn read_backup(&self, id: u64, offset: u64) -> Result<BackupPart, ApiError> {
         let backups = self.writer.backups();
         let part = backups.read(id, offset).await?;
         if part.is_last {
             // Do not wait for the write, because a store that cannot be written must still be backed up.
             drop(self.writer.write(vec![backups.complete(self.clock.now().wall)], true));
         }
-        Ok(Response::BackupPart(part))
+        Ok(part)
     }
 }

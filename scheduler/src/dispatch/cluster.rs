@@ -5,7 +5,7 @@ use windlass_core::catalog::{Catalog, CatalogWrite};
 use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::requests::{
-    ApiError, ClusterNode, ClusterView, ErrorCode, NamespaceFigures, NodeState, Response, ShardView, ops,
+    ApiError, ClusterNode, ClusterView, ErrorCode, NamespaceFigures, NodeState, ShardView, ops,
 };
 
 use super::history::TotalsSample;
@@ -29,7 +29,7 @@ impl Dispatcher {
 impl DispatcherParts {
     /// Returns the cluster's state. The load of the nodes is only included if the caller may see all queues,
     /// and the shards of other namespaces only if it may see these.
-    pub(super) async fn cluster_view(&self, caller: &Caller) -> Result<Box<ClusterView>, ApiError> {
+    pub(super) async fn cluster_view(&self, caller: &Caller) -> Result<ClusterView, ApiError> {
         let (grant, scope) = (&caller.grant, self.access.scope());
         let mut view = self.seats.view();
         let mut nodes = self.nodes(&view).await?;
@@ -45,7 +45,7 @@ impl DispatcherParts {
         let stats = self.writer.store().stats();
         let mut moves = view.moves;
         moves.truncate(limits::MOVES_MAX);
-        Ok(Box::new(ClusterView {
+        Ok(ClusterView {
             name: self.cluster.name().to_owned(),
             node: self.node.clone(),
             store: stats.engine,
@@ -53,7 +53,7 @@ impl DispatcherParts {
             shards: self.shards(grant, view.shards).await?,
             nodes,
             moves,
-        }))
+        })
     }
 
     /// Returns the names of the other nodes that cannot reach the database although this one can.
@@ -68,7 +68,7 @@ impl DispatcherParts {
     }
 
     /// Drains a node, so that another node takes over its shards.
-    pub(super) async fn drain(&self, node: Option<String>, hold_ms: u64) -> Result<Response, ApiError> {
+    pub(super) async fn drain(&self, node: Option<String>, hold_ms: u64) -> Result<ops::Done, ApiError> {
         if let Some(trouble) = self.writer.store().trouble().filter(|_| !self.seats.is_alone()) {
             return Err(ApiError::new(ErrorCode::Conflict, format!("no node can take over now: {trouble}")));
         }
@@ -96,10 +96,10 @@ impl DispatcherParts {
         if !nodes.iter().any(|known| other(&known)) {
             return Err(cluster::no_other_node());
         }
-        self.seats.drain(node, hold_ms).await.map(|()| Response::Done(ops::Done { count: 1 }))
+        self.seats.drain(node, hold_ms).await.map(|()| ops::Done { count: 1 })
     }
 
-    pub(super) async fn set_maintenance(&self, node: &str, is_on: bool) -> Result<Response, ApiError> {
+    pub(super) async fn set_maintenance(&self, node: &str, is_on: bool) -> Result<ops::Done, ApiError> {
         if self.seats.is_alone() {
             return Err(cluster::no_other_node());
         }
@@ -111,7 +111,7 @@ impl DispatcherParts {
             };
             scope.editor()?.edit(rewrite).await?;
         }
-        scope.places()?.set_maintenance(node, is_on).await.map(|()| Response::Done(ops::Done { count: 1 }))
+        scope.places()?.set_maintenance(node, is_on).await.map(|()| ops::Done { count: 1 })
     }
 
     async fn nodes(&self, view: &cluster::LeadershipView) -> Result<Vec<ClusterNode>, ApiError> {

@@ -155,24 +155,20 @@ impl DispatcherParts {
             CloseBatch { node } => self.close_batch(grant, &node).await,
 
             // Messages
-            Publish(message) => untyped(self.publish(*message).await),
-            PublishMany(messages) => untyped(self.publish_many(*messages).await),
-            Subscribe(topics) => self.change_routing(caller, Change::Subscribe(*topics)).await,
-            AddTopics { wanted: topics } => self.change_routing(caller, Change::AddTopics(topics)).await,
-            ListExchanges => untyped(Ok(Response::Exchanges(self.router.with_table(|table| table.list_exchanges(grant))))),
+            Publish(message) => self.publish(*message).await,
+            PublishMany(messages) => self.publish_many(*messages).await,
+            Subscribe(wanted) => self.change_routing(caller, Change::Subscribe(*wanted)).await,
+            ListExchanges => Ok(self.router.with_table(|table| table.list_exchanges(grant))),
             PutExchange { exchange, kind } => self.put_exchange(caller, exchange, kind).await,
             DeleteExchange { exchange } => self.delete_exchange(caller, exchange).await,
             BindQueue { binding } => self.change_routing(caller, Change::BindQueue(binding)).await,
             UnbindQueue { binding } => self.change_routing(caller, Change::UnbindQueue(binding)).await,
-            RouteMessage { exchange, routing_key } => untyped(messages::route(&self.router, grant, exchange, &routing_key)),
-            GetQueueRouting { queue } => untyped(Ok(Response::QueueRouting(Box::new(
-                self.router.with_table(|table| table.describe_queue(grant, &queue)),
-            )))),
-            Declare { objects, dry_run } => untyped(self.declare(caller, &objects, dry_run).await),
+            RouteMessage(call) => messages::route(&self.router, grant, call.exchange, &call.routing_key),
+            GetQueueRouting { queue } => Ok(self.router.with_table(|it| it.describe_queue(grant, &queue))),
+            Declare { objects, dry_run } => self.declare(caller, &objects, dry_run).await,
             ReturnDeadLetters(wanted) => {
                 let (from, is_stopping) = (self.queue(&wanted.queue)?, || self.changes.is_closed());
-                let returning = return_dead_letters(&self.router, &caller.grant, &from, *wanted, is_stopping);
-                returning.await
+                return_dead_letters(&self.router, grant, &from, *wanted, is_stopping).await
             },
 
             // Streams
@@ -186,19 +182,16 @@ impl DispatcherParts {
             SubscribeToStream(wanted) => self.subscribe_to_stream(caller, wanted).await,
 
             // Schedules
-            PutSchedule { spec } => untyped(self.put_schedule(spec).await),
-            ListSchedules => untyped(self.list_schedules(grant).await),
-            GetSchedule(it) => untyped(self.schedules.call(it.into()).await),
-            PauseSchedule(it) => untyped(self.schedules.call(it.into()).await),
-            ResumeSchedule(it) => untyped(self.schedules.call(it.into()).await),
-            TriggerSchedule(it) => untyped(self.schedules.call(it.into()).await),
-            TriggerScheduleFor(it) => untyped(self.schedules.call(it.into()).await),
-            DeleteSchedule(it) => untyped(self.schedules.call(it.into()).await),
-            ListFirings(it) => untyped(self.schedules.call(it.into()).await),
-            ListRuns(call) => self.list_runs(&caller.grant, call.name).await,
-            ListLastRuns => {
-                Ok(schedule_runs::last_runs(self, &caller.grant).await)
-            },
+            PutSchedule { spec } => self.put_schedule(spec).await,
+            ListSchedules => self.list_schedules(grant).await,
+            GetSchedule { name } => self.schedules.get(&name).await,
+            PauseSchedule { name } => self.schedules.pause(&name).await,
+            ResumeSchedule { name } => self.schedules.resume(&name).await,
+            TriggerSchedule { name, nominal } => self.schedules.trigger(&name, nominal).await,
+            DeleteSchedule { name } => self.schedules.delete(&name).await,
+            ListFirings { name } => self.schedules.firings(&name).await,
+            ListRuns { name } => self.list_runs(grant, name).await,
+            ListLastRuns => Ok(schedule_runs::last_runs(self, grant).await),
 
             // Workers
             ListWorkers => self.list_workers(grant).await,
@@ -225,29 +218,29 @@ impl DispatcherParts {
             ListOutboxDatabases => Ok(self.router.outboxes().databases()),
 
             // Access
-            CreateToken { spec } => untyped(self.access.create(spec).await.map(Box::new).map(Response::TokenMade)),
-            ListTokens => untyped(Ok(Response::Tokens(self.access.list_for(caller)))),
-            RevokeToken { token } => untyped(Ok(Response::Tokens(vec![self.access.revoke_for(caller, &token).await?]))),
-            CreateClusterToken { spec } => untyped(self.access.create_for_cluster(spec).await.map(Box::new).map(Response::TokenMade)),
-            ListClusterTokens => untyped(Ok(Response::Tokens(self.access.list_for_cluster()))),
-            ListAudit { before, limit } => untyped(self.audit_page(caller, before, limit).map(Response::Audit)),
+            CreateToken { spec } => self.access.create(spec).await,
+            ListTokens => Ok(self.access.list_for(caller)),
+            RevokeToken { token } => self.access.revoke_for(caller, &token).await,
+            CreateClusterToken { spec } => self.access.create_for_cluster(spec).await,
+            ListClusterTokens => Ok(self.access.list_for_cluster()),
+            ListAudit { before, limit } => self.audit_page(caller, before, limit),
 
             // Nodes, namespaces and backups
-            GetCluster => untyped(self.cluster_view(caller).await.map(Response::Cluster)),
-            DrainNode { node, hold_ms } => untyped(self.drain(node, hold_ms).await),
-            SetMaintenance { node, is_on } => untyped(self.set_maintenance(&node, is_on).await),
-            ListMaintenance => untyped(Ok(Response::Names(cluster::nodes_in_maintenance(&self.access)))),
+            GetCluster => self.cluster_view(caller).await,
+            DrainNode { node, hold_ms } => self.drain(node, hold_ms).await,
+            SetMaintenance { node, is_on } => self.set_maintenance(&node, is_on).await,
+            ListMaintenance => Ok(cluster::nodes_in_maintenance(&self.access)),
             AcceptClock(call) => self.accept_clock(call.dry_run).await,
-            ListNamespaces => untyped(namespaces::list(&self.access).await.map(Response::Namespaces)),
-            CreateNamespace { name, change } => untyped(namespaces::create(&self.access, name, *change).await),
-            ChangeNamespace { name, change } => untyped(namespaces::change(&self.access, name, *change).await),
-            DeleteNamespace { name, force } => untyped(namespaces::delete(&self.access, name, force).await),
-            StartBackup => untyped(self.start_backup(caller).await),
-            ReadBackup { id, offset } => untyped(self.read_backup(id, offset).await),
-            EndBackup { id } => untyped(Ok(done(self.writer.backups().end(id).into()))),
-            StartRestore(spec) => untyped(restore::start(&self.access, *spec).await),
-            WriteRestore { id, records } => untyped(restore::write(&self.access, id, records).await),
-            EndRestore { id, records } => untyped(restore::end(&self.access, id, records).await),
+            ListNamespaces => namespaces::list(&self.access).await,
+            CreateNamespace { name, change } => namespaces::create(&self.access, name, *change).await,
+            ChangeNamespace { name, change } => namespaces::change(&self.access, name, *change).await,
+            DeleteNamespace { name, force } => namespaces::delete(&self.access, name, force).await,
+            StartBackup => self.start_backup(caller).await,
+            ReadBackup { id, offset } => self.read_backup(id, offset).await,
+            EndBackup { id } => Ok(ops::Done { count: self.writer.backups().end(id).into() }),
+            StartRestore(spec) => restore::start(&self.access, *spec).await,
+            WriteRestore { id, records } => restore::write(&self.access, id, records).await,
+            EndRestore { id, records } => restore::end(&self.access, id, records).await,
         }
     }
 
@@ -266,10 +259,10 @@ impl DispatcherParts {
         self.registry.enqueue(queue, jobs, Vec::new()).await.map(Response::Enqueued)
     }
 
-    async fn put_schedule(&self, spec: ScheduleSpec) -> Reply {
+    async fn put_schedule(&self, spec: ScheduleSpec) -> Result<ScheduleView, ApiError> {
         spec.queues(self.clock.now().wall).iter().try_for_each(|queue| self.registry.check_name(queue))?;
         self.router.check_destination(&spec.job)?;
-        self.schedules.call(Request::from(ops::PutSchedule { spec })).await
+        self.schedules.put(spec).await
     }
 
     async fn act_on_dead(&self, queue: &QueueName, act: Act, kind: Option<String>) -> Reply {
@@ -281,11 +274,10 @@ impl DispatcherParts {
         self.registry.act_on_all(&self.queue(queue)?, act, JobState::Dead, is_selected).await.map(done)
     }
 
-    async fn list_schedules(&self, grant: &Grant) -> Reply {
-        let all = self.schedules.call(Request::ListSchedules).await?;
-        let mut all = Vec::<ScheduleView>::try_from(all).map_err(|_| wrong_response())?;
+    async fn list_schedules(&self, grant: &Grant) -> Result<Vec<ScheduleView>, ApiError> {
+        let mut all = self.schedules.list().await?;
         all.retain(|schedule| crate::schedules::may_see(grant, &schedule.spec, self.clock.now().wall));
-        Ok(Response::Schedules(all))
+        Ok(all)
     }
 
     async fn one_job(&self, grant: &Grant, id: JobId, queue: Option<&QueueName>, act: JobAct) -> Reply {

@@ -8,8 +8,8 @@ use windlass_core::id::QueueName;
 use windlass_core::quantity::duration_text;
 use windlass_core::requests::ops::Done;
 use windlass_core::requests::{
-    ApiError, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish, PublishMany,
-    Response, TOPIC_EXCHANGE,
+    ApiError, BindingView, DECLARATIONS_MAX, Declaration, Declared, ErrorCode, ExchangeKind, Publish,
+    PublishMany, Published, PublishedMany, TOPIC_EXCHANGE,
 };
 use windlass_core::routing::{
     Binding, Change, DeleteConditions, Destination, ExchangeRecord, Feed, RoutingError, Topology,
@@ -23,15 +23,15 @@ use crate::queue::no_queue;
 use crate::routing::Router;
 
 impl DispatcherParts {
-    pub(super) async fn publish(&self, mut message: Publish) -> Result<Response, ApiError> {
+    pub(super) async fn publish(&self, mut message: Publish) -> Result<Published, ApiError> {
         accept_jobs(std::slice::from_mut(&mut message.job), &self.clock)?;
-        self.router.publish_message(message).await.map(Response::Published)
+        self.router.publish_message(message).await
     }
 
-    pub(super) async fn publish_many(&self, mut messages: PublishMany) -> Result<Response, ApiError> {
+    pub(super) async fn publish_many(&self, mut messages: PublishMany) -> Result<PublishedMany, ApiError> {
         accept_jobs(&mut messages.jobs, &self.clock)
             .map_err(|error| ApiError { message: error.message.replace("jobs", "messages"), ..error })?;
-        self.router.publish_many(messages).await.map(Response::PublishedMany)
+        self.router.publish_many(messages).await
     }
 
     pub(super) async fn put_exchange(
@@ -71,7 +71,7 @@ impl DispatcherParts {
         caller: &Caller,
         objects: &[Declaration],
         dry_run: bool,
-    ) -> Result<Response, ApiError> {
+    ) -> Result<Vec<Declared>, ApiError> {
         if objects.len() > DECLARATIONS_MAX {
             let text = format!("a request may have at most {DECLARATIONS_MAX} declarations");
             return Err(ApiError::new(ErrorCode::TooLarge, text));
@@ -89,7 +89,7 @@ impl DispatcherParts {
                 contents.insert(name, found);
             }
             let contents = |name: &QueueName| contents.get(name).copied();
-            return Ok(Response::Declared(import::rehearse(topology, limits, caller, objects, contents)));
+            return Ok(import::rehearse(topology, limits, caller, objects, contents));
         }
         let mut outcomes = Vec::new();
         for object in objects {
@@ -103,7 +103,7 @@ impl DispatcherParts {
             }
             outcomes.push(declare_one(&self.router, caller, object).await?);
         }
-        Ok(Response::Declared(outcomes))
+        Ok(outcomes)
     }
 
     /// Applies a change to the routing table. The router itself checks the permissions that depend on the
@@ -132,11 +132,11 @@ pub(super) fn route(
     grant: &Grant,
     exchange: Option<String>,
     routing_key: &str,
-) -> Result<Response, ApiError> {
+) -> Result<Vec<BindingView>, ApiError> {
     let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
     let mut bindings = router.with_table(|table| table.explain_route(grant, exchange, routing_key))?;
     bindings.retain(|it| it.queue.clone().is_none_or(|name| !router.targets_named(vec![name]).is_empty()));
-    Ok(Response::Bindings(bindings))
+    Ok(bindings)
 }
 
 async fn declare_one(router: &Router, caller: &Caller, object: &Declaration) -> Result<Declared, ApiError> {

@@ -11,12 +11,11 @@ use windlass_core::job::JobState;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
-    ApiError, AuditPage, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, Request, Response,
-    ScheduleView, ops,
+    ApiError, AuditPage, ErrorCode, NamespaceChange, NamespaceFigures, NamespaceView, ops,
 };
 use windlass_core::workflow::read::has_unfinished;
 
-use super::{Dispatcher, DispatcherParts, wrong_response};
+use super::{Dispatcher, DispatcherParts};
 use crate::access::Access;
 use crate::queue::stopping;
 use crate::workflows::Workflows;
@@ -27,8 +26,6 @@ const BACKUP_ARRIVAL_MS: u64 = 60_000;
 const SETTLE_TIMEOUT: Duration = Duration::from_secs(8);
 /// The interval at which such a request checks the namespace.
 const SETTLE_POLL: Duration = Duration::from_millis(20);
-
-type Reply = Result<Response, ApiError>;
 
 impl Dispatcher {
     /// Measures the load of the namespace, except for its connections.
@@ -45,8 +42,7 @@ impl Dispatcher {
             let counts = queues.iter().flat_map(|queue| &queue.counts);
             counts.filter(|(state, _)| is_counted(**state)).map(|(_, count)| count).sum()
         };
-        let schedules = parts.schedules.call(Request::ListSchedules).await?;
-        let schedules = Vec::<ScheduleView>::try_from(schedules).map_err(|_| wrong_response())?;
+        let schedules = parts.schedules.list().await?;
         let mut figures = NamespaceFigures::default();
         figures.queues = u32::try_from(queues.len()).unwrap_or(u32::MAX);
         figures.jobs = count(|state| !state.is_final() || state == JobState::Dead);
@@ -55,13 +51,13 @@ impl Dispatcher {
         figures.schedules = u32::try_from(schedules.len()).unwrap_or(u32::MAX);
         figures.has_workflows = Workflows::of(&parts.router).read(has_unfinished).await?;
         figures.has_streams = parts.router.with_table(|table| table.streams().next().is_some());
-        figures.set_stream_messages(parts.router.retained_messages());
-        figures.set_outbox_rows(parts.router.outboxes().list().iter().map(|outbox| outbox.pending).sum());
+        figures.stream_messages = parts.router.retained_messages();
+        figures.outbox_rows = parts.router.outboxes().list().iter().map(|outbox| outbox.pending).sum();
         let all = parts.registry.all();
         // The finished jobs that only the default keeps do not make a namespace or a queue count as used.
         let stored = all.iter().map(|queue| queue.read(|queue, _| queue.kept_count() + queue.dead_count()));
         let stored = try_join_all(stored).await?;
-        figures.set_stored_jobs(stored.iter().sum());
+        figures.stored_jobs = stored.iter().sum();
         figures.rate = parts.rate(&Grant::ALL);
         figures.bytes = parts.total_usage().bytes;
         Ok(figures)
@@ -115,7 +111,11 @@ pub(super) async fn list(access: &Access) -> Result<Vec<NamespaceView>, ApiError
     Ok(views)
 }
 
-pub(super) async fn create(access: &Access, name: NamespaceName, change: NamespaceChange) -> Reply {
+pub(super) async fn create(
+    access: &Access,
+    name: NamespaceName,
+    change: NamespaceChange,
+) -> Result<NamespaceView, ApiError> {
     let scope = access.scope();
     let (editor, places) = (scope.editor()?, scope.places()?);
     places.check(&change)?;
@@ -128,13 +128,17 @@ pub(super) async fn create(access: &Access, name: NamespaceName, change: Namespa
         let catalog = scope.catalog.get();
         let view = places.describe(catalog.named(&name).ok_or_else(|| no_namespace(&name))?).await;
         if view.owner.is_some() || view.error.is_some() || Instant::now() >= deadline {
-            return Ok(Response::Namespace(Box::new(view)));
+            return Ok(view);
         }
         sleep(SETTLE_POLL).await;
     }
 }
 
-pub(super) async fn change(access: &Access, name: NamespaceName, change: NamespaceChange) -> Reply {
+pub(super) async fn change(
+    access: &Access,
+    name: NamespaceName,
+    change: NamespaceChange,
+) -> Result<NamespaceView, ApiError> {
     let scope = access.scope();
     let (editor, places) = (scope.editor()?, scope.places()?);
     places.check(&change)?;
@@ -147,10 +151,10 @@ pub(super) async fn change(access: &Access, name: NamespaceName, change: Namespa
     });
     let catalog = edit.await?;
     let record = catalog.named(&name).ok_or_else(|| no_namespace(&name))?;
-    Ok(Response::Namespace(Box::new(places.describe(record).await)))
+    Ok(places.describe(record).await)
 }
 
-pub(super) async fn delete(access: &Access, name: NamespaceName, force: bool) -> Reply {
+pub(super) async fn delete(access: &Access, name: NamespaceName, force: bool) -> Result<ops::Done, ApiError> {
     let scope = access.scope();
     let (editor, catalog) = (scope.editor()?, scope.catalog.get());
     let NamespaceRecord { shard, id, .. } = catalog.delete(&name)?;
@@ -182,7 +186,7 @@ pub(super) async fn delete(access: &Access, name: NamespaceName, force: bool) ->
     let decided = async { decided.await.ok().map(|catalog| Arc::clone(&catalog)) };
     let Ok(Some(decided)) = tokio::time::timeout(SETTLE_TIMEOUT, decided).await else {
         if !closes {
-            return Ok(Response::Done(ops::Done { count: 1 }));
+            return Ok(ops::Done { count: 1 });
         }
         let text =
             format!("namespace {name} will be deleted if it is still empty; see `windlass namespace list`");
@@ -196,7 +200,7 @@ pub(super) async fn delete(access: &Access, name: NamespaceName, force: bool) ->
         catalog.of_shard(shard).is_none_or(|record| record.state == NamespaceState::Deleted)
     });
     let _ = tokio::time::timeout(SETTLE_TIMEOUT, deleted).await;
-    Ok(Response::Done(ops::Done { count: 1 }))
+    Ok(ops::Done { count: 1 })
 }
 
 async fn check_empty(access: &Access, record: &NamespaceRecord) -> Result<(), ApiError> {

@@ -2,9 +2,7 @@
 
 use windlass_core::catalog::{Catalog, CatalogWrite};
 use windlass_core::namespace::{NamespaceId, NamespaceRecord, NamespaceState};
-use windlass_core::requests::{
-    ApiError, ErrorCode, NamespaceChange, Response, RestoreRecords, RestoreSpec, ops,
-};
+use windlass_core::requests::{ApiError, ErrorCode, NamespaceChange, RestoreRecords, StartRestore, ops};
 
 use crate::access::Access;
 use crate::namespaces::restores::{Step, ended, failure};
@@ -12,11 +10,11 @@ use crate::queue::stopping;
 use crate::store::Engine;
 use crate::store::copy::incoming::last_shard;
 
-type Reply = Result<Response, ApiError>;
+type Reply = Result<ops::Done, ApiError>;
 
-const DONE: Reply = Ok(Response::Done(ops::Done { count: 1 }));
+const DONE: Reply = Ok(ops::Done { count: 1 });
 
-pub(super) async fn start(access: &Access, mut spec: RestoreSpec) -> Reply {
+pub(super) async fn start(access: &Access, mut spec: StartRestore) -> Reply {
     let scope = access.scope();
     let (editor, places) = (scope.editor()?, scope.places()?);
     // The pin is not checked. The original namespace may be pinned to a node that does not exist here, which

@@ -10,7 +10,7 @@ use tokio::time::{Instant, sleep};
 use windlass_core::access::Grant;
 use windlass_core::job::OUTPUT;
 use windlass_core::requests::ops::{FollowedJob, LastRuns, RunList};
-use windlass_core::requests::{ApiError, ErrorCode, JobView, Request, ops};
+use windlass_core::requests::{ApiError, ErrorCode, JobView};
 use windlass_core::schedule::{HEADER_SCHEDULE, Run, RunState, ScheduleRun};
 
 use super::DispatcherParts;
@@ -121,7 +121,7 @@ impl DispatcherParts {
     }
 
     pub(super) async fn list_runs(&self, grant: &Grant, name: String) -> Result<RunList, ApiError> {
-        self.schedules.call(Request::from(ops::GetSchedule { name: name.clone() })).await?;
+        self.schedules.get(&name).await?;
         let mut runs = self.schedules.runs.of(&name);
         let mut running = running_runs(self, runs.iter().map(|it| &it.run)).await;
         running.retain(|(schedule, _)| *schedule == name);

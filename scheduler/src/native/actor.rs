@@ -396,7 +396,7 @@ impl SessionActor {
         let convert = body.response_converter(self.protocol);
         let (calling, link) = (self.parts.api.call(body), Arc::clone(&self.link));
         self.spawn_call(async move {
-            let result = calling.await.map(convert).map(Response::wrap_full_view);
+            let result = calling.await.map(convert);
             let reply = ServerFrame::Reply { request, result };
             match link.try_send(&reply, if is_read { priority } else { Priority::Work }) {
                 Ok(()) => {}

@@ -14,7 +14,7 @@ use jiff::tz::TimeZoneDatabase;
 use tokio::sync::oneshot;
 use windlass_core::access::Grant;
 use windlass_core::alert::KeyedAlert;
-use windlass_core::requests::{AlertCode, ApiError, ErrorCode, Request, Response, ops};
+use windlass_core::requests::{AlertCode, ApiError, ErrorCode, FiringList, ScheduleView};
 use windlass_core::schedule::{
     Fire, Firing, FiringLog, HEADER_ERROR, ScheduleRecord, ScheduleSpec, ScheduleState, decode_schedule,
     encode_schedule, validate_in,
@@ -23,7 +23,7 @@ use windlass_core::store::{Store, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
 use windlass_core::workflow::WorkflowStart;
 
-use super::change::{Change, ChangeOutcome, ChangeReply, ChangeRequest, no_schedule};
+use super::change::{Change, ChangeOutcome, ChangeReply, ChangeRequest, Changed, Reply, no_schedule};
 use super::entry::ScheduleEntry;
 use super::persistence::Persistence;
 use super::runs::Runs;
@@ -33,12 +33,14 @@ use crate::fault::{self, Point};
 use crate::queue::stopping;
 use crate::rng::Rng;
 
-/// A request and the sender for its response.
+/// A request, with the name of its schedule and the sender for its result.
 #[derive(Message)]
 #[rtype(result = "()")]
-pub(super) struct ScheduleRequest {
-    pub(super) request: Request,
-    pub(super) reply: ChangeReply,
+pub(super) enum ScheduleRequest {
+    List(Reply<Vec<ScheduleView>>),
+    Get(String, Reply<ScheduleView>),
+    ListFirings(String, Reply<FiringList>),
+    Change(String, ChangeRequest, ChangeReply),
 }
 
 /// Stops the actor. The reply is sent once no change is pending.
@@ -306,14 +308,14 @@ impl ScheduleActor {
     }
 
     /// Sends the list of a schedule's firings.
-    fn list_firings(&self, name: &str, reply: ChangeReply, ctx: &mut Context<ScheduleActor>) {
+    fn list_firings(&self, name: &str, reply: Reply<FiringList>, ctx: &mut Context<ScheduleActor>) {
         let now = self.clock.now().wall;
         let found = self.entries.get(name).and_then(|entry| Some((entry, entry.record.clone()?)));
         let Some((entry, record)) = found else { return drop(reply.send(Err(no_schedule(name)))) };
         // The times of a pause are stored only when it ends.
         let log = if record.paused_at.is_some() { entry.log_up_to(now, now) } else { entry.log.clone() };
         let reading = self.persistence.read_firings(name).map(move |lines| {
-            drop(reply.send(lines.map(|lines| Response::Firings(log.list(&record, &lines, now)))));
+            drop(reply.send(lines.map(|lines| log.list(&record, &lines, now))));
         });
         ctx.spawn(reading.into_actor(self));
     }
@@ -321,13 +323,12 @@ impl ScheduleActor {
     fn answer(&self, name: &str, reply: Option<ChangeReply>, outcome: ChangeOutcome, now: Timestamp) {
         let Some(reply) = reply else { return };
         let view = self.entries.get(name).and_then(|entry| entry.view(now, &*self.persistence));
-        let response = match (outcome, view) {
-            (ChangeOutcome::Enqueued(jobs), _) => Response::Enqueued(jobs),
-            (ChangeOutcome::Committed, Some(view)) => Response::Schedule(Box::new(view)),
-            (ChangeOutcome::Committed, None) => Response::Done(ops::Done { count: 1 }),
+        let job = match outcome {
+            ChangeOutcome::Enqueued(mut jobs) => jobs.pop(),
+            ChangeOutcome::Committed => None,
         };
         // Ignore a send error, because the requester may have stopped waiting.
-        let _ = reply.send(Ok(response));
+        let _ = reply.send(Ok(Changed { view, job }));
     }
 
     fn refuse(&mut self, name: &str, reply: Option<ChangeReply>, error: ApiError, now: Now) {
@@ -479,31 +480,22 @@ impl Handler<FireDue> for ScheduleActor {
 impl Handler<ScheduleRequest> for ScheduleActor {
     type Result = ();
 
-    fn handle(&mut self, ask: ScheduleRequest, ctx: &mut Self::Context) {
+    fn handle(&mut self, request: ScheduleRequest, ctx: &mut Self::Context) {
         // Fire due schedules first, so that no response shows a next time in the past.
         self.turn(ctx);
-        let ScheduleRequest { request, reply } = ask;
         let now = self.clock.now().wall;
-        let answer = match request {
-            Request::ListSchedules => {
-                let views = self.entries.values().filter_map(|entry| entry.view(now, &*self.persistence));
-                Ok(Response::Schedules(views.collect()))
-            }
-            Request::GetSchedule(ops::GetSchedule { name }) => {
-                let view = self.entries.get(&name).and_then(|entry| entry.view(now, &*self.persistence));
-                view.map(|view| Response::Schedule(Box::new(view))).ok_or_else(|| no_schedule(&name))
-            }
-            Request::ListFirings(ops::ListFirings { name }) => return self.list_firings(&name, reply, ctx),
-            request => match ChangeRequest::of(request) {
-                Some((name, change_request)) => return self.submit(&name, change_request, reply, ctx),
-                None => Err(ApiError::new(
-                    ErrorCode::Internal,
-                    "internal error: the schedule actor received a request that is not about schedules",
-                )),
-            },
-        };
+        let view = |entry: &ScheduleEntry| entry.view(now, &*self.persistence);
         // Ignore a send error, because the requester may have stopped waiting.
-        drop(reply.send(answer));
+        match request {
+            ScheduleRequest::List(reply) => {
+                drop(reply.send(Ok(self.entries.values().filter_map(view).collect())))
+            }
+            ScheduleRequest::Get(name, reply) => {
+                drop(reply.send(self.entries.get(&name).and_then(view).ok_or_else(|| no_schedule(&name))));
+            }
+            ScheduleRequest::ListFirings(name, reply) => self.list_firings(&name, reply, ctx),
+            ScheduleRequest::Change(name, change, reply) => self.submit(&name, change, reply, ctx),
+        }
     }
 }
 

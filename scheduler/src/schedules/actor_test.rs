@@ -9,9 +9,7 @@ use bytes::Bytes;
 use futures_util::future::{LocalBoxFuture, pending, ready};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{
-    ApiError, Enqueued, ErrorCode, Request, Response, ScheduleView, SkipReason, ops,
-};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, ScheduleView, SkipReason, ops};
 use windlass_core::schedule::{
     CatchUp, FiringLog, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, Overlap, Run, ScheduleOptions,
     ScheduleSpec, When,
@@ -172,32 +170,18 @@ pub(super) fn every_minute(catch_up: CatchUp) -> ScheduleSpec {
 }
 
 pub(super) async fn put(handle: &ScheduleHandle, spec: ScheduleSpec) -> ScheduleView {
-    view(handle.call(Request::from(ops::PutSchedule { spec })).await)
+    handle.put(spec).await.expect("the schedule is stored")
 }
 
 async fn get(handle: &ScheduleHandle) -> ScheduleView {
-    view(handle.call(Request::from(ops::GetSchedule { name: "nightly".to_owned() })).await)
-}
-
-pub(super) fn view(answer: Result<Response, ApiError>) -> ScheduleView {
-    match answer {
-        Ok(Response::Schedule(view)) => *view,
-        other => panic!("not a schedule: {other:?}"),
-    }
-}
-
-pub(super) async fn order(
-    handle: &ScheduleHandle,
-    request: fn(String) -> Request,
-) -> Result<Response, ApiError> {
-    handle.call(request("nightly".to_owned())).await
+    handle.get("nightly").await.expect("the schedule exists")
 }
 
 /// Sends enough requests for the actor to fire all due schedules and finish their commits. The actor checks
 /// the clock before each request.
 pub(super) async fn settle(handle: &ScheduleHandle) {
     for _ in 0..70 {
-        let _ = handle.call(Request::ListSchedules).await;
+        let _ = handle.list().await;
     }
 }
 
@@ -338,7 +322,7 @@ fn paused_schedule_stays_paused_after_a_restart_and_skips_missed_firings() {
     on_arbiter(async || {
         let handle = world.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
-        let paused = view(order(&handle, |name| Request::PauseSchedule(ops::PauseSchedule { name })).await);
+        let paused = handle.pause("nightly").await.unwrap();
         assert!(paused.paused && paused.next.is_empty());
     });
     on_arbiter(async || {
@@ -347,8 +331,7 @@ fn paused_schedule_stays_paused_after_a_restart_and_skips_missed_firings() {
         settle(&handle).await;
         assert!(get(&handle).await.paused);
         assert_eq!(world.minutes(), Vec::<u64>::new());
-        let resumed =
-            view(order(&handle, |name| Request::ResumeSchedule(ops::ResumeSchedule { name })).await);
+        let resumed = handle.resume("nightly").await.unwrap();
         assert_eq!(resumed.next[0], START.plus_ms(61 * MINUTE));
         clock.advance_ms(MINUTE);
         settle(&handle).await;
@@ -385,10 +368,7 @@ fn manual_trigger_is_marked_as_manual_and_does_not_change_the_next_firing_time()
         put(&handle, every_minute(CatchUp::Latest)).await;
         let mut ids = Vec::new();
         for _ in 0..2 {
-            match order(&handle, |name| Request::TriggerSchedule(ops::TriggerSchedule { name })).await {
-                Ok(Response::Enqueued(jobs)) => ids.push(jobs[0].id),
-                other => panic!("{other:?}"),
-            }
+            ids.push(handle.trigger("nightly", None).await.unwrap().id);
         }
         assert_ne!(ids[0], ids[1]);
         clock.advance_ms(MINUTE);
@@ -411,30 +391,24 @@ fn schedule_changes_are_durable_and_invalid_requests_are_rejected() {
     let (world, clock) = (World::new(), ManualClock::new(START));
     on_arbiter(async || {
         let handle = world.start(clock.clock());
-        for request in [
-            (|name| Request::PauseSchedule(ops::PauseSchedule { name })) as fn(String) -> Request,
-            |name| Request::ResumeSchedule(ops::ResumeSchedule { name }),
-            |name| Request::TriggerSchedule(ops::TriggerSchedule { name }),
-            |name| Request::DeleteSchedule(ops::DeleteSchedule { name }),
-            |name| Request::GetSchedule(ops::GetSchedule { name }),
+        for error in [
+            handle.pause("nightly").await.unwrap_err(),
+            handle.resume("nightly").await.unwrap_err(),
+            handle.trigger("nightly", None).await.unwrap_err(),
+            handle.delete("nightly").await.unwrap_err(),
+            handle.get("nightly").await.unwrap_err(),
         ] {
-            assert_eq!(order(&handle, request).await.unwrap_err().code, ErrorCode::NotFound);
+            assert_eq!(error.code, ErrorCode::NotFound);
         }
         let bad = spec(When::Cron("61 * * * *".to_owned()), CatchUp::Latest);
-        let error = handle.call(Request::from(ops::PutSchedule { spec: bad })).await.unwrap_err();
+        let error = handle.put(bad).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Invalid);
         assert!(error.message.starts_with("minute field"), "{}", error.message);
 
         world.fault.set(Fault::Refused);
-        let error = handle
-            .call(Request::from(ops::PutSchedule { spec: every_minute(CatchUp::Latest) }))
-            .await
-            .unwrap_err();
+        let error = handle.put(every_minute(CatchUp::Latest)).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::StoreFull);
-        assert_eq!(
-            order(&handle, |name| Request::GetSchedule(ops::GetSchedule { name })).await.unwrap_err().code,
-            ErrorCode::NotFound
-        );
+        assert_eq!(handle.get("nightly").await.unwrap_err().code, ErrorCode::NotFound);
 
         world.fault.set(Fault::None);
         put(&handle, spec(When::Cron("30 2 * * *".to_owned()), CatchUp::Latest)).await;
@@ -451,12 +425,12 @@ fn schedule_changes_are_durable_and_invalid_requests_are_rejected() {
     on_arbiter(async || {
         let handle = world.start(clock.clock());
         assert_eq!(get(&handle).await.spec.when, When::Cron("30 2 * * *".to_owned()));
-        let answer = order(&handle, |name| Request::DeleteSchedule(ops::DeleteSchedule { name })).await;
-        assert_eq!(answer, Ok(Response::Done(ops::Done { count: 1 })));
+        let answer = handle.delete("nightly").await;
+        assert_eq!(answer, Ok(ops::Done { count: 1 }));
     });
     on_arbiter(async || {
         let handle = world.start(clock.clock());
-        assert_eq!(handle.call(Request::ListSchedules).await, Ok(Response::Schedules(Vec::new())));
+        assert_eq!(handle.list().await, Ok(Vec::new()));
     });
 }
 
@@ -469,34 +443,27 @@ fn changes_to_one_schedule_are_applied_one_at_a_time() {
         let handle = world.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
         let calls = (0..10).map(|n| {
-            let name = "nightly".to_owned();
-            let request = if n % 2 == 0 {
-                Request::from(ops::PauseSchedule { name })
-            } else {
-                Request::from(ops::ResumeSchedule { name })
-            };
-            let handle = handle.clone();
-            async move { view(handle.call(request).await).paused }
+            let handle = &handle;
+            async move {
+                let view =
+                    if n % 2 == 0 { handle.pause("nightly").await } else { handle.resume("nightly").await };
+                view.unwrap().paused
+            }
         });
         let paused = futures_util::future::join_all(calls).await;
         assert_eq!(paused, (0..10).map(|n| n % 2 == 0).collect::<Vec<bool>>());
 
         world.fault.set(Fault::CrashBefore);
         let hung = handle.clone();
-        actix::spawn(async move {
-            order(&hung, |name| Request::TriggerSchedule(ops::TriggerSchedule { name })).await
-        });
+        actix::spawn(async move { hung.trigger("nightly", None).await });
         settle(&handle).await;
         let calls = (0..super::WAITING_PER_SCHEDULE_MAX).map(|_| {
             let handle = handle.clone();
-            actix::spawn(async move {
-                order(&handle, |name| Request::PauseSchedule(ops::PauseSchedule { name })).await
-            })
+            actix::spawn(async move { handle.pause("nightly").await })
         });
         let waiting: Vec<_> = calls.collect();
         settle(&handle).await;
-        let error =
-            order(&handle, |name| Request::PauseSchedule(ops::PauseSchedule { name })).await.unwrap_err();
+        let error = handle.pause("nightly").await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Busy);
         drop(waiting);
     });
@@ -511,7 +478,7 @@ fn stopped_schedule_actor_stops_firing_and_refuses_requests() {
         handle.stop().await;
         handle.stop().await;
         clock.advance_ms(HOUR);
-        let error = order(&handle, |name| Request::GetSchedule(ops::GetSchedule { name })).await.unwrap_err();
+        let error = handle.get("nightly").await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Unavailable);
         assert_eq!(world.minutes(), Vec::<u64>::new());
     });
@@ -534,11 +501,10 @@ fn overlap_and_the_list_of_firings_survive_restarts_and_are_deleted_with_the_sch
     assert_eq!(world.minutes(), [1]);
     on_arbiter(async || {
         let handle = world.start(clock.clock());
-        let list = order(&handle, |name| Request::ListFirings(ops::ListFirings { name })).await;
-        let Ok(Response::Firings(list)) = list else { panic!("{list:?}") };
+        let list = handle.firings("nightly").await.unwrap();
         let lines: Vec<_> = list.firings.iter().map(|line| (line.reason, line.count)).collect();
         assert_eq!(lines, [(Some(SkipReason::Overlap), 2), (None, 1)]);
-        order(&handle, |name| Request::DeleteSchedule(ops::DeleteSchedule { name })).await.unwrap();
+        handle.delete("nightly").await.unwrap();
     });
     let mut left = Vec::new();
     let mut collect = |key: &[u8], _| {

@@ -1,13 +1,23 @@
 //! Defines the changes to a schedule: how they are requested, which writes they need, and their outcome.
 
 use tokio::sync::oneshot;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response, ops};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, ScheduleView};
 use windlass_core::schedule::{Fire, FiringLog, ScheduleRecord, ScheduleSpec, ScheduleState};
 use windlass_core::store::Write;
 use windlass_core::time::Timestamp;
 
-/// Receives the response to a request.
-pub(super) type ChangeReply = oneshot::Sender<Result<Response, ApiError>>;
+/// Receives the result of a request.
+pub(super) type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
+/// Receives the result of a change.
+pub(super) type ChangeReply = Reply<Changed>;
+
+/// The result of a requested change.
+pub(super) struct Changed {
+    /// The schedule afterwards, unless it was deleted.
+    pub(super) view: Option<ScheduleView>,
+    /// The job that was enqueued.
+    pub(super) job: Option<Enqueued>,
+}
 
 /// A requested change.
 pub(super) enum ChangeRequest {
@@ -17,27 +27,6 @@ pub(super) enum ChangeRequest {
     /// A manual firing, for this past time or else for the current time.
     Trigger(Option<Timestamp>),
     Delete,
-}
-
-impl ChangeRequest {
-    /// The change that a request asks for, with the schedule's name.
-    pub(super) fn of(request: Request) -> Option<(String, ChangeRequest)> {
-        match request {
-            Request::PutSchedule(ops::PutSchedule { spec }) => {
-                Some((spec.name.clone(), ChangeRequest::Put(Box::new(spec))))
-            }
-            Request::PauseSchedule(ops::PauseSchedule { name }) => Some((name, ChangeRequest::Pause)),
-            Request::ResumeSchedule(ops::ResumeSchedule { name }) => Some((name, ChangeRequest::Resume)),
-            Request::TriggerSchedule(ops::TriggerSchedule { name }) => {
-                Some((name, ChangeRequest::Trigger(None)))
-            }
-            Request::TriggerScheduleFor(ops::TriggerScheduleFor { name, nominal }) => {
-                Some((name, ChangeRequest::Trigger(Some(nominal))))
-            }
-            Request::DeleteSchedule(ops::DeleteSchedule { name }) => Some((name, ChangeRequest::Delete)),
-            _ => None,
-        }
-    }
 }
 
 /// A change that is being committed.

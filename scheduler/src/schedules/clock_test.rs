@@ -1,13 +1,10 @@
 //! Tests schedules after the clock was ahead and has been corrected.
 
 use windlass_core::access::Grant;
-use windlass_core::requests::{Request, ops};
 use windlass_core::schedule::{CatchUp, When};
 
 use super::ScheduleHandle;
-use super::actor_test::{
-    HOUR, MINUTE, START, World, every_minute, on_arbiter, order, put, settle, spec, view,
-};
+use super::actor_test::{HOUR, MINUTE, START, World, every_minute, on_arbiter, put, settle, spec};
 use crate::clock::ManualClock;
 
 /// The clock is wrongly a year ahead for a while. The test covers this with and without a restart, and with
@@ -111,11 +108,10 @@ fn schedule_paused_while_the_clock_was_ahead_fires_after_resume() {
         let (world, clock) = (World::new(), ManualClock::new(START.plus_ms(40 * 24 * HOUR)));
         let handle = world.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
-        order(&handle, |name| Request::PauseSchedule(ops::PauseSchedule { name })).await.unwrap();
+        handle.pause("nightly").await.unwrap();
         clock.set_back_ms(40 * 24 * HOUR);
         settle(&handle).await;
-        let resumed =
-            view(order(&handle, |name| Request::ResumeSchedule(ops::ResumeSchedule { name })).await);
+        let resumed = handle.resume("nightly").await.unwrap();
         assert_eq!(resumed.next[0], START.plus_ms(MINUTE));
         clock.advance_ms(MINUTE);
         settle(&handle).await;

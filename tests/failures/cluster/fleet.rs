@@ -115,7 +115,7 @@ pub(crate) async fn schedule_every_second(client: &Client) -> Result<()> {
         queue: QueueName::new("ticks").expect("a name"),
         job: JobSpec::new("tick", Payload::json("null")),
     };
-    client.call(Request::from(ops::PutSchedule { spec })).await?;
+    client.call(ops::PutSchedule { spec }).await?;
     Ok(())
 }
 
@@ -141,11 +141,7 @@ pub(crate) async fn firings(client: &Client) -> Result<(usize, usize, usize)> {
     }
     let (first, last) = (times.first().context("the schedule never fired")?, times.last().context("none")?);
     let expected = (last - first) / 1_000 + 1;
-    let Response::Schedule(view) =
-        client.call(Request::from(ops::GetSchedule { name: "often".to_owned() })).await?
-    else {
-        bail!("expected a schedule")
-    };
+    let view = client.call(ops::GetSchedule { name: "often".to_owned() }).await?;
     let missing = expected.saturating_sub(view.fired_total + view.skipped_total);
     Ok((count, count - times.len(), usize::try_from(missing)?))
 }

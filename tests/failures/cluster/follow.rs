@@ -15,7 +15,7 @@ use futures_util::future::BoxFuture;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 use windlass_core::limits;
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops;
 use windlass_core::wire::{
     ClientFrame, Hello, Nodes, PROTOCOL, PROTOCOL_OLDEST, ServerFrame, decode_exact, encode_frame, next_frame,
 };
@@ -329,7 +329,7 @@ async fn clients_agree_on_a_version_and_learn_of_nodes_that_leave_or_take_over()
     let (mut new, _) = Raw::handshake(fleet.nodes[&owner].native, PROTOCOL).await?;
     new.wait_for_nodes(NAMES.len() - 2).await?;
     let client = Client::connect(fleet.nodes[&owner].address()).await?;
-    client.call(Request::from(ops::DrainNode { node: None, hold_ms: 60_000 })).await?;
+    client.call(ops::DrainNode { node: None, hold_ms: 60_000 }).await?;
     let rest = announced
         .others
         .iter()

@@ -6,7 +6,7 @@ use std::process::Command;
 use anyhow::{Context, Result};
 use rustix::process::Signal;
 use serde_json::json;
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops;
 use windlass_tests::amqp::{Session, long, method, short, table};
 use windlass_tests::api::Api;
 use windlass_tests::clients::run;
@@ -176,8 +176,7 @@ async fn last_of_concurrent_maintenances_is_refused() -> Result<()> {
     let (api, admin) =
         (Api::new(fleet.nodes[&*owner].http), through(fleet.nodes[&*owner].native, "default").await?);
     put(&admin, "shop", json!({})).await?;
-    let begin =
-        |node: &str| admin.call(Request::from(ops::SetMaintenance { node: node.to_owned(), is_on: true }));
+    let begin = |node: &str| admin.call(ops::SetMaintenance { node: node.to_owned(), is_on: true });
     let _ = futures_util::future::join_all(["a", "b", "c"].map(begin)).await;
     api.until("/maintenance", |names| names.as_array().is_some_and(|all| all.len() == 2));
     Ok(())
@@ -195,12 +194,8 @@ async fn last_of_quick_drains_is_refused() -> Result<()> {
     wait_for_owner(&admin, "default", "a").await?;
     let mut accepted = Vec::new();
     for node in ["c", "b", "a"] {
-        accepted.push(
-            admin
-                .call(Request::from(ops::DrainNode { node: Some(node.to_owned()), hold_ms: 600_000 }))
-                .await
-                .is_ok(),
-        );
+        accepted
+            .push(admin.call(ops::DrainNode { node: Some(node.to_owned()), hold_ms: 600_000 }).await.is_ok());
     }
     assert_eq!(accepted, [true, true, false]);
     Ok(())

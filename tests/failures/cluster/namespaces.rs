@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::process::Command;
 use std::time::Duration;
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use windlass_core::requests::{ErrorCode, NamespaceView, QueueView, Request, Response, ops};
+use windlass_core::requests::{ErrorCode, NamespaceView, QueueView, Request, ops};
 use windlass_tests::certs::{Authority, Signed};
 use windlass_tests::clients::run;
 use windlass_tests::postgres::Postgres;
@@ -28,12 +28,12 @@ pub(super) fn fleet(names: &[&str], flags: &[String]) -> Result<Option<Fleet>> {
 
 pub(super) async fn put(admin: &Client, name: &str, settings: Value) -> Result<()> {
     let (name, change) = (name.parse()?, serde_json::from_value(settings)?);
-    admin.call(Request::from(ops::CreateNamespace { name, change })).await?;
+    admin.call(ops::CreateNamespace { name, change }).await?;
     Ok(())
 }
 
 pub(super) async fn views(admin: &Client) -> Result<Vec<NamespaceView>> {
-    Vec::<NamespaceView>::try_from(admin.call(Request::ListNamespaces).await?).ok().context("a list")
+    Ok(admin.call(ops::ListNamespaces).await?)
 }
 
 pub(super) async fn owners(admin: &Client) -> Result<BTreeMap<String, Option<String>>> {
@@ -104,9 +104,7 @@ async fn any_node_serves_any_namespace_over_every_protocol() -> Result<()> {
         let queues = queues(&through(fleet.nodes["a"].native, namespace).await?).await?;
         assert!(queues.len() == 6 && queues.iter().all(|queue| queue.starts_with(namespace)), "{queues:?}");
     }
-    let delete = |force| {
-        admin.call(Request::from(ops::DeleteNamespace { name: "shop".parse().expect("a name"), force }))
-    };
+    let delete = |force| admin.call(ops::DeleteNamespace { name: "shop".parse().expect("a name"), force });
     assert!(matches!(delete(false).await, Err(Error::Server(e)) if e.message.contains("jobs: 4")));
     delete(true).await?;
     until("shop is gone", TIMEOUT, async || owners(&admin).await.is_ok_and(|all| all.len() == 1)).await?;
@@ -129,10 +127,7 @@ async fn encrypted_connection_is_forwarded_and_tokens_apply_on_every_node() -> R
     wait_for_owner(&admin, "shop", "b").await?;
     let create = async |admin: &Client, name: &str| {
         let spec = serde_json::from_value(json!({"name": name, "role": "admin"}))?;
-        let Response::TokenMade(made) = admin.call(Request::from(ops::CreateClusterToken { spec })).await?
-        else {
-            bail!("a token")
-        };
+        let made = admin.call(ops::CreateClusterToken { spec }).await?;
         anyhow::Ok(made.secret)
     };
     let root = create(&admin, "root").await?;
@@ -147,7 +142,7 @@ async fn encrypted_connection_is_forwarded_and_tokens_apply_on_every_node() -> R
     let large = Job::new("k", &"x".repeat(500_000))?.queue("large");
     forwarded.enqueue(large).await?;
     assert_eq!(queues(&forwarded).await?, ["large"]);
-    admin.call(Request::from(ops::RevokeToken { token: "second".to_owned() })).await?;
+    admin.call(ops::RevokeToken { token: "second".to_owned() }).await?;
     let revoked = async || is_denied(forwarded.call(Request::ListQueues).await.map(drop));
     until("the token is revoked on the other node", TIMEOUT, revoked).await.map(drop)
 }
@@ -163,10 +158,7 @@ async fn killed_or_drained_node_loses_no_job_of_any_namespace() -> Result<()> {
         put(&admin, name, json!({})).await?;
         let pinned = async || {
             let change = serde_json::from_value(json!({"pin": node})).expect("a change");
-            admin
-                .call(Request::from(ops::ChangeNamespace { name: name.parse().expect("a name"), change }))
-                .await
-                .is_ok()
+            admin.call(ops::ChangeNamespace { name: name.parse().expect("a name"), change }).await.is_ok()
         };
         until("the node is known", TIMEOUT, pinned).await?;
         wait_for_owner(&admin, name, node).await?;
@@ -178,7 +170,7 @@ async fn killed_or_drained_node_loses_no_job_of_any_namespace() -> Result<()> {
     };
     fleet.node("a").kill()?;
     until("the survivors serve all namespaces", TIMEOUT, async || served_by(&["b", "c"]).await).await?;
-    admin.call(Request::from(ops::DrainNode { node: Some("c".to_owned()), hold_ms: 600_000 })).await?;
+    admin.call(ops::DrainNode { node: Some("c".to_owned()), hold_ms: 600_000 }).await?;
     until("one node serves all namespaces", TIMEOUT, async || served_by(&["b"]).await).await?;
     for running in loads {
         let (confirmed, ran, _) = running.settle(TIMEOUT).await?;
@@ -223,9 +215,7 @@ async fn worker_with_a_cluster_token_keeps_its_lease_while_the_main_database_is_
     put(&admin, "shop", json!({"database": "eu"})).await?;
     wait_for_owner(&admin, "shop", "a").await?;
     let spec = serde_json::from_value(json!({"name": "ops", "role": "admin"}))?;
-    let Response::TokenMade(made) = admin.call(Request::from(ops::CreateClusterToken { spec })).await? else {
-        bail!("no token")
-    };
+    let made = admin.call(ops::CreateClusterToken { spec }).await?;
     let bearer = format!("Bearer {}", made.secret);
     let post = |path: &str, body: Value| {
         let (path, body) = (format!("/n/shop/api/v1{path}"), body.to_string());

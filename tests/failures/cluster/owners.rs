@@ -4,9 +4,9 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use windlass_core::limits;
-use windlass_core::requests::{NodeState, Request, Response, ops};
+use windlass_core::requests::{NodeState, ops};
 use windlass_tests::process::cycles;
 use windlass_worker::Client;
 
@@ -144,9 +144,7 @@ async fn draining_the_owner_moves_the_shard_and_updates_the_cluster_view() -> Re
     for _ in 0..4 {
         tokio::time::sleep(Duration::from_millis(2_500)).await;
         let (owner, epoch) = fleet.owner()?;
-        let Response::Cluster(view) = client.call(Request::GetCluster).await? else {
-            bail!("expected a cluster view")
-        };
+        let view = client.call(ops::GetCluster).await?;
         ensure!(view.shards[0].owner.as_deref() == Some(&owner) && view.shards[0].epoch == epoch, "{view:?}");
         ensure!(view.nodes.len() == 3 && view.nodes[0].name == owner, "{:?}", view.nodes);
         ensure!(
@@ -155,14 +153,12 @@ async fn draining_the_owner_moves_the_shard_and_updates_the_cluster_view() -> Re
             view.nodes
         );
         let asked = Instant::now();
-        client.call(Request::from(ops::DrainNode { node: Some(owner.clone()), hold_ms: 1_000 })).await?;
+        client.call(ops::DrainNode { node: Some(owner.clone()), hold_ms: 1_000 }).await?;
         let (next, later) = fleet.wait_for_new_owner(&owner, Duration::from_secs(20)).await?;
         println!("{owner} drained, {next} owns epoch {later} after {:?}", asked.elapsed());
     }
     // The cluster view lists every change of owner, newest first.
-    let Response::Cluster(view) = client.call(Request::GetCluster).await? else {
-        bail!("expected a cluster view")
-    };
+    let view = client.call(ops::GetCluster).await?;
     ensure!(view.moves.len() == 5 && view.moves[0].to == view.shards[0].owner, "{:?}", view.moves);
     let (confirmed, ran, again) = running.settle(Duration::from_secs(60)).await?;
     println!("{confirmed} jobs confirmed, {ran} run, {again} repeated runs");
@@ -183,7 +179,7 @@ async fn drain_request_is_answered_before_the_connection_closes() -> Result<()> 
         tokio::time::sleep(Duration::from_millis(2_500)).await;
         let asked = if round % 2 == 0 { &owner } else { standby };
         let mut client = Native::open(dial("127.0.0.1", fleet.nodes[asked].native)?, b"")?;
-        let answer = client.call(Request::from(ops::DrainNode { node: Some(owner.clone()), hold_ms: 1_000 }));
+        let answer = client.call(ops::DrainNode { node: Some(owner.clone()), hold_ms: 1_000 });
         answer.with_context(|| format!("round {round}: {owner} of epoch {epoch} through {asked}"))?;
         fleet.wait_for_new_owner(&owner, Duration::from_secs(20)).await?;
     }

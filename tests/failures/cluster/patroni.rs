@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use anyhow::{Context, Result};
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops;
 use windlass_tests::patroni::Patroni;
 use windlass_tests::process::{Server, cycles};
 use windlass_worker::Client;
@@ -41,9 +41,7 @@ async fn no_confirmed_job_is_lost_when_a_node_or_the_patroni_primary_is_killed()
     let mut loads = Vec::new();
     for name in NAMESPACES {
         if name != "default" {
-            admin
-                .call(Request::from(ops::CreateNamespace { name: name.parse()?, change: Box::default() }))
-                .await?;
+            admin.call(ops::CreateNamespace { name: name.parse()?, change: Box::default() }).await?;
         }
         loads.push(load(&[format!("{addresses}/{name}")], 2, 1).await?);
     }

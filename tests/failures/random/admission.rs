@@ -105,7 +105,7 @@ impl Site {
         let _ = self.api.answer("POST /publish/publish.http", &json!(1));
         let message =
             Publish { exchange: None, routing_key: "publish.native".to_owned(), job, must_route: true };
-        native::send(&mut self.world, Request::Publish(Box::new(message)), "")?;
+        native::send(&mut self.world, message, "")?;
         let _ = self
             .api
             .answer("POST /workflows", &json!({"nodes": {"a": {"kind": "k", "queue": "workflow.start"}}}));

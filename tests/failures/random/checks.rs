@@ -38,24 +38,20 @@ const LISTINGS: usize = 3;
 /// separately.
 pub(crate) fn settings(world: &mut World) -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
-    let mut is_scheduled = false;
-    if let Response::Schedules(schedules) = world.admin(Request::ListSchedules)? {
-        is_scheduled = schedules.iter().any(|view| view.spec.queue.as_str() == world.subject);
-        lines.extend(schedules.iter().map(|view| format!("{:?}, paused: {}", view.spec, view.paused)));
-    }
-    if let Response::Tokens(tokens) = world.admin(Request::ListTokens)? {
-        lines.extend(tokens.iter().filter(|view| view.expires_at.is_none()).map(|view| format!("{view:?}")));
-    }
-    if let Response::Exchanges(exchanges) = world.admin(Request::ListExchanges)? {
-        let stays = |name: &String| !world.temporary_exchanges.contains(name);
-        for exchange in exchanges.iter().filter(|exchange| stays(&exchange.name)) {
-            lines.insert(format!("exchange {:?}, {:?}", exchange.name, exchange.kind));
-            let lasting = exchange.bindings.iter().filter(|binding| {
-                binding.to_exchange.as_ref().is_none_or(stays)
-                    && binding.queue.as_ref().is_none_or(|queue| !world.ledger.is_temporary(queue.as_str()))
-            });
-            lines.extend(lasting.map(|binding| format!("{binding:?}")));
-        }
+    let schedules = world.admin(ops::ListSchedules)?;
+    let is_scheduled = schedules.iter().any(|view| view.spec.queue.as_str() == world.subject);
+    lines.extend(schedules.iter().map(|view| format!("{:?}, paused: {}", view.spec, view.paused)));
+    let tokens = world.admin(ops::ListTokens)?;
+    lines.extend(tokens.iter().filter(|view| view.expires_at.is_none()).map(|view| format!("{view:?}")));
+    let exchanges = world.admin(ops::ListExchanges)?;
+    let stays = |name: &String| !world.temporary_exchanges.contains(name);
+    for exchange in exchanges.iter().filter(|exchange| stays(&exchange.name)) {
+        lines.insert(format!("exchange {:?}, {:?}", exchange.name, exchange.kind));
+        let lasting = exchange.bindings.iter().filter(|binding| {
+            binding.to_exchange.as_ref().is_none_or(stays)
+                && binding.queue.as_ref().is_none_or(|queue| !world.ledger.is_temporary(queue.as_str()))
+        });
+        lines.extend(lasting.map(|binding| format!("{binding:?}")));
     }
     lines.extend(generators::streams::settings(world)?);
     // Skip queues that can change without a request: a schedule may create its queue, and a temporary queue
@@ -94,11 +90,9 @@ fn queue_settings(world: &mut World, queue: &QueueName) -> Result<Vec<String>> {
     {
         lines.push(format!("{events:?}"));
     }
-    if let Ok(Response::QueueRouting(view)) =
-        world.ask(Request::from(ops::GetQueueRouting { queue: queue.clone() }))?
-    {
+    if let Ok(view) = world.ask(ops::GetQueueRouting { queue: queue.clone() })? {
         // Omit the bindings here, because the permanent ones were already recorded with their exchanges.
-        lines.push(format!("{:?}", QueueRoutingView { bindings: Vec::new(), ..*view }));
+        lines.push(format!("{:?}", QueueRoutingView { bindings: Vec::new(), ..view }));
     }
     if let Ok(Response::Groups(groups)) =
         world.ask(Request::from(ops::ListGroups { queue: queue.clone() }))?
@@ -114,10 +108,8 @@ fn queue_settings(world: &mut World, queue: &QueueName) -> Result<Vec<String>> {
 pub(crate) fn when_idle(world: &mut World) -> Result<()> {
     world.note("end of the random requests".to_owned());
     generators::end_sessions(world)?;
-    if let Response::Schedules(schedules) = world.admin(Request::ListSchedules)? {
-        for view in schedules {
-            world.admin(Request::from(ops::PauseSchedule { name: view.spec.name }))?;
-        }
+    for view in world.admin(ops::ListSchedules)? {
+        world.admin(ops::PauseSchedule { name: view.spec.name })?;
     }
     wait_until_idle(world)?;
     cause_event(world)?;

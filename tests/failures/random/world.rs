@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, anyhow, bail, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use serde_json::{Value, json};
 use windlass_core::access::Role;
 use windlass_core::id::QueueName;
@@ -143,8 +143,7 @@ impl World {
             started: Instant::now(),
         };
         if let Some(name) = namespace {
-            world
-                .admin(Request::from(ops::CreateNamespace { name: name.clone(), change: Box::default() }))?;
+            world.admin(ops::CreateNamespace { name: name.clone(), change: Box::default() })?;
             (world.namespace, world.own, world.nodes.shard) = (Some(name), None, 1);
         }
         let unlimited = ["admin", "producer", "worker", "viewer"].map(|role| (role, vec![]));
@@ -155,8 +154,7 @@ impl World {
             let faktory = world.nodes.shard == 0;
             let spec =
                 json!({"name": name, "role": role, "queues": queues, "topics": topics, "faktory": faktory});
-            let made =
-                world.admin(Request::from(ops::CreateToken { spec: serde_json::from_value(spec)? }))?;
+            let made = world.admin(ops::CreateToken { spec: serde_json::from_value(spec)? })?;
             world.tokens.push(Token::of(&serde_json::to_value(made)?));
         }
         if world.namespace.is_none() {
@@ -169,14 +167,11 @@ impl World {
 
     /// Creates the queues in which the checks look for dead letters and events.
     pub(crate) fn bind_own_queues(&mut self) -> Result<()> {
-        self.admin(Request::from(ops::PutExchange {
-            exchange: LETTERS.to_owned(),
-            kind: ExchangeKind::Fanout,
-        }))?;
+        self.admin(ops::PutExchange { exchange: LETTERS.to_owned(), kind: ExchangeKind::Fanout })?;
         for (exchange, queue) in [(LETTERS, LETTERS), (EVENTS_EXCHANGE, EVENTS)] {
             let (exchange, queue) = (exchange.to_owned(), queue.parse()?);
             let binding = Binding { exchange, queue, routing_key: "#".to_owned(), filter: String::new() };
-            self.admin(Request::from(ops::BindQueue { binding }))?;
+            self.admin(ops::BindQueue { binding })?;
         }
         Ok(())
     }

@@ -71,7 +71,13 @@ async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
     for request in [
         Request::from(ops::SetKindLimits { queue: queue.clone(), kind: long.clone(), limits }),
         Request::from(ops::SetGroupLimits { queue: queue.clone(), groups: long.clone(), limits: of_groups }),
-        Request::from(Subscribe { queue, topics, filter: format!("tag:{long}"), expires_ms: None }),
+        Request::from(Subscribe {
+            queue,
+            topics,
+            filter: format!("tag:{long}"),
+            expires_ms: None,
+            keep_others: false,
+        }),
     ] {
         site.client.call(request).await?;
     }

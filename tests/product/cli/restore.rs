@@ -2,7 +2,7 @@
 
 use serde_json::json;
 use windlass_core::namespace::NamespaceId;
-use windlass_core::requests::{Request, RestoreSpec, ops};
+use windlass_core::requests::{StartRestore, ops};
 use windlass_tests::wait::until;
 use windlass_worker::Client;
 
@@ -59,17 +59,17 @@ async fn incomplete_restore_is_removed_after_a_wrong_count_or_a_crash() {
     let mut server = Server::start();
     let folder = server.dir.path().join("data/namespaces");
     for (id, crashes) in [(NamespaceId([1; 16]), false), (NamespaceId([2; 16]), true)] {
-        let (client, mut spec) =
-            (Client::connect(&server.native()).await.unwrap(), Box::<RestoreSpec>::default());
-        (spec.name, spec.id) = ("shop".parse().unwrap(), id);
-        client.call(Request::StartRestore(spec)).await.unwrap();
+        let client = Client::connect(&server.native()).await.unwrap();
+        client
+            .call(StartRestore { name: "shop".parse().unwrap(), id, ..StartRestore::default() })
+            .await
+            .unwrap();
         assert!(server.run(&["namespace", "list"]).ok().out.contains("creating"));
         assert_eq!(folder.read_dir().unwrap().count(), 1);
         if crashes {
             server.kill_and_restart();
         } else {
-            let error =
-                client.call(Request::from(ops::EndRestore { id, records: Some(1) })).await.unwrap_err();
+            let error = client.call(ops::EndRestore { id, records: Some(1) }).await.unwrap_err();
             assert!(error.to_string().contains("0 of 1 records"), "{error}");
         }
         let is_gone = async || !server.run(&["namespace", "list"]).ok().out.contains("shop");

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use windlass_core::job::JobState;
-use windlass_core::requests::{Binding, EVENTS_EXCHANGE, ErrorCode, Request, ops};
+use windlass_core::requests::{Binding, EVENTS_EXCHANGE, ErrorCode, ops};
 use windlass_scheduler::fault::{Point, VARIABLE};
 use windlass_tests::process::{Server, cycles};
 use windlass_worker::{Client, Job, JobId, JobQuery, Message, QueueName, Worker};
@@ -118,7 +118,7 @@ async fn job_events_are_published_once_despite_crashes() {
         let (exchange, routing_key) = (EVENTS_EXCHANGE.to_owned(), "job.cancelled.#".to_owned());
         let (queue, filter) = (queue.parse().expect("the name is valid"), "kind:job.*".to_owned());
         let binding = Binding { exchange, queue, routing_key, filter };
-        client.call(Request::from(ops::BindQueue { binding })).await.expect("bound");
+        client.call(ops::BindQueue { binding }).await.expect("bound");
     }
     let mut ids = Vec::new();
     for kill in 0..cycles(6) {

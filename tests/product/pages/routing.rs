@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use rand::rngs::SmallRng;
 use rand::{RngExt, SeedableRng};
 use serde_json::{Value, json};
-use windlass_core::requests::{Declaration, Request, ops};
+use windlass_core::requests::{Declaration, ops};
 use windlass_tests::amqp::short;
 use windlass_tests::api::text;
 use windlass_worker::Client;
@@ -56,10 +56,8 @@ async fn declare(site: &Site, client: &Client, seed: u64) {
             arguments: Vec::new(),
         });
     }
-    let declared = client
-        .call(Request::from(ops::Declare { objects, dry_run: false }))
-        .await
-        .expect("the import is accepted");
+    let declared =
+        client.call(ops::Declare { objects, dry_run: false }).await.expect("the import is accepted");
     assert!(!format!("{declared:?}").contains("Refused"), "{declared:?}");
 }
 

@@ -7,7 +7,7 @@ use futures_util::future::try_join_all;
 use serde_json::{Value, json};
 use windlass_core::access::Role;
 use windlass_core::limits::AUDIT_ENTRIES_MAX;
-use windlass_core::requests::{AuditPage, ErrorCode, JobUpdate, Request, Response, ops};
+use windlass_core::requests::{AuditPage, ErrorCode, JobUpdate, Request, ops};
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::Error;
 
@@ -46,10 +46,7 @@ impl Shop {
     }
 
     async fn audit(&self, before: Option<u64>) -> AuditPage {
-        match self.server.api().call(Request::from(ops::ListAudit { before, limit: Some(1_000) })).await {
-            Ok(Response::Audit(page)) => page,
-            other => panic!("{other:?}"),
-        }
+        self.server.api().call(ops::ListAudit { before, limit: Some(1_000) }).await.expect("the log is read")
     }
 
     fn cancel(&self, id: &str) -> (u16, Value) {

@@ -126,7 +126,7 @@ async fn token_queue_scope_and_revocation_apply_to_faktory_clients() {
     assert_eq!(peer.ask(r#"ACK {"jid":"job-mail-aaaa"}"#), "+OK");
     assert_eq!(peer.ask(r#"PUSH {"jid":"job-held-aaaa","jobtype":"k","queue":"mail","args":[]}"#), "+OK");
     assert!(peer.ask("FETCH mail").starts_with('$'));
-    server.api().call(Request::from(ops::RevokeToken { token: "mail".to_owned() })).await.expect("revoked");
+    server.api().call(ops::RevokeToken { token: "mail".to_owned() }).await.expect("revoked");
     let last = peer.line();
     assert!(last.contains("revoked"), "{last}");
     assert_eq!(peer.ask("FETCH mail"), "", "the connection is closed");

@@ -130,11 +130,9 @@ impl World {
         );
         assert_eq!(failed.status, 200, "{}", failed.body);
         let plan = if name == OWN { "nightly" } else { "payday" };
-        api.call(Request::from(ops::PutSchedule {
-            spec: crate::access::native::schedule(&format!("{plan}-{name}"), name),
-        }))
-        .await
-        .expect("the schedule is saved");
+        api.call(ops::PutSchedule { spec: crate::access::native::schedule(&format!("{plan}-{name}"), name) })
+            .await
+            .expect("the schedule is saved");
         let workflow = crate::access::workflows::start(&format!("{plan}-{name}"), &[name]);
         api.call(workflow).await.expect("the workflow is started");
         let stream =

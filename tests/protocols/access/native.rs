@@ -46,7 +46,7 @@ fn publish() -> Publish {
 }
 
 fn subscribe(queue: QueueName) -> Subscribe {
-    Subscribe { queue, topics: Vec::new(), filter: String::new(), expires_ms: None }
+    Subscribe { queue, topics: Vec::new(), filter: String::new(), expires_ms: None, keep_others: false }
 }
 
 fn binding(queue_name: &str) -> Binding {
@@ -66,7 +66,7 @@ fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::ListMaintenance, "voa"),
         (Request::ListOutboxDatabases, "pwoa"),
         (Request::named("worker.stopping".to_owned(), r#"{"worker":"w"}"#.to_owned()), "wa"),
-        (ReturnDeadLetters::new(queue.clone()).into(), "oa"),
+        (ReturnDeadLetters { queue: queue.clone(), ..ReturnDeadLetters::default() }.into(), "oa"),
         (Request::named("no.such".to_owned(), String::new()), "pwvoa"),
         (Request::StartRestore(Box::default()), "a"),
         (
@@ -132,14 +132,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::from(ops::PutSchedule { spec: schedule(plan, queue_name) }), "oa"),
         (Request::from(ops::PauseSchedule { name: name() }), "oa"),
         (Request::from(ops::ResumeSchedule { name: name() }), "oa"),
-        (Request::from(ops::TriggerSchedule { name: name() }), "oa"),
-        (
-            Request::from(ops::TriggerScheduleFor {
-                name: name(),
-                nominal: windlass_core::time::Timestamp(0),
-            }),
-            "oa",
-        ),
+        (Request::from(ops::TriggerSchedule { name: name(), nominal: None }), "oa"),
         (Request::from(ops::ListFirings { name: name() }), "voa"),
         (Request::from(ops::DeleteSchedule { name: name() }), "oa"),
         (Request::from(ops::StartBulk { spec: bulk() }), "oa"),
@@ -149,7 +142,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::from(ops::ListAudit { before: None, limit: None }), "oa"),
         (Request::Publish(Box::new(publish())), "pwoa"),
         (Request::from(subscribe(queue())), "pwoa"),
-        (Request::from(ops::AddTopics { wanted: subscribe(queue()) }), "pwoa"),
+        (Subscribe { keep_others: true, ..subscribe(queue()) }.into(), "pwoa"),
         (Request::ListExchanges, "voa"),
         (Request::ListOutboxes, "voa"),
         (Request::from(ops::GetQueueRouting { queue: queue() }), "voa"),
@@ -288,7 +281,7 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (DeclareQueue::new(lease.queue.clone()).into(), "woa"),
         (TestAlerts.into(), "oa"),
         (AcceptClock::default().into(), "a"),
-        (ListRuns::new(name()).into(), "voa"),
+        (ListRuns { name: name() }.into(), "voa"),
         (ListLastRuns.into(), "voa"),
         (Request::from(ops::TerminateJob { id, queue: None }), "oa"),
     ];
@@ -404,9 +397,7 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
         api.call(Request::from(ops::Enqueue { queue: queue(name), jobs: vec![spec] }))
             .await
             .expect("enqueued");
-        api.call(Request::from(ops::PutSchedule { spec: schedule(name, name) }))
-            .await
-            .expect("the schedule is saved");
+        api.call(ops::PutSchedule { spec: schedule(name, name) }).await.expect("the schedule is saved");
     }
     let client = connect(&server, &token.secret).await.expect("the token is accepted");
     let code = |result: Result<Response, Error>| match result {
@@ -441,7 +432,7 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
     }
     // A schedule of another queue cannot be moved into the token's queue.
     assert_eq!(
-        code(client.call(Request::from(ops::PutSchedule { spec: schedule("other", "mail.eu") })).await),
+        code(client.call(ops::PutSchedule { spec: schedule("other", "mail.eu") }).await),
         Some(ErrorCode::Denied)
     );
     let Ok(Response::Queues(queues)) = client.call(Request::ListQueues).await else { panic!("queues") };
@@ -452,7 +443,7 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
         panic!("jobs")
     };
     assert!(!page.jobs.is_empty() && page.jobs.iter().all(|job| job.queue.as_str() == "mail.eu"));
-    let Ok(Response::Schedules(all)) = client.call(Request::ListSchedules).await else { panic!("schedules") };
+    let all = client.call(ops::ListSchedules).await.expect("the request succeeds");
     assert!(all.iter().all(|schedule| schedule.spec.queue.as_str() == "mail.eu"));
     assert!(
         server.api().call(Request::from(ops::GetJob { id: ids[1], queue: None })).await.is_ok(),
@@ -489,7 +480,7 @@ async fn first_token_must_be_an_admin_and_the_last_admin_cannot_be_revoked() {
             .expect_err("the first token must be an admin token that does not expire");
         assert!(error.code == ErrorCode::Invalid && error.message.contains("--role admin"), "{error}");
     }
-    open.call(Request::from(ops::CreateToken { spec: spec("first", Role::Admin) }))
+    open.call(ops::CreateToken { spec: spec("first", Role::Admin) })
         .await
         .expect("the creator of the first token gets its response");
     let error = open.call(Request::ListQueues).await;
@@ -501,7 +492,7 @@ async fn first_token_must_be_an_admin_and_the_last_admin_cannot_be_revoked() {
     ] {
         assert_eq!(make(&server, again).await.expect_err("refused").code, code);
     }
-    let revoke = |token: &str| server.api().call(Request::from(ops::RevokeToken { token: token.to_owned() }));
+    let revoke = |token: &str| server.api().call(ops::RevokeToken { token: token.to_owned() });
     assert_eq!(
         revoke("first").await.expect_err("the last admin token cannot be revoked").code,
         ErrorCode::Conflict

@@ -44,7 +44,7 @@ async fn revoking_a_token_closes_its_connections_at_once() {
         .await
         .expect("the request is allowed");
     let api = server.api();
-    api.call(Request::from(ops::RevokeToken { token: token.view.id.to_string() })).await.expect("revoked");
+    api.call(ops::RevokeToken { token: token.view.id.to_string() }).await.expect("revoked");
     let denied = client.call(Request::from(ops::Enqueue { queue: queue("a"), jobs: vec![job()] })).await;
     assert!(denied.is_err(), "{denied:?}");
     let ended = tokio::time::timeout(Duration::from_secs(5), revoked)
@@ -151,11 +151,7 @@ async fn pending_http_requests_fail_when_their_token_becomes_invalid() {
         has_worker(&server, "late").await;
         if expires_in_ms.is_none() {
             for token in ["w", "p"] {
-                server
-                    .api()
-                    .call(Request::from(ops::RevokeToken { token: token.to_owned() }))
-                    .await
-                    .expect("revoked");
+                server.api().call(ops::RevokeToken { token: token.to_owned() }).await.expect("revoked");
             }
         }
         for asked in [fetching, waiting] {
@@ -168,7 +164,7 @@ async fn pending_http_requests_fail_when_their_token_becomes_invalid() {
         server.api().call(Request::from(ops::DeleteJob { id: late, queue: None })).await.expect("deleted");
         for token in ["w", "p"] {
             // Revoke the tokens to clean up, because an expired token is not deleted automatically.
-            let _ = server.api().call(Request::from(ops::RevokeToken { token: token.to_owned() })).await;
+            let _ = server.api().call(ops::RevokeToken { token: token.to_owned() }).await;
         }
     }
 }
@@ -214,7 +210,7 @@ async fn revoking_a_workers_token_requeues_its_jobs_without_counting_a_crash() {
         .await
         .expect("the condition holds in time");
     }
-    server.api().call(Request::from(ops::RevokeToken { token: "w".to_owned() })).await.expect("revoked");
+    server.api().call(ops::RevokeToken { token: "w".to_owned() }).await.expect("revoked");
     for id in [over_http, native] {
         until("the job is ready again", Duration::from_secs(20), async || {
             get_job(&server, id).await.state == JobState::Ready
@@ -242,7 +238,7 @@ async fn job_with_one_attempt_is_dead_when_the_token_of_its_worker_is_revoked() 
     let running = tokio::spawn(worker.run_until(std::future::pending()));
     for state in [JobState::Running, JobState::Dead] {
         if state == JobState::Dead {
-            server.api().call(Request::from(ops::RevokeToken { token: "w".to_owned() })).await?;
+            server.api().call(ops::RevokeToken { token: "w".to_owned() }).await?;
         }
         for id in ids {
             let has_state = async || get_job(&server, id).await.state == state;
@@ -274,11 +270,7 @@ async fn bulk_operation_is_cancelled_when_its_token_is_revoked() {
     until("the bulk operation has started", Duration::from_secs(20), async || bulk().await.done > 0)
         .await
         .expect("the condition holds in time");
-    server
-        .api()
-        .call(Request::from(ops::RevokeToken { token: "operator".to_owned() }))
-        .await
-        .expect("revoked");
+    server.api().call(ops::RevokeToken { token: "operator".to_owned() }).await.expect("revoked");
     until("the bulk operation has ended", Duration::from_secs(20), async || bulk().await.state.is_over())
         .await
         .expect("the condition holds in time");
@@ -394,10 +386,12 @@ async fn job_id_that_exists_in_two_queues_is_resolved_by_token_scope_or_queue_na
 }
 
 async fn audit(server: &TestServer) -> Vec<AuditEntry> {
-    match server.api().call(Request::from(ops::ListAudit { before: None, limit: Some(100) })).await {
-        Ok(Response::Audit(page)) => page.entries,
-        other => panic!("{other:?}"),
-    }
+    server
+        .api()
+        .call(ops::ListAudit { before: None, limit: Some(100) })
+        .await
+        .expect("the log is read")
+        .entries
 }
 
 /// The audit log records the caller, operation, target and result. It omits reads, enqueues and unauthorised

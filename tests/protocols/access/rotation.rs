@@ -6,7 +6,7 @@ use anyhow::Result;
 use serde_json::json;
 use tokio::sync::{mpsc, watch};
 use windlass_core::access::Role;
-use windlass_core::requests::{AccessTokenSpec, Request, ops};
+use windlass_core::requests::{AccessTokenSpec, ops};
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Client, Job, JobCtx, Worker};
 
@@ -15,7 +15,7 @@ use crate::access::support::{limited, make, post, server_with_tokens, spec};
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 async fn revoke(server: &TestServer, token: &str) -> Result<()> {
-    server.api().call(Request::from(ops::RevokeToken { token: token.to_owned() })).await?;
+    server.api().call(ops::RevokeToken { token: token.to_owned() }).await?;
     Ok(())
 }
 

@@ -6,7 +6,7 @@ use serde_json::Value;
 use windlass_core::access::{QueuePattern, Role};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{AccessTokenSpec, ApiError, CreatedAccessToken, Request, Response, ops};
+use windlass_core::requests::{AccessTokenSpec, ApiError, CreatedAccessToken, ops};
 use windlass_scheduler::testing::TestServer;
 use windlass_tests::http::{Answer, send};
 use windlass_worker::{Client, Error};
@@ -37,10 +37,7 @@ pub(crate) fn job() -> JobSpec {
 
 /// Creates an access token through the embedded server's API, without a network request.
 pub(crate) async fn make(server: &TestServer, spec: AccessTokenSpec) -> Result<CreatedAccessToken, ApiError> {
-    match server.api().call(Request::from(ops::CreateToken { spec })).await? {
-        Response::TokenMade(made) => Ok(*made),
-        other => panic!("{other:?}"),
-    }
+    server.api().call(ops::CreateToken { spec }).await
 }
 
 /// Starts a server that requires tokens. Returns it with a token for each role, in the order of

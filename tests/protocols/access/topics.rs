@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use windlass_core::access::Role;
-use windlass_core::requests::{AccessTokenSpec, Request, Response, Subscribe, ops};
+use windlass_core::requests::{AccessTokenSpec, Subscribe, ops};
 use windlass_scheduler::testing::TestServer;
 use windlass_tests::api::Api;
 use windlass_tests::http::send;
@@ -87,18 +87,16 @@ async fn topics_are_set_and_enforced_on_the_native_port() {
     let spec = limited("blog", Role::Worker, &["blog", "amq.topic"]);
     let spec = AccessTokenSpec { topics: vec!["posts.#".to_owned()], ..spec };
     let admin = connect(&server, &admin).await.expect("the token is accepted");
-    let Ok(Response::TokenMade(made)) =
-        admin.call(Request::from(ops::CreateToken { spec: spec.clone() })).await
-    else {
-        panic!("no token")
-    };
+    let made = admin.call(ops::CreateToken { spec: spec.clone() }).await.expect("the request succeeds");
     assert_eq!((&made.view.queues, &made.view.topics), (&spec.queues, &spec.topics));
     let blog = connect(&server, &made.secret).await.expect("the token is accepted");
     for (topic, is_allowed) in [("posts.new", true), ("#", false)] {
         let topics = vec![topic.to_owned()];
-        let wanted = Subscribe { queue: queue("blog"), topics, filter: String::new(), expires_ms: None };
-        for request in [Request::from(wanted.clone()), Request::from(ops::AddTopics { wanted })] {
-            let result = blog.call(request).await;
+        for keep_others in [false, true] {
+            let (topics, filter) = (topics.clone(), String::new());
+            let result = blog
+                .call(Subscribe { queue: queue("blog"), topics, filter, expires_ms: None, keep_others })
+                .await;
             assert_eq!((result.is_ok(), is_denied(&result)), (is_allowed, !is_allowed), "{result:?}");
         }
     }

@@ -1,7 +1,7 @@
 //! Tests that a call and its errors are the same on the native port and over HTTP.
 
 use serde_json::{Value, json};
-use windlass_core::requests::ops::{ ReturnDeadLetters};
+use windlass_core::requests::ops::ReturnDeadLetters;
 use windlass_core::requests::{ErrorCode, Request};
 use windlass_worker::Client;
 
@@ -14,8 +14,12 @@ async fn call_has_the_same_result_and_audit_entry_on_both_ports() {
     let site = Site::open();
     site.enqueue(json!({"kind": "k", "queue": "a/b"}));
     let client = Client::connect(site.server.address()).await.unwrap();
-    let mut call = ReturnDeadLetters::new("a/b".parse().unwrap());
-    call.filter = "kind:k".to_owned();
+    let call = ReturnDeadLetters {
+        queue: "a/b".parse().unwrap(),
+        filter: "kind:k".to_owned(),
+        limit: None,
+        dry_run: false,
+    };
     let result = client.call(call).await.unwrap();
     assert_eq!(result.skipped.values().sum::<u64>(), 1);
     assert_eq!(site.post(RETURN, json!({"filter": "kind:k"})).json(), json!(result));

@@ -1,7 +1,7 @@
 //! Tests the tokens of namespaces and of the cluster.
 
 use windlass_core::access::Role;
-use windlass_core::requests::{AccessTokenSpec, ErrorCode, Request, Response, ops};
+use windlass_core::requests::{AccessTokenSpec, ErrorCode, Request, ops};
 use windlass_scheduler::testing::TestServer;
 use windlass_tests::amqp::declare_queue;
 use windlass_tests::wait::until;
@@ -15,10 +15,7 @@ async fn log_in(server: &TestServer, suffix: &str, token: &str) -> Result<Client
 }
 
 async fn cluster_token(server: &TestServer, name: &str, role: Role) -> String {
-    match server.api().call(Request::from(ops::CreateClusterToken { spec: spec(name, role) })).await {
-        Ok(Response::TokenMade(made)) => made.secret,
-        other => panic!("{other:?}"),
-    }
+    server.api().call(ops::CreateClusterToken { spec: spec(name, role) }).await.expect("it is created").secret
 }
 
 /// Starts a server with `shop` and `blog`, and returns it with a cluster admin token and an admin token of
@@ -27,11 +24,8 @@ async fn closed_server() -> (TestServer, String, String) {
     let server = server_with(&["shop", "blog"]).await;
     let root = cluster_token(&server, "root", Role::Admin).await;
     let shop = log_in(&server, "/shop", &root).await.expect("the token is valid");
-    let Ok(Response::TokenMade(made)) =
-        shop.call(Request::from(ops::CreateToken { spec: spec("own", Role::Admin) })).await
-    else {
-        panic!("no token");
-    };
+    let made =
+        shop.call(ops::CreateToken { spec: spec("own", Role::Admin) }).await.expect("the request succeeds");
     (server, root, made.secret)
 }
 
@@ -39,8 +33,7 @@ async fn closed_server() -> (TestServer, String, String) {
 async fn first_token_closes_existing_and_future_namespaces() {
     let server = server_with(&["shop"]).await;
     let anonymous = connect(&server, "/shop").await;
-    let early =
-        refusal(anonymous.call(Request::from(ops::CreateToken { spec: spec("own", Role::Admin) })).await);
+    let early = refusal(anonymous.call(ops::CreateToken { spec: spec("own", Role::Admin) }).await);
     assert!(early.message.contains("--all-namespaces"), "{early}");
     make(&server, spec("first", Role::Admin)).await.unwrap();
     assert!(is_denied(&anonymous.call(Request::ListQueues).await));
@@ -106,18 +99,16 @@ async fn admin_of_a_namespace_cannot_reach_the_cluster() {
         assert!(is_denied(&own.call(request.clone()).await), "{request:?}");
     }
     assert_eq!(
-        refusal(own.call(Request::from(ops::RevokeToken { token: "root".to_owned() })).await).code,
+        refusal(own.call(ops::RevokeToken { token: "root".to_owned() }).await).code,
         ErrorCode::NotFound
     );
     let faktory = AccessTokenSpec { faktory: true, ..spec("sidekiq", Role::Worker) };
     assert!(
-        refusal(own.call(Request::from(ops::CreateToken { spec: faktory })).await)
+        refusal(own.call(ops::CreateToken { spec: faktory }).await)
             .message
             .contains("only the namespace default")
     );
-    assert!(
-        matches!(root.call(Request::ListNamespaces).await, Ok(Response::Namespaces(all)) if all.len() == 3)
-    );
+    assert_eq!(root.call(ops::ListNamespaces).await.unwrap().len(), 3);
     assert!(refusal(root.call(delete).await).message.contains("managed in the namespace default"));
 }
 
@@ -128,7 +119,7 @@ async fn revoked_cluster_token_stops_working_in_every_namespace() {
     let (shop, blog) =
         (log_in(&server, "/shop", &token).await.unwrap(), log_in(&server, "/blog", &token).await.unwrap());
     enqueue(&shop, "orders").await;
-    let revoke = |name: &str| server.api().call(Request::from(ops::RevokeToken { token: name.to_owned() }));
+    let revoke = |name: &str| server.api().call(ops::RevokeToken { token: name.to_owned() });
     revoke("ops").await.unwrap();
     assert!(is_denied(&shop.call(Request::ListQueues).await));
     until("the idle connection is closed", TIMEOUT, async || !blog.connection().is_up()).await.unwrap();

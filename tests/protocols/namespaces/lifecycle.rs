@@ -6,7 +6,7 @@ use serde_json::json;
 use windlass_core::access::Role;
 use windlass_core::catalog::{CatalogWrite, read_catalog, store_write};
 use windlass_core::namespace::NamespaceState;
-use windlass_core::requests::{ErrorCode, Request};
+use windlass_core::requests::{ErrorCode, ops};
 use windlass_core::store::Batch;
 use windlass_scheduler::node::NodeConfig;
 use windlass_scheduler::store::{self, StoreConfig};
@@ -117,7 +117,7 @@ async fn store_has_no_catalog_until_the_first_namespace() {
     let has_catalog = || store::open(&store_in(dir.path())).unwrap().get(b"=").unwrap().is_some();
     let server = start(dir.path());
     make(&server, spec("first", Role::Admin)).await.unwrap();
-    server.api().call(Request::ListNamespaces).await.unwrap();
+    server.api().call(ops::ListNamespaces).await.unwrap();
     change(&server, "default", serde_json::json!({"max_bytes": null})).await.unwrap();
     drop(server);
     assert!(!has_catalog());

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::Value;
-use windlass_core::requests::{ApiError, NamespaceView, QueueView, Request, Response, ops};
+use windlass_core::requests::{ApiError, NamespaceView, QueueView, Request, ops};
 use windlass_scheduler::node::NodeConfig;
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Client, ClientBuilder, Error};
@@ -28,35 +28,27 @@ pub(super) async fn server_with(names: &[&str]) -> TestServer {
 }
 
 pub(super) async fn create(server: &TestServer, name: &str) {
-    let request =
-        Request::from(ops::CreateNamespace { name: name.parse().expect("a name"), change: Box::default() });
-    let Ok(Response::Namespace(view)) = server.api().call(request).await else {
-        panic!("{name} was refused")
-    };
+    let create = ops::CreateNamespace { name: name.parse().expect("a name"), change: Box::default() };
+    let view = server.api().call(create).await.unwrap_or_else(|error| panic!("{name}: {error}"));
     assert_eq!(view.error, None);
 }
 
-pub(super) async fn change(server: &TestServer, name: &str, settings: Value) -> Result<Response, ApiError> {
+pub(super) async fn change(
+    server: &TestServer,
+    name: &str,
+    settings: Value,
+) -> Result<NamespaceView, ApiError> {
     let change = serde_json::from_value(settings).expect("valid settings");
-    server
-        .api()
-        .call(Request::from(ops::ChangeNamespace { name: name.parse().expect("a name"), change }))
-        .await
+    server.api().call(ops::ChangeNamespace { name: name.parse().expect("a name"), change }).await
 }
 
-pub(super) async fn delete(server: &TestServer, name: &str, force: bool) -> Result<Response, ApiError> {
-    server
-        .api()
-        .call(Request::from(ops::DeleteNamespace { name: name.parse().expect("a name"), force }))
-        .await
+pub(super) async fn delete(server: &TestServer, name: &str, force: bool) -> Result<ops::Done, ApiError> {
+    server.api().call(ops::DeleteNamespace { name: name.parse().expect("a name"), force }).await
 }
 
 pub(super) async fn view(server: &TestServer, name: &str) -> Option<NamespaceView> {
-    let all = server.api().call(Request::ListNamespaces).await.expect("the list");
-    Vec::<NamespaceView>::try_from(all)
-        .expect("namespaces")
-        .into_iter()
-        .find(|view| view.name.as_str() == name)
+    let all = server.api().call(ops::ListNamespaces).await.expect("the list");
+    all.into_iter().find(|view| view.name.as_str() == name)
 }
 
 /// Returns a builder for a client whose address ends with `suffix`, such as `/shop`.

@@ -3,11 +3,10 @@
 
 use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
-use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
-    AuditPage, BackupPart, BackupView, BulkAct, BulkSpec, ErrorCode, ExchangeKind, GroupLimits, GroupsView,
-    JobAct, JobQuery, JobSearch, LengthLimits, LengthView, NodeState, Published, QueueEvents, QueueLimits,
-    QueueLimitsView, Request, Response, Subscribe, ops,
+    BackupPart, BulkAct, BulkSpec, ErrorCode, GroupLimits, GroupsView, JobAct, JobQuery, JobSearch,
+    LengthLimits, LengthView, Published, QueueEvents, QueueLimits, QueueLimitsView, Request, Response,
+    Subscribe, ops,
 };
 use windlass_core::requests::{
     BatchAdded, BatchAddition, EdgeKind, NodeRef, NodeResults, NodeWork, StepPage, StepState,
@@ -25,7 +24,13 @@ fn first_byte<T: bincode::Encode>(value: &T) -> u8 {
 }
 
 fn subscribe() -> Subscribe {
-    Subscribe { queue: QueueName::default(), topics: Vec::new(), filter: String::new(), expires_ms: None }
+    Subscribe {
+        queue: QueueName::default(),
+        topics: Vec::new(),
+        filter: String::new(),
+        expires_ms: None,
+        keep_others: false,
+    }
 }
 
 fn bulk() -> BulkSpec {
@@ -34,7 +39,7 @@ fn bulk() -> BulkSpec {
 
 #[test]
 fn request_variants_keep_their_wire_numbers() {
-    let (id, queue, name) = (JobId([0; 16]), QueueName::default(), String::new());
+    let (id, queue) = (JobId([0; 16]), QueueName::default());
     let requests = [
         (0, Request::from(ops::Enqueue { queue: queue.clone(), jobs: Vec::new() })),
         (1, Request::from(ops::GetJob { id, queue: None })),
@@ -49,31 +54,16 @@ fn request_variants_keep_their_wire_numbers() {
         (10, Request::from(ops::PauseQueue { queue: queue.clone() })),
         (11, Request::from(ops::ResumeQueue { queue: queue.clone() })),
         (12, Request::from(ops::SetRetention { queue: queue.clone(), finished_max: 1 })),
-        (16, Request::ListSchedules),
-        (17, Request::from(ops::GetSchedule { name: name.clone() })),
-        (18, Request::from(ops::PauseSchedule { name: name.clone() })),
-        (19, Request::from(ops::ResumeSchedule { name: name.clone() })),
-        (20, Request::from(ops::TriggerSchedule { name: name.clone() })),
-        (21, Request::from(ops::DeleteSchedule { name })),
         (22, Request::from(ops::SearchJobs { search: JobSearch::default() })),
         (23, Request::from(ops::StartBulk { spec: bulk() })),
         (24, Request::ListBulks),
         (25, Request::from(ops::GetBulk { id: 1 })),
         (26, Request::from(ops::CancelBulk { id: 1 })),
-        (28, Request::ListTokens),
-        (29, Request::from(ops::RevokeToken { token: String::new() })),
-        (30, Request::from(ops::ListAudit { before: None, limit: None })),
-        (31, Request::GetCluster),
-        (32, Request::from(ops::DrainNode { node: None, hold_ms: 0 })),
         (33, JobAct::Get.on(id, Some(QueueName::default()))),
         (34, Request::from(ops::DeleteQueue { queue: queue.clone(), if_empty: false, running: false })),
         (36, Request::from(subscribe())),
         (132, Request::from(ops::WaitJobs { jobs: Vec::new(), timeout_ms: 1 })),
-        (131, Request::from(ops::AddTopics { wanted: subscribe() })),
-        (37, Request::ListExchanges),
-        (38, Request::from(ops::PutExchange { exchange: String::new(), kind: ExchangeKind::Direct })),
-        (39, Request::from(ops::DeleteExchange { exchange: String::new() })),
-        (42, Request::from(ops::RouteMessage { exchange: None, routing_key: String::new() })),
+        (131, Subscribe { keep_others: true, ..subscribe() }.into()),
         (43, Request::from(ops::SetQueueLimits { queue: queue.clone(), limits: QueueLimits::default() })),
         (44, Request::from(ops::GetQueueLimits { queue: queue.clone() })),
         (45, Request::from(ops::SetQueueEvents { queue: queue.clone(), events: QueueEvents::default() })),
@@ -106,7 +96,6 @@ fn request_variants_keep_their_wire_numbers() {
 fn request_variants_of_protocol_4_keep_their_wire_numbers() {
     let (id, queue) = (JobId([0; 16]), QueueName::default());
     let requests = [
-        (51, Request::from(ops::GetQueueRouting { queue: queue.clone() })),
         (53, Request::from(ops::SetQueueLength { queue: queue.clone(), limits: LengthLimits::default() })),
         (54, Request::from(ops::GetQueueLength { queue: queue.clone() })),
         (55, Request::from(ops::PurgeQueue { queue: queue.clone(), all: false })),
@@ -122,25 +111,9 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         ),
         (60, Request::from(ops::ResetAndRetryJob { id, queue: None })),
         (61, Request::from(ops::ResetAndRetryDead { queue: queue.clone(), kind: None })),
-        (62, Request::StartBackup),
-        (63, Request::from(ops::ReadBackup { id: 1, offset: 0 })),
-        (64, Request::from(ops::EndBackup { id: 1 })),
-        (65, Request::ListNamespaces),
-        (66, Request::from(ops::CreateNamespace { name: NamespaceName::default(), change: Box::default() })),
-        (67, Request::from(ops::ChangeNamespace { name: NamespaceName::default(), change: Box::default() })),
-        (68, Request::from(ops::DeleteNamespace { name: NamespaceName::default(), force: false })),
-        (70, Request::ListClusterTokens),
         (71, Request::from(ops::GetQueue { queue })),
         (72, Request::SummarizeJobs(Box::default())),
         (73, Request::ListFailures(Box::default())),
-        (91, Request::from(ops::ListFirings { name: String::new() })),
-        (
-            92,
-            Request::from(ops::TriggerScheduleFor {
-                name: String::new(),
-                nominal: windlass_core::time::Timestamp(0),
-            }),
-        ),
         (93, Request::from(ops::Declare { objects: Vec::new(), dry_run: false })),
         (122, Request::ReadStream(Box::default())),
         (103, Request::from(ops::GetQueueSettings { queue: QueueName::default() })),
@@ -148,21 +121,11 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
         (105, Request::GetQueueDefaults),
         (106, Request::from(ops::ChangeQueueDefaults { change: String::new() })),
         (125, windlass_core::requests::Deletion::Queue.count_in(&QueueName::default())),
-        (126, Request::from(ops::SetMaintenance { node: String::new(), is_on: true })),
-        (127, Request::ListMaintenance),
-        (128, Request::StartRestore(Box::default())),
         (
             129,
             Request::from(ops::WriteRestore {
                 id: windlass_core::namespace::NamespaceId::default(),
                 records: windlass_core::requests::RestoreRecords::default(),
-            }),
-        ),
-        (
-            130,
-            Request::from(ops::EndRestore {
-                id: windlass_core::namespace::NamespaceId::default(),
-                records: None,
             }),
         ),
     ];
@@ -229,25 +192,15 @@ fn response_variants_keep_their_wire_numbers() {
         (5, Response::Workers(Vec::new())),
         (8, Response::Schedules(Vec::new())),
         (10, Response::Bulks(Vec::new())),
-        (12, Response::Tokens(Vec::new())),
-        (13, Response::Audit(AuditPage { entries: Vec::new(), next: None })),
-        (14, Response::Cluster(Box::default())),
         (15, Response::Published(Published { id: JobId([0; 16]), queues: 1 })),
-        (16, Response::Exchanges(Vec::new())),
-        (17, Response::Bindings(Vec::new())),
         (18, Response::QueueLimits(QueueLimitsView::default())),
         (19, Response::QueueEvents(QueueEvents::default())),
         (20, Response::Groups(GroupsView::default())),
-        (21, Response::QueueRouting(Box::default())),
         (23, Response::QueueLength(LengthView::default())),
         (24, Response::Retention(Box::default())),
-        (25, Response::Backup(BackupView::default())),
         (26, Response::BackupPart(BackupPart::default())),
-        (27, Response::Namespace(Box::default())),
-        (28, Response::Namespaces(Vec::new())),
         (30, Response::Summary(Box::default())),
         (31, Response::Failures(Box::default())),
-        (43, Response::Firings(windlass_core::requests::FiringList::default())),
         (44, Response::Declared(Vec::new())),
         (50, Response::QueueSettings(Box::default())),
         (51, Response::QueueDefaults(Box::default())),
@@ -290,9 +243,6 @@ fn error_codes_keep_their_wire_numbers() {
 fn job_states_and_other_small_enums_keep_their_wire_numbers() {
     for (number, state) in JobState::ALL.iter().enumerate() {
         assert_eq!(usize::from(first_byte(state)), number, "{state}");
-    }
-    for (number, state) in NodeState::ALL.iter().enumerate() {
-        assert_eq!(usize::from(first_byte(state)), number, "{}", state.name());
     }
     use AttemptOutcome::{Cancelled, Failed, Lost, Released, Snoozed, Succeeded};
     for (number, outcome) in [Succeeded, Failed, Snoozed, Released, Lost, Cancelled].iter().enumerate() {

@@ -193,7 +193,7 @@ impl Client {
     /// expression or the time zone is invalid.
     pub async fn put_schedule(&self, schedule: impl IntoSchedule) -> Result<ScheduleView, Error> {
         let spec = schedule.into_spec()?;
-        self.ask_view(Request::from(ops::PutSchedule { spec })).await
+        self.call(ops::PutSchedule { spec }).await
     }
 
     /// Returns all schedules, sorted by name.
@@ -201,7 +201,7 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn list_schedules(&self) -> Result<Vec<ScheduleView>, Error> {
-        self.ask(Request::ListSchedules).await
+        self.call(ops::ListSchedules).await
     }
 
     /// Returns the schedule with this name.
@@ -210,7 +210,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn get_schedule(&self, name: &str) -> Result<ScheduleView, Error> {
         let name = name.to_owned();
-        self.ask_view(Request::from(ops::GetSchedule { name })).await
+        self.call(ops::GetSchedule { name }).await
     }
 
     /// Pauses a schedule, so that it does not fire until it is resumed.
@@ -219,7 +219,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn pause_schedule(&self, name: &str) -> Result<ScheduleView, Error> {
         let name = name.to_owned();
-        self.ask_view(Request::from(ops::PauseSchedule { name })).await
+        self.call(ops::PauseSchedule { name }).await
     }
 
     /// Resumes a paused schedule. The firings that it missed while it was paused are skipped.
@@ -228,7 +228,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn resume_schedule(&self, name: &str) -> Result<ScheduleView, Error> {
         let name = name.to_owned();
-        self.ask_view(Request::from(ops::ResumeSchedule { name })).await
+        self.call(ops::ResumeSchedule { name }).await
     }
 
     /// Fires a schedule now, in addition to its regular firings.
@@ -237,7 +237,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist or its [`Overlap`] forbids a firing, and
     /// [`Error::AnswerLost`] if the connection was lost before the response arrived.
     pub async fn trigger_schedule(&self, name: &str) -> Result<Enqueued, Error> {
-        self.trigger(Request::from(ops::TriggerSchedule { name: name.to_owned() })).await
+        self.call(ops::TriggerSchedule { name: name.to_owned(), nominal: None }).await
     }
 
     /// Fires a schedule for one of its past times. The job gets the id of the planned firing.
@@ -246,11 +246,7 @@ impl Client {
     /// The same as for [`trigger_schedule`](Client::trigger_schedule), and [`Error::Server`] if `nominal` is
     /// not a past time of the schedule.
     pub async fn trigger_schedule_for(&self, name: &str, nominal: Timestamp) -> Result<Enqueued, Error> {
-        self.trigger(Request::from(ops::TriggerScheduleFor { name: name.to_owned(), nominal })).await
-    }
-
-    async fn trigger(&self, request: Request) -> Result<Enqueued, Error> {
-        self.ask::<Vec<_>>(request).await?.pop().ok_or(Error::UnexpectedAnswer("trigger"))
+        self.call(ops::TriggerSchedule { name: name.to_owned(), nominal: Some(nominal) }).await
     }
 
     /// Returns when a schedule fired and why it skipped a time, in up to 200 lines, newest first.
@@ -258,7 +254,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn list_firings(&self, name: &str) -> Result<FiringList, Error> {
-        self.ask(Request::from(ops::ListFirings { name: name.to_owned() })).await
+        self.call(ops::ListFirings { name: name.to_owned() }).await
     }
 
     /// Deletes a schedule. The jobs that it has already enqueued are kept.
@@ -267,7 +263,7 @@ impl Client {
     /// Returns [`Error::Server`] if the schedule does not exist.
     pub async fn delete_schedule(&self, name: &str) -> Result<(), Error> {
         let name = name.to_owned();
-        self.execute(Request::from(ops::DeleteSchedule { name })).await
+        self.call(ops::DeleteSchedule { name }).await.map(drop)
     }
 }
 

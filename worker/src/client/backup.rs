@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use windlass_core::requests::{BackupPart, BackupView, Request, ops};
+use windlass_core::requests::{BackupPart, BackupView, ops};
 use windlass_core::time::Timestamp;
 
 use super::Client;
@@ -34,7 +34,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the token lacks the right or two backups are already in progress.
     pub async fn backup(&self) -> Result<Backup, Error> {
-        let view = self.ask(Request::StartBackup).await?;
+        let view = self.call(ops::StartBackup).await?;
         Ok(Backup { client: self.clone(), view, offset: 0, is_complete: false })
     }
 }
@@ -79,8 +79,8 @@ impl Backup {
             self.end().await;
             return Ok(None);
         }
-        let request = Request::from(ops::ReadBackup { id: self.view.id, offset: self.offset });
-        let BackupPart { data, is_last, .. } = self.client.ask(request).await?;
+        let read = ops::ReadBackup { id: self.view.id, offset: self.offset };
+        let BackupPart { data, is_last } = self.client.call(read).await?;
         self.offset += data.len() as u64;
         self.is_complete = is_last;
         Ok(Some(data))
@@ -92,7 +92,7 @@ impl Backup {
     }
 
     async fn end(&self) {
-        let ending = self.client.call(Request::from(ops::EndBackup { id: self.view.id }));
+        let ending = self.client.call(ops::EndBackup { id: self.view.id });
         let _ = tokio::time::timeout(END_TIMEOUT, ending).await;
     }
 }

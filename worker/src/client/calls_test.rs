@@ -155,9 +155,11 @@ async fn disconnect_resends_idempotent_requests_and_fails_other_requests_in_flig
     let mut bench = Bench::new();
     let mut enqueued = bench.enqueue("a", &[1]).await;
     let mut listed = bench.call(Request::ListQueues).await;
-    let mut triggered = bench.call(Request::from(ops::TriggerSchedule { name: "s".to_owned() })).await;
+    let mut triggered =
+        bench.call(Request::from(ops::TriggerSchedule { name: "s".to_owned(), nominal: None })).await;
     assert_eq!(bench.written().len(), 3);
-    let mut unwritten = bench.call(Request::from(ops::TriggerSchedule { name: "t".to_owned() })).await;
+    let mut unwritten =
+        bench.call(Request::from(ops::TriggerSchedule { name: "t".to_owned(), nominal: None })).await;
 
     bench.calls.disconnected();
     assert!(matches!(triggered.try_recv(), Ok(Err(Error::AnswerLost))));
@@ -200,7 +202,8 @@ async fn request_is_not_sent_if_its_future_is_dropped_first() {
     let gone = bench.enqueue("a", &[1, 2]).await;
     let mut stays = bench.enqueue("a", &[3]).await;
     let also_gone = bench.enqueue("b", &[4]).await;
-    let triggered = bench.call(Request::from(ops::TriggerSchedule { name: "s".to_owned() })).await;
+    let triggered =
+        bench.call(Request::from(ops::TriggerSchedule { name: "s".to_owned(), nominal: None })).await;
     drop((gone, also_gone, triggered));
     let frames = bench.written();
     assert_eq!(frames.iter().map(|(_, request)| ids(request)).collect::<Vec<_>>(), [vec![3]]);

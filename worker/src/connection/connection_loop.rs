@@ -11,7 +11,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use windlass_core::requests::{ErrorCode, ErrorReason, Response};
+use windlass_core::requests::{ErrorCode, ErrorReason};
 use windlass_core::wire::{ClientFrame, Nodes, ServerFrame, encode_frame};
 
 use super::alarm::Alarm;
@@ -409,7 +409,7 @@ impl ConnectionLoop {
                 ServerFrame::Reply { result: Err(e), .. }
                     if e.reason == Some(ErrorReason::TokenEnded) && self.route.token.has_file() => {}
                 ServerFrame::Reply { request, result } => {
-                    self.calls.answer(request, result.map(Response::unwrap_full_view), Instant::now());
+                    self.calls.answer(request, result, Instant::now());
                 }
                 ServerFrame::Refused(e) => return Err(TransportError::Refused(e)),
                 ServerFrame::HeartbeatAck { seq } => {

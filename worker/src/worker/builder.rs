@@ -410,7 +410,13 @@ impl WorkerBuilder {
             self.handlers = self.handlers.into_iter().map(|(kind, service)| (kind, wrap(service))).collect();
         }
         let subscriptions = self.subscriptions.into_iter().map(|(queue, topics, expires_ms)| {
-            Ok(Subscribe { queue: QueueName::new(&queue)?, topics, filter: String::new(), expires_ms })
+            Ok(Subscribe {
+                queue: QueueName::new(&queue)?,
+                topics,
+                filter: String::new(),
+                expires_ms,
+                keep_others: false,
+            })
         });
         let subscriptions = subscriptions.collect::<Result<_, Error>>()?;
         if !self.has_listed_queues {

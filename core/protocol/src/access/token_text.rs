@@ -8,7 +8,7 @@
 use std::fmt;
 
 use bincode::{Decode, Encode};
-use serde::{Serialize, Serializer};
+use serde::{Deserialize, Deserializer, Serialize, Serializer};
 
 use crate::namespace::NamespaceName;
 
@@ -44,6 +44,13 @@ impl fmt::Display for AccessTokenId {
 impl Serialize for AccessTokenId {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         serializer.collect_str(self)
+    }
+}
+
+impl<'de> Deserialize<'de> for AccessTokenId {
+    fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<AccessTokenId, D::Error> {
+        let text = String::deserialize(deserializer)?;
+        AccessTokenId::parse(&text).ok_or_else(|| serde::de::Error::custom("this is not the id of a token"))
     }
 }
 

@@ -19,14 +19,14 @@ pub const MAIN_DATABASE: &str = "main";
 
 /// 128 random bits that identify a namespace. Its store contains them too, so that a directory or database
 /// that was mixed up is refused. The id of `default` is all zeros.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Encode, Decode)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Hash, Default, Encode, Decode, Serialize, Deserialize)]
 pub struct NamespaceId(pub [u8; 16]);
 
 named_enum! {
     /// The stage of a namespace's life. A namespace only moves forward through this list. The target of a
     /// restore or a move to another database is `Deleting` until it is complete, so that a partial copy is
     /// removed.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode, Deserialize)]
     #[non_exhaustive]
     pub enum NamespaceState {
         /// The name is reserved, and the store is being created.

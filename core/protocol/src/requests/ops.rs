@@ -38,7 +38,7 @@ pub use encoding::UnknownRequest;
 pub use group_limits::ChangeGroupLimits;
 pub use output::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
 pub use results::Response;
-pub use schedules::{LastRuns, ListRuns, RunList};
+pub use schedules::{LastRuns, RunList};
 pub use steps::{
     AwaitAny, EndedWaits, FailuresReset, JobWoken, OpenWait, Recipient, ResetFailures, SaveValue, SendSignal,
     SignalMode, StepSaved,
@@ -47,7 +47,7 @@ pub use table::*;
 pub use workers::{Demand, GetDemand, LimitWorker, LimitedWorkers};
 
 use super::ApiError;
-pub use super::{Publish, PublishMany, ReadStream, Subscribe, SubscribeToStream};
+pub use super::{Publish, PublishMany, ReadStream, StartRestore, Subscribe, SubscribeToStream};
 
 /// The arguments of an operation. A [`Request`] is a call too, whose result is any [`Response`].
 pub trait Call: Into<Request> {

@@ -8,7 +8,7 @@ use std::time::Duration;
 use actix_web::HttpResponse;
 use futures_util::future::join_all;
 use tokio::time::timeout;
-use windlass_core::requests::{ApiError, ErrorCode, NamespaceView, Request};
+use windlass_core::requests::{ApiError, ErrorCode, ops};
 
 use super::{METRICS_TYPE, family, namespace_metrics};
 use crate::Dashboard;
@@ -54,7 +54,7 @@ pub(crate) async fn serve(dashboard: Dashboard) -> HttpResult {
 /// for every namespace.
 async fn collect(dashboard: &Dashboard) -> Result<String, ApiError> {
     // A token that is limited to some queues may not list namespaces, and sees no other shards anyway.
-    let all: Vec<NamespaceView> = dashboard.ask(Request::ListNamespaces).await.unwrap_or_default();
+    let all = dashboard.call(ops::ListNamespaces).await.unwrap_or_default();
     let own = all.iter().find(|namespace| namespace.name == dashboard.inner.namespace);
     namespace_metrics(dashboard, own.map(|namespace| namespace.shard)).await
 }

@@ -4,12 +4,12 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use windlass_protocol::namespace::NamespaceName;
-use windlass_protocol::requests::{Request, Response, ops};
+use windlass_protocol::requests::ops;
 use windlass_worker::Client;
 
 use super::quota::Quota;
 use crate::server_process::OwnServer;
-use windlass_cli::connect::{token_of_environment, translate, unexpected};
+use windlass_cli::connect::{token_of_environment, translate};
 use windlass_cli::error::CliError;
 use windlass_support::system::cpu_seconds;
 
@@ -41,12 +41,12 @@ impl BenchCluster {
         self.nodes.first().map_or("", OwnServer::native)
     }
 
-    async fn call(&self, request: Request) -> Result<Response, CliError> {
+    async fn call<C: ops::Call>(&self, call: C) -> Result<C::Output, CliError> {
         let mut builder = Client::builder(self.address());
         if let Some(token) = token_of_environment() {
             builder = builder.token(token);
         }
-        let response = async { builder.connect().await?.call(request).await };
+        let response = async { builder.connect().await?.call(call).await };
         response.await.map_err(|error| translate(self.address(), &error))
     }
 
@@ -56,18 +56,14 @@ impl BenchCluster {
         for number in 1..count {
             let name: NamespaceName = format!("bench-{number}").parse().expect("the name is valid");
             names.push(name.to_string());
-            self.call(Request::from(ops::CreateNamespace { name, change: Box::default() })).await?;
+            self.call(ops::CreateNamespace { name, change: Box::default() }).await?;
         }
         Ok(names)
     }
 
     pub(super) async fn owners(&self) -> Result<Owners, CliError> {
-        match self.call(Request::ListNamespaces).await? {
-            Response::Namespaces(all) => {
-                Ok(all.into_iter().map(|view| (view.name.to_string(), view.owner)).collect())
-            }
-            other => Err(unexpected(&other)),
-        }
+        let all = self.call(ops::ListNamespaces).await?;
+        Ok(all.into_iter().map(|view| (view.name.to_string(), view.owner)).collect())
     }
 
     /// Waits until every namespace has an owner, and the nodes own equally many, within one.

@@ -1,6 +1,6 @@
 //! `windlass audit`: shows the audit log.
 
-use windlass_core::requests::{AuditEntry, AuditPage, Request, ops};
+use windlass_core::requests::{AuditEntry, AuditPage, ops};
 
 use crate::cli::connect::{ClientArgs, Server, block_on};
 use crate::cli::error::CliError;
@@ -29,7 +29,7 @@ pub struct AuditArgs {
 pub fn run(args: AuditArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         let server = Server::connect(&args.client).await?;
-        let request = Request::from(ops::ListAudit { before: args.before, limit: Some(args.limit) });
+        let request = ops::ListAudit { before: args.before, limit: Some(args.limit) };
         let print = |page: AuditPage| {
             if page.entries.is_empty() {
                 out.hint("the audit log is empty: no operator has changed anything yet");

@@ -52,9 +52,8 @@ fn describe(held: &HeldData) -> String {
 pub fn run(args: ClockArgs, out: Output) -> Result<(), CliError> {
     let ClockVerb::Accept { resume, yes } = args.verb;
     block_on(async {
-        let (server, mut only_count) = (Server::connect(&args.client).await?, AcceptClock::default());
-        only_count.dry_run = true;
-        let held = server.call(only_count).await?;
+        let server = Server::connect(&args.client).await?;
+        let held = server.call(AcceptClock { dry_run: true }).await?;
         let report = |text: &str| if out.json { out.json_value(&held) } else { out.line(text) };
         let (effect, yes) = (describe(&held), yes || held.since.is_none());
         if !yes && !std::io::stdin().is_terminal() {
@@ -76,7 +75,7 @@ pub fn run(args: ClockArgs, out: Output) -> Result<(), CliError> {
         for request in paused.iter().filter(|_| resume) {
             server.call(request.clone()).await?;
         }
-        server.call(AcceptClock::default()).await?;
+        server.call(AcceptClock { dry_run: false }).await?;
         report(&match (paused.len(), resume) {
             (0, _) => effect,
             (number, true) => format!("{effect}; resumed queues and schedules: {number}"),

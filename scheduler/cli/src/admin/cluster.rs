@@ -6,8 +6,8 @@ use std::time::Duration;
 use clap::Subcommand;
 use futures_util::future::join_all;
 use windlass_core::requests::{
-    AlertCode, CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NamespaceView, NodeState, Request,
-    ShardView, ops,
+    AlertCode, CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NamespaceView, NodeState, ShardView,
+    ops,
 };
 use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
@@ -80,7 +80,7 @@ pub fn run(args: ClusterArgs, out: Output) -> Result<(), CliError> {
 
 /// The answers of an owner.
 struct Status {
-    view: Box<ClusterView>,
+    view: ClusterView,
     names: Vec<NamespaceView>,
     maintenance: Vec<String>,
     /// The texts of the alerts about the servers, such as a standby without the database.
@@ -93,9 +93,9 @@ async fn read_status(client: &ClientArgs, kept: &mut Option<Server>) -> Result<S
         Some(server) => server,
         None => Server::connect(client).await?,
     };
-    let view: Box<ClusterView> = server.get(Request::GetCluster).await?;
+    let view = server.call(ops::GetCluster).await?;
     // These only add to the status, which must be shown even if they cannot be read.
-    let maintenance = server.get(Request::ListMaintenance).await.unwrap_or_default();
+    let maintenance = server.call(ops::ListMaintenance).await.unwrap_or_default();
     let names = names(&server, &view).await;
     let alerts = server.call(ops::GetAlerts { brief: true }).await.unwrap_or_default().alerts;
     let is_new = |text: &String| view.trouble.as_ref().is_none_or(|trouble| !text.starts_with(trouble));
@@ -143,7 +143,7 @@ async fn names(server: &Server, view: &ClusterView) -> Vec<NamespaceView> {
     if view.shards.len() < 2 {
         return Vec::new();
     }
-    server.get(Request::ListNamespaces).await.unwrap_or_default()
+    server.call(ops::ListNamespaces).await.unwrap_or_default()
 }
 
 /// Prints rows that each belong to a shard. They begin with its namespace, unless `names` is empty.

@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use clap::Subcommand;
 use windlass_core::namespace::NamespaceState;
-use windlass_core::requests::{ClusterView, NamespaceView, Request, ops};
+use windlass_core::requests::{ClusterView, NamespaceView, ops};
 use windlass_core::time::millis;
 
 use crate::cli::connect::{ClientCommand, Server, block_on};
@@ -60,9 +60,7 @@ pub fn run(args: NodeArgs, out: Output) -> Result<(), CliError> {
             NodeVerb::Maintenance { name, end, timeout } => {
                 let server = Server::connect(&args.client.in_namespace(None)).await?;
                 let name = windlass_core::text::value(&name);
-                server
-                    .call(Request::from(ops::SetMaintenance { node: name.to_owned(), is_on: !end }))
-                    .await?;
+                server.call(ops::SetMaintenance { node: name.to_owned(), is_on: !end }).await?;
                 if !end {
                     wait_until_left(&server, name, timeout).await?;
                 }
@@ -87,8 +85,8 @@ async fn drain(server: &Server, name: Option<String>, hold: Duration, out: Outpu
         None => owner(server).await?,
     };
     let what = format!("node {node}");
-    let request = Request::from(ops::DrainNode { node: Some(node), hold_ms });
-    let print = |_: u64| {
+    let request = ops::DrainNode { node: Some(node), hold_ms };
+    let print = |_| {
         out.line(format!("{what} is draining and will not become the owner for {}", span(hold_ms)))?;
         out.hint("to see the new owner, run: windlass cluster status");
         Ok(())
@@ -118,8 +116,8 @@ async fn wait_until_left(server: &Server, node: &str, timeout: Duration) -> Resu
 /// Returns the namespaces that have yet to move. If there are none, it warns about those that have failed.
 async fn namespaces_waiting_for(server: &Server, node: &str) -> Result<Vec<String>, CliError> {
     // An operator of `default` may manage nodes without the right to list the namespaces.
-    let Ok(all) = server.get::<Vec<NamespaceView>>(Request::ListNamespaces).await else {
-        let view: Box<ClusterView> = server.get(Request::GetCluster).await?;
+    let Ok(all) = server.call(ops::ListNamespaces).await else {
+        let view = server.call(ops::GetCluster).await?;
         let is_waiting = view.shards.iter().any(|it| it.owner.as_deref().is_none_or(|owner| owner == node));
         return Ok(Vec::from_iter(is_waiting.then(|| "default".to_owned())));
     };
@@ -138,7 +136,7 @@ async fn namespaces_waiting_for(server: &Server, node: &str) -> Result<Vec<Strin
 
 /// Returns the name of the node that owns the queues, or of the responding node if there is no owner.
 async fn owner(server: &Server) -> Result<String, CliError> {
-    let ClusterView { shards, node, .. } = *server.get::<Box<ClusterView>>(Request::GetCluster).await?;
+    let ClusterView { shards, node, .. } = server.call(ops::GetCluster).await?;
     // With several namespaces, the responding node is the owner of the one that was asked.
     if shards.len() > 1 {
         return Ok(node);

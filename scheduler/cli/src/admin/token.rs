@@ -5,7 +5,7 @@ use std::time::Duration;
 use clap::Subcommand;
 use windlass_core::access::{QueuePattern, TokenRole, plain_name};
 use windlass_core::requests::{
-    AccessTokenSpec, AccessTokenView, ApiError, CreatedAccessToken, ErrorCode, Request, ops,
+    AccessTokenSpec, AccessTokenView, ApiError, CreatedAccessToken, ErrorCode, ops,
 };
 use windlass_core::time::millis;
 
@@ -109,11 +109,11 @@ pub fn run(args: TokenArgs, out: Output) -> Result<(), CliError> {
             TokenVerb::Create(args) => create(&server, args, out).await,
             TokenVerb::List => list(&server, client.token()?.is_some(), out).await,
             TokenVerb::Revoke { token, .. } => {
-                let revoked = |t: &AccessTokenView| {
-                    out.line(format!("token {} ({}) revoked", plain_name(&t.name), t.id))
-                };
-                let print = |tokens: Vec<_>| tokens.iter().try_for_each(revoked);
-                server.about("token").show(Request::from(ops::RevokeToken { token }), out, print).await
+                let token = server.about("token").call(ops::RevokeToken { token }).await?;
+                if out.json {
+                    return out.json_value(&[token]);
+                }
+                out.line(format!("token {} ({}) revoked", plain_name(&token.name), token.id))
             }
         }
     })
@@ -126,13 +126,11 @@ async fn create(server: &Server, args: CreateArgs, out: Output) -> Result<(), Cl
         .to_stored(name)
         .map_err(|error| CliError::api(&ApiError::new(ErrorCode::Invalid, error.0)).about("token"))?;
     let spec = AccessTokenSpec { name, role, queues, topics, expires_in_ms: expires.map(millis), faktory };
-    let print = |made: Box<CreatedAccessToken>| announce(&made, out);
-    let request = if all_namespaces {
-        Request::from(ops::CreateClusterToken { spec })
-    } else {
-        Request::from(ops::CreateToken { spec })
-    };
-    server.about("token").show(request, out, print).await
+    let (server, print) = (server.about("token"), |made: CreatedAccessToken| announce(&made, out));
+    match all_namespaces {
+        true => server.show(ops::CreateClusterToken { spec }, out, print).await,
+        false => server.show(ops::CreateToken { spec }, out, print).await,
+    }
 }
 
 fn announce(made: &CreatedAccessToken, out: Output) -> Result<(), CliError> {
@@ -154,10 +152,10 @@ fn announce(made: &CreatedAccessToken, out: Output) -> Result<(), CliError> {
 }
 
 async fn list(server: &Server, has_token: bool, out: Output) -> Result<(), CliError> {
-    let own: Vec<AccessTokenView> = server.get(Request::ListTokens).await?;
+    let own = server.call(ops::ListTokens).await?;
     // The admin of one namespace may not see the cluster tokens.
-    let for_all: Vec<AccessTokenView> = server
-        .get(Request::ListClusterTokens)
+    let for_all = server
+        .call(ops::ListClusterTokens)
         .await
         .or_else(|error| if error.code == ErrorCode::Denied.name() { Ok(Vec::new()) } else { Err(error) })?;
     let listed = |token, all_namespaces| Listed { token, all_namespaces };

@@ -28,8 +28,12 @@ pub struct ReturnArgs {
 
 /// Runs `windlass bulk return`.
 pub(super) async fn run(server: &Server, args: ReturnArgs, out: Output) -> Result<(), CliError> {
-    let mut call = ReturnDeadLetters::new(args.queue);
-    (call.filter, call.limit, call.dry_run) = (args.filter.join(" "), args.limit, true);
+    let mut call = ReturnDeadLetters {
+        queue: args.queue,
+        filter: args.filter.join(" "),
+        limit: args.limit,
+        dry_run: true,
+    };
     if !args.dry_run && !args.yes {
         require_terminal("return")?;
         let counted = server.call(call.clone()).await?;

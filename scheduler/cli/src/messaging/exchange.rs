@@ -4,12 +4,12 @@ use clap::{Subcommand, ValueEnum};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    ApiError, Binding, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, ExchangeView, QueueView, Request, Response,
-    ops, topic_matches,
+    ApiError, Binding, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, ExchangeView, QueueView, Request, ops,
+    topic_matches,
 };
 
 use super::message;
-use crate::cli::connect::{ClientCommand, Server, block_on, unexpected};
+use crate::cli::connect::{ClientCommand, Server, block_on};
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, cell, note};
 
@@ -78,52 +78,41 @@ pub fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
     let binding =
         |BindArgs { exchange, queue, routing_key, filter }| Binding { exchange, queue, routing_key, filter };
     block_on(async move {
-        let (request, done) = match args.verb {
-            ExchangeVerb::List => (Request::ListExchanges, String::new()),
+        let server = Server::connect(&args.client).await?;
+        let (done, line) = match args.verb {
+            ExchangeVerb::List => return server.show(ops::ListExchanges, out, |all| list(&all, out)).await,
             ExchangeVerb::Add { name: exchange, kind } => {
                 let kind = match kind {
                     KindFlag::Direct => ExchangeKind::Direct,
                     KindFlag::Fanout => ExchangeKind::Fanout,
                     KindFlag::Topic => ExchangeKind::Topic,
                 };
-                let done = format!("exchange {exchange} added");
-                (Request::from(ops::PutExchange { exchange, kind }), done)
+                let line = format!("exchange {exchange} added");
+                (server.call(ops::PutExchange { exchange, kind }).await?, line)
             }
             ExchangeVerb::Delete { name: exchange } => {
-                let done = format!("exchange {exchange} deleted");
-                (Request::from(ops::DeleteExchange { exchange }), done)
+                let line = format!("exchange {exchange} deleted");
+                (server.call(ops::DeleteExchange { exchange }).await?, line)
             }
             ExchangeVerb::Bind(bind) => {
-                let done = format!("queue {} bound to exchange {}", bind.queue, bind.exchange);
-                (Request::from(ops::BindQueue { binding: binding(bind) }), done)
+                let line = format!("queue {} bound to exchange {}", bind.queue, bind.exchange);
+                let binding = binding(bind);
+                note_unmatched_events(&server, &binding).await;
+                (server.call(ops::BindQueue { binding }).await?, line)
             }
             ExchangeVerb::Unbind(bind) => {
-                let done = format!("queue {} no longer bound to exchange {}", bind.queue, bind.exchange);
-                (Request::from(ops::UnbindQueue { binding: binding(bind) }), done)
+                let (queue, exchange) = (bind.queue.clone(), cell(&bind.exchange));
+                let done = server.call(ops::UnbindQueue { binding: binding(bind) }).await?;
+                if done.count == 0 {
+                    let text = format!(
+                        "queue {queue} is not bound to exchange {exchange}; see `windlass exchange list`"
+                    );
+                    return Err(CliError::api(&ApiError::new(ErrorCode::NotFound, text)));
+                }
+                (done, format!("queue {queue} no longer bound to exchange {exchange}"))
             }
         };
-        let not_bound = match &request {
-            Request::UnbindQueue(ops::UnbindQueue { binding: Binding { queue, exchange, .. } }) => {
-                format!(
-                    "queue {queue} is not bound to exchange {}; see `windlass exchange list`",
-                    cell(exchange)
-                )
-            }
-            _ => String::new(),
-        };
-        let server = Server::connect(&args.client).await?;
-        if let Request::BindQueue(ops::BindQueue { binding }) = &request {
-            note_unmatched_events(&server, binding).await;
-        }
-        match server.call(request).await? {
-            Response::Done(ops::Done { count: 0 }) if !not_bound.is_empty() => {
-                Err(CliError::api(&ApiError::new(ErrorCode::NotFound, not_bound)))
-            }
-            response if out.json => out.json_value(&response),
-            Response::Exchanges(exchanges) => list(&exchanges, out),
-            Response::Done(_) => out.line(done),
-            other => Err(unexpected(&other)),
-        }
+        if out.json { out.json_value(&done) } else { out.line(line) }
     })
 }
 

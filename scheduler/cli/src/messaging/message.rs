@@ -8,7 +8,7 @@ use clap::Subcommand;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, ROUTING_KEY};
 use windlass_core::requests::{
-    BindingView, Publish, Published, Request, StreamStart, Subscribe, SubscribeToStream, TOPIC_EXCHANGE, ops,
+    BindingView, Publish, Published, StreamStart, Subscribe, SubscribeToStream, TOPIC_EXCHANGE, ops,
 };
 use windlass_core::time::{Timestamp, millis};
 use windlass_worker::JobCtx;
@@ -113,7 +113,7 @@ pub fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
     block_on(async move {
         match args.verb {
             MessageVerb::Publish(publish) => {
-                let request = Request::Publish(Box::new(publish.message()?));
+                let request = publish.message()?;
                 let server = Server::connect(&args.client).await?;
                 server.show(request, out, |published| announce(published, out)).await
             }
@@ -123,13 +123,13 @@ pub fn run(args: MessageArgs, out: Output) -> Result<(), CliError> {
                 subscription::subscribe_to_stream(&Server::connect(&args.client).await?, wanted, out).await
             }
             MessageVerb::Subscribe { queue, topics, filter, stream: None, .. } => {
-                let wanted = Subscribe { queue, topics, filter, expires_ms: None };
+                let wanted = Subscribe { queue, topics, filter, expires_ms: None, keep_others: false };
                 subscription::subscribe(&Server::connect(&args.client).await?, wanted, out).await
             }
             MessageVerb::Tail(tail) => tail_messages(&args.client, tail, out).await,
             MessageVerb::Route { topic: routing_key, exchange } => {
                 let server = Server::connect(&args.client).await?;
-                let request = Request::from(ops::RouteMessage { exchange: Some(exchange), routing_key });
+                let request = ops::RouteMessage { exchange: Some(exchange), routing_key };
                 let print = |bindings: Vec<BindingView>| {
                     if bindings.iter().all(|it| it.queue.is_none()) {
                         out.hint(

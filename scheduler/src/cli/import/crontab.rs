@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 use windlass_core::id::QueueName;
 use windlass_core::job::{GROUP, JobSpec, Payload};
-use windlass_core::requests::{GroupLimits, GroupsView, Request, ScheduleView, ops};
+use windlass_core::requests::{GroupLimits, GroupsView, Request, ops};
 use windlass_core::schedule::{BadSchedule, CatchUp, ScheduleSpec, When, validate_in};
 use windlass_core::shown::{shell_word, shown};
 
@@ -93,7 +93,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
     let specs = super::read_text(&file, FILE_BYTES_MAX).and_then(|text| args.schedules(&text, &mut report));
     let specs = specs.map_err(|why| CliError::usage(format!("{}: {why}", file.display())))?;
     let server = Server::connect(client).await?;
-    let stored: Vec<ScheduleView> = server.get(Request::ListSchedules).await?;
+    let stored = server.call(ops::ListSchedules).await?;
     let paused = BTreeSet::from_iter(stored.iter().filter(|it| it.paused).map(|it| it.spec.name.clone()));
     let mut stored = BTreeMap::from_iter(stored.into_iter().map(|it| (it.spec.name.clone(), it.spec)));
     let (zones, mut has_limit) = (Zones::of_system().database, args.dry_run);
@@ -136,7 +136,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
         );
         if !args.dry_run {
             server
-                .call(Request::from(ops::PutSchedule { spec }))
+                .call(ops::PutSchedule { spec })
                 .await
                 .map_err(|error| error.about(format!("line {line}")))?;
         }
@@ -153,7 +153,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
             let text = "stale schedules are no longer in the file, but still fire; --prune deletes them if no line is refused";
             report.notes.insert(text.to_owned());
         } else if !args.dry_run {
-            server.call(Request::from(ops::DeleteSchedule { name: spec.name })).await?;
+            server.call(ops::DeleteSchedule { name: spec.name }).await?;
         }
     }
     report.note_lost_pauses(&paused);

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use windlass_core::access::{AccessTokenText, Caller};
 use windlass_core::limits::NAMESPACES_MAX;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Declaration, Declared, ErrorCode, NamespaceView, Request, StreamChange, ops};
+use windlass_core::requests::{Declaration, Declared, ErrorCode, NamespaceView, StreamChange, ops};
 use windlass_core::routing::{Topology, TopologyLimits};
 
 use super::definitions::Definitions;
@@ -75,11 +75,8 @@ fn describe(deletions: &[String]) -> String {
 }
 
 async fn stored_policies(server: &Server) -> Result<PolicyLists, CliError> {
-    let probe = Request::from(ops::Declare {
-        objects: vec![Declaration::Policies { json: None, replace: false }],
-        dry_run: true,
-    });
-    let outcomes: Vec<Declared> = server.get(probe).await?;
+    let objects = vec![Declaration::Policies { json: None, replace: false }];
+    let outcomes = server.call(ops::Declare { objects, dry_run: true }).await?;
     let json = if let [Declared::Policies(json)] = &outcomes[..] { json } else { "{}" };
     PolicyLists::parse(json).map_err(CliError::failure)
 }
@@ -109,7 +106,7 @@ impl Import {
         {
             if namespaces.is_none() {
                 let known: Vec<NamespaceView> =
-                    self.connect_to_cluster(client).await?.get(Request::ListNamespaces).await?;
+                    self.connect_to_cluster(client).await?.call(ops::ListNamespaces).await?;
                 *namespaces = Some(known.into_iter().map(|view| view.name).collect());
             }
             if let Some(known) = namespaces.as_mut().filter(|known| !known.contains(name)) {
@@ -121,7 +118,7 @@ impl Import {
                     return Err(CliError::failure(text));
                 }
                 // This request changes nothing, and needs the same rights as the creation of a namespace.
-                let allowed = self.connect_to_cluster(client).await?.call(Request::ListClusterTokens).await;
+                let allowed = self.connect_to_cluster(client).await?.call(ops::ListClusterTokens).await;
                 allowed.map_err(|mut error| {
                     if error.code == ErrorCode::Denied.name() {
                         error.text = "its namespace cannot be created without the role admin".to_owned();
@@ -138,8 +135,7 @@ impl Import {
         let server = Server::connect(&client.in_namespace(Some(name.clone()))).await?;
         self.objects = declarations(&self.host, stored_policies(&server).await?)?;
         // A dry run remembers nothing between requests, so its bindings must come with their queues.
-        self.outcomes =
-            server.get(Request::from(ops::Declare { objects: self.objects.clone(), dry_run: true })).await?;
+        self.outcomes = server.call(ops::Declare { objects: self.objects.clone(), dry_run: true }).await?;
         Ok(())
     }
 
@@ -170,14 +166,13 @@ impl Import {
     async fn apply(&mut self, client: &ClientArgs) -> Result<(), CliError> {
         let name = self.namespace.clone();
         if self.is_new {
-            let create = Request::from(ops::CreateNamespace { name: name.clone(), change: Box::default() });
+            let create = ops::CreateNamespace { name: name.clone(), change: Box::default() };
             self.connect_to_cluster(client).await?.call(create).await?;
         }
         let server = Server::connect(&client.in_namespace(Some(name))).await?;
         let chunks = self.objects.chunks(DECLARATIONS_PER_REQUEST);
         for (objects, predicted) in chunks.zip(self.outcomes.chunks_mut(DECLARATIONS_PER_REQUEST)) {
-            let outcomes: Vec<Declared> =
-                server.get(Request::from(ops::Declare { objects: objects.to_vec(), dry_run: false })).await?;
+            let outcomes = server.call(ops::Declare { objects: objects.to_vec(), dry_run: false }).await?;
             for (known, outcome) in predicted.iter_mut().zip(outcomes) {
                 // Only the dry run describes the old values.
                 if !matches!(

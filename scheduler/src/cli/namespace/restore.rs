@@ -14,7 +14,7 @@ use windlass_core::backup::rollback::State;
 use windlass_core::catalog::{read_catalog, read_own_record};
 use windlass_core::limits::BACKUP_PART_BYTES_MAX;
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceRecord};
-use windlass_core::requests::{ErrorCode, NamespaceChange, Request, RestoreRecords, RestoreSpec, ops};
+use windlass_core::requests::{ErrorCode, NamespaceChange, RestoreRecords, StartRestore, ops};
 use windlass_core::store::keys::region;
 use windlass_core::store::{ReadError, Store, Write};
 use windlass_core::text;
@@ -141,13 +141,10 @@ impl Source {
         }
     }
 
-    fn spec(&self, args: &RestoreArgs) -> Box<RestoreSpec> {
-        let (mut spec, flags) = (Box::<RestoreSpec>::default(), args.quotas.change());
-        (spec.name, spec.epoch) = (args.name.clone(), self.store.epoch());
-        spec.id = NamespaceId(Rng::system().u128().to_be_bytes());
-        let settings = &mut spec.settings;
+    fn spec(&self, args: &RestoreArgs) -> StartRestore {
+        let (mut settings, flags) = (NamespaceChange::default(), args.quotas.change());
         if let Some(original) = &self.original {
-            *settings = NamespaceChange::with_quotas_of(original);
+            settings = NamespaceChange::with_quotas_of(original);
             (settings.database, settings.pin) = (original.database.clone(), original.pin.clone().map(Some));
         }
         settings.memory_bytes = flags.memory_bytes.or(settings.memory_bytes);
@@ -155,7 +152,8 @@ impl Source {
         settings.max_connections = flags.max_connections.or(settings.max_connections);
         settings.database =
             args.database.as_deref().map(|name| text::value(name).to_owned()).or(settings.database.take());
-        spec
+        let id = NamespaceId(Rng::system().u128().to_be_bytes());
+        StartRestore { name: args.name.clone(), id, settings, epoch: self.store.epoch() }
     }
 }
 
@@ -221,12 +219,12 @@ async fn upload(
     while let Some(part) = parts.recv().await {
         records += part.0.len() as u64;
         size += part.0.iter().map(|(key, value)| (key.len() + value.len()) as u64).sum::<u64>();
-        server.call(Request::from(ops::WriteRestore { id, records: part })).await?;
+        server.call(ops::WriteRestore { id, records: part }).await?;
         bar.set_position(size);
     }
     bar.finish_and_clear();
     reading.await.map_err(unreadable)?.map_err(unreadable)?;
-    server.call(Request::from(ops::EndRestore { id, records: Some(records) })).await.map(|_| (records, size))
+    server.call(ops::EndRestore { id, records: Some(records) }).await.map(|_| (records, size))
 }
 
 /// Refuses a backup that would fill the server's disk, because all namespaces would then refuse jobs.
@@ -281,14 +279,14 @@ pub(super) async fn run(server: &Server, args: &RestoreArgs, out: Output) -> Res
         args.paused.then(|| pause_copy(&*source.store, value::now())).transpose().map_err(unreadable)?;
     let changes = Changes::of(&source, paused.unwrap_or_else(|| plan[name].writes.clone()), keeps_tokens);
     let mut signals = Signals::listen(StatusPrinter::default())?;
-    server.call(Request::StartRestore(spec)).await.map_err(|error| explain(error, args))?;
+    server.call(spec).await.map_err(|error| explain(error, args))?;
     let uploaded = tokio::select! {
         uploaded = upload(server, id, Arc::clone(&source.store), changes, out) => uploaded,
         _ = signals.next() => Err(CliError::failure("interrupted; the server removes the incomplete copy")),
     };
     if uploaded.is_err() {
         // The server ends an abandoned restore by itself.
-        let cancel = server.client().call(Request::from(ops::EndRestore { id, records: None }));
+        let cancel = server.client().call(ops::EndRestore { id, records: None });
         let _ = tokio::time::timeout(Duration::from_secs(2), cancel).await;
     }
     // Nothing was written, so an error while closing loses nothing.

@@ -5,9 +5,7 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
-use windlass_core::requests::{
-    Enqueued, ErrorCode, FiringLine, FiringList, FiringOutcome, Request, ScheduleView, SkipReason, ops,
-};
+use windlass_core::requests::{Enqueued, ErrorCode, FiringLine, FiringList, FiringOutcome, SkipReason, ops};
 use windlass_core::schedule::{Plan, local_time};
 use windlass_core::time::Timestamp;
 
@@ -43,8 +41,7 @@ pub(crate) struct BackfillArgs {
 
 /// Prints the list of firings, with times in the schedule's zone.
 pub(super) async fn list(server: &Server, name: String, out: Output) -> Result<(), CliError> {
-    let schedule: Box<ScheduleView> =
-        server.get(Request::from(ops::GetSchedule { name: name.clone() })).await?;
+    let schedule = server.call(ops::GetSchedule { name: name.clone() }).await?;
     let zones = Zones::of_system().database;
     let zone = &schedule.spec.zone;
     let at = |t: Timestamp| local_time(t, zone, &zones).unwrap_or_else(|| t.to_rfc3339());
@@ -67,7 +64,7 @@ pub(super) async fn list(server: &Server, name: String, out: Output) -> Result<(
         }
         out.table(&["TIME", "OUTCOME", "DETAIL"], rows)
     };
-    server.show(Request::from(ops::ListFirings { name }), out, print).await
+    server.show(ops::ListFirings { name }, out, print).await
 }
 
 fn detail(line: &FiringLine) -> String {
@@ -126,9 +123,8 @@ async fn times_to_fire(
     from: Timestamp,
     to: Timestamp,
 ) -> Result<(Vec<Timestamp>, usize), CliError> {
-    let schedule: Box<ScheduleView> =
-        server.get(Request::from(ops::GetSchedule { name: name.to_owned() })).await?;
-    let list: FiringList = server.get(Request::from(ops::ListFirings { name: name.to_owned() })).await?;
+    let schedule = server.call(ops::GetSchedule { name: name.to_owned() }).await?;
+    let list = server.call(ops::ListFirings { name: name.to_owned() }).await?;
     let plan = Plan::parse_in(&schedule.spec, list.created_at, &Zones::of_system().database)
         .map_err(|error| CliError::failure(error.to_string()))?;
     let first = plan.next_after(Timestamp(from.0.saturating_sub(1)));
@@ -149,11 +145,8 @@ async fn times_to_fire(
 async fn trigger_when_allowed(server: &Server, name: &str, nominal: Timestamp) -> Result<Enqueued, CliError> {
     let (mut delay, longest) = POLL;
     loop {
-        let request = Request::from(ops::TriggerScheduleFor { name: name.to_owned(), nominal });
-        match server.get::<Vec<Enqueued>>(request).await {
-            Ok(jobs) => {
-                return jobs.first().copied().ok_or_else(|| CliError::failure("the server sent no job"));
-            }
+        match server.call(ops::TriggerSchedule { name: name.to_owned(), nominal: Some(nominal) }).await {
+            Ok(job) => return Ok(job),
             Err(error) if error.code == ErrorCode::Conflict.name() => {
                 // Explain the wait once, when it has become noticeable.
                 if delay < longest && delay * 2 >= longest {

@@ -31,7 +31,7 @@ pub(super) fn summary(runs: &[&ScheduleRun]) -> TableCell {
 }
 
 pub(super) async fn list(server: &Server, name: String, out: Output) -> Result<(), CliError> {
-    let list = server.call(ListRuns::new(name)).await?;
+    let list = server.call(ListRuns { name }).await?;
     if out.json {
         return out.json_value(&list);
     }

@@ -74,7 +74,10 @@ impl Backups {
         let run = move || {
             match Export::new(store, now) {
                 Ok((export, header)) => {
-                    if started.send(Ok(BackupView::new(id, now, header.estimated_bytes))).is_ok() {
+                    if started
+                        .send(Ok(BackupView { id, taken_at: now, estimated_bytes: header.estimated_bytes }))
+                        .is_ok()
+                    {
                         export.serve(&reads, idle_max);
                     }
                 }
@@ -189,7 +192,7 @@ impl Export {
                 return Err(ApiError::new(ErrorCode::StoreFull, text));
             }
             let data = self.archive.next_part().map_err(|error| unreadable(&error))?;
-            (self.sent, self.sent_offset) = (BackupPart::new(data, self.archive.is_finished()), next);
+            (self.sent, self.sent_offset) = (BackupPart { data, is_last: self.archive.is_finished() }, next);
         } else if offset != self.sent_offset {
             let text = format!("the next part of the backup is at offset {next}, not {offset}");
             return Err(ApiError::new(ErrorCode::Invalid, text));

@@ -1,7 +1,7 @@
 //! The generator for backups.
 
 use anyhow::{Result, ensure};
-use windlass_core::requests::{ErrorCode, Request, Response, ops};
+use windlass_core::requests::{ErrorCode, ops};
 use windlass_scheduler::store::fuzzing::is_valid_archive;
 
 use crate::random::ports::native;
@@ -10,22 +10,18 @@ use crate::random::world::{Outcome, World};
 /// Starts a backup, changes the store, and reads the backup. A backup that is read to its end must be a valid
 /// archive. The backup may also be ended early, or be read at a wrong offset.
 pub(super) fn backup(world: &mut World) -> Result<()> {
-    let Outcome::Accepted(started) = native::send(world, Request::StartBackup, "StartBackup")? else {
+    let Outcome::Accepted(started) = native::send(world, ops::StartBackup, "StartBackup")? else {
         return Ok(());
     };
     let id = started["id"].as_u64().unwrap_or_default();
     super::producers::enqueue(world)?;
     let offset = world.dice.pick(&[0, 0, 1, u64::MAX]);
-    let first = native::send(
-        world,
-        Request::from(ops::ReadBackup { id, offset }),
-        &format!("ReadBackup at {offset}"),
-    )?;
+    let first = native::send(world, ops::ReadBackup { id, offset }, &format!("ReadBackup at {offset}"))?;
     ensure!(offset == 0 || !first.is_accepted(), "a part at a wrong offset was returned");
     let mut archive = Vec::new();
     while world.dice.chance(0.97) {
-        match world.ask(Request::from(ops::ReadBackup { id, offset: archive.len() as u64 }))? {
-            Ok(Response::BackupPart(part)) => {
+        match world.ask(ops::ReadBackup { id, offset: archive.len() as u64 })? {
+            Ok(part) => {
                 archive.extend(part.data);
                 if part.is_last {
                     ensure!(is_valid_archive(&archive), "the archive of {} bytes is invalid", archive.len());
@@ -37,11 +33,8 @@ pub(super) fn backup(world: &mut World) -> Result<()> {
             other => anyhow::bail!("the backup cannot be read: {other:?}"),
         }
     }
-    if native::send(world, Request::from(ops::EndBackup { id }), "EndBackup")?.is_accepted() {
-        ensure!(
-            world.ask(Request::from(ops::ReadBackup { id, offset: 0 }))?.is_err(),
-            "an ended backup can be read"
-        );
+    if native::send(world, ops::EndBackup { id }, "EndBackup")?.is_accepted() {
+        ensure!(world.ask(ops::ReadBackup { id, offset: 0 })?.is_err(), "an ended backup can be read");
     }
     Ok(())
 }

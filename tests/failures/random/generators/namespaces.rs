@@ -4,7 +4,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::json;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceState};
-use windlass_core::requests::{Request, Response, RestoreRecords, RestoreSpec, ops};
+use windlass_core::requests::{Request, Response, RestoreRecords, StartRestore, ops};
 use windlass_core::store::keys::meta_key;
 
 use crate::random::node::ROOT_TOKEN;
@@ -19,23 +19,21 @@ const NEIGHBOUR: &str = "neighbour";
 /// and must never appear there.
 pub(super) fn manage(world: &mut World) -> Result<()> {
     let name: NamespaceName = NEIGHBOUR.parse()?;
-    let Response::Namespaces(all) = world.admin(Request::ListNamespaces)? else {
-        bail!("expected namespaces")
-    };
+    let all = world.admin(ops::ListNamespaces)?;
     let change = serde_json::from_value(json!({
         "memory_bytes": world.dice.maybe(0.3, &[1, 32 << 20, 48 << 20]),
         "max_bytes": world.dice.maybe(0.3, &[0, 1 << 20]),
         "max_connections": world.dice.maybe(0.3, &[0, 1, 100]),
     }))?;
     let Some(view) = all.into_iter().find(|view| view.name == name) else {
-        return send(world, &Request::from(ops::CreateNamespace { name, change })).map(drop);
+        return send(world, &ops::CreateNamespace { name, change }).map(drop);
     };
     match world.dice.below(4) {
-        0 => send(world, &Request::from(ops::ChangeNamespace { name, change })).map(drop),
+        0 => send(world, &ops::ChangeNamespace { name, change }).map(drop),
         1 if view.state == NamespaceState::Active => enqueue(world, name),
         _ => {
             let force = view.figures.jobs > 0 && world.dice.chance(0.7);
-            send(world, &Request::from(ops::DeleteNamespace { name, force })).map(drop)
+            send(world, &ops::DeleteNamespace { name, force }).map(drop)
         }
     }
 }
@@ -59,22 +57,21 @@ fn enqueue(world: &mut World, namespace: NamespaceName) -> Result<()> {
 
 /// Begins to restore the neighbour, and completes or cancels that.
 pub(super) fn restore(world: &mut World) -> Result<()> {
-    let mut spec = Box::<RestoreSpec>::default();
     let id = NamespaceId(std::array::from_fn(|_| world.dice.pick(&[1, 2, 3, 5, 8, 13, 21, 34])));
-    (spec.name, spec.id) = (NEIGHBOUR.parse()?, id);
-    if !send(world, &Request::StartRestore(spec))?.is_accepted() {
+    if !send(world, &StartRestore { name: NEIGHBOUR.parse()?, id, ..StartRestore::default() })?.is_accepted()
+    {
         return Ok(());
     }
     let records = RestoreRecords(vec![(meta_key("example").to_vec(), vec![1])]);
-    send(world, &Request::from(ops::WriteRestore { id, records }))?;
+    send(world, &ops::WriteRestore { id, records })?;
     let records = world.dice.maybe(0.7, &[1, 1, 2]);
-    send(world, &Request::from(ops::EndRestore { id, records }))?;
-    world.admin(Request::from(ops::EndRestore { id, records: None })).map(drop)
+    send(world, &ops::EndRestore { id, records })?;
+    world.admin(ops::EndRestore { id, records: None }).map(drop)
 }
 
 /// Creates a cluster token, and revokes it again.
 pub(super) fn cluster_token(world: &mut World) -> Result<()> {
     let spec = json!({"name": "everywhere", "role": world.dice.pick(&["worker", "viewer", "admin"])});
-    send(world, &Request::from(ops::CreateClusterToken { spec: serde_json::from_value(spec)? }))?;
-    send(world, &Request::from(ops::RevokeToken { token: "everywhere".to_owned() })).map(drop)
+    send(world, &ops::CreateClusterToken { spec: serde_json::from_value(spec)? })?;
+    send(world, &ops::RevokeToken { token: "everywhere".to_owned() }).map(drop)
 }

@@ -174,7 +174,7 @@ pub(super) fn put_schedule(world: &mut World) -> Result<()> {
         options.until = world.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
         spec.set_options(options);
     }
-    send(world, &Request::from(ops::PutSchedule { spec })).map(drop)
+    send(world, &ops::PutSchedule { spec }).map(drop)
 }
 
 /// Stores a schedule that accepts every action, including a trigger for [`PAST`], and returns its name.
@@ -183,7 +183,7 @@ fn put_daily_schedule(world: &mut World) -> Result<String> {
     let (when, job) = (When::Cron("@daily".to_owned()), JobSpec::new(KINDS[0], Payload::json("null")));
     let queue = world.queue();
     let spec = ScheduleSpec { name: name.clone(), when, zone, catch_up: CatchUp::Latest, queue, job };
-    send(world, &Request::from(ops::PutSchedule { spec }))?;
+    send(world, &ops::PutSchedule { spec })?;
     Ok(name)
 }
 
@@ -197,17 +197,14 @@ pub(super) fn act_on_schedule(world: &mut World) -> Result<()> {
             "ResumeSchedule",
             "TriggerSchedule",
             "TriggerSchedule",
-            "TriggerScheduleFor",
             "DeleteSchedule",
         ];
         let request = match world.pick_request(&actions, |action| format!("native {action}")) {
             "PauseSchedule" => Request::from(ops::PauseSchedule { name }),
             "ResumeSchedule" => Request::from(ops::ResumeSchedule { name }),
-            "TriggerSchedule" => Request::from(ops::TriggerSchedule { name }),
-            "TriggerScheduleFor" => Request::from(ops::TriggerScheduleFor {
-                name,
-                nominal: world.dice.pick(&[PAST, Timestamp::MAX]),
-            }),
+            "TriggerSchedule" => {
+                ops::TriggerSchedule { name, nominal: world.dice.maybe(0.5, &[PAST, Timestamp::MAX]) }.into()
+            }
             _ => Request::from(ops::DeleteSchedule { name }),
         };
         send(world, &request)?;
@@ -224,14 +221,14 @@ pub(super) fn tokens(world: &mut World) -> Result<()> {
         let call = crate::random::ports::http::Call::new("POST /tokens", &[]).form(&form);
         crate::random::ports::send_or(
             world,
-            &Request::from(ops::CreateToken { spec: serde_json::from_value(spec)? }),
+            &ops::CreateToken { spec: serde_json::from_value(spec)? },
             [call],
         )?;
-        return send(world, &Request::from(ops::RevokeToken { token: "typed".to_owned() })).map(drop);
+        return send(world, &ops::RevokeToken { token: "typed".to_owned() }).map(drop);
     }
     let name = format!("extra-{}", world.dice.below(2));
     if world.tokens.iter().any(|token| token.name == name) {
-        if send(world, &Request::from(ops::RevokeToken { token: name.clone() }))?.is_accepted() {
+        if send(world, &ops::RevokeToken { token: name.clone() })?.is_accepted() {
             world.tokens.retain(|token| token.name != name);
         }
         return Ok(());
@@ -244,7 +241,7 @@ pub(super) fn tokens(world: &mut World) -> Result<()> {
         "faktory": world.nodes.shard == 0,
     });
     if let crate::random::world::Outcome::Accepted(answer) =
-        send(world, &Request::from(ops::CreateToken { spec: serde_json::from_value(spec)? }))?
+        send(world, &ops::CreateToken { spec: serde_json::from_value(spec)? })?
     {
         world.tokens.push(Token::of(&answer));
     }
@@ -254,8 +251,8 @@ pub(super) fn tokens(world: &mut World) -> Result<()> {
 /// Tries to begin the maintenance of a node that does not exist, or to end it.
 pub(super) fn maintenance(world: &mut World) -> Result<()> {
     let is_on = world.dice.chance(0.5);
-    send(world, &Request::from(ops::SetMaintenance { node: "nobody".to_owned(), is_on }))?;
-    send(world, &Request::ListMaintenance).map(drop)
+    send(world, &ops::SetMaintenance { node: "nobody".to_owned(), is_on })?;
+    send(world, &ops::ListMaintenance).map(drop)
 }
 
 /// Drains the owner, or tries to drain a node that does not exist.
@@ -266,9 +263,7 @@ pub(super) fn drain(world: &mut World) -> Result<()> {
             Request::from(ops::DrainNode { node: Some("nobody".to_owned()), hold_ms: DRAIN_HOLD_MS_DEFAULT });
         return send(world, &request).map(drop);
     };
-    if send(world, &Request::from(ops::DrainNode { node: Some(owner.to_string()), hold_ms: 500 }))?
-        .is_accepted()
-    {
+    if send(world, &ops::DrainNode { node: Some(owner.to_string()), hold_ms: 500 })?.is_accepted() {
         world.nodes.owner(epoch)?;
     }
     world.reconnect()

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
 use windlass_core::id::QueueName;
-use windlass_core::requests::{Publish, Request, Response, ops};
+use windlass_core::requests::{Publish, Request, ops};
 use windlass_core::wire::ClientFrame;
 
 use super::burst::{Burst, Conflict};
@@ -104,9 +104,8 @@ fn excuse_replaced(world: &mut World, queue: &str, burst: &Burst, outcome: &Outc
 
 /// Returns the queues that must receive a message, regardless of its headers and payload.
 pub(super) fn destinations(world: &mut World, exchange: &str, key: &str) -> Result<BTreeSet<String>> {
-    let request =
-        Request::from(ops::RouteMessage { exchange: Some(exchange.to_owned()), routing_key: key.to_owned() });
-    let Ok(Response::Bindings(bindings)) = world.ask(request)? else { return Ok(BTreeSet::new()) };
+    let request = ops::RouteMessage { exchange: Some(exchange.to_owned()), routing_key: key.to_owned() };
+    let Ok(bindings) = world.ask(request)? else { return Ok(BTreeSet::new()) };
     // Later hops may depend on a filter, and a subscription to a stream gets its copy later.
     let first_hops = bindings.into_iter().filter(|it| it.exchange == exchange && !exchange.is_empty());
     let certain = first_hops.filter(|it| it.filter.is_empty() && it.headers.is_empty());
@@ -140,7 +139,7 @@ pub(super) fn publish(world: &mut World) -> Result<()> {
                 let label = format!("Publish {exchange:?} {key:?} {part:?}");
                 let (exchange, routing_key) = (Some(exchange.clone()), key.clone());
                 let message = Publish { exchange, routing_key, job: part.spec(mark), must_route };
-                native::send(world, Request::Publish(Box::new(message)), &label)
+                native::send(world, message, &label)
             }
         })?;
         match outcome {

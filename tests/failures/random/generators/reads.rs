@@ -127,8 +127,7 @@ pub(super) fn native(world: &mut World) -> Result<()> {
     let (id, queue): (_, QueueName) = (job.id, job.queue.parse()?);
     let (limit, state) = (world.dice.maybe(0.6, &[0, 1, 1_000]), world.dice.maybe(0.5, &JobState::ALL));
     let (range_ms, only) = (range_ms(world), world.dice.chance(0.5).then(|| queue.clone()));
-    let mut letters = ReturnDeadLetters::new(queue.clone());
-    letters.dry_run = true;
+    let letters = ReturnDeadLetters { queue: queue.clone(), dry_run: true, ..ReturnDeadLetters::default() };
     let requests = [
         letters.into(),
         Request::from(ops::GetQueue { queue: queue.clone() }),
@@ -152,6 +151,9 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::ListSchedules,
         Request::from(ops::GetSchedule { name: schedule_name(world) }),
         Request::from(ops::ListFirings { name: schedule_name(world) }),
+        ops::ListRuns { name: schedule_name(world) }.into(),
+        Request::ListLastRuns,
+        ops::AcceptClock { dry_run: true }.into(),
         Request::ListBulks,
         Request::from(ops::GetBulk { id: 1 }),
         Request::ListTokens,

@@ -47,9 +47,9 @@ fn filter(world: &mut World) -> String {
 
 pub(super) fn exchange(world: &mut World) -> Result<()> {
     let (exchange, kind) = (exchange_name(world), world.dice.pick(&ExchangeKind::ALL));
-    send(world, &Request::from(ops::PutExchange { exchange: exchange.clone(), kind }))?;
+    send(world, &ops::PutExchange { exchange: exchange.clone(), kind })?;
     if world.dice.chance(0.3) || world.seeks("native DeleteExchange") {
-        send(world, &Request::from(ops::DeleteExchange { exchange }))?;
+        send(world, &ops::DeleteExchange { exchange })?;
     }
     Ok(())
 }
@@ -99,9 +99,9 @@ pub(super) fn import(world: &mut World) -> Result<()> {
 pub(super) fn bind(world: &mut World) -> Result<()> {
     let (exchange, queue) = (exchange_name(world), world.queue());
     let binding = Binding { exchange, queue, routing_key: pattern(world), filter: filter(world) };
-    send(world, &Request::from(ops::BindQueue { binding: binding.clone() }))?;
+    send(world, &ops::BindQueue { binding: binding.clone() })?;
     if world.dice.chance(0.25) {
-        send(world, &Request::from(ops::UnbindQueue { binding }))?;
+        send(world, &ops::UnbindQueue { binding })?;
     }
     Ok(())
 }
@@ -112,10 +112,9 @@ pub(super) fn subscribe(world: &mut World) -> Result<()> {
     let queue = if is_temporary && world.dice.chance(0.8) { "tail-1".parse()? } else { world.queue() };
     world.subject = queue.to_string();
     let topics = (0..world.dice.below(4)).map(|_| pattern(world)).collect();
-    let wanted = Subscribe { queue: queue.clone(), topics, filter: filter(world), expires_ms };
-    let adds = expires_ms.is_none() && world.dice.chance(0.4);
-    let request = if adds { Request::from(ops::AddTopics { wanted }) } else { Request::from(wanted) };
-    if !send(world, &request)?.is_refused() && is_temporary {
+    let (filter, keep_others) = (filter(world), expires_ms.is_none() && world.dice.chance(0.4));
+    let wanted = Subscribe { queue: queue.clone(), topics, filter, expires_ms, keep_others };
+    if !send(world, &wanted)?.is_refused() && is_temporary {
         world.ledger.add_rule(queue.as_str(), Rule::Temporary, world.token.may_delete);
     }
     Ok(())
@@ -134,7 +133,7 @@ fn bind_many(world: &mut World, exchange: &str) -> Result<()> {
     for number in 0..count {
         let (exchange, queue) = (exchange.to_owned(), format!("{FAN_PREFIX}{number}").parse()?);
         let binding = Binding { exchange, queue, routing_key: "#".to_owned(), filter: String::new() };
-        if world.ask(Request::from(ops::BindQueue { binding }))?.is_err() {
+        if world.ask(ops::BindQueue { binding })?.is_err() {
             break;
         }
     }
@@ -161,5 +160,5 @@ pub(super) fn listen_to_events(world: &mut World) -> Result<()> {
     }
     let (exchange, routing_key) = (EVENTS_EXCHANGE.to_owned(), "job.#".to_owned());
     let binding = Binding { exchange, queue: world.queue(), routing_key, filter: String::new() };
-    send(world, &Request::from(ops::BindQueue { binding })).map(drop)
+    send(world, &ops::BindQueue { binding }).map(drop)
 }

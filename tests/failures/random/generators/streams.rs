@@ -98,7 +98,7 @@ pub(super) fn publish_many(world: &mut World) -> Result<()> {
             .json(&format!(r#"{{"messages":[{}]}}"#, texts.collect::<Vec<_>>().join(",")));
         let routing_keys = vec![key.clone(); jobs.len()];
         let request = PublishMany { exchange: Some(exchange.clone()), routing_keys, jobs, must_route };
-        match send_or(world, &Request::PublishMany(Box::new(request)), [http])? {
+        match send_or(world, &request, [http])? {
             Outcome::Accepted(_) => confirmed.extend(part.marks.clone().map(|mark| (mark, part.terms(mark)))),
             Outcome::Refused(_) => part.marks.for_each(|mark| world.ledger.refuse(mark)),
             Outcome::Unknown => {}
@@ -193,8 +193,8 @@ pub(crate) fn list_messages(world: &mut World, present: &mut BTreeMap<(String, M
 
 fn may_be_full(world: &mut World, queue: QueueName) -> Result<bool> {
     let length = world.ask(Request::from(ops::GetQueueLength { queue: queue.clone() }))?;
-    let (Ok(Response::QueueLength(length)), Response::QueueRouting(declared)) =
-        (length, world.admin(Request::from(ops::GetQueueRouting { queue }))?)
+    let (Ok(Response::QueueLength(length)), declared) =
+        (length, world.admin(ops::GetQueueRouting { queue })?)
     else {
         // The queue was temporary, and is gone.
         return Ok(true);

@@ -66,7 +66,7 @@ impl NativeClient {
         let operation = Operation::of(&body);
         self.send(&ClientFrame::Call { request: 1, body })?;
         let answer = self.wait_for(|frame| match frame {
-            ServerFrame::Reply { result, .. } => Some(result.map(Response::unwrap_full_view)),
+            ServerFrame::Reply { result, .. } => Some(result),
             _ => None,
         })?;
         let answer = answer.map(|result| operation.parse_response(result?)?.output::<C::Output>());

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::RunAt;
 use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
-use windlass_core::requests::{GroupLimits,  JobUpdate, Request, RetentionChange, ops};
+use windlass_core::requests::{GroupLimits, JobUpdate, Request, RetentionChange, ops};
 use windlass_core::schedule::{ScheduleSpec, When};
 
 use super::http::Call;
@@ -117,14 +117,14 @@ fn queue_api(request: &Request) -> Option<Call> {
 
 fn routing_api(request: &Request) -> Option<Call> {
     Some(match request {
-        Request::Subscribe(to) => {
+        Request::Subscribe(to) if !to.keep_others => {
             let mut body = json!({"topics": to.topics, "filter": to.filter});
             if let Some(ms) = to.expires_ms {
                 body["expires_ms"] = json!(ms);
             }
             Call::new("PUT /api/v1/subscriptions/{queue}", &[to.queue.as_str()]).json(&body)
         }
-        Request::AddTopics(ops::AddTopics { wanted: to }) => {
+        Request::Subscribe(to) => {
             Call::new("POST /api/v1/subscriptions/{queue}/topics", &[to.queue.as_str()])
                 .json(&json!({"topics": to.topics, "filter": to.filter}))
         }
@@ -160,10 +160,10 @@ fn other_api(request: &Request) -> Option<Call> {
         Request::ResumeSchedule(ops::ResumeSchedule { name }) => {
             Call::new("POST /api/v1/schedules/{name}/resume", &[name])
         }
-        Request::TriggerSchedule(ops::TriggerSchedule { name }) => {
+        Request::TriggerSchedule(ops::TriggerSchedule { name, nominal: None }) => {
             Call::new("POST /api/v1/schedules/{name}/trigger", &[name])
         }
-        Request::TriggerScheduleFor(ops::TriggerScheduleFor { name, nominal }) => {
+        Request::TriggerSchedule(ops::TriggerSchedule { name, nominal }) => {
             Call::new("POST /api/v1/schedules/{name}/trigger", &[name]).json(&json!({"nominal": nominal}))
         }
         Request::DeleteSchedule(ops::DeleteSchedule { name }) => {
@@ -304,7 +304,7 @@ fn button(request: &Request) -> Option<(String, Value)> {
         }
         Request::PauseSchedule(ops::PauseSchedule { name }) => ("schedule:pause", json!({"name": name})),
         Request::ResumeSchedule(ops::ResumeSchedule { name }) => ("schedule:resume", json!({"name": name})),
-        Request::TriggerSchedule(ops::TriggerSchedule { name }) => {
+        Request::TriggerSchedule(ops::TriggerSchedule { name, nominal: None }) => {
             ("schedule:trigger", json!({"name": name}))
         }
         Request::DeleteSchedule(ops::DeleteSchedule { name }) => ("schedule:delete", json!({"name": name})),

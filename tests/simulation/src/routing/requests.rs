@@ -121,7 +121,16 @@ pub(super) fn change(rng: &mut Rng) -> (Change, bool) {
             let topics = (0..rng.below(5)).map(|_| rng.pick(&KEYS).to_owned()).collect();
             let expires_ms = rng.pick(&[None, None, Some(1_000), Some(3_000)]);
             let filter = rng.pick(&FILTERS).to_owned();
-            (Change::Subscribe(Subscribe { queue: queue(rng), topics, filter, expires_ms }), false)
+            (
+                Change::Subscribe(Subscribe {
+                    queue: queue(rng),
+                    topics,
+                    filter,
+                    expires_ms,
+                    keep_others: false,
+                }),
+                false,
+            )
         }
     }
 }

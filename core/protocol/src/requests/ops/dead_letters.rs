@@ -7,10 +7,9 @@ use serde::{Deserialize, Serialize};
 use crate::id::QueueName;
 
 /// Returns the ready dead letters of a queue to the queues that they came from.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Default, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct ReturnDeadLetters {
     /// The queue that holds the dead letters.
     #[cfg_attr(feature = "openapi", schema(ignore))]
@@ -23,14 +22,6 @@ pub struct ReturnDeadLetters {
     /// Whether to only count them. Defaults to `false`.
     #[serde(default)]
     pub dry_run: bool,
-}
-
-impl ReturnDeadLetters {
-    /// Selects all dead letters in a queue.
-    #[must_use]
-    pub fn new(queue: QueueName) -> ReturnDeadLetters {
-        ReturnDeadLetters { queue, filter: String::new(), limit: None, dry_run: false }
-    }
 }
 
 /// The dead letters that were returned, or would be.

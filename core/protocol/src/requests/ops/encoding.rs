@@ -31,6 +31,10 @@ const DELETE_FRAME: u32 = 5;
 const WAIT_FRAME: u32 = 6;
 const JOB_IN_QUEUE_FRAME: u32 = 33;
 
+// The number of a subscription's frame says whether the queue keeps its other topics.
+const SUBSCRIBE_FRAME: u32 = 36;
+const ADD_TOPICS_FRAME: u32 = 131;
+
 #[derive(Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct NoArguments {}
@@ -95,6 +99,10 @@ impl Request {
 
 impl Encode for Request {
     fn encode<E: Encoder>(&self, out: &mut E) -> Result<(), EncodeError> {
+        if let Request::Subscribe(it) = self {
+            let frame = if it.keep_others { ADD_TOPICS_FRAME } else { SUBSCRIBE_FRAME };
+            return (frame, &it.queue, &it.topics, &it.filter, it.expires_ms).encode(out);
+        }
         match self.job_act() {
             None => self.encode_row(out),
             Some((id, Some(queue), act)) => (JOB_IN_QUEUE_FRAME, queue, id, act).encode(out),
@@ -120,6 +128,11 @@ impl<C> Decode<C> for Request {
             DELETE_FRAME => Decode::decode(from).map(|id| JobAct::Delete.on(id, None)),
             WAIT_FRAME => {
                 Decode::decode(from).map(|(id, timeout_ms)| JobAct::Wait { timeout_ms }.on(id, None))
+            }
+            frame @ (SUBSCRIBE_FRAME | ADD_TOPICS_FRAME) => {
+                let (queue, topics, filter, expires_ms) = Decode::decode(from)?;
+                let keep_others = frame == ADD_TOPICS_FRAME;
+                Ok(Subscribe { queue, topics, filter, expires_ms, keep_others }.into())
             }
             frame => Ok(match Request::decode_row(frame, from)? {
                 Some(request) => request,

@@ -1,28 +1,10 @@
-//! Defines the call that lists the runs of schedules.
+//! Defines the lists of the runs of schedules.
 
 use std::collections::BTreeMap;
 
 use serde::{Deserialize, Serialize};
 
 use crate::requests::schedules::{RunState, ScheduleRun};
-
-/// Lists the last runs of a schedule.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
-pub struct ListRuns {
-    /// The name of the schedule.
-    pub name: String,
-}
-
-impl ListRuns {
-    /// Creates the call.
-    #[must_use]
-    pub fn new(name: String) -> ListRuns {
-        ListRuns { name }
-    }
-}
 
 /// The last runs of a schedule.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]

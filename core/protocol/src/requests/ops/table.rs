@@ -310,53 +310,37 @@ operations! {
 
         // Messages
 
-        /// Publish a message atomically: either all matching queues receive it, or none does.
+        /// Publishes a message atomically: either all matching queues receive it, or none does.
         Publish: _ -> Published, "message.publish" Enqueue Repeat any_exchange(exchange) frame 35;
-        /// Publish several messages, all or none.
+        /// Publishes several messages, all or none.
         PublishMany: _ -> PublishedMany,
             "message.publish.many" Enqueue Repeat any_exchange(exchange) frame 94;
-        /// Set the topics that a queue subscribes to. Returns the number of changed bindings.
-        Subscribe: _ -> Done, "queue.subscribe" Enqueue Repeat [Broadcast] topics(queue) frame 36;
-        /// Like [`Request::Subscribe`], but the queue also keeps its other topics. Returns their number.
-        AddTopics: { wanted: Subscribe } -> Done,
-            "queue.topics.add" Enqueue Repeat [Broadcast] topics(wanted.queue) frame 131;
-        /// List all exchanges with their bindings, sorted by name.
+        /// Sets the topics of a queue. Returns the number of changed bindings, or else of the kept topics.
+        Subscribe: _ -> Done, "queue.subscribe" Enqueue Repeat [Broadcast] topics(queue);
+        /// Lists all exchanges with their bindings, sorted by name.
         ListExchanges -> Vec<ExchangeView>, "exchange.list" Read Repeat Nothing;
-        /// Create an exchange. Succeeds too if the exchange already exists with the same kind.
-        PutExchange: {
-            exchange: String,
-            /// How the exchange routes messages to queues.
-            kind: ExchangeKind,
-        } -> Done, "exchange.put" Enqueue Repeat [Broadcast] exchange(exchange) frame 38;
-        /// Delete an exchange with its bindings.
+        /// Creates an exchange, unless it already exists with the same kind.
+        PutExchange: { exchange: String, kind: ExchangeKind } -> Done,
+            "exchange.put" Enqueue Repeat [Broadcast] exchange(exchange);
+        /// Deletes an exchange with its bindings.
         DeleteExchange: { exchange: String } -> Done,
-            "exchange.delete" Steer Once [Broadcast] exchange(exchange) frame 39;
-        /// Bind a queue to an exchange. The queue is created if it does not exist.
-        BindQueue: { binding: Binding } -> Done,
-            "exchange.bind" Enqueue Repeat [Broadcast] binding(binding) frame 40;
-        /// Remove a binding.
+            "exchange.delete" Steer Once [Broadcast] exchange(exchange);
+        /// Binds a queue to an exchange. The queue is created if it does not exist.
+        BindQueue: { binding: Binding } -> Done, "exchange.bind" Enqueue Repeat [Broadcast] binding(binding);
+        /// Removes a binding.
         UnbindQueue: { binding: Binding } -> Done,
-            "exchange.unbind" Consume Once [Broadcast] binding(binding) frame 41;
-        /// List the bindings that a message would match, without publishing it.
-        RouteMessage: {
-            /// The exchange of the message. Defaults to [`TOPIC_EXCHANGE`].
-            exchange: Option<String>,
-            /// The routing key of the message.
-            routing_key: String,
-        } -> Vec<BindingView>, "exchange.route" Read Repeat any_exchange(exchange) frame 42;
-        /// Get the bindings and declared settings of a queue. Returns even if the queue does not exist.
+            "exchange.unbind" Consume Once [Broadcast] binding(binding);
+        /// Lists the bindings that a message would match. The exchange defaults to [`TOPIC_EXCHANGE`].
+        RouteMessage: { exchange: Option<String>, routing_key: String } -> Vec<BindingView>,
+            "exchange.route" Read Repeat any_exchange(exchange);
+        /// Gets the bindings and declared settings of a queue, which need not exist.
         GetQueueRouting: { queue: QueueName } -> QueueRoutingView,
-            "queue.routing.get" Read Repeat Queue(queue) frame 51;
-        /// Declare exchanges, queues and bindings in order. A refused one does not stop the others.
-        Declare: {
-            /// At most [`DECLARATIONS_MAX`](super::DECLARATIONS_MAX) declarations.
-            objects: Vec<Declaration>,
-            /// Whether to report the outcomes without changing anything.
-            dry_run: bool,
-        } -> Vec<Declared>, "routing.import" Steer Repeat [AllQueues Stepwise] Nothing frame 93;
-        /// Return dead letters to the queues that they came from.
-        ReturnDeadLetters: _ -> ReturnedLetters,
-            "dead_letter.return" Steer Once [Stepwise] Queue(queue);
+            "queue.routing.get" Read Repeat Queue(queue);
+        /// Declares up to [`DECLARATIONS_MAX`] objects in order. A refused one does not stop the others.
+        Declare: { objects: Vec<Declaration>, dry_run: bool } -> Vec<Declared>,
+            "routing.import" Steer Repeat [AllQueues Stepwise] Nothing frame 93;
+        /// Returns dead letters to the queues that they came from.
+        ReturnDeadLetters: _ -> ReturnedLetters, "dead_letter.return" Steer Once [Stepwise] Queue(queue);
 
         // Streams
 
@@ -390,35 +374,27 @@ operations! {
 
         // Schedules
 
-        /// Create or replace a schedule.
+        /// Creates or replaces a schedule.
         PutSchedule: { spec: ScheduleSpec } -> ScheduleView,
             "schedule.put" Steer Repeat ScheduleInto(spec.name, spec.queue) frame 15;
-        /// List all schedules.
+        /// Lists all schedules.
         ListSchedules -> Vec<ScheduleView>, "schedule.list" Read Repeat Nothing;
-        /// Get one schedule.
-        GetSchedule: { name: String } -> ScheduleView, "schedule.get" Read Repeat Schedule(name) frame 17;
-        /// Stop a schedule from firing.
-        PauseSchedule: { name: String } -> ScheduleView,
-            "schedule.pause" Steer Repeat Schedule(name) frame 18;
-        /// Resume a paused schedule. Firings that were missed during the pause are skipped.
-        ResumeSchedule: { name: String } -> ScheduleView,
-            "schedule.resume" Steer Repeat Schedule(name) frame 19;
-        /// Fire a schedule now, in addition to its regular firings.
-        TriggerSchedule: { name: String } -> Vec<Enqueued>,
-            "schedule.trigger" Steer Once Schedule(name) frame 20;
-        /// Fire a schedule for one of its past times.
-        TriggerScheduleFor: {
-            name: String,
-            /// The time. The job gets the id of the planned firing for this time.
-            nominal: Timestamp,
-        } -> Vec<Enqueued>, "schedule.backfill" Steer Once Schedule(name) frame 92;
-        /// Remove a schedule.
-        DeleteSchedule: { name: String } -> Done, "schedule.delete" Steer Once Schedule(name) frame 21;
-        /// List what a schedule did at its latest times.
-        ListFirings: { name: String } -> FiringList, "schedule.firings" Read Repeat Schedule(name) frame 91;
-        /// List the last runs of a schedule.
-        ListRuns: _ -> RunList, "schedule.runs" Read Repeat Schedule(name);
-        /// Get the last outcome of every schedule.
+        /// Gets one schedule.
+        GetSchedule: { name: String } -> ScheduleView, "schedule.get" Read Repeat Schedule(name);
+        /// Stops a schedule from firing.
+        PauseSchedule: { name: String } -> ScheduleView, "schedule.pause" Steer Repeat Schedule(name);
+        /// Resumes a paused schedule. Firings that were missed during the pause are skipped.
+        ResumeSchedule: { name: String } -> ScheduleView, "schedule.resume" Steer Repeat Schedule(name);
+        /// Fires a schedule now. With one of its past times, the job gets the id of that planned firing.
+        TriggerSchedule: { name: String, nominal: Option<Timestamp> } -> Enqueued,
+            "schedule.trigger" Steer Once Schedule(name);
+        /// Deletes a schedule.
+        DeleteSchedule: { name: String } -> Done, "schedule.delete" Steer Once Schedule(name);
+        /// Lists what a schedule did at its latest times.
+        ListFirings: { name: String } -> FiringList, "schedule.firings" Read Repeat Schedule(name);
+        /// Lists the last runs of a schedule.
+        ListRuns: { name: String } -> RunList, "schedule.runs" Read Repeat Schedule(name);
+        /// Gets the last outcome of every schedule.
         ListLastRuns -> LastRuns, "schedule.runs.last" Read Repeat Nothing;
 
         // Workers
@@ -461,89 +437,66 @@ operations! {
 
         // Access
 
-        /// Create an access token. The first token must have the role admin.
-        CreateToken: { spec: AccessTokenSpec } -> CreatedAccessToken,
-            "token.create" Manage Once Nothing frame 27;
-        /// List all access tokens, sorted by name.
+        /// Creates an access token. The first token must have the role admin.
+        CreateToken: { spec: AccessTokenSpec } -> CreatedAccessToken, "token.create" Manage Once Nothing;
+        /// Lists all access tokens, sorted by name.
         ListTokens -> Vec<AccessTokenView>, "token.list" Manage Repeat [Unaudited] Nothing;
-        /// Revoke an access token, with immediate effect on every port. Returns the revoked token.
-        RevokeToken: {
-            /// The token's name or id.
-            token: String,
-        } -> Vec<AccessTokenView>, "token.revoke" Manage Once Nothing frame 29;
-        /// Create a cluster token, which is valid in all namespaces. [`Request::RevokeToken`] in `default`
-        /// revokes it.
+        /// Revokes the access token with this name or id, with immediate effect on every port.
+        RevokeToken: { token: String } -> AccessTokenView, "token.revoke" Manage Once Nothing;
+        /// Creates a cluster token, which is valid in all namespaces, and is revoked in `default`.
         CreateClusterToken: { spec: AccessTokenSpec } -> CreatedAccessToken,
-            "token.cluster.create" Manage Once Nothing frame 69;
-        /// List all cluster tokens, sorted by name.
+            "token.cluster.create" Manage Once Nothing;
+        /// Lists all cluster tokens, sorted by name.
         ListClusterTokens -> Vec<AccessTokenView>, "token.cluster.list" Manage Repeat [Unaudited] Nothing;
-        /// List one page of the audit log, newest first.
-        ListAudit: {
-            /// Selects only entries whose sequence number is smaller than this.
-            before: Option<u64>,
-            limit: Option<u32>,
-        } -> AuditPage, "audit.list" Review Repeat Nothing frame 30;
+        /// Lists the entries of the audit log whose sequence number is below `before`, newest first.
+        ListAudit: { before: Option<u64>, limit: Option<u32> } -> AuditPage,
+            "audit.list" Review Repeat Nothing;
 
         // Nodes, namespaces and backups
 
-        /// Get the cluster's owners, standbys and changes of ownership.
+        /// Gets the cluster's owners, standbys and changes of ownership.
         GetCluster -> ClusterView, "cluster.get" Read Repeat Nothing;
-        /// Make a node release its shards gracefully and claim none for a while. Returns as soon as the node
-        /// has accepted the request. [`Request::GetCluster`] shows the progress.
+        /// Makes a node release its shards, and claim none for a while. It does not wait for the release.
         DrainNode: {
-            /// The node to drain. `None` means the node that receives the request.
+            /// `None` means the node that receives the request.
             node: Option<String>,
-            /// How long the node must not claim a shard, in milliseconds. At most
-            /// [`crate::limits::DRAIN_HOLD_MS_MAX`].
+            /// At most [`crate::limits::DRAIN_HOLD_MS_MAX`].
             hold_ms: u64,
-        } -> Done, "node.drain" Steer Repeat [AllQueues] Nothing frame 32;
-        /// Begin or end the maintenance of a node. The node hands its namespaces over afterwards.
-        SetMaintenance: {
-            node: String,
-            /// Whether the maintenance begins.
-            is_on: bool,
-        } -> Done, "node.maintenance.set" Steer Repeat [AllQueues] Nothing frame 126;
-        /// List the nodes that are in maintenance.
+        } -> Done, "node.drain" Steer Repeat [AllQueues] Nothing;
+        /// Begins or ends the maintenance of a node. The node hands its namespaces over afterwards.
+        SetMaintenance: { node: String, is_on: bool } -> Done,
+            "node.maintenance.set" Steer Repeat [AllQueues] Nothing;
+        /// Lists the nodes that are in maintenance.
         ListMaintenance -> Vec<String>, "node.maintenance.list" Read Repeat Nothing;
-        /// Let old data be deleted again.
+        /// Lets old data be deleted again.
         AcceptClock: _ -> HeldData, "clock.accept" Manage Repeat [AllQueues] Nothing;
-        /// List all namespaces.
+        /// Lists all namespaces.
         ListNamespaces -> Vec<NamespaceView>, "namespace.list" Read Repeat [AllQueues] Nothing;
-        /// Create a namespace. Like all requests that change namespaces or cluster tokens, it must be sent to
-        /// the namespace `default`. Returns when the namespace is active.
+        /// Creates a namespace, and waits until it is active. Like all requests that change namespaces or
+        /// cluster tokens, it must be sent to the namespace `default`.
         CreateNamespace: { name: NamespaceName, change: Box<NamespaceChange> } -> NamespaceView,
-            "namespace.create" Manage Once [Stepwise] Nothing frame 66;
-        /// Change the settings of a namespace.
+            "namespace.create" Manage Once [Stepwise] Nothing;
+        /// Changes the settings of a namespace.
         ChangeNamespace: { name: NamespaceName, change: Box<NamespaceChange> } -> NamespaceView,
-            "namespace.set" Manage Repeat Nothing frame 67;
-        /// Delete a namespace with all its data.
-        DeleteNamespace: {
-            name: NamespaceName,
-            /// Whether to delete the namespace even if it has jobs or schedules.
-            force: bool,
-        } -> Done, "namespace.delete" Manage Once [Stepwise] Nothing frame 68;
-        /// Start a backup of everything that the server has confirmed so far.
+            "namespace.set" Manage Repeat Nothing;
+        /// Deletes a namespace with all its data. Without `force`, it must be empty.
+        DeleteNamespace: { name: NamespaceName, force: bool } -> Done,
+            "namespace.delete" Manage Once [Stepwise] Nothing;
+        /// Starts a backup of everything that the server has confirmed so far.
         StartBackup -> BackupView, "backup.start" Manage Once Nothing;
-        /// Read a part of a backup's archive. The server ends a backup that is not read for
-        /// [`crate::limits::BACKUP_IDLE_MS_MAX`].
-        ReadBackup: {
-            id: u64,
-            /// The number of bytes received so far. The offset of the previous request may be repeated.
-            offset: u64,
-        } -> BackupPart, "backup.read" Manage Repeat [Unaudited] Nothing frame 63;
-        /// End a backup, whether or not it was read completely.
-        EndBackup: { id: u64 } -> Done, "backup.end" Manage Repeat [Unaudited] Nothing frame 64;
-        /// Begin to restore a backup as a new namespace.
-        StartRestore: (RestoreSpec) -> Done, "namespace.restore.start" Manage Repeat Nothing frame 128;
-        /// Add records of the backup to a restore.
+        /// Reads the part of an archive that follows the received bytes, or the previous part again. The
+        /// server ends a backup that is not read for [`crate::limits::BACKUP_IDLE_MS_MAX`].
+        ReadBackup: { id: u64, offset: u64 } -> BackupPart, "backup.read" Manage Repeat [Unaudited] Nothing;
+        /// Ends a backup, whether or not it was read completely.
+        EndBackup: { id: u64 } -> Done, "backup.end" Manage Repeat [Unaudited] Nothing;
+        /// Begins to restore a backup as a new namespace.
+        StartRestore: _ -> Done, "namespace.restore.start" Manage Repeat Nothing;
+        /// Adds records of the backup to a restore.
         WriteRestore: { id: NamespaceId, records: RestoreRecords } -> Done,
             "namespace.restore.write" Manage Repeat [Unaudited] Nothing frame 129;
-        /// Complete or cancel a restore.
-        EndRestore: {
-            id: NamespaceId,
-            /// The number of records that were sent, or `None` to cancel.
-            records: Option<u64>,
-        } -> Done, "namespace.restore.end" Manage Repeat Nothing frame 130;
+        /// Completes a restore if it has received this number of records. `None` cancels it.
+        EndRestore: { id: NamespaceId, records: Option<u64> } -> Done,
+            "namespace.restore.end" Manage Repeat Nothing;
     }
 
     // The operations of ports that have no request here, and those that a lesser role performs instead.

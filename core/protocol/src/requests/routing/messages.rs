@@ -43,12 +43,12 @@ pub struct Published {
 }
 
 /// The topics that a queue subscribes to.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
 pub struct Subscribe {
     /// The queue; created if it does not exist.
     pub queue: QueueName,
-    /// The topic patterns, in which `*` matches one word and `#` any number of words. They replace the
-    /// queue's previous topics, so an empty list unsubscribes the queue.
+    /// The topic patterns, in which `*` matches one word and `#` any number of words.
     pub topics: Vec<String>,
     /// A [filter](crate::filter) that messages must match. An empty filter matches all messages.
     pub filter: String,
@@ -56,6 +56,8 @@ pub struct Subscribe {
     /// The value of the latest request applies. An expiry cannot be added to a queue that contains jobs.
     /// Defaults to never.
     pub expires_ms: Option<u64>,
+    /// Whether the queue keeps its other topics. Otherwise an empty list unsubscribes it.
+    pub keep_others: bool,
 }
 
 named_enum! {
@@ -74,7 +76,7 @@ named_enum! {
 }
 
 /// A binding of a queue to an exchange.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Binding {
     /// The exchange.
@@ -90,7 +92,7 @@ pub struct Binding {
 }
 
 /// An exchange with its bindings.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Exchange))]
 pub struct ExchangeView {
     /// The name of the exchange.
@@ -103,7 +105,7 @@ pub struct ExchangeView {
 }
 
 /// A binding from an exchange to a queue or to another exchange.
-#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Binding))]
 pub struct BindingView {
     /// The destination queue, or `None` if the destination is an exchange.
@@ -121,7 +123,7 @@ pub struct BindingView {
 }
 
 /// The bindings of a queue, and the settings with which it was declared.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct QueueRoutingView {
     /// Whether a client has declared, subscribed or bound the queue.
     pub is_declared: bool,

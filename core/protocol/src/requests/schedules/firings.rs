@@ -1,7 +1,7 @@
 //! Defines the list of a schedule's firings.
 
 use bincode::{Decode, Encode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::id::JobId;
 use crate::names::named_enum;
@@ -10,7 +10,7 @@ use crate::time::Timestamp;
 
 named_enum! {
     /// What a schedule did at one of its times.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Deserialize)]
     pub enum FiringOutcome {
         /// The schedule enqueued a job, published a message or started a workflow.
         Fired = "fired",
@@ -21,7 +21,7 @@ named_enum! {
 
 named_enum! {
     /// Why a schedule skipped a time.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Deserialize)]
     pub enum SkipReason {
         /// The last job or workflow had not ended.
         Overlap = "overlap",
@@ -38,7 +38,7 @@ named_enum! {
 
 /// One firing, or consecutive times that were skipped for the same reason.
 // This is also the stored form of a line.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct FiringLine {
@@ -93,7 +93,7 @@ impl FiringLine {
 }
 
 /// The latest firings of a schedule.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct FiringList {
     /// When the schedule was created. Its interval is counted from this time, unless it has `from`.

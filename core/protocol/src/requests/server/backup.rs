@@ -3,13 +3,12 @@
 use std::fmt;
 
 use bincode::{Decode, Encode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::time::Timestamp;
 
 /// A backup that the server has started, and whose archive can now be read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
-#[non_exhaustive]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct BackupView {
     /// Identifies the backup in further requests.
     pub id: u64,
@@ -19,30 +18,13 @@ pub struct BackupView {
     pub estimated_bytes: u64,
 }
 
-impl BackupView {
-    /// Describes a backup.
-    #[must_use]
-    pub fn new(id: u64, taken_at: Timestamp, estimated_bytes: u64) -> BackupView {
-        BackupView { id, taken_at, estimated_bytes }
-    }
-}
-
 /// Consecutive bytes of a backup's archive.
 #[derive(Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
-#[non_exhaustive]
 pub struct BackupPart {
     /// At most [`BACKUP_PART_BYTES_MAX`](crate::limits::BACKUP_PART_BYTES_MAX) bytes.
     pub data: Vec<u8>,
     /// Whether the archive ends with this part.
     pub is_last: bool,
-}
-
-impl BackupPart {
-    /// Creates a part.
-    #[must_use]
-    pub fn new(data: Vec<u8>, is_last: bool) -> BackupPart {
-        BackupPart { data, is_last }
-    }
 }
 
 /// Omits the data, because it contains payloads and passwords.
@@ -53,9 +35,9 @@ impl fmt::Debug for BackupPart {
 }
 
 /// The namespace that a restore creates.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
-#[non_exhaustive]
-pub struct RestoreSpec {
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct StartRestore {
     /// The name, which must be free.
     pub name: crate::namespace::NamespaceName,
     /// A new random id, which also identifies the restore.

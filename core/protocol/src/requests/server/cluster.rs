@@ -1,14 +1,13 @@
 //! Defines how the cluster is shown to users: its owners, standbys and changes of ownership.
 
-use bincode::{Decode, Encode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use crate::names::named_enum;
 use crate::store::Epoch;
 use crate::time::Timestamp;
 
 /// The state of the cluster, as seen by the responding node.
-#[derive(Debug, Clone, PartialEq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Cluster))]
 pub struct ClusterView {
     /// Id of the cluster.
@@ -28,7 +27,7 @@ pub struct ClusterView {
 }
 
 /// A shard, which is a set of queues that one node owns.
-#[derive(Debug, Clone, PartialEq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Shard))]
 pub struct ShardView {
     /// The number of the shard.
@@ -53,7 +52,7 @@ pub struct ShardView {
 
 named_enum! {
     /// The role that a node currently has in its cluster.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Encode, Decode)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Deserialize)]
     pub enum NodeState {
         /// The node owns a shard.
         Owner = "owner",
@@ -68,7 +67,7 @@ named_enum! {
 }
 
 /// A node of the cluster.
-#[derive(Debug, Clone, PartialEq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct ClusterNode {
     /// The node's permanent id.
@@ -107,7 +106,7 @@ pub struct ClusterNode {
 pub const CLOCK_SKEW_MS_MIN: u64 = 2_000;
 
 /// A change of ownership.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Move))]
 pub struct MoveView {
     /// The time of the change.

@@ -2,10 +2,8 @@
 
 use std::fmt;
 
-use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::codec::Unencoded;
 use crate::id::NodeName;
 use crate::limits;
 use crate::namespace::{MAIN_DATABASE, NamespaceName, NamespaceRecord, NamespaceSettings, NamespaceState};
@@ -15,7 +13,7 @@ use crate::requests::{ApiError, ErrorCode};
 
 /// The settings of a new namespace, or a change to those of an existing one. A setting that is left out stays
 /// as it is, and a setting without a value (`null`) returns to its default.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct NamespaceChange {
@@ -109,7 +107,7 @@ impl fmt::Display for NamespaceChange {
 }
 
 /// The load of a namespace. The figures are up to two seconds old, and 0 while the namespace has no owner.
-#[derive(Debug, Clone, Copy, PartialEq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Default, Serialize, Deserialize)]
 #[serde(default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -140,42 +138,24 @@ pub struct NamespaceFigures {
     pub memory_limit_bytes: u64,
     /// The number of ended jobs that are stored on disk, including the dead ones.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
-    pub(crate) stored_jobs: Unencoded<u64>,
+    pub stored_jobs: u64,
     /// The number of messages that the streams retain.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
-    pub(crate) stream_messages: Unencoded<u64>,
+    pub stream_messages: u64,
     /// The rows that wait in its outboxes.
     #[serde(default)]
-    #[cfg_attr(feature = "openapi", schema(value_type = u64))]
-    pub(crate) outbox_rows: Unencoded<u64>,
+    pub outbox_rows: u64,
 }
 
 impl NamespaceFigures {
-    /// Sets the number of ended jobs that are stored on disk.
-    pub fn set_stored_jobs(&mut self, jobs: u64) {
-        *self.stored_jobs = jobs;
-    }
-
-    /// Sets the number of messages that the streams retain.
-    pub fn set_stream_messages(&mut self, messages: u64) {
-        *self.stream_messages = messages;
-    }
-
-    /// Sets the number of rows that wait in the namespace's outboxes.
-    pub fn set_outbox_rows(&mut self, rows: u64) {
-        *self.outbox_rows = rows;
-    }
-
     /// Says what a deletion of the namespace would remove, or returns `None` if it is empty.
     #[must_use]
     pub fn content(&self) -> Option<String> {
         let counts = [
             ("jobs", self.jobs),
-            ("stored jobs", *self.stored_jobs),
-            ("messages in streams", *self.stream_messages),
-            ("rows in outboxes, which a later namespace of this name would get", *self.outbox_rows),
+            ("stored jobs", self.stored_jobs),
+            ("messages in streams", self.stream_messages),
+            ("rows in outboxes, which a later namespace of this name would get", self.outbox_rows),
             ("schedules", self.schedules.into()),
         ];
         let counts: Vec<_> =
@@ -191,7 +171,7 @@ impl NamespaceFigures {
 }
 
 /// A namespace with its settings, its owner and its load.
-#[derive(Debug, Clone, PartialEq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Namespace))]
 #[non_exhaustive]
 pub struct NamespaceView {
@@ -245,5 +225,19 @@ impl NamespaceView {
             settings: record.settings,
             ..NamespaceView::default()
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn namespace_keeps_its_settings_and_figures_in_json() {
+        let mut view = NamespaceView { pin: Some("a".to_owned()), ..NamespaceView::default() };
+        (view.settings.max_bytes, view.figures.bytes, view.figures.rate) = (Some(u64::MAX), 7, 0.1);
+        (view.figures.stored_jobs, view.figures.stream_messages, view.figures.outbox_rows) = (1, 2, 3);
+        let json = serde_json::to_string(&view).unwrap();
+        assert_eq!(serde_json::from_str::<NamespaceView>(&json).unwrap(), view);
     }
 }

@@ -1,17 +1,12 @@
 //! Defines the requests and responses for access tokens and the audit log.
 
-use bincode::de::Decoder;
-use bincode::enc::Encoder;
-use bincode::error::{DecodeError, EncodeError};
-use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
-use crate::access::topics::{pack, unpack};
 use crate::access::{AccessTokenId, AccessTokenRecord, QueuePattern, Role, TokenRole, plain_name};
 use crate::time::Timestamp;
 
 /// An access token to create.
-#[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NewAccessToken))]
 pub struct AccessTokenSpec {
@@ -43,13 +38,13 @@ pub struct AccessTokenSpec {
 }
 
 /// An access token without its secret.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = AccessToken))]
 pub struct AccessTokenView {
     /// The token's id, which is the middle part of its text.
     pub id: AccessTokenId,
     /// The token's stored name. See [`plain_name`].
-    #[serde(flatten, serialize_with = "name_and_grant")]
+    #[serde(flatten, serialize_with = "name_and_grant", deserialize_with = "stored_name")]
     #[cfg_attr(feature = "openapi", schema(value_type = TokenName))]
     pub name: String,
     /// The token's role.
@@ -66,46 +61,13 @@ pub struct AccessTokenView {
     pub faktory: bool,
 }
 
-impl Encode for AccessTokenSpec {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let AccessTokenSpec { name, role, queues, topics, expires_in_ms, faktory } = self;
-        (name, role, pack(queues, topics), expires_in_ms, faktory).encode(encoder)
-    }
-}
-
-impl<C> Decode<C> for AccessTokenSpec {
-    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (name, role, packed, expires_in_ms, faktory) = Decode::decode(decoder)?;
-        let (queues, topics) = unpack(packed);
-        Ok(AccessTokenSpec { name, role, queues, topics, expires_in_ms, faktory })
-    }
-}
-
-impl Encode for AccessTokenView {
-    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        let AccessTokenView { id, name, role, queues, topics, created_at, expires_at, faktory } = self;
-        (id, name, role, pack(queues, topics), created_at, expires_at, faktory).encode(encoder)
-    }
-}
-
-impl<C> Decode<C> for AccessTokenView {
-    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Self, DecodeError> {
-        let (id, name, role, packed, created_at, expires_at, faktory) = Decode::decode(decoder)?;
-        let (queues, topics) = unpack(packed);
-        Ok(AccessTokenView { id, name, role, queues, topics, created_at, expires_at, faktory })
-    }
-}
-
-bincode::impl_borrow_decode!(AccessTokenSpec);
-bincode::impl_borrow_decode!(AccessTokenView);
-
 /// The name of a token, and its further grant.
-#[derive(Serialize)]
+#[derive(Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 struct TokenName {
     name: String,
     /// Present if the token was created with the role `web`. Its `role` is then `producer`.
-    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     web: bool,
     /// For the token of a proxy, the highest role that it may give. Its own `role` is then `viewer`.
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -117,6 +79,12 @@ fn name_and_grant<S: serde::Serializer>(stored: &str, out: S) -> Result<S::Ok, S
     let proxy =
         if let TokenRole::Proxy(role) = TokenRole::of(stored, Role::Viewer) { Some(role) } else { None };
     TokenName { name: plain_name(stored).to_owned(), web, proxy }.serialize(out)
+}
+
+fn stored_name<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::Error> {
+    let TokenName { name, web, proxy } = TokenName::deserialize(from)?;
+    let Some(role) = proxy.map(TokenRole::Proxy).or(web.then_some(TokenRole::Web)) else { return Ok(name) };
+    role.to_stored(name).map(|(name, _)| name).map_err(serde::de::Error::custom)
 }
 
 impl AccessTokenView {
@@ -132,7 +100,7 @@ impl AccessTokenView {
 }
 
 /// A new token with its secrets, which are never shown again.
-#[derive(Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = AccessTokenMade))]
 pub struct CreatedAccessToken {
     /// The token without its secrets.
@@ -151,7 +119,7 @@ impl std::fmt::Debug for CreatedAccessToken {
 }
 
 /// An entry of the audit log.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditEntry {
     /// The sequence number of the entry. Later entries have larger numbers.
@@ -176,7 +144,7 @@ pub struct AuditEntry {
 }
 
 /// One page of the audit log, newest first.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct AuditPage {
     /// The entries.
@@ -198,6 +166,31 @@ impl AccessTokenRecord {
             created_at: self.created_at,
             expires_at: self.expires_at,
             faktory: self.faktory.is_some(),
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn token_keeps_its_role_in_json() {
+        for role in [TokenRole::Plain(Role::Worker), TokenRole::Web, TokenRole::Proxy(Role::Operator)] {
+            let (name, role) = role.to_stored("shop".to_owned()).unwrap();
+            let view = AccessTokenView {
+                id: AccessTokenId(u64::MAX),
+                name,
+                role,
+                queues: vec!["mail*".parse().unwrap()],
+                topics: vec!["orders.#".to_owned()],
+                created_at: Timestamp(1),
+                expires_at: None,
+                faktory: false,
+            };
+            let made = CreatedAccessToken { view, secret: "secret".to_owned(), faktory_password: None };
+            let json = serde_json::to_string(&made).unwrap();
+            assert_eq!(serde_json::from_str::<CreatedAccessToken>(&json).unwrap(), made);
         }
     }
 }

@@ -4,7 +4,7 @@ use std::io::IsTerminal;
 
 use windlass_core::id::QueueName;
 use windlass_core::requests::{
-    QueueRoutingView, Request, StreamConsumer, StreamView, Subscribe, SubscribeToStream, TOPIC_EXCHANGE, ops,
+    StreamConsumer, StreamView, Subscribe, SubscribeToStream, TOPIC_EXCHANGE, ops,
 };
 
 use crate::cli::connect::Server;
@@ -27,7 +27,7 @@ pub(super) async fn subscribe(server: &Server, wanted: Subscribe, out: Output) -
         (topics, filter) => format!("queue {queue} is subscribed to {topics} where {filter}"),
     };
     let before = bound_topics(server, &queue).await;
-    server.show(Request::from(wanted), out, |_: u64| out.line(line)).await?;
+    server.show(wanted, out, |_| out.line(line)).await?;
     note_removed(server, &queue, &topics, before, out).await;
     Ok(())
 }
@@ -55,9 +55,7 @@ pub(super) async fn subscribe_to_stream(
 
 /// Returns no topics if the queue does not exist, or the token may not read it.
 async fn bound_topics(server: &Server, queue: &QueueName) -> Vec<String> {
-    let view = server
-        .get::<Box<QueueRoutingView>>(Request::from(ops::GetQueueRouting { queue: queue.clone() }))
-        .await;
+    let view = server.call(ops::GetQueueRouting { queue: queue.clone() }).await;
     let bindings = view.map(|view| view.bindings).unwrap_or_default();
     bindings.into_iter().filter(|it| it.exchange == TOPIC_EXCHANGE).map(|it| it.routing_key).collect()
 }
