@@ -432,7 +432,7 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
     }
     // A schedule of another queue cannot be moved into the token's queue.
     assert_eq!(
-        code(client.call(ops::PutSchedule { spec: schedule("other", "mail.eu") }).await),
+        code(client.call(Request::from(ops::PutSchedule { spec: schedule("other", "mail.eu") })).await),
         Some(ErrorCode::Denied)
     );
     let Ok(Response::Queues(queues)) = client.call(Request::ListQueues).await else { panic!("queues") };
