@@ -29,7 +29,7 @@ use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
 use windlass_core::access::{Need, Operation};
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::{FailureId, JobAct, Request, ops};
+use windlass_core::requests::{FailureId, JobQuery, Request, ops};
 
 use crate::api::Segment;
 use crate::api::queues::find;
@@ -128,7 +128,7 @@ impl View {
             View::Overview => Operation::GetOverview,
             View::Failures | View::Failure(_) => Operation::ListFailures,
             View::Queues => Operation::ListQueues,
-            View::Queue(_) => Operation::GetQueueLimits,
+            View::Queue(_) => Operation::GetQueueSettings,
             View::Exchanges => Operation::ListExchanges,
             View::Streams | View::Stream(_) => Operation::ListStreams,
             View::Jobs(_) => Operation::SearchJobs,
@@ -154,11 +154,11 @@ impl View {
     pub(crate) async fn check_exists(&self, dashboard: &Dashboard) -> Result<(), Problem> {
         let found = match self {
             View::Queue(name) => find(dashboard, name).await.map(drop),
-            View::Job(id, queue) => ask(dashboard, JobAct::Get.on(*id, queue.clone())).await,
+            View::Job(id, queue) => ask(dashboard, ops::GetJob { id: *id, queue: queue.clone() }).await,
             View::Workflow(name) => ask(dashboard, ops::GetWorkflow { workflow: name.clone() }).await,
             View::Firings(name) => ask(dashboard, ops::GetSchedule { name: name.clone() }).await,
             View::Stream(name) => ask(dashboard, ops::GetStream { stream: name.clone() }).await,
-            View::Bulk(id) => ask(dashboard, Request::from(ops::GetBulk { id: *id })).await,
+            View::Bulk(id) => ask(dashboard, ops::GetBulk { id: *id }).await,
             _ => return Ok(()),
         };
         match found {

@@ -9,7 +9,7 @@ use rand::RngExt as _;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{
-    ApiError, JobQuery, JobView, Request, Response, ScheduleView, Subscribe, TOPIC_EXCHANGE, ops,
+    ApiError, JobQuery, JobView, Request, ScheduleView, Subscribe, TOPIC_EXCHANGE, ops,
 };
 use windlass_core::schedule::{CatchUp, HEADER_NOMINAL, ScheduleSpec, When, firing_id};
 use windlass_core::time::Timestamp;
@@ -73,13 +73,9 @@ async fn jobs(server: &impl Ask) -> Vec<JobView> {
     let (mut all, mut cursor) = (Vec::new(), None);
     loop {
         let query = JobQuery { cursor, limit: Some(100), ..JobQuery::default() };
-        match server.ask(Request::from(ops::ListJobs { query })).await {
-            Ok(Response::Jobs(page)) => {
-                all.extend(page.jobs);
-                cursor = page.next;
-            }
-            other => panic!("not a page: {other:?}"),
-        }
+        let page = server.ask(ops::SearchJobs::from(query)).await.expect("the jobs are listed");
+        all.extend(page.jobs);
+        cursor = page.next;
         if cursor.is_none() {
             return all;
         }

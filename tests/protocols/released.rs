@@ -61,7 +61,20 @@ fn openapi_lines() -> Vec<String> {
 /// The recorded operations that are now part of another one.
 const MERGED: &[(&str, Operation)] = &[
     // Jobs and queues
-
+    ("job.list", Operation::SearchJobs),
+    ("job.retry.reset", Operation::RetryJob),
+    ("dead.retry.reset", Operation::RetryDead),
+    ("queue.groups.set", Operation::ChangeGroupLimits),
+    ("queue.events.get", Operation::GetQueueSettings),
+    ("queue.length.get", Operation::GetQueueSettings),
+    ("queue.limits.get", Operation::GetQueueSettings),
+    ("queue.retention.get", Operation::GetQueueSettings),
+    ("queue.events.set", Operation::ChangeQueueSettings),
+    ("queue.group_by.set", Operation::ChangeQueueSettings),
+    ("queue.length.set", Operation::ChangeQueueSettings),
+    ("queue.limits.set", Operation::ChangeQueueSettings),
+    ("queue.retention", Operation::ChangeQueueSettings),
+    ("queue.retention.set", Operation::ChangeQueueSettings),
     // Steps and workflows
     ("batch.add.at", Operation::AddToBatch),
     ("job.signal", Operation::SendSignal),

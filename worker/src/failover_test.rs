@@ -223,12 +223,12 @@ async fn client_waits_for_pending_responses_from_a_server_that_is_shutting_down(
     let (client, mut conn) = connect_to(&format!("{},{}", first.address(), second.address()), &first).await;
     let caller = tokio::spawn({
         let client = client.clone();
-        async move { client.call(Request::ListQueues).await }
+        async move { client.call(ops::ListQueues).await }
     });
     let (request, _) = conn.call().await;
     conn.send(ServerFrame::Draining).await;
     conn.reply(request, Ok(Response::Queues(Vec::new()))).await;
-    assert_eq!(within(caller).await.expect("no panic").expect("answered"), Response::Queues(Vec::new()));
+    assert_eq!(within(caller).await.expect("no panic").expect("answered"), []);
     drop(conn);
     let _talk = accept_soon(&second).await;
 }

@@ -32,7 +32,6 @@ pub use http_workers::{
     ReportOutcomes, ReportProgress, Timeouts, WorkCall, WorkRequest, WorkResponse, worker_from_text,
     worker_to_text,
 };
-pub use jobs::act::JobAct;
 pub use jobs::bulk::{BulkAct, BulkSpec, BulkState, BulkView};
 pub use jobs::copy::{JobChanges, JobCopyRequest};
 pub use jobs::show::{preview, show, suspended_at};
@@ -50,7 +49,7 @@ pub use queues::retention::{Retention, RetentionChange, RetentionView};
 pub use queues::setting_sources::DeclaredSettings;
 pub use queues::setting_sources::{SettingSource, SourcedSetting};
 pub use queues::settings::{
-    QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsView,
+    QueueDefaults, QueueDefaultsChange, RetentionSettings, SettingsChange, SettingsReport, SettingsView,
 };
 pub use routing::declarations::{DECLARATIONS_MAX, Declaration, Declared};
 pub use routing::messages::{
@@ -87,6 +86,7 @@ pub use workflows::{
 pub use crate::failure::FailureId;
 pub use crate::store::disk::DiskSpace;
 
+use crate::filter::Filter;
 use crate::id::{JobId, QueueName};
 use crate::job::JobState;
 
@@ -97,7 +97,7 @@ pub mod json {
 }
 
 /// Selects a page of jobs by queue, state and kind.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct JobQuery {
     /// Selects only jobs of this queue.
@@ -112,15 +112,11 @@ pub struct JobQuery {
     pub limit: Option<u32>,
 }
 
-/// Selects a page of jobs with a [filter](crate::filter).
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
-pub struct JobSearch {
-    /// The filter. An empty filter matches all jobs.
-    pub filter: String,
-    /// The value of [`JobPage::next`] from the previous page.
-    pub cursor: Option<String>,
-    /// The page size, from 1 to [`crate::limits::PAGE_MAX`]. Defaults to 50.
-    pub limit: Option<u32>,
+impl From<JobQuery> for ops::SearchJobs {
+    fn from(query: JobQuery) -> ops::SearchJobs {
+        let filter = Filter::of_query(&query).to_string();
+        ops::SearchJobs { filter, cursor: query.cursor, limit: query.limit }
+    }
 }
 
 /// The result of enqueueing one job.

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::{Horizon, Length, PurgeStep, Ticket};
 use crate::id::{JobId, QueueName, RequestId, WorkerId};
 use crate::job::{AttemptRecord, Job, JobSpec};
+use crate::requests::ops::ChangeGroupLimits;
 use crate::requests::{GroupLimits, JobUpdate, QueueDefaults, QueueLimits, SettingsChange};
 use crate::step::StepCommand;
 use crate::store::Write;
@@ -207,21 +208,12 @@ pub enum Command {
         /// The job.
         id: JobId,
     },
-    /// Sets the concurrency limit and rate limit of one or more groups.
-    SetGroupLimits {
-        /// The request to answer.
-        reply: RequestId,
-        /// The name of a group, or a prefix followed by `*`.
-        groups: String,
-        /// The new limits.
-        limits: GroupLimits,
-    },
     /// Changes single limits of one or more groups.
     ChangeGroupLimits {
         /// The request to answer.
         reply: RequestId,
         /// The change.
-        change: Box<crate::requests::ops::ChangeGroupLimits>,
+        change: Box<ChangeGroupLimits>,
     },
     /// Sets the concurrency limit and rate limit of one kind of job.
     SetKindLimits {
@@ -418,6 +410,14 @@ impl Command {
         Command::ChangeSettings { reply, change: Box::new(change.into()) }
     }
 
+    /// Returns the command that replaces the limits of a group or a pattern.
+    #[must_use]
+    pub fn set_group_limits(reply: RequestId, groups: &str, limits: GroupLimits) -> Command {
+        // The queue that receives the command ignores the name.
+        let change = ChangeGroupLimits::replacing(crate::id::QueueName::default(), groups, limits);
+        Command::ChangeGroupLimits { reply, change: Box::new(change) }
+    }
+
     /// Returns the id of the request, or `None` if the command has no reply.
     #[must_use]
     pub fn request(&self) -> Option<RequestId> {
@@ -444,7 +444,6 @@ impl Command {
             | Command::Purge { reply, .. }
             | Command::ChangeSettings { reply, .. }
             | Command::Declare { reply, .. }
-            | Command::SetGroupLimits { reply, .. }
             | Command::ChangeGroupLimits { reply, .. }
             | Command::SetKindLimits { reply, .. } => Some(*reply),
             Command::Fetch { .. }

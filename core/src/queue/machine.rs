@@ -352,7 +352,6 @@ impl Queue {
             Command::Unwatch { reply, id } => self.watchers.remove(&id, reply),
             Command::Declare { reply, declarations } => declarations.store(self, now, reply, fx)?,
             change @ (Command::ChangeSettings { .. }
-            | Command::SetGroupLimits { .. }
             | Command::ChangeGroupLimits { .. }
             | Command::SetKindLimits { .. }) => self.apply_settings(now, change, fx)?,
             Command::SetDefaults(defaults) => self.set_defaults(*defaults),
@@ -372,9 +371,6 @@ impl Queue {
     fn apply_settings(&mut self, now: Now, change: Command, fx: &mut EffectsBuilder) -> Result<(), Refusal> {
         let Some(reply) = change.request() else { return Ok(()) };
         match change {
-            Command::SetGroupLimits { groups, limits, .. } => {
-                self.set_group_limits(&groups, limits.into(), fx)?;
-            }
             Command::ChangeGroupLimits { change, .. } => {
                 let setting = change.applied_to(self.ready.groups().setting_of(&change.groups));
                 self.set_group_limits(&change.groups, setting, fx)?;

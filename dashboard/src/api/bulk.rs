@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use windlass_core::requests::{BulkSpec, BulkView, Request, ops};
+use windlass_core::requests::{BulkSpec, ops};
 
 use super::{JsonRequest, forward, json};
 use crate::Dashboard;
@@ -13,17 +13,17 @@ const BODY_BYTES_MAX: usize = 64 * 1024;
 
 pub(crate) async fn start(request: JsonRequest<BulkSpec, BODY_BYTES_MAX>) -> HttpResult {
     let JsonRequest { dashboard, body: spec, .. } = request;
-    let view: Box<BulkView> = dashboard.ask(Request::from(ops::StartBulk { spec })).await?;
+    let view = dashboard.call(spec).await?;
     // Respond with 202, because the operation continues in the background.
     Ok(json(StatusCode::ACCEPTED, &view))
 }
 
 pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::from(ops::GetBulk { id: number(&req)? })).await
+    forward(&dashboard, ops::GetBulk { id: number(&req)? }).await
 }
 
 pub(crate) async fn cancel(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::from(ops::CancelBulk { id: number(&req)? })).await
+    forward(&dashboard, ops::CancelBulk { id: number(&req)? }).await
 }
 
 /// Returns the id of the bulk operation in the URL's path.

@@ -4,7 +4,7 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde::Deserialize;
 use utoipa::ToSchema;
-use windlass_core::requests::{Alert, FailureId, FailureQuery, Request, ops};
+use windlass_core::requests::{Alert, FailureId, FailureQuery, ops};
 
 use super::{JsonRequest, Segment, forward, json, path, query};
 use crate::Dashboard;
@@ -29,7 +29,7 @@ pub(crate) async fn failure(dashboard: Dashboard, req: HttpRequest) -> HttpResul
 }
 
 pub(crate) async fn summary(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::SummarizeJobs(Box::new(query(&req)?))).await
+    forward(&dashboard, query::<ops::SummarizeJobs>(&req)?).await
 }
 
 pub(crate) async fn series(dashboard: Dashboard, req: HttpRequest) -> HttpResult {

@@ -6,9 +6,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{
-    Enqueued, ErrorCode, GroupsView, JobAct, JobCopyRequest, JobView, Request, body, ops,
-};
+use windlass_core::requests::{Enqueued, ErrorCode, JobCopyRequest, body, ops};
 
 use super::jobs::{IdempotencyKey, Taken, queue_of, submit};
 use super::{JOB_BODY_BYTES_MAX, json, path, read_body};
@@ -48,13 +46,11 @@ pub(crate) async fn execute(
     copy: JobCopyRequest<'_>,
     deletes: bool,
 ) -> Result<(QueueName, Enqueued), Problem> {
-    let original: Box<JobView> = match dashboard.ask(JobAct::Get.on(copy.id, copy.queue.cloned())).await {
+    let original = match dashboard.call(ops::GetJob { id: copy.id, queue: copy.queue.cloned() }).await {
         // An earlier try of this request may have deleted the original.
         Err(error) if error.code == ErrorCode::NotFound => {
-            let made: Box<JobView> = dashboard
-                .ask(Request::from(ops::GetJob { id: copy.copy_id(), queue: None }))
-                .await
-                .map_err(|_| error)?;
+            let made =
+                dashboard.call(ops::GetJob { id: copy.copy_id(), queue: None }).await.map_err(|_| error)?;
             return Ok((made.queue, Enqueued { id: made.id, duplicate: true }));
         }
         original => original?,
@@ -62,22 +58,21 @@ pub(crate) async fn execute(
     let (queue, mut job) = copy.apply(&original, deletes, dashboard.now())?;
     let (is_changed, replaces) = (job.payload != original.payload, deletes && queue == original.queue);
     if original.group().is_some() && (is_changed || replaces) {
-        let groups: GroupsView =
-            dashboard.ask(Request::from(ops::ListGroups { queue: original.queue.clone() })).await?;
+        let groups = dashboard.call(ops::ListGroups { queue: original.queue.clone() }).await?;
         JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref().filter(|_| is_changed));
         if replaces {
             copy.check_order(&job, &groups)?;
         }
     }
     let entry = submit(dashboard, queue.clone(), vec![job]).await?[0];
-    let earlier: Option<Box<JobView>> = if entry.duplicate {
-        dashboard.ask(JobAct::Get.on(entry.id, Some(queue.clone()))).await.ok()
+    let earlier = if entry.duplicate {
+        dashboard.call(ops::GetJob { id: entry.id, queue: Some(queue.clone()) }).await.ok()
     } else {
         None
     };
-    copy.check_stored(entry, earlier.as_deref())?;
+    copy.check_stored(entry, earlier.as_ref())?;
     if deletes {
-        match dashboard.call(JobAct::Delete.on(original.id, Some(original.queue))).await {
+        match dashboard.call(ops::DeleteJob { id: original.id, queue: Some(original.queue) }).await {
             Err(mut error) if error.code != ErrorCode::NotFound => {
                 error.message = JobCopyRequest::not_deleted(entry, &error);
                 return Err(Problem::from(error).after_part(true));

@@ -13,16 +13,11 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::limits;
-use windlass_core::requests::{
-    Enqueued, ErrorCode, JobAct, JobQuery, JobSearch, JobView, Published, Request, Response, TOPIC_EXCHANGE,
-    body, ops,
-};
+use windlass_core::requests::{Enqueued, ErrorCode, JobQuery, Published, TOPIC_EXCHANGE, body, ops};
 
 use windlass_core::unique::Unique;
 
-use super::{
-    BATCH_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, forward, json, page_limit, path, query, read_body, unexpected,
-};
+use super::{BATCH_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, forward, json, page_limit, path, query, read_body};
 use crate::layout::parameter;
 use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, trace_context};
@@ -143,7 +138,7 @@ impl SentUnderKey {
     /// Returns whether the queue already has a job with this id. Fails if the stored job differs from the one
     /// sent, because the client has then reused the idempotency key by mistake.
     async fn compare(&self, dashboard: &Dashboard, queue: &QueueName) -> Result<bool, Problem> {
-        let known: Box<JobView> = match dashboard.ask(JobAct::Get.on(self.id, Some(queue.clone()))).await {
+        let known = match dashboard.call(ops::GetJob { id: self.id, queue: Some(queue.clone()) }).await {
             Err(error) if error.code == ErrorCode::NotFound => return Ok(false),
             known => known?,
         };
@@ -250,7 +245,7 @@ async fn take(
     let mut taken: Vec<_> = entries.iter().map(Taken::from).collect();
     chosen.retain(|(index, id, _)| taken[*index].duplicate_of == Some(*id));
     for (index, id, job) in chosen {
-        match dashboard.ask::<Box<JobView>>(JobAct::Get.on(id, Some(queue.clone()))).await {
+        match dashboard.call(ops::GetJob { id, queue: Some(queue.clone()) }).await {
             Ok(known) => {
                 taken[index].other_kind = known.kind_other_than(&job.kind).map(str::to_owned);
                 taken[index].other_payload = known.has_other_payload_than(&job);
@@ -314,11 +309,7 @@ pub(crate) async fn submit(
     queue: QueueName,
     jobs: Vec<JobSpec>,
 ) -> Result<Vec<Enqueued>, Problem> {
-    let count = jobs.len();
-    match dashboard.call(Request::from(ops::Enqueue { queue, jobs })).await? {
-        Response::Enqueued(entries) if entries.len() == count => Ok(entries),
-        other => Err(unexpected(&other).into()),
-    }
+    Ok(dashboard.call(ops::Enqueue { queue, jobs }).await?)
 }
 
 /// The query parameters for listing jobs: a filter, and shortcuts for its most common fields.
@@ -341,7 +332,7 @@ pub(crate) async fn list(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     }
     let fields = JobQuery { queue, state, kind, ..JobQuery::default() };
     let filter = search(&fields, filter.as_deref().unwrap_or(""))?;
-    forward(&dashboard, Request::from(ops::SearchJobs { search: JobSearch { filter, cursor, limit } })).await
+    forward(&dashboard, ops::SearchJobs { filter, cursor, limit }).await
 }
 
 /// Combines fields and a filter into one filter.
@@ -360,10 +351,6 @@ pub(crate) fn queue_of(req: &HttpRequest) -> Result<Option<QueueName>, Problem> 
 }
 
 /// Executes an operation on the job whose id is in the URL's path.
-async fn act_on_job(dashboard: &Dashboard, req: &HttpRequest, act: JobAct) -> HttpResult {
-    forward(dashboard, act.on(path(req, "id")?, queue_of(req)?)).await
-}
-
 pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]
@@ -372,13 +359,13 @@ pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
         _queue: Option<String>,
     }
     query::<OnlyQueue>(&req)?;
-    act_on_job(&dashboard, &req, JobAct::Get).await
+    forward(&dashboard, ops::GetJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await
 }
 
 pub(crate) async fn wait(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let timeout_ms = wait_timeout(query::<Wait>(&req)?.timeout_ms)?;
-    let request = JobAct::Wait { timeout_ms }.on(path(&req, "id")?, queue_of(&req)?);
-    let job: Box<JobView> = dashboard.ask(request).await?;
+    let job =
+        dashboard.call(ops::WaitJob { id: path(&req, "id")?, queue: queue_of(&req)?, timeout_ms }).await?;
     job.lost_result().map_or_else(|| Ok(json(StatusCode::OK, &job)), |why| Err(Problem::result_gone(why)))
 }
 
@@ -392,43 +379,31 @@ pub(super) fn wait_timeout(timeout_ms: Option<u64>) -> Result<u64, Problem> {
 }
 
 pub(crate) async fn cancel(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    act_on_job(&dashboard, &req, JobAct::Cancel).await
+    forward(&dashboard, ops::CancelJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await
 }
 
 pub(crate) async fn terminate(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    forward(&dashboard, Request::from(ops::TerminateJob { id: path(&req, "id")?, queue: queue_of(&req)? }))
-        .await
+    forward(&dashboard, ops::TerminateJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await
 }
 
 pub(crate) async fn retry(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    if !query::<Retry>(&req)?.reset_attempts {
-        return act_on_job(&dashboard, &req, JobAct::Retry).await;
-    }
-    forward(
-        &dashboard,
-        Request::from(ops::ResetAndRetryJob { id: path(&req, "id")?, queue: queue_of(&req)? }),
-    )
-    .await
+    let Retry { reset_attempts } = query(&req)?;
+    forward(&dashboard, ops::RetryJob { id: path(&req, "id")?, queue: queue_of(&req)?, reset_attempts }).await
 }
 
 pub(crate) async fn update(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let update = Box::new(body::object::<body::UpdateBody<'_>>(&body.bytes)?.into_update(dashboard.now())?);
-    forward(
-        &dashboard,
-        Request::from(ops::UpdateJob { id: path(&req, "id")?, queue: queue_of(&req)?, update }),
-    )
-    .await
+    forward(&dashboard, ops::UpdateJob { id: path(&req, "id")?, queue: queue_of(&req)?, update }).await
 }
 
 pub(crate) async fn find(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
     let (queue, job) =
         body::object::<body::JobBody<'_>>(&body.bytes)?.into_spec(body::blank(), dashboard.now())?;
-    forward(&dashboard, Request::from(ops::FindJob { queue: queue.unwrap_or_default(), job: Box::new(job) }))
-        .await
+    forward(&dashboard, ops::FindJob { queue: queue.unwrap_or_default(), job: Box::new(job) }).await
 }
 
 pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    act_on_job(&dashboard, &req, JobAct::Delete).await
+    forward(&dashboard, ops::DeleteJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await
 }

@@ -14,7 +14,7 @@ use std::fmt::Write as _;
 
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use windlass_core::requests::{
-    ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, Request, WorkflowCounts,
+    ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, WorkflowCounts,
     WorkflowState, ops,
 };
 use windlass_core::requests::{no_namespace, ops};
@@ -74,7 +74,7 @@ fn workflow_series(out: &mut String, counts: WorkflowCounts) {
 /// ownership of other shards is left out.
 async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Result<String, ApiError> {
     let overview = dashboard.call(ops::GetOverview).await?;
-    let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
+    let queues = dashboard.call(ops::ListQueues).await?;
     let mut cluster = dashboard.call(ops::GetCluster).await?;
     cluster.shards.retain(|shard| only_shard.is_none_or(|only| only == shard.shard));
     let sees_all = dashboard.caller.as_ref().is_some_and(|caller| !caller.grant.is_limited());

@@ -6,10 +6,7 @@ use serde::Deserialize;
 use utoipa::ToSchema;
 use windlass_core::id::QueueName;
 use windlass_core::requests::ops::{ChangeGroupLimits, GetDemand};
-use windlass_core::requests::{
-    ErrorCode, LengthLimits, QueueEvents, QueueLimits, QueueStatus, QueueView, Request, RetentionChange,
-    StartRate, body, ops,
-};
+use windlass_core::requests::{ErrorCode, QueueLimits, QueueStatus, StartRate, body, ops};
 
 use super::{JsonRequest, forward, path, query, read_body};
 use crate::Dashboard;
@@ -35,7 +32,7 @@ const SETTINGS_BODY_BYTES_MAX: usize = 4 * 1024;
 pub(super) type Settings<T> = JsonRequest<T, SETTINGS_BODY_BYTES_MAX>;
 
 pub(crate) async fn list(dashboard: Dashboard) -> HttpResult {
-    let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
+    let queues = dashboard.call(ops::ListQueues).await?;
     Ok(super::json(StatusCode::OK, &dashboard.call(ops::GetUsage).await?.with_sizes(queues)))
 }
 
@@ -50,41 +47,20 @@ struct Deletion {
 
 pub(crate) async fn delete(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let Deletion { if_empty, running } = query(&req)?;
-    forward(&dashboard, Request::from(ops::DeleteQueue { queue: path(&req, "queue")?, if_empty, running }))
-        .await
+    forward(&dashboard, ops::DeleteQueue { queue: path(&req, "queue")?, if_empty, running }).await
 }
 
 /// Looks up a queue by name.
 ///
 /// # Errors
 /// `NotFound` if the queue does not exist or the caller may not see it.
-pub(crate) async fn find(dashboard: &Dashboard, name: &QueueName) -> Result<Box<QueueStatus>, Problem> {
+pub(crate) async fn find(dashboard: &Dashboard, name: &QueueName) -> Result<QueueStatus, Problem> {
     let unknown = || Problem::not_found(format!("there is no queue {name}"));
     if !dashboard.known()?.grant.covers(name) {
         return Err(unknown());
     }
-    let status = dashboard.ask(Request::from(ops::GetQueue { queue: name.clone() })).await;
+    let status = dashboard.call(ops::GetQueue { queue: name.clone() }).await;
     status.map_err(|error| if error.code == ErrorCode::NotFound { unknown() } else { error.into() })
-}
-
-pub(crate) async fn put_retention(request: Settings<RetentionChange>) -> HttpResult {
-    let JsonRequest { dashboard, req, body } = request;
-    let queue = path(&req, "queue")?;
-    // Setting only the number of finished jobs does not create the queue.
-    if body.finished_max.is_some() && !body.changes_stored_jobs() {
-        find(&dashboard, &queue).await?;
-    }
-    forward(&dashboard, Request::from(ops::ChangeRetention { queue, change: Box::new(body) })).await
-}
-
-pub(crate) async fn put_limits(request: Settings<QueueLimits>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: limits } = request;
-    forward(&dashboard, Request::from(ops::SetQueueLimits { queue: path(&req, "queue")?, limits })).await
-}
-
-pub(crate) async fn put_length(request: Settings<LengthLimits>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: limits } = request;
-    forward(&dashboard, Request::from(ops::SetQueueLength { queue: path(&req, "queue")?, limits })).await
 }
 
 /// Selects the jobs that a purge deletes.
@@ -98,12 +74,7 @@ pub(crate) struct Purge {
 pub(crate) async fn purge(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let bytes = read_body(&req, payload, SETTINGS_BODY_BYTES_MAX).await?.bytes;
     let Purge { all } = if bytes.is_empty() { Purge::default() } else { body::object(&bytes)? };
-    forward(&dashboard, Request::from(ops::PurgeQueue { queue: path(&req, "queue")?, all })).await
-}
-
-pub(crate) async fn put_events(request: Settings<QueueEvents>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: events } = request;
-    forward(&dashboard, Request::from(ops::SetQueueEvents { queue: path(&req, "queue")?, events })).await
+    forward(&dashboard, ops::PurgeQueue { queue: path(&req, "queue")?, all }).await
 }
 
 /// Replaces the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`). A limit
@@ -153,7 +124,7 @@ pub(crate) struct GroupBy {
     // The JSON key `path` is required, so that omitting it by mistake does not clear the setting.
     #[serde(deserialize_with = "Option::deserialize")]
     #[schema(required)]
-    path: Option<String>,
+    pub(super) path: Option<String>,
 }
 
 pub(crate) async fn put_groups(request: Settings<LimitsOfGroups>) -> HttpResult {
@@ -162,33 +133,22 @@ pub(crate) async fn put_groups(request: Settings<LimitsOfGroups>) -> HttpResult 
         req,
         body: LimitsOfGroups { groups, at_once, rate, weight, in_order, dead_blocks, inherit },
     } = request;
-    let queue: QueueName = path(&req, "queue")?;
-    let mut change = ChangeGroupLimits::new(queue.clone(), groups.trim());
+    let mut change = ChangeGroupLimits::new(path(&req, "queue")?, groups.trim());
     (change.at_once, change.rate, change.weight) = (at_once.map(Some), rate.map(Some), weight.map(Some));
     (change.in_order, change.dead_blocks) = (in_order.map(Some), dead_blocks.map(Some));
     (change.replace, change.inherit) = (inherit != Some(true), inherit);
-    dashboard.call(change).await?;
-    forward(&dashboard, Request::from(ops::ListGroups { queue })).await
+    forward(&dashboard, change).await
 }
 
 pub(crate) async fn put_kinds(request: Settings<LimitsOfKind>) -> HttpResult {
     let JsonRequest { dashboard, req, body: LimitsOfKind { kind, at_once, rate } } = request;
     let limits = QueueLimits { at_once, rate };
-    forward(&dashboard, Request::from(ops::SetKindLimits { queue: path(&req, "queue")?, kind, limits })).await
-}
-
-pub(crate) async fn put_group_by(request: Settings<GroupBy>) -> HttpResult {
-    let JsonRequest { dashboard, req, body: GroupBy { path: by } } = request;
-    forward(&dashboard, Request::from(ops::SetGroupBy { queue: path(&req, "queue")?, path: by })).await
+    forward(&dashboard, ops::SetKindLimits { queue: path(&req, "queue")?, kind, limits }).await
 }
 
 pub(crate) async fn retry_dead(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let (RetryDead { kind, reset_attempts }, queue) = (query(&req)?, path(&req, "queue")?);
-    let request = match reset_attempts {
-        true => Request::from(ops::ResetAndRetryDead { queue, kind }),
-        false => Request::from(ops::RetryDead { queue, kind }),
-    };
-    forward(&dashboard, request).await
+    forward(&dashboard, ops::RetryDead { queue, kind, reset_attempts }).await
 }
 
 pub(crate) async fn demand(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
@@ -197,14 +157,12 @@ pub(crate) async fn demand(dashboard: Dashboard, req: HttpRequest) -> HttpResult
     struct Names {
         queues: String,
     }
-    let (mut call, names): (_, Names) = (GetDemand::default(), query(&req)?);
-    for name in names.queues.split(',').map(str::trim).filter(|name| !name.is_empty()) {
-        call.queues.push(name.parse()?);
-    }
-    super::forward(&dashboard, call).await
+    let Names { queues } = query(&req)?;
+    let names = queues.split(',').map(str::trim).filter(|name| !name.is_empty());
+    forward(&dashboard, GetDemand { queues: names.map(str::parse).collect::<Result<_, _>>()? }).await
 }
 
 pub(crate) async fn delete_dead(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let of: OfKind = query(&req)?;
-    forward(&dashboard, Request::from(ops::DeleteDead { queue: path(&req, "queue")?, kind: of.kind })).await
+    forward(&dashboard, ops::DeleteDead { queue: path(&req, "queue")?, kind: of.kind }).await
 }

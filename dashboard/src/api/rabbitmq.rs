@@ -16,7 +16,7 @@ use serde_json::{Value, json};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Overview, QueueStatus, QueueView, Request, StateCounts, ops};
+use windlass_core::requests::{Overview, QueueView, StateCounts, ops};
 
 use super::{json, path, percent_decode, query, rabbitmq_hosts};
 use crate::Dashboard;
@@ -152,7 +152,7 @@ struct ListQuery {
 }
 
 async fn own_queues(dashboard: &Dashboard) -> Result<Value, Problem> {
-    let all: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
+    let all = dashboard.call(ops::ListQueues).await?;
     let (host, lags) = (host_name(&dashboard.inner.namespace), lags(dashboard).await?);
     Ok(all.iter().map(|queue| describe(queue, &host, &lags)).collect())
 }
@@ -188,7 +188,7 @@ pub(super) fn paged(req: &HttpRequest, all: &[Value]) -> HttpResult {
 
 pub(crate) async fn queue(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let (host, queue): (_, QueueName) = (virtual_host(&dashboard, &req)?, path(&req, "queue")?);
-    let status: Box<QueueStatus> = dashboard.ask(Request::from(ops::GetQueue { queue })).await?;
+    let status = dashboard.call(ops::GetQueue { queue }).await?;
     Ok(json(StatusCode::OK, &describe(&status.queue, &host, &lags(&dashboard).await?)))
 }
 

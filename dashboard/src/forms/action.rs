@@ -7,7 +7,7 @@ use askama::Template;
 use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::requests::ops::{LimitWorker, SilenceAlert};
-use windlass_core::requests::{BulkAct, JobAct, Request, Response, StepKind, ops};
+use windlass_core::requests::{BulkAct, Request, Response, SettingsChange, StepKind, ops};
 use windlass_core::time::millis;
 use windlass_core::{limits, quantity};
 
@@ -50,9 +50,9 @@ fn chosen_job(value: &str, queue: &str) -> Result<(JobId, Option<QueueName>), Pr
 }
 
 fn read(fields: &Fields) -> Result<Action, Problem> {
-    let jobs = |job_act: JobAct, notice, act| -> Result<Action, Problem> {
+    let jobs = |request: fn(JobId, Option<QueueName>) -> Request, notice, act| -> Result<Action, Problem> {
         let chosen = fields.all("id").map(|value| chosen_job(value, fields.get("queue")));
-        let requests = chosen.map(|job| job.map(|(id, queue)| job_act.on(id, queue)));
+        let requests = chosen.map(|job| job.map(|(id, queue)| request(id, queue)));
         let requests: Vec<Request> = requests.collect::<Result<_, _>>()?;
         if requests.is_empty() || requests.len() > limits::PAGE_MAX as usize {
             return Err(Problem::invalid(format!("select 1 to {} jobs", limits::PAGE_MAX)));
@@ -65,13 +65,19 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
     let name = || fields.get("name").to_owned();
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
     match fields.get("do") {
-        "job:retry" => jobs(JobAct::Retry, "job_retried", BulkAct::Retry),
+        "job:retry" => jobs(
+            |id, queue| ops::RetryJob { id, queue, reset_attempts: false }.into(),
+            "job_retried",
+            BulkAct::Retry,
+        ),
         "job:reset" => {
             let (id, queue) = chosen_job(fields.get("id"), fields.get("queue"))?;
-            one(Request::from(ops::ResetAndRetryJob { id, queue }), "job_retried", None)
+            one(Request::from(ops::RetryJob { id, queue, reset_attempts: true }), "job_retried", None)
         }
-        "job:cancel" => jobs(JobAct::Cancel, "job_cancelled", BulkAct::Cancel),
-        "job:delete" => jobs(JobAct::Delete, "job_deleted", BulkAct::Delete),
+        "job:cancel" => {
+            jobs(|id, queue| ops::CancelJob { id, queue }.into(), "job_cancelled", BulkAct::Cancel)
+        }
+        "job:delete" => jobs(|id, queue| ops::DeleteJob { id, queue }.into(), "job_deleted", BulkAct::Delete),
         "queue:pause" => one(Request::from(ops::PauseQueue { queue: queue()? }), "queue_paused", None),
         "queue:resume" => one(Request::from(ops::ResumeQueue { queue: queue()? }), "queue_resumed", None),
         "queue:delete" => {
@@ -92,11 +98,11 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
             one(super::retention::request(fields)?, "retention_saved", Some("retention_deletes"))
         }
         "groups:by" => {
-            let path = fields.given("path").map(str::to_owned);
-            one(Request::from(ops::SetGroupBy { queue: queue()?, path }), "groups_by_saved", None)
+            let change = SettingsChange::grouping_by(fields.given("path").map(str::to_owned));
+            one(ops::ChangeQueueSettings { queue: queue()?, change }.into(), "groups_by_saved", None)
         }
         "dead:retry" => one(
-            Request::from(ops::RetryDead { queue: queue()?, kind: kind() }),
+            Request::from(ops::RetryDead { queue: queue()?, kind: kind(), reset_attempts: false }),
             "job_retried",
             Some("retry_dead"),
         ),

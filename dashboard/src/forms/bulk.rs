@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use actix_web::HttpRequest;
-use windlass_core::requests::{BulkAct, BulkSpec, BulkView, Request, ops};
+use windlass_core::requests::{BulkAct, BulkSpec, BulkView, ops};
 
 use super::{Fields, number};
 use crate::problem::{HttpResult, Problem};
@@ -28,14 +28,14 @@ fn read(fields: &Fields) -> Result<BulkSpec, Problem> {
     })
 }
 
-async fn begin(dashboard: &Dashboard, spec: BulkSpec) -> Result<Box<BulkView>, Problem> {
-    let mut view: Box<BulkView> = dashboard.ask(Request::from(ops::StartBulk { spec })).await?;
+async fn begin(dashboard: &Dashboard, spec: BulkSpec) -> Result<BulkView, Problem> {
+    let mut view = dashboard.call(spec).await?;
     for _ in 0..POLLS_MAX {
         if view.state.is_over() || !view.dry_run {
             break;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        view = dashboard.ask(Request::from(ops::GetBulk { id: view.id })).await?;
+        view = dashboard.call(ops::GetBulk { id: view.id }).await?;
     }
     Ok(view)
 }

@@ -7,7 +7,7 @@ use askama::Template;
 use windlass_core::access::Operation;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, RunAt, SHELL_KIND};
-use windlass_core::requests::{QueueView, Request, WorkerView, ops};
+use windlass_core::requests::{QueueView, WorkerView, ops};
 
 use super::{Fields, json_payload, number, once, redirect_with_notice, typed_queue};
 use crate::api::jobs;
@@ -52,7 +52,7 @@ pub(super) async fn page(
     let (mut queues, mut workers) = (Vec::<QueueView>::new(), Vec::<WorkerView>::new());
     // The form also works without suggestions.
     if shell.may(Operation::ListQueues) {
-        queues = dashboard.ask(Request::ListQueues).await.unwrap_or_default();
+        queues = dashboard.call(ops::ListQueues).await.unwrap_or_default();
         workers = dashboard.call(ops::ListWorkers).await.unwrap_or_default();
     }
     let queues = queues.iter().take(SUGGESTIONS_MAX).map(|queue| queue.name.to_string()).collect();

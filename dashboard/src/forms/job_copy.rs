@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use windlass_core::id::JobId;
-use windlass_core::requests::{JobAct, JobChanges, JobCopyRequest, JobView};
+use windlass_core::requests::{JobChanges, JobCopyRequest, ops};
 
 use super::job_edit::editable_payload;
 use super::{Fields, enqueue, json_payload, number, once, redirect_with_notice, typed_queue};
@@ -12,7 +12,7 @@ use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, format, pages};
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let job: Box<JobView> = dashboard.ask(JobAct::Get.on(path(&req, "id")?, queue_of(&req)?)).await?;
+    let job = dashboard.call(ops::GetJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await?;
     let values = [
         ("queue", job.queue.to_string()),
         ("kind", job.kind.clone()),

@@ -3,7 +3,7 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::job::{JobState, RunAt};
-use windlass_core::requests::{JobAct, JobUpdate, JobView, Request, ops};
+use windlass_core::requests::{JobUpdate, JobView, ops};
 
 use super::{Fields, json_payload, number, redirect_with_notice};
 use crate::api::jobs::queue_of;
@@ -20,7 +20,7 @@ const PAYLOAD_BYTES_MAX: usize = 64 * 1024;
 struct JobEditPage {
     shell: PageLayout,
     error: Option<String>,
-    job: Box<JobView>,
+    job: JobView,
     fields: Fields,
 }
 
@@ -53,7 +53,7 @@ fn values_of(job: &JobView) -> Fields {
 }
 
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
-    let job: Box<JobView> = dashboard.ask(JobAct::Get.on(path(&req, "id")?, queue_of(&req)?)).await?;
+    let job = dashboard.call(ops::GetJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await?;
     let mut fields = values_of(&job);
     fields.0.extend(values_of(&job).0.into_iter().map(|(name, value)| (format!("old_{name}"), value)));
     pages::send(
@@ -83,20 +83,18 @@ async fn save(dashboard: &Dashboard, job: &JobView, fields: &Fields) -> Result<&
     let (id, queue, update) = (job.id, Some(job.queue.clone()), read(fields)?);
     fields.check_edits(&values_of(job))?;
     if update != JobUpdate::default() {
-        dashboard
-            .call(Request::from(ops::UpdateJob { id, queue: queue.clone(), update: Box::new(update) }))
-            .await?;
+        dashboard.call(ops::UpdateJob { id, queue: queue.clone(), update: Box::new(update) }).await?;
     }
     // The job may have died while the form was open, and the user has not asked for a retry then.
     if job.state != JobState::Dead || fields.get("retry") != "yes" {
         return Ok("job_updated");
     }
-    dashboard.call(Request::from(ops::ResetAndRetryJob { id, queue })).await?;
+    dashboard.call(ops::RetryJob { id, queue, reset_attempts: true }).await?;
     Ok("job_retried")
 }
 
 pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Fields) -> HttpResult {
-    let job: Box<JobView> = dashboard.ask(JobAct::Get.on(path(&req, "id")?, queue_of(&req)?)).await?;
+    let job = dashboard.call(ops::GetJob { id: path(&req, "id")?, queue: queue_of(&req)? }).await?;
     match save(&dashboard, &job, &fields).await {
         Ok(notice) => Ok(redirect_with_notice(&format::job_address(&job.queue, &job.id), notice, 1)),
         Err(problem) => {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use windlass_core::job::waits_in;
-use windlass_core::requests::{ApiError, Deletion, DeletionCount, JobAct, JobView, ReadStream, Request, ops};
+use windlass_core::requests::{ApiError, Deletion, DeletionCount, ReadStream, Request, ops};
 
 use crate::i18n::Lang;
 use crate::{Dashboard, format};
@@ -22,7 +22,8 @@ pub(super) async fn count(
     }
     let mut total = None::<DeletionCount>;
     for (queue, deletion) in deletions {
-        total.get_or_insert_default().include(dashboard.ask(deletion.count_in(queue)).await?);
+        let counted = dashboard.call(ops::CountDeletion { queue: queue.clone(), deletion }).await?;
+        total.get_or_insert_default().include(counted);
     }
     Ok(total)
 }
@@ -75,8 +76,7 @@ async fn effect_of_signal(
     else {
         return Ok(String::new());
     };
-    let (job, now): (Box<JobView>, _) =
-        (dashboard.ask(JobAct::Get.on(*id, queue.clone())).await?, dashboard.now());
+    let (job, now) = (dashboard.call(ops::GetJob { id: *id, queue: queue.clone() }).await?, dashboard.now());
     let waits = job.awaited(now).map(|_| waits_in(&job.headers)).unwrap_or_default();
     let awaited = Vec::from_iter(
         waits.into_iter().flat_map(|(wait, signals)| if signals.is_empty() { vec![wait] } else { signals }),

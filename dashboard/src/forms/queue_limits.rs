@@ -7,9 +7,7 @@ use windlass_core::id::QueueName;
 use windlass_core::limits::RATE_WINDOW_MS_MAX;
 use windlass_core::quantity;
 use windlass_core::requests::ops::ChangeGroupLimits;
-use windlass_core::requests::{
-    GroupLimits, GroupsView, QueueLimits, QueueLimitsView, Request, StartRate, ops,
-};
+use windlass_core::requests::{GroupLimits, GroupsView, QueueLimits, Request, StartRate, ops};
 use windlass_core::time::millis;
 
 use super::{Fields, check_edit, number, redirect_with_notice};
@@ -84,9 +82,9 @@ impl LimitTarget {
     fn request(self, queue: QueueName, limits: GroupLimits) -> Request {
         let common = QueueLimits { at_once: limits.at_once, rate: limits.rate };
         match self {
-            LimitTarget::Queue => Request::from(ops::SetQueueLimits { queue, limits: common }),
+            LimitTarget::Queue => ops::ChangeQueueSettings { queue, change: common.into() }.into(),
             LimitTarget::Kind(kind) => Request::from(ops::SetKindLimits { queue, kind, limits: common }),
-            LimitTarget::Groups(groups) => Request::from(ops::SetGroupLimits { queue, groups, limits }),
+            LimitTarget::Groups(groups) => ChangeGroupLimits::replacing(queue, groups, limits).into(),
         }
     }
 
@@ -95,8 +93,7 @@ impl LimitTarget {
         let with = |at_once, rate| GroupLimits { at_once, rate, ..GroupLimits::default() };
         match self {
             LimitTarget::Queue => {
-                let request = Request::from(ops::GetQueueLimits { queue: queue.clone() });
-                let view: QueueLimitsView = dashboard.ask(request).await?;
+                let view = dashboard.call(ops::GetQueueSettings { queue: queue.clone() }).await?.limits;
                 Ok(with(view.at_once, view.rate))
             }
             LimitTarget::Kind(name) => {
@@ -111,7 +108,7 @@ impl LimitTarget {
 
 /// The groups and kinds of a queue, with their limits.
 pub(crate) async fn groups(dashboard: &Dashboard, queue: &QueueName) -> Result<GroupsView, Problem> {
-    Ok(dashboard.ask(Request::from(ops::ListGroups { queue: queue.clone() })).await?)
+    Ok(dashboard.call(ops::ListGroups { queue: queue.clone() }).await?)
 }
 
 /// Builds the request for the button that removes limits.

@@ -4,9 +4,9 @@
 use windlass_core::access::Target;
 use windlass_core::id::QueueName;
 use windlass_core::quantity;
-use windlass_core::requests::{LengthView, Request, RetentionView, SettingsChange, ops};
+use windlass_core::requests::{LengthView, Request, SettingsChange, ops};
 
-use super::{Fields, number, queue_limits, retention};
+use super::{Fields, number, retention};
 use crate::Dashboard;
 use crate::api::queues::find;
 use crate::i18n::Lang;
@@ -26,10 +26,7 @@ pub(super) fn length_request(fields: &Fields) -> Result<Request, Problem> {
     change.max_length =
         fields.is_edited("max_length").then_some(number(fields, "max_length", "the number of jobs")?);
     change.max_bytes = fields.is_edited("max_bytes").then_some(max_bytes);
-    Ok(Request::from(ops::ChangeQueueSettings {
-        queue: QueueName::new(fields.get("queue"))?,
-        change: change.to_json(),
-    }))
+    Ok(ops::ChangeQueueSettings { queue: QueueName::new(fields.get("queue"))?, change }.into())
 }
 
 /// Checks that a request neither creates a deleted queue again nor overwrites a setting that someone else has
@@ -41,23 +38,15 @@ pub(super) async fn check_unchanged(
 ) -> Result<(), Problem> {
     let Target::Queue(queue) = request.target() else { return Ok(()) };
     find(dashboard, queue).await?;
-    let present = match request {
-        Request::ChangeQueueSettings(_) => {
-            let [jobs, bytes] = length_values(
-                &dashboard.ask(Request::from(ops::GetQueueLength { queue: queue.clone() })).await?,
-            );
-            Fields::of([("max_length", jobs), ("max_bytes", bytes)])
-        }
-        Request::ChangeRetention(_) => {
-            let view: Box<RetentionView> =
-                dashboard.ask(Request::from(ops::GetRetention { queue: queue.clone() })).await?;
-            let inputs = retention::inputs(Lang::En, &view.retention).into_iter();
-            Fields(inputs.map(|input| (input.name.to_owned(), input.value)).collect())
-        }
-        Request::SetGroupBy(_) => {
-            Fields::of([("path", queue_limits::groups(dashboard, queue).await?.group_by.unwrap_or_default())])
-        }
-        _ => return Ok(()),
+    let Request::ChangeQueueSettings(call) = request else { return Ok(()) };
+    let report = dashboard.call(ops::GetQueueSettings { queue: queue.clone() }).await?;
+    // The forms for the retention and the length both have a field `max_bytes`.
+    let present = if call.change.retention.is_some() {
+        let inputs = retention::inputs(Lang::En, &report.retention.retention).into_iter();
+        Fields(inputs.map(|input| (input.name.to_owned(), input.value)).collect())
+    } else {
+        let ([jobs, bytes], path) = (length_values(&report.length), report.settings.group_by);
+        Fields::of([("max_length", jobs), ("max_bytes", bytes), ("path", path.unwrap_or_default())])
     };
     fields.check_edits(&present)
 }

@@ -41,8 +41,5 @@ pub(super) fn request(fields: &Fields) -> Result<Request, Problem> {
     change.expired_ms = read("expired", Retention::parse_time_ms)?;
     change.dead_ms = read("dead", Retention::parse_time_ms)?;
     change.max_bytes = read("max_bytes", Retention::parse_bytes)?;
-    Ok(Request::from(ops::ChangeRetention {
-        queue: QueueName::new(fields.get("queue"))?,
-        change: Box::new(change),
-    }))
+    Ok(ops::ChangeQueueSettings { queue: QueueName::new(fields.get("queue"))?, change: change.into() }.into())
 }

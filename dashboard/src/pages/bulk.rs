@@ -5,9 +5,7 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::filter::{Filter, quote};
 use windlass_core::job::JobState;
-use windlass_core::requests::{
-    BulkAct, BulkState, BulkView, FailureId, FailureQuery, JobSummary, Request, SummaryQuery, ops,
-};
+use windlass_core::requests::{BulkAct, BulkState, BulkView, FailureId, FailureQuery, SummaryQuery, ops};
 
 use super::parts::row::JobRow;
 use super::parts::scan;
@@ -179,7 +177,7 @@ async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String
     let filter = format!("{like} ended>={start} enqueued<={start}");
     let query =
         SummaryQuery { filter: filter.clone(), within_ms: Some(scan::QUICK_MS), ..SummaryQuery::default() };
-    let summary: Box<JobSummary> = dashboard.ask(Request::SummarizeJobs(Box::new(query))).await.ok()?;
+    let summary = dashboard.call(query).await.ok()?;
     summary
         .scan
         .complete
@@ -187,10 +185,10 @@ async fn died_since(dashboard: &Dashboard, op: &BulkView) -> Option<(u64, String
 }
 
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> Result<BulkPage, Problem> {
-    let view: Box<BulkView> = dashboard.ask(Request::from(ops::GetBulk { id })).await?;
+    let view = dashboard.call(ops::GetBulk { id }).await?;
     let mut page = BulkPage {
         shell,
-        op: BulkProgress { view: *view },
+        op: BulkProgress { view },
         sample: Vec::new(),
         died_since: None,
         by_state: Vec::new(),
@@ -201,15 +199,15 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout, id: u64) -> R
     if page.is_counted() {
         let (filter, within_ms) = (page.op.view.filter.clone(), Some(scan::within_ms(page.op.view.scanned)));
         let query = SummaryQuery { filter, within_ms, ..SummaryQuery::default() };
-        let found = *dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(Box::new(query))).await?;
+        let found = dashboard.call(query).await?;
         let act = page.op.view.act;
         page.by_state = found.touched_by(act);
         let touched = found.jobs.into_iter().filter(|job| act.touches(job.state));
         page.sample = touched.take(SAMPLE).map(|view| JobRow { view }).collect();
         if act != BulkAct::Retry {
-            let count = async |mut query: Box<SummaryQuery>| {
+            let count = async |mut query: SummaryQuery| {
                 query.within_ms = within_ms;
-                let summary = dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(query)).await;
+                let summary = dashboard.call(query).await;
                 summary.map(|it| it.counts.values().sum())
             };
             page.of_workflows = count(SummaryQuery::needed_by_workflows(&page.op.view.filter, act)).await?;

@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{BulkView, Request};
+use windlass_core::requests::ops;
 
 use super::bulk::BulkProgress;
 use crate::Dashboard;
@@ -20,7 +20,7 @@ super::fragments!(BulkListPage: "bulks" as_list);
 
 /// Loads all bulk operations. The list needs no paging, because a node keeps at most a hundred.
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<BulkListPage, Problem> {
-    let views: Vec<BulkView> = dashboard.ask(Request::ListBulks).await?;
+    let views = dashboard.call(ops::ListBulks).await?;
     Ok(BulkListPage { shell, operations: views.into_iter().map(|view| BulkProgress { view }).collect() })
 }
 

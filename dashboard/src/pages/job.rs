@@ -15,9 +15,7 @@ use windlass_core::job::{
     AttemptOutcome, EXCHANGE, GROUP, JobState, LIVE_LOG, NEEDS, OUTPUT, PROGRESS, Payload, ROUTING_KEY,
     SHELL_KIND, amqp, waits_in,
 };
-use windlass_core::requests::{
-    AttemptView, JobAct, JobPage, JobSearch, JobView, Request, StepKind, StepView, ops,
-};
+use windlass_core::requests::{AttemptView, JobView, StepKind, StepView, ops};
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::HEADER_SCHEDULE;
 use windlass_core::shown::without_colours;
@@ -53,7 +51,7 @@ pub(crate) struct ShownPayload {
 #[template(path = "job.html", blocks = ["head", "error", "life", "attempts", "facts", "result", "output", "steps", "signal", "input", "commands"])]
 pub(crate) struct JobDetailPage {
     shell: PageLayout,
-    view: Box<JobView>,
+    view: JobView,
     payload: ShownPayload,
     result: Option<ShownPayload>,
     life: Vec<Phase>,
@@ -375,7 +373,7 @@ pub(crate) async fn load(
     id: JobId,
     queue: Option<QueueName>,
 ) -> Result<JobDetailPage, Problem> {
-    let view: Box<JobView> = dashboard.ask(JobAct::Get.on(id, queue)).await?;
+    let view = dashboard.call(ops::GetJob { id, queue }).await?;
     let server = shell.native_addr.as_ref().map(|addr| format!(" --server {}", format::shell_quote(addr)));
     let cli = format!("{}{}{}", view.get_command(), server.unwrap_or_default(), shell.namespace_option());
     let trace = trace_context::trace_of(&view.readable_headers()).map(|id| {
@@ -425,8 +423,8 @@ async fn copies_of(dashboard: &Dashboard, id: JobId) -> Vec<JobRow> {
     if !dashboard.known().is_ok_and(|caller| caller.grant.role.allows(Need::Read)) {
         return Vec::new();
     }
-    let search = JobSearch { filter: format!("id:{id}"), cursor: None, limit: Some(COPIES_SHOWN) };
-    let page: JobPage = dashboard.ask(Request::from(ops::SearchJobs { search })).await.unwrap_or_default();
+    let search = ops::SearchJobs { filter: format!("id:{id}"), cursor: None, limit: Some(COPIES_SHOWN) };
+    let page = dashboard.call(search).await.unwrap_or_default();
     page.jobs.into_iter().map(|view| JobRow { view }).collect()
 }
 

@@ -8,8 +8,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::requests::{
-    BulkAct, JobPage, JobQuery, JobSearch, JobSummary, QueueView, Request, ScanProgress, StateCounts,
-    SummaryQuery, ops,
+    BulkAct, JobPage, JobQuery, JobSummary, ScanProgress, StateCounts, SummaryQuery, ops,
 };
 
 use super::parts::row::JobRow;
@@ -241,8 +240,8 @@ async fn in_order(
     filter: String,
     cursor: Option<String>,
 ) -> Result<JobSummary, Problem> {
-    let search = JobSearch { filter, cursor, limit: Some(PAGE) };
-    let JobPage { jobs, next, .. } = dashboard.ask(Request::from(ops::SearchJobs { search })).await?;
+    let search = ops::SearchJobs { filter, cursor, limit: Some(PAGE) };
+    let JobPage { jobs, next, .. } = dashboard.call(search).await?;
     Ok(JobSummary {
         jobs,
         next,
@@ -272,7 +271,7 @@ pub(crate) async fn load(
     let fields = JobQuery { queue, state, kind, ..JobQuery::default() };
     let asked = crate::api::jobs::search(&fields, filter.terms.as_deref().unwrap_or(""))?;
     let parse = |text: &str| Filter::parse(text).map_err(|e| Problem::invalid(format!("the filter: {e}")));
-    let queues: Vec<QueueView> = dashboard.ask(Request::ListQueues).await?;
+    let queues = dashboard.call(ops::ListQueues).await?;
     let mut counts = counts_of(&queues, filter.queue.as_ref());
     let recent_states = parse(RECENT)?.states().unwrap_or_default();
     // Until a job has run, the first tab lists the waiting jobs rather than nothing.
@@ -291,7 +290,7 @@ pub(crate) async fn load(
         let jobs = searched.flat_map(|queue| states.iter().filter_map(|state| queue.counts.get(state))).sum();
         let (skip_temporary, within_ms) = (is_recent && filter.queue.is_none(), Some(scan::within_ms(jobs)));
         let query = SummaryQuery { filter: listed, cursor: filter.cursor.clone(), skip_temporary, within_ms };
-        *dashboard.ask::<Box<JobSummary>>(Request::SummarizeJobs(Box::new(query))).await?
+        dashboard.call(query).await?
     };
     let matches = filter.is_search().then(|| found.counts.values().sum());
     if filter.is_search() {

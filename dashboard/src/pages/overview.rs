@@ -4,7 +4,7 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::access::Operation;
 use windlass_core::alert::{KeyedAlert, is_of_whole_server};
-use windlass_core::requests::{AlertCode, OutboxView, QueueView, Request, SeriesQuery, Usage, ops};
+use windlass_core::requests::{AlertCode, OutboxView, SeriesQuery, Usage, ops};
 
 use super::failures::FailureTable;
 use super::parts::range;
@@ -133,7 +133,7 @@ fn fold(alerts: Vec<KeyedAlert>) -> [Vec<KeyedAlert>; 2] {
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<OverviewPage, Problem> {
     let query = SeriesQuery { range_ms: range::chosen(&shell)?, compare: true, ..SeriesQuery::default() };
     let (mut all, series, mut status, outboxes) = tokio::try_join!(
-        dashboard.ask::<Vec<QueueView>>(Request::ListQueues),
+        dashboard.call(ops::ListQueues),
         dashboard.call(query),
         dashboard.call(ops::GetAlerts { brief: false }),
         crate::api::outboxes::visible(dashboard),

@@ -11,8 +11,7 @@ use askama::Template;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    BindingView, JobPage, JobQuery, JobSearch, KindSeries, LengthView, Percentiles, QueueLimitsView,
-    QueueStatus, Request, RetentionView, SeriesQuery, SettingsView, ops,
+    BindingView, JobPage, JobQuery, KindSeries, Percentiles, QueueStatus, SeriesQuery, SettingsReport, ops,
 };
 
 use self::length::LengthCard;
@@ -118,8 +117,9 @@ fn forecast(shell: &PageLayout, status: &QueueStatus) -> Option<String> {
 async fn running(dashboard: &Dashboard, queue: &QueueName) -> Result<Vec<JobRow>, Problem> {
     let fields =
         JobQuery { queue: Some(queue.clone()), state: Some(JobState::Running), ..JobQuery::default() };
-    let search = JobSearch { filter: jobs::search(&fields, "")?, cursor: None, limit: Some(RUNNING_SHOWN) };
-    let JobPage { jobs: found, .. } = dashboard.ask(Request::from(ops::SearchJobs { search })).await?;
+    let search =
+        ops::SearchJobs { filter: jobs::search(&fields, "")?, cursor: None, limit: Some(RUNNING_SHOWN) };
+    let JobPage { jobs: found, .. } = dashboard.call(search).await?;
     Ok(found.into_iter().map(|view| JobRow { view }).collect())
 }
 
@@ -139,19 +139,13 @@ pub(crate) async fn load(
     let series = dashboard.call(query).await?;
     let filter = format!("queue:{}", windlass_core::filter::quote(name.as_str()));
     let panels = &[(Panel::Throughput, 110), (Panel::Backlog, 58), (Panel::Wait, 58)];
-    let own: QueueLimitsView =
-        dashboard.ask(Request::from(ops::GetQueueLimits { queue: name.clone() })).await?;
+    let SettingsReport { settings, limits: own, length, retention: kept } =
+        dashboard.call(ops::GetQueueSettings { queue: name.clone() }).await?;
     let mut known = groups(dashboard, name).await?;
     let limits = limit_rows(&shell, name, &own, &known, ROWS_MAX);
     let mut groups = group_rows(&shell, name, std::mem::take(&mut known.groups));
     groups.truncate(ROWS_MAX);
     let routing = dashboard.call(ops::GetQueueRouting { queue: name.clone() }).await?;
-    let settings: Box<SettingsView> =
-        dashboard.ask(Request::from(ops::GetQueueSettings { queue: name.clone() })).await?;
-    let length: LengthView =
-        dashboard.ask(Request::from(ops::GetQueueLength { queue: name.clone() })).await?;
-    let kept: Box<RetentionView> =
-        dashboard.ask(Request::from(ops::GetRetention { queue: name.clone() })).await?;
     Ok(QueuePage {
         length: LengthCard::new(shell.lang, &length),
         retention: retention::inputs(shell.lang, &kept.retention),

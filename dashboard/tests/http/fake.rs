@@ -19,9 +19,8 @@ use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
 use windlass_core::requests::{
     ApiError, AuditEntry, AuditPage, BulkAct, BulkSpec, ClusterView, CreatedAccessToken, Enqueued, ErrorCode,
-    HistoryPoint, JobPage, JobSearch, JobView, LeaseStatus, LengthView, NodeView, Overview, Published,
-    QueueEvents, QueueView, Renewed, Request, Response, ScheduleView, StateCounts, WorkRequest, WorkResponse,
-    WorkerView, ops,
+    HistoryPoint, JobPage, JobView, LeaseStatus, NodeView, Overview, Published, QueueView, Renewed, Request,
+    Response, ScheduleView, SettingsChange, StateCounts, WorkRequest, WorkResponse, WorkerView, ops,
 };
 use windlass_core::schedule::{ScheduleSpec, When};
 use windlass_core::store::StoreStats;
@@ -30,7 +29,7 @@ use windlass_core::wire::ReportResult;
 use windlass_dashboard::{Backend, ResponseFuture, UserCheck, WorkResponseFuture};
 
 pub(crate) use super::made::now;
-use super::made::{alone, bulk, counted, exchanges, fetched, limits_answer, outboxes, token_view};
+use super::made::{alone, bulk, counted, exchanges, fetched, limits_answer, outboxes, settings, token_view};
 use super::made::{attempt, failed};
 
 /// The fake node. Cheap to clone; all clones are the same node.
@@ -250,7 +249,7 @@ impl World {
             | Request::UpdateJob(ops::UpdateJob { id, .. })
             | Request::TerminateJob(ops::TerminateJob { id, .. }) => self.job(id),
             Request::FindJob(_) => self.job(*self.jobs.keys().next().ok_or_else(|| missing("job"))?),
-            Request::SearchJobs(ops::SearchJobs { search }) => self.list(&search),
+            Request::SearchJobs(search) => self.list(&search),
             Request::CancelJob(ops::CancelJob { id, .. }) => {
                 let view = self.jobs.get_mut(&id).ok_or_else(|| missing("job"))?;
                 if view.state.is_final() {
@@ -300,7 +299,7 @@ impl World {
 
     fn queue_call(&mut self, request: Request) -> Result<Response, ApiError> {
         match request {
-            Request::RetryDead(ops::RetryDead { queue, kind }) => {
+            Request::RetryDead(ops::RetryDead { queue, kind, .. }) => {
                 let ids = self.dead(&queue, kind.as_deref());
                 for id in &ids {
                     self.jobs.get_mut(id).expect("listed").state = JobState::Ready;
@@ -327,14 +326,14 @@ impl World {
                 self.paused.remove(&queue);
                 Ok(Response::Done(ops::Done { count: 1 }))
             }
-            Request::SetRetention(_) => Ok(Response::Done(ops::Done { count: 1 })),
             Request::CountDeletion(_) => {
                 Ok(Response::DeletionCount(windlass_core::requests::DeletionCount::default()))
             }
-            Request::GetRetention(_) => Ok(Response::Retention(Box::default())),
-            change @ Request::ChangeRetention(_) => {
-                self.limited.push(change);
-                Ok(Response::Retention(Box::default()))
+            Request::GetQueueSettings(_) => Ok(settings(&SettingsChange::default()).into()),
+            Request::ChangeQueueSettings(call) => {
+                let report = settings(&call.change);
+                self.limited.push(Request::ChangeQueueSettings(call));
+                Ok(report.into())
             }
             Request::Publish(message) => {
                 let id = message.job.id.unwrap_or(JobId([7; 16]));
@@ -347,20 +346,9 @@ impl World {
             | Request::UnbindQueue(_) => Ok(Response::Done(ops::Done { count: 1 })),
             Request::RouteMessage(_) => Ok(Response::Bindings(exchanges().remove(0).bindings)),
             Request::ListExchanges => Ok(Response::Exchanges(exchanges())),
-            Request::SetQueueEvents(ops::SetQueueEvents { events, .. }) => Ok(Response::QueueEvents(events)),
             Request::ListOutboxes => Ok(outboxes()),
             Request::GetQueueRouting(_) => Ok(Response::QueueRouting(Box::default())),
-            Request::GetQueueLength(_) | Request::SetQueueLength(_) => {
-                Ok(Response::QueueLength(LengthView::default()))
-            }
-            Request::GetQueueEvents(_) => Ok(Response::QueueEvents(QueueEvents::default())),
-            limits @ (Request::SetQueueLimits(_)
-            | Request::SetKindLimits(_)
-            | Request::SetGroupLimits(_)
-            | Request::ChangeGroupLimits(_)
-            | Request::SetGroupBy(_)
-            | Request::GetQueueLimits(_)
-            | Request::ListGroups(_)) => {
+            limits @ (Request::SetKindLimits(_) | Request::ChangeGroupLimits(_) | Request::ListGroups(_)) => {
                 self.limited.push(limits.clone());
                 Ok(limits_answer(limits))
             }
@@ -438,12 +426,12 @@ impl World {
                 };
                 Ok(Response::Audit(AuditPage { entries: vec![entry], next: None }))
             }
-            Request::StartBulk(ops::StartBulk { spec }) if spec.filter.is_empty() => {
+            Request::StartBulk(spec) if spec.filter.is_empty() => {
                 Err(ApiError::new(ErrorCode::Invalid, "an operation on many jobs needs a filter"))
             }
-            Request::StartBulk(ops::StartBulk { spec }) => {
+            Request::StartBulk(spec) => {
                 let view = bulk(spec.act, &spec.filter);
-                self.begun.push(spec);
+                self.begun.push(*spec);
                 Ok(Response::Bulk(Box::new(view)))
             }
             Request::ListBulks => Ok(Response::Bulks(vec![bulk(BulkAct::Delete, "state:dead")])),
@@ -474,7 +462,7 @@ impl World {
         self.jobs.get(&id).map(|view| Response::Job(Box::new(view.clone()))).ok_or_else(|| missing("job"))
     }
 
-    fn list(&self, query: &JobSearch) -> Result<Response, ApiError> {
+    fn list(&self, query: &ops::SearchJobs) -> Result<Response, ApiError> {
         let limit = query.limit.unwrap_or(50) as usize;
         let after: Option<JobId> = match &query.cursor {
             Some(text) => Some(

@@ -42,7 +42,6 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
         },
         Request::PurgeQueue(_) => Ok(Response::Done(ops::Done { count: 0 })),
         Request::GetSeries(_) => Ok(Response::Series(Box::new(series(world)))),
-        Request::GetQueueSettings(_) | Request::ChangeQueueSettings(_) => Ok(super::made::settings()),
         Request::GetQueueDefaults | Request::ChangeQueueDefaults(_) => {
             Ok(Response::QueueDefaults(Box::default()))
         }

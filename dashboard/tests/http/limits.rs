@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 use windlass_core::job::JobState;
 use windlass_core::requests::ops::ChangeGroupLimits;
-use windlass_core::requests::{GroupLimits, QueueLimits, Request, StartRate, ops};
+use windlass_core::requests::{GroupLimits, QueueLimits, Request, SettingsChange, StartRate, ops};
 use windlass_dashboard::Options;
 
 use crate::fake::{Fake, queue};
@@ -77,9 +77,8 @@ async fn limits_form_keeps_what_someone_else_has_changed() {
     for (fields, burst) in cases {
         site.form("/queues/mail.eu%2Fhigh/limits", &[fields, &[("at_once", "3")]].concat()).await;
         let sent = fake.world.lock().unwrap().limited.pop();
-        let Some(Request::SetQueueLimits(ops::SetQueueLimits { limits, .. })) = sent else {
-            panic!("{sent:?}")
-        };
+        let Some(Request::ChangeQueueSettings(sent)) = sent else { panic!("{sent:?}") };
+        let limits = sent.change.limits(QueueLimits::default());
         let rate = limits.rate.expect("the rate stays");
         assert_eq!((limits.at_once, rate.starts, rate.per_ms), (Some(3), 100, 60_000));
         assert!(burst.is_none() || rate.burst == burst);
@@ -106,7 +105,7 @@ async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
     let (mut edits, shown) = (ChangeGroupLimits::new(name.clone(), "gold/*"), r#"{"at_once":7}"#);
     (edits.rate, edits.weight, edits.in_order) = (Some(rate), Some(Some(3)), Some(Some(true)));
     let cases: [(&[(&str, &str)], Request); 3] = [
-        (&[], Request::from(ops::SetQueueLimits { queue: name.clone(), limits: common })),
+        (&[], Request::from(ops::ChangeQueueSettings { queue: name.clone(), change: common.into() })),
         (
             &[("kind", "send_email"), ("named", "yes")],
             Request::from(ops::SetKindLimits {
@@ -176,12 +175,15 @@ async fn queue_page_buttons_remove_limits_and_set_the_group_by_path() {
     assert!(asked.contains("Remove the limits of acme?") && fake.world.lock().unwrap().limited.is_empty());
     site.form("/do", &[&remove[..], &[("confirm", "yes")]].concat()).await;
     let (groups, limits) = ("acme".to_owned(), GroupLimits::default());
-    let request = Request::from(ops::SetGroupLimits { queue: queue("images"), groups, limits });
+    let request = Request::from(ops::ChangeGroupLimits::replacing(queue("images"), groups, limits));
     assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
     for (typed, path) in [(" customer.id ", Some("customer.id".to_owned())), ("", None)] {
         let fields = [("do", "groups:by"), ("queue", "images"), ("path", typed), ("back", "/queues/images")];
         assert_eq!(site.form("/do", &fields).await.header("location"), "/queues/images");
-        let request = Request::from(ops::SetGroupBy { queue: queue("images"), path });
+        let request = Request::from(ops::ChangeQueueSettings {
+            queue: queue("images"),
+            change: SettingsChange::grouping_by(path),
+        });
         assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
     }
 }
@@ -206,8 +208,8 @@ async fn retention_form_asks_for_confirmation_and_sends_only_the_changed_fields(
     assert!(asked.contains("deleted permanently") && fake.world.lock().unwrap().limited.is_empty());
     site.form("/do", &[&form(" 90d ")[..], &[("confirm", "yes")]].concat()).await;
     let change = windlass_core::requests::RetentionChange::default().succeeded(None);
-    let change = Box::new(change.dead(std::time::Duration::from_secs(90 * 86_400)));
-    let request = Request::from(ops::ChangeRetention { queue: queue("images"), change });
+    let change = change.dead(std::time::Duration::from_secs(90 * 86_400));
+    let request = Request::from(ops::ChangeQueueSettings { queue: queue("images"), change: change.into() });
     assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
 }
 

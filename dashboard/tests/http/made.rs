@@ -10,7 +10,8 @@ use windlass_core::requests::{
     AccessTokenView, ApiError, AttemptView, BackupPart, BackupView, BindingView, BulkAct, BulkState,
     BulkView, ClusterNode, ClusterView, ErrorCode, ExchangeKind, ExchangeView, FetchJobs, Fetched,
     GroupLimits, GroupLimitsView, GroupView, GroupsView, KindView, MoveView, NamespaceChange, NamespaceView,
-    NodeState, OutboxView, QueueLimits, QueueLimitsView, Request, Response, ShardView, StartRate, ops,
+    NodeState, OutboxView, QueueLimits, QueueLimitsView, Request, Response, SettingsChange, SettingsReport,
+    SettingsView, ShardView, StartRate, ops,
 };
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{Delivery, Token};
@@ -232,29 +233,13 @@ pub(crate) fn token_view(name: &str, role: Role) -> AccessTokenView {
 
 /// Returns the response to a request about limits, which echoes the limits that were set.
 pub(crate) fn limits_answer(request: Request) -> Response {
-    let own =
-        QueueLimits { at_once: Some(5), rate: Some(StartRate { starts: 100, per_ms: 60_000, burst: None }) };
     match request {
-        Request::SetQueueLimits(ops::SetQueueLimits { limits, .. }) => queue_limits(limits),
-        Request::GetQueueLimits(_) => queue_limits(own),
-        Request::SetGroupLimits(ops::SetGroupLimits { groups, limits, .. }) => {
-            Response::Groups(GroupsView { limits: vec![GroupLimitsView { groups, limits }], ..groups_view() })
-        }
-        Request::ChangeGroupLimits(_) => ops::Accepted {}.into(),
         Request::SetKindLimits(ops::SetKindLimits { kind, limits, .. }) => {
             let kinds = vec![KindView { kind, limits, running: 1, next_start_at: None }];
             Response::Groups(GroupsView { kinds, ..groups_view() })
         }
-        Request::SetGroupBy(ops::SetGroupBy { path, .. }) => {
-            Response::Groups(GroupsView { group_by: path, ..groups_view() })
-        }
         _ => Response::Groups(groups_view()),
     }
-}
-
-fn queue_limits(QueueLimits { at_once, rate }: QueueLimits) -> Response {
-    let next_start_at = rate.map(|_| now().plus_ms(4_000));
-    Response::QueueLimits(QueueLimitsView { at_once, rate, running: 4, next_start_at })
 }
 
 /// Returns a running group, and one group for each reason why jobs can be held back.
@@ -304,7 +289,7 @@ fn groups_view() -> GroupsView {
 }
 
 /// The declaration of every queue of the fake node.
-pub(crate) fn settings() -> Response {
+pub(crate) fn settings(change: &SettingsChange) -> SettingsReport {
     let sources = serde_json::json!({"sources": [
         {"name": "x-message-ttl", "value": 60_000, "source": "policy", "overridden": 90_000},
         {"name": "x-max-length", "value": 5_000, "source": "operator_policy"},
@@ -312,7 +297,13 @@ pub(crate) fn settings() -> Response {
         {"name": "x-dead-letter-exchange", "value": "", "source": "declaration"},
         {"name": "x-dead-letter-routing-key", "value": "<failed>", "source": "declaration"},
     ]});
-    Response::QueueSettings(serde_json::from_value(sources).expect("valid settings"))
+    let mut settings: SettingsView = serde_json::from_value(sources).expect("valid settings");
+    settings.events = change.events.clone().flatten().unwrap_or_default();
+    let rate = Some(StartRate { starts: 100, per_ms: 60_000, burst: None });
+    let QueueLimits { at_once, rate } = change.limits(QueueLimits { at_once: Some(5), rate });
+    let next_start_at = rate.map(|_| now().plus_ms(4_000));
+    let limits = QueueLimitsView { at_once, rate, running: 4, next_start_at };
+    SettingsReport { settings, limits, ..SettingsReport::default() }
 }
 
 /// An outbox of the fake node whose database cannot be read.

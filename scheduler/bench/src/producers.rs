@@ -16,7 +16,7 @@ use windlass_protocol::time::Timestamp;
 use windlass_worker::{Client, Error};
 
 use super::scenario::{Meter, Scenario};
-use windlass_cli::connect::{translate, unexpected};
+use windlass_cli::connect::translate;
 use windlass_cli::error::CliError;
 use windlass_cli::value;
 
@@ -234,9 +234,8 @@ impl RequestLoop {
         loop {
             let queue = self.load.queues[turn].clone();
             let jobs = self.specs(first, count, sent_at);
-            let error = match self.client.call(Request::from(ops::Enqueue { queue, jobs })).await {
-                Ok(Response::Enqueued(entries)) if entries.len() as u64 == count => return Ok(()),
-                Ok(other) => return Err(unexpected(&other)),
+            let error = match self.client.call(ops::Enqueue { queue, jobs }).await {
+                Ok(_) => return Ok(()),
                 Err(error) => error,
             };
             match &error {

@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::filter::Filter;
-use windlass_core::requests::{
-    BulkAct, BulkSpec, BulkState, BulkView, JobSummary, Request, SummaryQuery, ops,
-};
+use windlass_core::requests::{BulkAct, BulkSpec, BulkState, BulkView, SummaryQuery, ops};
 
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
@@ -106,11 +104,9 @@ pub fn run(args: BulkArgs, out: Output) -> Result<(), CliError> {
                 act(&server, BulkAct::Delete, &args.filter.join(" "), args.options, out).await
             }
             BulkVerb::Return(args) => dead_letters::run(&server, args, out).await,
-            BulkVerb::List => server.show(Request::ListBulks, out, |views: Vec<_>| list(&views, out)).await,
-            BulkVerb::Show(args) => show_one(&server, Request::from(ops::GetBulk { id: args.id }), out).await,
-            BulkVerb::Stop(args) => {
-                show_one(&server, Request::from(ops::CancelBulk { id: args.id }), out).await
-            }
+            BulkVerb::List => server.show(ops::ListBulks, out, |views: Vec<_>| list(&views, out)).await,
+            BulkVerb::Show(args) => show(&server.call(ops::GetBulk { id: args.id }).await?, out),
+            BulkVerb::Stop(args) => show(&server.call(ops::CancelBulk { id: args.id }).await?, out),
         }
     })
 }
@@ -149,12 +145,7 @@ pub(super) async fn act(
     }
     let mut confirmed = 0;
     if args.dry_run || asks {
-        let counted = wait_until_finished(
-            server,
-            server.get(Request::from(ops::StartBulk { spec: spec.clone() })).await?,
-            out,
-        )
-        .await?;
+        let counted = wait_until_finished(server, server.call(spec.clone()).await?, out).await?;
         if args.dry_run || counted.state != BulkState::Done {
             return print_outcome(&counted, out);
         }
@@ -174,8 +165,7 @@ pub(super) async fn act(
     if args.reset_failure {
         super::job::steps::reset_failures(server, spec.filter.clone(), out).await?;
     }
-    let started: Box<BulkView> =
-        server.get(Request::from(ops::StartBulk { spec: BulkSpec { dry_run: false, ..spec } })).await?;
+    let started = server.call(BulkSpec { dry_run: false, ..spec }).await?;
     if args.detach {
         return show(&started, out);
     }
@@ -191,8 +181,8 @@ pub(super) async fn act(
 
 /// Returns the number of counted jobs in each state, such as `2 dead, 1 scheduled; `, if it is known in time.
 async fn states_of(server: &Server, counted: &BulkView) -> String {
-    let query = Box::new(SummaryQuery { filter: counted.filter.clone(), ..SummaryQuery::default() });
-    let summary = server.get::<Box<JobSummary>>(Request::SummarizeJobs(query)).await;
+    let query = SummaryQuery { filter: counted.filter.clone(), ..SummaryQuery::default() };
+    let summary = server.call(query).await;
     let counts = summary.map(|summary| summary.touched_by(counted.act)).unwrap_or_default();
     let parts =
         Vec::from_iter(counts.iter().map(|(state, count)| format!("{} {state}", output::count(*count))));
@@ -205,7 +195,7 @@ async fn note_workflows(server: &Server, filter: &str, act: BulkAct) {
         (SummaryQuery::with_steps(filter, act), "any children that were started by"),
     ] {
         // The count is only a note, so a failure must not prevent the operation.
-        let Ok(summary) = server.get::<Box<JobSummary>>(Request::SummarizeJobs(query)).await else { return };
+        let Ok(summary) = server.call(query).await else { return };
         let (jobs, at_least) =
             (summary.counts.values().sum(), if summary.scan.complete { "" } else { "at least " });
         if jobs > 0 {
@@ -214,11 +204,7 @@ async fn note_workflows(server: &Server, filter: &str, act: BulkAct) {
     }
 }
 
-async fn wait_until_finished(
-    server: &Server,
-    mut view: Box<BulkView>,
-    out: Output,
-) -> Result<Box<BulkView>, CliError> {
+async fn wait_until_finished(server: &Server, mut view: BulkView, out: Output) -> Result<BulkView, CliError> {
     let mut last_printed = String::new();
     while !view.state.is_over() {
         let now = progress(&view);
@@ -227,7 +213,7 @@ async fn wait_until_finished(
             last_printed = now;
         }
         tokio::time::sleep(POLL_INTERVAL).await;
-        view = server.get(Request::from(ops::GetBulk { id: view.id })).await?;
+        view = server.call(ops::GetBulk { id: view.id }).await?;
     }
     Ok(view)
 }
@@ -264,11 +250,6 @@ fn print_outcome(view: &BulkView, out: Output) -> Result<(), CliError> {
         BulkState::Failed => Err(CliError::usage(format!("the operation failed: {}", view.error))),
         _ => Ok(()),
     }
-}
-
-async fn show_one(server: &Server, request: Request, out: Output) -> Result<(), CliError> {
-    let view: Box<BulkView> = server.get(request).await?;
-    show(&view, out)
 }
 
 fn show(view: &BulkView, out: Output) -> Result<(), CliError> {

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use windlass_core::requests::{Deletion, DeletionCount, ErrorCode, Request};
+use windlass_core::requests::{Deletion, DeletionCount, ErrorCode, Request, ops};
 
 use super::connect::Server;
 use super::error::CliError;
@@ -12,7 +12,7 @@ use super::output::{self, count, jobs};
 /// will itself report that there is no such queue.
 pub(super) async fn count_for(server: &Server, request: &Request) -> Result<Option<DeletionCount>, CliError> {
     let Some((queue, deletion)) = Deletion::of(request) else { return Ok(None) };
-    match server.get(deletion.count_in(queue)).await {
+    match server.call(ops::CountDeletion { queue: queue.clone(), deletion }).await {
         Err(error) if error.code == ErrorCode::NotFound.name() => Ok(None),
         counted => counted.map(Some),
     }
@@ -62,8 +62,7 @@ pub(super) async fn check_agreed(
 /// # Errors
 /// Fails if their number has grown by more than a tenth.
 pub fn check_growth(agreed: u64, now: u64) -> Result<(), CliError> {
-    let mut counted = DeletionCount::default();
-    counted.stored = now;
+    let counted = DeletionCount { stored: now, ..DeletionCount::default() };
     counted.check_agreed(agreed).map_err(|mut error| {
         error.message = format!(
             "nothing was deleted, because the number has risen from {} to {}",

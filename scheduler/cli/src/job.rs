@@ -21,7 +21,7 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
 use windlass_core::limits;
-use windlass_core::requests::{JobAct, JobPage, JobQuery, JobSearch, JobView, Request, ops};
+use windlass_core::requests::{JobQuery, JobView, ops};
 
 pub use self::rows::payloads_of_rows;
 use super::connect::{ClientCommand, Server, block_on};
@@ -161,16 +161,10 @@ pub fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
             JobVerb::Follow(args) => follow::run(&connecting.await?, args, out).await,
             JobVerb::Reset(args) => steps::reset(&connecting.await?, args, out).await,
             JobVerb::Cancel(args) => {
-                cancel(&connecting.await?, args, |id, queue| JobAct::Cancel.on(id, queue), out).await
+                cancel(&connecting.await?, args, |id, queue| ops::CancelJob { id, queue }, out).await
             }
             JobVerb::Terminate(args) => {
-                cancel(
-                    &connecting.await?,
-                    args,
-                    |id, queue| Request::TerminateJob(ops::TerminateJob { id, queue }),
-                    out,
-                )
-                .await
+                cancel(&connecting.await?, args, |id, queue| ops::TerminateJob { id, queue }, out).await
             }
             JobVerb::Retry(args) => actions::retry(&connecting.await?, args, out).await,
             JobVerb::Delete(args) => actions::delete(&connecting.await?, args, out).await,
@@ -181,7 +175,7 @@ pub fn run(args: JobArgs, out: Output) -> Result<(), CliError> {
 async fn get(server: &Server, IdArgs { id, queue, key }: IdArgs, out: Output) -> Result<(), CliError> {
     let (id, queue) = key.select(server, id, queue).await?;
     let server = server.about(format!("job {id}"));
-    let job: Box<JobView> = server.get(JobAct::Get.on(id, queue)).await?;
+    let job = server.call(ops::GetJob { id, queue }).await?;
     if out.json {
         return out.json_value(&job);
     }
@@ -189,10 +183,10 @@ async fn get(server: &Server, IdArgs { id, queue, key }: IdArgs, out: Output) ->
     steps::print_first(&server, &job, out).await
 }
 
-async fn cancel(
+async fn cancel<C: ops::Call<Output = JobView>>(
     server: &Server,
     IdsArgs { ids, queue, key, yes }: IdsArgs,
-    request: fn(JobId, Option<QueueName>) -> Request,
+    request: fn(JobId, Option<QueueName>) -> C,
     out: Output,
 ) -> Result<(), CliError> {
     let (first, queue) = key.select(server, ids.first().copied(), queue).await?;
@@ -200,25 +194,20 @@ async fn cancel(
     if !yes && !actions::may_cancel_workflows(server, &ids, queue.as_ref()).await? {
         return Ok(());
     }
-    actions::each(server, &ids, |id| request(id, queue.clone()), out).await
+    actions::each(server, &ids, |id| request(id, queue.clone()), actions::describe, out).await
 }
 
 async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliError> {
     let ListArgs { filter, queue, state, kind, limit, cursor, all } = args;
-    let fields = JobQuery { queue, state, kind, cursor: None, limit: Some(limit) };
+    let fields = JobQuery { queue, state, kind, ..JobQuery::default() };
     let terms = filter.join(" ");
     let filter =
         Filter::parse(&terms).map_err(|e| CliError::usage(format!("invalid filter: {e}\n  {terms}")))?;
-    let mut request = if filter.is_empty() {
-        // Without a filter, use `ListJobs`, which all server versions support.
-        Request::from(ops::ListJobs { query: JobQuery { cursor, ..fields } })
-    } else {
-        let filter = Filter::of_query(&fields).and(filter).to_string();
-        Request::from(ops::SearchJobs { search: JobSearch { filter, cursor, limit: Some(limit) } })
-    };
+    let filter = Filter::of_query(&fields).and(filter).to_string();
+    let mut search = ops::SearchJobs { filter, cursor, limit: Some(limit) };
     let (mut shown, mut scanned) = (0, 0);
     loop {
-        let page: JobPage = server.get(request.clone()).await?;
+        let page = server.call(search.clone()).await?;
         if out.json {
             out.json_value(&page)?;
         } else if !page.jobs.is_empty() {
@@ -238,11 +227,7 @@ async fn list(server: &Server, args: ListArgs, out: Output) -> Result<(), CliErr
             }
             break;
         }
-        if let Request::ListJobs(ops::ListJobs { query: JobQuery { cursor, .. } })
-        | Request::SearchJobs(ops::SearchJobs { search: JobSearch { cursor, .. } }) = &mut request
-        {
-            *cursor = Some(next);
-        }
+        search.cursor = Some(next);
     }
     if shown == 0 && !out.json {
         out.hint(format!("scanned {} jobs and found no match", output::count(scanned)));

@@ -11,14 +11,14 @@ use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    ApiError, ErrorCode, QueueEvents, QueueView, Request, Response, SizedQueue, ops,
+    ApiError, ErrorCode, QueueEvents, QueueView, Request, SettingsChange, SizedQueue, ops,
 };
 
 use self::limits::LimitsArgs;
 use self::purge::PurgeArgs;
 use self::retention::RetentionArgs;
 use self::status::StatusArgs;
-use super::connect::{ClientCommand, Server, block_on, unexpected};
+use super::connect::{ClientCommand, Server, block_on};
 use super::deletion;
 use super::error::{CliError, Failures};
 use super::output::{self, Output, TableCell, count, span};
@@ -124,24 +124,10 @@ pub fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
             QueueVerb::List { sort } => list(&server, sort, out).await,
             QueueVerb::Get(args) => status::run(&server, args, out).await,
             QueueVerb::Pause(NameArgs { names }) => {
-                send_to_each(
-                    &server,
-                    names,
-                    |queue| Request::PauseQueue(ops::PauseQueue { queue }),
-                    "paused",
-                    out,
-                )
-                .await
+                send_to_each(&server, names, |queue| ops::PauseQueue { queue }, "paused", out).await
             }
             QueueVerb::Resume(NameArgs { names }) => {
-                send_to_each(
-                    &server,
-                    names,
-                    |queue| Request::ResumeQueue(ops::ResumeQueue { queue }),
-                    "resumed",
-                    out,
-                )
-                .await
+                send_to_each(&server, names, |queue| ops::ResumeQueue { queue }, "resumed", out).await
             }
             QueueVerb::Purge(args) => purge::run(&server, args, out).await,
             QueueVerb::Delete(args) => delete(&server, &args, out).await,
@@ -155,20 +141,22 @@ pub fn run(args: QueueArgs, out: Output) -> Result<(), CliError> {
 
 async fn events(server: &Server, args: EventsArgs, out: Output) -> Result<(), CliError> {
     let EventsArgs { name: queue, states, off } = args;
-    let request = if off || !states.is_empty() {
-        let events = QueueEvents { states: states.into_iter().collect() };
-        Request::from(ops::SetQueueEvents { queue: queue.clone(), events })
+    let server = server.about(format!("queue {queue}"));
+    let report = if off || !states.is_empty() {
+        let change = QueueEvents { states: states.into_iter().collect() }.into();
+        server.call(ops::ChangeQueueSettings { queue: queue.clone(), change }).await?
     } else {
-        Request::from(ops::GetQueueEvents { queue: queue.clone() })
+        server.call(ops::GetQueueSettings { queue: queue.clone() }).await?
     };
-    let print = |events: QueueEvents| {
-        let states: Vec<_> = events.states.iter().map(|state| state.name()).collect();
-        out.line(match &states[..] {
-            [] => format!("queue {queue} publishes no events"),
-            states => format!("queue {queue} publishes events for these job states: {}", states.join(", ")),
-        })
-    };
-    server.about(format!("queue {queue}")).show(request, out, print).await
+    let events = QueueEvents { states: report.settings.events };
+    if out.json {
+        return out.json_value(&events);
+    }
+    let states: Vec<_> = events.states.iter().map(|state| state.name()).collect();
+    out.line(match &states[..] {
+        [] => format!("queue {queue} publishes no events"),
+        states => format!("queue {queue} publishes events for these job states: {}", states.join(", ")),
+    })
 }
 
 async fn delete(server: &Server, args: &DeleteArgs, out: Output) -> Result<(), CliError> {
@@ -185,10 +173,8 @@ async fn delete_one(
     args: &DeleteArgs,
     out: Output,
 ) -> Result<(), CliError> {
-    let request = |if_empty| {
-        Request::DeleteQueue(ops::DeleteQueue { queue: queue.clone(), if_empty, running: args.running })
-    };
-    let counted = if args.yes { None } else { deletion::count_for(server, &request(false)).await? };
+    let request = |if_empty| ops::DeleteQueue { queue: queue.clone(), if_empty, running: args.running };
+    let counted = if args.yes { None } else { deletion::count_for(server, &request(false).into()).await? };
     // The server takes a queue for empty if only the default retention keeps its jobs.
     let attempt = match counted.filter(|it| it.stored > 0 && it.stored == it.jobs() && it.workflows == 0) {
         Some(counted) => {
@@ -207,19 +193,15 @@ async fn delete_one(
                 output::note(format!("queue {queue} was not deleted"));
                 return Ok(());
             }
-            deletion::check_agreed(server, &request(false), counted).await?;
+            deletion::check_agreed(server, &request(false).into(), counted).await?;
             server.call(request(false)).await
         }
         deleted => deleted,
     };
     match deleted.map_err(|e| e.about(format!("queue {queue}")))? {
-        response if out.json => out.json_value(&response),
-        Response::Done(ops::Done { count: 0 }) => out.line(format!("queue {queue} deleted")),
-        Response::Done(ops::Done { count: 1 }) => out.line(format!("queue {queue} deleted, with 1 job")),
-        Response::Done(ops::Done { count: jobs }) => {
-            out.line(format!("queue {queue} deleted, with {} jobs", count(jobs)))
-        }
-        other => Err(unexpected(&other)),
+        done if out.json => out.json_value(&done),
+        ops::Done { count: 0 } => out.line(format!("queue {queue} deleted")),
+        done => out.line(format!("queue {queue} deleted, with {}", output::jobs(done.count))),
     }
 }
 
@@ -235,16 +217,16 @@ pub fn may_delete(found: &str, what: &str) -> Result<bool, CliError> {
 }
 
 /// Sends a request for each of the queues, and prints the text `done` for each queue whose request succeeds.
-async fn send_to_each(
+async fn send_to_each<C: ops::Call>(
     server: &Server,
     queues: Vec<QueueName>,
-    request: impl Fn(QueueName) -> Request,
+    request: impl Fn(QueueName) -> C,
     done: &str,
     out: Output,
 ) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for queue in queues {
-        let print = |_: u64| out.line(format!("queue {queue} {done}"));
+        let print = |_| out.line(format!("queue {queue} {done}"));
         failures
             .record(server.about(format!("queue {queue}")).show(request(queue.clone()), out, print).await);
     }
@@ -260,7 +242,7 @@ pub enum Order {
 }
 
 async fn list(server: &Server, order: Order, out: Output) -> Result<(), CliError> {
-    let queues: Vec<QueueView> = server.get(Request::ListQueues).await?;
+    let queues = server.call(ops::ListQueues).await?;
     let usage = server.call(ops::GetUsage).await?;
     let mut queues = usage.with_sizes(queues);
     if order == Order::Size {

@@ -75,9 +75,9 @@ pub fn run(args: TopArgs, out: Output) -> Result<(), CliError> {
 
 async fn fetch_snapshot(server: &Server) -> Result<TopSnapshot, CliError> {
     // The requests are sent concurrently.
-    let (overview, mut queues, workers): (_, Vec<QueueView>, _) = tokio::try_join!(
+    let (overview, mut queues, workers) = tokio::try_join!(
         server.call(ops::GetOverview),
-        server.get(Request::ListQueues),
+        server.call(ops::ListQueues),
         server.call(ops::ListWorkers),
     )?;
     // The screen may have room for only a few queues.

@@ -10,8 +10,8 @@ use windlass_core::id::QueueName;
 use windlass_core::job::RunAt;
 use windlass_core::requests::ops::ChangeGroupLimits;
 use windlass_core::requests::{
-    AccessTokenSpec, ApiError, ErrorCode, GroupLimits, JobAct, JobUpdate, QueueLimits, Request, Response,
-    WorkRequest, ops,
+    AccessTokenSpec, ApiError, ErrorCode, GroupLimits, JobUpdate, QueueLimits, Request, Response,
+    SettingsChange, WorkRequest, ops,
 };
 use windlass_core::wire::ClientFrame;
 
@@ -141,7 +141,7 @@ pub(crate) fn describe(request: &Request) -> String {
             let limit = it.concurrency.map_or("no limit".to_owned(), |limit| format!("concurrency {limit}"));
             format!("{:.256}: {limit}", it.worker)
         }
-        Request::StartBulk(ops::StartBulk { spec }) => {
+        Request::StartBulk(spec) => {
             let count = if spec.dry_run { "only counted: " } else { "" };
             let reason = if spec.reason.is_empty() { String::new() } else { format!(" ({})", spec.reason) };
             format!("{count}{} {}{reason}", spec.act.name(), spec.filter)
@@ -175,7 +175,7 @@ pub(crate) fn describe(request: &Request) -> String {
             format!("namespace {name}: {change}")
         }
         Request::ResetStep(ops::ResetStep { id, queue, name, .. }) => {
-            format!("{}: {name:?}", describe(&JobAct::Get.on(*id, queue.clone())))
+            format!("{}: {name:?}", describe_target(Target::Job(*id, queue.as_ref())))
         }
         Request::CancelWorkflow(ops::CancelWorkflow { workflow })
         | Request::TerminateWorkflow(ops::TerminateWorkflow { workflow })
@@ -185,13 +185,18 @@ pub(crate) fn describe(request: &Request) -> String {
         }
         Request::DeleteNamespace(ops::DeleteNamespace { name, .. }) => format!("namespace {name}"),
         Request::RevokeToken(ops::RevokeToken { token }) => format!("token {}", without_secrets(token)),
-        Request::RetryDead(ops::RetryDead { queue, kind: Some(kind) })
-        | Request::ResetAndRetryDead(ops::ResetAndRetryDead { queue, kind: Some(kind) })
-        | Request::DeleteDead(ops::DeleteDead { queue, kind: Some(kind) }) => {
+        Request::RetryJob(it) if it.reset_attempts => {
+            format!("{}, attempts reset", describe_target(request.target()))
+        }
+        Request::RetryDead(it) => {
+            let kind = it.kind.as_ref().map(|kind| format!(", kind {kind}")).unwrap_or_default();
+            format!("queue {}{kind}{}", it.queue, if it.reset_attempts { ", attempts reset" } else { "" })
+        }
+        Request::DeleteDead(ops::DeleteDead { queue, kind: Some(kind) }) => {
             format!("queue {queue}, kind {kind}")
         }
-        Request::UpdateJob(ops::UpdateJob { id, queue, update }) => {
-            format!("{}: {}", describe(&JobAct::Get.on(*id, queue.clone())), describe_update(update))
+        Request::UpdateJob(it) => {
+            format!("{}: {}", describe_target(request.target()), describe_update(&it.update))
         }
         other => describe_queue_change(other),
     }
@@ -199,34 +204,15 @@ pub(crate) fn describe(request: &Request) -> String {
 
 fn describe_queue_change(request: &Request) -> String {
     match request {
-        Request::SetRetention(ops::SetRetention { queue, finished_max }) => {
-            format!("queue {queue}: keep {finished_max} finished jobs")
+        Request::ChangeQueueSettings(it) => {
+            format!("queue {}: {:.400}", it.queue, describe_settings(&it.change))
         }
-        Request::ChangeRetention(ops::ChangeRetention { queue, change }) => {
-            format!("queue {queue}: {change}")
-        }
-        Request::ChangeQueueSettings(ops::ChangeQueueSettings { queue, change }) => {
-            format!("queue {queue}: {change:.400}")
-        }
-        Request::ChangeQueueDefaults(ops::ChangeQueueDefaults { change }) => {
-            format!("new queues: {change:.400}")
-        }
-        Request::SetQueueLimits(ops::SetQueueLimits { queue, limits }) => {
-            format!("queue {queue}: {}", describe_limits(*limits))
-        }
-        Request::SetQueueLength(ops::SetQueueLength { queue, limits }) => {
-            let [jobs, bytes] = [limits.max_length, limits.max_bytes]
-                .map(|max| max.map_or_else(|| "none".to_owned(), |max| max.to_string()));
-            format!("queue {queue}: max_length {jobs}, max_bytes {bytes}")
-        }
+        Request::ChangeQueueDefaults(change) => format!("new queues: {}", change.retention_change()),
         Request::PurgeQueue(ops::PurgeQueue { queue, all: true }) => {
             format!("queue {queue}, with dead and finished jobs")
         }
         Request::SetKindLimits(ops::SetKindLimits { queue, kind, limits }) => {
             format!("queue {queue}, kind {kind}: {}", describe_limits(*limits))
-        }
-        Request::SetGroupLimits(ops::SetGroupLimits { queue, groups, limits }) => {
-            format!("queue {queue}, group {groups}: {}", describe_group_limits(limits))
         }
         Request::ChangeGroupLimits(it) => {
             format!("queue {}, group {}: {}", it.queue, it.groups, describe_group_change(it))
@@ -237,17 +223,6 @@ fn describe_queue_change(request: &Request) -> String {
                 members.retain(|name, it| name != "queue" && !it.is_null() && *it != serde_json::json!([]));
             }
             format!("queue {}: {:.400}", it.queue, members.to_string())
-        }
-        Request::SetGroupBy(ops::SetGroupBy { queue, path: Some(path) }) => {
-            format!("queue {queue}: group by {path}")
-        }
-        Request::SetGroupBy(ops::SetGroupBy { queue, path: None }) => {
-            format!("queue {queue}: no grouping by payload")
-        }
-        Request::SetQueueEvents(ops::SetQueueEvents { queue, events }) => {
-            let states: Vec<&str> = events.states.iter().map(|state| state.name()).collect();
-            let states = if states.is_empty() { "no events".to_owned() } else { states.join(", ") };
-            format!("queue {queue}: {states}")
         }
         other => describe_target(other.target()),
     }
@@ -281,6 +256,36 @@ fn describe_update(update: &JobUpdate) -> String {
         update.max_attempts.map(|max| format!("at most {max} attempts")),
     ];
     parts.into_iter().flatten().collect::<Vec<_>>().join(", ")
+}
+
+fn describe_settings(change: &SettingsChange) -> String {
+    let limits = match (change.at_once, change.rate) {
+        (None, None) => None,
+        (Some(None), None) => Some("at_once removed".to_owned()),
+        (None, Some(None)) => Some("rate removed".to_owned()),
+        _ => Some(describe_limits(change.limits(QueueLimits::default()))),
+    };
+    let length = |name, max: Option<u64>| max.map_or(format!("{name} none"), |max| format!("{name} {max}"));
+    let grouping = |path: &Option<String>| match path {
+        Some(path) => format!("group by {path}"),
+        None => "no grouping by payload".to_owned(),
+    };
+    let events = change.events.as_ref().map(|states| {
+        let states = Vec::from_iter(states.iter().flatten().map(|state| state.name()));
+        if states.is_empty() { "no events".to_owned() } else { format!("events for {}", states.join(", ")) }
+    });
+    let parts = [
+        change.paused.map(|paused| if paused == Some(true) { "paused" } else { "resumed" }.to_owned()),
+        limits,
+        change.max_length.map(|max| length("max_length", max)),
+        change.max_bytes.map(|max| length("max_bytes", max)),
+        change.group_by.as_ref().map(grouping),
+        events,
+        change.retention.map(|_| change.retention_change().to_string()),
+        change.as_declaration.then(|| "as a declaration".to_owned()),
+    ];
+    let parts = Vec::from_iter(parts.into_iter().flatten());
+    if parts.is_empty() { "no change".to_owned() } else { parts.join(", ") }
 }
 
 fn describe_limits(QueueLimits { at_once, rate }: QueueLimits) -> String {

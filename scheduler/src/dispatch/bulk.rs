@@ -23,7 +23,7 @@ use windlass_core::filter::Filter;
 use windlass_core::job::{GROUP, JobState, OnCancel, clip};
 use windlass_core::limits;
 use windlass_core::requests::{
-    ApiError, BulkAct, BulkSpec, BulkState, BulkView, ErrorCode, JobPage, JobView, Response,
+    ApiError, BulkAct, BulkSpec, BulkState, BulkView, ErrorCode, JobPage, JobView,
 };
 use windlass_core::time::Timestamp;
 
@@ -132,7 +132,7 @@ impl BulkOperations {
         caller: &Caller,
         spec: BulkSpec,
         unaudited: TaskTrackerToken,
-    ) -> Result<Response, ApiError> {
+    ) -> Result<BulkView, ApiError> {
         let (stop, started_at) = (self.shutdown.child_token(), self.clock.now().wall);
         let (text, filter) = selection(&spec, started_at)?;
         if spec.pace == Some(0) {
@@ -197,32 +197,32 @@ impl BulkOperations {
             running.await;
             drop(unaudited);
         });
-        Ok(Response::Bulk(Box::new(view)))
+        Ok(view)
     }
 
     /// Lists the running operations and the recently ended ones, newest first.
     #[must_use]
-    pub fn list(&self, grant: &Grant) -> Response {
+    pub fn list(&self, grant: &Grant) -> Vec<BulkView> {
         let known = lock(&self.known);
         let visible = known.iter().rev().filter(|entry| entry.is_visible_to(grant));
-        Response::Bulks(visible.map(|entry| entry.view.clone()).collect())
+        visible.map(|entry| entry.view.clone()).collect()
     }
 
     /// Returns one operation.
     ///
     /// # Errors
     /// Returns `NotFound` if there is no operation with this id.
-    pub fn get(&self, grant: &Grant, id: u64) -> Result<Response, ApiError> {
+    pub fn get(&self, grant: &Grant, id: u64) -> Result<BulkView, ApiError> {
         let known = lock(&self.known);
         let entry = find(&known, grant, id)?;
-        Ok(Response::Bulk(Box::new(entry.view.clone())))
+        Ok(entry.view.clone())
     }
 
     /// Stops an operation. The changes that it has already made are not undone.
     ///
     /// # Errors
     /// Returns `NotFound` for an unknown id, or `Conflict` if the operation has already ended.
-    pub fn cancel(&self, grant: &Grant, id: u64) -> Result<Response, ApiError> {
+    pub fn cancel(&self, grant: &Grant, id: u64) -> Result<BulkView, ApiError> {
         let known = lock(&self.known);
         let entry = find(&known, grant, id)?;
         if entry.view.state.is_over() {
@@ -231,7 +231,7 @@ impl BulkOperations {
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
         entry.stop.cancel();
-        Ok(Response::Bulk(Box::new(entry.view.clone())))
+        Ok(entry.view.clone())
     }
 
     /// Stops the running operations, and any that are started later.

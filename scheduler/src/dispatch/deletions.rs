@@ -79,7 +79,6 @@ impl DispatcherParts {
             }
             Deletion::Retention(change) => counter.retention(&queue, *change).await?,
             Deletion::Jobs(ids) => counter.jobs(&queue, ids).await?,
-            _ => return Err(ApiError::new(ErrorCode::Unsupported, "this deletion cannot be counted")),
         }
         counter.note_children().await?;
         for id in counter.workflows {

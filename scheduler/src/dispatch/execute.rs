@@ -1,26 +1,22 @@
 //! Maps each request to the code that executes it. The match has no wildcard arm, so a new request does not
 //! compile until it is handled here.
 
-use windlass_core::access::{Caller, Grant, Operation};
+use windlass_core::access::{Caller, Grant};
 use windlass_core::filter::Filter;
-use windlass_core::id::{JobId, QueueName};
+use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Ending, LeaseNote};
 use windlass_core::requests::ops::{self, Accepted, ServerTime};
 use windlass_core::requests::{
-    ApiError, ErrorCode, JobAct, JobQuery, JobSearch, JobView, QueueDefaultsChange, Request, Response,
-    ScheduleView, SettingsChange,
+    ApiError, Enqueued, ErrorCode, JobPage, JobView, Request, Response, ScheduleView,
 };
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
 use windlass_core::workflow::Census;
 
 use super::authorization::describe;
-use super::settings::{
-    change_settings, events_of, groups_of, length_of, limits_of, retention_of, settings_of,
-};
 use super::{
-    DispatcherParts, accept_jobs, cluster, messages, namespaces, restore, schedule_runs, settings, streams,
+    DispatcherParts, accept_jobs, cluster, messages, namespaces, restore, schedule_runs, streams,
     wrong_response,
 };
 use crate::amqp::return_dead_letters;
@@ -56,67 +52,57 @@ impl DispatcherParts {
             unknown => self.refuse_unknown(caller, *unknown).await;
 
             // Jobs
-            Enqueue { queue, jobs } => untyped(self.enqueue(&queue, jobs).await),
-            GetJob { id, queue } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Get).await),
-            WaitJob { id, queue, timeout_ms } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Wait { timeout_ms }).await),
-            WaitJobs { jobs, timeout_ms } => untyped(self.wait_jobs(grant, jobs, timeout_ms).await),
-            FindJob { queue, job } => untyped(self.find_by_key(grant, &queue, &job).await),
-            ListJobs { query } => untyped(self.query_jobs(grant, &query).await),
-            SearchJobs { search } => untyped(self.search_jobs(grant, &search).await),
-            SummarizeJobs(query) => untyped(self.summarize(grant, *query).await.map(Box::new).map(Response::Summary)),
-            UpdateJob { id, queue, update } => untyped(self.update_job(grant, id, queue, update).await),
-            CancelJob { id, queue } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Cancel).await),
-            TerminateJob { id, queue } => untyped({
+            Enqueue { queue, jobs } => self.enqueue(&queue, jobs).await,
+            GetJob { id, queue } => Ok(*self.get_job(Wanted { id, queue: queue.as_ref(), grant }).await?),
+            WaitJob { id, queue, timeout_ms } => {
+                Ok(*self.wait_job(Wanted { id, queue: queue.as_ref(), grant }, timeout_ms).await?)
+            },
+            WaitJobs { jobs, timeout_ms } => self.wait_jobs(grant, jobs, timeout_ms).await,
+            FindJob { queue, job } => self.find_by_key(grant, &queue, &job).await,
+            SearchJobs(search) => self.search_jobs(grant, search).await,
+            SummarizeJobs(query) => self.summarize(grant, *query).await,
+            UpdateJob(update) => self.update_job(grant, update).await,
+            CancelJob { id, queue } => self.cancel_job(Wanted { id, queue: queue.as_ref(), grant }).await,
+            TerminateJob { id, queue } => {
                 let command = Command::End { reply: next_request(), id, known: None, how: Ending::AtOnce };
-                let job = self.act(Wanted { id, queue: queue.as_ref(), grant }, command).await?;
-                job.map(Response::Job).ok_or_else(wrong_response)
-            }),
-            RetryJob { id, queue } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Retry).await),
-            ResetAndRetryJob { id, queue } => untyped(self.reset_and_retry(grant, id, queue).await),
-            DeleteJob { id, queue } => untyped(self.one_job(grant, id, queue.as_ref(), JobAct::Delete).await),
-            RetryDead { queue, kind } => untyped(self.act_on_dead(&queue, Act::Retry, kind).await),
-            ResetAndRetryDead { queue, kind } => untyped(self.act_on_dead(&queue, Act::ResetAndRetry, kind).await),
-            DeleteDead { queue, kind } => untyped(self.act_on_dead(&queue, Act::Delete, kind).await),
-            StartBulk { spec } => untyped(self.bulks.start(caller, spec, self.changes.token())),
-            ListBulks => untyped(Ok(self.bulks.list(grant))),
-            GetBulk { id } => untyped(self.bulks.get(grant, id)),
-            CancelBulk { id } => untyped(self.bulks.cancel(grant, id)),
+                self.change_job(Wanted { id, queue: queue.as_ref(), grant }, command).await
+            },
+            RetryJob { id, queue, reset_attempts } => {
+                let command = retry(reset_attempts).command(id);
+                self.change_job(Wanted { id, queue: queue.as_ref(), grant }, command).await
+            },
+            DeleteJob { id, queue } => {
+                self.act(Wanted { id, queue: queue.as_ref(), grant }, Act::Delete.command(id)).await?;
+                Ok(ops::Done { count: 1 })
+            },
+            RetryDead(it) => self.act_on_dead(&it.queue, retry(it.reset_attempts), it.kind).await,
+            DeleteDead { queue, kind } => self.act_on_dead(&queue, Act::Delete, kind).await,
+            StartBulk(spec) => self.bulks.start(caller, *spec, self.changes.token()),
+            ListBulks => Ok(self.bulks.list(grant)),
+            GetBulk { id } => self.bulks.get(grant, id),
+            CancelBulk { id } => self.bulks.cancel(grant, id),
 
             // Queues
-            ListQueues => untyped(self.list_queues(grant).await.map(Response::Queues)),
-            GetQueue { queue } => untyped(self.queue_status(grant, &queue).await.map(Box::new).map(Response::Queue)),
-            PauseQueue { queue } => untyped(self.queue(&queue)?.set_paused(true).await.map(done)),
-            ResumeQueue { queue } => untyped(self.queue(&queue)?.set_paused(false).await.map(done)),
-            PurgeQueue { queue, all } => untyped(self.purge_queue(caller, queue, all).await),
-            DeleteQueue { queue, if_empty, running } => self.delete_queue(caller, queue, if_empty, running).await,
-            CountDeletion { queue, deletion } => untyped(self.count_deletion(&queue, deletion).await.map(Response::DeletionCount)),
-            GetDemand(call) => self.demand(caller, &call.queues).await,
-            GetQueueSettings { queue } => untyped(settings_of(&self.router, &self.queue(&queue)?).await),
-            ChangeQueueSettings { queue, change } => untyped({
-                let queue =
-                    change_settings(&self.registry, &queue, SettingsChange::from_json(&change)?).await?;
-                settings_of(&self.router, &queue).await
-            }),
-            DeclareQueue(call) => untyped(super::settings::declare(self, caller, *call).await),
-            SetRetention { queue, finished_max } => untyped(self.set_retention(&queue, finished_max).await),
-            ChangeRetention { queue, change } => untyped(retention_of(&change_settings(&self.registry, &queue, *change).await?).await),
-            GetRetention { queue } => untyped(retention_of(&self.queue(&queue)?).await),
-            SetQueueLimits { queue, limits } => untyped(limits_of(&change_settings(&self.registry, &queue, limits).await?).await),
-            GetQueueLimits { queue } => untyped(limits_of(&self.queue(&queue)?).await),
-            SetQueueLength { queue, limits } => untyped(length_of(&change_settings(&self.registry, &queue, limits).await?).await),
-            GetQueueLength { queue } => untyped(length_of(&self.queue(&queue)?).await),
-            SetQueueEvents { queue, events } => untyped(events_of(&change_settings(&self.registry, &queue, events).await?).await),
-            GetQueueEvents { queue } => untyped(events_of(&self.queue(&queue)?).await),
-            ListGroups { queue } => untyped(groups_of(&self.queue(&queue)?).await),
-            SetGroupLimits { queue, groups, limits } => untyped(settings::set_group_limits(&self.registry, &queue, groups, limits).await),
-            ChangeGroupLimits(call) => untyped(super::settings::change_group_limits(&self.registry, *call).await),
-            SetKindLimits { queue, kind, limits } => untyped(settings::set_kind_limits(&self.registry, &queue, kind, limits).await),
-            SetGroupBy { queue, path } => untyped(settings::set_group_by(&self.registry, &queue, path).await),
-            GetQueueDefaults => untyped(Ok(Response::QueueDefaults(Box::new(self.registry.defaults())))),
-            ChangeQueueDefaults { change } => untyped({
-                let change = QueueDefaultsChange::from_json(&change)?;
-                self.change_defaults(change).await.map(Box::new).map(Response::QueueDefaults)
-            }),
+            ListQueues => self.list_queues(grant).await,
+            GetQueue { queue } => self.queue_status(grant, &queue).await,
+            PauseQueue { queue } => Ok(ops::Done { count: self.queue(&queue)?.set_paused(true).await? }),
+            ResumeQueue { queue } => Ok(ops::Done { count: self.queue(&queue)?.set_paused(false).await? }),
+            PurgeQueue(purge) => self.purge_queue(caller, purge).await,
+            DeleteQueue { queue, if_empty, running } => {
+                self.delete_queue(caller, queue, if_empty, running).await
+            },
+            CountDeletion { queue, deletion } => self.count_deletion(&queue, deletion).await,
+            GetDemand { queues } => self.demand(caller, &queues).await,
+            GetQueueSettings { queue } => self.settings_of(&self.queue(&queue)?).await,
+            ChangeQueueSettings(it) => {
+                self.settings_of(&self.change_settings(&it.queue, it.change).await?).await
+            },
+            DeclareQueue(call) => self.declare_queue(caller, *call).await,
+            ListGroups { queue } => self.queue(&queue)?.read(|queue, _| queue.groups()).await,
+            ChangeGroupLimits(change) => self.change_group_limits(change).await,
+            SetKindLimits(call) => self.set_kind_limits(call).await,
+            GetQueueDefaults => Ok(self.registry.defaults()),
+            ChangeQueueDefaults(change) => self.change_defaults(*change).await,
 
             // Steps, signals and output
             ListSteps { id, queue, cursor, limit } => {
@@ -244,7 +230,7 @@ impl DispatcherParts {
         }
     }
 
-    async fn enqueue(&self, queue: &QueueName, mut jobs: Vec<JobSpec>) -> Reply {
+    async fn enqueue(&self, queue: &QueueName, mut jobs: Vec<JobSpec>) -> Result<Vec<Enqueued>, ApiError> {
         accept_jobs(&mut jobs, &self.clock)?;
         // A late reply would otherwise create a permanent queue that nobody reads.
         if queue.is_amqp_reply()
@@ -256,7 +242,7 @@ impl DispatcherParts {
             );
             return Err(ApiError::new(ErrorCode::NotFound, text));
         }
-        self.registry.enqueue(queue, jobs, Vec::new()).await.map(Response::Enqueued)
+        self.registry.enqueue(queue, jobs, Vec::new()).await
     }
 
     async fn put_schedule(&self, spec: ScheduleSpec) -> Result<ScheduleView, ApiError> {
@@ -265,13 +251,19 @@ impl DispatcherParts {
         self.schedules.put(spec).await
     }
 
-    async fn act_on_dead(&self, queue: &QueueName, act: Act, kind: Option<String>) -> Reply {
+    async fn act_on_dead(
+        &self,
+        queue: &QueueName,
+        act: Act,
+        kind: Option<String>,
+    ) -> Result<ops::Done, ApiError> {
         // Select only jobs that were already dead when the request began. Otherwise a job that dies again
         // immediately would be retried for ever.
         let began = Some(self.clock.now().wall);
         let is_selected =
             |job: &JobView| job.ended_at <= began && kind.as_ref().is_none_or(|kind| *kind == job.kind);
-        self.registry.act_on_all(&self.queue(queue)?, act, JobState::Dead, is_selected).await.map(done)
+        let count = self.registry.act_on_all(&self.queue(queue)?, act, JobState::Dead, is_selected).await?;
+        Ok(ops::Done { count })
     }
 
     async fn list_schedules(&self, grant: &Grant) -> Result<Vec<ScheduleView>, ApiError> {
@@ -280,58 +272,24 @@ impl DispatcherParts {
         Ok(all)
     }
 
-    async fn one_job(&self, grant: &Grant, id: JobId, queue: Option<&QueueName>, act: JobAct) -> Reply {
-        let wanted = Wanted { id, queue, grant };
-        match act {
-            JobAct::Get => self.get_job(wanted).await.map(Response::Job),
-            JobAct::Cancel => {
-                let command = match Operation::CancelJob.for_role(grant.role) {
-                    Operation::CancelJob => Act::Cancel.command(id),
-                    _ => Command::CancelUnstarted { reply: next_request(), id, known: None },
-                };
-                self.act(wanted, command).await?.map(Response::Job).ok_or_else(wrong_response)
-            }
-            JobAct::Retry => {
-                self.act(wanted, Act::Retry.command(id)).await?.map(Response::Job).ok_or_else(wrong_response)
-            }
-            JobAct::Delete => self
-                .act(wanted, Act::Delete.command(id))
-                .await
-                .map(|_| Response::Done(ops::Done { count: 1 })),
-            JobAct::Wait { timeout_ms } => self.wait_job(wanted, timeout_ms).await.map(Response::Job),
-        }
-    }
-
-    async fn list_jobs(&self, filter: &Filter, cursor: Option<&str>, limit: Option<u32>) -> Reply {
-        let mut page = self.registry.list_jobs(filter, cursor, limit, self.clock.now().wall).await?;
+    async fn search_jobs(&self, grant: &Grant, search: ops::SearchJobs) -> Result<JobPage, ApiError> {
+        let (filter, now) = (Filter::parse(&search.filter)?.within(&grant.queues), self.clock.now().wall);
+        let mut page = self.registry.list_jobs(&filter, search.cursor.as_deref(), search.limit, now).await?;
         self.name_workers(&mut page.jobs).await;
-        Ok(Response::Jobs(page))
+        Ok(page)
     }
 
-    async fn search_jobs(&self, grant: &Grant, search: &JobSearch) -> Reply {
-        let filter = Filter::parse(&search.filter)?.within(&grant.queues);
-        self.list_jobs(&filter, search.cursor.as_deref(), search.limit).await
-    }
-
-    async fn query_jobs(&self, grant: &Grant, query: &JobQuery) -> Reply {
-        let filter = Filter::of_query(query).within(&grant.queues);
-        self.list_jobs(&filter, query.cursor.as_deref(), query.limit).await
-    }
-
-    async fn set_retention(&self, queue: &QueueName, finished_max: u32) -> Reply {
-        self.queue(queue)?
-            .request(|reply| Command::change_settings(reply, SettingsChange::keeping_finished(finished_max)))
-            .await
-            .map(done)
-    }
-
-    async fn purge_queue(&self, caller: &Caller, queue: QueueName, all: bool) -> Reply {
-        let handle = self.queue(&queue)?;
-        self.audit.note_purge_start(caller, describe(&Request::from(ops::PurgeQueue { queue, all }))).await;
+    async fn purge_queue(&self, caller: &Caller, purge: ops::PurgeQueue) -> Result<ops::Done, ApiError> {
+        let (queue, all) = (self.queue(&purge.queue)?, purge.all);
+        self.audit.note_purge_start(caller, describe(&purge.into())).await;
         // A shutdown waits for audited requests, so a long purge must end early.
         let is_stopping = || self.changes.is_closed();
-        self.registry.purge(&handle, all, is_stopping).await.map(done)
+        Ok(ops::Done { count: self.registry.purge(&queue, all, is_stopping).await? })
     }
+}
+
+fn retry(reset_attempts: bool) -> Act {
+    if reset_attempts { Act::ResetAndRetry } else { Act::Retry }
 }
 
 fn done(count: u64) -> Response {

@@ -2,7 +2,7 @@
 
 use windlass_core::access::Grant;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{ApiError, BulkAct, QueueStatus, Request, SeriesQuery, SeriesView, ops};
+use windlass_core::requests::{ApiError, BulkAct, QueueStatus, Request, SeriesQuery, SeriesView};
 use windlass_core::series::MINUTE_MS;
 
 use super::DispatcherParts;
@@ -46,7 +46,7 @@ impl DispatcherParts {
 /// Returns the queue and the text of the annotation for a request that may explain a change in the charts.
 pub(super) fn annotation_for(request: &Request) -> Option<(Option<QueueName>, String)> {
     let (queue, text) = match request {
-        Request::StartBulk(ops::StartBulk { spec }) if !spec.dry_run => {
+        Request::StartBulk(spec) if !spec.dry_run => {
             let text = match spec.act {
                 BulkAct::Retry => "a bulk retry was started",
                 BulkAct::Cancel => "a bulk cancellation was started",
@@ -54,21 +54,14 @@ pub(super) fn annotation_for(request: &Request) -> Option<(Option<QueueName>, St
             };
             return Some((None, text.to_owned()));
         }
-        Request::PauseQueue(ops::PauseQueue { queue }) => (queue, format!("queue {queue} was paused")),
-        Request::ResumeQueue(ops::ResumeQueue { queue }) => (queue, format!("queue {queue} was resumed")),
-        Request::PurgeQueue(ops::PurgeQueue { queue, .. }) => (queue, format!("queue {queue} was purged")),
-        Request::RetryDead(ops::RetryDead { queue, .. })
-        | Request::ResetAndRetryDead(ops::ResetAndRetryDead { queue, .. }) => {
-            (queue, format!("queue {queue} had its dead jobs retried"))
-        }
-        Request::SetQueueLimits(ops::SetQueueLimits { queue, .. })
-        | Request::SetGroupLimits(ops::SetGroupLimits { queue, .. })
-        | Request::SetKindLimits(ops::SetKindLimits { queue, .. }) => {
-            (queue, format!("queue {queue} got new limits"))
-        }
-        Request::ChangeGroupLimits(it) => (&it.queue, format!("queue {} got new limits", it.queue)),
-        Request::ChangeQueueSettings(ops::ChangeQueueSettings { queue, change }) => {
-            let change = windlass_core::requests::SettingsChange::from_json(change).ok()?;
+        Request::PauseQueue(it) => (&it.queue, "was paused"),
+        Request::ResumeQueue(it) => (&it.queue, "was resumed"),
+        Request::PurgeQueue(it) => (&it.queue, "was purged"),
+        Request::RetryDead(it) => (&it.queue, "had its dead jobs retried"),
+        Request::SetKindLimits(it) => (&it.queue, "got new limits"),
+        Request::ChangeGroupLimits(it) => (&it.queue, "got new limits"),
+        Request::ChangeQueueSettings(it) => {
+            let change = &it.change;
             let text = match change.paused {
                 // Applications repeat their declaration at each start.
                 _ if change.as_declaration => return None,
@@ -77,9 +70,9 @@ pub(super) fn annotation_for(request: &Request) -> Option<(Option<QueueName>, St
                 None if change.at_once.is_some() || change.rate.is_some() => "got new limits",
                 None => return None,
             };
-            (queue, format!("queue {queue} {text}"))
+            (&it.queue, text)
         }
         _ => return None,
     };
-    Some((Some(queue.clone()), text))
+    Some((Some(queue.clone()), format!("queue {queue} {text}")))
 }

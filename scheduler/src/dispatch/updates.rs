@@ -1,27 +1,23 @@
 //! Handles the requests that change a waiting job, reset a job's attempts, or find a job by its unique key.
 
 use windlass_core::access::{Grant, Operation};
-use windlass_core::id::{JobId, QueueName};
+use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::queue::Command;
-use windlass_core::requests::{ApiError, ErrorCode, JobUpdate, Response};
+use windlass_core::requests::ops::UpdateJob;
+use windlass_core::requests::{ApiError, ErrorCode, JobView};
 
-use super::{DispatcherParts, wrong_response};
+use super::DispatcherParts;
 use crate::faktory;
-use crate::queue::{Act, Wanted, next_request};
+use crate::queue::{Act, Wanted, next_request, no_job};
 
 fn invalid(error: impl ToString) -> ApiError {
     ApiError::new(ErrorCode::Invalid, error.to_string())
 }
 
 impl DispatcherParts {
-    pub(super) async fn update_job(
-        &self,
-        grant: &Grant,
-        id: JobId,
-        queue: Option<QueueName>,
-        update: Box<JobUpdate>,
-    ) -> Result<Response, ApiError> {
+    pub(super) async fn update_job(&self, grant: &Grant, call: UpdateJob) -> Result<JobView, ApiError> {
+        let UpdateJob { id, queue, update } = call;
         update.validate(self.clock.now().wall).map_err(invalid)?;
         let wanted = Wanted { id, queue: queue.as_ref(), grant };
         if update.max_attempts.is_some() && faktory::was_pushed(&*self.get_job(wanted).await?) {
@@ -33,17 +29,20 @@ impl DispatcherParts {
         }
         let only_unstarted = Operation::UpdateJob.for_role(grant.role) != Operation::UpdateJob;
         let command = Command::Update { reply: next_request(), id, known: None, update, only_unstarted };
-        self.act(wanted, command).await?.map(Response::Job).ok_or_else(wrong_response)
+        self.change_job(wanted, command).await
     }
 
-    pub(super) async fn reset_and_retry(
-        &self,
-        grant: &Grant,
-        id: JobId,
-        queue: Option<QueueName>,
-    ) -> Result<Response, ApiError> {
-        let wanted = Wanted { id, queue: queue.as_ref(), grant };
-        self.act(wanted, Act::ResetAndRetry.command(id)).await?.map(Response::Job).ok_or_else(wrong_response)
+    pub(super) async fn cancel_job(&self, wanted: Wanted<'_>) -> Result<JobView, ApiError> {
+        let command = match Operation::CancelJob.for_role(wanted.grant.role) {
+            Operation::CancelJob => Act::Cancel.command(wanted.id),
+            _ => Command::CancelUnstarted { reply: next_request(), id: wanted.id, known: None },
+        };
+        self.change_job(wanted, command).await
+    }
+
+    /// Sends a command to the queue of a job, and returns the changed job.
+    pub(super) async fn change_job(&self, wanted: Wanted<'_>, command: Command) -> Result<JobView, ApiError> {
+        self.act(wanted, command).await?.map(|job| *job).ok_or_else(|| no_job(wanted.id))
     }
 
     /// Returns the job that holds the unique key of `job`.
@@ -52,7 +51,7 @@ impl DispatcherParts {
         grant: &Grant,
         name: &QueueName,
         job: &JobSpec,
-    ) -> Result<Response, ApiError> {
+    ) -> Result<JobView, ApiError> {
         job.validate(self.clock.now().wall).map_err(invalid)?;
         let unique =
             job.unique().ok_or_else(|| invalid("give the option unique, which says how to find the job"))?;
@@ -65,6 +64,6 @@ impl DispatcherParts {
             ));
         };
         // Read the job again, to add the reason why it waits and the names of its workers.
-        self.get_job(Wanted { id: found.id, queue: Some(name), grant }).await.map(Response::Job)
+        Ok(*self.get_job(Wanted { id: found.id, queue: Some(name), grant }).await?)
     }
 }

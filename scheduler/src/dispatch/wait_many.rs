@@ -11,7 +11,8 @@ use windlass_core::access::Grant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits::WAIT_JOBS_MAX;
 use windlass_core::queue::{Command, Reply};
-use windlass_core::requests::{ApiError, ErrorCode, JobView, Response};
+use windlass_core::requests::ops::EndedJobs;
+use windlass_core::requests::{ApiError, ErrorCode, JobView};
 use windlass_core::time::Timestamp;
 
 use super::DispatcherParts;
@@ -139,7 +140,7 @@ impl DispatcherParts {
         grant: &Grant,
         jobs: Vec<(JobId, Option<QueueName>)>,
         timeout_ms: u64,
-    ) -> Result<Response, ApiError> {
+    ) -> Result<EndedJobs, ApiError> {
         check_timeout(timeout_ms)?;
         if !(1..=WAIT_JOBS_MAX).contains(&jobs.len()) {
             let text = format!("wait for 1 to {WAIT_JOBS_MAX} jobs at a time, not {}", jobs.len());
@@ -147,7 +148,7 @@ impl DispatcherParts {
         }
         let ended = self.wait_for_jobs(grant, jobs, Duration::from_millis(timeout_ms)).await?;
         let ended = ended.into_iter().filter_map(|(index, outcome)| Some((index.try_into().ok()?, outcome)));
-        Ok(Response::EndedJobs(ended.collect()))
+        Ok(ended.collect())
     }
 
     /// Waits until one of the jobs has ended or cannot be found, and returns it with some or all of the others

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{FetchJobs, GroupLimits, HttpWorkerInfo, Request, Timeouts, ops};
+use windlass_core::requests::{FetchJobs, GroupLimits, HttpWorkerInfo, Timeouts, ops};
 
 use super::{Node, NodeConfig};
 use crate::queue::QueueHandle;
@@ -18,13 +18,11 @@ async fn alerts_wake_only_queues_with_running_jobs_or_ordered_groups() {
     let node = Node::start(config).unwrap();
     let (api, name) = (node.api(), |name: &str| QueueName::new(name).unwrap());
     let limits = GroupLimits { in_order: true, ..GroupLimits::default() };
-    api.call(Request::from(ops::SetGroupLimits { queue: name("ordered"), groups: "g".into(), limits }))
-        .await
-        .unwrap();
+    api.call(ops::ChangeGroupLimits::replacing(name("ordered"), "g", limits)).await.unwrap();
     let mut job = JobSpec::new("k", Payload::json("1"));
     job.options_mut().set_group(Some("g".into()));
     for queue in ["ordered", "running", "waiting"].map(name) {
-        api.call(Request::from(ops::Enqueue { queue, jobs: vec![job.clone()] })).await.unwrap();
+        api.call(ops::Enqueue { queue, jobs: vec![job.clone()] }).await.unwrap();
     }
     let (worker, queues) = (HttpWorkerInfo::default(), vec![(name("running"), 1)]);
     let fetch = FetchJobs {

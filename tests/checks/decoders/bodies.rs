@@ -52,11 +52,13 @@ pub fn stream_input(data: &[u8]) {
 /// Parses a change of settings and of defaults. An accepted change must arrive unchanged over the native
 /// port, where an absent member and `null` must stay distinct.
 pub fn settings_change(data: &[u8]) {
-    let text = String::from_utf8_lossy(data);
-    if let Ok(change) = SettingsChange::from_json(&text) {
-        assert_eq!(SettingsChange::from_json(&change.to_json()), Ok(change));
+    if let Ok(change) = body::object::<SettingsChange>(data) {
+        let _ = change.validate();
+        let sent = serde_json::to_vec(&change).unwrap();
+        assert_eq!(body::object(&sent).ok(), Some(SettingsChange { sources: None, ..change }));
     }
-    if let Ok(change) = QueueDefaultsChange::from_json(&text) {
-        assert_eq!(QueueDefaultsChange::from_json(&change.to_json()), Ok(change));
+    if let Ok(change) = body::object::<QueueDefaultsChange>(data) {
+        let _ = change.validate();
+        assert_eq!(body::object(&serde_json::to_vec(&change).unwrap()).ok(), Some(change));
     }
 }

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
 use windlass_core::id::JobId;
-use windlass_core::requests::{JobQuery, Request, Response, ops};
+use windlass_core::requests::{JobQuery, ops};
 use windlass_tests::postgres::Postgres;
 use windlass_tests::process::{Server, binary};
 use windlass_worker::{Client, Job, RawPayload, Worker};
@@ -25,9 +25,7 @@ async fn ids(client: &Client) -> Result<Vec<JobId>> {
     let (mut ids, mut cursor) = (Vec::new(), None);
     loop {
         let query = JobQuery { cursor, limit: Some(100), ..JobQuery::default() };
-        let Response::Jobs(page) = client.call(Request::from(ops::ListJobs { query })).await? else {
-            anyhow::bail!("expected a page of jobs")
-        };
+        let page = client.call(ops::SearchJobs::from(query)).await?;
         ids.extend(page.jobs.iter().map(|job| job.id));
         cursor = page.next;
         if cursor.is_none() {

@@ -9,7 +9,7 @@ use anyhow::{Context, Result, bail};
 use tempfile::TempDir;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{JobQuery, Request, Response, ops};
+use windlass_core::requests::{JobQuery, ops};
 use windlass_core::schedule::{CatchUp, HEADER_NOMINAL, ScheduleSpec, When};
 use windlass_tests::http;
 use windlass_tests::ledger::Ledger;
@@ -125,9 +125,7 @@ pub(crate) async fn firings(client: &Client) -> Result<(usize, usize, usize)> {
     let (mut times, mut count, mut cursor) = (BTreeSet::new(), 0, None);
     loop {
         let query = JobQuery { cursor, limit: Some(100), ..JobQuery::default() };
-        let Response::Jobs(page) = client.call(Request::from(ops::ListJobs { query })).await? else {
-            bail!("expected a page of jobs")
-        };
+        let page = client.call(ops::SearchJobs::from(query)).await?;
         for job in page.jobs {
             let header = job.headers.iter().find(|(name, _)| name == HEADER_NOMINAL);
             let nominal: u64 = header.context("the job has no header with its scheduled time")?.1.parse()?;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use windlass_core::requests::Request;
+use windlass_core::requests::ops;
 use windlass_tests::http;
 use windlass_tests::process::{Server, cycles};
 use windlass_tests::wait::until;
@@ -116,11 +116,7 @@ async fn killed_node_loses_no_job_and_does_not_disturb_the_namespaces_of_the_sur
         let after = leaders(&fleet)?;
         for (at, mut client) in direct {
             ensure!(after[at] == before[at], "{victim} was killed: {before:?} became {after:?}");
-            ensure!(
-                client.call(Request::ListQueues)?.is_some(),
-                "the connection to {} broke",
-                NAMESPACES[at]
-            );
+            ensure!(client.call(ops::ListQueues)?.is_some(), "the connection to {} broke", NAMESPACES[at]);
         }
         fleet.node(victim).restart()?;
         tokio::time::sleep(Duration::from_secs(1)).await;
@@ -152,7 +148,7 @@ async fn spread_application_uses_every_node_and_loses_no_job_when_one_is_killed(
     running.progress("the kill", TIMEOUT).await?;
     running.settle(TIMEOUT).await?;
     for name in NAMESPACES {
-        let queues = Client::connect(format!("{addresses}/{name}")).await?.call(Request::ListQueues).await?;
+        let queues = Client::connect(format!("{addresses}/{name}")).await?.call(ops::ListQueues).await?;
         ensure!(format!("{queues:?}").contains("default"), "{name} got no job");
     }
     Ok(())

@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use anyhow::{Context, Result};
 use serde_json::{Value, json};
-use windlass_core::requests::{ErrorCode, NamespaceView, QueueView, Request, ops};
+use windlass_core::requests::{ErrorCode, NamespaceView, ops};
 use windlass_tests::certs::{Authority, Signed};
 use windlass_tests::clients::run;
 use windlass_tests::postgres::Postgres;
@@ -46,8 +46,7 @@ pub(super) async fn wait_for_owner(admin: &Client, name: &str, node: &str) -> Re
 }
 
 pub(super) async fn queues(client: &Client) -> Result<Vec<String>> {
-    let queues =
-        Vec::<QueueView>::try_from(client.call(Request::ListQueues).await?).ok().context("queues")?;
+    let queues = client.call(ops::ListQueues).await?;
     Ok(queues.into_iter().map(|view| view.name.to_string()).collect())
 }
 
@@ -143,7 +142,7 @@ async fn encrypted_connection_is_forwarded_and_tokens_apply_on_every_node() -> R
     forwarded.enqueue(large).await?;
     assert_eq!(queues(&forwarded).await?, ["large"]);
     admin.call(ops::RevokeToken { token: "second".to_owned() }).await?;
-    let revoked = async || is_denied(forwarded.call(Request::ListQueues).await.map(drop));
+    let revoked = async || is_denied(forwarded.call(ops::ListQueues).await.map(drop));
     until("the token is revoked on the other node", TIMEOUT, revoked).await.map(drop)
 }
 

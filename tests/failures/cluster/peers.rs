@@ -36,7 +36,7 @@ fn drain(at: SocketAddr) -> Result<()> {
 /// Sends the prefix `before`, such as a PROXY header, and then pauses a queue over the native protocol.
 fn native(from: &str, to: SocketAddr, before: &[u8]) -> Result<()> {
     let queue = QueueName::new("native").expect("a name");
-    Native::open(dial(from, to)?, before)?.call(Request::from(ops::PauseQueue { queue }))?;
+    Native::open(dial(from, to)?, before)?.call(ops::PauseQueue { queue })?;
     Ok(())
 }
 

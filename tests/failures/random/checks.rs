@@ -8,7 +8,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState, Membership, Payload};
-use windlass_core::requests::{JobAct, QueueEvents, QueueRoutingView, Request, Response, ops};
+use windlass_core::requests::{QueueEvents, QueueRoutingView, SettingsView, ops};
 use windlass_core::unique::{Unique, UniqueOption};
 use windlass_tests::http;
 
@@ -70,33 +70,15 @@ fn queue_settings(world: &mut World, queue: &QueueName) -> Result<Vec<String>> {
         return Ok(Vec::new());
     };
     let mut lines = vec![format!("queue {queue}, paused: {}, retention: {}", view.paused, view.finished_max)];
-    if let Ok(Response::QueueLimits(limits)) =
-        world.ask(Request::from(ops::GetQueueLimits { queue: queue.clone() }))?
-    {
-        lines.push(format!("limits {:?} {:?}", limits.at_once, limits.rate));
-    }
-    if let Ok(Response::QueueLength(view)) =
-        world.ask(Request::from(ops::GetQueueLength { queue: queue.clone() }))?
-    {
-        lines.push(format!("{:?}", view.limits()));
-    }
-    if let Ok(Response::Retention(view)) =
-        world.ask(Request::from(ops::GetRetention { queue: queue.clone() }))?
-    {
-        lines.push(format!("{:?}", view.retention));
-    }
-    if let Ok(Response::QueueEvents(events)) =
-        world.ask(Request::from(ops::GetQueueEvents { queue: queue.clone() }))?
-    {
-        lines.push(format!("{events:?}"));
+    if let Ok(report) = world.ask(ops::GetQueueSettings { queue: queue.clone() })? {
+        // The declared arguments are recorded with the routing.
+        lines.push(format!("{:?}", SettingsView { declared: None, sources: Vec::new(), ..report.settings }));
     }
     if let Ok(view) = world.ask(ops::GetQueueRouting { queue: queue.clone() })? {
         // Omit the bindings here, because the permanent ones were already recorded with their exchanges.
         lines.push(format!("{:?}", QueueRoutingView { bindings: Vec::new(), ..view }));
     }
-    if let Ok(Response::Groups(groups)) =
-        world.ask(Request::from(ops::ListGroups { queue: queue.clone() }))?
-    {
+    if let Ok(groups) = world.ask(ops::ListGroups { queue: queue.clone() })? {
         lines.push(format!("groups {:?} by {:?}", groups.limits, groups.group_by));
         lines.extend(groups.kinds.iter().map(|view| format!("kind {:?} {:?}", view.kind, view.limits)));
     }
@@ -159,11 +141,11 @@ pub(crate) fn wait_until_idle(world: &mut World) -> Result<()> {
 fn cause_event(world: &mut World) -> Result<()> {
     let queue: QueueName = "test.probe".parse()?;
     let events = QueueEvents { states: BTreeSet::from([JobState::Cancelled]) };
-    world.admin(Request::from(ops::SetQueueEvents { queue: queue.clone(), events }))?;
+    world.admin(ops::ChangeQueueSettings { queue: queue.clone(), change: events.into() })?;
     let id = JobId((world.ledger.request as u128).to_be_bytes());
     let job = JobSpec { id: Some(id), ..JobSpec::new("probe", Payload::json("null")) };
-    world.admin(Request::from(ops::Enqueue { queue: queue.clone(), jobs: vec![job] }))?;
-    if world.ask(JobAct::Cancel.on(id, Some(queue.clone())))?.is_ok() {
+    world.admin(ops::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
+    if world.ask(ops::CancelJob { id, queue: Some(queue.clone()) })?.is_ok() {
         world.ledger.events.insert((queue.to_string(), id), world.ledger.request);
     }
     Ok(())
@@ -243,8 +225,7 @@ pub(crate) fn trim(world: &mut World) -> Result<()> {
     for view in world.queues()? {
         if view.name.as_str().starts_with(FAN_PREFIX) || view.counts.values().sum::<u64>() > JOBS_MAX {
             // A temporary queue may be gone already.
-            let request =
-                Request::from(ops::DeleteQueue { queue: view.name.clone(), if_empty: false, running: true });
+            let request = ops::DeleteQueue { queue: view.name.clone(), if_empty: false, running: true };
             if world.ask(request)?.is_ok() {
                 world.ledger.remove_rules(view.name.as_str());
             }

@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use windlass_core::id::QueueName;
 use windlass_core::job::STREAM_OFFSET;
-use windlass_core::requests::{Request, StreamConsumer, SubscribeToStream, ops};
+use windlass_core::requests::{StreamConsumer, SubscribeToStream, ops};
 
 use crate::random::checks::KEPT;
 use crate::random::ledger::{Mark, SUBSCRIBER, mark_of};
@@ -28,9 +28,7 @@ fn subscription(world: &mut World, stream: &QueueName) -> Result<Option<StreamCo
 
 fn remove(world: &mut World, stream: &QueueName) -> Result<()> {
     world.ledger.subscribed.remove(stream.as_str());
-    world
-        .ask(Request::from(ops::DeleteQueue { queue: queue_of(stream)?, if_empty: false, running: true }))
-        .map(drop)
+    world.ask(ops::DeleteQueue { queue: queue_of(stream)?, if_empty: false, running: true }).map(drop)
 }
 
 /// Subscribes a queue to the later messages of a stream that exists and has no such queue.

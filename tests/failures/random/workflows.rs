@@ -7,8 +7,8 @@ use anyhow::{Context, Result, bail, ensure};
 use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{JobState, Membership};
 use windlass_core::requests::{
-    BulkAct, BulkSpec, EdgeKind, NodeRef, Request, Response, WorkflowNode, WorkflowNodeState as NodeState,
-    WorkflowQuery, WorkflowState, WorkflowView, ops,
+    BulkAct, BulkSpec, EdgeKind, NodeRef, WorkflowNode, WorkflowNodeState as NodeState, WorkflowQuery,
+    WorkflowState, WorkflowView, ops,
 };
 
 use crate::random::checks::KEPT;
@@ -157,10 +157,9 @@ pub(crate) fn check(world: &mut World) -> Result<Vec<WorkflowView>> {
 fn cancel_jobs(world: &mut World) -> Result<()> {
     let filter = "header.windlass-workflow:*/*".to_owned();
     let spec = BulkSpec { act: BulkAct::Cancel, filter, reason: String::new(), pace: None, dry_run: false };
-    world.admin(Request::from(ops::StartBulk { spec }))?;
+    world.admin(spec)?;
     let started = Instant::now();
-    while matches!(world.admin(Request::ListBulks)?, Response::Bulks(all) if all.iter().any(|it| !it.state.is_over()))
-    {
+    while world.admin(ops::ListBulks)?.iter().any(|it| !it.state.is_over()) {
         ensure!(started.elapsed() < TIMEOUT, "a bulk operation did not finish");
         std::thread::sleep(Duration::from_millis(10));
     }

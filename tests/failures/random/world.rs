@@ -10,8 +10,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::{JobState, clip};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{
-    ApiError, Binding, EVENTS_EXCHANGE, ExchangeKind, JobQuery, JobView, QueueFull, QueueView, Request,
-    Response, ops,
+    ApiError, Binding, EVENTS_EXCHANGE, ExchangeKind, JobQuery, JobView, QueueFull, QueueView, Request, ops,
 };
 use windlass_tests::process::Server;
 
@@ -282,8 +281,8 @@ impl World {
             .pick(&[Ready, Ready, Ready, Scheduled, Running, Retrying, Dead, Dead, Cancelled, Expired]);
         let (queue, state) = (self.queue_with(state)?, Some(state));
         let query = JobQuery { queue: Some(queue.clone()), state, limit: Some(3), ..JobQuery::default() };
-        Ok(match self.ask(Request::from(ops::ListJobs { query }))? {
-            Ok(Response::Jobs(page)) if !page.jobs.is_empty() => job_ref(&self.dice.pick(&page.jobs)),
+        Ok(match self.ask(ops::SearchJobs::from(query))? {
+            Ok(page) if !page.jobs.is_empty() => job_ref(&self.dice.pick(&page.jobs)),
             _ => JobRef {
                 queue: queue.to_string(),
                 id: windlass_core::id::JobId(self.dice.bytes()),
@@ -371,9 +370,7 @@ impl World {
         let mut query =
             JobQuery { queue: queue.cloned(), state: Some(state), limit: Some(1_000), ..JobQuery::default() };
         // A queue that does not exist has no jobs.
-        while let Ok(Response::Jobs(page)) =
-            self.ask(Request::from(ops::ListJobs { query: query.clone() }))?
-        {
+        while let Ok(page) = self.ask(ops::SearchJobs::from(query.clone()))? {
             page.jobs.iter().for_each(&mut visit);
             query.cursor = page.next;
             if query.cursor.is_none() {

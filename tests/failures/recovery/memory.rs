@@ -3,7 +3,7 @@
 use anyhow::{Result, ensure};
 use futures_util::{StreamExt, TryStreamExt, stream};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops;
 use windlass_tests::process::{Server, job_count};
 use windlass_worker::Client;
 
@@ -15,7 +15,7 @@ async fn fill(server: &Server, queues: usize, jobs: usize) -> Result<()> {
     let client = Client::connect(server.address()).await?;
     let enqueue = async |number| {
         let jobs = vec![JobSpec::new("k", Payload::json("1")); jobs];
-        client.call(Request::from(ops::Enqueue { queue: format!("q{number}").parse()?, jobs })).await?;
+        client.call(ops::Enqueue { queue: format!("q{number}").parse()?, jobs }).await?;
         anyhow::Ok(())
     };
     stream::iter(0..queues).map(enqueue).buffer_unordered(REQUESTS).try_collect().await

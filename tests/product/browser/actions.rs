@@ -181,17 +181,9 @@ async fn page_of_a_job_follows_its_payload_and_its_deletion() -> Result<()> {
     browser.goto(&site.page(&format!("/jobs/{id}"))).await?;
     let mut update = windlass_core::requests::JobUpdate::default();
     update.payload = Some(windlass_core::job::Payload::json("\"corrected\""));
-    site.client
-        .call(windlass_core::requests::Request::from(ops::UpdateJob {
-            id,
-            queue: None,
-            update: Box::new(update),
-        }))
-        .await?;
+    site.client.call(ops::UpdateJob { id, queue: None, update: Box::new(update) }).await?;
     browser.until("document.querySelector('#input').innerText.includes('corrected')").await?;
-    site.client
-        .call(windlass_core::requests::Request::from(ops::PurgeQueue { queue: "mail".parse()?, all: true }))
-        .await?;
+    site.client.call(ops::PurgeQueue { queue: "mail".parse()?, all: true }).await?;
     browser.until_text("This has been deleted").await?;
     browser.until("document.querySelector('#job-head form button').offsetParent === null").await?;
     browser.close().await?;

@@ -2,7 +2,7 @@
 
 use anyhow::{Context, Result};
 use windlass_core::job::JobState;
-use windlass_core::requests::{BulkAct, BulkSpec, GroupLimits, Request, ops};
+use windlass_core::requests::{BulkAct, BulkSpec, GroupLimits, ops};
 use windlass_worker::Job;
 
 use crate::browser::chromium::{Browser, Look, open};
@@ -20,7 +20,7 @@ pub(crate) async fn pages(site: &mut Site) -> Result<Vec<String>> {
     // Pause a group, so that its job keeps waiting.
     let (groups, limits) =
         ("a-customer/*".to_owned(), GroupLimits { at_once: Some(0), ..GroupLimits::default() });
-    site.client.call(Request::from(ops::SetGroupLimits { queue: "mail".parse()?, groups, limits })).await?;
+    site.client.call(ops::ChangeGroupLimits::replacing("mail".parse()?, groups, limits)).await?;
     let waits = Job::new("quick", &serde_json::json!({}))?.queue("mail").group("a-customer/with-a-long-name");
     site.client.enqueue(waits).await?;
     site.client.publish("mistyped.key", &1).await?;
@@ -57,7 +57,7 @@ pub(crate) async fn pages(site: &mut Site) -> Result<Vec<String>> {
     for dry_run in [true, false] {
         let (filter, reason) = ("state:dead queue:mail".to_owned(), "the relay is back".to_owned());
         let spec = BulkSpec { act: BulkAct::Cancel, filter, reason, pace: Some(1), dry_run };
-        site.client.call(Request::from(ops::StartBulk { spec })).await?;
+        site.client.call(spec).await?;
     }
     pages.extend(["/bulk", "/bulk/1", "/bulk/2"].map(str::to_owned));
     let failure =

@@ -17,12 +17,8 @@ async fn backlog(site: &Site, kind: &str, count: u32) -> Result<()> {
 }
 
 async fn ready(site: &Site) -> Result<usize> {
-    use windlass_core::requests::{JobSearch, Request, Response};
-    let search = JobSearch { filter: "state:ready".to_owned(), cursor: None, limit: Some(200) };
-    match site.client.call(Request::from(ops::SearchJobs { search })).await? {
-        Response::Jobs(page) => Ok(page.jobs.len()),
-        other => anyhow::bail!("{other:?}"),
-    }
+    let search = ops::SearchJobs { filter: "state:ready".to_owned(), cursor: None, limit: Some(200) };
+    Ok(site.client.call(search).await?.jobs.len())
 }
 
 async fn fill(browser: &Browser, name: &str, text: &str) -> Result<()> {

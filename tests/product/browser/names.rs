@@ -70,7 +70,7 @@ async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
     let topics = vec!["t".repeat(200)];
     for request in [
         Request::from(ops::SetKindLimits { queue: queue.clone(), kind: long.clone(), limits }),
-        Request::from(ops::SetGroupLimits { queue: queue.clone(), groups: long.clone(), limits: of_groups }),
+        Request::from(ops::ChangeGroupLimits::replacing(queue.clone(), long.clone(), of_groups)),
         Request::from(Subscribe {
             queue,
             topics,
@@ -149,9 +149,7 @@ async fn dashboard_links_and_buttons_work_for_queue_names_with_special_character
     for name in names {
         let mut job = windlass_core::job::JobSpec::new("k", windlass_worker::Payload::json("1"));
         job.id = Some(id);
-        site.client
-            .call(Request::from(ops::Enqueue { queue: QueueName::new(name)?, jobs: vec![job] }))
-            .await?;
+        site.client.call(ops::Enqueue { queue: QueueName::new(name)?, jobs: vec![job] }).await?;
     }
     for name in names {
         browser.goto(&site.page("/queues")).await?;

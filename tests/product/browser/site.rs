@@ -8,7 +8,7 @@ use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
-use windlass_core::requests::{JobView, Request, Response};
+use windlass_core::requests::JobView;
 use windlass_scheduler::node::NodeConfig;
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Client, Job, JobCtx, RawPayload, Verdict, Worker};
@@ -115,13 +115,8 @@ impl Site {
 
     pub(crate) async fn is_paused(&self, queue: &str) -> Result<bool> {
         let queue: QueueName = queue.parse()?;
-        match self.client.call(Request::ListQueues).await? {
-            Response::Queues(queues) => {
-                let view = queues.into_iter().find(|view| view.name == queue);
-                Ok(view.context("the queue exists")?.paused)
-            }
-            other => anyhow::bail!("{other:?}"),
-        }
+        let view = self.client.list_queues().await?.into_iter().find(|view| view.name == queue);
+        Ok(view.context("the queue exists")?.paused)
     }
 
     /// Shuts down the workers and then the server.

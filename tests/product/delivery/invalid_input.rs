@@ -122,7 +122,7 @@ async fn batch_with_an_invalid_job_is_rejected_entirely_and_the_connection_stays
         (vec![job("fine"), too_large], ErrorCode::Invalid),
         (vec![job("fine"), job("")], ErrorCode::Invalid),
     ] {
-        let error = client.call(Request::from(ops::Enqueue { queue: queue("q"), jobs })).await.unwrap_err();
+        let error = client.call(ops::Enqueue { queue: queue("q"), jobs }).await.unwrap_err();
         assert_eq!(error.code, code, "{error}");
     }
     assert!(client.queues().await.iter().all(|queue| queue.enqueued_total == 0));

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use windlass_core::job::{JobState, RunAt};
-use windlass_core::requests::{ErrorCode, JobQuery, Request, Response, ops};
+use windlass_core::requests::{ErrorCode, JobQuery, Response, ops};
 use windlass_core::wire::{ServerFrame, Verdict};
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::Job;
@@ -17,9 +17,7 @@ async fn cancelling_a_running_job_notifies_its_worker() {
     let id = client.enqueue("q", vec![job("a")]).await[0].id;
     let mut worker = Peer::worker_of(server.native_addr(), 1, "q", 1).await;
     let held = worker.jobs(1).await.remove(0);
-    let Ok(Response::Job(view)) = client.call(Request::from(ops::CancelJob { id, queue: None })).await else {
-        panic!("no job")
-    };
+    let view = client.call(ops::CancelJob { id, queue: None }).await.unwrap();
     assert!(view.state == JobState::Running && view.cancel_requested);
     let received = worker
         .pick(|frame| if let ServerFrame::CancelJob(lease) = frame { Some(lease.clone()) } else { None });
@@ -36,28 +34,24 @@ async fn waiting_jobs_can_be_cancelled_retried_and_deleted() {
     later.run_at = RunAt::AfterMs(60_000);
     let ids: Vec<_> = client.enqueue("q", vec![job("now"), later]).await.iter().map(|e| e.id).collect();
     for id in &ids {
-        let Ok(Response::Job(view)) =
-            client.call(Request::from(ops::CancelJob { id: *id, queue: None })).await
-        else {
-            panic!("no job")
-        };
+        let view = client.call(ops::CancelJob { id: *id, queue: None }).await.unwrap();
         assert_eq!(view.state, JobState::Cancelled);
-        let error = client.call(Request::from(ops::CancelJob { id: *id, queue: None })).await.unwrap_err();
+        let error = client.call(ops::CancelJob { id: *id, queue: None }).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Conflict, "{error}");
     }
     let mut worker = Peer::worker_of(server.native_addr(), 1, "q", 5).await;
     worker.no_jobs().await;
-    client.call(Request::from(ops::RetryJob { id: ids[1], queue: None })).await.unwrap();
+    client.call(ops::RetryJob { id: ids[1], queue: None, reset_attempts: false }).await.unwrap();
     assert_eq!(kinds(&worker.jobs(1).await), ["later"]);
-    let error = client.call(Request::from(ops::DeleteJob { id: ids[1], queue: None })).await.unwrap_err();
+    let error = client.call(ops::DeleteJob { id: ids[1], queue: None }).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::Conflict, "a running job is not deleted: {error}");
-    assert_eq!(client.done(Request::from(ops::DeleteJob { id: ids[0], queue: None })).await, 1);
+    assert_eq!(client.done(ops::DeleteJob { id: ids[0], queue: None }).await, 1);
     assert_eq!(
-        client.call(Request::from(ops::GetJob { id: ids[0], queue: None })).await.unwrap_err().code,
+        client.call(ops::GetJob { id: ids[0], queue: None }).await.unwrap_err().code,
         ErrorCode::NotFound
     );
     assert_eq!(
-        client.call(Request::from(ops::DeleteJob { id: ids[0], queue: None })).await.unwrap_err().code,
+        client.call(ops::DeleteJob { id: ids[0], queue: None }).await.unwrap_err().code,
         ErrorCode::NotFound
     );
 }
@@ -68,16 +62,16 @@ async fn paused_queue_accepts_jobs_but_delivers_none() {
     let mut client = Peer::client(server.native_addr()).await;
     let mut worker = Peer::worker_of(server.native_addr(), 1, "q", 5).await;
     worker.no_jobs().await;
-    client.done(Request::from(ops::PauseQueue { queue: queue("q") })).await;
+    client.done(ops::PauseQueue { queue: queue("q") }).await;
     client.enqueue("q", vec![job("a")]).await;
     worker.no_jobs().await;
     let view = client.queues().await.remove(0);
     assert!(view.paused && view.workers == 1);
     let overview = client.call(ops::GetOverview).await.expect("an overview");
     assert!(overview.problems.iter().any(|text| text.contains("paused")), "{:?}", overview.problems);
-    client.done(Request::from(ops::ResumeQueue { queue: queue("q") })).await;
+    client.done(ops::ResumeQueue { queue: queue("q") }).await;
     assert_eq!(kinds(&worker.jobs(1).await), ["a"]);
-    let error = client.call(Request::from(ops::PauseQueue { queue: queue("no-such") })).await.unwrap_err();
+    let error = client.call(ops::PauseQueue { queue: queue("no-such") }).await.unwrap_err();
     assert_eq!(error.code, ErrorCode::NotFound);
 }
 
@@ -88,8 +82,7 @@ async fn waiting_for_a_job_returns_when_it_finishes_or_the_timeout_expires() {
     let id = client.enqueue("q", vec![job("a")]).await[0].id;
     assert_eq!(client.wait(id, 30).await.unwrap_err().code, ErrorCode::Timeout);
     assert_eq!(client.wait(id, u64::MAX).await.unwrap_err().code, ErrorCode::Invalid);
-    let waiting =
-        client.start_call(Request::from(ops::WaitJob { id, queue: None, timeout_ms: 10_000 })).await;
+    let waiting = client.start_call(ops::WaitJob { id, queue: None, timeout_ms: 10_000 }).await;
     let mut worker = Peer::worker_of(server.native_addr(), 1, "q", 1).await;
     let held = worker.jobs(1).await;
     worker.ack(&held[0]).await;
@@ -146,10 +139,7 @@ async fn pagination_lists_every_job_exactly_once() {
         JobQuery { limit: Some(0), ..JobQuery::default() },
         JobQuery { limit: Some(1_000_000), ..JobQuery::default() },
     ] {
-        assert_eq!(
-            client.call(Request::from(ops::ListJobs { query: bad })).await.unwrap_err().code,
-            ErrorCode::Invalid
-        );
+        assert_eq!(client.call(ops::SearchJobs::from(bad)).await.unwrap_err().code, ErrorCode::Invalid);
     }
 }
 
@@ -182,12 +172,12 @@ async fn all_dead_jobs_of_one_kind_can_be_retried_or_deleted() {
     let dead = |job| crate::delivery::peer::outcome(job, Verdict::Dead { error: "no".to_owned() });
     worker.report_all(held.iter().map(dead).collect()).await;
     let kind = Some("odd".to_owned());
-    assert_eq!(client.done(Request::from(ops::RetryDead { queue: queue("q"), kind })).await, 500);
+    assert_eq!(client.done(ops::RetryDead { queue: queue("q"), kind, reset_attempts: false }).await, 500);
     worker.credit(10_000).await;
     let again = worker.jobs(500).await;
     assert!(again.iter().all(|job| job.kind == "odd"));
-    assert_eq!(client.done(Request::from(ops::DeleteDead { queue: queue("q"), kind: None })).await, 2_000);
-    assert_eq!(client.done(Request::from(ops::DeleteDead { queue: queue("q"), kind: None })).await, 0);
+    assert_eq!(client.done(ops::DeleteDead { queue: queue("q"), kind: None }).await, 2_000);
+    assert_eq!(client.done(ops::DeleteDead { queue: queue("q"), kind: None }).await, 0);
     let counts = client.queues().await.remove(0).counts;
     assert_eq!(counts.get(&JobState::Dead), Some(&0));
 }

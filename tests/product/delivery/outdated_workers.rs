@@ -71,7 +71,7 @@ async fn job_of_a_request_that_is_gone_waits_for_a_current_worker_without_using_
     assert_eq!((view.state, view.attempts[0].outcome), (JobState::Scheduled, Some(AttemptOutcome::Snoozed)));
     assert!(view.attempts[0].error.contains("needs a current worker"), "{view:?}");
     let mut current = Peer::worker_of(server.native_addr(), 2, "q", 1).await;
-    current.call(ops::RetryJob { id: run.id, queue: None }).await.unwrap();
+    current.call(ops::RetryJob { id: run.id, queue: None, reset_attempts: false }).await.unwrap();
     assert_eq!(current.jobs(1).await[0].attempt, 1);
 }
 

@@ -180,7 +180,7 @@ impl Peer {
     }
 
     pub(crate) async fn page(&mut self, query: JobQuery) -> JobPage {
-        self.call(ops::ListJobs { query }).await.expect("the jobs are listed")
+        self.call(ops::SearchJobs::from(query)).await.expect("the jobs are listed")
     }
 
     pub(crate) async fn queues(&mut self) -> Vec<QueueView> {

@@ -2,7 +2,7 @@
 //! continue.
 
 use windlass_core::job::{JobState, RunAt};
-use windlass_core::requests::{Request, ops};
+use windlass_core::requests::ops;
 use windlass_core::wire::{ServerFrame, Verdict};
 use windlass_scheduler::node::{Node, NodeConfig, RunningNode};
 use windlass_scheduler::store::StoreConfig;
@@ -27,7 +27,7 @@ async fn check_restart(end: impl AsyncFnOnce(&RunningNode)) {
     let specs = vec![low, job("dead"), job("retry"), job("running"), job("done"), later];
     let ids: Vec<_> = client.enqueue("q", specs).await.iter().map(|e| e.id).collect();
     client.enqueue("paused", vec![job("held")]).await;
-    client.done(Request::from(ops::PauseQueue { queue: queue("paused") })).await;
+    client.done(ops::PauseQueue { queue: queue("paused") }).await;
     let mut worker = Peer::worker_of(node.native_addr().expect("the port is enabled"), 1, "q", 4).await;
     let held = worker.jobs(4).await;
     assert_eq!(kinds(&held), ["dead", "retry", "running", "done"]);
@@ -87,7 +87,7 @@ async fn shutdown_notifies_connected_clients_and_closes_the_port() {
         assert!(frames.contains(&ServerFrame::Draining), "{frames:?}");
     }
     assert!(tokio::net::TcpStream::connect(server.native_addr()).await.is_err());
-    let error = server.api().call(Request::ListQueues).await.unwrap_err();
+    let error = server.api().call(ops::ListQueues).await.unwrap_err();
     assert_eq!(error.code, windlass_core::requests::ErrorCode::Unavailable);
 }
 

@@ -2,7 +2,7 @@
 //! token are refused.
 
 use windlass_core::job::{AttemptOutcome, JobState, Payload};
-use windlass_core::requests::{ErrorCode, Request, ops};
+use windlass_core::requests::{ErrorCode, ops};
 use windlass_core::retry::Backoff;
 use windlass_core::wire::{Hello, PROTOCOL_OLDEST, ReportResult, Token, Verdict};
 use windlass_scheduler::testing::TestServer;
@@ -15,11 +15,7 @@ async fn thousands_of_single_waits_do_not_overload_their_queue() {
     let server = TestServer::start();
     let (mut client, mut calls) = (Peer::client(server.native_addr()).await, Vec::new());
     for entry in client.enqueue("q", vec![job("a"); 4_000]).await {
-        calls.push(
-            client
-                .start_call(Request::from(ops::WaitJob { id: entry.id, queue: None, timeout_ms: 500 }))
-                .await,
-        );
+        calls.push(client.start_call(ops::WaitJob { id: entry.id, queue: None, timeout_ms: 500 }).await);
     }
     for call in calls {
         assert_eq!(client.answer(call).await.unwrap_err().code, ErrorCode::Timeout);
@@ -31,8 +27,7 @@ async fn successful_job_keeps_its_result() {
     let server = TestServer::start();
     let mut client = Peer::client(server.native_addr()).await;
     let id = client.enqueue("q", vec![job("a")]).await[0].id;
-    let waiting =
-        client.start_call(Request::from(ops::WaitJob { id, queue: None, timeout_ms: 10_000 })).await;
+    let waiting = client.start_call(ops::WaitJob { id, queue: None, timeout_ms: 10_000 }).await;
     let mut worker = Peer::worker_of(server.native_addr(), 1, "q", 1).await;
     let held = worker.jobs(1).await;
     assert_eq!(client.view(id).await.state, JobState::Running);
@@ -71,7 +66,7 @@ async fn failed_job_is_retried_after_backoff_and_dead_after_its_last_attempt() {
     assert_eq!(view.attempts[1].error, "second");
 
     // A manual retry grants one more attempt.
-    client.call(Request::from(ops::RetryJob { id, queue: None })).await.unwrap();
+    client.call(ops::RetryJob { id, queue: None, reset_attempts: false }).await.unwrap();
     let held = worker.jobs(1).await;
     assert_eq!(held[0].attempt, 3);
     worker.ack(&held[0]).await;

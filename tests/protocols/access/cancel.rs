@@ -64,10 +64,7 @@ async fn producer_and_worker_can_cancel_waiting_jobs_of_their_queues_with_an_aud
             let (status, job) = shop.cancel(&shop.enqueue("shop", delay_ms));
             assert_eq!((status, &job["state"]), (200, &json!("cancelled")), "{role}: {job}");
             let id = shop.enqueue("shop", delay_ms).parse().expect("an id");
-            client
-                .call(Request::from(ops::CancelJob { id, queue: None }))
-                .await
-                .expect("the job is cancelled");
+            client.call(ops::CancelJob { id, queue: None }).await.expect("the job is cancelled");
         }
         assert!(shop.fetch("shop").is_null());
         assert_eq!(shop.cancel(&shop.enqueue("other", 0)).0, 404);
@@ -124,8 +121,7 @@ async fn only_an_operator_can_cancel_a_job_that_a_worker_has_received() {
         shop.as_admin(&format!("/jobs/{id}/{verb}"), body);
         let (status, problem) = shop.cancel(&id);
         assert!(status == 409 && problem.to_string().contains("only an operator"), "{verb}: {problem}");
-        let native =
-            client.call(Request::from(ops::CancelJob { id: id.parse().expect("an id"), queue: None })).await;
+        let native = client.call(ops::CancelJob { id: id.parse().expect("an id"), queue: None }).await;
         assert!(matches!(&native, Err(Error::Server(e)) if e.code == ErrorCode::Conflict), "{native:?}");
         shop.as_admin(&format!("/jobs/{id}/cancel"), json!({}));
     }

@@ -8,7 +8,7 @@ use std::net::{SocketAddr, TcpStream};
 use sha2::{Digest, Sha256};
 use windlass_core::access::Role;
 use windlass_core::job::JobState;
-use windlass_core::requests::{AccessTokenSpec, JobQuery, Request, Response, ops};
+use windlass_core::requests::{AccessTokenSpec, JobQuery, ops};
 use windlass_tests::wait::until;
 
 use crate::access::support::{limited, make, server_with_tokens};
@@ -134,10 +134,8 @@ async fn token_queue_scope_and_revocation_apply_to_faktory_clients() {
     // The job is released despite its 30-minute reservation, because its worker can no longer report.
     until("the job is ready again", Duration::from_secs(20), async || {
         let ready = JobQuery { state: Some(JobState::Ready), ..JobQuery::default() };
-        match server.api().call(Request::from(ops::ListJobs { query: ready })).await {
-            Ok(Response::Jobs(page)) => page.jobs.iter().any(|job| job.crashes == 0 && job.attempt == 0),
-            other => panic!("{other:?}"),
-        }
+        let page = server.api().call(ops::SearchJobs::from(ready)).await.expect("the jobs are listed");
+        page.jobs.iter().any(|job| job.crashes == 0 && job.attempt == 0)
     })
     .await
     .expect("the condition holds in time");

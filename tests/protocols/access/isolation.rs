@@ -107,7 +107,7 @@ impl World {
             if index == 2 {
                 spec.run_at = windlass_core::job::RunAt::AfterMs(3_600_000);
             }
-            let done = api.call(Request::from(ops::Enqueue { queue: queue(name), jobs: vec![spec] })).await;
+            let done = api.call(ops::Enqueue { queue: queue(name), jobs: vec![spec] }).await;
             done.expect("enqueued");
         }
         let called = if name == OWN { "mine" } else { "spy" };
@@ -138,7 +138,7 @@ impl World {
         let stream =
             Request::from(ops::PutStream { stream: queue(&format!("{name}.log")), change: Box::default() });
         api.call(stream).await.expect("the stream is created");
-        api.call(Request::from(ops::PauseQueue { queue: queue(name) })).await.expect("paused");
+        api.call(ops::PauseQueue { queue: queue(name) }).await.expect("paused");
     }
 
     fn http(&self) -> SocketAddr {

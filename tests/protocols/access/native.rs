@@ -12,9 +12,9 @@ use windlass_core::requests::ops::{
     SilenceAlert, TestAlerts,
 };
 use windlass_core::requests::{
-    Binding, BulkAct, BulkSpec, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobQuery, JobSearch,
-    LengthLimits, Publish, QueueEvents, QueueLimits, Request, Response, SeriesQuery, StepKind, Subscribe,
-    WorkflowQuery, ops,
+    Binding, BulkAct, BulkSpec, Deletion, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, GroupLimits, JobQuery,
+    Publish, QueueLimits, Request, Response, SeriesQuery, SettingsChange, StepKind, Subscribe, WorkflowQuery,
+    ops,
 };
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_core::wire::{LeaseRef, Token};
@@ -57,11 +57,17 @@ fn binding(queue_name: &str) -> Binding {
 fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
     vec![
         (Request::from(ops::GetQueueSettings { queue: queue.clone() }), "voa"),
-        (Request::from(ops::ChangeQueueSettings { queue: queue.clone(), change: "{}".to_owned() }), "oa"),
+        (
+            Request::from(ops::ChangeQueueSettings {
+                queue: queue.clone(),
+                change: SettingsChange::default(),
+            }),
+            "oa",
+        ),
         (Request::GetQueueDefaults, "voa"),
-        (Request::from(ops::ChangeQueueDefaults { change: "{}".to_owned() }), "oa"),
+        (ops::ChangeQueueDefaults::default().into(), "oa"),
         (Request::GetUsage, "voa"),
-        (windlass_core::requests::Deletion::Queue.count_in(queue), "voa"),
+        (ops::CountDeletion { queue: queue.clone(), deletion: Deletion::Queue }.into(), "voa"),
         (Request::from(ops::SetMaintenance { node: "n".to_owned(), is_on: true }), "oa"),
         (Request::ListMaintenance, "voa"),
         (Request::ListOutboxDatabases, "pwoa"),
@@ -103,8 +109,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::from(ops::GetJob { id, queue: None }), "pwvoa"),
         (Request::from(ops::WaitJobs { jobs: vec![(id, None)], timeout_ms: 1 }), "pwvoa"),
         (Request::from(ops::WaitJob { id, queue: None, timeout_ms: 1 }), "pwvoa"),
-        (Request::from(ops::ListJobs { query: JobQuery::default() }), "voa"),
-        (Request::from(ops::SearchJobs { search: JobSearch::default() }), "voa"),
+        (Request::from(ops::SearchJobs::from(JobQuery::default())), "voa"),
         (Request::ListQueues, "voa"),
         (Request::ListWorkers, "voa"),
         (Request::GetOverview, "voa"),
@@ -113,29 +118,20 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::ListBulks, "voa"),
         (Request::from(ops::GetBulk { id: 1 }), "voa"),
         (Request::from(ops::CancelJob { id, queue: None }), "pwoa"),
-        (Request::from(ops::RetryJob { id, queue: None }), "oa"),
+        (Request::from(ops::RetryJob { id, queue: None, reset_attempts: false }), "oa"),
         (Request::from(ops::DeleteJob { id, queue: None }), "oa"),
-        (Request::from(ops::RetryDead { queue: queue(), kind: None }), "oa"),
+        (Request::from(ops::RetryDead { queue: queue(), kind: None, reset_attempts: false }), "oa"),
         (Request::from(ops::DeleteDead { queue: queue(), kind: None }), "oa"),
         (Request::from(ops::PauseQueue { queue: queue() }), "oa"),
         (Request::from(ops::ResumeQueue { queue: queue() }), "oa"),
-        (Request::from(ops::SetRetention { queue: queue(), finished_max: 5 }), "oa"),
-        (Request::from(ops::ChangeRetention { queue: queue(), change: Box::default() }), "oa"),
-        (Request::from(ops::GetRetention { queue: queue() }), "voa"),
-        (Request::from(ops::SetQueueLimits { queue: queue(), limits: QueueLimits::default() }), "oa"),
-        (Request::from(ops::GetQueueLimits { queue: queue() }), "voa"),
-        (Request::from(ops::SetQueueLength { queue: queue(), limits: LengthLimits::default() }), "oa"),
-        (Request::from(ops::GetQueueLength { queue: queue() }), "voa"),
         (Request::from(ops::PurgeQueue { queue: queue(), all: false }), "oa"),
-        (Request::from(ops::SetQueueEvents { queue: queue(), events: QueueEvents::default() }), "oa"),
-        (Request::from(ops::GetQueueEvents { queue: queue() }), "voa"),
         (Request::from(ops::PutSchedule { spec: schedule(plan, queue_name) }), "oa"),
         (Request::from(ops::PauseSchedule { name: name() }), "oa"),
         (Request::from(ops::ResumeSchedule { name: name() }), "oa"),
         (Request::from(ops::TriggerSchedule { name: name(), nominal: None }), "oa"),
         (Request::from(ops::ListFirings { name: name() }), "voa"),
         (Request::from(ops::DeleteSchedule { name: name() }), "oa"),
-        (Request::from(ops::StartBulk { spec: bulk() }), "oa"),
+        (Request::from(bulk()), "oa"),
         (Request::from(ops::CancelBulk { id: 1 }), "oa"),
         (Request::GetCluster, "voa"),
         (Request::from(ops::DrainNode { node: None, hold_ms: 1 }), "oa"),
@@ -192,8 +188,8 @@ fn of_updates(queue: &QueueName, id: JobId) -> Vec<(Request, &'static str)> {
             "pwoa",
         ),
         (Request::from(ops::FindJob { queue: queue.clone(), job: Box::new(job()) }), "pwvoa"),
-        (Request::from(ops::ResetAndRetryJob { id, queue: None }), "oa"),
-        (Request::from(ops::ResetAndRetryDead { queue: queue.clone(), kind: None }), "oa"),
+        (Request::from(ops::RetryJob { id, queue: None, reset_attempts: true }), "oa"),
+        (Request::from(ops::RetryDead { queue: queue.clone(), kind: None, reset_attempts: true }), "oa"),
     ]
 }
 
@@ -202,7 +198,7 @@ fn of_history(queue: &QueueName) -> Vec<(Request, &'static str)> {
     let of_queue = SeriesQuery { queue: Some(queue.clone()), ..SeriesQuery::default() };
     vec![
         (Request::from(ops::GetQueue { queue: queue.clone() }), "voa"),
-        (Request::SummarizeJobs(Box::default()), "voa"),
+        (Request::from(ops::SummarizeJobs::default()), "voa"),
         (Request::ListFailures(Box::default()), "voa"),
         (Request::GetSeries(Box::new(of_queue)), "voa"),
         (ops::AddAnnotation { text: "deploy".to_owned() }.into(), "pwoa"),
@@ -272,7 +268,7 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (FollowJobs::from(FollowedJob::new(id, None, 0)).into(), "pwvoa"),
         (GetTime.into(), "pwvoa"),
         (GetAlerts { brief: true }.into(), "voa"),
-        (GetDemand::default().into(), "wvoa"),
+        (GetDemand { queues: Vec::new() }.into(), "wvoa"),
         (LimitWorker { worker: name(), concurrency: None }.into(), "oa"),
         (AnnounceBlock { worker: name() }.into(), "wa"),
         (SilenceAlert { key: "wait".to_owned(), for_ms: 0 }.into(), "oa"),
@@ -294,9 +290,8 @@ fn of_groups(queue: &QueueName) -> Vec<(Request, &'static str)> {
     let (groups, limits) = ("*".to_owned(), GroupLimits::default());
     let (kind, kind_limits) = ("send".to_owned(), QueueLimits::default());
     vec![
-        (Request::from(ops::SetGroupLimits { queue: queue.clone(), groups, limits }), "oa"),
+        (Request::from(ops::ChangeGroupLimits::replacing(queue.clone(), groups, limits)), "oa"),
         (Request::from(ops::SetKindLimits { queue: queue.clone(), kind, limits: kind_limits }), "oa"),
-        (Request::from(ops::SetGroupBy { queue: queue.clone(), path: None }), "oa"),
         (Request::from(ops::ListGroups { queue: queue.clone() }), "voa"),
     ]
 }
@@ -333,11 +328,7 @@ async fn each_role_may_send_only_its_permitted_native_requests() {
         ]
         .len()
     );
-    server
-        .api()
-        .call(Request::from(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }))
-        .await
-        .expect("a queue");
+    server.api().call(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }).await.expect("a queue");
     for (role, token) in &tokens {
         let client = connect(&server, &token.secret).await.expect("the token is accepted");
         for (request, who) in &requests {
@@ -394,9 +385,7 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
         let mut spec = job();
         spec.id = Some(JobId::v7(windlass_core::time::Timestamp(1_700_000_000_000), rand::random()));
         ids.extend(spec.id);
-        api.call(Request::from(ops::Enqueue { queue: queue(name), jobs: vec![spec] }))
-            .await
-            .expect("enqueued");
+        api.call(ops::Enqueue { queue: queue(name), jobs: vec![spec] }).await.expect("enqueued");
         api.call(ops::PutSchedule { spec: schedule(name, name) }).await.expect("the schedule is saved");
     }
     let client = connect(&server, &token.secret).await.expect("the token is accepted");
@@ -421,7 +410,7 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
         ),
         (|_, id| ops::GetJob { id, queue: None }.into(), ErrorCode::NotFound),
         (|_, id| ops::CancelJob { id, queue: None }.into(), ErrorCode::NotFound),
-        (|_, id| ops::RetryJob { id, queue: None }.into(), ErrorCode::NotFound),
+        (|_, id| ops::RetryJob { id, queue: None, reset_attempts: false }.into(), ErrorCode::NotFound),
         (|_, id| ops::DeleteJob { id, queue: None }.into(), ErrorCode::NotFound),
     ];
     for (make, refusal) in pairs {
@@ -435,18 +424,14 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
         code(client.call(Request::from(ops::PutSchedule { spec: schedule("other", "mail.eu") })).await),
         Some(ErrorCode::Denied)
     );
-    let Ok(Response::Queues(queues)) = client.call(Request::ListQueues).await else { panic!("queues") };
+    let queues = client.list_queues().await.expect("queues");
     assert_eq!(queues.iter().map(|q| q.name.as_str()).collect::<Vec<_>>(), ["mail.eu"]);
-    let Ok(Response::Jobs(page)) =
-        client.call(Request::from(ops::SearchJobs { search: JobSearch::default() })).await
-    else {
-        panic!("jobs")
-    };
+    let page = client.list_jobs(JobQuery::default()).await.expect("jobs");
     assert!(!page.jobs.is_empty() && page.jobs.iter().all(|job| job.queue.as_str() == "mail.eu"));
     let all = client.call(ops::ListSchedules).await.expect("the request succeeds");
     assert!(all.iter().all(|schedule| schedule.spec.queue.as_str() == "mail.eu"));
     assert!(
-        server.api().call(Request::from(ops::GetJob { id: ids[1], queue: None })).await.is_ok(),
+        server.api().call(ops::GetJob { id: ids[1], queue: None }).await.is_ok(),
         "the job in the other queue still exists"
     );
 
@@ -483,7 +468,7 @@ async fn first_token_must_be_an_admin_and_the_last_admin_cannot_be_revoked() {
     open.call(ops::CreateToken { spec: spec("first", Role::Admin) })
         .await
         .expect("the creator of the first token gets its response");
-    let error = open.call(Request::ListQueues).await;
+    let error = open.call(ops::ListQueues).await;
     assert!(error.is_err(), "a connection without a token must be refused now: {error:?}");
     for (again, code) in [
         (spec("first", Role::Viewer), ErrorCode::Conflict),

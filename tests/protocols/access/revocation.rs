@@ -11,8 +11,7 @@ use windlass_core::access::Role;
 use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    AccessTokenSpec, AuditEntry, BulkAct, BulkSpec, BulkState, ErrorCode, JobAct, JobView, Request, Response,
-    ops, worker_from_text,
+    AccessTokenSpec, AuditEntry, BulkAct, BulkSpec, BulkState, ErrorCode, JobView, ops, worker_from_text,
 };
 use windlass_core::wire::{
     ClientFrame, Hello, PREFIX_BYTES, PROTOCOL, ServerFrame, WorkerHello, decode_exact, encode_frame,
@@ -39,28 +38,21 @@ async fn revoking_a_token_closes_its_connections_at_once() {
             .build()
     };
     let revoked = tokio::spawn(worker(&token.secret).run_until(std::future::pending()));
-    client
-        .call(Request::from(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }))
-        .await
-        .expect("the request is allowed");
+    client.call(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }).await.expect("the request is allowed");
     let api = server.api();
     api.call(ops::RevokeToken { token: token.view.id.to_string() }).await.expect("revoked");
-    let denied = client.call(Request::from(ops::Enqueue { queue: queue("a"), jobs: vec![job()] })).await;
+    let denied = client.call(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }).await;
     assert!(denied.is_err(), "{denied:?}");
     let ended = tokio::time::timeout(Duration::from_secs(5), revoked)
         .await
         .expect("the worker exits promptly")
         .expect("the task does not panic");
     assert!(is_denied(&ended), "{ended:?}");
-    let Ok(Response::Enqueued(made)) =
-        api.call(Request::from(ops::Enqueue { queue: queue("a"), jobs: vec![job()] })).await
-    else {
-        panic!("the embedded API needs no token");
-    };
+    let made = api.call(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }).await;
+    let made = made.expect("the embedded API needs no token");
     let successor = make(&server, spec("heir", Role::Worker)).await.expect("the token is created");
     let working = tokio::spawn(worker(&successor.secret).run_until(std::future::pending()));
-    let waited =
-        api.call(Request::from(ops::WaitJob { id: made[0].id, queue: None, timeout_ms: 20_000 })).await;
+    let waited = api.call(ops::WaitJob { id: made[0].id, queue: None, timeout_ms: 20_000 }).await;
     assert!(waited.is_ok(), "{waited:?}");
     working.abort();
 }
@@ -72,11 +64,11 @@ async fn expired_token_is_refused() {
     let token = make(&server, short).await.expect("the token is created");
     let client = connect(&server, &token.secret).await.expect("the token has not expired yet");
     client
-        .call(Request::from(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }))
+        .call(ops::Enqueue { queue: queue("a"), jobs: vec![job()] })
         .await
         .expect("the token has not expired yet");
     tokio::time::sleep(Duration::from_millis(700)).await;
-    let late = client.call(Request::from(ops::Enqueue { queue: queue("a"), jobs: vec![job()] })).await;
+    let late = client.call(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }).await;
     assert!(late.is_err(), "{late:?}");
     let again = connect(&server, &token.secret).await.map(|_| ());
     assert!(is_denied(&again), "{again:?}");
@@ -104,29 +96,19 @@ fn send_in_background(
 /// Waits until a worker serves this queue.
 async fn has_worker(server: &TestServer, name: &str) {
     until("a worker is connected", Duration::from_secs(20), async || {
-        match server.api().call(Request::ListQueues).await {
-            Ok(Response::Queues(queues)) => {
-                queues.iter().any(|view| view.name.as_str() == name && view.workers > 0)
-            }
-            other => panic!("{other:?}"),
-        }
+        let queues = server.api().call(ops::ListQueues).await.expect("the queues are listed");
+        queues.iter().any(|view| view.name.as_str() == name && view.workers > 0)
     })
     .await
     .expect("the condition holds in time");
 }
 
 async fn get_job(server: &TestServer, id: JobId) -> JobView {
-    match server.api().call(Request::from(ops::GetJob { id, queue: None })).await {
-        Ok(Response::Job(view)) => *view,
-        other => panic!("{other:?}"),
-    }
+    server.api().call(ops::GetJob { id, queue: None }).await.expect("the job exists")
 }
 
 async fn enqueue(server: &TestServer, name: &str) -> JobId {
-    match server.api().call(Request::from(ops::Enqueue { queue: queue(name), jobs: vec![job()] })).await {
-        Ok(Response::Enqueued(made)) => made[0].id,
-        other => panic!("{other:?}"),
-    }
+    server.api().call(ops::Enqueue { queue: queue(name), jobs: vec![job()] }).await.expect("enqueued")[0].id
 }
 
 /// A pending response is not sent if the token has been revoked or has expired meanwhile.
@@ -161,7 +143,7 @@ async fn pending_http_requests_fail_when_their_token_becomes_invalid() {
         }
         let late = enqueue(&server, "late").await;
         assert_eq!(get_job(&server, late).await.state, JobState::Ready, "the job must not have been fetched");
-        server.api().call(Request::from(ops::DeleteJob { id: late, queue: None })).await.expect("deleted");
+        server.api().call(ops::DeleteJob { id: late, queue: None }).await.expect("deleted");
         for token in ["w", "p"] {
             // Revoke the tokens to clean up, because an expired token is not deleted automatically.
             let _ = server.api().call(ops::RevokeToken { token: token.to_owned() }).await;
@@ -254,19 +236,14 @@ async fn job_with_one_attempt_is_dead_when_the_token_of_its_worker_is_revoked() 
 async fn bulk_operation_is_cancelled_when_its_token_is_revoked() {
     let (server, tokens) = server_with_tokens(false).await;
     let jobs = (0..200).map(|_| job()).collect();
-    server.api().call(Request::from(ops::Enqueue { queue: queue("a"), jobs })).await.expect("enqueued");
+    server.api().call(ops::Enqueue { queue: queue("a"), jobs }).await.expect("enqueued");
     let operator =
         &tokens.iter().find(|(role, _)| *role == Role::Operator).expect("every role has a token").1;
     let client = connect(&server, &operator.secret).await.expect("the token is accepted");
     let (filter, reason) = ("queue:a".to_owned(), String::new());
     let spec = BulkSpec { act: BulkAct::Delete, filter, reason, pace: Some(5), dry_run: false };
-    let Ok(Response::Bulk(begun)) = client.call(Request::from(ops::StartBulk { spec })).await else {
-        panic!("the operator may start a bulk operation")
-    };
-    let bulk = async || match server.api().call(Request::from(ops::GetBulk { id: begun.id })).await {
-        Ok(Response::Bulk(view)) => *view,
-        other => panic!("{other:?}"),
-    };
+    let begun = client.call(spec).await.expect("the operator may start a bulk operation");
+    let bulk = async || server.api().call(ops::GetBulk { id: begun.id }).await.expect("it is known");
     until("the bulk operation has started", Duration::from_secs(20), async || bulk().await.done > 0)
         .await
         .expect("the condition holds in time");
@@ -344,43 +321,36 @@ async fn job_id_that_exists_in_two_queues_is_resolved_by_token_scope_or_queue_na
     for name in ["foreign", "mail"] {
         let mut spec = job();
         spec.id = Some(id);
-        api.call(Request::from(ops::Enqueue { queue: queue(name), jobs: vec![spec] }))
-            .await
-            .expect("enqueued");
+        api.call(ops::Enqueue { queue: queue(name), jobs: vec![spec] }).await.expect("enqueued");
     }
-    let error =
-        api.call(Request::from(ops::CancelJob { id, queue: None })).await.expect_err("the id is ambiguous");
+    let error = api.call(ops::CancelJob { id, queue: None }).await.expect_err("the id is ambiguous");
     assert!(error.code == ErrorCode::Conflict && error.message.contains("foreign, mail"), "{error}");
     let limited =
         make(&server, limited("mail", Role::Operator, &["mail*"])).await.expect("the token is created");
     let client = connect(&server, &limited.secret).await.expect("the token is accepted");
-    let of = |response: Result<Response, _>| match response {
-        Ok(Response::Job(view)) => (view.queue.to_string(), view.state),
+    let of = |job: Result<JobView, Error>| match job {
+        Ok(view) => (view.queue.to_string(), view.state),
         other => panic!("{other:?}"),
     };
+    assert_eq!(of(client.call(ops::GetJob { id, queue: None }).await), ("mail".to_owned(), JobState::Ready));
     assert_eq!(
-        of(client.call(Request::from(ops::GetJob { id, queue: None })).await),
-        ("mail".to_owned(), JobState::Ready)
-    );
-    assert_eq!(
-        of(client.call(Request::from(ops::CancelJob { id, queue: None })).await),
+        of(client.call(ops::CancelJob { id, queue: None }).await),
         ("mail".to_owned(), JobState::Cancelled)
     );
     // The copy in `mail` is cancelled, so the id is no longer ambiguous and refers to the unfinished copy.
     assert_eq!(
-        of(api.call(Request::from(ops::GetJob { id, queue: None })).await.map_err(Error::Server)),
+        of(api.call(ops::GetJob { id, queue: None }).await.map_err(Error::Server)),
         ("foreign".to_owned(), JobState::Ready)
     );
-    let named = |act: JobAct| act.on(id, Some(queue("mail")));
     assert_eq!(
-        of(api.call(named(JobAct::Get)).await.map_err(Error::Server)),
+        of(api.call(ops::GetJob { id, queue: Some(queue("mail")) }).await.map_err(Error::Server)),
         ("mail".to_owned(), JobState::Cancelled)
     );
-    let foreign = JobAct::Delete.on(id, Some(queue("foreign")));
+    let foreign = ops::DeleteJob { id, queue: Some(queue("foreign")) };
     assert!(client.call(foreign).await.is_err_and(|error| error.code() == Some(ErrorCode::NotFound)));
-    api.call(named(JobAct::Delete)).await.expect("deleted");
+    api.call(ops::DeleteJob { id, queue: Some(queue("mail")) }).await.expect("deleted");
     assert_eq!(
-        of(api.call(Request::from(ops::CancelJob { id, queue: None })).await.map_err(Error::Server)),
+        of(api.call(ops::CancelJob { id, queue: None }).await.map_err(Error::Server)),
         ("foreign".to_owned(), JobState::Cancelled)
     );
 }
@@ -404,22 +374,13 @@ async fn operator_actions_are_recorded_in_the_audit_log() {
     let operator = connect(&server, &of(Role::Operator).secret).await.expect("the token is accepted");
     let viewer = connect(&server, &of(Role::Viewer).secret).await.expect("the token is accepted");
     operator
-        .call(Request::from(ops::Enqueue { queue: queue("a"), jobs: vec![job()] }))
+        .call(ops::Enqueue { queue: queue("a"), jobs: vec![job()] })
         .await
         .expect("the request is allowed");
-    operator.call(Request::ListQueues).await.expect("the request is allowed");
-    operator
-        .call(Request::from(ops::PauseQueue { queue: queue("a") }))
-        .await
-        .expect("the request is allowed");
-    operator
-        .call(Request::from(ops::PauseQueue { queue: queue("absent") }))
-        .await
-        .expect_err("the queue does not exist");
-    viewer
-        .call(Request::from(ops::PauseQueue { queue: queue("a") }))
-        .await
-        .expect_err("the request is denied");
+    operator.call(ops::ListQueues).await.expect("the request is allowed");
+    operator.call(ops::PauseQueue { queue: queue("a") }).await.expect("the request is allowed");
+    operator.call(ops::PauseQueue { queue: queue("absent") }).await.expect_err("the queue does not exist");
+    viewer.call(ops::PauseQueue { queue: queue("a") }).await.expect_err("the request is denied");
     let entries = audit(&server).await;
     assert_eq!(entries.len() - before, 2, "{entries:?}");
     let [failed, paused] = &entries[..2] else { panic!("expected two entries, newest first") };

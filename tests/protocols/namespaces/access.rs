@@ -36,7 +36,7 @@ async fn first_token_closes_existing_and_future_namespaces() {
     let early = refusal(anonymous.call(ops::CreateToken { spec: spec("own", Role::Admin) }).await);
     assert!(early.message.contains("--all-namespaces"), "{early}");
     make(&server, spec("first", Role::Admin)).await.unwrap();
-    assert!(is_denied(&anonymous.call(Request::ListQueues).await));
+    assert!(is_denied(&anonymous.call(ops::ListQueues).await));
     create(&server, "blog").await;
     for suffix in ["", "/shop", "/blog"] {
         assert!(is_denied(&builder(&server, suffix).connect().await), "{suffix}");
@@ -121,7 +121,7 @@ async fn revoked_cluster_token_stops_working_in_every_namespace() {
     enqueue(&shop, "orders").await;
     let revoke = |name: &str| server.api().call(ops::RevokeToken { token: name.to_owned() });
     revoke("ops").await.unwrap();
-    assert!(is_denied(&shop.call(Request::ListQueues).await));
+    assert!(is_denied(&shop.call(ops::ListQueues).await));
     until("the idle connection is closed", TIMEOUT, async || !blog.connection().is_up()).await.unwrap();
     assert_eq!(revoke("root").await.unwrap_err().code, ErrorCode::Conflict, "it is the last admin token");
 }

@@ -20,7 +20,7 @@ async fn namespace_at_its_size_limit_refuses_jobs_until_it_shrinks() {
     change(&server, "shop", json!({"max_bytes": 1 << 20})).await.unwrap();
     let shop = connect(&server, "/shop").await;
     let large = JobSpec::new("k", Payload::json(format!("{:?}", "x".repeat(100_000))));
-    shop.call(Request::from(ops::Enqueue { queue: queue("large"), jobs: vec![large; 11] })).await.unwrap();
+    shop.call(ops::Enqueue { queue: queue("large"), jobs: vec![large; 11] }).await.unwrap();
     let web = server.node().http_addr().unwrap();
     let post = |name: &str| http::post(web, &format!("/n/{name}/api/v1/jobs"), r#"{"kind":"k"}"#).unwrap();
     let is_refused = async || post("shop").1.contains("namespace shop has reached its size limit");
@@ -41,7 +41,7 @@ async fn namespace_at_its_size_limit_refuses_jobs_until_it_shrinks() {
         200,
         "one full namespace must not empty a load balancer"
     );
-    shop.call(Request::from(ops::PurgeQueue { queue: queue("large"), all: true })).await.unwrap();
+    shop.call(ops::PurgeQueue { queue: queue("large"), all: true }).await.unwrap();
     until("the namespace accepts jobs again", TIMEOUT, async || post("shop").0 < 300).await.unwrap();
 }
 

@@ -4,7 +4,7 @@ use std::net::SocketAddr;
 use std::time::Duration;
 
 use serde_json::Value;
-use windlass_core::requests::{ApiError, NamespaceView, QueueView, Request, ops};
+use windlass_core::requests::{ApiError, NamespaceView, ops};
 use windlass_scheduler::node::NodeConfig;
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Client, ClientBuilder, Error};
@@ -70,14 +70,11 @@ pub(super) fn refusal<T>(result: Result<T, Error>) -> ApiError {
 }
 
 pub(super) async fn enqueue(client: &Client, name: &str) {
-    client
-        .call(Request::from(ops::Enqueue { queue: queue(name), jobs: vec![job()] }))
-        .await
-        .expect("the job is accepted");
+    client.call(ops::Enqueue { queue: queue(name), jobs: vec![job()] }).await.expect("the job is accepted");
 }
 
 /// Returns the names of the queues in the client's namespace.
 pub(super) async fn queues(client: &Client) -> Vec<String> {
-    let queues = Vec::<QueueView>::try_from(client.call(Request::ListQueues).await.expect("the list"));
-    queues.expect("queues").into_iter().map(|view| view.name.to_string()).collect()
+    let queues = client.list_queues().await.expect("the list");
+    queues.into_iter().map(|view| view.name.to_string()).collect()
 }

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{JobSpec, Payload, RunAt};
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, JobQuery, Request, Response, ops};
+use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response, ops};
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_core::time::Timestamp;
@@ -92,10 +92,6 @@ pub(crate) fn client() -> Vec<(&'static str, ClientFrame)> {
         ("enqueue", call(Request::from(ops::Enqueue { queue: queue(), jobs: vec![small] }))),
         ("enqueue-options", call(Request::from(ops::Enqueue { queue: queue(), jobs: vec![full_spec()] }))),
         ("wait", call(Request::from(ops::WaitJob { id: id(), queue: None, timeout_ms: 30_000 }))),
-        (
-            "list-jobs",
-            call(Request::from(ops::ListJobs { query: JobQuery { limit: Some(10), ..JobQuery::default() } })),
-        ),
         ("put-schedule", call(Request::from(ops::PutSchedule { spec: schedule }))),
         ("resume", ClientFrame::Resume(vec![lease()])),
         ("subscribe", ClientFrame::Subscribe(Subscription { queues: vec![(queue(), 2)], strict: false })),

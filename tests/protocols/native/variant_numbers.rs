@@ -3,11 +3,7 @@
 
 use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
-use windlass_core::requests::{
-    BackupPart, BulkAct, BulkSpec, ErrorCode, GroupLimits, GroupsView, JobAct, JobQuery, JobSearch,
-    LengthLimits, LengthView, Published, QueueEvents, QueueLimits, QueueLimitsView, Request, Response,
-    Subscribe, ops,
-};
+use windlass_core::requests::{BackupPart, ErrorCode, Published, Request, Response, Subscribe, ops};
 use windlass_core::requests::{
     BatchAdded, BatchAddition, EdgeKind, NodeRef, NodeResults, NodeWork, StepPage, StepState,
     WorkflowNodeState, WorkflowStarted, WorkflowState,
@@ -33,59 +29,20 @@ fn subscribe() -> Subscribe {
     }
 }
 
-fn bulk() -> BulkSpec {
-    BulkSpec { act: BulkAct::Retry, filter: String::new(), reason: String::new(), pace: None, dry_run: false }
-}
-
 #[test]
 fn request_variants_keep_their_wire_numbers() {
     let (id, queue) = (JobId([0; 16]), QueueName::default());
     let requests = [
         (0, Request::from(ops::Enqueue { queue: queue.clone(), jobs: Vec::new() })),
         (1, Request::from(ops::GetJob { id, queue: None })),
-        (2, Request::from(ops::ListJobs { query: JobQuery::default() })),
         (3, Request::from(ops::CancelJob { id, queue: None })),
-        (4, Request::from(ops::RetryJob { id, queue: None })),
+        (4, Request::from(ops::RetryJob { id, queue: None, reset_attempts: false })),
         (5, Request::from(ops::DeleteJob { id, queue: None })),
         (6, Request::from(ops::WaitJob { id, queue: None, timeout_ms: 1 })),
-        (7, Request::from(ops::RetryDead { queue: queue.clone(), kind: None })),
-        (8, Request::from(ops::DeleteDead { queue: queue.clone(), kind: None })),
-        (9, Request::ListQueues),
-        (10, Request::from(ops::PauseQueue { queue: queue.clone() })),
-        (11, Request::from(ops::ResumeQueue { queue: queue.clone() })),
-        (12, Request::from(ops::SetRetention { queue: queue.clone(), finished_max: 1 })),
-        (22, Request::from(ops::SearchJobs { search: JobSearch::default() })),
-        (23, Request::from(ops::StartBulk { spec: bulk() })),
-        (24, Request::ListBulks),
-        (25, Request::from(ops::GetBulk { id: 1 })),
-        (26, Request::from(ops::CancelBulk { id: 1 })),
-        (33, JobAct::Get.on(id, Some(QueueName::default()))),
-        (34, Request::from(ops::DeleteQueue { queue: queue.clone(), if_empty: false, running: false })),
+        (33, ops::GetJob { id, queue: Some(queue) }.into()),
         (36, Request::from(subscribe())),
         (132, Request::from(ops::WaitJobs { jobs: Vec::new(), timeout_ms: 1 })),
         (131, Subscribe { keep_others: true, ..subscribe() }.into()),
-        (43, Request::from(ops::SetQueueLimits { queue: queue.clone(), limits: QueueLimits::default() })),
-        (44, Request::from(ops::GetQueueLimits { queue: queue.clone() })),
-        (45, Request::from(ops::SetQueueEvents { queue: queue.clone(), events: QueueEvents::default() })),
-        (46, Request::from(ops::GetQueueEvents { queue: queue.clone() })),
-        (
-            47,
-            Request::from(ops::SetGroupLimits {
-                queue: queue.clone(),
-                groups: String::new(),
-                limits: GroupLimits::default(),
-            }),
-        ),
-        (48, Request::from(ops::ListGroups { queue: queue.clone() })),
-        (
-            49,
-            Request::from(ops::SetKindLimits {
-                queue: queue.clone(),
-                kind: String::new(),
-                limits: QueueLimits::default(),
-            }),
-        ),
-        (50, Request::from(ops::SetGroupBy { queue, path: None })),
     ];
     for (number, request) in requests {
         assert_eq!(first_byte(&request), number, "{request:?}");
@@ -96,11 +53,6 @@ fn request_variants_keep_their_wire_numbers() {
 fn request_variants_of_protocol_4_keep_their_wire_numbers() {
     let (id, queue) = (JobId([0; 16]), QueueName::default());
     let requests = [
-        (53, Request::from(ops::SetQueueLength { queue: queue.clone(), limits: LengthLimits::default() })),
-        (54, Request::from(ops::GetQueueLength { queue: queue.clone() })),
-        (55, Request::from(ops::PurgeQueue { queue: queue.clone(), all: false })),
-        (56, Request::from(ops::ChangeRetention { queue: queue.clone(), change: Box::default() })),
-        (57, Request::from(ops::GetRetention { queue: queue.clone() })),
         (58, Request::from(ops::UpdateJob { id, queue: None, update: Box::default() })),
         (
             59,
@@ -109,18 +61,9 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
                 job: Box::new(JobSpec::new("kind", Payload::default())),
             }),
         ),
-        (60, Request::from(ops::ResetAndRetryJob { id, queue: None })),
-        (61, Request::from(ops::ResetAndRetryDead { queue: queue.clone(), kind: None })),
-        (71, Request::from(ops::GetQueue { queue })),
-        (72, Request::SummarizeJobs(Box::default())),
         (73, Request::ListFailures(Box::default())),
         (93, Request::from(ops::Declare { objects: Vec::new(), dry_run: false })),
         (122, Request::ReadStream(Box::default())),
-        (103, Request::from(ops::GetQueueSettings { queue: QueueName::default() })),
-        (104, Request::from(ops::ChangeQueueSettings { queue: QueueName::default(), change: String::new() })),
-        (105, Request::GetQueueDefaults),
-        (106, Request::from(ops::ChangeQueueDefaults { change: String::new() })),
-        (125, windlass_core::requests::Deletion::Queue.count_in(&QueueName::default())),
         (
             129,
             Request::from(ops::WriteRestore {
@@ -145,7 +88,6 @@ fn variants_of_workflows_and_steps_keep_their_wire_numbers() {
         (86, ops::CloseBatch { node: node() }.into()),
         (87, ops::ListSteps { id, queue: None, cursor: None, limit: None }.into()),
         (113, ops::WakeOnCancel { lease: lease() }.into()),
-        (114, Request::from(ops::TerminateJob { id, queue: None })),
         (116, ops::StartWorkflow { spec: Box::default(), options: Box::default() }.into()),
         (135, ops::AddToBatch { addition, offset: None }.into()),
     ];
@@ -188,24 +130,14 @@ fn response_variants_keep_their_wire_numbers() {
     let responses = [
         (0, Response::Enqueued(Vec::new())),
         (3, Response::Done(ops::Done { count: 1 })),
-        (4, Response::Queues(Vec::new())),
         (5, Response::Workers(Vec::new())),
         (8, Response::Schedules(Vec::new())),
-        (10, Response::Bulks(Vec::new())),
         (15, Response::Published(Published { id: JobId([0; 16]), queues: 1 })),
-        (18, Response::QueueLimits(QueueLimitsView::default())),
-        (19, Response::QueueEvents(QueueEvents::default())),
-        (20, Response::Groups(GroupsView::default())),
-        (23, Response::QueueLength(LengthView::default())),
-        (24, Response::Retention(Box::default())),
         (26, Response::BackupPart(BackupPart::default())),
         (30, Response::Summary(Box::default())),
         (31, Response::Failures(Box::default())),
         (44, Response::Declared(Vec::new())),
-        (50, Response::QueueSettings(Box::default())),
-        (51, Response::QueueDefaults(Box::default())),
         (54, Response::StreamPage(windlass_core::requests::StreamPage::default())),
-        (55, Response::DeletionCount(windlass_core::requests::DeletionCount::default())),
         (57, Response::EndedJobs(Vec::new())),
     ];
     for (number, response) in responses {

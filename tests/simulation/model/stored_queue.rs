@@ -147,7 +147,7 @@ impl StoredQueue {
     }
 
     pub(crate) fn limit(&mut self, groups: &str, limits: GroupLimits) {
-        self.apply(Command::SetGroupLimits { reply: REPLY, groups: groups.to_owned(), limits });
+        self.apply(Command::set_group_limits(REPLY, groups, limits));
     }
 
     /// Fetches a job, retrying for as long as the queue wakes the worker.

@@ -11,7 +11,7 @@ use turmoil::net::TcpStream;
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::limits;
-use windlass_core::requests::{ErrorCode, Request, Response, ops};
+use windlass_core::requests::{ErrorCode, QueueView, Request, Response, ops};
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{
     ClientFrame, Hello, PROTOCOL, ServerFrame, decode_exact, encode_frame, next_frame,
@@ -113,9 +113,10 @@ async fn flood(site: Site) -> turmoil::Result {
     assert_eq!(peer.answers(1).await?.keys().next(), Some(&None));
     encode_frame(&mut peer.out, &ClientFrame::Call { request: 0, body: Request::ListQueues });
     peer.send().await?;
-    let ServerFrame::Reply { result: Ok(Response::Queues(queues)), .. } = peer.next().await? else {
+    let ServerFrame::Reply { result: Ok(response), .. } = peer.next().await? else {
         panic!("expected a list of queues")
     };
+    let queues: Vec<QueueView> = response.output().expect("a list of queues");
     assert_eq!(
         queues[0].counts.get(&JobState::Ready),
         Some(&(taken + 1)),

@@ -6,8 +6,8 @@ use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::RunAt;
 use windlass_core::requests::{
-    Enqueued, FiringList, JobPage, JobQuery, JobSummary, JobView, Overview, QueueView, Request, Response,
-    ScheduleView, SummaryQuery, TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body, ops,
+    Enqueued, FiringList, JobPage, JobQuery, JobView, Overview, QueueView, Request, Response, ScheduleView,
+    SummaryQuery, TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body, ops,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
@@ -72,7 +72,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the cursor or the limit is invalid.
     pub async fn list_jobs(&self, query: JobQuery) -> Result<JobPage, Error> {
-        self.ask(Request::from(ops::ListJobs { query })).await
+        self.call(ops::SearchJobs::from(query)).await
     }
 
     /// Returns the number of jobs that match a [filter](windlass_core::filter), such as
@@ -81,10 +81,10 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Server`] if the filter is invalid.
     pub async fn count_jobs(&self, filter: &str) -> Result<u64, Error> {
-        let query = Box::new(SummaryQuery { filter: filter.to_owned(), ..SummaryQuery::default() });
+        let query = SummaryQuery { filter: filter.to_owned(), ..SummaryQuery::default() };
         loop {
             // Each request waits for the scan, which continues in the background.
-            let summary: Box<JobSummary> = self.ask(Request::SummarizeJobs(query.clone())).await?;
+            let summary = self.call(query.clone()).await?;
             if summary.scan.complete {
                 return Ok(summary.counts.values().sum());
             }
@@ -96,7 +96,7 @@ impl Client {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn list_queues(&self) -> Result<Vec<QueueView>, Error> {
-        self.ask(Request::ListQueues).await
+        self.call(ops::ListQueues).await
     }
 
     /// Pauses a queue, so that its jobs are no longer delivered to workers. The queue stays paused after a
@@ -106,7 +106,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn pause_queue(&self, queue: &str) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
-        self.execute(Request::from(ops::PauseQueue { queue })).await
+        self.call(ops::PauseQueue { queue }).await.map(drop)
     }
 
     /// Resumes the delivery of jobs from a paused queue.
@@ -115,7 +115,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn resume_queue(&self, queue: &str) -> Result<(), Error> {
         let queue = QueueName::new(queue)?;
-        self.execute(Request::from(ops::ResumeQueue { queue })).await
+        self.call(ops::ResumeQueue { queue }).await.map(drop)
     }
 
     /// Deletes the waiting jobs of a queue, and returns their number. If `all` is `true`, dead and finished
@@ -126,7 +126,7 @@ impl Client {
     /// is lost. The server continues the purge in that case.
     pub async fn purge_queue(&self, queue: &str, all: bool) -> Result<u64, Error> {
         let queue = QueueName::new(queue)?;
-        self.ask(Request::from(ops::PurgeQueue { queue, all })).await
+        Ok(self.call(ops::PurgeQueue { queue, all }).await?.count)
     }
 
     /// Deletes a queue with all its jobs, and returns the number of deleted jobs. Running jobs are only
@@ -137,8 +137,7 @@ impl Client {
     /// `conflict` if jobs are running and `running` is `false`.
     pub async fn delete_queue(&self, queue: &str, running: bool) -> Result<u64, Error> {
         let queue = QueueName::new(queue)?;
-        let request = Request::from(ops::DeleteQueue { queue, if_empty: false, running });
-        self.ask(request).await
+        Ok(self.call(ops::DeleteQueue { queue, if_empty: false, running }).await?.count)
     }
 
     /// Makes the dead jobs of a queue ready to run again, and returns their number. If `kind` is given, only
@@ -148,7 +147,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn retry_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
-        self.ask(Request::from(ops::RetryDead { queue, kind })).await
+        Ok(self.call(ops::RetryDead { queue, kind, reset_attempts: false }).await?.count)
     }
 
     /// Like [`retry_dead`](Client::retry_dead), but the jobs get all their attempts again.
@@ -157,7 +156,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn reset_and_retry_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
-        self.ask(Request::from(ops::ResetAndRetryDead { queue, kind })).await
+        Ok(self.call(ops::RetryDead { queue, kind, reset_attempts: true }).await?.count)
     }
 
     /// Deletes the dead jobs of a queue, and returns their number. If `kind` is given, only jobs of that kind
@@ -167,7 +166,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn delete_dead(&self, queue: &str, kind: Option<&str>) -> Result<u64, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.map(str::to_owned));
-        self.ask(Request::from(ops::DeleteDead { queue, kind })).await
+        Ok(self.call(ops::DeleteDead { queue, kind }).await?.count)
     }
 
     /// Returns all worker processes, sorted by name.

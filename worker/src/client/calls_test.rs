@@ -154,7 +154,7 @@ async fn rejected_job_does_not_fail_jobs_of_other_callers_in_the_same_batch() {
 async fn disconnect_resends_idempotent_requests_and_fails_other_requests_in_flight() {
     let mut bench = Bench::new();
     let mut enqueued = bench.enqueue("a", &[1]).await;
-    let mut listed = bench.call(Request::ListQueues).await;
+    let mut listed = bench.call(ops::ListQueues).await;
     let mut triggered =
         bench.call(Request::from(ops::TriggerSchedule { name: "s".to_owned(), nominal: None })).await;
     assert_eq!(bench.written().len(), 3);
@@ -175,11 +175,11 @@ async fn requests_that_could_take_effect_twice_are_not_resent() {
         serde_json::from_str(json).expect("a valid request")
     }
     let requests = [
-        Request::from(ops::StartBulk { spec: parsed(r#"{"act":"retry","filter":"state:dead"}"#) }),
+        Request::from(parsed::<ops::StartBulk>(r#"{"act":"retry","filter":"state:dead"}"#)),
         Request::from(ops::CreateToken { spec: parsed(r#"{"name":"shop","role":"producer"}"#) }),
         Request::from(ops::RevokeToken { token: "shop".to_owned() }),
-        Request::from(ops::RetryJob { id: JobId([1; 16]), queue: None }),
-        Request::from(ops::RetryDead { queue: name("a"), kind: None }),
+        Request::from(ops::RetryJob { id: JobId([1; 16]), queue: None, reset_attempts: false }),
+        Request::from(ops::RetryDead { queue: name("a"), kind: None, reset_attempts: false }),
         Request::from(ops::DeleteDead { queue: name("a"), kind: None }),
         Request::from(ops::DeleteExchange { exchange: "shop".to_owned() }),
         Request::from(ops::UnbindQueue { binding: parsed(r#"{"exchange":"shop","queue":"a"}"#) }),
@@ -283,7 +283,7 @@ async fn many_waits_share_requests() {
     let (mut bench, mut answers) = (Bench::new(), Vec::new());
     for n in 0..SINGLE_WAITS_MAX + limits::WAIT_JOBS_MAX + 2 {
         let id = JobId((n as u128).to_be_bytes());
-        answers.push(bench.call(Request::from(ops::WaitJob { id, queue: None, timeout_ms: 5_000 })).await);
+        answers.push(bench.call(ops::WaitJob { id, queue: None, timeout_ms: 5_000 }).await);
     }
     let server = welcome();
     let mut frames = bench.written_to(&server);
@@ -306,13 +306,7 @@ async fn waits_that_begin_one_after_the_other_share_requests() {
     let server = welcome();
     for n in 0..2_000_u128 {
         answers.push(
-            bench
-                .call(Request::from(ops::WaitJob {
-                    id: JobId(n.to_be_bytes()),
-                    queue: None,
-                    timeout_ms: 5_000,
-                }))
-                .await,
+            bench.call(ops::WaitJob { id: JobId(n.to_be_bytes()), queue: None, timeout_ms: 5_000 }).await,
         );
         frames += bench.written_to(&server).len();
     }

@@ -2,7 +2,7 @@
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, PAYLOAD_DIGEST};
-use windlass_core::requests::{Enqueued, JobAct, JobView};
+use windlass_core::requests::{Enqueued, ops};
 use windlass_core::unique::HEADER as UNIQUE;
 
 use super::Client;
@@ -57,9 +57,9 @@ impl Client {
         if !answer.duplicate || job.id != Some(id) {
             return Ok(answer);
         }
-        let request = JobAct::Get.on(id, Some(queue.clone()));
+        let request = ops::GetJob { id, queue: Some(queue.clone()) };
         // The server has confirmed a duplicate, so a failed comparison does not fail the enqueue.
-        let Ok(known) = Box::pin(member.ask_with_retries::<Box<JobView>>(request)).await else {
+        let Ok(known) = Box::pin(member.call_with_retries(request)).await else {
             return Ok(answer);
         };
         match known.kind_other_than(&job.kind) {

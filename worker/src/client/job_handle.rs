@@ -9,9 +9,7 @@ use windlass_core::attempt_log;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, Payload};
 use windlass_core::requests::ops::{Recipient, SendSignal, SignalMode};
-use windlass_core::requests::{
-    ErrorCode, JobAct, JobUpdate, JobView, Request, Response, SignalSent, StepKind, StepPage, StepView, ops,
-};
+use windlass_core::requests::{ErrorCode, JobUpdate, JobView, SignalSent, StepKind, StepPage, StepView, ops};
 use windlass_core::time::millis;
 
 use super::calls::BUSY_WAIT_MS;
@@ -92,7 +90,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if `job` is invalid, and [`Error::Server`] if it has no unique key.
     pub async fn find(&self, job: impl IntoJob) -> Result<Option<JobView>, Error> {
         let (queue, job) = job.into_job()?.into_parts()?;
-        if_found(self.ask(Request::from(ops::FindJob { queue, job: Box::new(job) })).await)
+        if_found(self.call(ops::FindJob { queue, job: Box::new(job) }).await)
     }
 }
 
@@ -108,8 +106,8 @@ impl JobHandle<'_> {
         Ok(self.queue.as_deref().map(QueueName::new).transpose()?)
     }
 
-    async fn ask<T: TryFrom<Response>>(&self, act: JobAct) -> Result<T, Error> {
-        self.client.ask(act.on(self.id, self.queue()?)).await
+    async fn wait_once(&self, timeout_ms: u64) -> Result<JobView, Error> {
+        self.client.call(ops::WaitJob { id: self.id, queue: self.queue()?, timeout_ms }).await
     }
 
     /// Returns the current state of the job, or `None` if the job does not exist or is no longer kept.
@@ -117,7 +115,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns an [`Error`] if the server is unreachable or rejects the request.
     pub async fn status(&self) -> Result<Option<JobView>, Error> {
-        if_found(self.ask(JobAct::Get).await)
+        if_found(self.client.call(ops::GetJob { id: self.id, queue: self.queue()? }).await)
     }
 
     /// Cancels the job. A running handler is asked to stop.
@@ -125,7 +123,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or has already ended.
     pub async fn cancel(&self) -> Result<JobView, Error> {
-        self.client.ask_view(JobAct::Cancel.on(self.id, self.queue()?)).await
+        self.client.call(ops::CancelJob { id: self.id, queue: self.queue()? }).await
     }
 
     /// Makes a dead, cancelled, expired or waiting job ready to run immediately.
@@ -133,7 +131,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or cannot be retried in its current state.
     pub async fn retry(&self) -> Result<JobView, Error> {
-        self.client.ask_view(JobAct::Retry.on(self.id, self.queue()?)).await
+        self.client.call(ops::RetryJob { id: self.id, queue: self.queue()?, reset_attempts: false }).await
     }
 
     /// Like [`retry`](JobHandle::retry), but the job gets all its attempts again. Its history stays.
@@ -141,8 +139,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or cannot be retried in its current state.
     pub async fn reset_and_retry(&self) -> Result<JobView, Error> {
-        let request = Request::from(ops::ResetAndRetryJob { id: self.id, queue: self.queue()? });
-        self.client.ask_view(request).await
+        self.client.call(ops::RetryJob { id: self.id, queue: self.queue()?, reset_attempts: true }).await
     }
 
     /// Changes a waiting job, and returns the changed job.
@@ -159,9 +156,7 @@ impl JobHandle<'_> {
     /// changed in this way. The job is then unchanged.
     pub async fn update(&self, update: JobUpdate) -> Result<JobView, Error> {
         update.validate(now())?;
-        let request =
-            Request::from(ops::UpdateJob { id: self.id, queue: self.queue()?, update: Box::new(update) });
-        self.client.ask_view(request).await
+        self.client.call(ops::UpdateJob { id: self.id, queue: self.queue()?, update: Box::new(update) }).await
     }
 
     /// Deletes the job with its history.
@@ -169,7 +164,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or is running.
     pub async fn delete(&self) -> Result<(), Error> {
-        self.ask::<u64>(JobAct::Delete).await.map(drop)
+        self.client.call(ops::DeleteJob { id: self.id, queue: self.queue()? }).await.map(drop)
     }
 
     /// Sends a signal to a job that [waits for it](crate::JobCtx::wait_for) or will do so later, and returns
@@ -226,8 +221,7 @@ impl JobHandle<'_> {
     /// # Errors
     /// Returns [`Error::Server`] if the job does not exist or has ended.
     pub async fn terminate(&self) -> Result<JobView, Error> {
-        let request = Request::from(ops::TerminateJob { id: self.id, queue: self.queue()? });
-        self.client.ask_view(request).await
+        self.client.call(ops::TerminateJob { id: self.id, queue: self.queue()? }).await
     }
 
     /// Deletes a step, wait or signal, so that the job's next run repeats it.
@@ -293,7 +287,7 @@ impl JobHandle<'_> {
         loop {
             let timeout_ms = millis(timeout.saturating_sub(began.elapsed())).clamp(1, part_ms);
             let limit = timeout.saturating_sub(began.elapsed()).saturating_add(WAIT_SLACK);
-            let asked = self.ask::<Box<JobView>>(JobAct::Wait { timeout_ms });
+            let asked = self.wait_once(timeout_ms);
             let answer = tokio::select! {
                 biased;
                 answer = tokio::time::timeout(limit, asked) => answer,
@@ -303,7 +297,7 @@ impl JobHandle<'_> {
                 }
             };
             match answer {
-                Ok(Ok(job)) => return Ok(*job),
+                Ok(Ok(job)) => return Ok(job),
                 Ok(Err(e))
                     if self.may_be_in_outbox(&e) && began.elapsed() < timeout.min(OUTBOX_DELAY_MAX) =>
                 {
@@ -326,7 +320,7 @@ impl JobHandle<'_> {
             let _turn = self.client.shared.lookups.acquire().await;
             match self.status().await? {
                 // Unlike the status, a wait shows an end only once it is durable.
-                Some(job) if job.state.is_final() => if_found(self.ask(JobAct::Wait { timeout_ms: 1 }).await),
+                Some(job) if job.state.is_final() => if_found(self.wait_once(1).await),
                 job => Ok(job),
             }
         };
@@ -355,9 +349,9 @@ impl JobHandle<'_> {
 }
 
 /// Turns the error for an unknown job into `None`.
-pub(super) fn if_found<T>(result: Result<Box<T>, Error>) -> Result<Option<T>, Error> {
+pub(super) fn if_found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
-        Ok(job) => Ok(Some(*job)),
+        Ok(job) => Ok(Some(job)),
         Err(e) if e.code() == Some(ErrorCode::NotFound) => Ok(None),
         Err(e) => Err(e),
     }

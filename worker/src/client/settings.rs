@@ -3,8 +3,8 @@
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    GroupLimits, GroupsView, LengthLimits, LengthView, QueueEvents, QueueLimits, QueueLimitsView, Request,
-    RetentionChange, RetentionView, SettingsChange, SettingsView, Usage, ops,
+    GroupLimits, GroupsView, LengthLimits, LengthView, QueueEvents, QueueLimits, QueueLimitsView,
+    RetentionChange, RetentionView, SettingsChange, SettingsReport, SettingsView, Usage, ops,
 };
 
 use super::Client;
@@ -16,8 +16,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn set_retention(&self, queue: &str, finished_max: u32) -> Result<(), Error> {
-        let queue = QueueName::new(queue)?;
-        self.execute(Request::from(ops::SetRetention { queue, finished_max })).await
+        self.change_settings(queue, SettingsChange::keeping_finished(finished_max)).await.map(drop)
     }
 
     /// Changes how long a queue keeps its ended jobs on disk, and returns the resulting retention. The change
@@ -42,9 +41,7 @@ impl Client {
         queue: &str,
         change: RetentionChange,
     ) -> Result<RetentionView, Error> {
-        let request =
-            Request::from(ops::ChangeRetention { queue: QueueName::new(queue)?, change: Box::new(change) });
-        self.ask_view(request).await
+        Ok(self.change_settings(queue, change).await?.retention)
     }
 
     /// Returns the retention of a queue, and the number and size of the stored jobs that it applies to.
@@ -53,8 +50,7 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] if there is no such
     /// queue.
     pub async fn retention(&self, queue: &str) -> Result<RetentionView, Error> {
-        let request = Request::from(ops::GetRetention { queue: QueueName::new(queue)? });
-        self.ask_view(request).await
+        Ok(self.settings_of(queue).await?.retention)
     }
 
     /// Makes a queue publish an event whenever one of its jobs ends in one of `states`. An empty list
@@ -71,8 +67,7 @@ impl Client {
         states: impl IntoIterator<Item = JobState>,
     ) -> Result<(), Error> {
         let events = QueueEvents { states: states.into_iter().collect() };
-        let request = Request::from(ops::SetQueueEvents { queue: QueueName::new(queue)?, events });
-        self.ask::<QueueEvents>(request).await.map(drop)
+        self.change_settings(queue, events).await.map(drop)
     }
 
     /// Sets the concurrency limit and the rate limit of a queue. [`QueueLimits::default`] removes both.
@@ -81,9 +76,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn set_queue_limits(&self, queue: &str, limits: QueueLimits) -> Result<QueueLimitsView, Error> {
-        let queue = QueueName::new(queue)?;
-        let request = Request::from(ops::SetQueueLimits { queue, limits });
-        self.ask(request).await
+        Ok(self.change_settings(queue, limits).await?.limits)
     }
 
     /// Returns the limits of a queue and their current usage.
@@ -91,8 +84,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn queue_limits(&self, queue: &str) -> Result<QueueLimitsView, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::from(ops::GetQueueLimits { queue })).await
+        Ok(self.settings_of(queue).await?.limits)
     }
 
     /// Limits the number and size of the jobs that wait in a queue. Beyond these limits, an enqueue fails
@@ -101,8 +93,7 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn set_queue_length(&self, queue: &str, limits: LengthLimits) -> Result<LengthView, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::from(ops::SetQueueLength { queue, limits })).await
+        Ok(self.change_settings(queue, limits).await?.length)
     }
 
     /// Returns the number and size of the jobs that wait in a queue, and its length limits.
@@ -110,17 +101,15 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn queue_length(&self, queue: &str) -> Result<LengthView, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::from(ops::GetQueueLength { queue })).await
+        Ok(self.settings_of(queue).await?.length)
     }
 
     /// Returns all settings of a queue.
     ///
     /// # Errors
     /// Returns [`Error::Invalid`] if the queue name is invalid.
-    pub async fn queue_settings(&self, queue: &str) -> Result<Box<SettingsView>, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::from(ops::GetQueueSettings { queue })).await
+    pub async fn queue_settings(&self, queue: &str) -> Result<SettingsView, Error> {
+        Ok(self.settings_of(queue).await?.settings)
     }
 
     /// Changes settings of a queue in one commit, and returns all of them. The other settings stay as they
@@ -132,9 +121,8 @@ impl Client {
         &self,
         queue: &str,
         change: impl Into<SettingsChange>,
-    ) -> Result<Box<SettingsView>, Error> {
-        let (queue, change) = (QueueName::new(queue)?, change.into().to_json());
-        self.ask(Request::from(ops::ChangeQueueSettings { queue, change })).await
+    ) -> Result<SettingsView, Error> {
+        Ok(self.change_settings(queue, change.into()).await?.settings)
     }
 
     /// Returns the size of the namespace and of its queues, its quota, and the free disk space.
@@ -159,9 +147,7 @@ impl Client {
         groups: impl Into<String>,
         limits: GroupLimits,
     ) -> Result<GroupsView, Error> {
-        let (queue, groups) = (QueueName::new(queue)?, groups.into());
-        let request = Request::from(ops::SetGroupLimits { queue, groups, limits });
-        self.ask(request).await
+        self.call(ops::ChangeGroupLimits::replacing(QueueName::new(queue)?, groups, limits)).await
     }
 
     /// Sets the concurrency limit and the rate limit for one kind of job in a queue. `at_once: Some(0)`
@@ -177,8 +163,7 @@ impl Client {
         limits: QueueLimits,
     ) -> Result<GroupsView, Error> {
         let (queue, kind) = (QueueName::new(queue)?, kind.into());
-        let request = Request::from(ops::SetKindLimits { queue, kind, limits });
-        self.ask(request).await
+        self.call(ops::SetKindLimits { queue, kind, limits }).await
     }
 
     /// Groups the jobs of a queue by the value at `path` in their payload, such as `customer.id`. This
@@ -188,8 +173,8 @@ impl Client {
     /// Returns [`Error::Invalid`] if the queue name is invalid, and [`Error::Server`] with the code `invalid`
     /// if the path is invalid.
     pub async fn set_group_by(&self, queue: &str, path: Option<&str>) -> Result<GroupsView, Error> {
-        let (queue, path) = (QueueName::new(queue)?, path.map(str::to_owned));
-        self.ask(Request::from(ops::SetGroupBy { queue, path })).await
+        self.change_settings(queue, SettingsChange::grouping_by(path.map(str::to_owned))).await?;
+        self.members()[0].groups(queue).await
     }
 
     /// Returns the groups of a queue and their limits.
@@ -197,7 +182,18 @@ impl Client {
     /// # Errors
     /// Returns [`Error::Invalid`] if the queue name is invalid.
     pub async fn groups(&self, queue: &str) -> Result<GroupsView, Error> {
-        let queue = QueueName::new(queue)?;
-        self.ask(Request::from(ops::ListGroups { queue })).await
+        self.call(ops::ListGroups { queue: QueueName::new(queue)? }).await
+    }
+
+    async fn settings_of(&self, queue: &str) -> Result<SettingsReport, Error> {
+        self.call(ops::GetQueueSettings { queue: QueueName::new(queue)? }).await
+    }
+
+    async fn change_settings(
+        &self,
+        queue: &str,
+        change: impl Into<SettingsChange>,
+    ) -> Result<SettingsReport, Error> {
+        self.call(ops::ChangeQueueSettings { queue: QueueName::new(queue)?, change: change.into() }).await
     }
 }

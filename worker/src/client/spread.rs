@@ -109,7 +109,7 @@ impl Spread {
             Request::AddToBatch(ops::AddToBatch { addition, .. }) => {
                 self.search(self.rendezvous.of_bytes(addition.to.workflow.as_bytes()), &request).await
             }
-            Request::SetGroupBy(ops::SetGroupBy { path: Some(_), .. }) => Err(Error::Invalid(
+            Request::ChangeQueueSettings(it) if matches!(it.change.group_by, Some(Some(_))) => Err(Error::Invalid(
                 "group_by cannot be used with spread, because the producer must know a job's group to choose \
                  its namespace; set the group on each job"
                     .to_owned(),
@@ -169,7 +169,7 @@ impl Spread {
         let calls: Vec<_> = self.members.iter().map(|member| member.call_directly(request.clone())).collect();
         // A queue exists only in the namespaces that have had one of its jobs or workers. That is harmless,
         // unless the request is a setting that would be missing when the queue is created.
-        let needs_queue = matches!(request, Request::PauseQueue(_) | Request::SetRetention(_));
+        let needs_queue = matches!(request, Request::PauseQueue(_));
         let (mut merged, mut not_found) = (None, None);
         for (index, result) in join_all(calls).await.into_iter().enumerate() {
             match (result, &mut merged) {
@@ -199,11 +199,8 @@ async fn enqueue_part(
     if jobs.is_empty() {
         return Ok(Vec::new());
     }
-    member
-        .call_directly(Request::from(ops::Enqueue { queue: queue.clone(), jobs }))
-        .await?
-        .try_into()
-        .map_err(|_| Error::UnexpectedAnswer("enqueue"))
+    let response = member.call_directly(ops::Enqueue { queue: queue.clone(), jobs }.into()).await?;
+    response.output().map_err(Error::Server)
 }
 
 /// Whether the error shows that this namespace has the job.

@@ -139,7 +139,7 @@ mod tests {
         let token = || Principal::Token(AccessTokenId(1));
         assert_eq!(
             further_rights(token(), "site (web)", Role::Producer),
-            "job.list job.search job.cancel job.retry job.retry.reset job.summary \
+            "job.search job.summary job.cancel job.retry \
              workflow.list workflow.cancel workflow.retry workflow.find"
         );
         assert_eq!(further_rights(token(), "web", Role::Producer), "");

@@ -1,7 +1,6 @@
 //! Describes a deletion before it happens, so that a person can be asked with numbers.
 
-use bincode::{Decode, Encode};
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{ApiError, ErrorCode, Request, RetentionChange};
 use crate::id::{JobId, QueueName};
@@ -13,8 +12,8 @@ use crate::requests::ops;
 const JOBS_PER_ARRIVAL: u64 = 10;
 
 /// An action that deletes jobs of one queue.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-#[non_exhaustive]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "snake_case")]
 pub enum Deletion {
     /// [`Request::DeleteQueue`].
     Queue,
@@ -28,9 +27,9 @@ pub enum Deletion {
         /// The only kind to delete.
         kind: Option<String>,
     },
-    /// [`Request::ChangeRetention`].
+    /// [`Request::ChangeQueueSettings`] with a retention.
     Retention(Box<RetentionChange>),
-    /// [`JobAct::Delete`] or [`JobAct::Cancel`] for each of these jobs.
+    /// [`Request::DeleteJob`] or [`Request::CancelJob`] for each of these jobs.
     Jobs(Vec<JobId>),
 }
 
@@ -39,13 +38,11 @@ impl Deletion {
     #[must_use]
     pub fn of(request: &Request) -> Option<(&QueueName, Deletion)> {
         Some(match request {
-            Request::DeleteQueue(ops::DeleteQueue { queue, .. }) => (queue, Deletion::Queue),
-            Request::PurgeQueue(ops::PurgeQueue { queue, all }) => (queue, Deletion::Purge { all: *all }),
-            Request::DeleteDead(ops::DeleteDead { queue, kind }) => {
-                (queue, Deletion::Dead { kind: kind.clone() })
-            }
-            Request::ChangeRetention(ops::ChangeRetention { queue, change }) => {
-                (queue, Deletion::Retention(change.clone()))
+            Request::DeleteQueue(it) => (&it.queue, Deletion::Queue),
+            Request::PurgeQueue(it) => (&it.queue, Deletion::Purge { all: it.all }),
+            Request::DeleteDead(it) => (&it.queue, Deletion::Dead { kind: it.kind.clone() }),
+            Request::ChangeQueueSettings(it) if it.change.retention.is_some() => {
+                (&it.queue, Deletion::Retention(Box::new(it.change.retention_change())))
             }
             Request::DeleteJob(ops::DeleteJob { id, queue: Some(queue) })
             | Request::CancelJob(ops::CancelJob { id, queue: Some(queue) }) => {
@@ -54,17 +51,10 @@ impl Deletion {
             _ => return None,
         })
     }
-
-    /// Returns the request that counts what the deletion would remove from `queue`.
-    #[must_use]
-    pub fn count_in(self, queue: &QueueName) -> Request {
-        Request::from(ops::CountDeletion { queue: queue.clone(), deletion: self })
-    }
 }
 
 /// The counts of the items that a [`Deletion`] would remove.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
-#[non_exhaustive]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct DeletionCount {
     /// The jobs that have not ended.
     pub unfinished: u64,

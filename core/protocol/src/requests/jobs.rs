@@ -1,6 +1,5 @@
 //! Defines the requests and responses about jobs.
 
-pub(super) mod act;
 pub(super) mod bulk;
 pub(super) mod copy;
 pub(super) mod json;

@@ -37,16 +37,17 @@ pub use declarations::{
 pub use encoding::UnknownRequest;
 pub use group_limits::ChangeGroupLimits;
 pub use output::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
-pub use results::Response;
+pub use results::{EndedJobs, Response};
 pub use schedules::{LastRuns, RunList};
 pub use steps::{
     AwaitAny, EndedWaits, FailuresReset, JobWoken, OpenWait, Recipient, ResetFailures, SaveValue, SendSignal,
     SignalMode, StepSaved,
 };
 pub use table::*;
-pub use workers::{Demand, GetDemand, LimitWorker, LimitedWorkers};
+pub use workers::{Demand, LimitWorker, LimitedWorkers};
 
 use super::ApiError;
+pub use super::queues::settings::ChangeQueueSettings;
 pub use super::{Publish, PublishMany, ReadStream, StartRestore, Subscribe, SubscribeToStream};
 
 /// The arguments of an operation. A [`Request`] is a call too, whose result is any [`Response`].

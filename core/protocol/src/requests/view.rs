@@ -282,7 +282,7 @@ pub struct AttemptView {
 }
 
 /// A queue with its statistics.
-#[derive(Debug, Clone, PartialEq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Queue))]
 pub struct QueueView {
     /// The name of the queue.

@@ -143,7 +143,7 @@ impl Rig {
     }
 
     fn change(&mut self, json: &str) -> bool {
-        let change = Box::new(SettingsChange::from_json(json).unwrap());
+        let change = Box::new(parse_change(json).unwrap());
         self.ask(Command::ChangeSettings { reply: REPLY, change }).is_some()
     }
 
@@ -402,7 +402,7 @@ fn change_of_settings_leaves_absent_members_and_null_restores_the_default() {
     for refused in
         [r#"{"max_lenght":1}"#, r#"{"at_once":0}"#, r#"{"length":null}"#, r#"{"retention":{"dead_ms":0}}"#]
     {
-        assert_eq!(SettingsChange::from_json(refused).unwrap_err().code, ErrorCode::Invalid, "{refused}");
+        assert_eq!(parse_change(refused), None, "{refused}");
     }
 }
 
@@ -478,12 +478,16 @@ fn repeated_enqueue_is_confirmed_without_room() {
     }
 }
 
+fn parse_change(json: &str) -> Option<SettingsChange> {
+    crate::requests::body::object::<SettingsChange>(json.as_bytes()).ok().filter(|it| it.validate().is_ok())
+}
+
 #[test]
 fn settings_can_be_sent_back_and_a_list_is_no_object() {
     let settings = serde_json::to_string(&Rig::new().driver.queue().settings()).unwrap();
-    assert_eq!(SettingsChange::from_json(&settings).map(|change| change.paused), Ok(Some(Some(false))));
+    assert_eq!(parse_change(&settings).unwrap().paused, Some(Some(false)));
     for json in [r#"{"retention":[7,1]}"#, r#"{"rate":[7,1000]}"#, "[true]", r#"{"declared":{}}"#] {
-        assert_eq!(SettingsChange::from_json(json).unwrap_err().code, ErrorCode::Invalid, "{json}");
+        assert_eq!(parse_change(json), None, "{json}");
     }
 }
 

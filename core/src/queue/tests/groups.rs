@@ -14,7 +14,7 @@ impl Rules {
 
     pub(super) fn limit(&mut self, groups: &str, limits: GroupLimits) {
         let groups = groups.to_owned();
-        self.apply(Command::SetGroupLimits { reply: RequestId(0), groups, limits });
+        self.apply(Command::set_group_limits(RequestId(0), &groups, limits));
     }
 
     /// Runs up to `jobs` jobs one after another, each for `ms` milliseconds, and returns their numbers.
@@ -218,7 +218,7 @@ fn invalid_group_name_is_refused() {
     let mut rules = Rules::new();
     for groups in ["", "a\nb", &"x".repeat(129)] {
         let limits = at_once(1);
-        let command = Command::SetGroupLimits { reply: RequestId(0), groups: groups.to_owned(), limits };
+        let command = Command::set_group_limits(RequestId(0), groups, limits);
         assert!(matches!(rules.queue.apply(rules.now, command), Err(Refusal::BadGroups(_))), "{groups:?}");
     }
     let mut spec = crate::job::JobSpec::new("work", crate::job::Payload::json("1"));

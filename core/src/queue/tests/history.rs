@@ -183,7 +183,7 @@ fn unique_key_for_a_fixed_time_outlasts_a_shorter_retention() {
 fn dead_letters_and_dead_jobs_that_block_a_group_are_not_deleted() {
     let mut bench = Bench::with_retention(change().dead(MINUTE));
     let limits = GroupLimits { in_order: true, dead_blocks: true, ..GroupLimits::default() };
-    let command = Command::SetGroupLimits { reply: RequestId(9), groups: "a".to_owned(), limits };
+    let command = Command::set_group_limits(RequestId(9), "a", limits);
     bench.take(Op::Ask(command, ())).unwrap();
     let (mut blocking, mut letter) = (job(1), job(2));
     blocking.options_mut().set_group(Some("a".to_owned()));

@@ -123,7 +123,7 @@ fn purge_finishes_while_producers_add_more_than_a_page_per_step() {
 fn purge_does_not_start_the_jobs_behind_the_retrying_head_of_an_ordered_group() {
     let mut rig = Rig::new();
     let limits = GroupLimits { in_order: true, ..GroupLimits::default() };
-    rig.apply(Command::SetGroupLimits { reply: REPLY, groups: "a".to_owned(), limits });
+    rig.apply(Command::set_group_limits(REPLY, "a", limits));
     rig.enqueue(&ids(&rig, 0..2_500), |job| job.options_mut().set_group(Some("a".to_owned())));
     assert_eq!(rig.run(&Verdict::Retry { error: String::new(), retry_in_ms: Some(60_000) }), 1);
     assert_eq!(purge(&mut rig, false, |rig| assert_eq!(rig.run(&Verdict::Done(None)), 0)), 2_500);

@@ -47,7 +47,7 @@ impl Rules {
     /// Blocks an ordered group with a dead job, and returns that job's stored record.
     fn block(&mut self) -> Known {
         let groups = "ledger".to_owned();
-        self.apply(Command::SetGroupLimits { reply: RequestId(0), groups, limits: BLOCKED });
+        self.apply(Command::set_group_limits(RequestId(0), &groups, BLOCKED));
         (1..=3).for_each(|n| self.of_kind(n, "work", Some("ledger")));
         let held = self.fetch(ANN, 9);
         assert_eq!(held.len(), 1);
@@ -169,7 +169,7 @@ fn group_limit_counts_jobs_of_all_kinds_and_labels_together() {
     rules.set_labels(ANN, &["eu"]);
     rules.limit_kind("import", Some(5), None);
     let limits = GroupLimits { at_once: Some(2), ..GroupLimits::default() };
-    rules.apply(Command::SetGroupLimits { reply: RequestId(0), groups: "*".to_owned(), limits });
+    rules.apply(Command::set_group_limits(RequestId(0), "*", limits));
     rules.of_kind(1, "import", Some("a"));
     rules.of_kind(2, "mail", Some("a"));
     assert!(!rules.enqueue(3, |spec| {
@@ -238,7 +238,7 @@ fn group_resumes_when_the_option_to_block_on_dead_jobs_is_switched_off() {
     let mut rules = Rules::new();
     rules.block();
     let limits = GroupLimits { dead_blocks: false, ..BLOCKED };
-    rules.apply(Command::SetGroupLimits { reply: RequestId(0), groups: "ledger".to_owned(), limits });
+    rules.apply(Command::set_group_limits(RequestId(0), "ledger", limits));
     assert_eq!(rules.order(9), [2]);
 }
 

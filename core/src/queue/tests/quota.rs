@@ -24,11 +24,7 @@ fn commands(rate: Option<StartRate>) -> [Command; 3] {
     [
         Command::change_settings(reply, limits),
         Command::SetKindLimits { reply, kind: "k".to_owned(), limits },
-        Command::SetGroupLimits {
-            reply,
-            groups: "g".to_owned(),
-            limits: GroupLimits { rate, ..GroupLimits::default() },
-        },
+        Command::set_group_limits(reply, "g", GroupLimits { rate, ..GroupLimits::default() }),
     ]
 }
 
@@ -77,9 +73,7 @@ fn quota_neither_delays_steady_traffic_nor_is_exceeded_if_the_server_restarts_in
 fn jobs_behind_a_dead_job_count_as_waiting_although_they_are_not_in_memory() {
     let (mut bench, limits) =
         (Bench::new(), GroupLimits { in_order: true, dead_blocks: true, ..GroupLimits::default() });
-    bench
-        .take(Op::Ask(Command::SetGroupLimits { reply: RequestId(1), groups: "g".to_owned(), limits }, ()))
-        .unwrap();
+    bench.take(Op::Ask(Command::set_group_limits(RequestId(1), "g", limits), ())).unwrap();
     (1..=2).for_each(|n| _ = bench.one(job(n)));
     bench.end(Verdict::Dead { error: "no".to_owned() });
     bench.pass(WINDOW_MS / 2);

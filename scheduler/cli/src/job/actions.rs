@@ -6,9 +6,9 @@ use std::io::IsTerminal;
 use windlass_core::filter::quote;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobState, OnCancel};
-use windlass_core::requests::{JobAct, JobView, QueueView, Request, Response, ops};
+use windlass_core::requests::{JobView, ops};
 
-use crate::cli::connect::{Server, unexpected};
+use crate::cli::connect::Server;
 use crate::cli::error::{CliError, Failures};
 use crate::cli::output::{self, Output};
 use crate::cli::{bulk, deletion};
@@ -64,16 +64,10 @@ pub(super) async fn retry(server: &Server, args: RetryArgs, out: Output) -> Resu
         }
     }
     let Some(name) = queue.as_ref().filter(|_| dead) else {
-        let request = |id| match reset_attempts {
-            true => Request::from(ops::ResetAndRetryJob { id, queue: queue.clone() }),
-            false => JobAct::Retry.on(id, queue.clone()),
-        };
-        return each(server, &ids, request, out).await;
+        let request = |id| ops::RetryJob { id, queue: queue.clone(), reset_attempts };
+        return each(server, &ids, request, describe, out).await;
     };
-    let request = match reset_attempts {
-        true => Request::from(ops::ResetAndRetryDead { queue: name.clone(), kind }),
-        false => Request::from(ops::RetryDead { queue: name.clone(), kind }),
-    };
+    let request = ops::RetryDead { queue: name.clone(), kind, reset_attempts };
     all_dead(server, name, request, "made ready", out).await
 }
 
@@ -83,7 +77,8 @@ pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Resu
         if !args.yes && !may_cancel_workflows(server, &args.ids, args.queue.as_ref()).await? {
             return Ok(());
         }
-        return each(server, &args.ids, |id| JobAct::Delete.on(id, args.queue.clone()), out).await;
+        let request = |id| ops::DeleteJob { id, queue: args.queue.clone() };
+        return each(server, &args.ids, request, |_| "deleted".to_owned(), out).await;
     };
     if !args.yes && std::io::stdin().is_terminal() {
         let kind = args.kind.as_deref().map(|kind| format!(" kind:{}", quote(kind)));
@@ -99,14 +94,7 @@ pub(super) async fn delete(server: &Server, args: ManyArgs, out: Output) -> Resu
         output::note("nothing was deleted");
         return Ok(());
     }
-    all_dead(
-        server,
-        queue,
-        Request::from(ops::DeleteDead { queue: queue.clone(), kind: args.kind }),
-        "deleted",
-        out,
-    )
-    .await
+    all_dead(server, queue, ops::DeleteDead { queue: queue.clone(), kind: args.kind }, "deleted", out).await
 }
 
 /// Asks on a terminal for each job whose end would cancel a workflow.
@@ -117,8 +105,9 @@ pub(super) async fn may_cancel_workflows(
 ) -> Result<bool, CliError> {
     for id in ids.iter().filter(|_| std::io::stdin().is_terminal()) {
         // The action itself reports a job that cannot be found. A producer may cancel, but not count.
-        let Ok(job) = server.get::<Box<JobView>>(JobAct::Get.on(*id, queue.cloned())).await else { continue };
-        let counted = deletion::count_for(server, &JobAct::Delete.on(*id, Some(job.queue))).await;
+        let Ok(job) = server.call(ops::GetJob { id: *id, queue: queue.cloned() }).await else { continue };
+        let counted =
+            deletion::count_for(server, &ops::DeleteJob { id: *id, queue: Some(job.queue) }.into()).await;
         let Some(counted) = counted.ok().flatten().filter(|it| it.workflows > 0) else { continue };
         let effect = deletion::cancelled_workflows(&counted);
         if !output::confirmed(format!("the end of job {id} {effect}, which cannot be undone; go on?"))? {
@@ -133,42 +122,43 @@ pub(super) async fn may_cancel_workflows(
 async fn all_dead(
     server: &Server,
     queue: &QueueName,
-    request: Request,
+    request: impl ops::Call<Output = ops::Done>,
     done: &str,
     out: Output,
 ) -> Result<(), CliError> {
-    let print = |count| out.line(format!("{} dead jobs of queue {queue} {done}", output::count(count)));
+    let print =
+        |ops::Done { count }| out.line(format!("{} dead jobs of queue {queue} {done}", output::count(count)));
     server.about(format!("queue {queue}")).show(request, out, print).await
 }
 
 /// Sends one request for each job, and continues after errors. The first error determines the exit code.
-pub(super) async fn each(
+pub(super) async fn each<C: ops::Call>(
     server: &Server,
     ids: &[JobId],
-    request: impl Fn(JobId) -> Request,
+    request: impl Fn(JobId) -> C,
+    describe: fn(&C::Output) -> String,
     out: Output,
 ) -> Result<(), CliError> {
     let mut failures = Failures::default();
     for id in ids {
         failures.record(match server.call(request(*id)).await {
-            Ok(response) if out.json => out.json_value(&response),
-            Ok(Response::Job(job)) if job.cancel_requested => {
-                out.line(format!("{id} {} (asked to stop)", job.state))
-            }
-            Ok(Response::Job(job)) => {
-                let note = match OnCancel::of(&job.headers).filter(|_| !job.state.is_final()) {
-                    Some(OnCancel::Requested) => " (compensates after its current step)",
-                    Some(OnCancel::Woken) => " (compensates)",
-                    Some(OnCancel::Wake) | None => "",
-                };
-                out.line(format!("{id} {}{note}", job.state))
-            }
-            Ok(Response::Done(_)) => out.line(format!("{id} deleted")),
-            Ok(other) => Err(unexpected(&other)),
+            Ok(result) if out.json => out.json_value(&result),
+            Ok(result) => out.line(format!("{id} {}", describe(&result))),
             Err(error) => Err(error.about(format!("job {id}"))),
         });
     }
     failures.finish()
+}
+
+/// Describes the state of a job after an action.
+pub(super) fn describe(job: &JobView) -> String {
+    let note = match OnCancel::of(&job.headers).filter(|_| !job.state.is_final()) {
+        _ if job.cancel_requested => " (asked to stop)",
+        Some(OnCancel::Requested) => " (compensates after its current step)",
+        Some(OnCancel::Woken) => " (compensates)",
+        Some(OnCancel::Wake) | None => "",
+    };
+    format!("{}{note}", job.state)
 }
 
 /// Asks for confirmation. Fails if stdin is not a terminal, so that scripts do not block.
@@ -178,7 +168,7 @@ async fn confirm(server: &Server, queue: &QueueName, kind: Option<&str>) -> Resu
             "delete --dead: cannot ask for confirmation without a terminal; pass --yes",
         ));
     }
-    let queues: Vec<QueueView> = server.get(Request::ListQueues).await?;
+    let queues = server.call(ops::ListQueues).await?;
     let counts = queues.into_iter().find(|q| q.name == *queue).map(|q| q.counts);
     let dead = counts.and_then(|c| c.get(&JobState::Dead).copied()).unwrap_or(0);
     let which = match kind {

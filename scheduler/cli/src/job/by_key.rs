@@ -2,7 +2,7 @@
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{JobView, Request, ops};
+use windlass_core::requests::ops;
 use windlass_core::unique::{Unique, UniqueScope};
 
 use super::unique_flags::word;
@@ -48,9 +48,9 @@ impl KeyFlags {
         if let Some(id) = id {
             return Ok((id, queue));
         }
-        let request =
-            Request::from(ops::FindJob { queue: queue.unwrap_or_default(), job: Box::new(self.job()?) });
-        let job: Box<JobView> = server.get(request).await?;
+        let job = server
+            .call(ops::FindJob { queue: queue.unwrap_or_default(), job: Box::new(self.job()?) })
+            .await?;
         Ok((job.id, Some(job.queue)))
     }
 

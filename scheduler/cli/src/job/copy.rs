@@ -7,9 +7,7 @@ use std::time::Duration;
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::Membership;
-use windlass_core::requests::{
-    Enqueued, ErrorCode, GroupsView, JobAct, JobChanges, JobCopyRequest, JobView, Request, ops,
-};
+use windlass_core::requests::{Enqueued, ErrorCode, JobChanges, JobCopyRequest, ops};
 use windlass_core::time::millis;
 
 use super::by_key::job_id;
@@ -69,13 +67,10 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
     let changes = changes.to_json();
     let copy = JobCopyRequest { id: args.id, queue: args.queue.as_ref(), changes: &changes, key: &args.key };
     let server = Server::connect(client).await?.about(format!("job {}", args.id));
-    let original: Box<JobView> = match server.get(JobAct::Get.on(args.id, args.queue.clone())).await {
+    let original = match server.call(ops::GetJob { id: args.id, queue: args.queue.clone() }).await {
         // An earlier run of this command may have deleted the original.
         Err(error) if error.code == ErrorCode::NotFound.name() => {
-            server
-                .call(Request::from(ops::GetJob { id: copy.copy_id(), queue: None }))
-                .await
-                .map_err(|_| error)?;
+            server.call(ops::GetJob { id: copy.copy_id(), queue: None }).await.map_err(|_| error)?;
             return announce(&Enqueued { id: copy.copy_id(), duplicate: true }, out);
         }
         original => original?,
@@ -87,22 +82,19 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
     }
     let (is_changed, replaces) = (job.payload != original.payload, args.delete && queue == original.queue);
     if original.group().is_some() && (is_changed || replaces) {
-        let groups: GroupsView =
-            server.get(Request::from(ops::ListGroups { queue: original.queue.clone() })).await?;
+        let groups = server.call(ops::ListGroups { queue: original.queue.clone() }).await?;
         JobCopyRequest::regroup(&mut job, &original, groups.group_by.as_deref().filter(|_| is_changed));
         if replaces {
             copy.check_order(&job, &groups).map_err(|error| CliError::api(&error))?;
         }
     }
-    for entry in server
-        .get::<Vec<Enqueued>>(Request::from(ops::Enqueue { queue: queue.clone(), jobs: vec![job] }))
-        .await?
-    {
-        let get = JobAct::Get.on(entry.id, Some(queue.clone()));
-        let earlier: Option<Box<JobView>> = if entry.duplicate { server.get(get).await.ok() } else { None };
-        copy.check_stored(entry, earlier.as_deref()).map_err(|error| CliError::api(&error))?;
+    for entry in server.call(ops::Enqueue { queue: queue.clone(), jobs: vec![job] }).await? {
+        let get = ops::GetJob { id: entry.id, queue: Some(queue.clone()) };
+        let earlier = if entry.duplicate { server.call(get).await.ok() } else { None };
+        copy.check_stored(entry, earlier.as_ref()).map_err(|error| CliError::api(&error))?;
         if args.delete {
-            let deleted = server.call(JobAct::Delete.on(original.id, Some(original.queue.clone()))).await;
+            let deleted =
+                server.call(ops::DeleteJob { id: original.id, queue: Some(original.queue.clone()) }).await;
             deleted
                 .map_err(|error| CliError { text: JobCopyRequest::not_deleted(entry, &error), ..error })?;
         }

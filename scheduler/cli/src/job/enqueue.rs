@@ -6,7 +6,7 @@ use std::time::Duration;
 use serde::Serialize;
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, RunAt};
-use windlass_core::requests::{Enqueued, Request, ops};
+use windlass_core::requests::{Enqueued, ops};
 use windlass_core::time::{Timestamp, millis};
 
 use super::flags::JobFlags;
@@ -131,8 +131,8 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
     // With an id, retrying the request is harmless.
     let id = args.id.unwrap_or_else(new_id);
     spec.id = Some(id);
-    let request = Request::from(ops::Enqueue { queue: args.spec.queue.clone(), jobs: vec![spec] });
-    let Some(&entry) = server.get::<Vec<Enqueued>>(request).await?.first() else { return Ok(()) };
+    let request = ops::Enqueue { queue: args.spec.queue.clone(), jobs: vec![spec] };
+    let Some(&entry) = server.call(request).await?.first() else { return Ok(()) };
     let first = if args.id.is_some() { entry } else { entry.for_generated(id) };
     match args.wait {
         Some(limit) => {

@@ -8,7 +8,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState};
-use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request, ops};
+use windlass_core::requests::{Enqueued, ErrorCode, ops};
 
 use super::enqueue::Summary;
 use crate::cli::connect::{QUEUE_FULL, Server};
@@ -67,8 +67,8 @@ pub(super) async fn enqueue_in_parts(
     let (mut confirmed, mut part) = (Vec::new(), jobs.len());
     while !jobs.is_empty() {
         part = part.min(jobs.len());
-        let request = Request::from(ops::Enqueue { queue: queue.clone(), jobs: jobs[..part].to_vec() });
-        match server.get::<Vec<Enqueued>>(request).await {
+        let request = ops::Enqueue { queue: queue.clone(), jobs: jobs[..part].to_vec() };
+        match server.call(request).await {
             Ok(entries) => {
                 confirmed.extend(entries);
                 jobs = &jobs[part..];
@@ -115,7 +115,7 @@ impl Sender {
     pub(super) async fn is_needed(&mut self, line: u64, copy_of: Option<JobId>) -> bool {
         let Some(id) = copy_of else { return true };
         if self.failure.is_none() {
-            match self.server.get::<Box<JobView>>(Request::from(ops::GetJob { id, queue: None })).await {
+            match self.server.call(ops::GetJob { id, queue: None }).await {
                 Ok(job) if !job.state.is_final() || job.state == JobState::Succeeded => {
                     output::note(format!(
                         "windlass: job {id} is skipped, because it is here as {}",

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::RunAt;
-use windlass_core::requests::{JobUpdate, JobView, Request, ops};
+use windlass_core::requests::{JobUpdate, ops};
 use windlass_core::time::{Timestamp, millis};
 
 use super::by_key::{KeyFlags, job_id};
@@ -63,6 +63,6 @@ pub(super) async fn run(args: UpdateArgs, client: &ClientArgs, out: Output) -> R
     update.validate(value::now())?;
     let server = Server::connect(client).await?;
     let (id, queue) = args.key.select(&server, args.id, args.queue).await?;
-    let request = Request::from(ops::UpdateJob { id, queue, update });
-    server.about(format!("job {id}")).show(request, out, |job: Box<JobView>| show::job(&job, None, out)).await
+    let request = ops::UpdateJob { id, queue, update };
+    server.about(format!("job {id}")).show(request, out, |job| show::job(&job, None, out)).await
 }

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobState;
 use windlass_core::limits;
-use windlass_core::requests::{JobAct, JobView};
+use windlass_core::requests::{JobView, ops};
 use windlass_core::time::millis;
 
 use crate::cli::connect::Server;
@@ -57,7 +57,7 @@ pub(super) async fn until_end(
     id: JobId,
     queue: Option<&QueueName>,
     limit: Option<Duration>,
-) -> Result<Box<JobView>, CliError> {
+) -> Result<JobView, CliError> {
     let begun = Instant::now();
     let mut asked_why = false;
     loop {
@@ -65,14 +65,14 @@ pub(super) async fn until_end(
         let left = limit.map_or(slice, |limit| limit.saturating_sub(begun.elapsed()).min(slice));
         // The server refuses a timeout of zero.
         let timeout_ms = millis(left).clamp(1, limits::WAIT_MS_MAX);
-        match server.get::<Box<JobView>>(JobAct::Wait { timeout_ms }.on(id, queue.cloned())).await {
+        match server.call(ops::WaitJob { id, queue: queue.cloned(), timeout_ms }).await {
             Ok(job) if job.state.is_final() => return Ok(job),
             Ok(_) => {}
             Err(e) if e.code == "timeout" => {}
             Err(e) => return Err(e.about(format!("job {id}"))),
         }
         if let Some(limit) = limit.filter(|limit| begun.elapsed() >= *limit) {
-            let status = match server.get::<Box<JobView>>(JobAct::Get.on(id, queue.cloned())).await {
+            let status = match server.call(ops::GetJob { id, queue: queue.cloned() }).await {
                 Ok(job) if job.state.is_final() => return Ok(job),
                 Ok(job) => format!("it is {}; for details, run `{}`", status(&job), job.get_command()),
                 Err(_) => format!("for details, run `windlass job get {id}`"),
@@ -95,7 +95,7 @@ fn status(job: &JobView) -> String {
 /// any output.
 async fn explain_wait(server: &Server, id: JobId, queue: Option<&QueueName>) {
     // Ignore errors here and keep waiting.
-    let Ok(job) = server.get::<Box<JobView>>(JobAct::Get.on(id, queue.cloned())).await else { return };
+    let Ok(job) = server.call(ops::GetJob { id, queue: queue.cloned() }).await else { return };
     // After a failed attempt, the job's `reason` field may just repeat its last error, which does not explain
     // why the job is waiting.
     let is_error = job.attempts.last().is_some_and(|attempt| attempt.error == job.reason);

@@ -4,8 +4,7 @@ use clap::{Subcommand, ValueEnum};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::{
-    ApiError, Binding, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, ExchangeView, QueueView, Request, ops,
-    topic_matches,
+    ApiError, Binding, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, ExchangeView, ops, topic_matches,
 };
 
 use super::message;
@@ -122,7 +121,7 @@ async fn note_unmatched_events(server: &Server, binding: &Binding) {
         return;
     }
     // The token may lack the right to list queues, and the binding is valid in any case.
-    let Ok(queues) = server.get::<Vec<QueueView>>(Request::ListQueues).await else { return };
+    let Ok(queues) = server.call(ops::ListQueues).await else { return };
     let names = queues.iter().map(|queue| &queue.name).chain([&binding.queue]);
     let states = JobState::ALL.into_iter().filter(|state| state.is_final());
     let mut keys =

@@ -4,7 +4,7 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::ops::ChangeGroupLimits;
 use windlass_core::requests::{
     ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthView, QueueLimits, QueueLimitsView,
-    Request, SettingsChange, SettingsView, StartRate, ops,
+    SettingsChange, SettingsReport, StartRate, ops,
 };
 use windlass_core::routing::QueueSettings;
 use windlass_core::{limits, quantity};
@@ -135,12 +135,14 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
     let (server, queue) = (server.about(format!("queue {name}")), name.clone());
     let known = async || match off {
         true => Ok(GroupsView::default()),
-        false => or_none(server.get(Request::from(ops::ListGroups { queue: name.clone() })).await),
+        false => or_none(server.call(ops::ListGroups { queue: name.clone() }).await),
     };
-    let request = match (group_by, group, kind) {
+    let view = match (group_by, group, kind) {
         (Some(path), ..) => {
-            let path = Some(path.trim().to_owned()).filter(|path| !path.is_empty());
-            Request::from(ops::SetGroupBy { queue, path })
+            let change =
+                SettingsChange::grouping_by(Some(path.trim().to_owned()).filter(|it| !it.is_empty()));
+            server.call(ops::ChangeQueueSettings { queue: name.clone(), change }).await?;
+            server.call(ops::ListGroups { queue }).await?
         }
         (_, Some(groups), _) if sets => {
             let (mut change, known) = (ChangeGroupLimits::new(queue, groups.trim()), known().await?);
@@ -154,24 +156,23 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
             if no_inherit && own.is_none() {
                 change.dead_blocks.get_or_insert(Some(false));
             }
-            server.call(change.clone()).await?;
-            let view = server.get(Request::from(ops::ListGroups { queue: name.clone() })).await?;
+            let view = server.call(change.clone()).await?;
             note_narrower(&view, &change);
-            return show(&name, view, out);
+            view
         }
         (_, _, Some(kind)) if sets => {
             let known = known().await?.kinds.into_iter().find(|known| known.kind == kind);
             let known = known.map(|known| known.limits).unwrap_or_default();
             let limits =
                 QueueLimits { at_once: at_once.unwrap_or(known.at_once), rate: new_rate(known.rate) };
-            Request::from(ops::SetKindLimits { queue, kind, limits })
+            server.call(ops::SetKindLimits { queue, kind, limits }).await?
         }
         (_, None, None) => {
             return of_queue(&server, queue, at_once, rate, length, off, out).await;
         }
-        _ => Request::from(ops::ListGroups { queue }),
+        _ => server.call(ops::ListGroups { queue }).await?,
     };
-    show(&name, server.get(request).await?, out)
+    show(&name, view, out)
 }
 
 /// Gives a new rate without a burst that of the known rate, if it fits.
@@ -192,28 +193,19 @@ async fn of_queue(
 ) -> Result<(), CliError> {
     let mut change = SettingsChange::default();
     change.at_once = at_once.or(off.then_some(None));
+    let read = || server.call(ops::GetQueueSettings { queue: queue.clone() });
     let known = match rate.flatten().filter(|_| !off) {
-        Some(_) => {
-            or_none::<QueueLimitsView>(
-                server.get(Request::from(ops::GetQueueLimits { queue: queue.clone() })).await,
-            )?
-            .rate
-        }
+        Some(_) => or_none(read().await)?.limits.rate,
         None => None,
     };
     change.rate = rate.map(|rate| keeping_burst(rate, known)).or(off.then_some(None));
     [change.max_length, change.max_bytes] =
         given_length.map(|flag| flag.map(|it| it.0).or(off.then_some(None)));
     let sets = change != SettingsChange::default();
-    let request = match sets {
-        true => Request::from(ops::ChangeQueueSettings { queue: queue.clone(), change: change.to_json() }),
-        false => Request::from(ops::GetQueueSettings { queue: queue.clone() }),
+    let SettingsReport { settings, limits: view, length, .. } = match sets {
+        true => server.call(ops::ChangeQueueSettings { queue: queue.clone(), change }).await?,
+        false => read().await?,
     };
-    let declared = server.get::<Box<SettingsView>>(request).await?.declared;
-    let view: QueueLimitsView =
-        server.get(Request::from(ops::GetQueueLimits { queue: queue.clone() })).await?;
-    let length: LengthView =
-        or_none(server.get(Request::from(ops::GetQueueLength { queue: queue.clone() })).await)?;
     if out.json {
         return out.json_value(&AllLimits { view, length });
     }
@@ -239,11 +231,11 @@ async fn of_queue(
     if let Some(max) = length.max_bytes {
         out.line(format!("at most {} of payloads may wait; {} waiting", bytes(max), bytes(length.bytes)))?;
     }
-    declared.iter().try_for_each(|declared| show_declared(declared, out))?;
+    settings.declared.iter().try_for_each(|declared| show_declared(declared, out))?;
     if sets {
         return Ok(());
     }
-    show_settings(&server.get(Request::from(ops::ListGroups { queue })).await?, out)
+    show_settings(&server.call(ops::ListGroups { queue }).await?, out)
 }
 
 /// The JSON output for the limits of a queue as a whole.
@@ -300,7 +292,7 @@ fn or_none<T: Default>(known: Result<T, CliError>) -> Result<T, CliError> {
 /// Returns the server's error.
 pub(super) async fn groups(server: &Server, queue: QueueName, out: Output) -> Result<(), CliError> {
     let server = server.about(format!("queue {queue}"));
-    show(&queue, server.get(Request::from(ops::ListGroups { queue: queue.clone() })).await?, out)
+    show(&queue, server.call(ops::ListGroups { queue: queue.clone() }).await?, out)
 }
 
 fn show(queue: &QueueName, view: GroupsView, out: Output) -> Result<(), CliError> {

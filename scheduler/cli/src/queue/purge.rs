@@ -7,7 +7,7 @@
 use std::time::Duration;
 
 use windlass_core::id::QueueName;
-use windlass_core::requests::{LengthView, Request, Response, ops};
+use windlass_core::requests::ops;
 
 use super::may_delete;
 use crate::cli::connect::Server;
@@ -39,14 +39,14 @@ pub(super) async fn run(server: &Server, args: PurgeArgs, out: Output) -> Result
     let PurgeArgs { name: queue, all, yes } = args;
     let server = server.about(format!("queue {queue}"));
     let waiting = async || {
-        let view =
-            server.get::<LengthView>(Request::from(ops::GetQueueLength { queue: queue.clone() })).await;
-        view.map(|view| view.length)
+        let report = server.call(ops::GetQueueSettings { queue: queue.clone() }).await;
+        report.map(|report| report.length.length)
     };
     let before = waiting().await?;
     let what = if all { "all its waiting, dead and finished jobs" } else { "all its waiting jobs" };
-    let request = Request::from(ops::PurgeQueue { queue: queue.clone(), all });
+    let purge = ops::PurgeQueue { queue: queue.clone(), all };
     if !yes {
+        let request = purge.clone().into();
         let counted = deletion::count_for(&server, &request).await?;
         let more = counted.filter(|it| it.jobs() > before || it.workflows > 0 || it.is_partial);
         let more = more.map(|it| format!("; {}", deletion::describe(&it))).unwrap_or_default();
@@ -66,13 +66,13 @@ pub(super) async fn run(server: &Server, args: PurgeArgs, out: Output) -> Result
         }
     };
     let purged = tokio::select! {
-        purged = server.get::<u64>(request) => purged,
+        purged = server.call(purge) => purged,
         never = show_progress => never,
     };
     bar.finish_and_clear();
-    let count = purged?;
+    let done = purged?;
     if out.json {
-        return out.json_value(&Response::Done(ops::Done { count }));
+        return out.json_value(&done);
     }
-    out.line(format!("queue {queue} purged, {} deleted", jobs(count)))
+    out.line(format!("queue {queue} purged, {} deleted", jobs(done.count)))
 }

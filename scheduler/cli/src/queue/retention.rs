@@ -5,7 +5,7 @@ use windlass_core::job::JobState;
 use windlass_core::limits::{FINISHED_JOBS_DEFAULT, FINISHED_MS_DEFAULT, FINISHED_QUEUE_BYTES_DEFAULT};
 use windlass_core::quantity::{duration_text, size_text};
 use windlass_core::requests::{
-    QueueDefaults, QueueDefaultsChange, Request, Retention, RetentionChange, RetentionView, ops,
+    QueueDefaults, QueueDefaultsChange, Retention, RetentionChange, RetentionView, ops,
 };
 
 use crate::cli::connect::Server;
@@ -107,24 +107,31 @@ pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Re
         return of_new_queues(server, change, out).await;
     };
     let (server, queue) = (server.about(format!("queue {name}")), name.clone());
-    let request = match (change == RetentionChange::default(), args.finished_max) {
-        (true, None) => Request::from(ops::GetRetention { queue }),
-        // A count alone uses the request that servers of all versions support.
-        (true, Some(finished_max)) => {
-            let max = count(u64::from(finished_max));
-            let print = |_: u64| out.line(format!("queue {name} keeps its last {max} finished jobs"));
-            return server.show(Request::from(ops::SetRetention { queue, finished_max }), out, print).await;
+    let is_change = change != RetentionChange::default();
+    change.finished_max = args.finished_max.map(Some);
+    let call = ops::ChangeQueueSettings { queue: queue.clone(), change: change.into() };
+    let report = if is_change {
+        let request = call.clone().into();
+        if !args.yes && !deletion::may_go_on(&server, &request, |it| it.jobs() > 0 || it.is_partial).await? {
+            return Ok(());
         }
-        (false, finished_max) => {
-            change.finished_max = finished_max.map(Some);
-            Request::from(ops::ChangeRetention { queue, change: Box::new(change) })
+        server.call(call).await?
+    } else {
+        // Reading first also ensures that a count alone does not create the queue.
+        let report = server.call(ops::GetQueueSettings { queue }).await?;
+        if let Some(max) = args.finished_max {
+            server.call(call).await?;
+            return match out.json {
+                true => out.json_value(&ops::Done { count: 1 }),
+                false => out.line(format!("queue {name} keeps its last {} finished jobs", count(max.into()))),
+            };
         }
+        report
     };
-    let is_change = matches!(request, Request::ChangeRetention(_));
-    if !args.yes && !deletion::may_go_on(&server, &request, |it| it.jobs() > 0 || it.is_partial).await? {
-        return Ok(());
+    match out.json {
+        true => out.json_value(&report.retention)?,
+        false => show(name, &report.retention, out)?,
     }
-    server.show(request, out, |view: Box<RetentionView>| show(name, &view, out)).await?;
     if is_change {
         out.hint("stored jobs that this retention no longer covers are being deleted");
     }
@@ -132,13 +139,7 @@ pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Re
 }
 
 async fn of_new_queues(server: &Server, change: RetentionChange, out: Output) -> Result<(), CliError> {
-    let request = match change == RetentionChange::default() {
-        true => Request::GetQueueDefaults,
-        false => {
-            Request::from(ops::ChangeQueueDefaults { change: QueueDefaultsChange::from(change).to_json() })
-        }
-    };
-    let print = |defaults: Box<QueueDefaults>| {
+    let print = |defaults: QueueDefaults| {
         show_times(defaults.retention, FINISHED_JOBS_DEFAULT, out)?;
         let limit = defaults.retention.max_bytes.map(|max| format!(", in at most {} each", size_text(max)));
         out.line(format!(
@@ -146,7 +147,10 @@ async fn of_new_queues(server: &Server, change: RetentionChange, out: Output) ->
             limit.unwrap_or_default()
         ))
     };
-    server.show(request, out, print).await
+    match change == RetentionChange::default() {
+        true => server.show(ops::GetQueueDefaults, out, print).await,
+        false => server.show(QueueDefaultsChange::from(change), out, print).await,
+    }
 }
 
 fn show_times(retention: Retention, finished_max: u32, out: Output) -> Result<(), CliError> {

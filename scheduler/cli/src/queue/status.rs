@@ -4,10 +4,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 use windlass_core::id::QueueName;
-use windlass_core::requests::{
-    KindSeries, Percentiles, QueueStatus, Request, SeriesQuery, SettingSource, SettingsView, SourcedSetting,
-    ops,
-};
+use windlass_core::requests::{KindSeries, Percentiles, SeriesQuery, SettingSource, SourcedSetting, ops};
 use windlass_core::shown::shown;
 use windlass_core::time::millis;
 
@@ -28,10 +25,8 @@ pub struct StatusArgs {
 
 /// Runs `windlass queue get`.
 pub(super) async fn run(server: &Server, args: StatusArgs, out: Output) -> Result<(), CliError> {
-    let status: Box<QueueStatus> =
-        server.get(Request::from(ops::GetQueue { queue: args.name.clone() })).await?;
-    let settings: Box<SettingsView> =
-        server.get(Request::from(ops::GetQueueSettings { queue: args.name.clone() })).await?;
+    let status = server.call(ops::GetQueue { queue: args.name.clone() }).await?;
+    let settings = server.call(ops::GetQueueSettings { queue: args.name.clone() }).await?.settings;
     let query =
         SeriesQuery { queue: Some(args.name), range_ms: Some(millis(args.range)), ..SeriesQuery::default() };
     let series = server.call(query).await?;

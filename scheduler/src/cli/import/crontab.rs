@@ -7,7 +7,7 @@ use serde::Serialize;
 use serde_json::json;
 use windlass_core::id::QueueName;
 use windlass_core::job::{GROUP, JobSpec, Payload};
-use windlass_core::requests::{GroupLimits, GroupsView, Request, ops};
+use windlass_core::requests::{GroupLimits, ops};
 use windlass_core::schedule::{BadSchedule, CatchUp, ScheduleSpec, When, validate_in};
 use windlass_core::shown::{shell_word, shown};
 
@@ -171,11 +171,10 @@ fn run_like_cron(spec: &mut ScheduleSpec) {
 async fn limit_groups(server: &Server, queue: &QueueName) -> Result<(), CliError> {
     let groups = format!("{GROUP_PREFIX}*");
     // This fails if the queue does not exist yet. Any other error also fails the next request.
-    let known: GroupsView =
-        server.get(Request::from(ops::ListGroups { queue: queue.clone() })).await.unwrap_or_default();
+    let known = server.call(ops::ListGroups { queue: queue.clone() }).await.unwrap_or_default();
     if known.limits.iter().all(|it| it.groups != groups) {
         let limits = GroupLimits { at_once: Some(RUNS_AT_ONCE), ..GroupLimits::default() };
-        server.call(Request::from(ops::SetGroupLimits { queue: queue.clone(), groups, limits })).await?;
+        server.call(ops::ChangeGroupLimits::replacing(queue.clone(), groups, limits)).await?;
     }
     Ok(())
 }

@@ -2,7 +2,7 @@
 
 use anyhow::{Result, ensure};
 use windlass_core::job::{JobSpec, JobState, Payload};
-use windlass_core::requests::{LengthLimits, QueueFull, Request, Response, ops};
+use windlass_core::requests::{LengthLimits, QueueFull, SettingsReport, ops};
 
 use crate::random::ports::send;
 use crate::random::world::World;
@@ -12,19 +12,19 @@ pub(super) fn set_limits(world: &mut World) -> Result<()> {
     let queue = world.queue();
     let max_length = world.dice.maybe(0.4, &[0, 1, 20, 5_000, u64::MAX]);
     let limits = LengthLimits::new(max_length, world.dice.maybe(0.3, &[0, 1_000, 1 << 22, u64::MAX]));
-    let outcome = send(world, &Request::from(ops::SetQueueLength { queue: queue.clone(), limits }))?;
+    let outcome = send(world, &ops::ChangeQueueSettings { queue: queue.clone(), change: limits.into() })?;
     // A temporary queue may disappear with its limits at any time.
     if !outcome.is_accepted() || world.ledger.is_temporary(queue.as_str()) {
         return Ok(());
     }
-    if let Ok(Response::QueueLength(view)) =
-        world.ask(Request::from(ops::GetQueueLength { queue: queue.clone() }))?
+    if let Ok(SettingsReport { length: view, .. }) =
+        world.ask(ops::GetQueueSettings { queue: queue.clone() })?
     {
         ensure!(view.limits() == limits, "queue {queue} shows {view:?} instead of {limits:?}");
     }
     if max_length == Some(0) {
         let jobs = vec![JobSpec::new("probe", Payload::json("null"))];
-        let answer = world.ask(Request::from(ops::Enqueue { queue: queue.clone(), jobs }))?;
+        let answer = world.ask(ops::Enqueue { queue: queue.clone(), jobs })?;
         let is_refused =
             answer.as_ref().is_err_and(|error| QueueFull::of(error).is_none_or(|it| it.max == 0));
         ensure!(is_refused, "queue {queue} has a limit of 0, but answered {answer:?}");
@@ -37,7 +37,7 @@ pub(super) fn purge(world: &mut World) -> Result<()> {
     let (queue, all) = (world.queue_with(JobState::Ready)?, world.dice.chance(0.3));
     let mut before = Vec::new();
     world.each_job(Some(&queue), JobState::Scheduled, |job| before.push(job.id))?;
-    let outcome = send(world, &Request::from(ops::PurgeQueue { queue: queue.clone(), all }))?;
+    let outcome = send(world, &ops::PurgeQueue { queue: queue.clone(), all })?;
     if !outcome.is_refused() {
         world.ledger.excuse_queue(queue.as_str());
     }

@@ -4,7 +4,7 @@ use anyhow::{Result, bail, ensure};
 use serde_json::json;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceState};
-use windlass_core::requests::{Request, Response, RestoreRecords, StartRestore, ops};
+use windlass_core::requests::{RestoreRecords, StartRestore, ops};
 use windlass_core::store::keys::meta_key;
 
 use crate::random::node::ROOT_TOKEN;
@@ -43,14 +43,11 @@ fn enqueue(world: &mut World, namespace: NamespaceName) -> Result<()> {
     // The namespace may be restarting or at its connection limit.
     if !client.is_closed() {
         let jobs = vec![JobSpec::new(NEIGHBOUR, Payload::json("1"))];
-        client.call(Request::from(ops::Enqueue { queue: "shop".parse()?, jobs }))?;
+        client.call(ops::Enqueue { queue: "shop".parse()?, jobs })?;
     }
     world.covered.append(&mut client.covered);
     let filter = format!("kind:{NEIGHBOUR}");
-    let search = Request::from(ops::SearchJobs {
-        search: windlass_core::requests::JobSearch { filter, cursor: None, limit: Some(1) },
-    });
-    let Response::Jobs(page) = world.admin(search)? else { bail!("expected jobs") };
+    let page = world.admin(ops::SearchJobs { filter, cursor: None, limit: Some(1) })?;
     ensure!(page.jobs.is_empty(), "a job of another namespace has appeared: {:?}", page.jobs);
     Ok(())
 }

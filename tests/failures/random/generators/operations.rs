@@ -7,7 +7,7 @@ use serde_json::json;
 use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
 use windlass_core::requests::{
-    BulkAct, BulkSpec, GroupLimits, JobAct, QueueLimits, Request, Response, StartRate, ops,
+    BulkAct, BulkSpec, GroupLimits, QueueLimits, Request, SettingsChange, StartRate, ops,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::Timestamp;
@@ -24,10 +24,15 @@ pub(super) fn act_on_jobs(world: &mut World) -> Result<()> {
 
 fn act_on_job(world: &mut World) -> Result<()> {
     let job = world.some_job()?;
-    let act = world.dice.pick(&[JobAct::Cancel, JobAct::Retry, JobAct::Delete]);
+    let (id, act) = (job.id, world.dice.pick(&[BulkAct::Cancel, BulkAct::Retry, BulkAct::Delete]));
     let queue = world.dice.chance(0.5).then(|| job.queue.parse()).transpose()?;
     let names_queue = queue.is_some();
-    if send(world, &act.on(job.id, queue))?.is_refused() || act == JobAct::Retry {
+    let outcome = match act {
+        BulkAct::Cancel => send(world, &ops::CancelJob { id, queue })?,
+        BulkAct::Retry => send(world, &ops::RetryJob { id, queue, reset_attempts: false })?,
+        BulkAct::Delete => send(world, &ops::DeleteJob { id, queue })?,
+    };
+    if outcome.is_refused() || act == BulkAct::Retry {
         return Ok(());
     }
     if names_queue {
@@ -41,10 +46,10 @@ fn act_on_job(world: &mut World) -> Result<()> {
 pub(super) fn act_on_dead(world: &mut World) -> Result<()> {
     let (queue, kind) = (world.queue_with(JobState::Dead)?, world.dice.maybe(0.3, &KINDS).map(str::to_owned));
     if world.dice.chance(0.5) {
-        return send(world, &Request::from(ops::RetryDead { queue, kind })).map(drop);
+        return send(world, &ops::RetryDead { queue, kind, reset_attempts: false }).map(drop);
     }
     let dead = world.jobs_near(Some(&queue), JobState::Dead)?;
-    if !send(world, &Request::from(ops::DeleteDead { queue, kind }))?.is_refused() {
+    if !send(world, &ops::DeleteDead { queue, kind })?.is_refused() {
         dead.iter().for_each(|job| world.ledger.excuse(&job.queue, job.mark));
     }
     Ok(())
@@ -61,10 +66,7 @@ pub(super) fn bulk(world: &mut World) -> Result<()> {
     let filter = format!("queue:{}{state}", json!(queue));
     let (pace, dry_run) = (world.dice.maybe(0.4, &[1, 100]), world.dice.chance(0.15));
     let spec = BulkSpec { act, filter, reason: String::new(), pace, dry_run };
-    if !send(world, &Request::from(ops::StartBulk { spec }))?.is_refused()
-        && act != BulkAct::Retry
-        && !dry_run
-    {
+    if !send(world, &spec)?.is_refused() && act != BulkAct::Retry && !dry_run {
         match jobs {
             Some(jobs) => jobs.iter().for_each(|job| world.ledger.excuse(&job.queue, job.mark)),
             None => world.ledger.excuse_queue(queue.as_str()),
@@ -72,12 +74,10 @@ pub(super) fn bulk(world: &mut World) -> Result<()> {
     }
     let started = Instant::now();
     loop {
-        let Response::Bulks(bulks) = world.admin(Request::ListBulks)? else {
-            bail!("expected a list of bulk operations")
-        };
+        let bulks = world.admin(ops::ListBulks)?;
         let Some(newest) = bulks.first() else { return Ok(()) };
         if pace.is_some() && (!newest.state.is_over() || world.dice.chance(0.2)) {
-            send(world, &Request::from(ops::CancelBulk { id: newest.id }))?;
+            send(world, &ops::CancelBulk { id: newest.id })?;
         }
         if newest.state.is_over() {
             return Ok(());
@@ -91,9 +91,9 @@ pub(super) fn pause(world: &mut World) -> Result<()> {
     let queue = world.queue();
     let request = match world.dice.below(4) {
         0 => Request::from(ops::PauseQueue { queue }),
-        1 => Request::from(ops::SetRetention {
+        1 => Request::from(ops::ChangeQueueSettings {
             queue,
-            finished_max: world.dice.pick(&[0, 1, 10_000, u32::MAX]),
+            change: SettingsChange::keeping_finished(world.dice.pick(&[0, 1, 10_000, u32::MAX])),
         }),
         _ => Request::from(ops::ResumeQueue { queue }),
     };
@@ -102,7 +102,7 @@ pub(super) fn pause(world: &mut World) -> Result<()> {
 
 pub(super) fn delete_queue(world: &mut World) -> Result<()> {
     let (queue, if_empty, running) = (world.queue(), world.dice.chance(0.3), world.dice.chance(0.5));
-    let outcome = send(world, &Request::from(ops::DeleteQueue { queue: queue.clone(), if_empty, running }))?;
+    let outcome = send(world, &ops::DeleteQueue { queue: queue.clone(), if_empty, running })?;
     if !outcome.is_refused() && !if_empty {
         world.ledger.excuse_queue(queue.as_str());
     }
@@ -121,7 +121,7 @@ pub(super) fn limits(world: &mut World) -> Result<()> {
     let limits = QueueLimits { at_once, rate };
     let name = dice.chance(0.1).then(|| dice.odd_name());
     let request = match dice.below(6) {
-        0 => Request::from(ops::SetQueueLimits { queue, limits }),
+        0 => Request::from(ops::ChangeQueueSettings { queue, change: limits.into() }),
         1 => Request::from(ops::SetKindLimits {
             queue,
             kind: name.unwrap_or(dice.pick(&KINDS).to_owned()),
@@ -129,17 +129,17 @@ pub(super) fn limits(world: &mut World) -> Result<()> {
         }),
         2 => {
             let path = name.or(dice.maybe(0.7, &["customer", "mark", "pad"]).map(str::to_owned));
-            Request::from(ops::SetGroupBy { queue, path })
+            Request::from(ops::ChangeQueueSettings { queue, change: SettingsChange::grouping_by(path) })
         }
         choice => {
             let (weight, in_order) = (dice.maybe(0.2, &[0, 3, 1_000]), dice.chance(0.4));
             let limits = GroupLimits { at_once, rate, weight, in_order, dead_blocks: dice.chance(0.2) };
             let groups = name.unwrap_or(dice.pick(&["*", "g0", "g1*"]).to_owned());
-            Request::from(ops::SetGroupLimits {
+            Request::from(ops::ChangeGroupLimits::replacing(
                 queue,
                 groups,
-                limits: if choice == 3 { GroupLimits::default() } else { limits },
-            })
+                if choice == 3 { GroupLimits::default() } else { limits },
+            ))
         }
     };
     send(world, &request).map(drop)

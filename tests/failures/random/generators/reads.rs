@@ -6,7 +6,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
 use windlass_core::requests::ops::ReturnDeadLetters;
 use windlass_core::requests::{
-    FailureId, FailureQuery, JobAct, JobQuery, JobSearch, Request, SeriesQuery, SummaryQuery, ops,
+    Deletion, FailureId, FailureQuery, JobQuery, Request, SeriesQuery, SummaryQuery, ops,
 };
 use windlass_dashboard::{ROUTES, RouteMethod};
 
@@ -131,7 +131,7 @@ pub(super) fn native(world: &mut World) -> Result<()> {
     let requests = [
         letters.into(),
         Request::from(ops::GetQueue { queue: queue.clone() }),
-        Request::SummarizeJobs(Box::new(SummaryQuery { filter: filter(world), ..SummaryQuery::default() })),
+        Request::from(SummaryQuery { filter: filter(world), ..SummaryQuery::default() }),
         FailureQuery { queue: only.clone(), range_ms, ..FailureQuery::default() }.into(),
         SeriesQuery { queue: only, range_ms, compare: true, ..SeriesQuery::default() }.into(),
         ops::GetAlerts { brief: world.dice.chance(0.5) }.into(),
@@ -142,9 +142,9 @@ pub(super) fn native(world: &mut World) -> Result<()> {
         Request::from(ops::GetJob { id, queue: None }),
         Request::from(ops::WaitJob { id, queue: None, timeout_ms: 5 }),
         Request::from(ops::WaitJobs { jobs: vec![(id, None), (id, Some(queue.clone()))], timeout_ms: 5 }),
-        JobAct::Get.on(id, Some(queue.clone())),
-        Request::from(ops::ListJobs { query: JobQuery { state, limit, ..JobQuery::default() } }),
-        Request::from(ops::SearchJobs { search: JobSearch { filter: filter(world), cursor: None, limit } }),
+        Request::from(ops::GetJob { id, queue: Some(queue.clone()) }),
+        Request::from(ops::SearchJobs::from(JobQuery { state, limit, ..JobQuery::default() })),
+        Request::from(ops::SearchJobs { filter: filter(world), cursor: None, limit }),
         Request::ListQueues,
         Request::ListWorkers,
         Request::GetOverview,
@@ -169,14 +169,12 @@ pub(super) fn native(world: &mut World) -> Result<()> {
             exchange: Some(exchange_name(world)),
             routing_key: routing_key(world),
         }),
-        Request::from(ops::GetQueueLimits { queue: queue.clone() }),
-        Request::from(ops::GetQueueLength { queue: queue.clone() }),
-        Request::from(ops::GetRetention { queue: queue.clone() }),
         Request::from(ops::GetQueueSettings { queue: queue.clone() }),
         Request::GetQueueDefaults,
         Request::GetUsage,
-        windlass_core::requests::Deletion::Purge { all: true }.count_in(&queue),
-        Request::from(ops::GetQueueEvents { queue: queue.clone() }),
+        ops::CountDeletion { queue: queue.clone(), deletion: Deletion::Purge { all: true } }.into(),
+        ops::GetDemand { queues: vec![queue.clone()] }.into(),
+        ops::DeclareQueue::new(queue.clone()).into(),
         Request::from(ops::GetQueueRouting { queue: queue.clone() }),
         Request::from(ops::ListGroups { queue }),
     ];

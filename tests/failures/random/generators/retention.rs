@@ -4,7 +4,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use windlass_core::job::JobState;
-use windlass_core::requests::{Request, Response, RetentionChange, ops};
+use windlass_core::requests::{RetentionChange, SettingsReport, ops};
 use windlass_core::unique::Unique;
 
 use super::burst::HOUR_MS;
@@ -22,8 +22,7 @@ pub(super) fn change(world: &mut World) -> Result<()> {
     change.expired_ms = world.dice.maybe(0.5, &times[..5]);
     change.dead_ms = world.dice.maybe(0.2, &times[..5]);
     change.max_bytes = world.dice.maybe(0.4, &[None, Some(1), Some(20_000), Some(u64::MAX)]);
-    let outcome =
-        send(world, &Request::from(ops::ChangeRetention { queue: queue.clone(), change: Box::new(change) }))?;
+    let outcome = send(world, &ops::ChangeQueueSettings { queue: queue.clone(), change: change.into() })?;
     if !outcome.is_refused() && change.dead_ms.flatten().is_some() {
         // The ledger does not know which jobs are dead.
         world.ledger.add_rule(queue.as_str(), Rule::Drops, true);
@@ -36,8 +35,8 @@ pub(super) fn change(world: &mut World) -> Result<()> {
 pub(crate) fn check(world: &mut World) -> Result<()> {
     let started = Instant::now();
     for name in world.queues()?.into_iter().map(|view| view.name) {
-        while let Ok(Response::Retention(view)) =
-            world.ask(Request::from(ops::GetRetention { queue: name.clone() }))?
+        while let Ok(SettingsReport { retention: view, .. }) =
+            world.ask(ops::GetQueueSettings { queue: name.clone() })?
         {
             if view.jobs == 0 || view.retention.dead_ms.is_some() {
                 break;

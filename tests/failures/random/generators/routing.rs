@@ -149,7 +149,7 @@ fn set_events(world: &mut World) -> Result<()> {
     let queue = world.queue();
     let chance = |state: &JobState| if state.is_final() { 0.7 } else { 0.02 };
     let states = JobState::ALL.into_iter().filter(|state| world.dice.chance(chance(state))).collect();
-    send(world, &Request::from(ops::SetQueueEvents { queue, events: QueueEvents { states } })).map(drop)
+    send(world, &ops::ChangeQueueSettings { queue, change: QueueEvents { states }.into() }).map(drop)
 }
 
 /// Binds queues to the exchange for job events: usually many new queues, and sometimes one queue whose own

@@ -2,7 +2,8 @@
 
 use anyhow::{Result, ensure};
 use serde_json::{Value, json};
-use windlass_core::requests::{Request, Response, ops};
+use windlass_core::access::Operation;
+use windlass_core::requests::{Request, ops};
 
 use crate::random::ports::http::Call;
 use crate::random::ports::send_or;
@@ -23,17 +24,14 @@ pub(super) fn change(world: &mut World) -> Result<()> {
         }
     }
     let read = |world: &mut World| {
-        let answer = world.ask(Request::from(ops::GetQueueSettings { queue: queue.clone() }))?;
-        anyhow::Ok(if let Ok(Response::QueueSettings(settings)) = answer {
-            Some(json!(settings))
-        } else {
-            None
-        })
+        let answer = world.ask(ops::GetQueueSettings { queue: queue.clone() })?;
+        anyhow::Ok(answer.ok().map(|report| json!(report.settings)))
     };
     let before = read(world)?;
     let call = Call::new("PATCH /api/v1/queues/{queue}/settings", &[queue.as_str()]).json(&change);
-    let request =
-        Request::from(ops::ChangeQueueSettings { queue: queue.clone(), change: change.to_string() });
+    // The change may have a value that the typed request cannot hold.
+    let arguments = json!({"queue": queue, "change": change}).to_string();
+    let request = Request::named(Operation::ChangeQueueSettings.name().to_owned(), arguments);
     // A temporary queue may disappear with its settings at any time.
     if !send_or(world, &request, [call])?.is_accepted() || world.ledger.is_temporary(queue.as_str()) {
         return Ok(());
@@ -56,5 +54,5 @@ pub(super) fn change(world: &mut World) -> Result<()> {
 pub(super) fn change_defaults(world: &mut World) -> Result<()> {
     let change = json!({"retention": {"dead_ms": world.dice.maybe(0.5, &[0, 86_400_000])}});
     let call = Call::new("PATCH /api/v1/queue-defaults", &[]).json(&change);
-    send_or(world, &Request::from(ops::ChangeQueueDefaults { change: change.to_string() }), [call]).map(drop)
+    send_or(world, &serde_json::from_value::<ops::ChangeQueueDefaults>(change)?, [call]).map(drop)
 }

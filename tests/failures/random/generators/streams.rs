@@ -10,9 +10,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use windlass_core::id::QueueName;
 use windlass_core::limits::STREAM_FED_JOBS_MAX;
-use windlass_core::requests::{
-    PublishMany, ReadStream, Request, Response, StreamChange, StreamStart, SubscribeToStream, ops,
-};
+use windlass_core::requests::{PublishMany, ReadStream, StreamChange, StreamStart, SubscribeToStream, ops};
 
 use super::burst::Burst;
 use super::producers::destinations;
@@ -192,13 +190,11 @@ pub(crate) fn list_messages(world: &mut World, present: &mut BTreeMap<(String, M
 }
 
 fn may_be_full(world: &mut World, queue: QueueName) -> Result<bool> {
-    let length = world.ask(Request::from(ops::GetQueueLength { queue: queue.clone() }))?;
-    let (Ok(Response::QueueLength(length)), declared) =
-        (length, world.admin(ops::GetQueueRouting { queue })?)
-    else {
+    let Ok(report) = world.ask(ops::GetQueueSettings { queue: queue.clone() })? else {
         // The queue was temporary, and is gone.
         return Ok(true);
     };
+    let (length, declared) = (report.length, world.admin(ops::GetQueueRouting { queue })?);
     let is_limited =
         !length.limits().is_empty() || declared.max_length.or(declared.max_length_bytes).is_some();
     let is_short = world.admin(ops::GetUsage)?.max_bytes.is_some();

@@ -6,7 +6,7 @@ use anyhow::{Result, ensure};
 use serde_json::json;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState, Payload};
-use windlass_core::requests::{JobAct, JobUpdate, JobView, Request, Response, ops};
+use windlass_core::requests::{JobUpdate, JobView, Request, ops};
 use windlass_core::unique::{Unique, UniqueOption};
 
 use super::burst::{HOUR_MS, KINDS};
@@ -15,16 +15,15 @@ use crate::random::ports::send;
 use crate::random::world::{Outcome, World};
 
 /// Returns the job that a request finds, if its details are still stored.
-fn look(world: &mut World, request: Request) -> Result<Option<Box<JobView>>> {
-    let job = world.ask(request)?.ok().and_then(|response| Box::<JobView>::try_from(response).ok());
-    Ok(job.filter(|job| job.has_details()))
+fn look(world: &mut World, call: impl ops::Call<Output = JobView>) -> Result<Option<JobView>> {
+    Ok(world.ask(call)?.ok().filter(JobView::has_details))
 }
 
 /// Updates a job, and checks that it has changed if and only if the request was accepted.
 pub(super) fn update(world: &mut World) -> Result<()> {
     let job = world.some_job()?;
     let (id, queue): (JobId, Option<QueueName>) = (job.id, Some(job.queue.parse()?));
-    let before = look(world, JobAct::Get.on(id, queue.clone()))?;
+    let before = look(world, ops::GetJob { id, queue: queue.clone() })?;
     let (dice, priority) = (&mut world.dice, before.as_ref().map_or(0, |job| job.priority).wrapping_add(1));
     let mut update = JobUpdate::default().priority(priority);
     if let Some(ms) = dice.maybe(0.4, &[0, 1_000, HOUR_MS]) {
@@ -34,9 +33,8 @@ pub(super) fn update(world: &mut World) -> Result<()> {
     let payload = |mark| Payload::json(format!(r#"{{"mark":{mark},"customer":9}}"#));
     update.payload = job.mark.filter(|_| dice.chance(0.5)).map(payload);
     update.max_attempts = dice.maybe(0.2, &[0, 1, 5]);
-    let outcome =
-        send(world, &Request::from(ops::UpdateJob { id, queue: queue.clone(), update: Box::new(update) }))?;
-    if let (Some(before), Some(after)) = (before, look(world, JobAct::Get.on(id, queue))?)
+    let outcome = send(world, &ops::UpdateJob { id, queue: queue.clone(), update: Box::new(update) })?;
+    if let (Some(before), Some(after)) = (before, look(world, ops::GetJob { id, queue })?)
         && outcome != Outcome::Unknown
     {
         let expected = if outcome.is_accepted() { priority } else { before.priority };
@@ -49,7 +47,7 @@ pub(super) fn update(world: &mut World) -> Result<()> {
 pub(super) fn copy(world: &mut World) -> Result<()> {
     let job = world.some_job()?;
     let (id, of_queue) = (job.id.to_string(), json!({ "queue": job.queue }));
-    let original = look(world, JobAct::Get.on(job.id, Some(job.queue.parse()?)))?;
+    let original = look(world, ops::GetJob { id: job.id, queue: Some(job.queue.parse()?) })?;
     // The copy gets another payload and queue, so that the ledger does not take it for the original.
     let call = if world.dice.chance(0.5) {
         let changes = json!({"changes": {"queue": "test.copies", "payload": "copy", "priority": 7}});
@@ -60,7 +58,7 @@ pub(super) fn copy(world: &mut World) -> Result<()> {
     };
     if let (Outcome::Accepted(reply), Some(original)) = (http::send(world, &call)?, original)
         && let Some(id) = reply["id"].as_str()
-        && let Some(copy) = look(world, Request::from(ops::GetJob { id: id.parse()?, queue: None }))?
+        && let Some(copy) = look(world, ops::GetJob { id: id.parse()?, queue: None })?
     {
         ensure!(copy.priority == 7 && copy.kind == original.kind, "{copy:?} is no copy of {original:?}");
     }
@@ -70,10 +68,10 @@ pub(super) fn copy(world: &mut World) -> Result<()> {
 pub(super) fn reset_attempts(world: &mut World) -> Result<()> {
     let request = if world.dice.chance(0.6) {
         let job = world.some_job()?;
-        Request::from(ops::ResetAndRetryJob { id: job.id, queue: Some(job.queue.parse()?) })
+        Request::from(ops::RetryJob { id: job.id, queue: Some(job.queue.parse()?), reset_attempts: true })
     } else {
         let kind = world.dice.maybe(0.3, &KINDS).map(str::to_owned);
-        Request::from(ops::ResetAndRetryDead { queue: world.queue_with(JobState::Dead)?, kind })
+        Request::from(ops::RetryDead { queue: world.queue_with(JobState::Dead)?, kind, reset_attempts: true })
     };
     send(world, &request).map(drop)
 }
@@ -87,17 +85,14 @@ pub(super) fn find(world: &mut World) -> Result<()> {
         Box::new(job)
     };
     let (kind, key) = (world.dice.pick(&KINDS), world.dice.pick(&["k0", "k1", "r0"]));
-    let request =
-        Request::from(ops::FindJob { queue: world.queue_with(JobState::Ready)?, job: keyed(kind, key) });
+    let request = ops::FindJob { queue: world.queue_with(JobState::Ready)?, job: keyed(kind, key) };
     if let Some(found) = look(world, request)? {
         let has_key = found.unique().is_some_and(|unique| unique.key.as_deref() == Some(key));
         ensure!(has_key && found.kind == kind, "the key {key} of {kind} finds {found:?}");
     }
     let (queue, job): (QueueName, _) = ("test.keys".parse()?, keyed("probe", "probe"));
-    let request = Request::from(ops::FindJob { queue: queue.clone(), job: job.clone() });
-    let Ok(Response::Enqueued(jobs)) =
-        world.ask(Request::from(ops::Enqueue { queue: queue.clone(), jobs: vec![*job] }))?
-    else {
+    let request = ops::FindJob { queue: queue.clone(), job: job.clone() };
+    let Ok(jobs) = world.ask(ops::Enqueue { queue: queue.clone(), jobs: vec![*job] })? else {
         return Ok(());
     };
     send(world, &request)?;
@@ -106,7 +101,7 @@ pub(super) fn find(world: &mut World) -> Result<()> {
         "the key does not find its job"
     );
     // A request that is repeated after a fail-over finds the job cancelled already.
-    let _ = world.ask(JobAct::Cancel.on(jobs[0].id, Some(queue)))?;
+    let _ = world.ask(ops::CancelJob { id: jobs[0].id, queue: Some(queue) })?;
     ensure!(look(world, request)?.is_none(), "a cancelled job still holds its key");
     Ok(())
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use windlass_core::id::WorkerId;
 use windlass_core::job::{JobState, Payload};
 use windlass_core::limits::RESULT_BYTES_MAX;
-use windlass_core::requests::{ApiError, Request, Response, ops};
+use windlass_core::requests::{ApiError, ops};
 use windlass_core::wire::{
     self, ClientFrame, Delivery, LeaseRef, Report, ReportResult, ServerFrame, Subscription, Verdict,
     WorkerHello,
@@ -58,8 +58,8 @@ fn record(world: &mut World, verdict: &Verdict, reports: &[(JobRef, Outcome)]) -
         _ => return Ok(()),
     };
     for reports in reports.chunk_by(|(one, _), (other, _)| one.queue == other.queue) {
-        let events = world.ask(Request::from(ops::GetQueueEvents { queue: reports[0].0.queue.parse()? }))?;
-        let is_published = matches!(events, Ok(Response::QueueEvents(it)) if it.states.contains(&state));
+        let events = world.ask(ops::GetQueueSettings { queue: reports[0].0.queue.parse()? })?;
+        let is_published = matches!(events, Ok(it) if it.settings.events.contains(&state));
         for (job, outcome) in reports.iter().filter(|(_, outcome)| !outcome.is_refused()) {
             world.ledger.excuse(&job.queue, job.mark);
             // Expect an event only for jobs that the test created. Any other job may itself carry an event,

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::RunAt;
 use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
-use windlass_core::requests::{GroupLimits, JobUpdate, Request, RetentionChange, ops};
+use windlass_core::requests::{GroupLimits, JobUpdate, Request, RetentionChange, SettingsChange, ops};
 use windlass_core::schedule::{ScheduleSpec, When};
 
 use super::http::Call;
@@ -27,7 +27,7 @@ pub(super) fn api(request: &Request) -> Option<Call> {
 fn job_action(request: &Request) -> Option<(JobId, Option<&QueueName>, &'static str)> {
     Some(match request {
         Request::CancelJob(it) => (it.id, it.queue.as_ref(), "cancel"),
-        Request::RetryJob(it) => (it.id, it.queue.as_ref(), "retry"),
+        Request::RetryJob(it) if !it.reset_attempts => (it.id, it.queue.as_ref(), "retry"),
         Request::DeleteJob(it) => (it.id, it.queue.as_ref(), "delete"),
         _ => return None,
     })
@@ -48,13 +48,9 @@ fn update_api(request: &Request) -> Option<Call> {
         }
         Request::FindJob(ops::FindJob { queue, job }) => Call::new("POST /api/v1/jobs/find", &[])
             .json(&json!({"queue": queue, "kind": job.kind, "unique": job.unique_option()})),
-        Request::ResetAndRetryJob(ops::ResetAndRetryJob { id, queue }) => {
+        Request::RetryJob(ops::RetryJob { id, queue, .. }) => {
             Call::new("POST /api/v1/jobs/{id}/retry", &[&id.to_string()])
                 .query(&json!({"queue": queue, "reset_attempts": true}))
-        }
-        Request::ResetAndRetryDead(ops::ResetAndRetryDead { queue, kind }) => {
-            Call::new("POST /api/v1/queues/{queue}/dead/retry", &[queue.as_str()])
-                .query(&json!({"kind": kind, "reset_attempts": true}))
         }
         _ => return None,
     })
@@ -78,41 +74,48 @@ fn queue_api(request: &Request) -> Option<Call> {
         Request::DeleteQueue(ops::DeleteQueue { queue, if_empty, running }) => {
             call("DELETE", queue, "").query(&json!({"if_empty": if_empty, "running": running}))
         }
-        Request::RetryDead(ops::RetryDead { queue, kind }) => {
-            call("POST", queue, "/dead/retry").query(&json!({"kind": kind}))
-        }
+        Request::RetryDead(it) => call("POST", &it.queue, "/dead/retry")
+            .query(&json!({"kind": it.kind, "reset_attempts": it.reset_attempts.then_some(true)})),
         Request::DeleteDead(ops::DeleteDead { queue, kind }) => {
             call("POST", queue, "/dead/delete").query(&json!({"kind": kind}))
         }
-        Request::SetRetention(ops::SetRetention { queue, finished_max }) => {
-            call("PUT", queue, "/retention").json(&json!({"finished_max": finished_max}))
-        }
-        Request::ChangeRetention(ops::ChangeRetention { queue, change }) => {
-            call("PUT", queue, "/retention").json(&json!(change))
-        }
-        Request::SetQueueLimits(ops::SetQueueLimits { queue, limits }) => {
-            call("PUT", queue, "/limits").json(&json!(limits))
-        }
-        Request::SetQueueLength(ops::SetQueueLength { queue, limits }) => {
-            call("PUT", queue, "/length").json(&json!(limits))
+        Request::ChangeQueueSettings(it) => {
+            let (route, body) = part_of_settings(&it.change)?;
+            call("PUT", &it.queue, route).json(&body)
         }
         Request::PurgeQueue(ops::PurgeQueue { queue, all }) => {
             call("POST", queue, "/purge").json(&json!({"all": all}))
         }
-        Request::SetQueueEvents(ops::SetQueueEvents { queue, events }) => {
-            call("PUT", queue, "/events").json(&json!(events))
-        }
-        Request::SetGroupLimits(ops::SetGroupLimits { queue, groups, limits }) => {
-            call("PUT", queue, "/groups").json(&with(json!(limits), "groups", groups))
+        Request::ChangeGroupLimits(it) => {
+            call("PUT", &it.queue, "/groups").json(&with(json!(limits_of(it)), "groups", &it.groups))
         }
         Request::SetKindLimits(ops::SetKindLimits { queue, kind, limits }) => {
             call("PUT", queue, "/kinds").json(&with(json!(limits), "kind", kind))
         }
-        Request::SetGroupBy(ops::SetGroupBy { queue, path }) => {
-            call("PUT", queue, "/group-by").json(&json!({"path": path}))
-        }
         _ => return None,
     })
+}
+
+/// Returns the route and the body for a change of one part of the settings.
+fn part_of_settings(change: &SettingsChange) -> Option<(&'static str, Value)> {
+    let parts = [
+        change.retention.map(|retention| ("/retention", json!(retention))),
+        change.at_once.map(|at_once| ("/limits", json!({"at_once": at_once, "rate": change.rate}))),
+        change.max_length.map(|max| ("/length", json!({"max_length": max, "max_bytes": change.max_bytes}))),
+        change.events.as_ref().map(|states| ("/events", json!({"states": states}))),
+        change.group_by.as_ref().map(|path| ("/group-by", json!({"path": path}))),
+    ];
+    parts.into_iter().flatten().next()
+}
+
+fn limits_of(change: &ops::ChangeGroupLimits) -> GroupLimits {
+    GroupLimits {
+        at_once: change.at_once.flatten(),
+        rate: change.rate.flatten(),
+        weight: change.weight.flatten(),
+        in_order: change.in_order == Some(Some(true)),
+        dead_blocks: change.dead_blocks == Some(Some(true)),
+    }
 }
 
 fn routing_api(request: &Request) -> Option<Call> {
@@ -169,7 +172,7 @@ fn other_api(request: &Request) -> Option<Call> {
         Request::DeleteSchedule(ops::DeleteSchedule { name }) => {
             Call::new("DELETE /api/v1/schedules/{name}", &[name])
         }
-        Request::StartBulk(ops::StartBulk { spec }) => Call::new("POST /api/v1/bulk", &[]).json(
+        Request::StartBulk(spec) => Call::new("POST /api/v1/bulk", &[]).json(
             &json!({"act": spec.act, "filter": spec.filter, "pace": spec.pace, "dry_run": spec.dry_run}),
         ),
         Request::CancelBulk(ops::CancelBulk { id }) => {
@@ -235,9 +238,10 @@ pub(super) fn form(request: &Request) -> Option<Call> {
     }
     let yes = |is_set: bool| is_set.then_some("yes");
     Some(match request {
-        Request::SetGroupLimits(ops::SetGroupLimits { queue, groups, limits }) => {
-            Call::new("POST /queues/{queue}/limits", &[queue.as_str()]).form(&json!({
-                "groups": groups, "at_once": limits.at_once, "weight": limits.weight,
+        Request::ChangeGroupLimits(it) => {
+            let limits = limits_of(it);
+            Call::new("POST /queues/{queue}/limits", &[it.queue.as_str()]).form(&json!({
+                "groups": it.groups, "at_once": limits.at_once, "weight": limits.weight,
                 "starts": limits.rate.map(|rate| rate.starts),
                 "per": limits.rate.map(|rate| format!("{}ms", rate.per_ms)),
                 "in_order": yes(limits.in_order), "dead_blocks": yes(limits.dead_blocks),
@@ -252,7 +256,7 @@ pub(super) fn form(request: &Request) -> Option<Call> {
                 }),
             )
         }
-        Request::StartBulk(ops::StartBulk { spec }) => Call::new("POST /bulk", &[]).form(
+        Request::StartBulk(spec) => Call::new("POST /bulk", &[]).form(
             &json!({"act": spec.act, "filter": spec.filter, "pace": spec.pace, "run": yes(!spec.dry_run)}),
         ),
         Request::PutSchedule(ops::PutSchedule { spec }) if spec.job.destination().is_none() => {
@@ -268,9 +272,8 @@ fn button(request: &Request) -> Option<(String, Value)> {
     if let Some((id, queue, act)) = job_action(request) {
         return Some((format!("job:{act}"), json!({"id": id, "queue": queue})));
     }
-    let typed = |limit: Option<u64>| limit.map(|limit| limit.to_string()).unwrap_or_default();
     let (action, fields) = match request {
-        Request::ResetAndRetryJob(ops::ResetAndRetryJob { id, queue }) => {
+        Request::RetryJob(ops::RetryJob { id, queue, .. }) => {
             ("job:reset", json!({"id": id, "queue": queue}))
         }
         Request::PauseQueue(ops::PauseQueue { queue }) => ("queue:pause", json!({"queue": queue})),
@@ -281,22 +284,11 @@ fn button(request: &Request) -> Option<(String, Value)> {
         Request::PurgeQueue(ops::PurgeQueue { queue, all: false }) => {
             ("queue:purge", json!({"queue": queue}))
         }
-        Request::SetQueueLength(ops::SetQueueLength { queue, limits }) => (
-            "length:set",
-            json!({"queue": queue, "max_length": typed(limits.max_length), "max_bytes": typed(limits.max_bytes)}),
-        ),
-        Request::SetGroupLimits(ops::SetGroupLimits { queue, groups, limits })
-            if *limits == GroupLimits::default() =>
-        {
-            ("limits:remove", json!({"queue": queue, "groups": groups}))
+        Request::ChangeQueueSettings(it) => settings_button(&it.queue, &it.change)?,
+        Request::ChangeGroupLimits(it) if limits_of(it).is_empty() => {
+            ("limits:remove", json!({"queue": it.queue, "groups": it.groups}))
         }
-        Request::ChangeRetention(ops::ChangeRetention { queue, change }) => {
-            ("retention:set", retention_fields(queue, change))
-        }
-        Request::SetGroupBy(ops::SetGroupBy { queue, path }) => {
-            ("groups:by", json!({"queue": queue, "path": path}))
-        }
-        Request::RetryDead(ops::RetryDead { queue, kind }) => {
+        Request::RetryDead(ops::RetryDead { queue, kind, reset_attempts: false }) => {
             ("dead:retry", json!({"queue": queue, "kind": kind}))
         }
         Request::DeleteDead(ops::DeleteDead { queue, kind }) => {
@@ -322,6 +314,19 @@ fn button(request: &Request) -> Option<(String, Value)> {
         _ => return None,
     };
     Some((action.to_owned(), fields))
+}
+
+fn settings_button(queue: &QueueName, change: &SettingsChange) -> Option<(&'static str, Value)> {
+    let typed = |limit: Option<u64>| limit.map(|limit| limit.to_string()).unwrap_or_default();
+    if let (Some(jobs), Some(bytes)) = (change.max_length, change.max_bytes) {
+        let fields = json!({"queue": queue, "max_length": typed(jobs), "max_bytes": typed(bytes)});
+        return Some(("length:set", fields));
+    }
+    if let Some(path) = &change.group_by {
+        return Some(("groups:by", json!({"queue": queue, "path": path})));
+    }
+    let retention = change.retention.flatten().filter(|retention| retention.finished_max.is_none())?;
+    Some(("retention:set", retention_fields(queue, &retention)))
 }
 
 fn retention_fields(queue: &QueueName, change: &RetentionChange) -> Value {

@@ -174,7 +174,7 @@ impl World {
             let key = keys::group_limits_key(index as u32 + 1, "*");
             if !limits.is_empty() && self.disk.get(&key).is_none() {
                 let groups = "*".to_owned();
-                self.node.ask(index, Then::Nobody, |reply| Command::SetGroupLimits { reply, groups, limits });
+                self.node.ask(index, Then::Nobody, |reply| Command::set_group_limits(reply, &groups, limits));
             }
         }
         (0..self.setup.queues).for_each(|queue| self.limit_kind(queue));

@@ -1,7 +1,6 @@
 //! Defines bulk operations, which retry, cancel or delete all jobs that match a filter. An operation first
 //! counts the jobs and then processes them at a limited rate. It can be watched and cancelled.
 
-use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::job::JobState;
@@ -11,7 +10,7 @@ use crate::time::Timestamp;
 
 named_enum! {
     /// The action that a bulk operation applies to each job.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Deserialize)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
     pub enum BulkAct {
         /// Make the job ready immediately.
         Retry = "retry",
@@ -54,7 +53,7 @@ impl BulkAct {
 }
 
 /// A request to retry, cancel or delete all jobs that match a filter.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = NewBulk))]
 pub struct BulkSpec {
@@ -79,7 +78,7 @@ pub struct BulkSpec {
 
 named_enum! {
     /// The state of a bulk operation.
-    #[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode)]
+    #[derive(Debug, Clone, Copy, PartialEq, Eq, Deserialize)]
     pub enum BulkState {
         /// The operation is counting the matching jobs.
         Counting = "counting",
@@ -103,7 +102,7 @@ impl BulkState {
 }
 
 /// A bulk operation and its progress.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Bulk))]
 pub struct BulkView {
     /// The id of the operation.

@@ -11,7 +11,7 @@ use crate::requests::{FailureId, JobView, SeriesPoint, StateCounts};
 use crate::time::Timestamp;
 
 /// Asks for the number of jobs that match a filter, and for the newest of them.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct SummaryQuery {
     /// The [filter](crate::filter). An empty filter matches all jobs.
@@ -28,20 +28,20 @@ pub struct SummaryQuery {
 impl SummaryQuery {
     /// Returns the query for the jobs of `filter` that `act` takes and a workflow still needs.
     #[must_use]
-    pub fn needed_by_workflows(filter: &str, act: crate::requests::BulkAct) -> Box<SummaryQuery> {
+    pub fn needed_by_workflows(filter: &str, act: crate::requests::BulkAct) -> SummaryQuery {
         SummaryQuery::unfinished_with(crate::job::WORKFLOW, filter, act)
     }
 
     /// Returns the query for the jobs of `filter` that `act` takes and that may have started children.
     #[must_use]
-    pub fn with_steps(filter: &str, act: crate::requests::BulkAct) -> Box<SummaryQuery> {
+    pub fn with_steps(filter: &str, act: crate::requests::BulkAct) -> SummaryQuery {
         SummaryQuery::unfinished_with(crate::job::STEPS, filter, act)
     }
 
-    fn unfinished_with(header: &str, filter: &str, act: crate::requests::BulkAct) -> Box<SummaryQuery> {
+    fn unfinished_with(header: &str, filter: &str, act: crate::requests::BulkAct) -> SummaryQuery {
         let dead = if act.touches(crate::job::JobState::Dead) { "" } else { ",dead" };
         let filter = format!("{filter} header.{header}:* -state:succeeded,cancelled,expired{dead}");
-        Box::new(SummaryQuery { filter, ..SummaryQuery::default() })
+        SummaryQuery { filter, ..SummaryQuery::default() }
     }
 }
 

@@ -16,7 +16,7 @@ use super::{CancelJob, DeleteJob, GetJob, Request, Response, RetryJob, WaitJob};
 use crate::id::{JobId, QueueName};
 use crate::requests::body::{self, BodyError};
 use crate::requests::leases::LeaseRef;
-use crate::requests::{ApiError, ErrorCode, JobAct};
+use crate::requests::{ApiError, ErrorCode};
 
 /// A request that consists of the name of its operation and the JSON of its arguments.
 pub(super) const NAMED_FRAME: u32 = 134;
@@ -30,6 +30,28 @@ const RETRY_FRAME: u32 = 4;
 const DELETE_FRAME: u32 = 5;
 const WAIT_FRAME: u32 = 6;
 const JOB_IN_QUEUE_FRAME: u32 = 33;
+
+/// The operation in a [`JOB_IN_QUEUE_FRAME`].
+#[derive(Encode, Decode)]
+enum JobAct {
+    Get,
+    Cancel,
+    Retry,
+    Delete,
+    Wait { timeout_ms: u64 },
+}
+
+impl JobAct {
+    fn on(self, id: JobId, queue: Option<QueueName>) -> Request {
+        match self {
+            JobAct::Get => GetJob { id, queue }.into(),
+            JobAct::Cancel => CancelJob { id, queue }.into(),
+            JobAct::Retry => RetryJob { id, queue, reset_attempts: false }.into(),
+            JobAct::Delete => DeleteJob { id, queue }.into(),
+            JobAct::Wait { timeout_ms } => WaitJob { id, queue, timeout_ms }.into(),
+        }
+    }
+}
 
 // The number of a subscription's frame says whether the queue keeps its other topics.
 const SUBSCRIBE_FRAME: u32 = 36;
@@ -87,7 +109,7 @@ impl Request {
         Some(match self {
             Request::GetJob(GetJob { id, queue }) => (*id, queue, JobAct::Get),
             Request::CancelJob(CancelJob { id, queue }) => (*id, queue, JobAct::Cancel),
-            Request::RetryJob(RetryJob { id, queue }) => (*id, queue, JobAct::Retry),
+            Request::RetryJob(RetryJob { id, queue, reset_attempts: false }) => (*id, queue, JobAct::Retry),
             Request::DeleteJob(DeleteJob { id, queue }) => (*id, queue, JobAct::Delete),
             Request::WaitJob(WaitJob { id, queue, timeout_ms }) => {
                 (*id, queue, JobAct::Wait { timeout_ms: *timeout_ms })

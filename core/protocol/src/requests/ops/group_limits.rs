@@ -4,7 +4,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::id::QueueName;
 use crate::requests::queues::retention::present;
-use crate::requests::{GroupSetting, StartRate};
+use crate::requests::{GroupLimits, GroupSetting, StartRate};
 
 /// Changes the limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`). An
 /// absent member stays as it is. `null` removes the value, so that the groups follow the wider patterns.
@@ -54,6 +54,15 @@ impl ChangeGroupLimits {
             replace: false,
             inherit: None,
         }
+    }
+
+    /// Creates a call that replaces all limits. Those that are `None` or `false` follow the wider patterns.
+    #[must_use]
+    pub fn replacing(queue: QueueName, groups: impl Into<String>, limits: GroupLimits) -> ChangeGroupLimits {
+        let GroupSetting { at_once, rate, weight, in_order, dead_blocks } = limits.into();
+        let (in_order, dead_blocks) = (in_order.map(Some), dead_blocks.map(Some));
+        let unchanged = ChangeGroupLimits::new(queue, groups);
+        ChangeGroupLimits { at_once, rate, weight, in_order, dead_blocks, replace: true, ..unchanged }
     }
 
     /// Returns the setting that replaces `old`.

@@ -10,21 +10,21 @@ use super::*;
 use crate::requests::*;
 
 /// Positions in [`WaitJobs`], each with the ended job or the reason why it cannot be awaited.
-pub(super) type EndedJobs = Vec<(u32, Result<Box<JobView>, ApiError>)>;
+pub type EndedJobs = Vec<(u32, Result<Box<JobView>, ApiError>)>;
 
 results! {
     Enqueued(Vec<Enqueued>) frame 0;
     Job(Box<JobView>) frame 1;
     Jobs(JobPage) frame 2;
     Done(Done) frame 3;
-    Queues(Vec<QueueView>) frame 4;
+    Queues(Vec<QueueView>);
     // JSON shows only the beginning of a worker's id.
     Workers(Vec<WorkerView>) frame 5;
     Overview(Box<Overview>);
     Schedule(Box<ScheduleView>) frame 7;
     Schedules(Vec<ScheduleView>) frame 8;
-    Bulk(Box<BulkView>) frame 9;
-    Bulks(Vec<BulkView>) frame 10;
+    Bulk(Box<BulkView>);
+    Bulks(Vec<BulkView>);
     TokenMade(Box<CreatedAccessToken>);
     Token(Box<AccessTokenView>);
     Tokens(Vec<AccessTokenView>);
@@ -33,18 +33,14 @@ results! {
     Published(Published) frame 15;
     Exchanges(Vec<ExchangeView>);
     Bindings(Vec<BindingView>);
-    QueueLimits(QueueLimitsView) frame 18;
-    QueueEvents(QueueEvents) frame 19;
-    Groups(GroupsView) frame 20;
+    Groups(GroupsView);
     QueueRouting(Box<QueueRoutingView>);
     Outboxes(Vec<OutboxView>);
-    QueueLength(LengthView) frame 23;
-    Retention(Box<RetentionView>) frame 24;
     Backup(BackupView);
     BackupPart(BackupPart) frame 26;
     Namespace(Box<NamespaceView>);
     Namespaces(Vec<NamespaceView>);
-    Queue(Box<QueueStatus>) frame 29;
+    Queue(Box<QueueStatus>);
     Summary(Box<JobSummary>) frame 30;
     Failures(Box<FailureList>) frame 31;
     Series(Box<SeriesView>);
@@ -64,11 +60,11 @@ results! {
     Streams(Vec<StreamView>);
     StreamPage(StreamPage) frame 54;
     StreamConsumer(Box<StreamConsumer>);
-    QueueSettings(Box<SettingsView>) frame 50;
-    QueueDefaults(Box<QueueDefaults>) frame 51;
+    QueueSettings(Box<SettingsReport>);
+    QueueDefaults(Box<QueueDefaults>);
     Usage(Box<Usage>);
     WorkflowCounts(WorkflowCounts);
-    DeletionCount(DeletionCount) frame 55;
+    DeletionCount(DeletionCount);
     Names(Vec<String>);
     EndedJobs(EndedJobs) frame 57;
     ReturnedLetters(ReturnedLetters);

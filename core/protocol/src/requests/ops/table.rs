@@ -17,7 +17,6 @@ use bincode::enc::Encoder;
 use bincode::error::{DecodeError, EncodeError};
 
 use super::encoding::{NAMED_FRAME, NoArguments, to_json};
-use super::results::EndedJobs;
 use super::*;
 use crate::access::{Flag, Need, Resend, Target};
 use crate::id::{JobId, QueueName};
@@ -33,211 +32,98 @@ operations! {
     requests {
         // Jobs
 
-        /// Enqueue jobs into one queue, all or none.
-        Enqueue: {
-            /// The queue; created on first use.
-            queue: QueueName,
-            /// 1 to [`crate::limits::BATCH_JOBS_MAX`] jobs.
-            jobs: Vec<JobSpec>,
-        } -> Vec<Enqueued>, "job.enqueue" Enqueue Repeat Queue(queue) frame 0;
-        /// Get one job.
+        /// Enqueues 1 to [`crate::limits::BATCH_JOBS_MAX`] jobs, all or none. Creates the queue if necessary.
+        Enqueue: { queue: QueueName, jobs: Vec<JobSpec> } -> Vec<Enqueued>,
+            "job.enqueue" Enqueue Repeat Queue(queue) frame 0;
+        /// Gets one job.
         GetJob: { id: JobId, queue: Option<QueueName> } -> JobView,
             "job.get" Look Repeat [Large] job(id, queue);
-        /// Wait until a job ends. Fails with [`ErrorCode::Timeout`].
-        WaitJob: {
-            id: JobId,
-            queue: Option<QueueName>,
-            /// How long to wait, in milliseconds. At most [`crate::limits::WAIT_MS_MAX`].
-            timeout_ms: u64,
-        } -> JobView, "job.wait" Look Repeat [Waits] job(id, queue);
-        /// Wait until at least one of several jobs has ended. The result is empty after the timeout.
-        WaitJobs: {
-            /// 1 to [`WAIT_JOBS_MAX`](crate::limits::WAIT_JOBS_MAX) jobs, each with its queue if that is
-            /// known.
-            jobs: Vec<(JobId, Option<QueueName>)>,
-            /// The longest wait, in milliseconds.
-            timeout_ms: u64,
-        } -> EndedJobs, "job.wait.many" Look Repeat [Waits] Nothing frame 132;
-        /// Get the job that holds a unique key. Fails with [`ErrorCode::NotFound`].
-        FindJob: {
-            queue: QueueName,
-            /// A job with the same unique key. Only its kind, its payload and its `unique` option are used.
-            job: Box<JobSpec>,
-        } -> JobView, "job.find" Look Repeat [Large] Queue(queue) frame 59;
-        /// List one page of jobs.
-        ListJobs: { query: JobQuery } -> JobPage,
-            "job.list" Read Repeat [Web Large] any_queue(query.queue) frame 2;
-        /// List one page of the jobs that match a filter.
-        SearchJobs: { search: JobSearch } -> JobPage, "job.search" Read Repeat [Web Large] Nothing frame 22;
-        /// Count the jobs that match a filter, and list the newest.
-        SummarizeJobs: (SummaryQuery) -> JobSummary, "job.summary" Read Repeat [Web] Nothing frame 72;
-        /// Change a waiting or dead job.
+        /// Waits until a job ends, for at most [`crate::limits::WAIT_MS_MAX`]. Fails with
+        /// [`ErrorCode::Timeout`].
+        WaitJob: { id: JobId, queue: Option<QueueName>, timeout_ms: u64 } -> JobView,
+            "job.wait" Look Repeat [Waits] job(id, queue);
+        /// Waits until at least one of up to [`crate::limits::WAIT_JOBS_MAX`] jobs has ended. The result is
+        /// empty after the timeout.
+        WaitJobs: { jobs: Vec<(JobId, Option<QueueName>)>, timeout_ms: u64 } -> EndedJobs,
+            "job.wait.many" Look Repeat [Waits] Nothing frame 132;
+        /// Gets the job that holds the unique key of `job`. Fails with [`ErrorCode::NotFound`].
+        FindJob: { queue: QueueName, job: Box<JobSpec> } -> JobView,
+            "job.find" Look Repeat [Large] Queue(queue) frame 59;
+        /// Lists one page of the jobs that match a [filter](crate::filter).
+        SearchJobs: { filter: String, cursor: Option<String>, limit: Option<u32> } -> JobPage,
+            "job.search" Read Repeat [Web Large] Nothing;
+        /// Counts the jobs that match a filter, and lists the newest.
+        SummarizeJobs: (SummaryQuery) -> JobSummary, "job.summary" Read Repeat [Web] Nothing;
+        /// Changes a waiting or dead job.
         UpdateJob: { id: JobId, queue: Option<QueueName>, update: Box<JobUpdate> } -> JobView,
             "job.update" Steer Once job(id, queue) frame 58;
-        /// Cancel a job that has not ended; a running handler is notified.
+        /// Cancels a job that has not ended. A running handler is notified.
         CancelJob: { id: JobId, queue: Option<QueueName> } -> JobView,
             "job.cancel" Steer Repeat [Web] job(id, queue);
-        /// Cancel a job without waking it for its compensation.
+        /// Cancels a job without waking it for its compensation.
         TerminateJob: { id: JobId, queue: Option<QueueName> } -> JobView,
-            "job.terminate" Steer Repeat job(id, queue) frame 114;
-        /// Make a dead, cancelled, expired or waiting job ready immediately.
-        RetryJob: { id: JobId, queue: Option<QueueName> } -> JobView,
+            "job.terminate" Steer Repeat job(id, queue);
+        /// Makes a dead, cancelled, expired or waiting job ready, with all its attempts if they are reset.
+        RetryJob: { id: JobId, queue: Option<QueueName>, reset_attempts: bool } -> JobView,
             "job.retry" Steer Once [Web] job(id, queue);
-        /// Like [`Request::RetryJob`], but the job gets all its attempts again.
-        ResetAndRetryJob: { id: JobId, queue: Option<QueueName> } -> JobView,
-            "job.retry.reset" Steer Once [Web] job(id, queue) frame 60;
-        /// Remove a job that is not running, with its history.
+        /// Removes a job that is not running, with its history.
         DeleteJob: { id: JobId, queue: Option<QueueName> } -> Done, "job.delete" Steer Once job(id, queue);
-        /// Retry the dead jobs of a queue.
-        RetryDead: {
-            queue: QueueName,
-            /// Selects only jobs of this kind. `None` selects all kinds.
-            kind: Option<String>,
-        } -> Done, "dead.retry" Steer Once [Broadcast Stepwise] Queue(queue) frame 7;
-        /// Like [`Request::RetryDead`], but the jobs get all their attempts again.
-        ResetAndRetryDead: {
-            queue: QueueName,
-            /// Selects only jobs of this kind. `None` selects all kinds.
-            kind: Option<String>,
-        } -> Done, "dead.retry.reset" Steer Once [Broadcast Stepwise] Queue(queue) frame 61;
-        /// Delete the dead jobs of a queue.
-        DeleteDead: {
-            queue: QueueName,
-            /// Selects only jobs of this kind. `None` selects all kinds.
-            kind: Option<String>,
-        } -> Done, "dead.delete" Steer Once [Broadcast Stepwise] Queue(queue) frame 8;
-        /// Start a bulk operation on all jobs that match a filter. Returns without waiting for the operation
-        /// to finish.
-        StartBulk: { spec: BulkSpec } -> BulkView, "bulk.start" Steer Once Nothing frame 23;
-        /// List all known bulk operations, newest first.
+        /// Retries the dead jobs of a queue, or only those of one kind.
+        RetryDead: { queue: QueueName, kind: Option<String>, reset_attempts: bool } -> Done,
+            "dead.retry" Steer Once [Broadcast Stepwise] Queue(queue);
+        /// Deletes the dead jobs of a queue, or only those of one kind.
+        DeleteDead: { queue: QueueName, kind: Option<String> } -> Done,
+            "dead.delete" Steer Once [Broadcast Stepwise] Queue(queue);
+        /// Starts a bulk operation on all jobs that match a filter, without waiting for its end.
+        StartBulk: (BulkSpec) -> BulkView, "bulk.start" Steer Once Nothing;
+        /// Lists all known bulk operations, newest first.
         ListBulks -> Vec<BulkView>, "bulk.list" Read Repeat Nothing;
-        /// Get one bulk operation.
-        GetBulk: { id: u64 } -> BulkView, "bulk.get" Read Repeat Nothing frame 25;
-        /// Stop a bulk operation. The changes that it has already made are not undone.
-        CancelBulk: { id: u64 } -> BulkView, "bulk.cancel" Steer Repeat Nothing frame 26;
+        /// Gets one bulk operation.
+        GetBulk: { id: u64 } -> BulkView, "bulk.get" Read Repeat Nothing;
+        /// Stops a bulk operation. The changes that it has already made are not undone.
+        CancelBulk: { id: u64 } -> BulkView, "bulk.cancel" Steer Repeat Nothing;
 
         // Queues
 
-        /// List all queues.
+        /// Lists all queues.
         ListQueues -> Vec<QueueView>, "queue.list" Read Repeat Nothing;
-        /// Get one queue, with the reason why its jobs wait.
-        GetQueue: { queue: QueueName } -> QueueStatus, "queue.get" Read Repeat Queue(queue) frame 71;
-        /// Stop delivering the jobs of a queue. The queue stays paused after a restart.
-        PauseQueue: { queue: QueueName } -> Done,
-            "queue.pause" Steer Repeat [Broadcast] Queue(queue) frame 10;
-        /// Resume delivering the jobs of a paused queue.
-        ResumeQueue: { queue: QueueName } -> Done,
-            "queue.resume" Steer Repeat [Broadcast] Queue(queue) frame 11;
-        /// Delete the waiting jobs of a queue, and keep its settings. Returns the number of jobs.
-        PurgeQueue: {
-            queue: QueueName,
-            /// Whether to delete the dead and finished jobs too.
-            all: bool,
-        } -> Done, "queue.purge" Steer Once [Broadcast Stepwise] Queue(queue) frame 55;
-        /// Delete a queue with its jobs. Returns the number of jobs.
-        DeleteQueue: {
-            queue: QueueName,
-            /// Whether to refuse the request if the queue contains jobs.
-            if_empty: bool,
-            /// Whether to delete the queue even if some of its jobs are running.
-            running: bool,
-        } -> Done, "queue.delete" Steer Once [Broadcast Stepwise] Queue(queue) frame 34;
-        /// Count what a deletion would remove, without changing anything.
+        /// Gets one queue, with the reason why its jobs wait.
+        GetQueue: { queue: QueueName } -> QueueStatus, "queue.get" Read Repeat Queue(queue);
+        /// Stops delivering the jobs of a queue. The queue stays paused after a restart.
+        PauseQueue: { queue: QueueName } -> Done, "queue.pause" Steer Repeat [Broadcast] Queue(queue);
+        /// Resumes delivering the jobs of a paused queue.
+        ResumeQueue: { queue: QueueName } -> Done, "queue.resume" Steer Repeat [Broadcast] Queue(queue);
+        /// Deletes and counts the waiting jobs of a queue, and with `all` its dead and finished jobs too.
+        PurgeQueue: { queue: QueueName, all: bool } -> Done,
+            "queue.purge" Steer Once [Broadcast Stepwise] Queue(queue);
+        /// Deletes a queue, and counts its jobs. Refused if it has running jobs, unless `running` is set.
+        DeleteQueue: { queue: QueueName, if_empty: bool, running: bool } -> Done,
+            "queue.delete" Steer Once [Broadcast Stepwise] Queue(queue);
+        /// Counts what a deletion would remove, without changing anything.
         CountDeletion: { queue: QueueName, deletion: Deletion } -> DeletionCount,
-            "queue.deletion.count" Read Repeat Queue(queue) frame 125;
-        /// Count the jobs that run or could start.
-        GetDemand: _ -> Demand, "queue.demand" Replay Repeat Nothing;
-        /// Get all settings of a queue.
-        GetQueueSettings: { queue: QueueName } -> SettingsView,
-            "queue.settings.get" Read Repeat Queue(queue) frame 103;
-        /// Change settings of a queue in one commit.
-        ChangeQueueSettings: {
-            /// The queue, which is created if necessary.
-            queue: QueueName,
-            /// The JSON of a [`SettingsChange`](super::SettingsChange).
-            change: String,
-        } -> SettingsView, "queue.settings.set" Steer Repeat [Broadcast] Queue(queue) frame 104;
-        /// Store the limits and the retention that an application declares.
+            "queue.deletion.count" Read Repeat Queue(queue);
+        /// Counts the jobs that run or could start in some queues, or else in all. A name may end in `*`.
+        GetDemand: { #[serde(default)] queues: Vec<QueueName> } -> Demand,
+            "queue.demand" Replay Repeat Nothing;
+        /// Gets the settings of a queue, and the usage of its limits.
+        GetQueueSettings: { queue: QueueName } -> SettingsReport,
+            "queue.settings.get" Read Repeat Queue(queue);
+        /// Changes settings of a queue in one commit.
+        ChangeQueueSettings: _ -> SettingsReport, "queue.settings.set" Steer Repeat [Broadcast] Queue(queue);
+        /// Stores the limits and the retention that an application declares.
         DeclareQueue: _ -> QueueDeclared, "queue.declare" Steer Repeat [Broadcast] Queue(queue);
-        /// Set how many finished jobs a queue keeps.
-        SetRetention: {
-            queue: QueueName,
-            /// The maximum number of finished jobs to keep in memory.
-            finished_max: u32,
-        } -> Done, "queue.retention" Steer Repeat [Broadcast] Queue(queue) frame 12;
-        /// Change how long a queue keeps its ended jobs.
-        ChangeRetention: {
-            /// The queue; created on first use.
-            queue: QueueName,
-            change: Box<RetentionChange>,
-        } -> RetentionView, "queue.retention.set" Steer Repeat [Broadcast] Queue(queue) frame 56;
-        /// Get the retention of a queue.
-        GetRetention: { queue: QueueName } -> RetentionView,
-            "queue.retention.get" Read Repeat Queue(queue) frame 57;
-        /// Set the limits of a queue, or remove them.
-        SetQueueLimits: {
-            /// The queue; created on first use.
-            queue: QueueName,
-            limits: QueueLimits,
-        } -> QueueLimitsView, "queue.limits.set" Steer Repeat [Broadcast] Queue(queue) frame 43;
-        /// Get the limits of a queue.
-        GetQueueLimits: { queue: QueueName } -> QueueLimitsView,
-            "queue.limits.get" Read Repeat Queue(queue) frame 44;
-        /// Set the length limits of a queue, or remove them.
-        SetQueueLength: {
-            /// The queue; created on first use.
-            queue: QueueName,
-            limits: LengthLimits,
-        } -> LengthView, "queue.length.set" Steer Repeat [Broadcast] Queue(queue) frame 53;
-        /// Get the length of a queue and its length limits.
-        GetQueueLength: { queue: QueueName } -> LengthView,
-            "queue.length.get" Read Repeat Queue(queue) frame 54;
-        /// Set the final job states for which a queue publishes an event.
-        SetQueueEvents: {
-            /// The queue; created on first use.
-            queue: QueueName,
-            /// The states that cause an event.
-            events: QueueEvents,
-        } -> QueueEvents, "queue.events.set" Steer Repeat [Broadcast] Queue(queue) frame 45;
-        /// Get the final job states for which a queue publishes an event.
-        GetQueueEvents: { queue: QueueName } -> QueueEvents,
-            "queue.events.get" Read Repeat Queue(queue) frame 46;
-        /// List the groups of a queue and their limits.
-        ListGroups: { queue: QueueName } -> GroupsView, "queue.groups.list" Read Repeat Queue(queue) frame 48;
-        /// Set the limits of groups, or remove them.
-        SetGroupLimits: {
-            /// The queue; created on first use.
-            queue: QueueName,
-            /// A group name, a prefix followed by `*`, or `*` for every group.
-            groups: String,
-            limits: GroupLimits,
-        } -> GroupsView, "queue.groups.set" Steer Repeat [Broadcast] Queue(queue) frame 47;
-        /// Change single limits of job groups.
-        ChangeGroupLimits: _ -> Accepted,
-            "queue.groups.change" Steer Repeat [Broadcast] Queue(queue);
-        /// Set the limits of a kind, or remove them.
-        SetKindLimits: {
-            /// The queue; created on first use.
-            queue: QueueName,
-            kind: String,
-            /// The new limits. Setting `at_once` to 0 pauses the kind.
-            limits: QueueLimits,
-        } -> GroupsView, "queue.kinds.set" Steer Repeat [Broadcast] Queue(queue) frame 49;
-        /// Set the payload path from which new jobs get their group.
-        SetGroupBy: {
-            /// The queue; created on first use.
-            queue: QueueName,
-            /// The path, such as `customer.id`. With `None`, a job only has a group if the client sets one.
-            path: Option<String>,
-        } -> GroupsView, "queue.group_by.set" Steer Repeat [Broadcast] Queue(queue) frame 50;
-        /// Get the defaults for new queues.
+        /// Lists the groups of a queue and their limits.
+        ListGroups: { queue: QueueName } -> GroupsView, "queue.groups.list" Read Repeat Queue(queue);
+        /// Changes the limits of job groups.
+        ChangeGroupLimits: _ -> GroupsView, "queue.groups.change" Steer Repeat [Broadcast] Queue(queue);
+        /// Replaces the limits of a kind. Setting `at_once` to 0 pauses it. Creates the queue if necessary.
+        SetKindLimits: { queue: QueueName, kind: String, limits: QueueLimits } -> GroupsView,
+            "queue.kinds.set" Steer Repeat [Broadcast] Queue(queue);
+        /// Gets the defaults for new queues.
         GetQueueDefaults -> QueueDefaults, "queue.defaults.get" Read Repeat Nothing;
-        /// Change the defaults for new queues.
-        ChangeQueueDefaults: {
-            /// The JSON of a [`QueueDefaultsChange`](super::QueueDefaultsChange).
-            change: String,
-        } -> QueueDefaults,
-            "queue.defaults.set" Steer Repeat [AllQueues Broadcast Stepwise] Nothing frame 106;
+        /// Changes the defaults for new queues.
+        ChangeQueueDefaults: (QueueDefaultsChange) -> QueueDefaults,
+            "queue.defaults.set" Steer Repeat [AllQueues Broadcast Stepwise] Nothing;
 
         // Steps, signals and output
 

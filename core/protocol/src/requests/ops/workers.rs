@@ -2,8 +2,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use crate::id::QueueName;
-
 /// Limits the jobs that the server gives to workers. Their running jobs go on.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
@@ -22,16 +20,6 @@ pub struct LimitWorker {
 pub struct LimitedWorkers {
     /// Their number.
     pub count: u64,
-}
-
-/// Asks how many slots of workers some queues could use now.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
-#[serde(deny_unknown_fields)]
-#[non_exhaustive]
-pub struct GetDemand {
-    /// Names, or prefixes followed by `*`. By default these are all that the token covers.
-    #[serde(default)]
-    pub queues: Vec<QueueName>,
 }
 
 /// The figure for autoscalers.

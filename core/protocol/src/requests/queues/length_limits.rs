@@ -20,7 +20,7 @@ const RETRY_AFTER_MS: u64 = 1_000;
 
 /// The limits on the jobs that wait in a queue, whether they are ready, scheduled or retrying. A field
 /// without a value means no limit, and a limit of 0 refuses every new job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct LengthLimits {
@@ -31,7 +31,7 @@ pub struct LengthLimits {
 }
 
 /// The length limits of a queue and their current usage.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
 pub struct LengthView {

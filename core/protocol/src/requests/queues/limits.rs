@@ -1,6 +1,5 @@
 //! Defines the concurrency and rate limits of a queue, of its groups and of its job kinds.
 
-use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::id::JobId;
@@ -10,7 +9,7 @@ use crate::requests::{ApiError, ErrorCode};
 use crate::time::Timestamp;
 
 /// The concurrency and rate limits of a queue. A field without a value means no limit.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueLimits {
@@ -22,7 +21,7 @@ pub struct QueueLimits {
 }
 
 /// A rate limit: at most `starts` jobs start within any sliding window of `per_ms` milliseconds.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct StartRate {
@@ -40,7 +39,7 @@ pub struct StartRate {
 }
 
 /// The limits of a queue and their current usage.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueLimitsView {
     /// The maximum number of jobs that run at the same time, or `None` for no limit.
@@ -146,7 +145,7 @@ fn mistake_in_kind(kind: &str) -> Option<String> {
 
 /// The limits and scheduling options of a group. By default a group has no limits and gets the same share of
 /// the workers as other groups.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = GroupLimitFields))]
 pub struct GroupLimits {
@@ -203,7 +202,7 @@ impl GroupLimits {
 
 /// The limits of one group, of all groups with a prefix (`gold/*`), or of every group (`*`), including those
 /// that are inherited from wider patterns. They apply to each group separately.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = LimitsOfGroups))]
 pub struct GroupLimitsView {
     /// The group or pattern.
@@ -214,7 +213,7 @@ pub struct GroupLimitsView {
 }
 
 /// A group that has running jobs or jobs in memory.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Group))]
 pub struct GroupView {
     /// The name of the group.
@@ -237,7 +236,7 @@ pub struct GroupView {
 }
 
 /// The limits of a job kind and their current usage.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = LimitsOfKind))]
 pub struct KindView {
     /// The kind.
@@ -253,7 +252,7 @@ pub struct KindView {
 }
 
 /// The groups of a queue.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema), schema(as = Groups))]
 pub struct GroupsView {
     /// How many groups have ready or running jobs.

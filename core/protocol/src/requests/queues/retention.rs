@@ -3,7 +3,6 @@
 use std::fmt;
 use std::time::Duration;
 
-use bincode::{Decode, Encode};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use crate::job::JobState;
@@ -13,7 +12,7 @@ use crate::requests::{ApiError, ErrorCode};
 use crate::time::millis;
 
 /// How long a queue keeps its ended jobs on disk, and how much space they may use.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -81,7 +80,7 @@ fn with_unit(text: &str, examples: &str) -> Result<(), String> {
 }
 
 /// The retention of a queue, and the stored jobs that it applies to.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RetentionView {
     /// How many finished jobs without a retention time also stay in memory until a restart.
@@ -97,7 +96,7 @@ pub struct RetentionView {
 
 /// A change to the retention of a queue. A setting that is left out stays as it is, and a setting without a
 /// value (`null`) returns to its default.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct RetentionChange {

@@ -1,6 +1,4 @@
 //! Defines the settings of a queue as one document, and the defaults for new queues.
-//!
-//! These types are sent as JSON on the native port too, so that later versions can add members.
 
 use std::collections::BTreeSet;
 
@@ -8,11 +6,12 @@ use serde::de::{Error, IgnoredAny};
 use serde::{Deserialize, Deserializer, Serialize};
 
 use super::retention::present;
+use crate::id::QueueName;
 use crate::job::JobState;
 use crate::requests::body::Object;
 use crate::requests::{
-    ApiError, ErrorCode, LengthLimits, QueueEvents, QueueLimits, Retention, RetentionChange, StartRate,
-    validate_path,
+    ApiError, ErrorCode, LengthLimits, LengthView, QueueEvents, QueueLimits, QueueLimitsView, Retention,
+    RetentionChange, RetentionView, StartRate, validate_path,
 };
 
 /// Implements the native encoding of a type as its JSON text.
@@ -71,7 +70,29 @@ pub struct SettingsView {
     /// Each setting with its source.
     pub sources: Vec<crate::requests::SourcedSetting>,
 }
-encode_as_json!(SettingsView);
+
+/// The settings of a queue, and the current usage of its limits.
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
+pub struct SettingsReport {
+    /// All settings.
+    pub settings: SettingsView,
+    /// The concurrency and rate limits, with the running jobs.
+    pub limits: QueueLimitsView,
+    /// The length limits, with the waiting jobs.
+    pub length: LengthView,
+    /// The retention, with the stored jobs.
+    pub retention: RetentionView,
+}
+
+/// Changes settings of a queue in one commit.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(deny_unknown_fields)]
+pub struct ChangeQueueSettings {
+    /// The queue, which is created if necessary.
+    pub queue: QueueName,
+    /// The settings to change.
+    pub change: SettingsChange,
+}
 
 /// The retention in the settings of a queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -141,12 +162,6 @@ fn read_only<'de, D: Deserializer<'de>>(value: D) -> Result<Option<()>, D::Error
         .map_or(Ok(None), |_| Err(D::Error::custom("the member \"declared\" is read-only; leave it out")))
 }
 
-fn parse<T: for<'de> Deserialize<'de>>(json: &str) -> Result<T, ApiError> {
-    serde_json::from_str(json)
-        .map(|Object(change)| change)
-        .map_err(|error| ApiError::new(ErrorCode::Invalid, format!("the settings: {error}")))
-}
-
 /// Returns the change that a `retention` member stands for.
 fn retention_change(member: Option<Option<RetentionChange>>) -> RetentionChange {
     let reset =
@@ -157,22 +172,6 @@ fn retention_change(member: Option<Option<RetentionChange>>) -> RetentionChange 
 }
 
 impl SettingsChange {
-    /// Reads and checks the JSON of a change.
-    ///
-    /// # Errors
-    /// Returns `Invalid` for an unknown member or an invalid value.
-    pub fn from_json(json: &str) -> Result<SettingsChange, ApiError> {
-        let change: SettingsChange = parse(json)?;
-        change.validate().map(|()| change)
-    }
-
-    /// Returns the JSON that [`ChangeQueueSettings`](crate::requests::Request::ChangeQueueSettings) takes.
-    #[must_use]
-    pub fn to_json(&self) -> String {
-        // Serialising plain data cannot fail.
-        serde_json::to_string(self).unwrap_or_default()
-    }
-
     /// Checks the new values.
     ///
     /// # Errors
@@ -207,9 +206,13 @@ impl SettingsChange {
     pub fn retention_change(&self) -> RetentionChange {
         retention_change(self.retention)
     }
-}
 
-impl SettingsChange {
+    /// Returns the change of the payload path from which new jobs get their group.
+    #[must_use]
+    pub fn grouping_by(path: Option<String>) -> SettingsChange {
+        SettingsChange { group_by: Some(path), ..SettingsChange::default() }
+    }
+
     /// Returns the change that pauses or resumes a queue.
     #[must_use]
     pub fn pausing(paused: bool) -> SettingsChange {
@@ -256,13 +259,11 @@ pub struct QueueDefaults {
     /// How long a new queue keeps its ended jobs.
     pub retention: Retention,
 }
-encode_as_json!(QueueDefaults);
 
 /// A change to the defaults for new queues. A member that is left out stays as it is, and `null` removes it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
-#[non_exhaustive]
 pub struct QueueDefaultsChange {
     /// The members of the retention to change, except `finished_max`.
     #[serde(deserialize_with = "object", skip_serializing_if = "Option::is_none")]
@@ -270,30 +271,28 @@ pub struct QueueDefaultsChange {
 }
 
 impl QueueDefaultsChange {
-    /// Reads and checks the JSON of a change.
+    /// Checks the new values.
     ///
     /// # Errors
-    /// Returns `Invalid` for an unknown member or an invalid value.
-    pub fn from_json(json: &str) -> Result<QueueDefaultsChange, ApiError> {
-        let change: QueueDefaultsChange = parse(json)?;
-        if change.retention.flatten().is_some_and(|retention| retention.finished_max.is_some()) {
+    /// Returns `Invalid` with the first value that is not allowed.
+    pub fn validate(&self) -> Result<(), ApiError> {
+        if self.retention.flatten().is_some_and(|retention| retention.finished_max.is_some()) {
             let text = "finished_max has no default for new queues; set it for each queue";
             return Err(ApiError::new(ErrorCode::Invalid, text));
         }
-        retention_change(change.retention).validate().map(|()| change)
+        self.retention_change().validate()
     }
 
-    /// Returns the JSON that [`ChangeQueueDefaults`](crate::requests::Request::ChangeQueueDefaults) takes.
+    /// Returns the change to the retention, which is empty if the member is left out.
     #[must_use]
-    pub fn to_json(&self) -> String {
-        // Serialising plain data cannot fail.
-        serde_json::to_string(self).unwrap_or_default()
+    pub fn retention_change(&self) -> RetentionChange {
+        retention_change(self.retention)
     }
 
     /// Returns the defaults after this change.
     #[must_use]
     pub fn apply_to(&self, before: QueueDefaults) -> QueueDefaults {
-        QueueDefaults { retention: retention_change(self.retention).apply_to(before.retention) }
+        QueueDefaults { retention: self.retention_change().apply_to(before.retention) }
     }
 }
 

@@ -156,7 +156,7 @@ pub struct QueueRoutingView {
 }
 
 /// Selects the job events that a queue publishes on the exchange `windlass.events`.
-#[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueEvents {

@@ -1,6 +1,5 @@
 //! Defines the responses that describe what needs attention, one queue, and the open connections.
 
-use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use crate::id::{JobId, QueueName};
@@ -63,7 +62,7 @@ impl Alert {
 }
 
 /// A queue, with the reason why its jobs wait.
-#[derive(Debug, Clone, PartialEq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct QueueStatus {
     /// The counts and rates of the queue.

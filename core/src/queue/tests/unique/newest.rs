@@ -28,7 +28,7 @@ impl Bench {
     }
 
     pub(super) fn set_group_limits(&mut self, groups: &str, limits: GroupLimits) {
-        let command = Command::SetGroupLimits { reply: RequestId(4), groups: groups.to_owned(), limits };
+        let command = Command::set_group_limits(RequestId(4), groups, limits);
         self.take(Op::Ask(command, ())).unwrap();
     }
 }
