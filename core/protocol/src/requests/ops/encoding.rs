@@ -12,7 +12,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use super::{CancelJob, DeleteJob, GetJob, Request, Response, RetryJob, WaitJob};
+use super::{CancelJob, DeleteJob, GetJob, Request, Response, RetryJob, Subscribe, WaitJob};
 use crate::id::{JobId, QueueName};
 use crate::requests::body::{self, BodyError};
 use crate::requests::leases::LeaseRef;
