@@ -30,7 +30,6 @@ pub(crate) mod wait_many;
 pub(crate) mod workflows;
 
 use std::borrow::Cow;
-use std::fmt::Debug;
 use std::time::Duration;
 
 use actix_web::dev::Payload;
@@ -255,13 +254,6 @@ async fn forward(dashboard: &Dashboard, call: impl Into<Request>) -> HttpResult 
     let operation = Operation::of(&request);
     let response = dashboard.call(request).await.map_err(|error| Problem::of(error, operation))?;
     Ok(json(StatusCode::OK, &response))
-}
-
-/// Returns the error for a backend that has returned the wrong kind of response, which is a bug.
-pub(crate) fn unexpected(response: &impl Debug) -> ApiError {
-    let name = format!("{response:?}");
-    let name = name.split(['(', ' ', '{']).next().unwrap_or_default().to_owned();
-    ApiError::new(ErrorCode::Internal, format!("internal error: unexpected response {name}"))
 }
 
 #[cfg(test)]

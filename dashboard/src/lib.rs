@@ -354,14 +354,6 @@ impl Dashboard {
         self.inner.backend.call(self.known()?, call.into()).await?.output()
     }
 
-    /// Executes a request and converts its response to `T`.
-    pub(crate) async fn ask<T>(&self, request: Request) -> Result<T, ApiError>
-    where
-        T: TryFrom<Response, Error = Response>,
-    {
-        T::try_from(self.call(request).await?).map_err(|other| api::unexpected(&other))
-    }
-
     /// The same dashboard with the rights of `caller`.
     pub(crate) fn on_behalf_of(&self, caller: Arc<Caller>) -> Dashboard {
         Dashboard { inner: Arc::clone(&self.inner), gateway: self.gateway.clone(), caller: Some(caller) }

@@ -29,7 +29,7 @@ use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
 use windlass_core::access::{Need, Operation};
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::{FailureId, JobQuery, Request, ops};
+use windlass_core::requests::{FailureId, ops};
 
 use crate::api::Segment;
 use crate::api::queues::find;

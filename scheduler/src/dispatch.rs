@@ -321,10 +321,6 @@ fn has_failed(writer: &StoreWriter) -> bool {
     writer.store().trouble().is_some() && writer.store().space() == Space::Ample
 }
 
-fn wrong_response() -> ApiError {
-    ApiError::new(ErrorCode::Internal, "internal error: an actor returned an unexpected response")
-}
-
 /// Checks the size of an enqueue request, and converts relative expiry times to absolute ones. Returns the
 /// approximate size in bytes. The jobs themselves are validated by the queue.
 pub(crate) fn accept_jobs(jobs: &mut [JobSpec], clock: &Clock) -> Result<usize, ApiError> {

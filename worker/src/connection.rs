@@ -24,7 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tracing::Instrument;
-use windlass_core::requests::{Request, RetryAdvice, Subscribe};
+use windlass_core::requests::{RetryAdvice, Subscribe};
 
 use crate::client::Client;
 use crate::error::Error;
@@ -109,7 +109,7 @@ pub(crate) fn start(
 /// worker runs.
 async fn subscribe(client: Client, wanted: Subscribe) {
     loop {
-        let pause = match client.ask::<u64>(Request::from(wanted.clone())).await {
+        let pause = match client.call(wanted.clone()).await {
             Ok(_) => match wanted.expires_ms {
                 Some(expires_ms) => Duration::from_millis(expires_ms / 4),
                 None => return,

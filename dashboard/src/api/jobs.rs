@@ -350,7 +350,6 @@ pub(crate) fn queue_of(req: &HttpRequest) -> Result<Option<QueueName>, Problem> 
     Ok(parameter(req, "queue").filter(|name| !name.is_empty()).as_deref().map(QueueName::new).transpose()?)
 }
 
-/// Executes an operation on the job whose id is in the URL's path.
 pub(crate) async fn get(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     #[derive(Deserialize)]
     #[serde(deny_unknown_fields)]

@@ -8,7 +8,7 @@ use windlass_core::access::Operation;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{Request, body};
 
-use super::{JOB_BODY_BYTES_MAX, Segment, forward, read_body, unexpected};
+use super::{JOB_BODY_BYTES_MAX, Segment, forward, read_body};
 use crate::problem::Problem;
 use crate::{Dashboard, handler};
 
@@ -22,7 +22,7 @@ pub(crate) fn call(operation: Operation) -> Route {
     handler::to(move |dashboard: Dashboard, req: HttpRequest, payload: web::Payload| async move {
         let body = read_body(&req, payload, JOB_BODY_BYTES_MAX).await?;
         let request = Request::parse(operation.name(), &arguments(&req, &body.bytes)?);
-        forward(&dashboard, request.ok_or_else(|| unexpected(&operation))??).await
+        forward(&dashboard, request.expect("the operation of a route takes JSON")?).await
     })
 }
 

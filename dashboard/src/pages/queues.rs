@@ -160,7 +160,7 @@ super::fragments!(QueueListPage: "queues" as_list);
 pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<QueueListPage, Problem> {
     let mut listing = Listing::of(&shell, &["wait", "name", "ready", "running", "dead", "done", "size"])?;
     let (mut all, series) =
-        tokio::try_join!(dashboard.call(ops::ListQueues), dashboard.call(ops::GetSeries::default()),)?;
+        tokio::try_join!(dashboard.call(ops::ListQueues), dashboard.call(ops::GetSeries::default()))?;
     all.retain(|queue| listing.matches([queue.name.as_str()]));
     let shows_temporary = !listing.search.is_empty() || shell.parameter("temporary").is_some();
     let temporary = if shows_temporary { 0 } else { take_temporary(dashboard, &mut all).len() as u64 };

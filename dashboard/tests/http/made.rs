@@ -288,7 +288,7 @@ fn groups_view() -> GroupsView {
     }
 }
 
-/// The declaration of every queue of the fake node.
+/// The settings of every queue of the fake node, with the limits and events of `change`.
 pub(crate) fn settings(change: &SettingsChange) -> SettingsReport {
     let sources = serde_json::json!({"sources": [
         {"name": "x-message-ttl", "value": 60_000, "source": "policy", "overridden": 90_000},

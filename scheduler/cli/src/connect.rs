@@ -243,14 +243,6 @@ impl Server {
         Server { about: Some(what.to_string()), ..self.clone() }
     }
 
-    /// Sends a request and converts the response to `T`.
-    pub async fn get<T>(&self, request: Request) -> Result<T, CliError>
-    where
-        T: TryFrom<Response, Error = Response>,
-    {
-        self.call(request).await?.try_into().map_err(|other| unexpected(&other))
-    }
-
     /// Executes an operation and prints its result, as JSON with `--json` and otherwise by calling `print`.
     ///
     /// # Errors
@@ -346,16 +338,6 @@ pub fn translate(address: &str, error: &Error) -> CliError {
         Error::BadAddress(_) | Error::Invalid(_) | Error::Trust(_) => CliError::usage(error.to_string()),
         other => CliError::failure(other.to_string()),
     }
-}
-
-/// Returns the error for a response of the wrong type, which indicates a bug.
-#[must_use]
-pub fn unexpected(response: &Response) -> CliError {
-    let text = format!("{response:?}");
-    let text: String = text.chars().take(80).collect();
-    CliError::failure(format!(
-        "unexpected response from the server ({text}…); check that client and server have compatible versions"
-    ))
 }
 
 /// Returns a new job id that sorts by creation time.

@@ -10,9 +10,7 @@ use std::io::IsTerminal;
 use clap::Subcommand;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobState;
-use windlass_core::requests::{
-    ApiError, ErrorCode, QueueEvents, QueueView, Request, SettingsChange, SizedQueue, ops,
-};
+use windlass_core::requests::{ApiError, ErrorCode, QueueEvents, QueueView, SizedQueue, ops};
 
 use self::limits::LimitsArgs;
 use self::purge::PurgeArgs;

@@ -362,3 +362,29 @@ pub(crate) fn count(response: &Response) -> u64 {
         _ => 1,
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn audit_entry_says_what_was_changed() {
+        let describe = |operation: Operation, members: &str| {
+            let json = format!(r#"{{"queue":"mail",{members}}}"#);
+            describe(&Request::named(operation.name().to_owned(), json))
+        };
+        for (change, text) in [
+            (r#"{"at_once":5,"rate":{"starts":9,"per_ms":60000}}"#, "5 at once, 9 starts in 1m"),
+            (r#"{"at_once":null,"rate":null}"#, "no limits"),
+            (r#"{"rate":null,"paused":true}"#, "paused, rate removed"),
+            (r#"{"max_length":7,"max_bytes":null}"#, "max_length 7, max_bytes none"),
+            (r#"{"events":["dead"],"group_by":"user"}"#, "group by user, events for dead"),
+            (r#"{"retention":{"dead_ms":null,"finished_max":3}}"#, "dead default, finished jobs in memory 3"),
+        ] {
+            let described = describe(Operation::ChangeQueueSettings, &format!(r#""change":{change}"#));
+            assert_eq!(described, format!("queue mail: {text}"));
+        }
+        let described = describe(Operation::RetryDead, r#""kind":"send","reset_attempts":true"#);
+        assert_eq!(described, "queue mail, kind send, attempts reset");
+    }
+}

@@ -15,10 +15,7 @@ use windlass_core::schedule::ScheduleSpec;
 use windlass_core::workflow::Census;
 
 use super::authorization::describe;
-use super::{
-    DispatcherParts, accept_jobs, cluster, messages, namespaces, restore, schedule_runs, streams,
-    wrong_response,
-};
+use super::{DispatcherParts, accept_jobs, cluster, messages, namespaces, restore, schedule_runs, streams};
 use crate::amqp::return_dead_letters;
 use crate::queue::{Act, Wanted, next_request};
 
@@ -35,11 +32,6 @@ macro_rules! execute {
             Request::Unknown($unknown) => Err($error),
         }
     };
-}
-
-// Until every handler returns its own type.
-fn untyped<T: ops::Output>(reply: Reply) -> Result<T, ApiError> {
-    reply?.output()
 }
 
 impl DispatcherParts {
@@ -290,8 +282,4 @@ impl DispatcherParts {
 
 fn retry(reset_attempts: bool) -> Act {
     if reset_attempts { Act::ResetAndRetry } else { Act::Retry }
-}
-
-fn done(count: u64) -> Response {
-    Response::Done(ops::Done { count })
 }

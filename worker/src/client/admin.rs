@@ -2,12 +2,11 @@
 
 use std::time::{Duration, SystemTime};
 
-use windlass_core::access::Operation;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::RunAt;
 use windlass_core::requests::{
-    Enqueued, FiringList, JobPage, JobQuery, JobView, Overview, QueueView, Request, Response, ScheduleView,
-    SummaryQuery, TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body, ops,
+    Enqueued, FiringList, JobPage, JobQuery, JobView, Overview, QueueView, ScheduleView, SummaryQuery,
+    TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body, ops,
 };
 use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
@@ -21,28 +20,6 @@ use crate::job::{IntoJob, Job, timestamp};
 /// All of these methods return [`Error::Server`] if the server rejects the request, for example because the
 /// object does not exist, is in the wrong state or has an invalid name.
 impl Client {
-    /// Sends a request and converts the response to `T`. `what` names the request in the error for a response
-    /// of another type.
-    pub(crate) async fn ask<T>(&self, request: Request) -> Result<T, Error>
-    where
-        T: TryFrom<Response>,
-    {
-        let name = Operation::of(&request).name();
-        self.call(request).await?.try_into().map_err(|_| Error::UnexpectedAnswer(name))
-    }
-
-    /// Like [`Client::ask`], for a response whose value is boxed.
-    pub(crate) async fn ask_view<T>(&self, request: Request) -> Result<T, Error>
-    where
-        Box<T>: TryFrom<Response>,
-    {
-        self.ask::<Box<T>>(request).await.map(|view| *view)
-    }
-
-    pub(crate) async fn execute(&self, request: Request) -> Result<(), Error> {
-        self.ask::<u64>(request).await.map(drop)
-    }
-
     /// Cancels a job that has not ended yet. If the job is running, its handler is asked to stop.
     ///
     /// # Errors

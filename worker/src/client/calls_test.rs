@@ -33,10 +33,10 @@ impl Bench {
         answer
     }
 
-    async fn call(&mut self, body: Request) -> oneshot::Receiver<Result<Response, Error>> {
+    async fn call(&mut self, call: impl ops::Call) -> oneshot::Receiver<Result<Response, Error>> {
         let hold = self.budget.hold(1, 100, &self.connection).await.expect("room");
         let (reply, answer) = oneshot::channel();
-        self.calls.accept(Submit::Call { body: Box::new(body), reply, hold });
+        self.calls.accept(Submit::Call { body: Box::new(call.into()), reply, hold });
         answer
     }
 

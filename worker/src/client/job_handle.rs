@@ -351,7 +351,7 @@ impl JobHandle<'_> {
 /// Turns the error for an unknown job into `None`.
 pub(super) fn if_found<T>(result: Result<T, Error>) -> Result<Option<T>, Error> {
     match result {
-        Ok(job) => Ok(Some(job)),
+        Ok(found) => Ok(Some(found)),
         Err(e) if e.code() == Some(ErrorCode::NotFound) => Ok(None),
         Err(e) => Err(e),
     }

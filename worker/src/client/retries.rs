@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::requests::ops::Call;
-use windlass_core::requests::{Enqueued, Request, Response, RetryAdvice};
+use windlass_core::requests::{Enqueued, RetryAdvice};
 
 use super::Client;
 use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS, ReturnedJobs, is_busy};
@@ -77,14 +77,6 @@ impl Client {
     pub(crate) async fn call_with_retries<C: Call + Clone>(&self, call: C) -> Result<C::Output, Error> {
         let retries = Retries { busy_timeout: BUSY_RETRY_TIMEOUT, ..self.retries() };
         retries.run(|| self.call(call.clone())).await
-    }
-
-    pub(crate) async fn ask_with_retries<T>(&self, request: Request) -> Result<T, Error>
-    where
-        T: TryFrom<Response>,
-    {
-        let retries = Retries { busy_timeout: BUSY_RETRY_TIMEOUT, ..self.retries() };
-        retries.run(|| self.ask(request.clone())).await
     }
 
     fn retries(&self) -> Retries {

@@ -88,7 +88,9 @@ impl Spread {
                 let member = &self.members[self.rendezvous.of_job(&message.job)];
                 member.call_directly(request).await
             }
-            Request::FindJob(ops::FindJob { job, .. }) => self.search(self.rendezvous.of_job(job), &request).await,
+            Request::FindJob(ops::FindJob { job, .. }) => {
+                self.search(self.rendezvous.of_job(job), &request).await
+            }
             Request::StartWorkflow(ops::StartWorkflow { spec, .. }) if spec.name.is_some() => {
                 let index = spec.name.as_ref().map_or(0, |name| self.rendezvous.of_bytes(name.as_bytes()));
                 self.members[index].call_directly(request).await
@@ -109,11 +111,11 @@ impl Spread {
             Request::AddToBatch(ops::AddToBatch { addition, .. }) => {
                 self.search(self.rendezvous.of_bytes(addition.to.workflow.as_bytes()), &request).await
             }
-            Request::ChangeQueueSettings(it) if matches!(it.change.group_by, Some(Some(_))) => Err(Error::Invalid(
-                "group_by cannot be used with spread, because the producer must know a job's group to choose \
-                 its namespace; set the group on each job"
-                    .to_owned(),
-            )),
+            Request::ChangeQueueSettings(it) if matches!(it.change.group_by, Some(Some(_))) => {
+                let text = "group_by cannot be used with spread, because the producer must know a job's \
+                            group to choose its namespace; set the group on each job";
+                Err(Error::Invalid(text.to_owned()))
+            }
             _ if Operation::of(&request).has(Flag::Broadcast) => self.broadcast(&request).await,
             _ => Err(Error::Invalid(format!(
                 "the request {} concerns one namespace, but this client spreads its jobs over {}; connect \

@@ -96,12 +96,3 @@ pub struct Done {
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 pub struct Accepted {}
-
-// Until every caller takes the result type from the table.
-impl TryFrom<Response> for u64 {
-    type Error = Response;
-
-    fn try_from(response: Response) -> Result<u64, Response> {
-        Done::try_from(response).map(|done| done.count)
-    }
-}

@@ -13,8 +13,7 @@ impl Rules {
     }
 
     pub(super) fn limit(&mut self, groups: &str, limits: GroupLimits) {
-        let groups = groups.to_owned();
-        self.apply(Command::set_group_limits(RequestId(0), &groups, limits));
+        self.apply(Command::set_group_limits(RequestId(0), groups, limits));
     }
 
     /// Runs up to `jobs` jobs one after another, each for `ms` milliseconds, and returns their numbers.

@@ -46,8 +46,7 @@ impl Rules {
 
     /// Blocks an ordered group with a dead job, and returns that job's stored record.
     fn block(&mut self) -> Known {
-        let groups = "ledger".to_owned();
-        self.apply(Command::set_group_limits(RequestId(0), &groups, BLOCKED));
+        self.apply(Command::set_group_limits(RequestId(0), "ledger", BLOCKED));
         (1..=3).for_each(|n| self.of_kind(n, "work", Some("ledger")));
         let held = self.fetch(ANN, 9);
         assert_eq!(held.len(), 1);

@@ -157,8 +157,8 @@ impl World {
             self.poll(q)?;
         }
         if self.disk.get(&keys::group_limits_key(queue_no(0), "*")).is_none() {
-            let (groups, limits) = ("*".to_owned(), GroupLimits { in_order: true, ..GroupLimits::default() });
-            self.ask(0, Then::Nobody, |reply| Command::set_group_limits(reply, &groups, limits));
+            let limits = GroupLimits { in_order: true, ..GroupLimits::default() };
+            self.ask(0, Then::Nobody, |reply| Command::set_group_limits(reply, "*", limits));
         }
         for transfer in transfer::left(&self.disk).map_err(fault)? {
             self.send(queue_index(&transfer.queue), Op::Publish(transfer.new, Then::Nobody));

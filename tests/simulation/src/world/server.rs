@@ -173,8 +173,7 @@ impl World {
             let limits = self.setup.groups.unwrap_or_default();
             let key = keys::group_limits_key(index as u32 + 1, "*");
             if !limits.is_empty() && self.disk.get(&key).is_none() {
-                let groups = "*".to_owned();
-                self.node.ask(index, Then::Nobody, |reply| Command::set_group_limits(reply, &groups, limits));
+                self.node.ask(index, Then::Nobody, |reply| Command::set_group_limits(reply, "*", limits));
             }
         }
         (0..self.setup.queues).for_each(|queue| self.limit_kind(queue));

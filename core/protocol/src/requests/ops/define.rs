@@ -235,7 +235,6 @@ macro_rules! results {
         }
 
         $(output!($variant $type $($frame)?);)+
-        $(transitional!($variant $type);)+
 
         impl Encode for Response {
             fn encode<E: Encoder>(&self, out: &mut E) -> Result<(), EncodeError> {
@@ -254,19 +253,6 @@ macro_rules! results {
                     JSON_FRAME => Decode::decode(from).map(Response::Json),
                     other => Err(DecodeError::OtherString(format!("there is no response {other}"))),
                 }
-            }
-        }
-    };
-}
-
-// Until every caller takes the result type from the table.
-macro_rules! transitional {
-    ($variant:ident ($type:ty)) => {
-        impl TryFrom<Response> for $type {
-            type Error = Response;
-
-            fn try_from(response: Response) -> Result<$type, Response> {
-                if let Response::$variant(value) = response { Ok(value) } else { Err(response) }
             }
         }
     };

@@ -14,33 +14,6 @@ use crate::requests::{
     RetentionChange, RetentionView, StartRate, validate_path,
 };
 
-/// Implements the native encoding of a type as its JSON text.
-macro_rules! encode_as_json {
-    ($name:ty) => {
-        impl bincode::Encode for $name {
-            fn encode<E: bincode::enc::Encoder>(
-                &self,
-                out: &mut E,
-            ) -> Result<(), bincode::error::EncodeError> {
-                let text = serde_json::to_string(self);
-                text.map_err(|error| bincode::error::EncodeError::OtherString(error.to_string()))?.encode(out)
-            }
-        }
-
-        impl<C> bincode::Decode<C> for $name {
-            fn decode<D: bincode::de::Decoder<Context = C>>(
-                from: &mut D,
-            ) -> Result<Self, bincode::error::DecodeError> {
-                serde_json::from_str(&<String as bincode::Decode<C>>::decode(from)?)
-                    .map_err(|error| bincode::error::DecodeError::OtherString(error.to_string()))
-            }
-        }
-
-        bincode::impl_borrow_decode!($name);
-    };
-}
-pub(crate) use encode_as_json;
-
 /// All settings of a queue, except the limits of its groups and kinds.
 #[derive(Debug, Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default)]
@@ -299,5 +272,29 @@ impl QueueDefaultsChange {
 impl From<RetentionChange> for QueueDefaultsChange {
     fn from(change: RetentionChange) -> QueueDefaultsChange {
         QueueDefaultsChange { retention: Some(Some(change)) }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::requests::{GroupLimits, GroupLimitsView, GroupsView, KindView};
+
+    #[test]
+    fn views_with_flattened_members_survive_json() {
+        let rate = Some(StartRate { starts: 9, per_ms: 1_000, burst: Some(2) });
+        let retention = Retention { dead_ms: Some(5), max_bytes: Some(u64::MAX), ..Retention::default() };
+        let mut report = SettingsReport::default();
+        report.settings.retention = RetentionSettings { finished_max: 3, stored: retention };
+        report.retention = RetentionView { finished_max: 3, retention, jobs: 1, bytes: 2 };
+        let limits = GroupLimits { rate, in_order: true, ..GroupLimits::default() };
+        let of_kind = QueueLimits { at_once: Some(0), rate };
+        let groups = GroupsView {
+            limits: vec![GroupLimitsView { groups: "*".to_owned(), limits }],
+            kinds: vec![KindView { kind: "k".to_owned(), limits: of_kind, running: 1, next_start_at: None }],
+            ..GroupsView::default()
+        };
+        let json = serde_json::to_string(&(&report, &groups)).unwrap();
+        assert_eq!(serde_json::from_str::<(SettingsReport, GroupsView)>(&json).unwrap(), (report, groups));
     }
 }
