@@ -115,7 +115,10 @@ fn unknown_frame_and_request_types_are_distinguished_from_malformed_data() {
     assert_eq!(decode_known::<ServerFrame>(&[200, 1, 2, 3]), Ok(None));
     assert_eq!(decode_known(&[7, 5]), Ok(Some(ClientFrame::Heartbeat { seq: 5 })));
     let unknown = decode_known(&call(&[200, 1, 2]));
-    assert!(matches!(unknown, Ok(Some(ClientFrame::Call { request: 1337, body: Request::Unknown(_) }))));
+    assert!(matches!(
+        unknown,
+        Ok(Some(ClientFrame::Call { request: 1337, body: windlass_core::requests::Request::Unknown(_) }))
+    ));
     for garbage in [&[][..], &[7], &[7, 5, 0], &call(&[])] {
         assert!(decode_known::<ClientFrame>(garbage).is_err(), "{garbage:?}");
     }
