@@ -319,11 +319,7 @@ pub(crate) fn broken_pair(text: &str) -> Option<&str> {
 /// Decodes the name-value pairs of a query string or form. The caller must have checked it with
 /// [`broken_pair`].
 pub(crate) fn pairs(text: &str) -> impl Iterator<Item = (String, String)> + '_ {
-    text.split('&').filter(|pair| !pair.is_empty()).filter_map(|pair| {
-        let (key, value) = pair.split_once('=').unwrap_or((pair, ""));
-        let decode = |text: &str| crate::api::percent_decode(&text.replace('+', " "));
-        Some((decode(key)?, decode(value)?))
-    })
+    form_urlencoded::parse(text.as_bytes()).into_owned()
 }
 
 /// Returns the request's path and query without the `lang` parameter, since the language is stored in a

@@ -43,7 +43,6 @@ mod reserve;
 mod shutdown;
 mod stream;
 mod tls;
-mod validity;
 
 pub use accept::{Listener, Rejection, Serve};
 pub(crate) use certificate::{CertificateHash, certificate_hash, pinned_name};

@@ -6,8 +6,7 @@ use std::io::{self, Read};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use rustls::pki_types::pem::PemObject;
-use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
 use windlass_core::pem;
@@ -66,18 +65,9 @@ fn read(path: &Path) -> Result<RootCertStore, String> {
     let mut text = Vec::new();
     let read = File::open(path).and_then(|file| file.take(CA_BYTES_MAX).read_to_end(&mut text));
     read.map_err(|e| format!("the CA file cannot be read: {e}"))?;
-    let text = pem::certificates(&text).map_err(|e| format!("the CA file is invalid: {e}"))?;
     let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&text) {
-        let certificate = certificate
-            .map_err(|_| "the CA file is damaged; check that it was copied completely".to_owned())?;
-        roots.add(certificate).map_err(|e| format!("a certificate of the CA file cannot be used: {e}"))?;
-    }
-    if roots.is_empty() {
-        return Err(
-            "the CA file holds no certificate; use a PEM file that contains -----BEGIN CERTIFICATE-----"
-                .to_owned(),
-        );
+    for der in pem::certificates(&text).map_err(|e| format!("the CA file is invalid: {e}"))? {
+        roots.add(der.into()).map_err(|e| format!("a certificate of the CA file cannot be used: {e}"))?;
     }
     Ok(roots)
 }

@@ -21,7 +21,6 @@ const EXACT_MAX: f64 = 9_007_199_254_740_992.0;
 /// use std::time::Duration;
 /// use windlass_protocol::quantity::duration;
 /// assert_eq!(duration("1h30m"), Ok(Duration::from_secs(5_400)));
-/// assert!(duration("PT5M").unwrap_err().ends_with("write 5m"));
 /// assert!(duration("5M").unwrap_err().contains("write 5m for minutes"));
 /// ```
 ///
@@ -33,24 +32,13 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     if let Ok(seconds) = text.parse::<u64>() {
         return Ok(Duration::from_secs(seconds));
     }
-    let units = text.split(|c: char| !c.is_alphabetic());
-    if let Some(time) = text.strip_prefix(['P', 'p']).map(|time| time.to_lowercase().replace('t', ""))
-        && text.split(['T', 't']).next().is_some_and(|date| !date.contains(['M', 'm']))
-        && humantime::parse_duration(&time).is_ok()
-    {
-        return Err(format!("durations of ISO 8601 are not supported; write {time}"));
-    }
-    let minutes = text.to_lowercase();
-    if units.clone().any(|unit| unit == "M") && humantime::parse_duration(&minutes).is_ok() {
+    let duration = humantime::parse_duration(text)
+        .map_err(|_| "write it as 250ms, 30s, 5m or 1h30m, in lower case".to_owned())?;
+    if text.split(|c: char| !c.is_alphabetic()).any(|unit| unit == "M") {
+        let minutes = text.to_lowercase();
         return Err(format!("the unit M is ambiguous; write {minutes} for minutes, or 30d for a month"));
     }
-    humantime::parse_duration(text).map_err(|_| {
-        let small = text.to_lowercase();
-        match humantime::parse_duration(&small) {
-            Ok(_) => format!("units must be in lower case: {small}"),
-            Err(_) => "write it as 250ms, 30s, 5m or 1h30m".to_owned(),
-        }
-    })
+    Ok(duration)
 }
 
 /// Parses a size such as `256MiB`, `256M`, `512 mb` or `0.5G` into bytes.
@@ -160,8 +148,8 @@ mod tests {
         for (text, advice) in [
             ("5M", "write 5m for minutes, or 30d for a month"),
             ("1h 5 M", "write 1h 5 m for minutes"),
-            ("1H", "must be in lower case: 1h"),
-            ("90D", "must be in lower case: 90d"),
+            ("1H", "in lower case"),
+            ("PT5M", "as 250ms"),
             ("soon", "as 250ms"),
             ("", "as 250ms"),
             ("1,5h", "as 250ms"),
@@ -220,6 +208,7 @@ mod tests {
         ] {
             assert_eq!(instant(text), expected, "{text}");
         }
+        assert_eq!(instant("9999-12-31T23:59:59Z"), Ok(Timestamp(253_402_300_799_000)));
         for bad in ["tomorrow", "2030-01-31", "2030-01-31T09:30:00", "31.01.2030 09:30Z", ""] {
             assert!(instant(bad).unwrap_err().contains("RFC 3339"), "{bad}");
         }

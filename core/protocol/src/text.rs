@@ -4,38 +4,20 @@
 //! [`utf8`] is for whole texts: files, request bodies, payloads. [`value`] is for a single value: a setting,
 //! a variable, a token in its own file.
 
-/// Why bytes are not accepted as text. The error never contains them, since they may be a secret.
+/// The place of the first byte that is not UTF-8. The error never contains the text, which may be a secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
-pub enum TextError {
-    /// The text is UTF-16, which older versions of PowerShell and Notepad write.
-    #[error("is saved as UTF-16; save it as UTF-8")]
-    Utf16,
-    /// The text is not valid UTF-8, usually because it has a legacy encoding such as Windows-1252.
-    #[error("is not UTF-8 in line {line}, column {column}; save it as UTF-8")]
-    Broken {
-        /// The line number, starting at 1.
-        line: usize,
-        /// The column in characters, starting at 1.
-        column: usize,
-    },
+#[error("is not UTF-8 in line {line}, column {column}; save it as UTF-8")]
+pub struct TextError {
+    /// The line number, starting at 1.
+    pub line: usize,
+    /// The column in characters, starting at 1.
+    pub column: usize,
 }
 
 /// Removes a UTF-8 byte-order mark.
-///
-/// # Errors
-/// [`TextError::Utf16`] if the bytes are UTF-16.
-pub fn unmarked(bytes: &[u8]) -> Result<&[u8], TextError> {
-    let is_utf16 = match bytes {
-        [0xff, 0xfe, ..] | [0xfe, 0xff, ..] => true,
-        // Detect UTF-16 without a byte-order mark by its zero bytes. This works because every expected text
-        // starts with ASCII.
-        [a, 0, b, 0, ..] | [0, a, 0, b, ..] => *a != 0 && *b != 0,
-        _ => false,
-    };
-    if is_utf16 {
-        return Err(TextError::Utf16);
-    }
-    Ok(bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes))
+#[must_use]
+pub fn unmarked(bytes: &[u8]) -> &[u8] {
+    bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
 
 /// Decodes bytes as UTF-8 and removes a byte-order mark.
@@ -47,13 +29,13 @@ pub fn unmarked(bytes: &[u8]) -> Result<&[u8], TextError> {
 /// ```
 ///
 /// # Errors
-/// [`TextError`] if the bytes are not UTF-8, with the line and column where that applies.
+/// [`TextError`] if the bytes are not UTF-8.
 pub fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
-    let bytes = unmarked(bytes)?;
+    let bytes = unmarked(bytes);
     std::str::from_utf8(bytes).map_err(|error| {
         let (good, _) = bytes.split_at(error.valid_up_to());
         let begin = good.iter().rposition(|byte| *byte == b'\n').map_or(0, |at| at + 1);
-        TextError::Broken {
+        TextError {
             line: good.iter().filter(|byte| **byte == b'\n').count() + 1,
             // Counts characters: all bytes except continuation bytes.
             column: good[begin..].iter().filter(|byte| **byte & 0xc0 != 0x80).count() + 1,
@@ -122,23 +104,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn utf16_is_detected_with_and_without_a_byte_order_mark() {
-        let coded = |text: &str, order: fn(u16) -> [u8; 2]| -> Vec<u8> {
-            text.encode_utf16().flat_map(order).collect()
-        };
-        for text in ["\u{feff}{}", "{\"a\":1}", "wl_1"] {
-            for order in [u16::to_le_bytes, u16::to_be_bytes] {
-                assert_eq!(utf8(&coded(text, order)), Err(TextError::Utf16), "{text:?}");
-            }
-        }
-        assert_eq!(utf8(b"\0\0\0\0"), Ok("\0\0\0\0"));
-    }
-
-    #[test]
     fn encoding_error_reports_line_and_column_in_characters() {
         assert_eq!(utf8("ü\r\nöä".as_bytes()), Ok("ü\r\nöä"));
         let broken = [&b"\xef\xbb\xbf"[..], "ü\r\nöä".as_bytes(), b"\xe4"].concat();
-        assert_eq!(utf8(&broken), Err(TextError::Broken { line: 2, column: 3 }));
+        assert_eq!(utf8(&broken), Err(TextError { line: 2, column: 3 }));
     }
 
     #[test]

@@ -416,7 +416,7 @@ mod tests {
     /// Keys are stored, so later versions must compute the same values.
     #[test]
     fn unique_keys_match_the_golden_values() {
-        let hex = |key: UniqueKey| key.0.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let hex = |key: UniqueKey| hex::encode(key.0);
         let keys = [Unique::key("a"), Unique::payload(), Unique::by(["a"]), Unique::key("a").per_queue()];
         let keys = keys.map(|unique| hex(key(&unique, r#"{"a":"b"}"#)));
         assert_eq!(

@@ -18,7 +18,7 @@ pub fn end_signal_name(children: WorkflowId) -> String {
 }
 
 fn hex(hash: Sha256, bytes: usize) -> String {
-    hash.finalize().iter().take(bytes).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&hash.finalize()[..bytes])
 }
 
 /// Returns the start of the names of the workflows that a job has started. The hash separates jobs that have

@@ -164,7 +164,7 @@ mod tests {
         let mut dealt = Dealt::new(Timestamp(5));
         dealt.advance(at(1), at(9), at(9));
         let bytes = dealt.to_bytes(at(9));
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&bytes);
         assert_eq!(hex, "01fc8062ee01fc8062ee010105fc80ee3600");
         assert_eq!(Dealt::from_bytes(&bytes, at(9)), Some(dealt));
         assert_eq!(Dealt::from_bytes(&bytes, at(10)), None, "an older version has fired since");

@@ -295,7 +295,7 @@ mod tests {
     #[test]
     fn schedule_encoding_matches_the_golden_bytes() {
         let bytes = encode_schedule(&record());
-        let hex: String = bytes.iter().map(|byte| format!("{byte:02x}")).collect();
+        let hex = hex::encode(&bytes);
         assert_eq!(
             hex,
             "01076e696768746c79000a33302032202a202a202a0d4575726f70652f4265726c696e000764656661756c740006\

@@ -235,7 +235,7 @@ fn list_keeps_the_latest_200_lines() {
 fn list_of_firings_has_a_stable_encoding() {
     let mut bench = Bench::new(r#""overlap":"skip""#);
     bench.run_until(2);
-    let hex = |key: Bytes| bench.store[&key].iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+    let hex = |key: Bytes| hex::encode(&bench.store[&key]);
     let (time, id) = ("fd008548779b010000", "b7b2ed62445f84fab34f5430848dbebb");
     let line = format!("{time}{time}01{time}0101000001{id}00");
     assert_eq!(hex(keys::firing_key("s", 1)), format!("0101{line}"));

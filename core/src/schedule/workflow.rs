@@ -28,8 +28,7 @@ impl Firing {
         if is_for_scheduled_time && !schedule.contains('/') {
             return name;
         }
-        let [.., a, b, c] = self.id.0;
-        format!("{name}-{a:02x}{b:02x}{c:02x}")
+        format!("{name}-{}", hex::encode(&self.id.0[13..]))
     }
 
     /// Returns the workflow to start. Its jobs have the headers that identify the schedule, and the spread

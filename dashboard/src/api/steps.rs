@@ -217,7 +217,7 @@ async fn read_signal(req: &HttpRequest, payload: web::Payload, to: Recipient) ->
 
 /// Parses the value of a signal. An empty text means null.
 fn signal_value(bytes: &[u8]) -> Result<Payload, Problem> {
-    let is_empty = body::unmarked(bytes)?.trim_ascii().is_empty();
+    let is_empty = windlass_core::text::unmarked(bytes).trim_ascii().is_empty();
     Ok(payload_of(if is_empty { None } else { Some(body::read(bytes)?) }))
 }
 

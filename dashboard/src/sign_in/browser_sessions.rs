@@ -64,7 +64,7 @@ impl From<SavedSessions> for BrowserSessions {
 impl BrowserSessions {
     /// Starts a session and returns its id, which tells other nodes the namespace in which it began.
     pub(super) fn begin(&self, caller: Arc<Caller>, began_in: &NamespaceName) -> String {
-        let secret: String = rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect();
+        let secret = hex::encode(rand::random::<[u8; 32]>());
         let id = if began_in.is_default() { secret } else { format!("{secret}.{began_in}") };
         let mut open = self.lock();
         open.retain(|session| session.ends_at > now());

@@ -7,7 +7,6 @@ mod delays;
 mod disk_bound;
 mod groups;
 mod hardware;
-mod http_get;
 mod idle_workers;
 mod nodes;
 mod phases;

@@ -2,10 +2,14 @@
 
 use std::time::{Duration, Instant};
 
+use bytes::Bytes;
+use http_body_util::BodyExt;
+use hyper_util::client::legacy;
+use hyper_util::rt::TokioExecutor;
+use tokio::time::timeout;
 use windlass_protocol::id::QueueName;
 use windlass_protocol::limits;
 
-use super::http_get::HttpPage;
 use super::phases::{CONFIRMED, fill, kill, run_some, warm_up};
 use super::producers::{Offered, OfferedLoad, latencies, offer, record};
 use super::scenario::{Measured, Scenario};
@@ -59,23 +63,31 @@ async fn small_rounds(bench: &Scenario) -> Result<Measured, CliError> {
     Ok(sum)
 }
 
+/// Fetches a page over a new connection. Returns its status and its body.
+async fn get(url: &str) -> Result<(u16, Bytes), Box<dyn std::error::Error>> {
+    const TIMEOUT: Duration = Duration::from_secs(30);
+    let client = legacy::Client::builder(TokioExecutor::new()).build_http::<String>();
+    let response = timeout(TIMEOUT, client.get(url.parse()?)).await??;
+    Ok((response.status().as_u16(), timeout(TIMEOUT, response.collect()).await??.to_bytes()))
+}
+
 /// Measures the latency of listing jobs while the backlog is waiting.
 async fn pages(bench: &Scenario, jobs: u64) -> Result<Measured, CliError> {
     let http = bench.own.as_ref().and_then(|own| own.http()).unwrap_or_default().to_owned();
-    let path = format!("/api/v1/jobs?queue={}&state=ready&limit=50", bench.queue);
+    let url = format!("http://{http}/api/v1/jobs?queue={}&state=ready&limit=50", bench.queue);
     let mut times = latencies();
     let phase = bench.begin("backlog_page", format!("job list, 50 of {jobs} waiting"), u64::from(PAGES));
     for _ in 0..PAGES {
         let sent_at = Instant::now();
-        let page = HttpPage::get(&http, &path).await?;
+        let page = get(&url).await.map_err(|error| CliError::failure(format!("bench: {url}: {error}")));
+        let (status, body) = page?;
         record(&mut times, sent_at.elapsed());
         phase.bar.inc(1);
-        if page.status != 200 || !page.body.contains("\"jobs\":[{") {
+        if status != 200 || !String::from_utf8_lossy(&body).contains("\"jobs\":[{") {
             return Err(CliError::failure(format!(
-                "bench: the request for the job list returned no jobs (status {}, {} bytes); check \
+                "bench: the request for the job list returned no jobs (status {status}, {} bytes); check \
                  that the server has the same version as this program",
-                page.status,
-                page.body.len()
+                body.len()
             )));
         }
     }

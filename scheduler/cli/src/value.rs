@@ -227,8 +227,8 @@ mod tests {
         assert_eq!(file(b"\xef\xbb\xbf{}\r\n").expect("marked").data, "{}\r\n");
         let text = file(b"{\"name\":\n\"M\xfcller\"}").expect_err("Windows-1252").text;
         assert!(text.contains("line 2, column 3; save it as UTF-8"), "{text}");
-        let utf16: Vec<u8> = "{\"a\":1}".encode_utf16().flat_map(u16::to_le_bytes).collect();
-        assert!(file(&utf16).expect_err("PowerShell").text.contains("UTF-16"));
+        let utf16: Vec<u8> = "\u{feff}{\"a\":1}".encode_utf16().flat_map(u16::to_le_bytes).collect();
+        assert!(file(&utf16).expect_err("PowerShell").text.contains("save it as UTF-8"));
         let text = payload("echo hi", None).expect_err("not JSON").text;
         assert!(text.contains("double quotes"), "{text}");
         assert_eq!(payload("echo hi", Some("text/plain")).expect("text").mime(), "text/plain");

@@ -26,8 +26,7 @@ pub(super) fn matches(record: &AccessTokenRecord, given: &AccessTokenText) -> bo
 /// with a one-way function: reading it from the store gives no access to the other ports.
 pub(super) fn faktory_password(token: &AccessTokenText) -> String {
     let sum = Sha256::new().chain_update(b"windlass faktory door").chain_update(token.secret()).finalize();
-    let digits: String = sum.iter().map(|byte| format!("{byte:02x}")).collect();
-    format!("wlf_{}_{digits}", token.id)
+    format!("wlf_{}_{}", token.id, hex::encode(sum))
 }
 
 /// The hash of the configured access token, which has all rights.

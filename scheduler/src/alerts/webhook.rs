@@ -2,20 +2,18 @@
 
 use std::error::Error;
 use std::fmt;
-use std::future::poll_fn;
-use std::pin::Pin;
-use std::sync::Arc;
+use std::iter::successors;
 use std::time::Duration;
 
-use hyper::body::Body;
-use hyper::header::{CONTENT_TYPE, HOST, RETRY_AFTER, USER_AGENT};
+use http_body_util::BodyExt;
+use hyper::header::{CONTENT_TYPE, RETRY_AFTER, USER_AGENT};
 use hyper::http::response::Parts;
 use hyper::{Request, StatusCode, Uri};
-use hyper_util::rt::TokioIo;
-use tokio::io::{AsyncRead, AsyncWrite};
-use tokio::net::TcpStream;
+use hyper_rustls::{HttpsConnector, HttpsConnectorBuilder};
+use hyper_util::client::legacy::Client;
+use hyper_util::client::legacy::connect::HttpConnector;
+use hyper_util::rt::TokioExecutor;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 use windlass_core::alert::{Message, Service};
 use windlass_core::shown::steers;
 use windlass_store::support::trust;
@@ -35,7 +33,7 @@ type AnyError = Box<dyn Error + Send + Sync>;
 pub(crate) struct Webhook {
     url: Uri,
     authority: String,
-    tls: Option<TlsConnector>,
+    client: Client<HttpsConnector<HttpConnector>, String>,
 }
 
 /// Why a request has failed.
@@ -68,8 +66,11 @@ impl Webhook {
         if host.is_empty() || url.port().is_none() && authority != host {
             return Err("a URL with an invalid host or port".to_owned());
         }
-        let tls = (url.scheme_str() == Some("https")).then(|| Arc::new(trust::https_config()).into());
-        Ok(Webhook { url, authority, tls })
+        let tls = HttpsConnectorBuilder::new().with_tls_config(trust::https_config());
+        let connector = tls.https_or_http().enable_http1().build();
+        // Requests are rare, and an idle connection may be closed just when it is used again.
+        let client = Client::builder(TokioExecutor::new()).pool_max_idle_per_host(0).build(connector);
+        Ok(Webhook { url, authority, client })
     }
 
     /// Posts a message in the form that the URL's service expects.
@@ -88,7 +89,11 @@ impl Webhook {
         let (Parts { status, headers, .. }, body) = match timeout(TIMEOUT, self.request(json)).await {
             Ok(Ok((head, _))) if head.status.is_success() => return Ok(()),
             Ok(Ok(response)) => response,
-            Ok(Err(error)) => return Err(refusal(format!("cannot be reached: {error}"))),
+            Ok(Err(error)) => {
+                // The outer errors only say which step has failed.
+                let cause = successors(error.source(), |it| (*it).source()).last().unwrap_or(&*error);
+                return Err(refusal(format!("cannot be reached: {cause}")));
+            }
             Err(_) => return Err(refusal(format!("has not responded within {} s", TIMEOUT.as_secs()))),
         };
         let seconds = headers.get(RETRY_AFTER).and_then(|it| it.to_str().ok()?.parse::<u32>().ok());
@@ -112,47 +117,24 @@ impl Webhook {
         if text.is_empty() { text } else { format!(": {text:.REASON_CHARS_MAX$}") }
     }
 
+    /// Returns the head of the response, and the start of its body unless it has succeeded.
     async fn request(&self, json: Option<String>) -> Result<(Parts, Vec<u8>), AnyError> {
-        let path = self.url.path_and_query().map_or_else(|| "/".to_owned(), ToString::to_string);
         let request = match json {
-            Some(_) => Request::post(path).header(CONTENT_TYPE, "application/json"),
-            None => Request::get(path),
+            Some(_) => Request::post(&self.url).header(CONTENT_TYPE, "application/json"),
+            None => Request::get(&self.url),
         };
-        let request = request
-            .header(HOST, &self.authority)
-            .header(USER_AGENT, "windlass")
-            .body(json.unwrap_or_default())?;
-        let host = self.url.host().unwrap_or_default().trim_matches(['[', ']']);
-        let port = self.url.port_u16().unwrap_or(if self.tls.is_some() { 443 } else { 80 });
-        let stream = TcpStream::connect((host, port)).await?;
-        match &self.tls {
-            Some(tls) => exchange(tls.connect(host.to_owned().try_into()?, stream).await?, request).await,
-            None => exchange(stream, request).await,
-        }
-    }
-}
-
-/// Returns the head of the response, and the start of its body unless it has succeeded.
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Unpin,
-    request: Request<String>,
-) -> Result<(Parts, Vec<u8>), AnyError> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream)).await?;
-    // The connection ends when the sender and the body are dropped. Its errors also fail the request.
-    let response = async move {
-        let (head, mut body) = sender.send_request(request).await?.into_parts();
+        let request = request.header(USER_AGENT, "windlass").body(json.unwrap_or_default())?;
+        let (head, mut body) = self.client.request(request).await?.into_parts();
         let mut start = Vec::new();
         // The status decides, so a body that is slow or broken is no error.
         while !head.status.is_success()
             && start.len() < BODY_BYTES_MAX
-            && let Ok(Some(Ok(frame))) =
-                timeout(BODY_TIMEOUT, poll_fn(|cx| Pin::new(&mut body).poll_frame(cx))).await
+            && let Ok(Some(Ok(frame))) = timeout(BODY_TIMEOUT, body.frame()).await
         {
             start.extend(frame.into_data().unwrap_or_default());
         }
-        Ok::<_, hyper::Error>((head, start))
-    };
-    Ok(tokio::join!(response, connection).0?)
+        Ok((head, start))
+    }
 }
 
 #[cfg(test)]

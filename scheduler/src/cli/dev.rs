@@ -93,7 +93,7 @@ async fn serve(mut config: Config, args: DevArgs, out: Output) -> Result<(), Cli
     let mut signals = Signals::listen(StatusPrinter::default())?;
     // The built-in worker and the demo use a token that is generated for this process, so that they still
     // have access if the server requires access tokens, now or later.
-    let token: String = rand::random::<[u8; 32]>().iter().map(|byte| format!("{byte:02x}")).collect();
+    let token = hex::encode(rand::random::<[u8; 32]>());
     config.own_token = AdminToken::new(&token).ok();
     let nodes = start_nodes(&config, args.nodes, &mut signals).await?;
     let node = &nodes[0];

@@ -27,7 +27,7 @@ pub(crate) fn proof(nonce: Nonce, name: &str, native: &str) -> String {
     proof.update(name.as_bytes());
     proof.update(&[0]);
     proof.update(native.as_bytes());
-    proof.finalize().into_bytes().iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(proof.finalize().into_bytes())
 }
 
 /// The authenticated nodes by name.

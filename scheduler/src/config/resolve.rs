@@ -247,8 +247,8 @@ mod tests {
         let text = resolve(&flags, &|_| None).expect_err("not a duration").to_string();
         assert_eq!(
             text,
-            "--lease: lease = \"soon\" is not a duration: write it as 250ms, 30s, 5m or 1h30m; the default \
-             is 8s"
+            "--lease: lease = \"soon\" is not a duration: write it as 250ms, 30s, 5m or 1h30m, in lower case; \
+             the default is 8s"
         );
     }
 

@@ -104,7 +104,7 @@ fn hash(password: &str, salt: &str, rounds: u64) -> String {
     for _ in 1..rounds {
         sum = Sha256::digest(sum);
     }
-    sum.iter().map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(sum)
 }
 
 /// The argument of a client's `HELLO`.

@@ -297,7 +297,7 @@ fn unique(
     let for_ms = seconds.saturating_mul(1_000).saturating_add(run_at.after(now).since_ms(now));
     // Derive the unique key from the job's arguments, not from its payload. The payload of a job with large
     // custom fields includes the jid, so no two such payloads would be equal.
-    let key: String = Sha256::digest(args).iter().map(|byte| format!("{byte:02x}")).collect();
+    let key = hex::encode(Sha256::digest(args));
     Ok(Some(Unique { until, for_ms: Some(for_ms.min(limits::DELAY_MS_MAX)), ..Unique::key(key) }))
 }
 

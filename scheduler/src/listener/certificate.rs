@@ -10,15 +10,15 @@ use std::sync::{Arc, PoisonError, RwLock};
 use std::time::{Duration, Instant};
 
 use rustls::crypto::CryptoProvider;
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use sha2::{Digest, Sha256};
 use windlass_core::pem;
-use windlass_core::time::Timestamp;
+use windlass_core::time::{Timestamp, millis};
+use x509_cert::der::Decode;
+use x509_cert::time::Time;
 
-use super::validity::Validity;
 use crate::clock::Clock;
 use crate::text_file;
 
@@ -30,6 +30,12 @@ const WARN_INTERVAL: Duration = Duration::from_secs(24 * 3_600);
 /// How long before a certificate expires the warnings begin, in milliseconds. For a short-lived certificate,
 /// they begin when a quarter of its lifetime is left.
 const EXPIRY_WARNING_MS: u64 = 7 * 24 * 3_600 * 1_000;
+
+/// The validity period of a certificate.
+struct Validity {
+    begins_at: Timestamp,
+    ends_at: Timestamp,
+}
 
 /// The paths of the certificate and the private key, both in PEM format.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -120,10 +126,12 @@ impl Certificate {
         })
     }
 
-    /// Returns the validity period of the certificate in use.
+    /// Returns the validity period of the certificate in use, which rustls does not expose.
     fn validity(&self) -> Option<Validity> {
         let current = self.current.read().unwrap_or_else(PoisonError::into_inner);
-        current.cert.first().and_then(|certificate| Validity::of(certificate))
+        let period = x509_cert::Certificate::from_der(current.cert.first()?).ok()?.tbs_certificate.validity;
+        let at = |time: Time| Timestamp(millis(time.to_unix_duration()));
+        Some(Validity { begins_at: at(period.not_before), ends_at: at(period.not_after) })
     }
 
     /// Returns the certificate in use, without the intermediate certificates.
@@ -221,19 +229,10 @@ fn read(path: &Path) -> Result<Vec<u8>, TlsError> {
 fn certify(files: &TlsFiles, text: &PemText, provider: &CryptoProvider) -> Result<CertifiedKey, TlsError> {
     let of_cert = |why: String| TlsError { path: files.cert.clone(), why };
     let of_key = |why: String| TlsError { path: files.key.clone(), why };
-    // Do not use the PEM library's error text, because it quotes the file, which may contain the private key.
-    let clean = pem::certificates(&text.cert).map_err(|error| of_cert(error.to_string()))?;
-    let chain: Vec<CertificateDer<'static>> = CertificateDer::pem_slice_iter(&clean)
-        .collect::<Result<_, _>>()
-        .map_err(|_| of_cert("is damaged; copy the whole file".to_owned()))?;
-    if chain.is_empty() {
-        let text = "contains no certificate; a PEM file with -----BEGIN CERTIFICATE----- is needed";
-        return Err(of_cert(text.to_owned()));
-    }
-    let clean = pem::private_keys(&text.key).map_err(|error| of_key(error.to_string()))?;
-    let key = PrivateKeyDer::from_pem_slice(&clean).map_err(|_| {
-        of_key("contains no private key; a PEM file with -----BEGIN PRIVATE KEY----- is needed".to_owned())
-    })?;
+    let chain = pem::certificates(&text.cert).map_err(|error| of_cert(error.to_string()))?;
+    let chain = chain.into_iter().map(CertificateDer::from).collect();
+    let key = pem::private_key(&text.key).map_err(|error| of_key(error.to_string()))?;
+    let key = PrivateKeyDer::try_from(key).map_err(|why| of_key(format!("the key cannot be used: {why}")))?;
     CertifiedKey::from_der(chain, key, provider).map_err(|error| match error {
         rustls::Error::InconsistentKeys(_) => {
             of_key(format!("is not the key of the certificate in {}", files.cert.display()))

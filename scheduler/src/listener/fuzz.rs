@@ -5,7 +5,6 @@ use std::net::{IpAddr, SocketAddr};
 use windlass_core::cluster::Nonce;
 
 use super::proxy_protocol::{FirstBytes, ProxyHeaderKey, ProxyHeaders};
-use super::validity::Validity;
 use crate::clock::Clock;
 
 /// Reads `bytes` as the start of a connection, which cannot have a valid signature. Then signs a header for
@@ -25,11 +24,4 @@ pub fn proxy_header(bytes: &[u8]) {
     assert_eq!(headers.classify(&header[..place]), FirstBytes::Unfinished);
     received[place] ^= 1 << (bit % 8);
     assert!(!matches!(headers.classify(&received), FirstBytes::Header(..)));
-}
-
-/// Reads the validity period of a DER certificate. Bytes after the certificate must not change it.
-pub fn certificate(bytes: &[u8]) {
-    if let Some(validity) = Validity::of(bytes) {
-        assert_eq!(Validity::of(&[bytes, &[0]].concat()), Some(validity));
-    }
 }

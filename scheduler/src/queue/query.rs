@@ -38,7 +38,7 @@ pub(super) struct Cursor {
 
 impl Cursor {
     pub(super) fn to_text(&self) -> String {
-        let last: String = self.last.iter().map(|byte| format!("{byte:02x}")).collect();
+        let last = hex::encode(&self.last);
         format!("{}{last}.{}", char::from(self.segment as u8), self.queue.to_word())
     }
 
@@ -46,16 +46,11 @@ impl Cursor {
         let (place, queue) = text.split_once('.')?;
         let mut chars = place.chars();
         let letter = chars.next()?;
-        let hex = chars.as_str();
-        if !hex.is_ascii() || hex.len() % 2 != 0 || hex.len() > 128 {
-            return None;
-        }
-        let byte = |at: usize| u8::from_str_radix(hex.get(at..at + 2)?, 16).ok();
         let mut segments = PageSegment::ALL.into_iter().chain([PageSegment::ById]);
         Some(Cursor {
             queue: QueueName::from_word(queue)?,
             segment: segments.find(|segment| char::from(*segment as u8) == letter)?,
-            last: (0..hex.len()).step_by(2).map(byte).collect::<Option<_>>()?,
+            last: hex::decode(chars.as_str()).ok().filter(|last| last.len() <= 64)?,
         })
     }
 }

@@ -42,7 +42,7 @@ pub fn relative_directory(name: &str, id: &[u8]) -> PathBuf {
 
 /// Returns the end of the name of the directory of the namespace with this id.
 pub fn suffix(id: &[u8]) -> String {
-    id.iter().take(8).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(id.get(..8).unwrap_or(id))
 }
 
 /// Lists the directories of the namespaces other than `default`, sorted by name.

@@ -34,7 +34,6 @@ pub const NODE: &[Target] = &[
     Target { name: "amqp_arguments", run: amqp::fuzz::arguments, memory_factor: Some(256) },
     Target { name: "faktory_glob", run: faktory::fuzz::glob, memory_factor: Some(64) },
     Target { name: "proxy_header", run: listener::fuzz::proxy_header, memory_factor: Some(8) },
-    Target { name: "certificate", run: listener::fuzz::certificate, memory_factor: Some(8) },
     Target { name: "http_head", run: cluster::fuzz::http_head, memory_factor: Some(64) },
     Target { name: "gossip_facts", run: cluster::fuzz::gossip_facts, memory_factor: Some(64) },
     Target { name: "cursors", run: queue::fuzz::cursors, memory_factor: Some(64) },

@@ -151,14 +151,11 @@ pub fn all() -> Vec<(&'static str, Vec<Vec<u8>>)> {
     let unsigned = b"\r\n\r\n\0\r\nQUIT\n\x21\x11\0\x0c\x7f\0\0\x01\x7f\0\0\x01\0\x01\0\x02";
     // A count of batches, and a batch with a put and a delete.
     let batches = b"\x01\0\0\0\x02\0\0\0\x01\x01\0\0\0k\x01\0\0\0v\x02\x01\0\0\0k";
-    let validity = b"\x30\x20\x17\x0d260101000000Z\x18\x0f20500101000000Z";
-    let certificate = b"\x30\x81\x30\x30\x2e\xa0\x03\x02\x01\x02\x02\x01\x01\x30\0\x30\0";
     all.extend([
         ("amqp_properties", properties()),
         ("amqp_message", properties().into_iter().chain([celery_event()]).collect()),
         ("amqp_arguments", arguments()),
         ("proxy_header", vec![vec![1; 8], vec![2; 20], unsigned.to_vec()]),
-        ("certificate", vec![[&certificate[..], validity].concat()]),
         ("postgres_row", vec![batches.to_vec(), [&[1; 17][..], b"node:5672"].concat()]),
         ("value_pointer", vec![[&b"\xff\xfeWINDLASS-VALUE"[..], &[1; 24]].concat()]),
     ]);

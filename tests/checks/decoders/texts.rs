@@ -68,15 +68,11 @@ pub fn quantities(data: &[u8]) {
     }
 }
 
-/// Extracts the certificates and keys of a PEM file. Extracting them again must change nothing.
+/// Reads the certificates and the key of a PEM file.
 pub fn pem(data: &[u8]) {
-    for extract in [pem::certificates, pem::private_keys] {
-        // The messages must not grow with the file, which could hold a key.
-        if let Some(clean) = accepted(extract(data), b"") {
-            assert!(clean.is_ascii());
-            assert_eq!(extract(&clean).as_ref(), Ok(&clean));
-        }
-    }
+    // The messages must not grow with the file, which could hold a key.
+    assert!(accepted(pem::certificates(data), b"").is_none_or(|found| !found.is_empty()));
+    accepted(pem::private_key(data), b"");
 }
 
 /// Cleans up pasted text, and reads JSON escapes. The result for a JSON string must agree with `serde_json`.

@@ -56,7 +56,7 @@ fn batch_enqueue_accepts_common_file_formats_and_explains_invalid_files() {
     let jobs = server.run(&["job", "list", "kind:a", "--json"]).ok().json();
     assert!(jobs["jobs"].as_array().expect("jobs").iter().all(|job| job["payload"].is_null()), "{jobs}");
     for (file, expected) in [
-        (utf16(two), "line 1: the file is saved as UTF-16; save it as UTF-8"),
+        (utf16(two), "line 1: not UTF-8 in column 1; save the file as UTF-8"),
         (
             b"{\"kind\":\"a\"}\n{\"kind\":\"M\xfcller\"}".to_vec(),
             "line 2: not UTF-8 in column 11; save the file as UTF-8",
@@ -152,7 +152,7 @@ fn ambiguous_or_invalid_settings_are_refused_with_advice() {
         assert!(error.contains(expected), "{error}");
     }
     fs::write(dir.path().join("windlass.toml"), utf16("log = \"info\"")).expect("written");
-    assert!(run_in(dir.path(), &["check"]).fails(2).err.contains("UTF-16"));
+    assert!(run_in(dir.path(), &["check"]).fails(2).err.contains("save it as UTF-8"));
 }
 
 /// The server strips quotes from the data directory setting. If a directory's name really contains those

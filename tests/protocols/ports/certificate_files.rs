@@ -47,7 +47,7 @@ fn certificate_errors_name_the_file_and_the_problem() -> Result<()> {
     names(&refusal(&flags(&ours.cert(), &other.key()))?, &other.key(), "is not the key of the certificate");
     let half = std::fs::read_to_string(ours.cert())?;
     std::fs::write(&missing, &half[..half.len() / 2])?;
-    names(&refusal(&flags(&missing, &ours.key()))?, &missing, "-----END CERTIFICATE----- is missing");
+    names(&refusal(&flags(&missing, &ours.key()))?, &missing, "-----END line is missing");
     let encrypted = "-----BEGIN ENCRYPTED PRIVATE KEY-----\nMAA=\n-----END ENCRYPTED PRIVATE KEY-----\n";
     std::fs::write(&missing, encrypted)?;
     names(&refusal(&flags(&ours.cert(), &missing))?, &missing, "the key is encrypted");
@@ -71,7 +71,7 @@ fn tls_key_without_line_breaks_is_accepted_and_errors_never_include_the_key() ->
             .current_dir(ours.cert().with_file_name("."))
             .output()
     };
-    for between in [" ", "\\n", "\r\n"] {
+    for between in [" ", "\r\n"] {
         std::fs::write(ours.key(), key.replace('\n', between))?;
         std::fs::write(ours.cert(), format!("\u{feff}{}", cert.replace('\n', between)))?;
         let message = check()?;
@@ -80,6 +80,7 @@ fn tls_key_without_line_breaks_is_accepted_and_errors_never_include_the_key() ->
     let body = key.lines().nth(1).expect("a line of the key");
     for broken in [
         key.replace("-----END", "----END"),
+        key.replace('\n', "\\n"),
         key.replacen(body, &format!("{body}?"), 1),
         key[..key.len() / 2].to_owned(),
     ] {

@@ -47,14 +47,14 @@ pub(super) fn digest_of(jobs: &[Job]) -> String {
     parts.retain(|path, _| !unstable.contains(path));
     // The libraries of other languages encode values differently. The prefix keeps their parts from being
     // compared with these.
-    let name = |path: &str| hex(&Sha256::digest(format!("rust {path}"))[..3]);
+    let name = |path: &str| hex::encode(&Sha256::digest(format!("rust {path}"))[..3]);
     let parts: BTreeMap<_, _> =
         parts.into_iter().map(|(path, hash)| (name(&path), hash.finalize())).collect();
-    Vec::from_iter(parts.iter().map(|(name, hash)| format!("{name}:{}", hex(&hash[..4])))).join(",")
+    Vec::from_iter(parts.iter().map(|(name, hash)| format!("{name}:{}", hex::encode(&hash[..4])))).join(",")
 }
 
 fn fields_of(data: &[u8], rank: usize) -> BTreeMap<String, Vec<String>> {
-    let payload = serde_json::from_slice(data).unwrap_or_else(|_| hex(&Sha256::digest(data)).into());
+    let payload = serde_json::from_slice(data).unwrap_or_else(|_| hex::encode(Sha256::digest(data)).into());
     let mut fields = BTreeMap::new();
     collect(&payload, rank.to_string(), &mut fields);
     fields
@@ -69,10 +69,6 @@ fn collect(value: &Value, path: String, fields: &mut BTreeMap<String, Vec<String
         Value::Array(items) => items.iter().for_each(|item| collect(item, path.clone(), fields)),
         scalar => fields.entry(path).or_default().push(scalar.to_string()),
     }
-}
-
-fn hex(bytes: &[u8]) -> String {
-    Vec::from_iter(bytes.iter().map(|byte| format!("{byte:02x}"))).concat()
 }
 
 #[cfg(test)]

@@ -182,7 +182,7 @@ mod tests {
     /// Later versions must be able to read these bytes.
     #[test]
     fn token_record_encoding_matches_the_golden_bytes() {
-        let hex = |bytes: Bytes| bytes.iter().map(|byte| format!("{byte:02x}")).collect::<String>();
+        let hex = hex::encode::<Bytes>;
         let hash = "07".repeat(32);
         assert_eq!(
             hex(encode_token(&token())),

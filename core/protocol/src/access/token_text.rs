@@ -16,8 +16,6 @@ use crate::namespace::NamespaceName;
 const MARK: &str = "wl_";
 /// Prefix of every password for the Faktory port.
 const FAKTORY_MARK: &str = "wlf_";
-/// The number of hexadecimal digits in an id.
-const ID_DIGITS: usize = 16;
 /// The length of a secret in bytes. 256 random bits cannot be guessed, so a fast hash is enough to store
 /// them.
 const SECRET_BYTES: usize = 32;
@@ -30,8 +28,7 @@ impl AccessTokenId {
     /// Parses an id. Returns `None` if the text is not a valid id.
     #[must_use]
     pub fn parse(text: &str) -> Option<AccessTokenId> {
-        hex(text, ID_DIGITS)?;
-        u64::from_str_radix(text, 16).ok().map(AccessTokenId)
+        from_hex(text).map(u64::from_be_bytes).map(AccessTokenId)
     }
 }
 
@@ -94,12 +91,7 @@ impl AccessTokenText {
         };
         let (id, secret) = text.strip_prefix(MARK)?.split_once('_')?;
         let id = AccessTokenId::parse(id)?;
-        hex(secret, 2 * SECRET_BYTES)?;
-        let mut bytes = [0; SECRET_BYTES];
-        for (byte, digits) in bytes.iter_mut().zip(secret.as_bytes().chunks(2)) {
-            *byte = u8::from_str_radix(std::str::from_utf8(digits).ok()?, 16).ok()?;
-        }
-        Some(AccessTokenText { id, secret: bytes })
+        Some(AccessTokenText { id, secret: from_hex(secret)? })
     }
 
     /// Returns the secret part, from which the stored hash is computed.
@@ -112,7 +104,7 @@ impl AccessTokenText {
     /// created.
     #[must_use]
     pub fn to_text(&self) -> String {
-        let secret: String = self.secret.iter().map(|byte| format!("{byte:02x}")).collect();
+        let secret = hex::encode(self.secret);
         format!("{MARK}{}_{secret}", self.id)
     }
 
@@ -150,10 +142,11 @@ pub fn without_secrets(text: &str) -> String {
     })
 }
 
-/// Returns `Some` if the text consists of exactly `digits` lower-case hexadecimal digits.
-fn hex(text: &str, digits: usize) -> Option<()> {
-    let good = text.len() == digits && text.bytes().all(|b| matches!(b, b'0'..=b'9' | b'a'..=b'f'));
-    good.then_some(())
+/// Decodes hexadecimal digits. They must be in lower case, so that a token has only one spelling.
+fn from_hex<const BYTES: usize>(text: &str) -> Option<[u8; BYTES]> {
+    let mut bytes = [0; BYTES];
+    hex::decode_to_slice(text, &mut bytes).ok()?;
+    (!text.contains(char::is_uppercase)).then_some(bytes)
 }
 
 #[cfg(test)]

@@ -30,7 +30,7 @@ pub fn is_event(options: &JobOptions) -> bool {
 }
 
 fn hash_of(queue: &QueueName) -> String {
-    Sha256::digest(queue.as_str()).iter().take(6).map(|byte| format!("{byte:02x}")).collect()
+    hex::encode(&Sha256::digest(queue.as_str())[..6])
 }
 
 /// Copies the tags, the group and the list of visited queues from the job that died in `queue` to the dead

@@ -81,7 +81,7 @@ fn group_of(text: &str) -> String {
     if text.len() <= limits::GROUP_BYTES_MAX && !text.chars().any(char::is_control) {
         return text.to_owned();
     }
-    let hash = Sha256::digest(text).iter().take(8).map(|byte| format!("{byte:02x}")).collect::<String>();
+    let hash = hex::encode(&Sha256::digest(text)[..8]);
     let mut name = text.chars().filter(|c| !c.is_control()).collect::<String>();
     while name.len() + hash.len() + 1 > limits::GROUP_BYTES_MAX {
         name.pop();

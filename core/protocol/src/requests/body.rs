@@ -487,24 +487,12 @@ fn unquoted(content_type: &str, value: &RawValue) -> Bytes {
     text.map_or_else(|| Bytes::copy_from_slice(value.get().as_bytes()), Bytes::from)
 }
 
-/// Removes a UTF-8 byte-order mark; see [`text::unmarked`].
-///
-/// # Errors
-/// [`BodyError::Malformed`] for UTF-16, which is not supported.
-pub fn unmarked(bytes: &[u8]) -> Result<&[u8], BodyError> {
-    text::unmarked(bytes).map_err(unreadable)
-}
-
-fn unreadable(error: text::TextError) -> BodyError {
-    BodyError::Malformed(format!("the body {error}"))
-}
-
 /// Parses one job.
 ///
 /// # Errors
 /// [`BodyError`] if the body is malformed or has an invalid key or value.
 pub fn one(bytes: &[u8]) -> Result<JobBody<'_>, BodyError> {
-    if is_list(bytes)? {
+    if is_list(bytes) {
         return Err(BodyError::invalid(
             "the body is a list; send one job as an object, or send the list to /api/v1/jobs/batch",
         ));
@@ -517,7 +505,7 @@ pub fn one(bytes: &[u8]) -> Result<JobBody<'_>, BodyError> {
 /// # Errors
 /// [`BodyError`] if the body is malformed or has an invalid key or value.
 pub fn many(bytes: &[u8]) -> Result<Vec<JobBody<'_>>, BodyError> {
-    let jobs = if is_list(bytes)? {
+    let jobs = if is_list(bytes) {
         read(bytes)?
     } else {
         object::<BatchBody<'_>>(bytes).map_err(|error| one_or_lines(bytes).unwrap_or(error))?.jobs
@@ -525,8 +513,8 @@ pub fn many(bytes: &[u8]) -> Result<Vec<JobBody<'_>>, BodyError> {
     Ok(jobs.into_iter().map(|Object(job)| job).collect())
 }
 
-fn is_list(bytes: &[u8]) -> Result<bool, BodyError> {
-    Ok(unmarked(bytes)?.trim_ascii_start().first() == Some(&b'['))
+fn is_list(bytes: &[u8]) -> bool {
+    text::unmarked(bytes).trim_ascii_start().first() == Some(&b'[')
 }
 
 /// Returns a specific error if a batch is a single job or has one job per line, instead of being a list.
@@ -566,7 +554,7 @@ pub fn object<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, BodyError> {
 /// # Errors
 /// [`BodyError`] if the body is malformed or has an invalid key or value.
 pub fn read<'a, T: Deserialize<'a>>(bytes: &'a [u8]) -> Result<T, BodyError> {
-    let text = text::utf8(bytes).map_err(unreadable)?;
+    let text = text::utf8(bytes).map_err(|error| BodyError::Malformed(format!("the body {error}")))?;
     serde_json::from_str(text).map_err(|error| match error.classify() {
         serde_json::error::Category::Data => BodyError::Invalid(explain::data::<T>(text, &error)),
         _ if text.trim().is_empty() => BodyError::malformed("the request body is empty; send a JSON body"),

@@ -7,7 +7,7 @@ use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
-use windlass_core::text::{self, TextError};
+use windlass_core::text;
 
 use super::batch_line::{self, LineJob};
 use super::sender::Sender;
@@ -129,10 +129,8 @@ async fn stream(
 
 /// Parses the jobs on a line. Only a page of `job list --json` has more than one.
 fn job(bytes: &[u8], number: u64, defaults: &Defaults) -> Result<Vec<LineJob>, String> {
-    let line = text::utf8(bytes).map_err(|error| match error {
-        TextError::Broken { column, .. } => format!("not UTF-8 in column {column}; save the file as UTF-8"),
-        TextError::Utf16 => format!("the file {error}"),
-    })?;
+    let line = text::utf8(bytes)
+        .map_err(|error| format!("not UTF-8 in column {}; save the file as UTF-8", error.column))?;
     let line = line.trim();
     if number == 1 && line.starts_with('[') {
         return Err(

@@ -34,7 +34,7 @@ pub(super) fn assign(
     let Some(queue) = lines.first().map(|line| line.queue.clone()) else { return };
     let name = |start: &str, number: u32| {
         let hash = Sha256::digest(json!([queue, user, command, number]).to_string());
-        hash[..4].iter().fold(format!("{start}-"), |name, byte| format!("{name}{byte:02x}"))
+        format!("{start}-{}", hex::encode(&hash[..4]))
     };
     // Version 0.1.3 began every name with the program.
     let starts = [task(command).unwrap_or_else(|| program(command)), program(command)];

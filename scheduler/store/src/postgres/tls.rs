@@ -11,7 +11,6 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
 use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
 use rustls::crypto::{CryptoProvider, verify_tls12_signature, verify_tls13_signature};
-use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::ParsedCertificate;
 use rustls::{CertificateError, ClientConfig, DigitallySignedStruct, Error, RootCertStore, SignatureScheme};
@@ -74,13 +73,9 @@ pub(super) fn connector(
 /// Reads the certificates in a file, and returns them both as trust anchors and in raw form.
 fn named_roots(file: &Path) -> Result<(RootCertStore, Vec<CertificateDer<'static>>), String> {
     let failed = |error: &dyn fmt::Display| format!("{}: {error}", file.display());
-    let clean =
-        pem::certificates(&text_file::bytes(file).map_err(|e| failed(&e))?).map_err(|e| failed(&e))?;
     let named =
-        CertificateDer::pem_slice_iter(&clean).collect::<Result<Vec<_>, _>>().map_err(|e| failed(&e))?;
-    if named.is_empty() {
-        return Err(failed(&"the file contains no certificate"));
-    }
+        pem::certificates(&text_file::bytes(file).map_err(|e| failed(&e))?).map_err(|e| failed(&e))?;
+    let named = Vec::from_iter(named.into_iter().map(CertificateDer::from));
     let mut roots = RootCertStore::empty();
     for certificate in &named {
         roots.add(certificate.clone()).map_err(|e| failed(&e))?;

@@ -28,7 +28,7 @@ fn byte_order_mark_is_ignored() {
     assert!(spec(&marked(r#"{"kind":"k"}"#)).is_ok());
     assert_eq!(many(marked(r#" [{"kind":"k"}]"#).as_bytes()).map(|jobs| jobs.len()), Ok(1));
     let utf16: Vec<u8> = "\u{feff}{}".encode_utf16().flat_map(u16::to_le_bytes).collect();
-    assert!(one(&utf16).unwrap_err().to_string().contains("UTF-16"));
+    assert!(one(&utf16).unwrap_err().to_string().contains("not UTF-8"));
 }
 
 #[test]

@@ -69,7 +69,7 @@ struct MessagesBody<'a> {
 /// [`BodyError`] if the body is malformed or has an invalid key or value.
 pub fn messages(bytes: &[u8], now: Timestamp) -> Result<PublishMany, BodyError> {
     let bodies: Vec<Object<TopicBody<'_>>> =
-        if is_list(bytes)? { read(bytes)? } else { object::<MessagesBody<'_>>(bytes)?.messages };
+        if is_list(bytes) { read(bytes)? } else { object::<MessagesBody<'_>>(bytes)?.messages };
     let parse = |(index, Object(body)): (usize, Object<TopicBody<'_>>)| {
         let (topic, job) = body.into_parts();
         let message = job.into_message(topic, now);

@@ -2,7 +2,7 @@
 
 use std::io::{self, BufRead, Read};
 
-use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8, UTF_16BE, UTF_16LE};
+use encoding_rs::{Decoder, DecoderResult, Encoding, UTF_8};
 
 /// The size of the buffer for decoded text, in bytes.
 const BUFFER_BYTES: usize = 64 * 1024;
@@ -21,22 +21,10 @@ pub(super) struct Decoded<R> {
 }
 
 impl<R: BufRead> Decoded<R> {
-    /// A byte-order mark takes precedence over `encoding`. Without either, the text is UTF-8 or UTF-16.
-    ///
-    /// # Errors
-    /// Fails if the source cannot be read, or begins like a well-known binary format.
-    pub(super) fn new(mut source: R, encoding: Option<&'static Encoding>) -> Result<Decoded<R>, String> {
-        let guess = match source.fill_buf().map_err(|error| format!("cannot be read: {error}"))? {
-            [b'P', b'K', 3, 4, ..] | [0xd0, 0xcf, 0x11, 0xe0, ..] => {
-                return Err("this is a workbook or a ZIP archive; save the sheet as CSV".to_owned());
-            }
-            [0x1f, 0x8b, ..] => return Err("this is a gzip file; use `zcat FILE |` and --rows -".to_owned()),
-            [1..=255, 0, 1..=255, 0, ..] => UTF_16LE,
-            [0, 1..=255, 0, 1..=255, ..] => UTF_16BE,
-            _ => UTF_8,
-        };
-        let decoder = encoding.unwrap_or(guess).new_decoder();
-        Ok(Decoded { source, decoder, buffer: vec![0; BUFFER_BYTES], unread: 0..0, end: None })
+    /// A byte-order mark takes precedence over `encoding`. Without either, the text is UTF-8.
+    pub(super) fn new(source: R, encoding: Option<&'static Encoding>) -> Decoded<R> {
+        let decoder = encoding.unwrap_or(UTF_8).new_decoder();
+        Decoded { source, decoder, buffer: vec![0; BUFFER_BYTES], unread: 0..0, end: None }
     }
 
     fn decode_more(&mut self) -> io::Result<()> {
@@ -48,12 +36,9 @@ impl<R: BufRead> Decoded<R> {
         let nul = self.buffer[..written].iter().position(|byte| *byte == 0);
         self.unread = 0..nul.unwrap_or(written);
         self.end = match result {
-            _ if nul.is_some() => Some(Err(
-                "the text contains a zero byte; save the file as UTF-8, or pass --encoding".to_owned(),
-            )),
-            DecoderResult::Malformed(..) => Some(Err(format!(
-                "the text is not {}; save the file as UTF-8, or name its encoding, as in --encoding \
-                 windows-1252",
+            _ if nul.is_some() || matches!(result, DecoderResult::Malformed(..)) => Some(Err(format!(
+                "the text is not {}; name its encoding, as in --encoding windows-1252 or utf-16le, or save it \
+                 as CSV in UTF-8, also if it is a workbook or an archive",
                 self.decoder.encoding().name()
             ))),
             DecoderResult::InputEmpty if is_last => Some(Ok(())),

@@ -84,16 +84,11 @@ impl Sample {
         let is_sure =
             is_quoted && (header.cells.len() > 1 || is_counted) || is_counted && self.delimiter == b'\t';
         let cells = [""].into_iter().chain(&header.cells).collect();
-        // R puts no quotes around a date with a time.
-        let has_time = self.delimiter == b' '
-            && rows
-                .iter()
-                .flat_map(|row| &row.cells)
-                .any(|it| it.contains(':') && !it.contains(' ') && is_like_data(it) && !it.contains('/'));
+        // With spaces, the extra cell is often the time of a date, around which R puts no quotes.
         (fits
             && (has_last_values || is_counted && is_quoted && self.delimiter == b'\t')
             && is_sure
-            && !has_time)
+            && self.delimiter != b' ')
             .then_some(Record { cells, line: 1, follows_gap: false })
     }
 

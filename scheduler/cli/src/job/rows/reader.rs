@@ -25,7 +25,7 @@ pub(crate) struct Format {
     /// The line of --rows that names the columns; earlier lines are skipped [default: detected]
     #[arg(long, value_name = "N", requires = "rows", value_parser = clap::value_parser!(u64).range(1..))]
     pub(super) header_line: Option<u64>,
-    /// The encoding of --rows, such as windows-1252 or gbk [default: UTF-8 or UTF-16]
+    /// The encoding of --rows, such as windows-1252 or gbk [default: UTF-8, or UTF-16 with a BOM]
     #[arg(long, value_name = "NAME", requires = "rows", value_parser = encoding)]
     pub(super) encoding: Option<&'static Encoding>,
     /// Read --rows as JSON Lines [default: for .jsonl and .ndjson, and if the first line is an object]
@@ -66,7 +66,7 @@ impl<R: BufRead> Rows<R> {
     /// # Errors
     /// Returns a message that names the cause, but not the file.
     pub(super) fn open(open: impl Fn() -> Result<R, String>, format: Format) -> Result<Rows<R>, String> {
-        let text = || Decoded::new(open()?, format.encoding);
+        let text = || open().map(|file| Decoded::new(file, format.encoding));
         let mut start = Vec::new();
         // An invalid byte is reported later, together with its line.
         let _ = BufReader::new(text()?).take(START_BYTES).read_to_end(&mut start);
@@ -91,10 +91,7 @@ impl<R: BufRead> Rows<R> {
         };
         let chosen = format.delimiter.or(declared_delimiter(start));
         let first = start.lines().next().unwrap_or_default();
-        // R separates quoted values with spaces.
-        let has_spaces = start.lines().take(2).any(|line| line.starts_with('"') && line.contains("\" "));
-        let delimiters = DELIMITERS.into_iter().chain((has_spaces && first.starts_with('"')).then_some(b' '));
-        let delimiters = chosen.into_iter().chain(delimiters.filter(|_| chosen.is_none()));
+        let delimiters = chosen.into_iter().chain(DELIMITERS.into_iter().filter(|_| chosen.is_none()));
         let mut samples: Vec<_> = delimiters.map(sample).collect::<Result<_, _>>()?;
         if let Some((delimiter, header)) =
             samples.iter().find_map(|it| Some((it.delimiter, it.header_with_row_names(start)?)))
