@@ -4,6 +4,7 @@
 //! or a low disk stops new work. Progress goes on until the allowance beyond a quota or a low disk is used up
 //! too. Outcomes and deletions are not admitted here, and always pass.
 
+pub(super) mod compare;
 pub(super) mod enqueue;
 pub(super) mod id_filter;
 pub(super) mod ids;
@@ -173,6 +174,8 @@ pub(crate) struct Admission {
     pub(super) declared: DeclaredRules,
     /// The admitted messages that are still on their way to the queue.
     pub(super) reserved: Length,
+    /// How the jobs of the current command compare with those that were read from the store for it.
+    stored_comparisons: compare::StoredComparisons,
 }
 
 impl Admission {

@@ -208,22 +208,19 @@ impl<S: Shell> Driver<S> {
     fn query_for(&mut self, now: Now, op: &mut Op<S>) -> Option<StoreQuery> {
         self.queue.look_at(now.wall);
         let id = match op {
-            Op::Ask(Command::Enqueue { new, .. }, _) | Op::Publish(new, _) | Op::Admit(_, new, _) => {
-                let ids = || new.jobs.iter().filter_map(|job| job.id);
-                super::ended::free_expired_ids(&mut self.queue, ids());
-                let ids: Vec<Lookup> = self.queue.suspects(ids());
-                let keys = self.queue.key_holders.unknown_keys(&new.jobs);
-                return (!ids.is_empty() || !keys.is_empty()).then_some(StoreQuery::Ids(ids, keys));
+            Op::Ask(Command::Enqueue { new, .. }, _) | Op::Compare(new, _) => {
+                return self.id_query(new, true);
             }
+            Op::Publish(new, _) | Op::Admit(_, new, _) => return self.id_query(new, false),
             Op::Ask(Command::Purge { step, .. }, _) => return Some(StoreQuery::Purge(**step)),
             Op::Ask(Command::Step { id, step, .. }, _) => return self.queue.step_query(*id, step),
             Op::Ask(Command::FindByKey { key, .. }, _) => {
-                return Some(StoreQuery::Ids(Vec::new(), vec![*key]));
+                return Some(StoreQuery::Ids(Vec::new(), vec![*key], Vec::new()));
             }
             Op::Ask(command, _) => {
                 let id = command.known_mut()?.0;
                 if let Some(key) = self.queue.unknown_key_of(&id) {
-                    return Some(StoreQuery::Ids(Vec::new(), vec![key]));
+                    return Some(StoreQuery::Ids(Vec::new(), vec![key], Vec::new()));
                 }
                 id
             }
@@ -234,16 +231,32 @@ impl<S: Shell> Driver<S> {
         self.queue.may_store(&id).then(|| StoreQuery::Job(self.queue.lookup(id)))
     }
 
+    /// Returns the read that finds the duplicates among new jobs, if memory alone cannot.
+    #[inline]
+    fn id_query(&mut self, new: &NewJobs, compares: bool) -> Option<StoreQuery> {
+        let ids = || new.jobs.iter().filter_map(|job| job.id);
+        super::ended::free_expired_ids(&mut self.queue, ids());
+        let ids: Vec<Lookup> = self.queue.suspects(ids());
+        let keys = self.queue.key_holders.unknown_keys(&new.jobs);
+        (!ids.is_empty() || !keys.is_empty()).then(|| {
+            let suspects = if compares { self.queue.suspects_to_compare(new, &ids) } else { Vec::new() };
+            StoreQuery::Ids(ids, keys, suspects)
+        })
+    }
+
     /// Supplies the result of [`Output::Find`], and executes the operation that was waiting for it.
     pub fn found(&mut self, now: Now, mut found: Result<StoreFindings, ReadError>) {
         let holders = found.as_mut().map(|found| std::mem::take(&mut found.holders));
         self.queue.key_holders.set_stored(holders.unwrap_or_default());
+        let comparisons = found.as_mut().map(|found| std::mem::take(&mut found.comparisons));
+        self.queue.set_stored_comparisons(comparisons.unwrap_or_default());
         match (self.awaiting_query.take(), found) {
             (Some(op), Ok(found)) => self.operate(now, op, found),
             (Some(op), Err(error)) => self.outputs.extend(op.refuse(unreadable(&error))),
             (None, _) => {}
         }
         self.queue.key_holders.set_stored(Vec::new());
+        self.queue.set_stored_comparisons(Vec::new());
     }
 
     fn operate(&mut self, now: Now, op: Op<S>, found: StoreFindings) {
@@ -267,6 +280,12 @@ impl<S: Shell> Driver<S> {
             }
             Op::Admit(origin, new, then) => {
                 self.admit(now, origin, NewJobs { known: found.ids, ..new }, then);
+            }
+            Op::Compare(new, then) => {
+                let new = NewJobs { known: found.ids, ..new };
+                let mut outcomes = self.queue.find_duplicates(&new);
+                self.queue.compare_duplicates(&new, &mut outcomes);
+                self.answer(then, Ok(Reply::Enqueued(outcomes)));
             }
             Op::Tell(Command::Trim(max)) => self.trim(now, max),
             Op::Tell(Command::Tick) => {

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobState};
 use crate::requests::ops::{EndedWaits, QueueDeclared, StepSaved};
-use crate::requests::{ApiError, Enqueued, ErrorCode, JobView};
+use crate::requests::{ApiError, EnqueueOutcome, ErrorCode, JobView};
 use crate::store::Write;
 use crate::store::keys::{ChunkKey, GroupNo};
 use crate::time::Timestamp;
@@ -187,7 +187,7 @@ pub struct LaneStart {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Reply {
     /// One entry per job.
-    Enqueued(Vec<Enqueued>),
+    Enqueued(Vec<EnqueueOutcome>),
     /// One entry per outcome.
     Reported(Vec<ReportResult>),
     /// The result of resuming a worker's leases.

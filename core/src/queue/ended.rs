@@ -343,7 +343,7 @@ impl Queue {
 
 /// Returns whether an id belongs to a finished job that is still in memory, but is no longer remembered.
 #[must_use]
-pub fn is_id_expired(queue: &Queue, id: &JobId) -> bool {
+fn is_id_expired(queue: &Queue, id: &JobId) -> bool {
     queue.ids.chosen_expired_by().is_some_and(|at| queue.ended.finished.has_ended_by(id, at))
 }
 

@@ -2,7 +2,7 @@
 
 use super::Reply;
 use crate::requests::ops::{EndedWaits, QueueDeclared, StepSaved};
-use crate::requests::{ApiError, Enqueued, ErrorCode, JobView};
+use crate::requests::{ApiError, EnqueueOutcome, ErrorCode, JobView};
 use crate::wire::ReportResult;
 
 /// Returns the error for a reply that does not match its command, which would be a bug in the queue.
@@ -10,7 +10,7 @@ fn unexpected() -> ApiError {
     ApiError::new(ErrorCode::Internal, "the queue sent a reply of an unexpected type")
 }
 
-impl TryFrom<Reply> for Vec<Enqueued> {
+impl TryFrom<Reply> for Vec<EnqueueOutcome> {
     type Error = ApiError;
 
     fn try_from(reply: Reply) -> Result<Self, ApiError> {

@@ -12,7 +12,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, NAMESPACE, clip};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::queue::Origin;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, body};
+use windlass_core::requests::{ApiError, Comparison, EnqueueOutcome, ErrorCode, body};
 use windlass_core::shown::shown;
 use windlass_core::time::{Timestamp, millis};
 
@@ -156,9 +156,9 @@ impl RowPage<'_> {
             }
         };
         let (enqueued, published) = join(enqueued, published).await;
-        for ((queue, entries), result) in jobs.into_iter().zip(enqueued) {
+        for (entries, result) in jobs.into_values().zip(enqueued) {
             match result {
-                Ok(answers) => self.confirm(&queue, entries, &answers).await,
+                Ok(answers) => self.confirm(entries, answers),
                 Err(error) => self.settle(entries, Err(error)),
             }
         }
@@ -166,20 +166,16 @@ impl RowPage<'_> {
     }
 
     /// Confirms enqueued rows, except those whose idempotency key belongs to a different job.
-    async fn confirm(&mut self, queue: &QueueName, entries: Vec<Entry>, answers: &[Enqueued]) {
-        for (entry, answer) in entries.into_iter().zip(answers) {
-            let is_known_key = answer.duplicate && answer.id == entry.key.id && answer.id.is_derived();
-            let known = match is_known_key.then(|| self.router.registry().find(queue)).flatten() {
-                Some(queue) => queue.job(answer.id).await,
-                None => Ok(None),
-            };
-            let job = known.as_ref().ok().and_then(Option::as_ref);
-            if let Some(kind) = job.and_then(|job| job.kind_other_than(&entry.job.kind)) {
-                self.refuse(entry.key, &format!("a job of the kind {kind} has used the idempotency key"));
-            } else if job.is_some_and(|job| job.has_other_payload_than(&entry.job)) {
-                self.refuse(entry.key, "a job with another payload has used the idempotency key");
-            } else {
-                self.settle(vec![entry], known.map(drop));
+    fn confirm(&mut self, entries: Vec<Entry>, outcomes: Vec<EnqueueOutcome>) {
+        for (Entry { key, .. }, outcome) in entries.into_iter().zip(outcomes) {
+            match outcome.comparison.filter(|_| key.id.is_derived()) {
+                Some(Comparison { other_kind: Some(kind), .. }) => {
+                    self.refuse(key, &format!("a job of the kind {kind} has used the idempotency key"));
+                }
+                Some(Comparison { other_payload: true, .. }) => {
+                    self.refuse(key, "a job with another payload has used the idempotency key");
+                }
+                _ => self.outcome.confirmed.push(key),
             }
         }
     }

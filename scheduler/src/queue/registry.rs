@@ -21,7 +21,7 @@ use windlass_core::queue::{
     ChunkShape, Command, DispatchMode, Effects, Memory, NewJobs, Queue, QueueConfig, QueueRecord, Window,
     read,
 };
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode};
+use windlass_core::requests::{ApiError, EnqueueOutcome, ErrorCode};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{ReadError, Space, Store, Write};
 
@@ -354,7 +354,7 @@ impl QueueRegistry {
         queue: &QueueName,
         jobs: Vec<JobSpec>,
         alongside: Vec<Write>,
-    ) -> Result<Vec<Enqueued>, ApiError> {
+    ) -> Result<Vec<EnqueueOutcome>, ApiError> {
         let handle = self.open(std::slice::from_ref(queue)).await?.pop().ok_or_else(super::stopping)?;
         let new = NewJobs { jobs, alongside, ..NewJobs::default() };
         handle.request(|reply| Command::Enqueue { reply, new }).await

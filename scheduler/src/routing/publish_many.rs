@@ -11,8 +11,8 @@ use windlass_core::requests::{ApiError, ErrorCode, PublishMany, PublishedMany, T
 use windlass_core::store::keys::QueueNo;
 use windlass_core::stream::request_id;
 
+use super::keyed_messages::{KeySource, KeyedMessages};
 use super::publish_request::{Refused, no_destination};
-use super::reused_keys::{Comparison, KeyedMessages};
 use super::{MessageFacts, Outgoing, QueueSettings, Router, Targets};
 use crate::dropped::DropReason;
 use crate::queue::QueueHandle;
@@ -118,8 +118,8 @@ impl Router {
                 let (.., last) = gathered.queues.entry(queue.no()).or_insert_with(new);
                 *last = job.id;
             }
-            let comparison = if has_key { Comparison::Request(request) } else { Comparison::Payload };
-            gathered.keyed.add(&job, &targets, comparison);
+            let source = if has_key { KeySource::Request(request) } else { KeySource::Library };
+            gathered.keyed.add(&job, &targets, source);
             let copies = self.copies(&job, &targets.queues);
             gathered.outgoing.add_with_streams(job, copies, (&targets.streams, request));
             if gathered.outgoing.bytes() > COPIES_BYTES_MAX {

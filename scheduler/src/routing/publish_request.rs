@@ -12,8 +12,8 @@ use windlass_core::store::{Space, Write};
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
+use super::keyed_messages::{KeySource, KeyedMessages};
 use super::publish_many::has_key;
-use super::reused_keys::{Comparison, KeyedMessages};
 use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router, Targets, with_permits};
 use crate::dropped::DropReason;
 use crate::queue::{Permit, QueueHandle, busy, store_full};
@@ -71,8 +71,8 @@ impl Router {
         // No client can repeat an id that the server generates, so streams need not remember it.
         let request = if is_compared { self.keyed_request(std::slice::from_ref(&job)) } else { job.id };
         let id = *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.rng.u128()));
-        let comparison = if is_compared { Comparison::Request(request) } else { Comparison::Payload };
-        let queues = self.publish_counted(&job, request, Vec::new(), comparison).await?;
+        let source = if is_compared { KeySource::Request(request) } else { KeySource::Library };
+        let queues = self.publish_counted(&job, request, Vec::new(), source).await?;
         if queues == 0 && must_route {
             return Err(no_destination(exchange, &routing_key));
         }
@@ -97,7 +97,7 @@ impl Router {
     /// # Errors
     /// See [`publish_message`](Router::publish_message).
     pub(crate) async fn publish_job(&self, job: &JobSpec, alongside: Vec<Write>) -> Result<u32, ApiError> {
-        self.publish_counted(job, job.id, alongside, Comparison::None).await
+        self.publish_counted(job, job.id, alongside, KeySource::None).await
     }
 
     /// Publishes a job, and counts it as dropped if no queue receives it.
@@ -106,9 +106,9 @@ impl Router {
         job: &JobSpec,
         request: Option<JobId>,
         alongside: Vec<Write>,
-        comparison: Comparison,
+        source: KeySource,
     ) -> Result<u32, ApiError> {
-        let published = self.try_publish(job, request, alongside, comparison).await;
+        let published = self.try_publish(job, request, alongside, source).await;
         match &published {
             Ok(queues) => self.count_published(job, *queues > 0),
             Err((reason, error)) => {
@@ -124,11 +124,11 @@ impl Router {
         job: &JobSpec,
         request: Option<JobId>,
         alongside: Vec<Write>,
-        comparison: Comparison,
+        source: KeySource,
     ) -> Result<u32, Refused> {
         let (targets, mut keyed) = (self.targets_of(job)?, KeyedMessages::default());
         self.check_stream_room(&targets, request).map_err(|error| (DropReason::QueueFull, error))?;
-        keyed.add(job, &targets, comparison);
+        keyed.add(job, &targets, source);
         let Targets { queues, streams, .. } = targets;
         let count = u32::try_from(queues.len() + streams.len()).unwrap_or(u32::MAX);
         if count == 0 && alongside.is_empty() {

@@ -77,7 +77,8 @@ impl Persistence for NodePersistence {
         Box::pin(async move {
             let Some(id) = job.id.filter(|_| job.destination().is_some()) else {
                 if !uses_reserve {
-                    return router.registry().enqueue(&queue, vec![job], alongside).await;
+                    let outcomes = router.registry().enqueue(&queue, vec![job], alongside).await?;
+                    return Ok(outcomes.into_iter().map(Enqueued::from).collect());
                 }
                 let queue =
                     router.registry().open(&[queue]).await?.pop().ok_or_else(crate::queue::stopping)?;

@@ -3,6 +3,7 @@
 pub(super) mod bulk;
 pub(super) mod copy;
 pub(super) mod json;
+pub(super) mod outcome;
 pub mod output;
 pub(super) mod read;
 pub(super) mod show;

@@ -18,7 +18,7 @@ use crate::limits;
 use crate::queue::Lookup;
 use crate::queue::storage::unflushed::UnflushedState;
 use crate::queue::waiting::window::WaitingJob;
-use crate::requests::Enqueued;
+use crate::requests::EnqueueOutcome;
 use crate::store::Room;
 use crate::store::keys::{self, ChunkKey, ChunkPosition};
 use crate::time::{Now, Timestamp};
@@ -114,6 +114,9 @@ impl Queue {
         // Detect all duplicates before inserting any job, because an insertion may evict another job from
         // memory.
         let mut answers = self.find_duplicates(&new);
+        if rules.is_direct && answers.iter().any(|answer| answer.duplicate) {
+            self.compare_duplicates(&new, &mut answers);
+        }
         let keys = self.check_unique_keys(now.wall, &mut new, &mut answers)?;
         check_enqueue_size(&new, keys.rewritten_bytes)?;
         if rules.is_direct {
@@ -143,7 +146,7 @@ impl Queue {
     }
 
     /// Returns one reply entry per job, with the duplicate ids marked.
-    pub(crate) fn find_duplicates(&self, new: &NewJobs) -> Vec<Enqueued> {
+    pub(crate) fn find_duplicates(&self, new: &NewJobs) -> Vec<EnqueueOutcome> {
         // If the ids are strictly ascending, none can be repeated and no hash set is needed. Ids that were
         // generated within the same millisecond are usually unsorted, and do need the set.
         let ascending = new.jobs.is_sorted_by(|a, b| a.id < b.id);
@@ -160,7 +163,7 @@ impl Queue {
                     self.chunks.is_deleted(trace.place, trace.in_chunk) && !self.ids.remembers_generated();
                 !self.is_gone(&id) && !is_deleted_from_chunk && trace.place.as_archived().is_none()
             });
-            Enqueued { id, duplicate: repeated || stored || self.is_known(&id, &mut near) }
+            EnqueueOutcome::new(id, repeated || stored || self.is_known(&id, &mut near))
         };
         new.jobs.iter().filter_map(|job| job.id).map(check_id).collect()
     }

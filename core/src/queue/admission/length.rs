@@ -11,7 +11,7 @@ use crate::job::length::QueueLoad;
 use crate::job::{DEAD_LETTER, JobSpec, JobState};
 use crate::queue::effect::Refusal;
 use crate::queue::machine::{EffectsBuilder, Queue};
-use crate::requests::{Enqueued, LengthLimits, LengthView};
+use crate::requests::{EnqueueOutcome, LengthLimits, LengthView};
 use crate::time::{Mono, Now};
 
 /// The reason recorded for a job that [`Command::Trim`](crate::queue::Command::Trim) has dropped.
@@ -85,7 +85,7 @@ impl Queue {
     pub(crate) fn check_new_jobs(
         &self,
         jobs: &[JobSpec],
-        answers: &[Enqueued],
+        answers: &[EnqueueOutcome],
         keys: &KeyChanges,
     ) -> Result<(), Refusal> {
         if self.admission.limits.is_empty() {

@@ -24,7 +24,7 @@ use crate::queue::effect::{Refusal, Reply, Ticket};
 use crate::queue::machine::{EffectsBuilder, JobSlot, Queue};
 use crate::queue::read::{self, Reads, damaged};
 use crate::queue::storage::unflushed::UnflushedState;
-use crate::requests::{Enqueued, JobView};
+use crate::requests::{EnqueueOutcome, JobView};
 use crate::store::ReadError;
 use crate::store::keys::{self, End, JobPosition, QueueNo, region};
 use crate::time::{Now, Timestamp};
@@ -169,7 +169,7 @@ impl Queue {
         &self,
         now: Timestamp,
         new: &mut NewJobs,
-        answers: &mut [Enqueued],
+        answers: &mut [EnqueueOutcome],
     ) -> Result<KeyChanges, Refusal> {
         let mut changes = KeyChanges::default();
         if new.jobs.iter().all(|job| job.options.is_none()) {
@@ -208,7 +208,7 @@ impl Queue {
                 }
                 Some(id) => {
                     changes.aliases.insert(answer.id, id);
-                    *answer = Enqueued { id, duplicate: true };
+                    *answer = EnqueueOutcome::new(id, true);
                 }
             }
         }
@@ -281,7 +281,7 @@ impl Queue {
         &mut self,
         now: Timestamp,
         changes: KeyChanges,
-        answers: &[Enqueued],
+        answers: &[EnqueueOutcome],
         fx: &mut EffectsBuilder,
     ) {
         for (key, index) in changes.takes {

@@ -5,6 +5,7 @@ use std::sync::Arc;
 use super::ConsumerOp;
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::Job;
+use crate::queue::admission::compare::{self, StoredComparisons, Suspect};
 use crate::queue::admission::unique;
 use crate::queue::read::{self, Reads};
 use crate::queue::{
@@ -72,6 +73,9 @@ pub enum Op<S: Shell> {
     /// Enqueues jobs. While the queue refuses new jobs, these wait in order instead of failing. The sender
     /// must limit how many are in flight, and check the queue's length limits, which do not apply here.
     Publish(NewJobs, S::Then),
+    /// Replies which of these jobs an enqueue would find to be duplicates, and how they compare. It stores
+    /// nothing.
+    Compare(NewJobs, S::Then),
     /// A command without a reply.
     Tell(Command),
     /// Fetches jobs for a worker.
@@ -169,6 +173,7 @@ impl<S: Shell> Op<S> {
         match self {
             Op::Ask(_, then)
             | Op::Publish(_, then)
+            | Op::Compare(_, then)
             | Op::Admit(_, _, then)
             | Op::Resume { then, .. }
             | Op::Dead { then, .. }
@@ -251,8 +256,9 @@ pub enum WorkerEvent {
 /// A read from the store that the driver needs before it can execute an operation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum StoreQuery {
-    /// Finds which of these ids are in the store, and which jobs hold these unique keys.
-    Ids(Vec<Lookup>, Vec<UniqueKey>),
+    /// Finds which of these ids are in the store, and which jobs hold these unique keys. It also compares
+    /// the suspects with the stored jobs of their ids.
+    Ids(Vec<Lookup>, Vec<UniqueKey>, Vec<Suspect>),
     /// Reads one job.
     Job(Lookup),
     /// Reads the jobs with these ids that are dead.
@@ -274,6 +280,7 @@ pub enum StoreQuery {
 #[derive(Debug, Default)]
 pub struct StoreFindings {
     pub(super) ids: Vec<IdTrace>,
+    pub(super) comparisons: StoredComparisons,
     pub(super) job: Known,
     pub(super) dead: Vec<Stored>,
     pub(super) purged: Vec<Stored>,
@@ -290,7 +297,10 @@ impl StoreQuery {
     pub fn ask(&self, store: &(impl Reads + ?Sized), queue: QueueNo) -> Result<StoreFindings, ReadError> {
         let mut found = StoreFindings::default();
         match self {
-            StoreQuery::Ids(ids, _) => found.ids = read::known(store, queue, ids)?,
+            StoreQuery::Ids(ids, _, suspects) => {
+                found.ids = read::known(store, queue, ids)?;
+                found.comparisons = compare::with_store(store, queue, suspects, &found.ids)?;
+            }
             StoreQuery::Job(lookup) => found.job = read::by_id(store, queue, lookup)?,
             StoreQuery::Dead(ids) => found.dead = read::dead(store, queue, ids)?,
             StoreQuery::Purge(step) => found.purged = step.read(store, queue)?,
@@ -307,7 +317,7 @@ impl StoreQuery {
             }
         }
         let keys = match self {
-            StoreQuery::Ids(_, keys) => keys.clone(),
+            StoreQuery::Ids(_, keys, _) => keys.clone(),
             _ => {
                 let stored = found.job.as_deref().into_iter().chain(&found.dead);
                 stored.filter_map(|stored| stored.job.unique_key()).collect()

@@ -3,13 +3,15 @@
 
 use crate::id::{JobId, QueueName, RequestId, WorkerId};
 use crate::job::{JobSpec, JobState, Payload};
+use crate::queue::admission::compare;
 use crate::queue::*;
-use crate::requests::{JobView, RetentionChange, SettingsChange};
+use crate::requests::{Comparison, JobView, RetentionChange, SettingsChange};
 use crate::retry::Backoff;
 use crate::store::keys::{queue_key, queue_range, region};
 use crate::store::memory::MemoryStore;
 use crate::store::{Batch, Store};
 use crate::time::{Mono, Now, Timestamp};
+use crate::unique::Unique;
 use crate::wire::Verdict;
 
 const NO: u32 = 1;
@@ -42,6 +44,19 @@ fn config(memory: Memory) -> QueueConfig {
 /// Returns an id that a client chose, which has no timestamp.
 fn chosen(n: u128) -> JobId {
     JobId(n.to_be_bytes())
+}
+
+/// Returns an id as it is derived from an idempotency key.
+fn derived(n: u128) -> JobId {
+    JobId((0x80 << 72 | n).to_be_bytes())
+}
+
+fn job(id: JobId, kind: &str, json: &'static str) -> JobSpec {
+    JobSpec { id: Some(id), ..JobSpec::new(kind, Payload::json(json)) }
+}
+
+fn differs(other_kind: Option<&str>, other_payload: bool) -> Option<Comparison> {
+    Some(Comparison { other_kind: other_kind.map(str::to_owned), other_payload })
 }
 
 impl Rig {
@@ -103,6 +118,22 @@ impl Rig {
             _ => None,
         });
         answers.unwrap().iter().filter(|answer| answer.duplicate).count()
+    }
+
+    /// Enqueues jobs in one request, and returns how each compares with the earlier job of its id.
+    fn compare(&mut self, jobs: Vec<JobSpec>) -> Vec<Option<Comparison>> {
+        let lookups = self.queue.suspects(jobs.iter().filter_map(|job| job.id));
+        let known = read::known(&self.store, NO, &lookups).unwrap();
+        let new = NewJobs { jobs, known, ..NewJobs::default() };
+        let suspects = self.queue.suspects_to_compare(&new, &lookups);
+        let stored = compare::with_store(&self.store, NO, &suspects, &new.known).unwrap();
+        self.queue.set_stored_comparisons(stored);
+        let outs = self.apply(Command::Enqueue { reply: RequestId(0), new });
+        let outcomes = outs.into_iter().find_map(|out| match out {
+            QueueOutput::Reply(_, Reply::Enqueued(outcomes)) => Some(outcomes),
+            _ => None,
+        });
+        outcomes.unwrap().into_iter().map(|outcome| outcome.comparison).collect()
     }
 
     /// Runs all ready jobs with this verdict, and returns their number.
@@ -228,15 +259,48 @@ fn final_state_of_a_job_can_be_read_after_its_record_is_deleted() {
 }
 
 #[test]
+fn duplicate_is_compared_wherever_the_earlier_job_is() {
+    let (mut rig, count) = (Rig::new(), Window::default().jobs as u128 + 100);
+    let first = |n| job(derived(n), "work", r#"{"a":1,"b":2}"#);
+    let again = |n| {
+        let id = derived(n);
+        vec![job(id, "work", r#"{ "b": 2, "a": 1 }"#), job(id, "work", "3"), job(id, "refund", "3")]
+    };
+    let expected = [differs(None, false), differs(None, true), differs(Some("work"), true)];
+    assert_eq!(rig.compare([vec![first(0)], again(0)].concat())[1..], expected, "in the same batch");
+    assert!(rig.compare((1..count).map(first).collect()).iter().all(Option::is_none));
+    assert!(rig.queue.holds(&derived(0)) && !rig.queue.holds(&derived(count - 1)));
+    assert_eq!(rig.compare(again(0)), expected, "in memory");
+    assert_eq!(rig.compare(again(count - 1)), expected, "in the store");
+    rig.run(&Verdict::Done(None));
+    rig.restart();
+    assert_eq!(rig.compare(again(0)), expected, "finished");
+}
+
+#[test]
+fn content_that_a_unique_key_may_have_replaced_is_not_compared() {
+    let mut rig = Rig::new();
+    let unique = |id, kind, json, key: &str| {
+        let mut job = job(derived(id), kind, json);
+        job.set_unique(Some(&Unique::key(key).per_queue().or_replace()));
+        job
+    };
+    rig.compare(vec![unique(1, "open", "1", "door")]);
+    rig.compare(vec![unique(2, "close", "2", "door")]);
+    let again = vec![unique(1, "open", "1", "door"), unique(1, "open", "1", "window")];
+    assert_eq!(rig.compare(again), [None, differs(Some("close"), false)]);
+}
+
+#[test]
 fn kind_of_a_job_with_an_idempotency_key_is_known_for_as_long_as_its_id() {
     let (mut rig, derived) = (Rig::new(), JobId([0x80; 16]));
     rig.enqueue(&[derived, chosen(1)], |_| {});
     rig.run(&Verdict::Done(None));
     rig.apply(Command::EvictFinished(crate::store::keys::PAGES_END));
     rig.restart();
-    let view = rig.look(derived).unwrap();
-    assert_eq!([view.kind_other_than("work"), view.kind_other_than("refund")], [None, Some("work")]);
-    assert_eq!((view.has_details(), rig.keys(region::ENDED_KINDS)), (false, 1));
+    let again = [("work", "2"), ("refund", "1")].map(|(kind, json)| job(derived, kind, json));
+    assert_eq!(rig.compare(again.into()), [None, differs(Some("work"), false)]);
+    assert_eq!((rig.look(derived).unwrap().has_details(), rig.keys(region::ENDED_KINDS)), (false, 1));
     rig.pass(2 * DAY);
     rig.restart();
     assert_eq!(rig.keys(region::ENDED_KINDS), 0);

@@ -11,7 +11,7 @@ use tokio::sync::Notify;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
 use windlass_core::queue::{NewJobs, Origin, Reply};
-use windlass_core::requests::{Enqueued, ErrorCode};
+use windlass_core::requests::{EnqueueOutcome, ErrorCode};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, Room, Write};
 use windlass_core::transfer::{Begun, Pending, Transfer};
@@ -96,7 +96,7 @@ struct Waiting {
 fn count_duplicates(notices: &QueueNotices, queue: &QueueName, reply: &Reply) {
     let Reply::Enqueued(jobs) = reply else { return };
     let mut known = jobs.iter().filter(|job| job.duplicate);
-    if let Some(Enqueued { id, .. }) = known.next() {
+    if let Some(EnqueueOutcome { id, .. }) = known.next() {
         let detail = format_args!("queue {queue} knows the message as job {id}");
         notices.dropped.record(DropReason::Duplicate, 1 + known.count() as u64, detail);
     }

@@ -1,0 +1,91 @@
+//! Defines the queue's reply for each enqueued job, and how a job is compared with the earlier job of its id.
+
+use crate::id::JobId;
+use crate::job::{ENDED_KIND, Job, JobOptions, JobSpec, PAYLOAD_DIGEST, Payload};
+use crate::requests::Enqueued;
+use crate::unique::Unique;
+
+/// The queue's reply for one job.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct EnqueueOutcome {
+    /// The job's id, or that of the job which holds its unique key.
+    pub id: JobId,
+    /// Whether the id or the unique key was already known, so that no second job was created.
+    pub duplicate: bool,
+    /// How a duplicate compares with the earlier job of its id. `None` if the queue cannot tell.
+    pub comparison: Option<Comparison>,
+}
+
+/// How a job compares with the earlier job of its id. A difference means that an idempotency key was probably
+/// reused by mistake.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Comparison {
+    /// The kind of the earlier job, if it differs.
+    pub other_kind: Option<String>,
+    /// Whether the payloads differ. JSON is compared as parsed.
+    pub other_payload: bool,
+}
+
+impl EnqueueOutcome {
+    /// Returns the outcome of a job that was not compared.
+    #[must_use]
+    pub fn new(id: JobId, duplicate: bool) -> EnqueueOutcome {
+        EnqueueOutcome { id, duplicate, comparison: None }
+    }
+
+    /// Whether the id belongs to a job with another kind or payload.
+    #[must_use]
+    pub fn differs(&self) -> bool {
+        self.comparison.as_ref().is_some_and(|it| it.other_kind.is_some() || it.other_payload)
+    }
+}
+
+impl From<EnqueueOutcome> for Enqueued {
+    fn from(EnqueueOutcome { id, duplicate, .. }: EnqueueOutcome) -> Enqueued {
+        Enqueued { id, duplicate }
+    }
+}
+
+impl JobSpec {
+    /// Compares this job with the job that has its id, which may be the placeholder of an ended job.
+    #[must_use]
+    pub fn compare_with(&self, earlier: &Job) -> Option<Comparison> {
+        let options = earlier.options.as_deref();
+        if earlier.kind.is_empty() {
+            let kind = header(options, ENDED_KIND).filter(|kind| *kind != self.kind)?;
+            return Some(Comparison { other_kind: Some(kind.to_owned()), other_payload: false });
+        }
+        self.compare(&earlier.kind, &earlier.payload, options)
+    }
+
+    /// Compares this job with one that was sent earlier with the same id.
+    #[must_use]
+    pub fn compare_with_spec(&self, earlier: &JobSpec) -> Option<Comparison> {
+        self.compare(&earlier.kind, &earlier.payload, earlier.options.as_deref())
+    }
+
+    fn compare(&self, kind: &str, payload: &Payload, options: Option<&JobOptions>) -> Option<Comparison> {
+        // A later job with the same unique key may have replaced the payload, and even the kind.
+        let unique = options.and_then(|options| Unique::of(&options.headers));
+        let has_same_key = |unique: &Unique| {
+            self.unique()
+                .is_some_and(|own| own.key_of(&self.kind, &self.payload) == unique.key_of(kind, payload))
+        };
+        let other_kind =
+            (kind != self.kind && !unique.as_ref().is_some_and(has_same_key)).then(|| kind.to_owned());
+        if unique.is_some() || !self.id?.is_derived() {
+            return other_kind.is_some().then_some(Comparison { other_kind, other_payload: false });
+        }
+        let digests = [options, self.options.as_deref()].map(|options| header(options, PAYLOAD_DIGEST));
+        let other_payload = match digests {
+            [Some("*"), _] | [_, Some("*")] | [None, Some(_)] => false,
+            [Some(earlier), Some(own)] => earlier != own,
+            [_, None] => !payload.is_equivalent(&self.payload),
+        };
+        Some(Comparison { other_kind, other_payload })
+    }
+}
+
+fn header<'a>(options: Option<&'a JobOptions>, name: &str) -> Option<&'a str> {
+    options?.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+}
