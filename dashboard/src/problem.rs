@@ -9,7 +9,9 @@ use utoipa::ToSchema;
 use windlass_core::access::Operation;
 use windlass_core::id::InvalidName;
 use windlass_core::requests::body::BodyError;
-use windlass_core::requests::{ApiError, ErrorCode, ErrorEffect, ErrorMeaning, QueueFull, RetryAdvice};
+use windlass_core::requests::{
+    ApiError, ErrorCode, ErrorEffect, ErrorMeaning, ErrorReason, QueueFull, RetryAdvice,
+};
 
 use crate::i18n::Lang;
 use crate::ui::Value;
@@ -223,6 +225,10 @@ fn describe(code: ErrorCode) -> (StatusCode, &'static str) {
 
 impl From<ApiError> for Problem {
     fn from(error: ApiError) -> Problem {
+        if error.reason == Some(ErrorReason::KeyReused) {
+            let (status, title) = (StatusCode::UNPROCESSABLE_ENTITY, "The idempotency key was already used");
+            return Problem::new(status, "idempotency_key_reused", title, error.message);
+        }
         let (status, title) = describe(error.code);
         let (full, meaning) = (QueueFull::of(&error).map(Box::new), Box::new(error.meaning()));
         let (code, title) =

@@ -37,7 +37,7 @@ use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
 use windlass_core::requests::ops::Call;
-use windlass_core::requests::{Enqueued, ErrorCode, JobView, Request, Response, ops};
+use windlass_core::requests::{EnqueueOutcome, Enqueued, ErrorCode, JobView, Request, Response, ops};
 use windlass_core::wire::Token;
 
 pub use admin::{IntoSchedule, Schedule};
@@ -294,19 +294,16 @@ impl Client {
     /// - [`Error::Server`] if the server rejects the job.
     pub async fn enqueue(&self, job: impl IntoJob) -> Result<Enqueued, Error> {
         let (queue, mut spec) = self.hooks.apply(job)?.into_parts()?;
-        let (keyed, is_generated) = (duplicate::keyed(&spec), spec.id.is_none());
+        let is_generated = spec.id.is_none();
         let has_unique_key = duplicate::has_unique_key(&spec);
         let id = *spec.id.get_or_insert_with(new_id);
         let member = &self.members()[self.member_of(&spec)];
         let span = Span::enqueue(queue.as_str(), &mut spec);
         let answers = self.submit_to(member, &queue, vec![spec]).await.map_err(|returned| returned.error);
         span.end(answers.as_ref().err());
-        let answer = answers?.first().copied().ok_or(Error::UnexpectedAnswer("enqueue"))?;
-        let answer = self.check_not_own(has_unique_key, answer)?;
-        match keyed {
-            Some(job) => self.check_duplicate(member, &queue, &job, answer).await,
-            None => Ok(if is_generated { answer.for_generated(id) } else { answer }),
-        }
+        let outcome = answers?.pop().ok_or(Error::UnexpectedAnswer("enqueue"))?;
+        let answer = self.check_duplicate(has_unique_key, outcome)?;
+        Ok(if is_generated { answer.for_generated(id) } else { answer })
     }
 
     /// Executes any [operation](crate::ops) and returns its result. Use it for operations that have no method
@@ -365,7 +362,11 @@ impl Client {
     }
 
     /// Passes jobs to the connection loop and waits for the response. Every job must already have an id.
-    async fn submit_jobs(&self, queue: QueueName, jobs: Vec<JobSpec>) -> Result<Vec<Enqueued>, ReturnedJobs> {
+    async fn submit_jobs(
+        &self,
+        queue: QueueName,
+        jobs: Vec<JobSpec>,
+    ) -> Result<Vec<EnqueueOutcome>, ReturnedJobs> {
         let bytes = jobs.iter().map(wire_bytes).sum();
         let hold = match self.shared.pending_limit.hold(jobs.len(), bytes, &self.shared.connection).await {
             Ok(hold) => hold,

@@ -96,7 +96,7 @@ async fn unanswered_enqueue_is_resent_with_the_same_job_id_after_a_reconnect() {
     assert_eq!(first, again);
     // The server stored the job the first time, so it reports the resend as a duplicate. The client must hide
     // this from the caller.
-    let answer = Enqueued { id: again[0].id.expect("the client generates an id"), duplicate: true };
+    let answer = EnqueueOutcome::new(again[0].id.expect("the client generates an id"), true);
     conn.reply(request, Ok(Response::Enqueued(vec![answer]))).await;
     assert!(!within(caller).await.expect("no panic").expect("taken").duplicate);
 }
@@ -123,7 +123,7 @@ async fn enqueue_reports_a_duplicate_if_the_caller_reuses_a_job_id() {
     let id = JobId([7; 16]);
     let serve = async {
         let (request, _, _) = conn.enqueue().await;
-        conn.reply(request, Ok(Response::Enqueued(vec![Enqueued { id, duplicate: true }]))).await;
+        conn.reply(request, Ok(Response::Enqueued(vec![EnqueueOutcome::new(id, true)]))).await;
     };
     let (enqueued, ()) = tokio::join!(client.enqueue(job(1).id(id)), serve);
     assert!(enqueued.expect("taken").duplicate);

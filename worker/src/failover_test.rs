@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response, ops};
+use windlass_core::requests::{ApiError, EnqueueOutcome, ErrorCode, Request, Response, ops};
 use windlass_core::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
 
 use crate::client::{Client, Connection};
@@ -243,7 +243,7 @@ async fn call_leaves_a_silent_connection_at_a_single_address() {
     let mut working = accept_soon(&server).await;
     let (request, _, again) = working.enqueue().await;
     assert_eq!(first, again);
-    let stored = vec![Enqueued { id: again[0].id.unwrap(), duplicate: true }];
+    let stored = vec![EnqueueOutcome::new(again[0].id.unwrap(), true)];
     working.send(ServerFrame::Reply { request, result: Ok(Response::Enqueued(stored)) }).await;
     assert!(!within(enqueuing).await.unwrap().unwrap().duplicate);
 }
@@ -255,7 +255,7 @@ async fn slow_response_counts_while_a_second_connection_is_being_opened() {
     let enqueuing = tokio::spawn(async move { client.enqueue(job(1)).await });
     let (request, _, jobs) = slow.enqueue().await;
     let mut spare = server.accept_silent().await;
-    let stored = vec![Enqueued { id: jobs[0].id.unwrap(), duplicate: false }];
+    let stored = vec![EnqueueOutcome::new(jobs[0].id.unwrap(), false)];
     slow.send(ServerFrame::Reply { request, result: Ok(Response::Enqueued(stored)) }).await;
     within(enqueuing).await.unwrap().unwrap();
     assert_eq!(spare.try_next().await, None);

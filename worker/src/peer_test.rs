@@ -9,7 +9,7 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits;
 use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{ApiError, Enqueued, JobView, Request, Response, ops};
+use windlass_core::requests::{ApiError, EnqueueOutcome, JobView, Request, Response, ops};
 use windlass_core::retry::Backoff;
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{
@@ -194,8 +194,7 @@ impl MockConnection {
 
     /// Responds to an enqueue with success for all of its jobs.
     pub(crate) async fn accept_jobs(&mut self, request: u64, jobs: &[JobSpec]) {
-        let answers =
-            jobs.iter().map(|job| Enqueued { id: job.id.expect("an id"), duplicate: false }).collect();
+        let answers = jobs.iter().map(|job| EnqueueOutcome::new(job.id.expect("an id"), false)).collect();
         self.reply(request, Ok(Response::Enqueued(answers))).await;
     }
 

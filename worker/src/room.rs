@@ -11,7 +11,7 @@ use std::time::Duration;
 
 use windlass_core::id::JobId;
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{Enqueued, ErrorCode};
+use windlass_core::requests::{EnqueueOutcome, ErrorCode};
 
 use crate::client::Client;
 use crate::context::JobCtx;
@@ -89,7 +89,7 @@ pub(crate) fn keyed_kind(jobs: &[JobSpec]) -> Option<String> {
 }
 
 /// Returns whether a duplicate in this run has shown that the idempotency keys of a kind are not random.
-pub(crate) fn repeats_keys(job: &JobCtx, kind: String, answers: &[Enqueued]) -> bool {
+pub(crate) fn repeats_keys(job: &JobCtx, kind: String, answers: &[EnqueueOutcome]) -> bool {
     let mut kinds = job.job_client().repeated_kinds.lock();
     if answers.iter().any(|answer| answer.duplicate) {
         kinds.insert(kind);

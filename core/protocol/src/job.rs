@@ -423,8 +423,8 @@ pub const EVENTS_EXCHANGE: &str = "windlass.events";
 pub const STREAM_OFFSET: &str = "windlass-offset";
 /// The name of the header in which an outbox row names its namespace. Any other namespace refuses the row.
 pub const NAMESPACE: &str = "windlass-namespace";
-/// The name of a header that makes the server refuse a message if its id was already used with a different
-/// kind or payload. The header is not stored.
+/// The name of a header on the first job or message of a request. The server then refuses the whole request
+/// if one of its ids was already used with a different kind or payload. The header is not stored.
 pub const COMPARE: &str = "windlass-compare";
 /// The value of [`COMPARE`] for a message whose id was chosen, although it may look like a generated one.
 /// Streams then recognise it in any batch. The content is not compared.

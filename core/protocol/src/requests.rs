@@ -121,7 +121,7 @@ impl From<JobQuery> for ops::SearchJobs {
 }
 
 /// The result of enqueueing one job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Encode, Decode, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Enqueued {
     /// Id of the job.
     pub id: JobId,

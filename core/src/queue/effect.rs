@@ -245,6 +245,9 @@ pub enum Refusal {
     /// Another job holds the unique key. The whole batch is refused.
     #[error("job {0} already holds this unique key")]
     NotUnique(JobId),
+    /// The idempotency key of a request belongs to this different job. The whole batch is refused.
+    #[error("job {0} has used this idempotency key")]
+    KeyReused(JobId),
     /// Too many requests are already waiting for the queue's jobs to end.
     #[error("too many requests are waiting for this queue's jobs to end (the limit is {0}); try again later")]
     TooManyWatchers(usize),
@@ -271,6 +274,7 @@ impl From<Refusal> for ApiError {
             Refusal::TooManyWatchers(_) | Refusal::TooManyWatchersOfJob(..) | Refusal::TooManyGroups(_) => {
                 ErrorCode::Busy
             }
+            Refusal::KeyReused(id) => return ApiError::key_reused(&format!("a different job ({id})")),
             Refusal::OverLimit(error) => return ApiError::clone(error),
         };
         ApiError::new(code, refusal.to_string())

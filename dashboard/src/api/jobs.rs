@@ -11,20 +11,16 @@ use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, JobState, Payload};
+use windlass_core::job::{COMPARE, JobSpec, JobState};
 use windlass_core::limits;
-use windlass_core::requests::{Enqueued, ErrorCode, JobQuery, Published, TOPIC_EXCHANGE, body, ops};
-
-use windlass_core::unique::Unique;
+use windlass_core::requests::{
+    Comparison, EnqueueOutcome, Enqueued, JobQuery, Published, TOPIC_EXCHANGE, body, ops,
+};
 
 use super::{BATCH_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, forward, json, page_limit, path, query, read_body};
 use crate::layout::parameter;
 use crate::problem::{HttpResult, Problem};
 use crate::{Dashboard, trace_context};
-
-/// The maximum number of jobs in a batch that are compared with an earlier request that had the same
-/// idempotency key.
-const COMPARED_JOBS_MAX: usize = 1_000;
 
 /// The default timeout when waiting for a job or a workflow, in milliseconds.
 const WAIT_MS_DEFAULT: u64 = 30_000;
@@ -76,13 +72,6 @@ struct Retry {
 /// queue still knows the id of the first one.
 pub(super) struct IdempotencyKey(String);
 
-/// A job that was sent with an idempotency key. It is compared with the existing job that has the same id.
-struct SentUnderKey {
-    id: JobId,
-    kind: String,
-    payload: Payload,
-}
-
 impl IdempotencyKey {
     pub(super) fn of(req: &HttpRequest) -> Result<Option<IdempotencyKey>, Problem> {
         let Some(value) = req.headers().get("idempotency-key") else { return Ok(None) };
@@ -105,18 +94,18 @@ impl IdempotencyKey {
         derived_id(&format!("key of {} {routing_key} {}", exchange.unwrap_or(TOPIC_EXCHANGE), self.0))
     }
 
-    /// Sets each job's id, which is derived from the queue, the key and the job's position in the batch.
-    fn assign_ids(&self, queue: &QueueName, specs: &mut [JobSpec]) -> Result<Vec<SentUnderKey>, Problem> {
-        let mut sent = Vec::with_capacity(specs.len());
+    /// Sets each job's id, which is derived from the queue, the key and the job's position in the batch. The
+    /// queue then refuses all jobs if the key was used for other ones.
+    fn assign_ids(&self, queue: &QueueName, specs: &mut [JobSpec]) -> Result<(), Problem> {
         for (index, spec) in specs.iter_mut().enumerate() {
-            if spec.id.is_some() {
+            if spec.id.replace(derived_id(&format!("key {queue} {index} {}", self.0))).is_some() {
                 return Err(id_and_key());
             }
-            let id = derived_id(&format!("key {queue} {index} {}", self.0));
-            spec.id = Some(id);
-            sent.push(SentUnderKey { id, kind: spec.kind.clone(), payload: spec.payload.clone() });
         }
-        Ok(sent)
+        if let Some(first) = specs.first_mut() {
+            first.options_mut().headers.push((COMPARE.to_owned(), String::new()));
+        }
+        Ok(())
     }
 }
 
@@ -134,41 +123,22 @@ pub(crate) fn derived_id(name: &str) -> JobId {
     JobId(id)
 }
 
-impl SentUnderKey {
-    /// Returns whether the queue already has a job with this id. Fails if the stored job differs from the one
-    /// sent, because the client has then reused the idempotency key by mistake.
-    async fn compare(&self, dashboard: &Dashboard, queue: &QueueName) -> Result<bool, Problem> {
-        let known = match dashboard.call(ops::GetJob { id: self.id, queue: Some(queue.clone()) }).await {
-            Err(error) if error.code == ErrorCode::NotFound => return Ok(false),
-            known => known?,
-        };
-        // Skip the comparison in two cases: a job that ended a while ago has no stored payload, and a job
-        // with a unique key may have had its payload replaced.
-        let is_forgotten = !known.has_details() && known.kind_other_than(&self.kind).is_none();
-        let may_differ = is_forgotten || Unique::of(&known.headers).is_some();
-        if may_differ || known.kind == self.kind && known.payload == self.payload {
-            return Ok(true);
-        }
-        let detail = format!("the Idempotency-Key was used for another job: {}", self.id);
-        let title = "The idempotency key was already used";
-        Err(Problem::new(StatusCode::UNPROCESSABLE_ENTITY, "idempotency_key_reused", title, detail))
+impl From<EnqueueOutcome> for Taken {
+    fn from(EnqueueOutcome { id, duplicate, comparison }: EnqueueOutcome) -> Taken {
+        let Comparison { other_kind, other_payload } = comparison.unwrap_or_default();
+        Taken { id, duplicate_of: duplicate.then_some(id), other_kind, other_payload }
     }
 }
 
 impl From<&Enqueued> for Taken {
     fn from(entry: &Enqueued) -> Taken {
-        Taken {
-            id: entry.id,
-            duplicate_of: entry.duplicate.then_some(entry.id),
-            other_kind: None,
-            other_payload: false,
-        }
+        EnqueueOutcome::new(entry.id, entry.duplicate).into()
     }
 }
 
 impl From<&Published> for Taken {
     fn from(message: &Published) -> Taken {
-        Taken { id: message.id, duplicate_of: None, other_kind: None, other_payload: false }
+        EnqueueOutcome::new(message.id, false).into()
     }
 }
 
@@ -234,73 +204,13 @@ pub(crate) async fn enqueue_batch(
 async fn take(
     dashboard: &Dashboard,
     queue: QueueName,
-    jobs: Vec<JobSpec>,
-    key: Option<IdempotencyKey>,
-) -> Result<Vec<Taken>, Problem> {
-    let chosen = |(index, job): (usize, &JobSpec)| {
-        job.id.filter(|id| id.time().is_none()).map(|id| (index, id, job.clone()))
-    };
-    let mut chosen: Vec<_> = jobs.iter().enumerate().filter_map(chosen).collect();
-    let entries = submit_once(dashboard, queue.clone(), jobs, key).await?;
-    let mut taken: Vec<_> = entries.iter().map(Taken::from).collect();
-    chosen.retain(|(index, id, _)| taken[*index].duplicate_of == Some(*id));
-    for (index, id, job) in chosen {
-        match dashboard.call(ops::GetJob { id, queue: Some(queue.clone()) }).await {
-            Ok(known) => {
-                taken[index].other_kind = known.kind_other_than(&job.kind).map(str::to_owned);
-                taken[index].other_payload = known.has_other_payload_than(&job);
-            }
-            Err(error) if error.code != ErrorCode::NotFound => {
-                return Err(Problem::from(error).after_part(has_new(&entries)));
-            }
-            Err(_) => {}
-        }
-    }
-    Ok(taken)
-}
-
-/// Enqueues jobs under an optional idempotency key, and refuses the request if the key was used for other
-/// jobs.
-async fn submit_once(
-    dashboard: &Dashboard,
-    queue: QueueName,
     mut jobs: Vec<JobSpec>,
     key: Option<IdempotencyKey>,
-) -> Result<Vec<Enqueued>, Problem> {
-    let Some(key) = key else { return submit(dashboard, queue, jobs).await };
-    let sent = key.assign_ids(&queue, &mut jobs)?;
-    // This batch may have more jobs than the batch that first used the idempotency key. Compare the two
-    // before enqueueing, so that the extra jobs are not enqueued if the batch is refused.
-    if let [first, rest @ ..] = &sent[..]
-        && !rest.is_empty()
-        && first.compare(dashboard, &queue).await?
-    {
-        compare_all(dashboard, &queue, rest.iter()).await?;
-        return submit(dashboard, queue, jobs).await;
+) -> Result<Vec<Taken>, Problem> {
+    if let Some(key) = key {
+        key.assign_ids(&queue, &mut jobs)?;
     }
-    let entries = submit(dashboard, queue.clone(), jobs).await?;
-    let repeated = sent.iter().zip(&entries).filter(|(job, entry)| entry.duplicate && entry.id == job.id);
-    let compared = compare_all(dashboard, &queue, repeated.map(|(job, _)| job)).await;
-    compared.map_err(|problem| problem.after_part(has_new(&entries)))?;
-    Ok(entries)
-}
-
-fn has_new(entries: &[Enqueued]) -> bool {
-    entries.iter().any(|entry| !entry.duplicate)
-}
-
-/// Compares each job with the queue's job of the same id. Each comparison may read from the store, so a large
-/// batch is only sampled: at most [`COMPARED_JOBS_MAX`] evenly spaced jobs are compared.
-async fn compare_all(
-    dashboard: &Dashboard,
-    queue: &QueueName,
-    jobs: impl Iterator<Item = &SentUnderKey>,
-) -> Result<(), Problem> {
-    let jobs: Vec<_> = jobs.collect();
-    for job in jobs.iter().rev().step_by(jobs.len().div_ceil(COMPARED_JOBS_MAX).max(1)) {
-        job.compare(dashboard, queue).await?;
-    }
-    Ok(())
+    Ok(dashboard.call(ops::Enqueue { queue, jobs }).await?.into_iter().map(Taken::from).collect())
 }
 
 /// Enqueues jobs and returns one response per job.
@@ -309,7 +219,7 @@ pub(crate) async fn submit(
     queue: QueueName,
     jobs: Vec<JobSpec>,
 ) -> Result<Vec<Enqueued>, Problem> {
-    Ok(dashboard.call(ops::Enqueue { queue, jobs }).await?)
+    Ok(dashboard.call(ops::Enqueue { queue, jobs }).await?.into_iter().map(Enqueued::from).collect())
 }
 
 /// The query parameters for listing jobs: a filter, and shortcuts for its most common fields.

@@ -13,8 +13,7 @@ use windlass_core::id::QueueName;
 use windlass_core::job::{COMPARE, JobSpec, Payload};
 use windlass_core::requests::body::JobBody;
 use windlass_core::requests::{
-    ApiError, Binding, ErrorCode, ExchangeKind, Publish, Published, Request, StreamStart, Subscribe,
-    SubscribeToStream, body, ops,
+    Binding, ExchangeKind, Publish, Published, Request, StreamStart, Subscribe, SubscribeToStream, body, ops,
 };
 
 use super::events::payload_of;
@@ -115,18 +114,7 @@ pub(crate) async fn publish_many(
         first.options_mut().headers.push((COMPARE.to_owned(), String::new()));
     }
     (messages.exchange, messages.must_route) = (exchange, must_route);
-    let is_compared = messages.jobs.iter().all(|job| job.unique().is_none());
-    let published = dashboard.call(messages).await;
-    Ok(json(StatusCode::CREATED, &published.map_err(|error| problem_of(error, is_compared))?))
-}
-
-/// Converts the error of a publish. If its messages were compared, a conflict means that its key was reused.
-fn problem_of(error: ApiError, is_compared: bool) -> Problem {
-    if !is_compared || error.code != ErrorCode::Conflict {
-        return error.into();
-    }
-    let (status, title) = (StatusCode::UNPROCESSABLE_ENTITY, "The idempotency key was already used");
-    Problem::new(status, "idempotency_key_reused", title, error.message)
+    Ok(json(StatusCode::CREATED, &dashboard.call(messages).await?))
 }
 
 /// Publishes a message under the request's idempotency key, if it has one, and refuses the request if the key
@@ -140,17 +128,12 @@ async fn publish_once(dashboard: &Dashboard, req: &HttpRequest, mut message: Pub
         }
         message.job.id = Some(key.id_of_message(message.exchange.as_deref(), &message.routing_key));
     }
-    // Skip the idempotency comparison for a message with a unique key. The earlier job's payload may have
-    // been replaced since, and a conflict error would be ambiguous, because it can also mean that another job
-    // holds the unique key.
-    let is_compared = message.job.unique().is_none();
-    if is_compared && key.is_some() {
+    // The payload of a job with a unique key may have been replaced since, so it is not compared.
+    if key.is_some() && message.job.unique().is_none() {
         message.job.options_mut().headers.push((COMPARE.to_owned(), String::new()));
     }
     // Validation is left to the backend, which also counts refused messages.
-    let published = dashboard.call(message).await;
-    let published = published.map_err(|error| problem_of(error, is_compared))?;
-    Ok(json(StatusCode::CREATED, &published))
+    Ok(json(StatusCode::CREATED, &dashboard.call(message).await?))
 }
 
 /// Publishes a message.

@@ -18,9 +18,10 @@ use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload, RunAt};
 use windlass_core::requests::{
-    ApiError, AuditEntry, AuditPage, BulkAct, BulkSpec, ClusterView, CreatedAccessToken, Enqueued, ErrorCode,
-    HistoryPoint, JobPage, JobView, LeaseStatus, NodeView, Overview, Published, QueueView, Renewed, Request,
-    Response, ScheduleView, SettingsChange, StateCounts, WorkRequest, WorkResponse, WorkerView, ops,
+    ApiError, AuditEntry, AuditPage, BulkAct, BulkSpec, ClusterView, CreatedAccessToken, EnqueueOutcome,
+    Enqueued, ErrorCode, HistoryPoint, JobPage, JobView, LeaseStatus, NodeView, Overview, Published,
+    QueueView, Renewed, Request, Response, ScheduleView, SettingsChange, StateCounts, WorkRequest,
+    WorkResponse, WorkerView, ops,
 };
 use windlass_core::schedule::{ScheduleSpec, When};
 use windlass_core::store::StoreStats;
@@ -241,7 +242,7 @@ impl World {
                 let taken = jobs.into_iter().map(|spec| {
                     let known = spec.id.filter(|id| self.jobs.contains_key(id));
                     let id = known.unwrap_or_else(|| self.enqueue(&queue, spec, now()));
-                    Enqueued { id, duplicate: known.is_some() }
+                    EnqueueOutcome::new(id, known.is_some())
                 });
                 Ok(Response::Enqueued(taken.collect()))
             }

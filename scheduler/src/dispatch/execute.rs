@@ -8,7 +8,7 @@ use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{Command, Ending, LeaseNote};
 use windlass_core::requests::ops::{self, Accepted, ServerTime};
 use windlass_core::requests::{
-    ApiError, Enqueued, ErrorCode, JobPage, JobView, Request, Response, ScheduleView,
+    ApiError, EnqueueOutcome, ErrorCode, JobPage, JobView, Request, Response, ScheduleView,
 };
 use windlass_core::routing::Change;
 use windlass_core::schedule::ScheduleSpec;
@@ -222,7 +222,11 @@ impl DispatcherParts {
         }
     }
 
-    async fn enqueue(&self, queue: &QueueName, mut jobs: Vec<JobSpec>) -> Result<Vec<Enqueued>, ApiError> {
+    async fn enqueue(
+        &self,
+        queue: &QueueName,
+        mut jobs: Vec<JobSpec>,
+    ) -> Result<Vec<EnqueueOutcome>, ApiError> {
         accept_jobs(&mut jobs, &self.clock)?;
         // A late reply would otherwise create a permanent queue that nobody reads.
         if queue.is_amqp_reply()

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use windlass_core::id::QueueName;
 use windlass_core::queue::{Command, NewJobs};
-use windlass_core::requests::{ApiError, Enqueued};
+use windlass_core::requests::{ApiError, EnqueueOutcome};
 
 use super::jid::{COPIES_MAX, job_id};
 use super::json::JsonObject;
@@ -63,7 +63,8 @@ impl FaktoryState {
             let specs = specs.collect();
             let receipts = jobs.iter().map(|job| job.receipt).collect();
             let new = NewJobs { jobs: specs, receipts, ..NewJobs::default() };
-            let enqueued: Vec<Enqueued> = handle.request(|reply| Command::Enqueue { reply, new }).await?;
+            let enqueued: Vec<EnqueueOutcome> =
+                handle.request(|reply| Command::Enqueue { reply, new }).await?;
             let mut answers = enqueued.into_iter();
             jobs.retain(|job| {
                 let known = answers.next().filter(|answer| answer.duplicate).map(|answer| answer.id);

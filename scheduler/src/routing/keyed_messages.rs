@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
 use windlass_core::queue::NewJobs;
-use windlass_core::requests::{ApiError, EnqueueOutcome, ErrorCode};
+use windlass_core::requests::{ApiError, EnqueueOutcome};
 use windlass_core::stream::{StreamNo, keyed_request_id, request_id};
 
 use super::{Router, Targets};
@@ -68,7 +68,7 @@ impl KeyedMessages {
                     None => is_other_batch,
                 };
                 if is_reused {
-                    return Err(reused_key(&format!("a different message ({})", outcome.id)));
+                    return Err(ApiError::key_reused(&format!("a different message ({})", outcome.id)));
                 }
                 same.extend(outcome.comparison.is_some().then_some(Some(outcome.id)));
             }
@@ -78,7 +78,7 @@ impl KeyedMessages {
         let is_reused =
             |stream| router.inner.streams.with_logs(|logs| logs.is_key_reused(stream, request, now));
         if self.streams.into_iter().any(is_reused) {
-            Err(reused_key("a different message or batch"))
+            Err(ApiError::key_reused("a different message or batch"))
         } else {
             Ok(())
         }
@@ -96,9 +96,4 @@ impl Router {
     pub(super) fn keyed_request(&self, messages: &[JobSpec]) -> Option<JobId> {
         self.known_by_ids(messages).or_else(|| keyed_request_id(messages))
     }
-}
-
-fn reused_key(earlier: &str) -> ApiError {
-    let text = format!("the idempotency key was already used for {earlier}; use a new key");
-    ApiError::new(ErrorCode::Conflict, text)
 }

@@ -6,7 +6,7 @@ use futures_util::future::LocalBoxFuture;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, JobState};
 use windlass_core::queue::{NewJobs, Origin};
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, WorkflowState};
+use windlass_core::requests::{ApiError, EnqueueOutcome, Enqueued, ErrorCode, WorkflowState};
 use windlass_core::schedule::{FiringLog, Run};
 use windlass_core::store::{CommitError, Room, Space, Write};
 use windlass_core::workflow::WorkflowStart;
@@ -76,14 +76,15 @@ impl Persistence for NodePersistence {
         let uses_reserve = is_low && is_alone && job.payload.data.len() <= RESERVE_PAYLOAD_BYTES_MAX;
         Box::pin(async move {
             let Some(id) = job.id.filter(|_| job.destination().is_some()) else {
-                if !uses_reserve {
-                    let outcomes = router.registry().enqueue(&queue, vec![job], alongside).await?;
-                    return Ok(outcomes.into_iter().map(Enqueued::from).collect());
-                }
-                let queue =
-                    router.registry().open(&[queue]).await?.pop().ok_or_else(crate::queue::stopping)?;
-                let new = NewJobs { jobs: vec![job], alongside, ..NewJobs::default() };
-                return queue.ask(|then| Op::Admit(Origin::Firing, new, then)).await;
+                let outcomes: Vec<EnqueueOutcome> = if uses_reserve {
+                    let queue =
+                        router.registry().open(&[queue]).await?.pop().ok_or_else(crate::queue::stopping)?;
+                    let new = NewJobs { jobs: vec![job], alongside, ..NewJobs::default() };
+                    queue.ask(|then| Op::Admit(Origin::Firing, new, then)).await?
+                } else {
+                    router.registry().enqueue(&queue, vec![job], alongside).await?
+                };
+                return Ok(outcomes.into_iter().map(Enqueued::from).collect());
             };
             router.publish_job(&job, alongside).await?;
             Ok(vec![Enqueued { id, duplicate: false }])

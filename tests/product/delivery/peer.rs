@@ -12,7 +12,7 @@ use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits::FRAME_BYTES_MAX;
 use windlass_core::requests::{
-    ApiError, Enqueued, JobPage, JobQuery, JobView, QueueView, Request, Response, WorkerView, ops,
+    ApiError, EnqueueOutcome, JobPage, JobQuery, JobView, QueueView, Request, Response, WorkerView, ops,
 };
 use windlass_core::wire::{
     ClientFrame, Delivery, Hello, LeaseRef, Outcome, PROTOCOL, Report, ReportResult, ServerFrame,
@@ -167,7 +167,7 @@ impl Peer {
         operation.parse_response(self.answer(request).await?)?.output()
     }
 
-    pub(crate) async fn enqueue(&mut self, name: &str, jobs: Vec<JobSpec>) -> Vec<Enqueued> {
+    pub(crate) async fn enqueue(&mut self, name: &str, jobs: Vec<JobSpec>) -> Vec<EnqueueOutcome> {
         self.call(ops::Enqueue { queue: queue(name), jobs }).await.expect("the jobs are accepted")
     }
 

@@ -107,6 +107,20 @@ fn idempotency_key_reused_for_a_different_batch_enqueues_nothing() {
 }
 
 #[test]
+fn every_job_of_a_large_batch_is_compared_as_parsed_json() {
+    let site = Site::open();
+    let status = |payload: &str| {
+        // The job that differs is beyond the window, so it is read from the store.
+        let mut jobs = vec![r#"{"kind":"a"}"#.to_owned(); 9_000];
+        jobs[8_998] = format!(r#"{{"kind":"a","payload":{payload}}}"#);
+        let (headers, body) = ([("Idempotency-Key", "k")], format!("[{}]", jobs.join(",")));
+        let answer = send(site.server.http, "POST", "/api/v1/jobs/batch", &headers, body.as_bytes());
+        answer.expect("the server responds").status
+    };
+    assert_eq!([r#"{"a":1,"b":2}"#, r#"{ "b": 2, "a": 1 }"#, r#"{"a":1}"#].map(status), [201, 200, 422]);
+}
+
+#[test]
 fn retried_enqueue_does_not_overwrite_the_newer_payload_of_a_unique_job() {
     let mut site = Site::open();
     let send = |site: &Site, version: u8| {

@@ -4,7 +4,7 @@
 use bytes::Bytes;
 use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{JobSpec, Payload, RunAt};
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, Request, Response, ops};
+use windlass_core::requests::{ApiError, EnqueueOutcome, ErrorCode, Request, Response, ops};
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
 use windlass_core::time::Timestamp;
@@ -138,7 +138,7 @@ pub(crate) fn server() -> Vec<(&'static str, ServerFrame)> {
         ("welcome", ServerFrame::Welcome(welcome.clone())),
         ("welcome-2", ServerFrame::Welcome(Welcome { protocol: 2, ..welcome })),
         ("refused", ServerFrame::Refused(ApiError::new(ErrorCode::Denied, "no token"))),
-        ("reply-enqueued", reply(Ok(Response::Enqueued(vec![Enqueued { id: id(), duplicate: false }])))),
+        ("reply-enqueued", reply(Ok(Response::Enqueued(vec![EnqueueOutcome::new(id(), false)])))),
         ("reply-done", reply(Ok(Response::Done(ops::Done { count: 1 })))),
         ("reply-error", reply(Err(refusal))),
         ("resumed", ServerFrame::Resumed { kept: vec![lease()], lost: Vec::new() }),

@@ -538,6 +538,7 @@ fn refused(refusal: &Refusal) -> Answer {
         | Refusal::TooManyGroups(_)
         | Refusal::BadGroups(_)
         | Refusal::StaleLease(_)
+        | Refusal::KeyReused(_)
         | Refusal::NotUnique(_) => {
             panic!("unexpected refusal: the steps use few watchers and no groups, unique keys or signals")
         }

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use windlass_core::access::{Flag, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
-use windlass_core::requests::{ApiError, Enqueued, ErrorCode, QueueFull, Request, Response, ops};
+use windlass_core::requests::{ApiError, EnqueueOutcome, ErrorCode, QueueFull, Request, Response, ops};
 use windlass_core::wire::{ClientFrame, PREFIX_BYTES, Welcome, encode_frame};
 
 use self::merged_waits::SINGLE_WAITS_MAX;
@@ -58,7 +58,7 @@ pub(crate) enum Submit {
     Enqueue {
         queue: QueueName,
         jobs: Vec<JobSpec>,
-        reply: oneshot::Sender<Result<Vec<Enqueued>, ReturnedJobs>>,
+        reply: oneshot::Sender<Result<Vec<EnqueueOutcome>, ReturnedJobs>>,
         hold: PendingPermit,
     },
     /// Closes the connection when all responses have arrived, or at this deadline.
@@ -69,7 +69,7 @@ pub(crate) enum Submit {
 #[derive(Debug)]
 struct FramePart {
     count: usize,
-    reply: oneshot::Sender<Result<Vec<Enqueued>, ReturnedJobs>>,
+    reply: oneshot::Sender<Result<Vec<EnqueueOutcome>, ReturnedJobs>>,
     /// The space that these jobs occupy in the client's buffer. It is released when the caller gets its
     /// response.
     hold: PendingPermit,

@@ -17,7 +17,7 @@ struct Bench {
     connection: watch::Sender<Connection>,
 }
 
-type Answer = oneshot::Receiver<Result<Vec<Enqueued>, ReturnedJobs>>;
+type Answer = oneshot::Receiver<Result<Vec<EnqueueOutcome>, ReturnedJobs>>;
 
 impl Bench {
     fn new() -> Bench {
@@ -73,9 +73,7 @@ fn ids(request: &Request) -> Vec<u8> {
 }
 
 fn taken(numbers: &[u8]) -> Result<Response, ApiError> {
-    Ok(Response::Enqueued(
-        numbers.iter().map(|n| Enqueued { id: JobId([*n; 16]), duplicate: false }).collect(),
-    ))
+    Ok(Response::Enqueued(numbers.iter().map(|n| EnqueueOutcome::new(JobId([*n; 16]), false)).collect()))
 }
 
 fn first_ids(answer: &mut Answer) -> Vec<u8> {

@@ -3,15 +3,15 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use futures_util::future::{BoxFuture, join_all};
+use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::JobSpec;
-use windlass_core::requests::Enqueued;
+use windlass_core::requests::{EnqueueOutcome, Enqueued};
 
 use super::Client;
 use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX, ReturnedJobs, is_about_one_job};
-use super::duplicate::{has_unique_key, keyed};
+use super::duplicate::has_unique_key;
 use crate::error::Error;
 use crate::job::{IntoJob, new_id, wire_bytes};
 use crate::spans::Span;
@@ -165,9 +165,6 @@ where
     }
 }
 
-/// The number of duplicates in a frame that are looked up at a time.
-const COMPARED_AT_ONCE: usize = 32;
-
 /// A queue, and the index of the client's member that enqueues into it.
 type Destination = (QueueName, usize);
 
@@ -186,8 +183,6 @@ struct SentJob {
     generated: Option<JobId>,
     span: Span,
     has_unique_key: bool,
-    /// Set if the job is a duplicate of a job with another kind or payload.
-    refusal: Option<Box<Error>>,
 }
 
 type Frame = (Vec<JobSpec>, Vec<SentJob>);
@@ -196,7 +191,7 @@ struct SentFrame {
     is_in_order: bool,
     destination: Destination,
     marks: Vec<SentJob>,
-    result: Result<Vec<Enqueued>, ReturnedJobs>,
+    result: Result<Vec<EnqueueOutcome>, ReturnedJobs>,
 }
 
 struct EnqueueRun<'c> {
@@ -276,13 +271,7 @@ impl<'c> EnqueueRun<'c> {
             self.send_largest();
         }
         let group = self.groups.entry((queue, self.client.member_of(&spec))).or_default();
-        group.marks.push(SentJob {
-            index,
-            generated,
-            span,
-            has_unique_key: has_unique_key(&spec),
-            refusal: None,
-        });
+        group.marks.push(SentJob { index, generated, span, has_unique_key: has_unique_key(&spec) });
         group.specs.push(spec);
         group.bytes += bytes;
         self.jobs += 1;
@@ -314,23 +303,11 @@ impl<'c> EnqueueRun<'c> {
         self.submit(destination, (group.specs, group.marks), is_in_order);
     }
 
-    fn submit(&mut self, destination: Destination, (specs, mut marks): Frame, is_in_order: bool) {
+    fn submit(&mut self, destination: Destination, (specs, marks): Frame, is_in_order: bool) {
         let client: &'c Client = self.client;
         let member = &client.members()[destination.1];
         self.in_flight.push(Box::pin(async move {
-            let keyed: Vec<_> =
-                specs.iter().enumerate().filter_map(|(at, job)| Some((at, keyed(job)?))).collect();
             let result = client.submit_to(member, &destination.0, specs).await;
-            for part in keyed.chunks(COMPARED_AT_ONCE) {
-                let Ok(answers) = &result else { break };
-                let checks: Vec<_> = part
-                    .iter()
-                    .map(|(at, job)| client.check_duplicate(member, &destination.0, job, answers[*at]))
-                    .collect();
-                for ((at, _), checked) in part.iter().zip(join_all(checks).await) {
-                    marks[*at].refusal = checked.err().map(Box::new);
-                }
-            }
             SentFrame { is_in_order, destination, marks, result }
         }));
     }
@@ -364,15 +341,13 @@ impl<'c> EnqueueRun<'c> {
     }
 
     /// Records the result of a frame, whose jobs either all succeeded or all failed.
-    fn settle_whole(&mut self, marks: Vec<SentJob>, result: Result<Vec<Enqueued>, ReturnedJobs>) {
+    fn settle_whole(&mut self, marks: Vec<SentJob>, result: Result<Vec<EnqueueOutcome>, ReturnedJobs>) {
         match result {
             Ok(answers) => {
-                for (mut mark, answer) in marks.into_iter().zip(answers) {
-                    let answer = mark.generated.map_or(answer, |id| answer.for_generated(id));
-                    let result = mark.refusal.take().map_or_else(
-                        || self.client.check_not_own(mark.has_unique_key, answer),
-                        |error| Err(*error),
-                    );
+                for (mark, outcome) in marks.into_iter().zip(answers) {
+                    let result = self.client.check_duplicate(mark.has_unique_key, outcome);
+                    let result =
+                        result.map(|answer| mark.generated.map_or(answer, |id| answer.for_generated(id)));
                     self.finish(mark, result);
                 }
             }

@@ -7,7 +7,7 @@ use tokio::time::Instant;
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::requests::ops::Call;
-use windlass_core::requests::{Enqueued, RetryAdvice};
+use windlass_core::requests::{EnqueueOutcome, RetryAdvice};
 
 use super::Client;
 use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS, ReturnedJobs, is_busy};
@@ -94,7 +94,7 @@ impl Client {
         member: &Client,
         queue: &QueueName,
         jobs: Vec<JobSpec>,
-    ) -> Result<Vec<Enqueued>, ReturnedJobs> {
+    ) -> Result<Vec<EnqueueOutcome>, ReturnedJobs> {
         let retries = self.retries();
         let job = retries.job.as_ref();
         let keyed_kind = job.and_then(|_| keyed_kind(&jobs));

@@ -10,7 +10,7 @@ use windlass_core::access::{self, Flag, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::requests::ops::Recipient;
-use windlass_core::requests::{Enqueued, ErrorCode, NodeRef, Request, Response, ops};
+use windlass_core::requests::{EnqueueOutcome, ErrorCode, NodeRef, Request, Response, ops};
 
 use super::rendezvous::Rendezvous;
 use super::{Client, Connection};
@@ -136,7 +136,8 @@ impl Spread {
         for answer in join_all(sends).await {
             answers.push(answer?.into_iter());
         }
-        let in_order: Option<Vec<Enqueued>> = chosen.iter().map(|index| answers[*index].next()).collect();
+        let in_order: Option<Vec<EnqueueOutcome>> =
+            chosen.iter().map(|index| answers[*index].next()).collect();
         in_order.map(Response::Enqueued).ok_or(Error::UnexpectedAnswer("enqueue"))
     }
 
@@ -197,7 +198,7 @@ async fn enqueue_part(
     member: &Client,
     queue: &QueueName,
     jobs: Vec<JobSpec>,
-) -> Result<Vec<Enqueued>, Error> {
+) -> Result<Vec<EnqueueOutcome>, Error> {
     if jobs.is_empty() {
         return Ok(Vec::new());
     }

@@ -1,14 +1,13 @@
 //! An in-memory client for tests.
 
-use std::collections::{HashMap, HashSet};
+use std::collections::HashMap;
 use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde::Serialize;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::preview;
-use windlass_core::requests::{Enqueued, JobView, Request, Response, body, ops};
+use windlass_core::requests::{EnqueueOutcome, Request, Response, ops};
 
 use super::fake_output::FakeOutput;
 use super::fake_steps::FakeSteps;
@@ -63,25 +62,26 @@ pub struct Fake {
 struct FakeJobs {
     waiting: Vec<(QueueName, JobSpec)>,
     known: HashMap<(QueueName, JobId), JobSpec>,
-    /// The ids that were enqueued again. The client asks for these jobs.
-    reused: HashSet<JobId>,
     steps: FakeSteps,
 }
 
 impl FakeJobs {
-    fn take(&mut self, queue: &QueueName, jobs: Vec<JobSpec>) -> Vec<Enqueued> {
+    fn take(&mut self, queue: &QueueName, jobs: Vec<JobSpec>) -> Vec<EnqueueOutcome> {
         let mut answers = Vec::with_capacity(jobs.len());
         for job in jobs {
             // The client has already assigned an id to every job.
             let id = job.id.unwrap_or(JobId([0; 16]));
-            let duplicate = self.known.contains_key(&(queue.clone(), id));
-            if duplicate {
-                self.reused.insert(id);
+            if let Some(earlier) = self.known.get(&(queue.clone(), id)) {
+                answers.push(EnqueueOutcome {
+                    id,
+                    duplicate: true,
+                    comparison: job.compare_with_spec(earlier),
+                });
             } else {
                 self.known.insert((queue.clone(), id), job.clone());
                 self.waiting.push((queue.clone(), job));
+                answers.push(EnqueueOutcome::new(id, false));
             }
-            answers.push(Enqueued { id, duplicate });
         }
         answers
     }
@@ -206,10 +206,6 @@ fn answer(kept: &Mutex<FakeJobs>, submit: Submit) {
             let answer = match *body {
                 Request::Enqueue(ops::Enqueue { queue, jobs }) => {
                     Ok(Response::Enqueued(kept.take(&queue, jobs)))
-                }
-                Request::GetJob(ops::GetJob { id, queue: Some(queue) }) if kept.reused.contains(&id) => {
-                    let first = kept.known.get(&(queue, id)).cloned().unwrap_or_else(body::blank);
-                    Ok(Response::Job(Box::new(JobView { id, ..preview(first) })))
                 }
                 other => kept.steps.call(other),
             };

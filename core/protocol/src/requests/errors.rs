@@ -66,6 +66,8 @@ pub enum ErrorReason {
     TokenEnded,
     /// `Denied`: the worker has registered with another access token.
     ForeignWorker,
+    /// `Conflict`: an idempotency key was already used for other content.
+    KeyReused,
 }
 
 /// An error response.
@@ -197,6 +199,13 @@ impl ApiError {
         ApiError::new(ErrorCode::Denied, text).because(ErrorReason::ForeignWorker)
     }
 
+    /// Creates the error for an idempotency key that was used for `earlier`, such as "another job".
+    #[must_use]
+    pub fn key_reused(earlier: &str) -> ApiError {
+        let text = format!("the idempotency key was already used for {earlier}; use a new key");
+        ApiError::new(ErrorCode::Conflict, text).because(ErrorReason::KeyReused)
+    }
+
     /// Returns what the error means for a request that is executed completely or not at all, such as an
     /// enqueue. For others, use [`meaning_for`](ApiError::meaning_for).
     #[must_use]
@@ -210,6 +219,7 @@ impl ApiError {
             (Some(ErrorReason::DatabaseUnavailable), _) => ("database_unavailable", RetryAdvice::AfterOutage),
             (Some(ErrorReason::TokenEnded), _) => ("token_ended", RetryAdvice::Never),
             (Some(ErrorReason::ForeignWorker), _) => ("foreign_worker", RetryAdvice::Never),
+            (Some(ErrorReason::KeyReused), _) => ("idempotency_key_reused", RetryAdvice::Never),
             (None, Busy | Timeout) => (name, RetryAdvice::Soon),
             (None, StoreFull) => (name, RetryAdvice::AfterRoom),
             // After a failure of the store, a restart or another node takes over with the same leases.

@@ -18,8 +18,7 @@ use crate::attempt_log::without_log;
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{
-    AttemptOutcome, EXCHANGE, GROUP, JobOptions, JobSpec, JobState, PAYLOAD_DIGEST, Payload, ROUTING_KEY,
-    amqp, needs_in,
+    AttemptOutcome, EXCHANGE, GROUP, JobOptions, JobState, Payload, ROUTING_KEY, amqp, needs_in,
 };
 use crate::requests::schedules::{HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleSpec, When};
 use crate::retry::Backoff;
@@ -121,31 +120,6 @@ impl JobView {
     #[must_use]
     pub fn took_ms(&self) -> Option<u64> {
         self.attempts.last().and_then(|run| Some(run.ended_at?.since_ms(run.started_at)))
-    }
-
-    /// Returns the job's kind if it is known and differs from `kind`.
-    #[must_use]
-    pub fn kind_other_than(&self, kind: &str) -> Option<&str> {
-        let own =
-            if self.has_details() { Some(self.kind.as_str()) } else { self.header(crate::job::ENDED_KIND) };
-        own.filter(|own| *own != kind)
-    }
-
-    /// Returns whether a job that was enqueued with this job's id has another payload, so that its
-    /// idempotency key was probably reused by mistake. If the new job has a [`PAYLOAD_DIGEST`], the digests
-    /// are compared instead.
-    #[must_use]
-    pub fn has_other_payload_than(&self, job: &JobSpec) -> bool {
-        // The payload of an ended job may be gone, and a job with a unique key may have got a newer one.
-        if !self.id.is_derived() || !self.has_details() || Unique::of(&self.headers).is_some() {
-            return false;
-        }
-        let mut headers = job.options.iter().flat_map(|options| &options.headers);
-        match (self.header(PAYLOAD_DIGEST), headers.find(|(name, _)| name == PAYLOAD_DIGEST)) {
-            (Some("*"), _) => false,
-            (own, Some((_, digest))) => digest != "*" && own.is_some_and(|own| own != digest),
-            (_, None) => !self.payload.is_equivalent(&job.payload),
-        }
     }
 
     /// Returns the job's group, which is stored in the header [`GROUP`].

@@ -6,7 +6,7 @@ use bytes::BytesMut;
 use super::{Delivery, LeaseRef, ReportResult, Token, Verdict, encode_frame};
 use crate::id::{JobId, QueueName, WorkerId};
 use crate::namespace::NamespaceName;
-use crate::requests::{ApiError, Request, Response};
+use crate::requests::{ApiError, EnqueueOutcome, Request, Response};
 
 /// The first frame that a client sends.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
@@ -252,7 +252,7 @@ pub enum ServerFrame {
     Gossip(Option<GossipInvitation>),
 }
 
-/// The first version whose clients can decode the reason of an error.
+/// The first version whose clients can decode the reason of an error, and the comparison of a duplicate.
 const PROTOCOL_REASONS: u16 = 7;
 
 impl ServerFrame {
@@ -262,7 +262,7 @@ impl ServerFrame {
         encode_frame(out, older.as_deref().unwrap_or(self));
     }
 
-    /// Returns a copy without the reasons of its errors, or `None` if the frame cannot contain an error.
+    /// Returns a copy without reasons and comparisons, or `None` if the frame cannot contain any.
     #[cold]
     fn without_reasons(&self) -> Option<Box<ServerFrame>> {
         let plain = |error: &ApiError| ApiError { reason: None, ..error.clone() };
@@ -275,6 +275,10 @@ impl ServerFrame {
                 let jobs = jobs.iter().map(|(index, job)| (*index, job.as_ref().cloned().map_err(plain)));
                 ServerFrame::Reply { request: *request, result: Ok(Response::EndedJobs(jobs.collect())) }
             }
+            ServerFrame::Reply { request, result: Ok(Response::Enqueued(jobs)) } => {
+                let jobs = jobs.iter().map(|job| EnqueueOutcome::new(job.id, job.duplicate));
+                ServerFrame::Reply { request: *request, result: Ok(Response::Enqueued(jobs.collect())) }
+            }
             _ => return None,
         }))
     }
@@ -284,7 +288,7 @@ impl ServerFrame {
 mod tests {
     use super::*;
     use crate::job::length::Length;
-    use crate::requests::{ErrorCode, LengthLimits};
+    use crate::requests::{Comparison, ErrorCode, LengthLimits};
     use crate::wire::{PREFIX_BYTES, decode_exact};
 
     /// Returns each frame that can contain an error, with the bytes before that error.
@@ -311,6 +315,17 @@ mod tests {
             assert_eq!(body(&frame, 6), [head, plain].concat());
             assert_eq!(body(&frame, 7), [head, reason, plain].concat());
         }
+    }
+
+    #[test]
+    fn compared_job_is_a_plain_duplicate_for_protocol_6() {
+        let comparison = Some(Comparison { other_kind: Some("k".to_owned()), other_payload: true });
+        let jobs = vec![EnqueueOutcome { id: JobId([7; 16]), duplicate: true, comparison }];
+        let frame = ServerFrame::Reply { request: 9, result: Ok(Response::Enqueued(jobs)) };
+        let head = [&[2, 9, 0, 0, 1][..], &[7; 16]].concat();
+        assert_eq!(body(&frame, 6), [&head[..], &[1]].concat());
+        assert_eq!(body(&frame, 7), [&head[..], &[2, 1, 1, b'k', 1]].concat());
+        assert_eq!(decode_exact::<ServerFrame>(&body(&frame, 7)).unwrap(), frame);
     }
 
     #[test]

@@ -114,8 +114,12 @@ impl Queue {
         // Detect all duplicates before inserting any job, because an insertion may evict another job from
         // memory.
         let mut answers = self.find_duplicates(&new);
+        let has_one_key = new.jobs.first_mut().is_some_and(JobSpec::take_compare);
         if rules.is_direct && answers.iter().any(|answer| answer.duplicate) {
             self.compare_duplicates(&new, &mut answers);
+            if let Some(reused) = answers.iter().find(|answer| has_one_key && answer.differs()) {
+                return Err(Refusal::KeyReused(reused.id));
+            }
         }
         let keys = self.check_unique_keys(now.wall, &mut new, &mut answers)?;
         check_enqueue_size(&new, keys.rewritten_bytes)?;

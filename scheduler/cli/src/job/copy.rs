@@ -89,6 +89,7 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
         }
     }
     for entry in server.call(ops::Enqueue { queue: queue.clone(), jobs: vec![job] }).await? {
+        let entry = Enqueued::from(entry);
         let get = ops::GetJob { id: entry.id, queue: Some(queue.clone()) };
         let earlier = if entry.duplicate { server.call(get).await.ok() } else { None };
         copy.check_stored(entry, earlier.as_ref()).map_err(|error| CliError::api(&error))?;

@@ -132,7 +132,7 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
     let id = args.id.unwrap_or_else(new_id);
     spec.id = Some(id);
     let request = ops::Enqueue { queue: args.spec.queue.clone(), jobs: vec![spec] };
-    let Some(&entry) = server.call(request).await?.first() else { return Ok(()) };
+    let Some(entry) = server.call(request).await?.pop().map(Enqueued::from) else { return Ok(()) };
     let first = if args.id.is_some() { entry } else { entry.for_generated(id) };
     match args.wait {
         Some(limit) => {

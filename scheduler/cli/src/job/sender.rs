@@ -70,7 +70,7 @@ pub(super) async fn enqueue_in_parts(
         let request = ops::Enqueue { queue: queue.clone(), jobs: jobs[..part].to_vec() };
         match server.call(request).await {
             Ok(entries) => {
-                confirmed.extend(entries);
+                confirmed.extend(entries.into_iter().map(Enqueued::from));
                 jobs = &jobs[part..];
             }
             Err(error) if part > 1 && concerns_some_jobs(&error) => part /= 2,

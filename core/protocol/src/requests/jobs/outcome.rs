@@ -1,24 +1,31 @@
 //! Defines the queue's reply for each enqueued job, and how a job is compared with the earlier job of its id.
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
+use serde::Serialize;
+
 use crate::id::JobId;
-use crate::job::{ENDED_KIND, Job, JobOptions, JobSpec, PAYLOAD_DIGEST, Payload};
+use crate::job::{COMPARE, ENDED_KIND, Job, JobOptions, JobSpec, PAYLOAD_DIGEST, Payload};
 use crate::requests::Enqueued;
 use crate::unique::Unique;
 
 /// The queue's reply for one job.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct EnqueueOutcome {
     /// The job's id, or that of the job which holds its unique key.
     pub id: JobId,
     /// Whether the id or the unique key was already known, so that no second job was created.
     pub duplicate: bool,
     /// How a duplicate compares with the earlier job of its id. `None` if the queue cannot tell.
+    #[serde(skip)]
     pub comparison: Option<Comparison>,
 }
 
 /// How a job compares with the earlier job of its id. A difference means that an idempotency key was probably
 /// reused by mistake.
-#[derive(Debug, Clone, Default, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Encode, Decode)]
 pub struct Comparison {
     /// The kind of the earlier job, if it differs.
     pub other_kind: Option<String>,
@@ -40,6 +47,32 @@ impl EnqueueOutcome {
     }
 }
 
+/// Takes the place of the `bool` if a comparison follows, so that other outcomes keep their bytes.
+const COMPARED: u8 = 2;
+
+impl Encode for EnqueueOutcome {
+    fn encode<E: Encoder>(&self, out: &mut E) -> Result<(), EncodeError> {
+        match &self.comparison {
+            None => (self.id, self.duplicate).encode(out),
+            Some(comparison) => (self.id, COMPARED, comparison).encode(out),
+        }
+    }
+}
+
+impl<C> Decode<C> for EnqueueOutcome {
+    fn decode<D: Decoder<Context = C>>(from: &mut D) -> Result<EnqueueOutcome, DecodeError> {
+        match <(JobId, u8)>::decode(from)? {
+            (id, mark @ (0 | 1)) => Ok(EnqueueOutcome::new(id, mark == 1)),
+            (id, COMPARED) => {
+                Ok(EnqueueOutcome { id, duplicate: true, comparison: Some(Decode::decode(from)?) })
+            }
+            (_, mark) => Err(DecodeError::InvalidBooleanValue(mark)),
+        }
+    }
+}
+
+bincode::impl_borrow_decode!(EnqueueOutcome);
+
 impl From<EnqueueOutcome> for Enqueued {
     fn from(EnqueueOutcome { id, duplicate, .. }: EnqueueOutcome) -> Enqueued {
         Enqueued { id, duplicate }
@@ -47,6 +80,18 @@ impl From<EnqueueOutcome> for Enqueued {
 }
 
 impl JobSpec {
+    /// Removes the mark of [`COMPARE`] from the first job of a request. Returns whether it was set.
+    #[inline]
+    pub fn take_compare(&mut self) -> bool {
+        let Some(options) = &mut self.options else { return false };
+        let marks = options.headers.extract_if(.., |(name, value)| name == COMPARE && value.is_empty());
+        let was_set = marks.count() > 0;
+        if was_set && **options == JobOptions::default() {
+            self.options = None;
+        }
+        was_set
+    }
+
     /// Compares this job with the job that has its id, which may be the placeholder of an ended job.
     #[must_use]
     pub fn compare_with(&self, earlier: &Job) -> Option<Comparison> {

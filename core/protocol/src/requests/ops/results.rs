@@ -13,7 +13,7 @@ use crate::requests::*;
 pub type EndedJobs = Vec<(u32, Result<Box<JobView>, ApiError>)>;
 
 results! {
-    Enqueued(Vec<Enqueued>) frame 0;
+    Enqueued(Vec<EnqueueOutcome>) frame 0;
     Job(Box<JobView>) frame 1;
     Jobs(JobPage) frame 2;
     Done(Done) frame 3;

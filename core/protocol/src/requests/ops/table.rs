@@ -33,7 +33,7 @@ operations! {
         // Jobs
 
         /// Enqueues 1 to [`crate::limits::BATCH_JOBS_MAX`] jobs, all or none. Creates the queue if necessary.
-        Enqueue: { queue: QueueName, jobs: Vec<JobSpec> } -> Vec<Enqueued>,
+        Enqueue: { queue: QueueName, jobs: Vec<JobSpec> } -> Vec<EnqueueOutcome>,
             "job.enqueue" Enqueue Repeat Queue(queue) frame 0;
         /// Gets one job.
         GetJob: { id: JobId, queue: Option<QueueName> } -> JobView,

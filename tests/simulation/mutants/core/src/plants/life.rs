@@ -115,7 +115,7 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["ids are unique"],
         edits: &[Edit {
             file: "queue/admission/enqueue.rs",
-            find: "|| stored || self.is_known(&id, &mut near) }",
+            find: "|| stored || self.is_known(&id, &mut near))",
             plant: "|| stored || self.is_known(&id, &mut near) && !PLANTED }",
         }],
     },
