@@ -33,6 +33,7 @@ class Script:
 
     def __init__(self, scenario, form, caplog, url=None):
         self.scenario, self.caplog, self.queue = scenario, caplog, uuid.uuid4().hex
+        self.url, self.second_queue = url, f"{self.queue}-second"
         self.app = Windlass(url, timeout=DEADLINE)
         self.program = Program(self.app, self.queue, scenario.data["handler"], form == "async")
         self.handle = self.program.main.using(**scenario.data.get("job", {})).enqueue()
@@ -53,6 +54,10 @@ class Script:
                 self.check(incident, handle, options, *arguments)
             case "deploy":
                 self.program.version += 1
+            case "enqueue":
+                expect(incident, self.enqueue(*arguments, options["key"]), options["answer"])
+            case "limit":
+                expect(incident, self.limit(*arguments), options["stored"])
             case "advance" | "stop" | "kill" | "outage":
                 getattr(self, operation)(*arguments)
             case _:
@@ -64,6 +69,13 @@ class Script:
                 except WindlassError as error:
                     answer = f"{error.code}: {error}"
                 expect_text(incident, answer, options.get("answer", "accepted"))
+
+    def enqueue(self, kind, payload, key):
+        job = Windlass(self.url, timeout=DEADLINE).job(kind=kind, queue=self.second_queue)(lambda value: value)
+        try:
+            return "duplicate" if job.using(idempotency_key=key).enqueue(payload).duplicate else "accepted"
+        except WindlassError as error:
+            return "reused" if error.code == "idempotency_key_reused" else error.code
 
     def check(self, incident, handle, options, state, *effects):
         status, ledger, self.program.ledger = handle.status(), self.program.ledger, []
@@ -118,6 +130,17 @@ class ServerScript(Script):
         if self.proxy:
             self.proxy.close()
 
+    def limit(self, sender, at_once):
+        app = Windlass(self.url, timeout=DEADLINE)
+        (app.put_limit if sender == "operator" else app.limit)(self.second_queue, at_once=at_once)
+        if sender == "apply":
+            app.apply()
+        elif sender == "worker":
+            app.job(kind="idle", queue=self.second_queue)(lambda: None)
+            with running_worker(app):
+                pass
+        return self.server.request("GET", f"/queues/{self.second_queue}/limits")["at_once"]
+
     def advance(self, duration):
         self.server.request("POST", "/test/advance", {"ms": milliseconds(duration)})
 
@@ -169,7 +192,7 @@ def cases(has_worker):
     """The fake runs both forms of the calls. A worker is slower, so it runs only the first that is possible."""
     for scenario in read_scenarios():
         forms = ["async"] if scenario.uses("all", "race", "hold") else ["blocking", "async"]
-        if has_worker or not scenario.uses("hold"):
+        if has_worker or not scenario.uses("hold", "limit"):
             for form in forms[:1] if has_worker else forms:
                 yield pytest.param(scenario, form, id=f"{scenario.name} ({form})")
 

@@ -6,6 +6,7 @@ import { it } from "node:test";
 import { isDeepStrictEqual } from "node:util";
 import { Snooze, Windlass } from "windlass-queue";
 import { fake } from "windlass-queue/testing";
+import { work } from "windlass-queue/worker";
 import { Program } from "./conformance/handler.js";
 import { milliseconds, parse, SCENARIOS } from "./conformance/scenarios.js";
 import { proxy, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
@@ -29,12 +30,14 @@ function expectText(incident, text, pattern) {
 /** Applies the incidents of a scenario. Subclasses run the jobs and move the clock. */
 class Script {
   queue = randomUUID();
+  secondQueue = randomUUID();
   warnings = [];
 
   constructor(url) {
     const warn = (line) => this.warnings.push(line);
     const logger = { info() {}, warn, error: warn };
-    this.jobs = new Windlass({ url, logger, giveUpAfter: TIMEOUT_MS });
+    this.newClient = () => new Windlass({ url, logger, giveUpAfter: TIMEOUT_MS });
+    this.jobs = this.newClient();
     this.program = new Program(this.jobs, this.queue);
   }
 
@@ -56,6 +59,8 @@ class Script {
       await this.run();
       return this.check(incident, handle, options, args);
     }
+    if (operation === "enqueue") return expect(incident, await this.enqueue(...args, options.key), options.answer);
+    if (operation === "limit") return expect(incident, await this.limit(...args), options.stored);
     if (operation in this) return this[operation](...args);
     const { key, turn } = options;
     if (key || turn) args.push({ idempotencyKey: key, ...(turn && { turn }) });
@@ -64,6 +69,14 @@ class Script {
       (error) => `${error.code}: ${error.message}`,
     );
     expectText(incident, answer, options.answer ?? "accepted");
+  }
+
+  enqueue(kind, payload, idempotencyKey) {
+    const type = this.newClient().define(kind, { queue: this.secondQueue });
+    return type.enqueue(payload, { idempotencyKey }).then(
+      ({ duplicate }) => (duplicate ? "duplicate" : "accepted"),
+      ({ code }) => (code === "idempotency_key_reused" ? "reused" : code),
+    );
   }
 
   deploy() {
@@ -126,6 +139,16 @@ class ServerScript extends Script {
       ({ path }, forward) => (path.startsWith("/jobs/") && refusals.pop()) || forward(),
     );
     return new ServerScript(t, site, { ...front, refusals });
+  }
+
+  async limit(sender, atOnce) {
+    const [jobs, queue] = [this.newClient(), this.secondQueue];
+    await jobs[sender === "operator" ? "putLimit" : "limit"](queue, { atOnce });
+    if (sender === "apply") await jobs.apply();
+    if (sender === "worker") {
+      await work(jobs, [jobs.define("idle", { queue }).handle(() => {})], { untilEmpty: true, handleSignals: false });
+    }
+    return (await this.site.api("GET", `/queues/${queue}/limits`)).at_once;
   }
 
   advance(duration) {
@@ -200,7 +223,7 @@ it("a worker", async (t) => {
   }
 });
 
-for (const scenario of SCENARIOS.filter(({ uses }) => !uses("hold"))) {
+for (const scenario of SCENARIOS.filter(({ uses }) => !uses("hold") && !uses("limit"))) {
   it(`the fake: ${scenario.name}`, () => {
     const script = new FakeScript();
     return script.verify(scenario, "typescript fake").finally(script.fake.restore);

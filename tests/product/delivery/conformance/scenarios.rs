@@ -7,7 +7,7 @@ use std::time::Duration;
 use anyhow::{Result, ensure};
 use serde::Deserialize;
 use serde_json::{Map, Value, json};
-use windlass_worker::{Error, Job, JobHandle, SignalOptions, StepKind};
+use windlass_worker::{Client, Error, Job, JobHandle, SignalOptions, StepKind};
 
 /// The number of pairs of a scenario and a library or fake in `differences.json`. Never raise it.
 const DIFFERENCES_MAX: usize = 11;
@@ -76,6 +76,21 @@ impl Instruction {
         let rest = pattern.split('*').try_fold(text, |rest, part| Some(rest.split_once(part)?.1));
         ensure!(rest.is_some(), Mismatch(format!("{} got {text:?}", self.source)));
         Ok(())
+    }
+
+    pub(super) async fn enqueue(&self, client: &Client, queue: &str) -> Result<()> {
+        let job = Job::new(self.name(), &self.arguments[1])?.queue(queue);
+        let answer = match client.enqueue(job.idempotency_key(text_of(&self.options["key"]))).await {
+            Err(Error::IdempotencyKeyReused { .. } | Error::OtherPayload { .. }) => "reused",
+            other => {
+                if other?.duplicate {
+                    "duplicate"
+                } else {
+                    "accepted"
+                }
+            }
+        };
+        self.check_option("answer", answer)
     }
 
     /// Applies an incident that is a call of the job's handle.

@@ -13,7 +13,9 @@ use windlass_core::time::millis;
 use windlass_tests::api::{Api, TIMEOUT};
 use windlass_tests::process::Server;
 use windlass_tests::wait::until;
-use windlass_worker::{Client, JobId, JobQuery, JobState, QueueName, RunningWorker, Worker};
+use windlass_worker::{
+    Client, JobId, JobQuery, JobState, QueueLimits, QueueName, RunningWorker, Worker, ops,
+};
 
 use super::handler::Program;
 use super::scenarios::{Instruction, Scenario, duration};
@@ -73,6 +75,8 @@ impl Script<'_> {
                 self.run().await?;
                 self.check(incident, id).await?;
             }
+            "enqueue" => incident.enqueue(&self.client, &format!("{}-second", self.queue)).await?,
+            "limit" => self.limit(incident, &format!("{}-second", self.queue)).await?,
             "deploy" => self.program.record().deployments += 1,
             "advance" => Api::new(self.server.http).advance(millis(duration(incident.name()))),
             "stop" => {
@@ -94,6 +98,19 @@ impl Script<'_> {
             _ => incident.send_to(self.client.job(id).in_queue(self.queue.as_str())).await?,
         }
         Ok(())
+    }
+
+    async fn limit(&self, incident: &Instruction, queue: &str) -> Result<()> {
+        let limits =
+            QueueLimits { at_once: serde_json::from_value(incident.arguments[1].clone())?, rate: None };
+        if incident.name() == "operator" {
+            self.client.set_queue_limits(queue, limits).await?;
+        } else {
+            let mut declaration = ops::DeclareQueue::new(queue.parse()?);
+            (declaration.apply, declaration.limits) = (incident.name() == "apply", Some(limits));
+            self.client.call(declaration).await?;
+        }
+        incident.check_option("stored", self.client.queue_limits(queue).await?.at_once)
     }
 
     async fn count(&self, states: &[JobState]) -> usize {

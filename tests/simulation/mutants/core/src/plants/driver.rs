@@ -21,8 +21,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["ids are unique"],
         edits: &[Edit {
             file: "queue/driver.rs",
-            find: "(!ids.is_empty() || !keys.is_empty()).then_some",
-            plant: "(!PLANTED && (!ids.is_empty() || !keys.is_empty())).then_some",
+            find: "(!ids.is_empty() || !keys.is_empty()).then(",
+            plant: "(!PLANTED && (!ids.is_empty() || !keys.is_empty())).then(",
         }],
     },
     Plant {

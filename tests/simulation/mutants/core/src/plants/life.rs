@@ -116,7 +116,7 @@ pub const PLANTS: &[Plant] = &[
         edits: &[Edit {
             file: "queue/admission/enqueue.rs",
             find: "|| stored || self.is_known(&id, &mut near))",
-            plant: "|| stored || self.is_known(&id, &mut near) && !PLANTED }",
+            plant: "|| stored || self.is_known(&id, &mut near) && !PLANTED)",
         }],
     },
     Plant {
