@@ -129,7 +129,7 @@ pub(crate) async fn load(
     name: &QueueName,
 ) -> Result<QueuePage, Problem> {
     // Look up the queue first, so that a queue which the caller may not see is reported as not found.
-    let status = *find(dashboard, name).await?;
+    let status = find(dashboard, name).await?;
     let query = SeriesQuery {
         queue: Some(name.clone()),
         range_ms: range::chosen(&shell)?,

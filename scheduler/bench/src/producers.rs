@@ -11,7 +11,7 @@ use indicatif::ProgressBar;
 use tokio::task::JoinSet;
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::job::{JobSpec, Payload, RunAt};
-use windlass_protocol::requests::{ErrorCode, Request, Response, ops};
+use windlass_protocol::requests::{ErrorCode, ops};
 use windlass_protocol::time::Timestamp;
 use windlass_worker::{Client, Error};
 

@@ -8,7 +8,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde_json::json;
-use windlass_core::requests::{FailureQuery, FailureView, Overview, QueueView, Request, WorkerView, ops};
+use windlass_core::requests::{FailureQuery, FailureView, Overview, QueueView, WorkerView, ops};
 
 use super::connect::{ClientArgs, Server, block_on};
 use super::error::CliError;
