@@ -13,11 +13,11 @@ mod usage;
 use std::fmt::Write as _;
 
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
+use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
     ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, WorkflowCounts,
     WorkflowState, ops,
 };
-use windlass_core::requests::{no_namespace, ops};
 use windlass_core::time::Timestamp;
 
 pub(crate) use queues::OtherQueues;

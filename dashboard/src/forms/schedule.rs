@@ -117,7 +117,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let shell = PageLayout::of(&dashboard, &req, NavItem::Schedules);
     let from = parameter(&req, "from");
     let fields = match &from {
-        Some(name) => with_digests(fields_of(&*find(&dashboard, name).await?)),
+        Some(name) => with_digests(fields_of(&find(&dashboard, name).await?)),
         None => Fields::of([("zone", "UTC"), ("queue", "default"), ("payload", "{}")]),
     };
     pages::send(&req, &NewSchedulePage { shell, error: None, is_change: from.is_some(), fields })
