@@ -15,8 +15,7 @@ use std::fmt::Write as _;
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
 use windlass_core::requests::no_namespace;
 use windlass_core::requests::{
-    ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, QueueView, WorkflowCounts,
-    WorkflowState, ops,
+    ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, WorkflowCounts, WorkflowState, ops,
 };
 use windlass_core::time::Timestamp;
 

@@ -143,7 +143,7 @@ impl FailureTable {
             .drain(..)
             .map(|view| FailureRow { view, queue: queue.cloned(), is_counted })
             .collect();
-        Ok(FailureTable { count: rows.len() as u64, rows, list: *list, error: None })
+        Ok(FailureTable { count: rows.len() as u64, rows, list, error: None })
     }
 
     /// Loads the failures for a page about something else, which must also work while the store cannot be
