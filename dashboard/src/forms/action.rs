@@ -119,20 +119,14 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         "worker:limit" => {
             one(LimitWorker { worker: name(), concurrency: concurrency()? }.into(), "limits_saved", None)
         }
-        "schedule:pause" => one(Request::from(ops::PauseSchedule { name: name() }), "schedule_paused", None),
-        "schedule:resume" => {
-            one(Request::from(ops::ResumeSchedule { name: name() }), "schedule_resumed", None)
+        "schedule:pause" => one(ops::PauseSchedule { name: name() }.into(), "schedule_paused", None),
+        "schedule:resume" => one(ops::ResumeSchedule { name: name() }.into(), "schedule_resumed", None),
+        "schedule:trigger" => {
+            one(ops::TriggerSchedule { name: name(), nominal: None }.into(), "schedule_triggered", None)
         }
-        "schedule:trigger" => one(
-            Request::from(ops::TriggerSchedule { name: name(), nominal: None }),
-            "schedule_triggered",
-            None,
-        ),
-        "schedule:delete" => one(
-            Request::from(ops::DeleteSchedule { name: name() }),
-            "schedule_deleted",
-            Some("schedule_delete"),
-        ),
+        "schedule:delete" => {
+            one(ops::DeleteSchedule { name: name() }.into(), "schedule_deleted", Some("schedule_delete"))
+        }
         "bulk:stop" => {
             let id = super::number(fields, "bulk", "the id of the bulk operation")?;
             let id = id.ok_or_else(|| Problem::invalid("the id of the bulk operation is missing"))?;
@@ -195,13 +189,11 @@ fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
             one(request, "node_draining", Some("node_drain"))
         }
         "node:maintain" => one(
-            Request::from(ops::SetMaintenance { node: name(), is_on: true }),
+            ops::SetMaintenance { node: name(), is_on: true }.into(),
             "node_draining",
             Some("node_maintain"),
         ),
-        "node:resume" => {
-            one(Request::from(ops::SetMaintenance { node: name(), is_on: false }), "node_resumed", None)
-        }
+        "node:resume" => one(ops::SetMaintenance { node: name(), is_on: false }.into(), "node_resumed", None),
         "namespace:delete" => {
             let request = Request::from(ops::DeleteNamespace { name: name().parse()?, force: false });
             one(request, "namespace_deleted", Some("namespace_delete"))
@@ -209,7 +201,7 @@ fn read_cluster_action(fields: &Fields) -> Result<Action, Problem> {
         "token:revoke" => {
             // By its id, because a new token may have taken the name since the page was loaded.
             let token = fields.get("token").to_owned();
-            one(Request::from(ops::RevokeToken { token }), "token_revoked", Some("token_revoke"))
+            one(ops::RevokeToken { token }.into(), "token_revoked", Some("token_revoke"))
         }
         other => Err(Problem::invalid(format!("there is no action {other:?}"))),
     }

@@ -68,7 +68,7 @@ fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (ops::ChangeQueueDefaults::default().into(), "oa"),
         (Request::GetUsage, "voa"),
         (ops::CountDeletion { queue: queue.clone(), deletion: Deletion::Queue }.into(), "voa"),
-        (Request::from(ops::SetMaintenance { node: "n".to_owned(), is_on: true }), "oa"),
+        (ops::SetMaintenance { node: "n".to_owned(), is_on: true }.into(), "oa"),
         (Request::ListMaintenance, "voa"),
         (Request::ListOutboxDatabases, "pwoa"),
         (Request::named("worker.stopping".to_owned(), r#"{"worker":"w"}"#.to_owned()), "wa"),
@@ -76,19 +76,14 @@ fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::named("no.such".to_owned(), String::new()), "pwvoa"),
         (Request::StartRestore(Box::default()), "a"),
         (
-            Request::from(ops::WriteRestore {
+            ops::WriteRestore {
                 id: windlass_core::namespace::NamespaceId([1; 16]),
                 records: windlass_core::requests::RestoreRecords::default(),
-            }),
+            }
+            .into(),
             "a",
         ),
-        (
-            Request::from(ops::EndRestore {
-                id: windlass_core::namespace::NamespaceId([1; 16]),
-                records: None,
-            }),
-            "a",
-        ),
+        (ops::EndRestore { id: windlass_core::namespace::NamespaceId([1; 16]), records: None }.into(), "a"),
     ]
 }
 
@@ -114,7 +109,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::ListWorkers, "voa"),
         (Request::GetOverview, "voa"),
         (Request::ListSchedules, "voa"),
-        (Request::from(ops::GetSchedule { name: name() }), "voa"),
+        (ops::GetSchedule { name: name() }.into(), "voa"),
         (Request::ListBulks, "voa"),
         (Request::from(ops::GetBulk { id: 1 }), "voa"),
         (Request::from(ops::CancelJob { id, queue: None }), "pwoa"),
@@ -125,34 +120,35 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
         (Request::from(ops::PauseQueue { queue: queue() }), "oa"),
         (Request::from(ops::ResumeQueue { queue: queue() }), "oa"),
         (Request::from(ops::PurgeQueue { queue: queue(), all: false }), "oa"),
-        (Request::from(ops::PutSchedule { spec: schedule(plan, queue_name) }), "oa"),
-        (Request::from(ops::PauseSchedule { name: name() }), "oa"),
-        (Request::from(ops::ResumeSchedule { name: name() }), "oa"),
-        (Request::from(ops::TriggerSchedule { name: name(), nominal: None }), "oa"),
-        (Request::from(ops::ListFirings { name: name() }), "voa"),
-        (Request::from(ops::DeleteSchedule { name: name() }), "oa"),
+        (ops::PutSchedule { spec: schedule(plan, queue_name) }.into(), "oa"),
+        (ops::PauseSchedule { name: name() }.into(), "oa"),
+        (ops::ResumeSchedule { name: name() }.into(), "oa"),
+        (ops::TriggerSchedule { name: name(), nominal: None }.into(), "oa"),
+        (ops::ListFirings { name: name() }.into(), "voa"),
+        (ops::DeleteSchedule { name: name() }.into(), "oa"),
         (Request::from(bulk()), "oa"),
         (Request::from(ops::CancelBulk { id: 1 }), "oa"),
         (Request::GetCluster, "voa"),
-        (Request::from(ops::DrainNode { node: None, hold_ms: 1 }), "oa"),
-        (Request::from(ops::ListAudit { before: None, limit: None }), "oa"),
+        (ops::DrainNode { node: None, hold_ms: 1 }.into(), "oa"),
+        (ops::ListAudit { before: None, limit: None }.into(), "oa"),
         (Request::Publish(Box::new(publish())), "pwoa"),
         (Request::from(subscribe(queue())), "pwoa"),
         (Subscribe { keep_others: true, ..subscribe(queue()) }.into(), "pwoa"),
         (Request::ListExchanges, "voa"),
         (Request::ListOutboxes, "voa"),
-        (Request::from(ops::GetQueueRouting { queue: queue() }), "voa"),
-        (Request::from(ops::RouteMessage { exchange: None, routing_key: String::new() }), "voa"),
-        (Request::from(ops::PutExchange { exchange: "x".to_owned(), kind: ExchangeKind::Fanout }), "pwoa"),
-        (Request::from(ops::BindQueue { binding: binding(queue_name) }), "pwoa"),
+        (ops::GetQueueRouting { queue: queue() }.into(), "voa"),
+        (ops::RouteMessage { exchange: None, routing_key: String::new() }.into(), "voa"),
+        (ops::PutExchange { exchange: "x".to_owned(), kind: ExchangeKind::Fanout }.into(), "pwoa"),
+        (ops::BindQueue { binding: binding(queue_name) }.into(), "pwoa"),
         (
-            Request::from(ops::BindQueue {
+            ops::BindQueue {
                 binding: Binding { exchange: EVENTS_EXCHANGE.to_owned(), ..binding(queue_name) },
-            }),
+            }
+            .into(),
             "oa",
         ),
-        (Request::from(ops::UnbindQueue { binding: binding(queue_name) }), "woa"),
-        (Request::from(ops::DeleteExchange { exchange: "x".to_owned() }), "oa"),
+        (ops::UnbindQueue { binding: binding(queue_name) }.into(), "woa"),
+        (ops::DeleteExchange { exchange: "x".to_owned() }.into(), "oa"),
         (Request::from(ops::DeleteQueue { queue: gone, if_empty: false, running: false }), "oa"),
     ]);
     all
@@ -162,17 +158,17 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
 fn of_admins() -> Vec<(Request, &'static str)> {
     vec![
         (Request::ListTokens, "a"),
-        (Request::from(ops::CreateToken { spec: spec("new", Role::Viewer) }), "a"),
-        (Request::from(ops::RevokeToken { token: "nobody".to_owned() }), "a"),
+        (ops::CreateToken { spec: spec("new", Role::Viewer) }.into(), "a"),
+        (ops::RevokeToken { token: "nobody".to_owned() }.into(), "a"),
         (Request::ListNamespaces, "a"),
-        (Request::from(ops::CreateNamespace { name: NamespaceName::default(), change: Box::default() }), "a"),
-        (Request::from(ops::ChangeNamespace { name: NamespaceName::default(), change: Box::default() }), "a"),
-        (Request::from(ops::DeleteNamespace { name: NamespaceName::default(), force: false }), "a"),
-        (Request::from(ops::CreateClusterToken { spec: spec("everywhere", Role::Viewer) }), "a"),
+        (ops::CreateNamespace { name: NamespaceName::default(), change: Box::default() }.into(), "a"),
+        (ops::ChangeNamespace { name: NamespaceName::default(), change: Box::default() }.into(), "a"),
+        (ops::DeleteNamespace { name: NamespaceName::default(), force: false }.into(), "a"),
+        (ops::CreateClusterToken { spec: spec("everywhere", Role::Viewer) }.into(), "a"),
         (Request::ListClusterTokens, "a"),
         (Request::StartBackup, "a"),
-        (Request::from(ops::ReadBackup { id: 1, offset: 0 }), "a"),
-        (Request::from(ops::EndBackup { id: 1 }), "a"),
+        (ops::ReadBackup { id: 1, offset: 0 }.into(), "a"),
+        (ops::EndBackup { id: 1 }.into(), "a"),
     ]
 }
 
@@ -203,7 +199,7 @@ fn of_history(queue: &QueueName) -> Vec<(Request, &'static str)> {
         (Request::GetSeries(Box::new(of_queue)), "voa"),
         (ops::AddAnnotation { text: "deploy".to_owned() }.into(), "pwoa"),
         (Request::ListConnections, "voa"),
-        (Request::from(ops::Declare { objects: Vec::new(), dry_run: false }), "oa"),
+        (ops::Declare { objects: Vec::new(), dry_run: false }.into(), "oa"),
     ]
 }
 
@@ -222,23 +218,24 @@ fn of_streams(queue: &QueueName) -> Vec<(Request, &'static str)> {
     let position = StreamStart::First;
     vec![
         (Request::PublishMany(Box::new(many)), "pwoa"),
-        (Request::from(ops::PutStream { stream: stream(), change: Box::default() }), "pwoa"),
+        (ops::PutStream { stream: stream(), change: Box::default() }.into(), "pwoa"),
         (Request::ListStreams, "voa"),
-        (Request::from(ops::GetStream { stream: stream() }), "wvoa"),
+        (ops::GetStream { stream: stream() }.into(), "wvoa"),
         (Request::ReadStream(Box::new(ReadStream { stream: stream(), ..ReadStream::default() })), "wvoa"),
         (
-            Request::from(ops::SetStreamConsumer {
+            ops::SetStreamConsumer {
                 stream: stream(),
                 consumer: consumer(),
                 position,
                 if_new: false,
                 incarnation: None,
-            }),
+            }
+            .into(),
             "woa",
         ),
-        (Request::from(ops::DeleteStreamConsumer { stream: stream(), consumer: consumer() }), "woa"),
+        (ops::DeleteStreamConsumer { stream: stream(), consumer: consumer() }.into(), "woa"),
         (Request::SubscribeToStream(Box::new(subscription)), "woa"),
-        (Request::from(ops::DeleteStream { stream: stream() }), "oa"),
+        (ops::DeleteStream { stream: stream() }.into(), "oa"),
     ]
 }
 

@@ -85,15 +85,16 @@ async fn admin_of_a_namespace_cannot_reach_the_cluster() {
     for request in [
         Request::ListNamespaces,
         Request::ListClusterTokens,
-        Request::from(ops::CreateClusterToken { spec: spec("more", Role::Admin) }),
-        Request::from(ops::DrainNode { node: None, hold_ms: 1 }),
-        Request::from(ops::SetMaintenance { node: "a".to_owned(), is_on: true }),
+        ops::CreateClusterToken { spec: spec("more", Role::Admin) }.into(),
+        ops::DrainNode { node: None, hold_ms: 1 }.into(),
+        ops::SetMaintenance { node: "a".to_owned(), is_on: true }.into(),
         Request::StartRestore(Box::default()),
-        Request::from(ops::WriteRestore {
+        ops::WriteRestore {
             id: windlass_core::namespace::NamespaceId([1; 16]),
             records: windlass_core::requests::RestoreRecords::default(),
-        }),
-        Request::from(ops::EndRestore { id: windlass_core::namespace::NamespaceId([1; 16]), records: None }),
+        }
+        .into(),
+        ops::EndRestore { id: windlass_core::namespace::NamespaceId([1; 16]), records: None }.into(),
         delete.clone(),
     ] {
         assert!(is_denied(&own.call(request.clone()).await), "{request:?}");
