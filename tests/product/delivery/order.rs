@@ -61,11 +61,11 @@ async fn delayed_jobs_start_within_10_ms_of_their_due_time_at_the_median() {
 async fn duplicate_id_does_not_create_a_second_job() {
     let server = TestServer::start();
     let mut client = Peer::client(server.native_addr()).await;
-    let first = client.enqueue("q", vec![job("a")]).await[0];
+    let first = client.enqueue("q", vec![job("a")]).await.remove(0);
     assert!(!first.duplicate);
     let mut again = job("b");
     again.id = Some(first.id);
-    let second = client.enqueue("q", vec![again]).await[0];
+    let second = client.enqueue("q", vec![again]).await.remove(0);
     assert!(second.duplicate && second.id == first.id);
     let mut worker = Peer::worker_of(server.native_addr(), 1, "q", 10).await;
     assert_eq!(kinds(&worker.jobs(1).await), ["a"]);
