@@ -1,6 +1,6 @@
 //! The generators for namespaces and cluster tokens.
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use serde_json::json;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::{NamespaceId, NamespaceName, NamespaceState};

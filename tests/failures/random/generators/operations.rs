@@ -2,7 +2,7 @@
 
 use std::time::{Duration, Instant};
 
-use anyhow::{Result, bail, ensure};
+use anyhow::{Result, ensure};
 use serde_json::json;
 use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::limits::DRAIN_HOLD_MS_DEFAULT;
