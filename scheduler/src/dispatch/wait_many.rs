@@ -151,8 +151,8 @@ impl DispatcherParts {
         Ok(ended.collect())
     }
 
-    /// Waits until one of the jobs has ended or cannot be found, and returns it with some or all of the others
-    /// that have. Returns none after `timeout`.
+    /// Waits until one of the jobs has ended or cannot be found, and returns it with some or all of the
+    /// others that have. Returns none after `timeout`.
     async fn wait_for_jobs(
         &self,
         grant: &Grant,

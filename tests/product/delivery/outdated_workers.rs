@@ -5,11 +5,11 @@ use bytes::BytesMut;
 use tokio::io::AsyncWriteExt;
 use windlass_core::job::{AttemptOutcome, JobSpec, JobState, Payload};
 use windlass_core::requests::ops::{self, EndedWaits, OpenWait, SaveValue, StepSaved};
-use windlass_core::requests::{ApiError, ErrorCode, Forgotten, Request, Response};
+use windlass_core::requests::{ApiError, ErrorCode, Forgotten, LengthLimits, QueueFull, Request, Response};
 use windlass_core::wire::{ClientFrame, Delivery, Hello, PROTOCOL_OLDEST, encode_frame, encode_into};
 use windlass_scheduler::testing::TestServer;
 
-use super::peer::{Peer, hello, job, lease, worker_hello};
+use super::peer::{Peer, hello, job, lease, queue, worker_hello};
 
 /// Enqueues a job, and delivers it to an outdated worker that has credit for another one.
 async fn deliver(server: &TestServer, spec: JobSpec) -> (Peer, Delivery) {
@@ -84,4 +84,19 @@ async fn job_with_one_attempt_becomes_dead_at_a_request_that_is_gone() {
     let arguments = serde_json::json!({"lease": lease(&run)}).to_string();
     let error = call_raw(&mut worker, (134_u32, "step.gone", arguments)).await.unwrap_err();
     assert_eq!((error.code, worker.view(run.id).await.state), (ErrorCode::Unsupported, JobState::Dead));
+}
+
+#[tokio::test]
+async fn outdated_client_gets_the_same_error_without_its_reason() {
+    let server = TestServer::start();
+    let mut current = Peer::client(server.native_addr()).await;
+    let change = LengthLimits::new(Some(0), None).into();
+    current.call(ops::ChangeQueueSettings { queue: queue("q"), change }).await.unwrap();
+    let enqueue = ops::Enqueue { queue: queue("q"), jobs: vec![job("k")] };
+    let error = current.call(enqueue.clone()).await.unwrap_err();
+    assert_eq!(QueueFull::of(&error).map(|full| full.max), Some(0));
+
+    let greeting = Hello { protocol: PROTOCOL_OLDEST, ..hello(None) };
+    let mut outdated = Peer::greeted(server.native_addr(), greeting).await;
+    assert_eq!(outdated.call(enqueue).await.unwrap_err(), ApiError { reason: None, ..error });
 }
