@@ -46,6 +46,7 @@ const BASE64: GeneralPurpose =
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Into {
+    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
     queue: Option<QueueName>,
     /// If set, the event is published to this exchange instead of being enqueued. Its type is the default
     /// routing key.

@@ -8,7 +8,7 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
-use windlass_core::id::{JobId, QueueName};
+use windlass_core::id::{JobId, QueueName, TypedQueueName};
 use windlass_core::limits;
 use windlass_core::requests::body::{self, BodyError};
 use windlass_core::requests::json::{Millis, millis};
@@ -40,7 +40,7 @@ const RESULT_BODY_BYTES_MAX: usize = limits::RESULT_BYTES_MAX + 64 * 1024;
 #[schema(as = Fetch)]
 pub(crate) struct FetchBody {
     #[schema(value_type = Vec<String>, min_items = 1, max_items = 256)]
-    queues: Option<Vec<QueueName>>,
+    queues: Option<Vec<TypedQueueName>>,
     /// The weight of each queue. A queue that is not listed has weight 1. Weights are ignored with `strict`.
     #[serde(deserialize_with = "weights")]
     #[schema(value_type = BTreeMap<String, u32>)]
@@ -81,7 +81,8 @@ fn weights<'de, D: Deserializer<'de>>(body: D) -> Result<BTreeMap<QueueName, u32
             "weights must be an object of queues and numbers, such as {{\"mail\": 3}}: {error}"
         ))
     };
-    BTreeMap::deserialize(body).map_err(wrong)
+    let weights = BTreeMap::<TypedQueueName, u32>::deserialize(body).map_err(wrong)?;
+    Ok(weights.into_iter().map(|(name, weight)| (name.0, weight)).collect())
 }
 
 /// The lease of a running job, as the fetch returned it.
@@ -252,7 +253,10 @@ pub(super) fn timeouts(req: &HttpRequest) -> Timeouts {
 pub(crate) async fn fetch(dashboard: Dashboard, req: HttpRequest, payload: web::Payload) -> HttpResult {
     let bytes = read_body(&req, payload, SMALL_BODY_BYTES_MAX).await?.bytes;
     let wanted = if bytes.trim_ascii().is_empty() { FetchBody::default() } else { body::object(&bytes)? };
-    let queues = wanted.queues.unwrap_or_else(|| vec![QueueName::default()]);
+    let queues = match wanted.queues {
+        Some(names) => names.into_iter().map(|name| name.0).collect(),
+        None => vec![QueueName::default()],
+    };
     if let Some(name) = wanted.weights.keys().find(|name| !queues.contains(name)) {
         return Err(Problem::invalid(format!("the queue {name} is listed in weights but not in queues")));
     }

@@ -226,6 +226,7 @@ pub(crate) async fn submit(
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ListQuery {
+    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
     queue: Option<QueueName>,
     state: Option<JobState>,
     kind: Option<String>,

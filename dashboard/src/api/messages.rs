@@ -9,7 +9,7 @@ use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
-use windlass_core::id::QueueName;
+use windlass_core::id::{QueueName, TypedQueueName};
 use windlass_core::job::{COMPARE, JobSpec, Payload};
 use windlass_core::requests::body::JobBody;
 use windlass_core::requests::{
@@ -158,6 +158,7 @@ pub(crate) struct Topics {
     expires_ms: Option<u64>,
     /// A stream from which the queue gets its messages.
     #[schema(value_type = Option<String>, nullable = false, min_length = 1, max_length = 128)]
+    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
     stream: Option<QueueName>,
     /// Where a new subscription starts in the stream: an offset, `first`, `last`, `next` (the default), a
     /// time in RFC 3339, or an age such as `2h`.
@@ -231,7 +232,7 @@ pub(crate) async fn put_exchange(request: Settings<NewExchange>) -> HttpResult {
 #[serde(deny_unknown_fields)]
 pub(crate) struct NewBinding {
     #[schema(value_type = String, min_length = 1, max_length = 255)]
-    queue: QueueName,
+    queue: TypedQueueName,
     #[serde(default)]
     routing_key: String,
     /// A filter that messages must match.
@@ -241,7 +242,7 @@ pub(crate) struct NewBinding {
 
 impl NewBinding {
     fn to(self, exchange: String) -> Binding {
-        Binding { exchange, queue: self.queue, routing_key: self.routing_key, filter: self.filter }
+        Binding { exchange, queue: self.queue.0, routing_key: self.routing_key, filter: self.filter }
     }
 }
 

@@ -105,6 +105,7 @@ pub(crate) struct LateCallBody {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ListQuery {
+    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
     queue: Option<QueueName>,
     cursor: Option<String>,
     limit: Option<u32>,

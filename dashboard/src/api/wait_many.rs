@@ -46,6 +46,7 @@ struct AwaitedJob {
     id: JobId,
     /// Without it, all queues are searched.
     #[serde(skip_serializing_if = "Option::is_none")]
+    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
     queue: Option<QueueName>,
 }
 

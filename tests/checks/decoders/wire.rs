@@ -14,7 +14,9 @@ fn round_trip<T: bincode::Encode + bincode::Decode<()> + std::fmt::Debug>(data: 
     let Ok(first) = decode_exact::<T>(data) else { return };
     let mut once = Vec::new();
     encode_into(&mut once, &first);
-    assert!(once.len() <= data.len(), "the encoding of {first:?} is longer than the input");
+    // A request can grow, because a twin becomes its general form and JSON gains its default members.
+    let is_request = data.first() == Some(&1) && once.first() == Some(&1);
+    assert!(is_request || once.len() <= data.len(), "the encoding of {first:?} is longer than the input");
     let second = decode_exact::<T>(&once).expect("an encoded frame can be decoded");
     let mut twice = Vec::new();
     encode_into(&mut twice, &second);

@@ -45,6 +45,15 @@ async fn unreadable_call_gets_an_error_on_the_same_connection() {
 }
 
 #[test]
+fn queue_name_with_spaces_stays_exact_in_an_operation() {
+    let queue = windlass_core::id::QueueName::new(" mail").unwrap();
+    let request = Request::from(windlass_core::requests::ops::PurgeQueue { queue, all: true });
+    let mut bytes = Vec::new();
+    windlass_core::wire::encode_into(&mut bytes, &request);
+    assert_eq!(windlass_core::wire::decode_exact(&bytes), Ok(request));
+}
+
+#[test]
 fn errors_have_a_reason_an_effect_and_a_time_to_retry() {
     let site = Site::open();
     let id = site.enqueue(json!({"kind": "k"}));

@@ -154,6 +154,7 @@ with_common_fields! {
         /// The queue, which is created on first use. Defaults to `default`.
         #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
         #[cfg_attr(feature = "openapi", schema(min_length = 1, max_length = 255))]
+        #[serde(default, deserialize_with = "crate::id::typed_queue")]
         queue: Option<QueueName>,
         /// The name of the handler that runs the job.
         #[cfg_attr(feature = "openapi", schema(value_type = String, min_length = 1, max_length = 255))]
@@ -212,6 +213,7 @@ with_common_fields! {
         /// The queue for the jobs. Defaults to `default`.
         #[cfg_attr(feature = "openapi", schema(value_type = Option<String>))]
         #[cfg_attr(feature = "openapi", schema(min_length = 1, max_length = 255))]
+        #[serde(default, deserialize_with = "crate::id::typed_queue")]
         queue: Option<QueueName>,
         /// Publishes each job as a message with this routing key.
         #[cfg_attr(feature = "openapi", schema(max_length = 255))]

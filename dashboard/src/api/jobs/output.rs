@@ -113,6 +113,7 @@ pub(crate) async fn next_page(
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ReadQuery {
+    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
     queue: Option<QueueName>,
     #[serde(default)]
     offset: u64,

@@ -37,6 +37,7 @@ pub struct FollowedJob {
     /// The job's id.
     pub id: JobId,
     /// The job's queue. Without it, all queues are searched.
+    #[serde(default, deserialize_with = "crate::id::typed_queue")]
     pub queue: Option<QueueName>,
     /// The offset of the last event that the reader has. Defaults to 0, the start.
     #[serde(default)]
