@@ -82,7 +82,7 @@ pub fn validate_in(spec: &ScheduleSpec, now: Timestamp, zones: &TimeZoneDatabase
         return Err(BadSchedule::Never);
     }
     options::validate_options(spec)?;
-    if spec.options().from.is_some() && plan.next_after(Timestamp(0)).is_none() {
+    if spec.options.from.is_some() && plan.next_after(Timestamp(0)).is_none() {
         let text = "the schedule never fires: none of its times lies between from and until";
         return Err(BadSchedule::Options(text.to_owned()));
     }
@@ -95,7 +95,7 @@ pub fn validate_in(spec: &ScheduleSpec, now: Timestamp, zones: &TimeZoneDatabase
     }
     // Validate the job including the headers that a firing adds.
     let firing = Firing { id: JobId([0; 16]), nominal: now, manual: true };
-    if spec.options().workflow {
+    if spec.options.workflow {
         workflow::validate_workflow(spec, &firing, now)?;
     }
     firing.job(spec).validate(now).map_err(|e| BadSchedule::Job(e.0))
@@ -115,6 +115,7 @@ mod tests {
             catch_up: CatchUp::Latest,
             queue: QueueName::default(),
             job: JobSpec::new("report", Payload::json("{}")),
+            options: ScheduleOptions::default(),
         }
     }
 
@@ -138,7 +139,7 @@ mod tests {
         assert!(refused(|s| s.when = When::Cron("0 0 30 2 *".to_owned())).contains("never fires"));
         assert!(refused(|s| s.when = When::Cron("0 0 0 1 1 * 2020".to_owned())).contains("never fires"));
         assert!(
-            refused(|s| s.job.options_mut().headers = vec![("a".to_owned(), String::new()); 30])
+            refused(|s| s.job.meta_mut().headers = vec![("a".to_owned(), String::new()); 30])
                 .contains("32 headers")
         );
     }

@@ -63,7 +63,7 @@ fn odd(fake: &fake::Fake) {
     let id = world.add("images", "resize_image", r#"{"image":"s3://photos/1.jpg"}"#, JobState::Ready, 90_000);
     let waits = world.jobs.get_mut(&id).expect("just added");
     "queue images runs at most 5 jobs at once, and has 5 running".clone_into(&mut waits.reason);
-    waits.headers = vec![(windlass_core::job::GROUP.to_owned(), "gold/globex".to_owned())];
+    waits.meta.group = Some("gold/globex".to_owned());
     let problems =
         ["queue mail is paused; waiting jobs: 12", "no worker takes jobs from queue search; waiting jobs: 5"];
     world.problems.extend(problems.map(str::to_owned));

@@ -27,7 +27,7 @@ fn trace_id(parent: &str) -> Option<&str> {
 pub(crate) fn inherit(req: &HttpRequest, job: &mut JobSpec, now: Timestamp) {
     let all = |name: &'static str| req.headers().get_all(name).filter_map(|value| value.to_str().ok());
     let Some(parent) = all(PARENT).next().filter(|parent| trace_id(parent).is_some()) else { return };
-    let headers = &mut job.options_mut().headers;
+    let headers = &mut job.meta_mut().headers;
     let own = headers.len();
     if headers.iter().any(|(name, _)| name.eq_ignore_ascii_case(PARENT) || name.eq_ignore_ascii_case(STATE)) {
         return;
@@ -36,7 +36,7 @@ pub(crate) fn inherit(req: &HttpRequest, job: &mut JobSpec, now: Timestamp) {
     let state = all(STATE).filter(|part| !part.is_empty()).collect::<Vec<_>>().join(",");
     headers.extend((1..=STATE_BYTES_MAX).contains(&state.len()).then(|| (STATE.to_owned(), state)));
     if job.validate(now).is_err() {
-        job.options_mut().headers.truncate(own);
+        job.meta_mut().headers.truncate(own);
     }
 }
 
@@ -70,7 +70,7 @@ mod tests {
             .append_header((STATE, "b=2"));
         let mut job = JobSpec::new("k", windlass_core::job::Payload::json("1"));
         inherit(&request.to_http_request(), &mut job, Timestamp(0));
-        assert_eq!(job.options_mut().headers[1], (STATE.to_owned(), "a=1,b=2".to_owned()));
+        assert_eq!(job.meta_mut().headers[1], (STATE.to_owned(), "a=1,b=2".to_owned()));
     }
 
     #[test]

@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobSpec, JobState, Membership, Payload, steps_in};
+use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::queue::{Command, Length};
 use windlass_core::requests::ops::{Done, Output};
 use windlass_core::requests::{
@@ -93,7 +93,7 @@ impl Workflows {
 
     /// Returns the workflow that a job has started for one of its waits.
     pub(crate) async fn children_of(&self, job: &JobView, step: &str) -> Option<Workflow> {
-        steps_in(&job.headers)?;
+        job.meta.run.steps.as_ref()?;
         self.find(&child_name(&job.queue, job.id, job.enqueued_at, step)).await.ok()
     }
 
@@ -132,7 +132,7 @@ impl Workflows {
         let parent = spec.parent.as_ref().map(|parent| parent.lease.clone());
         if let Some(parent) = self.attach_parent(spec).await? {
             start.parent_enqueued_at = parent.enqueued_at;
-            start.ancestor = Membership::of(&parent.headers).map(|of| of.workflow);
+            start.ancestor = parent.meta.run.membership.map(|of| of.workflow);
         }
         let started: WorkflowStarted =
             self.call_with(WorkflowCommand::Start(Box::new(start)), checked.unwrap_or_default()).await?;

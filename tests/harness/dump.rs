@@ -126,7 +126,7 @@ async fn schedules(client: &Client) -> Result<Vec<DumpedSchedule>> {
 }
 
 fn kept(job: &JobView) -> DumpedJob {
-    let header = |name| job.headers.iter().find(|(key, _)| key == name).map(|(_, value)| value.clone());
+    let header = |name| job.header(name).map(str::to_owned);
     let planned = header(HEADER_TRIGGER).as_deref() == Some("plan");
     let nominal = header(HEADER_NOMINAL).and_then(|text| text.parse().ok());
     let result = job.result.as_ref().and_then(|result| serde_json::from_slice::<Value>(&result.data).ok());

@@ -11,7 +11,7 @@ use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{
     ApiError, JobQuery, JobView, Request, ScheduleView, Subscribe, TOPIC_EXCHANGE, ops,
 };
-use windlass_core::schedule::{CatchUp, HEADER_NOMINAL, ScheduleSpec, When, firing_id};
+use windlass_core::schedule::{CatchUp, HEADER_NOMINAL, ScheduleOptions, ScheduleSpec, When, firing_id};
 use windlass_core::time::Timestamp;
 use windlass_scheduler::clock::{Clock, ManualClock};
 use windlass_scheduler::node::{Node, NodeConfig, RunningNode};
@@ -33,6 +33,7 @@ fn spec(every_ms: u64, catch_up: CatchUp) -> ScheduleSpec {
         catch_up,
         queue: QueueName::default(),
         job: JobSpec::new("tick", Payload::json("null")),
+        options: ScheduleOptions::default(),
     }
 }
 
@@ -86,7 +87,7 @@ async fn jobs(server: &impl Ask) -> Vec<JobView> {
 fn nominal_times(jobs: &[JobView]) -> BTreeMap<u64, u32> {
     let mut times = BTreeMap::new();
     for job in jobs {
-        let header = job.headers.iter().find(|(name, _)| name == HEADER_NOMINAL);
+        let header = job.meta.headers.iter().find(|(name, _)| name == HEADER_NOMINAL);
         let nominal =
             header.expect("the job has a header with its scheduled time").1.parse().expect("milliseconds");
         *times.entry(nominal).or_default() += 1;

@@ -453,7 +453,7 @@ fn view(id: JobId, state: JobState, result: Option<&'static [u8]>) -> JobView {
         progress: None,
         cancel_requested: false,
         tags: Vec::new(),
-        headers: Vec::new(),
+        meta: Vec::new().into(),
     }
 }
 

@@ -13,7 +13,7 @@ use std::time::Duration;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{Payload, THROTTLES, redeliver_in};
+use windlass_core::job::{Metadata, Payload, Sparse};
 use windlass_core::output::JobProgress;
 use windlass_core::requests::Enqueued;
 use windlass_core::requests::ops::ExplainDelay;
@@ -42,6 +42,8 @@ pub struct JobCtx(Arc<RunningJob>);
 #[derive(Debug)]
 pub(crate) struct RunningJob {
     pub(crate) delivery: Delivery,
+    /// The fields in the headers of the delivery, parsed on first use.
+    pub(crate) meta: OnceLock<Sparse<Metadata>>,
     pub(crate) stop: Stop,
     pub(crate) log: AttemptLog,
     pub(crate) states: Arc<StateMap>,
@@ -92,7 +94,7 @@ impl JobCtx {
         slots: Option<Arc<Slots>>,
         member: usize,
     ) -> JobCtx {
-        let (output, stop, log, job_client) = Default::default();
+        let (output, stop, log, job_client, meta) = Default::default();
         let (states, steps) = (Arc::clone(&settings.states), Steps::in_namespace(member));
         JobCtx(Arc::new(RunningJob {
             delivery,
@@ -102,6 +104,7 @@ impl JobCtx {
             progress,
             client,
             job_client,
+            meta,
             slots,
             steps,
             output,
@@ -166,14 +169,14 @@ impl JobCtx {
 
     /// Returns whether the job would be dead if this worker were lost now.
     pub(crate) fn dies_with_worker(&self) -> bool {
-        self.attempt() >= self.max_attempts() && !redeliver_in(self.headers())
+        self.attempt() >= self.max_attempts() && self.meta().redeliver != Some(true)
     }
 
     /// Returns how many earlier runs of the job have ended in a [throttle](JobCtx::throttle). They use no
     /// attempts, so a handler needs this count to give up.
     #[must_use]
     pub fn throttles(&self) -> u32 {
-        self.header(THROTTLES).and_then(|count| count.parse().ok()).unwrap_or(0)
+        self.meta().run.throttles
     }
 
     /// Returns the fencing token, which increases with every delivery of the same job. An external system
@@ -205,6 +208,10 @@ impl JobCtx {
     #[must_use]
     pub fn headers(&self) -> &[(String, String)] {
         &self.0.delivery.headers
+    }
+
+    pub(crate) fn meta(&self) -> &Metadata {
+        self.0.meta.get_or_init(|| Metadata::fields_of(self.headers()))
     }
 
     /// Returns the value of the first header with this name.

@@ -249,6 +249,7 @@ fn running_job() -> JobCtx {
         progress,
         client: Client::of_worker().0,
         job_client: std::sync::OnceLock::new(),
+        meta: std::sync::OnceLock::new(),
         slots: None,
         steps: crate::steps::Steps::default(),
     }))

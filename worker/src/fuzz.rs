@@ -34,7 +34,7 @@ pub fn trace_headers(data: &[u8]) {
     let mut job = JobSpec::new("k", Payload::json("1"));
     write(&span, &mut job);
     // The headers are left out if they would make the job invalid.
-    let headers = &job.options_mut().headers;
+    let headers = &job.meta_mut().headers;
     if !headers.is_empty() {
         let again = read(headers).expect("written headers can be read");
         assert_eq!((again.trace_id(), again.span_id()), (span.trace_id(), span.span_id()));

@@ -6,7 +6,7 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, Payload, RunAt, validate_labels};
+use windlass_core::job::{JobSpec, Metadata, Payload, RunAt, validate_labels};
 use windlass_core::limits;
 use windlass_core::retry::Backoff;
 use windlass_core::time::{Timestamp, millis};
@@ -182,14 +182,14 @@ impl Job {
     /// Sets whether the [expiry](Job::expires_in) is a deadline for all steps and waits. After it, the job
     /// begins no further run and becomes dead. By default the first step or wait removes the expiry.
     pub fn keep_expiry(mut self, keep: bool) -> Job {
-        self.spec.set_keep_expiry(keep);
+        self.spec.meta_mut().keep_expiry = keep;
         self
     }
 
     /// Sets whether the [log lines](crate::JobCtx::log) of the handler are added to the job's output, where
     /// they can be read while it runs and after it has succeeded. Defaults to `false`.
     pub fn live_log(mut self, is_on: bool) -> Job {
-        self.spec.set_live_log(is_on);
+        self.spec.meta_mut().live_log = is_on;
         self
     }
 
@@ -210,7 +210,7 @@ impl Job {
     /// it. A job with one attempt then survives a deployment, but can run twice. A job that crashes three
     /// workers still becomes dead. On by default, unless the job has only one attempt.
     pub fn redeliver(mut self, redeliver: bool) -> Job {
-        self.spec.set_redeliver(redeliver);
+        self.spec.meta_mut().redeliver = Some(redeliver);
         self
     }
 
@@ -265,7 +265,7 @@ impl Job {
 
     /// Adds a header; `traceparent` and `tracestate` carry the W3C trace context.
     pub fn header(mut self, name: impl Into<String>, value: impl Into<String>) -> Job {
-        self.spec.options_mut().headers.push((name.into(), value.into()));
+        self.spec.meta_mut().add_header(name.into(), value.into());
         self
     }
 
@@ -287,11 +287,14 @@ impl Job {
         &self.spec.payload
     }
 
-    /// Returns the job's headers as pairs of name and value. The group, the required labels and the unique
-    /// key are stored in headers whose names begin with `windlass-`.
+    /// Returns the application's headers as pairs of name and value, without those that set an option.
     #[must_use]
     pub fn headers(&self) -> &[(String, String)] {
-        self.spec.options.as_ref().map_or(&[], |options| &options.headers)
+        &self.meta().headers
+    }
+
+    pub(crate) fn meta(&self) -> &Metadata {
+        self.spec.meta()
     }
 
     /// Returns the id that was set or derived from the idempotency key, or `None` if the job has neither.
@@ -437,10 +440,10 @@ pub(crate) fn timestamp(at: SystemTime) -> Timestamp {
 
 /// Estimates the encoded size of a job in bytes.
 pub(crate) fn wire_bytes(spec: &JobSpec) -> usize {
-    let options = spec.options.as_ref().map_or(0, |o| {
-        32 + o.tags.iter().map(|t| t.len() + 4).sum::<usize>()
-            + o.headers.iter().map(|(k, v)| k.len() + v.len() + 8).sum::<usize>()
-    });
+    let options = spec
+        .options
+        .as_ref()
+        .map_or(0, |o| 32 + o.tags.iter().map(|t| t.len() + 4).sum::<usize>() + o.meta.bytes(8));
     40 + spec.kind.len() + spec.payload.content_type.len() + spec.payload.data.len() + options
 }
 
@@ -484,6 +487,6 @@ mod tests {
         let (queue, spec) = job.into_parts().expect("a good job");
         let options = spec.options.expect("options were set");
         assert_eq!((queue.as_str(), spec.run_at), ("mail", RunAt::AfterMs(1_500)));
-        assert_eq!((options.timeout_ms, options.headers.len()), (Some(2_000), 1));
+        assert_eq!((options.timeout_ms, options.meta.headers.len()), (Some(2_000), 1));
     }
 }

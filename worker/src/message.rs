@@ -5,7 +5,7 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
-use windlass_core::job::{BY_ID, COMPARE};
+use windlass_core::job::Compare;
 use windlass_core::requests::{Publish, PublishMany, Published, PublishedMany, Subscribe, TOPIC_EXCHANGE};
 use windlass_core::routing::check_topic;
 use windlass_core::time::millis;
@@ -151,7 +151,7 @@ impl Client {
                 ));
             }
             if job.id.is_some_and(|id| id.time().is_some()) {
-                job.options_mut().headers.push((COMPARE.to_owned(), BY_ID.to_owned()));
+                job.meta_mut().envelope.compare = Some(Compare::Id);
             }
             job.id.get_or_insert_with(new_id);
             spans.push(Span::enqueue(&routing_key, &mut job));

@@ -21,9 +21,8 @@ use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value, json};
 use windlass_core::id::JobId;
-use windlass_core::job::{GROUP, JobOptions, JobSpec, NEEDS, Payload, RunAt};
+use windlass_core::job::{JobOptions, JobSpec, Payload, RunAt, header};
 use windlass_core::requests::{ROUTING_KEY_BYTES_MAX, body};
-use windlass_core::unique::{self, UniqueOption};
 
 use crate::client::{Client, Hooks};
 use crate::error::Error;
@@ -146,14 +145,15 @@ fn row_json(spec: &JobSpec, destination: Value) -> Result<String, Error> {
     // The patterns name every field, so that a new one cannot be forgotten here.
     let JobSpec { id: _, kind, payload, priority, run_at, options } = spec;
     let options = options.as_deref().cloned().unwrap_or_default();
-    let JobOptions { expires_at, timeout_ms, max_attempts, backoff, retention_ms, tags, headers } = &options;
+    let JobOptions { expires_at, timeout_ms, max_attempts, backoff, retention_ms, tags, meta } = &options;
+    let headers = meta.to_headers();
     let mut by_name = BTreeMap::new();
-    for (name, value) in headers {
+    for (name, value) in &headers {
         if by_name.insert(name.as_str(), value).is_some() {
             return Err(inexpressible(&format!("two headers with the name {name:?}")));
         }
     }
-    by_name.retain(|name, _| ![GROUP, NEEDS, unique::HEADER].contains(name));
+    by_name.retain(|name, _| ![header::GROUP, header::NEEDS, header::UNIQUE].contains(name));
     let start = match *run_at {
         RunAt::Now => Value::Null,
         RunAt::AfterMs(ms) => json!({"delay_ms": ms}),
@@ -163,8 +163,8 @@ fn row_json(spec: &JobSpec, destination: Value) -> Result<String, Error> {
         "kind": kind, "content_type": Some(&*payload.content_type).filter(|it| !it.is_empty()),
         "priority": Some(priority).filter(|it| **it != 0), "expires_in_ms": expires_at.map(|within| within.0),
         "timeout_ms": timeout_ms, "max_attempts": max_attempts, "backoff": backoff, "retention_ms": retention_ms,
-        "tags": tags, "headers": Some(by_name).filter(|it| !it.is_empty()), "group": options.group(), "needs": Vec::from_iter(options.needs()),
-        "unique": UniqueOption::of(headers),
+        "tags": tags, "headers": Some(by_name).filter(|it| !it.is_empty()), "group": meta.group(), "needs": Vec::from_iter(meta.needs()),
+        "unique": meta.unique.as_deref(),
     });
     let parts = [job, destination, start].into_iter().filter_map(|part| part.as_object().cloned());
     let is_set = |(_, value): &(String, Value)| ![Value::Null, json!([])].contains(value);

@@ -25,8 +25,8 @@ fn assert_survives(job: Job) {
     let body::JobOrMessage::Job(read_queue, mut read) = parsed else { panic!("not a job: {}", row.job) };
     let (queue, mut sent) = job.into_parts().expect("a good job");
     sent.settle_expiry(now);
-    sent.options_mut().headers.sort();
-    read.options_mut().headers.sort();
+    sent.meta_mut().headers.sort();
+    read.meta_mut().headers.sort();
     assert_eq!((read_queue, &read.payload.data), (queue, &sent.payload.data));
     assert_eq!(read, sent, "{}", row.job);
 }

@@ -28,7 +28,7 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use windlass_core::id::JobId;
-use windlass_core::job::{Payload, STEP_ORDER, WOKEN_BY, steps_in};
+use windlass_core::job::Payload;
 use windlass_core::requests::ops::SaveValue;
 use windlass_core::requests::{ErrorCode, Forgotten, StepKind, StepState};
 use windlass_core::step::StepFailure;
@@ -315,20 +315,20 @@ impl JobCtx {
         }
         let load = async {
             let mut records = Vec::new();
-            if steps_in(self.headers()).is_some() {
+            if self.meta().run.steps.is_some() {
                 let client = self.own_client();
                 let job = client.job(self.id()).in_queue(self.queue().as_str());
                 records = Box::pin(self.outlast_outage(|| job.steps())).await?;
             }
             // A job that has stored steps or waits without an order could take other branches with one.
-            if self.header(STEP_ORDER).is_some()
+            if self.meta().run.has_step_order
                 || records.iter().all(|record| record.state == StepState::Signalled)
             {
                 state.order(|order| order.start(&records));
             }
             Ok(records)
         };
-        state.load_once(self.header(WOKEN_BY), load).await?;
+        state.load_once(self.meta().run.woken_by.as_deref(), load).await?;
         Ok(state)
     }
 

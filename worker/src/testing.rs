@@ -35,7 +35,7 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, JobState, STEP_ORDER, STEPS};
+use windlass_core::job::{JobSpec, JobState};
 use windlass_core::limits;
 use windlass_core::wire::{self, Delivery, Token};
 
@@ -158,7 +158,7 @@ async fn run_to_end(
     fake: &Fake,
     slots: &Arc<Slots>,
 ) -> Result<Performed, Error> {
-    let options = spec.options.unwrap_or_default();
+    let mut options = spec.options.unwrap_or_default();
     let mut delivery = Delivery {
         queue,
         id: spec.id.unwrap_or_else(new_id),
@@ -169,13 +169,15 @@ async fn run_to_end(
         payload: spec.payload,
         enqueued_at: now(),
         timeout_ms: options.timeout_ms,
-        headers: options.headers,
+        headers: options.meta.to_headers(),
         tags: options.tags,
     };
     let mut progress = Vec::new();
     loop {
-        if fake.has_steps(delivery.id) && delivery.headers.iter().all(|(name, _)| name != STEPS) {
-            delivery.headers.extend([STEPS, STEP_ORDER].map(|name| (name.to_owned(), String::new())));
+        if fake.has_steps(delivery.id) && options.meta.run.steps.is_none() {
+            options.meta.run.set_active();
+            options.meta.run.has_step_order = true;
+            delivery.headers = options.meta.to_headers();
         }
         match run(settings, delivery.clone(), fake, slots, &mut progress).await {
             Some(FinishedAttempt { verdict: Some(verdict), job }) => {

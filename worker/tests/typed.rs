@@ -71,8 +71,8 @@ fn options_set_on_a_job_override_the_defaults_of_its_payload_type() -> Result<()
     assert_eq!((options.max_attempts, options.timeout_ms), (Some(5), Some(90_000)));
     assert_eq!(options.backoff, Some(Backoff::fixed(Duration::from_secs(1))));
     assert_eq!(options.tags, ["letter", "paper"]);
-    assert_eq!(Unique::of(&options.headers), Some(Unique::by(["to"])));
-    assert_eq!(options.needs().collect::<Vec<_>>(), ["smtp", "eu"]);
+    assert_eq!(options.meta.unique.as_ref().map(|option| &option.unique), Some(&Unique::by(["to"])));
+    assert_eq!(options.meta.needs().collect::<Vec<_>>(), ["smtp", "eu"]);
     assert!(options.expires_at.is_some());
 
     let job = SendEmail { to: "ada".to_owned() }.job().queue("urgent").max_attempts(1);

@@ -4,10 +4,10 @@
 pub mod amqp;
 mod chunk;
 pub mod dead_letter;
-mod flags;
 mod group;
 pub mod length;
 mod membership;
+mod metadata;
 mod needs;
 pub mod payload_path;
 pub(crate) mod payload_values;
@@ -15,6 +15,7 @@ mod record;
 mod redelivery;
 mod returns;
 mod state;
+pub mod unique;
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;
@@ -24,21 +25,15 @@ use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
 pub use chunk::{Chunk, ChunkIds, DeletedBitmap};
-pub use flags::{KEEP_EXPIRY, LIVE_LOG};
-pub use group::{GROUP, validate_group};
-pub use membership::Stepping;
-pub(crate) use membership::{AWAITS, OTHER_WAITS};
-pub use membership::{
-    CANCELLED_AT, Membership, ON_CANCEL, OUTPUT, OnCancel, PROGRESS, STEP_ORDER, STEPS, WOKEN_BY, WORKFLOW,
-    signals_awaited_in, steps_in, waits_in,
+pub use group::validate_group;
+pub use membership::{Membership, OnCancel, Stepping};
+pub use metadata::{
+    Compare, Empty, Envelope, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, Json, Metadata, RunState,
+    Sparse, header,
 };
-pub use membership::{EARLY_SIGNALS, FAILED_TASK, LATE_CALLS, is_set_by_server};
-pub use needs::{NEEDS, needs_in, validate_labels};
+pub use needs::validate_labels;
 pub use record::{BadRecord, decode_job, encode_job, job_id_of};
 pub use record::{body_of, encoded_bytes, payload_bytes_of, record_bytes};
-pub use redelivery::{REDELIVER, redeliver_in};
-pub use returns::EARLIER_RETURNS;
-pub use returns::THROTTLES;
 pub use state::{JobState, TRANSITIONS};
 
 use crate::id::{InvalidName, JobId, WorkerId};
@@ -52,14 +47,8 @@ pub const JSON: &str = "application/json";
 #[doc(hidden)]
 pub const SHELL_KIND: &str = "shell";
 
-/// The header with a digest of the value that a caller has enqueued under an idempotency key. A library sends
-/// it if equal values can give different payloads. The digest `*` matches every value.
-pub const PAYLOAD_DIGEST: &str = "windlass-payload-digest";
-
 /// The content type of a [note](Payload::note), which explains why a job's result was not stored.
 const NOTE: &str = "text/x-windlass-note";
-/// The maximum length of the header [`OUTPUT`], which holds two numbers.
-const OUTPUT_HEADER_BYTES_MAX: usize = 64;
 
 /// Bytes with a content type; cheap to clone.
 #[derive(Clone, PartialEq, Eq, Default)]
@@ -192,8 +181,8 @@ pub struct JobOptions {
     pub retention_ms: Option<u64>,
     /// Arbitrary tags.
     pub tags: Vec<String>,
-    /// Arbitrary name-value pairs. `traceparent` and `tracestate` carry the W3C trace context.
-    pub headers: Vec<(String, String)>,
+    /// The headers, and the further options such as the group and the unique key.
+    pub meta: Metadata,
 }
 
 /// A job as submitted by a client.
@@ -226,20 +215,29 @@ impl JobSpec {
         self.options.get_or_insert_with(Box::default)
     }
 
+    /// The headers and the further options.
+    #[must_use]
+    #[inline]
+    pub fn meta(&self) -> &Metadata {
+        self.options.as_ref().map_or(Metadata::EMPTY, |options| &options.meta)
+    }
+
+    /// The headers and the further options, created if necessary.
+    pub fn meta_mut(&mut self) -> &mut Metadata {
+        &mut self.options_mut().meta
+    }
+
     /// Marks the job as a message to be published to `exchange` with `routing_key`.
     pub fn publish_to(&mut self, exchange: &str, routing_key: &str) {
-        let headers = &mut self.options_mut().headers;
-        headers.retain(|(name, _)| name != EXCHANGE && name != ROUTING_KEY);
-        headers.push((EXCHANGE.to_owned(), exchange.to_owned()));
-        headers.push((ROUTING_KEY.to_owned(), routing_key.to_owned()));
+        let envelope = &mut *self.meta_mut().envelope;
+        (envelope.exchange, envelope.routing_key) = (Some(exchange.to_owned()), Some(routing_key.to_owned()));
     }
 
     /// Returns the exchange and routing key if the job is a message, and `None` otherwise.
     #[must_use]
     pub fn destination(&self) -> Option<(&str, &str)> {
-        let headers = &self.options.as_ref()?.headers;
-        let find = |wanted| headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
-        Some((find(EXCHANGE)?, find(ROUTING_KEY)?))
+        let envelope = &*self.meta().envelope;
+        Some((envelope.exchange.as_deref()?, envelope.routing_key.as_deref()?))
     }
 
     /// Returns the approximate size in bytes, in memory and in the store.
@@ -304,43 +302,10 @@ impl JobSpec {
 }
 
 impl JobOptions {
-    #[inline]
+    /// Limits on messages and workflows use this size, so the fields of the metadata count as their headers.
     fn weight(&self) -> usize {
-        size_of::<JobOptions>()
-            + self.tags.iter().map(|tag| tag.len() + 24).sum::<usize>()
-            + self.headers.iter().map(|(name, value)| name.len() + value.len() + 48).sum::<usize>()
-    }
-
-    /// Returns the number and total size of the headers that count against the limits. Headers that the
-    /// server adds to a message have separate limits. If they counted here, a queue could refuse a message
-    /// that the server has already confirmed to its publisher.
-    fn counted_headers(&self) -> (usize, usize) {
-        let mut allowances = [
-            (EXCHANGE, Some(ROUTING_KEY_BYTES_MAX)),
-            (ROUTING_KEY, Some(ROUTING_KEY_BYTES_MAX)),
-            (DEAD_LETTER, Some(0)),
-            (REDELIVER, Some(1)),
-            (KEEP_EXPIRY, Some(1)),
-            (LIVE_LOG, Some(1)),
-            (OUTPUT, Some(OUTPUT_HEADER_BYTES_MAX)),
-            (PROGRESS, Some(limits::HEADERS_BYTES_MAX)),
-            (WOKEN_BY, Some(limits::STEP_NAME_BYTES_MAX)),
-            (STEP_ORDER, Some(1)),
-            (LATE_CALLS, Some(limits::HEADERS_BYTES_MAX)),
-            (CANCELLED_AT, Some(u64::MAX.ilog10() as usize + 1)),
-            (THROTTLES, Some(u32::MAX.ilog10() as usize + 1)),
-            (COMPARE, Some(BY_ID.len())),
-            (PAYLOAD_DIGEST, Some(32)),
-            (WORKFLOW, Some(Membership::BYTES_MAX)),
-            (STREAM_OFFSET, Some(u64::MAX.ilog10() as usize + 1)),
-            (STEPS, Some(limits::STEP_NAME_BYTES_MAX)),
-            (amqp::PROPERTIES, Some(amqp::ENCODED_BYTES_MAX)),
-        ];
-        let counted = self.headers.iter().filter(|(name, value)| {
-            let allowance = allowances.iter_mut().find(|(known, _)| *known == name.as_str());
-            allowance.and_then(|(_, max)| max.take()).is_none_or(|max| value.len() > max)
-        });
-        counted.fold((0, 0), |(count, bytes), (name, value)| (count + 1, bytes + name.len() + value.len()))
+        const FIXED: usize = size_of::<JobOptions>() - size_of::<Metadata>() + size_of::<Vec<()>>();
+        FIXED + self.tags.iter().map(|tag| tag.len() + 24).sum::<usize>() + self.meta.bytes(48)
     }
 
     fn validate(&self) -> Result<(), InvalidName> {
@@ -360,16 +325,15 @@ impl JobOptions {
                 limits::TAG_BYTES_MAX
             ));
         }
-        let (headers, header_bytes) = self.counted_headers();
-        if headers > limits::HEADERS_MAX || header_bytes > limits::HEADERS_BYTES_MAX {
+        if !self.meta.fits_header_limits() {
             return refuse(format!(
                 "a job may have at most {} headers of {} bytes together",
                 limits::HEADERS_MAX,
                 limits::HEADERS_BYTES_MAX
             ));
         }
-        self.validate_group()?;
-        self.validate_needs()?;
+        self.group().map_or(Ok(()), validate_group)?;
+        self.meta.validate_needs()?;
         self.backoff.as_ref().map_or(Ok(()), Backoff::validate)
     }
 }
@@ -411,32 +375,12 @@ pub struct AttemptRecord {
     pub error: String,
 }
 
-/// The name of the header that holds the exchange to which a message is published.
-pub const EXCHANGE: &str = "windlass-exchange";
-/// The name of the header that holds a message's routing key.
-pub const ROUTING_KEY: &str = "windlass-routing-key";
-/// The maximum length in bytes of the headers [`EXCHANGE`] and [`ROUTING_KEY`].
+/// The maximum length in bytes of the name of an exchange, and of a routing key.
 pub const ROUTING_KEY_BYTES_MAX: usize = 255;
-/// The value of the header [`EXCHANGE`] in an event about the end of a job.
+/// The exchange of the events about the ends of jobs.
 pub const EVENTS_EXCHANGE: &str = "windlass.events";
-/// The name of the header that holds the offset of the stream message from which a job was made.
-pub const STREAM_OFFSET: &str = "windlass-offset";
-/// The name of the header in which an outbox row names its namespace. Any other namespace refuses the row.
-pub const NAMESPACE: &str = "windlass-namespace";
-/// The name of a header on the first job or message of a request. The server then refuses the whole request
-/// if one of its ids was already used with a different kind or payload. The header is not stored.
-pub const COMPARE: &str = "windlass-compare";
-/// The value of [`COMPARE`] for a message whose id was chosen, although it may look like a generated one.
-/// Streams then recognise it in any batch. The content is not compared.
-pub const BY_ID: &str = "id";
-/// The header with the kind of a job that had an idempotency key, once its other details are no longer kept.
-pub const ENDED_KIND: &str = "windlass-ended-kind";
 /// The header of a job that was pushed through the Faktory port.
 pub const FAKTORY: &str = "faktory";
-
-/// The name of a header that marks a job for dead-lettering. Instead of expiring or being dropped, such a job
-/// moves to the `dead` state.
-pub const DEAD_LETTER: &str = "windlass-dead-letter";
 
 /// A job in a queue: the spec with its defaults resolved, and its history.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -455,7 +399,7 @@ pub struct Job {
     pub run_at: Timestamp,
     /// Options other than the defaults.
     pub options: Option<Box<JobOptions>>,
-    /// Whether the job has the option [`REDELIVER`] by default, without the header.
+    /// Whether the job has the option [`redeliver`](Metadata::redeliver) by default.
     pub redelivers: bool,
     /// The job's history, or `None` until the first attempt has ended.
     pub past: Option<Box<JobHistory>>,
@@ -503,11 +447,23 @@ impl Job {
         self.expires_at().is_some_and(|at| at <= now)
     }
 
-    /// Whether the job has the [`DEAD_LETTER`] header. Such a job becomes dead instead of expiring or being
-    /// dropped, so that it can be forwarded to a dead-letter exchange.
+    /// The headers, the further options and the state of steps and workflows.
+    #[must_use]
+    #[inline]
+    pub fn meta(&self) -> &Metadata {
+        self.options.as_ref().map_or(Metadata::EMPTY, |options| &options.meta)
+    }
+
+    /// The same, created if necessary.
+    pub fn meta_mut(&mut self) -> &mut Metadata {
+        &mut self.options.get_or_insert_default().meta
+    }
+
+    /// Whether the job becomes dead instead of expiring or being dropped, so that it can be forwarded to a
+    /// dead-letter exchange.
     #[must_use]
     pub fn is_dead_lettered(&self) -> bool {
-        self.options.iter().flat_map(|options| &options.headers).any(|(name, _)| name == DEAD_LETTER)
+        self.options.as_ref().is_some_and(|options| options.meta.envelope.is_dead_lettered)
     }
 
     /// Returns the job's history, creating it if necessary.

@@ -34,6 +34,7 @@ pub mod stream;
 pub mod suggest;
 pub mod text;
 pub mod time;
-pub mod unique;
 pub mod wire;
 pub mod workflow;
+
+pub use job::unique;

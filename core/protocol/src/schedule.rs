@@ -2,9 +2,8 @@
 
 use crate::id::JobId;
 pub use crate::requests::schedules::{
-    BadSchedule, CATCH_UP_DEFAULT, CATCH_UP_MAX, CatchUp, HEADER_ERROR, HEADER_NOMINAL, HEADER_OPTIONS,
-    HEADER_SCHEDULE, HEADER_TRIGGER, Overlap, RUNS_MAX, Run, RunState, ScheduleOptions, ScheduleRun,
-    ScheduleSpec, When,
+    BadSchedule, CATCH_UP_DEFAULT, CATCH_UP_MAX, CatchUp, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER,
+    Overlap, RUNS_MAX, Run, RunState, ScheduleOptions, ScheduleRun, ScheduleSpec, When,
 };
 use crate::time::Timestamp;
 
@@ -13,7 +12,7 @@ impl ScheduleSpec {
     #[must_use]
     pub fn spread_delay_ms(&self) -> u64 {
         let hash = u128::from_be_bytes(firing_id(&self.name, Timestamp(0), Timestamp(0)).0);
-        let delay = hash.checked_rem(self.options().spread_ms.into()).unwrap_or(0);
+        let delay = hash.checked_rem(self.options.spread_ms.into()).unwrap_or(0);
         u64::try_from(delay).expect("the remainder is less than a u64")
     }
 }

@@ -5,7 +5,7 @@ mod failure;
 pub use failure::StepFailure;
 use serde_json::Value;
 
-use crate::job::{AWAITS, JobOptions, JobState, OTHER_WAITS, Payload, Stepping};
+use crate::job::{JobOptions, JobState, Json, Payload, Stepping};
 use crate::limits;
 use crate::requests::JobView;
 use crate::requests::ops::OpenWait;
@@ -22,15 +22,11 @@ impl JobOptions {
     /// Marks the job as suspended at these waits.
     pub fn set_awaited(&mut self, waits: &[OpenWait]) {
         let Some((first, others)) = waits.split_first() else { return };
-        self.set_steps(Stepping::Suspended(&first.name));
-        if !first.signals.is_empty() {
-            self.headers.push((AWAITS.to_owned(), Value::from(&*first.signals).to_string()));
-        }
-        if !others.is_empty() {
-            let pairs: Value =
-                others.iter().map(|wait| serde_json::json!([wait.name, wait.signals])).collect();
-            self.headers.push((OTHER_WAITS.to_owned(), pairs.to_string()));
-        }
+        let others: Vec<_> = others.iter().map(|wait| (wait.name.clone(), wait.signals.to_vec())).collect();
+        let run = &mut *self.meta.run;
+        run.steps = Some(Stepping::Suspended(first.name.clone()));
+        run.awaits = (!first.signals.is_empty()).then(|| Json::new(first.signals.to_vec()));
+        run.other_waits = (!others.is_empty()).then(|| Json::new(others));
     }
 }
 
@@ -40,8 +36,7 @@ impl JobView {
     pub fn awaited(&self, now: Timestamp) -> Option<&str> {
         // In an ordered group, a suspended job keeps its place among the ready jobs.
         let waits = matches!(self.state, JobState::Scheduled | JobState::Ready) && self.run_at > now;
-        let Stepping::Suspended(name) = Stepping::of(&self.headers)? else { return None };
-        waits.then_some(name)
+        self.meta.run.steps.as_ref()?.awaited().filter(|_| waits)
     }
 
     /// Whether the job is suspended without a deadline. Its `run_at` is then the latest possible time.

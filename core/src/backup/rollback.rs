@@ -155,7 +155,7 @@ impl State {
 mod tests {
     use super::*;
     use crate::job::{JobSpec, Payload};
-    use crate::schedule::{CatchUp, ScheduleSpec, When};
+    use crate::schedule::{CatchUp, ScheduleOptions, ScheduleSpec, When};
     use crate::store::Batch;
     use crate::store::memory::MemoryStore;
 
@@ -190,6 +190,7 @@ mod tests {
             catch_up: CatchUp::Skip,
             queue: "default".parse().unwrap(),
             job: JobSpec::new("k", Payload::json("1")),
+            options: ScheduleOptions::default(),
         };
         let state_of = |writes| {
             let store = MemoryStore::default();

@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use super::{OutputContent, OutputHead, Run, progress_hash};
-use crate::job::{Job, JobState, OUTPUT, OnCancel, PROGRESS, Payload};
+use crate::job::{Job, JobState, OnCancel, Payload};
 use crate::requests::ops::{FollowedJob, OutputPage};
 use crate::requests::{JobView, StepState};
 use crate::step::{StepOwner, StepRecord, names};
@@ -18,26 +18,26 @@ use crate::wire::Token;
 const CHUNK_BYTES: usize = 16 * 1024;
 /// The size in bytes at which a page is full, so that the next chunk is left for the next page.
 const PAGE_BYTES: usize = 64 * 1024;
-/// The value of the header [`OUTPUT`] in a finished job whose output has been deleted.
+/// The `output` of the run state in a finished job whose output has been deleted.
 const ERASED: &str = "erased";
 
-/// Stores the token of a job's successful run in a header, so that readers can work out the last events of
-/// the output. The queue cannot write these events itself, because it has not read the [`OutputHead`] if the
-/// run has emitted nothing.
+/// Stores the token of a job's successful run, so that readers can work out the last events of the output.
+/// The queue cannot write these events itself, because it has not read the [`OutputHead`] if the run has
+/// emitted nothing.
 #[cold]
 pub(crate) fn name_successful_run(job: &mut Job, token: Token) {
-    job.options.get_or_insert_default().set_header(OUTPUT, serde_json::to_string(&token).unwrap_or_default());
+    job.meta_mut().run.output = Some(serde_json::to_string(&token).unwrap_or_default());
 }
 
 /// Notes that a job stays in the store although its output is deleted, so that its readers learn of the gap.
 pub(crate) fn mark_erased(job: &mut Job) {
-    job.options.get_or_insert_default().set_header(OUTPUT, ERASED.to_owned());
+    job.meta_mut().run.output = Some(ERASED.to_owned());
 }
 
 /// Lets a job whose output was deleted begin a new one.
 pub(crate) fn forget_erased(job: &mut Job) {
-    if let Some(options) = &mut job.options {
-        options.headers.retain(|(name, value)| name != OUTPUT || value != ERASED);
+    if job.meta().run.output.as_deref() == Some(ERASED) {
+        job.meta_mut().run.output = None;
     }
 }
 
@@ -80,7 +80,7 @@ pub struct OutputTip {
     pub owner: Option<StepOwner>,
     /// The offset of the last durable event.
     pub offset: u64,
-    /// The value of the header [`PROGRESS`].
+    /// The `progress` of the job's run state.
     pub progress: Option<Arc<str>>,
     /// The final state if the job has ended. The inner `None` means that it was deleted.
     pub end: Option<Option<JobState>>,
@@ -94,19 +94,18 @@ impl OutputTip {
     /// Takes the owner and the progress from a job.
     #[must_use]
     pub fn of(job: &JobView, queue: QueueNo) -> OutputTip {
-        let owner =
-            job.header(OUTPUT).map(|_| StepOwner { queue, job: job.id, enqueued_at: job.enqueued_at });
-        let compensates = OnCancel::of(&job.headers) == Some(OnCancel::Woken);
-        let successful_run = job
-            .header(OUTPUT)
+        let output = job.meta.run.output.as_deref();
+        let owner = output.map(|_| StepOwner { queue, job: job.id, enqueued_at: job.enqueued_at });
+        let compensates = job.meta.run.on_cancel == Some(OnCancel::Woken);
+        let successful_run = output
             .filter(|_| job.state == if compensates { JobState::Cancelled } else { JobState::Succeeded })
             .and_then(|token| serde_json::from_str(token).ok())
             .map(|token| Run { token, has_steps: false, compensates });
         OutputTip {
             owner,
-            progress: job.header(PROGRESS).map(Arc::from),
+            progress: job.meta.run.progress.as_deref().map(Arc::from),
             successful_run,
-            is_erased: job.header(OUTPUT) == Some(ERASED),
+            is_erased: output == Some(ERASED),
             ..OutputTip::default()
         }
     }

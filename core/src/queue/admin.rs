@@ -285,13 +285,11 @@ impl Queue {
             let attempts = job.attempts();
             job.options.get_or_insert_with(Box::default).max_attempts = Some(attempts + 1);
         }
-        if let Some(options) =
-            job.options.as_mut().filter(|_| job.past.as_ref().is_some_and(|it| it.ended.is_some()))
-        {
+        let (run, has_ended) = (&job.meta().run, job.past.as_ref().is_some_and(|it| it.ended.is_some()));
+        if has_ended && (run.throttles > 0 || run.is_failed_task) {
             // A handler that has given up after many throttles would otherwise give up at the next one.
-            options
-                .headers
-                .retain(|(name, _)| name != crate::job::THROTTLES && name != crate::job::FAILED_TASK);
+            let run = &mut *job.meta_mut().run;
+            (run.throttles, run.is_failed_task) = (0, false);
         }
         if let Some(options) = &mut job.options
             && options.expires_at.is_some_and(|at| at <= now.wall)

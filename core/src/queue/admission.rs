@@ -17,7 +17,7 @@ pub(super) mod unique;
 
 use self::length::Length;
 use super::command::Command;
-use crate::job::{DEAD_LETTER, JobSpec, amqp};
+use crate::job::JobSpec;
 use crate::requests::{LengthLimits, StepState};
 use crate::step::StepAction;
 use crate::store::Room;
@@ -189,13 +189,10 @@ impl Admission {
         for job in jobs {
             let start = job.run_at.after(now);
             let Some(options) = job.options.as_mut() else { continue };
-            let has = |wanted: &str| options.headers.iter().any(|(name, _)| name == wanted);
-            if !has(amqp::PROPERTIES) {
+            if options.meta.envelope.amqp_properties.is_none() {
                 continue;
             }
-            if has_dead_letters && !has(DEAD_LETTER) {
-                options.headers.push((DEAD_LETTER.to_owned(), String::new()));
-            }
+            options.meta.envelope.is_dead_lettered |= has_dead_letters;
             // Only a published message can expire on arrival.
             let end = message_ttl_ms.map(|ms| start.plus_ms(ms.max(1)));
             options.expires_at = options.expires_at.into_iter().chain(end).min();

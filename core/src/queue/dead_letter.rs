@@ -2,7 +2,7 @@
 
 use super::admission::unique;
 use super::machine::Queue;
-use crate::job::{FAILED_TASK, Job, JobState};
+use crate::job::{Job, JobState};
 use crate::time::Timestamp;
 
 /// Whether this dead job blocks the other jobs of its group. A blocking job is not forwarded, because that
@@ -16,8 +16,7 @@ pub fn blocks_group(queue: &Queue, dead: &Job) -> bool {
 /// it blocks its group, if a workflow waits for it, or if its consumer has acknowledged it.
 #[must_use]
 pub fn stays(queue: &Queue, dead: &Job) -> bool {
-    let mut headers = dead.options.iter().flat_map(|options| &options.headers);
-    blocks_group(queue, dead) || dead.membership().is_some() || headers.any(|(name, _)| name == FAILED_TASK)
+    blocks_group(queue, dead) || dead.membership().is_some() || dead.meta().run.is_failed_task
 }
 
 /// Whether the queue's time for dead jobs has passed for a dead letter. The queue itself never deletes a dead

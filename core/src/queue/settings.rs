@@ -220,7 +220,7 @@ impl Queue {
 }
 
 fn missing_unique_paths(job: &JobSpec) -> Option<String> {
-    let mut paths = job.unique()?.by;
+    let mut paths = job.unique()?.by.clone();
     let all = paths.len();
     // Warn only if some but not all of the unique key's payload paths are missing. A job that lacks all of
     // them is refused.

@@ -20,7 +20,7 @@ use super::effect::{QueueOutput, Refusal, Reply};
 use super::machine::{EffectsBuilder, Queue};
 use super::running::leases::Lease;
 use crate::id::{JobId, RequestId};
-use crate::job::{EARLY_SIGNALS, Job, JobState, LATE_CALLS, OnCancel, Payload, STEP_ORDER, Stepping};
+use crate::job::{Job, JobState, OnCancel, Payload, Stepping};
 use crate::requests::ops::StepSaved;
 use crate::requests::{Forgotten, StepKind, StepState};
 use crate::step::{NOT_RUNNING, StepAction, StepCommand, StepOptions, StepRecord, StoredSteps, names};
@@ -133,18 +133,16 @@ impl Queue {
     ) -> Result<Records, Refusal> {
         let job = self.leased(id, token)?;
         let records = Records { not_before, ..self.records_of(job, stored) };
-        let chooses_order = not_before.is_some() && job.server_header(STEP_ORDER).is_none();
-        let early = job.options.iter().flat_map(|options| options.early_signals());
+        let chooses_order = not_before.is_some() && !job.meta().run.has_step_order;
+        let early = job.meta().run.early_signals.as_deref().into_iter().flatten();
         let early: Vec<_> =
-            early.map(|(name, value)| (name, Payload::json(value.get().to_owned()))).collect();
+            early.map(|(name, value)| (name.clone(), Payload::json(value.get().to_owned()))).collect();
         if chooses_order || !early.is_empty() {
             self.change_running(&id, fx, |job| {
-                let options = job.options.get_or_insert_default();
-                options.headers.retain(|(name, _)| name != EARLY_SIGNALS);
-                options.set_steps(Stepping::Active);
-                if chooses_order {
-                    options.set_header(STEP_ORDER, "1");
-                }
+                let run = &mut *job.meta_mut().run;
+                run.set_active();
+                run.early_signals = None;
+                run.has_step_order |= chooses_order;
             });
         }
         let mut at = records.owner.enqueued_at;
@@ -202,7 +200,7 @@ impl Queue {
         self.put_step(records, name, StepRecord::new(StepState::Saved, Some(value), at), fx);
         // The worker ends the run, because only it knows whether other steps are still running.
         let cancelled = self.is_cancel_requested(&id);
-        let has_expired = |lease: &Lease| lease.job.is_expired(now.wall) && lease.job.keeps_expiry();
+        let has_expired = |lease: &Lease| lease.job.is_expired(now.wall) && lease.job.meta().keep_expiry;
         let expired = !cancelled && self.lease_of(&id).is_some_and(has_expired);
         let saved = StepSaved { count: 1, cancelled, expired, at: records.not_before.map(|_| at) };
         self.release_without_room(now, id, fx).unwrap_or(Reply::Saved(saved))
@@ -211,10 +209,8 @@ impl Queue {
     /// Removes the names of late calls from a job. The next turn of a loop uses the same names, and would
     /// otherwise wait for these calls at each suspension.
     fn forget_late_calls(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
-        if self.lease_of(id).is_some_and(|lease| lease.job.server_header(LATE_CALLS).is_some()) {
-            self.change_running(id, fx, |job| {
-                job.options.get_or_insert_default().headers.retain(|(name, _)| name != LATE_CALLS);
-            });
+        if self.lease_of(id).is_some_and(|lease| lease.job.meta().run.late_calls.is_some()) {
+            self.change_running(id, fx, |job| job.meta_mut().run.late_calls = None);
         }
     }
 
@@ -234,7 +230,7 @@ impl Queue {
     fn remove_expiry(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
         if self
             .lease_of(id)
-            .is_some_and(|lease| lease.job.expires_at().is_some() && !lease.job.keeps_expiry())
+            .is_some_and(|lease| lease.job.expires_at().is_some() && !lease.job.meta().keep_expiry)
         {
             self.warnings.insert(JobWarning::ExpiryRemoved, *id);
             self.change_running(id, fx, |job| job.options.get_or_insert_default().expires_at = None);
@@ -257,8 +253,8 @@ impl Queue {
         if self.lease_of(&id).is_some_and(|lease| lease.job.on_cancel().is_none()) {
             self.change_running(&id, fx, |job| {
                 let options = job.options.get_or_insert_default();
-                options.set_steps(Stepping::Active);
-                options.set_on_cancel(OnCancel::Wake);
+                options.meta.run.set_active();
+                options.meta.run.on_cancel = Some(OnCancel::Wake);
             });
         }
         if let Some(lease) = self.lease_of(&id).filter(|lease| lease.job.on_cancel() == Some(OnCancel::Woken))
@@ -328,13 +324,11 @@ impl Queue {
         self.rewrite(place, &job, fx);
     }
 
-    /// Gives a running job the header which says that it has steps and is not suspended.
+    /// Marks a running job as one that has steps and is not suspended.
     pub(super) fn mark_running(&mut self, id: &JobId, fx: &mut EffectsBuilder) {
-        let state = self.lease_of(id).and_then(|lease| Stepping::of(&lease.job.options.as_ref()?.headers));
-        if state != Some(Stepping::Active) {
-            self.change_running(id, fx, |job| {
-                job.options.get_or_insert_default().set_steps(Stepping::Active);
-            });
+        let state = self.lease_of(id).and_then(|lease| lease.job.meta().run.steps.as_ref());
+        if state != Some(&Stepping::Active) {
+            self.change_running(id, fx, |job| job.meta_mut().run.set_active());
         }
     }
 

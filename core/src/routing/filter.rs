@@ -26,11 +26,8 @@ impl MessageFacts<'_> {
 
     /// Calls `route` with the headers and payload of `job`, and returns its result.
     pub fn of<T>(job: &JobSpec, route: impl FnOnce(MessageFacts<'_>) -> T) -> T {
-        let headers = || job.options.iter().flat_map(|options| &options.headers);
-        let header = |wanted: &str| {
-            let found = headers().find(|(name, _)| name == wanted);
-            found.map(|(_, value)| HeaderValue::Text(value.clone()))
-        };
+        let header =
+            |name: &str| job.meta().any_header(name).map(|value| HeaderValue::Text(value.into_owned()));
         route(MessageFacts { header: &header, job: &|| Some(preview(job.clone())) })
     }
 }

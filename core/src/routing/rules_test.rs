@@ -177,7 +177,7 @@ fn bindings_match_on_headers_and_filters() {
     server.restart();
     let routed = |payload: &'static str, format: &str| {
         let mut job = JobSpec::new("order", Payload::json(payload));
-        job.options_mut().headers.push(("format".to_owned(), format.to_owned()));
+        job.meta_mut().headers.push(("format".to_owned(), format.to_owned()));
         MessageFacts::of(&job, |message| server.table.route("amq.headers", "", message)).unwrap()
     };
     assert_eq!(routed(r#"{"total":120}"#, "text"), [name("large")].into());

@@ -2,9 +2,7 @@
 
 use crate::id::JobId;
 use crate::job::{JobSpec, RunAt};
-use crate::schedule::{
-    HEADER_NOMINAL, HEADER_OPTIONS, HEADER_SCHEDULE, HEADER_TRIGGER, ScheduleSpec, firing_id,
-};
+use crate::schedule::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, ScheduleSpec, firing_id};
 use crate::time::Timestamp;
 
 /// One firing of a schedule.
@@ -41,7 +39,7 @@ impl Firing {
         (delay_ms > 0 && !self.manual).then(|| self.nominal.plus_ms(delay_ms))
     }
 
-    /// Adds the headers that identify the schedule and the firing, and removes the schedule's options.
+    /// Adds the headers that identify the schedule and the firing.
     pub(super) fn add_headers(&self, job: &mut JobSpec, schedule: &str) {
         let trigger = if self.manual { "manual" } else { "plan" };
         let ours = [
@@ -49,8 +47,8 @@ impl Firing {
             (HEADER_NOMINAL, self.nominal.0.to_string()),
             (HEADER_TRIGGER, trigger.to_owned()),
         ];
-        let headers = &mut job.options_mut().headers;
-        headers.retain(|(name, _)| name != HEADER_OPTIONS && ours.iter().all(|(own, _)| own != name));
+        let headers = &mut job.meta_mut().headers;
+        headers.retain(|(name, _)| ours.iter().all(|(own, _)| own != name));
         headers.extend(ours.map(|(name, value)| (name.to_owned(), value)));
     }
 }

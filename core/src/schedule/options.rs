@@ -5,7 +5,7 @@ use crate::limits;
 
 /// Checks the ranges of the options, and their combination with the job.
 pub(super) fn validate_options(spec: &ScheduleSpec) -> Result<(), BadSchedule> {
-    let options = spec.read_options()?;
+    let options = &spec.options;
     let overlap = options.overlap_name();
     let problem = if options.catch_up_max.is_some_and(|max| !(1..=CATCH_UP_MAX).contains(&max)) {
         format!("catch_up_max must be from 1 to {CATCH_UP_MAX}")

@@ -41,6 +41,7 @@ impl Plan {
     ///     catch_up: CatchUp::Latest,
     ///     queue: QueueName::default(),
     ///     job: JobSpec::new("report", Payload::json("{}")),
+    ///     options: Default::default(),
     /// };
     /// let plan = Plan::parse(&spec, Timestamp(0))?;
     /// // On 29 March 2026 the clocks in Berlin go from 02:00 to 03:00: 02:30 fires right after the gap.
@@ -66,7 +67,8 @@ impl Plan {
         created_at: Timestamp,
         zones: &TimeZoneDatabase,
     ) -> Result<Plan, BadSchedule> {
-        let options = spec.read_options()?;
+        spec.options_in_header()?;
+        let options = &spec.options;
         let bounds = (options.from.unwrap_or(Timestamp(0)), options.until.unwrap_or(Timestamp::MAX));
         let anchor = options.from.unwrap_or(created_at);
         let interval = |every_ms| Plan { rule: Rule::Every { every_ms, anchor }, bounds };

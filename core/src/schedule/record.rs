@@ -110,9 +110,9 @@ impl ScheduleRecord {
     /// already fired for a later time.
     #[must_use]
     pub fn due(&self, plan: &Plan, now: Timestamp, serving_since: Timestamp) -> Due {
-        let serving_since = if self.spec.job.fires_late() { Timestamp(0) } else { serving_since };
+        let serving_since = if self.spec.job.meta().fire_late { Timestamp(0) } else { serving_since };
         let Some(reached) = self.dealt.reached(self.dealt_until, now) else {
-            return match self.spec.options().catch_up_max {
+            return match self.spec.options.catch_up_max {
                 Some(max) => plan.due_all(self.dealt_until, now, serving_since, max),
                 None => plan.due(self.dealt_until, now, serving_since, self.spec.catch_up),
             };
@@ -236,6 +236,7 @@ impl ScheduleRecord {
             fired_total: self.fired_total,
             skipped_total: self.skipped_total,
             next,
+            error: None,
         }
     }
 }

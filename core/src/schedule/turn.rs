@@ -76,7 +76,7 @@ impl Fire {
     fn new(before: ScheduleState, firing: Firing, now: Timestamp) -> Fire {
         let mut fired = ScheduleState { record: before.record.fired(&firing, 0), log: before.log.clone() };
         let spec = &before.record.spec;
-        let run = if spec.options().workflow {
+        let run = if spec.options.workflow {
             fired.record.last_job = None;
             Run::Workflow(firing.workflow_name(&spec.name))
         } else {
@@ -205,7 +205,7 @@ impl Turn<'_> {
     }
 
     fn overlap(&self) -> Overlap {
-        self.record.spec.options().overlap
+        self.record.spec.options.overlap
     }
 
     fn is_held(&self) -> bool {
@@ -213,7 +213,7 @@ impl Turn<'_> {
     }
 
     fn due(&self) -> Due {
-        let options = self.record.spec.options();
+        let options = self.record.spec.options;
         let keeps_order = options.catch_up_max.is_some() && options.overlap != Overlap::Cancel;
         let is_rewound = self.record.dealt.reached(self.record.dealt_until, self.now).is_some();
         if self.is_held() && !keeps_order && !is_rewound {

@@ -7,7 +7,9 @@ use bytes::Bytes;
 use super::*;
 use crate::job::RunAt;
 use crate::requests::body;
-use crate::schedule::{FIRINGS_MAX, HEADER_OPTIONS, ScheduleSpec, validate};
+use crate::schedule::{
+    FIRINGS_MAX, ScheduleOptions, ScheduleSpec, decode_schedule, encode_schedule, validate,
+};
 use crate::store::{Write, keys};
 
 const HOUR: u64 = 3_600_000;
@@ -176,7 +178,7 @@ fn time_during_a_restart_fires_only_with_the_flag_and_within_a_minute() {
         [(true, 59_000, true), (true, 61_000, false), (false, 1_000, false)]
     {
         let mut bench = Bench::new(r#""catch_up":"skip""#);
-        bench.state.record.spec.job.set_fire_late(fires_late);
+        bench.state.record.spec.job.meta_mut().fire_late = fires_late;
         let start = hour(1).plus_ms(late_ms);
         assert_eq!(bench.state.record.due(&bench.plan, start, start).fire, is_fired.then(|| hour(1)));
     }
@@ -323,15 +325,33 @@ fn invalid_options_are_refused() {
     assert!(refusal(r#""spread_ms":9000000000000"#).contains("five years"));
     assert!(refusal(r#""from":"2027-01-01T00:10Z","until":"2027-01-01T00:20Z""#).contains("never fires"));
     let mut spec = hourly(r#""zone":"UTC""#);
-    spec.job.options_mut().headers.push((HEADER_OPTIONS.to_owned(), r#"{"jitter":1}"#.to_owned()));
+    spec.job.meta_mut().headers.push(("windlass-schedule-options".to_owned(), r#"{"jitter":1}"#.to_owned()));
     assert!(validate(&spec, START).unwrap_err().to_string().contains("jitter"));
 }
 
 #[test]
-fn options_stay_out_of_the_jobs_and_an_older_client_can_still_choose_skip() {
-    let mut spec = hourly(r#""catch_up":"all","overlap":"skip""#);
-    let job = Firing::planned("s", START, hour(1)).job(&spec);
-    assert!(job.options.unwrap().headers.iter().all(|(name, _)| name != HEADER_OPTIONS));
+fn view_keeps_its_options_and_its_error_in_a_frame() {
+    let record = ScheduleRecord::new(hourly(r#""overlap":"skip""#), START);
+    let mut view = record.view(None, START);
+    view.error = Some("no exchange".to_owned());
+    let mut frame = Vec::new();
+    crate::wire::encode_into(&mut frame, &view);
+    assert_eq!(crate::wire::decode_exact(&frame), Ok(view));
+}
+
+#[test]
+fn options_are_stored_as_a_header_and_stay_out_of_the_jobs() {
+    let mut spec = hourly(r#""catch_up":"all","overlap":"skip","group":"a""#);
+    let mut released = ScheduleSpec { options: ScheduleOptions::default(), ..spec.clone() };
+    let header =
+        ("windlass-schedule-options".to_owned(), r#"{"overlap":"skip","catch_up_max":100}"#.to_owned());
+    released.job.meta_mut().headers.push(header.clone());
+    let stored = |spec: &ScheduleSpec| encode_schedule(&ScheduleRecord::new(spec.clone(), START));
+    assert_eq!(stored(&spec), stored(&released));
+    let read = decode_schedule(&stored(&released)).unwrap().spec;
+    assert_eq!(read, spec);
+    assert_eq!(Firing::planned("s", START, hour(1)).job(&read).meta().header(&header.0), None);
     spec.catch_up = CatchUp::Skip;
-    assert_eq!((spec.options().catch_up_max, spec.options().overlap), (None, Overlap::Skip));
+    spec.settle_options();
+    assert_eq!((spec.options.catch_up_max, spec.options.overlap), (None, Overlap::Skip));
 }

@@ -8,7 +8,7 @@ use sha2::{Digest, Sha256};
 use super::keys::ChunkKey;
 use super::{StreamNo, bound};
 use crate::id::{JobId, QueueName};
-use crate::job::{EXCHANGE, JobOptions, JobSpec, ROUTING_KEY};
+use crate::job::{JobOptions, JobSpec};
 use crate::limits::STREAM_MESSAGE_BYTES_MAX;
 use crate::requests::{ApiError, ErrorCode, TOPIC_EXCHANGE};
 
@@ -161,6 +161,7 @@ fn remove_usual_destination(message: &mut JobSpec) {
     if message.destination() != Some((TOPIC_EXCHANGE, &message.kind)) {
         return;
     }
-    message.options_mut().headers.retain(|(name, _)| name != EXCHANGE && name != ROUTING_KEY);
+    let envelope = &mut *message.meta_mut().envelope;
+    (envelope.exchange, envelope.routing_key) = (None, None);
     message.options.take_if(|options| **options == JobOptions::default());
 }

@@ -13,8 +13,6 @@ use sha2::{Digest, Sha256};
 use crate::id::QueueName;
 use crate::job::{JobOptions, JobSpec};
 
-/// The header with the tags, separated by spaces. Readers never see it.
-const HEADER: &str = "windlass-bound";
 /// The most that one subscription adds to the size of a message, in bytes.
 pub(super) const BYTES_PER_FEED: usize = 21;
 
@@ -29,15 +27,13 @@ pub(super) fn tag(queue: &QueueName, no: u64) -> u64 {
 pub(super) fn mark(message: &mut JobSpec, feeds: impl Iterator<Item = u64>) {
     let numbers: Vec<_> = feeds.map(|no| no.to_string()).collect();
     if !numbers.is_empty() {
-        message.options_mut().headers.push((HEADER.to_owned(), numbers.join(" ")));
+        message.meta_mut().envelope.bound_feeds = Some(numbers.join(" "));
     }
 }
 
 /// Removes the list from a message, and returns whether it had this subscription.
 pub(super) fn unmark(options: &mut Option<Box<JobOptions>>, feed: Option<u64>) -> bool {
-    let mut is_listed = false;
-    for (_, list) in options.iter_mut().flat_map(|it| it.headers.extract_if(.., |(name, _)| name == HEADER)) {
-        is_listed |= feed.is_some() && list.split(' ').any(|no| no.parse().ok() == feed);
-    }
-    is_listed
+    let envelope = options.as_mut().map(|it| &mut it.meta.envelope).filter(|it| it.bound_feeds.is_some());
+    let list = envelope.and_then(|envelope| envelope.bound_feeds.take());
+    list.zip(feed).is_some_and(|(list, feed)| list.split(' ').any(|no| no.parse() == Ok(feed)))
 }

@@ -9,7 +9,7 @@ use bytes::Bytes;
 use super::keys::{ChunkKey, chunks_from, each_chunk};
 use super::{Bounds, ChunkCache, StreamNo, bound};
 use crate::id::{JobId, QueueName};
-use crate::job::{Chunk, EXCHANGE, Job, JobSpec, REDELIVER, ROUTING_KEY, RunAt, STREAM_OFFSET, amqp};
+use crate::job::{Chunk, Job, JobSpec, RunAt, header};
 use crate::limits::{CHUNK_BYTES_MAX, PAGE_SCAN_MAX, STREAM_READ_TOPICS_MAX, STREAM_SCAN_BYTES_MAX};
 use crate::requests::{ApiError, ErrorCode, StreamMessage, TOPIC_EXCHANGE};
 use crate::routing::{Feed, MessageFilter, TopicSet};
@@ -92,9 +92,9 @@ impl Entry {
     /// Returns the exchange and the routing key with which the message was published.
     #[must_use]
     pub fn destination(&self) -> (&str, &str) {
-        let headers = self.job.options.iter().flat_map(|options| &options.headers);
-        let find = |wanted| headers.clone().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
-        (find(EXCHANGE).unwrap_or(TOPIC_EXCHANGE), find(ROUTING_KEY).unwrap_or(&self.job.kind))
+        let envelope = &*self.job.meta().envelope;
+        let exchange = envelope.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
+        (exchange, envelope.routing_key.as_deref().unwrap_or(&self.job.kind))
     }
 
     /// Returns the stored message, whose routing headers may be missing; see
@@ -120,11 +120,9 @@ impl Entry {
     /// with the message's id for a duplicate.
     #[must_use]
     pub fn into_job(self) -> JobSpec {
-        let offset = self.offset.to_string();
+        let offset = Some(self.offset);
         let mut job = self.into_message();
-        let headers = &mut job.options_mut().headers;
-        headers.retain(|(name, _)| name != STREAM_OFFSET);
-        headers.push((STREAM_OFFSET.to_owned(), offset));
+        job.meta_mut().envelope.stream_offset = offset;
         job
     }
 }
@@ -133,15 +131,10 @@ impl From<Entry> for StreamMessage {
     fn from(entry: Entry) -> StreamMessage {
         let (exchange, topic) = entry.destination();
         let (exchange, topic) = (exchange.to_owned(), topic.to_owned());
-        let Job { id, kind, payload, enqueued_at: time, options, .. } = entry.job;
-        let headers = options.map_or_else(BTreeMap::new, |options| {
-            let is_shown = |name: &str| ![EXCHANGE, ROUTING_KEY, REDELIVER, amqp::PROPERTIES].contains(&name);
-            amqp::readable_headers(&options.headers)
-                .iter()
-                .filter(|(name, _)| is_shown(name))
-                .cloned()
-                .collect()
-        });
+        let hidden = [header::EXCHANGE, header::ROUTING_KEY, header::REDELIVER, header::AMQP_PROPERTIES];
+        let mut headers: BTreeMap<_, _> = entry.job.meta().readable_headers().into_iter().collect();
+        headers.retain(|name, _| !hidden.contains(&name.as_str()));
+        let Job { id, kind, payload, enqueued_at: time, .. } = entry.job;
         StreamMessage { offset: entry.offset, id, time, exchange, topic, kind, payload, headers }
     }
 }

@@ -10,7 +10,7 @@ use bincode::{Decode, Encode};
 use super::pending::{Jobs, Pending};
 use super::{SHARED_LAYOUT, key, put_jobs, shared_key};
 use crate::id::{JobId, QueueName};
-use crate::job::{JobOptions, JobSpec, Payload, RunAt};
+use crate::job::{JobOptions, JobSpec, Metadata, Payload, RunAt};
 use crate::limits;
 use crate::queue::Length;
 use crate::store::{Epoch, Write};
@@ -40,14 +40,14 @@ pub struct JobCopy(JobSpec);
 
 impl JobCopy {
     /// Describes a copy of `message`. The closure `change` receives the message without its kind, payload,
-    /// tags and headers, and adjusts it for the queue. Headers that it adds replace the message's headers of
-    /// the same name.
+    /// tags and metadata, and adjusts it for the queue. Fields and headers that it sets replace those of the
+    /// message.
     #[must_use]
     pub fn new(message: &JobSpec, change: impl FnOnce(&mut JobSpec)) -> JobCopy {
         let options = message.options.as_deref().map(|options| JobOptions {
             backoff: options.backoff.clone(),
             tags: Vec::new(),
-            headers: Vec::new(),
+            meta: Metadata::default(),
             ..*options
         });
         let options = options.filter(|options| *options != JobOptions::default()).map(Box::new);
@@ -62,10 +62,10 @@ impl JobCopy {
         let JobSpec { kind, payload, options: shared, .. } = message;
         let options = match (self.0.options, shared) {
             (Some(mut own), Some(shared)) => {
-                let JobOptions { tags, mut headers, .. } = *shared;
-                headers.retain(|(name, _)| own.headers.iter().all(|(added, _)| added != name));
-                headers.append(&mut own.headers);
-                (own.tags, own.headers) = (tags, headers);
+                let JobOptions { tags, meta, .. } = *shared;
+                let added = std::mem::replace(&mut own.meta, meta);
+                own.meta.merge(added);
+                own.tags = tags;
                 Some(own)
             }
             (own, shared) => own.or(shared),

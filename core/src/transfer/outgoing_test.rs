@@ -3,7 +3,7 @@
 use super::*;
 use crate::announcement::RECORD_BYTES;
 use crate::id::JobId;
-use crate::job::{DEAD_LETTER, Payload};
+use crate::job::Payload;
 use crate::limits;
 use crate::store::memory::MemoryStore;
 use crate::store::{Batch, Store};
@@ -25,7 +25,7 @@ fn message(payload_bytes: usize) -> JobSpec {
 
 fn mark(copy: &mut JobSpec) {
     copy.priority = 4;
-    copy.options_mut().headers.push((DEAD_LETTER.to_owned(), String::new()));
+    copy.meta_mut().envelope.is_dead_lettered = true;
 }
 
 /// Builds a batch that sends one message to `queues` queues. The copy for the first queue is modified.

@@ -10,7 +10,7 @@ use super::{
 };
 use crate::damage::{Repair, unreadable};
 use crate::id::QueueName;
-use crate::job::{BadRecord, JobSpec, Membership};
+use crate::job::{BadRecord, JobSpec};
 use crate::store::keys::region;
 use crate::store::reads::{Reads, each_pair};
 use crate::store::{ReadError, Write};
@@ -119,7 +119,7 @@ pub(crate) fn reconcile(repair: &mut Repair<'_>) -> Result<(), ReadError> {
             return Ok(());
         }
         let jobs = read(key, &value, &shared).map_err(unreadable)?.into_transfer().new.jobs;
-        let members = jobs.iter().filter_map(|job| Membership::of(&job.options.as_ref()?.headers));
+        let members = jobs.iter().filter_map(|job| job.meta().run.membership);
         members.for_each(|member| repair.members.add(member));
         Ok(())
     })

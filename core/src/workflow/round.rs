@@ -26,7 +26,7 @@ use super::keys;
 use super::record::{JobTargets, Node, Phase, Work, Workflow};
 use crate::horizon::Hold;
 use crate::id::{JobId, QueueName, WorkflowId};
-use crate::job::{EARLY_SIGNALS, JobSpec, Membership};
+use crate::job::{JobSpec, Membership};
 use crate::requests::{ApiError, Response, WorkflowState};
 use crate::store::reads::{Reads, each_pair};
 use crate::store::versioned::{decode, prefix_end};
@@ -76,10 +76,10 @@ impl NodeJob {
     /// [published](crate::transfer::Outgoing::add).
     #[must_use]
     pub fn copy(&self) -> JobCopy {
-        let headers = self.job.options.iter().flat_map(|options| &options.headers);
-        let signals = headers.filter(|(name, _)| name == EARLY_SIGNALS).cloned();
         JobCopy::new(&self.job, |copy| {
-            copy.options_mut().headers.extend(signals.chain([self.membership.header()]));
+            let run = &mut *copy.meta_mut().run;
+            run.early_signals.clone_from(&self.job.meta().run.early_signals);
+            run.membership = Some(self.membership);
         })
     }
 }

@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use super::DIGEST_BYTES_MAX;
 use super::input::fields_of;
 use crate::id::check_name;
-use crate::job::{DEAD_LETTER, JobSpec, clip};
+use crate::job::{JobSpec, clip};
 use crate::limits;
 use crate::requests::{
     ApiError, BatchAddition, EdgeKind, ErrorCode, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec,
@@ -169,8 +169,8 @@ fn check_job(job: &mut JobSpec, now: Timestamp) -> Result<(), String> {
         );
     }
     job.remove_membership();
-    if let Some(options) = &mut job.options {
-        options.headers.retain(|(name, _)| name != DEAD_LETTER);
+    if job.meta().envelope.is_dead_lettered {
+        job.meta_mut().envelope.is_dead_lettered = false;
     }
     job.validate(now).map_err(|error| error.0)
 }

@@ -251,10 +251,10 @@ impl Event {
         if spec.payload.is_json() && !media.is_empty() && essence(&media) != JSON {
             more.push(("ce-datacontenttype".to_owned(), media));
         }
-        spec.options_mut().headers = [headers.clone(), more].concat();
+        spec.meta_mut().headers = [headers.clone(), more].concat();
         if spec.validate(now()).is_err() {
             // The optional headers are omitted if they would exceed the limit for a job's headers.
-            spec.options_mut().headers = headers;
+            spec.meta_mut().headers = headers;
             spec.validate(now())?;
         }
         Ok(spec)

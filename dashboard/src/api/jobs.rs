@@ -11,7 +11,7 @@ use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{COMPARE, JobSpec, JobState};
+use windlass_core::job::{Compare, JobSpec, JobState};
 use windlass_core::limits;
 use windlass_core::requests::{
     Comparison, EnqueueOutcome, Enqueued, JobQuery, Published, TOPIC_EXCHANGE, body, ops,
@@ -103,7 +103,7 @@ impl IdempotencyKey {
             }
         }
         if let Some(first) = specs.first_mut() {
-            first.options_mut().headers.push((COMPARE.to_owned(), String::new()));
+            first.meta_mut().envelope.compare = Some(Compare::Content);
         }
         Ok(())
     }

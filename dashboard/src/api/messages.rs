@@ -10,7 +10,7 @@ use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
 use windlass_core::id::{QueueName, TypedQueueName};
-use windlass_core::job::{COMPARE, JobSpec, Payload};
+use windlass_core::job::{Compare, JobSpec, Payload};
 use windlass_core::requests::body::JobBody;
 use windlass_core::requests::{
     Binding, ExchangeKind, Publish, Published, Request, StreamStart, Subscribe, SubscribeToStream, body, ops,
@@ -41,7 +41,7 @@ fn read_options(req: &HttpRequest, message: &mut Publish) -> Result<(), Problem>
             "header" => {
                 let pair = value.split_once('=').filter(|(name, _)| !name.is_empty());
                 let (name, value) = pair.ok_or_else(|| wrong("NAME=VALUE, as in header=tenant=acme"))?;
-                message.job.options_mut().headers.push((name.to_owned(), value.to_owned()));
+                message.job.meta_mut().add_header(name.to_owned(), value.to_owned());
             }
             _ => {
                 let known = "exchange, must_route, kind, priority, tag and header";
@@ -111,7 +111,7 @@ pub(crate) async fn publish_many(
     }
     if let Some(first) = messages.jobs.first_mut().filter(|_| key.is_some()) {
         // The request is then compared with an earlier one, and streams remember it as a whole.
-        first.options_mut().headers.push((COMPARE.to_owned(), String::new()));
+        first.meta_mut().envelope.compare = Some(Compare::Content);
     }
     (messages.exchange, messages.must_route) = (exchange, must_route);
     Ok(json(StatusCode::CREATED, &dashboard.call(messages).await?))
@@ -130,7 +130,7 @@ async fn publish_once(dashboard: &Dashboard, req: &HttpRequest, mut message: Pub
     }
     // The payload of a job with a unique key may have been replaced since, so it is not compared.
     if key.is_some() && message.job.unique().is_none() {
-        message.job.options_mut().headers.push((COMPARE.to_owned(), String::new()));
+        message.job.meta_mut().envelope.compare = Some(Compare::Content);
     }
     // Validation is left to the backend, which also counts refused messages.
     Ok(json(StatusCode::CREATED, &dashboard.call(message).await?))

@@ -95,7 +95,7 @@ async fn read(dashboard: &Dashboard, fields: &Fields) -> Result<(QueueName, JobS
         spec.options_mut().tags = tags;
     }
     if spec.kind == SHELL_KIND {
-        spec.set_live_log(true);
+        spec.meta_mut().live_log = true;
     }
     // The id keeps a resent form harmless even if another node has taken over meanwhile.
     spec.id = fields.given(once::FIELD).map(|_| jobs::derived_id(&format!("form {:?}", fields.0)));

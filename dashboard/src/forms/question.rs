@@ -2,7 +2,6 @@
 
 use std::collections::BTreeMap;
 
-use windlass_core::job::waits_in;
 use windlass_core::requests::{ApiError, Deletion, DeletionCount, ReadStream, Request, ops};
 
 use crate::i18n::Lang;
@@ -77,7 +76,7 @@ async fn effect_of_signal(
         return Ok(String::new());
     };
     let (job, now) = (dashboard.call(ops::GetJob { id: *id, queue: queue.clone() }).await?, dashboard.now());
-    let waits = job.awaited(now).map(|_| waits_in(&job.headers)).unwrap_or_default();
+    let waits = job.awaited(now).map(|_| job.meta.run.waits()).unwrap_or_default();
     let awaited = Vec::from_iter(
         waits.into_iter().flat_map(|(wait, signals)| if signals.is_empty() { vec![wait] } else { signals }),
     );

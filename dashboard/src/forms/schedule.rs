@@ -12,9 +12,7 @@ use windlass_core::quantity;
 use windlass_core::requests::body::read_when;
 use windlass_core::requests::json::syntax;
 use windlass_core::requests::{ScheduleView, ops};
-use windlass_core::schedule::{
-    CATCH_UP_DEFAULT, CatchUp, HEADER_OPTIONS, ScheduleOptions, ScheduleSpec, When,
-};
+use windlass_core::schedule::{CATCH_UP_DEFAULT, CatchUp, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::{Timestamp, millis};
 
 use super::{Fields, check_edit, number, plain, redirect_with_notice};
@@ -40,7 +38,7 @@ fn fields_of(view: &ScheduleView) -> Fields {
         When::EveryMs(ms) => ("every_s", (ms / 1_000).to_string()),
     };
     let attempts = spec.job.options.as_ref().and_then(|options| options.max_attempts);
-    let options = spec.options();
+    let options = spec.options;
     let time = |at: Option<Timestamp>| at.map(Timestamp::to_rfc3339).unwrap_or_default();
     let spread =
         if options.spread_ms == 0 { String::new() } else { quantity::duration_text(options.spread_ms) };
@@ -179,27 +177,23 @@ fn read(fields: &Fields, queue: QueueName, before: Option<&ScheduleView>) -> Res
         None => JobSpec::new(kind, payload),
     };
     if before.is_none() && job.kind == SHELL_KIND {
-        job.set_live_log(true);
+        job.meta_mut().live_log = true;
     }
     let max_attempts = number(fields, "max_attempts", "the number of attempts")?;
     if max_attempts.is_some() || job.options.is_some() {
         job.options_mut().max_attempts = max_attempts;
     }
-    if let Some(options) = &mut job.options {
-        options.headers.retain(|(name, _)| name != HEADER_OPTIONS);
-    }
     job.validate(now())?;
     let name = fields.given("name").ok_or_else(|| Problem::invalid("a schedule needs a name"))?;
-    let mut spec = ScheduleSpec {
+    Ok(ScheduleSpec {
         name: name.to_owned(),
         when,
         zone: fields.given("zone").unwrap_or("UTC").to_owned(),
         catch_up: if fields.get("catch_up") == "skip" { CatchUp::Skip } else { CatchUp::Latest },
         queue,
         job,
-    };
-    spec.set_options(read_options(fields, before.map(|view| view.spec.options()).unwrap_or_default())?);
-    Ok(spec)
+        options: read_options(fields, before.map(|view| view.spec.options).unwrap_or_default())?,
+    })
 }
 
 /// Converts a "not found" error to `None`, for a schedule that was deleted while the form was open.

@@ -14,13 +14,13 @@ const OPEN: [&str; 8] =
 
 /// The fields that a response omits if they do not apply, by the name of the schema. All other fields of a
 /// response are always present, even if they are null.
-const OMITTED: [(&str, &[&str]); 18] = [
+const OMITTED: [(&str, &[&str]); 19] = [
     ("AccessToken", &["web", "proxy"]),
     ("AccessTokenMade", &["web", "proxy"]),
     ("DeclarationResult", &["warning"]),
     ("StepSaved", &["cancelled", "expired", "at"]),
     ("EndedWaits", &["cancelled"]),
-    ("Job", &["message_headers", "payload_base64", "last_progress", "redeliver"]),
+    ("Job", &["message_headers", "payload_base64", "last_progress", "redeliver", "keep_expiry", "live_log"]),
     ("JobProgress", &["data"]),
     ("OutputEvent", &["value", "step", "text", "since", "reason", "percent", "message", "data", "state"]),
     ("OutputPage", &["error"]),
@@ -29,6 +29,7 @@ const OMITTED: [(&str, &[&str]); 18] = [
     ("Schedule", &["cron", "every_ms", "exchange", "publish", "payload", "content_type"]),
     ("Schedule", &["timeout_ms", "max_attempts", "backoff", "retention_ms", "tags", "headers"]),
     ("Schedule", &["catch_up_max", "overlap", "spread_ms", "from", "until", "finished", "workflow"]),
+    ("Schedule", &["redeliver", "keep_expiry", "live_log", "error"]),
     // A schedule that starts a workflow has no job.
     ("Schedule", &["queue", "kind", "priority", "group", "needs", "unique"]),
     ("SourcedSetting", &["overridden"]),

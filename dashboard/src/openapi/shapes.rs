@@ -136,6 +136,12 @@ pub(crate) struct Schedule {
     priority: i8,
     timeout_ms: Option<u64>,
     max_attempts: Option<u32>,
+    /// Omitted if the jobs have the default.
+    redeliver: bool,
+    /// Omitted unless it is `true`.
+    keep_expiry: bool,
+    /// Omitted unless it is `true`.
+    live_log: bool,
     /// The delay before a retry, in the same form as in a job.
     backoff: Option<serde_json::Value>,
     retention_ms: Option<u64>,
@@ -148,6 +154,8 @@ pub(crate) struct Schedule {
     paused: bool,
     /// True if no time is left before `until`, and otherwise omitted.
     finished: bool,
+    /// Why the schedule cannot fire, or why it has skipped its last time. Omitted if there is no error.
+    error: String,
     /// The scheduled time of the last firing.
     last_fired: Option<u64>,
     /// The id of the job that the last firing enqueued.

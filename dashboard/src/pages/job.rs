@@ -11,15 +11,11 @@ use askama::Template;
 use windlass_core::access::Need;
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{
-    AttemptOutcome, EXCHANGE, GROUP, JobState, LIVE_LOG, NEEDS, OUTPUT, PROGRESS, Payload, ROUTING_KEY,
-    SHELL_KIND, amqp, waits_in,
-};
+use windlass_core::job::{AttemptOutcome, JobState, Payload, SHELL_KIND, header};
 use windlass_core::requests::{AttemptView, JobView, StepKind, StepView, ops};
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::HEADER_SCHEDULE;
 use windlass_core::shown::without_colours;
-use windlass_core::unique::UniqueOption;
 
 use self::life::Phase;
 use self::steps::{Place, Steps};
@@ -116,7 +112,7 @@ impl JobDetailPage {
     /// may have failed on. Returns `None` if the page has no such form.
     fn signal_form(&self) -> Option<(String, bool)> {
         let has_failed = matches!(self.view.state, JobState::Dead | JobState::Retrying);
-        let waits = waits_in(&self.view.headers);
+        let waits = self.view.meta.run.waits();
         let first = waits.first().and_then(|(_, signals)| signals.first().cloned());
         let form = match self.steps.last_signal() {
             _ if self.shell.read_only => None,
@@ -162,12 +158,11 @@ impl JobDetailPage {
     /// Returns the headers to display. The raw AMQP properties are left out, because their decoded form is
     /// included.
     fn headers(&self) -> Vec<(String, String)> {
-        self.view
-            .readable_headers()
-            .iter()
-            .filter(|(name, _)| ![amqp::PROPERTIES, OUTPUT, PROGRESS].contains(&name.as_str()))
-            .cloned()
-            .collect()
+        let mut headers = self.view.readable_headers();
+        headers.retain(|(name, _)| {
+            ![header::AMQP_PROPERTIES, header::OUTPUT, header::PROGRESS].contains(&name.as_str())
+        });
+        headers
     }
 
     fn queue_link(&self) -> String {
@@ -187,21 +182,21 @@ impl JobDetailPage {
         let header = |wanted: &str| {
             headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.trim().to_owned())
         };
-        let exchange = header(EXCHANGE)
-            .map(|name| if name.is_empty() { lang.t("settings.default_exchange").to_owned() } else { name });
+        let meta = &self.view.meta;
+        let exchange =
+            meta.envelope.exchange.clone().map(|name| {
+                if name.is_empty() { lang.t("settings.default_exchange").to_owned() } else { name }
+            });
         let origin = header("x-first-death-queue").map(|queue| {
             let reason = header("x-first-death-reason").map(|reason| format!(" ({reason})"));
             format!("{queue}{}", reason.unwrap_or_default())
         });
         let facts = [
-            ("limits.group", header(GROUP)),
-            ("job.needs", header(NEEDS)),
-            (
-                "job.unique",
-                UniqueOption::of(&self.view.headers).and_then(|unique| serde_json::to_string(&unique).ok()),
-            ),
+            ("limits.group", meta.group().map(str::to_owned)),
+            ("job.needs", meta.needs.clone()),
+            ("job.unique", meta.unique.as_ref().map(|unique| unique.to_json())),
             ("exchanges.exchange", exchange),
-            ("exchanges.key", header(ROUTING_KEY)),
+            ("exchanges.key", meta.envelope.routing_key.clone()),
             ("job.dead_letter_of", origin),
             ("job.celery_eta", header("task").and(header("eta")).filter(|eta| eta.contains(':'))),
             ("job.celery_id", header("task").and(header("id"))),
@@ -380,7 +375,7 @@ pub(crate) async fn load(
         (id.to_owned(), dashboard.gateway.shared.trace_url.get().map(|url| url.replace("{trace_id}", id)))
     });
     let mut copies =
-        if view.header(EXCHANGE).is_some() { copies_of(dashboard, id).await } else { Vec::new() };
+        if view.meta.envelope.exchange.is_some() { copies_of(dashboard, id).await } else { Vec::new() };
     copies.retain(|copy| copy.view.queue != view.queue);
     let (payload, mut result) = (
         format_payload(&view.payload),
@@ -392,7 +387,7 @@ pub(crate) async fn load(
     let output = output::load(dashboard, &view).await?;
     if let Some(stdout) = stdout_of(&view) {
         // A live log already has all that the command has printed.
-        let is_repeated = output.as_ref().is_some_and(|it| !it.is_cut) && view.header(LIVE_LOG).is_some();
+        let is_repeated = output.as_ref().is_some_and(|it| !it.is_cut) && view.meta.live_log;
         let text = Payload { content_type: "text/plain".to_owned(), data: stdout.into() };
         result = (!is_repeated && !text.data.is_empty()).then(|| format_payload(&text));
     }

@@ -4,7 +4,7 @@ use actix_web::HttpRequest;
 use askama::Template;
 use windlass_core::requests::ops::ListLastRuns;
 use windlass_core::requests::{ScheduleView, ops};
-use windlass_core::schedule::{HEADER_ERROR, Overlap, ScheduleRun, When};
+use windlass_core::schedule::{Overlap, ScheduleRun, When};
 use windlass_core::time::Timestamp;
 
 use super::parts::listing::Listing;
@@ -54,14 +54,13 @@ impl ScheduleRow {
 
     /// Returns the error that prevents the schedule from firing.
     pub(super) fn error(&self) -> Option<&str> {
-        let headers = &self.view.spec.job.options.as_ref()?.headers;
-        headers.iter().find(|(name, _)| name == HEADER_ERROR).map(|(_, error)| error.as_str())
+        self.view.error.as_deref()
     }
 
     /// Returns the names and values of the options that differ from their defaults.
     pub(super) fn options(&self, shell: &PageLayout) -> Vec<(&'static str, Html)> {
         let (lang, spec) = (shell.lang, &self.view.spec);
-        let (options, text) = (spec.options(), |text: &str| Html(ui::esc(text)));
+        let (options, text) = (spec.options, |text: &str| Html(ui::esc(text)));
         let catch_up = match options.catch_up_max {
             Some(max) => Some(text(&lang.fill("schedules.catch_up_all", &[("n", &max.to_string())]))),
             None => (spec.catch_up_name() == "skip").then(|| text(lang.t("form.catch_up_skip"))),

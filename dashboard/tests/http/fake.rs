@@ -222,7 +222,7 @@ impl World {
             progress: None,
             cancel_requested: false,
             tags: options.tags,
-            headers: options.headers,
+            meta: options.meta,
         };
         self.jobs.insert(id, view);
         id
@@ -588,6 +588,7 @@ pub(crate) fn schedule(spec: ScheduleSpec) -> ScheduleView {
         fired_total: 1_482,
         skipped_total: 0,
         next,
+        error: None,
     }
 }
 

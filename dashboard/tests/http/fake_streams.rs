@@ -46,7 +46,7 @@ fn view() -> StreamView {
 
 fn page() -> StreamPage {
     let mut message = JobSpec::new(HOSTILE, Payload::json(serde_json::json!(HOSTILE).to_string()));
-    message.options_mut().headers.push((HOSTILE.to_owned(), HOSTILE.to_owned()));
+    message.meta_mut().headers.push((HOSTILE.to_owned(), HOSTILE.to_owned()));
     let (store, mut logs, mut appends, mut writes) =
         (MemoryStore::new(), Logs::default(), Appends::default(), Vec::new());
     logs.open(1);

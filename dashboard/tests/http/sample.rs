@@ -3,7 +3,7 @@
 use windlass_core::id::JobId;
 use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::requests::{WorkerJob, WorkerView};
-use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
+use windlass_core::schedule::{CatchUp, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::Timestamp;
 
 use crate::fake::{Fake, World, now, queue, schedule, worker_id};
@@ -31,7 +31,7 @@ impl Fake {
         let id = world.add("default", HOSTILE, &payload.expect("it is JSON"), JobState::Dead, 5_000);
         let view = world.jobs.get_mut(&id).expect("just added");
         view.tags = vec![HOSTILE.to_owned()];
-        view.headers = vec![(HOSTILE.to_owned(), HOSTILE.to_owned())];
+        view.meta.headers = vec![(HOSTILE.to_owned(), HOSTILE.to_owned())];
         HOSTILE.clone_into(&mut view.reason);
         for attempt in &mut view.attempts {
             HOSTILE.clone_into(&mut attempt.error);
@@ -151,6 +151,7 @@ fn add_schedules(world: &mut World) {
             catch_up: CatchUp::Latest,
             queue: queue(q),
             job,
+            options: ScheduleOptions::default(),
         };
         let view = schedule(spec);
         world.schedules.insert(name.to_owned(), view);

@@ -3,7 +3,7 @@
 use actix_web::http::StatusCode;
 use actix_web::test::TestRequest;
 use windlass_core::id::{JobId, WorkflowId};
-use windlass_core::job::{JobState, Membership, Payload, STEPS};
+use windlass_core::job::{JobState, Membership, Payload};
 use windlass_core::limits;
 use windlass_core::requests::{NodeRef, Request, ops};
 use windlass_dashboard::Options;
@@ -30,7 +30,8 @@ fn suspended_job(fake: &Fake) -> String {
     let id = world.add("default", "onboard", "1", JobState::Scheduled, 5_000);
     let member = Membership { workflow: WorkflowId(JobId([9; 16])), node: 1, member: 0 };
     let job = world.jobs.get_mut(&id).expect("just added");
-    job.headers = vec![(STEPS.to_owned(), HOSTILE.to_owned()), member.header()];
+    job.meta.run.steps = Some(windlass_core::job::Stepping::Suspended(HOSTILE.to_owned()));
+    job.meta.run.membership = Some(member);
     format!("/jobs/{id}")
 }
 

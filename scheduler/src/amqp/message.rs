@@ -10,9 +10,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use bytes::{Bytes, BytesMut};
 use windlass_core::id::QueueName;
-use windlass_core::job::amqp::{self, PROPERTIES, values_of};
+use windlass_core::job::amqp::{self, values_of};
 pub(super) use windlass_core::job::amqp::{REPLY_TO, fields};
-use windlass_core::job::{EXCHANGE, GROUP, Job, JobSpec, NEEDS, Payload, ROUTING_KEY, RunAt, clip};
+use windlass_core::job::{Job, JobSpec, Payload, RunAt, clip, header};
+use windlass_core::limits;
 use windlass_core::quantity::instant;
 use windlass_core::requests::TOPIC_EXCHANGE;
 use windlass_core::requests::preview;
@@ -20,7 +21,6 @@ use windlass_core::routing::EXPIRES_ON_ARRIVAL;
 use windlass_core::routing::expiry_after;
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
-use windlass_core::{limits, unique};
 
 use super::error::{AmqpError, ReplyCode};
 use super::wire::arguments::{Argument, ArgumentWriter};
@@ -31,7 +31,7 @@ use crate::routing::{HeaderValue, MessageFacts, QueueSettings, RoutingError, Tar
 const KIND: &str = "message";
 
 /// The message headers that set job options. They have the same effect in every other protocol.
-const OPTION_HEADERS: [&str; 3] = [unique::HEADER, GROUP, NEEDS];
+const OPTION_HEADERS: [&str; 3] = [header::UNIQUE, header::GROUP, header::NEEDS];
 /// The header that delays a message to a delayed exchange, in milliseconds.
 const DELAY: &str = "x-delay";
 /// The header that holds additional routing keys.
@@ -48,7 +48,7 @@ fn refuse(text: String) -> AmqpError {
 
 /// Returns whether a job was published as an AMQP message.
 pub(super) fn is_message(job: &Job) -> bool {
-    job.options.iter().flat_map(|options| &options.headers).any(|(name, _)| name == PROPERTIES)
+    job.meta().envelope.amqp_properties.is_some()
 }
 
 /// A message, as published or delivered.
@@ -129,9 +129,8 @@ impl Properties {
 
     /// Builds the properties of a job that was enqueued through another protocol.
     fn of_job(job: &Job) -> Bytes {
-        let headers = job.options.iter().flat_map(|options| &options.headers);
         // Omit the server's internal headers, which mean nothing to a client.
-        let headers = headers.filter(|(name, _)| !name.starts_with("windlass-"));
+        let headers = job.meta().headers.iter().filter(|(name, _)| !name.starts_with(header::PREFIX));
         let table =
             headers.fold(FieldTableBuilder::default(), |table, (name, value)| table.text(name, value));
         let mut out = BytesMut::new();
@@ -173,7 +172,7 @@ pub(super) fn replace_headers(properties: &[u8], headers: &FieldTable) -> Bytes 
 /// array.
 fn option_text(name: &str, value: FieldValue<'_>) -> Option<String> {
     match value {
-        FieldValue::Array(labels) if name == NEEDS => {
+        FieldValue::Array(labels) if name == header::NEEDS => {
             let labels: Vec<String> =
                 values_of(labels).map(|label| label.to_text().unwrap_or_default()).collect();
             (!labels.is_empty()).then(|| labels.join(","))
@@ -203,7 +202,7 @@ impl MessageJob {
             return Ok(());
         }
         let options = options.filter_map(|(name, value)| Some((name.to_owned(), option_text(name, value)?)));
-        self.job.options_mut().headers.extend(options);
+        options.for_each(|(name, value)| self.job.meta_mut().add_header(name, value));
         self.job.validate(now).map_err(|error| refuse(error.0))
     }
 
@@ -334,7 +333,7 @@ impl Message {
         job.publish_to(&self.exchange, &self.routing_key);
         let options = job.options_mut();
         options.expires_at = own_ttl.map(|ms| if ms == 0 { EXPIRES_ON_ARRIVAL } else { now.plus_ms(ms) });
-        options.headers.push((PROPERTIES.to_owned(), BASE64.encode(&self.properties)));
+        options.meta.envelope.amqp_properties = Some(BASE64.encode(&self.properties));
         job.validate(now).map_err(|error| refuse(error.0))?;
         Ok(MessageJob { job, headers: properties.headers, priority: properties.priority })
     }
@@ -364,17 +363,11 @@ pub(super) struct DeliveredJob<'a> {
 
 impl<'a> DeliveredJob<'a> {
     pub(super) fn new(job: &'a Job, queue: &'a QueueName) -> DeliveredJob<'a> {
-        let (mut exchange, mut routing_key, mut original) = ("", queue.as_str(), None);
-        for (name, value) in job.options.iter().flat_map(|options| &options.headers) {
-            match name.as_str() {
-                EXCHANGE => exchange = value,
-                ROUTING_KEY => routing_key = value,
-                PROPERTIES => {
-                    original = BASE64.decode(value).ok().filter(|original| amqp::is_well_formed(original));
-                }
-                _ => {}
-            }
-        }
+        let envelope = &*job.meta().envelope;
+        let exchange = envelope.exchange.as_deref().unwrap_or_default();
+        let routing_key = envelope.routing_key.as_deref().unwrap_or(queue.as_str());
+        let original = envelope.amqp_properties.as_ref().and_then(|text| BASE64.decode(text).ok());
+        let original = original.filter(|original| amqp::is_well_formed(original));
         let properties = original.map_or_else(|| Properties::of_job(job), Bytes::from);
         DeliveredJob { exchange, routing_key, properties, body: &job.payload.data }
     }
@@ -399,9 +392,9 @@ mod tests {
     #[test]
     fn required_labels_may_be_a_string_or_an_array() {
         let array = FieldValue::Array(b"S\0\0\0\x03gpuS\0\0\0\x02eu");
-        assert_eq!(option_text(NEEDS, array).as_deref(), Some("gpu,eu"));
-        assert_eq!(option_text(NEEDS, FieldValue::Text("gpu,eu")).as_deref(), Some("gpu,eu"));
-        assert_eq!(option_text(NEEDS, FieldValue::Array(b"")), None);
+        assert_eq!(option_text(header::NEEDS, array).as_deref(), Some("gpu,eu"));
+        assert_eq!(option_text(header::NEEDS, FieldValue::Text("gpu,eu")).as_deref(), Some("gpu,eu"));
+        assert_eq!(option_text(header::NEEDS, FieldValue::Array(b"")), None);
     }
 
     /// Encodes properties with a content type, Celery's `task` header and an expiration.
@@ -504,7 +497,7 @@ mod tests {
     #[test]
     fn job_from_another_protocol_gets_valid_amqp_properties() {
         let mut spec = JobSpec::new("send", Payload::json("1"));
-        spec.options_mut().headers = vec![("a".to_owned(), "b".to_owned())];
+        spec.meta_mut().headers = vec![("a".to_owned(), "b".to_owned())];
         let message = Message::of_job(&job(spec), &"mail".parse().unwrap());
         assert_eq!((&*message.exchange, &*message.routing_key), ("", "mail"));
         let properties = Properties::read(&message.properties).unwrap();

@@ -149,9 +149,9 @@ async fn has_deleted(router: &Router, queue: &QueueHandle, id: JobId) -> Result<
 
 /// Returns the queue that a dead letter came from, and the message with its former exchange and routing key.
 fn original(letter: &JobView, now: Timestamp) -> Option<(QueueName, MessageJob)> {
-    let JobView { id, queue: from, kind, payload, priority, enqueued_at, run_at, tags, headers, .. } =
+    let JobView { id, queue: from, kind, payload, priority, enqueued_at, run_at, tags, meta, .. } =
         letter.clone();
-    let options = Some(Box::new(JobOptions { tags, headers, ..JobOptions::default() }));
+    let options = Some(Box::new(JobOptions { tags, meta, ..JobOptions::default() }));
     let job =
         Job { id, kind, payload, priority, enqueued_at, run_at, options, redelivers: false, past: None };
     let mut message = Message::of_job(&job, &from);

@@ -6,12 +6,11 @@ mod runs;
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::job::{EXCHANGE, JobOptions, ROUTING_KEY};
+use windlass_core::job::{JobOptions, header};
 use windlass_core::requests::ops::{LastRuns, ListLastRuns};
 use windlass_core::requests::{ScheduleView, TOPIC_EXCHANGE, ops};
 use windlass_core::schedule::{
-    CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleOptions, ScheduleSpec, When,
-    local_time, weekday_note,
+    CATCH_UP_DEFAULT, CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When, local_time, weekday_note,
 };
 use windlass_core::time::{Timestamp, millis};
 
@@ -280,8 +279,15 @@ impl AddArgs {
         if let Some(topic) = &self.publish {
             job.publish_to(self.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE), topic);
         }
-        let mut spec =
-            ScheduleSpec { name: self.name, when, zone: self.zone, catch_up, queue: self.spec.queue, job };
+        let mut spec = ScheduleSpec {
+            name: self.name,
+            when,
+            zone: self.zone,
+            catch_up,
+            queue: self.spec.queue,
+            job,
+            options,
+        };
         if self.workflow.is_some()
             && (spec.job.priority != 0
                 || spec.job.options.as_deref().is_some_and(|set| *set != JobOptions::default()))
@@ -290,7 +296,6 @@ impl AddArgs {
                 "--workflow cannot be combined with the options of a job; give them to its nodes",
             ));
         }
-        spec.set_options(options);
         if let Some(file) = self.workflow {
             let source = if file == "-" { file } else { format!("@{file}") };
             let json = value::json_payload(&source)
@@ -316,15 +321,9 @@ fn target(spec: &ScheduleSpec) -> String {
     match spec.job.destination() {
         Some((TOPIC_EXCHANGE, topic)) => topic.to_owned(),
         Some((exchange, routing_key)) => format!("{exchange} {routing_key}"),
-        None if spec.options().workflow => "a workflow".to_owned(),
+        None if spec.options.workflow => "a workflow".to_owned(),
         None => spec.queue.to_string(),
     }
-}
-
-/// Returns the error that prevents the schedule from firing, if any.
-fn error_of(schedule: &ScheduleView) -> Option<&str> {
-    let headers = &schedule.spec.job.options.as_ref()?.headers;
-    headers.iter().find(|(name, _)| name == HEADER_ERROR).map(|(_, error)| error.as_str())
 }
 
 fn list(all: &[ScheduleView], last_runs: &LastRuns, out: Output) -> Result<(), CliError> {
@@ -336,7 +335,7 @@ fn list(all: &[ScheduleView], last_runs: &LastRuns, out: Output) -> Result<(), C
     let row = |schedule: &ScheduleView| {
         let next = match schedule.next.first() {
             _ if schedule.paused => TableCell::coloured(33, "paused"),
-            _ if error_of(schedule).is_some() => TableCell::coloured(31, "failing"),
+            _ if schedule.error.is_some() => TableCell::coloured(31, "failing"),
             Some(at) => relative(*at, now).into(),
             None if schedule.is_finished() => "finished".into(),
             None => "never".into(),
@@ -353,7 +352,7 @@ fn list(all: &[ScheduleView], last_runs: &LastRuns, out: Output) -> Result<(), C
 
 /// Returns the lines of `schedule show` that say which times fire. `at` formats a time.
 fn policies(spec: &ScheduleSpec, at: impl Fn(Timestamp) -> String) -> Vec<(&'static str, String)> {
-    let options = spec.options();
+    let options = spec.options;
     let catch_up = match (spec.catch_up, options.catch_up_max) {
         (CatchUp::Skip, _) => "no missed times".to_owned(),
         (CatchUp::Latest, None) => "the latest missed time".to_owned(),
@@ -378,7 +377,7 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
         Some(local) => format!("{local} ({}, {})", t.to_rfc3339(), relative(t, now)),
         None => format!("{} ({})", t.to_rfc3339(), relative(t, now)),
     };
-    let state = match error_of(schedule) {
+    let state = match schedule.error.as_deref() {
         _ if schedule.paused => out.paint(33, "paused"),
         Some(error) => format!("{}: {}", out.paint(31, "failing"), one_line(error, ERROR_CHARS_MAX)),
         None if schedule.is_finished() => "finished".to_owned(),
@@ -392,7 +391,7 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
         ("payload", cell(&payload_text(&spec.job.payload))),
         ("priority", spec.job.priority.to_string()),
     ];
-    if spec.options().workflow {
+    if spec.options.workflow {
         lines.truncate(2);
         lines.push(("workflow", cell(&payload_text(&spec.job.payload))));
     }
@@ -406,10 +405,10 @@ fn show(schedule: &ScheduleView, out: Output) -> Result<(), CliError> {
         if !options.tags.is_empty() {
             lines.push(("tags", cell(&options.tags.join(", "))));
         }
-        let header = |(name, value): &(String, String)| ("header", cell(&format!("{name}={value}")));
-        let shown_above = [EXCHANGE, ROUTING_KEY, HEADER_ERROR, HEADER_OPTIONS];
-        let headers = options.headers.iter().filter(|(name, _)| !shown_above.contains(&name.as_str()));
-        lines.extend(headers.map(header));
+        let shown_above = [header::EXCHANGE, header::ROUTING_KEY];
+        let headers =
+            options.meta.to_headers().into_iter().filter(|(name, _)| !shown_above.contains(&name.as_str()));
+        lines.extend(headers.map(|(name, value)| ("header", cell(&format!("{name}={value}")))));
     }
     if schedule.skipped_total > 0 {
         lines.push(("skipped", format!("{} times", count(schedule.skipped_total))));

@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use windlass_core::access::{Caller, Grant, QueuePattern};
 use windlass_core::filter::Filter;
-use windlass_core::job::{GROUP, JobState, OnCancel, clip};
+use windlass_core::job::{JobState, OnCancel, clip};
 use windlass_core::limits;
 use windlass_core::requests::{
     ApiError, BulkAct, BulkSpec, BulkState, BulkView, ErrorCode, JobPage, JobView,
@@ -258,7 +258,7 @@ fn find<'a>(known: &'a [BulkEntry], grant: &Grant, id: u64) -> Result<&'a BulkEn
 /// if the job is dead, or was waiting for a retry at `began`.
 fn may_block_group(job: &JobView, began: Timestamp) -> bool {
     let waits = job.state == JobState::Dead || !job.attempts.is_empty() && job.run_at > began;
-    waits && job.headers.iter().any(|(name, _)| name == GROUP)
+    waits && job.meta.group.is_some()
 }
 
 /// A running operation.
@@ -352,8 +352,8 @@ impl BulkRun {
         for _ in (0..CANCEL_SWEEPS_MAX).filter(|_| self.act == BulkAct::Cancel) {
             let mut has_found = false;
             let is_left = |job: &JobView| {
-                let is_left = !job.cancel_requested
-                    && matches!(OnCancel::of(&job.headers), None | Some(OnCancel::Wake));
+                let is_left =
+                    !job.cancel_requested && matches!(job.meta.run.on_cancel, None | Some(OnCancel::Wake));
                 has_found |= is_left;
                 is_left
             };

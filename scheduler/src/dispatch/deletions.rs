@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobState, Membership, steps_in};
+use windlass_core::job::JobState;
 use windlass_core::limits::PAGE_MAX;
 use windlass_core::queue::Queue;
 use windlass_core::queue::read::load;
@@ -188,10 +188,10 @@ impl Counter<'_> {
         if job.state.is_final() && job.state != JobState::Dead {
             return;
         }
-        if let Some(of) = Membership::of(&job.headers) {
+        if let Some(of) = job.meta.run.membership {
             self.add_workflow(of.workflow);
         }
-        match steps_in(&job.headers) {
+        match job.meta.run.steps {
             Some(_) if self.parents.len() < WORKFLOWS_MAX => self.parents.push((job.id, job.enqueued_at)),
             Some(_) => self.count.is_partial = true,
             None => {}

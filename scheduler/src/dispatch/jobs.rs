@@ -7,7 +7,7 @@ use std::time::Duration;
 use tokio::time::timeout;
 use windlass_core::connection_memory::FREE_BYTES;
 use windlass_core::id::{JobId, QueueName, RequestId};
-use windlass_core::job::{GROUP, JobState, needs_in};
+use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::queue::{Command, Queue};
 use windlass_core::requests::suspended_at;
@@ -106,7 +106,7 @@ impl DispatcherParts {
         if let Some(why) = self.router.why_single_consumer_waits(queue).await {
             return Some(why);
         }
-        let needs = needs_in(&job.headers).map(str::to_owned).collect::<Vec<_>>();
+        let needs = job.needs().map(str::to_owned).collect::<Vec<_>>();
         if !needs.is_empty() && !self.has_worker(&job.queue, &needs).await {
             let labels = needs.join(", ");
             return Some(format!("no worker of queue {} has the required labels: {labels}", job.queue));
@@ -246,8 +246,7 @@ pub(super) fn blocked_by_dead_job(group: &str, dead: JobId) -> String {
 
 /// Explains why the group of a ready job may not start any job at the moment.
 async fn why_group_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
-    let (_, name) = job.headers.iter().find(|(name, _)| name == GROUP)?;
-    let name = name.trim().to_owned();
+    let name = job.group()?.to_owned();
     let read = move |queue: &Queue, now: Now| Some((queue.group(&name)?, now.wall));
     let (group, now) = queue.read(read).await.ok()??;
     let name = &group.group;
@@ -297,8 +296,7 @@ async fn why_first_is_suspended(queue: &QueueHandle, group: &GroupView, now: Tim
 
 /// Names the earlier job that a ready job is waiting for, if its group runs in order.
 async fn why_order_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
-    let (_, name) = job.headers.iter().find(|(name, _)| name == GROUP)?;
-    let name = name.trim().to_owned();
+    let name = job.group()?.to_owned();
     let read = move |queue: &Queue, _: Now| Some((queue.group(&name)?, queue.first_of_group(&name)?));
     let (group, first) = queue.read(read).await.ok()??;
     let waits = group.limits.in_order && first != job.id;

@@ -8,7 +8,6 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use tokio::time::{Instant, sleep};
 use windlass_core::access::Grant;
-use windlass_core::job::OUTPUT;
 use windlass_core::requests::ops::{FollowedJob, LastRuns, RunList};
 use windlass_core::requests::{ApiError, ErrorCode, JobView};
 use windlass_core::schedule::{HEADER_SCHEDULE, Run, RunState, ScheduleRun};
@@ -108,7 +107,7 @@ impl DispatcherParts {
 
     async fn emitted_text(&self, job: &JobView) -> Result<String, ApiError> {
         for count in
-            OUTPUT_EVENTS.into_iter().filter(|_| job.header(OUTPUT).is_some() && job.state.is_final())
+            OUTPUT_EVENTS.into_iter().filter(|_| job.meta.run.output.is_some() && job.state.is_final())
         {
             let mut position = FollowedJob::new(job.id, Some(job.queue.clone()), 0);
             position.last = Some(count);

@@ -4,7 +4,6 @@ mod reasons;
 mod resets;
 
 use windlass_core::access::{Caller, Grant, Operation};
-use windlass_core::job::steps_in;
 use windlass_core::limits;
 use windlass_core::queue::Command;
 use windlass_core::requests::ops::{
@@ -30,7 +29,7 @@ impl DispatcherParts {
     ) -> Result<StepPage, ApiError> {
         let limit = page_size(limit, limits::PAGE_MAX)?;
         let (queue, job) = self.registry.find_job(wanted, Purpose::Read).await?;
-        if steps_in(&job.headers).is_none() {
+        if job.meta.run.steps.is_none() {
             return Ok(StepPage::default());
         }
         // The job may have been delivered again before the last step of its previous run became durable.

@@ -5,7 +5,7 @@ use std::borrow::Cow;
 
 use serde_json::value::RawValue;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{AttemptOutcome, Job, JobState, Payload, amqp};
+use windlass_core::job::{AttemptOutcome, Job, JobState, Metadata, Payload};
 use windlass_core::requests::JobView;
 use windlass_core::time::Timestamp;
 
@@ -25,7 +25,7 @@ pub(super) struct FetchedJob<'a> {
     queue: &'a QueueName,
     kind: &'a str,
     payload: &'a Payload,
-    headers: &'a [(String, String)],
+    meta: &'a Metadata,
     enqueued_at: Timestamp,
     run_at: Timestamp,
     max_attempts: u32,
@@ -54,7 +54,7 @@ impl<'a> FetchedJob<'a> {
             queue,
             kind: &job.kind,
             payload: &job.payload,
-            headers: options.map_or(&[], |options| &options.headers),
+            meta: job.meta(),
             enqueued_at: job.enqueued_at,
             run_at: job.run_at,
             max_attempts: job.max_attempts(),
@@ -74,7 +74,7 @@ impl<'a> FetchedJob<'a> {
             queue: &job.queue,
             kind: &job.kind,
             payload: &job.payload,
-            headers: &job.headers,
+            meta: &job.meta,
             enqueued_at: job.enqueued_at,
             run_at: job.run_at,
             max_attempts: job.max_attempts,
@@ -112,7 +112,7 @@ impl<'a> FetchedJob<'a> {
             let args = fields.get("args")?.get();
             (fields, Cow::Borrowed(args))
         } else {
-            let (_, envelope) = self.headers.iter().find(|(name, _)| name == ENVELOPE)?;
+            let envelope = self.meta.header(ENVELOPE)?;
             (serde_json::from_str(envelope).ok()?, arguments(self.payload))
         };
         fields.read::<String>("jid").ok().flatten()?;
@@ -159,9 +159,10 @@ impl<'a> FetchedJob<'a> {
         out.raw("retry", &terms.retry.to_string());
         out.raw("reserve_for", &terms.reserve_ms.div_ceil(1_000).to_string());
         out.text("created_at", &self.enqueued_at.to_rfc3339());
-        if !self.headers.is_empty() {
+        let headers = self.meta.readable_headers();
+        if !headers.is_empty() {
             let mut custom = JsonObject::new();
-            for (name, value) in amqp::readable_headers(self.headers).iter() {
+            for (name, value) in &headers {
                 custom.text(name, value);
             }
             out.raw("custom", &custom.end());

@@ -146,7 +146,7 @@ fn job_from_another_port_is_converted_to_faktory_format() {
 fn job_with_a_malformed_faktory_header_is_still_delivered() {
     let (queue, mut job) = pushed(r#"{"jid":"12345678","jobtype":"a","args":[7]}"#);
     for wrong in ["", "{", "[]", "{\"jid\":1}", "{}"] {
-        job.options.as_mut().expect("options").headers = vec![(ENVELOPE.to_owned(), wrong.to_owned())];
+        job.options.as_mut().expect("options").meta.headers = vec![(ENVELOPE.to_owned(), wrong.to_owned())];
         let back = json_of(&queue, &job);
         assert_eq!((&back["jid"], &back["args"]), (&json!(job.id.to_string()), &json!([7])), "{wrong}");
     }

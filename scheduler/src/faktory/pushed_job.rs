@@ -127,12 +127,12 @@ impl PushedJob {
         options.timeout_ms = reserve_ms(terms.reserve_for);
         options.expires_at = custom.as_ref().map_or(Ok(None), |custom| expiry(custom, now))?;
         if let Some(custom) = &custom {
-            options.headers = trace_context(custom);
+            options.meta.headers = trace_context(custom);
             options.set_group(group(custom));
-            options.set_needs(&needs(custom));
+            spec.set_needs(&needs(custom));
         }
         if envelope.len() <= ENVELOPE_BYTES_MAX {
-            options.headers.push((ENVELOPE.to_owned(), envelope));
+            spec.meta_mut().headers.push((ENVELOPE.to_owned(), envelope));
             spec.payload = Payload::json(args);
         } else {
             let mut whole = envelope;
@@ -142,7 +142,7 @@ impl PushedJob {
             whole.push('}');
             spec.payload = Payload { content_type: WHOLE.to_owned(), data: whole.into() };
             // Without the header, the queue cannot tell that Faktory's counting applies.
-            spec.set_redeliver(false);
+            spec.meta_mut().redeliver = Some(false);
         }
         if unique.is_some() {
             spec.set_unique(unique.as_ref());

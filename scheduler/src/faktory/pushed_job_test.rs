@@ -50,16 +50,16 @@ fn faktory_fields_are_mapped_to_job_options() {
     assert_eq!((options.max_attempts, options.timeout_ms), (Some(3), Some(60_000)));
     assert_eq!(options.expires_at, Some(Timestamp(NOW.0 + 2_500)));
     assert_eq!(options.group(), Some("42"));
-    assert_eq!(options.headers[0], ("traceparent".to_owned(), "00-1-2-01".to_owned()));
+    assert_eq!(options.meta.headers[0], ("traceparent".to_owned(), "00-1-2-01".to_owned()));
 }
 
 #[test]
 fn required_labels_can_be_given_as_a_list_or_a_comma_separated_string() {
     for needs in [json!(["eu", "gpu"]), json!("eu,gpu")] {
         let options = options(&read(json!({ "custom": { "needs": needs } })));
-        assert_eq!(options.needs().collect::<Vec<_>>(), ["eu", "gpu"]);
+        assert_eq!(options.meta.needs().collect::<Vec<_>>(), ["eu", "gpu"]);
     }
-    assert_eq!(options(&read(json!({ "custom": { "needs": { "milk": 2 } } }))).needs().next(), None);
+    assert_eq!(options(&read(json!({ "custom": { "needs": { "milk": 2 } } }))).meta.needs().next(), None);
     assert!(error(json!({ "custom": { "needs": ["a b"] } })).contains("label"));
 }
 

@@ -9,7 +9,7 @@ use std::time::Instant;
 
 use futures_util::future::{join, join_all};
 use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, NAMESPACE, clip};
+use windlass_core::job::{JobSpec, clip};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::queue::Origin;
 use windlass_core::requests::{ApiError, Comparison, EnqueueOutcome, ErrorCode, body};
@@ -96,9 +96,8 @@ impl RowPage<'_> {
         let inserted_at = Timestamp(now.0.saturating_sub(millis(row.age)));
         let (queue, mut job) =
             body::outbox_row(row.key.id, json, inserted_at).map_err(|error| error.to_string())?;
-        let headers = job.options.as_mut().map(|options| &mut options.headers);
-        let named = headers.and_then(|all| all.extract_if(.., |(name, _)| name == NAMESPACE).next());
-        if let Some((_, wanted)) = named.filter(|(_, wanted)| wanted != self.namespace.as_str()) {
+        let named = job.meta().envelope.namespace.is_some().then(|| job.meta_mut().envelope.namespace.take());
+        if let Some(wanted) = named.flatten().filter(|wanted| wanted != self.namespace.as_str()) {
             return Err(format!(
                 "the row is for the namespace {wanted}, but this outbox feeds {}; give each namespace a table \
                  of its own",

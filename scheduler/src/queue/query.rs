@@ -98,10 +98,7 @@ impl Filling<'_> {
 
 /// Returns the size of the parts of a job that can be large, in bytes.
 pub(super) fn bytes_of(job: &JobView) -> usize {
-    let headers = job.headers.iter().map(|(name, value)| name.len() + value.len());
-    job.payload.data.len()
-        + job.result.as_ref().map_or(0, |result| result.data.len())
-        + headers.sum::<usize>()
+    job.payload.data.len() + job.result.as_ref().map_or(0, |result| result.data.len()) + job.meta.bytes(0)
 }
 
 pub(super) fn bad_cursor() -> ApiError {

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use std::rc::Rc;
 
 use windlass_core::id::JobId;
-use windlass_core::job::{BY_ID, COMPARE, JobSpec};
+use windlass_core::job::{Compare, JobSpec};
 use windlass_core::limits::COMMIT_BYTES_MAX;
 use windlass_core::requests::{ApiError, ErrorCode, PublishMany, PublishedMany, TOPIC_EXCHANGE};
 use windlass_core::store::keys::QueueNo;
@@ -34,19 +34,17 @@ struct Gathered {
     queues: BTreeMap<QueueNo, (QueueHandle, QueueSettings, Option<JobId>)>,
 }
 
-fn comparison(job: &JobSpec) -> Option<&str> {
-    job.options.as_deref()?.headers.iter().rfind(|(name, _)| name == COMPARE).map(|(_, value)| value.as_str())
-}
-
-/// Whether the ids come from one idempotency key, which the first message shows with [`COMPARE`].
+/// Whether the ids come from one idempotency key, which the first message shows.
 pub(super) fn has_key(jobs: &[JobSpec]) -> bool {
-    jobs.first().and_then(comparison).is_some_and(|value| value != BY_ID)
+    jobs.first().is_some_and(|job| job.meta().envelope.compare == Some(Compare::Content))
 }
 
 /// Whether a client has chosen ids that it may send again in another batch. Streams must then remember each
 /// of them, which costs a chunk for each message. The libraries generate a UUIDv7 for every other message.
 fn has_chosen_ids(jobs: &[JobSpec]) -> bool {
-    jobs.iter().any(|job| job.id.is_none_or(|id| id.time().is_none()) || comparison(job) == Some(BY_ID))
+    jobs.iter().any(|job| {
+        job.id.is_none_or(|id| id.time().is_none()) || job.meta().envelope.compare == Some(Compare::Id)
+    })
 }
 
 impl Router {
@@ -102,7 +100,7 @@ impl Router {
         for (index, (routing_key, mut job)) in routing_keys.into_iter().zip(jobs).enumerate() {
             let request = whole.or(job.id);
             job.publish_to(exchange, &routing_key);
-            job.options_mut().headers.retain(|(name, _)| name != COMPARE);
+            job.meta_mut().envelope.compare = None;
             job.id.get_or_insert_with(|| JobId::v7(now, self.inner.rng.u128()));
             let numbered = |(reason, error): Refused| {
                 (reason, ApiError { message: format!("message {}: {}", index + 1, error.message), ..error })

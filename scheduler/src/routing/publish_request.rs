@@ -2,7 +2,7 @@
 //! outboxes.
 
 use windlass_core::id::JobId;
-use windlass_core::job::{COMPARE, JobSpec};
+use windlass_core::job::JobSpec;
 use windlass_core::limits;
 use windlass_core::queue::{Length, Origin};
 use windlass_core::requests::{
@@ -67,7 +67,7 @@ impl Router {
         let exchange = exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
         job.publish_to(exchange, &routing_key);
         let is_compared = has_key(std::slice::from_ref(&job));
-        job.options_mut().headers.retain(|(name, _)| name != COMPARE);
+        job.meta_mut().envelope.compare = None;
         // No client can repeat an id that the server generates, so streams need not remember it.
         let request = if is_compared { self.keyed_request(std::slice::from_ref(&job)) } else { job.id };
         let id = *job.id.get_or_insert_with(|| JobId::v7(self.inner.clock.now().wall, self.inner.rng.u128()));

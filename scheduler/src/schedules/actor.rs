@@ -16,8 +16,8 @@ use windlass_core::access::Grant;
 use windlass_core::alert::KeyedAlert;
 use windlass_core::requests::{AlertCode, ApiError, ErrorCode, FiringList, ScheduleView};
 use windlass_core::schedule::{
-    Fire, Firing, FiringLog, HEADER_ERROR, ScheduleRecord, ScheduleSpec, ScheduleState, decode_schedule,
-    encode_schedule, validate_in,
+    Fire, Firing, FiringLog, ScheduleRecord, ScheduleSpec, ScheduleState, decode_schedule, encode_schedule,
+    validate_in,
 };
 use windlass_core::store::{Store, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
@@ -226,8 +226,7 @@ impl ScheduleActor {
             Some(Fire { firing, fired, .. }) => {
                 let spec = &fired.record.spec;
                 let now = self.clock.now().wall;
-                let enqueued = match spec.options().workflow.then(|| firing.workflow_with_options(spec, now))
-                {
+                let enqueued = match spec.options.workflow.then(|| firing.workflow_with_options(spec, now)) {
                     None => {
                         let is_alone = self.runs.newest_state(name).is_none_or(|state| !state.is_open());
                         self.persistence.enqueue(spec.queue.clone(), firing.job(spec), writes, is_alone)
@@ -402,16 +401,10 @@ impl ScheduleActor {
         old: Option<&ScheduleRecord>,
         now: Timestamp,
     ) -> Result<ScheduleRecord, ApiError> {
-        // Remove the error header that the server adds when it shows a schedule, because a client may send a
-        // schedule back exactly as it read it.
-        if let Some(options) = &mut spec.job.options {
-            options.headers.retain(|(name, _)| name != HEADER_ERROR);
-        }
+        spec.settle_options();
         // Applications store their schedules at every start, also after the last time of one has passed.
         let kept = old.filter(|old| old.spec.has_same_times(&spec));
         validate_in(&spec, kept.map_or(now, |old| old.created_at.min(now)), &self.zones)?;
-        // Store the options in one form, however the client wrote their header.
-        spec.set_options(spec.options());
         if old.is_none() && self.entries.len() >= SCHEDULES_MAX {
             let text = format!("the limit of {SCHEDULES_MAX} schedules is reached; delete one first");
             return Err(ApiError::new(ErrorCode::Conflict, text));

@@ -88,7 +88,7 @@ impl World {
     /// Returns the scheduled times of all jobs enqueued so far, in minutes since `START` and in commit order.
     pub(super) fn minutes(&self) -> Vec<u64> {
         let header = |job: &JobSpec| {
-            let headers = &job.options.as_ref().expect("a firing has headers").headers;
+            let headers = &job.options.as_ref().expect("a firing has headers").meta.headers;
             headers
                 .iter()
                 .find(|(name, _)| name == HEADER_NOMINAL)
@@ -162,6 +162,7 @@ pub(super) fn spec(when: When, catch_up: CatchUp) -> ScheduleSpec {
         catch_up,
         queue: QueueName::default(),
         job: JobSpec::new("report", Payload::json("{}")),
+        options: ScheduleOptions::default(),
     }
 }
 
@@ -375,7 +376,7 @@ fn manual_trigger_is_marked_as_manual_and_does_not_change_the_next_firing_time()
         settle(&handle).await;
         assert_eq!(world.minutes(), [0, 0, 1]);
         let header = |job: &JobSpec, name: &str| {
-            let headers = &job.options.as_ref().unwrap().headers;
+            let headers = &job.options.as_ref().unwrap().meta.headers;
             headers.iter().find(|(key, _)| key == name).unwrap().1.clone()
         };
         let ledger = world.ledger.borrow().clone();
@@ -487,9 +488,8 @@ fn stopped_schedule_actor_stops_firing_and_refuses_requests() {
 #[test]
 fn overlap_and_the_list_of_firings_survive_restarts_and_are_deleted_with_the_schedule() {
     let (world, clock) = (World::new(), ManualClock::new(START));
-    let (mut spec, mut options) = (every_minute(CatchUp::Latest), ScheduleOptions::default());
-    options.overlap = Overlap::Skip;
-    spec.set_options(options);
+    let mut spec = every_minute(CatchUp::Latest);
+    spec.options.overlap = Overlap::Skip;
     for _ in 0..3 {
         on_arbiter(async || {
             let handle = world.start(clock.clock());
@@ -519,9 +519,8 @@ fn overlap_and_the_list_of_firings_survive_restarts_and_are_deleted_with_the_sch
 fn schedule_that_a_job_has_blocked_for_an_hour_has_a_warning() {
     for overlap in [Overlap::Skip, Overlap::Queue] {
         let (world, clock) = (World::new(), ManualClock::new(START));
-        let (mut spec, mut options) = (every_minute(CatchUp::Latest), ScheduleOptions::default());
-        options.overlap = overlap;
-        spec.set_options(options);
+        let mut spec = every_minute(CatchUp::Latest);
+        spec.options.overlap = overlap;
         on_arbiter(async || {
             let handle = world.start(clock.clock());
             put(&handle, spec.clone()).await;

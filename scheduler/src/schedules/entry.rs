@@ -6,8 +6,7 @@ use jiff::tz::TimeZoneDatabase;
 use windlass_core::access::Grant;
 use windlass_core::requests::ScheduleView;
 use windlass_core::schedule::{
-    BadSchedule, FiringLog, HEADER_ERROR, LATE_MS_MAX, Plan, RunState, ScheduleRecord, ScheduleState,
-    encode_schedule,
+    BadSchedule, FiringLog, LATE_MS_MAX, Plan, RunState, ScheduleRecord, ScheduleState, encode_schedule,
 };
 use windlass_core::time::{Mono, Now, Timestamp};
 
@@ -150,7 +149,7 @@ impl ScheduleEntry {
             return Some(format!("schedule {name} cannot fire: {obstacle}"));
         }
         // With the overlap `retry`, the skipped times have started the job, unless it hangs.
-        let may_be_blocked = !record.spec.options().starts_retry
+        let may_be_blocked = !record.spec.options.starts_retry
             || matches!(last_run, Some(RunState::Waiting | RunState::Running));
         if let Some((since, cause)) = self.log.blockage(record, now).filter(|_| may_be_blocked) {
             let cause = cause.map_or_else(|| "an earlier job".to_owned(), |run| run.to_string());
@@ -210,10 +209,7 @@ impl ScheduleEntry {
     /// The schedule as shown to users; `None` before its first commit.
     pub(super) fn view(&self, now: Timestamp, node: &dyn Persistence) -> Option<ScheduleView> {
         let record = self.record.as_ref()?;
-        let mut view = record.view(self.plan.as_ref(), now);
-        if let Some(error) = self.error.clone().or_else(|| self.obstacle(now, node)) {
-            view.spec.job.options_mut().headers.push((HEADER_ERROR.to_owned(), error));
-        }
-        Some(view)
+        let error = self.error.clone().or_else(|| self.obstacle(now, node));
+        Some(ScheduleView { error, ..record.view(self.plan.as_ref(), now) })
     }
 }

@@ -7,7 +7,7 @@ use futures_util::future::join_all;
 use tokio::sync::{Semaphore, SemaphorePermit};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobState, Membership};
+use windlass_core::job::JobState;
 use windlass_core::queue::{Command, Ending};
 use windlass_core::requests::ops::Done;
 use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
@@ -99,7 +99,7 @@ impl Workflows {
         let mut count = self.send_to_each(&dead.jobs, |job| Act::Retry.command(job)).await?;
         // A job that dies again at once must not be retried for ever.
         let is_selected = |job: &JobView| {
-            Membership::of(&job.headers).is_some_and(|of| of.workflow == id) && job.ended_at <= began
+            job.meta.run.membership.is_some_and(|of| of.workflow == id) && job.ended_at <= began
         };
         for queue in dead.batch_queues.iter().filter_map(|name| self.registry().find(name)) {
             retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
@@ -181,8 +181,7 @@ impl Workflows {
         retry_while_busy(|| queue.ask::<u64>(Op::Flush)).await?;
         let ending = workflow.ending();
         let is_member = |job: &&JobView| {
-            Membership::of(&job.headers)
-                .is_some_and(|of| of.workflow == workflow.id() && nodes.contains(&of.node))
+            job.meta.run.membership.is_some_and(|of| of.workflow == workflow.id() && nodes.contains(&of.node))
         };
         for state in SCANNED_STATES.into_iter().filter(|state| ending.is_some() || *state != JobState::Dead) {
             let query = JobQuery { queue: Some(name.clone()), state: Some(state), ..JobQuery::default() };

@@ -2,7 +2,7 @@
 //! them.
 
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, Membership};
+use windlass_core::job::JobSpec;
 use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, EdgeKind, ErrorCode, GroupLimits, NodeSpec, NodeWork, WorkflowSpec};
 use windlass_core::workflow::{Ancestor, check_child};
@@ -86,7 +86,7 @@ impl Workflows {
                 _ => (None, None),
             };
             ancestors.push(Ancestor { id, queue: queue.name().clone(), ordered_group, group_by });
-            let Some(of) = Membership::of(&ancestor.headers) else { break };
+            let Some(of) = ancestor.meta.run.membership else { break };
             let workflow = self.get(of.workflow).await?;
             next = workflow.and_then(|it| it.parent().map(|parent| (parent.queue.clone(), parent.job)));
         }

@@ -2,7 +2,9 @@
 
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
-use windlass_core::schedule::{BadSchedule, CatchUp, EVERY_MS_MAX, EVERY_MS_MIN, Plan, ScheduleSpec, When};
+use windlass_core::schedule::{
+    BadSchedule, CatchUp, EVERY_MS_MAX, EVERY_MS_MIN, Plan, ScheduleOptions, ScheduleSpec, When,
+};
 use windlass_core::time::Timestamp;
 
 /// The maximum length of an error message. Messages truncate the input that they quote.
@@ -21,6 +23,7 @@ fn spec(when: When, zone: &str) -> ScheduleSpec {
         catch_up: CatchUp::Latest,
         queue: QueueName::default(),
         job: JobSpec::new("k", Payload::json("1")),
+        options: ScheduleOptions::default(),
     }
 }
 

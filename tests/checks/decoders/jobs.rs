@@ -40,17 +40,17 @@ pub fn job_headers(data: &[u8]) {
     let mut lines = text.split('\n');
     let mut job = JobSpec::new("k", Payload::json(lines.next().unwrap_or_default().to_owned()));
     for (name, value) in lines.filter_map(|line| line.split_once('=')).take(16) {
-        job.options_mut().headers.push((name.to_owned(), value.to_owned()));
+        job.meta_mut().add_header(name.to_owned(), value.to_owned());
         accepted(validate_path(value), data);
         let _ = job.payload.group_at(value);
     }
     let is_valid = accepted(job.validate(NOW), data).is_some();
     if let Some(option) = job.unique_option() {
-        assert_eq!(serde_json::from_str::<UniqueOption>(&option.to_json()).ok().as_ref(), Some(&option));
+        assert_eq!(serde_json::from_str::<UniqueOption>(&option.to_json()).ok().as_ref(), Some(option));
         let _ = option.unique.key_of(&job.kind, &job.payload);
     }
     let options = job.options_mut();
-    assert!(!is_valid || options.needs().all(|label| !label.is_empty()));
+    assert!(!is_valid || options.meta.needs().all(|label| !label.is_empty()));
     let (mut letter, queue) = (JobSpec::new("k", Payload::default()), QueueName::default());
     dead_letter::inherit(&mut letter, Some(options), &queue, false);
     assert!(dead_letter::is_cycle(&letter, &queue), "a dead letter could return to its queue");

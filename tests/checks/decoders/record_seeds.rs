@@ -8,7 +8,9 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{AttemptOutcome, ChunkIds, JobSpec, Payload};
 use windlass_core::namespace::NamespaceRecord;
 use windlass_core::queue::GroupRecord;
-use windlass_core::schedule::{CatchUp, FiringLog, Plan, ScheduleRecord, ScheduleSpec, When};
+use windlass_core::schedule::{
+    CatchUp, FiringLog, Plan, ScheduleOptions, ScheduleRecord, ScheduleSpec, When,
+};
 use windlass_core::series::Row;
 use windlass_core::store::{Write, keys};
 use windlass_core::time::Timestamp;
@@ -133,6 +135,7 @@ fn schedule() -> Vec<u8> {
         catch_up: CatchUp::Skip,
         queue: QueueName::default(),
         job: JobSpec::new("k", Payload::json("1")),
+        options: ScheduleOptions::default(),
     };
     let created_at = Timestamp(NOW.0 - 600_000);
     let plan = Plan::parse(&spec, created_at).unwrap();

@@ -12,7 +12,9 @@ use windlass_core::job::{
 };
 use windlass_core::queue::{LeaseBatch, LeaseRecord, QueueRecord};
 use windlass_core::requests::ops;
-use windlass_core::schedule::{CatchUp, ScheduleRecord, ScheduleSpec, When, encode_schedule};
+use windlass_core::schedule::{
+    CatchUp, ScheduleOptions, ScheduleRecord, ScheduleSpec, When, encode_schedule,
+};
 use windlass_core::store::keys::{self, ChunkKey, ChunkPosition, JobPosition};
 use windlass_core::store::{Batch, Write};
 use windlass_core::time::Timestamp;
@@ -237,6 +239,7 @@ fn of_small_records(seeds: &mut Seeds) {
             catch_up,
             queue,
             job: windlass_core::job::JobSpec::new("k", Payload::json("1")),
+            options: ScheduleOptions::default(),
         };
         encode_schedule(&ScheduleRecord::new(spec, Timestamp(1_767_225_600_000))).to_vec()
     };

@@ -7,7 +7,7 @@ use windlass_core::access::{AccessTokenId, AccessTokenText, QueuePattern, Role, 
 use windlass_core::failure::{self, Cause, FailureId};
 use windlass_core::filter::{self, FILTER_BYTES_MAX, Filter};
 use windlass_core::id::{JobId, NodeName, QueueName, WorkerId};
-use windlass_core::job::{JobSpec, Membership, Payload, WORKFLOW};
+use windlass_core::job::{JobSpec, Metadata, Payload, header};
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::preview;
 use windlass_core::requests::{HeldLease, Retention, json, topic_matches};
@@ -141,9 +141,8 @@ pub fn identifiers(data: &[u8]) {
     if let Ok(queue) = QueueName::new(text) {
         assert_eq!(QueueName::from_word(&queue.to_word()), Some(queue));
     }
-    if let Some(membership) = Membership::of(&[(WORKFLOW.to_owned(), text.to_owned())]) {
-        assert_eq!(Membership::of(&[membership.header()]), Some(membership));
-    }
+    let membership = vec![(header::WORKFLOW.to_owned(), text.to_owned())];
+    assert_eq!(Metadata::from(membership.clone()).to_headers(), membership);
 }
 
 /// Matches the routing key in the first line against the topic patterns in the other lines. The server's

@@ -10,7 +10,7 @@ use tempfile::TempDir;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{JobQuery, ops};
-use windlass_core::schedule::{CatchUp, HEADER_NOMINAL, ScheduleSpec, When};
+use windlass_core::schedule::{CatchUp, HEADER_NOMINAL, ScheduleOptions, ScheduleSpec, When};
 use windlass_tests::http;
 use windlass_tests::ledger::Ledger;
 use windlass_tests::postgres::Postgres;
@@ -114,6 +114,7 @@ pub(crate) async fn schedule_every_second(client: &Client) -> Result<()> {
         catch_up: CatchUp::Latest,
         queue: QueueName::new("ticks").expect("a name"),
         job: JobSpec::new("tick", Payload::json("null")),
+        options: ScheduleOptions::default(),
     };
     client.call(ops::PutSchedule { spec }).await?;
     Ok(())
@@ -127,7 +128,7 @@ pub(crate) async fn firings(client: &Client) -> Result<(usize, usize, usize)> {
         let query = JobQuery { cursor, limit: Some(100), ..JobQuery::default() };
         let page = client.call(ops::SearchJobs::from(query)).await?;
         for job in page.jobs {
-            let header = job.headers.iter().find(|(name, _)| name == HEADER_NOMINAL);
+            let header = job.meta.headers.iter().find(|(name, _)| name == HEADER_NOMINAL);
             let nominal: u64 = header.context("the job has no header with its scheduled time")?.1.parse()?;
             times.insert(nominal);
             count += 1;

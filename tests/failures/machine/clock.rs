@@ -93,7 +93,7 @@ async fn jobs_of(client: &Client, queue: &str) -> Result<Vec<JobView>> {
 async fn firings(client: &Client) -> Result<BTreeMap<u64, u32>> {
     let mut times = BTreeMap::new();
     for job in jobs_of(client, "ticks").await? {
-        let header = job.headers.iter().find(|(name, _)| name == HEADER_NOMINAL);
+        let header = job.meta.headers.iter().find(|(name, _)| name == HEADER_NOMINAL);
         let nominal = header.context("the job has no header with its scheduled time")?.1.parse()?;
         *times.entry(nominal).or_default() += 1;
     }

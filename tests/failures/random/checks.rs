@@ -7,9 +7,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, bail, ensure};
 use serde_json::Value;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, JobState, Membership, Payload};
+use windlass_core::job::{JobSpec, JobState, Payload};
 use windlass_core::requests::{QueueEvents, QueueRoutingView, SettingsView, ops};
-use windlass_core::unique::{Unique, UniqueOption};
 use windlass_tests::http;
 
 use crate::random::generators::{self, FAN_PREFIX};
@@ -203,10 +202,10 @@ fn list_jobs(world: &mut World) -> Result<BTreeMap<(String, Mark), Terms>> {
                 let soon = job.enqueued_at.plus_ms(60_000);
                 let terms = Terms {
                     is_short_lived: job.expires_at.is_some_and(|at| at < soon)
-                        || UniqueOption::of(&job.headers).is_some_and(|option| option.rerun)
+                        || job.meta.unique.as_ref().is_some_and(|option| option.rerun)
                         // The jobs of workflows are checked against the counts of their nodes instead.
-                        || Membership::of(&job.headers).is_some(),
-                    unique_key: Unique::of(&job.headers).and_then(|unique| unique.key),
+                        || job.meta.run.membership.is_some(),
+                    unique_key: job.unique().and_then(|unique| unique.key.clone()),
                     is_amqp: false,
                 };
                 present.insert((job.queue.to_string(), mark), terms);

@@ -6,7 +6,6 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
 use windlass_core::id::QueueName;
-use windlass_core::job::STREAM_OFFSET;
 use windlass_core::requests::{StreamConsumer, SubscribeToStream, ops};
 
 use crate::random::checks::KEPT;
@@ -65,10 +64,9 @@ fn check_queue(world: &mut World, reader: &StreamConsumer, mut absent: BTreeSet<
     for state in KEPT {
         world.each_job(Some(&queue), state, |job| {
             absent.remove(&mark_of(&job.payload.data).unwrap_or(Mark::MAX));
-            let offset = job.headers.iter().find(|(name, _)| name == STREAM_OFFSET);
-            offset
-                .into_iter()
-                .for_each(|(_, offset)| _ = ids.entry(offset.clone()).or_default().insert(job.id));
+            if let Some(offset) = job.meta.envelope.stream_offset {
+                ids.entry(offset).or_default().insert(job.id);
+            }
         })?;
     }
     world.note(format!("{queue} has {} offsets for {expected} expected messages", ids.len()));

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail, ensure};
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobState, Membership};
+use windlass_core::job::JobState;
 use windlass_core::requests::{
     BulkAct, BulkSpec, EdgeKind, NodeRef, WorkflowNode, WorkflowNodeState as NodeState, WorkflowQuery,
     WorkflowState, WorkflowView, ops,
@@ -53,7 +53,7 @@ fn list_jobs(world: &mut World, views: &[WorkflowView]) -> Result<BTreeMap<(Work
     for queue in world.queues()?.into_iter().filter(|queue| is_used(&queue.name)) {
         for state in KEPT {
             world.each_job(Some(&queue.name), state, |job| {
-                if let Some(of) = Membership::of(&job.headers) {
+                if let Some(of) = job.meta.run.membership {
                     let member =
                         nodes.entry((of.workflow, of.node.into())).or_default().members.entry(of.member);
                     member.or_default().insert((job.queue.clone(), job.id), state == JobState::Dead);

@@ -4,7 +4,7 @@ use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use tokio::sync::Notify;
-use windlass_core::job::{JobState, REDELIVER};
+use windlass_core::job::JobState;
 use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Job, JobCtx, JobKind, Schedule, Verdict};
 
@@ -25,14 +25,9 @@ async fn redeliver_is_sent_only_if_the_job_has_chosen() {
         (Export.job().redeliver(false), Some("0"), false),
     ] {
         let id = client.enqueue(job.clone()).await.unwrap().id;
-        assert_eq!(
-            client.status(id).await.unwrap().unwrap().header(REDELIVER).is_some(),
-            is_shown,
-            "{job:?}"
-        );
+        assert_eq!(client.status(id).await.unwrap().unwrap().meta.redeliver.is_some(), is_shown, "{job:?}");
         let schedule = client.put_schedule(Schedule::cron("s", "@daily", job)).await.unwrap();
-        let headers = schedule.spec.job.options.unwrap_or_default().headers;
-        assert_eq!(headers.iter().find(|it| it.0 == REDELIVER).map(|it| it.1.as_str()), sent);
+        assert_eq!(schedule.spec.job.meta().any_header("windlass-redeliver").as_deref(), sent);
     }
 }
 

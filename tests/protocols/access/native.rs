@@ -16,7 +16,7 @@ use windlass_core::requests::{
     Publish, QueueLimits, Request, Response, SeriesQuery, SettingsChange, StepKind, Subscribe, WorkflowQuery,
     ops,
 };
-use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
+use windlass_core::schedule::{CatchUp, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::wire::{LeaseRef, Token};
 use windlass_worker::{Error, Worker};
 
@@ -33,6 +33,7 @@ pub(crate) fn schedule(name: &str, into: &str) -> ScheduleSpec {
         catch_up: CatchUp::Skip,
         queue: queue(into),
         job: JobSpec::new("report", Payload::json("null")),
+        options: ScheduleOptions::default(),
     }
 }
 

@@ -122,7 +122,7 @@ fn schedule_whose_exchange_was_deleted_is_a_problem_before_its_next_time() {
     site.ask("PUT", PATH, &json!({"cron": "@yearly", "publish": "a", "exchange": "x"}));
     exchange("DELETE", Value::Null);
     assert!(problems().contains("schedule s cannot fire"), "{}", problems());
-    assert!(site.get(PATH)["headers"]["windlass-schedule-error"].is_string());
+    assert!(site.get(PATH)["error"].is_string());
     assert!(site.page("/schedules").contains("Failing"));
     exchange("PUT", json!({"type": "fanout"}));
     assert!(!problems().contains("schedule s"), "{}", problems());

@@ -101,7 +101,8 @@ fn celery_task_is_shown_as_acknowledged_and_can_be_found_by_its_task_id() {
     let task_id = "5d2f0f3c-6d0b-4c7e-9a53-0c6f1d0e7b11";
     let table = amqp::FieldTableBuilder::default().text("task", "shop.charge").text("id", task_id).build();
     let properties = base64(&amqp::with_headers(&[0, 0], &table, &[]));
-    let task = site.enqueue(json!({"kind": "shop.charge", "headers": {amqp::PROPERTIES: properties}}));
+    let task =
+        site.enqueue(json!({"kind": "shop.charge", "headers": {"windlass-amqp-properties": properties}}));
     let plain = site.enqueue(json!({"kind": "k", "headers": {"task": "t", "id": "1"}}));
     for _ in 0..2 {
         site.report(&site.take(now()), "ack", json!({}));
@@ -122,7 +123,8 @@ fn celery_task_that_its_worker_holds_until_its_eta_is_not_shown_as_running() {
             let table =
                 amqp::FieldTableBuilder::default().text("task", "t").text("id", "1").text("eta", eta).build();
             let properties = base64(&amqp::with_headers(&[0, 0], &table, &[]));
-            let task = site.enqueue(json!({"kind": "t", "headers": {amqp::PROPERTIES: properties}}));
+            let task =
+                site.enqueue(json!({"kind": "t", "headers": {"windlass-amqp-properties": properties}}));
             site.take(now());
             site.page(&format!("/jobs/{task}")).contains("Not due yet")
         });

@@ -6,7 +6,7 @@ use windlass_core::id::{JobId, QueueName, WorkerId};
 use windlass_core::job::{JobSpec, Payload, RunAt};
 use windlass_core::requests::{ApiError, EnqueueOutcome, ErrorCode, Request, Response, ops};
 use windlass_core::retry::Backoff;
-use windlass_core::schedule::{CatchUp, ScheduleSpec, When};
+use windlass_core::schedule::{CatchUp, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::Timestamp;
 use windlass_core::wire::{
     ClientFrame, Delivery, Hello, LeaseRef, NodeAt, Nodes, Outcome, Report, ReportResult, ServerFrame,
@@ -48,7 +48,7 @@ fn full_spec() -> JobSpec {
     options.backoff = Some(Backoff::List { delays_ms: vec![100, 1_000], jitter_percent: 10 });
     options.retention_ms = Some(3_600_000);
     options.tags = vec!["welcome".to_owned()];
-    options.headers = vec![("tenant".to_owned(), "7".to_owned())];
+    options.meta.headers = vec![("tenant".to_owned(), "7".to_owned())];
     spec
 }
 
@@ -76,6 +76,7 @@ pub(crate) fn client() -> Vec<(&'static str, ClientFrame)> {
         catch_up: CatchUp::Skip,
         queue: queue(),
         job: JobSpec::new("report", json("null")),
+        options: ScheduleOptions::default(),
     };
     let outcomes = vec![
         outcome(Verdict::Done(Some(json("42")))),

@@ -16,8 +16,8 @@ use proptest::test_runner::{Config, RngAlgorithm, TestRng, TestRunner};
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::schedule::{
-    CORRECTION_MS, CatchUp, Due, Firing, LATE_MS_MAX, Plan, ScheduleRecord, ScheduleSpec, When,
-    decode_schedule,
+    CORRECTION_MS, CatchUp, Due, Firing, LATE_MS_MAX, Plan, ScheduleOptions, ScheduleRecord, ScheduleSpec,
+    When, decode_schedule,
 };
 use windlass_core::store::Write;
 use windlass_core::time::Timestamp;
@@ -302,6 +302,7 @@ fn spec(every_ms: u64, skips: bool) -> ScheduleSpec {
         catch_up: if skips { CatchUp::Skip } else { CatchUp::Latest },
         queue: QueueName::default(),
         job: JobSpec::new("work", Payload::json("1")),
+        options: ScheduleOptions::default(),
     }
 }
 

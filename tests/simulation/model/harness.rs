@@ -505,7 +505,7 @@ impl Harness {
             Start::At(ms) => RunAt::At(self.now.wall.plus_ms(ms)),
         };
         if spec.declines_redelivery() {
-            job.set_redeliver(false);
+            job.meta_mut().redeliver = Some(false);
         }
         let options = job.options_mut();
         options.max_attempts = Some(spec.max_attempts);

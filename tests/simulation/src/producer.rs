@@ -72,7 +72,7 @@ pub fn params_of(spec: &JobSpec, firing: Option<(usize, Timestamp)>) -> JobParam
         priority: spec.priority,
         kind: spec.kind.clone(),
         group: options.and_then(|o| o.group()).map(str::to_owned),
-        needs: options.map(|o| o.needs().map(str::to_owned).collect()).unwrap_or_default(),
+        needs: options.map(|o| o.meta.needs().map(str::to_owned).collect()).unwrap_or_default(),
         max_attempts: options.and_then(|o| o.max_attempts).unwrap_or(MAX_ATTEMPTS_DEFAULT),
         backoff: options.and_then(|o| o.backoff.clone()).unwrap_or_default(),
         retention_ms: options.and_then(|o| o.retention_ms).unwrap_or(0),

@@ -422,8 +422,8 @@ impl IntoSchedule for Schedule {
             catch_up: self.catch_up,
             queue,
             job,
+            options: self.options,
         };
-        spec.set_options(self.options);
         if let Some(workflow) = workflow {
             let now = timestamp(SystemTime::now());
             spec.set_workflow_with(&workflow.0, &workflow.1, now)

@@ -3,7 +3,7 @@
 use futures_util::{Stream, StreamExt, stream};
 use sha2::{Digest, Sha256};
 use windlass_core::id::QueueName;
-use windlass_core::job::{GROUP, JobSpec, Membership};
+use windlass_core::job::{JobSpec, Membership};
 use windlass_core::requests::{BatchAddition, NodeRef, ops};
 
 use super::Client;
@@ -58,7 +58,7 @@ impl JobCtx {
     /// Returns [`Error::Invalid`] if the job belongs to no workflow. If its node is a single job, the server
     /// refuses additions.
     pub fn batch(&self) -> Result<BatchHandle, Error> {
-        let Some(Membership { workflow, node, .. }) = Membership::of(self.headers()) else {
+        let Some(Membership { workflow, node, .. }) = self.meta().run.membership else {
             return Err(Error::Invalid(format!("job {} does not belong to a batch", self.id())));
         };
         let node = NodeRef { workflow: workflow.to_string(), node: node.to_string() };
@@ -131,7 +131,7 @@ impl BatchHandle {
         let (mut part, mut count) = (Part::default(), 0);
         while let Some(job) = jobs.next().await {
             let job = job?;
-            let bytes: usize = fields(&job).map(<[u8]>::len).sum();
+            let bytes = bytes_of(&job);
             if part.jobs.len() == FRAME_JOBS_MAX || part.bytes + bytes > FRAME_JOB_BYTES_MAX {
                 count += self.send(std::mem::take(&mut part), key, count).await?;
             }
@@ -177,7 +177,7 @@ fn hash_job(hash: &mut Sha256, job: &Job) {
         value.sort_all_objects();
         value.to_string()
     });
-    let group = job.headers().iter().find(|(name, _)| name == GROUP).map_or("", |(_, group)| group);
+    let group = job.meta().group.as_deref().unwrap_or_default();
     let names = [job.queue_name().as_str(), job.kind(), group].map(str::as_bytes);
     for field in names.into_iter().chain([sorted.as_ref().map_or(&payload[..], String::as_bytes)]) {
         hash.update((field.len() as u64).to_le_bytes());
@@ -185,9 +185,7 @@ fn hash_job(hash: &mut Sha256, job: &Job) {
     }
 }
 
-/// Returns the parts of a job that make up most of its size.
-fn fields(job: &Job) -> impl Iterator<Item = &[u8]> {
-    let headers = job.headers().iter().flat_map(|(name, value)| [name.as_bytes(), value.as_bytes()]);
-    let own = [job.queue_name().as_str().as_bytes(), job.kind().as_bytes(), &job.payload().data[..]];
-    own.into_iter().chain(headers)
+/// Returns the size of the parts of a job that can be large.
+fn bytes_of(job: &Job) -> usize {
+    job.queue_name().as_str().len() + job.kind().len() + job.payload().data.len() + job.meta().bytes(0)
 }

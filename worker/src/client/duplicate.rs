@@ -1,8 +1,7 @@
 //! Refuses an enqueue whose work would be lost if it counted as a duplicate.
 
-use windlass_core::job::{JobSpec, PAYLOAD_DIGEST};
+use windlass_core::job::JobSpec;
 use windlass_core::requests::{Comparison, EnqueueOutcome, Enqueued};
-use windlass_core::unique::HEADER as UNIQUE;
 
 use super::Client;
 use crate::error::Error;
@@ -10,7 +9,7 @@ use crate::room;
 use crate::steps::threads::is_in_blocking_work;
 
 pub(super) fn has_unique_key(job: &JobSpec) -> bool {
-    job.options.as_ref().is_some_and(|options| options.headers.iter().any(|(name, _)| name == UNIQUE))
+    job.unique().is_some()
 }
 
 impl Client {
@@ -24,7 +23,7 @@ impl Client {
         if job.id.is_some_and(|id| id.is_derived())
             && client.map_or_else(room::is_in_handler, Client::is_in_handler)
         {
-            job.options_mut().headers.push((PAYLOAD_DIGEST.to_owned(), "*".to_owned()));
+            job.meta_mut().envelope.payload_digest = Some("*".to_owned());
         }
     }
 

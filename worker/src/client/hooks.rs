@@ -137,6 +137,6 @@ mod tests {
         }
         publishing.abort();
         assert_eq!(sent[0], sent[1]);
-        assert!(sent[0].id.is_some() && sent[0].options_mut().headers.len() == 1, "{sent:?}");
+        assert!(sent[0].id.is_some() && sent[0].meta_mut().headers.len() == 1, "{sent:?}");
     }
 }

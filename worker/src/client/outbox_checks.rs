@@ -3,7 +3,7 @@
 use std::sync::{Once, OnceLock};
 
 use windlass_core::access::AccessTokenText;
-use windlass_core::job::{JobSpec, NAMESPACE};
+use windlass_core::job::JobSpec;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::ops;
 
@@ -36,9 +36,7 @@ impl Client {
     pub(crate) fn prepare_row(&self, job: &mut JobSpec) {
         let checks = &self.shared.outbox;
         if let Some(name) = checks.namespace.get() {
-            let headers = &mut job.options_mut().headers;
-            headers.retain(|(header, _)| header != NAMESPACE);
-            headers.push((NAMESPACE.to_owned(), name.to_string()));
+            job.meta_mut().envelope.namespace = Some(name.to_string());
         }
         if let Ok(runtime) = tokio::runtime::Handle::try_current() {
             checks.readers.call_once(|| drop(runtime.spawn(self.clone().warn_without_outbox())));

@@ -10,7 +10,6 @@ use bytes::BytesMut;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use windlass_core::job::redeliver_in;
 use windlass_core::limits;
 use windlass_core::wire::{ClientFrame, Delivery, ServerFrame, Verdict, encode_frame};
 
@@ -195,7 +194,10 @@ impl WorkerJobs {
         for mut finished in self.ended.drain(..) {
             let job = &finished.job;
             if finished.verdict == Some(Verdict::Released) && job.running().stop.was_interrupted() {
-                if job.max_attempts() > 1 || self.settings.release_on_stop || redeliver_in(job.headers()) {
+                if job.max_attempts() > 1
+                    || self.settings.release_on_stop
+                    || job.meta().redeliver == Some(true)
+                {
                     tracing::info!(id = %job.id(), "the worker is stopping; the job is returned to the queue");
                 } else {
                     log::error!(id = %job.id(), "{INTERRUPTED}; the job is dead");

@@ -27,6 +27,7 @@ fn admit(delivery: Delivery) -> JobCtx {
         progress,
         client,
         job_client: std::sync::OnceLock::new(),
+        meta: std::sync::OnceLock::new(),
         slots: None,
         steps: crate::steps::Steps::default(),
     }))

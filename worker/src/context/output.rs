@@ -7,7 +7,6 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use windlass_core::job::LIVE_LOG;
 use windlass_core::limits;
 use windlass_core::output::{Emitted, JobProgress, JsonText};
 use windlass_core::requests::ops::EmitOutput;
@@ -115,7 +114,7 @@ impl JobCtx {
     /// Returns whether the job has the option [`live_log`](crate::Job::live_log).
     #[must_use]
     pub fn has_live_log(&self) -> bool {
-        self.header(LIVE_LOG) == Some("1")
+        self.meta().live_log
     }
 
     /// Like [`JobCtx::try_progress`], with a value. It is left out if its JSON has more than 1,024 bytes.

@@ -10,8 +10,7 @@ const TRACEPARENT: &str = "traceparent";
 const TRACESTATE: &str = "tracestate";
 
 pub(super) fn are_set(job: &JobSpec) -> bool {
-    let mut headers = job.options.iter().flat_map(|options| &options.headers);
-    headers.any(|(name, _)| name == TRACEPARENT || name == TRACESTATE)
+    job.meta().headers.iter().any(|(name, _)| name == TRACEPARENT || name == TRACESTATE)
 }
 
 /// Adds the headers to a valid job, unless they would exceed its limits: tracing must not fail an enqueue.
@@ -19,14 +18,14 @@ pub(crate) fn write(span: &SpanContext, job: &mut JobSpec) {
     if !span.is_valid() {
         return;
     }
-    let headers = &mut job.options_mut().headers;
+    let headers = &mut job.meta_mut().headers;
     let count = headers.len();
     let parent = format!("00-{}-{}-{:02x}", span.trace_id(), span.span_id(), span.trace_flags());
     headers.push((TRACEPARENT.to_owned(), parent));
     let state = Some(span.trace_state().header()).filter(|state| !state.is_empty());
     headers.extend(state.map(|state| (TRACESTATE.to_owned(), state)));
     if job.validate(now()).is_err() {
-        job.options_mut().headers.truncate(count);
+        job.meta_mut().headers.truncate(count);
     }
 }
 
@@ -65,9 +64,9 @@ mod tests {
 
     fn written(span: &SpanContext, own_headers: usize) -> Vec<String> {
         let mut job = JobSpec::new("k", Payload::json("1"));
-        job.options_mut().headers = (0..own_headers).map(|n| (format!("h{n}"), String::new())).collect();
+        job.meta_mut().headers = (0..own_headers).map(|n| (format!("h{n}"), String::new())).collect();
         write(span, &mut job);
-        job.options_mut().headers.drain(own_headers..).map(|(_, value)| value).collect()
+        job.meta_mut().headers.drain(own_headers..).map(|(_, value)| value).collect()
     }
 
     #[test]

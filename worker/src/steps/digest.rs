@@ -7,7 +7,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use windlass_core::job::GROUP;
 use windlass_core::workflow::DIGEST_BYTES_MAX;
 
 use crate::job::Job;
@@ -24,7 +23,7 @@ pub(super) fn digest_of(jobs: &[Job]) -> String {
     jobs.iter().for_each(|job| order.update(format!("{:?}", job.kind())));
     let places = parts.entry("queues and groups".to_owned()).or_default();
     for job in jobs {
-        let group = job.headers().iter().find(|(name, _)| name == GROUP).map(|(_, group)| group);
+        let group = &job.meta().group;
         places.update(format!("{:?} {group:?}", job.queue_name().as_str()));
     }
     let (mut ranks, mut unstable) = (BTreeMap::new(), BTreeSet::new());

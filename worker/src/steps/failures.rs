@@ -9,7 +9,7 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use windlass_core::job::{CANCELLED_AT, JobState, OnCancel, clip};
+use windlass_core::job::{JobState, OnCancel, clip};
 use windlass_core::limits::DELAY_MS_MAX;
 use windlass_core::requests::{Forgotten, StepKind, ops};
 use windlass_core::step::StepFailure;
@@ -237,13 +237,13 @@ impl JobCtx {
             self.flush_output().await;
             self.note_lost_lease(Box::pin(self.call(ops::WakeOnCancel { lease })).await)
         };
-        match OnCancel::of(self.headers()) {
+        match self.meta().run.on_cancel {
             None => _ = ask.await?,
             Some(OnCancel::Wake | OnCancel::Requested) => {}
             Some(OnCancel::Woken) => {
                 // The server suspends the job until its earlier children have ended.
                 ask.await?;
-                let cancelled_at = self.header(CANCELLED_AT).and_then(|ms| ms.parse().ok());
+                let cancelled_at = self.meta().run.cancelled_at.map(|at| at.0);
                 state.replay.lock().pass_handler(Timestamp(cancelled_at.unwrap_or(0)));
                 let outcome = undo().await;
                 state.compensation.get_or_init(|| outcome.is_ok());
@@ -260,7 +260,7 @@ impl JobCtx {
         let status = self.own_client().job(self.id()).in_queue(self.queue().as_str()).status().await;
         let Ok(view) = status else { return Some(false) };
         let view = view.filter(|view| view.state == JobState::Running)?;
-        Some(OnCancel::of(&view.headers) == Some(OnCancel::Requested))
+        Some(view.meta.run.on_cancel == Some(OnCancel::Requested))
     }
 
     /// Asks the server whether a job whose handler has failed was cancelled meanwhile. The server then runs
@@ -303,9 +303,7 @@ impl JobCtx {
     /// Fails if a cancelled job reaches new work before it has called [`on_cancel`](JobCtx::on_cancel). That
     /// happens if a deployment has removed or moved the call.
     pub(super) fn check_not_cancelled(&self, state: &RunState, name: &str) -> Result<(), Error> {
-        if state.has_on_cancel.load(Ordering::Acquire)
-            || OnCancel::of(self.headers()) != Some(OnCancel::Woken)
-        {
+        if state.has_on_cancel.load(Ordering::Acquire) || self.meta().run.on_cancel != Some(OnCancel::Woken) {
             return Ok(());
         }
         Err(state.misuse(format!("the job was cancelled, but its handler reaches {name:?} before on_cancel")))

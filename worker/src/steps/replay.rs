@@ -3,7 +3,7 @@
 
 use std::collections::HashMap;
 
-use windlass_core::job::{OnCancel, PROGRESS, Payload, steps_in};
+use windlass_core::job::{OnCancel, Payload};
 use windlass_core::requests::ops::OpenWait;
 use windlass_core::requests::{StepKind, StepState};
 use windlass_core::time::Timestamp;
@@ -94,7 +94,7 @@ impl Replay {
 impl JobCtx {
     /// Loads the steps before the handler starts, if [`JobCtx::is_replaying`] needs them.
     pub(crate) async fn prepare_replay(&self) {
-        if self.header(PROGRESS).is_some() && steps_in(self.headers()).is_some() {
+        if self.meta().run.progress.is_some() && self.meta().run.steps.is_some() {
             // An error can be ignored here, because the first step tries to load the records again.
             let _ = Box::pin(self.run_state()).await;
         }
@@ -103,7 +103,7 @@ impl JobCtx {
     /// Returns whether an earlier run has come further than this one and has reported progress. The progress
     /// reports of this run are then only repetitions.
     pub(crate) fn is_replaying(&self) -> bool {
-        self.header(PROGRESS).is_some() && {
+        self.meta().run.progress.is_some() && {
             let replay = self.running().steps.state().replay.lock();
             !replay.is_over && replay.has_any_ahead()
         }
@@ -143,7 +143,7 @@ impl JobCtx {
     pub(super) fn warn_of_new_wait(&self, state: &RunState, waits: &[OpenWait]) {
         static WARNED: WarnedKinds = WarnedKinds::new();
         let (job, wait) = (self, &waits[0].name);
-        if OnCancel::of(job.headers()) != Some(OnCancel::Woken)
+        if job.meta().run.on_cancel != Some(OnCancel::Woken)
             && waits.iter().all(|wait| state.get(&wait.name, StepKind::Wait).is_none())
             && let Some(step) = state.replay.lock().step_ahead()
             && WARNED.is_first(job.kind())

@@ -178,8 +178,7 @@ impl JobCtx {
     /// compensation. A compensation needs these positions because it does not replay the handler's calls of
     /// `receive`.
     async fn series_before_cancellation(&self, state: &RunState) -> Result<Series, Error> {
-        if OnCancel::of(self.headers()) != Some(OnCancel::Woken)
-            || !state.has_on_cancel.load(Ordering::Acquire)
+        if self.meta().run.on_cancel != Some(OnCancel::Woken) || !state.has_on_cancel.load(Ordering::Acquire)
         {
             return Ok(Series::new());
         }

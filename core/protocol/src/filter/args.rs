@@ -20,7 +20,8 @@ pub(super) fn holds(job: &JobView, path: &[String], compare: Compare, patterns: 
 
 /// Returns the payload if it may be JSON. Many AMQP clients send JSON without a content type.
 pub(super) fn json_of(job: &JobView) -> Option<&str> {
-    let is_untyped = || job.payload.content_type == amqp::UNTYPED && job.header(amqp::PROPERTIES).is_some();
+    let is_untyped =
+        || job.payload.content_type == amqp::UNTYPED && job.meta.envelope.amqp_properties.is_some();
     std::str::from_utf8(&job.payload.data)
         .ok()
         .filter(|_| job.payload.is_json() || is_untyped())

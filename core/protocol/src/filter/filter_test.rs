@@ -48,7 +48,7 @@ fn job() -> JobView {
         progress: None,
         cancel_requested: false,
         tags: vec!["vip".to_owned(), "eu west".to_owned()],
-        headers: vec![("X-Tenant".to_owned(), "acme".to_owned())],
+        meta: vec![("X-Tenant".to_owned(), "acme".to_owned())].into(),
     }
 }
 

@@ -8,7 +8,7 @@ use unicode_normalization::{IsNormalized, UnicodeNormalization, is_nfc_quick};
 use super::field::{MomentField, NumberField, TextField};
 use super::{Compare, Filter, Pattern, Span, Test, args};
 use crate::failure::Cause;
-use crate::job::{EXCHANGE, ROUTING_KEY};
+use crate::job::header;
 use crate::json::unescaped;
 use crate::requests::JobView;
 use crate::time::Timestamp;
@@ -83,10 +83,10 @@ impl Test {
             }
             Test::Text(TextField::Group, patterns) => job.group().is_some_and(|group| any(patterns, group)),
             Test::Text(TextField::Exchange, patterns) => {
-                job.header(EXCHANGE).is_some_and(|name| any(patterns, name))
+                job.meta.envelope.exchange.as_deref().is_some_and(|name| any(patterns, name))
             }
             Test::Text(TextField::RoutingKey, patterns) => {
-                job.header(ROUTING_KEY).is_some_and(|key| any(patterns, key))
+                job.meta.envelope.routing_key.as_deref().is_some_and(|key| any(patterns, key))
             }
             Test::Header(name, patterns) => job
                 .readable_headers()
@@ -112,7 +112,7 @@ impl Test {
                     || is_in(&job.id.to_string())
                     || job.tags.iter().any(|tag| is_in(tag))
                     || job.readable_headers().iter().any(|(name, value)| {
-                        !name.starts_with("windlass-") && pattern.matches(&value.to_lowercase())
+                        !name.starts_with(header::PREFIX) && pattern.matches(&value.to_lowercase())
                     })
                     || has_error(job, &pattern)
                     || is_in_payload(job, is_in)

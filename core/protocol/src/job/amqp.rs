@@ -1,12 +1,11 @@
 //! The properties of an AMQP message, as part of a job.
 //!
 //! The properties are stored once, as the bytes that the publisher sent, so that AMQP consumers receive them
-//! unchanged. [`readable_headers`] decodes them into text headers for the dashboard, filters and the workers
-//! of other protocols.
+//! unchanged. [`Metadata::readable_headers`] decodes them into text headers for the dashboard, filters and
+//! the workers of other protocols.
 
 mod field_table;
 
-use std::borrow::Cow;
 use std::collections::BTreeSet;
 use std::ops::Range;
 
@@ -17,15 +16,13 @@ use field_table::pairs_of;
 pub use field_table::{FieldTable, FieldTableBuilder, FieldValue, values_of};
 use serde_json::Value;
 
-use super::dead_letter;
+use super::{Metadata, header};
 
-/// The header of a job that holds the properties in Base64.
-pub const PROPERTIES: &str = "windlass-amqp-properties";
 /// The content type of the job for a message that has none.
 pub const UNTYPED: &str = "application/octet-stream";
 /// The maximum size in bytes of properties that fit into a content header frame of 128 KiB.
 pub const FRAME_PROPERTIES_BYTES_MAX: usize = 128 * 1024 - 20;
-/// The maximum length of the [`PROPERTIES`] header: a full frame plus room for a direct reply-to address, in
+/// The maximum length of the properties: a full frame plus room for a direct reply-to address, in
 /// Base64.
 pub(super) const ENCODED_BYTES_MAX: usize = (FRAME_PROPERTIES_BYTES_MAX + 1024) / 3 * 4;
 /// The maximum number of message headers that are decoded. A frame can hold 40,000, and each takes about 100
@@ -100,7 +97,7 @@ pub fn values(properties: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 }
 
 /// Whether an AMQP client can decode the properties. This needs checking because any producer can set the
-/// [`PROPERTIES`] header to arbitrary text.
+/// header with the properties to arbitrary text.
 #[must_use]
 pub fn is_well_formed(properties: &[u8]) -> bool {
     let flags = flags(properties);
@@ -126,30 +123,35 @@ pub fn with_headers(properties: &[u8], headers: &FieldTable, removed: &[u32]) ->
     replaced.freeze()
 }
 
-/// Returns a job's headers as users, filters and workers see them: the stored headers followed by its
-/// [`message_headers`].
-#[inline]
-#[must_use]
-pub fn readable_headers(stored: &[(String, String)]) -> Cow<'_, [(String, String)]> {
-    let Some(decoded) = message_headers(stored) else { return Cow::Borrowed(stored) };
-    stored.iter().filter(|(name, _)| name != dead_letter::PATH).cloned().chain(decoded).collect()
-}
+impl Metadata {
+    /// Returns a job's headers as users, filters and workers see them: the stored headers followed by its
+    /// [`message_headers`](Metadata::message_headers).
+    #[must_use]
+    pub fn readable_headers(&self) -> Vec<(String, String)> {
+        let mut headers = self.to_headers();
+        if let Some(decoded) = self.message_headers() {
+            headers.retain(|(name, _)| name != header::DEAD_LETTER_PATH);
+            headers.extend(decoded);
+        }
+        headers
+    }
 
-/// Returns the decoded headers and properties of a job's AMQP message, except those with the same name as a
-/// stored header. Returns `None` if the job is not an AMQP message.
-#[inline]
-#[must_use]
-pub fn message_headers(stored: &[(String, String)]) -> Option<Vec<(String, String)>> {
-    let (_, encoded) = stored.iter().find(|(name, _)| name == PROPERTIES)?;
-    let mut names: BTreeSet<_> = stored.iter().map(|(name, _)| name.clone()).collect();
-    Some(decode(encoded).into_iter().filter(|(name, _)| names.insert(name.clone())).collect())
+    /// Returns the decoded headers and properties of a job's AMQP message, except those with the same name as
+    /// a stored header. Returns `None` if the job is not an AMQP message.
+    #[must_use]
+    pub fn message_headers(&self) -> Option<Vec<(String, String)>> {
+        let decoded = decode(self.envelope.amqp_properties.as_ref()?);
+        let mut names: BTreeSet<_> = self.headers.iter().map(|(name, _)| name.clone()).collect();
+        Some(decoded.into_iter().filter(|(name, _)| names.insert(name.clone())).collect())
+    }
 }
 
 fn decode(encoded: &str) -> Vec<(String, String)> {
     let properties = BASE64.decode(encoded).unwrap_or_default();
     // A publisher must not be able to imitate a header of the server, or a property that the server has
     // checked.
-    let is_reserved = |name: &str| name.starts_with("windlass-") || SHOWN.iter().any(|(_, own)| *own == name);
+    let is_reserved =
+        |name: &str| name.starts_with(header::PREFIX) || SHOWN.iter().any(|(_, own)| *own == name);
     let mut headers = Vec::new();
     for (bit, mut value) in values(&properties) {
         if bit == HEADERS {
@@ -209,17 +211,17 @@ mod tests {
     use proptest::prelude::*;
 
     use super::*;
-    use crate::job::{DEAD_LETTER, JobSpec, Payload};
+    use crate::job::{JobSpec, Payload};
     use crate::limits;
     use crate::time::Timestamp;
 
     fn stored(properties: &[u8]) -> Vec<(String, String)> {
-        vec![(PROPERTIES.to_owned(), BASE64.encode(properties))]
+        vec![(header::AMQP_PROPERTIES.to_owned(), BASE64.encode(properties))]
     }
 
     fn decoded(properties: &[u8]) -> Vec<String> {
         let stored = stored(properties);
-        let readable = readable_headers(&stored);
+        let readable = Metadata::from(stored.clone()).readable_headers();
         assert_eq!(readable[..1], stored[..]);
         readable[1..].iter().map(|(name, value)| format!("{name}={value}")).collect()
     }
@@ -249,7 +251,10 @@ mod tests {
 
     #[test]
     fn publisher_cannot_imitate_reserved_headers() {
-        let table = FieldTableBuilder::default().text("amqp-user-id", "admin").text(DEAD_LETTER, "").build();
+        let table = FieldTableBuilder::default()
+            .text("amqp-user-id", "admin")
+            .text("windlass-dead-letter", "")
+            .build();
         assert_eq!(decoded(&with_headers(&[0, 0], &table, &[])), [""; 0]);
     }
 
@@ -265,12 +270,12 @@ mod tests {
     fn headers_added_by_the_server_do_not_count_against_the_header_limits() {
         let mut job = JobSpec::new("k", Payload::json("1"));
         let value = "v".repeat(limits::HEADERS_BYTES_MAX / limits::HEADERS_MAX - 1);
-        job.options_mut().headers = vec![("n".to_owned(), value); limits::HEADERS_MAX];
+        job.meta_mut().headers = vec![("n".to_owned(), value); limits::HEADERS_MAX];
         job.publish_to("x", "k");
-        job.options_mut().headers.push((DEAD_LETTER.to_owned(), String::new()));
-        job.options_mut().headers.extend(stored(&vec![0; FRAME_PROPERTIES_BYTES_MAX]));
+        job.meta_mut().envelope.is_dead_lettered = true;
+        job.meta_mut().merge(stored(&vec![0; FRAME_PROPERTIES_BYTES_MAX]).into());
         job.validate(Timestamp(0)).unwrap();
-        job.options_mut().headers.extend(stored(&[0, 0]));
+        job.meta_mut().add_header(header::AMQP_PROPERTIES.to_owned(), String::new());
         assert!(job.validate(Timestamp(0)).is_err(), "each server header is exempt only once");
     }
 

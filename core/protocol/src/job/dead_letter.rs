@@ -2,31 +2,19 @@
 
 use sha2::{Digest, Sha256};
 
-use super::{EVENTS_EXCHANGE, EXCHANGE, Job, JobOptions, JobSpec};
+use super::{EVENTS_EXCHANGE, Job, JobOptions, JobSpec};
 use crate::id::{JobId, QueueName};
 
-/// The header that lists hashes of the queues that a dead letter has passed through since it was last
-/// published or rejected. Cycle detection uses this header rather than `x-death`, because clients send
-/// `x-death` back when they republish a message.
-pub(super) const PATH: &str = "windlass-dead-letter-path";
 /// The queue that gets the dead jobs of a queue which ends because of an AMQP client. Such a client cannot
 /// see them, and so cannot have agreed to their deletion.
 pub const ORPHANS_QUEUE: &str = "windlass.dead";
-/// The header with the name of the queue in which a job of [`ORPHANS_QUEUE`] has died.
-pub const DELETED_QUEUE: &str = "windlass-deleted-queue";
-/// The header that marks a dead letter which was originally an event about the end of a job.
-const EVENT: &str = "windlass-event";
 /// A dead letter that has passed through more queues than this is treated as being in a cycle. For
 /// comparison, Celery's chain of delay queues is 28 queues long.
 const PATH_QUEUES_MAX: usize = 256;
 
-fn header<'a>(options: &'a JobOptions, wanted: &str) -> Option<&'a str> {
-    options.headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str())
-}
-
 /// Whether a job is an event that reports the end of another job.
 pub fn is_event(options: &JobOptions) -> bool {
-    header(options, EXCHANGE) == Some(EVENTS_EXCHANGE) || header(options, EVENT).is_some()
+    options.meta.envelope.exchange.as_deref() == Some(EVENTS_EXCHANGE) || options.meta.envelope.was_event
 }
 
 fn hash_of(queue: &QueueName) -> String {
@@ -45,20 +33,21 @@ pub fn inherit(letter: &mut JobSpec, dead: Option<&JobOptions>, queue: &QueueNam
     options.tags.clone_from(&dead.tags);
     options.set_group(dead.group().map(str::to_owned));
     if is_event(dead) {
-        options.headers.push((EVENT.to_owned(), String::new()));
+        options.meta.envelope.was_event = true;
     }
     if !is_rejected {
-        let earlier = header(dead, PATH).unwrap_or_default().split_terminator(',');
+        let earlier =
+            dead.meta.envelope.dead_letter_path.as_deref().unwrap_or_default().split_terminator(',');
         let mut path: Vec<_> = earlier.take(PATH_QUEUES_MAX).map(str::to_owned).collect();
         path.push(hash_of(queue));
-        options.headers.push((PATH.to_owned(), path.join(",")));
+        options.meta.envelope.dead_letter_path = Some(path.join(","));
     }
 }
 
 /// Whether forwarding `letter` to `queue` would create an endless loop.
 #[must_use]
 pub fn is_cycle(letter: &JobSpec, queue: &QueueName) -> bool {
-    let Some(path) = letter.options.as_deref().and_then(|options| header(options, PATH)) else {
+    let Some(path) = &letter.meta().envelope.dead_letter_path else {
         return false;
     };
     let hash = hash_of(queue);

@@ -3,29 +3,28 @@
 
 use sha2::{Digest, Sha256};
 
-use super::{Job, JobOptions, JobSpec, Payload, payload_path};
+use super::{Job, JobOptions, JobSpec, Metadata, Payload, payload_path};
 use crate::id::InvalidName;
 use crate::limits;
 
-/// The header that names the group of a job.
-pub const GROUP: &str = "windlass-group";
-
-impl JobOptions {
+impl Metadata {
     /// Returns the job's group name with surrounding spaces trimmed, or `None` if it has no group.
     #[must_use]
     pub fn group(&self) -> Option<&str> {
-        let header = self.headers.iter().find(|(name, _)| name == GROUP);
-        header.map(|(_, group)| group.trim()).filter(|group| !group.is_empty())
+        self.group.as_deref().map(str::trim).filter(|group| !group.is_empty())
+    }
+}
+
+impl JobOptions {
+    /// The group of the job.
+    #[must_use]
+    pub fn group(&self) -> Option<&str> {
+        self.meta.group()
     }
 
     /// Sets the job's group. `None` removes it.
     pub fn set_group(&mut self, group: Option<String>) {
-        self.headers.retain(|(name, _)| name != GROUP);
-        self.headers.extend(group.map(|group| (GROUP.to_owned(), group)));
-    }
-
-    pub(super) fn validate_group(&self) -> Result<(), InvalidName> {
-        self.group().map_or(Ok(()), validate_group)
+        self.meta.group = group;
     }
 }
 
@@ -47,7 +46,7 @@ impl JobSpec {
     /// Sets the job's group to the payload's value at `path`, unless the job already has a group. If that
     /// value is missing, `null`, a list or an object, the job stays without a group.
     pub fn find_group(&mut self, path: &str) {
-        if self.options.as_ref().is_some_and(|options| options.group().is_some()) {
+        if self.meta().group().is_some() {
             return;
         }
         if let Some(group) = self.payload.group_at(path) {

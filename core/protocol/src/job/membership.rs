@@ -1,67 +1,12 @@
-//! Defines the headers that link a job to its workflow and to its steps. Only the server sets them.
+//! Reads and changes the state that links a job to its workflow and to its steps.
 
-use serde_json::Value;
 use serde_json::value::RawValue;
 
-use super::{AttemptOutcome, EARLIER_RETURNS, Job, JobOptions, JobSpec, THROTTLES};
+use super::{AttemptOutcome, Job, JobSpec, Json, RunState};
 use crate::id::WorkflowId;
 
-/// The header of a job that belongs to a workflow. See [`Membership`].
-pub const WORKFLOW: &str = "windlass-workflow";
-/// The header of a job that has steps or signals. While the job is suspended, its value is the name that the
-/// job waits for.
-pub const STEPS: &str = "windlass-steps";
-
-/// The header of a job whose handler has asked to be woken by a cancellation. See [`OnCancel`].
-pub const ON_CANCEL: &str = "windlass-on-cancel";
-/// The header with the time at which a job was woken to compensate, in milliseconds since the Unix epoch.
-pub const CANCELLED_AT: &str = "windlass-cancelled-at";
-/// The header of a job that is suspended until the first of several signals. It lists them as JSON.
-pub(crate) const AWAITS: &str = "windlass-awaits";
-/// The header of a job that is suspended at several waits. It lists all but the first as JSON, each as a pair
-/// of its name and its signals.
-pub(crate) const OTHER_WAITS: &str = "windlass-waits";
-/// The header with the name of the last wait whose signal has woken the job.
-pub const WOKEN_BY: &str = "windlass-woken-by";
-/// The header of a job whose worker returns steps and waits in the order of their stored times. Later runs
-/// must do the same.
-pub const STEP_ORDER: &str = "windlass-step-order";
-/// The header with a JSON list of the calls that have come after a suspension and woken the job.
-pub const LATE_CALLS: &str = "windlass-late-calls";
-/// The maximum length of that list. Older names are dropped.
+/// The maximum length of [`RunState::late_calls`]. Older names are dropped.
 const LATE_CALLS_MAX: usize = 16;
-/// The header with the signals that a node has got while it was held, as a JSON list of pairs.
-pub const EARLY_SIGNALS: &str = "windlass-signals";
-
-/// The header of a job that has [output](crate::output).
-pub const OUTPUT: &str = "windlass-output";
-/// The header with the last progress of a job, as a JSON pair of its offset in the output and the report.
-pub const PROGRESS: &str = "windlass-progress";
-
-/// The header of the dead copy of a task that its consumer has acknowledged, and then reported as failed.
-pub const FAILED_TASK: &str = "windlass-failed-task";
-
-/// Whether only the server may write this header.
-pub fn is_set_by_server(header: &str) -> bool {
-    [
-        WORKFLOW,
-        STEPS,
-        ON_CANCEL,
-        CANCELLED_AT,
-        AWAITS,
-        OTHER_WAITS,
-        WOKEN_BY,
-        STEP_ORDER,
-        LATE_CALLS,
-        EARLY_SIGNALS,
-        EARLIER_RETURNS,
-        THROTTLES,
-        OUTPUT,
-        PROGRESS,
-        FAILED_TASK,
-    ]
-    .contains(&header)
-}
 
 /// How far the cancellation of a job with compensation has come.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,44 +19,7 @@ pub enum OnCancel {
     Woken,
 }
 
-impl OnCancel {
-    fn name(self) -> &'static str {
-        match self {
-            OnCancel::Wake => "wake",
-            OnCancel::Requested => "requested",
-            OnCancel::Woken => "woken",
-        }
-    }
-
-    /// Reads the header [`ON_CANCEL`]. Returns `None` if a cancellation simply ends the job.
-    #[must_use]
-    pub fn of(headers: &[(String, String)]) -> Option<OnCancel> {
-        let (_, value) = headers.iter().find(|(name, _)| name == ON_CANCEL)?;
-        [OnCancel::Wake, OnCancel::Requested, OnCancel::Woken].into_iter().find(|it| it.name() == value)
-    }
-}
-
-/// Returns the signals whose first ends the job's wait. The list is empty for a wait for one signal.
-#[must_use]
-pub fn signals_awaited_in(headers: &[(String, String)]) -> Vec<String> {
-    json_header(headers, AWAITS)
-}
-
-/// Parses the JSON in a header. Returns the default value if the header is missing or malformed.
-fn json_header<'a, T: serde::Deserialize<'a> + Default>(headers: &'a [(String, String)], header: &str) -> T {
-    let found = headers.iter().find(|(name, _)| name == header);
-    found.and_then(|(_, json)| serde_json::from_str(json).ok()).unwrap_or_default()
-}
-
-/// Returns the waits at which the job's last run has ended, each with the signals whose first ends it.
-#[must_use]
-pub fn waits_in(headers: &[(String, String)]) -> Vec<(String, Vec<String>)> {
-    let Some(Stepping::Suspended(first)) = Stepping::of(headers) else { return Vec::new() };
-    let others: Vec<_> = json_header(headers, OTHER_WAITS);
-    [(first.to_owned(), signals_awaited_in(headers))].into_iter().chain(others).collect()
-}
-
-/// The place of a job in a workflow. The header [`WORKFLOW`] has the three fields, separated by `/`.
+/// The place of a job in a workflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, bincode::Encode, bincode::Decode)]
 pub struct Membership {
     /// The workflow.
@@ -122,45 +30,60 @@ pub struct Membership {
     pub member: u64,
 }
 
-impl Membership {
-    /// The maximum length of the header's value in bytes.
-    pub(super) const BYTES_MAX: usize = 64;
-
-    /// Reads the membership from a job's headers. Returns `None` if the job is not part of a workflow.
-    #[must_use]
-    pub fn of(headers: &[(String, String)]) -> Option<Membership> {
-        let mut parts = headers.iter().find(|(name, _)| name == WORKFLOW)?.1.splitn(3, '/');
-        let workflow = WorkflowId(parts.next()?.parse().ok()?);
-        Some(Membership { workflow, node: parts.next()?.parse().ok()?, member: parts.next()?.parse().ok()? })
-    }
-
-    /// Returns the header's name and value.
-    #[must_use]
-    pub fn header(self) -> (String, String) {
-        (WORKFLOW.to_owned(), format!("{}/{}/{}", self.workflow, self.node, self.member))
-    }
-}
-
-/// Returns the value of the header [`STEPS`], or `None` if the job has no steps and no signals.
-#[must_use]
-pub fn steps_in(headers: &[(String, String)]) -> Option<&str> {
-    headers.iter().find(|(name, _)| name == STEPS).map(|(_, value)| value.as_str())
-}
-
-/// The state of a job that has steps or signals. It is stored in the header [`STEPS`].
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Stepping<'a> {
+/// The state of a job that has steps or signals.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Stepping {
     /// The job is not suspended.
     Active,
     /// The job's last run has ended at the wait with this name.
-    Suspended(&'a str),
+    Suspended(String),
 }
 
-impl Stepping<'_> {
-    /// Reads the state from the headers of a job.
-    pub fn of(headers: &[(String, String)]) -> Option<Stepping<'_>> {
-        steps_in(headers)
-            .map(|name| if name.is_empty() { Stepping::Active } else { Stepping::Suspended(name) })
+impl Stepping {
+    /// Returns the name of the wait at which the job's last run has ended.
+    #[must_use]
+    pub fn awaited(&self) -> Option<&str> {
+        if let Stepping::Suspended(name) = self { Some(name) } else { None }
+    }
+}
+
+impl RunState {
+    /// Returns the waits at which the job's last run has ended, each with the signals whose first ends it.
+    /// That list is empty for a wait for one signal.
+    #[must_use]
+    pub fn waits(&self) -> Vec<(String, Vec<String>)> {
+        let Some(Stepping::Suspended(name)) = &self.steps else { return Vec::new() };
+        let first = (name.clone(), self.awaits.as_deref().cloned().unwrap_or_default());
+        [first].into_iter().chain(self.other_waits.as_deref().into_iter().flatten().cloned()).collect()
+    }
+
+    /// Marks the job as one that has steps and is not suspended.
+    pub fn set_active(&mut self) {
+        (self.steps, self.awaits, self.other_waits) = (Some(Stepping::Active), None, None);
+    }
+
+    /// Remembers a call that has come after a suspension and woken the job.
+    pub fn add_late_call(&mut self, name: &str) {
+        let mut names = self.late_calls.as_deref().cloned().unwrap_or_default();
+        names.push(name.to_owned());
+        self.late_calls = Some(Json::new(names.split_off(names.len().saturating_sub(LATE_CALLS_MAX))));
+    }
+
+    /// Whether the job's node has got this signal while it was held.
+    #[must_use]
+    pub fn has_early_signal(&self, name: &str) -> bool {
+        self.early_signals.as_ref().is_some_and(|signals| signals.iter().any(|(known, _)| known == name))
+    }
+
+    /// Adds a signal to the job of a held node. Returns `false` if it already has one with this name.
+    pub fn add_early_signal(&mut self, name: &str, value: &RawValue) -> bool {
+        if self.has_early_signal(name) {
+            return false;
+        }
+        let mut signals = self.early_signals.as_deref().cloned().unwrap_or_default();
+        signals.push((name.to_owned(), value.to_owned()));
+        self.early_signals = Some(Json::new(signals));
+        true
     }
 }
 
@@ -169,130 +92,51 @@ impl Job {
     #[must_use]
     #[inline]
     pub fn membership(&self) -> Option<Membership> {
-        Membership::of(&self.options.as_ref()?.headers)
+        self.options.as_ref()?.meta.run.membership
     }
 
     /// Whether the job has steps or signals.
     #[must_use]
     #[inline]
     pub fn has_steps(&self) -> bool {
-        self.options.as_ref().is_some_and(|options| steps_in(&options.headers).is_some())
+        self.options.as_ref().is_some_and(|options| options.meta.run.steps.is_some())
     }
 
-    /// Whether the job has stored output.
+    /// Whether the job has output.
+    #[must_use]
     #[inline]
     pub fn has_output(&self) -> bool {
-        self.server_header(OUTPUT).is_some()
+        self.options.as_ref().is_some_and(|options| options.meta.run.output.is_some())
     }
 
-    /// Returns the value of a header that the server has set.
-    #[inline]
-    pub fn server_header(&self, wanted: &str) -> Option<&str> {
-        self.options
-            .as_ref()?
-            .headers
-            .iter()
-            .find(|(name, _)| name == wanted)
-            .map(|(_, value)| value.as_str())
-    }
-
-    /// Returns what a cancellation does to the job, if it does not simply end it.
+    /// Returns `None` if a cancellation simply ends the job.
+    #[must_use]
     #[inline]
     pub fn on_cancel(&self) -> Option<OnCancel> {
-        OnCancel::of(&self.options.as_ref()?.headers)
+        self.options.as_ref()?.meta.run.on_cancel
     }
 
     /// Returns the name that a waiting job is suspended on. A job that waits for a retry is not suspended.
+    #[must_use]
     pub fn awaited(&self) -> Option<&str> {
         let last = self.past.as_ref()?.history.last()?;
-        let Stepping::Suspended(name) = Stepping::of(&self.options.as_ref()?.headers)? else { return None };
-        (last.outcome == AttemptOutcome::Snoozed).then_some(name)
+        self.meta().run.steps.as_ref()?.awaited().filter(|_| last.outcome == AttemptOutcome::Snoozed)
     }
 
     /// Returns whether a delayed job is `retrying`. A job that is suspended in its last attempt is not.
+    #[must_use]
     pub fn awaits_retry(&self) -> bool {
         self.attempts() > 0 && self.awaited().is_none()
     }
 }
 
-impl JobOptions {
-    /// Sets the state of the steps, and removes the names of earlier waits.
-    pub fn set_steps(&mut self, state: Stepping<'_>) {
-        let awaited = if let Stepping::Suspended(name) = state { name } else { "" };
-        self.headers.retain(|(name, _)| name != STEPS && name != AWAITS && name != OTHER_WAITS);
-        self.headers.push((STEPS.to_owned(), awaited.to_owned()));
-    }
-
-    /// Sets a header, and removes its earlier values.
-    pub fn set_header(&mut self, name: &str, value: impl Into<String>) {
-        self.headers.retain(|(other, _)| other != name);
-        self.headers.push((name.to_owned(), value.into()));
-    }
-
-    /// Records the wait that has woken the job.
-    pub fn set_woken_by(&mut self, wait: &str) {
-        self.set_header(WOKEN_BY, wait);
-    }
-
-    /// Records a call that the handler has made after its job was suspended.
-    pub fn add_late_call(&mut self, name: &str) {
-        let mut names: Vec<String> = json_header(&self.headers, LATE_CALLS);
-        names.push(name.to_owned());
-        self.set_header(
-            LATE_CALLS,
-            Value::from(&names[names.len().saturating_sub(LATE_CALLS_MAX)..]).to_string(),
-        );
-    }
-
-    /// Sets what a cancellation does to the job.
-    pub fn set_on_cancel(&mut self, state: OnCancel) {
-        self.set_header(ON_CANCEL, state.name());
-    }
-
-    /// Returns the signals that the job's node has got while it was held.
-    pub fn early_signals(&self) -> Vec<(String, &RawValue)> {
-        json_header(&self.headers, EARLY_SIGNALS)
-    }
-
-    /// Whether this signal has arrived before its wait.
-    pub fn has_early_signal(&self, name: &str) -> bool {
-        self.early_signals().iter().any(|(known, _)| known == name)
-    }
-
-    /// Adds a signal to the job of a held node. Returns `false` if it already has one with this name.
-    pub fn add_early_signal(&mut self, name: &str, value: &RawValue) -> bool {
-        if self.has_early_signal(name) {
-            return false;
-        }
-        let signals = [self.early_signals(), vec![(name.to_owned(), value)]].concat();
-        let json =
-            serde_json::to_string(&signals).expect("a list of texts and JSON values can be serialised");
-        self.set_header(EARLY_SIGNALS, json);
-        true
-    }
-}
-
 impl JobSpec {
-    /// Removes the headers of this module from a job that a client has sent. They are not
-    /// refused, because handlers copy the headers of their job to new jobs.
+    /// Removes the [`RunState`] from a job that a client has sent. It is not refused, because handlers copy
+    /// the headers of their job to new jobs.
     #[inline]
     pub fn remove_membership(&mut self) {
         if let Some(options) = &mut self.options {
-            options.headers.retain(|(name, _)| !is_set_by_server(name));
+            options.meta.remove_run_state();
         }
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::id::JobId;
-
-    #[test]
-    fn longest_membership_fits_its_allowance_and_is_read_back() {
-        let longest = Membership { workflow: WorkflowId(JobId([7; 16])), node: u16::MAX, member: u64::MAX };
-        assert!(longest.header().1.len() <= Membership::BYTES_MAX);
-        assert_eq!(Membership::of(&[longest.header()]), Some(longest));
-        assert_eq!(Membership::of(&[(WORKFLOW.to_owned(), "order/1/2".to_owned())]), None);
     }
 }

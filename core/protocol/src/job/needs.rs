@@ -1,29 +1,17 @@
 //! Required labels of a job. A job is only delivered to workers that have all of its required labels.
 
-use super::{Job, JobOptions, JobSpec};
+use super::{Job, JobSpec, Metadata};
 use crate::id::InvalidName;
 use crate::limits::{LABEL_BYTES_MAX, LABELS_MAX};
 
-/// The header with the labels that a job needs, separated by commas.
-pub const NEEDS: &str = "windlass-needs";
-
-impl JobOptions {
+impl Metadata {
     /// Returns the labels that a worker must have to run the job, with surrounding spaces trimmed.
     pub fn needs(&self) -> impl Iterator<Item = &str> {
-        needs_in(&self.headers)
-    }
-
-    /// Sets the labels that a worker must have.
-    pub fn set_needs(&mut self, labels: &[impl AsRef<str>]) {
-        self.headers.retain(|(name, _)| name != NEEDS);
-        if !labels.is_empty() {
-            let labels = labels.iter().map(AsRef::as_ref).collect::<Vec<_>>();
-            self.headers.push((NEEDS.to_owned(), labels.join(",")));
-        }
+        self.needs.iter().flat_map(|labels| labels.split(',')).map(str::trim).filter(|it| !it.is_empty())
     }
 
     pub(super) fn validate_needs(&self) -> Result<(), InvalidName> {
-        if !self.headers.iter().any(|(name, _)| name == NEEDS) {
+        if self.needs.is_none() {
             return Ok(());
         }
         let labels = self.needs().collect::<Vec<_>>();
@@ -35,16 +23,10 @@ impl JobOptions {
     }
 }
 
-/// Returns the required labels listed in a job's headers, with surrounding spaces trimmed.
-pub fn needs_in(headers: &[(String, String)]) -> impl Iterator<Item = &str> {
-    let header = headers.iter().find(|(name, _)| name == NEEDS);
-    header.into_iter().flat_map(|(_, labels)| labels.split(',')).map(str::trim).filter(|l| !l.is_empty())
-}
-
 impl Job {
     /// The labels that a worker must have.
     pub fn needs(&self) -> impl Iterator<Item = &str> {
-        self.options.iter().flat_map(|options| options.needs())
+        self.meta().needs()
     }
 }
 
@@ -52,7 +34,8 @@ impl JobSpec {
     /// Sets the labels that a worker must have.
     pub fn set_needs(&mut self, labels: &[impl AsRef<str>]) {
         if self.options.is_some() || !labels.is_empty() {
-            self.options_mut().set_needs(labels);
+            let labels = labels.iter().map(AsRef::as_ref).collect::<Vec<_>>();
+            self.meta_mut().needs = (!labels.is_empty()).then(|| labels.join(","));
         }
     }
 }
@@ -87,16 +70,16 @@ mod tests {
 
     #[test]
     fn spaces_and_empty_entries_in_labels_are_ignored() {
-        let mut options = JobOptions::default();
-        options.headers.push((NEEDS.to_owned(), " eu, gpu ,,".to_owned()));
-        assert_eq!(options.needs().collect::<Vec<_>>(), ["eu", "gpu"]);
-        options.validate_needs().unwrap();
-        options.set_needs(&["us"]);
-        assert_eq!(options.needs().collect::<Vec<_>>(), ["us"]);
-        options.set_needs(&[""]);
-        assert!(options.validate_needs().unwrap_err().0.contains("empty"));
-        options.set_needs(&[] as &[&str]);
-        assert!(options.headers.is_empty());
+        let mut job = JobSpec::new("k", crate::job::Payload::default());
+        job.meta_mut().needs = Some(" eu, gpu ,,".to_owned());
+        assert_eq!(job.meta().needs().collect::<Vec<_>>(), ["eu", "gpu"]);
+        job.meta().validate_needs().unwrap();
+        job.set_needs(&["us"]);
+        assert_eq!(job.meta().needs().collect::<Vec<_>>(), ["us"]);
+        job.set_needs(&[""]);
+        assert!(job.meta().validate_needs().unwrap_err().0.contains("empty"));
+        job.set_needs(&[] as &[&str]);
+        assert!(job.meta().to_headers().is_empty());
     }
 
     #[test]

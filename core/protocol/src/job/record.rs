@@ -11,7 +11,7 @@ use bincode::error::{DecodeError, EncodeError};
 use bincode::{Decode, Encode};
 use bytes::Bytes;
 
-use super::redelivery::{ONLY_HEADER, decode_options};
+use super::metadata::{ONLY_REDELIVERS, decode_options, encode_options};
 use crate::id::JobId;
 use crate::job::Job;
 
@@ -40,7 +40,7 @@ impl Encode for Job {
         self.priority.encode(encoder)?;
         self.enqueued_at.encode(encoder)?;
         self.run_at.encode(encoder)?;
-        self.encode_options(encoder)?;
+        encode_options(self, encoder)?;
         self.past.encode(encoder)
     }
 }
@@ -73,10 +73,9 @@ pub fn record_bytes(job: &Job) -> usize {
 /// Estimates the encoded size of a job. The estimate errs on the high side, so that the buffer does not grow
 /// and copy the payload again.
 pub fn encoded_bytes(job: &Job) -> usize {
-    const FIXED: usize = 64 + ONLY_HEADER.len();
+    const FIXED: usize = 64 + ONLY_REDELIVERS.len();
     const ATTEMPT: usize = 40;
-    let headers = job.options.iter().flat_map(|options| &options.headers);
-    let headers = headers.map(|(name, value)| name.len() + value.len() + 4).sum::<usize>();
+    let headers = job.options.as_ref().map_or(0, |options| options.meta.bytes(4));
     let past = job.past.as_ref().map_or(0, |past| {
         let attempts = past.history.iter().map(|attempt| ATTEMPT + attempt.error.len()).sum::<usize>();
         let result = past.result.as_ref().map_or(0, |it| it.content_type.len() + it.data.len());

@@ -1,62 +1,32 @@
-//! Decides whether a lost worker costs a job an attempt, and stores that decision.
+//! Decides whether a lost worker costs a job an attempt.
 //!
-//! A request may choose with the header [`REDELIVER`]. A queue applies the default when it accepts the job,
-//! so a stored job without the header uses an attempt. Nearly every job gets the default, so in memory it is
-//! the flag [`Job::redelivers`], which needs no allocation. In a record, it is the last header.
+//! A request may choose with [`Metadata::redeliver`]. A queue applies the default when it accepts the job, so
+//! a stored job without the option uses an attempt. Nearly every job gets the default, so in memory it is the
+//! flag [`Job::redelivers`], which needs no allocation.
 
-use bincode::de::Decoder;
-use bincode::de::read::Reader;
-use bincode::enc::Encoder;
-use bincode::enc::write::Writer;
-use bincode::error::{DecodeError, EncodeError};
-use bincode::{Decode, Encode};
-
-use super::{FAKTORY, Job, JobOptions, JobSpec, amqp};
-
-/// The header that says whether a lost worker and an interrupted run use no attempt: `1` or `0`.
-pub const REDELIVER: &str = "windlass-redeliver";
-/// The encoding of options that have nothing but the header.
-pub(super) const ONLY_HEADER: &[u8] = b"\x01\0\0\0\0\0\0\x01\x12windlass-redeliver\x011";
-
-/// Returns whether these headers turn [`REDELIVER`] on.
-#[must_use]
-pub fn redeliver_in(headers: &[(String, String)]) -> bool {
-    headers.iter().any(is_on)
-}
-
-fn is_on((name, value): &(String, String)) -> bool {
-    name == REDELIVER && value == "1"
-}
+use super::{FAKTORY, Job, JobOptions, JobSpec, Metadata, header};
 
 impl JobOptions {
     /// A job with one attempt must run at most once. Faktory's and AMQP's clients expect a loss to count.
-    fn redelivers_by_default(&self) -> bool {
+    pub(super) fn redelivers_by_default(&self) -> bool {
         self.max_attempts != Some(1)
-            && self.headers.iter().all(|(name, _)| name != FAKTORY && name != amqp::PROPERTIES)
+            && self.meta.envelope.amqp_properties.is_none()
+            && self.meta.header(FAKTORY).is_none()
     }
 }
 
 impl JobSpec {
-    /// Sets whether the job runs again without using an attempt if its worker is lost or stopped. By default
-    /// it does if it has several attempts.
-    pub fn set_redeliver(&mut self, redeliver: bool) {
-        let headers = &mut self.options_mut().headers;
-        headers.retain(|(name, _)| name != REDELIVER);
-        headers.push((REDELIVER.to_owned(), u8::from(redeliver).to_string()));
-    }
-
-    /// Returns the value of [`Job::redelivers`]. The header stays only if it turns the option on against the
+    /// Returns the value of [`Job::redelivers`]. The option stays only if it is turned on against the
     /// default.
     #[inline]
     pub(crate) fn settle_redeliver(&mut self) -> bool {
         let Some(options) = &mut self.options else { return true };
         let by_default = options.redelivers_by_default();
-        if options.headers.iter().all(|(name, _)| name != REDELIVER) {
-            return by_default;
-        }
-        let is_wanted = redeliver_in(&options.headers);
+        // A header with a value other than `1` or `0` is no field, and means off.
+        let choice = options.meta.redeliver.or_else(|| options.meta.header(header::REDELIVER).map(|_| false));
+        let Some(is_wanted) = choice else { return by_default };
         if by_default || !is_wanted {
-            options.headers.retain(|(name, _)| name != REDELIVER);
+            options.meta.redeliver = None;
             self.options.take_if(|options| **options == JobOptions::default());
         }
         by_default && is_wanted
@@ -66,7 +36,7 @@ impl JobSpec {
 impl Job {
     /// Whether the job has the option `redeliver`.
     pub fn has_redeliver(&self) -> bool {
-        self.redelivers || self.options.as_ref().is_some_and(|options| redeliver_in(&options.headers))
+        self.redelivers || self.meta().redeliver == Some(true)
     }
 
     /// Whether the job must not run a second time, even if its worker is at fault.
@@ -79,7 +49,7 @@ impl Job {
     pub fn set_max_attempts(&mut self, max_attempts: u32) {
         let options = self.options.get_or_insert_default();
         if options.max_attempts.replace(max_attempts) == Some(1) || max_attempts == 1 {
-            self.redelivers = options.redelivers_by_default() && !redeliver_in(&options.headers);
+            self.redelivers = options.redelivers_by_default() && options.meta.redeliver != Some(true);
         }
     }
 
@@ -88,64 +58,25 @@ impl Job {
     #[must_use]
     #[inline]
     pub fn delivered_headers(&self, attempt: u32) -> Vec<(String, String)> {
-        let headers = self.options.as_ref().map(|it| amqp::readable_headers(&it.headers).into_owned());
-        let mut headers = headers.unwrap_or_default();
+        let mut headers = self.options.as_ref().map(|it| it.meta.readable_headers()).unwrap_or_default();
         if self.redelivers && attempt >= self.max_attempts() {
-            headers.push((REDELIVER.to_owned(), "1".to_owned()));
+            headers.push((header::REDELIVER.to_owned(), "1".to_owned()));
         }
         headers
     }
 
-    /// Returns the headers for a view. They name a rule that differs from the default, so that a job which is
+    /// Returns the metadata for a view. It names a rule that differs from the default, so that a job which is
     /// built from the view gets the same rule.
-    pub(crate) fn shown_headers(&self) -> Vec<(String, String)> {
-        let mut headers = self.options.as_ref().map(|options| options.headers.clone()).unwrap_or_default();
+    #[must_use]
+    pub fn shown_meta(&self) -> Metadata {
+        let mut meta = self.meta().clone();
         // A job without a kind only stands for the outcome of a job whose options are no longer known.
         let is_off = !self.has_redeliver() && !self.kind.is_empty();
         if is_off && self.options.as_deref().is_none_or(JobOptions::redelivers_by_default) {
-            headers.push((REDELIVER.to_owned(), "0".to_owned()));
+            meta.redeliver = Some(false);
         }
-        headers
+        meta
     }
-
-    /// Encodes the options, with [`Job::redelivers`] as their last header.
-    pub(super) fn encode_options<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
-        match self.options.as_deref() {
-            None if self.redelivers => encoder.writer().write(ONLY_HEADER),
-            Some(JobOptions {
-                expires_at,
-                timeout_ms,
-                max_attempts,
-                backoff,
-                retention_ms,
-                tags,
-                headers,
-            }) if self.redelivers => {
-                (true, expires_at, timeout_ms, max_attempts, backoff, retention_ms, tags).encode(encoder)?;
-                (headers.len() + 1).encode(encoder)?;
-                headers.iter().try_for_each(|header| header.encode(encoder))?;
-                (REDELIVER, "1").encode(encoder)
-            }
-            options => options.encode(encoder),
-        }
-    }
-}
-
-/// Decodes the options of a job, and [`Job::redelivers`].
-pub(super) fn decode_options<D: Decoder>(
-    decoder: &mut D,
-) -> Result<(Option<Box<JobOptions>>, bool), DecodeError> {
-    if decoder.reader().peek_read(ONLY_HEADER.len()) == Some(ONLY_HEADER) {
-        decoder.reader().consume(ONLY_HEADER.len());
-        return Ok((None, true));
-    }
-    let mut options = Option::<Box<JobOptions>>::decode(decoder)?;
-    let redelivers = options.as_mut().is_some_and(|options| {
-        options.headers.last().is_some_and(is_on)
-            && options.redelivers_by_default()
-            && options.headers.pop().is_some()
-    });
-    Ok((options, redelivers))
 }
 
 #[cfg(test)]
@@ -158,11 +89,11 @@ mod tests {
     fn job(max_attempts: Option<u32>, header: Option<&str>, choice: Option<bool>) -> Job {
         let mut spec = JobSpec::new("k", Payload::json("1"));
         if let Some(redeliver) = choice {
-            spec.set_redeliver(redeliver);
+            spec.meta_mut().redeliver = Some(redeliver);
         }
         if max_attempts.is_some() || header.is_some() {
             spec.options_mut().max_attempts = max_attempts;
-            spec.options_mut().headers.extend(header.map(|name| (name.to_owned(), String::new())));
+            spec.meta_mut().merge(Vec::from_iter(header.map(|name| (name.to_owned(), String::new()))).into());
         }
         let (id, redelivers, at) = (JobId([1; 16]), spec.settle_redeliver(), Timestamp(7));
         let JobSpec { kind, payload, priority, options, .. } = spec;
@@ -180,10 +111,10 @@ mod tests {
             (Some(1), None, Some(false), false, false),
             (Some(1), None, Some(true), true, true),
             (None, Some(FAKTORY), None, false, false),
-            (None, Some(amqp::PROPERTIES), None, false, false),
+            (None, Some(header::AMQP_PROPERTIES), None, false, false),
         ] {
             let job = job(max_attempts, header, choice);
-            let has_header = job.options.iter().flat_map(|it| &it.headers).any(|(name, _)| name == REDELIVER);
+            let has_header = job.meta().redeliver.is_some();
             assert_eq!((job.has_redeliver(), has_header), (expected, is_shown), "{job:?}");
             assert_eq!(decode_job(&encode_job(&job)), Ok(job));
         }
@@ -194,7 +125,7 @@ mod tests {
         for mut job in [job(None, None, None), job(Some(2), Some("tenant"), None)] {
             let record = encode_job(&job);
             job.redelivers = false;
-            job.options.get_or_insert_default().headers.push((REDELIVER.to_owned(), "1".to_owned()));
+            job.meta_mut().redeliver = Some(true);
             assert_eq!(record, encode_job(&job));
         }
     }
@@ -205,6 +136,7 @@ mod tests {
         job.set_max_attempts(1);
         assert!(job.runs_at_most_once());
         job.set_max_attempts(2);
-        assert_eq!([1, 2].map(|attempt| redeliver_in(&job.delivered_headers(attempt))), [false, true]);
+        let delivered = |attempt| Metadata::from(job.delivered_headers(attempt)).redeliver;
+        assert_eq!([1, 2].map(delivered), [None, Some(true)]);
     }
 }

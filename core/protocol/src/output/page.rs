@@ -10,8 +10,7 @@ pub(super) fn hash(text: &str) -> u32 {
     text.bytes().fold(1, |hash, byte| crate::retry::mix(hash ^ u64::from(byte))) as u32
 }
 
-/// Returns the value of the header [`PROGRESS`](crate::job::PROGRESS) for a report that follows this
-/// offset.
+/// Returns a job's [`progress`](crate::job::RunState::progress) for a report that follows this offset.
 #[must_use]
 pub fn write_progress(offset: u64, progress: &JobProgress) -> String {
     serde_json::to_string(&(offset, progress)).unwrap_or_default()
@@ -48,8 +47,8 @@ impl OutputPage {
         self.events.push(OutputEvent { content, offset: self.offset });
     }
 
-    /// Adds the progress and the end to a page of stored events. `progress` is the value of the header
-    /// [`PROGRESS`](crate::job::PROGRESS), and the inner `None` of `end` means that the job was deleted.
+    /// Adds the progress and the end to a page of stored events. `progress` comes from the job's
+    /// [`RunState`](crate::job::RunState), and the inner `None` of `end` means that the job was deleted.
     pub fn complete(&mut self, reader: &FollowedJob, progress: Option<&str>, end: Option<Option<JobState>>) {
         (self.queue, self.seen) = (reader.queue.clone().unwrap_or_default(), progress_hash(progress));
         match progress.filter(|_| reader.seen != Some(self.seen)).and_then(read_progress) {

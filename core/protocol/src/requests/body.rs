@@ -21,9 +21,9 @@ use self::backoff::BackoffBody;
 use self::schedule_options::CatchUpBody;
 use super::TOPIC_EXCHANGE;
 use crate::id::{InvalidName, JobId, QueueName};
-use crate::job::{GROUP, JobSpec, KEEP_EXPIRY, LIVE_LOG, NEEDS, Payload, REDELIVER, RunAt, validate_labels};
+use crate::job::{JobSpec, Payload, RunAt, validate_labels};
 use crate::json::{self, Millis};
-use crate::requests::schedules::{CatchUp, ScheduleSpec, When};
+use crate::requests::schedules::{CatchUp, ScheduleOptions, ScheduleSpec, When};
 use crate::time::Timestamp;
 use crate::unique::UniqueOption;
 use crate::{limits, text};
@@ -380,6 +380,7 @@ impl ScheduleBody<'_> {
             catch_up: CatchUp::default(),
             queue: self.queue.take().unwrap_or_default(),
             job,
+            options: ScheduleOptions::default(),
         };
         self.apply_schedule_options(&mut spec, now)?;
         Ok(spec)
@@ -439,26 +440,20 @@ impl JobBody<'_> {
             // Empty tags are dropped, because they usually come from an unset shell variable.
             spec.options_mut().tags = named.into_iter().filter(|tag| !tag.is_empty()).collect();
         }
-        let unique = self.unique.map(|Object(unique)| unique).or_else(|| spec.unique_option());
         if let Some(headers) = self.headers {
             let header = |(key, value): (String, String)| Ok((name("name of the header", &key)?, value));
             let headers = headers.into_iter().map(header).collect::<Result<Vec<_>, BodyError>>()?;
-            // Replace the job's headers, but keep those that store other options.
-            let options = spec.options_mut();
-            options.headers.retain(|(key, _)| {
-                [GROUP, KEEP_EXPIRY, LIVE_LOG, NEEDS, REDELIVER].contains(&key.as_str())
-                    && headers.iter().all(|(new, _)| new != key)
-            });
-            options.headers.extend(headers);
+            spec.meta_mut().headers.clear();
+            spec.meta_mut().merge(headers.into());
         }
-        if let Some(keep) = self.keep_expiry {
-            spec.set_keep_expiry(keep);
+        if let Some(keep) = self.keep_expiry.filter(|keep| *keep != spec.meta().keep_expiry) {
+            spec.meta_mut().keep_expiry = keep;
         }
-        if let Some(is_on) = self.live_log {
-            spec.set_live_log(is_on);
+        if let Some(is_on) = self.live_log.filter(|is_on| *is_on != spec.meta().live_log) {
+            spec.meta_mut().live_log = is_on;
         }
-        if let Some(redeliver) = self.redeliver {
-            spec.set_redeliver(redeliver);
+        if self.redeliver.is_some() {
+            spec.meta_mut().redeliver = self.redeliver;
         }
         if let Some(group) = self.group {
             let group = name("group", &group)?;
@@ -469,8 +464,8 @@ impl JobBody<'_> {
             validate_labels(&labels)?;
             spec.set_needs(&labels);
         }
-        if unique.is_some() {
-            spec.set_unique_option(unique.as_ref());
+        if let Some(Object(unique)) = self.unique {
+            spec.set_unique_option(Some(&unique));
         }
         Ok(spec)
     }

@@ -7,8 +7,7 @@ mod runs;
 mod spec;
 pub mod workflow;
 
-pub use options::{CATCH_UP_DEFAULT, CATCH_UP_MAX, HEADER_OPTIONS, Overlap, ScheduleOptions};
+pub use crate::job::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
+pub use options::{CATCH_UP_DEFAULT, CATCH_UP_MAX, Overlap, ScheduleOptions};
 pub use runs::{RUNS_MAX, Run, RunState, ScheduleRun};
-pub use spec::{
-    BadSchedule, CatchUp, HEADER_ERROR, HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER, ScheduleSpec, When,
-};
+pub use spec::{BadSchedule, CatchUp, ScheduleSpec, When};

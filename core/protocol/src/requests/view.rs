@@ -1,7 +1,6 @@
 //! Defines snapshots of jobs, queues, workers and schedules, which the HTTP API, the dashboard and the
 //! command line show to users.
 
-use std::borrow::Cow;
 use std::time::Duration;
 
 use base64::Engine as _;
@@ -17,10 +16,8 @@ use super::jobs::read;
 use crate::attempt_log::without_log;
 use crate::failure::headline;
 use crate::id::{JobId, QueueName, WorkerId};
-use crate::job::{
-    AttemptOutcome, EXCHANGE, GROUP, JobOptions, JobState, Payload, ROUTING_KEY, amqp, needs_in,
-};
-use crate::requests::schedules::{HEADER_ERROR, HEADER_OPTIONS, Overlap, ScheduleSpec, When};
+use crate::job::{AttemptOutcome, JobState, Metadata, Payload, header};
+use crate::requests::schedules::{Overlap, ScheduleOptions, ScheduleSpec, When};
 use crate::retry::Backoff;
 use crate::shown::shell_word;
 use crate::store::StoreStats;
@@ -111,8 +108,9 @@ pub struct JobView {
     pub cancel_requested: bool,
     /// Tags by which the job can be found.
     pub tags: Vec<String>,
-    /// Headers as they are stored. See also [`JobView::readable_headers`].
-    pub headers: Vec<(String, String)>,
+    /// The headers, the further options and the state of steps and workflows.
+    #[serde(rename = "headers")]
+    pub meta: Metadata,
 }
 
 impl JobView {
@@ -122,16 +120,16 @@ impl JobView {
         self.attempts.last().and_then(|run| Some(run.ended_at?.since_ms(run.started_at)))
     }
 
-    /// Returns the job's group, which is stored in the header [`GROUP`].
+    /// Returns the job's group.
     #[must_use]
     pub fn group(&self) -> Option<&str> {
-        self.header(GROUP).map(str::trim).filter(|group| !group.is_empty())
+        self.meta.group()
     }
 
-    /// Returns the value of a stored header.
+    /// Returns the value of one of the [application's headers](Metadata::headers).
     #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
-        self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
+        self.meta.header(name)
     }
 
     /// Returns when the job last ended, ran or was enqueued.
@@ -143,19 +141,19 @@ impl JobView {
 
     /// Returns the labels that a worker must have to receive the job.
     pub fn needs(&self) -> impl Iterator<Item = &str> {
-        needs_in(&self.headers)
+        self.meta.needs()
     }
 
     /// Returns the `unique` option that the job was enqueued with.
     #[must_use]
-    pub fn unique(&self) -> Option<Unique> {
-        Unique::of(&self.headers)
+    pub fn unique(&self) -> Option<&Unique> {
+        Some(&self.meta.unique.as_ref()?.unique)
     }
 
     /// The stored headers, followed by the decoded headers and properties of an AMQP message.
     #[must_use]
-    pub fn readable_headers(&self) -> Cow<'_, [(String, String)]> {
-        amqp::readable_headers(&self.headers)
+    pub fn readable_headers(&self) -> Vec<(String, String)> {
+        self.meta.readable_headers()
     }
 
     /// Returns whether the job's full data is available. For a job that ended a while ago, only the id, queue
@@ -419,7 +417,7 @@ pub struct Overview {
 
 /// A schedule with its history. Its JSON is one flat object with the settings, the job's fields and the
 /// history.
-#[derive(Debug, Clone, PartialEq, Encode, Decode)]
+#[derive(Debug, Clone, PartialEq)]
 pub struct ScheduleView {
     /// The settings of the schedule.
     pub spec: ScheduleSpec,
@@ -435,21 +433,21 @@ pub struct ScheduleView {
     pub skipped_total: u64,
     /// The times of the next firings, at most five.
     pub next: Vec<Timestamp>,
+    /// Why the schedule cannot fire, or why it has skipped its last time.
+    pub error: Option<String>,
 }
 
 impl ScheduleView {
     /// Returns whether the schedule is not paused and has no time left before its option `until`.
     #[must_use]
     pub fn is_finished(&self) -> bool {
-        !self.paused && self.next.is_empty() && self.spec.options().until.is_some()
+        !self.paused && self.next.is_empty() && self.spec.options.until.is_some()
     }
 
     fn serialize_workflow<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
         let job = &self.spec.job;
         map.serialize_entry("workflow", &serde_json::from_slice::<&RawValue>(&job.payload.data).ok())?;
-        let headers = job.options.iter().flat_map(|options| &options.headers);
-        let error = headers.filter(|(name, _)| name == HEADER_ERROR).cloned();
-        map.serialize_entry("headers", &error.collect::<std::collections::BTreeMap<_, _>>())
+        map.serialize_entry("headers", &serde_json::Map::new())
     }
 
     fn serialize_job<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
@@ -475,27 +473,41 @@ impl ScheduleView {
             map.serialize_entry("content_type", spec.job.payload.mime())?;
         }
         map.serialize_entry("priority", &spec.job.priority)?;
-        if let Some(options) = spec.job.options.as_deref() {
+        if spec.job.options.is_some() || spec.options != ScheduleOptions::default() {
+            let options = spec.job.options.as_deref().cloned().unwrap_or_default();
             map.serialize_entry("timeout_ms", &options.timeout_ms)?;
             map.serialize_entry("max_attempts", &options.max_attempts)?;
             map.serialize_entry("backoff", &options.backoff)?;
             map.serialize_entry("retention_ms", &options.retention_ms)?;
             map.serialize_entry("tags", &options.tags)?;
-            let shown_above = [EXCHANGE, ROUTING_KEY, HEADER_OPTIONS];
-            let headers = options.headers.iter().filter(|(name, _)| !shown_above.contains(&name.as_str()));
-            let headers: std::collections::BTreeMap<_, _> = headers.cloned().collect();
+            let shown_above = [header::EXCHANGE, header::ROUTING_KEY];
+            let headers = options
+                .meta
+                .to_headers()
+                .into_iter()
+                .filter(|(name, _)| !shown_above.contains(&name.as_str()));
+            let headers: std::collections::BTreeMap<_, _> = headers.collect();
             map.serialize_entry("headers", &headers)?;
         }
-        let options = spec.job.options.as_deref();
-        map.serialize_entry("group", &options.and_then(JobOptions::group))?;
-        map.serialize_entry("needs", &options.into_iter().flat_map(JobOptions::needs).collect::<Vec<_>>())?;
+        let meta = spec.job.meta();
+        let is_on = |flag: bool| flag.then_some(true);
+        let flags = [
+            ("redeliver", meta.redeliver),
+            ("keep_expiry", is_on(meta.keep_expiry)),
+            ("live_log", is_on(meta.live_log)),
+        ];
+        for (key, flag) in flags.into_iter().filter(|(_, flag)| flag.is_some()) {
+            map.serialize_entry(key, &flag)?;
+        }
+        map.serialize_entry("group", &meta.group())?;
+        map.serialize_entry("needs", &meta.needs().collect::<Vec<_>>())?;
         map.serialize_entry("unique", &spec.job.unique_option())?;
         Ok(())
     }
 
     /// Writes the further options. Those with their default value are left out.
     fn serialize_options<M: SerializeMap>(&self, map: &mut M) -> Result<(), M::Error> {
-        let options = self.spec.options();
+        let options = self.spec.options;
         if options.overlap != Overlap::Allow {
             map.serialize_entry("overlap", options.overlap_name())?;
         }
@@ -524,7 +536,7 @@ impl Serialize for ScheduleView {
         map.serialize_entry("zone", &spec.zone)?;
         map.serialize_entry("catch_up", spec.catch_up_name())?;
         self.serialize_options(&mut map)?;
-        if spec.options().workflow {
+        if spec.options.workflow {
             self.serialize_workflow(&mut map)?;
         } else {
             self.serialize_job(&mut map)?;
@@ -532,6 +544,9 @@ impl Serialize for ScheduleView {
         map.serialize_entry("paused", &self.paused)?;
         if self.is_finished() {
             map.serialize_entry("finished", &true)?;
+        }
+        if let Some(error) = &self.error {
+            map.serialize_entry("error", error)?;
         }
         map.serialize_entry("last_fired", &self.last_fired)?;
         map.serialize_entry("last_job", &self.last_job)?;

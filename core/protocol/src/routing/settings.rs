@@ -1,7 +1,7 @@
 //! Applies the settings of a declared queue to its messages.
 
+use crate::job::JobSpec;
 use crate::job::length::Length;
-use crate::job::{DEAD_LETTER, JobSpec};
 pub use crate::requests::queues::declared::{DeadLetterTarget, QueueSettings, QueueType};
 use crate::time::Timestamp;
 
@@ -88,7 +88,7 @@ impl QueueSettings {
             options.expires_at = options.expires_at.into_iter().chain([end]).min();
         }
         if self.dead_letter.is_some() {
-            job.options_mut().headers.push((DEAD_LETTER.to_owned(), String::new()));
+            job.meta_mut().envelope.is_dead_lettered = true;
         }
     }
 

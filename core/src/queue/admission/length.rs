@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::unique::KeyChanges;
 pub use crate::job::length::Length;
 use crate::job::length::QueueLoad;
-use crate::job::{DEAD_LETTER, JobSpec, JobState};
+use crate::job::{JobSpec, JobState};
 use crate::queue::effect::Refusal;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::{EnqueueOutcome, LengthLimits, LengthView};
@@ -113,8 +113,7 @@ impl Queue {
             self.split_batch(fx);
             let to_dead = self.admission.declared.has_dead_letters;
             if to_dead && !entry.job.is_dead_lettered() && entry.job.membership().is_none() {
-                let options = Arc::make_mut(&mut entry.job).options.get_or_insert_default();
-                options.headers.push((DEAD_LETTER.to_owned(), String::new()));
+                Arc::make_mut(&mut entry.job).meta_mut().envelope.is_dead_lettered = true;
             }
             self.drops.over_length += u64::from(!entry.job.is_dead_lettered());
             self.end_waiting(now, entry, JobState::Cancelled, OVER_LENGTH.to_owned(), fx);

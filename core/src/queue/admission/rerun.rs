@@ -22,7 +22,7 @@ use crate::queue::waiting::window::WaitingJob;
 use crate::requests::JobView;
 use crate::store::keys::JobPosition;
 use crate::time::Now;
-use crate::unique::{UniqueKey, UniqueOption};
+use crate::unique::UniqueKey;
 
 /// A job that waits for a job with steps is delayed by a tenth of its age, within these bounds, in
 /// milliseconds.
@@ -177,7 +177,7 @@ impl Queue {
     /// and the setting `rerun`.
     #[must_use]
     pub fn running_before(&self, job: &JobView) -> Option<JobId> {
-        let option = UniqueOption::of(&job.headers).filter(|option| option.rerun)?;
+        let option = job.meta.unique.as_ref().filter(|option| option.rerun)?;
         self.reruns.running(&option.unique.key_of(&job.kind, &job.payload)).filter(|id| *id != job.id)
     }
 }

@@ -18,7 +18,7 @@ use super::ids::Horizon;
 use super::length::Length;
 use super::replace;
 use crate::id::{JobId, RequestId};
-use crate::job::{Job, JobSpec, JobState, OnCancel, steps_in};
+use crate::job::{Job, JobSpec, JobState, OnCancel};
 use crate::queue::command::{IdTrace, Known, Lookup, NewJobs, Stored};
 use crate::queue::effect::{Refusal, Reply, Ticket};
 use crate::queue::machine::{EffectsBuilder, JobSlot, Queue};
@@ -28,7 +28,7 @@ use crate::requests::{EnqueueOutcome, JobView};
 use crate::store::ReadError;
 use crate::store::keys::{self, End, JobPosition, QueueNo, region};
 use crate::time::{Now, Timestamp};
-use crate::unique::{OnConflict, Unique, UniqueKey, UniqueOption, UniqueUntil};
+use crate::unique::{OnConflict, UniqueKey, UniqueOption, UniqueUntil};
 
 /// The job that most recently acquired a unique key, as read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -133,7 +133,11 @@ impl Queue {
             None => self.view_of(self.key_holders.stored.get(key)?.job.as_deref()?),
         }?;
         // A different job may have reused the id, so check that the key matches.
-        let unique = UniqueOption::of(&view.headers)
+        let unique = view
+            .meta
+            .unique
+            .as_deref()
+            .cloned()
             .filter(|option| option.unique.key_of(&view.kind, &view.payload) == *key)?;
         // A job on disk is marked as expired only when it is loaded, so check the expiry here. An expired job
         // will never run, so a new job must not be treated as its duplicate.
@@ -187,7 +191,7 @@ impl Queue {
                 answer.duplicate = changes.aliases.remove(&answer.id).is_none();
             }
             let job = &new.jobs[index];
-            let Some(UniqueOption { unique, .. }) = job.unique_option().filter(|_| !answer.duplicate) else {
+            let Some(unique) = job.unique().filter(|_| !answer.duplicate).cloned() else {
                 continue;
             };
             let key = unique.key_of(&job.kind, &job.payload);
@@ -376,8 +380,7 @@ pub(crate) fn retention_ms(job: &Job, now: Timestamp) -> Option<u64> {
 
 /// Returns how much longer a job holds a unique key that it has taken for a fixed time, in milliseconds.
 pub(crate) fn held_ms(job: &Job, now: Timestamp) -> Option<u64> {
-    let unique =
-        Unique::of(&job.options.as_ref()?.headers).filter(|unique| unique.until == UniqueUntil::Time)?;
+    let unique = job.unique().filter(|unique| unique.until == UniqueUntil::Time)?;
     Some(job.enqueued_at.plus_ms(unique.for_ms?).since_ms(now))
 }
 
@@ -386,16 +389,16 @@ pub(crate) fn held_ms(job: &Job, now: Timestamp) -> Option<u64> {
 fn state_for_conflicts(job: &JobView) -> JobState {
     // A job that is being cancelled will not do the work of a newer request either.
     if job.state == JobState::Running
-        && (job.cancel_requested || OnCancel::of(&job.headers) == Some(OnCancel::Requested))
+        && (job.cancel_requested || job.meta.run.on_cancel == Some(OnCancel::Requested))
     {
         return JobState::Cancelled;
     }
-    let has_begun = !job.attempts.is_empty() && steps_in(&job.headers).is_some();
+    let has_begun = !job.attempts.is_empty() && job.meta.run.steps.is_some();
     if has_begun && !job.state.is_final() { JobState::Running } else { job.state }
 }
 
 fn key_of(view: &JobView) -> Option<UniqueKey> {
-    Unique::of(&view.headers).map(|unique| unique.key_of(&view.kind, &view.payload))
+    view.unique().map(|unique| unique.key_of(&view.kind, &view.payload))
 }
 
 /// Reads the job that most recently acquired each of these unique keys.
@@ -454,10 +457,9 @@ pub(crate) fn alias_key(queue: QueueNo, request: &JobId) -> Bytes {
 
 /// Approximate size of a job's record.
 fn stored_bytes(job: &JobView) -> usize {
-    let headers = job.headers.iter().map(|(name, value)| name.len() + value.len());
     let errors = job.attempts.iter().map(|attempt| attempt.error.len());
-    let texts = headers.chain(errors).chain(job.tags.iter().map(String::len));
-    job.kind.len() + job.payload.data.len() + texts.sum::<usize>()
+    let texts = errors.chain(job.tags.iter().map(String::len));
+    job.kind.len() + job.payload.data.len() + job.meta.bytes(0) + texts.sum::<usize>()
 }
 
 /// Returns the store key of the record which says that job `id` most recently acquired a unique key.

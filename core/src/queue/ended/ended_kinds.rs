@@ -5,18 +5,21 @@
 //! with a copy of the entry, which shows whether such a version has reused the id since.
 
 use crate::id::JobId;
-use crate::job::{ENDED_KIND, EXCHANGE, FAKTORY, Job, WORKFLOW};
+use crate::job::{FAKTORY, Job};
 use crate::queue::machine::EffectsBuilder;
 use crate::queue::read::Reads;
 use crate::store::ReadError;
 use crate::store::keys::{JobPosition, QueueNo, ended_kind_key};
 
-/// Jobs with one of these headers have derived ids too, but their kinds are never compared.
-const NOT_COMPARED: [&str; 3] = [WORKFLOW, EXCHANGE, FAKTORY];
+/// Nodes of workflows, messages and Faktory's jobs have derived ids too, but their kinds are never compared.
+fn is_compared(job: &Job) -> bool {
+    job.membership().is_none()
+        && job.meta().envelope.exchange.is_none()
+        && job.meta().header(FAKTORY).is_none()
+}
 
 pub(crate) fn write(queue: QueueNo, job: &Job, entry: JobPosition, fx: &mut EffectsBuilder) {
-    let mut headers = job.options.iter().flat_map(|options| &options.headers);
-    if job.id.is_derived() && !headers.any(|(name, _)| NOT_COMPARED.contains(&name.as_str())) {
+    if job.id.is_derived() && is_compared(job) {
         fx.put(ended_kind_key(queue, &job.id), [&entry.to_value(), job.kind.as_bytes()].concat().into());
     }
 }
@@ -27,7 +30,7 @@ pub(crate) fn delete(queue: QueueNo, id: &JobId, fx: &mut EffectsBuilder) {
     }
 }
 
-/// Adds the header [`ENDED_KIND`] to the placeholder of an ended job, if its kind is stored.
+/// Adds the kind to the placeholder of an ended job, if it is stored.
 pub(crate) fn read_into(
     store: &(impl Reads + ?Sized),
     queue: QueueNo,
@@ -38,8 +41,7 @@ pub(crate) fn read_into(
         && let Some(record) = store.get(&ended_kind_key(queue, &job.id))?
         && let Some(kind) = record.strip_prefix(&entry.to_value()[..])
     {
-        let header = (ENDED_KIND.to_owned(), String::from_utf8_lossy(kind).into_owned());
-        job.options.get_or_insert_default().headers.push(header);
+        job.meta_mut().run.ended_kind = Some(String::from_utf8_lossy(kind).into_owned());
     }
     Ok(job)
 }

@@ -6,7 +6,7 @@ use serde::Serialize;
 use crate::announcement;
 use crate::id::{JobId, QueueName};
 use crate::job::dead_letter::is_event;
-use crate::job::{EXCHANGE, Job, JobSpec, JobState, Payload, clip};
+use crate::job::{Job, JobSpec, JobState, Payload, clip};
 use crate::limits;
 use crate::queue::effect::QueueOutput;
 use crate::queue::machine::{EffectsBuilder, Queue, WITH_BATCH};
@@ -40,8 +40,7 @@ impl Queue {
     /// letter. Otherwise queues could feed each other endlessly.
     pub(crate) fn record_end(&mut self, job: &Job, state: JobState, fx: &mut EffectsBuilder) {
         if state == JobState::Expired {
-            let mut headers = job.options.iter().flat_map(|options| &options.headers);
-            self.drops.expired_messages += u64::from(headers.any(|(name, _)| name == EXCHANGE));
+            self.drops.expired_messages += u64::from(job.meta().envelope.exchange.is_some());
         }
         if !self.events.states.contains(&state) || job.options.as_deref().is_some_and(is_event) {
             return;

@@ -6,15 +6,11 @@ use super::leases::Lease;
 use super::stats::AttemptStats;
 use crate::attempt_log::without_log;
 use crate::id::{QueueName, RequestId};
-use crate::job::dead_letter::DELETED_QUEUE;
-use crate::job::{
-    AttemptOutcome, AttemptRecord, DEAD_LETTER, EARLIER_RETURNS, FAILED_TASK, Job, JobOptions,
-    is_set_by_server,
-};
+use crate::job::{AttemptOutcome, AttemptRecord, Job, JobOptions};
 use crate::queue::effect::Reply;
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::time::Now;
-use crate::{failure, limits, unique};
+use crate::{failure, limits};
 
 impl Queue {
     /// Records the attempt of a lease that has just ended.
@@ -53,7 +49,7 @@ impl Queue {
         }
         if let Some(options) = &mut job.options {
             detach(options);
-            options.headers.push((FAILED_TASK.to_owned(), String::new()));
+            options.meta.run.is_failed_task = true;
         }
         let error = failure::clip(attempt.error, limits::ERROR_BYTES_MAX);
         let reason = without_log(&error).to_owned();
@@ -80,8 +76,7 @@ pub(crate) fn adopt_dead(
         queue.split_batch(fx);
         let options = job.options.get_or_insert_default();
         detach(options);
-        options.headers.retain(|(name, _)| name != DELETED_QUEUE);
-        options.headers.push((DELETED_QUEUE.to_owned(), from.to_string()));
+        options.meta.envelope.deleted_queue = Some(from.to_string());
         let reason = format!("moved from the deleted queue {from}; {}", job.past_mut().reason);
         queue.store_dead(now, None, Arc::new(job), failure::clip(reason, limits::ERROR_BYTES_MAX), fx);
     }
@@ -91,9 +86,9 @@ pub(crate) fn adopt_dead(
 /// Prepares the options for a dead copy of a job. The copy holds no unique key, must stay in its queue, and
 /// can be retried at any time.
 fn detach(options: &mut JobOptions) {
-    options
-        .headers
-        .retain(|(name, _)| name != DEAD_LETTER && name != unique::HEADER && !is_set_by_server(name));
+    options.meta.remove_run_state();
+    options.meta.envelope.is_dead_lettered = false;
+    options.meta.unique = None;
     options.expires_at = None;
 }
 
@@ -113,7 +108,8 @@ fn append_attempt(stats: &mut AttemptStats, job: &mut Job, attempt: AttemptRecor
         let least = past.history.iter().position(|record| record.outcome == AttemptOutcome::Snoozed);
         let dropped = past.history.remove(least.unwrap_or(0));
         if dropped.is_return() && dropped.worker.is_amqp() {
-            job.increment(EARLIER_RETURNS);
+            let returns = &mut job.meta_mut().run.earlier_returns;
+            *returns = returns.saturating_add(1);
         }
     }
     let past = job.past_mut();

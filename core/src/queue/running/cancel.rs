@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use super::leases::LeaseNo;
 use crate::id::{JobId, RequestId};
-use crate::job::{CANCELLED_AT, Job, JobState, OnCancel, Stepping};
+use crate::job::{Job, JobState, OnCancel};
 use crate::limits::WORKFLOW_RETENTION_MS_DEFAULT;
 use crate::queue::admin::{Attempts, HELD_MS_MIN, RemovedJob};
 use crate::queue::admission::replace::replaced_reason;
@@ -17,7 +17,6 @@ use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::JobView;
 use crate::store::keys::JobPosition;
 use crate::time::Now;
-use crate::unique;
 
 /// Whether a job whose run has ended without success must be woken for its compensation.
 #[inline]
@@ -100,7 +99,7 @@ impl Queue {
                 }
             }
             Some(OnCancel::Wake) => self.change_running(&id, fx, |job| {
-                job.options.get_or_insert_default().set_on_cancel(OnCancel::Requested);
+                job.meta_mut().run.on_cancel = Some(OnCancel::Requested);
             }),
             Some(OnCancel::Requested | OnCancel::Woken) => {}
         }
@@ -143,10 +142,10 @@ impl Queue {
         self.free_key(&job, fx);
         fx.report_woken(&job, now.wall);
         let options = Arc::make_mut(&mut job).options.get_or_insert_default();
-        options.headers.retain(|(name, _)| name != unique::HEADER);
-        options.set_steps(Stepping::Active);
-        options.set_on_cancel(OnCancel::Woken);
-        options.set_header(CANCELLED_AT, now.wall.0.to_string());
+        options.meta.unique = None;
+        options.meta.run.set_active();
+        options.meta.run.on_cancel = Some(OnCancel::Woken);
+        options.meta.run.cancelled_at = Some(now.wall);
         options.expires_at = None;
         // Otherwise a crash could undo the cancellation after the compensation has run.
         self.commits.hold_deliveries();

@@ -224,7 +224,7 @@ mod tests {
             let mut rules = Rules::new();
             rules.enqueue(1, |job| {
                 job.options_mut().max_attempts = Some(max_attempts);
-                job.set_redeliver(redeliver);
+                job.meta_mut().redeliver = Some(redeliver);
             });
             let found = (1..10).find(|_| lose(&mut rules, is_announced));
             assert_eq!(found, fatal_loss, "{max_attempts} {redeliver} {is_announced}");

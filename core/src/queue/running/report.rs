@@ -8,7 +8,7 @@ use super::leases::Lease;
 use crate::attempt_log::without_log;
 use crate::failure;
 use crate::id::{JobId, RequestId};
-use crate::job::{AttemptOutcome, Job, JobState, OnCancel, Payload, THROTTLES, clip, encode_job};
+use crate::job::{AttemptOutcome, Job, JobState, OnCancel, Payload, clip, encode_job};
 use crate::limits;
 use crate::queue::JobWarning;
 use crate::queue::admission::replace::replaced_reason;
@@ -66,7 +66,8 @@ impl Queue {
         // An AMQP consumer cannot throttle a group. Its verdict is a delayed return that counts as a release.
         let is_return = matches!(verdict, Verdict::Throttle { .. }) && lease.worker.is_amqp();
         if matches!(verdict, Verdict::Throttle { .. }) && !is_return {
-            Arc::make_mut(&mut lease.job).increment(THROTTLES);
+            let throttles = &mut Arc::make_mut(&mut lease.job).meta_mut().run.throttles;
+            *throttles = throttles.saturating_add(1);
         }
         // Throttle the group even if the job is cancelled or ends.
         let throttled_ms = match verdict {
@@ -379,7 +380,7 @@ fn expiry_reason(job: &Job) -> String {
         return "the job expired before any worker started it".to_owned();
     };
     let next = job.attempts() + 1;
-    if job.keeps_expiry() && job.has_steps() && last.error.is_empty() {
+    if job.meta().keep_expiry && job.has_steps() && last.error.is_empty() {
         return "the job expired before its last step".to_owned();
     }
     if last.error.is_empty() {

@@ -45,7 +45,7 @@ impl AttemptStats {
 
     #[cold]
     fn record_cause(&mut self, job: &Job, error: &str) {
-        let cause = Cause::new(&job.kind, error).in_schedule(job.server_header(HEADER_SCHEDULE));
+        let cause = Cause::new(&job.kind, error).in_schedule(job.meta().header(HEADER_SCHEDULE));
         if self.causes.len() < CAUSES_MAX || self.causes.contains_key(&cause) {
             *self.causes.entry(cause).or_default() += 1;
         }

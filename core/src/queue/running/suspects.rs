@@ -128,7 +128,7 @@ mod tests {
         for n in jobs {
             assert!(!rules.enqueue(n, |job| {
                 job.options_mut().max_attempts = Some(3);
-                job.set_redeliver(false);
+                job.meta_mut().redeliver = Some(false);
             }));
         }
         for _ in 0..2 {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::step_records::Records;
 use crate::id::JobId;
-use crate::job::{LIVE_LOG, OUTPUT, OnCancel, PROGRESS};
+use crate::job::OnCancel;
 use crate::output::stored::{OutputTip, chunks, of_record, to_record};
 use crate::output::write_progress;
 use crate::output::{JobProgress, OutputHead, Run};
@@ -45,9 +45,7 @@ impl Queue {
             call.events.into_iter().next_back().and_then(|event| Some((offset, event.progress?)))
         } else {
             if self.lease_of(&id).is_some_and(|lease| !lease.job.has_output()) {
-                self.change_running(&id, fx, |job| {
-                    job.options.get_or_insert_default().set_header(OUTPUT, "1");
-                });
+                self.change_running(&id, fx, |job| job.meta_mut().run.output = Some("1".to_owned()));
             }
             self.change_output(records, fx, |head, run| head.emit(run, call.index, call.events, has_room))
                 .flatten()
@@ -71,8 +69,7 @@ impl Queue {
     /// ends.
     fn set_progress(&mut self, id: JobId, token: Token, offset: u64, progress: JobProgress) {
         let Some(lease) = self.lease_with_token(&id, token) else { return };
-        let options = Arc::make_mut(&mut lease.job).options.get_or_insert_default();
-        options.set_header(PROGRESS, write_progress(offset, &progress));
+        Arc::make_mut(&mut lease.job).meta_mut().run.progress = Some(write_progress(offset, &progress));
         lease.reported.get_or_insert_default().progress = Some((progress.percent, progress.message));
     }
 
@@ -80,7 +77,7 @@ impl Queue {
     #[cold]
     pub(crate) fn log_failure(&mut self, id: &JobId, error: &str, fx: &mut EffectsBuilder) {
         let Some(lease) = self.lease_of(id).filter(|_| self.head_of(id).is_some()) else { return };
-        if lease.job.server_header(LIVE_LOG) == Some("1") {
+        if lease.job.meta().live_log {
             let line = format!("[the attempt failed: {}]", error.lines().next().unwrap_or_default());
             self.change_output(&self.records_of(&lease.job, StoredSteps::new()), fx, |head, run| {
                 head.log(run, line);
@@ -137,7 +134,7 @@ impl Queue {
         let tip = OutputTip {
             owner: job.has_output().then(|| self.records_of(job, StoredSteps::new()).owner),
             offset: self.head_of(&id).map_or(0, OutputHead::end),
-            progress: job.server_header(PROGRESS).map(Arc::from),
+            progress: job.meta().run.progress.as_deref().map(Arc::from),
             ..OutputTip::default()
         };
         self.steps.output_tips.insert((ticket, id), tip);

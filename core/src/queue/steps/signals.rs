@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use super::step_records::Records;
 use crate::id::JobId;
-use crate::job::{Job, JobState, Payload, Stepping, waits_in};
+use crate::job::{Job, JobState, Payload};
 use crate::limits;
 use crate::queue::admin::{Attempts, RemovedJob};
 use crate::queue::command::Known;
@@ -16,7 +16,7 @@ use crate::time::Now;
 
 /// Returns the waits that a job is suspended at, each with its signals.
 fn open_waits(job: &Job) -> Vec<(String, Vec<String>)> {
-    job.awaited().and(job.options.as_ref()).map(|options| waits_in(&options.headers)).unwrap_or_default()
+    job.awaited().map(|_| job.meta().run.waits()).unwrap_or_default()
 }
 
 /// The part of a loop's record that says where the loop is.
@@ -122,7 +122,7 @@ impl Queue {
         let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
         match self.steps.find_step(records, name, StepKind::Wait) {
             Some(StepRecord { state: StepState::Signalled, .. }) => return Ok(false),
-            _ if job.options.as_ref().is_some_and(|it| it.has_early_signal(name)) => {
+            _ if job.meta().run.has_early_signal(name) => {
                 return Ok(false);
             }
             _ if state.is_final() && state != JobState::Dead => {
@@ -297,11 +297,11 @@ impl Queue {
         };
         let mut job = Job::clone(&old);
         let options = job.options.get_or_insert_default();
-        options.set_steps(Stepping::Active);
+        options.meta.run.set_active();
         if let Some(cause) = cause {
             match cause {
-                WakeCause::Wait(name) => options.set_woken_by(name),
-                WakeCause::LateCall(name) => options.add_late_call(name),
+                WakeCause::Wait(name) => options.meta.run.woken_by = Some(name.to_owned()),
+                WakeCause::LateCall(name) => options.meta.run.add_late_call(name),
             }
             self.revive(now, RemovedJob { place: Some(place), job: Arc::new(job) }, None, Attempts::Keep, fx);
         } else {

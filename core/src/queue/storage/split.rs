@@ -105,8 +105,7 @@ pub(crate) fn check_enqueue_size(new: &NewJobs, rewritten: usize) -> Result<(), 
 /// Returns the size of the parts of a job that its sender controls, in bytes.
 fn spec_bytes(job: &JobSpec) -> usize {
     let options = job.options.as_ref().map_or(0, |options| {
-        let tags = options.tags.iter().map(|tag| tag.len() + 8);
-        tags.chain(options.headers.iter().map(|(name, value)| name.len() + value.len() + 8)).sum()
+        options.tags.iter().map(|tag| tag.len() + 8).sum::<usize>() + options.meta.bytes(8)
     });
     job.kind.len() + job.payload.data.len() + options
 }

@@ -1,7 +1,7 @@
 //! Tests jobs that expire before a worker takes them.
 
 use super::rules::Rules;
-use crate::job::{DEAD_LETTER, JobState};
+use crate::job::JobState;
 use crate::queue::*;
 use crate::time::Timestamp;
 
@@ -22,7 +22,7 @@ fn jobs_with_the_same_expiry_expire_in_order_of_arrival() {
     for n in [3, 1, 2] {
         rules.enqueue(n, |spec| {
             let options = spec.options_mut();
-            options.headers = vec![(DEAD_LETTER.to_owned(), String::new())];
+            options.meta.envelope.is_dead_lettered = true;
             options.expires_at = Some(Timestamp(1_500));
         });
     }

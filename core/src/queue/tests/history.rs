@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use super::unique::{Bench, id};
 use crate::id::RequestId;
-use crate::job::{DEAD_LETTER, JobSpec, JobState, Payload};
+use crate::job::{JobSpec, JobState, Payload};
 use crate::queue::driver::Op;
 use crate::queue::*;
 use crate::requests::{GroupLimits, RetentionChange, RetentionView};
@@ -187,7 +187,7 @@ fn dead_letters_and_dead_jobs_that_block_a_group_are_not_deleted() {
     bench.take(Op::Ask(command, ())).unwrap();
     let (mut blocking, mut letter) = (job(1), job(2));
     blocking.options_mut().set_group(Some("a".to_owned()));
-    letter.options_mut().headers.push((DEAD_LETTER.to_owned(), String::new()));
+    letter.meta_mut().envelope.is_dead_lettered = true;
     for job in [blocking, letter, job(3)] {
         bench.run_job(job, dead());
     }

@@ -373,7 +373,7 @@ fn another_worker_is_woken_if_the_first_woken_worker_has_no_free_slots() {
 fn length_limit_cancels_or_dead_letters_the_oldest_jobs() {
     let mut rules = Rules::new();
     let letter = |spec: &mut JobSpec| {
-        spec.options_mut().headers = vec![(crate::job::DEAD_LETTER.to_owned(), String::new())];
+        spec.meta_mut().envelope.is_dead_lettered = true;
     };
     rules.enqueue(1, |_| {});
     rules.enqueue(2, letter);

@@ -250,7 +250,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         let Ok(value) = serde_json::from_slice::<&RawValue>(&value.data) else {
             return Ok(Err(ApiError::new(ErrorCode::Invalid, "the value of a signal must be JSON")));
         };
-        let is_new = job.options_mut().add_early_signal(name, value);
+        let is_new = job.meta_mut().run.add_early_signal(name, value);
         if job.validate(self.now).is_err() {
             let text = format!(
                 "the signals and headers of a held node may have {} bytes together; send a reference instead",

@@ -1,6 +1,5 @@
 //! Loads the end of a job's output for its page.
 
-use windlass_core::job::OUTPUT;
 use windlass_core::requests::JobView;
 use windlass_core::requests::ops::FollowedJob;
 use windlass_core::shown::without_colours;
@@ -19,7 +18,7 @@ pub(super) struct ShownOutput {
 }
 
 pub(super) async fn load(dashboard: &Dashboard, job: &JobView) -> Result<Option<ShownOutput>, Problem> {
-    for count in EVENTS_SHOWN.into_iter().filter(|_| job.header(OUTPUT).is_some()) {
+    for count in EVENTS_SHOWN.into_iter().filter(|_| job.meta.run.output.is_some()) {
         let mut position = FollowedJob::new(job.id, Some(job.queue.clone()), 0);
         position.last = Some(count);
         let page = next_page(dashboard, &mut position).await?;

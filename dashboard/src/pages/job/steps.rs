@@ -1,6 +1,6 @@
 //! Loads what a job's page shows about the job's steps, its signals and its workflow.
 
-use windlass_core::job::{Membership, Payload, steps_in};
+use windlass_core::job::{Membership, Payload};
 use windlass_core::limits;
 use windlass_core::requests::{ErrorCode, JobView, StepPage, StepState, StepView, ops};
 use windlass_core::workflow::child_name;
@@ -103,7 +103,7 @@ pub(super) async fn steps(
     job: &JobView,
     cursor: Option<String>,
 ) -> Result<Steps, Problem> {
-    if steps_in(&job.headers).is_none() {
+    if job.meta.run.steps.is_none() {
         return Ok(Steps::default());
     }
     let (queue, limit) = (Some(job.queue.clone()), Some(limits::PAGE_MAX));
@@ -143,7 +143,7 @@ pub(super) struct Place {
 
 /// Returns `None` if the job has no workflow, the workflow is no longer kept, or the user may not see it.
 pub(super) async fn place(dashboard: &Dashboard, job: &JobView) -> Option<Place> {
-    let Membership { workflow, node, .. } = Membership::of(&job.headers)?;
+    let Membership { workflow, node, .. } = job.meta.run.membership?;
     let view = dashboard.call(ops::GetWorkflow { workflow: workflow.to_string() }).await.ok()?;
     Some(Place {
         address: format!("/workflows/{workflow}#node-{node}"),

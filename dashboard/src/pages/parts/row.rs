@@ -1,10 +1,8 @@
 //! Renders a job as a table row, with its state, error and available actions.
 
-use std::borrow::Cow;
-
 use windlass_core::attempt_log::without_log;
 use windlass_core::failure::headline;
-use windlass_core::job::{AttemptOutcome, JobState, OnCancel, amqp};
+use windlass_core::job::{AttemptOutcome, JobState, OnCancel};
 use windlass_core::quantity::instant;
 use windlass_core::requests::{AttemptView, JobView};
 use windlass_core::time::Timestamp;
@@ -135,7 +133,8 @@ pub(crate) fn celery_call(view: &JobView) -> Option<String> {
     let headers = view.readable_headers();
     let header =
         |wanted: &str| headers.iter().find(|(name, _)| name == wanted).map(|(_, value)| value.as_str());
-    let (task, args) = (header(amqp::PROPERTIES).and(header("task"))?, header("argsrepr")?);
+    let (task, args) =
+        (view.meta.envelope.amqp_properties.as_ref().and(header("task"))?, header("argsrepr")?);
     let args = args.strip_prefix(['(', '[']).and_then(|args| args.strip_suffix([')', ']'])).unwrap_or(args);
     let keywords =
         header("kwargsrepr").filter(|keywords| *keywords != "{}").map(|keywords| format!("**{keywords}"));
@@ -148,7 +147,7 @@ pub(crate) fn celery_call(view: &JobView) -> Option<String> {
 }
 
 /// Returns the headers of a job if it is a Celery task.
-fn celery_headers(view: &JobView) -> Option<Cow<'_, [(String, String)]>> {
+fn celery_headers(view: &JobView) -> Option<Vec<(String, String)>> {
     view.is_celery_task().then(|| view.readable_headers())
 }
 
@@ -216,7 +215,7 @@ pub(crate) fn buttons(
     if !slim && view.attempt > 0 && !matches!(state, JobState::Running | JobState::Succeeded) {
         add("job:reset", "action.reset", "retry", "", None, "");
     }
-    let on_cancel = OnCancel::of(&view.headers);
+    let on_cancel = view.meta.run.on_cancel;
     let may_cancel = on_cancel.map_or(!state.is_final(), |it| {
         it == OnCancel::Wake && (state == JobState::Dead || !state.is_final())
     });
@@ -278,7 +277,7 @@ mod tests {
             progress: None,
             cancel_requested: false,
             tags: Vec::new(),
-            headers: Vec::new(),
+            meta: Vec::new().into(),
         }
     }
 

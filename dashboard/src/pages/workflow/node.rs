@@ -3,7 +3,7 @@
 use std::fmt::Write as _;
 
 use windlass_core::failure::headline;
-use windlass_core::job::WORKFLOW;
+use windlass_core::job::header::WORKFLOW;
 use windlass_core::requests::{EdgeKind, WorkflowNode, WorkflowNodeState, WorkflowView};
 use windlass_core::time::Timestamp;
 

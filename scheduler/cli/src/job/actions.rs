@@ -152,7 +152,7 @@ pub(super) async fn each<C: ops::Call>(
 
 /// Describes the state of a job after an action.
 pub(super) fn describe(job: &JobView) -> String {
-    let note = match OnCancel::of(&job.headers).filter(|_| !job.state.is_final()) {
+    let note = match job.meta.run.on_cancel.filter(|_| !job.state.is_final()) {
         _ if job.cancel_requested => " (asked to stop)",
         Some(OnCancel::Requested) => " (compensates after its current step)",
         Some(OnCancel::Woken) => " (compensates)",

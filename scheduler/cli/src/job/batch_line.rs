@@ -5,7 +5,7 @@ use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, JobState, Membership, Payload, REDELIVER, RunAt};
+use windlass_core::job::{JobSpec, JobState, Payload, RunAt};
 use windlass_core::requests::body::{self, BodyError};
 use windlass_core::requests::{JobCopyRequest, JobView};
 
@@ -89,22 +89,19 @@ fn read_job(text: &str) -> Result<JobView, Box<dyn std::error::Error>> {
     if let Some(exact) = payload_base64 {
         job.payload = Payload::json(STANDARD.decode(exact)?);
     }
-    if redeliver == Some(false) {
-        job.headers.push((REDELIVER.to_owned(), "0".to_owned()));
-    }
+    job.meta.redeliver = redeliver.or(job.meta.redeliver);
     Ok(job)
 }
 
 fn why_not_copied(job: &JobView) -> Option<String> {
-    let has_header = |name| job.headers.iter().any(|header| header.0 == name);
     if job.state.is_final() && job.state != JobState::Dead {
         Some(format!("it has ended as {}", job.state))
     } else if job.expires_at.is_some_and(|at| at <= value::now()) && job.attempts.is_empty() {
         Some("it has expired".to_owned())
-    } else if Membership::of(&job.headers).is_some() {
+    } else if job.meta.run.membership.is_some() {
         Some("a copy would not be part of its workflow".to_owned())
     } else {
-        has_header("windlass-steps").then(|| "a copy would lack its steps and signals".to_owned())
+        job.meta.run.steps.is_some().then(|| "a copy would lack its steps and signals".to_owned())
     }
 }
 
@@ -140,7 +137,7 @@ mod tests {
             "result": null, "reason": "", "cancel_requested": false, "tags": [], "headers": []}"#;
         let backoff = serde_json::to_string(&windlass_core::retry::Backoff::default()).unwrap();
         let job = read_job(&line.replace("BACKOFF", &backoff)).unwrap();
-        assert_eq!(job.header(REDELIVER), Some("0"));
+        assert_eq!(job.meta.redeliver, Some(false));
         assert_eq!(read_job(&serde_json::to_string(&job).unwrap()).unwrap(), job);
     }
 

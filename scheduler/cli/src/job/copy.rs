@@ -6,7 +6,6 @@
 use std::time::Duration;
 
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::Membership;
 use windlass_core::requests::{Enqueued, ErrorCode, JobChanges, JobCopyRequest, ops};
 use windlass_core::time::millis;
 
@@ -77,7 +76,7 @@ pub(super) async fn run(args: CopyArgs, client: &ClientArgs, out: Output) -> Res
     };
     let applied = copy.apply(&original, args.delete, value::now());
     let (queue, mut job) = applied.map_err(|error| CliError::usage(error.to_string()))?;
-    if Membership::of(&original.headers).is_some() {
+    if original.meta.run.membership.is_some() {
         output::note("the copy is not part of the job's workflow; to let that go on, retry the job");
     }
     let (is_changed, replaces) = (job.payload != original.payload, args.delete && queue == original.queue);

@@ -107,7 +107,9 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
         // of client and server may differ.
         let most = windlass_core::limits::DELAY_MS_MAX;
         spec.options_mut().expires_at = Some(Timestamp(millis(expiry).min(most)));
-        spec.set_keep_expiry(args.keep_expiry);
+        if args.keep_expiry {
+            spec.meta_mut().keep_expiry = true;
+        }
         let delay_ms = args.delay.map(millis).or(args.run_at.map(|at| at.since_ms(now)));
         if delay_ms.is_some_and(|delay_ms| delay_ms >= millis(expiry)) {
             output::note(

@@ -94,14 +94,14 @@ impl JobFlags {
             retention_ms: self.retention.map(millis),
             // Ignore empty tags, which result from unset variables in scripts.
             tags: self.tags.iter().filter(|tag| !tag.is_empty()).cloned().collect(),
-            headers: self.headers.clone(),
+            meta: self.headers.clone().into(),
         };
         spec.options = (options != JobOptions::default()).then(|| Box::new(options));
         if self.live_log {
-            spec.set_live_log(true);
+            spec.meta_mut().live_log = true;
         }
         if let Some(redeliver) = self.redeliver {
-            spec.set_redeliver(redeliver);
+            spec.meta_mut().redeliver = Some(redeliver);
         }
         if let Some(group) = &self.group {
             spec.options_mut().set_group(Some(group.clone()));

@@ -118,7 +118,7 @@ impl<'a> Input<'a> {
         let size = self.file.metadata().ok().map(|file| file.len());
         let progress = out.bar(size, "checking   {bar:30} {bytes}/{total_bytes}  eta {eta}");
         let (mut count, mut first, now) = (0, Vec::new(), value::now());
-        let key_paths = self.template.unique().map(|unique| unique.by).unwrap_or_default();
+        let key_paths = self.template.unique().map(|unique| unique.by.clone()).unwrap_or_default();
         let (mut missing_keys, mut unseen_paths) = (0, key_paths.clone());
         for job in self.jobs()? {
             let (line, job) = job?;

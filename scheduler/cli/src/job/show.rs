@@ -1,13 +1,10 @@
 //! This module prints jobs in human-readable form.
 
 use windlass_core::failure::headline;
-use windlass_core::job::{
-    AttemptOutcome, JobState, Membership, OUTPUT, PROGRESS, Payload, STEPS, WORKFLOW, amqp,
-};
+use windlass_core::job::{AttemptOutcome, JobState, Payload, header};
 use windlass_core::requests::{AttemptView, JobView};
 use windlass_core::shown::shown;
 use windlass_core::time::Timestamp;
-use windlass_core::unique::UniqueOption;
 
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, TableCell, cell, payload_text, relative, span, state_colour};
@@ -94,7 +91,9 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     lines.extend(
         job.last_progress().and_then(|it| it.data).map(|data| ("progress data", cell(data.as_str()))),
     );
-    lines.extend(job.header(OUTPUT).map(|_| ("output", format!("run `windlass job follow {}`", job.id))));
+    lines.extend(
+        job.meta.run.output.as_ref().map(|_| ("output", format!("run `windlass job follow {}`", job.id))),
+    );
     if job.crashes > 0 {
         lines.push(("crashes", format!("the worker running this job was lost {} times", job.crashes)));
     }
@@ -113,17 +112,17 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
     if !job.tags.is_empty() {
         lines.push(("tags", cell(&job.tags.join(", "))));
     }
-    let workflow = workflow.or_else(|| Membership::of(&job.headers).map(|place| place.workflow.to_string()));
+    let workflow = workflow.or_else(|| job.meta.run.membership.map(|place| place.workflow.to_string()));
     lines.extend(workflow.map(|place| ("workflow", place)));
     lines.extend(job.group().map(|group| ("group", cell(group))));
     let needs = job.needs().collect::<Vec<_>>().join(", ");
     lines.extend((!needs.is_empty()).then(|| ("needs", cell(&needs))));
-    lines.extend(UniqueOption::of(&job.headers).map(|unique| ("unique", cell(&unique.to_json()))));
+    lines.extend(job.meta.unique.as_ref().map(|unique| ("unique", cell(&unique.to_json()))));
     // Skip the encoded AMQP properties and the headers of workflows, because other lines show them readably.
+    let shown_above =
+        [header::AMQP_PROPERTIES, header::WORKFLOW, header::STEPS, header::OUTPUT, header::PROGRESS];
     let headers = job.readable_headers();
-    let headers = headers
-        .iter()
-        .filter(|(name, _)| ![amqp::PROPERTIES, WORKFLOW, STEPS, OUTPUT, PROGRESS].contains(&name.as_str()));
+    let headers = headers.iter().filter(|(name, _)| !shown_above.contains(&name.as_str()));
     lines.extend(headers.map(|(name, value)| ("header", cell(&format!("{name}={value}")))));
     for (name, value) in lines {
         out.line(format!("{name:<10} {value}"))?;

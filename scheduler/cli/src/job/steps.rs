@@ -2,7 +2,7 @@
 //! get`.
 
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{Membership, steps_in};
+use windlass_core::job::Membership;
 use windlass_core::requests::ops::{FailuresReset, Recipient, ResetFailures, SendSignal, SignalMode};
 use windlass_core::requests::{JobView, SignalSent, StepKind, StepState, StepView, ops};
 use windlass_core::time::Timestamp;
@@ -160,7 +160,7 @@ pub(super) async fn reset(server: &Server, args: ResetArgs, out: Output) -> Resu
 
 /// Describes the place of a job in its workflow, if it has one and the workflow can be read.
 pub(super) async fn workflow_of(server: &Server, job: &JobView) -> Option<String> {
-    let Membership { workflow, node, member } = Membership::of(&job.headers)?;
+    let Membership { workflow, node, member } = job.meta.run.membership?;
     // The workflow may be deleted already, or use queues that the access token does not cover.
     let found = server.call(ops::GetWorkflow { workflow: workflow.to_string() }).await.ok()?;
     let node = found.nodes.get(usize::from(node))?;
@@ -172,7 +172,7 @@ pub(super) async fn workflow_of(server: &Server, job: &JobView) -> Option<String
 
 /// Prints the first steps of a job, if it has any.
 pub(super) async fn print_first(server: &Server, job: &JobView, out: Output) -> Result<(), CliError> {
-    if steps_in(&job.headers).is_none() {
+    if job.meta.run.steps.is_none() {
         return Ok(());
     }
     let (id, queue) = (job.id, Some(job.queue.clone()));

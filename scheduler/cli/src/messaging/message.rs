@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, ROUTING_KEY};
+use windlass_core::job::{JobSpec, header};
 use windlass_core::requests::{
     BindingView, Publish, Published, StreamStart, Subscribe, SubscribeToStream, TOPIC_EXCHANGE, ops,
 };
@@ -159,7 +159,7 @@ impl PublishArgs {
             job.options_mut().expires_at = Some(Timestamp(millis(expiry).min(most)));
         }
         if !self.headers.is_empty() {
-            job.options_mut().headers = self.headers;
+            job.meta_mut().merge(self.headers.into());
         }
         job.validate(value::now())?;
         let (exchange, routing_key, must_route) = (Some(self.exchange), self.topic, self.must_route);
@@ -214,7 +214,7 @@ async fn tail_messages(client: &ClientArgs, args: TailArgs, out: Output) -> Resu
 }
 
 fn show(message: &JobCtx, out: Output) -> Result<(), CliError> {
-    let topic = message.header(ROUTING_KEY).unwrap_or(message.kind());
+    let topic = message.header(header::ROUTING_KEY).unwrap_or(message.kind());
     if out.json {
         let payload = payload_text(message.payload());
         return out.json_value(

@@ -6,9 +6,9 @@ use std::path::{Path, PathBuf};
 use serde::Serialize;
 use serde_json::json;
 use windlass_core::id::QueueName;
-use windlass_core::job::{GROUP, JobSpec, Payload};
+use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{GroupLimits, ops};
-use windlass_core::schedule::{BadSchedule, CatchUp, ScheduleSpec, When, validate_in};
+use windlass_core::schedule::{BadSchedule, CatchUp, ScheduleOptions, ScheduleSpec, When, validate_in};
 use windlass_core::shown::{shell_word, shown};
 
 use super::crontab_file::{Entry, REBOOT, parse, word};
@@ -105,11 +105,11 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
         let old = stored.remove(&spec.name);
         if let Some(old) = &old {
             // Options that an operator has set since the first import stay.
-            (spec.catch_up, spec.job) =
-                (old.catch_up, JobSpec { payload: spec.job.payload, ..old.job.clone() });
+            (spec.catch_up, spec.options) = (old.catch_up, old.options);
+            spec.job = JobSpec { payload: spec.job.payload, ..old.job.clone() };
         }
         // This is the case for new lines, and for those that earlier versions have imported.
-        let lacks_group = spec.job.options_mut().headers.iter().all(|(name, _)| name != GROUP);
+        let lacks_group = spec.job.meta().group.is_none();
         if lacks_group {
             run_like_cron(&mut spec);
         }
@@ -142,9 +142,7 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
         }
     }
     let source = args.source();
-    let is_stale = |it: &ScheduleSpec| {
-        it.queue == args.queue && it.job.options.as_ref().is_some_and(|it| it.headers.contains(&source))
-    };
+    let is_stale = |it: &ScheduleSpec| it.queue == args.queue && it.job.meta().headers.contains(&source);
     // A refused line may be one of the stale schedules, with a typing error.
     let prunes = args.prune && report.refused.iter().all(|why| why.ends_with(REBOOT));
     for spec in stored.into_values().filter(is_stale) {
@@ -162,8 +160,8 @@ pub(super) async fn run(client: &ClientArgs, args: CrontabArgs, out: Output) -> 
 
 /// Gives the schedule of a line its group and a live log, and lets it fire after a short restart.
 fn run_like_cron(spec: &mut ScheduleSpec) {
-    spec.job.set_live_log(true);
-    spec.job.set_fire_late(true);
+    spec.job.meta_mut().live_log = true;
+    spec.job.meta_mut().fire_late = true;
     spec.job.options_mut().set_group(Some(format!("{GROUP_PREFIX}{}", spec.name)));
 }
 
@@ -257,7 +255,7 @@ impl CrontabArgs {
         let payload = json!({"command": entry.script(), "env": *entry.env, "wait_for_background": true});
         let mut job = JobSpec::new(shell::KIND, Payload::json(payload.to_string()));
         job.options_mut().max_attempts = Some(1);
-        job.options_mut().headers.push(self.source());
+        job.meta_mut().headers.push(self.source());
         Ok(ScheduleSpec {
             name: String::new(),
             when: When::Cron(entry.times.clone()),
@@ -265,6 +263,7 @@ impl CrontabArgs {
             catch_up: CatchUp::Skip,
             queue: self.queue.clone(),
             job,
+            options: ScheduleOptions::default(),
         })
     }
 }

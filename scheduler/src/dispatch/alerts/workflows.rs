@@ -6,7 +6,7 @@ use futures_util::future::join_all;
 use tokio::time::timeout;
 use windlass_core::alert::facts::{BlockedWorkflow, StalledWorkflow};
 use windlass_core::id::JobId;
-use windlass_core::job::{JobState, Membership};
+use windlass_core::job::JobState;
 use windlass_core::queue::Queue;
 use windlass_core::requests::{GroupView, QueueView, WorkflowNodeState};
 use windlass_core::workflow::{Workflow, read};
@@ -79,7 +79,7 @@ impl Gathering<'_> {
             Some(step) => (self.parts.workflows().children_of(&blocker, step).await?, false),
             None => {
                 let workflow =
-                    self.parts.workflows().get(Membership::of(&blocker.headers)?.workflow).await.ok()??;
+                    self.parts.workflows().get(blocker.meta.run.membership?.workflow).await.ok()??;
                 (workflow, true)
             }
         };

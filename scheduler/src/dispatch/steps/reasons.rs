@@ -1,7 +1,6 @@
 //! Explains what a suspended job waits for.
 
 use windlass_core::access::Grant;
-use windlass_core::job::waits_in;
 use windlass_core::limits;
 use windlass_core::requests::JobView;
 use windlass_core::requests::suspended_at;
@@ -33,7 +32,7 @@ impl DispatcherParts {
 
     pub(in crate::dispatch) async fn why_suspended(&self, grant: &Grant, job: &JobView) -> Option<String> {
         job.awaited(self.clock.now().wall)?;
-        let (waits, mut reasons) = (waits_in(&job.headers), Vec::new());
+        let (waits, mut reasons) = (job.meta.run.waits(), Vec::new());
         for (name, signals) in waits.iter().take(EXPLAINED_WAITS_MAX) {
             reasons.push(self.explain_wait(grant, job, name, signals).await);
         }

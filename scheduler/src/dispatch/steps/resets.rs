@@ -3,7 +3,6 @@
 use futures_util::future::try_join_all;
 use windlass_core::access::Grant;
 use windlass_core::filter::Filter;
-use windlass_core::job::steps_in;
 use windlass_core::limits;
 use windlass_core::queue::Command;
 use windlass_core::requests::ops::{Done, FailuresReset, ResetFailures};
@@ -52,7 +51,7 @@ impl DispatcherParts {
     /// Deletes the failure that has made a job dead, and later ones of parallel steps. A failure that the
     /// handler may have acted on stays. Returns 1 if there was a failure to delete.
     async fn reset_failure(&self, job: &JobView) -> Result<u64, ApiError> {
-        let Some(last) = steps_in(&job.headers).and(job.attempts.last()) else { return Ok(0) };
+        let Some(last) = job.meta.run.steps.as_ref().and(job.attempts.last()) else { return Ok(0) };
         let queue = self.queue(&job.queue)?;
         let saved = pick_steps(&self.writer, &queue, job, |it| {
             (it.state == StepState::Saved).then(|| SavedStep {

@@ -230,8 +230,7 @@ impl Router {
             if room.exceeds_bytes(jobs.length_for(to.queue.name()) + Length::of(&job)) {
                 return (jobs, Some(offset));
             }
-            let mut headers = job.options.iter().flat_map(|options| &options.headers);
-            let is_amqp = headers.any(|(name, _)| name == windlass_core::job::amqp::PROPERTIES);
+            let is_amqp = job.meta().envelope.amqp_properties.is_some();
             let copy = JobCopy::new(&job, |copy| {
                 // As through a binding, an AMQP priority counts only in a queue that is declared with them.
                 if is_amqp && !to.settings.has_priorities() {

@@ -1,6 +1,4 @@
 //! Fires schedules. With the option `overlap`, a firing begins by asking whether the last job has ended.
-//!
-//! In JSON, the error of a schedule that cannot fire is the header `windlass-schedule-error` of its job.
 
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use windlass_core::id::JobId;
@@ -39,7 +37,7 @@ impl ScheduleActor {
             return self.begin(name, change, ctx);
         }
         let Some(run) = turn.run_to_check() else { return self.decide(name, false, now, ctx) };
-        let options = turn.record.spec.options();
+        let options = turn.record.spec.options;
         let act = (options.overlap == Overlap::Cancel)
             .then_some(Act::Cancel)
             .or(options.starts_retry.then_some(Act::Retry));
@@ -115,13 +113,13 @@ impl ScheduleActor {
         };
         let Some(entry) = self.entries.get(name) else { return };
         let Some(record) = &entry.record else { return };
-        let (fire, overlap) = (Fire::manual(record, &entry.log, firing, now), record.spec.options().overlap);
+        let (fire, overlap) = (Fire::manual(record, &entry.log, firing, now), record.spec.options.overlap);
         let Some(run) = entry.log.last_run(record).filter(|_| overlap != Overlap::Allow) else {
             return self.begin(name, Change::firing(fire, Some(reply)), ctx);
         };
         let text = format!(
             "schedule {name} has overlap {}, and its {run} has not ended; wait for it or cancel it",
-            record.spec.options().overlap_name()
+            record.spec.options.overlap_name()
         );
         self.check(name, run, None, ctx, move |actor, name, ended, ctx| match ended {
             Ok(true) if actor.stopping.is_empty() => {
@@ -137,7 +135,7 @@ impl ScheduleActor {
 /// Returns the state that must replace that of a committed firing, if the firing created no job. The queue
 /// detects a duplicate only in the commit that also stores the schedule, so this needs a second commit.
 pub(super) fn correction(fire: &Fire, answer: Enqueued, now: Timestamp) -> Option<ScheduleState> {
-    let is_workflow = fire.fired.record.spec.options().workflow;
+    let is_workflow = fire.fired.record.spec.options.workflow;
     if !is_workflow && answer.id != fire.firing.id {
         return Some(fire.blocked(answer.id, now));
     }

@@ -2,7 +2,7 @@
 
 use serde_json::{Value, json};
 use windlass_core::id::JobId;
-use windlass_core::job::{JobSpec, NEEDS, Payload, RunAt};
+use windlass_core::job::{JobSpec, Payload, RunAt};
 use windlass_core::time::Timestamp;
 use windlass_core::unique::{Unique, UniqueOption};
 
@@ -137,7 +137,7 @@ impl Burst {
         options.expires_at = self.expires_ms.map(|ms| Timestamp(ms + self.delay_ms.unwrap_or(0)));
         options.max_attempts = self.max_attempts;
         options.set_group(self.group(mark));
-        options.headers.extend(self.needs.map(|label| (NEEDS.to_owned(), label.to_owned())));
+        options.meta.needs = self.needs.map(str::to_owned);
         job.set_unique_option(self.unique(mark).as_ref());
         job.options.take_if(|options| **options == Default::default());
         job

@@ -164,15 +164,22 @@ pub(super) fn put_schedule(world: &mut World) -> Result<()> {
     };
     let zone = world.dice.pick(&["UTC", "UTC", "UTC", "Europe/Berlin", "Nowhere"]).to_owned();
     let (name, queue) = (schedule_name(world), world.queue());
-    let mut spec = ScheduleSpec { name, when, zone, catch_up: CatchUp::Latest, queue, job };
+    let mut spec = ScheduleSpec {
+        name,
+        when,
+        zone,
+        catch_up: CatchUp::Latest,
+        queue,
+        job,
+        options: ScheduleOptions::default(),
+    };
     if world.dice.chance(0.5) {
-        let mut options = ScheduleOptions::default();
+        let options = &mut spec.options;
         options.overlap = world.dice.pick(&Overlap::ALL);
         options.catch_up_max = world.dice.maybe(0.3, &[0, 1, 100]);
         options.spread_ms = world.dice.pick(&[0, 0, 500, HOUR_MS]);
         options.from = world.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
         options.until = world.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
-        spec.set_options(options);
     }
     send(world, &ops::PutSchedule { spec }).map(drop)
 }
@@ -182,7 +189,15 @@ fn put_daily_schedule(world: &mut World) -> Result<String> {
     let (name, zone) = ("tick".to_owned(), "UTC".to_owned());
     let (when, job) = (When::Cron("@daily".to_owned()), JobSpec::new(KINDS[0], Payload::json("null")));
     let queue = world.queue();
-    let spec = ScheduleSpec { name: name.clone(), when, zone, catch_up: CatchUp::Latest, queue, job };
+    let spec = ScheduleSpec {
+        name: name.clone(),
+        when,
+        zone,
+        catch_up: CatchUp::Latest,
+        queue,
+        job,
+        options: ScheduleOptions::default(),
+    };
     send(world, &ops::PutSchedule { spec })?;
     Ok(name)
 }

@@ -5,7 +5,6 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use windlass_core::job::JobState;
 use windlass_core::requests::{RetentionChange, SettingsReport, ops};
-use windlass_core::unique::Unique;
 
 use super::burst::HOUR_MS;
 use crate::random::ledger::Rule;
@@ -45,7 +44,7 @@ pub(crate) fn check(world: &mut World) -> Result<()> {
             for state in [JobState::Succeeded, JobState::Cancelled, JobState::Expired] {
                 world.each_job(Some(&name), state, |job| {
                     listed += 1;
-                    holds_key |= Unique::of(&job.headers).is_some();
+                    holds_key |= job.unique().is_some();
                 })?;
             }
             let fits = holds_key || view.retention.max_bytes.is_none_or(|max| view.bytes <= max);

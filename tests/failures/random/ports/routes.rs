@@ -215,7 +215,7 @@ fn other_api(request: &Request) -> Option<Call> {
 
 fn schedule(spec: &ScheduleSpec) -> Value {
     let mut body = json!({"name": spec.name, "zone": spec.zone, "kind": spec.job.kind});
-    let options = spec.options();
+    let options = spec.options;
     (body["catch_up"], body["catch_up_max"]) = (json!(spec.catch_up_name()), json!(options.catch_up_max));
     (body["overlap"], body["spread_ms"]) = (json!(options.overlap), json!(options.spread_ms));
     (body["from"], body["until"]) = (json!(options.from), json!(options.until));

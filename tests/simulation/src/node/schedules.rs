@@ -272,7 +272,8 @@ pub fn spec_of(wanted: &crate::world::Scheduled, index: usize) -> ScheduleSpec {
         catch_up: if wanted.skip { CatchUp::Skip } else { CatchUp::Latest },
         queue: crate::world::queue_name(wanted.queue),
         job,
+        options: wanted.options,
     };
-    spec.set_options(wanted.options);
+    spec.settle_options();
     spec
 }

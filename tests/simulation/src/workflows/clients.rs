@@ -1,7 +1,7 @@
 //! Generates the requests of producers, of the senders of signals, and of the operator.
 
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{Job, JobSpec, OnCancel, Payload, RunAt, STEPS};
+use windlass_core::job::{Job, JobSpec, OnCancel, Payload, RunAt, Stepping};
 use windlass_core::queue::driver::DeadAct;
 use windlass_core::queue::{Command, NewJobs, PurgeStep};
 use windlass_core::requests::{Edge, EdgeKind, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec};
@@ -126,7 +126,8 @@ impl World {
         job.settle_expiry(self.now.wall);
         let copied = any(&mut self.rng, self.ledger.jobs.values().filter_map(|job| job.of));
         if let Some(of) = copied.filter(|_| self.rng.chance(500)) {
-            job.options_mut().headers.extend([of.header(), (STEPS.to_owned(), "w0".to_owned())]);
+            job.meta_mut().run.membership = Some(of);
+            job.meta_mut().run.steps = Some(Stepping::Suspended("w0".to_owned()));
         }
         let (q, new) = (self.any_queue(), NewJobs { jobs: vec![job], ..NewJobs::default() });
         self.ask(q, Then::Nobody, |reply| Command::Enqueue { reply, new });
@@ -228,9 +229,7 @@ impl World {
         let (from, to) = region_range(region::DEAD);
         let dead = windlass_core::queue::read::scan(&self.disk, &from, &to, usize::MAX)
             .expect("the disk is readable");
-        let is_woken = |job: &Job| {
-            job.options.as_ref().and_then(|it| OnCancel::of(&it.headers)) == Some(OnCancel::Woken)
-        };
+        let is_woken = |job: &Job| job.on_cancel() == Some(OnCancel::Woken);
         dead.stored.iter().filter(|stored| is_woken(&stored.job)).map(|stored| stored.job.id).collect()
     }
 

@@ -196,8 +196,7 @@ impl World {
             format!("job {id} runs as {of:?}, but was committed as {known:?}")
         })?;
         self.grouped.extend(job.group().map(|_| id));
-        let is_woken =
-            job.options.as_ref().and_then(|options| OnCancel::of(&options.headers)) == Some(OnCancel::Woken);
+        let is_woken = job.on_cancel() == Some(OnCancel::Woken);
         if is_woken {
             self.ledger.note("compensation");
             self.handlers.woken.insert(id);

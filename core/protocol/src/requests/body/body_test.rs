@@ -193,7 +193,7 @@ fn whitespace_around_names_is_trimmed() {
             .unwrap();
     let options = spec.options.unwrap();
     assert_eq!((spec.kind.as_str(), options.tags), ("send_email", vec!["vip".to_owned()]));
-    assert_eq!(options.headers, [("x".to_owned(), " y".to_owned())]);
+    assert_eq!(options.meta.headers, [("x".to_owned(), " y".to_owned())]);
     assert!(refusal(r#"{"kind":"send\u200b_email"}"#).contains("U+200B"));
     assert!(refusal(r#"{"kind":" "}"#).contains("1 to 255 bytes"));
 }

@@ -2,7 +2,7 @@
 
 use super::{BodyError, JobOrMessage, job_or_message};
 use crate::id::{JobId, QueueName};
-use crate::job::{COMPARE, JobSpec, RunAt};
+use crate::job::{JobSpec, RunAt};
 use crate::requests::{Publish, TOPIC_EXCHANGE};
 use crate::time::Timestamp;
 use crate::unique::OnConflict;
@@ -47,14 +47,14 @@ pub fn outbox_row(
         job.run_at = RunAt::At(inserted_at.plus_ms(ms));
     }
     // The transaction has committed, so a conflict can no longer be reported to the application.
-    if let Some(mut option) = job.unique_option()
+    if let Some(mut option) = job.unique_option().cloned()
         && option.unique.on_conflict == OnConflict::Refuse
     {
         option.unique.on_conflict = OnConflict::Skip;
         job.set_unique_option(Some(&option));
     }
-    if let Some(options) = &mut job.options {
-        options.headers.retain(|(name, _)| name != COMPARE);
+    if job.meta().envelope.compare.is_some() {
+        job.meta_mut().envelope.compare = None;
     }
     Ok((queue, job))
 }
@@ -84,7 +84,7 @@ mod tests {
     fn outbox_row_with_publish_is_a_message_whose_kind_defaults_to_the_routing_key() {
         let (queue, job) = parse(r#"{"publish":"a.b","headers":{"windlass-compare":""}}"#).unwrap();
         assert_eq!((queue, job.kind.as_str(), job.destination()), (None, "a.b", Some(("amq.topic", "a.b"))));
-        assert_eq!(job.options.unwrap().headers.len(), 2, "only the destination is stored");
+        assert_eq!(job.meta().to_headers().len(), 2, "only the destination is stored");
         let (_, job) = parse(r#"{"publish":"a.b","exchange":"x","kind":"k"}"#).unwrap();
         assert_eq!((job.kind.as_str(), job.destination()), ("k", Some(("x", "a.b"))));
     }

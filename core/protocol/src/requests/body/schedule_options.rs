@@ -4,7 +4,7 @@ use serde::Deserialize;
 
 use super::{BodyError, JobBody, Moment, ScheduleBody, blank};
 use crate::job::JobSpec;
-use crate::requests::schedules::{CATCH_UP_DEFAULT, CatchUp, HEADER_ERROR, ScheduleSpec};
+use crate::requests::schedules::{CATCH_UP_DEFAULT, CatchUp, ScheduleSpec};
 use crate::time::Timestamp;
 
 /// The values of the key `catch_up`.
@@ -19,8 +19,8 @@ pub(super) enum CatchUpBody {
 impl ScheduleBody<'_> {
     /// Checks that a schedule with a workflow has none of the keys of a job, which would have no effect.
     pub(super) fn check_has_no_job(&self, mut job: JobBody<'_>) -> Result<(), BodyError> {
-        // A client may send a failing schedule back as it has read it.
-        job.headers.take_if(|headers| headers.keys().all(|name| name == HEADER_ERROR));
+        // A client may send a schedule back as it has read it.
+        job.headers.take_if(|headers| headers.is_empty());
         let plain = JobSpec { kind: "workflow".to_owned(), ..blank() };
         if self.queue.is_none() && job.kind.is_none() && job.apply_options(plain.clone())? == plain {
             return Ok(());
@@ -30,8 +30,8 @@ impl ScheduleBody<'_> {
         ))
     }
 
-    /// Copies the policy for missed times and the further options into `spec`. They replace those in the
-    /// job's header, where an older command line prints them.
+    /// Copies the policy for missed times and the further options into `spec`. They replace those that the
+    /// client has sent as the header in which they are stored.
     pub(super) fn apply_schedule_options(
         self,
         spec: &mut ScheduleSpec,
@@ -40,7 +40,8 @@ impl ScheduleBody<'_> {
         if self.catch_up == Some(CatchUpBody::Skip) {
             spec.catch_up = CatchUp::Skip;
         }
-        let mut options = spec.read_options().map_err(|error| BodyError::invalid(error.to_string()))?;
+        spec.take_options_header();
+        let options = &mut spec.options;
         if self.catch_up == Some(CatchUpBody::All) {
             // A number that does not fit becomes 0, which validation refuses with the allowed range.
             let max = self.catch_up_max.map(|max| u32::try_from(max).unwrap_or(0));
@@ -52,7 +53,6 @@ impl ScheduleBody<'_> {
         options.spread_ms = self.spread_ms.map_or(options.spread_ms, |ms| ms.0);
         options.from = self.from.map(|at| at.read("from")).transpose()?.or(options.from);
         options.until = self.until.map(|at| at.read("until")).transpose()?.or(options.until);
-        spec.set_options(options);
         let Some(workflow) = self.workflow else { return Ok(()) };
         spec.set_workflow_json(workflow.get(), now).map_err(|error| BodyError::invalid(error.to_string()))
     }

@@ -6,10 +6,7 @@ use serde::Serialize;
 use sha2::{Digest, Sha256};
 
 use crate::id::{JobId, QueueName};
-use crate::job::dead_letter::DELETED_QUEUE;
-use crate::job::{
-    DEAD_LETTER, EXCHANGE, JobOptions, JobSpec, JobState, Membership, Payload, ROUTING_KEY, amqp, steps_in,
-};
+use crate::job::{FAKTORY, JobOptions, JobSpec, JobState, Payload};
 use crate::limits;
 use crate::requests::body::{self, BodyError, JobBody};
 use crate::requests::schedules::{HEADER_NOMINAL, HEADER_SCHEDULE, HEADER_TRIGGER};
@@ -17,11 +14,8 @@ use crate::requests::{ApiError, Enqueued, ErrorCode, GroupsView, JobView};
 use crate::retry::Backoff;
 use crate::time::Timestamp;
 
-/// The headers that say why the original was started, or describe its queue.
-const NOT_COPIED: [&str; 3] = [HEADER_TRIGGER, DEAD_LETTER, DELETED_QUEUE];
-/// The headers that hold the fields of an AMQP message, a Faktory job or the firing of a schedule.
-const ENVELOPE: [&str; 6] =
-    [amqp::PROPERTIES, EXCHANGE, ROUTING_KEY, "faktory", HEADER_SCHEDULE, HEADER_NOMINAL];
+/// The headers that hold the fields of a Faktory job or the firing of a schedule.
+const ALWAYS_COPIED: [&str; 3] = [FAKTORY, HEADER_SCHEDULE, HEADER_NOMINAL];
 
 /// A request to run a job again with changes.
 #[derive(Debug, Clone, Copy)]
@@ -71,14 +65,14 @@ impl JobCopyRequest<'_> {
         if deletes && original.state == JobState::Running {
             return Err(BodyError::invalid("the job is running and cannot be deleted; cancel it first"));
         }
-        if deletes && original.state != JobState::Succeeded && Membership::of(&original.headers).is_some() {
+        if deletes && original.state != JobState::Succeeded && original.meta.run.membership.is_some() {
             return Err(BodyError::invalid(
                 "a copy is not part of the job's workflow, and deleting the job would cancel its node; update \
                  and retry the job instead, or copy it without deleting it",
             ));
         }
         let can_go_on = !original.state.is_final() || original.state == JobState::Dead;
-        if can_go_on && steps_in(&original.headers).is_some() && !original.attempts.is_empty() {
+        if can_go_on && original.meta.run.steps.is_some() && !original.attempts.is_empty() {
             return Err(BodyError::invalid(
                 "the job has steps, which a copy would repeat; update the job and retry it instead",
             ));
@@ -90,10 +84,10 @@ impl JobCopyRequest<'_> {
         }
         let queue = queue.unwrap_or_else(|| original.queue.clone());
         // New headers replace the old ones, but the handler or consumer cannot run the job without these.
-        for header in original.headers.iter().filter(|(name, _)| ENVELOPE.contains(&name.as_str())) {
-            let headers = &mut copy.options_mut().headers;
-            if headers.iter().all(|(name, _)| *name != header.0) {
-                headers.push(header.clone());
+        for header in original.meta.headers.iter().filter(|(name, _)| ALWAYS_COPIED.contains(&name.as_str()))
+        {
+            if copy.meta().header(&header.0).is_none() {
+                copy.meta_mut().headers.push(header.clone());
             }
         }
         copy.options.take_if(|options| **options == JobOptions::default());
@@ -182,6 +176,10 @@ impl JobChanges {
 }
 
 fn spec_of(job: &JobView, now: Timestamp) -> JobSpec {
+    let mut meta = job.meta.clone();
+    // These say why the original was started, or describe its queue.
+    meta.headers.retain(|(name, _)| name != HEADER_TRIGGER);
+    (meta.envelope.is_dead_lettered, meta.envelope.deleted_queue) = (false, None);
     let options = JobOptions {
         expires_at: job.expires_at.map(|at| now.plus_ms(at.since_ms(job.enqueued_at).max(1))),
         timeout_ms: job.timeout_ms,
@@ -189,12 +187,7 @@ fn spec_of(job: &JobView, now: Timestamp) -> JobSpec {
         backoff: Some(job.backoff.clone()).filter(|backoff| *backoff != Backoff::default()),
         retention_ms: job.retention_ms,
         tags: job.tags.clone(),
-        headers: job
-            .headers
-            .iter()
-            .filter(|(name, _)| !NOT_COPIED.contains(&name.as_str()))
-            .cloned()
-            .collect(),
+        meta,
     };
     JobSpec {
         priority: job.priority,

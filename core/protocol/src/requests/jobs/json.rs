@@ -1,10 +1,10 @@
-//! Defines the JSON form of a job. It has the fields of [`JobView`], and some keys that are derived from the
-//! job's headers.
+//! Defines the JSON form of a job. It has the fields of [`JobView`], and the options among its
+//! metadata.
 
 use serde::{Serialize, Serializer};
 
 use crate::id::{JobId, QueueName};
-use crate::job::{JobState, REDELIVER, amqp};
+use crate::job::{JobState, Metadata};
 use crate::requests::{AttemptView, JobView, PayloadJson};
 use crate::retry::Backoff;
 use crate::time::Timestamp;
@@ -45,6 +45,12 @@ pub(crate) struct JobJson<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(nullable = false))]
     redeliver: Option<bool>,
+    /// Whether the expiry is a deadline for all steps and waits. Omitted unless it is `true`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    keep_expiry: bool,
+    /// Whether the log lines of the handler are added to the job's output. Omitted unless it is `true`.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    live_log: bool,
     #[cfg_attr(feature = "openapi", schema(value_type = crate::requests::body::backoff::BackoffFields))]
     backoff: &'a Backoff,
     /// How long the job and its result are kept after the job has ended.
@@ -73,10 +79,10 @@ pub(crate) struct JobJson<'a> {
     /// The labels that a worker must have to receive the job.
     needs: Vec<&'a str>,
     /// The `unique` option that the job was enqueued with, or null. Fields with default values are omitted.
-    unique: Option<UniqueOption>,
+    unique: Option<&'a UniqueOption>,
     /// The stored headers, as pairs of name and value.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<Vec<String>>))]
-    headers: &'a [(String, String)],
+    headers: &'a Metadata,
     /// The headers and properties of an AMQP message, as pairs of name and text. Omitted for other jobs.
     #[serde(skip_serializing_if = "Option::is_none")]
     #[cfg_attr(feature = "openapi", schema(value_type = Option<Vec<Vec<String>>>, nullable = false))]
@@ -87,7 +93,7 @@ impl JobView {
     /// Whether the job is a Celery task.
     #[must_use]
     pub fn is_celery_task(&self) -> bool {
-        if self.header(amqp::PROPERTIES).is_none() {
+        if self.meta.envelope.amqp_properties.is_none() {
             return false;
         }
         let headers = self.readable_headers();
@@ -113,21 +119,16 @@ impl JobView {
 
     fn needs_exact_payload(&self) -> bool {
         let data = &self.payload.data;
-        let is_message = || self.headers.iter().any(|(name, _)| name == amqp::PROPERTIES);
+        let is_message = self.meta.envelope.amqp_properties.is_some();
         let has_outer_space = data.trim_ascii().len() < data.len();
         self.payload.is_json()
             && (super::read::looks_coded(data)
-                || is_message() && (has_outer_space || data.contains(&b'\n') || data.contains(&b'\r')))
+                || is_message && (has_outer_space || data.contains(&b'\n') || data.contains(&b'\r')))
     }
 }
 
 impl Serialize for JobView {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
-        // The native encoding has no field for this option, so a view carries it as its last header.
-        let (redeliver, headers) = match self.headers.split_last() {
-            Some(((name, value), stored)) if name == REDELIVER && value == "0" => (Some(false), stored),
-            _ => (None, &self.headers[..]),
-        };
         let json = JobJson {
             id: self.id,
             queue: &self.queue,
@@ -145,7 +146,9 @@ impl Serialize for JobView {
             timeout_ms: self.timeout_ms,
             attempt: self.attempt,
             max_attempts: self.max_attempts,
-            redeliver,
+            redeliver: self.meta.redeliver.filter(|is_on| !is_on),
+            keep_expiry: self.meta.keep_expiry,
+            live_log: self.meta.live_log,
             backoff: &self.backoff,
             retention_ms: self.retention_ms,
             crashes: self.crashes,
@@ -160,9 +163,9 @@ impl Serialize for JobView {
             tags: &self.tags,
             group: self.group(),
             needs: self.needs().collect(),
-            unique: UniqueOption::of(&self.headers),
-            headers,
-            message_headers: amqp::message_headers(&self.headers),
+            unique: self.meta.unique.as_deref(),
+            headers: &self.meta,
+            message_headers: self.meta.message_headers(),
         };
         json.serialize(serializer)
     }

@@ -7,7 +7,7 @@ use bincode::{Decode, Encode};
 use serde::Serialize;
 
 use crate::id::JobId;
-use crate::job::{COMPARE, ENDED_KIND, Job, JobOptions, JobSpec, PAYLOAD_DIGEST, Payload};
+use crate::job::{Compare, Job, JobOptions, JobSpec, Metadata, Payload};
 use crate::requests::Enqueued;
 use crate::unique::Unique;
 
@@ -80,14 +80,14 @@ impl From<EnqueueOutcome> for Enqueued {
 }
 
 impl JobSpec {
-    /// Removes the mark of [`COMPARE`] from the first job of a request. Returns whether it was set.
+    /// Removes [`Compare::Content`] from the first job of a request. Returns whether it was set.
     #[inline]
     pub fn take_compare(&mut self) -> bool {
         let Some(options) = &mut self.options else { return false };
-        let marks = options.headers.extract_if(.., |(name, value)| name == COMPARE && value.is_empty());
-        let was_set = marks.count() > 0;
-        if was_set && **options == JobOptions::default() {
-            self.options = None;
+        let was_set = options.meta.envelope.compare == Some(Compare::Content);
+        if was_set {
+            options.meta.envelope.compare = None;
+            self.options.take_if(|options| **options == JobOptions::default());
         }
         was_set
     }
@@ -95,33 +95,31 @@ impl JobSpec {
     /// Compares this job with the job that has its id, which may be the placeholder of an ended job.
     #[must_use]
     pub fn compare_with(&self, earlier: &Job) -> Option<Comparison> {
-        let options = earlier.options.as_deref();
         if earlier.kind.is_empty() {
-            let kind = header(options, ENDED_KIND).filter(|kind| *kind != self.kind)?;
+            let kind = earlier.meta().run.ended_kind.as_deref().filter(|kind| *kind != self.kind)?;
             return Some(Comparison { other_kind: Some(kind.to_owned()), other_payload: false });
         }
-        self.compare(&earlier.kind, &earlier.payload, options)
+        self.compare(&earlier.kind, &earlier.payload, earlier.meta())
     }
 
     /// Compares this job with one that was sent earlier with the same id.
     #[must_use]
     pub fn compare_with_spec(&self, earlier: &JobSpec) -> Option<Comparison> {
-        self.compare(&earlier.kind, &earlier.payload, earlier.options.as_deref())
+        self.compare(&earlier.kind, &earlier.payload, earlier.meta())
     }
 
-    fn compare(&self, kind: &str, payload: &Payload, options: Option<&JobOptions>) -> Option<Comparison> {
+    fn compare(&self, kind: &str, payload: &Payload, meta: &Metadata) -> Option<Comparison> {
         // A later job with the same unique key may have replaced the payload, and even the kind.
-        let unique = options.and_then(|options| Unique::of(&options.headers));
+        let unique = meta.unique.as_ref().map(|option| &option.unique);
         let has_same_key = |unique: &Unique| {
             self.unique()
                 .is_some_and(|own| own.key_of(&self.kind, &self.payload) == unique.key_of(kind, payload))
         };
-        let other_kind =
-            (kind != self.kind && !unique.as_ref().is_some_and(has_same_key)).then(|| kind.to_owned());
+        let other_kind = (kind != self.kind && !unique.is_some_and(has_same_key)).then(|| kind.to_owned());
         if unique.is_some() || !self.id?.is_derived() {
             return other_kind.is_some().then_some(Comparison { other_kind, other_payload: false });
         }
-        let digests = [options, self.options.as_deref()].map(|options| header(options, PAYLOAD_DIGEST));
+        let digests = [meta, self.meta()].map(|meta| meta.envelope.payload_digest.as_deref());
         let other_payload = match digests {
             [Some("*"), _] | [_, Some("*")] | [None, Some(_)] => false,
             [Some(earlier), Some(own)] => earlier != own,
@@ -129,8 +127,4 @@ impl JobSpec {
         };
         Some(Comparison { other_kind, other_payload })
     }
-}
-
-fn header<'a>(options: Option<&'a JobOptions>, name: &str) -> Option<&'a str> {
-    options?.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
 }

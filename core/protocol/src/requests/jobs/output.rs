@@ -5,7 +5,7 @@ use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer, Serialize, Serializer};
 use serde_json::value::RawValue;
 
-use crate::job::{JobState, PROGRESS, clip};
+use crate::job::{JobState, clip};
 use crate::limits;
 use crate::requests::JobView;
 
@@ -81,7 +81,7 @@ impl JobView {
     /// Returns the last progress of any run. Unlike the field `progress`, it lasts across waits and retries.
     #[must_use]
     pub fn last_progress(&self) -> Option<JobProgress> {
-        read_progress(self.header(PROGRESS)?).map(|(_, progress)| progress)
+        read_progress(self.meta.run.progress.as_ref()?).map(|(_, progress)| progress)
     }
 }
 

@@ -63,12 +63,12 @@ mod tests {
 
     use super::*;
     use crate::id::QueueName;
-    use crate::job::{AttemptOutcome, GROUP, JobState, NEEDS};
+    use crate::job::header;
+    use crate::job::{AttemptOutcome, JobState};
     use crate::requests::{AttemptView, JobPage, JobView, view};
     use crate::retry::Backoff;
     use crate::store::token::Token;
     use crate::time::Timestamp;
-    use crate::unique;
 
     fn job(payload: Payload, result: Option<Payload>) -> JobView {
         JobView {
@@ -103,7 +103,7 @@ mod tests {
             progress: Some((4, "40 rows".to_owned())),
             cancel_requested: true,
             tags: vec!["a".to_owned()],
-            headers: vec![("tenant".to_owned(), "acme".to_owned())],
+            meta: vec![("tenant".to_owned(), "acme".to_owned())].into(),
         }
     }
 
@@ -133,14 +133,17 @@ mod tests {
     fn job_json_has_separate_keys_for_group_needs_and_unique() {
         let derived_keys = |job: &JobView| {
             let shown = serde_json::to_value(job).expect("JSON");
-            assert_eq!(shown["headers"], json!(job.headers));
+            assert_eq!(shown["headers"], json!(job.meta.to_headers()));
             json!([shown["group"], shown["needs"], shown["unique"]])
         };
         let mut job = job(Payload::json("1"), None);
         assert_eq!(derived_keys(&job), json!([null, [], null]));
-        let options =
-            [(GROUP, "acme"), (NEEDS, "eu, gpu"), (unique::HEADER, r#"{"key":"k","until":"start"}"#)];
-        job.headers.extend(options.map(|(name, value)| (name.to_owned(), value.to_owned())));
+        let options = [
+            (header::GROUP, "acme"),
+            (header::NEEDS, "eu, gpu"),
+            (header::UNIQUE, r#"{"key":"k","until":"start"}"#),
+        ];
+        options.into_iter().for_each(|(name, value)| job.meta.add_header(name.to_owned(), value.to_owned()));
         assert_eq!(derived_keys(&job), json!(["acme", ["eu", "gpu"], {"key": "k", "until": "start"}]));
         let shown = serde_json::to_string(&job).expect("JSON");
         assert_eq!(serde_json::from_str::<JobView>(&shown).expect(&shown), job);

@@ -10,11 +10,11 @@ use crate::time::{Mono, Now, Timestamp};
 #[must_use]
 pub fn preview(mut message: JobSpec) -> JobView {
     if let Some(options) = &mut message.options
-        && let Some(decoded) = amqp::message_headers(&options.headers)
+        && let Some(decoded) = options.meta.message_headers()
     {
         // Decode the headers once here, instead of in the filter of each binding.
-        options.headers.retain(|(name, _)| name != amqp::PROPERTIES);
-        options.headers.extend(decoded);
+        options.meta.envelope.amqp_properties = None;
+        options.meta.headers.extend(decoded);
         // Filters read an AMQP message without a content type as JSON, and need the removed header for that.
         if message.payload.content_type == amqp::UNTYPED {
             message.payload.content_type.clear();
@@ -79,7 +79,7 @@ pub fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
         progress: None,
         cancel_requested: false,
         tags: options.map(|o| o.tags.clone()).unwrap_or_default(),
-        headers: job.shown_headers(),
+        meta: job.shown_meta(),
     }
 }
 

@@ -29,13 +29,13 @@ impl SummaryQuery {
     /// Returns the query for the jobs of `filter` that `act` takes and a workflow still needs.
     #[must_use]
     pub fn needed_by_workflows(filter: &str, act: crate::requests::BulkAct) -> SummaryQuery {
-        SummaryQuery::unfinished_with(crate::job::WORKFLOW, filter, act)
+        SummaryQuery::unfinished_with(crate::job::header::WORKFLOW, filter, act)
     }
 
     /// Returns the query for the jobs of `filter` that `act` takes and that may have started children.
     #[must_use]
     pub fn with_steps(filter: &str, act: crate::requests::BulkAct) -> SummaryQuery {
-        SummaryQuery::unfinished_with(crate::job::STEPS, filter, act)
+        SummaryQuery::unfinished_with(crate::job::header::STEPS, filter, act)
     }
 
     fn unfinished_with(header: &str, filter: &str, act: crate::requests::BulkAct) -> SummaryQuery {

@@ -31,7 +31,7 @@ pub struct SaveValue {
     #[serde(default)]
     pub keep_attempts: bool,
     /// The earliest time that the step may get, in milliseconds since 1970. It gives the job the header
-    /// [`STEP_ORDER`](crate::job::STEP_ORDER).
+    /// `windlass-step-order`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub not_before_ms: Option<Timestamp>,
 }

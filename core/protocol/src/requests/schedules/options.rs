@@ -1,17 +1,19 @@
-//! The options of a schedule that have no field in [`ScheduleSpec`].
-//!
-//! The bytes of a `ScheduleSpec` cannot change, so these options are JSON in a header of the schedule's job.
-//! A client that does not know them keeps the header when it reads a schedule and stores it again.
+//! The options of a schedule, and its binary form. Records and frames hold the options as JSON in a header of
+//! the schedule's job, and a view holds its error in another.
 
+use bincode::de::Decoder;
+use bincode::enc::Encoder;
+use bincode::error::{DecodeError, EncodeError};
+use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 use super::{BadSchedule, CatchUp, ScheduleSpec};
-use crate::job::clip;
+use crate::job::header::{SCHEDULE_ERROR, SCHEDULE_OPTIONS};
+use crate::job::{JobOptions, clip};
 use crate::names::named_enum;
+use crate::requests::ScheduleView;
 use crate::time::Timestamp;
 
-/// The header of a schedule's job that holds its [`ScheduleOptions`]. The enqueued jobs do not have it.
-pub const HEADER_OPTIONS: &str = "windlass-schedule-options";
 /// The number of missed times that `catch_up: all` fires for, unless the schedule sets another.
 pub const CATCH_UP_DEFAULT: u32 = 100;
 /// The largest [`ScheduleOptions::catch_up_max`]. Each firing counts up to this many times.
@@ -33,7 +35,7 @@ named_enum! {
     }
 }
 
-/// Further options of a schedule. See [`ScheduleSpec::options`].
+/// Further options of a schedule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
@@ -87,28 +89,19 @@ fn is_default<T: Default + PartialEq>(value: &T) -> bool {
 }
 
 impl ScheduleSpec {
-    /// Returns the schedule's further options, or the defaults if their header is invalid. The server does
-    /// not accept a schedule with an invalid header.
-    #[must_use]
-    pub fn options(&self) -> ScheduleOptions {
-        self.read_options().unwrap_or_default()
-    }
-
-    /// Replaces the schedule's further options.
-    pub fn set_options(&mut self, options: ScheduleOptions) {
-        if let Some(job) = &mut self.job.options {
-            job.headers.retain(|(name, _)| name != HEADER_OPTIONS);
-        }
-        if !is_default(&options) {
-            let json = serde_json::to_string(&options).expect("the options are numbers and names");
-            self.job.options_mut().headers.push((HEADER_OPTIONS.to_owned(), json));
-        }
+    /// Gives the options one form, however a client has sent them, and removes those that have no effect.
+    pub fn settle_options(&mut self) {
+        // A client may send a failing schedule back as it has read it.
+        self.take_header(SCHEDULE_ERROR);
+        self.take_options_header();
+        self.options.catch_up_max.take_if(|_| self.catch_up == CatchUp::Skip);
+        self.options.starts_retry &= self.options.overlap == Overlap::Skip;
     }
 
     /// Returns the policy for missed times as users write it: `latest`, `skip` or `all`.
     #[must_use]
     pub fn catch_up_name(&self) -> &'static str {
-        match (self.catch_up, self.options().catch_up_max) {
+        match (self.catch_up, self.options.catch_up_max) {
             (CatchUp::Skip, _) => "skip",
             (CatchUp::Latest, None) => "latest",
             (CatchUp::Latest, Some(_)) => "all",
@@ -118,28 +111,83 @@ impl ScheduleSpec {
     /// Returns whether both schedules fire at the same times, provided that they were created together.
     #[must_use]
     pub fn has_same_times(&self, other: &ScheduleSpec) -> bool {
-        let (own, others) = (self.options(), other.options());
+        let (own, others) = (&self.options, &other.options);
         self.when == other.when
             && self.zone == other.zone
             && (own.from, own.until) == (others.from, others.until)
     }
 
-    /// Returns the text of the header with the options.
-    pub fn options_header(&self) -> Option<&str> {
-        let headers = &self.job.options.as_ref()?.headers;
-        headers.iter().find(|(name, _)| name == HEADER_OPTIONS).map(|(_, json)| json.as_str())
+    /// Parses the header with the options. The job of a decoded schedule has it only if it is invalid.
+    ///
+    /// # Errors
+    /// [`BadSchedule`] if the header is invalid.
+    pub fn options_in_header(&self) -> Result<Option<ScheduleOptions>, BadSchedule> {
+        self.job.meta().header(SCHEDULE_OPTIONS).map(serde_json::from_str).transpose().map_err(|error| {
+            let error = clip(error.to_string(), 256);
+            BadSchedule::Options(format!("the header {SCHEDULE_OPTIONS} is invalid: {error}"))
+        })
     }
 
-    /// Returns the options, or an error if their header is malformed.
-    pub fn read_options(&self) -> Result<ScheduleOptions, BadSchedule> {
-        let Some(json) = self.options_header() else { return Ok(ScheduleOptions::default()) };
-        let mut options: ScheduleOptions = serde_json::from_str(json).map_err(|error| {
-            let error = clip(error.to_string(), 256);
-            BadSchedule::Options(format!("the header {HEADER_OPTIONS} is invalid: {error}"))
-        })?;
-        // An older client can switch to `skip` without knowing the header.
-        options.catch_up_max.take_if(|_| self.catch_up == CatchUp::Skip);
-        options.starts_retry &= options.overlap == Overlap::Skip;
-        Ok(options)
+    /// Moves the options from their header into the field. An invalid header stays, and
+    /// [`options_in_header`](ScheduleSpec::options_in_header) reports it.
+    pub(crate) fn take_options_header(&mut self) {
+        if let Ok(Some(options)) = self.options_in_header() {
+            self.options = options;
+            self.take_header(SCHEDULE_OPTIONS);
+        }
+    }
+
+    fn take_header(&mut self, wanted: &str) -> Option<String> {
+        let value = self.job.meta().header(wanted)?.to_owned();
+        self.job.meta_mut().headers.retain(|(name, _)| name != wanted);
+        self.job.options.take_if(|options| **options == JobOptions::default());
+        Some(value)
     }
 }
+
+impl Encode for ScheduleSpec {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let ScheduleSpec { name, when, zone, catch_up, queue, job, options } = self;
+        let mut job = job.clone();
+        if !is_default(options) {
+            let json = serde_json::to_string(options).expect("the options are numbers and names");
+            job.meta_mut().headers.push((SCHEDULE_OPTIONS.to_owned(), json));
+        }
+        (name, when, zone, catch_up, queue, job).encode(encoder)
+    }
+}
+
+impl<C> Decode<C> for ScheduleSpec {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<ScheduleSpec, DecodeError> {
+        let (name, when, zone, catch_up, queue, job) = Decode::decode(decoder)?;
+        let mut spec =
+            ScheduleSpec { name, when, zone, catch_up, queue, job, options: ScheduleOptions::default() };
+        spec.take_options_header();
+        Ok(spec)
+    }
+}
+
+bincode::impl_borrow_decode!(ScheduleSpec);
+
+impl Encode for ScheduleView {
+    fn encode<E: Encoder>(&self, encoder: &mut E) -> Result<(), EncodeError> {
+        let ScheduleView { spec, paused, last_fired, last_job, fired_total, skipped_total, next, error } =
+            self;
+        let mut spec = spec.clone();
+        if let Some(error) = error {
+            spec.job.meta_mut().headers.push((SCHEDULE_ERROR.to_owned(), error.clone()));
+        }
+        (spec, paused, last_fired, last_job, fired_total, skipped_total, next).encode(encoder)
+    }
+}
+
+impl<C> Decode<C> for ScheduleView {
+    fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<ScheduleView, DecodeError> {
+        let mut spec = ScheduleSpec::decode(decoder)?;
+        let error = spec.take_header(SCHEDULE_ERROR);
+        let (paused, last_fired, last_job, fired_total, skipped_total, next) = Decode::decode(decoder)?;
+        Ok(ScheduleView { spec, paused, last_fired, last_job, fired_total, skipped_total, next, error })
+    }
+}
+
+bincode::impl_borrow_decode!(ScheduleView);

@@ -177,7 +177,7 @@ impl ScheduleRun {
         let text = match job.last_error().filter(|_| self.error.is_some()) {
             Some(error) => error.to_owned(),
             // The log of a command already has its stdout.
-            None if job.header(crate::job::LIVE_LOG).is_some() && !emitted.is_empty() => emitted.to_owned(),
+            None if job.meta.live_log && !emitted.is_empty() => emitted.to_owned(),
             None => format!("{}\n{emitted}", result.flatten().unwrap_or_default().trim_end()),
         };
         let text = text.trim_matches('\n');

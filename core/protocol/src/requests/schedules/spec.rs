@@ -1,28 +1,18 @@
-//! Defines a schedule as a client submits it, and the headers that identify it in its jobs.
+//! Defines a schedule as a client submits it.
 
 use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
+use super::ScheduleOptions;
 use crate::id::QueueName;
 use crate::job::JobSpec;
 use crate::requests::{ApiError, ErrorCode};
-
-/// The job header that holds the name of the schedule that enqueued the job.
-pub const HEADER_SCHEDULE: &str = "windlass-schedule";
-/// The job header that holds the scheduled time of the firing, in milliseconds since the Unix epoch. For a
-/// manual firing without a scheduled time it holds the time of the request.
-pub const HEADER_NOMINAL: &str = "windlass-nominal-ms";
-/// The job header that says what triggered the firing, `plan` or `manual`.
-pub const HEADER_TRIGGER: &str = "windlass-trigger";
-/// The job header that shows the last error in the view of a schedule whose firings fail. It is never stored
-/// or enqueued.
-pub const HEADER_ERROR: &str = "windlass-schedule-error";
 
 /// The policy for scheduled times that passed while no server was running.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Encode, Decode, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum CatchUp {
-    /// Fires once, for the latest missed time, unless [`catch_up_max`](super::ScheduleOptions::catch_up_max)
+    /// Fires once, for the latest missed time, unless [`catch_up_max`](ScheduleOptions::catch_up_max)
     /// asks for more.
     #[default]
     Latest,
@@ -42,7 +32,7 @@ pub enum When {
 }
 
 /// A schedule as configured by the user.
-#[derive(Debug, Clone, PartialEq, Eq, Encode, Decode, Serialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct ScheduleSpec {
     /// The schedule's name: 1 to [`crate::limits::SCHEDULE_NAME_BYTES_MAX`] bytes, with the same characters
     /// as a queue name.
@@ -61,6 +51,9 @@ pub struct ScheduleSpec {
     /// from schedule and nominal time, and `run_at` is ignored.
     #[serde(skip)]
     pub job: JobSpec,
+    /// The overlap, the spread, the first and last time, and whether the job stands for a workflow.
+    #[serde(skip)]
+    pub options: ScheduleOptions,
 }
 
 /// Why a schedule is invalid, as a sentence for the caller.
@@ -99,7 +92,7 @@ pub enum BadSchedule {
     /// The job is invalid.
     #[error("invalid job in the schedule: {0}")]
     Job(String),
-    /// One of the [options](super::ScheduleOptions) is invalid, or does not fit the job.
+    /// One of the [options](ScheduleOptions) is invalid, or does not fit the job.
     #[error("{0}")]
     Options(String),
 }

@@ -50,17 +50,15 @@ fn has_fixed_time(job: &JobSpec) -> bool {
 
 impl ScheduleSpec {
     /// Makes the schedule start a workflow, which is given as the JSON of the HTTP API. This replaces the
-    /// schedule's job and queue. Call it after [`set_options`](ScheduleSpec::set_options).
+    /// schedule's job and queue.
     ///
     /// # Errors
     /// [`BadSchedule`] if the JSON is invalid, or has a name, a parent or a job with a fixed time.
     pub fn set_workflow_json(&mut self, json: &str, now: Timestamp) -> Result<(), BadSchedule> {
         let (workflow, _) = parse(json.as_bytes(), now)?;
-        let mut options = self.options();
-        options.workflow = true;
+        self.options.workflow = true;
         self.queue = jobs(&workflow).next().map(|(queue, _)| queue.clone()).unwrap_or_default();
         self.job = JobSpec::new(KIND, Payload::json(json.trim_start_matches('\u{feff}').trim().to_owned()));
-        self.set_options(options);
         Ok(())
     }
 
@@ -104,7 +102,7 @@ impl ScheduleSpec {
     pub fn queues(&self, now: Timestamp) -> BTreeSet<QueueName> {
         let mut queues = BTreeSet::from([self.queue.clone()]);
         // A workflow that cannot be parsed is neither stored nor started.
-        if self.options().workflow
+        if self.options.workflow
             && let Ok((workflow, _)) = parse(&self.job.payload.data, now)
         {
             queues.extend(jobs(&workflow).map(|(queue, _)| queue.clone()));
@@ -170,6 +168,6 @@ fn node_json(node: &NodeSpec) -> Result<String, BadSchedule> {
         backoff: options.backoff,
         retention_ms: options.retention_ms,
         tags: options.tags,
-        headers: options.headers.into_iter().collect(),
+        headers: options.meta.to_headers().into_iter().collect(),
     }))
 }

@@ -10,7 +10,7 @@ pub const PLANTS: &[Plant] = &[
         bug: "A running job does not hold its unique key, although it should until it ends.",
         caught_by: &["keys are unique"],
         edits: &[Edit {
-            file: "../protocol/src/unique.rs",
+            file: "../protocol/src/job/unique.rs",
             find: "JobState::Running | JobState::Retrying => self.until != UniqueUntil::Start,",
             plant: "JobState::Running | JobState::Retrying => self.until != UniqueUntil::Start && !PLANTED,",
         }],

@@ -1,7 +1,6 @@
 //! Unique keys prevent duplicate jobs: a queue accepts only one job per key at a time.
 //!
-//! The [`Unique`] option is sent and stored as JSON in the job header [`HEADER`]. This keeps the format of
-//! jobs, records and frames unchanged, and lets clients without built-in support use the option.
+//! Clients without built-in support send the [`Unique`] option as JSON in the header `windlass-unique`.
 //!
 //! - A job that gets a new payload also gets the new kind, and the group if that is taken from the payload.
 //!   With `replace` it keeps its position, unless its kind or group changes.
@@ -22,13 +21,11 @@ use sha2::{Digest, Sha256};
 
 pub use self::option::UniqueOption;
 use crate::id::InvalidName;
-use crate::job::{Job, JobSpec, JobState, Payload, payload_path};
+use crate::job::{Job, JobSpec, JobState, Payload, header, payload_path};
 use crate::json;
 use crate::limits;
 use crate::time::{Timestamp, millis};
 
-/// The name of the job header that holds the [`Unique`] option as JSON.
-pub const HEADER: &str = "windlass-unique";
 /// A key with this prefix and 32 hexadecimal digits is the [`UniqueKey`] itself. A library computes it from
 /// the value that the caller has passed, if a schema or a serialiser has changed that value in the payload.
 const HASH_PREFIX: &str = "windlass:hash:";
@@ -208,16 +205,10 @@ impl Unique {
         Unique { on_conflict: OnConflict::Debounce, ..self }
     }
 
-    /// Serialises the option as the value of the [`HEADER`] header.
+    /// Serialises the option as JSON.
     #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("strings and numbers always serialise")
-    }
-
-    /// Parses the option from the headers of a validated job. Returns `None` if the job has none.
-    #[must_use]
-    pub fn of(headers: &[(String, String)]) -> Option<Unique> {
-        UniqueOption::of(headers).map(|option| option.unique)
     }
 
     /// Validates the option for a job with this payload.
@@ -329,8 +320,8 @@ impl JobSpec {
 
     /// Returns the job's [`Unique`] option, if it has one.
     #[must_use]
-    pub fn unique(&self) -> Option<Unique> {
-        Unique::of(&self.options.as_ref()?.headers)
+    pub fn unique(&self) -> Option<&Unique> {
+        Some(&self.unique_option()?.unique)
     }
 
     /// Validates a job that was confirmed earlier, as part of a schedule or a transfer. An older version may
@@ -345,18 +336,20 @@ impl JobSpec {
 
     /// Validates the job's [`Unique`] option, if it has one.
     pub(crate) fn validate_unique(&self) -> Result<(), InvalidName> {
-        let mut headers = self.options.iter().flat_map(|options| &options.headers);
-        let Some((_, value)) = headers.find(|(name, _)| name == HEADER) else { return Ok(()) };
-        let unique = serde_json::from_str::<UniqueOption>(value);
-        unique.map_err(|error| InvalidName(format!("the header {HEADER}: {error}")))?.validate(&self.payload)
+        // A header that has not become the field is malformed.
+        if let Some(Err(error)) = self.meta().header(header::UNIQUE).map(serde_json::from_str::<UniqueOption>)
+        {
+            return Err(InvalidName(format!("the header {}: {error}", header::UNIQUE)));
+        }
+        self.unique_option().map_or(Ok(()), |option| option.validate(&self.payload))
     }
 }
 
 impl Job {
     /// Returns the job's [`Unique`] option, if it has one.
     #[must_use]
-    pub fn unique(&self) -> Option<Unique> {
-        Unique::of(&self.options.as_ref()?.headers)
+    pub fn unique(&self) -> Option<&Unique> {
+        Some(&self.options.as_ref()?.meta.unique.as_ref()?.unique)
     }
 
     /// Returns the unique key that the job holds or has held.
@@ -447,7 +440,7 @@ mod tests {
             assert!(error.contains(word), "{error}");
         }
         let mut spec = JobSpec::new("send", Payload::json("1"));
-        spec.options_mut().headers.push((HEADER.to_owned(), r#"{"untl":"end"}"#.to_owned()));
+        spec.meta_mut().add_header(header::UNIQUE.to_owned(), r#"{"untl":"end"}"#.to_owned());
         assert!(spec.validate(Timestamp(0)).unwrap_err().0.contains("untl"));
         spec.set_unique(None);
         assert_eq!(spec.validate(Timestamp(0)), Ok(()));

@@ -1,10 +1,10 @@
-//! Defines the complete `unique` option, as it is written in JSON and stored in the header [`HEADER`].
+//! Defines the complete `unique` option, as it is written in JSON.
 
 use serde::{Deserialize, Deserializer, Serialize};
 
-use super::{HEADER, OnConflict, Unique, UniqueKey, UniqueScope, UniqueUntil};
+use super::{OnConflict, Unique, UniqueKey, UniqueScope, UniqueUntil};
 use crate::id::InvalidName;
-use crate::job::{Job, JobSpec, JobState, Payload};
+use crate::job::{Job, JobSpec, JobState, Json, Payload, header};
 use crate::json;
 use crate::time::Timestamp;
 
@@ -72,14 +72,7 @@ impl UniqueOption {
         UniqueOption { unique, rerun: true }
     }
 
-    /// Parses the option from the headers of a validated job. Returns `None` if the job has none.
-    #[must_use]
-    pub fn of(headers: &[(String, String)]) -> Option<UniqueOption> {
-        let (_, value) = headers.iter().find(|(name, _)| name == HEADER)?;
-        serde_json::from_str(value).ok()
-    }
-
-    /// Serialises the option as the value of the [`HEADER`] header.
+    /// Serialises the option as JSON.
     #[must_use]
     pub fn to_json(&self) -> String {
         let json = serde_json::to_string(self).expect("strings and numbers always serialise");
@@ -110,15 +103,15 @@ impl UniqueOption {
 impl JobSpec {
     /// Sets the job's complete `unique` option. `None` removes it.
     pub fn set_unique_option(&mut self, option: Option<&UniqueOption>) {
-        let headers = &mut self.options_mut().headers;
-        headers.retain(|(name, _)| name != HEADER);
-        headers.extend(option.map(|option| (HEADER.to_owned(), option.to_json())));
+        let meta = self.meta_mut();
+        meta.headers.retain(|(name, _)| name != header::UNIQUE);
+        meta.unique = option.map(|option| Json::with_text(option.clone(), option.to_json()));
     }
 
     /// Returns the job's complete `unique` option, if it has one.
     #[must_use]
-    pub fn unique_option(&self) -> Option<UniqueOption> {
-        UniqueOption::of(&self.options.as_ref()?.headers)
+    pub fn unique_option(&self) -> Option<&UniqueOption> {
+        self.options.as_ref()?.meta.unique.as_deref()
     }
 }
 
@@ -126,7 +119,7 @@ impl Job {
     /// Returns the job's unique key if the job has the setting [`rerun`](UniqueOption::rerun).
     #[inline]
     pub fn rerun_key(&self) -> Option<UniqueKey> {
-        let option = UniqueOption::of(&self.options.as_ref()?.headers).filter(|option| option.rerun)?;
+        let option = self.options.as_ref()?.meta.unique.as_ref().filter(|option| option.rerun)?;
         Some(option.unique.key_of(&self.kind, &self.payload))
     }
 }
@@ -137,9 +130,9 @@ mod tests {
 
     fn parse(json: &str) -> Result<UniqueOption, String> {
         let mut spec = JobSpec::new("sync", Payload::json("1"));
-        spec.options_mut().headers.push((HEADER.to_owned(), json.to_owned()));
+        spec.meta_mut().add_header(header::UNIQUE.to_owned(), json.to_owned());
         spec.validate(Timestamp(0)).map_err(|error| error.0)?;
-        Ok(spec.unique_option().unwrap())
+        Ok(spec.unique_option().unwrap().clone())
     }
 
     #[test]
