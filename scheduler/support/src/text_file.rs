@@ -31,7 +31,12 @@ pub fn bytes(path: &Path) -> Result<Vec<u8>, String> {
 /// Fails like [`bytes()`], and also if the file is not UTF-8.
 pub fn read(path: &Path) -> Result<String, String> {
     let bytes = bytes(path)?;
-    text::utf8(&bytes).map(str::to_owned).map_err(|error| error.to_string())
+    let text = text::utf8(&bytes).map_err(|error| error.to_string())?;
+    // Zero bytes are valid UTF-8, and would silently become a part of a secret.
+    if text.contains('\0') {
+        return Err("contains a zero byte, as UTF-16 does; save it as UTF-8".to_owned());
+    }
+    Ok(text.to_owned())
 }
 
 /// Returns the name to show in error messages for a file that should contain a secret. If neither the file
@@ -61,6 +66,7 @@ mod tests {
         assert_eq!(file(b"\xef\xbb\xbfa = 1\r\n").as_deref(), Ok("a = 1\r\n"));
         assert!(file(b"a = 1\nb = \"Z\xfcrich\"").expect_err("Windows-1252").contains("line 2, column 7"));
         assert!(file(b"\xff\xfea\0").expect_err("PowerShell").contains("save it as UTF-8"));
+        assert!(file(b"a\0b\0").expect_err("UTF-16 without a mark").contains("zero byte"));
         assert!(file(&vec![b'x'; 1 << 21]).expect_err("a video").contains("larger than"));
         assert!(read(Path::new("/nowhere")).expect_err("absent").contains("cannot be read"));
     }

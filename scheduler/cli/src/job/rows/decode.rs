@@ -36,8 +36,13 @@ impl<R: BufRead> Decoded<R> {
         let nul = self.buffer[..written].iter().position(|byte| *byte == 0);
         self.unread = 0..nul.unwrap_or(written);
         self.end = match result {
-            _ if nul.is_some() || matches!(result, DecoderResult::Malformed(..)) => Some(Err(format!(
-                "the text is not {}; name its encoding, as in --encoding windows-1252 or utf-16le, or save it \
+            _ if nul.is_some() => Some(Err(
+                "the text contains a zero byte, as workbooks and UTF-16 do; save the file as CSV in UTF-8, or \
+                 pass --encoding utf-16le"
+                    .to_owned(),
+            )),
+            DecoderResult::Malformed(..) => Some(Err(format!(
+                "the text is not {}; name its encoding, as in --encoding windows-1252, or save it \
                  as CSV in UTF-8, also if it is a workbook or an archive",
                 self.decoder.encoding().name()
             ))),
