@@ -1,6 +1,8 @@
 //! The Windlass server and its command line.
 //!
 //! # Modules for applications
+//! Only the names that the manual shows are stable.
+//!
 //! - [`node`]: starts and stops a server inside your own process.
 //! - [`config`]: the settings of a server.
 //! - [`store`]: the storage engines and group commit.
@@ -22,7 +24,7 @@
 //! - [`schedules`]: the actor that fires schedules.
 //! - `outbox`: turns rows in applications' databases into jobs.
 //! - [`cluster`]: membership, leadership, and the proxy of a standby.
-//! - [`cli`]: the command line.
+//! - [`cli`]: the list of commands, and those that need the engine, a store or the settings.
 //! - [`fault`]: injects failures for tests.
 //! - [`panic_guard`]: exits the process when an essential part panics.
 

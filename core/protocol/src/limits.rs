@@ -107,7 +107,7 @@ pub const CHUNK_JOBS_MIN: usize = 16;
 pub const CHUNK_BYTES_MAX: usize = 128 * 1024;
 /// The longest time in milliseconds by which a scheduled job may be postponed, so that it can be stored in
 /// one chunk with other jobs of the same request. Jobs are only postponed in batches that are so large that
-/// starting all their jobs takes longer than this anyway. See [`ChunkShape`](crate::queue::ChunkShape).
+/// starting all their jobs takes longer than this anyway. See the engine's `ChunkShape`.
 pub const CHUNK_WAIT_MS_MAX: u64 = 20;
 /// Limits how long a scheduled job may be postponed to share a chunk with other jobs: at most the job's delay
 /// divided by this number.

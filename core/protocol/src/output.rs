@@ -1,7 +1,7 @@
 //! Defines the output of a job: the values and log lines that its handler emits, and its progress.
 //!
 //! The output is a list of events that only grows. It is stored in chunks among the job's
-//! [steps](crate::step), so it is counted, copied and deleted with them. The progress is a header of the job.
+//! steps, so it is counted, copied and deleted with them. The progress is a header of the job.
 
 mod head;
 mod page;

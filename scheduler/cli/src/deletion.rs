@@ -57,7 +57,7 @@ pub(super) async fn check_agreed(
     now.check_agreed(agreed.jobs()).map_err(|error| CliError::api(&error))
 }
 
-/// Like [`check_agreed`], for items that the caller has counted.
+/// Like `check_agreed`, for items that the caller has counted.
 ///
 /// # Errors
 /// Fails if their number has grown by more than a tenth.

@@ -30,7 +30,7 @@ pub(crate) fn backoff(text: &str) -> Result<Backoff, String> {
     text.parse()
 }
 
-/// Formats a backoff policy in the syntax that [`backoff`] parses.
+/// Formats a backoff policy in the syntax that `backoff` parses.
 #[must_use]
 pub fn backoff_text(backoff: &Backoff) -> String {
     let wait = |ms: &u64| humantime::format_duration(Duration::from_millis(*ms)).to_string().replace(' ', "");
@@ -95,7 +95,7 @@ pub(crate) fn payload(argument: &str, content_type: Option<&str>) -> Result<Payl
     checked_json(&data, ", or pass --content-type", "; pass --content-type for other data")
 }
 
-/// Like [`payload`], for a command that accepts only JSON.
+/// Like `payload`, for a command that accepts only JSON.
 pub fn json_payload(argument: &str) -> Result<Payload, CliError> {
     checked_json(&payload_bytes(argument)?, "", "")
 }

@@ -23,7 +23,7 @@ impl Access {
     /// node that accepted the connection may have routed it without reading it, or with an older catalog.
     ///
     /// # Errors
-    /// Returns the errors of [`choose`], [`ConfiguredTokens::refuse_unknown`] and `identify`.
+    /// Returns the errors of [`choose_namespace`], [`ConfiguredTokens::refuse_unknown`] and `identify`.
     pub(crate) fn admit(
         &self,
         address: Option<&NamespaceName>,

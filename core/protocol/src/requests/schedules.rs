@@ -1,5 +1,4 @@
-//! Defines schedules as clients send and receive them. The module [`schedule`](crate::schedule) decides when
-//! they fire.
+//! Defines schedules as clients send and receive them. The engine decides when they fire.
 
 pub(super) mod firings;
 mod options;
