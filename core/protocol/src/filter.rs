@@ -48,7 +48,7 @@ use crate::access::QueuePattern;
 use crate::failure::FailureId;
 use crate::id::{JobId, QueueName};
 use crate::job::JobState;
-use crate::requests::{ApiError, ErrorCode, JobQuery};
+use crate::requests::{ApiError, ErrorCode, JobQuery, ops};
 use crate::time::Timestamp;
 
 pub use field::{FIELDS, FieldHelp};
@@ -311,6 +311,13 @@ impl Filter {
     pub fn and(mut self, other: Filter) -> Filter {
         self.terms.extend(other.terms);
         self
+    }
+}
+
+impl From<JobQuery> for ops::SearchJobs {
+    fn from(query: JobQuery) -> ops::SearchJobs {
+        let filter = Filter::of_query(&query).to_string();
+        ops::SearchJobs { filter, cursor: query.cursor, limit: query.limit }
     }
 }
 

@@ -87,7 +87,6 @@ pub use workflows::{
 pub use crate::failure::FailureId;
 pub use crate::store::disk::DiskSpace;
 
-use crate::filter::Filter;
 use crate::id::{JobId, QueueName};
 use crate::job::JobState;
 
@@ -111,13 +110,6 @@ pub struct JobQuery {
     pub cursor: Option<String>,
     /// The page size, from 1 to [`crate::limits::PAGE_MAX`]. Defaults to 50.
     pub limit: Option<u32>,
-}
-
-impl From<JobQuery> for ops::SearchJobs {
-    fn from(query: JobQuery) -> ops::SearchJobs {
-        let filter = Filter::of_query(&query).to_string();
-        ops::SearchJobs { filter, cursor: query.cursor, limit: query.limit }
-    }
 }
 
 /// The result of enqueueing one job.
