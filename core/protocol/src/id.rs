@@ -303,7 +303,7 @@ impl<'de> Deserialize<'de> for QueueName {
 }
 
 /// A queue name that a user has typed. It is deserialised like [`FromStr`], without surrounding spaces.
-#[derive(Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub struct TypedQueueName(pub QueueName);
 
 impl<'de> Deserialize<'de> for TypedQueueName {
