@@ -84,11 +84,16 @@ impl Sample {
         let is_sure =
             is_quoted && (header.cells.len() > 1 || is_counted) || is_counted && self.delimiter == b'\t';
         let cells = [""].into_iter().chain(&header.cells).collect();
-        // With spaces, the extra cell is often the time of a date, around which R puts no quotes.
+        // R puts no quotes around a date with a time.
+        let has_time = self.delimiter == b' '
+            && rows
+                .iter()
+                .flat_map(|row| &row.cells)
+                .any(|it| it.contains(':') && !it.contains(' ') && is_like_data(it) && !it.contains('/'));
         (fits
             && (has_last_values || is_counted && is_quoted && self.delimiter == b'\t')
             && is_sure
-            && self.delimiter != b' ')
+            && !has_time)
             .then_some(Record { cells, line: 1, follows_gap: false })
     }
 

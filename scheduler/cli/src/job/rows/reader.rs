@@ -91,7 +91,10 @@ impl<R: BufRead> Rows<R> {
         };
         let chosen = format.delimiter.or(declared_delimiter(start));
         let first = start.lines().next().unwrap_or_default();
-        let delimiters = chosen.into_iter().chain(DELIMITERS.into_iter().filter(|_| chosen.is_none()));
+        // R separates quoted values with spaces.
+        let has_spaces = start.lines().take(2).any(|line| line.starts_with('"') && line.contains("\" "));
+        let delimiters = DELIMITERS.into_iter().chain((has_spaces && first.starts_with('"')).then_some(b' '));
+        let delimiters = chosen.into_iter().chain(delimiters.filter(|_| chosen.is_none()));
         let mut samples: Vec<_> = delimiters.map(sample).collect::<Result<_, _>>()?;
         if let Some((delimiter, header)) =
             samples.iter().find_map(|it| Some((it.delimiter, it.header_with_row_names(start)?)))

@@ -102,9 +102,8 @@ impl<R: Read> Records<R> {
             let length = usize::try_from(end.saturating_sub(recorder.offset)).unwrap_or(usize::MAX);
             if let Some(column) = misquoted(&record.cells, recorder.text.iter().copied().take(length)) {
                 return Err(format!(
-                    "line {line}: value {column} begins with a quote but does not end with one; pass \
-                     --delimiter if another character separates the values, or enclose the whole value in \
-                     quotes and double the quotes within it (in R: qmethod = \"double\")"
+                    "line {line}: value {column} begins with a quote but does not end with one; enclose the \
+                     whole value in quotes, and double the quotes within it (in R: qmethod = \"double\")"
                 ));
             }
             recorder.discard(length);

@@ -89,7 +89,7 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (b"id,price\n1,2,50\n", "col.names = NA"),
         (b"email,amt,name\n,sum,count\na@example.org,1,3\n", "both seem to name the columns"),
         (b",n,m\n,sum,max\nc,,\na,1,3\n", "both seem to name the columns"),
-        (b"\"name\" \"at\"\n\"Ada\" 2026-01-02 03:04:05\n", "pass --delimiter if another character"),
+        (b"\"name\" \"at\"\n\"Ada\" 2026-01-02 03:04:05\n", "in column 3, which has no name"),
         (b"a,b,a\n1,2,3\n", "two columns are named \"a\""),
         (b"a,b\n1,\"x\n2,y\n", "line 2: value 2 begins with a quote"),
         (b"a,b\n1,\"x\n2,\"y\n3,z\n", "line 2: value 2 begins with a quote"),
@@ -136,11 +136,14 @@ fn row_names_of_pandas_and_r_get_the_key_index() {
 fn tables_of_r_need_no_flags() {
     let expected = json!([{"index":"1","name":"A, B","n":"3"}, {"index":"2","name":"C","n":"NA"}]);
     let table = "\"name\"_\"n\"\n\"1\"_\"A, B\"_3\n\"2\"_\"C\"_NA\n";
-    for delimiter in [",", ";", "\t"] {
+    for delimiter in [" ", ",", ";", "\t"] {
         assert_eq!(read(table.replace('_', delimiter)), expected, "{delimiter:?}");
     }
     assert_eq!(read(table.replace('_', "\t").replace('"', "")), expected);
     assert_eq!(read("\"a\"\t\"b\"\n\"1\"\t\"x\"\t\n"), json!([{"index":"1","a":"x","b":""}]));
+    assert_eq!(read("\"x\"\n\"1\" 5\n"), json!([{"index":"1","x":"5"}]));
+    assert_eq!(read("\"a\" \"b\"\n\"Fiat 128\" 1 2\n"), json!([{"index":"Fiat 128","a":"1","b":"2"}]));
+    assert_eq!(read("\"a\" \"b\"\n1 \"x y\"\n"), json!([{"a":"1","b":"x y"}]));
     assert_eq!(read("\"a\",\"b\"\n\"1\",\"2\",\n"), json!([{"a":"1","b":"2"}]));
 }
 
@@ -148,10 +151,6 @@ fn tables_of_r_need_no_flags() {
 fn flags_decide_what_the_file_leaves_open() {
     let none = Format { delimiter: Some(NO_DELIMITER), ..Format::default() };
     assert_eq!(read_with("name\nLovelace, Ada\n", none), json!([{"name":"Lovelace, Ada"}]));
-    let spaces = Format { delimiter: Some(b' '), ..Format::default() };
-    assert_eq!(read_with("\"a\" \"b\"\n1 \"x y\"\n", spaces), json!([{"a":"1","b":"x y"}]));
-    let with_time = b"\"name\" \"at\"\n\"Ada\" 2026-01-02 03:04:05\n";
-    assert!(rows_with(with_time, spaces).unwrap_err().contains("in column 3, which has no name"));
     let line = |line| Format { header_line: Some(line), ..Format::default() };
     assert_eq!(read_with("Sales,all\n2025,2026\n1,2\n", line(2)), json!([{"2025":"1","2026":"2"}]));
     let json_lines = Format { json_lines: true, ..Format::default() };
