@@ -42,11 +42,11 @@ use futures_util::{Stream, StreamExt};
 use percent_encoding::percent_decode_str;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use windlass_core::access::Operation;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::limits;
-use windlass_core::requests::json::without_lone_surrogates;
-use windlass_core::requests::{ApiError, ErrorCode, Request, RetryAdvice, body};
+use windlass_protocol::access::Operation;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::limits;
+use windlass_protocol::requests::json::without_lone_surrogates;
+use windlass_protocol::requests::{ApiError, ErrorCode, Request, RetryAdvice, body};
 
 use crate::problem::{HttpResult, Problem};
 use crate::routes::RequestMemory;

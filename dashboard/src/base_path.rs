@@ -5,7 +5,7 @@
 //! that no handler or template can omit it. The path prefix of a proxy is added in the same way.
 
 use actix_web::http::header::HeaderMap;
-use windlass_core::namespace::NamespaceName;
+use windlass_protocol::namespace::NamespaceName;
 
 use crate::api::percent_decode;
 use crate::problem::Problem;

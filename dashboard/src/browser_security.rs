@@ -14,7 +14,7 @@ use actix_web::http::header::{self, HeaderMap, HeaderName, HeaderValue};
 use actix_web::http::{Method, StatusCode};
 use actix_web::middleware::Next;
 use actix_web::{Error, ResponseError};
-use windlass_core::access::Denial;
+use windlass_protocol::access::Denial;
 
 use crate::layout::broken_pair;
 use crate::problem::Problem;
@@ -70,7 +70,7 @@ pub(crate) async fn guard(
 pub(crate) fn add_headers(headers: &mut HeaderMap, options: &Options) {
     let tls_only = options.tls.then_some((header::STRICT_TRANSPORT_SECURITY, TLS_ONLY));
     let no_store = (header::CACHE_CONTROL, HeaderValue::from_static("no-store"));
-    let is_json = text(headers, header::CONTENT_TYPE) == Some(windlass_core::job::JSON);
+    let is_json = text(headers, header::CONTENT_TYPE) == Some(windlass_protocol::job::JSON);
     let of_pages = (!is_json).then_some(PAGE_HEADERS).into_iter().flatten();
     for (name, value) in of_pages.chain(HEADERS).chain(tls_only).chain([no_store]) {
         if !headers.contains_key(&name) {

@@ -9,8 +9,8 @@ mod sparkline;
 
 use std::fmt::Write as _;
 
-use windlass_core::requests::{SeriesPoint, SeriesView};
-use windlass_core::shown::shown;
+use windlass_protocol::requests::{SeriesPoint, SeriesView};
+use windlass_protocol::shown::shown;
 
 pub(crate) use panel::Panel;
 pub(crate) use sparkline::{bars, curve};
@@ -71,7 +71,7 @@ impl Chart<'_> {
         self.panels.iter().flat_map(|(panel, _)| panel.lines())
     }
 
-    fn annotation_text(&self, annotation: &windlass_core::requests::Annotation) -> String {
+    fn annotation_text(&self, annotation: &windlass_protocol::requests::Annotation) -> String {
         let translated = annotation.automatic.then(|| self.lang.server_message(&annotation.text)).flatten();
         shown(translated.as_deref().unwrap_or(&annotation.text)).into_owned()
     }
@@ -179,8 +179,8 @@ pub(crate) fn combined(points: &[SeriesPoint]) -> SeriesPoint {
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::requests::Annotation;
-    use windlass_core::time::Timestamp;
+    use windlass_protocol::requests::Annotation;
+    use windlass_protocol::time::Timestamp;
 
     use super::*;
 
@@ -212,7 +212,7 @@ mod tests {
         assert!(svg.contains("data-tip=\"Done\t10/s\nFailed\t1/s\nWaiting\t7\n"), "{svg}");
         let filter = "queue:mail ended>=1970-01-01T00:01:00.000Z ended<1970-01-01T00:02:00.000Z";
         assert!(
-            windlass_core::filter::Filter::parse(filter).is_ok() && svg.contains(&encode(filter)),
+            windlass_protocol::filter::Filter::parse(filter).is_ok() && svg.contains(&encode(filter)),
             "{svg}"
         );
     }

@@ -5,7 +5,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use windlass_core::requests::{ClusterNode, ClusterView, NodeState, ShardView};
+use windlass_protocol::requests::{ClusterNode, ClusterView, NodeState, ShardView};
 
 use crate::format;
 use crate::i18n::Lang;

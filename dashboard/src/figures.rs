@@ -2,10 +2,10 @@
 
 use std::collections::HashMap;
 
-use windlass_core::id::QueueName;
-use windlass_core::requests::{BackupStatus, LengthView};
-use windlass_core::series::KindStats;
-use windlass_core::time::Timestamp;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{BackupStatus, LengthView};
+use windlass_protocol::series::KindStats;
+use windlass_protocol::time::Timestamp;
 
 /// The figures of a namespace that only its metrics show.
 #[derive(Debug, Default)]

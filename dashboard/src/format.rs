@@ -3,17 +3,17 @@
 use std::borrow::Cow;
 
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
-use windlass_core::id::{JobId, QueueName};
-pub(crate) use windlass_core::quantity::grouped as number;
-use windlass_core::shown::{shown, steers};
-use windlass_core::time::Timestamp;
+use windlass_protocol::id::{JobId, QueueName};
+pub(crate) use windlass_protocol::quantity::grouped as number;
+use windlass_protocol::shown::{shown, steers};
+use windlass_protocol::time::Timestamp;
 
 use crate::i18n::Lang;
 
 /// The wall clock of this machine.
 pub(crate) fn now() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
-    Timestamp(windlass_core::time::millis(since))
+    Timestamp(windlass_protocol::time::millis(since))
 }
 
 /// Formats a rate per second, with two decimals below 1, one below 100, and none above.
@@ -144,7 +144,7 @@ pub(crate) fn job_address(queue: &QueueName, id: &JobId) -> String {
 }
 
 /// Returns the URL of a form about a job, which is `edit` or `copy`.
-pub(crate) fn job_form_address(job: &windlass_core::requests::JobView, form: &str) -> String {
+pub(crate) fn job_form_address(job: &windlass_protocol::requests::JobView, form: &str) -> String {
     format!("/jobs/{}/{form}?queue={}", job.id, encode(job.queue.as_str()))
 }
 

@@ -15,10 +15,10 @@ pub(crate) mod tokens;
 
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, web};
-use windlass_core::id::QueueName;
-use windlass_core::job::Payload;
-use windlass_core::requests::json::syntax;
-use windlass_core::{limits, text};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::Payload;
+use windlass_protocol::requests::json::syntax;
+use windlass_protocol::{limits, text};
 
 use crate::Dashboard;
 use crate::api::{percent_decode, queues, read_body};

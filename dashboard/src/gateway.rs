@@ -25,7 +25,7 @@ use std::sync::{Arc, OnceLock, PoisonError, RwLock, RwLockReadGuard, RwLockWrite
 use actix_web::dev::Extensions;
 use actix_web::web::ServiceConfig;
 use tokio::sync::watch;
-use windlass_core::namespace::NamespaceName;
+use windlass_protocol::namespace::NamespaceName;
 
 pub use directory::{ConnectFuture, Directory, Location, LocationFuture, Owner, OwnerStream};
 pub use hangup::Hangup;

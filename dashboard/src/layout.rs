@@ -7,9 +7,9 @@ use actix_web::cookie::{Cookie, SameSite, time::Duration};
 use actix_web::http::header;
 use askama::Template;
 
-use windlass_core::access::{Need, Operation, Principal};
-use windlass_core::namespace::NamespaceName;
-use windlass_core::time::Timestamp;
+use windlass_protocol::access::{Need, Operation, Principal};
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::time::Timestamp;
 
 use crate::format::encode;
 use crate::i18n::Lang;

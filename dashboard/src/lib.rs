@@ -14,8 +14,6 @@
 //! - `i18n`, `format`, `chart`, `cluster_diagram`, `workflow_graph`, `pretty_json`: translations, formatting
 //!   and diagrams.
 
-extern crate windlass_protocol as windlass_core;
-
 mod api;
 mod assets;
 mod base_path;
@@ -48,15 +46,15 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use actix_web::HttpRequest;
-use windlass_core::access::{Attempt, Caller, Denial, Operation, Principal, without_secrets};
-use windlass_core::connection_memory::ConnectionMemory;
-use windlass_core::id::QueueName;
-use windlass_core::job::clip;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{
+use windlass_protocol::access::{Attempt, Caller, Denial, Operation, Principal, without_secrets};
+use windlass_protocol::connection_memory::ConnectionMemory;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::clip;
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::{
     ApiError, ErrorCode, QueueView, Request, Response, WorkCall, WorkRequest, WorkResponse, no_namespace, ops,
 };
-use windlass_core::time::Timestamp;
+use windlass_protocol::time::Timestamp;
 
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
 pub use figures::{AttemptTotals, BackupFigures, ExchangeTraffic, MetricFigures, UnroutedKey};
@@ -119,7 +117,7 @@ pub trait Backend: Send + Sync + 'static {
     /// Whether a caller may perform an operation on at least some queues. Pages offer only such operations.
     /// By default its grant decides.
     fn allows(&self, caller: &Caller, operation: Operation) -> bool {
-        windlass_core::access::allows(&caller.grant, operation, None).is_ok()
+        windlass_protocol::access::allows(&caller.grant, operation, None).is_ok()
     }
 
     /// Returns the browser sessions that were saved last. It is called once, when the namespace is mounted.

@@ -17,8 +17,8 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, interval_at};
-use windlass_core::access::{Caller, Denial, Grant, Principal, QueuePattern, Role, allows};
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_protocol::access::{Caller, Denial, Grant, Principal, QueuePattern, Role, allows};
+use windlass_protocol::requests::{ApiError, ErrorCode};
 
 use crate::Dashboard;
 use crate::i18n::Lang;
@@ -328,7 +328,7 @@ pub(crate) async fn stream(dashboard: Dashboard, req: HttpRequest) -> HttpResult
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::access::AccessTokenId;
+    use windlass_protocol::access::AccessTokenId;
 
     use super::*;
 

@@ -205,7 +205,7 @@ fn in_query(query: &QueryDoc) -> Value {
 }
 
 fn queue_name() -> Value {
-    json!({ "type": "string", "minLength": 1, "maxLength": windlass_core::id::DECLARED_NAME_BYTES_MAX })
+    json!({ "type": "string", "minLength": 1, "maxLength": windlass_protocol::id::DECLARED_NAME_BYTES_MAX })
 }
 
 /// Headers of the binary mode (CloudEvents HTTP binding §3.1).

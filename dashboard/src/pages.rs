@@ -27,9 +27,9 @@ pub(crate) mod workflows;
 use actix_web::http::{StatusCode, header};
 use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
-use windlass_core::access::{Need, Operation};
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::{FailureId, ops};
+use windlass_protocol::access::{Need, Operation};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::requests::{FailureId, ops};
 
 use crate::api::Segment;
 use crate::api::queues::find;
@@ -206,7 +206,7 @@ async fn ask(dashboard: &Dashboard, call: impl ops::Call) -> Result<(), Problem>
 
 fn render_error(error: &askama::Error) -> Problem {
     let text = format!("the page cannot be rendered: {error}");
-    windlass_core::requests::ApiError::new(windlass_core::requests::ErrorCode::Internal, text).into()
+    windlass_protocol::requests::ApiError::new(windlass_protocol::requests::ErrorCode::Internal, text).into()
 }
 
 /// Implements `fragments` for a page, given the element id and template block of each fragment.

@@ -6,10 +6,10 @@ use actix_web::http::{StatusCode, header};
 use actix_web::{HttpResponse, ResponseError};
 use serde::Serialize;
 use utoipa::ToSchema;
-use windlass_core::access::Operation;
-use windlass_core::id::InvalidName;
-use windlass_core::requests::body::BodyError;
-use windlass_core::requests::{
+use windlass_protocol::access::Operation;
+use windlass_protocol::id::InvalidName;
+use windlass_protocol::requests::body::BodyError;
+use windlass_protocol::requests::{
     ApiError, ErrorCode, ErrorEffect, ErrorMeaning, ErrorReason, QueueFull, RetryAdvice,
 };
 

@@ -6,16 +6,16 @@ mod registration;
 
 pub(crate) use memory::RequestMemory;
 pub(crate) use registration::{need_of, register, unknown};
-use windlass_core::access::{Need, Operation};
-use windlass_core::requests::body::{JobBody, ScheduleBody, TriggerBody, UpdateBody};
-use windlass_core::requests::{
+use windlass_protocol::access::{Need, Operation};
+use windlass_protocol::requests::body::{JobBody, ScheduleBody, TriggerBody, UpdateBody};
+use windlass_protocol::requests::{
     AccessTokenView, Alert, AuditPage, BindingView, BulkSpec, BulkView, ClusterView, ConnectionView,
     CreatedAccessToken, ExchangeView, FailureList, FiringList, GroupsView, JobPage, JobSummary, JobView,
     LengthLimits, LengthView, NamespaceChange, NamespaceView, OutboxView, Overview, Published, QueueDefaults,
     QueueDefaultsChange, QueueEvents, QueueLimits, QueueLimitsView, QueueStatus, RetentionChange,
     RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
 };
-use windlass_core::requests::{
+use windlass_protocol::requests::{
     BatchAdded, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange, StreamConsumer,
     StreamPage, StreamView, WorkflowCounts, WorkflowPage, WorkflowStarted, WorkflowView, ops,
 };

@@ -22,10 +22,10 @@ use actix_web::middleware::Next;
 use actix_web::{Error, FromRequest, HttpMessage, HttpRequest, HttpResponse, ResponseError};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use windlass_core::access::{Caller, Denial, Principal, TokenRole};
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::requests::{choose_namespace, no_namespace};
+use windlass_protocol::access::{Caller, Denial, Principal, TokenRole};
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::{ApiError, ErrorCode};
+use windlass_protocol::requests::{choose_namespace, no_namespace};
 
 pub(crate) use self::browser_sessions::BrowserSessions;
 pub use self::browser_sessions::{SavedSessions, Session};

@@ -1,8 +1,8 @@
 //! Carries the W3C trace context of an HTTP request into its jobs, and links a job to its trace.
 
 use actix_web::HttpRequest;
-use windlass_core::job::JobSpec;
-use windlass_core::time::Timestamp;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::time::Timestamp;
 
 const PARENT: &str = "traceparent";
 const STATE: &str = "tracestate";
@@ -68,7 +68,7 @@ mod tests {
             .append_header((PARENT, format!("00-{PARENT_IDS}-01")))
             .append_header((STATE, "a=1"))
             .append_header((STATE, "b=2"));
-        let mut job = JobSpec::new("k", windlass_core::job::Payload::json("1"));
+        let mut job = JobSpec::new("k", windlass_protocol::job::Payload::json("1"));
         inherit(&request.to_http_request(), &mut job, Timestamp(0));
         assert_eq!(job.meta_mut().headers[1], (STATE.to_owned(), "a=1,b=2".to_owned()));
     }

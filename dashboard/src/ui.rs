@@ -3,10 +3,10 @@
 use std::fmt;
 
 use askama::filters::{Html as Escaper, escape};
-use windlass_core::job::{AttemptOutcome, JobState};
-use windlass_core::requests::BulkAct;
-use windlass_core::shown::shown;
-use windlass_core::time::Timestamp;
+use windlass_protocol::job::{AttemptOutcome, JobState};
+use windlass_protocol::requests::BulkAct;
+use windlass_protocol::shown::shown;
+use windlass_protocol::time::Timestamp;
 
 use crate::format;
 use crate::i18n::Lang;

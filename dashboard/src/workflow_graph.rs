@@ -7,7 +7,7 @@ mod layout;
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use windlass_core::requests::{EdgeKind, WorkflowNode, WorkflowNodeState, WorkflowView};
+use windlass_protocol::requests::{EdgeKind, WorkflowNode, WorkflowNodeState, WorkflowView};
 
 use self::fold::{Folded, Group};
 use self::layout::{Layout, Rect, int};

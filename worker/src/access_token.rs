@@ -2,9 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use windlass_core::access::AccessTokenText;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::text;
+use windlass_protocol::access::AccessTokenText;
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::text;
 
 use crate::error::Error;
 use crate::log;

@@ -8,9 +8,9 @@ use std::sync::MutexGuard;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
 use rustls::pki_types::ServerName;
-use windlass_core::limits::{NODE_ADDRESS_BYTES_MAX, NODES_TOLD_MAX};
-use windlass_core::namespace::NamespaceName;
-use windlass_core::wire::Nodes;
+use windlass_protocol::limits::{NODE_ADDRESS_BYTES_MAX, NODES_TOLD_MAX};
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::wire::Nodes;
 
 use crate::error::Error;
 use crate::log;
@@ -413,8 +413,10 @@ mod tests {
     }
 
     fn nodes(owner: &str, others: &[&str]) -> Nodes {
-        let node =
-            |native: &str| windlass_core::wire::NodeAt { name: "n".to_owned(), native: native.to_owned() };
+        let node = |native: &str| windlass_protocol::wire::NodeAt {
+            name: "n".to_owned(),
+            native: native.to_owned(),
+        };
         Nodes { cluster: [1; 16], owner: node(owner), others: others.iter().map(|at| node(at)).collect() }
     }
 

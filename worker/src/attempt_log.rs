@@ -9,9 +9,9 @@ use std::sync::Arc;
 #[cfg(feature = "attempt-log")]
 pub use layer::AttemptLogLayer;
 use tracing::Level;
-use windlass_core::attempt_log::{LOG_BYTES_MAX, append};
-use windlass_core::failure::clip;
-use windlass_core::wire;
+use windlass_protocol::attempt_log::{LOG_BYTES_MAX, append};
+use windlass_protocol::failure::clip;
+use windlass_protocol::wire;
 
 use crate::context::JobCtx;
 use crate::job::now;

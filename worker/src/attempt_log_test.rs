@@ -1,6 +1,6 @@
 //! Tests which log lines are kept with an attempt.
 
-use windlass_core::attempt_log::split;
+use windlass_protocol::attempt_log::split;
 
 use super::*;
 use crate::testing::perform;

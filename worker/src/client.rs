@@ -34,11 +34,11 @@ use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::sync::{Semaphore, mpsc, oneshot, watch};
 use tokio::time::Instant;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobSpec;
-use windlass_core::requests::ops::Call;
-use windlass_core::requests::{EnqueueOutcome, Enqueued, ErrorCode, JobView, Request, Response, ops};
-use windlass_core::wire::Token;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::requests::ops::Call;
+use windlass_protocol::requests::{EnqueueOutcome, Enqueued, ErrorCode, JobView, Request, Response, ops};
+use windlass_protocol::wire::Token;
 
 pub use admin::{IntoSchedule, Schedule};
 pub use backup::Backup;
@@ -354,7 +354,7 @@ impl Client {
         };
         let hold = self.shared.pending_limit.hold(jobs, bytes, &self.shared.connection).await?;
         let (reply, answer) = oneshot::channel();
-        let operation = windlass_core::access::Operation::of(&body);
+        let operation = windlass_protocol::access::Operation::of(&body);
         let submit = Submit::Call { body: Box::new(body), reply, hold };
         self.shared.submit.send(submit).await.map_err(|_| self.closed_error())?;
         let response = answer.await.map_err(|_| self.closed_error())??;

@@ -5,8 +5,8 @@ use std::sync::Mutex;
 use super::*;
 use crate::job::Job;
 use crate::peer_test::{MockServer, TIMEOUT};
-use windlass_core::job::{JobState, Payload};
-use windlass_core::requests::ApiError;
+use windlass_protocol::job::{JobState, Payload};
+use windlass_protocol::requests::ApiError;
 
 fn job(n: u32) -> Job {
     Job::new("k", &n).expect("a number is JSON")
@@ -41,7 +41,7 @@ async fn client_keeps_trying_to_connect_until_the_server_is_ready() {
     drop(peer.accept_silent().await);
     let mut conn = peer.accept_silent().await;
     let later = ApiError::new(ErrorCode::Unavailable, "try again");
-    conn.send(windlass_core::wire::ServerFrame::Refused(later)).await;
+    conn.send(windlass_protocol::wire::ServerFrame::Refused(later)).await;
     let _talk = peer.accept().await;
     within(connecting).await.expect("no panic").expect("connected in the end");
 }
@@ -52,7 +52,7 @@ async fn connect_returns_the_error_code_if_the_server_refuses_the_client() {
     let refuse = async {
         let mut conn = peer.accept_silent().await;
         let error = ApiError::new(ErrorCode::Denied, "no token");
-        conn.send(windlass_core::wire::ServerFrame::Refused(error)).await;
+        conn.send(windlass_protocol::wire::ServerFrame::Refused(error)).await;
     };
     let (client, ()) = tokio::join!(Client::connect(peer.address()), refuse);
     assert_eq!(client.expect_err("refused").code(), Some(ErrorCode::Denied));
@@ -207,7 +207,7 @@ async fn timed_out_enqueue_is_not_sent_after_a_reconnect() {
     while client.buffered().0 == 0 {
         tokio::task::yield_now().await;
     }
-    silent.send(windlass_core::wire::ServerFrame::Welcome(crate::peer_test::welcome())).await;
+    silent.send(windlass_protocol::wire::ServerFrame::Welcome(crate::peer_test::welcome())).await;
     let (request, _, jobs) = silent.enqueue().await;
     assert_eq!(jobs.iter().map(|job| &job.payload.data[..]).collect::<Vec<_>>(), [b"3"]);
     silent.accept_jobs(request, &jobs).await;
@@ -215,7 +215,7 @@ async fn timed_out_enqueue_is_not_sent_after_a_reconnect() {
     client.close().await;
     assert_eq!(
         silent.next().await,
-        windlass_core::wire::ClientFrame::Goodbye,
+        windlass_protocol::wire::ClientFrame::Goodbye,
         "no other request may be sent"
     );
 }
@@ -226,7 +226,7 @@ async fn close_does_not_wait_for_a_wait_that_was_dropped() {
     let (client, mut conn) = tokio::join!(Client::connect(peer.address()), peer.accept());
     let client = client.expect("connected");
     tokio::select! {
-        _ = client.wait_end(windlass_core::id::JobId([1; 16]), Duration::from_secs(60)) => panic!("no answer was sent"),
+        _ = client.wait_end(windlass_protocol::id::JobId([1; 16]), Duration::from_secs(60)) => panic!("no answer was sent"),
         _ = conn.call() => {}
     }
     // Without the check, closing lasts for ten seconds.
@@ -423,7 +423,7 @@ async fn closing_the_client_waits_for_pending_responses_before_it_disconnects() 
     let other = client.clone();
     let close = tokio::spawn(client.close());
     conn.accept_jobs(request, &jobs).await;
-    assert_eq!(conn.next().await, windlass_core::wire::ClientFrame::Goodbye);
+    assert_eq!(conn.next().await, windlass_protocol::wire::ClientFrame::Goodbye);
     within(close).await.expect("no panic");
     within(caller).await.expect("no panic").expect("taken");
     assert!(matches!(other.enqueue(job(2)).await, Err(Error::Closed | Error::BufferFull { .. })));
@@ -436,19 +436,19 @@ fn view(id: JobId, state: JobState, result: Option<&'static [u8]>) -> JobView {
         kind: "k".to_owned(),
         state,
         priority: 0,
-        payload: windlass_core::job::Payload::json(&b"1"[..]),
-        enqueued_at: windlass_core::time::Timestamp(1),
-        run_at: windlass_core::time::Timestamp(1),
+        payload: windlass_protocol::job::Payload::json(&b"1"[..]),
+        enqueued_at: windlass_protocol::time::Timestamp(1),
+        run_at: windlass_protocol::time::Timestamp(1),
         ended_at: None,
         expires_at: None,
         timeout_ms: None,
         attempt: 1,
         max_attempts: 1,
-        backoff: windlass_core::retry::Backoff::default(),
+        backoff: windlass_protocol::retry::Backoff::default(),
         retention_ms: None,
         crashes: 0,
         attempts: Vec::new(),
-        result: result.map(windlass_core::job::Payload::json),
+        result: result.map(windlass_protocol::job::Payload::json),
         reason: "no luck".to_owned(),
         progress: None,
         cancel_requested: false,

@@ -24,7 +24,7 @@ use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
 use tokio::sync::{mpsc, oneshot};
 use tracing::Instrument;
-use windlass_core::requests::{RetryAdvice, Subscribe};
+use windlass_protocol::requests::{RetryAdvice, Subscribe};
 
 use crate::client::Client;
 use crate::error::Error;

@@ -12,13 +12,13 @@ use std::time::Duration;
 
 use tokio::sync::mpsc;
 use tokio::time::Instant;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{Metadata, Payload, Sparse};
-use windlass_core::output::JobProgress;
-use windlass_core::requests::Enqueued;
-use windlass_core::requests::ops::ExplainDelay;
-use windlass_core::time::{Timestamp, millis};
-use windlass_core::wire::{ClientFrame, Delivery, LeaseRef, Token, encode_frame};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{Metadata, Payload, Sparse};
+use windlass_protocol::output::JobProgress;
+use windlass_protocol::requests::Enqueued;
+use windlass_protocol::requests::ops::ExplainDelay;
+use windlass_protocol::time::{Timestamp, millis};
+use windlass_protocol::wire::{ClientFrame, Delivery, LeaseRef, Token, encode_frame};
 
 pub(crate) use self::output::Output;
 use crate::attempt_log::{self, AttemptLog};

@@ -4,7 +4,7 @@
 use std::ffi::OsString;
 use std::path::PathBuf;
 
-use windlass_core::text;
+use windlass_protocol::text;
 
 use crate::access_token::TokenOptions;
 use crate::error::Error;

@@ -2,9 +2,9 @@
 
 use std::time::Duration;
 
-use windlass_core::id::{InvalidName, JobId};
-use windlass_core::job::JobState;
-use windlass_core::requests::{ApiError, ErrorCode, JobView, QueueFull, RetryAdvice, WorkflowView};
+use windlass_protocol::id::{InvalidName, JobId};
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{ApiError, ErrorCode, JobView, QueueFull, RetryAdvice, WorkflowView};
 
 /// An error from a client or a worker.
 #[derive(Debug, thiserror::Error)]

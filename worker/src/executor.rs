@@ -14,8 +14,8 @@ use futures_util::FutureExt;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tracing::Instrument;
-use windlass_core::requests::topic_matches;
-use windlass_core::wire;
+use windlass_protocol::requests::topic_matches;
+use windlass_protocol::wire;
 
 use crate::attempt_log::capture;
 use crate::context::JobCtx;

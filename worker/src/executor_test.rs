@@ -435,7 +435,7 @@ async fn progress_updates_are_reported_in_order_and_clamped_to_their_limits() {
     let Performed { progress, .. } = perform(&worker, job(())).await.expect("a good worker");
     assert_eq!(progress[0], (10, "begun".to_owned()));
     assert_eq!(progress[1].0, 100);
-    assert!(progress[1].1.len() <= windlass_core::limits::PROGRESS_BYTES_MAX);
+    assert!(progress[1].1.len() <= windlass_protocol::limits::PROGRESS_BYTES_MAX);
 }
 
 #[tokio::test]

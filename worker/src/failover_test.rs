@@ -11,8 +11,8 @@ use std::time::{Duration, Instant};
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
-use windlass_core::requests::{ApiError, EnqueueOutcome, ErrorCode, Request, Response, ops};
-use windlass_core::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
+use windlass_protocol::requests::{ApiError, EnqueueOutcome, ErrorCode, Request, Response, ops};
+use windlass_protocol::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
 
 use crate::client::{Client, Connection};
 use crate::error::Error;
@@ -30,10 +30,10 @@ async fn within<T>(future: impl Future<Output = T>) -> T {
 }
 
 /// Accepts a client's reconnect, which must arrive soon. If the client tried the previous server first, it
-/// would wait there for [`HANDSHAKE_MS_MAX`](windlass_core::limits::HANDSHAKE_MS_MAX), because that server
-/// accepts connections but does not answer.
+/// would wait there for [`HANDSHAKE_MS_MAX`](windlass_protocol::limits::HANDSHAKE_MS_MAX), because that
+/// server accepts connections but does not answer.
 async fn accept_soon(peer: &MockServer) -> MockConnection {
-    let soon = Duration::from_millis(windlass_core::limits::HANDSHAKE_MS_MAX - 1_500);
+    let soon = Duration::from_millis(windlass_protocol::limits::HANDSHAKE_MS_MAX - 1_500);
     tokio::time::timeout(soon, peer.accept()).await.expect("another server was tried first")
 }
 

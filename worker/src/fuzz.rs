@@ -23,7 +23,7 @@ pub fn addresses(data: &[u8]) {
 /// survive a round trip.
 #[cfg(feature = "opentelemetry_0_33")]
 pub fn trace_headers(data: &[u8]) {
-    use windlass_core::job::{JobSpec, Payload};
+    use windlass_protocol::job::{JobSpec, Payload};
 
     use crate::spans::trace_headers::{read, write};
 

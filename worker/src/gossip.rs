@@ -14,8 +14,8 @@ use std::time::Duration;
 use chitchat::{ChitchatHandle, ChitchatId};
 use tokio::sync::watch;
 use tokio::task::JoinHandle;
-use windlass_core::id::WorkerId;
-use windlass_core::wire::{GossipInvitation, GossipKey};
+use windlass_protocol::id::WorkerId;
+use windlass_protocol::wire::{GossipInvitation, GossipKey};
 
 pub use self::member::{MemberConfig, join};
 use crate::job::now;

@@ -1,6 +1,6 @@
 //! Tests of the worker's gossip against a real chitchat member.
 
-use windlass_core::wire::ServerFrame;
+use windlass_protocol::wire::ServerFrame;
 
 use super::*;
 use crate::peer_test::{MockConnection, MockServer, TIMEOUT};

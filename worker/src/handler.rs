@@ -39,7 +39,7 @@ use std::task::{Context, Poll};
 use futures_util::future::BoxFuture;
 use serde::de::DeserializeOwned;
 use tower::Service;
-use windlass_core::job::Payload;
+use windlass_protocol::job::Payload;
 
 use crate::blocking::BlockingPool;
 use crate::context::{JobCtx, StateMap};

@@ -5,12 +5,12 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use sha2::{Digest, Sha256};
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, Metadata, Payload, RunAt, validate_labels};
-use windlass_core::limits;
-use windlass_core::retry::Backoff;
-use windlass_core::time::{Timestamp, millis};
-use windlass_core::unique::{Unique, UniqueOption};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{JobSpec, Metadata, Payload, RunAt, validate_labels};
+use windlass_protocol::limits;
+use windlass_protocol::retry::Backoff;
+use windlass_protocol::time::{Timestamp, millis};
+use windlass_protocol::unique::{Unique, UniqueOption};
 
 use crate::error::Error;
 

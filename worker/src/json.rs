@@ -60,7 +60,7 @@ pub(crate) fn payload<T: DeserializeOwned>(json: &[u8]) -> Result<T, serde_json:
         let Some(key) = unused else { return reader.end().map(|()| value) };
         Err(serde_json::Error::custom(format!(
             "the type has no field {:?}; add the field, or `#[serde(alias)]` if it was renamed",
-            windlass_core::job::clip(key, 100)
+            windlass_protocol::job::clip(key, 100)
         )))
     };
     read(json)

@@ -167,8 +167,6 @@
 //! - `opentelemetry_0_33`: spans for enqueuing and running jobs, through the global tracer provider of
 //!   version 0.33 of the crate `opentelemetry`.
 
-extern crate windlass_protocol as windlass_core;
-
 mod access_token;
 mod address;
 mod attempt_log;
@@ -305,24 +303,24 @@ pub use worker::{
 };
 pub use workflow::Workflow;
 
-pub use windlass_core::id::{JobId, QueueName, WorkerId, WorkflowId};
-pub use windlass_core::job::{JobState, Payload};
-pub use windlass_core::output::{JobProgress, JsonText, OutputContent, OutputEvent};
-pub use windlass_core::requests::{
+pub use windlass_protocol::id::{JobId, QueueName, WorkerId, WorkflowId};
+pub use windlass_protocol::job::{JobState, Payload};
+pub use windlass_protocol::output::{JobProgress, JsonText, OutputContent, OutputEvent};
+pub use windlass_protocol::requests::{
     ApiError, DiskSpace, Enqueued, ErrorCode, ErrorEffect, ErrorMeaning, ErrorReason, FiringLine, FiringList,
     FiringOutcome, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits,
     LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView, QueueView, Request, Response,
     Retention, RetentionChange, RetentionSettings, RetentionView, RetryAdvice, ScheduleView, SettingSource,
     SettingsChange, SettingsView, SkipReason, SourcedSetting, StartRate, Usage, WorkerView, ops,
 };
-pub use windlass_core::requests::{
+pub use windlass_protocol::requests::{
     BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepKind, StepState, StepView, StreamChange,
     StreamConsumer, StreamLimits, StreamMessage, StreamStart, StreamView, WorkflowNode, WorkflowNodeState,
     WorkflowOptions, WorkflowPage, WorkflowParent, WorkflowQuery, WorkflowSpec, WorkflowState,
     WorkflowSummary, WorkflowView,
 };
-pub use windlass_core::retry::Backoff;
-pub use windlass_core::schedule::Overlap;
-pub use windlass_core::time::Timestamp;
-pub use windlass_core::unique::{OnConflict, Unique, UniqueScope, UniqueUntil};
-pub use windlass_core::wire::Token;
+pub use windlass_protocol::retry::Backoff;
+pub use windlass_protocol::schedule::Overlap;
+pub use windlass_protocol::time::Timestamp;
+pub use windlass_protocol::unique::{OnConflict, Unique, UniqueScope, UniqueUntil};
+pub use windlass_protocol::wire::Token;

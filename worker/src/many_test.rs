@@ -5,7 +5,7 @@ use std::sync::Arc;
 use tokio::sync::{Semaphore, mpsc};
 use tower::layer::layer_fn;
 use tower::{ServiceExt, service_fn};
-use windlass_core::wire::{self, ClientFrame, Delivery, ServerFrame};
+use windlass_protocol::wire::{self, ClientFrame, Delivery, ServerFrame};
 
 use super::*;
 use crate::peer_test::{MockConnection, MockServer, TIMEOUT, delivery, lease};

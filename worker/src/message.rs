@@ -4,11 +4,13 @@ use std::time::Duration;
 
 use serde::Serialize;
 use tokio::sync::mpsc;
-use windlass_core::id::QueueName;
-use windlass_core::job::Compare;
-use windlass_core::requests::{Publish, PublishMany, Published, PublishedMany, Subscribe, TOPIC_EXCHANGE};
-use windlass_core::routing::check_topic;
-use windlass_core::time::millis;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::Compare;
+use windlass_protocol::requests::{
+    Publish, PublishMany, Published, PublishedMany, Subscribe, TOPIC_EXCHANGE,
+};
+use windlass_protocol::routing::check_topic;
+use windlass_protocol::time::millis;
 
 use crate::client::{Client, Hooks};
 use crate::context::JobCtx;

@@ -6,8 +6,8 @@
 
 use std::sync::Arc;
 
-use windlass_core::limits::NAMESPACES_MAX;
-use windlass_core::namespace::NamespaceName;
+use windlass_protocol::limits::NAMESPACES_MAX;
+use windlass_protocol::namespace::NamespaceName;
 
 use crate::access_token::{AccessToken, TokenOptions};
 use crate::address::Addresses;
@@ -82,7 +82,7 @@ fn spread_names(given: &[String]) -> Result<Vec<NamespaceName>, Error> {
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::access::AccessTokenText;
+    use windlass_protocol::access::AccessTokenText;
 
     use super::*;
 

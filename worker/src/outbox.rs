@@ -20,9 +20,9 @@ use std::collections::BTreeMap;
 use serde::Serialize;
 use serde_json::value::{RawValue, to_raw_value};
 use serde_json::{Map, Value, json};
-use windlass_core::id::JobId;
-use windlass_core::job::{JobOptions, JobSpec, Payload, RunAt, header};
-use windlass_core::requests::{ROUTING_KEY_BYTES_MAX, body};
+use windlass_protocol::id::JobId;
+use windlass_protocol::job::{JobOptions, JobSpec, Payload, RunAt, header};
+use windlass_protocol::requests::{ROUTING_KEY_BYTES_MAX, body};
 
 use crate::client::{Client, Hooks};
 use crate::error::Error;

@@ -5,14 +5,14 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::{TcpListener, TcpStream};
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, Payload};
-use windlass_core::limits;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{ApiError, EnqueueOutcome, JobView, Request, Response, ops};
-use windlass_core::retry::Backoff;
-use windlass_core::time::Timestamp;
-use windlass_core::wire::{
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{JobSpec, Payload};
+use windlass_protocol::limits;
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::{ApiError, EnqueueOutcome, JobView, Request, Response, ops};
+use windlass_protocol::retry::Backoff;
+use windlass_protocol::time::Timestamp;
+use windlass_protocol::wire::{
     ClientFrame, Delivery, Hello, LeaseRef, Outcome, Report, ReportResult, ServerFrame, Token, Welcome,
     decode_exact, encode_frame, next_frame,
 };
@@ -67,7 +67,7 @@ impl MockServer {
 
 pub(crate) fn welcome() -> Welcome {
     Welcome {
-        protocol: windlass_core::wire::PROTOCOL,
+        protocol: windlass_protocol::wire::PROTOCOL,
         server: "peer/0".to_owned(),
         node: "peer".to_owned(),
         gossip_addr: String::new(),

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
-use windlass_core::wire::Hello;
+use windlass_protocol::wire::Hello;
 
 use crate::address::{Address, ConnectedTo};
 use crate::transport::{ConnectError, DirectAttempt, ServerRoute, direct};

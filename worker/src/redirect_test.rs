@@ -10,8 +10,8 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use futures_util::future::BoxFuture;
 use tokio::sync::Semaphore;
-use windlass_core::requests::ops;
-use windlass_core::wire::{ClientFrame, NodeAt, Nodes, ServerFrame};
+use windlass_protocol::requests::ops;
+use windlass_protocol::wire::{ClientFrame, NodeAt, Nodes, ServerFrame};
 
 use crate::client::{Client, Connection};
 use crate::job::Job;
@@ -90,7 +90,7 @@ async fn client_moves_from_a_standby_to_the_owner_after_its_pending_requests_are
     // resent.
     let waits = {
         let client = client.clone();
-        tokio::spawn(async move { client.wait_end(windlass_core::id::JobId([1; 16]), TIMEOUT).await })
+        tokio::spawn(async move { client.wait_end(windlass_protocol::id::JobId([1; 16]), TIMEOUT).await })
     };
     tokio::time::sleep(Duration::from_millis(50)).await;
     let second = enqueue(&client, 2);
@@ -100,7 +100,7 @@ async fn client_moves_from_a_standby_to_the_owner_after_its_pending_requests_are
     relayed.expect_goodbye().await;
     let mut taken = 0;
     while taken < 1 {
-        if let (request, windlass_core::requests::Request::Enqueue(ops::Enqueue { jobs, .. })) =
+        if let (request, windlass_protocol::requests::Request::Enqueue(ops::Enqueue { jobs, .. })) =
             direct.call().await
         {
             assert_eq!(jobs.len(), 1);

@@ -9,9 +9,9 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use windlass_core::id::JobId;
-use windlass_core::job::JobSpec;
-use windlass_core::requests::{EnqueueOutcome, ErrorCode};
+use windlass_protocol::id::JobId;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::requests::{EnqueueOutcome, ErrorCode};
 
 use crate::client::Client;
 use crate::context::JobCtx;

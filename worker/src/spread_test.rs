@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use tokio::sync::Semaphore;
-use windlass_core::requests::{no_namespace, ops};
-use windlass_core::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
+use windlass_protocol::requests::{no_namespace, ops};
+use windlass_protocol::wire::{ClientFrame, ServerFrame, Verdict as WireVerdict};
 
 use crate::peer_test::{MockConnection, MockServer, TIMEOUT, delivery, view};
 use crate::{ApiError, Client, Error, ErrorCode, Job, JobCtx, JobId, Request, Response, Worker};

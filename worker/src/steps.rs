@@ -27,11 +27,11 @@ use std::time::Duration;
 
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use windlass_core::id::JobId;
-use windlass_core::job::Payload;
-use windlass_core::requests::ops::SaveValue;
-use windlass_core::requests::{ErrorCode, Forgotten, StepKind, StepState};
-use windlass_core::step::StepFailure;
+use windlass_protocol::id::JobId;
+use windlass_protocol::job::Payload;
+use windlass_protocol::requests::ops::SaveValue;
+use windlass_protocol::requests::{ErrorCode, Forgotten, StepKind, StepState};
+use windlass_protocol::step::StepFailure;
 
 pub use failures::StepRetries;
 pub(crate) use run_state::Steps;

@@ -4,11 +4,11 @@ use std::collections::VecDeque;
 use std::time::Duration;
 
 use tokio::time::Instant;
-use windlass_core::id::QueueName;
-use windlass_core::requests::{
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{
     ReadStream, StreamChange, StreamConsumer, StreamMessage, StreamStart, StreamView, SubscribeToStream, ops,
 };
-use windlass_core::time::millis;
+use windlass_protocol::time::millis;
 
 use crate::client::Client;
 use crate::error::Error;

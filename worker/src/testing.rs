@@ -34,10 +34,10 @@ use std::time::Duration;
 use futures_util::future::join_all;
 use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
-use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, JobState};
-use windlass_core::limits;
-use windlass_core::wire::{self, Delivery, Token};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::{JobSpec, JobState};
+use windlass_protocol::limits;
+use windlass_protocol::wire::{self, Delivery, Token};
 
 pub use fake::Fake;
 

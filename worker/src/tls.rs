@@ -9,8 +9,8 @@ use std::sync::Arc;
 use rustls::pki_types::ServerName;
 use rustls::{CertificateError, ClientConfig, RootCertStore};
 use tokio_rustls::TlsConnector;
-use windlass_core::pem;
-use windlass_core::wire::NATIVE_PORT_IS;
+use windlass_protocol::pem;
+use windlass_protocol::wire::NATIVE_PORT_IS;
 
 use crate::error::Error;
 use crate::platform::Conn;

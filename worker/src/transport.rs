@@ -8,9 +8,9 @@ use std::time::Duration;
 
 use bytes::{Buf, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
-use windlass_core::limits;
-use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::wire::{
+use windlass_protocol::limits;
+use windlass_protocol::requests::{ApiError, ErrorCode};
+use windlass_protocol::wire::{
     ClientFrame, FrameError, Hello, Nodes, PROTOCOL, ServerFrame, Welcome, WorkerHello, decode_known,
     encode_frame, next_frame, other_port,
 };

@@ -6,11 +6,11 @@ use std::fmt::Display;
 use std::time::Duration;
 
 use serde::Serialize;
-use windlass_core::failure;
-use windlass_core::job::Payload;
-use windlass_core::limits;
-use windlass_core::time::millis;
-use windlass_core::wire;
+use windlass_protocol::failure;
+use windlass_protocol::job::Payload;
+use windlass_protocol::limits;
+use windlass_protocol::time::millis;
+use windlass_protocol::wire;
 
 use crate::context::JobCtx;
 use crate::handler::BoxError;

@@ -20,9 +20,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use windlass_core::id::WorkerId;
-use windlass_core::requests::Subscribe;
-use windlass_core::wire::{Subscription, WorkerHello};
+use windlass_protocol::id::WorkerId;
+use windlass_protocol::requests::Subscribe;
+use windlass_protocol::wire::{Subscription, WorkerHello};
 
 pub(crate) use builder::BLOCKING_GRACE_DEFAULT;
 pub use builder::{CANCEL_GRACE_DEFAULT, CONCURRENCY_DEFAULT, STOP_DEADLINE_DEFAULT, WorkerBuilder};

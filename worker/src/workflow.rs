@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use windlass_core::requests::{Edge, EdgeKind, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec};
-use windlass_core::time::millis;
+use windlass_protocol::requests::{Edge, EdgeKind, NodeSpec, NodeWork, WorkflowOptions, WorkflowSpec};
+use windlass_protocol::time::millis;
 
 use crate::client::Hooks;
 use crate::error::Error;

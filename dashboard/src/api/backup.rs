@@ -5,8 +5,8 @@ use actix_web::http::header::{ContentDisposition, ContentEncoding};
 use actix_web::{HttpRequest, HttpResponse};
 use bytes::Bytes;
 use futures_util::stream;
-use windlass_core::requests::{ApiError, ops};
-use windlass_core::time::Timestamp;
+use windlass_protocol::requests::{ApiError, ops};
+use windlass_protocol::time::Timestamp;
 
 use crate::Dashboard;
 use crate::problem::HttpResult;

@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use windlass_core::requests::{BulkSpec, ops};
+use windlass_protocol::requests::{BulkSpec, ops};
 
 use super::{JsonRequest, forward, json};
 use crate::Dashboard;

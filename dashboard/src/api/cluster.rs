@@ -2,8 +2,8 @@
 
 use actix_web::HttpRequest;
 use serde::Deserialize;
-use windlass_core::limits;
-use windlass_core::requests::ops;
+use windlass_protocol::limits;
+use windlass_protocol::requests::ops;
 
 use super::{forward, path, query};
 use crate::Dashboard;

@@ -19,10 +19,10 @@ use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
 use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use windlass_core::id::QueueName;
-use windlass_core::job::{JSON, JobSpec, Payload};
-use windlass_core::limits;
-use windlass_core::requests::{Publish, body};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::{JSON, JobSpec, Payload};
+use windlass_protocol::limits;
+use windlass_protocol::requests::{Publish, body};
 
 use super::jobs::{Taken, TakenAll, derived_id, submit};
 use super::{BATCH_BODY_BYTES_MAX, json, messages, percent_decode, query, read_body};
@@ -46,7 +46,7 @@ const BASE64: GeneralPurpose =
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Into {
-    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
+    #[serde(default, deserialize_with = "windlass_protocol::id::typed_queue")]
     queue: Option<QueueName>,
     /// If set, the event is published to this exchange instead of being enqueued. Its type is the default
     /// routing key.
@@ -157,7 +157,7 @@ fn structured(members: BTreeMap<Cow<'_, str>, &RawValue>) -> Result<Event, Probl
                 Problem::invalid(format!("data_base64 does not contain JSON, although its type is {media}"))
             })?
         }
-        (Some(data), None) if media.is_empty() || windlass_core::job::is_json_type(&media) => {
+        (Some(data), None) if media.is_empty() || windlass_protocol::job::is_json_type(&media) => {
             Payload::json(data.get().to_owned())
         }
         (Some(data), None) => {
@@ -191,7 +191,7 @@ fn binary(req: &HttpRequest, media: &str, bytes: &Bytes) -> Result<Event, Proble
 /// be parsed without its parameters. Data without a type is treated as JSON if it parses as JSON (RFC 9110
 /// §8.3 allows guessing).
 pub(super) fn payload_of(media: &str, data: Bytes) -> Result<Payload, Problem> {
-    if windlass_core::job::is_json_type(media) {
+    if windlass_protocol::job::is_json_type(media) {
         body::read::<&RawValue>(&data)?;
         return Ok(Payload::json(data));
     }
@@ -291,10 +291,10 @@ mod tests {
             "text/json",
             "application/vnd.api+json;v=1",
         ] {
-            assert!(windlass_core::job::is_json_type(media), "{media}");
+            assert!(windlass_protocol::job::is_json_type(media), "{media}");
         }
         for media in ["", "json", "application/jsonl", "application/xml; a=b/json"] {
-            assert!(!windlass_core::job::is_json_type(media), "{media}");
+            assert!(!windlass_protocol::job::is_json_type(media), "{media}");
         }
     }
 

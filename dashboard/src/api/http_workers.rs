@@ -8,16 +8,16 @@ use serde::de::Error as _;
 use serde::{Deserialize, Deserializer, Serialize};
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
-use windlass_core::id::{JobId, QueueName, TypedQueueName};
-use windlass_core::limits;
-use windlass_core::requests::body::{self, BodyError};
-use windlass_core::requests::json::{Millis, millis};
-use windlass_core::requests::{
+use windlass_protocol::id::{JobId, QueueName, TypedQueueName};
+use windlass_protocol::limits;
+use windlass_protocol::requests::body::{self, BodyError};
+use windlass_protocol::requests::json::{Millis, millis};
+use windlass_protocol::requests::{
     Crash, ErrorCode, FetchJobs, Fetched, HeldLease, HttpWorkerInfo, LeaseStatus, Leave, PayloadJson,
     RenewLeases, Renewed, ReportOutcomes, ReportProgress, Timeouts, worker_from_text, worker_to_text,
 };
-use windlass_core::time::Timestamp;
-use windlass_core::wire::{Delivery, ReportResult, Token, Verdict};
+use windlass_protocol::time::Timestamp;
+use windlass_protocol::wire::{Delivery, ReportResult, Token, Verdict};
 
 use super::reports::{AckOutcome, FailOutcome, FailedAs, SnoozeOutcome, refusal};
 use super::{JsonRequest, LimitedBody, json, path, read_body, read_up_to};
@@ -290,7 +290,7 @@ fn fetched_json(fetched: &Fetched) -> FetchedJson<'_> {
 }
 
 fn delivery<'a>(fetched: &Fetched, job: &'a Delivery) -> DeliveryJson<'a> {
-    let lease = windlass_core::wire::LeaseRef { queue: job.queue.clone(), id: job.id, token: job.token };
+    let lease = windlass_protocol::wire::LeaseRef { queue: job.queue.clone(), id: job.id, token: job.token };
     DeliveryJson {
         id: job.id,
         queue: &job.queue,

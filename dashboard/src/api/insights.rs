@@ -4,7 +4,7 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde::Deserialize;
 use utoipa::ToSchema;
-use windlass_core::requests::{Alert, FailureId, FailureQuery, ops};
+use windlass_protocol::requests::{Alert, FailureId, FailureQuery, ops};
 
 use super::{JsonRequest, Segment, forward, json, path, query};
 use crate::Dashboard;

@@ -5,8 +5,8 @@ use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
-use windlass_core::id::QueueName;
-use windlass_core::requests::{Enqueued, ErrorCode, JobCopyRequest, body, ops};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{Enqueued, ErrorCode, JobCopyRequest, body, ops};
 
 use super::jobs::{IdempotencyKey, Taken, queue_of, submit};
 use super::{JOB_BODY_BYTES_MAX, json, path, read_body};

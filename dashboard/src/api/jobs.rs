@@ -9,11 +9,11 @@ use actix_web::{HttpRequest, web};
 use serde::{Deserialize, Serialize};
 use sha2::{Digest, Sha256};
 use utoipa::ToSchema;
-use windlass_core::filter::Filter;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{Compare, JobSpec, JobState};
-use windlass_core::limits;
-use windlass_core::requests::{
+use windlass_protocol::filter::Filter;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{Compare, JobSpec, JobState};
+use windlass_protocol::limits;
+use windlass_protocol::requests::{
     Comparison, EnqueueOutcome, Enqueued, JobQuery, Published, TOPIC_EXCHANGE, body, ops,
 };
 
@@ -226,7 +226,7 @@ pub(crate) async fn submit(
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ListQuery {
-    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
+    #[serde(default, deserialize_with = "windlass_protocol::id::typed_queue")]
     queue: Option<QueueName>,
     state: Option<JobState>,
     kind: Option<String>,

@@ -9,10 +9,10 @@ use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
-use windlass_core::id::{QueueName, TypedQueueName};
-use windlass_core::job::{Compare, JobSpec, Payload};
-use windlass_core::requests::body::JobBody;
-use windlass_core::requests::{
+use windlass_protocol::id::{QueueName, TypedQueueName};
+use windlass_protocol::job::{Compare, JobSpec, Payload};
+use windlass_protocol::requests::body::JobBody;
+use windlass_protocol::requests::{
     Binding, ExchangeKind, Publish, Published, Request, StreamStart, Subscribe, SubscribeToStream, body, ops,
 };
 
@@ -158,7 +158,7 @@ pub(crate) struct Topics {
     expires_ms: Option<u64>,
     /// A stream from which the queue gets its messages.
     #[schema(value_type = Option<String>, nullable = false, min_length = 1, max_length = 128)]
-    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
+    #[serde(default, deserialize_with = "windlass_protocol::id::typed_queue")]
     stream: Option<QueueName>,
     /// Where a new subscription starts in the stream: an offset, `first`, `last`, `next` (the default), a
     /// time in RFC 3339, or an age such as `2h`.

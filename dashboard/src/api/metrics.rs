@@ -13,11 +13,11 @@ mod usage;
 use std::fmt::Write as _;
 
 use actix_web::{HttpMessage, HttpRequest, HttpResponse};
-use windlass_core::requests::no_namespace;
-use windlass_core::requests::{
+use windlass_protocol::requests::no_namespace;
+use windlass_protocol::requests::{
     ApiError, ClusterView, ErrorCode, NodeState, OutboxView, Overview, WorkflowCounts, WorkflowState, ops,
 };
-use windlass_core::time::Timestamp;
+use windlass_protocol::time::Timestamp;
 
 pub(crate) use queues::OtherQueues;
 use queues::{length_series, queue_series};

@@ -3,9 +3,9 @@
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::no_namespace;
-use windlass_core::requests::{ApiError, NamespaceChange, NamespaceView, body, ops};
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::no_namespace;
+use windlass_protocol::requests::{ApiError, NamespaceChange, NamespaceView, body, ops};
 
 use super::{forward, json, path, query, read_body};
 use crate::Dashboard;

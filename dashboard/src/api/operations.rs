@@ -4,9 +4,9 @@ use std::collections::BTreeMap;
 
 use actix_web::{HttpRequest, Route, web};
 use serde_json::value::{RawValue, to_raw_value};
-use windlass_core::access::Operation;
-use windlass_core::id::QueueName;
-use windlass_core::requests::{Request, body};
+use windlass_protocol::access::Operation;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{Request, body};
 
 use super::{JOB_BODY_BYTES_MAX, Segment, forward, read_body};
 use crate::problem::Problem;

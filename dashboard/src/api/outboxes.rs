@@ -1,6 +1,6 @@
 //! Lists the outboxes that a caller may see.
 
-use windlass_core::requests::{ApiError, OutboxView, ops};
+use windlass_protocol::requests::{ApiError, OutboxView, ops};
 
 use crate::Dashboard;
 

@@ -9,8 +9,8 @@ use std::time::Duration;
 use actix_web::body::{BoxBody, SizedStream};
 use bytes::{Bytes, BytesMut};
 use futures_util::{Stream, StreamExt, stream};
-use windlass_core::requests::{ReadStream, StreamMessage, StreamPage, StreamStart};
-use windlass_core::stream::UnsentPage;
+use windlass_protocol::requests::{ReadStream, StreamMessage, StreamPage, StreamStart};
+use windlass_protocol::stream::UnsentPage;
 
 use crate::Dashboard;
 

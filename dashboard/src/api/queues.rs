@@ -4,9 +4,9 @@ use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
 use utoipa::ToSchema;
-use windlass_core::id::QueueName;
-use windlass_core::requests::ops::{ChangeGroupLimits, GetDemand};
-use windlass_core::requests::{ErrorCode, QueueLimits, QueueStatus, StartRate, body, ops};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::ops::{ChangeGroupLimits, GetDemand};
+use windlass_protocol::requests::{ErrorCode, QueueLimits, QueueStatus, StartRate, body, ops};
 
 use super::{JsonRequest, forward, path, query, read_body};
 use crate::Dashboard;

@@ -13,10 +13,10 @@ use actix_web::http::StatusCode;
 use regex_lite::RegexBuilder;
 use serde::Deserialize;
 use serde_json::{Value, json};
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{Overview, QueueView, StateCounts, ops};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobState;
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::{Overview, QueueView, StateCounts, ops};
 
 use super::{json, path, percent_decode, query, rabbitmq_hosts};
 use crate::Dashboard;

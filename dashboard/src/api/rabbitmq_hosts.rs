@@ -7,8 +7,8 @@ use actix_web::http::header;
 use actix_web::{HttpMessage, HttpRequest};
 use futures_util::future::try_join_all;
 use serde_json::Value;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::{ApiError, ErrorCode};
 
 use crate::Dashboard;
 use crate::gateway::routing::Addressed;

@@ -13,9 +13,9 @@ use std::sync::Arc;
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, HttpResponse};
 use serde_json::{Value, json};
-use windlass_core::access::Role;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{BindingView, ErrorCode, ops};
+use windlass_protocol::access::Role;
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::{BindingView, ErrorCode, ops};
 
 use super::namespaces::find;
 use super::rabbitmq::{host_name, own_overview, paged, virtual_host};

@@ -4,8 +4,8 @@
 
 use actix_web::http::StatusCode;
 use actix_web::{HttpRequest, web};
-use windlass_core::requests::body::TriggerBody;
-use windlass_core::requests::{body, ops};
+use windlass_protocol::requests::body::TriggerBody;
+use windlass_protocol::requests::{body, ops};
 
 use super::jobs::Taken;
 use super::{JOB_BODY_BYTES_MAX, forward, json, path, read_body};

@@ -2,9 +2,9 @@
 
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
-use windlass_core::access::Operation;
-use windlass_core::requests::ops::{ChangeQueueSettings, GetQueueSettings, ListGroups};
-use windlass_core::requests::{
+use windlass_protocol::access::Operation;
+use windlass_protocol::requests::ops::{ChangeQueueSettings, GetQueueSettings, ListGroups};
+use windlass_protocol::requests::{
     LengthLimits, QueueDefaultsChange, QueueEvents, QueueLimits, RetentionChange, SettingsChange,
     SettingsReport,
 };

@@ -11,16 +11,16 @@ use bytes::Bytes;
 use serde::Deserialize;
 use serde_json::value::RawValue;
 use utoipa::ToSchema;
-use windlass_core::access::Operation;
-use windlass_core::id::QueueName;
-use windlass_core::job::Payload;
-use windlass_core::limits;
-use windlass_core::requests::json::millis;
-use windlass_core::requests::ops::{
+use windlass_protocol::access::Operation;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::Payload;
+use windlass_protocol::limits;
+use windlass_protocol::requests::json::millis;
+use windlass_protocol::requests::ops::{
     AwaitAny, EndedWaits, OpenWait, Recipient, ReportLateCall, SaveValue, SendSignal, SignalMode,
 };
-use windlass_core::requests::{Forgotten, HeldLease, StepKind, body, ops};
-use windlass_core::time::Timestamp;
+use windlass_protocol::requests::{Forgotten, HeldLease, StepKind, body, ops};
+use windlass_protocol::time::Timestamp;
 
 use super::http_workers::LeaseBody;
 use super::jobs::{IdempotencyKey, queue_of};
@@ -105,7 +105,7 @@ pub(crate) struct LateCallBody {
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ListQuery {
-    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
+    #[serde(default, deserialize_with = "windlass_protocol::id::typed_queue")]
     queue: Option<QueueName>,
     cursor: Option<String>,
     limit: Option<u32>,
@@ -218,7 +218,7 @@ async fn read_signal(req: &HttpRequest, payload: web::Payload, to: Recipient) ->
 
 /// Parses the value of a signal. An empty text means null.
 fn signal_value(bytes: &[u8]) -> Result<Payload, Problem> {
-    let is_empty = windlass_core::text::unmarked(bytes).trim_ascii().is_empty();
+    let is_empty = windlass_protocol::text::unmarked(bytes).trim_ascii().is_empty();
     Ok(payload_of(if is_empty { None } else { Some(body::read(bytes)?) }))
 }
 

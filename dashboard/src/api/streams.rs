@@ -10,7 +10,7 @@ use bytes::{BufMut, BytesMut};
 use futures_util::{StreamExt, stream};
 use serde::Deserialize;
 use utoipa::ToSchema;
-use windlass_core::requests::{
+use windlass_protocol::requests::{
     ApiError, ErrorCode, ReadStream, StreamChange, StreamMessage, StreamPage, StreamStart, ops,
 };
 

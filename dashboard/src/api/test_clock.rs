@@ -3,9 +3,9 @@
 use actix_web::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use windlass_core::limits;
-use windlass_core::requests::json::Millis;
-use windlass_core::time::Timestamp;
+use windlass_protocol::limits;
+use windlass_protocol::requests::json::Millis;
+use windlass_protocol::time::Timestamp;
 
 use super::{JsonRequest, json};
 use crate::Dashboard;

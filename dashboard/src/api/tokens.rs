@@ -5,8 +5,8 @@ use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use serde::Deserialize;
 use utoipa::ToSchema;
-use windlass_core::access::{QueuePattern, TokenRole};
-use windlass_core::requests::{AccessTokenSpec, ops};
+use windlass_protocol::access::{QueuePattern, TokenRole};
+use windlass_protocol::requests::{AccessTokenSpec, ops};
 
 use super::{JsonRequest, forward, json, query};
 use crate::Dashboard;

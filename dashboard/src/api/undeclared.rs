@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use actix_web::HttpMessage;
 use actix_web::dev::ServiceRequest;
 use serde_json::value::RawValue;
-use windlass_core::access::Need;
-use windlass_core::requests::body;
+use windlass_protocol::access::Need;
+use windlass_protocol::requests::body;
 
 use super::read_up_to;
 use crate::layout::pairs;

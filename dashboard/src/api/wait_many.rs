@@ -7,10 +7,10 @@ use actix_web::http::StatusCode;
 use serde::{Deserialize, Serialize};
 use tokio::sync::Semaphore;
 use utoipa::ToSchema;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::limits;
-use windlass_core::limits::WAIT_JOBS_MAX;
-use windlass_core::requests::{ApiError, ErrorCode, JobView, ops};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::limits;
+use windlass_protocol::limits::WAIT_JOBS_MAX;
+use windlass_protocol::requests::{ApiError, ErrorCode, JobView, ops};
 
 use super::jobs::wait_timeout;
 use super::{JsonRequest, json};
@@ -46,7 +46,7 @@ struct AwaitedJob {
     id: JobId,
     /// Without it, all queues are searched.
     #[serde(skip_serializing_if = "Option::is_none")]
-    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
+    #[serde(default, deserialize_with = "windlass_protocol::id::typed_queue")]
     queue: Option<QueueName>,
 }
 

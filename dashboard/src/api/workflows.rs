@@ -7,7 +7,7 @@
 use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, web};
 use serde::Deserialize;
-use windlass_core::requests::{BatchAddition, NodeRef, NodeWork, WorkflowQuery, body, ops};
+use windlass_protocol::requests::{BatchAddition, NodeRef, NodeWork, WorkflowQuery, body, ops};
 
 use super::jobs::{IdempotencyKey, derived_id, wait_timeout};
 use super::{BATCH_BODY_BYTES_MAX, forward, json, page_limit, path, query, read_body};

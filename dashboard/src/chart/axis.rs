@@ -2,9 +2,9 @@
 
 use std::fmt::Write as _;
 
-use windlass_core::requests::SeriesView;
-use windlass_core::series::{DAY_MS, HOUR_MS, MINUTE_MS};
-use windlass_core::time::Timestamp;
+use windlass_protocol::requests::SeriesView;
+use windlass_protocol::series::{DAY_MS, HOUR_MS, MINUTE_MS};
+use windlass_protocol::time::Timestamp;
 
 use crate::format::float;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use windlass_core::requests::{SeriesPoint, SeriesView};
+use windlass_protocol::requests::{SeriesPoint, SeriesView};
 
 use super::axis;
 use crate::format::{self, float};

@@ -4,12 +4,12 @@
 use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
-use windlass_core::access::Operation;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::ops::{LimitWorker, SilenceAlert};
-use windlass_core::requests::{BulkAct, Request, Response, SettingsChange, StepKind, ops};
-use windlass_core::time::millis;
-use windlass_core::{limits, quantity};
+use windlass_protocol::access::Operation;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::requests::ops::{LimitWorker, SilenceAlert};
+use windlass_protocol::requests::{BulkAct, Request, Response, SettingsChange, StepKind, ops};
+use windlass_protocol::time::millis;
+use windlass_protocol::{limits, quantity};
 
 use super::{Fields, json_payload, once, question, queue_settings, redirect_with_notice, safe_back};
 use crate::api::percent_decode;

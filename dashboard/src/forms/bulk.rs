@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use actix_web::HttpRequest;
-use windlass_core::requests::{BulkAct, BulkSpec, BulkView, ops};
+use windlass_protocol::requests::{BulkAct, BulkSpec, BulkView, ops};
 
 use super::{Fields, number};
 use crate::problem::{HttpResult, Problem};

@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::access::Operation;
-use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, RunAt, SHELL_KIND};
-use windlass_core::requests::{QueueView, WorkerView, ops};
+use windlass_protocol::access::Operation;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::{JobSpec, RunAt, SHELL_KIND};
+use windlass_protocol::requests::{QueueView, WorkerView, ops};
 
 use super::{Fields, json_payload, number, once, redirect_with_notice, typed_queue};
 use crate::api::jobs;

@@ -1,8 +1,8 @@
 //! Handles `/jobs/{id}/copy`, the form that runs a job again with changes.
 
 use actix_web::HttpRequest;
-use windlass_core::id::JobId;
-use windlass_core::requests::{JobChanges, JobCopyRequest, ops};
+use windlass_protocol::id::JobId;
+use windlass_protocol::requests::{JobChanges, JobCopyRequest, ops};
 
 use super::job_edit::editable_payload;
 use super::{Fields, enqueue, json_payload, number, once, redirect_with_notice, typed_queue};

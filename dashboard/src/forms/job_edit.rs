@@ -2,8 +2,8 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::job::{JobState, RunAt};
-use windlass_core::requests::{JobUpdate, JobView, ops};
+use windlass_protocol::job::{JobState, RunAt};
+use windlass_protocol::requests::{JobUpdate, JobView, ops};
 
 use super::{Fields, json_payload, number, redirect_with_notice};
 use crate::api::jobs::queue_of;

@@ -17,7 +17,7 @@ use actix_web::http::header::HeaderMap;
 use actix_web::{HttpRequest, HttpResponse, Route, rt, web};
 use bytes::Bytes;
 use sha2::{Digest, Sha256};
-use windlass_core::access::Principal;
+use windlass_protocol::access::Principal;
 
 use super::Fields;
 use crate::problem::{HttpResult, Problem};

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use windlass_core::requests::{ApiError, Deletion, DeletionCount, ReadStream, Request, ops};
+use windlass_protocol::requests::{ApiError, Deletion, DeletionCount, ReadStream, Request, ops};
 
 use crate::i18n::Lang;
 use crate::{Dashboard, format};

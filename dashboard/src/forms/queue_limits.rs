@@ -3,12 +3,12 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::id::QueueName;
-use windlass_core::limits::RATE_WINDOW_MS_MAX;
-use windlass_core::quantity;
-use windlass_core::requests::ops::ChangeGroupLimits;
-use windlass_core::requests::{GroupLimits, GroupsView, QueueLimits, Request, StartRate, ops};
-use windlass_core::time::millis;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::limits::RATE_WINDOW_MS_MAX;
+use windlass_protocol::quantity;
+use windlass_protocol::requests::ops::ChangeGroupLimits;
+use windlass_protocol::requests::{GroupLimits, GroupsView, QueueLimits, Request, StartRate, ops};
+use windlass_protocol::time::millis;
 
 use super::{Fields, check_edit, number, redirect_with_notice};
 use crate::api::path;

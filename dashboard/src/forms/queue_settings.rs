@@ -1,10 +1,10 @@
 //! Reads the forms on a queue's page that change its length limits and its grouping, and checks that the
 //! queue is still as the page has shown it.
 
-use windlass_core::access::Target;
-use windlass_core::id::QueueName;
-use windlass_core::quantity;
-use windlass_core::requests::{LengthView, Request, SettingsChange, ops};
+use windlass_protocol::access::Target;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::quantity;
+use windlass_protocol::requests::{LengthView, Request, SettingsChange, ops};
 
 use super::{Fields, number, retention};
 use crate::Dashboard;

@@ -1,8 +1,8 @@
 //! Fills and reads the form on a queue's page that changes the queue's retention.
 
-use windlass_core::id::QueueName;
-use windlass_core::quantity::{duration_text, size_text};
-use windlass_core::requests::{Request, Retention, RetentionChange, ops};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::quantity::{duration_text, size_text};
+use windlass_protocol::requests::{Request, Retention, RetentionChange, ops};
 
 use super::Fields;
 use crate::i18n::Lang;

@@ -6,14 +6,14 @@ use askama::Template;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use sha2::{Digest, Sha256};
-use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, Payload, SHELL_KIND};
-use windlass_core::quantity;
-use windlass_core::requests::body::read_when;
-use windlass_core::requests::json::syntax;
-use windlass_core::requests::{ScheduleView, ops};
-use windlass_core::schedule::{CATCH_UP_DEFAULT, CatchUp, ScheduleOptions, ScheduleSpec, When};
-use windlass_core::time::{Timestamp, millis};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::{JobSpec, Payload, SHELL_KIND};
+use windlass_protocol::quantity;
+use windlass_protocol::requests::body::read_when;
+use windlass_protocol::requests::json::syntax;
+use windlass_protocol::requests::{ScheduleView, ops};
+use windlass_protocol::schedule::{CATCH_UP_DEFAULT, CatchUp, ScheduleOptions, ScheduleSpec, When};
+use windlass_protocol::time::{Timestamp, millis};
 
 use super::{Fields, check_edit, number, plain, redirect_with_notice};
 use crate::format::now;
@@ -247,7 +247,7 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Field
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::requests::{ApiError, ErrorCode};
+    use windlass_protocol::requests::{ApiError, ErrorCode};
 
     use super::*;
 

@@ -3,10 +3,10 @@
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
-use windlass_core::access::{QueuePattern, TokenRole, plain_name};
-use windlass_core::quantity;
-use windlass_core::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, ops};
-use windlass_core::time::millis;
+use windlass_protocol::access::{QueuePattern, TokenRole, plain_name};
+use windlass_protocol::quantity;
+use windlass_protocol::requests::{AccessTokenSpec, AccessTokenView, CreatedAccessToken, ops};
+use windlass_protocol::time::millis;
 
 use super::Fields;
 use crate::layout::{NavItem, PageLayout};

@@ -7,7 +7,7 @@ use std::pin::Pin;
 use std::sync::Arc;
 
 use tokio::io::{AsyncRead, AsyncWrite};
-use windlass_core::namespace::NamespaceName;
+use windlass_protocol::namespace::NamespaceName;
 
 use crate::NodeFigures;
 

@@ -4,8 +4,8 @@ use std::future::{Future, ready};
 use std::pin::Pin;
 use std::sync::Arc;
 
-use windlass_core::access::Caller;
-use windlass_core::requests::{ApiError, ErrorCode, Request};
+use windlass_protocol::access::Caller;
+use windlass_protocol::requests::{ApiError, ErrorCode, Request};
 
 use super::{Directory, UserCheck};
 use crate::{Backend, NodeFigures, ResponseFuture};

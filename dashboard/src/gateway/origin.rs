@@ -3,7 +3,7 @@
 use std::net::SocketAddr;
 
 use actix_web::HttpRequest;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_protocol::requests::{ApiError, ErrorCode};
 
 /// Checks that a client may connect without a token. It is called only while the server has no tokens.
 pub type UserCheck<'a> = dyn Fn() -> Result<(), ApiError> + 'a;

@@ -26,7 +26,7 @@ use hyper::body::{Body, Frame, Incoming};
 use hyper::client::conn::http1::{self, SendRequest};
 use hyper_util::rt::TokioIo;
 use tokio::time::timeout;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_protocol::requests::{ApiError, ErrorCode};
 
 use super::{ConnectionOrigin, Gateway, Owner};
 use crate::problem::Problem;

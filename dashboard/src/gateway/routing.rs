@@ -9,10 +9,10 @@ use actix_web::http::{ConnectionType, Uri};
 use actix_web::middleware::Next;
 use actix_web::{Error, HttpMessage, HttpRequest, HttpResponse, ResponseError, web};
 use futures_util::future::OptionFuture;
-use windlass_core::access::AccessTokenText;
-use windlass_core::connection_memory::FREE_BYTES;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_protocol::access::AccessTokenText;
+use windlass_protocol::connection_memory::FREE_BYTES;
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::{ApiError, ErrorCode};
 
 use super::waiting::{HeldBody, Wait};
 use super::{CurrentTurn, Gateway, Hangup, Location, Owner, Turn, base64_names, proxy};

@@ -13,8 +13,8 @@ use std::time::{Duration, Instant};
 use actix_web::HttpRequest;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use bytes::Bytes;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::{ApiError, ErrorCode};
 
 use crate::base_path;
 

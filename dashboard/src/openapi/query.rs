@@ -1,6 +1,6 @@
 //! Describes the query parameters of the routes for the OpenAPI document.
 
-use windlass_core::limits;
+use windlass_protocol::limits;
 
 use self::ValueDoc::{Flag, Number, Queue, State, Text, WorkflowState};
 
@@ -139,7 +139,7 @@ pub(crate) const AUDIT: &[QueryDoc] =
     &[query("before", Number(0, u64::MAX), "return only entries whose seq is smaller than this"), LIMIT];
 const RANGE: QueryDoc = query(
     "range_ms",
-    Number(1, 30 * windlass_core::series::DAY_MS),
+    Number(1, 30 * windlass_protocol::series::DAY_MS),
     "the time up to now in which attempts are counted, in milliseconds; defaults to one hour, or to the time \
      since the server started if that is less than ten minutes",
 );

@@ -6,8 +6,8 @@ use std::collections::BTreeMap;
 use utoipa::openapi::schema::OneOfBuilder;
 use utoipa::openapi::{Ref, RefOr, Schema};
 use utoipa::{PartialSchema, ToSchema};
-use windlass_core::requests::body::JobBody;
-use windlass_core::unique::Unique;
+use windlass_protocol::requests::body::JobBody;
+use windlass_protocol::unique::Unique;
 
 type NewJob = JobBody<'static>;
 

@@ -6,9 +6,9 @@ use std::collections::BTreeMap;
 use utoipa::openapi::schema::{ArrayBuilder, ObjectBuilder, OneOfBuilder};
 use utoipa::openapi::{Ref, RefOr, Schema, Type};
 use utoipa::{PartialSchema, ToSchema};
-use windlass_core::id::JobId;
-use windlass_core::requests::body::JobBody;
-use windlass_core::requests::{Edge, EdgeKind};
+use windlass_protocol::id::JobId;
+use windlass_protocol::requests::body::JobBody;
+use windlass_protocol::requests::{Edge, EdgeKind};
 
 /// A workflow to start.
 #[derive(ToSchema)]

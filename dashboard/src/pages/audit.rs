@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::limits;
-use windlass_core::requests::{AuditEntry, ops};
+use windlass_protocol::limits;
+use windlass_protocol::requests::{AuditEntry, ops};
 
 use super::parts::listing::Listing;
 use crate::Dashboard;

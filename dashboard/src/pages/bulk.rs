@@ -3,9 +3,9 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::filter::{Filter, quote};
-use windlass_core::job::JobState;
-use windlass_core::requests::{BulkAct, BulkState, BulkView, FailureId, FailureQuery, SummaryQuery, ops};
+use windlass_protocol::filter::{Filter, quote};
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{BulkAct, BulkState, BulkView, FailureId, FailureQuery, SummaryQuery, ops};
 
 use super::parts::row::JobRow;
 use super::parts::scan;
@@ -225,7 +225,7 @@ pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use windlass_core::time::Timestamp;
+    use windlass_protocol::time::Timestamp;
 
     fn running(pace: Option<u32>, matched: u64, done: u64, skipped: u64) -> BulkProgress {
         let view = BulkView {

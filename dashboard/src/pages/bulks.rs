@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::ops;
+use windlass_protocol::requests::ops;
 
 use super::bulk::BulkProgress;
 use crate::Dashboard;

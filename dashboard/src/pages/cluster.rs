@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NodeState, Overview, ops};
+use windlass_protocol::requests::{CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, NodeState, Overview, ops};
 
 use crate::cluster_diagram::{ClusterDiagram, ShardNames};
 use crate::layout::{NavItem, PageLayout};

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
-use windlass_core::requests::{BindingView, ExchangeKind, ExchangeView, TOPIC_EXCHANGE, ops};
+use windlass_protocol::requests::{BindingView, ExchangeKind, ExchangeView, TOPIC_EXCHANGE, ops};
 
 use crate::layout::{NavItem, PageLayout, parameter};
 use crate::problem::{HttpResult, Problem};

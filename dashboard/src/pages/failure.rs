@@ -4,9 +4,11 @@
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
-use windlass_core::filter::quote;
-use windlass_core::job::JobState;
-use windlass_core::requests::{ErrorCode, FailureId, FailureList, FailureQuery, ScanProgress, SeriesQuery};
+use windlass_protocol::filter::quote;
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{
+    ErrorCode, FailureId, FailureList, FailureQuery, ScanProgress, SeriesQuery,
+};
 
 use super::failures::{FailureRow, chosen_queue};
 use super::job::error;

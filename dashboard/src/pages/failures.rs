@@ -9,9 +9,9 @@ use std::collections::BTreeMap;
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::requests::{FailureList, FailureQuery, FailureView, QueueView};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{FailureList, FailureQuery, FailureView, QueueView};
 
 use super::parts::{range, scan};
 use crate::format::{self, encode};

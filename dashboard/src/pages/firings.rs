@@ -3,10 +3,10 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::ops::ListRuns;
-use windlass_core::requests::{FiringLine, FiringList, ops};
-use windlass_core::schedule::{RunState, ScheduleRun};
-use windlass_core::shown::without_colours;
+use windlass_protocol::requests::ops::ListRuns;
+use windlass_protocol::requests::{FiringLine, FiringList, ops};
+use windlass_protocol::schedule::{RunState, ScheduleRun};
+use windlass_protocol::shown::without_colours;
 
 use super::schedules::ScheduleRow;
 use crate::api::path;

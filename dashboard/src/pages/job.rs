@@ -8,14 +8,14 @@ mod steps;
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::access::Need;
-use windlass_core::failure::Cause;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{AttemptOutcome, JobState, Payload, SHELL_KIND, header};
-use windlass_core::requests::{AttemptView, JobView, StepKind, StepView, ops};
-use windlass_core::retry::Backoff;
-use windlass_core::schedule::HEADER_SCHEDULE;
-use windlass_core::shown::without_colours;
+use windlass_protocol::access::Need;
+use windlass_protocol::failure::Cause;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{AttemptOutcome, JobState, Payload, SHELL_KIND, header};
+use windlass_protocol::requests::{AttemptView, JobView, StepKind, StepView, ops};
+use windlass_protocol::retry::Backoff;
+use windlass_protocol::schedule::HEADER_SCHEDULE;
+use windlass_protocol::shown::without_colours;
 
 use self::life::Phase;
 use self::steps::{Place, Steps};
@@ -257,7 +257,7 @@ impl JobDetailPage {
 
     /// Returns the most important line of an attempt's error.
     fn error_line(&self, attempt: &AttemptView) -> String {
-        let line = windlass_core::failure::headline(&attempt.error);
+        let line = windlass_protocol::failure::headline(&attempt.error);
         self.shell.lang.server_message(line).unwrap_or_else(|| line.to_owned())
     }
 

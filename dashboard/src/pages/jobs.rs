@@ -3,11 +3,11 @@
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
-use windlass_core::filter::Filter;
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::limits;
-use windlass_core::requests::{
+use windlass_protocol::filter::Filter;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobState;
+use windlass_protocol::limits;
+use windlass_protocol::requests::{
     BulkAct, JobPage, JobQuery, JobSummary, ScanProgress, StateCounts, SummaryQuery, ops,
 };
 
@@ -251,7 +251,7 @@ async fn in_order(
 }
 
 /// Jobs by state in the selected queue, or in all queues.
-fn counts_of(queues: &[windlass_core::requests::QueueView], queue: Option<&QueueName>) -> StateCounts {
+fn counts_of(queues: &[windlass_protocol::requests::QueueView], queue: Option<&QueueName>) -> StateCounts {
     let mut counts = StateCounts::new();
     for view in queues.iter().filter(|view| queue.is_none_or(|queue| view.name == *queue)) {
         for (state, count) in &view.counts {

@@ -2,8 +2,8 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::namespace::NamespaceState;
-use windlass_core::requests::{NamespaceView, ops};
+use windlass_protocol::namespace::NamespaceState;
+use windlass_protocol::requests::{NamespaceView, ops};
 
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};

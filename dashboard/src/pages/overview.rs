@@ -2,9 +2,9 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::access::Operation;
-use windlass_core::alert::{KeyedAlert, is_of_whole_server};
-use windlass_core::requests::{AlertCode, OutboxView, SeriesQuery, Usage, ops};
+use windlass_protocol::access::Operation;
+use windlass_protocol::alert::{KeyedAlert, is_of_whole_server};
+use windlass_protocol::requests::{AlertCode, OutboxView, SeriesQuery, Usage, ops};
 
 use super::failures::FailureTable;
 use super::parts::range;
@@ -98,7 +98,7 @@ pub(crate) struct OverviewPage {
     ranges: Html,
     alerts: Vec<AlertRow>,
     more_alerts: Vec<AlertRow>,
-    silences: std::collections::BTreeMap<String, windlass_core::time::Timestamp>,
+    silences: std::collections::BTreeMap<String, windlass_protocol::time::Timestamp>,
     figures: [Figure; 4],
     chart: Html,
     queues: Vec<QueueRow>,

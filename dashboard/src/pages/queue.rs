@@ -8,9 +8,9 @@ mod settings;
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::requests::{
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{
     BindingView, JobPage, JobQuery, KindSeries, Percentiles, QueueStatus, SeriesQuery, SettingsReport, ops,
 };
 
@@ -137,7 +137,7 @@ pub(crate) async fn load(
         ..SeriesQuery::default()
     };
     let series = dashboard.call(query).await?;
-    let filter = format!("queue:{}", windlass_core::filter::quote(name.as_str()));
+    let filter = format!("queue:{}", windlass_protocol::filter::quote(name.as_str()));
     let panels = &[(Panel::Throughput, 110), (Panel::Backlog, 58), (Panel::Wait, 58)];
     let SettingsReport { settings, limits: own, length, retention: kept } =
         dashboard.call(ops::GetQueueSettings { queue: name.clone() }).await?;

@@ -5,8 +5,8 @@ use std::collections::HashSet;
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::job::JobState;
-use windlass_core::requests::{QueueView, SeriesView, Usage, ops};
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{QueueView, SeriesView, Usage, ops};
 
 use super::parts::listing::Listing;
 use super::parts::range;

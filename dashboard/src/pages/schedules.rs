@@ -2,10 +2,10 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::ops::ListLastRuns;
-use windlass_core::requests::{ScheduleView, ops};
-use windlass_core::schedule::{Overlap, ScheduleRun, When};
-use windlass_core::time::Timestamp;
+use windlass_protocol::requests::ops::ListLastRuns;
+use windlass_protocol::requests::{ScheduleView, ops};
+use windlass_protocol::schedule::{Overlap, ScheduleRun, When};
+use windlass_protocol::time::Timestamp;
 
 use super::parts::listing::Listing;
 use crate::format::encode;

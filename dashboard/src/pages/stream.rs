@@ -3,8 +3,8 @@
 use actix_web::HttpRequest;
 use actix_web::http::StatusCode;
 use askama::Template;
-use windlass_core::id::QueueName;
-use windlass_core::requests::{
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{
     ReadStream, StreamConsumer, StreamMessage, StreamPage, StreamStart, StreamView, ops,
 };
 

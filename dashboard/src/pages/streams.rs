@@ -2,7 +2,7 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::requests::{StreamView, ops};
+use windlass_protocol::requests::{StreamView, ops};
 
 use crate::layout::{NavItem, PageLayout};
 use crate::problem::{HttpResult, Problem};

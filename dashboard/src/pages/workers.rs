@@ -3,8 +3,8 @@
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::access::Operation;
-use windlass_core::requests::{ConnectionView, WorkerJob, WorkerView, ops, worker_to_text};
+use windlass_protocol::access::Operation;
+use windlass_protocol::requests::{ConnectionView, WorkerJob, WorkerView, ops, worker_to_text};
 
 use super::parts::listing::Listing;
 use crate::layout::{NavItem, PageLayout};
@@ -87,7 +87,7 @@ impl WorkerRow {
     }
 
     fn queues(&self) -> Vec<String> {
-        let name = |(queue, weight): &(windlass_core::id::QueueName, u32)| {
+        let name = |(queue, weight): &(windlass_protocol::id::QueueName, u32)| {
             if *weight <= 1 || self.view.strict { queue.to_string() } else { format!("{queue} ×{weight}") }
         };
         self.view.queues.iter().map(name).collect()

@@ -5,8 +5,8 @@ pub(crate) mod node;
 
 use actix_web::HttpRequest;
 use askama::Template;
-use windlass_core::job::Payload;
-use windlass_core::requests::{
+use windlass_protocol::job::Payload;
+use windlass_protocol::requests::{
     EdgeKind, ErrorCode, NodeRef, NodeResults, WorkflowNodeState, WorkflowState, WorkflowView, ops,
 };
 

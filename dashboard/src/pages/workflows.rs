@@ -3,7 +3,7 @@
 use actix_web::HttpRequest;
 use askama::Template;
 use futures_util::future::join_all;
-use windlass_core::requests::{
+use windlass_protocol::requests::{
     WorkflowCounts, WorkflowNodeState, WorkflowQuery, WorkflowState, WorkflowSummary, ops,
 };
 

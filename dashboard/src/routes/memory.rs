@@ -8,9 +8,9 @@ use actix_web::HttpRequest;
 use actix_web::body::{BodySize, BoxBody, MessageBody};
 use actix_web::dev::ServiceResponse;
 use bytes::Bytes;
-use windlass_core::access::Need;
-use windlass_core::connection_memory::{FREE_BYTES, Held, Priority};
-use windlass_core::requests::ApiError;
+use windlass_protocol::access::Need;
+use windlass_protocol::connection_memory::{FREE_BYTES, Held, Priority};
+use windlass_protocol::requests::ApiError;
 
 use super::{Gate, served};
 use crate::api::streams::error_event;

@@ -4,7 +4,7 @@ use actix_web::http::Method;
 use actix_web::middleware::{Compress, from_fn};
 use actix_web::{HttpRequest, HttpResponse, ResponseError, guard as when, web};
 use futures_util::TryFutureExt as _;
-use windlass_core::access::Need;
+use windlass_protocol::access::Need;
 
 use super::{Gate, Route, RouteMethod, memory, served};
 use crate::gateway::routing;

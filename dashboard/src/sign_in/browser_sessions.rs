@@ -7,9 +7,9 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
 use sha2::{Digest, Sha256};
-use windlass_core::access::{Caller, Principal};
-use windlass_core::namespace::NamespaceName;
-use windlass_core::time::{Timestamp, millis};
+use windlass_protocol::access::{Caller, Principal};
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::time::{Timestamp, millis};
 
 use crate::MountedNamespace;
 use crate::format::now;
@@ -133,7 +133,7 @@ fn session_to_evict(open: &[Session]) -> Option<usize> {
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::access::AccessTokenId;
+    use windlass_protocol::access::AccessTokenId;
 
     use super::*;
 

@@ -8,9 +8,9 @@ use actix_web::http::{StatusCode, header};
 use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
 use futures_util::future::join_all;
-use windlass_core::access::{AccessTokenText, Caller, Denial};
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_protocol::access::{AccessTokenText, Caller, Denial};
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::{ApiError, ErrorCode};
 
 use super::browser_sessions::{self, LIFETIME};
 use super::{COOKIE, check_token, cookie_of, end_session, find_session, session_ids};

@@ -11,8 +11,8 @@ use std::time::Duration;
 use actix_web::http::Method;
 use actix_web::{HttpRequest, HttpResponse};
 use serde::{Deserialize, Serialize};
-use windlass_core::access::{AccessTokenId, Caller, Grant, Principal, QueuePattern, Role};
-use windlass_core::time::Timestamp;
+use windlass_protocol::access::{AccessTokenId, Caller, Grant, Principal, QueuePattern, Role};
+use windlass_protocol::time::Timestamp;
 
 use super::address;
 use super::browser_sessions::began_in;

@@ -3,7 +3,7 @@
 use std::time::Duration;
 
 use tokio::sync::Semaphore;
-use windlass_core::requests::{ApiError, ErrorCode};
+use windlass_protocol::requests::{ApiError, ErrorCode};
 
 use crate::problem::Problem;
 

@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
-use windlass_core::requests::{EdgeKind, WorkflowNode};
+use windlass_protocol::requests::{EdgeKind, WorkflowNode};
 
 /// A chain with at least this many nodes is folded.
 const CHAIN_NODES_MIN: usize = 8;
@@ -148,7 +148,7 @@ fn merge(groups: Vec<Group>) -> Group {
 
 #[cfg(test)]
 pub(super) mod tests {
-    use windlass_core::requests::{Edge, WorkflowNodeState};
+    use windlass_protocol::requests::{Edge, WorkflowNodeState};
 
     use super::*;
 

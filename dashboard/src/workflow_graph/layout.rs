@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
 
-use windlass_core::requests::EdgeKind;
+use windlass_protocol::requests::EdgeKind;
 
 use super::fold::Folded;
 

@@ -6,8 +6,8 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::filter::Filter;
-use windlass_core::requests::{BulkAct, BulkSpec, BulkState, BulkView, SummaryQuery, ops};
+use windlass_protocol::filter::Filter;
+use windlass_protocol::requests::{BulkAct, BulkSpec, BulkState, BulkView, SummaryQuery, ops};
 
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;

@@ -7,20 +7,20 @@ use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use clap::builder::{FalseyValueParser, PathBufValueParser, TypedValueParser};
-use windlass_core::access::AccessTokenText;
-use windlass_core::id::JobId;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::ops::Call;
-use windlass_core::requests::{ErrorCode, Request, Response};
-use windlass_core::text;
-use windlass_core::time::millis;
+use windlass_protocol::access::AccessTokenText;
+use windlass_protocol::id::JobId;
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::ops::Call;
+use windlass_protocol::requests::{ErrorCode, Request, Response};
+use windlass_protocol::text;
+use windlass_protocol::time::millis;
 use windlass_worker::{Client, Connection, ConnectionEvent, Error, Worker, WorkerBuilder};
 
 use super::error::{CliError, Exit};
 use super::output::{self, Output};
 use super::value;
 use crate::text_file;
-use windlass_core::wire::NATIVE_DEFAULT;
+use windlass_protocol::wire::NATIVE_DEFAULT;
 
 /// The code of the error for a queue that has reached a length limit.
 pub(crate) const QUEUE_FULL: &str = "queue_full";

@@ -2,7 +2,7 @@
 
 use std::io::IsTerminal;
 
-use windlass_core::requests::{Deletion, DeletionCount, ErrorCode, Request, ops};
+use windlass_protocol::requests::{Deletion, DeletionCount, ErrorCode, Request, ops};
 
 use super::connect::Server;
 use super::error::CliError;

@@ -4,9 +4,9 @@
 use std::fmt;
 use std::process::ExitCode;
 
-use windlass_core::id::InvalidName;
-use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::wire::NATIVE_PORT_IS;
+use windlass_protocol::id::InvalidName;
+use windlass_protocol::requests::{ApiError, ErrorCode};
+use windlass_protocol::wire::NATIVE_PORT_IS;
 
 /// Exit code of a command. Scripts depend on the numbers; `docs/reference/cli.md` lists them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

@@ -3,10 +3,10 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::id::QueueName;
-use windlass_core::requests::{BulkAct, FailureId, FailureList, FailureQuery, FailureView};
-use windlass_core::shown::shown;
-use windlass_core::time::millis;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{BulkAct, FailureId, FailureList, FailureQuery, FailureView};
+use windlass_protocol::shown::shown;
+use windlass_protocol::time::millis;
 
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
@@ -137,7 +137,7 @@ fn show(failure: &FailureView, out: Output) -> Result<(), CliError> {
     out.line(format!("failed attempts: {attempts}; dead: {dead}; retrying: {retrying}"))?;
     let Some(newest) = failure.jobs.first() else { return Ok(()) };
     out.line(format!("\n{}\n", shown(newest.last_error().unwrap_or_default().trim_end())))?;
-    let row = |job: &windlass_core::requests::JobView| {
+    let row = |job: &windlass_protocol::requests::JobView| {
         let when = relative(job.active_at(), value::now());
         vec![job.id.to_string().into(), cell(job.queue.as_str()).into(), job.state.name().into(), when.into()]
     };

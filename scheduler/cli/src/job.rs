@@ -17,11 +17,11 @@ mod update;
 mod wait;
 
 use clap::Subcommand;
-use windlass_core::filter::Filter;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobState;
-use windlass_core::limits;
-use windlass_core::requests::{JobQuery, JobView, ops};
+use windlass_protocol::filter::Filter;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::JobState;
+use windlass_protocol::limits;
+use windlass_protocol::requests::{JobQuery, JobView, ops};
 
 pub use self::rows::payloads_of_rows;
 use super::connect::{ClientCommand, Server, block_on};

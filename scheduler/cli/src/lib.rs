@@ -6,8 +6,6 @@
 
 #![expect(missing_docs, reason = "clap turns the doc comments of arguments into help texts")]
 
-extern crate windlass_protocol as windlass_core;
-
 pub mod admin;
 pub mod bulk;
 pub mod connect;
@@ -27,5 +25,3 @@ pub mod worker;
 pub mod workflow;
 
 use windlass_support::{system, telemetry, text_file};
-
-use crate as cli;

@@ -6,11 +6,11 @@ use std::io::{self, BufRead, IsTerminal, Write};
 use comfy_table::{Attribute, Cell, CellAlignment, Color, ContentArrangement, Table, presets};
 use indicatif::{ProgressBar, ProgressDrawTarget, ProgressStyle};
 use serde::Serialize;
-use windlass_core::job::{JobState, Payload};
-pub use windlass_core::quantity::grouped as count;
-use windlass_core::requests::Enqueued;
-use windlass_core::shown::{shown, steers};
-use windlass_core::time::Timestamp;
+use windlass_protocol::job::{JobState, Payload};
+pub use windlass_protocol::quantity::grouped as count;
+use windlass_protocol::requests::Enqueued;
+use windlass_protocol::shown::{shown, steers};
+use windlass_protocol::time::Timestamp;
 
 use super::error::CliError;
 

@@ -8,9 +8,9 @@ mod status;
 use std::io::IsTerminal;
 
 use clap::Subcommand;
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::requests::{ApiError, ErrorCode, QueueEvents, QueueView, SizedQueue, ops};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{ApiError, ErrorCode, QueueEvents, QueueView, SizedQueue, ops};
 
 use self::limits::LimitsArgs;
 use self::purge::PurgeArgs;

@@ -26,11 +26,11 @@ use serde::Deserialize;
 use tokio::process::{Child, Command};
 use tokio::time::timeout;
 use tokio_util::sync::CancellationToken;
-use windlass_core::job::Payload;
-pub use windlass_core::job::SHELL_KIND as KIND;
-use windlass_core::requests::body;
-use windlass_core::schedule::HEADER_NOMINAL;
-use windlass_core::text;
+use windlass_protocol::job::Payload;
+pub use windlass_protocol::job::SHELL_KIND as KIND;
+use windlass_protocol::requests::body;
+use windlass_protocol::schedule::HEADER_NOMINAL;
+use windlass_protocol::text;
 use windlass_worker::{JobCtx, Verdict};
 
 use self::capture::{STDOUT_BYTES_MAX, failure, join, read, result};

@@ -8,7 +8,7 @@ use std::io::IsTerminal;
 use std::time::Duration;
 
 use serde_json::json;
-use windlass_core::requests::{FailureQuery, FailureView, Overview, QueueView, WorkerView, ops};
+use windlass_protocol::requests::{FailureQuery, FailureView, Overview, QueueView, WorkerView, ops};
 
 use super::connect::{ClientArgs, Server, block_on};
 use super::error::CliError;
@@ -111,7 +111,7 @@ fn failure_line(failure: &FailureView) -> String {
 
 /// Returns the parts of the summary line.
 fn summary(overview: &Overview) -> Vec<String> {
-    use windlass_core::job::JobState::{Dead, Ready, Running};
+    use windlass_protocol::job::JobState::{Dead, Ready, Running};
     let of = |state| count(overview.counts.get(&state).copied().unwrap_or(0));
     vec![
         format!("in {:.1}/s", overview.enqueue_rate),

@@ -4,13 +4,13 @@ use std::io::Read;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use windlass_core::job::{JSON, Payload};
-use windlass_core::requests::json::syntax;
-use windlass_core::retry::Backoff;
-use windlass_core::time::{Timestamp, millis};
-use windlass_core::{limits, text};
+use windlass_protocol::job::{JSON, Payload};
+use windlass_protocol::requests::json::syntax;
+use windlass_protocol::retry::Backoff;
+use windlass_protocol::time::{Timestamp, millis};
+use windlass_protocol::{limits, text};
 // Re-exported so that all value parsers are available from this module.
-pub use windlass_core::quantity::{duration, instant};
+pub use windlass_protocol::quantity::{duration, instant};
 
 use super::error::CliError;
 
@@ -162,7 +162,7 @@ impl Setting {
         unset: &str,
         parse: fn(&str) -> Result<u64, String>,
     ) -> Result<Setting, String> {
-        match windlass_core::text::value(typed) {
+        match windlass_protocol::text::value(typed) {
             word if word.eq_ignore_ascii_case(unset) => Ok(Setting(None)),
             value => parse(value).map(|number| Setting(Some(number))),
         }
@@ -174,7 +174,7 @@ pub fn read_place(text: &str) -> Result<String, CliError> {
     let Some(file) = text.strip_prefix('@') else { return Ok(text.to_owned()) };
     let read = crate::text_file::read(file.as_ref())
         .map_err(|why| CliError::usage(format!("store: {file} {why}")))?;
-    Ok(windlass_core::text::value(&read).trim_start_matches('@').to_owned())
+    Ok(windlass_protocol::text::value(&read).trim_start_matches('@').to_owned())
 }
 
 #[cfg(test)]

@@ -4,9 +4,9 @@ use std::ffi::OsString;
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::id::QueueName;
-use windlass_core::requests::{ConnectionView, WorkerView, ops};
-use windlass_core::text;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{ConnectionView, WorkerView, ops};
+use windlass_protocol::text;
 
 use super::connect::{ClientArgs, ClientCommand, Server};
 use super::error::{CliError, Exit};
@@ -120,7 +120,7 @@ fn queue_with_weight(text: &str) -> Result<(QueueName, Option<u32>), String> {
         }
         None => (text, None),
     };
-    Ok((name.trim().parse().map_err(|e: windlass_core::id::InvalidName| e.0)?, weight))
+    Ok((name.trim().parse().map_err(|e: windlass_protocol::id::InvalidName| e.0)?, weight))
 }
 
 /// Runs `windlass worker`. Shell jobs do not inherit the `hidden` variables.
@@ -208,7 +208,7 @@ async fn run_worker(
     };
     let limit = match args.stop_timeout {
         Duration::MAX => String::new(),
-        timeout => format!(" up to {}", span(windlass_core::time::millis(timeout))),
+        timeout => format!(" up to {}", span(windlass_protocol::time::millis(timeout))),
     };
     output::note(format!(
         "windlass worker: received {name}, waiting{limit} for running jobs; send the signal \

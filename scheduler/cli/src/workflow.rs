@@ -8,8 +8,8 @@ mod start;
 mod wait;
 
 use clap::Subcommand;
-use windlass_core::limits;
-use windlass_core::requests::{
+use windlass_protocol::limits;
+use windlass_protocol::requests::{
     NodeRef, PayloadJson, SignalSent, WorkflowQuery, WorkflowState, WorkflowView, ops,
 };
 

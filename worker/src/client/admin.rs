@@ -2,14 +2,14 @@
 
 use std::time::{Duration, SystemTime};
 
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::RunAt;
-use windlass_core::requests::{
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::RunAt;
+use windlass_protocol::requests::{
     Enqueued, FiringList, JobPage, JobQuery, JobView, Overview, QueueView, ScheduleView, SummaryQuery,
     TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body, ops,
 };
-use windlass_core::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
-use windlass_core::time::{Timestamp, millis};
+use windlass_protocol::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
+use windlass_protocol::time::{Timestamp, millis};
 
 use super::Client;
 use crate::error::Error;
@@ -52,7 +52,7 @@ impl Client {
         self.call(ops::SearchJobs::from(query)).await
     }
 
-    /// Returns the number of jobs that match a [filter](windlass_core::filter), such as
+    /// Returns the number of jobs that match a [filter](windlass_protocol::filter), such as
     /// `queue:mail kind:welcome state:dead`. The server scans the jobs, and may reuse a recent scan.
     ///
     /// # Errors

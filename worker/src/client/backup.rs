@@ -2,8 +2,8 @@
 
 use std::time::Duration;
 
-use windlass_core::requests::{BackupPart, BackupView, ops};
-use windlass_core::time::Timestamp;
+use windlass_protocol::requests::{BackupPart, BackupView, ops};
+use windlass_protocol::time::Timestamp;
 
 use super::Client;
 use crate::error::Error;

@@ -2,9 +2,9 @@
 
 use futures_util::{Stream, StreamExt, stream};
 use sha2::{Digest, Sha256};
-use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, Membership};
-use windlass_core::requests::{BatchAddition, NodeRef, ops};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::{JobSpec, Membership};
+use windlass_protocol::requests::{BatchAddition, NodeRef, ops};
 
 use super::Client;
 use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX};

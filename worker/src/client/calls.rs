@@ -12,11 +12,11 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::sync::oneshot;
 use tokio::time::Instant;
-use windlass_core::access::{Flag, Operation};
-use windlass_core::id::QueueName;
-use windlass_core::job::JobSpec;
-use windlass_core::requests::{ApiError, EnqueueOutcome, ErrorCode, QueueFull, Request, Response, ops};
-use windlass_core::wire::{ClientFrame, PREFIX_BYTES, Welcome, encode_frame};
+use windlass_protocol::access::{Flag, Operation};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::requests::{ApiError, EnqueueOutcome, ErrorCode, QueueFull, Request, Response, ops};
+use windlass_protocol::wire::{ClientFrame, PREFIX_BYTES, Welcome, encode_frame};
 
 use self::merged_waits::SINGLE_WAITS_MAX;
 use super::pending_limit::PendingPermit;

@@ -5,11 +5,11 @@ use crate::client::Connection;
 use crate::client::pending_limit::PendingLimit;
 use crate::peer_test::welcome;
 use tokio::sync::watch;
-use windlass_core::id::JobId;
-use windlass_core::job::Payload;
-use windlass_core::limits;
-use windlass_core::requests::ops;
-use windlass_core::wire::{decode_exact, next_frame};
+use windlass_protocol::id::JobId;
+use windlass_protocol::job::Payload;
+use windlass_protocol::limits;
+use windlass_protocol::requests::ops;
+use windlass_protocol::wire::{decode_exact, next_frame};
 
 struct Bench {
     calls: Calls,

@@ -1,7 +1,7 @@
 //! Refuses an enqueue whose work would be lost if it counted as a duplicate.
 
-use windlass_core::job::JobSpec;
-use windlass_core::requests::{Comparison, EnqueueOutcome, Enqueued};
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::requests::{Comparison, EnqueueOutcome, Enqueued};
 
 use super::Client;
 use crate::error::Error;

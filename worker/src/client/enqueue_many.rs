@@ -5,9 +5,9 @@ use std::collections::{BTreeMap, VecDeque};
 
 use futures_util::future::BoxFuture;
 use futures_util::stream::{FuturesUnordered, Stream, StreamExt};
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobSpec;
-use windlass_core::requests::{EnqueueOutcome, Enqueued};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::requests::{EnqueueOutcome, Enqueued};
 
 use super::Client;
 use super::calls::{FRAME_JOB_BYTES_MAX, FRAME_JOBS_MAX, ReturnedJobs, is_about_one_job};

@@ -6,9 +6,9 @@ use futures_util::future::select_ok;
 use futures_util::{FutureExt, Stream, stream};
 use serde::de::DeserializeOwned;
 use tokio::time::{Instant, sleep, sleep_until};
-use windlass_core::output::{OutputContent, OutputEvent};
-use windlass_core::requests::RetryAdvice;
-use windlass_core::requests::ops::{FollowJobs, FollowedJob, OutputPage};
+use windlass_protocol::output::{OutputContent, OutputEvent};
+use windlass_protocol::requests::RetryAdvice;
+use windlass_protocol::requests::ops::{FollowJobs, FollowedJob, OutputPage};
 
 use super::job_handle::{OUTBOX_DELAY_MAX, OUTBOX_POLL};
 use super::{Client, JobHandle};

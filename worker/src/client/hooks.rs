@@ -78,7 +78,7 @@ impl Client {
 #[cfg(test)]
 mod tests {
     use serde::{Deserialize, Serialize};
-    use windlass_core::requests::Request;
+    use windlass_protocol::requests::Request;
 
     use crate::peer_test::MockServer;
     use crate::testing::Fake;

@@ -5,12 +5,14 @@ use std::time::Duration;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use tokio::time::Instant;
-use windlass_core::attempt_log;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobState, Payload};
-use windlass_core::requests::ops::{Recipient, SendSignal, SignalMode};
-use windlass_core::requests::{ErrorCode, JobUpdate, JobView, SignalSent, StepKind, StepPage, StepView, ops};
-use windlass_core::time::millis;
+use windlass_protocol::attempt_log;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{JobState, Payload};
+use windlass_protocol::requests::ops::{Recipient, SendSignal, SignalMode};
+use windlass_protocol::requests::{
+    ErrorCode, JobUpdate, JobView, SignalSent, StepKind, StepPage, StepView, ops,
+};
+use windlass_protocol::time::millis;
 
 use super::calls::BUSY_WAIT_MS;
 use super::{Client, Connection, LOOKUP_TIMEOUT, SignalOptions, WAIT_SLACK};

@@ -2,10 +2,10 @@
 
 use std::sync::{Once, OnceLock};
 
-use windlass_core::access::AccessTokenText;
-use windlass_core::job::JobSpec;
-use windlass_core::namespace::NamespaceName;
-use windlass_core::requests::ops;
+use windlass_protocol::access::AccessTokenText;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::namespace::NamespaceName;
+use windlass_protocol::requests::ops;
 
 use super::Client;
 use crate::log;

@@ -6,8 +6,8 @@
 
 use std::cmp::Reverse;
 
-use windlass_core::job::JobSpec;
-use windlass_core::namespace::NamespaceName;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::namespace::NamespaceName;
 
 /// The names of the namespaces, each with its hash.
 #[derive(Debug)]
@@ -61,7 +61,7 @@ fn mix(value: u32) -> u32 {
 mod tests {
     use serde::Deserialize;
     use serde_json::value::RawValue;
-    use windlass_core::requests::body;
+    use windlass_protocol::requests::body;
 
     use super::*;
 

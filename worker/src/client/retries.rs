@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use futures_util::TryFutureExt;
 use tokio::time::Instant;
-use windlass_core::id::QueueName;
-use windlass_core::job::JobSpec;
-use windlass_core::requests::ops::Call;
-use windlass_core::requests::{EnqueueOutcome, RetryAdvice};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::requests::ops::Call;
+use windlass_protocol::requests::{EnqueueOutcome, RetryAdvice};
 
 use super::Client;
 use super::calls::{BUSY_RETRY_TIMEOUT, BUSY_WAIT_MS, ReturnedJobs, is_busy};

@@ -1,8 +1,8 @@
 //! The methods of [`Client`] that read and change the settings of queues.
 
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::requests::{
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{
     GroupLimits, GroupsView, LengthLimits, LengthView, QueueEvents, QueueLimits, QueueLimitsView,
     RetentionChange, RetentionView, SettingsChange, SettingsReport, SettingsView, Usage, ops,
 };

@@ -1,9 +1,9 @@
 //! Sends signals so that each arrives once.
 
 use serde::Serialize;
-use windlass_core::job::Payload;
-use windlass_core::requests::SignalSent;
-use windlass_core::requests::ops::{Recipient, SendSignal};
+use windlass_protocol::job::Payload;
+use windlass_protocol::requests::SignalSent;
+use windlass_protocol::requests::ops::{Recipient, SendSignal};
 
 use super::Client;
 use crate::error::Error;

@@ -6,11 +6,11 @@ use std::sync::Arc;
 use futures_util::StreamExt;
 use futures_util::future::join_all;
 use futures_util::stream::FuturesUnordered;
-use windlass_core::access::{self, Flag, Operation};
-use windlass_core::id::QueueName;
-use windlass_core::job::JobSpec;
-use windlass_core::requests::ops::Recipient;
-use windlass_core::requests::{EnqueueOutcome, ErrorCode, NodeRef, Request, Response, ops};
+use windlass_protocol::access::{self, Flag, Operation};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::requests::ops::Recipient;
+use windlass_protocol::requests::{EnqueueOutcome, ErrorCode, NodeRef, Request, Response, ops};
 
 use super::rendezvous::Rendezvous;
 use super::{Client, Connection};

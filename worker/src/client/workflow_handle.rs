@@ -7,14 +7,14 @@ use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::json;
 use tokio::time::Instant;
-use windlass_core::job::Payload;
-use windlass_core::limits;
-use windlass_core::requests::ops::Recipient;
-use windlass_core::requests::{
+use windlass_protocol::job::Payload;
+use windlass_protocol::limits;
+use windlass_protocol::requests::ops::Recipient;
+use windlass_protocol::requests::{
     BatchCounts, ErrorCode, NodeRef, NodeResults, NodeWork, PayloadJson, SignalSent, WorkflowNode,
     WorkflowNodeState, WorkflowPage, WorkflowQuery, WorkflowStarted, WorkflowState, WorkflowView, ops,
 };
-use windlass_core::time::millis;
+use windlass_protocol::time::millis;
 
 use super::job_handle::if_found;
 use super::{BatchHandle, Client, LOOKUP_TIMEOUT, WAIT_SLACK};

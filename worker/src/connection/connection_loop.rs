@@ -11,8 +11,8 @@ use std::time::Duration;
 use bytes::BytesMut;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use windlass_core::requests::{ErrorCode, ErrorReason};
-use windlass_core::wire::{ClientFrame, Nodes, ServerFrame, encode_frame};
+use windlass_protocol::requests::{ErrorCode, ErrorReason};
+use windlass_protocol::wire::{ClientFrame, Nodes, ServerFrame, encode_frame};
 
 use super::alarm::Alarm;
 use super::heartbeat::Heartbeat;

@@ -6,8 +6,8 @@ use futures_util::FutureExt;
 use tokio::runtime::Handle;
 use tokio::sync::oneshot;
 use tokio::task::JoinHandle;
-use windlass_core::requests::{ApiError, ErrorCode, Request, Response, ops};
-use windlass_core::wire::{ClientFrame, PROTOCOL, ServerFrame, Verdict as WireVerdict, Welcome};
+use windlass_protocol::requests::{ApiError, ErrorCode, Request, Response, ops};
+use windlass_protocol::wire::{ClientFrame, PROTOCOL, ServerFrame, Verdict as WireVerdict, Welcome};
 
 use super::*;
 use crate::context::JobCtx;
@@ -405,7 +405,7 @@ async fn client_used_by_handlers_closes_with_the_worker_and_does_not_delay_shutd
     // Start a request that waits a long time for a job. It must not delay the worker's shutdown.
     let waits = {
         let client = client.clone();
-        tokio::spawn(async move { client.wait_end(windlass_core::id::JobId([1; 16]), TIMEOUT).await })
+        tokio::spawn(async move { client.wait_end(windlass_protocol::id::JobId([1; 16]), TIMEOUT).await })
     };
     while !matches!(started.conn.next_non_heartbeat().await, ClientFrame::Call { .. }) {}
     started.stop.send(()).expect("runs");
@@ -442,7 +442,8 @@ async fn manual_worker_throughput_with_noop_jobs() {
             match started.conn.next_non_heartbeat().await {
                 ClientFrame::Report(report) => {
                     done += report.outcomes.len() as u64;
-                    let results = vec![windlass_core::wire::ReportResult::Recorded; report.outcomes.len()];
+                    let results =
+                        vec![windlass_protocol::wire::ReportResult::Recorded; report.outcomes.len()];
                     started.conn.send(ServerFrame::Reported { request: report.request, results }).await;
                 }
                 ClientFrame::Credit { .. } => {}

@@ -9,8 +9,8 @@ use tokio::io::{AsyncBufReadExt, AsyncReadExt, AsyncWriteExt, BufReader};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
-use windlass_core::requests::ops::AnnounceBlock;
-use windlass_core::requests::worker_to_text;
+use windlass_protocol::requests::ops::AnnounceBlock;
+use windlass_protocol::requests::worker_to_text;
 
 use crate::client::Client;
 use crate::error::Error;

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
-use windlass_core::limits::SILENT_HEARTBEATS_MAX;
-use windlass_core::wire::{ClientFrame, Welcome, encode_frame};
+use windlass_protocol::limits::SILENT_HEARTBEATS_MAX;
+use windlass_protocol::wire::{ClientFrame, Welcome, encode_frame};
 
 use super::alarm::Alarm;
 use crate::transport::TransportError;

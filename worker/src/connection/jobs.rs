@@ -10,8 +10,8 @@ use bytes::BytesMut;
 use tokio::runtime::Handle;
 use tokio::sync::{mpsc, watch};
 use tokio::time::Instant;
-use windlass_core::limits;
-use windlass_core::wire::{ClientFrame, Delivery, ServerFrame, Verdict, encode_frame};
+use windlass_protocol::limits;
+use windlass_protocol::wire::{ClientFrame, Delivery, ServerFrame, Verdict, encode_frame};
 
 use super::Control;
 use super::credit_pool::{CreditShare, Load};

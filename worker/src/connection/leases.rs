@@ -11,9 +11,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::limits;
-use windlass_core::wire::{
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::limits;
+use windlass_protocol::wire::{
     ClientFrame, Delivery, LeaseRef, Outcome, Report, ReportResult, Token, Verdict, encode_frame,
 };
 

@@ -9,10 +9,10 @@ use crate::context::{Output, RunningJob, StateMap};
 use crate::peer_test::{delivery, lease};
 use crate::stop::Stop;
 use tokio::sync::mpsc;
-use windlass_core::job::Payload;
-use windlass_core::limits;
-use windlass_core::requests::ErrorCode;
-use windlass_core::wire::{decode_exact, next_frame};
+use windlass_protocol::job::Payload;
+use windlass_protocol::limits;
+use windlass_protocol::requests::ErrorCode;
+use windlass_protocol::wire::{decode_exact, next_frame};
 
 fn admit(delivery: Delivery) -> JobCtx {
     let (progress, _) = mpsc::channel(1);

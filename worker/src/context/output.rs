@@ -7,10 +7,10 @@ use std::time::Duration;
 use serde::Serialize;
 use tokio::runtime::Handle;
 use tokio::sync::watch;
-use windlass_core::limits;
-use windlass_core::output::{Emitted, JobProgress, JsonText};
-use windlass_core::requests::ops::EmitOutput;
-use windlass_core::requests::{ErrorCode, RetryAdvice};
+use windlass_protocol::limits;
+use windlass_protocol::output::{Emitted, JobProgress, JsonText};
+use windlass_protocol::requests::ops::EmitOutput;
+use windlass_protocol::requests::{ErrorCode, RetryAdvice};
 
 use super::{JobCtx, lease_of};
 use crate::log;

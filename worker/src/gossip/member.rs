@@ -10,7 +10,7 @@ use chitchat::transport::{Socket, Transport};
 use chitchat::{
     ChitchatConfig, ChitchatHandle, ChitchatId, FailureDetectorConfig, ProtocolVersion, spawn_chitchat,
 };
-use windlass_core::wire::GossipKey;
+use windlass_protocol::wire::GossipKey;
 
 use super::socket::EncryptedSocket;
 use crate::mutex::Mutex;

@@ -17,7 +17,7 @@ use ring::hkdf::{HKDF_SHA256, Prk, Salt};
 use ring::rand::{SecureRandom, SystemRandom};
 use tokio::net::UdpSocket;
 use tokio::time::{Instant, sleep_until, timeout};
-use windlass_core::wire::GossipKey;
+use windlass_protocol::wire::GossipKey;
 
 /// The HKDF salt, which names the format. Members with different formats ignore each other.
 const FORMAT: &[u8] = b"windlass gossip 1";

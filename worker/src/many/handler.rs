@@ -3,7 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
-use windlass_core::time::millis;
+use windlass_protocol::time::millis;
 
 use crate::context::JobCtx;
 use crate::handler::{BoxError, FromJob, Probe, State};

@@ -2,8 +2,8 @@
 
 use std::fmt::Display;
 
-use windlass_core::job::JobSpec;
-use windlass_core::wire::Delivery;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::wire::Delivery;
 
 pub(crate) struct Span;
 

@@ -7,10 +7,10 @@ use opentelemetry_0_33::trace::{
     FutureExt, Link, Span as _, SpanBuilder, SpanKind, Status, TraceContextExt, Tracer, WithContext,
 };
 use opentelemetry_0_33::{Context, KeyValue, global};
-use windlass_core::failure::headline;
-use windlass_core::job::JobSpec;
-use windlass_core::time::Timestamp;
-use windlass_core::wire::Delivery;
+use windlass_protocol::failure::headline;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::time::Timestamp;
+use windlass_protocol::wire::Delivery;
 
 use super::trace_headers;
 use crate::job::now;

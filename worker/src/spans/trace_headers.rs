@@ -2,7 +2,7 @@
 //! does nothing by default, and other workers expect this format whatever the application has configured.
 
 use opentelemetry_0_33::trace::{SpanContext, SpanId, TraceFlags, TraceId};
-use windlass_core::job::JobSpec;
+use windlass_protocol::job::JobSpec;
 
 use crate::job::now;
 
@@ -51,8 +51,8 @@ pub(crate) fn read(headers: &[(String, String)]) -> Option<SpanContext> {
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::job::Payload;
-    use windlass_core::limits::HEADERS_MAX;
+    use windlass_protocol::job::Payload;
+    use windlass_protocol::limits::HEADERS_MAX;
 
     use super::*;
 

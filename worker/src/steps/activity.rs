@@ -8,8 +8,8 @@ use std::task::{Context, Wake, Waker};
 use std::time::Duration;
 
 use tokio::sync::watch;
-use windlass_core::requests::ops::OpenWait;
-use windlass_core::time::Timestamp;
+use windlass_protocol::requests::ops::OpenWait;
+use windlass_protocol::time::Timestamp;
 
 use super::open_waits::{Move, OpenWaits};
 

@@ -7,9 +7,9 @@ use std::io::{self, ErrorKind};
 use std::sync::atomic::Ordering;
 
 use serde::{Deserialize, Serialize};
-use windlass_core::job::{Payload, clip};
-use windlass_core::requests::StepKind;
-use windlass_core::requests::ops::SaveValue;
+use windlass_protocol::job::{Payload, clip};
+use windlass_protocol::requests::StepKind;
+use windlass_protocol::requests::ops::SaveValue;
 
 use super::failures::ERROR_BYTES_MAX;
 use super::order::Order;
@@ -48,7 +48,7 @@ struct Record {
     windlass_failed: Failure,
 }
 
-/// A [`StepFailure`](windlass_core::step::StepFailure) with the member `caught`.
+/// A [`StepFailure`](windlass_protocol::step::StepFailure) with the member `caught`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 struct Failure {
     /// The number of calls in each run that get this error. A later call runs the function.

@@ -4,12 +4,12 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
-use windlass_core::requests::ops::StartWorkflow;
-use windlass_core::requests::{
+use windlass_protocol::requests::ops::StartWorkflow;
+use windlass_protocol::requests::{
     ApiError, EdgeKind, ErrorCode, NodeRef, NodeSpec, NodeWork, ParentSpec, StepKind, WorkflowOptions,
     WorkflowSpec,
 };
-use windlass_core::workflow::digests_agree;
+use windlass_protocol::workflow::digests_agree;
 
 use super::decode;
 use super::digest::digest_of;

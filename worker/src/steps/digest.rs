@@ -1,13 +1,13 @@
 //! Describes the children of `run_all`, so that a later run notices if it passes other jobs.
 //!
-//! [`digests_agree`](windlass_core::workflow::digests_agree) compares only the parts that two digests share.
-//! Each field of the payloads has its own part, so a deployment may add or remove fields.
+//! [`digests_agree`](windlass_protocol::workflow::digests_agree) compares only the parts that two digests
+//! share. Each field of the payloads has its own part, so a deployment may add or remove fields.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
-use windlass_core::workflow::DIGEST_BYTES_MAX;
+use windlass_protocol::workflow::DIGEST_BYTES_MAX;
 
 use crate::job::Job;
 
@@ -73,7 +73,7 @@ fn collect(value: &Value, path: String, fields: &mut BTreeMap<String, Vec<String
 #[cfg(test)]
 mod tests {
     use serde_json::json;
-    use windlass_core::workflow::digests_agree;
+    use windlass_protocol::workflow::digests_agree;
 
     use super::*;
 

@@ -9,11 +9,11 @@ use std::time::Duration;
 use futures_util::FutureExt;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
-use windlass_core::job::{JobState, OnCancel, clip};
-use windlass_core::limits::DELAY_MS_MAX;
-use windlass_core::requests::{Forgotten, StepKind, ops};
-use windlass_core::step::StepFailure;
-use windlass_core::time::{Timestamp, millis};
+use windlass_protocol::job::{JobState, OnCancel, clip};
+use windlass_protocol::limits::DELAY_MS_MAX;
+use windlass_protocol::requests::{Forgotten, StepKind, ops};
+use windlass_protocol::step::StepFailure;
+use windlass_protocol::time::{Timestamp, millis};
 
 use super::loops::{forget_if_older_than_turn, name_in_loop, name_in_turn, name_of_step};
 use super::run_state::RunState;

@@ -7,11 +7,11 @@ use std::sync::{Arc, OnceLock};
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Serialize};
 use serde_json::value::RawValue;
-use windlass_core::job::Payload;
-use windlass_core::limits;
-use windlass_core::requests::ops::{OpenWait, SaveValue};
-use windlass_core::requests::{Forgotten, StepKind, StepState};
-use windlass_core::time::Timestamp;
+use windlass_protocol::job::Payload;
+use windlass_protocol::limits;
+use windlass_protocol::requests::ops::{OpenWait, SaveValue};
+use windlass_protocol::requests::{Forgotten, StepKind, StepState};
+use windlass_protocol::time::Timestamp;
 
 use super::run_state::{RunState, Stored};
 use super::series::{Series, raise};

@@ -4,10 +4,10 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use windlass_core::limits::OPEN_WAITS_MAX;
-use windlass_core::requests::StepState;
-use windlass_core::requests::ops::OpenWait;
-use windlass_core::time::Timestamp;
+use windlass_protocol::limits::OPEN_WAITS_MAX;
+use windlass_protocol::requests::StepState;
+use windlass_protocol::requests::ops::OpenWait;
+use windlass_protocol::time::Timestamp;
 
 use super::order::{Order, Stage};
 use super::run_state::Stored;

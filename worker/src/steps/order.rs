@@ -9,8 +9,8 @@ use std::time::Duration;
 
 use tokio::task;
 use tokio::time::Instant;
-use windlass_core::requests::{StepKind, StepState, StepView};
-use windlass_core::time::Timestamp;
+use windlass_protocol::requests::{StepKind, StepState, StepView};
+use windlass_protocol::time::Timestamp;
 
 /// How long another task may take to poll a woken call before the call counts as paused. For a call of the
 /// same task, a few yields are enough to find that out.

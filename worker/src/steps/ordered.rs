@@ -7,9 +7,9 @@ use std::task::Poll;
 use std::time::Duration;
 
 use tokio::time::{Instant, MissedTickBehavior, interval};
-use windlass_core::requests::ops::{AwaitAny, OpenWait, SaveValue};
-use windlass_core::requests::{RetryAdvice, StepKind};
-use windlass_core::time::Timestamp;
+use windlass_protocol::requests::ops::{AwaitAny, OpenWait, SaveValue};
+use windlass_protocol::requests::{RetryAdvice, StepKind};
+use windlass_protocol::time::Timestamp;
 
 use super::activity::{CHECK_INTERVAL, let_other_branches_run};
 use super::order::{Order, Stage};

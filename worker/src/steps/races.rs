@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use serde::{Deserialize, Serialize};
 use tokio::time::sleep;
-use windlass_core::job::Payload;
-use windlass_core::requests::StepKind;
-use windlass_core::time::Timestamp;
+use windlass_protocol::job::Payload;
+use windlass_protocol::requests::StepKind;
+use windlass_protocol::time::Timestamp;
 
 use super::activity::let_other_branches_run;
 use super::caught::TYPE_IS_LOST;

@@ -3,11 +3,11 @@
 
 use std::collections::HashMap;
 
-use windlass_core::job::{OnCancel, Payload};
-use windlass_core::requests::ops::OpenWait;
-use windlass_core::requests::{StepKind, StepState};
-use windlass_core::time::Timestamp;
-use windlass_core::workflow::END_SIGNAL_PREFIX;
+use windlass_protocol::job::{OnCancel, Payload};
+use windlass_protocol::requests::ops::OpenWait;
+use windlass_protocol::requests::{StepKind, StepState};
+use windlass_protocol::time::Timestamp;
+use windlass_protocol::workflow::END_SIGNAL_PREFIX;
 
 use super::decode;
 use super::loops::{forget_if_older_than_turn, name_in_loop, name_of_step};

@@ -6,12 +6,12 @@ use std::sync::{Arc, OnceLock};
 
 use serde::de::DeserializeOwned;
 use tokio::sync::{Notify, OnceCell, watch};
-use windlass_core::id::JobId;
-use windlass_core::job::Payload;
-use windlass_core::limits;
-use windlass_core::requests::{Forgotten, StepKind, StepState, StepView};
-use windlass_core::step::StepFailure;
-use windlass_core::time::Timestamp;
+use windlass_protocol::id::JobId;
+use windlass_protocol::job::Payload;
+use windlass_protocol::limits;
+use windlass_protocol::requests::{Forgotten, StepKind, StepState, StepView};
+use windlass_protocol::step::StepFailure;
+use windlass_protocol::time::Timestamp;
 
 use super::CURRENT_STEP;
 use super::activity::Activity;

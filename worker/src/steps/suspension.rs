@@ -1,8 +1,8 @@
 //! Sends the open waits of a run to the server, and ends the run if that suspends the job.
 
-use windlass_core::requests::ops::{AwaitAny, OpenWait};
-use windlass_core::requests::{ErrorCode, StepKind, StepView};
-use windlass_core::time::Timestamp;
+use windlass_protocol::requests::ops::{AwaitAny, OpenWait};
+use windlass_protocol::requests::{ErrorCode, StepKind, StepView};
+use windlass_protocol::time::Timestamp;
 
 use super::DROP_WAIT;
 use super::activity::run_wait;

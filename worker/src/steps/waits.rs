@@ -5,11 +5,11 @@ use std::time::{Duration, SystemTime, UNIX_EPOCH};
 
 use serde::Deserialize;
 use serde::de::{DeserializeOwned, IgnoredAny};
-use windlass_core::job::{OnCancel, Payload};
-use windlass_core::limits;
-use windlass_core::requests::ops::{GetTime, OpenWait};
-use windlass_core::requests::{StepKind, StepState};
-use windlass_core::time::millis;
+use windlass_protocol::job::{OnCancel, Payload};
+use windlass_protocol::limits;
+use windlass_protocol::requests::ops::{GetTime, OpenWait};
+use windlass_protocol::requests::{StepKind, StepState};
+use windlass_protocol::time::millis;
 
 use super::loops::{is_older_than_turn, name_in_loop, note_taken};
 use super::run_state::RunState;

@@ -5,9 +5,9 @@ use std::net::SocketAddr;
 use std::sync::Arc;
 
 use serde::Serialize;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, Payload};
-use windlass_core::requests::{EnqueueOutcome, Request, Response, ops};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{JobSpec, Payload};
+use windlass_protocol::requests::{EnqueueOutcome, Request, Response, ops};
 
 use super::fake_output::FakeOutput;
 use super::fake_steps::FakeSteps;

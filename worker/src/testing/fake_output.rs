@@ -1,9 +1,9 @@
 //! Keeps the output of one job of a [`Fake`](super::Fake), by the rules of the server.
 
-use windlass_core::job::{JobState, Payload};
-use windlass_core::output::{JobProgress, OutputContent, OutputHead, Run, write_progress};
-use windlass_core::requests::ops::{EmitOutput, FollowedJob, OutputPage};
-use windlass_core::wire::Token;
+use windlass_protocol::job::{JobState, Payload};
+use windlass_protocol::output::{JobProgress, OutputContent, OutputHead, Run, write_progress};
+use windlass_protocol::requests::ops::{EmitOutput, FollowedJob, OutputPage};
+use windlass_protocol::wire::Token;
 
 #[derive(Debug, Default)]
 pub(super) struct FakeOutput {

@@ -2,17 +2,17 @@
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 
-use windlass_core::id::JobId;
-use windlass_core::job::Payload;
-use windlass_core::requests::ops::{
+use windlass_protocol::id::JobId;
+use windlass_protocol::job::Payload;
+use windlass_protocol::requests::ops::{
     Accepted, Done, EndedWaits, OpenWait, OutputPages, Recipient, SendSignal, ServerTime, SignalMode,
     StepSaved,
 };
-use windlass_core::requests::{
+use windlass_protocol::requests::{
     ApiError, ErrorCode, Forgotten, Request, Response, SignalSent, StepKind, StepPage, StepState, StepView,
 };
-use windlass_core::step::first_signal;
-use windlass_core::time::Timestamp;
+use windlass_protocol::step::first_signal;
+use windlass_protocol::time::Timestamp;
 
 use super::fake_output::FakeOutput;
 use crate::job::now;

@@ -8,11 +8,11 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::runtime::Handle;
-use windlass_core::id::{QueueName, WorkerId};
-use windlass_core::job::validate_labels;
-use windlass_core::limits;
-use windlass_core::requests::Subscribe;
-use windlass_core::wire::Subscription;
+use windlass_protocol::id::{QueueName, WorkerId};
+use windlass_protocol::job::validate_labels;
+use windlass_protocol::limits;
+use windlass_protocol::requests::Subscribe;
+use windlass_protocol::wire::Subscription;
 
 use super::{Worker, WorkerSettings};
 use crate::access_token::TokenOptions;

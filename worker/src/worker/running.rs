@@ -1,7 +1,7 @@
 //! The application's handle to a worker that has started.
 
 use tokio::sync::{mpsc, oneshot};
-use windlass_core::id::WorkerId;
+use windlass_protocol::id::WorkerId;
 
 use super::WorkerSettings;
 use crate::connection::{self, CONTROL_CAPACITY, Control};

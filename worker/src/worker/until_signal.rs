@@ -9,7 +9,7 @@ use std::time::Duration;
 use tokio::runtime::{Builder, Handle};
 use tokio::sync::oneshot;
 use tracing::instrument::WithSubscriber;
-use windlass_core::id::WorkerId;
+use windlass_protocol::id::WorkerId;
 
 use super::running::logged;
 use super::signals::Signals;

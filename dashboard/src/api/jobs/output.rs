@@ -9,10 +9,10 @@ use bytes::Bytes;
 use futures_util::{StreamExt, stream};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::output::{Emitted, OutputEvent};
-use windlass_core::requests::ops::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
-use windlass_core::requests::{ApiError, ErrorCode, HeldLease};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::output::{Emitted, OutputEvent};
+use windlass_protocol::requests::ops::{EmitOutput, FollowJobs, FollowedJob, OutputPage, OutputPages};
+use windlass_protocol::requests::{ApiError, ErrorCode, HeldLease};
 
 use crate::Dashboard;
 use crate::api::streams::{error_event, event_stream, last_event_id, wants_events};
@@ -113,7 +113,7 @@ pub(crate) async fn next_page(
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct ReadQuery {
-    #[serde(default, deserialize_with = "windlass_core::id::typed_queue")]
+    #[serde(default, deserialize_with = "windlass_protocol::id::typed_queue")]
     queue: Option<QueueName>,
     #[serde(default)]
     offset: u64,

@@ -1,13 +1,13 @@
 //! Renders the histograms of wait and run times, and the attempts by outcome.
 
-use windlass_core::series::{HOUR_MS, Histogram, KindStats, MINUTE_MS, OTHER, OUTCOMES};
+use windlass_protocol::series::{HOUR_MS, Histogram, KindStats, MINUTE_MS, OTHER, OUTCOMES};
 
 use super::family;
 use crate::AttemptTotals;
 use crate::format::float;
 
 /// The upper bounds of the buckets in milliseconds. Each must be one of
-/// [`BOUNDS_MS`](windlass_core::series::BOUNDS_MS).
+/// [`BOUNDS_MS`](windlass_protocol::series::BOUNDS_MS).
 #[rustfmt::skip]
 const BUCKETS_MS: [u64; 16] = [
     1, 5, 10, 50, 100, 500, 1_000, 5_000, 10_000, 30_000,
@@ -54,13 +54,13 @@ fn histograms(
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::job::AttemptOutcome;
+    use windlass_protocol::job::AttemptOutcome;
 
     use super::*;
 
     #[test]
     fn buckets_are_cumulative_and_exact() {
-        assert!(BUCKETS_MS.iter().all(|ms| windlass_core::series::BOUNDS_MS.contains(ms)));
+        assert!(BUCKETS_MS.iter().all(|ms| windlass_protocol::series::BOUNDS_MS.contains(ms)));
         let mut attempts = KindStats::default();
         attempts.record(AttemptOutcome::Succeeded, 0, 500);
         attempts.record(AttemptOutcome::Lost, 0, 501);

@@ -8,7 +8,7 @@ use std::time::Duration;
 use actix_web::HttpResponse;
 use futures_util::future::join_all;
 use tokio::time::timeout;
-use windlass_core::requests::{ApiError, ErrorCode, ops};
+use windlass_protocol::requests::{ApiError, ErrorCode, ops};
 
 use super::{METRICS_TYPE, family, namespace_metrics};
 use crate::Dashboard;

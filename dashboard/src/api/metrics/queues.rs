@@ -4,10 +4,10 @@
 use std::collections::{HashMap, HashSet};
 use std::sync::{Mutex, PoisonError};
 
-use windlass_core::access::QueuePattern;
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::requests::{LengthView, QueueView};
+use windlass_protocol::access::QueuePattern;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{LengthView, QueueView};
 
 use super::{family, float};
 
@@ -207,7 +207,7 @@ pub(super) fn length_series(
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::requests::StateCounts;
+    use windlass_protocol::requests::StateCounts;
 
     use super::*;
 

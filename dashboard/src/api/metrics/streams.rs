@@ -1,6 +1,6 @@
 //! Writes the metrics of streams and their readers.
 
-use windlass_core::requests::{StreamConsumer, StreamView};
+use windlass_protocol::requests::{StreamConsumer, StreamView};
 
 use super::family;
 use crate::format::float;

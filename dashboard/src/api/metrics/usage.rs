@@ -2,7 +2,7 @@
 
 use std::cmp::Reverse;
 
-use windlass_core::requests::Usage;
+use windlass_protocol::requests::Usage;
 
 use super::family;
 use super::queues::{OTHER, QUEUES_LABELLED_MAX};

@@ -3,8 +3,8 @@
 use std::sync::LazyLock;
 
 use regex_lite::Regex;
-use windlass_core::attempt_log;
-use windlass_core::failure::headline;
+use windlass_protocol::attempt_log;
+use windlass_protocol::failure::headline;
 
 use crate::i18n::Lang;
 use crate::ui::{Html, esc};

@@ -1,10 +1,10 @@
 //! Builds the bar that shows a job's life as waits and runs, and folds the attempts that failed in the same
 //! way.
 
-use windlass_core::failure::Cause;
-use windlass_core::job::JobState;
-use windlass_core::requests::{AttemptView, JobView};
-use windlass_core::time::Timestamp;
+use windlass_protocol::failure::Cause;
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{AttemptView, JobView};
+use windlass_protocol::time::Timestamp;
 
 use crate::layout::PageLayout;
 use crate::ui::Html;

@@ -1,8 +1,8 @@
 //! Loads the end of a job's output for its page.
 
-use windlass_core::requests::JobView;
-use windlass_core::requests::ops::FollowedJob;
-use windlass_core::shown::without_colours;
+use windlass_protocol::requests::JobView;
+use windlass_protocol::requests::ops::FollowedJob;
+use windlass_protocol::shown::without_colours;
 
 use crate::Dashboard;
 use crate::api::jobs::output::next_page;

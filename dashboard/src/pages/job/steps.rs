@@ -1,9 +1,9 @@
 //! Loads what a job's page shows about the job's steps, its signals and its workflow.
 
-use windlass_core::job::{Membership, Payload};
-use windlass_core::limits;
-use windlass_core::requests::{ErrorCode, JobView, StepPage, StepState, StepView, ops};
-use windlass_core::workflow::child_name;
+use windlass_protocol::job::{Membership, Payload};
+use windlass_protocol::limits;
+use windlass_protocol::requests::{ErrorCode, JobView, StepPage, StepState, StepView, ops};
+use windlass_protocol::workflow::child_name;
 
 use crate::i18n::Lang;
 use crate::problem::Problem;
@@ -41,7 +41,7 @@ impl StepRow {
         if self.view.state == StepState::Saved { "step" } else { "wait" }
     }
 
-    pub(super) fn open_until(&self) -> Option<windlass_core::time::Timestamp> {
+    pub(super) fn open_until(&self) -> Option<windlass_protocol::time::Timestamp> {
         self.view.deadline.filter(|_| self.view.state == StepState::Suspended)
     }
 

@@ -1,6 +1,6 @@
 //! Shows the command of a shell job as its author has written it.
 
-use windlass_core::job::{Payload, SHELL_KIND};
+use windlass_protocol::job::{Payload, SHELL_KIND};
 
 const COMMAND_CHARS_MAX: usize = 1_000;
 

@@ -2,7 +2,7 @@
 
 use std::fmt::Write as _;
 
-use windlass_core::series::{DAY_MS, HOUR_MS, Tier};
+use windlass_protocol::series::{DAY_MS, HOUR_MS, Tier};
 
 use crate::format;
 use crate::layout::PageLayout;

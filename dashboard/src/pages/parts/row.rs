@@ -1,11 +1,11 @@
 //! Renders a job as a table row, with its state, error and available actions.
 
-use windlass_core::attempt_log::without_log;
-use windlass_core::failure::headline;
-use windlass_core::job::{AttemptOutcome, JobState, OnCancel};
-use windlass_core::quantity::instant;
-use windlass_core::requests::{AttemptView, JobView};
-use windlass_core::time::Timestamp;
+use windlass_protocol::attempt_log::without_log;
+use windlass_protocol::failure::headline;
+use windlass_protocol::job::{AttemptOutcome, JobState, OnCancel};
+use windlass_protocol::quantity::instant;
+use windlass_protocol::requests::{AttemptView, JobView};
+use windlass_protocol::time::Timestamp;
 
 use crate::format::encode;
 use crate::layout::PageLayout;
@@ -233,10 +233,10 @@ pub(crate) fn buttons(
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::id::{JobId, WorkerId};
-    use windlass_core::job::Payload;
-    use windlass_core::retry::Backoff;
-    use windlass_core::time::Timestamp;
+    use windlass_protocol::id::{JobId, WorkerId};
+    use windlass_protocol::job::Payload;
+    use windlass_protocol::retry::Backoff;
+    use windlass_protocol::time::Timestamp;
 
     use super::*;
 

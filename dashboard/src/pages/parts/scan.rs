@@ -1,6 +1,6 @@
 //! Decides how long a page waits for a background scan, and shows the progress of one that has not ended.
 
-use windlass_core::requests::ScanProgress;
+use windlass_protocol::requests::ScanProgress;
 
 use crate::format;
 use crate::layout::PageLayout;

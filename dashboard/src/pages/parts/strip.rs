@@ -1,8 +1,8 @@
 //! Builds the four figures above a chart: waiting jobs, the oldest wait, throughput and the share of
 //! failures.
 
-use windlass_core::job::JobState;
-use windlass_core::requests::{QueueView, SeriesPoint, SeriesView};
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{QueueView, SeriesPoint, SeriesView};
 
 use super::range;
 use crate::chart;

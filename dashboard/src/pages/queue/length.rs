@@ -1,6 +1,6 @@
 //! Builds the card on a queue's page that shows how full the queue is.
 
-use windlass_core::requests::LengthView;
+use windlass_protocol::requests::LengthView;
 
 use crate::format::{bytes, number};
 use crate::forms::queue_settings::length_values;

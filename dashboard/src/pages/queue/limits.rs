@@ -1,8 +1,8 @@
 //! Builds the table rows for limits and groups on a queue's page.
 
-use windlass_core::id::QueueName;
-use windlass_core::requests::{GroupLimits, GroupView, GroupsView, QueueLimits, QueueLimitsView};
-use windlass_core::time::Timestamp;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{GroupLimits, GroupView, GroupsView, QueueLimits, QueueLimitsView};
+use windlass_protocol::time::Timestamp;
 
 use crate::format::{duration, encode, job_address, number};
 use crate::forms::queue_limits::LimitTarget;
@@ -130,7 +130,7 @@ fn next_start(lang: Lang, at: Timestamp) -> Html {
 pub(super) fn group_rows(shell: &PageLayout, queue: &QueueName, groups: Vec<GroupView>) -> Vec<GroupRow> {
     let row = |view: GroupView| {
         let lang = shell.lang;
-        let filter = format!("group:{}", windlass_core::filter::quote(&view.group));
+        let filter = format!("group:{}", windlass_protocol::filter::quote(&view.group));
         GroupRow {
             jobs: format!("/jobs?queue={}&filter={}", encode(queue.as_str()), encode(&filter)),
             why: why(lang, queue, &view, shell.now),
@@ -160,7 +160,7 @@ fn why(lang: Lang, queue: &QueueName, group: &GroupView, now: Timestamp) -> Html
         _ if max == Some(0) => ui::label("held", lang.t("queues.paused")),
         // Without a rate limit, an ordered group can only be waiting for a retry of its first job.
         Some(next) if group.limits.in_order && group.limits.rate.is_none() => {
-            match next.since_ms(now) > windlass_core::limits::DELAY_MS_MAX / 2 {
+            match next.since_ms(now) > windlass_protocol::limits::DELAY_MS_MAX / 2 {
                 true => Html(lang.t("limits.suspended").to_owned()),
                 false => Html(at("limits.retried", next)),
             }

@@ -1,7 +1,7 @@
 //! Builds the settings table on a queue's page, with the source of each setting.
 
 use serde_json::Value;
-use windlass_core::requests::{RetentionView, SettingSource, SettingsView, SourcedSetting};
+use windlass_protocol::requests::{RetentionView, SettingSource, SettingsView, SourcedSetting};
 
 use crate::format::{bytes, duration, number};
 use crate::i18n::Lang;

@@ -2,10 +2,10 @@
 
 use std::fmt::Write as _;
 
-use windlass_core::failure::headline;
-use windlass_core::job::header::WORKFLOW;
-use windlass_core::requests::{EdgeKind, WorkflowNode, WorkflowNodeState, WorkflowView};
-use windlass_core::time::Timestamp;
+use windlass_protocol::failure::headline;
+use windlass_protocol::job::header::WORKFLOW;
+use windlass_protocol::requests::{EdgeKind, WorkflowNode, WorkflowNodeState, WorkflowView};
+use windlass_protocol::time::Timestamp;
 
 use crate::format::{self, encode, number};
 use crate::i18n::Lang;

@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::alert::AlertRules;
-use windlass_core::id::QueueName;
-use windlass_core::requests::ops::{AlertStatus, GetAlerts, SetQueueAlerts, SilenceAlert, TestAlerts};
-use windlass_core::shown::shown;
-use windlass_core::time::millis;
+use windlass_protocol::alert::AlertRules;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::ops::{AlertStatus, GetAlerts, SetQueueAlerts, SilenceAlert, TestAlerts};
+use windlass_protocol::shown::shown;
+use windlass_protocol::time::millis;
 
-use crate::cli::connect::{ClientCommand, Server, block_on};
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output, span};
-use crate::cli::value;
+use crate::connect::{ClientCommand, Server, block_on};
+use crate::error::CliError;
+use crate::output::{self, Output, span};
+use crate::value;
 
 /// Arguments of `windlass alert`.
 pub type AlertArgs = ClientCommand<AlertVerb>;

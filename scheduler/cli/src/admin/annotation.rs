@@ -1,11 +1,11 @@
 //! `windlass annotation`: marks an event in the dashboard's charts.
 
 use clap::Subcommand;
-use windlass_core::requests::ops;
+use windlass_protocol::requests::ops;
 
-use crate::cli::connect::{ClientCommand, Server, block_on};
-use crate::cli::error::CliError;
-use crate::cli::output::Output;
+use crate::connect::{ClientCommand, Server, block_on};
+use crate::error::CliError;
+use crate::output::Output;
 
 /// Arguments of `windlass annotation`.
 pub type AnnotationArgs = ClientCommand<AnnotationVerb>;

@@ -1,10 +1,10 @@
 //! `windlass audit`: shows the audit log.
 
-use windlass_core::requests::{AuditEntry, AuditPage, ops};
+use windlass_protocol::requests::{AuditEntry, AuditPage, ops};
 
-use crate::cli::connect::{ClientArgs, Server, block_on};
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, TableCell, cell, count};
+use crate::connect::{ClientArgs, Server, block_on};
+use crate::error::CliError;
+use crate::output::{Output, TableCell, cell, count};
 
 /// Arguments of `windlass audit`.
 #[derive(Debug, clap::Args)]

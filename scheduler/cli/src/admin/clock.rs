@@ -3,12 +3,12 @@
 use std::io::IsTerminal;
 
 use clap::Subcommand;
-use windlass_core::requests::ops::{AcceptClock, HeldData};
-use windlass_core::requests::{Request, ops};
+use windlass_protocol::requests::ops::{AcceptClock, HeldData};
+use windlass_protocol::requests::{Request, ops};
 
-use crate::cli::connect::{ClientCommand, Server, block_on};
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output, count};
+use crate::connect::{ClientCommand, Server, block_on};
+use crate::error::CliError;
+use crate::output::{self, Output, count};
 
 /// Arguments of `windlass clock`.
 pub type ClockArgs = ClientCommand<ClockVerb>;

@@ -5,17 +5,17 @@ use std::time::Duration;
 
 use clap::Subcommand;
 use futures_util::future::join_all;
-use windlass_core::requests::{
+use windlass_protocol::requests::{
     AlertCode, CLOCK_SKEW_MS_MIN, ClusterNode, ClusterView, MoveView, NamespaceView, NodeState, ShardView,
     ops,
 };
-use windlass_core::shown::shown;
-use windlass_core::time::Timestamp;
+use windlass_protocol::shown::shown;
+use windlass_protocol::time::Timestamp;
 
-use crate::cli::connect::{ClientArgs, ClientCommand, Server, block_on};
-use crate::cli::error::{CliError, Exit};
-use crate::cli::output::{Output, TableCell, cell, count, relative, span};
-use crate::cli::value;
+use crate::connect::{ClientArgs, ClientCommand, Server, block_on};
+use crate::error::{CliError, Exit};
+use crate::output::{Output, TableCell, cell, count, relative, span};
+use crate::value;
 
 /// How long the command waits for an owner at most. That covers a fail-over.
 const OWNER_WAIT: Duration = Duration::from_secs(5);

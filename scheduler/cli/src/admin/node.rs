@@ -3,14 +3,14 @@
 use std::time::{Duration, Instant};
 
 use clap::Subcommand;
-use windlass_core::namespace::NamespaceState;
-use windlass_core::requests::{ClusterView, NamespaceView, ops};
-use windlass_core::time::millis;
+use windlass_protocol::namespace::NamespaceState;
+use windlass_protocol::requests::{ClusterView, NamespaceView, ops};
+use windlass_protocol::time::millis;
 
-use crate::cli::connect::{ClientCommand, Server, block_on};
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, span};
-use crate::cli::value;
+use crate::connect::{ClientCommand, Server, block_on};
+use crate::error::CliError;
+use crate::output::{Output, span};
+use crate::value;
 
 /// The interval at which the owners are read while the namespaces leave.
 const POLL: Duration = Duration::from_millis(200);
@@ -59,7 +59,7 @@ pub fn run(args: NodeArgs, out: Output) -> Result<(), CliError> {
             }
             NodeVerb::Maintenance { name, end, timeout } => {
                 let server = Server::connect(&args.client.in_namespace(None)).await?;
-                let name = windlass_core::text::value(&name);
+                let name = windlass_protocol::text::value(&name);
                 server.call(ops::SetMaintenance { node: name.to_owned(), is_on: !end }).await?;
                 if !end {
                     wait_until_left(&server, name, timeout).await?;
@@ -128,7 +128,7 @@ async fn namespaces_waiting_for(server: &Server, node: &str) -> Result<Vec<Strin
     let waiting: Vec<_> = all.iter().filter(is_waiting).map(|view| view.name.to_string()).collect();
     for view in all.iter().filter(|view| waiting.is_empty() && view.owner.is_none()) {
         if let Some(error) = &view.error {
-            crate::cli::output::note(format!("windlass: no node serves namespace {}: {error}", view.name));
+            crate::output::note(format!("windlass: no node serves namespace {}: {error}", view.name));
         }
     }
     Ok(waiting)

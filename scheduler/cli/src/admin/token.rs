@@ -3,16 +3,16 @@
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::access::{QueuePattern, TokenRole, plain_name};
-use windlass_core::requests::{
+use windlass_protocol::access::{QueuePattern, TokenRole, plain_name};
+use windlass_protocol::requests::{
     AccessTokenSpec, AccessTokenView, ApiError, CreatedAccessToken, ErrorCode, ops,
 };
-use windlass_core::time::millis;
+use windlass_protocol::time::millis;
 
-use crate::cli::connect::{ClientCommand, Server, block_on};
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, TableCell, cell, relative};
-use crate::cli::value;
+use crate::connect::{ClientCommand, Server, block_on};
+use crate::error::CliError;
+use crate::output::{Output, TableCell, cell, relative};
+use crate::value;
 
 /// Arguments of `windlass token`.
 pub type TokenArgs = ClientCommand<TokenVerb>;

@@ -1,13 +1,13 @@
 //! `windlass bulk return` sends dead letters back to the queues that they came from.
 
-use windlass_core::id::QueueName;
-use windlass_core::requests::ops::{ReturnDeadLetters, ReturnedLetters};
-use windlass_core::shown::shown;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::ops::{ReturnDeadLetters, ReturnedLetters};
+use windlass_protocol::shown::shown;
 
 use super::require_terminal;
-use crate::cli::connect::Server;
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, confirmed, jobs, note};
+use crate::connect::Server;
+use crate::error::CliError;
+use crate::output::{Output, confirmed, jobs, note};
 
 #[derive(Debug, clap::Args)]
 pub struct ReturnArgs {

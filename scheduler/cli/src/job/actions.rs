@@ -3,15 +3,15 @@
 
 use std::io::IsTerminal;
 
-use windlass_core::filter::quote;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobState, OnCancel};
-use windlass_core::requests::{JobView, ops};
+use windlass_protocol::filter::quote;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{JobState, OnCancel};
+use windlass_protocol::requests::{JobView, ops};
 
-use crate::cli::connect::Server;
-use crate::cli::error::{CliError, Failures};
-use crate::cli::output::{self, Output};
-use crate::cli::{bulk, deletion};
+use crate::connect::Server;
+use crate::error::{CliError, Failures};
+use crate::output::{self, Output};
+use crate::{bulk, deletion};
 
 /// The arguments that select jobs, either by id or as all dead jobs of a queue.
 #[derive(Debug, clap::Args)]

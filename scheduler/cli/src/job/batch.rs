@@ -4,16 +4,16 @@ use std::path::Path;
 
 use indicatif::ProgressBar;
 use tokio::io::{AsyncBufReadExt, AsyncRead, BufReader};
-use windlass_core::id::QueueName;
-use windlass_core::job::JobSpec;
-use windlass_core::limits;
-use windlass_core::text;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::limits;
+use windlass_protocol::text;
 
 use super::batch_line::{self, LineJob};
 use super::sender::Sender;
-use crate::cli::connect::{ClientArgs, Server};
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output};
+use crate::connect::{ClientArgs, Server};
+use crate::error::CliError;
+use crate::output::{self, Output};
 
 /// Maximum length of a line. It leaves room for the largest payload, with escapes and the job's options.
 const LINE_BYTES_MAX: usize = 2 * limits::PAYLOAD_BYTES_MAX;

@@ -4,14 +4,14 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde::Deserialize;
 use serde_json::value::RawValue;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, JobState, Payload, RunAt};
-use windlass_core::requests::body::{self, BodyError};
-use windlass_core::requests::{JobCopyRequest, JobView};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{JobSpec, JobState, Payload, RunAt};
+use windlass_protocol::requests::body::{self, BodyError};
+use windlass_protocol::requests::{JobCopyRequest, JobView};
 
 use super::batch::Defaults;
-use crate::cli::connect::new_id;
-use crate::cli::{output, value};
+use crate::connect::new_id;
+use crate::{output, value};
 
 /// The queue, the job, and whether the line determines the job's id.
 pub(super) type ParsedJob = (QueueName, JobSpec, bool);
@@ -135,7 +135,7 @@ mod tests {
             "state": "ready", "priority": 0, "payload": 1, "enqueued_at": 5, "run_at": 5, "attempt": 0,
             "max_attempts": 3, "redeliver": false, "backoff": BACKOFF, "crashes": 0, "attempts": [],
             "result": null, "reason": "", "cancel_requested": false, "tags": [], "headers": []}"#;
-        let backoff = serde_json::to_string(&windlass_core::retry::Backoff::default()).unwrap();
+        let backoff = serde_json::to_string(&windlass_protocol::retry::Backoff::default()).unwrap();
         let job = read_job(&line.replace("BACKOFF", &backoff)).unwrap();
         assert_eq!(job.meta.redeliver, Some(false));
         assert_eq!(read_job(&serde_json::to_string(&job).unwrap()).unwrap(), job);

@@ -1,14 +1,14 @@
 //! Defines the flags that select a job by its unique key instead of its id.
 
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobSpec;
-use windlass_core::requests::ops;
-use windlass_core::unique::{Unique, UniqueScope};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::JobSpec;
+use windlass_protocol::requests::ops;
+use windlass_protocol::unique::{Unique, UniqueScope};
 
 use super::unique_flags::word;
-use crate::cli::connect::Server;
-use crate::cli::error::CliError;
-use crate::cli::value;
+use crate::connect::Server;
+use crate::error::CliError;
+use crate::value;
 
 /// The flags that describe a unique key. The command must have a positional argument with the id `id`.
 #[derive(Debug, clap::Args)]

@@ -5,16 +5,16 @@
 
 use std::time::Duration;
 
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::requests::{Enqueued, ErrorCode, JobChanges, JobCopyRequest, ops};
-use windlass_core::time::millis;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::requests::{Enqueued, ErrorCode, JobChanges, JobCopyRequest, ops};
+use windlass_protocol::time::millis;
 
 use super::by_key::job_id;
 use super::enqueue::announce;
-use crate::cli::connect::{ClientArgs, Server};
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output};
-use crate::cli::value;
+use crate::connect::{ClientArgs, Server};
+use crate::error::CliError;
+use crate::output::{self, Output};
+use crate::value;
 
 /// Arguments of `windlass job copy`.
 #[derive(Debug, clap::Args)]

@@ -4,18 +4,18 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use serde::Serialize;
-use windlass_core::id::JobId;
-use windlass_core::job::{JobSpec, RunAt};
-use windlass_core::requests::{Enqueued, ops};
-use windlass_core::time::{Timestamp, millis};
+use windlass_protocol::id::JobId;
+use windlass_protocol::job::{JobSpec, RunAt};
+use windlass_protocol::requests::{Enqueued, ops};
+use windlass_protocol::time::{Timestamp, millis};
 
 use super::flags::JobFlags;
 use super::sender::enqueue_in_parts;
 use super::{batch, rows, wait};
-use crate::cli::connect::{ClientArgs, Server, new_id};
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output};
-use crate::cli::value;
+use crate::connect::{ClientArgs, Server, new_id};
+use crate::error::CliError;
+use crate::output::{self, Output};
+use crate::value;
 
 /// Maximum number of jobs per request with `--count`.
 const CHUNK_JOBS: u64 = 1_000;
@@ -105,7 +105,7 @@ pub(super) async fn run(args: EnqueueArgs, client: &ClientArgs, out: Output) -> 
     if let Some(expiry) = args.expires_in {
         // Send the expiry as a duration that counts from the job's arrival at the server, because the clocks
         // of client and server may differ.
-        let most = windlass_core::limits::DELAY_MS_MAX;
+        let most = windlass_protocol::limits::DELAY_MS_MAX;
         spec.options_mut().expires_at = Some(Timestamp(millis(expiry).min(most)));
         if args.keep_expiry {
             spec.meta_mut().keep_expiry = true;

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use clap::value_parser;
-use windlass_core::id::QueueName;
-use windlass_core::job::{JobOptions, JobSpec, validate_labels};
-use windlass_core::limits;
-use windlass_core::retry::Backoff;
-use windlass_core::time::millis;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::{JobOptions, JobSpec, validate_labels};
+use windlass_protocol::limits;
+use windlass_protocol::retry::Backoff;
+use windlass_protocol::time::millis;
 
 use super::unique_flags::UniqueFlags;
-use crate::cli::error::CliError;
-use crate::cli::value;
+use crate::error::CliError;
+use crate::value;
 
 /// The maximum number of attempts, as the `i64` that clap's range check needs.
 const ATTEMPTS_MAX: i64 = limits::ATTEMPTS_MAX as i64;

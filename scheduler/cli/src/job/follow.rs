@@ -2,16 +2,16 @@
 
 use std::io::{IsTerminal, Write, stdout};
 
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobState;
-use windlass_core::output::{OutputContent, OutputEvent, OutputText};
-use windlass_core::requests::ops::{FollowJobs, FollowedJob};
-use windlass_core::shown::shown;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::JobState;
+use windlass_protocol::output::{OutputContent, OutputEvent, OutputText};
+use windlass_protocol::requests::ops::{FollowJobs, FollowedJob};
+use windlass_protocol::shown::shown;
 
 use super::by_key;
-use crate::cli::connect::Server;
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output, cell};
+use crate::connect::Server;
+use crate::error::CliError;
+use crate::output::{self, Output, cell};
 
 /// Arguments of `windlass job follow`.
 #[derive(Debug, clap::Args)]

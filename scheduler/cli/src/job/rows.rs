@@ -27,20 +27,20 @@ use futures_util::FutureExt;
 use indicatif::ProgressBar;
 use serde_json::Value;
 use serde_json::value::RawValue;
-use windlass_core::id::QueueName;
-use windlass_core::job::{JobSpec, Payload};
-use windlass_core::limits;
-use windlass_core::requests::ErrorCode;
-use windlass_core::shown::shown;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::{JobSpec, Payload};
+use windlass_protocol::limits;
+use windlass_protocol::requests::ErrorCode;
+use windlass_protocol::shown::shown;
 
 use self::reader::{Format, Rows};
 use super::sender::Sender;
-use crate::cli::connect::{ClientArgs, Server, new_id};
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output};
-use crate::cli::process::Signals;
-use crate::cli::value;
+use crate::connect::{ClientArgs, Server, new_id};
+use crate::error::CliError;
+use crate::output::{self, Output};
+use crate::process::Signals;
 use crate::telemetry::StatusPrinter;
+use crate::value;
 
 /// The maximum size of a row in the file. It leaves room for the largest payload with doubled quotes.
 const ROW_BYTES_MAX: usize = 2 * limits::PAYLOAD_BYTES_MAX;

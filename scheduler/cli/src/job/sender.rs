@@ -6,14 +6,14 @@ use std::pin::Pin;
 
 use futures_util::stream::FuturesUnordered;
 use futures_util::{FutureExt, StreamExt};
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, JobState};
-use windlass_core::requests::{Enqueued, ErrorCode, ops};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{JobSpec, JobState};
+use windlass_protocol::requests::{Enqueued, ErrorCode, ops};
 
 use super::enqueue::Summary;
-use crate::cli::connect::{QUEUE_FULL, Server};
-use crate::cli::error::CliError;
-use crate::cli::output;
+use crate::connect::{QUEUE_FULL, Server};
+use crate::error::CliError;
+use crate::output;
 
 /// Maximum number of jobs per request.
 const CHUNK_JOBS: usize = 1_000;

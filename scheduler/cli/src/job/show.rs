@@ -1,14 +1,14 @@
 //! This module prints jobs in human-readable form.
 
-use windlass_core::failure::headline;
-use windlass_core::job::{AttemptOutcome, JobState, Payload, header};
-use windlass_core::requests::{AttemptView, JobView};
-use windlass_core::shown::shown;
-use windlass_core::time::Timestamp;
+use windlass_protocol::failure::headline;
+use windlass_protocol::job::{AttemptOutcome, JobState, Payload, header};
+use windlass_protocol::requests::{AttemptView, JobView};
+use windlass_protocol::shown::shown;
+use windlass_protocol::time::Timestamp;
 
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, TableCell, cell, payload_text, relative, span, state_colour};
-use crate::cli::value::now;
+use crate::error::CliError;
+use crate::output::{Output, TableCell, cell, payload_text, relative, span, state_colour};
+use crate::value::now;
 
 /// Maximum number of characters shown of a payload or result. `--json` prints all of it.
 const BLOCK_CHARS_MAX: usize = 4_000;
@@ -23,7 +23,7 @@ pub(super) fn rows(jobs: &[JobView], out: Output) -> Result<(), CliError> {
             None => relative(job.enqueued_at, now),
         };
         let schedule =
-            job.header(windlass_core::schedule::HEADER_SCHEDULE).map(|name| format!("schedule {name}"));
+            job.header(windlass_protocol::schedule::HEADER_SCHEDULE).map(|name| format!("schedule {name}"));
         let reason = schedule.as_deref().into_iter().chain([headline(why(job))]).filter(|it| !it.is_empty());
         vec![
             job.id.to_string().into(),

@@ -1,17 +1,17 @@
 //! This module implements `windlass job steps`, `signal` and `reset`, and the workflow and the steps in `job
 //! get`.
 
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::Membership;
-use windlass_core::requests::ops::{FailuresReset, Recipient, ResetFailures, SendSignal, SignalMode};
-use windlass_core::requests::{JobView, SignalSent, StepKind, StepState, StepView, ops};
-use windlass_core::time::Timestamp;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::Membership;
+use windlass_protocol::requests::ops::{FailuresReset, Recipient, ResetFailures, SendSignal, SignalMode};
+use windlass_protocol::requests::{JobView, SignalSent, StepKind, StepState, StepView, ops};
+use windlass_protocol::time::Timestamp;
 
 use super::by_key;
-use crate::cli::connect::{ClientArgs, Server, new_id};
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output, TableCell, cell, relative};
-use crate::cli::value;
+use crate::connect::{ClientArgs, Server, new_id};
+use crate::error::CliError;
+use crate::output::{self, Output, TableCell, cell, relative};
+use crate::value;
 
 /// The number of steps that `job get` shows.
 const STEPS_IN_GET: u32 = 20;

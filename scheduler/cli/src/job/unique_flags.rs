@@ -4,11 +4,11 @@ use std::time::Duration;
 
 use serde::Deserialize;
 use serde::de::IntoDeserializer;
-use windlass_core::requests::body;
-use windlass_core::time::millis;
-use windlass_core::unique::{OnConflict, Unique, UniqueOption, UniqueScope, UniqueUntil};
+use windlass_protocol::requests::body;
+use windlass_protocol::time::millis;
+use windlass_protocol::unique::{OnConflict, Unique, UniqueOption, UniqueScope, UniqueUntil};
 
-use crate::cli::value;
+use crate::value;
 
 /// The flags for a job's unique key. A job is unique if any of these flags has a value other than its
 /// default.

@@ -2,17 +2,17 @@
 
 use std::time::Duration;
 
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::RunAt;
-use windlass_core::requests::{JobUpdate, ops};
-use windlass_core::time::{Timestamp, millis};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::RunAt;
+use windlass_protocol::requests::{JobUpdate, ops};
+use windlass_protocol::time::{Timestamp, millis};
 
 use super::by_key::{KeyFlags, job_id};
 use super::show;
-use crate::cli::connect::{ClientArgs, Server};
-use crate::cli::error::CliError;
-use crate::cli::output::Output;
-use crate::cli::value;
+use crate::connect::{ClientArgs, Server};
+use crate::error::CliError;
+use crate::output::Output;
+use crate::value;
 
 /// Arguments of `windlass job update`.
 #[derive(Debug, clap::Args)]

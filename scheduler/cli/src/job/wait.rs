@@ -2,16 +2,16 @@
 
 use std::time::{Duration, Instant};
 
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::JobState;
-use windlass_core::limits;
-use windlass_core::requests::{JobView, ops};
-use windlass_core::time::millis;
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::JobState;
+use windlass_protocol::limits;
+use windlass_protocol::requests::{JobView, ops};
+use windlass_protocol::time::millis;
 
-use crate::cli::connect::Server;
-use crate::cli::error::{CliError, Exit, Failures};
-use crate::cli::output::{self, Output, payload_text, span};
-use crate::cli::value;
+use crate::connect::Server;
+use crate::error::{CliError, Exit, Failures};
+use crate::output::{self, Output, payload_text, span};
+use crate::value;
 
 /// Maximum wait per request, so that a proxy does not close the idle connection.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(60);
@@ -137,7 +137,7 @@ pub(super) fn print_outcome(job: &JobView, out: Output) -> Result<(), CliError> 
         .find(|text| !text.is_empty())
         .unwrap_or("no reason was given");
     // Print only a one-line summary of the error. `windlass job get` shows all of it.
-    let reason = output::one_line(windlass_core::failure::headline(reason), REASON_CHARS_MAX);
+    let reason = output::one_line(windlass_protocol::failure::headline(reason), REASON_CHARS_MAX);
     let tries = if job.attempt == 1 { "attempt" } else { "attempts" };
     let advice = format!("for details, run `{}`", job.get_command());
     Err(CliError::failure(format!(

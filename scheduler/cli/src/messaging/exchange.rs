@@ -1,16 +1,16 @@
 //! `windlass exchange` manages exchanges and their bindings.
 
 use clap::{Subcommand, ValueEnum};
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::requests::{
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::{
     ApiError, Binding, EVENTS_EXCHANGE, ErrorCode, ExchangeKind, ExchangeView, ops, topic_matches,
 };
 
 use super::message;
-use crate::cli::connect::{ClientCommand, Server, block_on};
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, cell, note};
+use crate::connect::{ClientCommand, Server, block_on};
+use crate::error::CliError;
+use crate::output::{Output, cell, note};
 
 /// Arguments of `windlass exchange`.
 pub type ExchangeArgs = ClientCommand<ExchangeVerb>;

@@ -5,18 +5,18 @@ mod subscription;
 use std::time::Duration;
 
 use clap::Subcommand;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::{JobSpec, header};
-use windlass_core::requests::{
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::job::{JobSpec, header};
+use windlass_protocol::requests::{
     BindingView, Publish, Published, StreamStart, Subscribe, SubscribeToStream, TOPIC_EXCHANGE, ops,
 };
-use windlass_core::time::{Timestamp, millis};
+use windlass_protocol::time::{Timestamp, millis};
 use windlass_worker::JobCtx;
 
-use crate::cli::connect::{ClientArgs, ClientCommand, Server, block_on, new_id, translate};
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, cell, payload_text};
-use crate::cli::value;
+use crate::connect::{ClientArgs, ClientCommand, Server, block_on, new_id, translate};
+use crate::error::CliError;
+use crate::output::{Output, cell, payload_text};
+use crate::value;
 
 /// Arguments of `windlass message`.
 pub type MessageArgs = ClientCommand<MessageVerb>;
@@ -155,7 +155,7 @@ impl PublishArgs {
         job.id = Some(self.id.unwrap_or_else(new_id));
         job.priority = self.priority;
         if let Some(expiry) = self.expires_in {
-            let most = windlass_core::limits::DELAY_MS_MAX;
+            let most = windlass_protocol::limits::DELAY_MS_MAX;
             job.options_mut().expires_at = Some(Timestamp(millis(expiry).min(most)));
         }
         if !self.headers.is_empty() {
@@ -180,7 +180,7 @@ fn announce(Published { queues, .. }: Published, out: Output) -> Result<(), CliE
 }
 
 /// Returns the table cells for a binding: its destination, and its topic, routing key or headers.
-pub(crate) fn row(binding: &BindingView) -> [crate::cli::output::TableCell; 2] {
+pub(crate) fn row(binding: &BindingView) -> [crate::output::TableCell; 2] {
     let to = match (&binding.queue, &binding.to_exchange) {
         (Some(queue), _) => queue.to_string(),
         (None, exchange) => format!("exchange {}", cell(exchange.as_deref().unwrap_or_default())),

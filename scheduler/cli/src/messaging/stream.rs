@@ -4,15 +4,15 @@ mod read;
 mod show;
 
 use clap::Subcommand;
-use windlass_core::id::QueueName;
-use windlass_core::quantity::grouped;
-use windlass_core::requests::{ReadStream, Retention, StreamChange, StreamConsumer, StreamStart, ops};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::quantity::grouped;
+use windlass_protocol::requests::{ReadStream, Retention, StreamChange, StreamConsumer, StreamStart, ops};
 
-use crate::cli::connect::{ClientCommand, Server, block_on};
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, cell, note};
-use crate::cli::queue::may_delete;
-use crate::cli::value::{self, Setting};
+use crate::connect::{ClientCommand, Server, block_on};
+use crate::error::CliError;
+use crate::output::{Output, cell, note};
+use crate::queue::may_delete;
+use crate::value::{self, Setting};
 
 /// Arguments of `windlass stream`.
 pub type StreamArgs = ClientCommand<StreamVerb>;
@@ -197,7 +197,7 @@ pub async fn count_deleted(
     };
     let mut count = 0;
     // The default age keeps older messages for a subscribed queue, and any chosen age deletes them.
-    let may_hold_older = view.max_age_ms == windlass_core::requests::StreamLimits::default().max_age_ms
+    let may_hold_older = view.max_age_ms == windlass_protocol::requests::StreamLimits::default().max_age_ms
         && view.consumers.iter().any(|reader| reader.is_queue && reader.lag > 0);
     let is_stricter = |ms: &u64| may_hold_older || view.max_age_ms.is_none_or(|old| *ms < old);
     if let Some(ms) = change.max_age_ms.flatten().filter(is_stricter) {
@@ -227,10 +227,10 @@ async fn may_shorten(server: &Server, stream: &QueueName, change: &StreamChange)
     if count == 0 {
         return Ok(true);
     }
-    if !crate::cli::deletion::confirm(&describe_deleted(stream, count))? {
+    if !crate::deletion::confirm(&describe_deleted(stream, count))? {
         return Ok(false);
     }
-    crate::cli::deletion::check_growth(count, count_deleted(server, stream, change).await?).map(|()| true)
+    crate::deletion::check_growth(count, count_deleted(server, stream, change).await?).map(|()| true)
 }
 
 async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<(), CliError> {
@@ -248,7 +248,7 @@ async fn run_delete(server: &Server, args: DeleteArgs, out: Output) -> Result<()
             return Ok(());
         }
         let now = server.call(ops::GetStream { stream: stream.clone() }).await?;
-        crate::cli::deletion::check_growth(view.messages(), now.messages())?;
+        crate::deletion::check_growth(view.messages(), now.messages())?;
     }
     let print =
         |done: ops::Done| out.line(format!("stream {stream} deleted, with {}", show::messages(done.count)));

@@ -1,18 +1,18 @@
 //! This module implements `windlass queue limits` and `windlass queue groups`.
 
-use windlass_core::id::QueueName;
-use windlass_core::requests::ops::ChangeGroupLimits;
-use windlass_core::requests::{
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::ops::ChangeGroupLimits;
+use windlass_protocol::requests::{
     ErrorCode, GroupLimits, GroupView, GroupsView, KindView, LengthView, QueueLimits, QueueLimitsView,
     SettingsChange, SettingsReport, StartRate, ops,
 };
-use windlass_core::routing::QueueSettings;
-use windlass_core::{limits, quantity};
+use windlass_protocol::routing::QueueSettings;
+use windlass_protocol::{limits, quantity};
 
-use crate::cli::connect::Server;
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, TableCell, bytes, count, jobs, note, relative, span};
-use crate::cli::value::{self, Setting};
+use crate::connect::Server;
+use crate::error::CliError;
+use crate::output::{Output, TableCell, bytes, count, jobs, note, relative, span};
+use crate::value::{self, Setting};
 
 #[derive(Debug, clap::Args)]
 pub struct LimitsArgs {
@@ -100,8 +100,8 @@ fn start_rate(text: &str) -> Result<StartRate, String> {
     })?;
     let per = per.trim();
     let per = if per.starts_with(char::is_alphabetic) { format!("1{per}") } else { per.to_owned() };
-    let per = windlass_core::quantity::duration(&per)?;
-    Ok(StartRate { starts, per_ms: windlass_core::time::millis(per), burst: None })
+    let per = windlass_protocol::quantity::duration(&per)?;
+    Ok(StartRate { starts, per_ms: windlass_protocol::time::millis(per), burst: None })
 }
 
 /// Shows or sets the limits of a queue, a kind or groups, or the payload path that assigns jobs to groups.

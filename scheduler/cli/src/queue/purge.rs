@@ -6,14 +6,14 @@
 
 use std::time::Duration;
 
-use windlass_core::id::QueueName;
-use windlass_core::requests::ops;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::ops;
 
 use super::may_delete;
-use crate::cli::connect::Server;
-use crate::cli::deletion;
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, jobs, note};
+use crate::connect::Server;
+use crate::deletion;
+use crate::error::CliError;
+use crate::output::{Output, jobs, note};
 
 /// The interval at which the progress bar is updated.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(500);

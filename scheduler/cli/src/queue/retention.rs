@@ -1,18 +1,18 @@
 //! `windlass queue retention` shows or sets how long a queue keeps its ended jobs.
 
-use windlass_core::id::QueueName;
-use windlass_core::job::JobState;
-use windlass_core::limits::{FINISHED_JOBS_DEFAULT, FINISHED_MS_DEFAULT, FINISHED_QUEUE_BYTES_DEFAULT};
-use windlass_core::quantity::{duration_text, size_text};
-use windlass_core::requests::{
+use windlass_protocol::id::QueueName;
+use windlass_protocol::job::JobState;
+use windlass_protocol::limits::{FINISHED_JOBS_DEFAULT, FINISHED_MS_DEFAULT, FINISHED_QUEUE_BYTES_DEFAULT};
+use windlass_protocol::quantity::{duration_text, size_text};
+use windlass_protocol::requests::{
     QueueDefaults, QueueDefaultsChange, Retention, RetentionChange, RetentionView, ops,
 };
 
-use crate::cli::connect::Server;
-use crate::cli::deletion;
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output, count};
-use crate::cli::value::Setting;
+use crate::connect::Server;
+use crate::deletion;
+use crate::error::CliError;
+use crate::output::{self, Output, count};
+use crate::value::Setting;
 
 #[derive(Debug, clap::Args)]
 #[command(before_help = "\
@@ -68,7 +68,7 @@ enum Target {
     NewQueues,
 }
 
-fn queue_or_new(typed: &str) -> Result<Target, windlass_core::id::InvalidName> {
+fn queue_or_new(typed: &str) -> Result<Target, windlass_protocol::id::InvalidName> {
     if typed.trim() == "*" { Ok(Target::NewQueues) } else { typed.parse().map(Target::Queue) }
 }
 

@@ -3,15 +3,15 @@
 use std::time::Duration;
 
 use serde_json::Value;
-use windlass_core::id::QueueName;
-use windlass_core::requests::{KindSeries, Percentiles, SeriesQuery, SettingSource, SourcedSetting, ops};
-use windlass_core::shown::shown;
-use windlass_core::time::millis;
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{KindSeries, Percentiles, SeriesQuery, SettingSource, SourcedSetting, ops};
+use windlass_protocol::shown::shown;
+use windlass_protocol::time::millis;
 
-use crate::cli::connect::Server;
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, TableCell, bytes, cell, count, span};
-use crate::cli::value;
+use crate::connect::Server;
+use crate::error::CliError;
+use crate::output::{Output, TableCell, bytes, cell, count, span};
+use crate::value;
 
 /// Arguments of `windlass queue get`.
 #[derive(Debug, clap::Args)]

@@ -5,10 +5,10 @@ use std::process::ExitStatus;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::sync::CancellationToken;
-use windlass_core::failure::telling_line;
-use windlass_core::job::Payload;
-use windlass_core::limits;
-use windlass_core::shown::without_colours;
+use windlass_protocol::failure::telling_line;
+use windlass_protocol::job::Payload;
+use windlass_protocol::limits;
+use windlass_protocol::shown::without_colours;
 use windlass_worker::JobCtx;
 
 use super::lines::Lines;

@@ -9,8 +9,8 @@ use ratatui::widgets::{Block, Borders, Paragraph, Row, Sparkline, Table, TableSt
 use super::columns::{Priorities, fit, join_fitting, shorten};
 use super::screen::Screen;
 use super::{failure_line, summary};
-use crate::cli::output::{TableCell, bytes, span};
-use crate::cli::{queue, value, worker};
+use crate::output::{TableCell, bytes, span};
+use crate::{queue, value, worker};
 
 const DIM: Style = Style::new().add_modifier(Modifier::DIM);
 const HEAD: Style = Style::new().add_modifier(Modifier::BOLD);

@@ -4,12 +4,12 @@ use std::time::{Duration, Instant};
 
 use ratatui::crossterm::event::{self, Event, KeyCode, KeyEvent, KeyEventKind, KeyModifiers};
 use tokio::sync::mpsc;
-use windlass_core::id::QueueName;
-use windlass_core::requests::{Request, ops};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{Request, ops};
 
 use super::{TopSnapshot, draw, fetch_snapshot};
-use crate::cli::connect::Server;
-use crate::cli::error::CliError;
+use crate::connect::Server;
+use crate::error::CliError;
 
 /// Maximum number of key presses that are buffered while the screen is drawn.
 const KEYS_MAX: usize = 64;

@@ -1,15 +1,15 @@
 //! `windlass workflow delete` deletes finished workflows, by name or all at once.
 
 use futures_util::future::join_all;
-use windlass_core::id::WorkflowId;
-use windlass_core::limits;
-use windlass_core::requests::{ErrorCode, WorkflowQuery, WorkflowState, ops};
+use windlass_protocol::id::WorkflowId;
+use windlass_protocol::limits;
+use windlass_protocol::requests::{ErrorCode, WorkflowQuery, WorkflowState, ops};
 
-use crate::cli::connect::Server;
-use crate::cli::error::{CliError, Failures};
-use crate::cli::output::{self, Output, count};
-use crate::cli::queue::may_delete;
-use crate::cli::value;
+use crate::connect::Server;
+use crate::error::{CliError, Failures};
+use crate::output::{self, Output, count};
+use crate::queue::may_delete;
+use crate::value;
 
 /// The number of deletions in flight. The server commits those that arrive together at once.
 const IN_FLIGHT_MAX: usize = 200;

@@ -1,14 +1,16 @@
 //! This module prints workflows in human-readable form.
 
-use windlass_core::failure::headline;
-use windlass_core::job::JobState;
-use windlass_core::requests::WorkflowNodeState::{self, Cancelled, Dead, Held, Running, Skipped, Succeeded};
-use windlass_core::requests::{WorkflowNode, WorkflowState, WorkflowSummary, WorkflowView};
-use windlass_core::shown::shell_word;
+use windlass_protocol::failure::headline;
+use windlass_protocol::job::JobState;
+use windlass_protocol::requests::WorkflowNodeState::{
+    self, Cancelled, Dead, Held, Running, Skipped, Succeeded,
+};
+use windlass_protocol::requests::{WorkflowNode, WorkflowState, WorkflowSummary, WorkflowView};
+use windlass_protocol::shown::shell_word;
 
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output, TableCell, cell, count, one_line, relative, span, state_colour};
-use crate::cli::value::now;
+use crate::error::CliError;
+use crate::output::{self, Output, TableCell, cell, count, one_line, relative, span, state_colour};
+use crate::value::now;
 
 /// The number of nodes up to which all are shown. It keeps the output on one screen.
 const NODES_SHOWN_MAX: usize = 30;

@@ -5,14 +5,14 @@ use std::io::Read;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use windlass_core::limits;
-use windlass_core::requests::{WorkflowOptions, WorkflowSpec, body, ops};
+use windlass_protocol::limits;
+use windlass_protocol::requests::{WorkflowOptions, WorkflowSpec, body, ops};
 
 use super::wait;
-use crate::cli::connect::{ClientArgs, Server};
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output};
-use crate::cli::value;
+use crate::connect::{ClientArgs, Server};
+use crate::error::CliError;
+use crate::output::{self, Output};
+use crate::value;
 
 /// The maximum size of a file. It is larger than that of a workflow, to leave room for indentation.
 const FILE_BYTES_MAX: u64 = 4 * limits::WORKFLOW_BYTES_MAX as u64;
@@ -50,7 +50,7 @@ pub(super) async fn run(args: StartArgs, client: &ClientArgs, out: Output) -> Re
     let is_named = spec.name.is_some() || spec.parent.is_some();
     if !is_named {
         // The name lets the server recognise a resent request.
-        spec.name = Some(crate::cli::connect::new_id().to_string());
+        spec.name = Some(crate::connect::new_id().to_string());
     }
     let server = Server::connect(client).await?;
     let mut started =
@@ -77,7 +77,7 @@ fn read(source: impl Read) -> Result<(WorkflowSpec, WorkflowOptions), String> {
         return Err(format!("the file is larger than {most}; store large data elsewhere, or use a batch"));
     }
     // The parser would report these two mistakes as those of an HTTP request.
-    let text = windlass_core::text::utf8(&bytes).map_err(|error| format!("the text {error}"))?;
+    let text = windlass_protocol::text::utf8(&bytes).map_err(|error| format!("the text {error}"))?;
     if text.trim().is_empty() {
         return Err("the file is empty; write a JSON object with the key nodes".to_owned());
     }

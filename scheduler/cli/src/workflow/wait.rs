@@ -2,14 +2,14 @@
 
 use std::time::{Duration, Instant};
 
-use windlass_core::requests::{WorkflowNodeState, WorkflowState, WorkflowView, ops};
-use windlass_core::time::millis;
+use windlass_protocol::requests::{WorkflowNodeState, WorkflowState, WorkflowView, ops};
+use windlass_protocol::time::millis;
 
 use super::show;
-use crate::cli::connect::Server;
-use crate::cli::error::{CliError, Exit, Failures};
-use crate::cli::output::{self, Output, span};
-use crate::cli::value;
+use crate::connect::Server;
+use crate::error::{CliError, Exit, Failures};
+use crate::output::{self, Output, span};
+use crate::value;
 
 /// Maximum wait per request, so that a proxy does not close the idle connection.
 const REQUEST_WAIT_MAX: Duration = Duration::from_secs(60);

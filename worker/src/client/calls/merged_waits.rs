@@ -4,9 +4,9 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::time::Instant;
-use windlass_core::id::{JobId, QueueName};
-use windlass_core::limits;
-use windlass_core::requests::{ApiError, ErrorCode, Request, Response, ops};
+use windlass_protocol::id::{JobId, QueueName};
+use windlass_protocol::limits;
+use windlass_protocol::requests::{ApiError, ErrorCode, Request, Response, ops};
 
 use super::{Calls, PendingCall, encode_call};
 

@@ -1,7 +1,7 @@
 //! The methods of the builder that register handlers, and the state, error callbacks and layers around them.
 
 use tower::{Layer, Service};
-use windlass_core::id::QueueName;
+use windlass_protocol::id::QueueName;
 
 use super::WorkerBuilder;
 use crate::context::{JobCtx, StateMap};

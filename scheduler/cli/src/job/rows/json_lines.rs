@@ -3,11 +3,11 @@
 use std::io::{BufRead, BufReader, Read};
 
 use serde::de::IgnoredAny;
-use windlass_core::text::is_blank;
+use windlass_protocol::text::is_blank;
 
 use super::lines::Lines;
 use super::{ROW_BYTES_MAX, Row};
-use crate::cli::output;
+use crate::output;
 
 /// The lines of a file that are not blank.
 pub(super) struct JsonLines<R> {

@@ -4,10 +4,10 @@
 use std::collections::BTreeSet;
 use std::io::Read;
 
-use windlass_core::text::is_blank;
+use windlass_protocol::text::is_blank;
 
 use super::records::{Record, Records};
-use crate::cli::output;
+use crate::output;
 
 /// The usual functions of an aggregation in pandas.
 const AGGREGATES: [&str; 12] =

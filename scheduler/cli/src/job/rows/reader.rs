@@ -4,7 +4,7 @@ use std::io::{BufRead, BufReader, Read};
 
 use encoding_rs::Encoding;
 use serde::de::IgnoredAny;
-use windlass_core::text::is_blank;
+use windlass_protocol::text::is_blank;
 
 use super::Row;
 use super::decode::Decoded;

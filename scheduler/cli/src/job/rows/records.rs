@@ -5,10 +5,10 @@ use std::collections::VecDeque;
 use std::io::{self, Read};
 
 use csv::{ReaderBuilder, StringRecord};
-use windlass_core::text::is_blank;
+use windlass_protocol::text::is_blank;
 
 use super::ROW_BYTES_MAX;
-use crate::cli::output;
+use crate::output;
 
 /// A row that has at least one value.
 #[derive(Debug, Clone, Default)]

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::io::Read;
 
 use serde::Serializer;
-use windlass_core::text::is_blank;
+use windlass_protocol::text::is_blank;
 
 use super::Row;
 use super::layout::{describe, is_padded, is_totals, is_units};
 use super::lines::Lines;
 use super::records::{Record, Records};
-use crate::cli::output;
+use crate::output;
 
 /// The key of a first column without a name, in which pandas and R write the names of the rows.
 const INDEX: &str = "index";

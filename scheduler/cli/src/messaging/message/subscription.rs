@@ -2,14 +2,14 @@
 
 use std::io::IsTerminal;
 
-use windlass_core::id::QueueName;
-use windlass_core::requests::{
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{
     StreamConsumer, StreamView, Subscribe, SubscribeToStream, TOPIC_EXCHANGE, ops,
 };
 
-use crate::cli::connect::Server;
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output, cell};
+use crate::connect::Server;
+use crate::error::CliError;
+use crate::output::{self, Output, cell};
 
 pub(super) async fn subscribe(server: &Server, wanted: Subscribe, out: Output) -> Result<(), CliError> {
     let Subscribe { queue, topics, filter, .. } = wanted.clone();

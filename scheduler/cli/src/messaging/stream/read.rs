@@ -1,12 +1,12 @@
 //! `windlass stream read` prints the messages of a stream.
 
-use windlass_core::id::QueueName;
-use windlass_core::requests::{StreamMessage, StreamStart};
+use windlass_protocol::id::QueueName;
+use windlass_protocol::requests::{StreamMessage, StreamStart};
 
-use crate::cli::connect::{Server, translate};
-use crate::cli::error::CliError;
-use crate::cli::output::{Output, cell, note, payload_text};
-use crate::cli::value;
+use crate::connect::{Server, translate};
+use crate::error::CliError;
+use crate::output::{Output, cell, note, payload_text};
+use crate::value;
 
 #[derive(Debug, clap::Args)]
 #[command(before_help = "\

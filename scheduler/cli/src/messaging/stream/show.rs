@@ -1,11 +1,11 @@
 //! Prints streams and their readers.
 
-use windlass_core::quantity::{duration_text, grouped};
-use windlass_core::requests::{StreamConsumer, StreamView};
+use windlass_protocol::quantity::{duration_text, grouped};
+use windlass_protocol::requests::{StreamConsumer, StreamView};
 
-use crate::cli::error::CliError;
-use crate::cli::output::{self, Output, TableCell, cell};
-use crate::cli::value;
+use crate::error::CliError;
+use crate::output::{self, Output, TableCell, cell};
+use crate::value;
 
 /// Formats a number of messages.
 pub(super) fn messages(number: u64) -> String {
