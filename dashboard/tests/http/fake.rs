@@ -233,6 +233,7 @@ impl World {
             return Err(error.clone());
         }
         if let windlass_core::access::Target::Job(id, Some(queue)) = request.target()
+            && !matches!(request, Request::SendSignal(_) | Request::ListSteps(_) | Request::ResetStep(_))
             && self.jobs.get(&id).is_none_or(|view| view.queue != *queue)
         {
             return Err(missing("job"));

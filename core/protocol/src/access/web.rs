@@ -140,7 +140,7 @@ mod tests {
         assert_eq!(
             further_rights(token(), "site (web)", Role::Producer),
             "job.search job.summary job.cancel job.retry \
-             workflow.list workflow.cancel workflow.retry workflow.find"
+             workflow.list workflow.cancel workflow.retry"
         );
         assert_eq!(further_rights(token(), "web", Role::Producer), "");
         assert_eq!(further_rights(token(), "site (web)", Role::Viewer), "");

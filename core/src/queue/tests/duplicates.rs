@@ -285,8 +285,8 @@ fn content_that_a_unique_key_may_have_replaced_is_not_compared() {
         job.set_unique(Some(&Unique::key(key).per_queue().or_replace()));
         job
     };
-    rig.compare(vec![unique(1, "open", "1", "door")]);
-    rig.compare(vec![unique(2, "close", "2", "door")]);
+    // The job has the kind and payload that a later request with its unique key has given it.
+    rig.compare(vec![unique(1, "close", "2", "door")]);
     let again = vec![unique(1, "open", "1", "door"), unique(1, "open", "1", "window")];
     assert_eq!(rig.compare(again), [None, differs(Some("close"), false)]);
 }
