@@ -42,10 +42,12 @@ mod zone;
 use jiff::tz::TimeZoneDatabase;
 
 pub use crontab::weekday_note;
-pub use dealt::{CORRECTION_MS, Dealt};
+pub use dealt::CORRECTION_MS;
+pub(crate) use dealt::Dealt;
 pub use due::{Due, LATE_MS_MAX, MISSED_COUNT_MAX};
 pub use firing::Firing;
-pub use log::{FIRINGS_MAX, FiringLog};
+pub(crate) use log::FIRINGS_MAX;
+pub use log::FiringLog;
 pub use plan::Plan;
 pub use record::{ScheduleRecord, decode_schedule, encode_schedule};
 pub use turn::{Decision, Fire, ScheduleState, Turn};

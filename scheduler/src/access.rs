@@ -34,7 +34,7 @@ use windlass_core::store::keys::{region, region_range};
 use windlass_core::time::Timestamp;
 use windlass_dashboard::UserCheck;
 
-pub use audit::Audit;
+pub(crate) use audit::Audit;
 pub(crate) use connections::{Listed, TakesJobs};
 pub use secret::AdminToken;
 
@@ -69,7 +69,7 @@ struct AccessState {
 
 /// The access tokens that are set at startup instead of being saved in the store.
 #[derive(Debug, Clone, Default)]
-pub struct ConfiguredTokens {
+pub(crate) struct ConfiguredTokens {
     /// The admin token from the configuration, which has all rights.
     pub admin: Option<AdminToken>,
     /// The token that components of this process use to call the server.
@@ -81,7 +81,7 @@ pub struct ConfiguredTokens {
 /// The error returned when the access tokens or the audit log cannot be read from the store.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
-pub struct AccessLoadError(pub(crate) String);
+pub(crate) struct AccessLoadError(pub(crate) String);
 
 struct TokenTable {
     tokens: LiteMap<AccessTokenId, LiveToken>,
@@ -100,7 +100,7 @@ impl Access {
     ///
     /// # Errors
     /// Fails if a token cannot be read, because ignoring that token could turn off authentication.
-    pub fn recover(
+    pub(crate) fn recover(
         writer: StoreWriter,
         clock: Clock,
         rng: Rng,
@@ -296,7 +296,7 @@ impl Access {
 
     /// Returns the valid passwords for the Faktory port, each with the caller that it authenticates.
     #[must_use]
-    pub fn faktory_words(&self) -> Vec<(Caller, String)> {
+    pub(crate) fn faktory_words(&self) -> Vec<(Caller, String)> {
         let state = self.state();
         let live = state.tokens.values().filter(|entry| !self.has_expired(entry.record.expires_at));
         live.filter_map(|entry| Some((caller(&entry.record), entry.record.faktory.clone()?))).collect()

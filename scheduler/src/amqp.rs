@@ -46,27 +46,28 @@ pub(crate) use dead_letter::forward_dead_letters;
 pub(crate) use returns::return_dead_letters;
 pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};
-pub use state::{AmqpState, AmqpStateParts};
+pub use state::AmqpState;
+pub(crate) use state::AmqpStateParts;
 
 /// Maximum number of channels per connection.
-pub const CHANNELS_MAX: u16 = 2_047;
+pub(crate) const CHANNELS_MAX: u16 = 2_047;
 /// Maximum frame size, in bytes.
-pub const FRAME_BYTES_MAX: usize = 128 * 1024;
+pub(crate) const FRAME_BYTES_MAX: usize = 128 * 1024;
 /// The lowest value of `frame_max` that a client may negotiate, in bytes.
-pub const FRAME_BYTES_MIN: usize = 4 * 1024;
+pub(crate) const FRAME_BYTES_MIN: usize = 4 * 1024;
 /// Maximum number of unacknowledged messages per channel, regardless of its prefetch limit.
-pub const UNACKED_MAX: u32 = crate::queue::consumers::UNACKED_MAX;
+pub(crate) const UNACKED_MAX: u32 = crate::queue::consumers::UNACKED_MAX;
 /// Maximum number of uncommitted publishes per connection. At this limit the connection stops reading.
-pub const PUBLISHES_IN_FLIGHT_MAX: usize = 16_384;
+pub(crate) const PUBLISHES_IN_FLIGHT_MAX: usize = 16_384;
 /// Maximum bytes of uncommitted messages across all connections. At this limit the server stops reading from
 /// publishing clients.
-pub const PUBLISH_BYTES_MAX: usize = 32 * 1024 * 1024;
+pub(crate) const PUBLISH_BYTES_MAX: usize = 32 * 1024 * 1024;
 /// Maximum bytes of bodies and properties in one transaction.
-pub const TRANSACTION_BYTES_MAX: usize = 16 * 1024 * 1024;
+pub(crate) const TRANSACTION_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Maximum bytes of memory for the open transactions of all connections together.
-pub const TRANSACTIONS_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const TRANSACTIONS_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Size of the output buffer, in bytes, at which a connection stops reading.
-pub const OUT_BYTES_HIGH: usize = 1024 * 1024;
+pub(crate) const OUT_BYTES_HIGH: usize = 1024 * 1024;
 /// Maximum number of connections.
 pub const CONNECTIONS_MAX: u32 = 4_000;
 

@@ -20,7 +20,8 @@ use std::process::ExitCode;
 
 use clap::{CommandFactory, FromArgMatches, Parser, Subcommand};
 use windlass_cli::admin::{alert, annotation, audit, clock, cluster, node, token};
-pub use windlass_cli::error::{CliError, Exit};
+pub(crate) use windlass_cli::error::CliError;
+pub use windlass_cli::error::Exit;
 pub use windlass_cli::job::payloads_of_rows;
 use windlass_cli::messaging::{self, exchange, message, stream};
 use windlass_cli::output::{self, Output};

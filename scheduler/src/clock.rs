@@ -231,7 +231,7 @@ impl Clock {
     /// Detects stalls of the process and subtracts them from the monotonic clock. Run this future on the
     /// actors' thread. A suspended process (SIGSTOP, a suspended machine) cannot receive heartbeats, so
     /// leases must not expire because of that time.
-    pub async fn keep_pace(self) {
+    pub(crate) async fn keep_pace(self) {
         self.pace(true).await;
     }
 
@@ -275,7 +275,7 @@ impl Clock {
 
     /// Returns the milliseconds since the last stall ended, or `u64::MAX` if there was none.
     #[must_use]
-    pub fn awake_ms(&self, now: Mono) -> u64 {
+    pub(crate) fn awake_ms(&self, now: Mono) -> u64 {
         lock(&self.inner.pace).awake_ms(millis(self.inner.origin.elapsed()), now)
     }
 
@@ -294,7 +294,7 @@ impl Clock {
     /// Returns the unadjusted system time, even if this is a manual clock. Use it to compare times between
     /// machines.
     #[must_use]
-    pub fn system_wall(&self) -> Timestamp {
+    pub(crate) fn system_wall(&self) -> Timestamp {
         Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis))
     }
 
@@ -415,12 +415,12 @@ impl ManualClock {
     }
 
     /// Sets the wall clock back, as a time correction would.
-    pub fn set_back_ms(&self, ms: u64) {
+    pub(crate) fn set_back_ms(&self, ms: u64) {
         self.change(|moved| moved.wall = Timestamp(moved.wall.0.saturating_sub(ms)));
     }
 
     /// Advances the monotonic clock that leases use, as if no heartbeat had arrived for `ms` milliseconds.
-    pub fn advance_leases_ms(&self, ms: u64) {
+    pub(crate) fn advance_leases_ms(&self, ms: u64) {
         self.change(|moved| moved.mono_extra_ms = moved.mono_extra_ms.saturating_add(ms));
     }
 

@@ -38,12 +38,13 @@ pub mod shard_watch;
 pub(crate) mod takeovers;
 
 pub use actor::Cluster;
-pub use gossip::{GossipConfig, GossipError};
-pub use heartbeat::{NodeLoad, keep_heartbeat};
+pub(crate) use gossip::GossipConfig;
+pub use gossip::GossipError;
+pub(crate) use heartbeat::{NodeLoad, keep_heartbeat};
 pub use invitations::GOSSIP_WORKERS_MAX;
 pub(crate) use leadership_view::no_other_node;
-pub use leadership_view::{DrainOrder, Leadership, LeadershipView, ShardOwner};
+pub(crate) use leadership_view::{DrainOrder, Leadership, LeadershipView, ShardOwner};
 pub use membership::{Departed, Member, Membership};
 pub(crate) use node_auth::{AuthenticatedNodes, proof};
 pub(crate) use node_list::node_from_facts;
-pub use node_list::node_list;
+pub(crate) use node_list::node_list;

@@ -23,9 +23,9 @@ pub use resolve::{Origin, Resolved, Setting, resolve};
 pub(crate) use services::uses_role;
 
 pub use crate::store::Engine as StoreKind;
-pub use crate::system::environment;
+pub(crate) use crate::system::environment;
 pub use crate::telemetry::Format as LogFormat;
-pub use windlass_core::wire::NATIVE_DEFAULT;
+pub(crate) use windlass_core::wire::NATIVE_DEFAULT;
 
 use windlass_core::limits;
 
@@ -42,21 +42,21 @@ use crate::store::DatabaseUrl;
 use crate::store::backup::ContinuousConfig;
 
 /// The configuration file in the working directory.
-pub const FILE_NAME: &str = "windlass.toml";
+pub(crate) const FILE_NAME: &str = "windlass.toml";
 /// The configuration file that is read if there is none in the working directory.
-pub const FILE_SYSTEM: &str = "/etc/windlass/windlass.toml";
+pub(crate) const FILE_SYSTEM: &str = "/etc/windlass/windlass.toml";
 /// The environment variable that contains the path of the configuration file.
-pub const FILE_ENV: &str = "WINDLASS_CONFIG";
+pub(crate) const FILE_ENV: &str = "WINDLASS_CONFIG";
 /// Default address of the HTTP port.
-pub const HTTP_DEFAULT: &str = "127.0.0.1:7420";
+pub(crate) const HTTP_DEFAULT: &str = "127.0.0.1:7420";
 /// Default address of the Faktory port.
-pub const FAKTORY_DEFAULT: &str = "127.0.0.1:7419";
+pub(crate) const FAKTORY_DEFAULT: &str = "127.0.0.1:7419";
 /// The environment variable that contains the password of the Faktory port.
 pub const FAKTORY_PASSWORD_ENV: &str = "WINDLASS_FAKTORY_PASSWORD";
 /// The environment variable that contains an admin access token.
 pub const ADMIN_TOKEN_ENV: &str = "WINDLASS_ADMIN_TOKEN";
 /// Default address of the gossip port.
-pub const GOSSIP_DEFAULT: &str = "127.0.0.1:7422";
+pub(crate) const GOSSIP_DEFAULT: &str = "127.0.0.1:7422";
 
 /// The configuration of a server. [`FIELDS`] lists the flag, environment variable and file key of each
 /// setting.
@@ -216,7 +216,7 @@ pub struct ConfigError(pub String);
 impl Config {
     /// Returns the paths of the certificate and its key, if TLS is enabled.
     #[must_use]
-    pub fn tls_files(&self) -> Option<TlsFiles> {
+    pub(crate) fn tls_files(&self) -> Option<TlsFiles> {
         Some(TlsFiles { cert: self.tls_cert.clone()?, key: self.tls_key.clone()? })
     }
 

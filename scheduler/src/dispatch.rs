@@ -53,8 +53,8 @@ use windlass_core::store::{Room, Space};
 use windlass_core::time::Timestamp;
 
 pub(crate) use alerts::sender::start as start_alerts;
-pub use bulk::BulkOperations;
-pub use history::History;
+pub(crate) use bulk::BulkOperations;
+pub(crate) use history::History;
 pub use request_limits::RequestLimits;
 
 use crate::access::rights::refused;
@@ -72,7 +72,7 @@ use crate::store::writer::StoreWriter;
 use crate::workers::{HttpWorkers, WorkerRegistry};
 
 /// The components of a node that the dispatcher needs to execute requests.
-pub struct DispatcherParts {
+pub(crate) struct DispatcherParts {
     /// The queues.
     pub registry: QueueRegistry,
     /// Exchanges and bindings.
@@ -135,13 +135,13 @@ impl Default for Dispatcher {
 impl Dispatcher {
     /// Creates a handle that executes requests with the unlimited rights of this process.
     #[must_use]
-    pub fn new(parts: &Arc<DispatcherParts>) -> Dispatcher {
+    pub(crate) fn new(parts: &Arc<DispatcherParts>) -> Dispatcher {
         Dispatcher { parts: Arc::downgrade(parts), caller: Arc::new(Caller::process()) }
     }
 
     /// Returns a handle to the same node that has the rights of `caller`.
     #[must_use]
-    pub fn on_behalf_of(&self, caller: Arc<Caller>) -> Dispatcher {
+    pub(crate) fn on_behalf_of(&self, caller: Arc<Caller>) -> Dispatcher {
         Dispatcher { parts: Weak::clone(&self.parts), caller }
     }
 
@@ -210,7 +210,7 @@ impl Dispatcher {
     /// Returns one message for each reason why the node refuses new work. The list is empty if the node
     /// accepts work.
     #[must_use]
-    pub fn obstacles(&self) -> Vec<String> {
+    pub(crate) fn obstacles(&self) -> Vec<String> {
         self.parts.upgrade().map_or_else(|| vec![STOPPING.to_owned()], |parts| parts.obstacles())
     }
 }
@@ -352,7 +352,7 @@ pub(crate) fn accept_jobs(jobs: &mut [JobSpec], clock: &Clock) -> Result<usize, 
 
 /// The maximum total size of the jobs in one request. It is about as much as fits into a frame, and far below
 /// the store's limit for a batch.
-pub const BATCH_BYTES_MAX: usize = limits::FRAME_BYTES_MAX + limits::BATCH_JOBS_MAX * 128;
+pub(crate) const BATCH_BYTES_MAX: usize = limits::FRAME_BYTES_MAX + limits::BATCH_JOBS_MAX * 128;
 
 #[cfg(test)]
 impl Dispatcher {

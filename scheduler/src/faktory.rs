@@ -51,7 +51,8 @@ pub(crate) use fetched_job::was_pushed;
 pub use greeting::Password;
 pub(crate) use service::refusal;
 pub use service::{FaktoryParts, open};
-pub use shared_state::{FaktoryState, FaktoryStateParts};
+pub use shared_state::FaktoryState;
+pub(crate) use shared_state::FaktoryStateParts;
 
 use std::time::Duration;
 
@@ -59,24 +60,24 @@ use windlass_core::limits;
 
 /// Maximum line length, in bytes. It easily fits a `PUSHB` of a thousand jobs or one job with the largest
 /// payload.
-pub const LINE_BYTES_MAX: usize = limits::FRAME_BYTES_MAX;
+pub(crate) const LINE_BYTES_MAX: usize = limits::FRAME_BYTES_MAX;
 /// Maximum line length before `HELLO`, which limits the memory that an unauthenticated client can use.
-pub const LINE_BYTES_MAX_UNGREETED: usize = limits::FRAME_BYTES_MAX_UNGREETED;
+pub(crate) const LINE_BYTES_MAX_UNGREETED: usize = limits::FRAME_BYTES_MAX_UNGREETED;
 /// The number of bytes that a connection may buffer before it must reserve memory from the shared
 /// [`ARRIVING_BYTES_MAX`] budget.
-pub const READ_BUFFER_BYTES: usize = 64 * 1024;
+pub(crate) const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Maximum bytes of long lines that are being received or processed, across all connections.
-pub const ARRIVING_BYTES_MAX: usize = 64 * 1024 * 1024;
+pub(crate) const ARRIVING_BYTES_MAX: usize = 64 * 1024 * 1024;
 /// Maximum number of connections. The Faktory server allows 2,000.
 pub const CONNECTIONS_MAX: u32 = 4_000;
 /// Maximum number of reserved jobs. It stops clients that keep fetching and never acknowledge.
-pub const RESERVATIONS_MAX: usize = 100_000;
+pub(crate) const RESERVATIONS_MAX: usize = 100_000;
 /// Maximum number of tracked workers. Further workers are served, but are not listed or monitored.
-pub const WORKERS_MAX: usize = 10_000;
+pub(crate) const WORKERS_MAX: usize = 10_000;
 /// Maximum number of queues in one `FETCH`.
-pub const FETCH_QUEUES_MAX: usize = limits::WORKER_QUEUES_MAX;
+pub(crate) const FETCH_QUEUES_MAX: usize = limits::WORKER_QUEUES_MAX;
 /// Maximum number of jobs in one `PUSHB`.
-pub const PUSH_JOBS_MAX: usize = limits::BATCH_JOBS_MAX;
+pub(crate) const PUSH_JOBS_MAX: usize = limits::BATCH_JOBS_MAX;
 
 /// How long a `FETCH` waits for a job. Clients time out after 5 s.
 const FETCH_WAIT: Duration = Duration::from_secs(2);

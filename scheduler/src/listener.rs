@@ -44,14 +44,16 @@ mod shutdown;
 mod stream;
 mod tls;
 
-pub use accept::{Listener, Rejection, Serve};
+pub use accept::Listener;
+pub(crate) use accept::{Rejection, Serve};
 pub(crate) use certificate::{CertificateHash, certificate_hash, pinned_name};
 pub use certificate::{TlsError, TlsFiles};
-pub use connection_limit::{ConnectionLimit, ConnectionPermit};
+pub(crate) use connection_limit::{ConnectionLimit, ConnectionPermit};
 pub use port::{AcceptedStream, Listen, Port};
 pub use proxy_protocol::{PeerOrigin, ProxyHeaderKey, ProxyHeaders};
 pub use shutdown::ShutdownPhases;
-pub use stream::{MaybeTls, PeerReader, PeerWriter, Stream};
+pub(crate) use stream::Stream;
+pub use stream::{MaybeTls, PeerReader, PeerWriter};
 pub use tls::Tls;
 
 pub(crate) use accept::{Handle, close_with, native_refusal, not_http};

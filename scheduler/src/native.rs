@@ -39,20 +39,20 @@ use crate::workers::WorkerRegistry;
 use crate::workers::outbound::Lingering;
 
 /// If more bytes than this are waiting to be sent to a worker, it temporarily gets no more jobs.
-pub const OUTGOING_BYTES_SOFT: usize = 4 * 1024 * 1024;
+pub(crate) const OUTGOING_BYTES_SOFT: usize = 4 * 1024 * 1024;
 /// How long a write may stall before the peer is disconnected, in milliseconds.
-pub const WRITE_STALL_MS_MAX: u64 = 10_000;
+pub(crate) const WRITE_STALL_MS_MAX: u64 = 10_000;
 /// Timeout for receiving the rest of a partial frame, and for waiting for its memory, in milliseconds.
-pub const FRAME_MS_MAX: u64 = 30_000;
+pub(crate) const FRAME_MS_MAX: u64 = 30_000;
 /// The maximum number of bytes to read at a time.
-pub const READ_BUFFER_BYTES: usize = 64 * 1024;
+pub(crate) const READ_BUFFER_BYTES: usize = 64 * 1024;
 /// Maximum number of frames in one message to the session actor.
-pub const FRAMES_PER_MESSAGE_MAX: usize = 512;
+pub(crate) const FRAMES_PER_MESSAGE_MAX: usize = 512;
 /// The mailbox capacity of a session actor. If the mailbox overflows, the session is closed, and the worker's
 /// leases are reconciled when it reconnects.
-pub const MAILBOX_MESSAGES_MAX: usize = 2_048;
+pub(crate) const MAILBOX_MESSAGES_MAX: usize = 2_048;
 /// Size in bytes at which a delivery frame is sent and a new one is started. A single job may be larger.
-pub const DELIVER_BYTES_MAX: usize = 1024 * 1024;
+pub(crate) const DELIVER_BYTES_MAX: usize = 1024 * 1024;
 
 /// The details of this node that are sent to a client in the handshake.
 #[derive(Debug, Clone, Default)]
@@ -75,7 +75,7 @@ pub struct SessionParts {
     /// The dispatcher, which handles all requests other than enqueues.
     pub api: Dispatcher,
     /// The registry of connected workers.
-    pub hub: WorkerRegistry,
+    pub(crate) hub: WorkerRegistry,
     /// The node's clock.
     pub clock: Clock,
     /// The random number generator for the weighted choice between a worker's queues.

@@ -63,7 +63,8 @@ mod table;
 mod term;
 
 pub use compose::LocalNode;
-pub use config::{FAKTORY_PORT, GOSSIP_PORT, HTTP_PORT, NATIVE_PORT, NodeConfig, NodeMemory};
+pub(crate) use config::{FAKTORY_PORT, GOSSIP_PORT, HTTP_PORT, NATIVE_PORT};
+pub use config::{NodeConfig, NodeMemory};
 pub use handle::{Node, RunningNode};
 
 use std::net::SocketAddr;

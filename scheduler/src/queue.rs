@@ -45,17 +45,20 @@ pub(crate) use bulk::retry_while_busy;
 pub use deletion::Deletion;
 pub(crate) use followed::Followed;
 pub(crate) use lookup::{Purpose, Wanted, no_job};
-pub use memory_budget::MemoryBudget;
-pub use op::{Act, ActorShell, FromQueue, Look, Op, Then, Turn, WorkerLink, next_request};
+pub(crate) use memory_budget::MemoryBudget;
+pub(crate) use op::{Act, next_request};
+pub use op::{ActorShell, FromQueue, Look, Op, Then, Turn, WorkerLink};
 pub(crate) use permit::Permit;
 pub(crate) use query::JobPages;
 pub(crate) use registry::QueueNotices;
-pub use registry::{QueueRecoverError, QueueRegistry, QueueRegistryParts};
+pub(crate) use registry::QueueRegistryParts;
+pub use registry::{QueueRecoverError, QueueRegistry};
 pub(crate) use segments::unreadable;
 pub(crate) use steps::{step_command, valid_step};
 pub(crate) use summary::{ScanContext, ScanRequest};
 pub(crate) use tally::{FailedJobs, JobRef, Tally};
-pub use windlass_core::queue::driver::{DeadAct, WorkerEvent};
+pub(crate) use windlass_core::queue::driver::DeadAct;
+pub use windlass_core::queue::driver::WorkerEvent;
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
@@ -78,7 +81,7 @@ use crate::store::writer::StoreWriter;
 use crate::store::writer::write::Unwritten;
 
 /// The mailbox capacity of a queue, in batches of operations. Further batches are rejected with `Busy`.
-pub const MAILBOX_MESSAGES_MAX: usize = 1_024;
+pub(crate) const MAILBOX_MESSAGES_MAX: usize = 1_024;
 
 /// Operations for a queue, in order.
 #[derive(Message)]
@@ -118,17 +121,17 @@ pub struct QueueFigures {
     /// The number of published messages that are buffered because the queue cannot accept them yet.
     pub published: AtomicU64,
     /// The total payload size of the jobs that `ready` and `published` count, in bytes.
-    pub waiting_bytes: AtomicU64,
+    pub(crate) waiting_bytes: AtomicU64,
     /// The current number of dead jobs.
-    pub dead_now: AtomicU64,
+    pub(crate) dead_now: AtomicU64,
     /// The sequence number of the last job that became dead since the server started.
-    pub last_dead: AtomicU64,
+    pub(crate) last_dead: AtomicU64,
     /// Whether the queue has stopped accepting changes because a commit failed.
     pub stopped: AtomicBool,
     /// Whether the queue has never been written to, and so does not exist in the store.
     pub vacant: AtomicBool,
     /// The number that identifies the queue in store keys.
-    pub keys_no: AtomicU32,
+    pub(crate) keys_no: AtomicU32,
 }
 
 impl QueueFigures {
@@ -191,14 +194,14 @@ impl QueueHandle {
 
     /// Returns the number that identifies the queue in store keys. It changes when the queue is deleted.
     #[must_use]
-    pub fn keys_no(&self) -> QueueNo {
+    pub(crate) fn keys_no(&self) -> QueueNo {
         self.0.figures.keys_no.load(Ordering::Relaxed)
     }
 
     /// Returns whether the queue is unused, meaning that nothing has been written to it since it was created
     /// or last deleted.
     #[must_use]
-    pub fn is_vacant(&self) -> bool {
+    pub(crate) fn is_vacant(&self) -> bool {
         self.0.figures.vacant.load(Ordering::Relaxed)
     }
 
@@ -222,7 +225,7 @@ impl QueueHandle {
     }
 
     /// Sends one operation. If the mailbox rejects it, the operation's callback receives the error.
-    pub fn post_or_refuse(&self, op: Op) {
+    pub(crate) fn post_or_refuse(&self, op: Op) {
         self.post_all(vec![op]);
     }
 
@@ -287,7 +290,7 @@ impl QueueHandle {
     ///
     /// # Errors
     /// See [`QueueHandle::request`].
-    pub async fn ask_job(&self, command: Command) -> Result<Option<Box<JobView>>, ApiError> {
+    pub(crate) async fn ask_job(&self, command: Command) -> Result<Option<Box<JobView>>, ApiError> {
         self.ask(|then| Op::Ask(command, then)).await
     }
 
@@ -295,7 +298,7 @@ impl QueueHandle {
     ///
     /// # Errors
     /// See [`QueueHandle::request`].
-    pub async fn set_paused(&self, paused: bool) -> Result<u64, ApiError> {
+    pub(crate) async fn set_paused(&self, paused: bool) -> Result<u64, ApiError> {
         self.request(|reply| Command::change_settings(reply, SettingsChange::pausing(paused))).await
     }
 

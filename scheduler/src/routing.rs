@@ -33,7 +33,7 @@ use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 pub(crate) use changes::Changed;
-pub use error::RoutingRecoverError;
+pub(crate) use error::RoutingRecoverError;
 use outbox_status::OutboxStatuses;
 use publish::Transfers;
 pub(crate) use publish::{CopyFor, Outgoing, PublishOrder, Recipient, with_permits};
@@ -150,7 +150,7 @@ impl Router {
     ///
     /// # Errors
     /// Fails if the store or a queue cannot be read.
-    pub async fn recover(
+    pub(crate) async fn recover(
         registry: QueueRegistry,
         writer: StoreWriter,
         clock: Clock,
@@ -164,7 +164,7 @@ impl Router {
     ///
     /// # Errors
     /// Fails if the store or a queue cannot be read.
-    pub async fn recover_with(
+    pub(crate) async fn recover_with(
         registry: QueueRegistry,
         writer: StoreWriter,
         clock: Clock,

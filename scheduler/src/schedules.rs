@@ -55,14 +55,14 @@ use change::{ChangeRequest, Changed, Reply};
 use persistence::NodePersistence;
 
 /// Maximum number of schedules per node. Each may fire every second, and all are read at startup.
-pub const SCHEDULES_MAX: usize = 10_000;
+pub(crate) const SCHEDULES_MAX: usize = 10_000;
 /// Maximum total size of all schedules, in bytes. They are held in memory, and their list must fit into one
 /// frame.
-pub const SCHEDULES_BYTES_MAX: usize = 8 * 1024 * 1024;
+pub(crate) const SCHEDULES_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Maximum number of pending changes for one schedule.
-pub const WAITING_PER_SCHEDULE_MAX: usize = 16;
+pub(crate) const WAITING_PER_SCHEDULE_MAX: usize = 16;
 /// The mailbox capacity of the schedule actor.
-pub const MAILBOX_MESSAGES_MAX: usize = 256;
+pub(crate) const MAILBOX_MESSAGES_MAX: usize = 256;
 
 /// A generous estimate of the extra bytes that a schedule needs in a list response, for its next firing times
 /// and its counters.
@@ -190,7 +190,7 @@ impl ScheduleHandle {
 
     /// Returns up to `named_max` warnings about schedules whose queues the caller may access, and the total
     /// number of such warnings.
-    pub async fn oddities(&self, grant: &Grant, named_max: usize) -> (Vec<String>, usize) {
+    pub(crate) async fn oddities(&self, grant: &Grant, named_max: usize) -> (Vec<String>, usize) {
         let all = self.warnings(grant).await;
         (all.iter().take(named_max).map(|alert| alert.text.clone()).collect(), all.len())
     }

@@ -51,7 +51,8 @@ use crate::job::JobState;
 use crate::requests::{ApiError, ErrorCode, JobQuery, ops};
 use crate::time::Timestamp;
 
-pub use field::{FIELDS, FieldHelp};
+pub(crate) use field::FIELDS;
+pub use field::FieldHelp;
 pub use prepared::PreparedJob;
 
 use field::{MomentField, NumberField, TextField};
@@ -60,9 +61,9 @@ use matches::normal;
 /// The maximum length of a filter in bytes. It is limited because filters are part of URLs.
 pub const FILTER_BYTES_MAX: usize = 2_048;
 /// The maximum number of terms in a filter. Each term is evaluated for every scanned job.
-pub const FILTER_TERMS_MAX: usize = 32;
+pub(crate) const FILTER_TERMS_MAX: usize = 32;
 /// The maximum number of values in one term.
-pub const FILTER_VALUES_MAX: usize = 64;
+pub(crate) const FILTER_VALUES_MAX: usize = 64;
 
 /// A parsed filter. The empty one matches every job.
 #[derive(Debug, Clone, PartialEq, Default)]

@@ -41,17 +41,17 @@ pub const WORKER_QUEUES_MAX: usize = 256;
 /// The maximum number of slots that a worker may report, including those of its running jobs.
 pub const WORKER_SLOTS_MAX: u32 = 100_000;
 /// The maximum number of tags per job.
-pub const TAGS_MAX: usize = 32;
+pub(crate) const TAGS_MAX: usize = 32;
 /// The maximum length of a tag in bytes.
-pub const TAG_BYTES_MAX: usize = 128;
+pub(crate) const TAG_BYTES_MAX: usize = 128;
 /// The maximum number of headers per job.
 pub const HEADERS_MAX: usize = 32;
 /// The maximum length of a group name in bytes.
-pub const GROUP_BYTES_MAX: usize = 128;
+pub(crate) const GROUP_BYTES_MAX: usize = 128;
 /// The maximum number of labels that a job may require or a worker may have.
 pub const LABELS_MAX: usize = 8;
 /// The maximum length of a label in bytes.
-pub const LABEL_BYTES_MAX: usize = 64;
+pub(crate) const LABEL_BYTES_MAX: usize = 64;
 /// The longest time for which a worker can throttle a group, in milliseconds (one day).
 pub const THROTTLE_MS_MAX: u64 = 24 * 3_600 * 1_000;
 /// The maximum number of job kinds with their own limits in one queue.
@@ -64,9 +64,9 @@ pub const GROUP_LIMITS_MAX: usize = 10_000;
 /// The maximum total size in bytes of a job's header names and values.
 pub const HEADERS_BYTES_MAX: usize = 8 * 1024;
 /// The maximum length of a unique key in bytes. To use longer values, derive the key from the payload.
-pub const UNIQUE_KEY_BYTES_MAX: usize = 1_024;
+pub(crate) const UNIQUE_KEY_BYTES_MAX: usize = 1_024;
 /// The maximum number of delays in a list backoff.
-pub const BACKOFF_LIST_MAX: usize = 64;
+pub(crate) const BACKOFF_LIST_MAX: usize = 64;
 /// The highest `max_attempts` that a job may have.
 pub const ATTEMPTS_MAX: u32 = 10_000;
 /// The number of attempt records kept per job. Older attempts are only counted.
@@ -169,7 +169,7 @@ pub const PAGE_MAX: u32 = 1_000;
 /// where the scan stopped.
 pub const PAGE_SCAN_MAX: usize = 20_000;
 /// The maximum number of schedules per node.
-pub const SCHEDULES_MAX: usize = 10_000;
+pub(crate) const SCHEDULES_MAX: usize = 10_000;
 /// The maximum length of a schedule name in bytes.
 pub const SCHEDULE_NAME_BYTES_MAX: usize = 128;
 /// The maximum length of a cron expression in bytes.
@@ -240,13 +240,13 @@ pub const STREAMS_BYTES_ADVISED: u64 = 10 << 30;
 /// The maximum length of a progress message in bytes.
 pub const PROGRESS_BYTES_MAX: usize = 512;
 /// Maximum size of the JSON value of a progress report, in bytes.
-pub const PROGRESS_DATA_BYTES_MAX: usize = 1_024;
+pub(crate) const PROGRESS_DATA_BYTES_MAX: usize = 1_024;
 /// Maximum size of the values that a job emits in all of its runs, in bytes. Its log lines may take as much.
 pub const OUTPUT_BYTES_MAX: usize = 8 << 20;
 /// Maximum size of one emitted value or log line, in bytes.
-pub const OUTPUT_VALUE_BYTES_MAX: usize = 64 * 1024;
+pub(crate) const OUTPUT_VALUE_BYTES_MAX: usize = 64 * 1024;
 /// The size with which an event counts beyond its content, in bytes.
-pub const OUTPUT_EVENT_BYTES: usize = 16;
+pub(crate) const OUTPUT_EVENT_BYTES: usize = 16;
 /// Maximum number of events that a job emits in one request.
 pub const OUTPUT_EVENTS_MAX: usize = 10_000;
 /// Minimum time for which a finished job with output is kept, in milliseconds.
@@ -303,7 +303,7 @@ pub const TOKENS_MAX: usize = 1_000;
 /// which takes thousands of hashes.
 pub const FAKTORY_TOKENS_MAX: usize = 16;
 /// The maximum length of an access token's name in bytes. The name is part of every audit entry.
-pub const TOKEN_NAME_BYTES_MAX: usize = 64;
+pub(crate) const TOKEN_NAME_BYTES_MAX: usize = 64;
 /// The maximum number of queue patterns per access token, and of its topic patterns.
 pub const TOKEN_QUEUES_MAX: usize = 64;
 /// The maximum number of entries of operators in the audit log, and of applications. Beyond it, the oldest
@@ -322,11 +322,11 @@ pub const BACKUP_IDLE_MS_MAX: u64 = 60_000;
 /// database connections, so namespaces are for applications. Thousands of tenants should be groups.
 pub const NAMESPACES_MAX: usize = 64;
 /// The maximum length of a namespace name in bytes, which is that of one label of a host name.
-pub const NAMESPACE_NAME_BYTES_MAX: usize = 63;
+pub(crate) const NAMESPACE_NAME_BYTES_MAX: usize = 63;
 /// The highest shard number. PostgreSQL stores it as a `smallint`, and numbers are never reused.
 pub const SHARD_NO_MAX: u16 = i16::MAX as u16;
 /// The smallest size limit of a namespace. A smaller value is almost certainly a mistake in the unit.
-pub const NAMESPACE_QUOTA_BYTES_MIN: u64 = 1024 * 1024;
+pub(crate) const NAMESPACE_QUOTA_BYTES_MIN: u64 = 1024 * 1024;
 /// The smallest memory limit of a server or namespace, which leaves room for the largest request.
 pub const MEMORY_BYTES_MIN: u64 = 32 * 1024 * 1024;
 /// The largest memory limit. A larger value is almost certainly a mistake in the unit.
@@ -334,7 +334,7 @@ pub const MEMORY_BYTES_MAX: u64 = 64 << 40;
 
 /// The maximum length of a node name in bytes. Node names appear in the history of owners, in lists and in
 /// metric labels. One label of a host name has at most 63 bytes.
-pub const NODE_NAME_BYTES_MAX: usize = 64;
+pub(crate) const NODE_NAME_BYTES_MAX: usize = 64;
 /// The heartbeat interval of an idle owner, in milliseconds. This costs four small statements per second, and
 /// three heartbeats may be lost before a standby suspects the owner.
 pub const OWNER_HEARTBEAT_MS: u64 = 250;

@@ -130,7 +130,7 @@ impl<'a> Placement<'a> {
     ///
     /// Returns `None` while a shard is changing its owner, because the numbers are about to change.
     #[must_use]
-    pub fn next_move(&self) -> Option<Move> {
+    pub(crate) fn next_move(&self) -> Option<Move> {
         self.next_move_sparing(&BTreeSet::new())
     }
 

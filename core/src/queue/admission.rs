@@ -60,9 +60,9 @@ pub struct Rules {
     /// Whether a client sends the jobs straight to the queue. The queue then refuses them for lack of room
     /// and at its limits on length and groups. Other jobs wait for room instead. Their sender checks the
     /// limits before it routes them, if they are new work.
-    pub is_direct: bool,
+    pub(crate) is_direct: bool,
     /// Whether the jobs make the queue drop its oldest ready jobs at a length limit declared over AMQP.
-    pub drops_head: bool,
+    pub(crate) drops_head: bool,
 }
 
 impl Origin {
@@ -95,7 +95,7 @@ impl Origin {
 impl Command {
     /// Whether the command adds new jobs or payloads.
     #[must_use]
-    pub fn grows(&self) -> bool {
+    pub(crate) fn grows(&self) -> bool {
         self.room().is_some()
     }
 

@@ -469,7 +469,7 @@ impl Command {
     }
 
     /// For a command about a single job, returns the job's id and the field that receives its stored record.
-    pub fn known_mut(&mut self) -> Option<(JobId, &mut Known)> {
+    pub(crate) fn known_mut(&mut self) -> Option<(JobId, &mut Known)> {
         match self {
             Command::Cancel { id, known, .. }
             | Command::CancelUnstarted { id, known, .. }

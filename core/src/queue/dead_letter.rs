@@ -8,7 +8,7 @@ use crate::time::Timestamp;
 /// Whether this dead job blocks the other jobs of its group. A blocking job is not forwarded, because that
 /// would let the other jobs run out of order.
 #[must_use]
-pub fn blocks_group(queue: &Queue, dead: &Job) -> bool {
+pub(crate) fn blocks_group(queue: &Queue, dead: &Job) -> bool {
     dead.group().and_then(|name| queue.group(name)).is_some_and(|group| group.blocked_by == Some(dead.id))
 }
 

@@ -305,7 +305,7 @@ impl Queue {
     /// Returns the state of a job that has succeeded and is no longer listed. The store may not show its end
     /// yet.
     #[must_use]
-    pub fn view_of_unlisted(&self, id: &JobId) -> Option<JobView> {
+    pub(crate) fn view_of_unlisted(&self, id: &JobId) -> Option<JobView> {
         self.ended.finished.unlisted(id)?;
         Some(self.show(&read_ids::of(*id, Some(End::Succeeded)), JobState::Succeeded))
     }

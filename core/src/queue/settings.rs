@@ -214,7 +214,7 @@ impl Queue {
 
     /// Returns the labels of a worker, sorted.
     #[must_use]
-    pub fn labels_of(&self, worker: &WorkerId) -> &[String] {
+    pub(crate) fn labels_of(&self, worker: &WorkerId) -> &[String] {
         self.ready.groups().classes.abilities_of(worker).map_or(&[], |worker| &worker.labels)
     }
 }

@@ -24,10 +24,10 @@ pub struct DeclaredOptions {
     /// would form a cycle.
     pub keeps_dead_letters: bool,
     /// The limits that the last import gave to a stream, if clients declare others.
-    pub imported_limits: Option<StreamLimits>,
+    pub(crate) imported_limits: Option<StreamLimits>,
     /// Whether a user has set the age and the size limit of a stream. An import keeps such a limit, and it
     /// also deletes messages that a subscribed queue has yet to get.
-    pub chosen_limits: [bool; 2],
+    pub(crate) chosen_limits: [bool; 2],
     /// The time in milliseconds after which a stream deletes a consumer that leaves messages unread.
     pub consumer_expiry_ms: Option<u64>,
     /// The time in milliseconds within which an AMQP consumer of a queue must settle each delivery.

@@ -292,7 +292,7 @@ impl DeclaredQueue {
 
     /// Whether the queue is deleted when the server starts.
     #[must_use]
-    pub fn ends_with_restart(&self) -> bool {
+    pub(crate) fn ends_with_restart(&self) -> bool {
         let QueueSettings { exclusive, auto_delete, durable, .. } = self.settings;
         exclusive || auto_delete && !durable && !self.is_old_expiring_subscription()
     }

@@ -114,7 +114,7 @@ impl<'a> Requester<'a> {
 impl Topology {
     /// Whether the queue is a temporary one that the requester has created.
     #[must_use]
-    pub fn is_owned_by(&self, requester: Requester<'_>, name: &QueueName) -> bool {
+    pub(crate) fn is_owned_by(&self, requester: Requester<'_>, name: &QueueName) -> bool {
         self.queue(name).is_some_and(|queue| match queue.owner {
             Some(owner) => requester.connection == Some(owner),
             None => {

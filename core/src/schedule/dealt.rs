@@ -48,7 +48,7 @@ impl Period {
 /// The periods of time whose scheduled times have been handled, meaning fired or skipped. They supplement
 /// [`dealt_until`](super::ScheduleRecord::dealt_until).
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Dealt {
+pub(crate) struct Dealt {
     /// The start of the current period. All scheduled times from here to `dealt_until` have been handled,
     /// without a long gap.
     since: Timestamp,

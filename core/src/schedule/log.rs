@@ -14,7 +14,7 @@ use crate::store::{Write, keys};
 use crate::time::Timestamp;
 
 /// The number of lines that a schedule keeps.
-pub const FIRINGS_MAX: u8 = 200;
+pub(crate) const FIRINGS_MAX: u8 = 200;
 const LAYOUT: u8 = 1;
 /// A schedule counts as blocked if an earlier job has kept it from firing for this long.
 const BLOCKED_MS: u64 = 3_600_000;

@@ -41,7 +41,7 @@ pub struct ScheduleRecord {
     pub skipped_total: u64,
     /// The periods whose scheduled times have been handled. They prevent double firings after a clock
     /// correction.
-    pub dealt: Dealt,
+    pub(crate) dealt: Dealt,
 }
 
 impl ScheduleRecord {

@@ -35,7 +35,7 @@ pub struct Ended {
 impl Ended {
     /// The entry for a successful job that was stored in a chunk. Its id counts as a duplicate for as long as
     /// the chunk's list of ids is stored.
-    pub const IN_BULK: Ended = Ended { how: End::Succeeded, made: true, until: Timestamp(u64::MAX) };
+    pub(crate) const IN_BULK: Ended = Ended { how: End::Succeeded, made: true, until: Timestamp(u64::MAX) };
 
     /// Encodes the final state (`how`) and the origin of the id (`made`) as a reserved sequence number, which
     /// is larger than that of any stored job.

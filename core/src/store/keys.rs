@@ -84,16 +84,19 @@ pub use super::ended::{End, Ended};
 use super::token::Token;
 use crate::access::AccessTokenId;
 use crate::id::{JobId, QueueName};
+pub(crate) use archive::ArchiveKey;
 pub(crate) use archive::archive_range;
-pub use archive::{ArchiveKey, ArchivePosition, PAGES_END, PageNo};
+pub use archive::{ArchivePosition, PAGES_END, PageNo};
+pub(crate) use groups::GROUP_PART;
 pub(crate) use groups::starts_key;
 pub use groups::{
-    GROUP_PART, GroupNo, cohort, group_by_key, group_limits_key, group_no, group_state_key, kind_limits_key,
+    GroupNo, cohort, group_by_key, group_limits_key, group_no, group_state_key, kind_limits_key,
     kind_rate_key,
 };
 pub use history::kept_range;
 pub(crate) use history::{counts_steps_key, declared_settings_key, retention_key};
-pub use positions::{ChunkKey, ChunkPosition, JobPosition, chunk_range, level_range};
+pub use positions::{ChunkKey, ChunkPosition, JobPosition};
+pub(crate) use positions::{chunk_range, level_range};
 
 /// The numeric id that identifies a queue in keys. It is assigned when the queue is created.
 pub type QueueNo = u32;
@@ -228,7 +231,7 @@ pub fn rate_key(queue: QueueNo) -> Bytes {
 
 /// Returns the key of the setting that says which job events a queue publishes.
 #[must_use]
-pub fn events_key(queue: QueueNo) -> Bytes {
+pub(crate) fn events_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"e"])
 }
 

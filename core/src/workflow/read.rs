@@ -84,7 +84,7 @@ pub fn has_unfinished(store: &dyn Store) -> Result<bool, ReadError> {
 }
 
 /// Returns whether a batch has received an addition with this idempotency key.
-pub fn has_addition(
+pub(crate) fn has_addition(
     store: &(impl Reads + ?Sized),
     (id, node): (WorkflowId, u16),
     key: &str,

@@ -86,7 +86,7 @@ impl CliError {
 
     /// Creates the error for a server that cannot be reached.
     #[must_use]
-    pub fn unreachable(server: &str, why: &str) -> CliError {
+    pub(crate) fn unreachable(server: &str, why: &str) -> CliError {
         if why.ends_with(NATIVE_PORT_IS) {
             return CliError::new(Exit::Unreachable, why);
         }

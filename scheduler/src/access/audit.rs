@@ -25,7 +25,7 @@ const FAILURE_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A cheap handle to the audit log, usable from any thread.
 #[derive(Clone)]
-pub struct Audit {
+pub(crate) struct Audit {
     writer: StoreWriter,
     clock: Clock,
     next: Arc<AtomicU64>,
@@ -39,7 +39,7 @@ impl Audit {
     ///
     /// # Errors
     /// Fails if the store cannot be read.
-    pub fn recover(writer: StoreWriter, clock: Clock) -> Result<Audit, AccessLoadError> {
+    pub(crate) fn recover(writer: StoreWriter, clock: Clock) -> Result<Audit, AccessLoadError> {
         let (mut next, mut stored) = (1, [BTreeSet::new(), BTreeSet::new()]);
         let (from, to) = region_range(region::AUDIT);
         writer
@@ -63,7 +63,7 @@ impl Audit {
     /// Records an operation if it is of an audited kind, and returns when the entry is durable. If the entry
     /// cannot be written, the failure is logged and the operation is not undone. A failed operation waits
     /// for at most two seconds.
-    pub async fn note(
+    pub(crate) async fn note(
         &self,
         caller: &Caller,
         operation: Operation,
@@ -89,7 +89,7 @@ impl Audit {
     }
 
     /// Writes the audit entry for a finished bulk operation, including the number of jobs that it changed.
-    pub async fn note_end(&self, caller: &Caller, bulk: &BulkView) {
+    pub(crate) async fn note_end(&self, caller: &Caller, bulk: &BulkView) {
         if caller.principal == Principal::Process {
             return;
         }
@@ -164,7 +164,7 @@ impl Audit {
     ///
     /// # Errors
     /// Returns `Invalid` if `limit` is zero or too large, or the store's error.
-    pub fn page(&self, before: Option<u64>, limit: Option<u32>) -> Result<AuditPage, ApiError> {
+    pub(crate) fn page(&self, before: Option<u64>, limit: Option<u32>) -> Result<AuditPage, ApiError> {
         let limit = limit.unwrap_or(PAGE_DEFAULT);
         if limit == 0 || limit > limits::PAGE_MAX {
             let text = format!("the page size must be between 1 and {} entries", limits::PAGE_MAX);

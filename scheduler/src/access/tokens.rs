@@ -189,7 +189,7 @@ impl Access {
     /// # Errors
     /// Returns `NotFound` for an unknown token, `Conflict` for the last admin token that does not expire, or
     /// the store's error.
-    pub async fn revoke(&self, text: &str) -> Result<AccessTokenView, ApiError> {
+    pub(crate) async fn revoke(&self, text: &str) -> Result<AccessTokenView, ApiError> {
         self.revoke_for(&Caller::process(), text).await
     }
 

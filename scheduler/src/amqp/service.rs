@@ -25,7 +25,11 @@ pub struct AmqpParts {
 impl AmqpParts {
     /// Creates the shared dependencies. `access` checks each client's password as an access token.
     #[must_use]
-    pub fn new(state: AmqpState, (access, audit): (Access, Audit), phases: ShutdownPhases) -> AmqpParts {
+    pub(crate) fn new(
+        state: AmqpState,
+        (access, audit): (Access, Audit),
+        phases: ShutdownPhases,
+    ) -> AmqpParts {
         AmqpParts { state, access, audit, phases, reserved_bytes: Arc::default(), reserve: None }
     }
 }

@@ -32,7 +32,7 @@ const REQUEUE_BATCH_JOBS: usize = 1_000;
 
 /// The dependencies and settings of [`AmqpState`].
 #[derive(Clone)]
-pub struct AmqpStateParts {
+pub(crate) struct AmqpStateParts {
     /// Exchanges, bindings and queues.
     pub router: Router,
     /// The node's clock.
@@ -77,7 +77,7 @@ impl AmqpState {
     ///
     /// # Errors
     /// Fails if a queue cannot be read.
-    pub async fn recover(parts: AmqpStateParts) -> Result<AmqpState, ApiError> {
+    pub(crate) async fn recover(parts: AmqpStateParts) -> Result<AmqpState, ApiError> {
         // Start connection numbers at a random value. Stored attempts refer to connections by number, so
         // numbers from before the restart must not be reused.
         let first_connection = (parts.chance.u64() >> 33) as u32 + 1;

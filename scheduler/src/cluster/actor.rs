@@ -45,7 +45,7 @@ impl Cluster {
     ///
     /// # Errors
     /// Fails if the address cannot be bound.
-    pub async fn open(config: GossipConfig, clock: Clock) -> Result<Cluster, GossipError> {
+    pub(crate) async fn open(config: GossipConfig, clock: Clock) -> Result<Cluster, GossipError> {
         let stop = CancellationToken::new();
         let (name, key) = (config.cluster.clone(), Some(config.key));
         let gossip = gossip::start(config, clock, stop.clone()).await?;
@@ -55,7 +55,7 @@ impl Cluster {
 
     /// Starts reporting live members to the worker registry, until the gossip stops. Must be called on the
     /// node's actix arbiter.
-    pub fn tell(&self, registry: WorkerRegistry) {
+    pub(crate) fn tell(&self, registry: WorkerRegistry) {
         self.tell_and_log(registry, true);
     }
 
@@ -123,7 +123,7 @@ impl Cluster {
     }
 
     /// Publishes several key-value pairs at once.
-    pub fn set_all<const N: usize>(&self, changes: [(&str, String); N]) {
+    pub(crate) fn set_all<const N: usize>(&self, changes: [(&str, String); N]) {
         self.facts.send_if_modified(|facts| {
             let mut changed = false;
             for (name, value) in changes {

@@ -11,33 +11,33 @@ pub const ROLE: &str = "role";
 /// The value of [`ROLE`] for a server node.
 pub const SERVER: &str = "server";
 /// The gossip key for the node's Windlass version.
-pub const VERSION: &str = "version";
+pub(crate) const VERSION: &str = "version";
 /// The gossip key for the address of the dashboard and the HTTP API.
-pub const HTTP: &str = "http";
+pub(crate) const HTTP: &str = "http";
 /// The gossip key for the address of the native port.
-pub const NATIVE: &str = "native";
+pub(crate) const NATIVE: &str = "native";
 /// The gossip key for an HMAC with which a node proves that it has access to the cluster's database. The HMAC
 /// also authenticates the node's native address.
-pub const PROOF: &str = "vouch";
+pub(crate) const PROOF: &str = "vouch";
 /// The gossip key for the address of the Faktory port.
-pub const FAKTORY: &str = "faktory";
+pub(crate) const FAKTORY: &str = "faktory";
 /// The gossip key for the node's state, as returned by
 /// [`NodeState::name`](windlass_core::requests::NodeState::name).
-pub const STATE: &str = "seat";
+pub(crate) const STATE: &str = "seat";
 /// The gossip key for the time of the node's last state change, in milliseconds since the Unix epoch by the
 /// node's own clock.
-pub const SINCE: &str = "since";
+pub(crate) const SINCE: &str = "since";
 /// The gossip key for the epoch in which the node is the owner. The value is 0 or absent on a standby.
-pub const EPOCH: &str = "epoch";
+pub(crate) const EPOCH: &str = "epoch";
 /// The gossip key for the node's wall-clock time at its last heartbeat, in milliseconds since the Unix epoch.
-pub const CLOCK: &str = "clock";
+pub(crate) const CLOCK: &str = "clock";
 /// The gossip key for the number of jobs that succeed per second.
-pub const LOAD: &str = "load";
+pub(crate) const LOAD: &str = "load";
 /// The gossip key for the number of connected workers.
 pub const WORKERS: &str = "workers";
 /// The gossip key for the number of open connections on the native port, including those forwarded by other
 /// nodes.
-pub const CONNECTIONS: &str = "connections";
+pub(crate) const CONNECTIONS: &str = "connections";
 /// The gossip key that is `true` while the node cannot read the database.
 pub(crate) const CUT_OFF: &str = "cut_off";
 /// The gossip key that a node sets last when it is stopped, so that the others do not take it for dead.

@@ -35,7 +35,7 @@ const STOP_ROUND: Duration = Duration::from_millis(70);
 
 /// The gossip settings of a server.
 #[derive(Debug, Clone)]
-pub struct GossipConfig {
+pub(crate) struct GossipConfig {
     /// The address to listen on. Port 0 selects a free port.
     pub listen: SocketAddr,
     /// Host name or address at which other members reach this node. Defaults to the address of `listen`. A

@@ -13,7 +13,7 @@ const HEARTBEAT_INTERVAL: Duration = Duration::from_secs(1);
 
 /// Current load of a node.
 #[derive(Debug, Clone, Copy, PartialEq, Default)]
-pub struct NodeLoad {
+pub(crate) struct NodeLoad {
     /// Number of jobs that succeed per second.
     pub rate: f64,
     /// Number of connected workers.
@@ -24,7 +24,11 @@ pub struct NodeLoad {
 
 /// Publishes heartbeats until this node leaves the gossip or `load` returns `None`. Must be called on the
 /// node's actix arbiter.
-pub fn keep_heartbeat(cluster: Cluster, clock: Clock, load: impl AsyncFn() -> Option<NodeLoad> + 'static) {
+pub(crate) fn keep_heartbeat(
+    cluster: Cluster,
+    clock: Clock,
+    load: impl AsyncFn() -> Option<NodeLoad> + 'static,
+) {
     task::guarded("publish heartbeats", async move {
         let mut beats = tokio::time::interval(HEARTBEAT_INTERVAL);
         beats.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);

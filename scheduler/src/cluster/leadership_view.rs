@@ -30,7 +30,7 @@ const ORDER_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The owner of a shard, which is a set of queues that one node serves.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub struct ShardOwner {
+pub(crate) struct ShardOwner {
     /// The shard number.
     pub shard: u16,
     /// Epoch of the current owner, or of the last owner if there is none now.
@@ -45,7 +45,7 @@ pub struct ShardOwner {
 
 /// Current ownership of all shards.
 #[derive(Debug, Clone, PartialEq, Default)]
-pub struct LeadershipView {
+pub(crate) struct LeadershipView {
     /// All shards, ordered by number.
     pub shards: Vec<ShardOwner>,
     /// Nodes known from a source other than the gossip, such as the store. Gossip data overrides an entry
@@ -58,7 +58,7 @@ pub struct LeadershipView {
 
 /// A request that a node give up ownership gracefully and not claim it again for a while.
 #[derive(Debug)]
-pub struct DrainOrder {
+pub(crate) struct DrainOrder {
     /// The node to drain. `None` means the node that received the request.
     pub node: Option<String>,
     /// How long the node must wait before it claims ownership again, in milliseconds.
@@ -70,7 +70,7 @@ pub struct DrainOrder {
 
 /// A cheap handle for reading the current owner and sending drain requests.
 #[derive(Debug, Clone)]
-pub struct Leadership {
+pub(crate) struct Leadership {
     view: watch::Receiver<LeadershipView>,
     orders: Option<mpsc::Sender<DrainOrder>>,
 }
@@ -78,7 +78,7 @@ pub struct Leadership {
 impl Leadership {
     /// Creates the handle for a single node, which always owns all queues.
     #[must_use]
-    pub fn alone(node: &str, epoch: Epoch, clock: &Clock) -> Leadership {
+    pub(crate) fn alone(node: &str, epoch: Epoch, clock: &Clock) -> Leadership {
         Leadership::alone_with(DEFAULT_SHARD, node, epoch, clock)
     }
 
@@ -95,19 +95,19 @@ impl Leadership {
     /// The `orders` channel should have a capacity of one or two. When the channel is full, a drain request
     /// fails with `Busy`.
     #[must_use]
-    pub fn new(view: watch::Receiver<LeadershipView>, orders: mpsc::Sender<DrainOrder>) -> Leadership {
+    pub(crate) fn new(view: watch::Receiver<LeadershipView>, orders: mpsc::Sender<DrainOrder>) -> Leadership {
         Leadership { view, orders: Some(orders) }
     }
 
     /// Returns `true` if no other node can take over.
     #[must_use]
-    pub fn is_alone(&self) -> bool {
+    pub(crate) fn is_alone(&self) -> bool {
         self.orders.is_none()
     }
 
     /// Returns the current ownership.
     #[must_use]
-    pub fn view(&self) -> LeadershipView {
+    pub(crate) fn view(&self) -> LeadershipView {
         self.view.borrow().clone()
     }
 
@@ -119,7 +119,7 @@ impl Leadership {
     /// - `Busy` if other drain requests are pending, `Unavailable` if the node is stopping, and `Timeout` if
     ///   the leadership loop does not accept the request in time.
     /// - Any error with which the leadership loop rejects the request.
-    pub async fn drain(&self, node: Option<String>, hold_ms: u64) -> Result<(), ApiError> {
+    pub(crate) async fn drain(&self, node: Option<String>, hold_ms: u64) -> Result<(), ApiError> {
         if hold_ms > limits::DRAIN_HOLD_MS_MAX {
             let text = format!(
                 "the hold time of a drain must be at most {} ms, not {hold_ms}; to prevent the node \

@@ -19,7 +19,7 @@ use super::membership::{Member, Membership};
 ///
 /// `own` describes the local node. As for every other node, the leader row overrides its reported state.
 #[must_use]
-pub fn node_list(
+pub(crate) fn node_list(
     view: &LeadershipView,
     membership: &Membership,
     own: ClusterNode,

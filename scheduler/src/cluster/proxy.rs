@@ -105,7 +105,8 @@ pub enum Protocol {
 
 impl Protocol {
     /// All protocols.
-    pub const ALL: [Protocol; 4] = [Protocol::Native, Protocol::Http, Protocol::Faktory, Protocol::Amqp];
+    pub(crate) const ALL: [Protocol; 4] =
+        [Protocol::Native, Protocol::Http, Protocol::Faktory, Protocol::Amqp];
 
     /// The protocol's name in log lines.
     #[must_use]

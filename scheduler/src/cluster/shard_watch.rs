@@ -99,7 +99,7 @@ pub struct ClusterView {
     /// The decoded catalog.
     pub namespaces: Arc<Catalog>,
     /// When the last successful read of the main database began, or `None` before the first.
-    pub read_at: Option<Mono>,
+    pub(crate) read_at: Option<Mono>,
     /// The same instant by the system's clock, which is finer.
     asked: Option<Instant>,
 }
@@ -191,7 +191,7 @@ impl ShardWatch {
 
     /// Sets the data that is sent with this node's heartbeats. Data larger than
     /// [`FACTS_BYTES_MAX`](nodes::FACTS_BYTES_MAX) is not sent, and an error is logged.
-    pub fn set_facts(&self, facts: Bytes) {
+    pub(crate) fn set_facts(&self, facts: Bytes) {
         if facts.len() > nodes::FACTS_BYTES_MAX {
             return tracing::error!(bytes = facts.len(), "the data for this node's heartbeat is too large");
         }

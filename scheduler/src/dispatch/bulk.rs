@@ -47,7 +47,7 @@ const REASON_BYTES_MAX: usize = 512;
 
 /// A cheap handle to all bulk operations.
 #[derive(Clone)]
-pub struct BulkOperations {
+pub(crate) struct BulkOperations {
     registry: QueueRegistry,
     access: Access,
     clock: Clock,
@@ -109,7 +109,11 @@ impl From<ApiError> for BulkEnd {
 impl BulkOperations {
     /// Creates an empty list of operations.
     #[must_use]
-    pub fn new(registry: QueueRegistry, (access, audit): (Access, Audit), clock: Clock) -> BulkOperations {
+    pub(crate) fn new(
+        registry: QueueRegistry,
+        (access, audit): (Access, Audit),
+        clock: Clock,
+    ) -> BulkOperations {
         let (known, shutdown) = (Arc::default(), CancellationToken::new());
         BulkOperations {
             registry,
@@ -127,7 +131,7 @@ impl BulkOperations {
     ///
     /// # Errors
     /// Returns `Invalid` if the filter or the pace is invalid, and `Busy` if too many operations are running.
-    pub fn start(
+    pub(crate) fn start(
         &self,
         caller: &Caller,
         spec: BulkSpec,
@@ -202,7 +206,7 @@ impl BulkOperations {
 
     /// Lists the running operations and the recently ended ones, newest first.
     #[must_use]
-    pub fn list(&self, grant: &Grant) -> Vec<BulkView> {
+    pub(crate) fn list(&self, grant: &Grant) -> Vec<BulkView> {
         let known = lock(&self.known);
         let visible = known.iter().rev().filter(|entry| entry.is_visible_to(grant));
         visible.map(|entry| entry.view.clone()).collect()
@@ -212,7 +216,7 @@ impl BulkOperations {
     ///
     /// # Errors
     /// Returns `NotFound` if there is no operation with this id.
-    pub fn get(&self, grant: &Grant, id: u64) -> Result<BulkView, ApiError> {
+    pub(crate) fn get(&self, grant: &Grant, id: u64) -> Result<BulkView, ApiError> {
         let known = lock(&self.known);
         let entry = find(&known, grant, id)?;
         Ok(entry.view.clone())
@@ -222,7 +226,7 @@ impl BulkOperations {
     ///
     /// # Errors
     /// Returns `NotFound` for an unknown id, or `Conflict` if the operation has already ended.
-    pub fn cancel(&self, grant: &Grant, id: u64) -> Result<BulkView, ApiError> {
+    pub(crate) fn cancel(&self, grant: &Grant, id: u64) -> Result<BulkView, ApiError> {
         let known = lock(&self.known);
         let entry = find(&known, grant, id)?;
         if entry.view.state.is_over() {

@@ -46,7 +46,7 @@ pub(super) struct Rates {
 
 /// A cheap handle to the history.
 #[derive(Clone, Default)]
-pub struct History {
+pub(crate) struct History {
     inner: Arc<Mutex<HistoryState>>,
     /// The long-term history.
     pub(crate) series: Arc<Series>,
@@ -63,7 +63,7 @@ struct HistoryState {
 impl History {
     /// Starts a task that takes a sample once a second. It must be called on the arbiter, and the task ends
     /// when the arbiter stops.
-    pub fn follow(&self, registry: QueueRegistry, clock: Clock) {
+    pub(crate) fn follow(&self, registry: QueueRegistry, clock: Clock) {
         self.follow_with(registry, clock, |_| false);
     }
 

@@ -33,7 +33,11 @@ impl RequestLimits {
     /// Creates limits that allow `connections_max` connections and `enqueue_bytes_max` bytes of enqueue
     /// requests in flight.
     #[must_use]
-    pub fn new(connections_max: u32, enqueue_bytes_max: usize, memory: ConnectionMemory) -> RequestLimits {
+    pub(crate) fn new(
+        connections_max: u32,
+        enqueue_bytes_max: usize,
+        memory: ConnectionMemory,
+    ) -> RequestLimits {
         RequestLimits {
             connection_limit: Arc::new(ConnectionLimit::new(connections_max)),
             violation_log: LogLimiter::default(),

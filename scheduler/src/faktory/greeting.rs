@@ -29,7 +29,7 @@ pub struct Password(String);
 impl Password {
     /// Creates a password. Returns `None` for an empty text, which would give no protection.
     #[must_use]
-    pub fn new(text: &str) -> Option<Password> {
+    pub(crate) fn new(text: &str) -> Option<Password> {
         let text = text.trim_end_matches(['\r', '\n']);
         (!text.is_empty()).then(|| Password(text.to_owned()))
     }

@@ -31,7 +31,7 @@ impl FaktoryParts {
     /// Creates the shared dependencies. If `password` is set or any token exists, clients must authenticate
     /// with `password` or with the Faktory password of a token.
     #[must_use]
-    pub fn new(
+    pub(crate) fn new(
         shared: FaktoryState,
         password: Option<Password>,
         (access, audit): (Access, Audit),

@@ -23,7 +23,7 @@ const RUNNING_LISTED_MAX: usize = 100;
 
 /// The dependencies and settings of [`FaktoryState`].
 #[derive(Clone)]
-pub struct FaktoryStateParts {
+pub(crate) struct FaktoryStateParts {
     /// The queues.
     pub registry: QueueRegistry,
     /// The node's clock.
@@ -75,7 +75,7 @@ pub(super) struct SharedTables {
 impl FaktoryState {
     /// Creates a state without workers or reservations.
     #[must_use]
-    pub fn new(parts: FaktoryStateParts) -> FaktoryState {
+    pub(crate) fn new(parts: FaktoryStateParts) -> FaktoryState {
         let started_at = parts.clock.now().wall;
         let connection_limit = Arc::new(ConnectionLimit::new(parts.connections_max));
         FaktoryState {
@@ -114,7 +114,7 @@ impl FaktoryState {
 
     /// How many worker processes are connected.
     #[must_use]
-    pub fn workers_connected(&self) -> usize {
+    pub(crate) fn workers_connected(&self) -> usize {
         self.state().workers.connected()
     }
 

@@ -39,7 +39,7 @@ const REJECTION_READ_MAX: usize = 64 * 1024;
 
 /// Why a connection is refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Rejection {
+pub(crate) enum Rejection {
     /// The connection limit is reached. The value is the limit.
     TooMany(u32),
     /// Too many unauthenticated connections from the client's address.
@@ -49,7 +49,7 @@ pub enum Rejection {
 }
 
 /// The protocol handler of a port.
-pub trait Serve: Clone + 'static {
+pub(crate) trait Serve: Clone + 'static {
     /// The protocol's name in log lines.
     const NAME: &'static str;
 
@@ -126,7 +126,7 @@ pub struct Listener {
 impl Listener {
     /// Starts accepting connections. Must be called on the node's actix arbiter.
     #[must_use]
-    pub fn open(
+    pub(crate) fn open(
         listener: impl Listen,
         serve: impl Serve,
         limit: Arc<ConnectionLimit>,

@@ -15,7 +15,7 @@ use crate::mutex::lock;
 
 /// The limits of one port and the connections that count against them.
 #[derive(Debug)]
-pub struct ConnectionLimit {
+pub(crate) struct ConnectionLimit {
     open: Arc<Semaphore>,
     max: u32,
     unauthenticated: Arc<Semaphore>,
@@ -37,7 +37,7 @@ struct Shared {
 impl ConnectionLimit {
     /// Allows `max` connections, of which at most [`UNGREETED_MAX`] may be unauthenticated.
     #[must_use]
-    pub fn new(max: u32) -> ConnectionLimit {
+    pub(crate) fn new(max: u32) -> ConnectionLimit {
         ConnectionLimit {
             open: Arc::new(Semaphore::new(max as usize)),
             max,
@@ -49,13 +49,13 @@ impl ConnectionLimit {
 
     /// Returns the number of open connections.
     #[must_use]
-    pub fn taken(&self) -> u32 {
+    pub(crate) fn taken(&self) -> u32 {
         self.max - self.open.available_permits() as u32
     }
 
     /// Returns the maximum number of connections.
     #[must_use]
-    pub fn max(&self) -> u32 {
+    pub(crate) fn max(&self) -> u32 {
         self.max
     }
 
@@ -144,7 +144,7 @@ impl Drop for Share {
 /// connection closes. The permits for the limits on unauthenticated connections are released when the client
 /// has authenticated.
 #[derive(Debug)]
-pub struct ConnectionPermit {
+pub(crate) struct ConnectionPermit {
     place: OwnedSemaphorePermit,
     unauthenticated: Option<(Option<OwnedSemaphorePermit>, Share)>,
     deadline: Instant,
@@ -163,7 +163,7 @@ impl ConnectionPermit {
 
     /// Returns the deadline for completing the handshake.
     #[must_use]
-    pub fn deadline(&self) -> Instant {
+    pub(crate) fn deadline(&self) -> Instant {
         self.deadline
     }
 
@@ -174,7 +174,7 @@ impl ConnectionPermit {
 
     /// Marks the connection as authenticated, so that it no longer counts against the limits for
     /// unauthenticated connections.
-    pub fn greeted(&mut self) {
+    pub(crate) fn greeted(&mut self) {
         self.unauthenticated = None;
     }
 }

@@ -60,7 +60,7 @@ impl Port {
     ///
     /// # Errors
     /// Returns the I/O error if the listener cannot be registered with the runtime.
-    pub fn adopt(
+    pub(crate) fn adopt(
         listener: std::net::TcpListener,
         tls: Option<Tls>,
         proxy_headers: Option<ProxyHeaders>,

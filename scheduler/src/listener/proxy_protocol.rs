@@ -157,7 +157,7 @@ impl ProxyHeaders {
     /// Creates a verifier that accepts headers signed with any of `keys`. Include the previous owner's key,
     /// because standbys take a moment to learn of a new owner.
     #[must_use]
-    pub fn new(keys: impl IntoIterator<Item = ProxyHeaderKey>, clock: Clock) -> ProxyHeaders {
+    pub(crate) fn new(keys: impl IntoIterator<Item = ProxyHeaderKey>, clock: Clock) -> ProxyHeaders {
         let keys = Arc::new(Mutex::new(keys.into_iter().collect()));
         ProxyHeaders { port: "", keys, node_key: None, clock, log_limiter: Arc::default() }
     }

@@ -6,7 +6,7 @@ use tokio_util::sync::CancellationToken;
 #[derive(Debug, Clone, Default)]
 pub struct ShutdownPhases {
     /// Cancelled when clients should be notified that the server will stop.
-    pub draining: CancellationToken,
+    pub(crate) draining: CancellationToken,
     /// Cancelled when connections should be closed.
-    pub closing: CancellationToken,
+    pub(crate) closing: CancellationToken,
 }

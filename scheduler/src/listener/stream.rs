@@ -23,7 +23,7 @@ pub type PeerReader = MaybeTls<OwnedReadHalf, ReadHalf<TlsStream<TcpStream>>>;
 /// The sending half of a connection.
 pub type PeerWriter = MaybeTls<OwnedWriteHalf, WriteHalf<TlsStream<TcpStream>>>;
 /// An unsplit connection, which is the form that the HTTP server needs.
-pub type Stream = MaybeTls<TcpStream, Box<TlsStream<TcpStream>>>;
+pub(crate) type Stream = MaybeTls<TcpStream, Box<TlsStream<TcpStream>>>;
 
 impl<P: AsyncRead + Unpin, T: AsyncRead + Unpin> AsyncRead for MaybeTls<P, T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {

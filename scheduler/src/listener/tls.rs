@@ -41,7 +41,7 @@ impl Tls {
     ///
     /// # Errors
     /// [`TlsError`] names the file and what is wrong with it.
-    pub fn load(files: &TlsFiles) -> Result<Tls, TlsError> {
+    pub(crate) fn load(files: &TlsFiles) -> Result<Tls, TlsError> {
         let provider = Arc::new(rustls::crypto::ring::default_provider());
         let identity = Arc::new(Certificate::load(files.clone(), Arc::clone(&provider))?);
         let config = ServerConfig::builder_with_provider(provider)

@@ -19,13 +19,13 @@ use crate::store::backup::ContinuousConfig;
 use crate::store::{DatabaseUrl, StoreConfig};
 
 /// Default port of the Faktory Work Protocol.
-pub const FAKTORY_PORT: u16 = 7_419;
+pub(crate) const FAKTORY_PORT: u16 = 7_419;
 /// Default port of the dashboard and the HTTP API.
-pub const HTTP_PORT: u16 = 7_420;
+pub(crate) const HTTP_PORT: u16 = 7_420;
 /// Default port of the native protocol.
-pub const NATIVE_PORT: u16 = 7_421;
+pub(crate) const NATIVE_PORT: u16 = 7_421;
 /// Default UDP port of the gossip.
-pub const GOSSIP_PORT: u16 = 7_422;
+pub(crate) const GOSSIP_PORT: u16 = 7_422;
 
 /// The memory limit for a node's jobs, in bytes. The methods divide it among the components. Requests in
 /// progress use additional memory, which has separate limits.
@@ -34,28 +34,28 @@ pub struct NodeMemory(pub u64);
 
 impl NodeMemory {
     /// The default: 256 MiB.
-    pub const DEFAULT: NodeMemory = NodeMemory(256 * 1024 * 1024);
+    pub(crate) const DEFAULT: NodeMemory = NodeMemory(256 * 1024 * 1024);
     /// Smallest accepted value: 32 MiB.
-    pub const MIN: NodeMemory = NodeMemory(limits::MEMORY_BYTES_MIN);
+    pub(crate) const MIN: NodeMemory = NodeMemory(limits::MEMORY_BYTES_MIN);
     /// Largest accepted value: 64 TiB. A larger value is almost certainly a mistake in the unit.
-    pub const MAX: NodeMemory = NodeMemory(limits::MEMORY_BYTES_MAX);
+    pub(crate) const MAX: NodeMemory = NodeMemory(limits::MEMORY_BYTES_MAX);
 
     /// Returns the size of the memtable, which is a sixteenth of the memory limit. During a checkpoint, the
     /// memtables may use up to four times as much.
     #[must_use]
-    pub fn overlay_bytes(self) -> usize {
+    pub(crate) fn overlay_bytes(self) -> usize {
         self.part(16)
     }
 
     /// Returns the size of sled's cache, a sixteenth of the limit.
     #[must_use]
-    pub fn sled_cache_bytes(self) -> u64 {
+    pub(crate) fn sled_cache_bytes(self) -> u64 {
         self.0 / 16
     }
 
     /// Returns the memory for the waiting jobs of all queues, an eighth of the limit.
     #[must_use]
-    pub fn window_bytes(self) -> usize {
+    pub(crate) fn window_bytes(self) -> usize {
         self.part(8)
     }
 
@@ -63,13 +63,13 @@ impl NodeMemory {
     /// is used, new work is refused with `Busy`. With a smaller share, producers of large payloads would be
     /// refused so often that some would starve.
     #[must_use]
-    pub fn waiting_bytes(self) -> usize {
+    pub(crate) fn waiting_bytes(self) -> usize {
         self.part(4)
     }
 
     /// Returns the memory for jobs that are being received from clients, a quarter of the limit.
     #[must_use]
-    pub fn enqueue_bytes(self) -> usize {
+    pub(crate) fn enqueue_bytes(self) -> usize {
         self.part(4)
     }
 
@@ -259,7 +259,7 @@ impl NodeConfig {
 impl ConfiguredTokens {
     /// Returns the tokens in a node's settings.
     #[must_use]
-    pub fn of(config: &NodeConfig) -> ConfiguredTokens {
+    pub(crate) fn of(config: &NodeConfig) -> ConfiguredTokens {
         ConfiguredTokens {
             admin: config.admin_token.clone(),
             own: config.own_token.clone(),

@@ -29,7 +29,7 @@ const SWEEP_KEYS: usize = 4_096;
 /// A request to delete a queue.
 pub struct Deletion {
     /// The queue number for the empty queue that replaces the deleted one.
-    pub next_no: QueueNo,
+    pub(crate) next_no: QueueNo,
     /// Delete the queue only if it has no jobs.
     pub if_empty: bool,
     /// Delete the queue even if jobs are running. Their workers are notified that the leases are lost.

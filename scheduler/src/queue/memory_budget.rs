@@ -29,7 +29,7 @@ const LOADS_MAX: usize = 8;
 
 /// The memory budget that all queues share.
 #[derive(Debug)]
-pub struct MemoryBudget {
+pub(crate) struct MemoryBudget {
     bytes_max: usize,
     finished_bytes_max: usize,
     held: AtomicUsize,
@@ -45,7 +45,7 @@ pub struct MemoryBudget {
 impl MemoryBudget {
     /// Creates a budget of approximately `bytes_max` bytes for waiting jobs.
     #[must_use]
-    pub fn new(bytes_max: usize) -> Arc<MemoryBudget> {
+    pub(crate) fn new(bytes_max: usize) -> Arc<MemoryBudget> {
         MemoryBudget::with_finished(bytes_max, FINISHED_BYTES_BASE)
     }
 
@@ -75,7 +75,7 @@ impl MemoryBudget {
 
     /// Bytes held by all queues.
     #[must_use]
-    pub fn held(&self) -> usize {
+    pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }
 }

@@ -22,14 +22,14 @@ pub type Look = Box<dyn FnOnce(Result<(&Queue, Now, Known), ApiError>) + Send>;
 
 /// Returns a request id that is unique in this process.
 #[must_use]
-pub fn next_request() -> RequestId {
+pub(crate) fn next_request() -> RequestId {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     RequestId(NEXT.fetch_add(1, Ordering::Relaxed))
 }
 
 /// An action on one job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Act {
+pub(crate) enum Act {
     /// Cancels the job.
     Cancel,
     /// Makes the job ready immediately.
@@ -45,7 +45,7 @@ pub enum Act {
 impl Act {
     /// Returns the command for this action, with a new request id.
     #[must_use]
-    pub fn command(self, id: JobId) -> Command {
+    pub(crate) fn command(self, id: JobId) -> Command {
         let (reply, known) = (next_request(), None);
         match self {
             Act::Cancel => Command::Cancel { reply, id, known },

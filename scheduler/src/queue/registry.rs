@@ -45,7 +45,7 @@ const RETIRE_EVERY: Duration = Duration::from_secs(10);
 
 /// The dependencies and settings that all queues of a node share.
 #[derive(Clone)]
-pub struct QueueRegistryParts {
+pub(crate) struct QueueRegistryParts {
     /// The writer that commits the queues' batches.
     pub writer: StoreWriter,
     /// The node's clock.
@@ -187,7 +187,7 @@ impl QueueRegistry {
     ///
     /// # Errors
     /// Returns [`QueueRecoverError`] if any queue is damaged. A store is never opened partially.
-    pub fn recover(parts: QueueRegistryParts) -> Result<QueueRegistry, QueueRecoverError> {
+    pub(crate) fn recover(parts: QueueRegistryParts) -> Result<QueueRegistry, QueueRecoverError> {
         QueueRegistry::recover_at(parts, Horizon::default())
     }
 

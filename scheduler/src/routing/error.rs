@@ -7,7 +7,7 @@ use windlass_core::transfer::TransferError;
 
 /// The error returned when the topology cannot be recovered at startup.
 #[derive(Debug, thiserror::Error)]
-pub enum RoutingRecoverError {
+pub(crate) enum RoutingRecoverError {
     /// The store cannot be read.
     #[error(transparent)]
     Read(#[from] ReadError),

@@ -64,7 +64,7 @@ const FETCH_OVERRUN: Duration = Duration::from_secs(7);
 const LIMIT_POLL: Duration = Duration::from_millis(20);
 /// The dependencies and settings of [`HttpWorkers`].
 #[derive(Clone)]
-pub struct HttpWorkersParts {
+pub(crate) struct HttpWorkersParts {
     /// The queues.
     pub registry: QueueRegistry,
     /// The worker registry.
@@ -88,7 +88,7 @@ pub struct HttpWorkersParts {
 
 /// A cheap handle to the HTTP workers, usable from any thread.
 #[derive(Clone)]
-pub struct HttpWorkers {
+pub(crate) struct HttpWorkers {
     inner: Arc<HttpWorkersShared>,
 }
 
@@ -132,7 +132,7 @@ impl Handler<OpenInbox> for InboxOpener {
 impl HttpWorkers {
     /// Creates an empty worker table and starts its lease keeper. Must be called on the arbiter.
     #[must_use]
-    pub fn open(parts: HttpWorkersParts) -> HttpWorkers {
+    pub(crate) fn open(parts: HttpWorkersParts) -> HttpWorkers {
         let (clock, lease_ms) = (parts.clock.clone(), parts.lease_ms);
         let (table, registration_lock) = (Mutex::default(), tokio::sync::Mutex::default());
         let inner = Arc::new(HttpWorkersShared {
@@ -170,7 +170,11 @@ impl HttpWorkers {
     /// # Errors
     /// Returns `Invalid` for a bad request, `Busy`, `Unavailable`, or a queue's error. A stale lease is
     /// reported in the response and is not an error.
-    pub async fn call(&self, caller: &Arc<Caller>, request: WorkRequest) -> Result<WorkResponse, ApiError> {
+    pub(crate) async fn call(
+        &self,
+        caller: &Arc<Caller>,
+        request: WorkRequest,
+    ) -> Result<WorkResponse, ApiError> {
         let sender = |timeouts| Sender { caller, timeouts };
         Ok(match request {
             WorkRequest::Fetch(fetch) => {

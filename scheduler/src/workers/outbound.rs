@@ -26,7 +26,7 @@ use crate::task;
 /// `Busy`.
 pub const CALLS_IN_FLIGHT_MAX: u32 = 8_192;
 /// Maximum unsent bytes for one peer. A peer that falls further behind is disconnected.
-pub const OUTGOING_BYTES_MAX: usize = 48 * 1024 * 1024;
+pub(crate) const OUTGOING_BYTES_MAX: usize = 48 * 1024 * 1024;
 
 const _: () = assert!(
     OUTGOING_BYTES_MAX > windlass_core::limits::FRAME_BYTES_MAX * 2,

@@ -54,7 +54,7 @@ const NOT_RELEASED: &str = "the worker disconnected without releasing the job";
 
 /// The dependencies and settings of [`WorkerRegistry`].
 #[derive(Clone)]
-pub struct WorkerRegistryParts {
+pub(crate) struct WorkerRegistryParts {
     /// The node's clock.
     pub clock: Clock,
     /// The heartbeat interval, in milliseconds.
@@ -67,12 +67,12 @@ pub struct WorkerRegistryParts {
 
 /// A cheap handle to the worker registry, usable from any thread.
 #[derive(Clone)]
-pub struct WorkerRegistry {
+pub(crate) struct WorkerRegistry {
     workers: Arc<Mutex<Workers>>,
 }
 
 /// An entry of the worker list. The worker's running jobs must be read from its `queues`.
-pub struct ListedWorker {
+pub(crate) struct ListedWorker {
     /// The worker's details, without its running jobs.
     pub view: WorkerView,
     /// The queues in which the worker may hold leases.
@@ -122,7 +122,7 @@ struct Workers {
 impl WorkerRegistry {
     /// Starts the registry. Must be called on the arbiter.
     #[must_use]
-    pub fn start(parts: WorkerRegistryParts) -> WorkerRegistry {
+    pub(crate) fn start(parts: WorkerRegistryParts) -> WorkerRegistry {
         let workers = Workers {
             parts,
             by_id: BTreeMap::new(),
@@ -226,7 +226,7 @@ impl WorkerRegistry {
     }
 
     /// Updates the set of members that gossip reports as alive.
-    pub fn gossip(&self, alive: BTreeSet<String>) {
+    pub(crate) fn gossip(&self, alive: BTreeSet<String>) {
         self.workers().gossip(alive);
     }
 
@@ -234,18 +234,18 @@ impl WorkerRegistry {
     ///
     /// # Errors
     /// Currently never returns an error.
-    pub async fn list(&self) -> Result<Vec<ListedWorker>, ApiError> {
+    pub(crate) async fn list(&self) -> Result<Vec<ListedWorker>, ApiError> {
         Ok(self.workers().list())
     }
 
     /// Returns the names of those workers in `ids` whose names are still known.
-    pub async fn names(&self, ids: Vec<WorkerId>) -> HashMap<WorkerId, String> {
+    pub(crate) async fn names(&self, ids: Vec<WorkerId>) -> HashMap<WorkerId, String> {
         let workers = self.workers();
         ids.into_iter().filter_map(|id| Some((id, workers.names.get(&id)?.clone()))).collect()
     }
 
     /// How many connected workers take jobs from each queue.
-    pub async fn subscribers(&self) -> HashMap<QueueName, u32> {
+    pub(crate) async fn subscribers(&self) -> HashMap<QueueName, u32> {
         let mut counts = HashMap::new();
         for (queue, _) in self.workers().connected().flat_map(|worker| worker.link.subscribed().queues) {
             *counts.entry(queue).or_default() += 1;
@@ -254,7 +254,7 @@ impl WorkerRegistry {
     }
 
     /// Whether a connected worker of a queue has all these labels.
-    pub async fn has_worker(&self, queue: &QueueName, labels: &[String]) -> bool {
+    pub(crate) async fn has_worker(&self, queue: &QueueName, labels: &[String]) -> bool {
         self.workers().connected().any(|worker| worker.serves(queue, labels))
     }
 

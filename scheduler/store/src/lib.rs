@@ -35,7 +35,8 @@ pub use self::sled::doctor::{SegmentReport, StoreReport, examine};
 pub use self::damage::Damage;
 use self::postgres::PgMemoryLimits;
 pub use self::postgres::database::DatabaseUrl;
-pub use self::sled::{SledStore, could_open};
+pub(crate) use self::sled::SledStore;
+pub use self::sled::could_open;
 
 /// Exposes the decoders of the store's files to fuzz tests.
 #[doc(hidden)]

@@ -36,7 +36,7 @@ pub fn directory(data_dir: &Path, record: &NamespaceRecord) -> PathBuf {
 }
 
 /// Returns the directory of a namespace other than `default`, relative to the data directory.
-pub fn relative_directory(name: &str, id: &[u8]) -> PathBuf {
+pub(crate) fn relative_directory(name: &str, id: &[u8]) -> PathBuf {
     Path::new(DIRECTORY).join(format!("{name}-{}", suffix(id)))
 }
 

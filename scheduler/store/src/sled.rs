@@ -128,7 +128,7 @@ impl SledLimits {
 
 /// The embedded store, which keeps its data in a local directory.
 #[derive(Debug)]
-pub struct SledStore {
+pub(crate) struct SledStore {
     engine: Arc<SledEngine>,
     threads: Threads,
 }
@@ -139,7 +139,7 @@ impl SledStore {
     /// # Errors
     /// Returns [`OpenError`] if the store is in use, damaged or inaccessible. A damaged store is never
     /// opened, and never mistaken for an empty directory.
-    pub fn open(config: &StoreConfig) -> Result<SledStore, OpenError> {
+    pub(crate) fn open(config: &StoreConfig) -> Result<SledStore, OpenError> {
         SledStore::start(Arc::new(opening::open(config, None)?))
     }
 

@@ -39,13 +39,13 @@ use quota::Quota;
 use turn::Turn;
 
 /// Maximum number of batches waiting for the writer. Further submissions fail with `Busy`.
-pub const WAITING_BATCHES_MAX: usize = 16_384;
+pub(crate) const WAITING_BATCHES_MAX: usize = 16_384;
 /// Default limit on the total size of the batches waiting for the writer, in bytes.
 pub const WAITING_BYTES_DEFAULT: usize = 64 * 1024 * 1024;
 /// Maximum number of batches in one commit group. This bounds the latency of the group's first batch.
-pub const GROUP_BATCHES_MAX: usize = 4_096;
+pub(crate) const GROUP_BATCHES_MAX: usize = 4_096;
 /// A commit group accepts no more batches once it has reached this size in bytes.
-pub const GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub(crate) const GROUP_BYTES_MAX: usize = 4 * 1024 * 1024;
 
 /// The callback that receives the result of a batch. It is called once, on the thread that committed the
 /// batch. It must neither block nor panic, because all other commits wait for it.
@@ -146,7 +146,7 @@ pub struct WriterStats {
     /// Number of batches committed or refused since the writer started.
     pub batches: u64,
     /// Number of batches currently waiting, including those being committed.
-    pub waiting_batches: usize,
+    pub(crate) waiting_batches: usize,
     /// Total size of the waiting batches, in bytes.
     pub waiting_bytes: usize,
 }

@@ -20,7 +20,7 @@ macro_rules! field {
 }
 
 /// The help for all fields of the filter language.
-pub const FIELDS: &[FieldHelp] = &[
+pub(crate) const FIELDS: &[FieldHelp] = &[
     field!("state", "the state of the job", "state:dead,retrying"),
     field!("kind", "the kind, which selects the handler", "kind:send_*"),
     field!("queue", "the name of the queue", "queue:mail"),

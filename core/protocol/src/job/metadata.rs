@@ -38,9 +38,9 @@ pub mod header {
     /// Holds [`Metadata::redeliver`](super::Metadata::redeliver).
     pub const REDELIVER: &str = "windlass-redeliver";
     /// Holds the options of a schedule, in the job of its stored record.
-    pub const SCHEDULE_OPTIONS: &str = "windlass-schedule-options";
+    pub(crate) const SCHEDULE_OPTIONS: &str = "windlass-schedule-options";
     /// Holds the error of a schedule, in the job of its view in a frame.
-    pub const SCHEDULE_ERROR: &str = "windlass-schedule-error";
+    pub(crate) const SCHEDULE_ERROR: &str = "windlass-schedule-error";
     /// Holds [`Envelope::exchange`](super::Envelope::exchange).
     pub const EXCHANGE: &str = "windlass-exchange";
     /// Holds [`Envelope::routing_key`](super::Envelope::routing_key).
@@ -450,7 +450,7 @@ impl Metadata {
 
     /// Visits all headers as they are stored and sent, including those that hold fields.
     #[inline]
-    pub fn for_each_header(&self, mut visit: impl FnMut(&str, &str)) {
+    pub(crate) fn for_each_header(&self, mut visit: impl FnMut(&str, &str)) {
         if !self.places.0.is_empty() {
             return self.for_each_in_place(&mut visit);
         }

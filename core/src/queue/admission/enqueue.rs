@@ -26,7 +26,7 @@ use crate::time::{Now, Timestamp};
 impl Queue {
     /// Sets the current time for the following calls of [`Queue::lookup`]. Otherwise they would use the time
     /// of the last command, which is stale if the queue has been idle.
-    pub fn look_at(&mut self, now: Timestamp) {
+    pub(crate) fn look_at(&mut self, now: Timestamp) {
         self.ids.set_now(now);
     }
 

@@ -32,7 +32,7 @@ use crate::unique::{OnConflict, UniqueKey, UniqueOption, UniqueUntil};
 
 /// The job that most recently acquired a unique key, as read from the store.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct KeyHolder {
+pub(crate) struct KeyHolder {
     key: UniqueKey,
     id: JobId,
     /// The job's record, or `None` if the job no longer exists.

@@ -121,7 +121,7 @@ struct FoundLease {
 impl LeaseRecords {
     /// Creates an empty set. `seed` is the hash seed.
     #[must_use]
-    pub fn new(seed: u64) -> LeaseRecords {
+    pub(crate) fn new(seed: u64) -> LeaseRecords {
         LeaseRecords { by_job: IdMap::with_hasher(IdHash::new(seed)), lease_batches: BTreeMap::new() }
     }
 

@@ -55,7 +55,7 @@ impl AttemptStats {
 impl Queue {
     /// Whether an attempt has ended since the last call of [`take_stats`](Queue::take_stats).
     #[must_use]
-    pub fn has_stats(&self) -> bool {
+    pub(crate) fn has_stats(&self) -> bool {
         !self.stats.kinds.is_empty()
     }
 

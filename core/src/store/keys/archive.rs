@@ -46,7 +46,7 @@ impl JobPosition {
 
 /// A key of the archive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum ArchiveKey {
+pub(crate) enum ArchiveKey {
     /// The bitmap of the deleted jobs of a page. It sorts before the records of the page.
     Bitmap(PageNo),
     /// The record whose first job has this position.
@@ -64,7 +64,7 @@ impl ArchiveKey {
 
     /// Decodes a key of the archive; `None` for other keys.
     #[must_use]
-    pub fn from_key(key: &[u8]) -> Option<ArchiveKey> {
+    pub(crate) fn from_key(key: &[u8]) -> Option<ArchiveKey> {
         let (page, rest) = key.strip_prefix(&[region::ENDED_KINDS])?.get(4..)?.split_first_chunk()?;
         let page = Some(PageNo::from_be_bytes(*page)).filter(|page| *page < PAGES_END)?;
         if rest.is_empty() {

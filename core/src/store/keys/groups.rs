@@ -12,7 +12,7 @@ pub type GroupNo = u64;
 
 /// The mask for the lower bits of a [`GroupNo`]. These bits divide a group's jobs by required labels and
 /// kind.
-pub const GROUP_PART: GroupNo = 0xffff;
+pub(crate) const GROUP_PART: GroupNo = 0xffff;
 
 /// Returns the number of the named group. The empty name, used for jobs without a group, has the number 0.
 #[must_use]

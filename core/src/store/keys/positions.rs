@@ -291,7 +291,7 @@ impl ChunkKey {
 /// Returns the key range of the chunks that may contain jobs with keys from `from` to `to`. Returns `None` if
 /// jobs with such keys are never stored in chunks.
 #[must_use]
-pub fn chunk_range(from: &[u8], to: &[u8]) -> Option<(Bytes, Bytes)> {
+pub(crate) fn chunk_range(from: &[u8], to: &[u8]) -> Option<(Bytes, Bytes)> {
     // `row_bytes` is the length of the key prefix that all jobs of a chunk share.
     let (chunks, row_bytes) = match *from.first()? {
         region::READY => (region::CHUNK, 1 + 4 + 1),
@@ -324,7 +324,7 @@ fn unflip(byte: u8) -> i8 {
 /// Returns the start and exclusive end of the keys of a queue's ready jobs with this priority, beginning at
 /// sequence number `seq`.
 #[must_use]
-pub fn level_range(queue: QueueNo, priority: i8, seq: u64) -> (Bytes, Bytes) {
+pub(crate) fn level_range(queue: QueueNo, priority: i8, seq: u64) -> (Bytes, Bytes) {
     let from = JobPosition::Ready { priority, seq }.key(queue);
     let to = match priority.checked_sub(1) {
         Some(lower) => JobPosition::Ready { priority: lower, seq: 0 }.key(queue),

@@ -6,13 +6,13 @@ pub const META: u8 = b'm';
 /// Queue records.
 pub const QUEUE: u8 = b'q';
 /// Additional data of queues, which older versions ignore. It is deleted with a queue.
-pub const QUEUE_NOTES: u8 = b'p';
+pub(crate) const QUEUE_NOTES: u8 = b'p';
 /// Schedules.
 pub const SCHEDULE: u8 = b's';
 /// Additional data of schedules, which older versions ignore.
 pub const SCHEDULE_NOTES: u8 = b'n';
 /// The lists of the firings of schedules. Older versions ignore this region.
-pub const FIRINGS: u8 = b'y';
+pub(crate) const FIRINGS: u8 = b'y';
 /// Ready jobs.
 pub const READY: u8 = b'r';
 /// Chunks of ready jobs.
@@ -31,16 +31,16 @@ pub const DEAD: u8 = b'd';
 /// Finished jobs whose results are retained.
 pub const KEPT: u8 = b'k';
 /// Lease records of single jobs.
-pub const LEASE: u8 = b'l';
+pub(crate) const LEASE: u8 = b'l';
 /// Lease records of jobs that were delivered together.
-pub const LEASE_BATCH: u8 = b'o';
+pub(crate) const LEASE_BATCH: u8 = b'o';
 /// Index from job ids to positions.
 pub const INDEX: u8 = b'i';
 /// The kinds of ended jobs that had an idempotency key, and the [archive](crate::queue::Archive). Older
 /// versions ignore this region. It is deleted with a queue.
 pub const ENDED_KINDS: u8 = b'j';
 /// Ids of the jobs in chunks. Older versions ignore this region.
-pub const IDS: u8 = b'e';
+pub(crate) const IDS: u8 = b'e';
 /// Access tokens.
 pub const TOKEN: u8 = b'a';
 /// The audit log.
@@ -67,7 +67,7 @@ pub const UNIQUE: u8 = b'4';
 pub const LIMITS: u8 = b'6';
 /// Exchanges, their bindings and declared queues. Older versions refuse to open a store with such keys,
 /// because ignoring them would lose messages.
-pub const ROUTING: u8 = b'7';
+pub(crate) const ROUTING: u8 = b'7';
 /// Workflows, and the ends of their jobs that have not been counted yet. Older versions refuse to open a
 /// store with such keys, because the workflows would never go on.
 pub const WORKFLOWS: u8 = b'8';

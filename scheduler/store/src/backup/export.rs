@@ -45,7 +45,7 @@ pub struct Backups {
 }
 
 impl Backups {
-    pub fn new(store: Arc<dyn Store>) -> Backups {
+    pub(crate) fn new(store: Arc<dyn Store>) -> Backups {
         // The time is only used for monitoring, so a failure to read it must not prevent a start.
         let stored = store.get(&meta_key(LAST_COMPLETED)).ok().flatten();
         let last = stored.and_then(|value| Some(Timestamp(u64::from_be_bytes(*value.first_chunk()?))));
@@ -134,7 +134,7 @@ impl Backups {
     }
 
     /// Ends all backups, because their snapshots would keep the files of a closed store open.
-    pub fn end_all(&self) {
+    pub(crate) fn end_all(&self) {
         lock(&self.running).clear();
     }
 

@@ -65,7 +65,7 @@ pub struct ShardRow {
 
 /// The values read from the leader row when a node successfully claims ownership.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Claimed {
+pub(crate) struct Claimed {
     /// The new epoch.
     pub epoch: Epoch,
     /// The random value that the owner includes in every later statement to prove that it still owns the
@@ -212,7 +212,7 @@ fn decode(row: &Row) -> Result<ShardRow, DbError> {
 /// # Errors
 /// Returns [`DbError`] if the statement fails. After [`DbError::Lost`], the node may have become the owner
 /// without knowing it. That is harmless, because the next attempt uses a new nonce.
-pub async fn claim(
+pub(crate) async fn claim(
     session: &mut DbConnection,
     shard: ShardNo,
     seen: &LeaderRow,

@@ -145,7 +145,7 @@ pub async fn migrate(session: &mut DbConnection) -> Result<Schema, DbError> {
 ///
 /// # Errors
 /// Returns [`DbError`] if the query fails.
-pub async fn has_namespace_tables(session: &mut DbConnection) -> Result<bool, DbError> {
+pub(crate) async fn has_namespace_tables(session: &mut DbConnection) -> Result<bool, DbError> {
     let there = session.query("SELECT to_regclass('windlass.node') IS NOT NULL", &[]).await?;
     Ok(there.first().is_some_and(|row| row.get(0)))
 }

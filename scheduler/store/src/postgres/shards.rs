@@ -139,7 +139,10 @@ async fn remove(session: &mut DbConnection, namespace: &NamespaceRecord) -> Resu
 ///
 /// # Errors
 /// Returns [`DbError`] if a query fails.
-pub async fn contains(session: &mut DbConnection, namespace: &NamespaceRecord) -> Result<bool, DbError> {
+pub(crate) async fn contains(
+    session: &mut DbConnection,
+    namespace: &NamespaceRecord,
+) -> Result<bool, DbError> {
     const SQL: &str = "SELECT 1 FROM windlass.namespace WHERE shard = $1 AND id = $2 AND NOT deleted";
     if namespace.shard == SHARD {
         return Ok(true);

@@ -67,7 +67,7 @@ pub struct SegmentReport {
     /// The segment's file.
     pub file: PathBuf,
     /// Sequence number of the first commit group in the segment.
-    pub first_lsn: u64,
+    pub(crate) first_lsn: u64,
     /// Sequence number of the last commit group in the segment. Less than `first_lsn` if the segment is
     /// empty.
     pub last_lsn: u64,
