@@ -53,7 +53,6 @@ pub use admission::ids::{Horizon, Memory, Most};
 pub use admission::length::{Length, OVER_LENGTH};
 pub use admission::shortage::Shortage;
 pub use admission::size::recount;
-pub(crate) use admission::unique::KeyHolder;
 pub use admission::{DeclaredRules, Origin, Rules};
 pub use command::{Command, Ending, IdTrace, Known, Lookup, NewJobs, Stored};
 pub use declarations::Declarations;

@@ -43,9 +43,9 @@ use jiff::tz::TimeZoneDatabase;
 
 pub use crontab::weekday_note;
 pub use dealt::CORRECTION_MS;
-pub(crate) use dealt::Dealt;
 pub use due::{Due, LATE_MS_MAX, MISSED_COUNT_MAX};
 pub use firing::Firing;
+#[cfg(test)]
 pub(crate) use log::FIRINGS_MAX;
 pub use log::FiringLog;
 pub use plan::Plan;

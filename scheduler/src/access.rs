@@ -96,10 +96,7 @@ struct LiveToken {
 }
 
 impl Access {
-    /// Loads the tokens from the store.
-    ///
-    /// # Errors
-    /// Fails if a token cannot be read, because ignoring that token could turn off authentication.
+    #[cfg(test)]
     pub(crate) fn recover(
         writer: StoreWriter,
         clock: Clock,
@@ -109,7 +106,10 @@ impl Access {
         Access::recover_in(Scope::default(), writer, clock, rng, configured)
     }
 
-    /// Like [`Access::recover`], for any namespace.
+    /// Loads the tokens of a namespace from the store.
+    ///
+    /// # Errors
+    /// Fails if a token cannot be read, because ignoring that token could turn off authentication.
     pub(crate) fn recover_in(
         scope: Scope,
         writer: StoreWriter,

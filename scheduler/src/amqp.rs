@@ -55,8 +55,6 @@ pub(crate) const CHANNELS_MAX: u16 = 2_047;
 pub(crate) const FRAME_BYTES_MAX: usize = 128 * 1024;
 /// The lowest value of `frame_max` that a client may negotiate, in bytes.
 pub(crate) const FRAME_BYTES_MIN: usize = 4 * 1024;
-/// Maximum number of unacknowledged messages per channel, regardless of its prefetch limit.
-pub(crate) const UNACKED_MAX: u32 = crate::queue::consumers::UNACKED_MAX;
 /// Maximum number of uncommitted publishes per connection. At this limit the connection stops reading.
 pub(crate) const PUBLISHES_IN_FLIGHT_MAX: usize = 16_384;
 /// Maximum bytes of uncommitted messages across all connections. At this limit the server stops reading from

@@ -415,11 +415,13 @@ impl ManualClock {
     }
 
     /// Sets the wall clock back, as a time correction would.
+    #[cfg(test)]
     pub(crate) fn set_back_ms(&self, ms: u64) {
         self.change(|moved| moved.wall = Timestamp(moved.wall.0.saturating_sub(ms)));
     }
 
     /// Advances the monotonic clock that leases use, as if no heartbeat had arrived for `ms` milliseconds.
+    #[cfg(test)]
     pub(crate) fn advance_leases_ms(&self, ms: u64) {
         self.change(|moved| moved.mono_extra_ms = moved.mono_extra_ms.saturating_add(ms));
     }

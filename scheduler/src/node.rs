@@ -63,7 +63,6 @@ mod table;
 mod term;
 
 pub use compose::LocalNode;
-pub(crate) use config::{FAKTORY_PORT, GOSSIP_PORT, HTTP_PORT, NATIVE_PORT};
 pub use config::{NodeConfig, NodeMemory};
 pub use handle::{Node, RunningNode};
 

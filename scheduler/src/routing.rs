@@ -146,10 +146,7 @@ fn reserve_stream_names(registry: &QueueRegistry, table: &Topology) {
 }
 
 impl Router {
-    /// Calls [`recover_with`](Router::recover_with) with the default limits.
-    ///
-    /// # Errors
-    /// Fails if the store or a queue cannot be read.
+    #[cfg(test)]
     pub(crate) async fn recover(
         registry: QueueRegistry,
         writer: StoreWriter,

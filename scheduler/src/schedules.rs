@@ -190,6 +190,7 @@ impl ScheduleHandle {
 
     /// Returns up to `named_max` warnings about schedules whose queues the caller may access, and the total
     /// number of such warnings.
+    #[cfg(test)]
     pub(crate) async fn oddities(&self, grant: &Grant, named_max: usize) -> (Vec<String>, usize) {
         let all = self.warnings(grant).await;
         (all.iter().take(named_max).map(|alert| alert.text.clone()).collect(), all.len())

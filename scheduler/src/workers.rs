@@ -20,6 +20,4 @@ pub(crate) mod worker_registry;
 
 pub(crate) use http_workers::{HttpWorkers, HttpWorkersParts};
 pub use outbound::CALLS_IN_FLIGHT_MAX;
-pub(crate) use outbound::OUTGOING_BYTES_MAX;
-pub(crate) use windlass_core::queue::fetcher::FETCH_JOBS_MAX;
-pub(crate) use worker_registry::{ListedWorker, WorkerRegistry, WorkerRegistryParts};
+pub(crate) use worker_registry::{WorkerRegistry, WorkerRegistryParts};

@@ -51,6 +51,7 @@ use crate::job::JobState;
 use crate::requests::{ApiError, ErrorCode, JobQuery, ops};
 use crate::time::Timestamp;
 
+#[cfg(test)]
 pub(crate) use field::FIELDS;
 pub use field::FieldHelp;
 pub use prepared::PreparedJob;

@@ -168,8 +168,6 @@ pub const PAGE_MAX: u32 = 1_000;
 /// The maximum number of records scanned for one page of a filtered list. If it is reached, the page reports
 /// where the scan stopped.
 pub const PAGE_SCAN_MAX: usize = 20_000;
-/// The maximum number of schedules per node.
-pub(crate) const SCHEDULES_MAX: usize = 10_000;
 /// The maximum length of a schedule name in bytes.
 pub const SCHEDULE_NAME_BYTES_MAX: usize = 128;
 /// The maximum length of a cron expression in bytes.

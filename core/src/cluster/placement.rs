@@ -125,16 +125,16 @@ impl<'a> Placement<'a> {
         self.preferred(subject.spec, &loads, lost)
     }
 
-    /// Returns the one shard in the cluster that should move next, if any. This is a shard that is not on its
-    /// pinned node, or else a shard whose owner has at least two more than some other node.
-    ///
-    /// Returns `None` while a shard is changing its owner, because the numbers are about to change.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn next_move(&self) -> Option<Move> {
         self.next_move_sparing(&BTreeSet::new())
     }
 
-    /// Like [`next_move`](Placement::next_move), but moves a shard in `spared` only to its pinned node.
+    /// Returns the one shard in the cluster that should move next, if any. This is a shard that is not on its
+    /// pinned node, or else a shard outside `spared` whose owner has at least two more than some other node.
+    ///
+    /// Returns `None` while a shard is changing its owner, because the numbers are about to change.
     pub(super) fn next_move_sparing(&self, spared: &BTreeSet<ShardNo>) -> Option<Move> {
         let counted = || self.shards.iter().filter(|state| !state.failed);
         let settled = counted().map(|state| Some((state.spec, self.server(state)?)));

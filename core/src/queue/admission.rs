@@ -93,12 +93,6 @@ impl Origin {
 }
 
 impl Command {
-    /// Whether the command adds new jobs or payloads.
-    #[must_use]
-    pub(crate) fn grows(&self) -> bool {
-        self.room().is_some()
-    }
-
     /// Returns the room that the store must have for a client's command, or `None` if it always passes.
     pub(super) fn room(&self) -> Option<Room> {
         match self {

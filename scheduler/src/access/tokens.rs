@@ -184,16 +184,12 @@ impl Access {
         Ok(())
     }
 
-    /// Revokes the token with the given name, id or secret. This takes effect immediately on every port.
+    /// Revokes the token with the given name, id or secret, among those that the caller may manage. This takes
+    /// effect immediately on every port.
     ///
     /// # Errors
     /// Returns `NotFound` for an unknown token, `Conflict` for the last admin token that does not expire, or
     /// the store's error.
-    pub(crate) async fn revoke(&self, text: &str) -> Result<AccessTokenView, ApiError> {
-        self.revoke_for(&Caller::process(), text).await
-    }
-
-    /// Like [`revoke`](Access::revoke), among the tokens that the caller may manage.
     pub(crate) async fn revoke_for(&self, caller: &Caller, text: &str) -> Result<AccessTokenView, ApiError> {
         let _change_lock = self.inner.change_lock.lock().await;
         // Accept the secret too, because a person who finds a leaked token knows neither its name nor its id.

@@ -53,13 +53,8 @@ impl Cluster {
         Ok(Cluster { name, addr, key, membership, facts, invitations: Arc::default(), stop })
     }
 
-    /// Starts reporting live members to the worker registry, until the gossip stops. Must be called on the
-    /// node's actix arbiter.
-    pub(crate) fn tell(&self, registry: WorkerRegistry) {
-        self.tell_and_log(registry, true);
-    }
-
-    /// Like [`tell`](Cluster::tell). Members that join or die are logged only if `logs` is set.
+    /// Starts reporting live members to the worker registry, until the gossip stops. Members that join or die
+    /// are logged only if `logs` is set. Must be called on the node's actix arbiter.
     pub(crate) fn tell_and_log(&self, registry: WorkerRegistry, logs: bool) {
         ClusterActor { registry, membership: self.membership.clone(), known: BTreeMap::new(), logs }.start();
     }

@@ -1,7 +1,7 @@
 //! Publishes the owner of each shard for API requests and dashboard pages, and passes drain requests to the
 //! node's leadership loop. A shard is a set of queues with one owner. Each namespace is one shard.
 //!
-//! With the embedded store, the only node owns all queues ([`Leadership::alone`]). With a shared store, the
+//! With the embedded store, the only node owns all queues ([`Leadership::alone_with`]). With a shared store, the
 //! leadership loop reads the leader row, publishes it here and receives the drain requests
 //! ([`Leadership::new`]).
 
@@ -13,7 +13,6 @@ use tokio::sync::{mpsc, oneshot, watch};
 use windlass_core::cluster::ShardNo;
 use windlass_core::id::NodeName;
 use windlass_core::limits;
-use windlass_core::namespace::DEFAULT_SHARD;
 use windlass_core::requests::{ApiError, ClusterNode, ErrorCode, MoveView, NodeState};
 use windlass_core::store::Epoch;
 use windlass_core::time::Timestamp;
@@ -76,13 +75,13 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    /// Creates the handle for a single node, which always owns all queues.
     #[must_use]
+    #[cfg(test)]
     pub(crate) fn alone(node: &str, epoch: Epoch, clock: &Clock) -> Leadership {
-        Leadership::alone_with(DEFAULT_SHARD, node, epoch, clock)
+        Leadership::alone_with(windlass_core::namespace::DEFAULT_SHARD, node, epoch, clock)
     }
 
-    /// Like [`Leadership::alone`], for the shard of any namespace.
+    /// Creates the handle for a single node, which always owns the shard.
     pub(crate) fn alone_with(shard: ShardNo, node: &str, epoch: Epoch, clock: &Clock) -> Leadership {
         let (since, owner) = (clock.now().wall, Some(node.to_owned()));
         let owned = ShardOwner { shard, epoch, owner: owner.clone(), since, moves_total: 1 };

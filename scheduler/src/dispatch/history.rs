@@ -61,13 +61,8 @@ struct HistoryState {
 }
 
 impl History {
-    /// Starts a task that takes a sample once a second. It must be called on the arbiter, and the task ends
-    /// when the arbiter stops.
-    pub(crate) fn follow(&self, registry: QueueRegistry, clock: Clock) {
-        self.follow_with(registry, clock, |_| false);
-    }
-
-    /// Like [`follow`](History::follow), but the queues for which `is_temporary` holds share one series.
+    /// Starts a task that takes a sample once a second. The queues for which `is_temporary` holds share one
+    /// series. It must be called on the arbiter, and the task ends when the arbiter stops.
     pub(crate) fn follow_with(
         &self,
         registry: QueueRegistry,

@@ -183,15 +183,16 @@ enum Opening {
 struct RetireUnused;
 
 impl QueueRegistry {
-    /// Recovers every queue from the store and starts its actor. Must be called on the arbiter.
-    ///
-    /// # Errors
-    /// Returns [`QueueRecoverError`] if any queue is damaged. A store is never opened partially.
+    #[cfg(test)]
     pub(crate) fn recover(parts: QueueRegistryParts) -> Result<QueueRegistry, QueueRecoverError> {
         QueueRegistry::recover_at(parts, Horizon::default())
     }
 
-    /// Like [`recover`](Self::recover), with the hold of `horizon`.
+    /// Recovers every queue from the store, with the hold of `horizon`, and starts its actor. Must be called on
+    /// the arbiter.
+    ///
+    /// # Errors
+    /// Returns [`QueueRecoverError`] if any queue is damaged. A store is never opened partially.
     pub(crate) fn recover_at(
         parts: QueueRegistryParts,
         horizon: Horizon,

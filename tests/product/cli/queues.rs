@@ -59,7 +59,7 @@ fn length_limits_are_set_beside_other_limits_and_a_purge_keeps_them() {
     assert_eq!(shown, [5, 1, 1 << 30, 0].map(Some));
     assert!(limits(&["--off", "--json"]).ok().json()["max_length"].is_null());
     let audit = server.run(&["audit", "--json"]).ok().out;
-    assert!(audit.contains("queue.purge") && audit.contains(r#"\"max_length\":1"#), "{audit}");
+    assert!(audit.contains("queue.purge") && audit.contains("max_length 1"), "{audit}");
 }
 
 /// A worker that served a deleted queue also serves a new queue of the same name. Running jobs are only

@@ -53,12 +53,6 @@ impl AttemptStats {
 }
 
 impl Queue {
-    /// Whether an attempt has ended since the last call of [`take_stats`](Queue::take_stats).
-    #[must_use]
-    pub(crate) fn has_stats(&self) -> bool {
-        !self.stats.kinds.is_empty()
-    }
-
     /// Returns the attempts that have ended since the last call, and frees their memory.
     pub fn take_stats(&mut self) -> QueueStats {
         let AttemptStats { kinds, causes } = std::mem::take(&mut self.stats);
