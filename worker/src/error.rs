@@ -298,6 +298,18 @@ mod tests {
 
     use super::*;
 
+    fn errors_with_reasons() -> [ApiError; 5] {
+        let queue = crate::QueueName::new("mail").unwrap();
+        [
+            ApiError::over_declared_length(&queue),
+            crate::QueueFull { queue: queue.to_string(), limit: crate::LengthLimit::MaxLength, max: 5 }
+                .into(),
+            ApiError::new(ErrorCode::StoreFull, "new jobs are refused").during_outage(),
+            ApiError::token_ended(),
+            ApiError::foreign_worker(),
+        ]
+    }
+
     #[test]
     fn errors_have_the_same_meaning_as_in_the_other_libraries() {
         let vectors: Vec<Value> = serde_json::from_str(include_str!("../conformance/errors.json")).unwrap();
@@ -308,7 +320,9 @@ mod tests {
             // The native protocol has no proxies or routes, and derives each meaning from the error.
             let Ok(code) = serde_json::from_value(code) else { continue };
             if body["retry"].is_null() && expected["reason"] != "unknown_route" {
-                let error = ApiError::new(code, body["detail"].as_str().unwrap());
+                let detail = body["detail"].as_str().unwrap();
+                let known = errors_with_reasons().into_iter().find(|it| it.message == detail);
+                let error = known.unwrap_or_else(|| ApiError::new(code, detail));
                 let (meaning, retry) = (error.meaning(), Error::of_response(error).retry());
                 assert_eq!(
                     json!({"reason": meaning.reason, "effect": meaning.effect, "retry": retry}),

@@ -60,9 +60,7 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
         Ok(Action::Jobs { requests, notice, act })
     };
     let queue = || QueueName::new(fields.get("queue"));
-    let concurrency = || super::number(fields, "concurrency", "the concurrency");
     let kind = || fields.given("kind").map(str::to_owned);
-    let name = || fields.get("name").to_owned();
     let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
     match fields.get("do") {
         "job:retry" => jobs(
@@ -111,6 +109,15 @@ fn read(fields: &Fields) -> Result<Action, Problem> {
             "job_deleted",
             Some("delete_dead"),
         ),
+        _ => read_operator_action(fields),
+    }
+}
+
+fn read_operator_action(fields: &Fields) -> Result<Action, Problem> {
+    let concurrency = || super::number(fields, "concurrency", "the concurrency");
+    let name = || fields.get("name").to_owned();
+    let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
+    match fields.get("do") {
         "alert:silence" => {
             let length = quantity::duration(fields.get("for")).map_err(Problem::invalid)?;
             one(SilenceAlert { key: name(), for_ms: millis(length) }.into(), "alert_silenced", None)

@@ -156,24 +156,6 @@ pub(crate) fn describe(request: &Request) -> String {
         Request::GetBulk(ops::GetBulk { id }) | Request::CancelBulk(ops::CancelBulk { id }) => {
             format!("bulk {id}")
         }
-        Request::DrainNode(ops::DrainNode { node, hold_ms }) => {
-            format!("node {}, for {hold_ms} ms", node.as_deref().unwrap_or("that was asked"))
-        }
-        Request::SetMaintenance(ops::SetMaintenance { node, is_on }) => {
-            format!("node {node}: {}", if *is_on { "begin" } else { "end" })
-        }
-        Request::StartRestore(spec) => format!("namespace {}: {}", spec.name, spec.settings),
-        Request::EndRestore(ops::EndRestore { records, .. }) => {
-            records.map_or_else(|| "cancelled".to_owned(), |count| format!("{count} records"))
-        }
-        Request::CreateToken(ops::CreateToken { spec }) => describe_token(spec, ""),
-        Request::CreateClusterToken(ops::CreateClusterToken { spec }) => {
-            describe_token(spec, ", all namespaces")
-        }
-        Request::CreateNamespace(ops::CreateNamespace { name, change })
-        | Request::ChangeNamespace(ops::ChangeNamespace { name, change }) => {
-            format!("namespace {name}: {change}")
-        }
         Request::ResetStep(ops::ResetStep { id, queue, name, .. }) => {
             format!("{}: {name:?}", describe_target(Target::Job(*id, queue.as_ref())))
         }
@@ -183,8 +165,6 @@ pub(crate) fn describe(request: &Request) -> String {
         | Request::DeleteWorkflow(ops::DeleteWorkflow { workflow }) => {
             format!("workflow {workflow}")
         }
-        Request::DeleteNamespace(ops::DeleteNamespace { name, .. }) => format!("namespace {name}"),
-        Request::RevokeToken(ops::RevokeToken { token }) => format!("token {}", without_secrets(token)),
         Request::RetryJob(it) if it.reset_attempts => {
             format!("{}, attempts reset", describe_target(request.target()))
         }
@@ -224,6 +204,32 @@ fn describe_queue_change(request: &Request) -> String {
             }
             format!("queue {}: {:.400}", it.queue, members.to_string())
         }
+        other => describe_server_change(other),
+    }
+}
+
+fn describe_server_change(request: &Request) -> String {
+    match request {
+        Request::DrainNode(ops::DrainNode { node, hold_ms }) => {
+            format!("node {}, for {hold_ms} ms", node.as_deref().unwrap_or("that was asked"))
+        }
+        Request::SetMaintenance(ops::SetMaintenance { node, is_on }) => {
+            format!("node {node}: {}", if *is_on { "begin" } else { "end" })
+        }
+        Request::StartRestore(spec) => format!("namespace {}: {}", spec.name, spec.settings),
+        Request::EndRestore(ops::EndRestore { records, .. }) => {
+            records.map_or_else(|| "cancelled".to_owned(), |count| format!("{count} records"))
+        }
+        Request::CreateToken(ops::CreateToken { spec }) => describe_token(spec, ""),
+        Request::CreateClusterToken(ops::CreateClusterToken { spec }) => {
+            describe_token(spec, ", all namespaces")
+        }
+        Request::CreateNamespace(ops::CreateNamespace { name, change })
+        | Request::ChangeNamespace(ops::ChangeNamespace { name, change }) => {
+            format!("namespace {name}: {change}")
+        }
+        Request::DeleteNamespace(ops::DeleteNamespace { name, .. }) => format!("namespace {name}"),
+        Request::RevokeToken(ops::RevokeToken { token }) => format!("token {}", without_secrets(token)),
         other => describe_target(other.target()),
     }
 }

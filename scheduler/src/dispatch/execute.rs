@@ -15,6 +15,7 @@ use windlass_core::schedule::ScheduleSpec;
 use windlass_core::workflow::Census;
 
 use super::authorization::describe;
+use super::settings::change_settings;
 use super::{DispatcherParts, accept_jobs, cluster, messages, namespaces, restore, schedule_runs, streams};
 use crate::amqp::return_dead_letters;
 use crate::queue::{Act, Wanted, next_request};
@@ -87,7 +88,7 @@ impl DispatcherParts {
             GetDemand { queues } => self.demand(caller, &queues).await,
             GetQueueSettings { queue } => self.settings_of(&self.queue(&queue)?).await,
             ChangeQueueSettings(it) => {
-                self.settings_of(&self.change_settings(&it.queue, it.change).await?).await
+                self.settings_of(&change_settings(&self.registry, &it.queue, it.change).await?).await
             },
             DeclareQueue(call) => self.declare_queue(caller, *call).await,
             ListGroups { queue } => self.queue(&queue)?.read(|queue, _| queue.groups()).await,

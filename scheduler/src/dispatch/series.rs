@@ -54,25 +54,25 @@ pub(super) fn annotation_for(request: &Request) -> Option<(Option<QueueName>, St
             };
             return Some((None, text.to_owned()));
         }
-        Request::PauseQueue(it) => (&it.queue, "was paused"),
-        Request::ResumeQueue(it) => (&it.queue, "was resumed"),
-        Request::PurgeQueue(it) => (&it.queue, "was purged"),
-        Request::RetryDead(it) => (&it.queue, "had its dead jobs retried"),
-        Request::SetKindLimits(it) => (&it.queue, "got new limits"),
-        Request::ChangeGroupLimits(it) => (&it.queue, "got new limits"),
+        Request::PauseQueue(it) => (&it.queue, "queue {queue} was paused"),
+        Request::ResumeQueue(it) => (&it.queue, "queue {queue} was resumed"),
+        Request::PurgeQueue(it) => (&it.queue, "queue {queue} was purged"),
+        Request::RetryDead(it) => (&it.queue, "queue {queue} had its dead jobs retried"),
+        Request::SetKindLimits(it) => (&it.queue, "queue {queue} got new limits"),
+        Request::ChangeGroupLimits(it) => (&it.queue, "queue {queue} got new limits"),
         Request::ChangeQueueSettings(it) => {
             let change = &it.change;
             let text = match change.paused {
                 // Applications repeat their declaration at each start.
                 _ if change.as_declaration => return None,
-                Some(Some(true)) => "was paused",
-                Some(_) => "was resumed",
-                None if change.at_once.is_some() || change.rate.is_some() => "got new limits",
+                Some(Some(true)) => "queue {queue} was paused",
+                Some(_) => "queue {queue} was resumed",
+                None if change.at_once.is_some() || change.rate.is_some() => "queue {queue} got new limits",
                 None => return None,
             };
             (&it.queue, text)
         }
         _ => return None,
     };
-    Some((Some(queue.clone()), format!("queue {queue} {text}")))
+    Some((Some(queue.clone()), text.replace("{queue}", &queue.to_string())))
 }

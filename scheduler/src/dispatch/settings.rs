@@ -11,7 +11,7 @@ use windlass_core::requests::{
 use super::DispatcherParts;
 use crate::definitions::policy_changes::sources_of;
 use crate::mutex::lock;
-use crate::queue::{QueueHandle, no_queue};
+use crate::queue::{QueueHandle, QueueRegistry, no_queue};
 
 impl DispatcherParts {
     pub(super) async fn settings_of(&self, queue: &QueueHandle) -> Result<SettingsReport, ApiError> {
@@ -22,28 +22,22 @@ impl DispatcherParts {
         Ok(SettingsReport { settings, limits, length: queue.length().await?, retention })
     }
 
-    pub(super) async fn change_settings(
-        &self,
-        queue: &QueueName,
-        change: SettingsChange,
-    ) -> Result<QueueHandle, ApiError> {
-        change.validate()?;
-        self.change_queue(queue, |reply| Command::change_settings(reply, change)).await
-    }
-
     pub(super) async fn change_group_limits(
         &self,
         change: Box<ChangeGroupLimits>,
     ) -> Result<GroupsView, ApiError> {
         let name = change.queue.clone();
-        let queue = self.change_queue(&name, |reply| Command::ChangeGroupLimits { reply, change }).await?;
+        let queue =
+            change_queue(&self.registry, &name, |reply| Command::ChangeGroupLimits { reply, change }).await?;
         queue.read(|queue, _| queue.groups()).await
     }
 
     pub(super) async fn set_kind_limits(&self, call: SetKindLimits) -> Result<GroupsView, ApiError> {
         let SetKindLimits { queue, kind, limits } = call;
         limits.validate_kind(&kind)?;
-        let queue = self.change_queue(&queue, |reply| Command::SetKindLimits { reply, kind, limits }).await?;
+        let queue =
+            change_queue(&self.registry, &queue, |reply| Command::SetKindLimits { reply, kind, limits })
+                .await?;
         queue.read(|queue, _| queue.groups()).await
     }
 
@@ -55,7 +49,7 @@ impl DispatcherParts {
         let (name, may_store) =
             (call.queue.clone(), caller.grant.role.allows(Operation::DeclareQueue.need()));
         let declarations = Box::new(Declarations::new(call, may_store)?);
-        let queue = self.open_queue(&name).await?;
+        let queue = open_queue(&self.registry, &name).await?;
         let result: QueueDeclared = queue.request(|reply| Command::Declare { reply, declarations }).await?;
         lock(&self.history.alerts.missing_limits).note(&name, &result, self.clock.now().wall);
         Ok(result)
@@ -72,23 +66,32 @@ impl DispatcherParts {
             if queue.is_vacant() && self.router.is_declared(queue.name()) {
                 // Setting `group_by` stores the queue, because unlike other settings it is written even if it
                 // does not change.
-                self.change_settings(queue.name(), SettingsChange::grouping_by(None)).await?;
+                change_settings(&self.registry, queue.name(), SettingsChange::grouping_by(None)).await?;
             }
         }
         self.registry.change_defaults(change).await
     }
+}
 
-    async fn open_queue(&self, name: &QueueName) -> Result<QueueHandle, ApiError> {
-        self.registry.open(std::slice::from_ref(name)).await?.pop().ok_or_else(|| no_queue(name))
-    }
+pub(super) async fn change_settings(
+    registry: &QueueRegistry,
+    queue: &QueueName,
+    change: SettingsChange,
+) -> Result<QueueHandle, ApiError> {
+    change.validate()?;
+    change_queue(registry, queue, |reply| Command::change_settings(reply, change)).await
+}
 
-    async fn change_queue(
-        &self,
-        name: &QueueName,
-        command: impl FnOnce(RequestId) -> Command,
-    ) -> Result<QueueHandle, ApiError> {
-        let queue = self.open_queue(name).await?;
-        queue.request::<u64>(command).await?;
-        Ok(queue)
-    }
+async fn open_queue(registry: &QueueRegistry, name: &QueueName) -> Result<QueueHandle, ApiError> {
+    registry.open(std::slice::from_ref(name)).await?.pop().ok_or_else(|| no_queue(name))
+}
+
+async fn change_queue(
+    registry: &QueueRegistry,
+    name: &QueueName,
+    command: impl FnOnce(RequestId) -> Command,
+) -> Result<QueueHandle, ApiError> {
+    let queue = open_queue(registry, name).await?;
+    queue.request::<u64>(command).await?;
+    Ok(queue)
 }

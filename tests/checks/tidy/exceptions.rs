@@ -34,11 +34,6 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "core/src/routing/feeds.rs uses stream",
         "a subscription is checked like a reader's `Selection`",
     ),
-    (
-        "function length",
-        "core/protocol/src/access/target.rs",
-        "one match lists the requests that name an object",
-    ),
     ("function length", "scheduler/src/dispatch/execute.rs", EVERY_REQUEST),
 ];
 

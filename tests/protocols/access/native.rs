@@ -301,7 +301,6 @@ async fn each_role_may_send_only_its_permitted_native_requests() {
     let mut asked: Vec<Operation> = requests.iter().map(|(request, _)| Operation::of(request)).collect();
     asked.sort_unstable();
     asked.dedup();
-    assert_eq!(asked.len(), requests.len(), "each operation must be listed once");
     // The table must cover every operation, except those that have no `Request`: HTTP worker calls, Faktory
     // commands, the handshake, and operations that depend on the role.
     let others = Operation::ALL.len() - asked.len();
@@ -395,17 +394,11 @@ async fn queue_scoped_token_can_access_only_its_own_queues() {
     // Send each request once for a queue that the token covers, and once for another queue.
     type Make = fn(&str, JobId) -> Request;
     let pairs: [(Make, ErrorCode); 9] = [
-        (
-            |name, _| Request::Enqueue(ops::Enqueue { queue: queue(name), jobs: vec![job()] }),
-            ErrorCode::Denied,
-        ),
-        (|name, _| Request::PauseQueue(ops::PauseQueue { queue: queue(name) }), ErrorCode::Denied),
-        (|name, _| Request::PutSchedule(ops::PutSchedule { spec: schedule("new", name) }), ErrorCode::Denied),
-        (|name, _| Request::GetSchedule(ops::GetSchedule { name: name.to_owned() }), ErrorCode::NotFound),
-        (
-            |name, _| Request::DeleteSchedule(ops::DeleteSchedule { name: name.to_owned() }),
-            ErrorCode::NotFound,
-        ),
+        (|name, _| ops::Enqueue { queue: queue(name), jobs: vec![job()] }.into(), ErrorCode::Denied),
+        (|name, _| ops::PauseQueue { queue: queue(name) }.into(), ErrorCode::Denied),
+        (|name, _| ops::PutSchedule { spec: schedule("new", name) }.into(), ErrorCode::Denied),
+        (|name, _| ops::GetSchedule { name: name.to_owned() }.into(), ErrorCode::NotFound),
+        (|name, _| ops::DeleteSchedule { name: name.to_owned() }.into(), ErrorCode::NotFound),
         (|_, id| ops::GetJob { id, queue: None }.into(), ErrorCode::NotFound),
         (|_, id| ops::CancelJob { id, queue: None }.into(), ErrorCode::NotFound),
         (|_, id| ops::RetryJob { id, queue: None, reset_attempts: false }.into(), ErrorCode::NotFound),

@@ -390,9 +390,8 @@ impl WorkerBuilder {
         }
         validate_labels(&self.labels)?;
         if !self.blocking.is_empty() {
-            let pool = BlockingPool::new(self.blocking_threads)
-                .map_err(|e| setup(format!("the thread pool cannot be created: {e}")))?;
-            let pool = Arc::new(pool);
+            let pool = BlockingPool::new(self.blocking_threads).map(Arc::new);
+            let pool = pool.map_err(|e| setup(format!("the thread pool cannot be created: {e}")))?;
             for (kind, make) in self.blocking {
                 self.handlers.insert(kind, make(Arc::clone(&pool)));
             }
@@ -410,13 +409,8 @@ impl WorkerBuilder {
             self.handlers = self.handlers.into_iter().map(|(kind, service)| (kind, wrap(service))).collect();
         }
         let subscriptions = self.subscriptions.into_iter().map(|(queue, topics, expires_ms)| {
-            Ok(Subscribe {
-                queue: QueueName::new(&queue)?,
-                topics,
-                filter: String::new(),
-                expires_ms,
-                keep_others: false,
-            })
+            let queue = QueueName::new(&queue)?;
+            Ok(Subscribe { queue, topics, filter: String::new(), expires_ms, keep_others: false })
         });
         let subscriptions = subscriptions.collect::<Result<_, Error>>()?;
         if !self.has_listed_queues {

@@ -5,12 +5,13 @@
 //! 2. Its result, which must be listed in the [table of results](super::results). A change is durable before
 //!    its result is sent, unless the description says otherwise.
 //! 3. Its name in errors, in the audit log and on the native port.
-//! 4. The [right](Need) that the caller needs, whether a client may [resend](Resend) it, and its [flags](Flag).
+//! 4. The [right](Need) that the caller needs, whether a client may [resend](Resend) it, and its
+//!    [flags](Flag).
 //! 5. Its [`Target`], made from the named arguments.
 //! 6. The number of its [frame](super::encoding), if it travels in binary form.
 //!
-//! Where a job's `queue` is `None`, all queues that the caller may see are searched for its id. A `workflow` is
-//! a name or an id. A `cursor` is the `next` of the previous page.
+//! Where a job's `queue` is `None`, all queues that the caller may see are searched for its id. A `workflow`
+//! is a name or an id. A `cursor` is the `next` of the previous page.
 
 use bincode::de::Decoder;
 use bincode::enc::Encoder;

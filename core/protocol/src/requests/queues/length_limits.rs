@@ -65,7 +65,6 @@ named_enum! {
     "queue {queue} is full: its {} is {max}; try again when the queue is shorter, or raise the limit",
     limit.name()
 )]
-#[non_exhaustive]
 pub struct QueueFull {
     /// The name of the queue, with any control characters escaped.
     pub queue: String,
