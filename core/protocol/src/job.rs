@@ -94,9 +94,8 @@ impl Payload {
 
     /// Returns whether two payloads are equal, apart from the spacing of JSON and the order of its keys.
     pub(crate) fn is_equivalent(&self, other: &Payload) -> bool {
-        let value = |it: &Payload| serde_json::from_slice(&it.data).ok().filter(|_| it.is_json());
         (self.mime(), &self.data) == (other.mime(), &other.data)
-            || value(self).is_some_and(|own: serde_json::Value| Some(own) == value(other))
+            || self.is_json() && other.is_json() && crate::json::is_equivalent(&self.data, &other.data)
     }
 
     /// Whether the content type is JSON, such as `application/json; charset=utf-8` or

@@ -209,6 +209,36 @@ pub fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>,
     Ok(Option::<Millis>::deserialize(deserializer)?.map(|ms| ms.0))
 }
 
+/// Returns whether two JSON texts differ only in spacing, escapes and the order of keys.
+pub(crate) fn is_equivalent(one: &[u8], other: &[u8]) -> bool {
+    /// Indentation and escapes do not make a text this much longer. The limit keeps the cost of comparing many
+    /// small payloads with a large one in proportion to the small ones.
+    const GROWTH_MAX: usize = 32;
+    let parse = |json: &[u8]| serde_json::from_slice::<serde_json::Value>(json).ok();
+    let are_equal = |one: &[u8], other: &[u8]| parse(one).is_some_and(|one| Some(one) == parse(other));
+    one.len().max(other.len()) <= GROWTH_MAX * one.len().min(other.len())
+        && are_equal(one, other)
+        // The parser rounds long numbers, so different ids can become the same value.
+        && are_equal(&with_quoted_numbers(one), &with_quoted_numbers(other))
+}
+
+/// Turns each number of a valid JSON text into a string.
+fn with_quoted_numbers(json: &[u8]) -> Vec<u8> {
+    let (mut out, mut in_string, mut is_escaped, mut in_number) = (Vec::new(), false, false, false);
+    for &byte in json.iter().chain(b" ") {
+        let is_number =
+            !in_string && (b"-0123456789".contains(&byte) || in_number && b"+.eE".contains(&byte));
+        if is_number != in_number {
+            out.push(b'"');
+        }
+        out.push(byte);
+        in_string ^= byte == b'"' && !is_escaped;
+        is_escaped = byte == b'\\' && !is_escaped;
+        in_number = is_number;
+    }
+    out
+}
+
 #[cfg(test)]
 mod tests {
     use proptest::prelude::*;
@@ -237,6 +267,24 @@ mod tests {
             assert_eq!(repaired(sent), taken);
         }
         assert!(matches!(without_lone_surrogates(br#"{"a":"\ud83d\ude00"}"#), Cow::Borrowed(_)));
+    }
+
+    #[test]
+    fn equivalent_texts_have_the_same_digits() {
+        for (one, other, expected) in [
+            (
+                r#"{"a":-1.5e3,"b":["\\",true,"\"7"]}"#,
+                r#"{ "b": ["\\", true, "\u00227"], "a": -1.5e3 }"#,
+                true,
+            ),
+            ("7", " 7", true),
+            ("100000000000000000001", "100000000000000000002", false),
+            (r#"["\\",0.10000000000000000001]"#, r#"["\\",0.1]"#, false),
+            ("1", r#""1""#, false),
+            ("{", "{ ", false),
+        ] {
+            assert_eq!(is_equivalent(one.as_bytes(), other.as_bytes()), expected, "{one} {other}");
+        }
     }
 
     #[test]

@@ -12,6 +12,9 @@ use windlass_core::stream::{StreamNo, keyed_request_id, request_id};
 use super::{Router, Targets};
 use crate::queue::{Op, QueueHandle};
 
+/// The maximum number of queues that are asked about one message. Each gets a copy of it.
+const COMPARED_QUEUES_MAX: usize = 8;
+
 /// Where the idempotency key of a message comes from.
 #[derive(Clone, Copy)]
 pub(super) enum KeySource {
@@ -43,7 +46,7 @@ impl KeyedMessages {
             KeySource::Library | KeySource::None => return,
         }
         // The payload of a unique job may have been replaced since.
-        for (queue, _) in targets.queues.iter().filter(|_| job.unique().is_none()) {
+        for (queue, _) in targets.queues.iter().take(COMPARED_QUEUES_MAX).filter(|_| job.unique().is_none()) {
             let new = || (queue.clone(), Vec::new());
             self.queues.entry(queue.name().clone()).or_insert_with(new).1.push(job.clone());
         }

@@ -38,13 +38,19 @@ pub(crate) fn with_store(
     known: &[IdTrace],
 ) -> Result<StoredComparisons, ReadError> {
     let mut results = Vec::new();
-    for Suspect { index, job, lookup } in suspects {
+    // A request can repeat one id thousands of times, and its job is read only once.
+    let mut sorted = Vec::from_iter(suspects);
+    sorted.sort_by_key(|suspect| suspect.lookup.id);
+    for same_id in sorted.chunk_by(|one, next| one.lookup.id == next.lookup.id) {
+        let lookup = &same_id[0].lookup;
         if known.binary_search_by_key(&lookup.id, |trace| trace.id).is_ok()
             && let Some(earlier) = read::by_id(store, queue, lookup)?
         {
-            results.extend(job.compare_with(&earlier.job).map(|result| (*index, result)));
+            results
+                .extend(same_id.iter().filter_map(|it| Some((it.index, it.job.compare_with(&earlier.job)?))));
         }
     }
+    results.sort_by_key(|(index, _)| *index);
     Ok(results)
 }
 

@@ -29,7 +29,7 @@ pub struct EnqueueOutcome {
 pub struct Comparison {
     /// The kind of the earlier job, if it differs.
     pub other_kind: Option<String>,
-    /// Whether the payloads differ. JSON is compared as parsed.
+    /// Whether the payloads differ. Spacing and the order of keys in JSON do not count.
     pub other_payload: bool,
 }
 
