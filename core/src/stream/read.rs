@@ -122,6 +122,8 @@ impl Entry {
     pub fn into_job(self) -> JobSpec {
         let offset = Some(self.offset);
         let mut job = self.into_message();
+        // A publisher's own header of this name would hide the real offset.
+        job.meta_mut().headers.retain(|(name, _)| name != header::STREAM_OFFSET);
         job.meta_mut().envelope.stream_offset = offset;
         job
     }

@@ -47,6 +47,8 @@ pub mod header {
     pub const ROUTING_KEY: &str = "windlass-routing-key";
     /// Holds [`Envelope::amqp_properties`](super::Envelope::amqp_properties).
     pub const AMQP_PROPERTIES: &str = "windlass-amqp-properties";
+    /// Holds [`Envelope::stream_offset`](super::Envelope::stream_offset).
+    pub const STREAM_OFFSET: &str = "windlass-offset";
     /// Holds [`Envelope::dead_letter_path`](super::Envelope::dead_letter_path).
     pub const DEAD_LETTER_PATH: &str = "windlass-dead-letter-path";
     /// Holds [`RunState::membership`](super::RunState::membership).
@@ -168,7 +170,7 @@ fields! {
         /// The [properties](amqp) of an AMQP message, in Base64.
         amqp_properties: Option<String> = header::AMQP_PROPERTIES, free: amqp::ENCODED_BYTES_MAX;
         /// The offset of the stream message from which the job was made.
-        stream_offset: Option<u64> = "windlass-offset", free: DIGITS_MAX;
+        stream_offset: Option<u64> = header::STREAM_OFFSET, free: DIGITS_MAX;
         /// In a stream: the subscriptions whose queues have got the message through a binding, separated by
         /// spaces. Readers never see it.
         bound_feeds: Option<String> = "windlass-bound";
