@@ -54,7 +54,12 @@ pub fn private_key(file: &[u8]) -> Result<Vec<u8>, PemError> {
 
 /// Returns the sections whose labels end with `what` in upper case. There is at least one.
 fn sections(file: &[u8], what: &'static str) -> Result<Vec<Pem>, PemError> {
-    let mut sections = pem::parse_many(file).map_err(|error| match error {
+    // The library takes an empty line for the end of the headers, which only encrypted keys have.
+    let lines = Vec::from_iter(file.split_inclusive(|byte| *byte == b'\n'));
+    let is_kept =
+        |at: &usize| !lines[*at].trim_ascii().is_empty() || *at > 0 && lines[at - 1].contains(&b':');
+    let text = Vec::from_iter((0..lines.len()).filter(is_kept).flat_map(|at| lines[at]).copied());
+    let mut sections = pem::parse_many(text).map_err(|error| match error {
         pem::PemError::InvalidData(_) | pem::PemError::InvalidHeader(_) => PemError::Damaged,
         _ => PemError::Incomplete,
     })?;

@@ -71,7 +71,7 @@ fn tls_key_without_line_breaks_is_accepted_and_errors_never_include_the_key() ->
             .current_dir(ours.cert().with_file_name("."))
             .output()
     };
-    for between in [" ", "\r\n"] {
+    for between in [" ", "\r\n", "\n\n"] {
         std::fs::write(ours.key(), key.replace('\n', between))?;
         std::fs::write(ours.cert(), format!("\u{feff}{}", cert.replace('\n', between)))?;
         let message = check()?;
