@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 
 use tokio::process::{Child, Command};
 use windlass_examples::{Server, TIMEOUT, fresh_queue};
-use windlass_worker::{Client, Job, JobCtx, JobId, JobState, Request, Response, Worker};
+use windlass_worker::{Client, Job, JobCtx, JobId, JobState, Worker, ops};
 
 /// How long running jobs have to finish after the signal.
 const STOP_DEADLINE: Duration = Duration::from_secs(2);
@@ -46,14 +46,10 @@ async fn begun(client: &Client, id: JobId) -> anyhow::Result<()> {
 /// Waits until the server lists the worker as `quiet`, which means that it takes no new jobs.
 async fn quiet(client: &Client) -> anyhow::Result<()> {
     let seen = async {
-        loop {
-            match client.call(Request::ListWorkers).await? {
-                Response::Workers(workers) if workers.iter().any(|worker| worker.status == "quiet") => {
-                    return Ok(());
-                }
-                _ => tokio::time::sleep(Duration::from_millis(10)).await,
-            }
+        while !client.call(ops::ListWorkers).await?.iter().any(|worker| worker.status == "quiet") {
+            tokio::time::sleep(Duration::from_millis(10)).await;
         }
+        Ok(())
     };
     tokio::time::timeout(TIMEOUT, seen).await?
 }

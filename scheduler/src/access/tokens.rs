@@ -184,8 +184,8 @@ impl Access {
         Ok(())
     }
 
-    /// Revokes the token with the given name, id or secret, among those that the caller may manage. This takes
-    /// effect immediately on every port.
+    /// Revokes the token with the given name, id or secret, among those that the caller may manage. This
+    /// takes effect immediately on every port.
     ///
     /// # Errors
     /// Returns `NotFound` for an unknown token, `Conflict` for the last admin token that does not expire, or

@@ -1,8 +1,8 @@
 //! Publishes the owner of each shard for API requests and dashboard pages, and passes drain requests to the
 //! node's leadership loop. A shard is a set of queues with one owner. Each namespace is one shard.
 //!
-//! With the embedded store, the only node owns all queues ([`Leadership::alone_with`]). With a shared store, the
-//! leadership loop reads the leader row, publishes it here and receives the drain requests
+//! With the embedded store, the only node owns all queues ([`Leadership::alone_with`]). With a shared
+//! store, the leadership loop reads the leader row, publishes it here and receives the drain requests
 //! ([`Leadership::new`]).
 
 use std::cell::RefCell;

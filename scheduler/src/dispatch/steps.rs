@@ -10,6 +10,7 @@ use windlass_core::requests::ops::{
     AwaitAny, Done, OpenWait, Recipient, SendSignal, SignalMode, UnknownRequest,
 };
 use windlass_core::requests::{ApiError, ErrorCode, JobView, SignalSent, StepPage, StepView};
+use windlass_core::shown::shown;
 use windlass_core::step::{SERIES_ADVANCED, StepAction, StepCommand, StepOptions, StepOwner, first_signal};
 use windlass_core::wire::LeaseRef;
 use windlass_core::workflow::end_signal_name;
@@ -64,6 +65,13 @@ impl DispatcherParts {
     /// Returns the error for a request that this server cannot read. If a worker has sent it for a job, that
     /// job's lease ends first, so that the worker cannot go on without the request's effect.
     pub(super) async fn refuse_unknown(&self, caller: &Caller, request: UnknownRequest) -> ApiError {
+        // This is how operators find the programs that they have yet to rebuild.
+        if request.error.code == ErrorCode::Unsupported
+            && let Some(suppressed) = self.budget.violation_log.pass()
+        {
+            let (who, from, error) = (&caller.name, &caller.from, shown(&request.error.message));
+            tracing::warn!(%who, %from, %error, suppressed, "a client has sent an unsupported request");
+        }
         if let Some(lease) = request.lease()
             && check_queues(caller, Operation::Report, [&lease.queue]).is_ok()
         {

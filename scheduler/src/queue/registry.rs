@@ -188,8 +188,8 @@ impl QueueRegistry {
         QueueRegistry::recover_at(parts, Horizon::default())
     }
 
-    /// Recovers every queue from the store, with the hold of `horizon`, and starts its actor. Must be called on
-    /// the arbiter.
+    /// Recovers every queue from the store, with the hold of `horizon`, and starts its actor. Must be called
+    /// on the arbiter.
     ///
     /// # Errors
     /// Returns [`QueueRecoverError`] if any queue is damaged. A store is never opened partially.

@@ -44,6 +44,15 @@ async fn unreadable_call_gets_an_error_on_the_same_connection() {
     }
 }
 
+#[tokio::test]
+async fn untyped_request_gets_the_response_of_its_operation() {
+    use windlass_worker::Response;
+    let site = Site::open();
+    let client = Client::connect(site.server.address()).await.unwrap();
+    assert_eq!(client.call(Request::ListWorkers).await.unwrap(), Response::Workers(Vec::new()));
+    assert_eq!(client.call(Request::ListStreams).await.unwrap(), Response::Streams(Vec::new()));
+}
+
 #[test]
 fn queue_name_with_spaces_stays_exact_in_an_operation() {
     let queue = windlass_core::id::QueueName::new(" mail").unwrap();

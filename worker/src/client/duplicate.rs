@@ -45,9 +45,11 @@ impl Client {
             Some(Comparison { other_kind: Some(other_kind), .. }) => {
                 Err(Error::IdempotencyKeyReused { id, other_kind })
             }
-            Some(Comparison { other_payload: true, .. }) if !self.is_in_handler() => {
-                Err(Error::OtherPayload { id })
+            Some(Comparison { other_payload: true, .. }) if self.is_in_handler() => {
+                tracing::warn!(%id, "the idempotency key belongs to a job with another payload; keeping that job");
+                Ok(Enqueued { id, duplicate })
             }
+            Some(Comparison { other_payload: true, .. }) => Err(Error::OtherPayload { id }),
             _ => Ok(Enqueued { id, duplicate }),
         }
     }

@@ -88,12 +88,10 @@ pub(super) fn job(job: &JobView, workflow: Option<String>, out: Output) -> Resul
             .or(job.progress.clone())
             .map(|(percent, text)| ("progress", format!("{percent} % {}", cell(&text)))),
     );
-    lines.extend(
-        job.last_progress().and_then(|it| it.data).map(|data| ("progress data", cell(data.as_str()))),
-    );
-    lines.extend(
-        job.meta.run.output.as_ref().map(|_| ("output", format!("run `windlass job follow {}`", job.id))),
-    );
+    let data = job.last_progress().and_then(|it| it.data);
+    lines.extend(data.map(|data| ("progress data", cell(data.as_str()))));
+    let output = job.meta.run.output.as_ref();
+    lines.extend(output.map(|_| ("output", format!("run `windlass job follow {}`", job.id))));
     if job.crashes > 0 {
         lines.push(("crashes", format!("the worker running this job was lost {} times", job.crashes)));
     }

@@ -97,7 +97,7 @@ impl Request {
                 ErrorCode::Unsupported,
                 format!(
                     "this server does not support the request {name:.100}; rebuild the program with version {} \
-                     of the library",
+                     of the library, or use that version of the command line",
                     env!("CARGO_PKG_VERSION")
                 ),
             ),

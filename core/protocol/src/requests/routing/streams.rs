@@ -184,8 +184,7 @@ impl FromStr for StreamStart {
     }
 }
 
-/// The last time that RFC 3339 can express. All later times select the same position, as do all longer
-/// ages.
+/// The last time that RFC 3339 can express. All later ones select the same position.
 const LAST_TIME: Timestamp = Timestamp(253_402_300_799_999);
 
 impl Serialize for StreamStart {
@@ -196,7 +195,8 @@ impl Serialize for StreamStart {
             StreamStart::Next => out.serialize_str("next"),
             StreamStart::Offset(offset) => out.serialize_u64(offset),
             StreamStart::Time(at) => out.serialize_str(&at.min(LAST_TIME).to_rfc3339()),
-            StreamStart::AgeMs(ms) => out.serialize_str(&duration_text(ms.min(LAST_TIME.0))),
+            // The parser of durations overflows at a large number of milliseconds.
+            StreamStart::AgeMs(ms) => out.serialize_str(&format!("{}s{}ms", ms / 1_000, ms % 1_000)),
         }
     }
 }
@@ -434,12 +434,12 @@ mod tests {
     fn positions_survive_json() {
         use StreamStart::{AgeMs, First, Last, Next, Offset, Time};
         let times = [Timestamp(0), Timestamp(1_001), LAST_TIME].map(Time);
-        let others = [First, Last, Next, Offset(0), Offset(u64::MAX), AgeMs(0), AgeMs(1_001)];
+        let others =
+            [First, Last, Next, Offset(0), Offset(u64::MAX), AgeMs(0), AgeMs(1_001), AgeMs(u64::MAX)];
         for start in others.into_iter().chain(times) {
             assert_eq!(through_json(&start), start);
         }
         assert_eq!(through_json(&Time(Timestamp::MAX)), Time(LAST_TIME));
-        assert_eq!(through_json(&AgeMs(u64::MAX)), AgeMs(LAST_TIME.0));
     }
 
     #[test]
