@@ -10,7 +10,8 @@ use pem::Pem;
 pub enum PemError {
     /// The file has no section of the requested type.
     #[error(
-        "contains no {0}; a PEM file with -----BEGIN {label}----- is needed, saved as UTF-8, not DER or UTF-16",
+        "contains no {0}; a PEM file with -----BEGIN {label}----- is needed, saved as UTF-8; \
+         `openssl x509 -inform der -in OLD -out NEW` converts a binary certificate",
         label = .0.to_uppercase()
     )]
     Missing(&'static str),

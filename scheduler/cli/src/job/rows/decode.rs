@@ -37,8 +37,8 @@ impl<R: BufRead> Decoded<R> {
         self.unread = 0..nul.unwrap_or(written);
         self.end = match result {
             _ if nul.is_some() => Some(Err(
-                "the text contains a zero byte, as workbooks and UTF-16 do; save the file as CSV in UTF-8, or \
-                 pass --encoding utf-16le"
+                "the text contains a zero byte; if the file is a workbook or an archive, save it as CSV in UTF-8; \
+                 if it is UTF-16, pass --encoding utf-16le or utf-16be"
                     .to_owned(),
             )),
             DecoderResult::Malformed(..) => Some(Err(format!(
