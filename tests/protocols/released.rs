@@ -151,7 +151,7 @@ fn http_lines() -> BTreeSet<String> {
 
 /// Returns the name and the rest of each recorded line of one kind.
 fn recorded(kind: &str) -> Vec<(String, String)> {
-    let text = std::fs::read_to_string(RECORD).unwrap();
+    let text = std::fs::read_to_string(RECORD).expect("the record exists");
     let lines = text.lines().filter_map(|line| line.strip_prefix(kind)?.strip_prefix(' ')?.split_once(' '));
     let lines = Vec::from_iter(lines.map(|(name, rest)| (name.to_owned(), rest.to_owned())));
     assert!(lines.len() > 100, "the record of each {kind} is incomplete");

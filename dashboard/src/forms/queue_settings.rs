@@ -22,10 +22,15 @@ pub(crate) fn length_values(view: &LengthView) -> [String; 2] {
 pub(super) fn length_request(fields: &Fields) -> Result<Request, Problem> {
     let max_bytes = fields.given("max_bytes").map(quantity::size).transpose();
     let max_bytes = max_bytes.map_err(|advice| Problem::invalid(format!("invalid size: {advice}")))?;
-    let mut change = SettingsChange::default();
-    change.max_length =
-        fields.is_edited("max_length").then_some(number(fields, "max_length", "the number of jobs")?);
-    change.max_bytes = fields.is_edited("max_bytes").then_some(max_bytes);
+    let change = SettingsChange {
+        max_length: fields.is_edited("max_length").then_some(number(
+            fields,
+            "max_length",
+            "the number of jobs",
+        )?),
+        max_bytes: fields.is_edited("max_bytes").then_some(max_bytes),
+        ..Default::default()
+    };
     Ok(ops::ChangeQueueSettings { queue: QueueName::new(fields.get("queue"))?, change }.into())
 }
 

@@ -35,11 +35,13 @@ pub(super) fn request(fields: &Fields) -> Result<Request, Problem> {
         let value = value.map_err(|why| Problem::invalid(format!("{name}: {why}")))?;
         Ok::<_, Problem>(fields.is_edited(name).then_some(value))
     };
-    let mut change = RetentionChange::default();
-    change.succeeded_ms = read("succeeded", Retention::parse_time_ms)?;
-    change.cancelled_ms = read("cancelled", Retention::parse_time_ms)?;
-    change.expired_ms = read("expired", Retention::parse_time_ms)?;
-    change.dead_ms = read("dead", Retention::parse_time_ms)?;
-    change.max_bytes = read("max_bytes", Retention::parse_bytes)?;
+    let change = RetentionChange {
+        succeeded_ms: read("succeeded", Retention::parse_time_ms)?,
+        cancelled_ms: read("cancelled", Retention::parse_time_ms)?,
+        expired_ms: read("expired", Retention::parse_time_ms)?,
+        dead_ms: read("dead", Retention::parse_time_ms)?,
+        max_bytes: read("max_bytes", Retention::parse_bytes)?,
+        ..Default::default()
+    };
     Ok(ops::ChangeQueueSettings { queue: QueueName::new(fields.get("queue"))?, change: change.into() }.into())
 }

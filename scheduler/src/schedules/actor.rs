@@ -481,7 +481,7 @@ impl Handler<ScheduleRequest> for ScheduleActor {
         // Ignore a send error, because the requester may have stopped waiting.
         match request {
             ScheduleRequest::List(reply) => {
-                drop(reply.send(Ok(self.entries.values().filter_map(view).collect())))
+                drop(reply.send(Ok(self.entries.values().filter_map(view).collect())));
             }
             ScheduleRequest::Get(name, reply) => {
                 drop(reply.send(self.entries.get(&name).and_then(view).ok_or_else(|| no_schedule(&name))));

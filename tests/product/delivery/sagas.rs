@@ -250,8 +250,7 @@ async fn handler_that_meets_a_length_limit_loses_no_attempt_if_it_is_safe_to_rep
     }
     let server = server();
     let client = client(&server).await;
-    let mut limits = windlass_worker::LengthLimits::default();
-    limits.max_length = Some(0);
+    let limits = windlass_worker::LengthLimits { max_length: Some(0), ..Default::default() };
     client.set_queue_length("full", limits).await?;
     let _worker = start(basic(&server, &Log::default()).handle("fan-out", fan_out));
     for (attempts, has_effect, state) in

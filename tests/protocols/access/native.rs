@@ -272,7 +272,7 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (SilenceAlert { key: "wait".to_owned(), for_ms: 0 }.into(), "oa"),
         (SetQueueAlerts { queue: lease.queue.clone(), off: false, max_wait_ms: None }.into(), "oa"),
         (ChangeGroupLimits::new(lease.queue.clone(), "*").into(), "oa"),
-        (DeclareQueue::new(lease.queue.clone()).into(), "woa"),
+        (DeclareQueue::new(lease.queue).into(), "woa"),
         (TestAlerts.into(), "oa"),
         (AcceptClock::default().into(), "a"),
         (ListRuns { name: name() }.into(), "voa"),

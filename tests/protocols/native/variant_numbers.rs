@@ -54,13 +54,7 @@ fn request_variants_of_protocol_4_keep_their_wire_numbers() {
     let (id, queue) = (JobId([0; 16]), QueueName::default());
     let requests = [
         (58, Request::from(ops::UpdateJob { id, queue: None, update: Box::default() })),
-        (
-            59,
-            Request::from(ops::FindJob {
-                queue: queue.clone(),
-                job: Box::new(JobSpec::new("kind", Payload::default())),
-            }),
-        ),
+        (59, Request::from(ops::FindJob { queue, job: Box::new(JobSpec::new("kind", Payload::default())) })),
         (73, Request::ListFailures(Box::default())),
         (93, Request::from(ops::Declare { objects: Vec::new(), dry_run: false })),
         (122, Request::ReadStream(Box::default())),

@@ -232,7 +232,7 @@ impl Harness {
             Step::Purge(all) => self.purge(*all, reply),
             Step::LimitLength(limits) => self.apply(Command::change_settings(reply, *limits)),
             Step::Pause(paused) => {
-                self.apply(Command::change_settings(reply, SettingsChange::pausing(*paused)))
+                self.apply(Command::change_settings(reply, SettingsChange::pausing(*paused)));
             }
             Step::Retain(change) => self.apply(Command::change_settings(reply, *change)),
             Step::Remember(count) => {

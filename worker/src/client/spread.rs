@@ -185,7 +185,7 @@ impl Spread {
                 }
                 (Err(error), _) => return Err(error),
                 (Ok(Response::Done(ops::Done { count })), Some(Response::Done(ops::Done { count: sum }))) => {
-                    *sum += count
+                    *sum += count;
                 }
                 (Ok(response), merged) => _ = merged.get_or_insert(response),
             }

@@ -191,8 +191,7 @@ async fn of_queue(
     off: bool,
     out: Output,
 ) -> Result<(), CliError> {
-    let mut change = SettingsChange::default();
-    change.at_once = at_once.or(off.then_some(None));
+    let mut change = SettingsChange { at_once: at_once.or(off.then_some(None)), ..Default::default() };
     let read = || server.call(ops::GetQueueSettings { queue: queue.clone() });
     let known = match rate.flatten().filter(|_| !off) {
         Some(_) => or_none(read().await)?.limits.rate,

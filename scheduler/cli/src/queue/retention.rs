@@ -96,12 +96,14 @@ fn job_count(text: &str) -> Result<u32, &'static str> {
 /// Returns the server's error.
 pub(super) async fn run(server: &Server, args: RetentionArgs, out: Output) -> Result<(), CliError> {
     let given = |flag: Option<Setting>| flag.map(|Setting(value)| value).or(args.off.then_some(None));
-    let mut change = RetentionChange::default();
-    change.succeeded_ms = given(args.succeeded);
-    change.cancelled_ms = given(args.cancelled);
-    change.expired_ms = given(args.expired);
-    change.dead_ms = given(args.dead);
-    change.max_bytes = given(args.max_bytes);
+    let mut change = RetentionChange {
+        succeeded_ms: given(args.succeeded),
+        cancelled_ms: given(args.cancelled),
+        expired_ms: given(args.expired),
+        dead_ms: given(args.dead),
+        max_bytes: given(args.max_bytes),
+        ..Default::default()
+    };
     let Some(Target::Queue(name)) = &args.name else {
         change.finished_max = args.finished_max.map(Some);
         return of_new_queues(server, change, out).await;

@@ -70,7 +70,7 @@ struct Batches {
 
 enum Unsubmitted {
     /// Messages get their offsets only when they are submitted, so that later batches can pass them.
-    Messages(Publication),
+    Messages(Box<Publication>),
     Built(Submission),
 }
 
@@ -146,7 +146,7 @@ impl Transfers {
     /// Stores messages once the store has `room`, and then posts them to their queues.
     pub(super) fn begin(self: &Arc<Self>, room: Room, messages: Publication) {
         let mut batches = lock(&self.batches);
-        batches.waiting.push_back((room, Unsubmitted::Messages(messages)));
+        batches.waiting.push_back((room, Unsubmitted::Messages(Box::new(messages))));
         self.submit(batches);
     }
 
@@ -160,7 +160,7 @@ impl Transfers {
                 Some((_, Unsubmitted::Built(submission))) => Some(submission),
                 Some((_, Unsubmitted::Messages(messages))) => {
                     batches.last += 1;
-                    self.build(batches.last, messages)
+                    self.build(batches.last, *messages)
                 }
             };
             // If the writer has stopped, it drops the batch's `Receipt`, and that reports an error to the

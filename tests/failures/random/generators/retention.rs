@@ -15,12 +15,14 @@ use crate::random::world::World;
 pub(super) fn change(world: &mut World) -> Result<()> {
     let queue = world.queue();
     let times = [None, Some(1), Some(500), Some(HOUR_MS), Some(HOUR_MS), Some(0), Some(u64::MAX)];
-    let mut change = RetentionChange::default();
-    change.succeeded_ms = world.dice.maybe(0.7, &times);
-    change.cancelled_ms = world.dice.maybe(0.5, &times[..5]);
-    change.expired_ms = world.dice.maybe(0.5, &times[..5]);
-    change.dead_ms = world.dice.maybe(0.2, &times[..5]);
-    change.max_bytes = world.dice.maybe(0.4, &[None, Some(1), Some(20_000), Some(u64::MAX)]);
+    let change = RetentionChange {
+        succeeded_ms: world.dice.maybe(0.7, &times),
+        cancelled_ms: world.dice.maybe(0.5, &times[..5]),
+        expired_ms: world.dice.maybe(0.5, &times[..5]),
+        dead_ms: world.dice.maybe(0.2, &times[..5]),
+        max_bytes: world.dice.maybe(0.4, &[None, Some(1), Some(20_000), Some(u64::MAX)]),
+        ..Default::default()
+    };
     let outcome = send(world, &ops::ChangeQueueSettings { queue: queue.clone(), change: change.into() })?;
     if !outcome.is_refused() && change.dead_ms.flatten().is_some() {
         // The ledger does not know which jobs are dead.
