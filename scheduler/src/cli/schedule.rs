@@ -168,7 +168,8 @@ async fn may_replace(server: &Server, new: &ScheduleSpec) -> Result<bool, CliErr
         Ok(view) => {
             let old = &view.spec;
             let options = |spec: &ScheduleSpec| {
-                (spec.catch_up, spec.job.priority, spec.job.options.clone().unwrap_or_default())
+                let of_job = (spec.job.priority, spec.job.options.clone().unwrap_or_default());
+                (spec.catch_up, spec.options, of_job)
             };
             let changes = [
                 ("kind", old.job.kind != new.job.kind),
