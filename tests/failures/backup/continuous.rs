@@ -373,7 +373,11 @@ fn time_before_a_restart_is_reported_only_if_changes_were_unsent() -> Result<()>
         }
         site.catch_up();
         let report = site.run(&format!("backup ~/{name} --from TARGET --at {at}"), code, mentions)?;
-        ensure!(!report.contains("authentication"), "no namespace is ahead of default: {report}");
+        // Whether the idle namespace counts as restored into the gap depends on the first upload after it.
+        let reached =
+            Vec::from_iter(report.split("confirmed before ").skip(1).filter_map(|it| it.split_once('Z')));
+        let [(default, _), (shop, _)] = reached[..] else { anyhow::bail!("{report}") };
+        ensure!(report.contains("authentication") == (is_away && shop > default), "{report}");
         ensure!(site.run("store check TARGET", 0, "")?.contains("default, after a gap") == is_away);
     }
     Ok(())
