@@ -10,8 +10,8 @@ use pem::Pem;
 pub enum PemError {
     /// The file has no section of the requested type.
     #[error(
-        "contains no {0}; a PEM file with -----BEGIN {label}----- is needed, saved as UTF-8; \
-         `openssl x509 -inform der -in OLD -out NEW` converts a binary certificate",
+        "contains no {0}; a PEM file with -----BEGIN {label}----- is needed, saved as UTF-8, not DER or \
+         UTF-16; `openssl x509 -inform der -in OLD -out NEW` converts a DER certificate",
         label = .0.to_uppercase()
     )]
     Missing(&'static str),
@@ -19,9 +19,7 @@ pub enum PemError {
     #[error("a -----BEGIN or -----END line is missing or incomplete; copy the whole file")]
     Incomplete,
     /// The data of a section is invalid.
-    #[error(
-        "the text between -----BEGIN and -----END is not Base64; copy the whole file, without empty lines or \\n"
-    )]
+    #[error("the text between -----BEGIN and -----END is not Base64; copy the whole file, without \\n")]
     Damaged,
     /// The private key needs a password.
     #[error("the key is encrypted; remove its password with `openssl pkey -in OLD -out NEW`")]
@@ -95,6 +93,7 @@ mod tests {
             format!("{CERT}{KEY}").replace('\n', "\r\n"),
             format!("{CERT}{KEY}").replace('\n', "\r"),
             format!("{CERT}{KEY}").replace('\n', " "),
+            format!("{CERT}{KEY}").replace('\n', "\n\n"),
             format!(
                 "subject=/CN=ü\n{CERT}\n-----BEGIN EC PARAMETERS-----\nBgg=\n-----END EC PARAMETERS-----\n    {KEY}"
             ),
@@ -114,7 +113,6 @@ mod tests {
             (format!("{KEY}{}", &CERT[5..]), "missing or incomplete"),
             (KEY.replace("c2Vj", "c2;j"), "not Base64"),
             (KEY.replace("c2Vj", "c2V"), "not Base64"),
-            (KEY.replace("c2Vj", "c2Vj\n"), "without empty lines"),
             (KEY.replace('\n', "\\n"), "\\n"),
             (KEY.replace("PRIVATE", "ENCRYPTED PRIVATE"), "openssl pkey"),
             (KEY.replace("c2Vj", "Proc-Type: 4,ENCRYPTED\nDEK-Info: AES-128-CBC,00\n\nc2Vj"), "openssl pkey"),

@@ -97,7 +97,7 @@ fn ambiguous_or_damaged_file_is_refused_with_the_cause() {
         (long.as_bytes(), "line 2: the row is longer than"),
         (b"a,b\n1,2\n3,M\xfcller\n", "line 3: the text is not UTF-8"),
         (b"a,b\n1,\0\n", "line 2: the text contains a zero byte"),
-        (b"PK\x03\x04\x14\0", "save the file as CSV"),
+        (b"PK\x03\x04\x14\0", "save it as CSV"),
         (b"\x1f\x8b\x08\0", "an archive"),
         (b"a\0,\0b\0", "utf-16le"),
         (b"ada@example.org,Ada\nbo@example.org,Bo\n", "line 1 should name the columns"),
