@@ -211,8 +211,8 @@ pub fn millis<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Option<u64>,
 
 /// Returns whether two JSON texts differ only in spacing, escapes and the order of keys.
 pub(crate) fn is_equivalent(one: &[u8], other: &[u8]) -> bool {
-    /// Indentation and escapes do not make a text this much longer. The limit keeps the cost of comparing many
-    /// small payloads with a large one in proportion to the small ones.
+    /// Indentation and escapes do not make a text this much longer. The limit keeps the cost of comparing
+    /// many small payloads with a large one in proportion to the small ones.
     const GROWTH_MAX: usize = 32;
     let parse = |json: &[u8]| serde_json::from_slice::<serde_json::Value>(json).ok();
     let are_equal = |one: &[u8], other: &[u8]| parse(one).is_some_and(|one| Some(one) == parse(other));
