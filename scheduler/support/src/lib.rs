@@ -1,4 +1,4 @@
-//! What the server, its stores and the command line all need from their process: the log, files with
+//! Process utilities that the server, its stores and the command line share: the log, files with
 //! settings, and facts about the machine. The items may change in any version.
 
 pub mod mutex;

@@ -20,7 +20,7 @@ pub const CATCH_UP_DEFAULT: u32 = 100;
 pub const CATCH_UP_MAX: u32 = 1_000;
 
 named_enum! {
-    /// What a schedule does if a time is due while its last job or workflow has not ended.
+    /// The policy for a time that is due while the schedule's last job or workflow has not ended.
     #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Deserialize)]
     pub enum Overlap {
         /// Fires anyway.
@@ -40,7 +40,7 @@ named_enum! {
 #[serde(default, deny_unknown_fields)]
 #[non_exhaustive]
 pub struct ScheduleOptions {
-    /// What happens while the last job has not ended. Defaults to [`Overlap::Allow`].
+    /// The policy that applies while the last job has not ended. Defaults to [`Overlap::Allow`].
     #[serde(skip_serializing_if = "is_default")]
     pub overlap: Overlap,
     /// Fires for up to this many of the latest missed times, oldest first. This is `catch_up: all` in JSON.
