@@ -28,7 +28,6 @@ pub use windlass_protocol::alert::*;
 use crate::requests::AlertCode;
 
 /// Keeps the first `named_max` alerts of each code, and replaces the others with one that counts them.
-#[must_use]
 pub fn abridged(alerts: &[KeyedAlert], named_max: usize) -> Vec<KeyedAlert> {
     let abridge = |same: &[KeyedAlert]| {
         let (named, others) = same.split_at(named_max.min(same.len()));

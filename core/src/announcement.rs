@@ -70,7 +70,6 @@ impl Announcement {
     /// Returns writes that replace an oversized announcement record with several smaller ones in the same
     /// order, or `None` if the record is small enough. Older versions did not limit a record's size in bytes,
     /// and rewriting such a large record after each published batch could exceed the batch limit.
-    #[must_use]
     pub fn split(&self) -> Option<Vec<Write>> {
         let bytes = self.messages.iter().map(JobSpec::weight).sum::<usize>();
         let parts = record_parts(&self.messages).collect::<Vec<_>>();

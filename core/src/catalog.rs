@@ -87,26 +87,22 @@ impl Catalog {
     }
 
     /// Returns whether any namespace other than `default` exists.
-    #[must_use]
     pub fn has_several(&self) -> bool {
         self.namespaces().nth(1).is_some()
     }
 
     /// Returns the namespace with this name, unless it is deleted. A move to another database leaves a second
     /// record in the state `Deleting` for a while, which is returned only if there is no other.
-    #[must_use]
     pub fn named(&self, name: &NamespaceName) -> Option<&NamespaceRecord> {
         self.namespaces().filter(|record| record.name == *name).min_by_key(|record| record.state)
     }
 
     /// Returns the record of a shard, in any state.
-    #[must_use]
     pub fn of_shard(&self, shard: ShardNo) -> Option<&NamespaceRecord> {
         self.records.get(&shard)
     }
 
     /// Returns the newest record with this id, in any state.
-    #[must_use]
     pub fn with_id(&self, id: NamespaceId) -> Option<&NamespaceRecord> {
         self.records.values().rfind(|record| record.id == id)
     }
@@ -117,13 +113,11 @@ impl Catalog {
     }
 
     /// Returns the cluster token with this id.
-    #[must_use]
     pub fn token(&self, id: AccessTokenId) -> Option<&AccessTokenRecord> {
         self.tokens.get(&id)
     }
 
     /// Returns whether all namespaces require authentication, including those without tokens of their own.
-    #[must_use]
     pub fn requires_authentication(&self) -> bool {
         self.requires_authentication || !self.tokens.is_empty()
     }

@@ -61,7 +61,6 @@ impl Nonce {
     /// Returns the most by which the epoch is raised when a node claims the shard with this nonce. The
     /// amount is a random number from 1 to 2^20. With a fixed increment, two owners could get the same epoch
     /// if the database lost the first one's claim, and each would accept the other's lease tokens.
-    #[must_use]
     pub fn leap(self) -> Epoch {
         1 + (self.0 & 0xf_ffff) as Epoch
     }

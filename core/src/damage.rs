@@ -57,13 +57,11 @@ impl Loss {
     }
 
     /// Whether everything was read.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == Loss::default()
     }
 
     /// Whether a record whose key begins with `prefix` may be missing or out of date.
-    #[must_use]
     pub fn may_include(&self, prefix: &[u8]) -> bool {
         self.commits > 0 || !self.doubts.is_empty() || self.range_with(prefix).is_some()
     }

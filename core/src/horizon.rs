@@ -19,7 +19,6 @@ const STORE_INTERVAL_MS: u64 = 15 * 60_000;
 const KEY: &str = "horizon";
 
 /// Whether a stored time is so far after `now` that the clock must have been wrong.
-#[must_use]
 pub fn is_misdated(at: Timestamp, now: Timestamp) -> bool {
     at.since_ms(now) > STEP_MS_MAX
 }
@@ -39,7 +38,6 @@ pub enum Hold {
 
 impl Hold {
     /// Whether deletions by age are suspended.
-    #[must_use]
     pub fn is_on(self) -> bool {
         self != Hold::Off
     }
@@ -58,7 +56,6 @@ pub struct Horizon {
 
 impl Horizon {
     /// Returns a horizon that trusts the time `at`.
-    #[must_use]
     pub fn new(at: Timestamp) -> Horizon {
         Horizon { at, ..Horizon::default() }
     }
@@ -77,13 +74,11 @@ impl Horizon {
     }
 
     /// Returns the time from which ages are measured: `wall`, or during a hold one at which nothing is old.
-    #[must_use]
     pub fn limit(self, wall: Timestamp) -> Timestamp {
         if self.hold.is_on() { Timestamp(0) } else { wall }
     }
 
     /// Whether this horizon differs enough from the stored one to replace it.
-    #[must_use]
     pub fn outdates(self, stored: Horizon) -> bool {
         let moved_ms = self.at.0.abs_diff(stored.at.0).max(self.held_ms.abs_diff(stored.held_ms));
         self.hold != stored.hold || moved_ms >= STORE_INTERVAL_MS

@@ -18,7 +18,6 @@ use crate::store::keys::region;
 use crate::time::Timestamp;
 
 /// Returns the key of the row whose interval contains `at`.
-#[must_use]
 pub fn row_key(tier: Tier, at: Timestamp) -> Bytes {
     [&[region::SERIES, tier.number][..], &tier.start_of(at).0.to_be_bytes()].concat().into()
 }

@@ -41,7 +41,6 @@ pub enum Write {
 
 impl Write {
     /// The key.
-    #[must_use]
     pub fn key(&self) -> &Bytes {
         match self {
             Write::Put { key, .. } | Write::Delete { key } => key,
@@ -49,7 +48,6 @@ impl Write {
     }
 
     /// Returns the total size of the key and the value in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         match self {
             Write::Put { key, value } => key.len() + value.len(),
@@ -78,7 +76,6 @@ pub struct RefusedQueues(Vec<(keys::QueueNo, CommitError)>);
 
 impl RefusedQueues {
     /// Returns the error for this batch if an earlier batch of the same queue was rejected.
-    #[must_use]
     pub fn behind(&self, batch: &Batch) -> Option<CommitError> {
         let queue = batch.queue?;
         self.0.iter().find(|(refused, _)| *refused == queue).map(|(_, error)| error.clone())
@@ -183,7 +180,6 @@ pub enum Room {
 
 impl Room {
     /// Whether this is at least as much room as `needed`.
-    #[must_use]
     pub fn admits(self, needed: Room) -> bool {
         self <= needed
     }
@@ -344,14 +340,12 @@ pub trait Store: Send + Sync + 'static {
 
 impl Batch {
     /// Returns the total size of all keys and values in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.writes.iter().map(Write::bytes).sum()
     }
 
     /// Whether the batch writes jobs, steps or messages, and not only deletions and bookkeeping. On a full
     /// disk, such a batch must leave the store's reserve alone.
-    #[must_use]
     pub fn stores_data(&self) -> bool {
         use keys::region::{
             CHUNK, DEAD, GROUPED, GROUPED_CHUNK, KEPT, READY, STEPS, TIMER, TIMER_CHUNK, TRANSFER,
@@ -375,7 +369,6 @@ impl Batch {
     }
 
     /// Whether [`claim_reserve`](Batch::claim_reserve) has been called.
-    #[must_use]
     pub fn claims_reserve(&self) -> bool {
         self.writes.last().is_some_and(|write| write.key() == RESERVE_MARK)
     }

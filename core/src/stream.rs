@@ -70,13 +70,11 @@ pub struct Bounds {
 impl Bounds {
     /// Returns the number of retained messages. It includes the offsets that a refused commit has left
     /// unused.
-    #[must_use]
     pub fn messages(&self) -> u64 {
         self.end.offset.saturating_sub(self.first.offset)
     }
 
     /// Returns the stored size of the retained messages, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> u64 {
         self.end.bytes.saturating_sub(self.first.bytes)
     }

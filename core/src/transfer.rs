@@ -69,7 +69,6 @@ pub enum TransferError {
 /// `number` must be larger than that of every earlier batch of this epoch. The jobs must have ids and be
 /// valid, because queues accept them through [`Op::Publish`](crate::queue::driver::Op::Publish), which never
 /// refuses a job.
-#[must_use]
 pub fn begin(
     (epoch, number): (Epoch, u64),
     now: Timestamp,

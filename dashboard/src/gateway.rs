@@ -56,13 +56,11 @@ pub(crate) struct Shared {
 
 impl Gateway {
     /// Creates a gateway that asks `directory` about the namespaces that are not mounted.
-    #[must_use]
     pub fn new(directory: Arc<dyn Directory>, options: Options) -> Gateway {
         Gateway::with(Some(directory), options)
     }
 
     /// Creates a gateway whose only namespaces are the mounted ones.
-    #[must_use]
     pub fn alone(options: Options) -> Gateway {
         Gateway::with(None, options)
     }

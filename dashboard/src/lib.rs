@@ -298,13 +298,11 @@ impl MountedNamespace {
 impl Dashboard {
     /// A dashboard over `backend`, which serves the namespace `default`. Use a [`Gateway`] for several
     /// namespaces.
-    #[must_use]
     pub fn new(backend: Arc<dyn Backend>, options: Options) -> Dashboard {
         Gateway::alone(options).mount(&NamespaceName::default(), backend)
     }
 
     /// Returns the gateway on which this dashboard is mounted.
-    #[must_use]
     pub fn gateway(&self) -> &Gateway {
         &self.gateway
     }

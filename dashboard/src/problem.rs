@@ -37,14 +37,12 @@ pub(crate) struct Problem {
 }
 
 /// Builds an API error response. A standby uses this when it responds in place of the owner.
-#[must_use]
 pub fn refusal(error: ApiError) -> HttpResponse {
     Problem::not_sent(error).error_response()
 }
 
 /// Builds the response of a standby that has forwarded a request to an owner that did not respond.
 #[doc(hidden)]
-#[must_use]
 pub fn no_response() -> HttpResponse {
     Problem::no_response("the owner has failed or was replaced before it responded").error_response()
 }

@@ -48,7 +48,6 @@ pub enum RouteMethod {
 
 impl RouteMethod {
     /// The method's name.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             RouteMethod::Get => "GET",

@@ -28,7 +28,6 @@ struct StandbyPage<'a> {
 }
 
 /// Renders the page in the best language for `accept_language`.
-#[must_use]
 pub fn standby_page(node: &str, why: &str, accept_language: &str) -> HttpResponse {
     let lang = Lang::of_accept(accept_language).unwrap_or_default();
     let common = SHEET.split_once(SHARED_STYLE_END).map_or(SHEET, |(common, _)| common);
@@ -49,7 +48,6 @@ pub fn standby_page(node: &str, why: &str, accept_language: &str) -> HttpRespons
 }
 
 /// Whether a request with this path and `Accept` header comes from a browser that wants a page.
-#[must_use]
 pub fn wants_page(path: &str, accept: &str) -> bool {
     let path = base_path::split(path).map_or(path, |(_, path)| path);
     accept.contains("text/html") && !path.starts_with("/api/")

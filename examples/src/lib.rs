@@ -55,14 +55,12 @@ impl Server {
     }
 
     /// Returns the address for clients and workers.
-    #[must_use]
     pub fn address(&self) -> String {
         self.address.clone()
     }
 }
 
 /// Returns a queue name that is unique to this run, so that an example can run twice against the same server.
-#[must_use]
 pub fn fresh_queue(name: &str) -> String {
     let since = std::time::UNIX_EPOCH.elapsed().unwrap_or_default();
     format!("example-{name}-{}-{}", std::process::id(), since.as_millis() % 1_000_000)

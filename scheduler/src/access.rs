@@ -170,7 +170,6 @@ impl Access {
 
     /// Returns whether authentication is required, which is the case if any namespace or the configuration
     /// has a token. Expired tokens count too, so that authentication stays on when the last token expires.
-    #[must_use]
     pub fn is_closed(&self) -> bool {
         self.inner.configured.admin.is_some()
             || self.scope().catalog.closed().is_cancelled()
@@ -230,7 +229,6 @@ impl Access {
     }
 
     /// Returns whether a caller that authenticated earlier still has access.
-    #[must_use]
     pub fn is_live(&self, caller: &Caller) -> bool {
         let is_valid = match &caller.principal {
             Principal::Process | Principal::Root | Principal::Password => true,
@@ -295,7 +293,6 @@ impl Access {
     }
 
     /// Returns the valid passwords for the Faktory port, each with the caller that it authenticates.
-    #[must_use]
     pub(crate) fn faktory_words(&self) -> Vec<(Caller, String)> {
         let state = self.state();
         let live = state.tokens.values().filter(|entry| !self.has_expired(entry.record.expires_at));

@@ -165,7 +165,6 @@ const HELP_TEMPLATE: &str =
 
 /// Returns the complete command tree, which the parser, the shell completions and the documentation tests
 /// use.
-#[must_use]
 pub fn command() -> clap::Command {
     fn with_template(command: clap::Command) -> clap::Command {
         command.help_template(HELP_TEMPLATE).mut_subcommands(with_template)
@@ -174,7 +173,6 @@ pub fn command() -> clap::Command {
 }
 
 /// Parses the arguments of this process, runs the command, prints any error, and returns the exit code.
-#[must_use]
 pub fn main() -> ExitCode {
     let parsed = without_empty_variables(command())
         .try_get_matches()

@@ -134,7 +134,6 @@ impl std::fmt::Debug for Clock {
 
 impl Clock {
     /// Returns a clock that reads the system time.
-    #[must_use]
     pub fn system() -> Clock {
         Clock::with(Source::System)
     }
@@ -142,7 +141,6 @@ impl Clock {
     /// Returns a clock that gets the time by calling `now`, for simulations. The wall time and the monotonic
     /// time must never go back. Both must advance with tokio's time, or sleeping tasks wake up repeatedly
     /// without reaching their deadline.
-    #[must_use]
     pub fn given(now: impl Fn() -> Now + Send + Sync + 'static) -> Clock {
         Clock::with(Source::Given(Box::new(now)))
     }
@@ -198,7 +196,6 @@ impl Clock {
     }
 
     /// Returns the current wall-clock time and monotonic time.
-    #[must_use]
     pub fn now(&self) -> Now {
         let elapsed = || lock(&self.inner.pace).mono(millis(self.inner.origin.elapsed()));
         match &self.inner.source {
@@ -274,7 +271,6 @@ impl Clock {
     }
 
     /// Returns the milliseconds since the last stall ended, or `u64::MAX` if there was none.
-    #[must_use]
     pub(crate) fn awake_ms(&self, now: Mono) -> u64 {
         lock(&self.inner.pace).awake_ms(millis(self.inner.origin.elapsed()), now)
     }
@@ -293,7 +289,6 @@ impl Clock {
 
     /// Returns the unadjusted system time, even if this is a manual clock. Use it to compare times between
     /// machines.
-    #[must_use]
     pub(crate) fn system_wall(&self) -> Timestamp {
         Timestamp(SystemTime::now().duration_since(UNIX_EPOCH).map_or(0, millis))
     }
@@ -392,14 +387,12 @@ pub struct ManualClock {
 
 impl ManualClock {
     /// Creates a clock that is stopped at `wall`.
-    #[must_use]
     pub fn new(wall: Timestamp) -> ManualClock {
         let moved = watch::Sender::new(ManualTime { wall, mono_extra_ms: 0, skipped_ms: 0 });
         ManualClock { clock: Clock::with(Source::Manual(moved)) }
     }
 
     /// Returns the clock to pass to a node.
-    #[must_use]
     pub fn clock(&self) -> Clock {
         self.clock.clone()
     }

@@ -215,7 +215,6 @@ pub struct ConfigError(pub String);
 
 impl Config {
     /// Returns the paths of the certificate and its key, if TLS is enabled.
-    #[must_use]
     pub(crate) fn tls_files(&self) -> Option<TlsFiles> {
         Some(TlsFiles { cert: self.tls_cert.clone()?, key: self.tls_key.clone()? })
     }

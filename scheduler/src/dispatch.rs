@@ -134,13 +134,11 @@ impl Default for Dispatcher {
 
 impl Dispatcher {
     /// Creates a handle that executes requests with the unlimited rights of this process.
-    #[must_use]
     pub(crate) fn new(parts: &Arc<DispatcherParts>) -> Dispatcher {
         Dispatcher { parts: Arc::downgrade(parts), caller: Arc::new(Caller::process()) }
     }
 
     /// Returns a handle to the same node that has the rights of `caller`.
-    #[must_use]
     pub(crate) fn on_behalf_of(&self, caller: Arc<Caller>) -> Dispatcher {
         Dispatcher { parts: Weak::clone(&self.parts), caller }
     }
@@ -209,7 +207,6 @@ impl Dispatcher {
 
     /// Returns one message for each reason why the node refuses new work. The list is empty if the node
     /// accepts work.
-    #[must_use]
     pub(crate) fn obstacles(&self) -> Vec<String> {
         self.parts.upgrade().map_or_else(|| vec![STOPPING.to_owned()], |parts| parts.obstacles())
     }

@@ -102,7 +102,6 @@ pub mod fuzz {
     use windlass_core::time::Timestamp;
 
     /// Splits `bytes` into lines and parses each as a command with its argument. Returns the number of lines.
-    #[must_use]
     pub fn conversation(bytes: &[u8]) -> usize {
         let mut buffer = BytesMut::from(bytes);
         let mut lines = super::line::Lines::new(super::LINE_BYTES_MAX);
@@ -117,7 +116,6 @@ pub mod fuzz {
     }
 
     /// Parses a job as `PUSH` does and serialises it as `FETCH` does. Returns `None` if the job is rejected.
-    #[must_use]
     pub fn job(text: &str) -> Option<String> {
         let now = Timestamp(1_700_000_000_000);
         super::pushed_job::PushedJob::read(text, now).ok().map(|pushed| pushed.round_trip(now))

@@ -103,7 +103,6 @@ pub struct SessionParts {
 }
 
 /// Opens the native port. Must be called on the arbiter.
-#[must_use]
 pub fn open(listener: impl Listen, parts: SessionParts) -> Listener {
     let (connection_limit, phases) = (Arc::clone(&parts.budget.connection_limit), parts.phases.clone());
     Listener::open(listener, parts, connection_limit, phases)

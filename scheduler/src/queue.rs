@@ -136,7 +136,6 @@ pub struct QueueFigures {
 
 impl QueueFigures {
     /// Returns the number and size of the ready jobs, including published jobs that are still buffered.
-    #[must_use]
     pub fn waiting(&self) -> Length {
         let jobs = self.ready.load(Ordering::Relaxed) + self.published.load(Ordering::Relaxed);
         Length { jobs, bytes: self.waiting_bytes.load(Ordering::Relaxed) }
@@ -181,32 +180,27 @@ impl QueueHandle {
 
 impl QueueHandle {
     /// The queue's name.
-    #[must_use]
     pub fn name(&self) -> &QueueName {
         &self.0.name
     }
 
     /// Returns the number that identifies the queue in this process.
-    #[must_use]
     pub fn no(&self) -> QueueNo {
         self.0.no
     }
 
     /// Returns the number that identifies the queue in store keys. It changes when the queue is deleted.
-    #[must_use]
     pub(crate) fn keys_no(&self) -> QueueNo {
         self.0.figures.keys_no.load(Ordering::Relaxed)
     }
 
     /// Returns whether the queue is unused, meaning that nothing has been written to it since it was created
     /// or last deleted.
-    #[must_use]
     pub(crate) fn is_vacant(&self) -> bool {
         self.0.figures.vacant.load(Ordering::Relaxed)
     }
 
     /// Returns the queue's statistics.
-    #[must_use]
     pub fn figures(&self) -> &QueueFigures {
         &self.0.figures
     }

@@ -35,7 +35,6 @@ impl TestServer {
     ///
     /// # Panics
     /// Panics if no port is free or a thread cannot be started.
-    #[must_use]
     pub fn start() -> TestServer {
         let clock = ManualClock::new(CLOCK_START);
         let mut config = TestServer::config();
@@ -47,7 +46,6 @@ impl TestServer {
 
     /// Returns the settings that [`start`](TestServer::start) uses, but with the system clock. Adjust them
     /// and pass them to [`with`](TestServer::with).
-    #[must_use]
     pub fn config() -> NodeConfig {
         let free = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
         let mut config = NodeConfig::new(StoreConfig::memory());
@@ -71,31 +69,26 @@ impl TestServer {
     }
 
     /// Returns the address that clients and workers connect to.
-    #[must_use]
     pub fn native_addr(&self) -> SocketAddr {
         self.native
     }
 
     /// Returns the URL of the dashboard and the HTTP API.
-    #[must_use]
     pub fn http_url(&self) -> Option<String> {
         self.node.http_addr().map(|addr| format!("http://{addr}"))
     }
 
     /// Returns a dispatcher that executes requests in-process, without a socket.
-    #[must_use]
     pub fn api(&self) -> Dispatcher {
         self.node.api()
     }
 
     /// Returns the underlying node.
-    #[must_use]
     pub fn node(&self) -> &RunningNode {
         &self.node
     }
 
     /// Returns the time of the server's manual clock, or `None` if the server uses the system clock.
-    #[must_use]
     pub fn now(&self) -> Option<Timestamp> {
         self.clock.as_ref().map(|clock| clock.clock().now().wall)
     }

@@ -10,7 +10,6 @@ use anyhow::{Result, bail, ensure};
 ///
 /// # Panics
 /// Panics if the arguments exceed 4 GiB.
-#[must_use]
 pub fn method(channel: u8, (class, id): (u8, u8), arguments: &[&[u8]]) -> Vec<u8> {
     let payload = [&[0, class, 0, id], &arguments.concat()[..]].concat();
     let size = u32::try_from(payload.len()).expect("the payload length fits in u32").to_be_bytes();
@@ -21,7 +20,6 @@ pub fn method(channel: u8, (class, id): (u8, u8), arguments: &[&[u8]]) -> Vec<u8
 ///
 /// # Panics
 /// Panics if the text exceeds 255 bytes.
-#[must_use]
 pub fn short(text: &str) -> Vec<u8> {
     [&[u8::try_from(text.len()).expect("the text has at most 255 bytes")], text.as_bytes()].concat()
 }
@@ -30,20 +28,17 @@ pub fn short(text: &str) -> Vec<u8> {
 ///
 /// # Panics
 /// Panics if it exceeds 4 GiB.
-#[must_use]
 pub fn long(bytes: &[u8]) -> Vec<u8> {
     [&u32::try_from(bytes.len()).expect("the length fits in u32").to_be_bytes(), bytes].concat()
 }
 
 /// Encodes a field table of strings.
-#[must_use]
 pub fn table(pairs: &[(&str, &str)]) -> Vec<u8> {
     let pair = |(name, text): &(&str, &str)| [&short(name)[..], b"S", &long(text.as_bytes())].concat();
     long(&pairs.iter().map(pair).collect::<Vec<_>>().concat())
 }
 
 /// Encodes a message for channel 1, with headers that are strings.
-#[must_use]
 pub fn publish((exchange, routing_key): (&str, &str), headers: &[(&str, &str)], body: &[u8]) -> Vec<u8> {
     let frame = |kind: u8, payload: &[u8]| [&[kind, 0, 1], &long(payload)[..], &[0xce]].concat();
     let size = (body.len() as u64).to_be_bytes();
@@ -111,7 +106,6 @@ impl Session {
     }
 
     /// Returns the connection.
-    #[must_use]
     pub fn into_socket(self) -> TcpStream {
         self.0
     }

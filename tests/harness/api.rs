@@ -23,14 +23,12 @@ pub struct Api {
 }
 
 /// Returns a JSON string's text.
-#[must_use]
 #[track_caller]
 pub fn text(value: &Value) -> &str {
     value.as_str().unwrap_or_else(|| panic!("expected a string: {value}"))
 }
 
 /// Returns the node with this name from a workflow.
-#[must_use]
 #[track_caller]
 pub fn node<'a>(workflow: &'a Value, name: &str) -> &'a Value {
     let found = workflow["nodes"].as_array().into_iter().flatten().find(|node| node["name"] == name);
@@ -38,7 +36,6 @@ pub fn node<'a>(workflow: &'a Value, name: &str) -> &'a Value {
 }
 
 /// Returns the body that starts a workflow. A job without a kind gets the name of its node as its kind.
-#[must_use]
 pub fn workflow(name: &str, mut nodes: Value) -> Value {
     for (name, node) in nodes.as_object_mut().into_iter().flatten() {
         if node.get("batch").is_none() && node.get("kind").is_none() {
@@ -50,19 +47,16 @@ pub fn workflow(name: &str, mut nodes: Value) -> Value {
 
 impl Api {
     /// Creates a client without a token for the namespace `default`.
-    #[must_use]
     pub fn new(at: SocketAddr) -> Api {
         Api { at, prefix: String::new(), token: None }
     }
 
     /// Returns a client that sends this token.
-    #[must_use]
     pub fn with_token(&self, token: &str) -> Api {
         Api { token: Some(format!("Bearer {token}")), ..self.clone() }
     }
 
     /// Returns a client for another namespace.
-    #[must_use]
     pub fn in_namespace(&self, name: &str) -> Api {
         Api { prefix: format!("/n/{name}"), ..self.clone() }
     }
@@ -80,7 +74,6 @@ impl Api {
     }
 
     /// Sends a request, and returns the response whatever its status.
-    #[must_use]
     #[track_caller]
     pub fn answer(&self, route: &str, body: &Value) -> Answer {
         self.send(route, &[], body).unwrap_or_else(|error| panic!("{route}: {error:#}"))
@@ -104,7 +97,6 @@ impl Api {
     }
 
     /// Sends a GET request that must succeed.
-    #[must_use]
     #[track_caller]
     pub fn get(&self, path: &str) -> Value {
         self.ok(&format!("GET {path}"), &Value::Null)
@@ -147,7 +139,6 @@ impl Api {
     }
 
     /// Fetches jobs. `request` has the fields of `POST /fetch`.
-    #[must_use]
     #[track_caller]
     pub fn fetch(&self, mut request: Value) -> Vec<Leased> {
         request["lease_ms"] = json!(LEASE_MS);
@@ -158,14 +149,12 @@ impl Api {
     }
 
     /// Waits for a job of this kind in the queue `default`.
-    #[must_use]
     #[track_caller]
     pub fn take(&self, kind: &str) -> Leased {
         self.take_from("default", kind)
     }
 
     /// Waits for a job of this kind in a queue.
-    #[must_use]
     #[track_caller]
     pub fn take_from(&self, queue: &str, kind: &str) -> Leased {
         let request = json!({"queues": [queue], "kinds": [kind], "wait_ms": TIMEOUT.as_secs() * 1_000});
@@ -173,7 +162,6 @@ impl Api {
     }
 
     /// Returns the jobs of a queue that have this state, up to 1,000.
-    #[must_use]
     #[track_caller]
     pub fn jobs(&self, queue: &str, state: &str) -> Vec<Value> {
         let filter = format!("queue:{queue}%20state:{state}");
@@ -197,32 +185,27 @@ pub struct Leased {
 
 impl Leased {
     /// Wraps a job that a fetch has returned.
-    #[must_use]
     pub fn of(api: &Api, job: Value) -> Leased {
         Leased { api: api.clone(), job }
     }
 
     /// Returns the job's path in the API.
-    #[must_use]
     pub fn path(&self) -> String {
         format!("/jobs/{}", text(&self.job["id"]))
     }
 
     /// Returns the job's payload.
-    #[must_use]
     pub fn payload(&self) -> &Value {
         &self.job["payload"]
     }
 
     /// Returns the job as the server shows it now.
-    #[must_use]
     #[track_caller]
     pub fn view(&self) -> Value {
         self.api.get(&self.path())
     }
 
     /// Returns the value of one of the job's stored headers.
-    #[must_use]
     #[track_caller]
     pub fn header(&self, name: &str) -> Option<String> {
         let view = self.view();
@@ -231,7 +214,6 @@ impl Leased {
     }
 
     /// Returns `fields` with the lease added.
-    #[must_use]
     pub fn with_lease(&self, mut fields: Value) -> Value {
         fields["lease"] = self.job["lease"].clone();
         fields
@@ -280,7 +262,6 @@ impl Leased {
     }
 
     /// Returns an object with a list of state and value for each step on the first page.
-    #[must_use]
     #[track_caller]
     pub fn steps(&self) -> Value {
         let page = self.api.get(&format!("{}/steps", self.path()));

@@ -31,7 +31,6 @@ impl Authority {
     ///
     /// # Panics
     /// Panics if the certificate cannot be created or written.
-    #[must_use]
     pub fn new() -> Authority {
         let mut params = CertificateParams::new(Vec::new()).expect("an empty list of names is valid");
         params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
@@ -44,7 +43,6 @@ impl Authority {
     }
 
     /// Returns the path of the CA certificate.
-    #[must_use]
     pub fn ca(&self) -> PathBuf {
         self.dir.path().join("ca.pem")
     }
@@ -69,19 +67,16 @@ impl Authority {
     }
 
     /// Returns the path of the most recently signed server certificate.
-    #[must_use]
     pub fn cert(&self) -> PathBuf {
         self.dir.path().join("server.pem")
     }
 
     /// Returns the path of the server's private key.
-    #[must_use]
     pub fn key(&self) -> PathBuf {
         self.dir.path().join("server.key")
     }
 
     /// Returns the server flags that select this certificate and key.
-    #[must_use]
     pub fn flags(&self) -> Vec<String> {
         flags(&self.cert(), &self.key())
     }
@@ -108,7 +103,6 @@ impl Default for Signed<'_> {
 ///
 /// # Panics
 /// Panics if a path is not UTF-8.
-#[must_use]
 pub fn flags(cert: &Path, key: &Path) -> Vec<String> {
     let text = |path: &Path| path.to_str().expect("the path is UTF-8").to_owned();
     vec!["--tls-cert".to_owned(), text(cert), "--tls-key".to_owned(), text(key)]
@@ -130,7 +124,6 @@ impl Site {
     ///
     /// # Panics
     /// Panics if the server does not start.
-    #[must_use]
     pub fn open(signed: &Signed<'_>) -> Site {
         let authority = Authority::new();
         authority.sign(signed);
@@ -142,7 +135,6 @@ impl Site {
     }
 
     /// Returns the native address as a `tls://` URL for clients.
-    #[must_use]
     pub fn address(&self) -> String {
         format!("tls://{}", self.server.native)
     }

@@ -84,7 +84,6 @@ pub trait Property {
 }
 
 /// Returns all properties.
-#[must_use]
 pub fn properties() -> Vec<Box<dyn Property>> {
     vec![
         Box::new(lost::Lost::default()),

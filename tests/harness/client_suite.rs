@@ -62,7 +62,6 @@ impl ClientSuite {
     }
 
     /// Returns the `cargo test` command for one test binary.
-    #[must_use]
     pub fn test(&self, program: &str) -> Command {
         let mut cargo = self.cargo("test");
         cargo.args(["--test", program]);

@@ -6,13 +6,11 @@ use std::process::{Command, Stdio};
 use anyhow::{Context, Result, ensure};
 
 /// Returns the root directory of the repository.
-#[must_use]
 pub fn root() -> &'static Path {
     Path::new(concat!(env!("CARGO_MANIFEST_DIR"), "/.."))
 }
 
 /// Unwraps the result `prepared`. If it is an error, calls [`skip`](crate::skip) and returns `None`.
-#[must_use]
 pub fn ready<T>(what: &str, prepared: Result<T>) -> Option<T> {
     prepared.inspect_err(|error| crate::skip(format_args!("{what}: {error:#}"))).ok()
 }
@@ -42,7 +40,6 @@ pub fn virtual_environment(dir: &Path, packages: &[&str]) -> Result<PathBuf> {
 }
 
 /// Returns a command that runs the system's pip for the interpreter of a virtual environment.
-#[must_use]
 pub fn pip(python: &Path) -> Command {
     let mut pip = Command::new("python3");
     pip.args(["-m", "pip", "--python"]).arg(python);
@@ -50,7 +47,6 @@ pub fn pip(python: &Path) -> Command {
 }
 
 /// Returns whether the command runs successfully. If not, calls [`skip`](crate::skip).
-#[must_use]
 pub fn has(program: &str, args: &[&str]) -> bool {
     has_version(program, args, program)
 }
@@ -65,7 +61,6 @@ fn has_version(program: &str, args: &[&str], needed: &str) -> bool {
 }
 
 /// Returns a Python command that writes no bytecode files, and the directory of the Python client.
-#[must_use]
 pub fn python() -> Option<(Command, PathBuf)> {
     let mut python = Command::new("python3");
     python.arg("-B");
@@ -74,7 +69,6 @@ pub fn python() -> Option<(Command, PathBuf)> {
 
 /// Returns a Node command and the path of the TypeScript client. Node 22.6 and later can strip the types. For
 /// older versions, set `WINDLASS_TS_CLIENT` to the compiled file.
-#[must_use]
 pub fn node() -> Option<(Command, PathBuf)> {
     let strip = "--experimental-strip-types";
     let compiled = std::env::var_os("WINDLASS_TS_CLIENT").map(PathBuf::from);

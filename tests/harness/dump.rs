@@ -107,7 +107,6 @@ impl Dump {
     }
 
     /// Returns the number of unfinished jobs.
-    #[must_use]
     pub fn open(&self) -> usize {
         self.jobs.values().filter(|job| !job.state.is_final()).count()
     }

@@ -69,13 +69,11 @@ impl WorkerProcess {
     }
 
     /// Returns the worker's name.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.plan.name
     }
 
     /// Returns the worker's process.
-    #[must_use]
     pub fn process(&mut self) -> &mut Process {
         &mut self.process
     }

@@ -131,7 +131,6 @@ pub struct Event {
 
 impl Event {
     /// Creates an event with the current time and no optional fields.
-    #[must_use]
     pub fn new(proc: &str, f: Verb, kind: Kind) -> Event {
         Event {
             t: now_us(),
@@ -179,7 +178,6 @@ impl Event {
 }
 
 /// Returns `CLOCK_MONOTONIC` in microseconds. All processes of a machine share this clock.
-#[must_use]
 pub fn now_us() -> u64 {
     let now = clock_gettime(ClockId::Monotonic);
     let seconds = u64::try_from(now.tv_sec).expect("the monotonic clock is not negative");
@@ -187,7 +185,6 @@ pub fn now_us() -> u64 {
 }
 
 /// Returns the milliseconds since the epoch.
-#[must_use]
 pub fn wall_ms() -> u64 {
     let since = SystemTime::now().duration_since(UNIX_EPOCH).expect("the clock shows a time after 1970");
     u64::try_from(since.as_millis()).expect("the time fits into u64")
@@ -241,25 +238,21 @@ impl Recorder {
     }
 
     /// Returns the directory of the history.
-    #[must_use]
     pub fn dir(&self) -> &Path {
         &self.0.dir
     }
 
     /// Returns the process name in this recorder's events.
-    #[must_use]
     pub fn proc(&self) -> &str {
         &self.0.proc
     }
 
     /// Creates an event of this process with the current time.
-    #[must_use]
     pub fn event(&self, f: Verb, kind: Kind) -> Event {
         Event::new(&self.0.proc, f, kind)
     }
 
     /// Returns a new number that links an invocation to its outcome.
-    #[must_use]
     pub fn next_op(&self) -> u64 {
         self.0.ops.fetch_add(1, Ordering::Relaxed)
     }
@@ -346,7 +339,6 @@ pub fn part_files(dir: &Path) -> Result<Vec<PathBuf>> {
 }
 
 /// Returns the path of the file for events that do not belong to a job.
-#[must_use]
 pub fn common_file(dir: &Path) -> PathBuf {
     dir.join(COMMON)
 }

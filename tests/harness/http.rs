@@ -25,13 +25,11 @@ impl Answer {
     ///
     /// # Panics
     /// Panics if the body is not JSON.
-    #[must_use]
     pub fn json(&self) -> serde_json::Value {
         serde_json::from_str(&self.body).unwrap_or_else(|e| panic!("{e}: {}", self.body))
     }
 
     /// Returns the value of a header, or an empty string if it is missing.
-    #[must_use]
     pub fn header(&self, name: &str) -> &str {
         self.headers.iter().find(|(known, _)| known == name).map_or("", |(_, value)| value)
     }

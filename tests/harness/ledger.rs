@@ -37,7 +37,6 @@ impl Ledger {
     }
 
     /// Returns three counts: confirmed jobs, jobs that ran, and repeated runs.
-    #[must_use]
     pub fn counts(&self) -> (usize, usize, u32) {
         let entries = self.lock();
         let again = entries.runs.values().map(|n| n - 1).sum();
@@ -45,7 +44,6 @@ impl Ledger {
     }
 
     /// Returns how often a job has run.
-    #[must_use]
     pub fn runs_of(&self, id: &JobId) -> u32 {
         self.lock().runs.get(id).copied().unwrap_or(0)
     }

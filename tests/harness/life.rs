@@ -36,7 +36,6 @@ pub struct Run {
 
 impl Run {
     /// Returns the verdict if the server accepted the report.
-    #[must_use]
     pub fn recorded(&self) -> Option<&str> {
         match (&self.end, &self.report) {
             (Some((_, verdict)), Some((_, None))) => Some(verdict),
@@ -84,7 +83,6 @@ pub struct Life {
 
 impl Life {
     /// Builds the history of one job from its events.
-    #[must_use]
     pub fn of(id: JobId, events: Vec<Event>) -> Life {
         let mut runs: BTreeMap<(u64, u64), Run> = BTreeMap::new();
         let mut open: HashMap<(&str, u64), usize> = HashMap::new();
@@ -128,7 +126,6 @@ impl Life {
     }
 
     /// Returns whether an enqueue of the job was confirmed.
-    #[must_use]
     pub fn is_confirmed(&self) -> bool {
         self.asked.iter().any(|asked| asked.f == Verb::Enqueue && asked.replied.1 == Kind::Ok)
     }
@@ -141,13 +138,11 @@ impl Life {
     /// Returns whether an enqueue of the job was in flight at time `at`. If so, the job may legitimately run
     /// again: the client resends the enqueue after a reconnect, and a restarted server that no longer knows
     /// the finished job creates a new job with the same id.
-    #[must_use]
     pub fn may_be_new_after(&self, at: u64) -> bool {
         self.orders(Verb::Enqueue).any(|asked| asked.invoked < at && asked.replied.0 > at)
     }
 
     /// Returns whether a request of type `f` succeeded or may have succeeded.
-    #[must_use]
     pub fn had(&self, f: Verb) -> bool {
         self.orders(f).next().is_some()
     }
@@ -209,13 +204,11 @@ impl World {
     }
 
     /// Returns whether a process was killed, suspended or otherwise disturbed between `from` and `to`.
-    #[must_use]
     pub fn disturbed(&self, victim: &str, from: u64, to: u64) -> bool {
         self.faults(victim, from, to).next().is_some() || self.is_stopped(victim, from)
     }
 
     /// Returns whether the process was suspended with SIGSTOP at time `at`.
-    #[must_use]
     pub fn is_stopped(&self, victim: &str, at: u64) -> bool {
         let before = self.events[..self.events.partition_point(|event| event.t <= at)].iter().rev();
         let mut faults = before.filter(|event| event.f == Verb::Nemesis && event.proc == victim);
@@ -223,7 +216,6 @@ impl World {
     }
 
     /// Returns the first time between `from` and `to` at which the process lost its connection.
-    #[must_use]
     pub fn cut(&self, proc: &str, from: u64, to: u64) -> Option<u64> {
         let begin = self.events.partition_point(|event| event.t < from);
         let near = self.events[begin..].iter().take_while(|event| event.t <= to);

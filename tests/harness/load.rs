@@ -92,13 +92,11 @@ impl Seen {
     }
 
     /// Returns a quantile of the enqueue latency, including outages.
-    #[must_use]
     pub fn quantile(&self, quantile: f64) -> Duration {
         Duration::from_micros(self.times().enqueue_us.value_at_quantile(quantile))
     }
 
     /// Returns the longest gap between two confirmations.
-    #[must_use]
     pub fn longest_outage(&self) -> Duration {
         self.times().longest
     }

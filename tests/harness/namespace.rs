@@ -80,7 +80,6 @@ impl Wire {
     }
 
     /// Returns the IP address of a machine.
-    #[must_use]
     pub fn address(side: Side) -> IpAddr {
         Ipv4Addr::new(10, 99, 0, if side == Side::Near { 1 } else { 2 }).into()
     }

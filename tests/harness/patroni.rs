@@ -58,7 +58,6 @@ impl Patroni {
     }
 
     /// Returns a URL that lists all members, from which a node picks the primary.
-    #[must_use]
     pub fn url(&self) -> String {
         let hosts: Vec<String> =
             self.members.iter().map(|member| member.postgres.address.to_string()).collect();

@@ -29,7 +29,6 @@ pub struct Postgres {
 }
 
 /// Returns the `bin` directory of the newest installed PostgreSQL.
-#[must_use]
 pub fn programs() -> Option<PathBuf> {
     let versions = std::fs::read_dir(PROGRAMS).ok()?.filter_map(|entry| Some(entry.ok()?.path()));
     let number = |path: &PathBuf| path.file_name()?.to_str()?.parse::<u32>().ok();
@@ -163,13 +162,11 @@ impl Postgres {
     }
 
     /// Returns the URL of the database.
-    #[must_use]
     pub fn url(&self) -> String {
         format!("postgres://windlass@127.0.0.1:{}/windlass?sslmode=disable", self.port.number())
     }
 
     /// Returns the server's address as `host:port`.
-    #[must_use]
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.port.number())
     }
@@ -394,7 +391,6 @@ impl Postgres {
 
 impl Pooler {
     /// Returns the URL that reaches `database` through the pooler.
-    #[must_use]
     pub fn url(&self, database: &str) -> String {
         format!("postgres://windlass@127.0.0.1:{}/{database}?sslmode=disable", self.port)
     }

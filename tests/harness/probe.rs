@@ -23,7 +23,6 @@ pub fn skip(reason: impl Into<String>) -> Result<()> {
 }
 
 /// Returns whether a command is installed.
-#[must_use]
 pub fn has(tool: &str) -> bool {
     let path = std::env::var_os("PATH").unwrap_or_default();
     let listed = std::env::split_paths(&path).any(|dir| dir.join(tool).is_file());

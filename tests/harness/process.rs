@@ -25,7 +25,6 @@ const OUTPUT_TIMEOUT: Duration = Duration::from_millis(200);
 ///
 /// # Panics
 /// Panics if the binary has not been built.
-#[must_use]
 pub fn binary() -> &'static Path {
     static BINARY: OnceLock<PathBuf> = OnceLock::new();
     BINARY.get_or_init(|| {
@@ -131,14 +130,12 @@ impl Process {
 
     /// Wraps an existing child process, so that it is killed on drop. Any piped stream that the caller has
     /// not taken becomes a part of the test's output.
-    #[must_use]
     pub fn adopt(mut child: Child) -> Process {
         let printers = [child.stdout.take().map(print_lines), child.stderr.take().map(print_lines)];
         Process { child, printers: printers.into_iter().flatten().collect() }
     }
 
     /// Returns the process id.
-    #[must_use]
     pub fn pid(&self) -> u32 {
         self.child.id()
     }
@@ -244,7 +241,6 @@ impl ReservedPort {
     }
 
     /// Returns the port number.
-    #[must_use]
     pub fn number(&self) -> u16 {
         self.address.port()
     }
@@ -373,13 +369,11 @@ impl Server {
     }
 
     /// Returns the server's process.
-    #[must_use]
     pub fn process(&mut self) -> &mut Process {
         &mut self.process
     }
 
     /// Returns the native address as a string for clients.
-    #[must_use]
     pub fn address(&self) -> String {
         self.native.to_string()
     }
@@ -446,7 +440,6 @@ pub fn job_count(default: usize) -> Result<usize> {
 }
 
 /// Returns how often a test should repeat its faults: the value of `WINDLASS_CHAOS`, or else `default`.
-#[must_use]
 pub fn cycles(default: u32) -> u32 {
     std::env::var("WINDLASS_CHAOS").ok().and_then(|text| text.parse().ok()).unwrap_or(default)
 }

@@ -40,13 +40,11 @@ impl Producer {
     }
 
     /// Returns the inner client, for requests that need not be recorded.
-    #[must_use]
     pub fn client(&self) -> &Client {
         &self.client
     }
 
     /// Returns the number of connections lost so far.
-    #[must_use]
     pub fn losses(&self) -> u64 {
         self.losses.load(Ordering::SeqCst)
     }

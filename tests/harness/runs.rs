@@ -24,7 +24,6 @@ struct Noted {
 
 impl Runs {
     /// Creates a tracker that allows `at_once` concurrent runs per name.
-    #[must_use]
     pub fn at_once(at_once: usize) -> Runs {
         Runs { at_once, noted: Mutex::default() }
     }
@@ -55,7 +54,6 @@ impl Runs {
     }
 
     /// Returns the number of runs that have started.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.noted().count
     }

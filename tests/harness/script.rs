@@ -49,7 +49,6 @@ pub struct Work {
 
 impl Work {
     /// Returns a job that succeeds immediately.
-    #[must_use]
     pub fn plain(queue: &str) -> Work {
         Work {
             id: JobId::v7(windlass_core::time::Timestamp(crate::history::wall_ms()), rand::random()),

@@ -107,13 +107,11 @@ impl TestBed {
     }
 
     /// Returns the server's data directory.
-    #[must_use]
     pub fn data_dir(&self) -> PathBuf {
         self.plan.data_dir.clone().unwrap_or_else(|| self.data.path().join("data"))
     }
 
     /// Returns the directory of the history.
-    #[must_use]
     pub fn history_dir(&self) -> &Path {
         self.history.path()
     }
@@ -270,7 +268,6 @@ impl TestBed {
     }
 
     /// Keeps the history files without checking them, and returns their directory.
-    #[must_use]
     pub fn keep_history(self) -> PathBuf {
         self.history.keep()
     }

@@ -109,7 +109,6 @@ pub enum Connection {
 
 impl Connection {
     /// Returns `true` if the client is connected.
-    #[must_use]
     pub fn is_up(&self) -> bool {
         matches!(self, Connection::Up { .. })
     }
@@ -423,7 +422,6 @@ impl Client {
 
     /// Returns the current state of the connection. A client that [spreads](ClientBuilder::spread) its jobs
     /// is connected while all of its connections are up.
-    #[must_use]
     pub fn connection(&self) -> Connection {
         self.spread.as_deref().map_or_else(|| self.shared.connection.borrow().clone(), Spread::connection)
     }
@@ -438,7 +436,6 @@ impl Client {
     }
 
     /// Returns the number of jobs that wait for the server's response, and their total size in bytes.
-    #[must_use]
     pub fn buffered(&self) -> (usize, usize) {
         let used = self.members().iter().map(|member| member.shared.pending_limit.used());
         used.fold((0, 0), |sum, (jobs, bytes)| (sum.0 + jobs, sum.1 + bytes))

@@ -120,31 +120,26 @@ impl JobCtx {
     }
 
     /// Returns the job's id.
-    #[must_use]
     pub fn id(&self) -> JobId {
         self.0.delivery.id
     }
 
     /// Returns the job's queue.
-    #[must_use]
     pub fn queue(&self) -> &QueueName {
         &self.0.delivery.queue
     }
 
     /// Returns the job's kind, which selects its handler.
-    #[must_use]
     pub fn kind(&self) -> &str {
         &self.0.delivery.kind
     }
 
     /// Returns the number of this attempt, starting at 1.
-    #[must_use]
     pub fn attempt(&self) -> u32 {
         self.0.delivery.attempt
     }
 
     /// Returns the maximum number of attempts, including the first.
-    #[must_use]
     pub fn max_attempts(&self) -> u32 {
         self.0.delivery.max_attempts
     }
@@ -153,7 +148,6 @@ impl JobCtx {
     ///
     /// A new [step](JobCtx::step) or a suspension resets the attempts, but not after this method has returned
     /// `true`, so the handler can undo its work in steps.
-    #[must_use]
     pub fn is_last_attempt(&self) -> bool {
         if self.attempt() > 1 && self.has_no_attempt_left() {
             self.0.steps.keep_attempts();
@@ -174,38 +168,32 @@ impl JobCtx {
 
     /// Returns how many earlier runs of the job have ended in a [throttle](JobCtx::throttle). They use no
     /// attempts, so a handler needs this count to give up.
-    #[must_use]
     pub fn throttles(&self) -> u32 {
         self.meta().run.throttles
     }
 
     /// Returns the fencing token, which increases with every delivery of the same job. An external system
     /// that stores the largest token it has seen can reject writes from an attempt that has lost its lease.
-    #[must_use]
     pub fn token(&self) -> Token {
         self.0.delivery.token
     }
 
     /// Returns the raw payload.
-    #[must_use]
     pub fn payload(&self) -> &Payload {
         &self.0.delivery.payload
     }
 
     /// Returns the time at which the job was enqueued.
-    #[must_use]
     pub fn enqueued_at(&self) -> Timestamp {
         self.0.delivery.enqueued_at
     }
 
     /// Returns the job's tags.
-    #[must_use]
     pub fn tags(&self) -> &[String] {
         &self.0.delivery.tags
     }
 
     /// Returns the job's headers as pairs of name and value.
-    #[must_use]
     pub fn headers(&self) -> &[(String, String)] {
         &self.0.delivery.headers
     }
@@ -215,7 +203,6 @@ impl JobCtx {
     }
 
     /// Returns the value of the first header with this name.
-    #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers().iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
@@ -227,7 +214,6 @@ impl JobCtx {
     /// [`cancel_grace`](crate::WorkerBuilder::cancel_grace) to return. So does an async handler that has
     /// called [`JobCtx::check`], [`JobCtx::cancelled`], [`JobCtx::is_cancelled`] or [`JobCtx::stop_reason`].
     /// The future of any other handler is dropped immediately.
-    #[must_use]
     pub fn deadline(&self) -> Option<std::time::Instant> {
         self.0.deadline().map(Instant::into_std)
     }
@@ -304,7 +290,6 @@ impl JobCtx {
     /// Returns a client that uses the worker's connection and has the permissions of its access token. The
     /// client is closed when the worker stops. Its enqueues and publishes wait through an outage like
     /// [`enqueue`](JobCtx::enqueue).
-    #[must_use]
     pub fn client(&self) -> &Client {
         &self.job_client().client
     }
@@ -402,14 +387,12 @@ impl JobCtx {
 
     /// Returns why the handler should stop, or `None` if it may continue. See [`JobCtx::check`] for what then
     /// happens to the job.
-    #[must_use]
     pub fn stop_reason(&self) -> Option<StopReason> {
         self.0.stop.observe().map(StopReason::from)
     }
 
     /// Returns `true` if the handler should stop, for any [reason](StopReason). See [`JobCtx::check`] for
     /// what then happens to the job.
-    #[must_use]
     pub fn is_cancelled(&self) -> bool {
         self.0.stop.observe().is_some()
     }
@@ -509,7 +492,6 @@ pub struct Stopped(StopReason);
 
 impl Stopped {
     /// Returns why the handler should stop.
-    #[must_use]
     pub fn reason(&self) -> StopReason {
         self.0
     }

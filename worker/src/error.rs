@@ -258,7 +258,6 @@ impl Error {
     }
 
     /// Returns the server's error code, or `None` if the error did not come from the server.
-    #[must_use]
     pub fn code(&self) -> Option<ErrorCode> {
         match self {
             Error::Server(e) | Error::Refused(e) => Some(e.code),

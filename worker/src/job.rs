@@ -270,25 +270,21 @@ impl Job {
     }
 
     /// Returns the job's kind, which selects its handler.
-    #[must_use]
     pub fn kind(&self) -> &str {
         &self.spec.kind
     }
 
     /// Returns the name of the job's queue.
-    #[must_use]
     pub fn queue_name(&self) -> &QueueName {
         &self.queue
     }
 
     /// Returns the job's payload.
-    #[must_use]
     pub fn payload(&self) -> &Payload {
         &self.spec.payload
     }
 
     /// Returns the application's headers as pairs of name and value, without those that set an option.
-    #[must_use]
     pub fn headers(&self) -> &[(String, String)] {
         &self.meta().headers
     }
@@ -298,7 +294,6 @@ impl Job {
     }
 
     /// Returns the id that was set or derived from the idempotency key, or `None` if the job has neither.
-    #[must_use]
     pub fn given_id(&self) -> Option<JobId> {
         // This must match how the HTTP API derives the id of the first job in a request.
         let by_key = || Some(derived_id(&format!("key {} 0 {}", self.queue, self.key.as_ref()?)));

@@ -244,7 +244,6 @@ impl Tail {
     }
 
     /// Returns the error that ended the stream of messages, if any.
-    #[must_use]
     pub fn refusal(&self) -> Option<&Error> {
         self.refusal.as_ref()
     }

@@ -160,7 +160,6 @@ impl JobCtx {
     /// Returns an idempotency key for the service that the current step calls, or `None` outside a step. It
     /// is `JOB_ID:NAME`, followed by `@LOOP:TURN` for each enclosing loop, and is the same in every try and
     /// run.
-    #[must_use]
     pub fn step_key(&self) -> Option<String> {
         threads::Place::of(self).key.map(|key| format!("{}:{key}", self.id()))
     }

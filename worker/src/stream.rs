@@ -297,7 +297,6 @@ impl StreamReader {
     }
 
     /// Returns the number of messages that this reader has skipped, because retention had deleted them.
-    #[must_use]
     pub fn missed(&self) -> u64 {
         self.missed
     }

@@ -115,7 +115,6 @@ impl Verdict {
 
     /// Wraps the verdict in an error, which the function of a [step](JobCtx::step) can return. If the handler
     /// passes the step's error on, the attempt ends with this verdict.
-    #[must_use]
     pub fn into_error(self) -> BoxError {
         Box::new(VerdictError(self))
     }

@@ -165,7 +165,6 @@ impl Worker {
     }
 
     /// Returns the id that identifies this worker to the server.
-    #[must_use]
     pub fn id(&self) -> WorkerId {
         self.id
     }

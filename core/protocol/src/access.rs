@@ -68,7 +68,6 @@ named_enum! {
 
 impl Role {
     /// Returns whether the role includes a right. This match is the complete table of rights.
-    #[must_use]
     pub fn allows(self, need: Need) -> bool {
         match need {
             Need::Known => true,
@@ -140,7 +139,6 @@ pub struct QueuePattern(String);
 
 impl QueuePattern {
     /// Whether the pattern matches the queue.
-    #[must_use]
     pub fn covers(&self, queue: &QueueName) -> bool {
         self.covers_name(queue.as_str())
     }
@@ -154,13 +152,11 @@ impl QueuePattern {
     }
 
     /// Whether some queue matches both patterns.
-    #[must_use]
     pub fn overlaps(&self, other: &QueuePattern) -> bool {
         self.covers_name(other.0.trim_end_matches('*')) || other.covers_name(self.0.trim_end_matches('*'))
     }
 
     /// The pattern as text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -224,27 +220,23 @@ impl Grant {
     pub const ALL: Grant = Grant { role: Role::Admin, queues: Vec::new(), topics: Vec::new() };
 
     /// Returns whether the caller is limited to some queues.
-    #[must_use]
     pub fn is_limited(&self) -> bool {
         !self.queues.is_empty()
     }
 
     /// Returns whether the caller may use this queue.
-    #[must_use]
     pub fn covers(&self, queue: &QueueName) -> bool {
         self.queues.is_empty() || self.queues.iter().any(|pattern| pattern.covers(queue))
     }
 
     /// Returns whether the caller may use an exchange. The queue patterns also apply to the names of
     /// exchanges.
-    #[must_use]
     pub fn covers_exchange(&self, name: &str) -> bool {
         self.queues.is_empty() || self.queues.iter().any(|pattern| pattern.covers_name(name))
     }
 
     /// Returns whether an exchange is in a range of names that belongs to the caller. A token names any other
     /// exchange in order to publish to it, which gives no right to the messages of other publishers.
-    #[must_use]
     pub fn has_prefix_of(&self, exchange: &str) -> bool {
         self.queues.iter().any(|pattern| pattern.0.ends_with('*') && pattern.covers_name(exchange))
     }
@@ -329,13 +321,11 @@ pub struct Caller {
 
 impl Caller {
     /// Returns the caller that represents this process. It has unlimited rights.
-    #[must_use]
     pub fn process() -> Caller {
         Caller::unlimited(Principal::Process, "process")
     }
 
     /// Returns a caller with unlimited rights.
-    #[must_use]
     pub fn unlimited(principal: Principal, name: &str) -> Caller {
         let (name, from) = (name.to_owned(), String::new());
         Caller { principal, name, from, grant: Grant::ALL, expires_at: None }
@@ -344,7 +334,6 @@ impl Caller {
     /// Returns whether this caller may continue work that `other` started, for example by acting for its
     /// worker. That requires the same token or the role admin. Any caller may continue work that was started
     /// without authentication.
-    #[must_use]
     pub fn speaks_for(&self, other: &Caller) -> bool {
         let is_same = self.principal == other.principal || other.principal == Principal::Anyone;
         is_same || self.grant.role == Role::Admin

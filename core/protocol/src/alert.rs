@@ -16,13 +16,11 @@ const SILENCE_MS_MAX: u64 = 366 * DAY_MS;
 
 impl KeyedAlert {
     /// Creates an alert that refers to no queue, job or failure.
-    #[must_use]
     pub fn new(code: AlertCode, subject: impl std::fmt::Display, text: String) -> KeyedAlert {
         Alert::new(code, text).keyed(subject)
     }
 
     /// Returns the code. One that this version does not know counts as `Server`.
-    #[must_use]
     pub fn known_code(&self) -> AlertCode {
         AlertCode::named(&self.code).unwrap_or(AlertCode::Server)
     }
@@ -30,7 +28,6 @@ impl KeyedAlert {
 
 impl Alert {
     /// Adds the key for this subject.
-    #[must_use]
     pub fn keyed(self, subject: impl std::fmt::Display) -> KeyedAlert {
         let Alert { code, text, queue, job, failure } = self;
         let (key, code) = (format!("{}:{subject}", code.name()), code.name().to_owned());
@@ -46,7 +43,6 @@ impl From<KeyedAlert> for Alert {
 }
 
 /// Whether the alert with this key is about the whole server, and not about the namespace that shows it.
-#[must_use]
 pub fn is_of_whole_server(key: &str) -> bool {
     let mut parts = key.split(':');
     parts.next() == Some("server") && !matches!(parts.next(), Some("token" | "outbox"))
@@ -54,7 +50,6 @@ pub fn is_of_whole_server(key: &str) -> bool {
 
 impl AlertRules {
     /// Returns the rules of a queue.
-    #[must_use]
     pub fn of(&self, queue: &QueueName) -> QueueAlerts {
         self.queues.get(queue.as_str()).copied().unwrap_or_default()
     }

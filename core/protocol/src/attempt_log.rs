@@ -26,20 +26,17 @@ pub const LOG_BYTES_MAX: usize = 4 * 1024;
 /// assert_eq!(split("refused\n--- log ---\nconnecting"), ("refused", Some("connecting")));
 /// assert_eq!(split("refused"), ("refused", None));
 /// ```
-#[must_use]
 pub fn split(error: &str) -> (&str, Option<&str>) {
     error.split_once(MARK).map_or((error, None), |(error, log)| (error, Some(log)))
 }
 
 /// Returns an error text without its log lines.
-#[must_use]
 pub fn without_log(error: &str) -> &str {
     split(error).0
 }
 
 /// Appends the last [`LOG_BYTES_MAX`] bytes of `log` to an error, and shortens the error so that the result
 /// has at most [`ERROR_BYTES_MAX`] bytes. Returns the error unchanged if `log` is empty.
-#[must_use]
 pub fn append(error: String, log: &str) -> String {
     if log.is_empty() {
         return error;

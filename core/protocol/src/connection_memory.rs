@@ -42,7 +42,6 @@ pub enum Priority {
 
 impl Priority {
     /// Returns the priority of a request that needs this right.
-    #[must_use]
     pub fn of(role: Role, need: Need) -> Priority {
         match need {
             Need::Work => Priority::Work,
@@ -64,14 +63,12 @@ pub struct NodeBudget {
 
 impl NodeBudget {
     /// Creates the budget for a node with this value of `--memory`, in bytes.
-    #[must_use]
     pub fn new(memory_bytes: u64) -> NodeBudget {
         let quarter = isize::try_from(memory_bytes / 4).unwrap_or(isize::MAX / 8);
         NodeBudget { limit: BASE_BYTES + quarter, held: Arc::default() }
     }
 
     /// Creates the pools of a namespace.
-    #[must_use]
     pub fn namespace(&self, name: &NamespaceName) -> ConnectionMemory {
         let pool = |content, lowest| {
             let (node, namespace, held) = (self.clone(), name.clone(), AtomicIsize::new(0));
@@ -130,13 +127,11 @@ impl Default for ConnectionMemory {
 
 impl ConnectionMemory {
     /// Opens an account for the requests or the responses of one connection.
-    #[must_use]
     pub fn requests(&self) -> Account {
         Account::of(&self.requests)
     }
 
     /// Opens an account for the jobs that are sent to one worker.
-    #[must_use]
     pub fn deliveries(&self) -> Account {
         Account::of(&self.deliveries)
     }
@@ -171,25 +166,21 @@ impl Account {
     }
 
     /// Returns the total of this account, including its [free bytes](FREE_BYTES).
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.0.1.load(Ordering::Relaxed).cast_unsigned()
     }
 
     /// Whether the account may grow by `bytes`.
-    #[must_use]
     pub fn has_room(&self, bytes: usize, priority: Priority) -> bool {
         self.bytes() + bytes <= FREE_BYTES || self.0.0.has_room(bytes.cast_signed(), priority)
     }
 
     /// Whether the pool lacks room for a buffer of the largest size. Deliveries wait meanwhile.
-    #[must_use]
     pub fn is_short(&self) -> bool {
         self.0.0.is_short()
     }
 
     /// Returns the error for a request that does not fit.
-    #[must_use]
     pub fn refusal(&self) -> ApiError {
         ApiError::new(ErrorCode::Busy, format!("{}; retry later", self.0.0.describe()))
     }
@@ -221,7 +212,6 @@ pub struct Held {
 
 impl Held {
     /// Returns the account that the buffer counts for.
-    #[must_use]
     pub fn account(&self) -> &Account {
         &self.account
     }

@@ -25,7 +25,6 @@ const PANIC: &str = "panicked at ";
 /// assert_eq!(windlass_protocol::failure::headline(trace), "OSError: refused");
 /// assert_eq!(windlass_protocol::failure::headline("timed out\n  after 30 s"), "timed out");
 /// ```
-#[must_use]
 pub fn headline(error: &str) -> &str {
     let error = attempt_log::without_log(error);
     let first = error.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();

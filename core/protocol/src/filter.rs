@@ -155,7 +155,6 @@ impl Filter {
     }
 
     /// Builds a filter that selects the same jobs as `query`.
-    #[must_use]
     pub fn of_query(query: &JobQuery) -> Filter {
         let literal = |field, text: &str| {
             let pattern = Pattern { pieces: vec![text.to_owned()] };
@@ -177,14 +176,12 @@ impl Filter {
     }
 
     /// Whether the filter has no terms and so matches every job.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.terms.is_empty()
     }
 
     /// Returns the states that a matching job may have, or `None` if any state can match. A scan uses this to
     /// skip whole key ranges.
-    #[must_use]
     pub fn states(&self) -> Option<Vec<JobState>> {
         let wanted = |state: JobState| {
             self.terms.iter().all(|term| match &term.test {
@@ -197,25 +194,21 @@ impl Filter {
     }
 
     /// Whether a term asks for states, and does not only exclude some.
-    #[must_use]
     pub fn names_state(&self) -> bool {
         self.terms.iter().any(|term| matches!(term.test, Test::State(_)) && !term.negated)
     }
 
     /// Whether the filter tests only states and queues, so that the queues' counts say how many jobs match.
-    #[must_use]
     pub fn tests_only_states_and_queues(&self) -> bool {
         self.terms.iter().all(|term| matches!(term.test, Test::State(_) | Test::Text(TextField::Queue, _)))
     }
 
     /// Whether the caller may see this queue.
-    #[must_use]
     pub fn reaches(&self, queue: &QueueName) -> bool {
         self.visible_queues.is_empty() || self.visible_queues.iter().any(|pattern| pattern.covers(queue))
     }
 
     /// Whether jobs of this queue can match.
-    #[must_use]
     pub fn may_take_queue(&self, queue: &QueueName) -> bool {
         let wanted = |term: &Term| match &term.test {
             Test::Text(TextField::Queue, patterns) => {
@@ -228,7 +221,6 @@ impl Filter {
 
     /// Returns the queue if the filter names exactly one, without wildcards. Callers use it to report a
     /// missing queue as an error instead of an empty list.
-    #[must_use]
     pub fn named_queue(&self) -> Option<QueueName> {
         self.terms.iter().find_map(|term| match &term.test {
             Test::Text(TextField::Queue, patterns) if !term.negated => match patterns.as_slice() {
@@ -241,7 +233,6 @@ impl Filter {
 
     /// Returns the sorted ids of an `id:` term without wildcards, if the filter has one. Only these jobs can
     /// match, so they can be looked up without a scan.
-    #[must_use]
     pub fn required_ids(&self) -> Option<Vec<JobId>> {
         self.terms.iter().find_map(|term| match &term.test {
             Test::Text(TextField::Id, patterns) if !term.negated => {
@@ -255,7 +246,6 @@ impl Filter {
 
     /// Returns the first search word (a term without a field) that is a complete job id. Jobs with other ids
     /// can match too, for example if their payload contains that id.
-    #[must_use]
     pub fn searched_id(&self) -> Option<JobId> {
         self.terms.iter().find_map(|term| match &term.test {
             Test::Anywhere(pattern) if !term.negated => pattern.literal()?.parse().ok(),
@@ -264,7 +254,6 @@ impl Filter {
     }
 
     /// The time given by `as_of`, or the earliest time if there are several such terms.
-    #[must_use]
     pub fn as_of(&self) -> Option<Timestamp> {
         let moment = |term: &Term| match term.test {
             Test::AsOf(at) => Some(at),
@@ -356,14 +345,12 @@ impl Pattern {
 }
 
 /// Quotes a text, so that a filter takes it literally.
-#[must_use]
 pub fn quote(text: &str) -> String {
     format!("\"{}\"", text.replace('\\', "\\\\").replace('"', "\\\""))
 }
 
 impl FailureId {
     /// Returns the filter that selects the dead jobs of this failure, in `queue` or else in all queues.
-    #[must_use]
     pub fn dead_filter(self, queue: Option<&QueueName>) -> String {
         let queue = queue.map(|queue| format!(" queue:{}", quote(queue.as_str())));
         format!("state:dead failure:{self}{}", queue.unwrap_or_default())

@@ -75,13 +75,11 @@ impl WorkerId {
 
 impl JobId {
     /// Returns whether this is a UUID of version 8, as the ids that are derived from idempotency keys are.
-    #[must_use]
     pub fn is_derived(&self) -> bool {
         self.0[6] >> 4 == 8
     }
 
     /// A UUID version 7 (RFC 9562 §5.7): 48 bits of milliseconds, then 74 bits taken from `random`.
-    #[must_use]
     pub fn v7(at: Timestamp, random: u128) -> JobId {
         let mut bytes = random.to_be_bytes();
         bytes[..6].copy_from_slice(&at.0.to_be_bytes()[2..]);
@@ -91,7 +89,6 @@ impl JobId {
     }
 
     /// The time in a UUID version 7; `None` for an id of another kind.
-    #[must_use]
     pub fn time(&self) -> Option<Timestamp> {
         let mut ms = [0; 8];
         ms[2..].copy_from_slice(&self.0[..6]);
@@ -100,7 +97,6 @@ impl JobId {
 
     /// Whether the id is a UUIDv7 whose timestamp is close to `enqueued_at`. The store can find such a job by
     /// that timestamp, whereas any other job needs an index entry.
-    #[must_use]
     pub fn is_timed(&self, enqueued_at: Timestamp) -> bool {
         self.time().is_some_and(|time| time.0.abs_diff(enqueued_at.0) <= limits::ID_SKEW_MS_MAX)
     }
@@ -225,7 +221,6 @@ fn wrong_queue_name_length() -> InvalidName {
 
 impl QueueName {
     /// Returns whether the server gives such names to the reply queues and reply addresses of AMQP clients.
-    #[must_use]
     pub fn is_amqp_reply(&self) -> bool {
         ["amq.gen-", "amq.rabbitmq.reply-to"].iter().any(|prefix| self.as_str().starts_with(prefix))
     }
@@ -266,7 +261,6 @@ impl QueueName {
     }
 
     /// The name as text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -396,7 +390,6 @@ impl NodeName {
     }
 
     /// The name as text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -61,7 +61,6 @@ pub struct Payload {
 
 impl Payload {
     /// A JSON payload from bytes that are already JSON.
-    #[must_use]
     pub fn json(data: impl Into<Bytes>) -> Payload {
         Payload { content_type: String::new(), data: data.into() }
     }
@@ -69,19 +68,16 @@ impl Payload {
     /// Creates a note, which is stored in place of a successful job's result and explains why the result
     /// could not be stored. A note is plain text rather than JSON, so that a client without support for notes
     /// gets a parse error instead of mistaking the note for the result.
-    #[must_use]
     pub fn note(sentence: impl Into<String>) -> Payload {
         Payload { content_type: NOTE.to_owned(), data: sentence.into().into() }
     }
 
     /// The text of a [note](Payload::note); `None` for anything else.
-    #[must_use]
     pub fn as_note(&self) -> Option<&str> {
         std::str::from_utf8(&self.data).ok().filter(|_| self.content_type == NOTE)
     }
 
     /// The content type, [`JSON`] when none was given.
-    #[must_use]
     pub fn mime(&self) -> &str {
         if self.content_type.is_empty() { JSON } else { &self.content_type }
     }
@@ -100,14 +96,12 @@ impl Payload {
 
     /// Whether the content type is JSON, such as `application/json; charset=utf-8` or
     /// `application/cloudevents+json`.
-    #[must_use]
     pub fn is_json(&self) -> bool {
         self.content_type.is_empty() || self.content_type == JSON || is_json_type(&self.content_type)
     }
 }
 
 /// Whether a media type names JSON, whatever its case and parameters.
-#[must_use]
 pub fn is_json_type(media: &str) -> bool {
     let essence = media.split(';').next().unwrap_or_default().trim_end().as_bytes();
     essence
@@ -150,7 +144,6 @@ pub enum RunAt {
 
 impl RunAt {
     /// Returns the earliest start time of a job that arrives at `now`.
-    #[must_use]
     pub fn after(self, now: Timestamp) -> Timestamp {
         match self {
             RunAt::Now => now,
@@ -204,7 +197,6 @@ pub struct JobSpec {
 
 impl JobSpec {
     /// A job of `kind` with `payload` and every option at its default.
-    #[must_use]
     pub fn new(kind: impl Into<String>, payload: Payload) -> JobSpec {
         JobSpec { id: None, kind: kind.into(), payload, priority: 0, run_at: RunAt::Now, options: None }
     }
@@ -215,7 +207,6 @@ impl JobSpec {
     }
 
     /// The headers and the further options.
-    #[must_use]
     #[inline]
     pub fn meta(&self) -> &Metadata {
         self.options.as_ref().map_or(Metadata::EMPTY, |options| &options.meta)
@@ -233,14 +224,12 @@ impl JobSpec {
     }
 
     /// Returns the exchange and routing key if the job is a message, and `None` otherwise.
-    #[must_use]
     pub fn destination(&self) -> Option<(&str, &str)> {
         let envelope = &*self.meta().envelope;
         Some((envelope.exchange.as_deref()?, envelope.routing_key.as_deref()?))
     }
 
     /// Returns the approximate size in bytes, in memory and in the store.
-    #[must_use]
     pub fn weight(&self) -> usize {
         let options = self.options.as_deref().map_or(0, JobOptions::weight);
         size_of::<JobSpec>()
@@ -423,31 +412,26 @@ pub struct JobHistory {
 
 impl Job {
     /// Attempts used so far.
-    #[must_use]
     pub fn attempts(&self) -> u32 {
         self.past.as_ref().map_or(0, |p| p.attempts)
     }
 
     /// The maximum number of attempts.
-    #[must_use]
     pub fn max_attempts(&self) -> u32 {
         self.options.as_ref().and_then(|o| o.max_attempts).unwrap_or(limits::MAX_ATTEMPTS_DEFAULT)
     }
 
     /// When the job expires, or `None` if it never does.
-    #[must_use]
     pub fn expires_at(&self) -> Option<Timestamp> {
         self.options.as_ref().and_then(|o| o.expires_at)
     }
 
     /// Whether the job's expiry time has been reached.
-    #[must_use]
     pub fn is_expired(&self, now: Timestamp) -> bool {
         self.expires_at().is_some_and(|at| at <= now)
     }
 
     /// The headers, the further options and the state of steps and workflows.
-    #[must_use]
     #[inline]
     pub fn meta(&self) -> &Metadata {
         self.options.as_ref().map_or(Metadata::EMPTY, |options| &options.meta)
@@ -460,7 +444,6 @@ impl Job {
 
     /// Whether the job becomes dead instead of expiring or being dropped, so that it can be forwarded to a
     /// dead-letter exchange.
-    #[must_use]
     pub fn is_dead_lettered(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.meta.envelope.is_dead_lettered)
     }
@@ -471,7 +454,6 @@ impl Job {
     }
 
     /// Approximate bytes in memory, for the memory limits.
-    #[must_use]
     pub fn weight(&self) -> usize {
         let options = self.options.as_deref().map_or(0, JobOptions::weight);
         let past = self.past.as_ref().map_or(0, |p| {
@@ -484,7 +466,6 @@ impl Job {
 }
 
 /// Truncates `text` to at most `max` bytes at a character boundary, and marks it as truncated.
-#[must_use]
 pub fn clip(mut text: String, max: usize) -> String {
     const MARK: &str = " … (cut)";
     if text.len() > max {
@@ -500,7 +481,6 @@ pub fn clip(mut text: String, max: usize) -> String {
 
 /// Creates a new job from its specification.
 #[inline]
-#[must_use]
 pub fn accepted(now: crate::time::Now, id: JobId, mut spec: JobSpec) -> Job {
     Job {
         redelivers: spec.settle_redeliver(),

@@ -23,7 +23,6 @@ const EXACT_MS_MAX: f64 = 9_007_199_254_740_992.0;
 /// let error = serde_json::from_str::<serde_json::Value>(text).unwrap_err();
 /// assert_eq!(syntax(text, &error), "expected value at line 1 column 7, near \"NaN}\"");
 /// ```
-#[must_use]
 pub fn syntax(text: &str, error: &serde_json::Error) -> String {
     let line = text.split('\n').nth(error.line().saturating_sub(1)).unwrap_or_default();
     let behind = line.get(error.column().saturating_sub(1)..).unwrap_or_default().trim_end();
@@ -43,7 +42,6 @@ pub fn syntax(text: &str, error: &serde_json::Error) -> String {
 /// assert_eq!(&*without_lone_surrogates(br#""half \ud83d""#), br#""half \ufffd""#);
 /// assert_eq!(&*without_lone_surrogates(br#""whole \ud83d\ude00""#), br#""whole \ud83d\ude00""#);
 /// ```
-#[must_use]
 pub fn without_lone_surrogates(json: &[u8]) -> Cow<'_, [u8]> {
     let mut out = Cow::Borrowed(json);
     let mut at = 0;
@@ -83,7 +81,6 @@ fn unit(json: &[u8], at: usize) -> Option<u16> {
 /// use windlass_protocol::requests::json::unescaped;
 /// assert_eq!(unescaped(r#"{"name":"M\u00fcller \ud83d\ude00\n"}"#), "{\"name\":\"Müller 😀\n\"}");
 /// ```
-#[must_use]
 pub fn unescaped(json: &str) -> Cow<'_, str> {
     let mut out = String::new();
     let mut rest = json;

@@ -19,7 +19,6 @@ macro_rules! named_enum {
             $vis const ALL: [$type; [$($name),+].len()] = [$($type::$variant),+];
 
             /// Returns the variant's name, as used in protocols, the command line and the dashboard.
-            #[must_use]
             $vis fn name(self) -> &'static str {
                 match self {
                     $($type::$variant => $name,)+
@@ -27,7 +26,6 @@ macro_rules! named_enum {
             }
 
             /// Returns the variant with this name, if there is one.
-            #[must_use]
             $vis fn named(name: &str) -> Option<$type> {
                 $type::ALL.into_iter().find(|one| one.name() == name)
             }

@@ -103,14 +103,12 @@ pub fn instant(text: &str) -> Result<Timestamp, String> {
 
 /// Formats milliseconds in the largest unit that gives a whole number, such as `90d`. [`duration`] parses the
 /// result to the same value.
-#[must_use]
 pub fn duration_text(ms: u64) -> String {
     in_whole_units(ms, [("d", 86_400_000), ("h", 3_600_000), ("m", 60_000), ("s", 1_000)], "ms")
 }
 
 /// Formats bytes in the largest unit that gives a whole number, such as `10GiB`. [`size`] parses the result
 /// to the same value.
-#[must_use]
 pub fn size_text(bytes: u64) -> String {
     in_whole_units(bytes, [("TiB", 1 << 40), ("GiB", 1 << 30), ("MiB", 1 << 20), ("KiB", 1 << 10)], "B")
 }
@@ -122,7 +120,6 @@ fn in_whole_units(value: u64, units: [(&str, u64); 4], smallest: &str) -> String
 }
 
 /// Formats a number with thousands separators, such as `1,234,567`.
-#[must_use]
 pub fn grouped(number: u64) -> String {
     let digits = number.to_string();
     let mut out = String::with_capacity(digits.len() + digits.len() / 3);

@@ -104,14 +104,12 @@ impl Backoff {
     /// let policy = Backoff::fixed(Duration::from_secs(5));
     /// assert_eq!([1, 2, 9].map(|attempt| policy.delay_ms(attempt, 7)), [5_000, 5_000, 5_000]);
     /// ```
-    #[must_use]
     pub fn fixed(wait: Duration) -> Backoff {
         Backoff::Fixed { delay_ms: millis(wait), jitter_percent: 0 }
     }
 
     /// A delay that starts with `from`, doubles with each attempt, and stops growing at `to`. Up to 20 % are
     /// added at random, so that jobs which failed together are not retried together.
-    #[must_use]
     pub fn exponential(from: Duration, to: Duration) -> Backoff {
         Backoff::Exponential {
             base_ms: millis(from),
@@ -130,7 +128,6 @@ impl Backoff {
     /// let waits: Vec<u64> = (1..=5).map(|attempt| policy.delay_ms(attempt, 7)).collect();
     /// assert_eq!(waits, [100, 200, 400, 800, 1_000]);
     /// ```
-    #[must_use]
     pub fn delay_ms(&self, attempt: u32, seed: u64) -> u64 {
         let (wait, jitter) = match self {
             Backoff::Fixed { delay_ms, jitter_percent } => (*delay_ms, *jitter_percent),
@@ -171,7 +168,6 @@ impl Backoff {
 }
 
 /// SplitMix64 (Steele, Lea, Flood 2014): a hash of 64 bits.
-#[must_use]
 pub fn mix(seed: u64) -> u64 {
     let mut z = seed.wrapping_add(0x9e37_79b9_7f4a_7c15);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);

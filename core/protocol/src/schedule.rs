@@ -9,7 +9,6 @@ use crate::time::Timestamp;
 
 impl ScheduleSpec {
     /// Returns the number of milliseconds by which `spread_ms` delays the jobs of this schedule.
-    #[must_use]
     pub fn spread_delay_ms(&self) -> u64 {
         let hash = u128::from_be_bytes(firing_id(&self.name, Timestamp(0), Timestamp(0)).0);
         let delay = hash.checked_rem(self.options.spread_ms.into()).unwrap_or(0);
@@ -36,7 +35,6 @@ const PRIME: u128 = 0x0000_0000_0100_0000_0000_0000_0000_013b;
 /// assert_eq!(id, firing_id("nightly", Timestamp(1_780_000_000_000), Timestamp(1_780_012_800_000)));
 /// assert_ne!(id, firing_id("nightly", Timestamp(1_780_000_000_000), Timestamp(1_780_099_200_000)));
 /// ```
-#[must_use]
 pub fn firing_id(name: &str, created_at: Timestamp, nominal: Timestamp) -> JobId {
     let numbers = [created_at.0.to_be_bytes(), nominal.0.to_be_bytes()];
     let bytes = name.bytes().chain([0]).chain(numbers.into_iter().flatten());

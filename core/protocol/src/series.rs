@@ -58,13 +58,11 @@ impl KindStats {
     }
 
     /// Returns the number of attempts that succeeded.
-    #[must_use]
     pub fn succeeded(&self) -> u64 {
         self.outcomes[AttemptOutcome::Succeeded as usize]
     }
 
     /// Returns the number of attempts that failed or lost their worker.
-    #[must_use]
     pub fn failed(&self) -> u64 {
         self.outcomes[AttemptOutcome::Failed as usize]
             .saturating_add(self.outcomes[AttemptOutcome::Lost as usize])
@@ -97,25 +95,21 @@ impl Tier {
     ];
 
     /// Returns the finest tier that covers a range, or `None` if the range is longer than the history.
-    #[must_use]
     pub fn for_range(range_ms: u64) -> Option<Tier> {
         [Tier::LIVE].into_iter().chain(Tier::STORED).find(|tier| range_ms <= tier.range_ms_max)
     }
 
     /// Returns the start of the interval that contains `at`.
-    #[must_use]
     pub fn start_of(self, at: Timestamp) -> Timestamp {
         Timestamp(at.0 - at.0 % self.step_ms)
     }
 
     /// Returns the start of the oldest interval that is still kept at `now`.
-    #[must_use]
     pub fn oldest(self, now: Timestamp) -> Timestamp {
         Timestamp((self.start_of(now).0 + self.step_ms).saturating_sub(self.kept_ms))
     }
 
     /// Returns the start of the interval of a row's key, or `None` if the key is malformed.
-    #[must_use]
     pub fn time_of(key: &[u8]) -> Option<Timestamp> {
         key.get(2..)?.try_into().ok().map(u64::from_be_bytes).map(Timestamp)
     }

@@ -6,7 +6,6 @@ use std::borrow::Cow;
 /// Whether a character would control the display instead of being shown. This covers control characters,
 /// which start escape sequences, and characters that change the writing direction (`Bidi_Control` in
 /// Unicode).
-#[must_use]
 pub fn steers(c: char) -> bool {
     c.is_control()
         || matches!(c, '\u{61c}' | '\u{200e}' | '\u{200f}' | '\u{202a}'..='\u{202e}' | '\u{2066}'..='\u{2069}')
@@ -19,7 +18,6 @@ pub fn steers(c: char) -> bool {
 /// assert_eq!(shown("a\x1b[2Jb\n"), "a\\u{1b}[2Jb\n");
 /// assert_eq!(shown("gpj.\u{202e}exe"), "gpj.\\u{202e}exe");
 /// ```
-#[must_use]
 pub fn shown(text: &str) -> Cow<'_, str> {
     let is_hidden = |c: char| steers(c) && !matches!(c, '\n' | '\t');
     if !text.contains(is_hidden) {
@@ -39,7 +37,6 @@ pub fn shown(text: &str) -> Cow<'_, str> {
 /// assert_eq!(without_colours("\x1b[37;41mno disk\x1b(B\x1b[m"), "no disk");
 /// assert_eq!(without_colours("\x1b]8;;file:///a\x1b\\a.rb\x1b]8;;\x07 é\x1b"), "a.rb é");
 /// ```
-#[must_use]
 pub fn without_colours(text: &str) -> Cow<'_, str> {
     let Some((start, rest)) = text.split_once('\x1b') else { return Cow::Borrowed(text) };
     let after_sequences = rest.split('\x1b').map(|part| {
@@ -63,7 +60,6 @@ pub fn without_colours(text: &str) -> Cow<'_, str> {
 /// assert_eq!(shell_word("mail.eu/high"), "mail.eu/high");
 /// assert_eq!(shell_word("Ada's #1"), r"'Ada'\''s #1'");
 /// ```
-#[must_use]
 pub fn shell_word(text: &str) -> Cow<'_, str> {
     if is_plain_word(text) {
         Cow::Borrowed(text)

@@ -12,7 +12,6 @@ use crate::requests::ops::OpenWait;
 use crate::time::Timestamp;
 
 /// Returns the outcome of a wait for the first of several signals.
-#[must_use]
 pub fn first_signal(name: &str, value: &Payload) -> Payload {
     let (name, value) = (Value::from(name), String::from_utf8_lossy(&value.data));
     Payload::json(format!(r#"{{"signal":{name},"value":{value}}}"#))
@@ -32,7 +31,6 @@ impl JobOptions {
 
 impl JobView {
     /// Returns the name of the wait at which the job is suspended.
-    #[must_use]
     pub fn awaited(&self, now: Timestamp) -> Option<&str> {
         // In an ordered group, a suspended job keeps its place among the ready jobs.
         let waits = matches!(self.state, JobState::Scheduled | JobState::Ready) && self.run_at > now;
@@ -40,7 +38,6 @@ impl JobView {
     }
 
     /// Whether the job is suspended without a deadline. Its `run_at` is then the latest possible time.
-    #[must_use]
     pub fn has_no_deadline(&self, now: Timestamp) -> bool {
         let suspended_at = self.attempts.last().and_then(|run| run.ended_at);
         self.awaited(now).and(suspended_at).is_some_and(|at| self.run_at >= at.plus_ms(limits::DELAY_MS_MAX))

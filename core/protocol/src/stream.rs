@@ -35,7 +35,6 @@ impl UnsentPage {
     const KEPT_BYTES: usize = 1024;
 
     /// Creates a page of `count` messages, which must be loaded first.
-    #[must_use]
     pub fn new(count: usize) -> UnsentPage {
         let next = Start { offset: 0, index: 0, byte: 0 };
         UnsentPage { bytes: Bytes::new(), sent: 0, count, loaded: Vec::new(), next }
@@ -62,7 +61,6 @@ impl UnsentPage {
     }
 
     /// Returns the bytes that can be sent now.
-    #[must_use]
     pub fn bytes(&self) -> &[u8] {
         &self.bytes
     }
@@ -89,7 +87,6 @@ impl UnsentPage {
 
     /// Returns the offset and the number of the messages that must be loaded once all
     /// [bytes](UnsentPage::bytes) have been sent.
-    #[must_use]
     pub fn missing(&self) -> Option<(u64, usize)> {
         (self.next.index < self.count).then(|| (self.next.offset, self.count - self.next.index))
     }

@@ -10,7 +10,6 @@ const NEAR: usize = 3;
 /// assert_eq!(nearest("stat", ["kind", "state"]), Some("state"));
 /// assert_eq!(nearest("zzzzz", ["kind", "state"]), None);
 /// ```
-#[must_use]
 pub fn nearest<'a>(name: &str, known: impl IntoIterator<Item = &'a str>) -> Option<&'a str> {
     let distances =
         known.into_iter().map(|candidate| (strsim::damerau_levenshtein(name, candidate), candidate));

@@ -15,7 +15,6 @@ pub struct TextError {
 }
 
 /// Removes a UTF-8 byte-order mark.
-#[must_use]
 pub fn unmarked(bytes: &[u8]) -> &[u8] {
     bytes.strip_prefix("\u{feff}".as_bytes()).unwrap_or(bytes)
 }
@@ -44,7 +43,6 @@ pub fn utf8(bytes: &[u8]) -> Result<&str, TextError> {
 }
 
 /// Whether a character is whitespace or one of the invisible characters that copied text often contains.
-#[must_use]
 pub fn is_blank(c: char) -> bool {
     c.is_whitespace() || is_hidden(c) || matches!(c, '\u{200c}'..='\u{200f}' | '\u{202a}'..='\u{202e}')
 }
@@ -63,7 +61,6 @@ fn is_hidden(c: char) -> bool {
 /// assert_eq!(value("\"/var/lib/windlass\"\r\n"), "/var/lib/windlass");
 /// assert_eq!(value("it's 5\" long"), "it's 5\" long");
 /// ```
-#[must_use]
 pub fn value(text: &str) -> &str {
     const QUOTES: [(char, &[char]); 5] =
         [('"', &['"']), ('\'', &['\'']), ('“', &['”', '“']), ('„', &['“', '”']), ('‘', &['’'])];
@@ -77,7 +74,6 @@ pub fn value(text: &str) -> &str {
 
 /// Returns the value on the first non-blank line, or an empty string. This is for files with further lines,
 /// such as a second secret.
-#[must_use]
 pub fn first_value(text: &str) -> &str {
     text.lines().map(value).find(|line| !line.is_empty()).unwrap_or_default()
 }

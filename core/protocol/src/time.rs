@@ -23,19 +23,16 @@ impl Timestamp {
     }
 
     /// Milliseconds from `earlier` to this instant, zero when the clock went backwards.
-    #[must_use]
     pub fn since_ms(self, earlier: Timestamp) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 
     /// The instant as a `chrono` UTC time, for printing and cron arithmetic; `None` beyond chrono's range.
-    #[must_use]
     pub fn to_utc(self) -> Option<chrono::DateTime<chrono::Utc>> {
         chrono::DateTime::from_timestamp_millis(i64::try_from(self.0).ok()?)
     }
 
     /// RFC 3339 with milliseconds, as the API prints it; `"-"` beyond the calendar's range.
-    #[must_use]
     pub fn to_rfc3339(self) -> String {
         self.to_utc()
             .map_or_else(|| "-".to_owned(), |t| t.to_rfc3339_opts(chrono::SecondsFormat::Millis, true))
@@ -74,7 +71,6 @@ pub struct Now {
 }
 
 /// A duration as whole milliseconds, saturating at `u64::MAX`.
-#[must_use]
 pub fn millis(d: Duration) -> u64 {
     u64::try_from(d.as_millis()).unwrap_or(u64::MAX)
 }

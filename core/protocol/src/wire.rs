@@ -51,7 +51,6 @@ pub const NATIVE_PORT_IS: &str = "the native one is 7421 by default";
 /// let error = windlass_protocol::wire::other_port(b"AMQP\0\0\x09\x01").unwrap();
 /// assert!(error.starts_with("this is the AMQP port"));
 /// ```
-#[must_use]
 pub fn other_port(words: &[u8]) -> Option<String> {
     let name = [(&b"HTTP"[..], "HTTP"), (b"+HI ", "Faktory"), (b"-ERR", "Faktory"), (b"AMQP", "AMQP")]
         .into_iter()
@@ -60,7 +59,6 @@ pub fn other_port(words: &[u8]) -> Option<String> {
 }
 
 /// Returns whether the first bytes from a client are an HTTP request.
-#[must_use]
 pub fn is_http(words: &[u8]) -> bool {
     const METHODS: [&[u8]; 7] = [b"GET ", b"POST ", b"PUT ", b"HEAD ", b"DELETE ", b"OPTIONS ", b"PATCH "];
     METHODS.iter().any(|method| words.starts_with(method))

@@ -12,7 +12,6 @@ use crate::time::Timestamp;
 pub const END_SIGNAL_PREFIX: &str = "end of ";
 
 /// Returns the name of the signal which tells a woken job that these children have ended.
-#[must_use]
 pub fn end_signal_name(children: WorkflowId) -> String {
     format!("{END_SIGNAL_PREFIX}{children}")
 }
@@ -23,14 +22,12 @@ fn hex(hash: Sha256, bytes: usize) -> String {
 
 /// Returns the start of the names of the workflows that a job has started. The hash separates jobs that have
 /// the same id.
-#[must_use]
 pub fn children_prefix(queue: &QueueName, job: JobId, enqueued_at: Timestamp) -> String {
     let hash = Sha256::new().chain_update(enqueued_at.0.to_be_bytes()).chain_update(queue.as_str());
     format!("{job}.{}.", hex(hash, 4))
 }
 
 /// Returns the name of the workflow that a job starts for its wait `step`.
-#[must_use]
 pub fn child_name(queue: &QueueName, job: JobId, enqueued_at: Timestamp, step: &str) -> String {
     children_prefix(queue, job, enqueued_at) + &hex(Sha256::new().chain_update(step), 8)
 }

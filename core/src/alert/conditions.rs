@@ -34,7 +34,6 @@ fn about(queue: &QueueName, code: AlertCode, text: String) -> Alert {
 
 impl Facts {
     /// Returns all alerts, most urgent first.
-    #[must_use]
     pub fn alerts(&self, rules: &AlertRules) -> Vec<KeyedAlert> {
         let mut alerts = self.server_problems.clone();
         alerts.extend(self.space_alerts());
@@ -71,7 +70,6 @@ impl Facts {
     /// Returns the alerts that [`Overview::problems`](crate::requests::Overview::problems) and the metric
     /// `windlass_problems` include. The others can be part of normal operation, so they must not page
     /// anybody.
-    #[must_use]
     pub fn problems(&self, rules: &AlertRules) -> Vec<KeyedAlert> {
         let mut alerts = [self.server_problems.clone(), self.waiting_work(rules)].concat();
         alerts.extend(self.hold_alert().filter(|alert| alert.known_code() == AlertCode::Server));
@@ -81,7 +79,6 @@ impl Facts {
     }
 
     /// Returns an alert for each current cause of dead jobs and of failing schedules.
-    #[must_use]
     pub fn causes(&self) -> Vec<CauseAlert> {
         let warnings = self.schedule_warnings.iter().map(|alert| CauseAlert {
             cause: Cause::new("", &alert.text).id(),
@@ -215,7 +212,6 @@ impl Facts {
 
 impl WaitingQueue {
     /// Returns whether the oldest job has waited too long although the queue is served.
-    #[must_use]
     pub fn is_late(&self, rules: &AlertRules) -> bool {
         let queue = &self.view;
         let max_wait_ms = rules.of(&queue.name).max_wait_ms.unwrap_or(OLD_WAIT_MS);

@@ -33,7 +33,6 @@ pub enum Service {
 
 impl Service {
     /// Recognises a service by the host and the path of its URL.
-    #[must_use]
     pub fn of(host: &str, path: &str) -> Service {
         let host = format!(".{}", host.trim_end_matches('.').to_ascii_lowercase());
         let is_in = |domains: &[&str]| domains.iter().any(|domain| host.ends_with(domain));
@@ -131,7 +130,6 @@ impl Message {
     }
 
     /// Creates the message of `windlass alert test`. `url` is the address of the overview.
-    #[must_use]
     pub fn test(url: String) -> Message {
         let lines = vec![Line::new("This is a test. Windlass will post its alerts here.", "", url)];
         Message { namespace: NamespaceName::default(), lines, alerts: Vec::new(), totals: String::new() }
@@ -146,7 +144,6 @@ impl Message {
     }
 
     /// Returns the body of the request.
-    #[must_use]
     pub fn to_json(&self, service: Service) -> Value {
         let Message { namespace, lines, alerts, totals } = self;
         let title = if namespace.is_default() {

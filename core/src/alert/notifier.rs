@@ -192,7 +192,6 @@ impl Notifier {
     }
 
     /// Returns the message that is due. It stays due until it is [sent](Notifier::sent).
-    #[must_use]
     pub fn due(&self, now: Timestamp) -> Option<Notice> {
         let mut notice = Notice::default();
         for tracked in self.keys.values().filter(|tracked| tracked.is_due(now)) {

@@ -33,7 +33,6 @@ pub(super) fn foreign(why: &str, run: &str) -> TargetError {
 
 impl Claim {
     /// Returns the claim of a restored copy. It holds unless the original writes again.
-    #[must_use]
     pub fn of_copy(target: &str, contents: &Contents) -> Claim {
         Claim { restored_end: Some(contents.end), ..Claim::of_run(target, contents.newest_run()) }
     }

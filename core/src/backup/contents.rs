@@ -55,7 +55,6 @@ pub struct Replay {
 
 impl Replay {
     /// Begins after a base.
-    #[must_use]
     pub fn after(base: &Base) -> Replay {
         Replay {
             base: base.clone(),
@@ -178,7 +177,6 @@ impl Contents {
     }
 
     /// Returns the id of the newest run, or an empty string if the target has no backup.
-    #[must_use]
     pub fn newest_run(&self) -> &str {
         self.runs.first().map_or("", |run| &run.id)
     }
@@ -219,7 +217,6 @@ impl Contents {
     }
 
     /// Returns the bases from which a store can be restored to a time, or to its last state, best first.
-    #[must_use]
     pub fn bases_for(&self, store: StoreId, at: Option<Timestamp>) -> Vec<&Base> {
         let mut bases = Vec::from_iter(self.bases.iter().rev().filter(|base| base.store == store));
         if let Some(at) = at {

@@ -96,7 +96,6 @@ pub struct Base {
 
 impl Base {
     /// Returns the name of its object in [`BASES`](super::BASES).
-    #[must_use]
     pub fn name(&self) -> String {
         let Base { store, namespace, at, logged, run, generation, from, lsn, attempt, parts } = self;
         format!(
@@ -248,7 +247,6 @@ impl LogObject {
 ///
 /// # Panics
 /// Panics if an accepted value changes when it is written and read again.
-#[must_use]
 pub fn fuzz(bytes: &[u8]) -> bool {
     let name = String::from_utf8_lossy(bytes);
     let (run, base, log) =

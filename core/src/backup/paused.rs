@@ -71,7 +71,6 @@ impl Pausable {
     }
 
     /// Returns the queues and schedules that [`pause`](Self::pause) has paused, and nobody has resumed.
-    #[must_use]
     pub fn still_paused(&self) -> (Vec<QueueName>, Vec<String>) {
         let is_ours = |at: Option<Timestamp>| at.is_some() && at == self.last_pause;
         let queues = self.queues.iter().filter(|(_, record)| is_ours(record.paused_at));

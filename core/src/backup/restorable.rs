@@ -44,7 +44,6 @@ pub struct Omission {
 
 impl Omission {
     /// Returns whether it makes a restore of the last state incomplete.
-    #[must_use]
     pub fn needs_repair(&self) -> bool {
         self.since.is_some() && self.bases.end == u64::MAX
     }

@@ -28,7 +28,6 @@ fn clock_epoch(now: Timestamp) -> Epoch {
 ///
 /// The [leap](Nonce::leap) ends at the clock, because [`epoch_of_copy`] relies on no store being ahead of it.
 /// Two leaps that end there still differ, since they happen at different times.
-#[must_use]
 pub fn epoch_after_leap(epoch: Epoch, nonce: Nonce, now: Timestamp) -> Epoch {
     let clock = clock_epoch(now);
     match epoch.checked_sub(clock) {
@@ -40,7 +39,6 @@ pub fn epoch_after_leap(epoch: Epoch, nonce: Nonce, now: Timestamp) -> Epoch {
 
 /// Returns the first epoch of a copy of a store that had reached `epoch`. The original may have run on since,
 /// so the result follows the clock, which has also run on.
-#[must_use]
 pub fn epoch_of_copy(epoch: Epoch, now: Timestamp) -> Epoch {
     epoch.saturating_add(1).max(clock_epoch(now))
 }
@@ -111,7 +109,6 @@ impl State {
     /// Returns the corrections for a restore of this state. `later` is the last state of the original, if it
     /// is known. Tokens that it lacks are always left out, and the others are kept only if `keeps_tokens` is
     /// set.
-    #[must_use]
     pub fn corrections(&self, later: Option<&State>, keeps_tokens: bool, now: Timestamp) -> Corrections {
         let mut corrections = Corrections::default();
         for (id, name) in self.tokens.iter().chain(&self.cluster_tokens) {

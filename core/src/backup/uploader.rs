@@ -219,7 +219,6 @@ impl Uploader {
     }
 
     /// Returns the state of one store's backup.
-    #[must_use]
     pub fn status(&self, store: StoreId) -> BackupStatus {
         let (now, state) = (self.host.now(), self.state());
         let is_failing = state.log_error.is_some() || state.base_error.is_some();
@@ -233,21 +232,18 @@ impl Uploader {
     }
 
     /// Returns the error of the last upload, if it has failed.
-    #[must_use]
     pub fn last_error(&self) -> Option<String> {
         let state = self.state();
         state.log_error.as_ref().or(state.base_error.as_ref()).map(ToString::to_string)
     }
 
     /// Returns the largest [lag](BackupStatus::lag_ms) of any store, in milliseconds.
-    #[must_use]
     pub fn lag_ms(&self) -> u64 {
         let (now, state) = (self.host.now(), self.state());
         state.stores.keys().map(|store| state.lag_ms(*store, now)).max().unwrap_or(0)
     }
 
     /// Returns the text of an alert, if the backup needs an operator.
-    #[must_use]
     pub fn problem(&self) -> Option<String> {
         let (lag_ms, now, state) = (self.lag_ms(), self.host.now(), self.state());
         let has_old_base = state.stores.keys().any(|store| {

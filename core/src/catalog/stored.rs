@@ -62,7 +62,6 @@ pub fn own_record_write(record: &NamespaceRecord) -> Write {
 }
 
 /// Reads the record of [`own_record_write`]. Backups of older versions have none.
-#[must_use]
 pub fn read_own_record(store: &dyn Store) -> Option<NamespaceRecord> {
     let value = store.get(&meta_key(OWN_RECORD)).ok()??;
     decode_exact(body_of(&value, LAYOUT).ok()?).ok()

@@ -166,7 +166,6 @@ enum FenceState {
 
 impl Fence {
     /// Creates the fence after a successful claim that returned `epoch` and `seq`.
-    #[must_use]
     pub fn claimed(epoch: Epoch, nonce: Nonce, seq: u64) -> Fence {
         Fence {
             claimed: epoch,
@@ -181,32 +180,27 @@ impl Fence {
 
     /// Returns the epoch at which this owner claimed the shard. It never changes for this owner, and is part
     /// of its lease tokens.
-    #[must_use]
     pub fn epoch(&self) -> Epoch {
         self.claimed
     }
 
     /// Returns the sequence number of the last commit that is known to be in the journal.
-    #[must_use]
     pub fn seq(&self) -> u64 {
         self.seq
     }
 
     /// Whether nothing is pending, so that any statement may begin.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.state == FenceState::Open && self.begun == 0
     }
 
     /// Whether a new commit group may be sent. That requires that no result is uncertain and that no earlier
     /// group is waiting to be resent.
-    #[must_use]
     pub fn may_begin(&self) -> bool {
         self.state == FenceState::Open && self.in_flight == self.begun
     }
 
     /// Whether this owner may not write any more.
-    #[must_use]
     pub fn is_over(&self) -> bool {
         self.state == FenceState::Over
     }

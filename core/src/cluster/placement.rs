@@ -34,13 +34,11 @@ pub struct NodeStatus {
 
 impl NodeStatus {
     /// Returns whether the node is alive and not drained.
-    #[must_use]
     pub fn is_candidate(&self) -> bool {
         self.silent_ms < limits::NODE_SILENCE_MS && self.drained_ms == 0
     }
 
     /// Returns whether the node is in maintenance, which is a drain without an end.
-    #[must_use]
     pub fn is_in_maintenance(&self) -> bool {
         self.drained_ms > limits::MAINTENANCE_MS_MIN
     }
@@ -105,7 +103,6 @@ impl<'a> Placement<'a> {
     ///
     /// All shards that need an owner are assigned one after the other, and each assignment counts for the
     /// next. Otherwise all shards of a lost node would go to the same survivor.
-    #[must_use]
     pub fn order(&self, shard: ShardNo) -> Vec<&'a NodeName> {
         let Some(subject) = self.shards.iter().find(|state| state.spec.shard == shard) else {
             return Vec::new();
@@ -125,7 +122,6 @@ impl<'a> Placement<'a> {
         self.preferred(subject.spec, &loads, lost)
     }
 
-    #[must_use]
     #[cfg(test)]
     pub(crate) fn next_move(&self) -> Option<Move> {
         self.next_move_sparing(&BTreeSet::new())

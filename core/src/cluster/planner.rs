@@ -127,7 +127,6 @@ pub struct Planner {
 
 impl Planner {
     /// Creates a planner that knows no shards yet.
-    #[must_use]
     pub fn new(me: NodeName, timing: FailoverTiming) -> Planner {
         Planner {
             me,
@@ -271,7 +270,6 @@ impl Planner {
 
     /// Returns whether this node keeps a shard despite its drain, because no other node has taken it. Only a
     /// node that has become available since then gets it; the others have already failed to.
-    #[must_use]
     pub fn must_keep(&self, shard: ShardNo, now: Mono) -> bool {
         let Some(at) = self.shards.get(&shard).and_then(|tracked| tracked.rescued_at) else { return false };
         let placement = self.placement(now);
@@ -281,26 +279,22 @@ impl Planner {
     }
 
     /// Returns the shards that this node serves, for its heartbeat.
-    #[must_use]
     pub fn served(&self) -> BTreeSet<ShardNo> {
         let served = self.shards.iter().filter(|(_, tracked)| tracked.role == Role::Serving);
         served.map(|(shard, _)| *shard).collect()
     }
 
     /// Returns whether this node is a standby for the shard, and is neither claiming nor serving it.
-    #[must_use]
     pub fn watches(&self, shard: ShardNo) -> bool {
         self.watched(shard).is_some()
     }
 
     /// Returns whether this node is a standby for the shard and the owner has missed two heartbeats.
-    #[must_use]
     pub fn doubts(&self, shard: ShardNo, now: Mono) -> bool {
         self.watched(shard).is_some_and(|standby| standby.doubts(now))
     }
 
     /// See [`Standby::silence_ms`].
-    #[must_use]
     pub fn silence_ms(&self, shard: ShardNo, now: Mono) -> u64 {
         self.shards.get(&shard).map_or(0, |tracked| tracked.standby.silence_ms(now))
     }

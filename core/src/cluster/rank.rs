@@ -15,7 +15,6 @@ use crate::id::NodeName;
 /// let [a, b]: [NodeName; 2] = ["a", "b"].map(|name| name.parse().unwrap());
 /// assert_eq!(rank(0, &a, [&b]) + rank(0, &b, [&a]), 1);
 /// ```
-#[must_use]
 pub fn rank<'a>(shard: ShardNo, me: &NodeName, others: impl IntoIterator<Item = &'a NodeName>) -> usize {
     // Sort by descending weight, and break ties by name.
     let place = |name: &'a NodeName| (Reverse(weight(shard, name)), name);

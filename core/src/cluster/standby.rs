@@ -105,7 +105,6 @@ struct Watch {
 impl Standby {
     /// Creates a standby. It only counts the missed heartbeats that it has observed itself, so a node that
     /// has just started always waits before it replaces an owner.
-    #[must_use]
     pub fn new(me: NodeName, shard: ShardNo, timing: FailoverTiming) -> Standby {
         Standby { me, shard, timing, watch: None, held_until: Mono::default(), gossiped: None }
     }
@@ -165,13 +164,11 @@ impl Standby {
     }
 
     /// Returns for how many milliseconds this node has seen the leader row unchanged. Used for display.
-    #[must_use]
     pub fn silence_ms(&self, now: Mono) -> u64 {
         self.watch.as_ref().map_or(0, |watch| now.0.saturating_sub(watch.since.0).max(watch.gaps_ms))
     }
 
     /// Whether the owner has missed two heartbeats, so that it is worth probing the owner's port.
-    #[must_use]
     pub fn doubts(&self, now: Mono) -> bool {
         self.silence_ms(now) >= 2 * self.timing.beat_ms
     }

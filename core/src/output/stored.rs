@@ -92,7 +92,6 @@ pub struct OutputTip {
 
 impl OutputTip {
     /// Takes the owner and the progress from a job.
-    #[must_use]
     pub fn of(job: &JobView, queue: QueueNo) -> OutputTip {
         let output = job.meta.run.output.as_deref();
         let owner = output.map(|_| StepOwner { queue, job: job.id, enqueued_at: job.enqueued_at });
@@ -119,7 +118,6 @@ impl OutputTip {
     }
 
     /// Returns whether the job has an event, a progress or an end that this follower has not seen.
-    #[must_use]
     pub fn has_news_for(&self, reader: &FollowedJob) -> bool {
         self.end.is_some()
             || self.offset > reader.offset

@@ -36,7 +36,6 @@ pub(crate) enum Attempts {
 impl Queue {
     /// Returns the ready job in memory that has waited longest. The cost is linear in the number of jobs in
     /// memory.
-    #[must_use]
     pub fn oldest_ready(&self) -> Option<crate::requests::JobView> {
         let oldest = self.ready.entries().min_by_key(|entry| entry.job.run_at)?;
         Some(self.show(&oldest.job, JobState::Ready))

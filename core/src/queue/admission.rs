@@ -67,7 +67,6 @@ pub struct Rules {
 
 impl Origin {
     /// Returns the rules for jobs of this origin.
-    #[must_use]
     pub fn rules(self) -> Rules {
         let (room, is_direct, drops_head) = match self {
             Origin::Request => (Room::Ample, true, false),

@@ -411,7 +411,6 @@ impl Command {
     }
 
     /// Returns the command that replaces the limits of a group or a pattern.
-    #[must_use]
     pub fn set_group_limits(reply: RequestId, groups: &str, limits: GroupLimits) -> Command {
         // The queue that receives the command ignores the name.
         let change = ChangeGroupLimits::replacing(crate::id::QueueName::default(), groups, limits);
@@ -419,7 +418,6 @@ impl Command {
     }
 
     /// Returns the id of the request, or `None` if the command has no reply.
-    #[must_use]
     pub fn request(&self) -> Option<RequestId> {
         match self {
             Command::Enqueue { reply, .. }

@@ -7,21 +7,18 @@ use crate::time::Timestamp;
 
 /// Whether this dead job blocks the other jobs of its group. A blocking job is not forwarded, because that
 /// would let the other jobs run out of order.
-#[must_use]
 pub(crate) fn blocks_group(queue: &Queue, dead: &Job) -> bool {
     dead.group().and_then(|name| queue.group(name)).is_some_and(|group| group.blocked_by == Some(dead.id))
 }
 
 /// Whether this dead job is not forwarded, and stays until an operator retries or deletes it. That holds if
 /// it blocks its group, if a workflow waits for it, or if its consumer has acknowledged it.
-#[must_use]
 pub fn stays(queue: &Queue, dead: &Job) -> bool {
     blocks_group(queue, dead) || dead.membership().is_some() || dead.meta().run.is_failed_task
 }
 
 /// Whether the queue's time for dead jobs has passed for a dead letter. The queue itself never deletes a dead
 /// letter, because it does not know whether the letter can still be forwarded.
-#[must_use]
 pub fn is_past_retention(queue: &Queue, letter: &Job, now: Timestamp) -> bool {
     let (Some(ms), Some((_, died_at))) = (
         queue.retention().retention.time_ms(JobState::Dead),

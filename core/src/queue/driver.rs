@@ -183,7 +183,6 @@ impl<S: Shell> Driver<S> {
 
     /// Whether the driver is waiting for [`Driver::found`] or [`Driver::go_on`]. It must get no other input
     /// until then.
-    #[must_use]
     pub fn is_waiting(&self) -> bool {
         self.awaiting_query.is_some() || self.suspended
     }

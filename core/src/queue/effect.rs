@@ -94,7 +94,6 @@ impl QueueOutput {
     /// An output that waits for a commit is valid only for the worker's current session. If the worker
     /// reconnects, the output can be dropped, because the reply to its resume request reports the current
     /// state of its leases.
-    #[must_use]
     pub fn worker(&self) -> Option<WorkerId> {
         match self {
             QueueOutput::Deliver { worker, .. }

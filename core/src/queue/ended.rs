@@ -233,7 +233,6 @@ impl Queue {
     }
 
     /// Returns the number of stored ended jobs whose retention has a time limit.
-    #[must_use]
     pub fn ended_with_time_limit(&self) -> u64 {
         let has_limit = self.ended.history.retention().dead_ms.is_some();
         self.stored_ended() - if has_limit { 0 } else { self.dead_count() }
@@ -292,7 +291,6 @@ impl Queue {
 
     /// Returns a job from memory, or else from what was read from the store. A job whose details are no
     /// longer kept has its result for as long as a wait would return it.
-    #[must_use]
     pub fn find(&self, id: &JobId, stored: &Known) -> Option<JobView> {
         let in_store = || self.view_of(stored.as_deref()?).or_else(|| self.view_of_unlisted(id));
         let mut job = self.view(id).or_else(in_store)?;
@@ -304,7 +302,6 @@ impl Queue {
 
     /// Returns the state of a job that has succeeded and is no longer listed. The store may not show its end
     /// yet.
-    #[must_use]
     pub(crate) fn view_of_unlisted(&self, id: &JobId) -> Option<JobView> {
         self.ended.finished.unlisted(id)?;
         Some(self.show(&read_ids::of(*id, Some(End::Succeeded)), JobState::Succeeded))
@@ -316,7 +313,6 @@ impl Queue {
     }
 
     /// Returns the size of the finished jobs in memory, in bytes.
-    #[must_use]
     pub fn finished_bytes(&self) -> usize {
         self.ended.finished.bytes()
     }
@@ -328,21 +324,18 @@ impl Queue {
     }
 
     /// Returns the number of dead jobs.
-    #[must_use]
     pub fn dead_count(&self) -> u64 {
         self.ended.history.jobs(JobState::Dead)
     }
 
     /// Returns the sequence number of the last job that has died since the server started. It never
     /// decreases.
-    #[must_use]
     pub fn last_dead(&self) -> u64 {
         self.ended.last_dead
     }
 }
 
 /// Returns whether an id belongs to a finished job that is still in memory, but is no longer remembered.
-#[must_use]
 fn is_id_expired(queue: &Queue, id: &JobId) -> bool {
     queue.ids.chosen_expired_by().is_some_and(|at| queue.ended.finished.has_ended_by(id, at))
 }

@@ -63,7 +63,6 @@ impl<Q: Clone + PartialEq> Fetcher<Q> {
 
     /// Whether a fetch may block until a job is ready. This is allowed only if the worker has a single queue,
     /// because a blocked fetch ties up credit that other queues could use.
-    #[must_use]
     pub fn may_block(&self) -> bool {
         self.sources.len() == 1
     }
@@ -95,7 +94,6 @@ impl<Q: Clone + PartialEq> Fetcher<Q> {
     }
 
     /// Returns the number of free slots.
-    #[must_use]
     pub fn credit(&self) -> u32 {
         self.credit
     }

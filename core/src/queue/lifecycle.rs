@@ -21,14 +21,12 @@ pub const DELETED_PREFIX: &str = crate::id::DELETED_PREFIX;
 
 impl QueueRecord {
     /// Whether this record is the marker of a deleted queue, whose remaining keys still have to be removed.
-    #[must_use]
     pub fn is_deleted(&self) -> bool {
         self.paused_at == Some(Timestamp::MAX)
     }
 }
 
 /// Returns the key of the deletion marker for a queue number.
-#[must_use]
 pub fn deleted_key(no: QueueNo) -> bytes::Bytes {
     let name = format!("{DELETED_PREFIX}{no}");
     keys::queue_key(&QueueName::new(&name).expect("letters, digits and dots form a valid queue name"))
@@ -37,7 +35,6 @@ pub fn deleted_key(no: QueueNo) -> bytes::Bytes {
 impl Queue {
     /// Creates a queue in memory only. Its record is stored with its first write, so reading an unknown queue
     /// name leaves nothing in the store.
-    #[must_use]
     pub fn vacant(name: QueueName, no: QueueNo, config: QueueConfig, now: Now) -> Queue {
         let record = QueueRecord {
             no,
@@ -52,7 +49,6 @@ impl Queue {
     }
 
     /// Whether the queue has no record in the store yet.
-    #[must_use]
     pub fn is_vacant(&self) -> bool {
         !self.recorded
     }

@@ -105,13 +105,11 @@ pub struct Deadline {
 
 impl Deadline {
     /// Whether the deadline has been reached on either clock.
-    #[must_use]
     pub fn is_due(&self, now: Now) -> bool {
         self.wall.is_some_and(|at| at <= now.wall) || self.mono.is_some_and(|at| at <= now.mono)
     }
 
     /// Whether a timer that is set for this deadline fires no later than `next`.
-    #[must_use]
     pub fn is_in_time_for(&self, next: &Deadline) -> bool {
         let wall = next.wall.is_none_or(|at| self.wall.is_some_and(|armed| armed <= at));
         let mono = next.mono.is_none_or(|at| self.mono.is_some_and(|armed| armed <= at));
@@ -225,7 +223,6 @@ impl EffectsBuilder {
 
 impl Queue {
     /// Creates a queue, and returns it with the effects that store its record.
-    #[must_use]
     pub fn create(name: QueueName, no: QueueNo, config: QueueConfig, now: Now) -> (Queue, Effects) {
         let mut queue = Queue::vacant(name, no, config, now);
         let mut fx = EffectsBuilder::default();
@@ -391,7 +388,6 @@ impl Queue {
     }
 
     /// Returns the latest time at which the caller must send [`Command::Tick`].
-    #[must_use]
     pub fn next_deadline(&self) -> Deadline {
         let expiry = self.expiries.next().filter(|_| self.hold != Hold::PausedCopy);
         let ended = self.ended.next_scan(self.commits.durable());
@@ -543,20 +539,17 @@ impl Queue {
     }
 
     /// The queue's name.
-    #[must_use]
     pub fn name(&self) -> &QueueName {
         &self.name
     }
 
     /// Returns the number that identifies the queue in store keys.
-    #[must_use]
     pub fn no(&self) -> QueueNo {
         self.record.no
     }
 
     /// Returns how many ids of ended jobs are stored for duplicate detection, and the limits on those
     /// numbers.
-    #[must_use]
     pub fn ids_remembered(&self) -> (Most, Most) {
         self.ids.usage()
     }
@@ -568,13 +561,11 @@ impl Queue {
     }
 
     /// Returns the counters since the server started.
-    #[must_use]
     pub fn totals(&self) -> Totals {
         self.totals
     }
 
     /// Returns the tickets of the last batch and of the last durable batch.
-    #[must_use]
     pub fn tickets(&self) -> (Ticket, Ticket) {
         (self.commits.last(), self.commits.durable())
     }

@@ -28,7 +28,6 @@ impl EffectsBuilder {
 
 impl Queue {
     /// Returns the settings of the queue. The caller adds those that were declared over AMQP.
-    #[must_use]
     pub fn settings(&self) -> SettingsView {
         let (QueueLimits { at_once, rate }, length) = (self.limiter.limits(), self.admission.limits);
         let stored = self.retention().retention;
@@ -99,19 +98,16 @@ impl Queue {
     }
 
     /// The groups of the queue and their limits.
-    #[must_use]
     pub fn groups(&self) -> GroupsView {
         self.ready.groups().view()
     }
 
     /// Returns the view of a group, or `None` if the group has no state in memory.
-    #[must_use]
     pub fn group(&self, name: &str) -> Option<GroupView> {
         self.ready.groups().view_one(name)
     }
 
     /// Returns the group whose jobs have waited longest, if a dead job blocks it.
-    #[must_use]
     pub fn oldest_blocked_group(&self) -> Option<GroupView> {
         let oldest = self.oldest_ready();
         let on_disk = self.ready.groups().blocked_on_disk();
@@ -124,7 +120,6 @@ impl Queue {
 
     /// Returns the number of jobs that are running, or that another worker could start now. It is at least 1
     /// if a rate limit will let a job start within a minute, so that an autoscaler keeps the last worker.
-    #[must_use]
     pub fn demand(&self, now: Now) -> u64 {
         let running = self.leases.count();
         let at = |now: Now| {
@@ -138,7 +133,6 @@ impl Queue {
     }
 
     /// Returns the limits of the queue and their current usage.
-    #[must_use]
     pub fn limits(&self, now: Now) -> QueueLimitsView {
         self.limiter.view(now, self.leases.count())
     }
@@ -172,7 +166,6 @@ impl Queue {
 
     /// Returns a warning if a path of the job's unique key, or the queue's group-by path, matches nothing in
     /// the payload. The job is still accepted, but the path may be misspelled.
-    #[must_use]
     #[inline]
     pub fn path_warning(&self, job: &JobSpec) -> Option<String> {
         let group_by = self.ready.groups().group_by.as_deref();
@@ -183,37 +176,31 @@ impl Queue {
     }
 
     /// Whether an ordered group has state in memory. Otherwise [`Queue::groups`] lists no such group.
-    #[must_use]
     pub fn has_ordered_groups(&self) -> bool {
         self.ready.groups().has_ordered()
     }
 
     /// Returns the id of a group's first job, if that job is in memory.
-    #[must_use]
     pub fn first_of_group(&self, name: &str) -> Option<JobId> {
         self.ready.groups().first_of(name)
     }
 
     /// Returns the limits that apply to a group, even if it has no jobs.
-    #[must_use]
     pub fn group_limits(&self, name: &str) -> crate::requests::GroupLimits {
         self.ready.groups().limits_of(name)
     }
 
     /// Returns the path of the payload field from which new jobs take their group.
-    #[must_use]
     pub fn group_by(&self) -> Option<&str> {
         self.ready.groups().group_by.as_deref()
     }
 
     /// Returns the limits of a kind and their current usage.
-    #[must_use]
     pub fn kind(&self, name: &str) -> Option<KindView> {
         self.ready.groups().kinds().into_iter().find(|kind| kind.kind == name)
     }
 
     /// Returns the labels of a worker, sorted.
-    #[must_use]
     pub(crate) fn labels_of(&self, worker: &WorkerId) -> &[String] {
         self.ready.groups().classes.abilities_of(worker).map_or(&[], |worker| &worker.labels)
     }

@@ -15,7 +15,6 @@ use crate::wire::Token;
 
 impl Queue {
     /// Returns the counts and settings of the queue. The caller fills in the rates and the number of workers.
-    #[must_use]
     pub fn snapshot(&self, now: Now) -> QueueView {
         let mut counts = self.ended.counts();
         let ordered_retries = self.ready.groups().retrying_heads(None).count() as u64;
@@ -41,20 +40,17 @@ impl Queue {
     }
 
     /// Whether any job has steps or signals.
-    #[must_use]
     pub fn has_steps(&self) -> bool {
         self.steps.sizes.bytes() > 0
     }
 
     /// Whether this lease is still active. A lease can end while its delivery waits for a commit, and the job
     /// must then not be delivered.
-    #[must_use]
     pub fn is_leased(&self, id: &JobId, token: Token) -> bool {
         self.lease_of(id).is_some_and(|lease| lease.token == token)
     }
 
     /// Returns the view of a job that is in memory. For other jobs, see [`Queue::may_store`].
-    #[must_use]
     pub fn view(&self, id: &JobId) -> Option<JobView> {
         match self.lease_of(id) {
             Some(lease) => Some(self.running_view(lease)),
@@ -80,7 +76,6 @@ impl Queue {
 
     /// Returns the view of a job that was read from the store. Newer state in memory takes precedence.
     /// Returns `None` if the job has since been removed.
-    #[must_use]
     pub fn view_of(&self, stored: &Stored) -> Option<JobView> {
         let id = &stored.job.id;
         if let Some(at) = stored.place.as_archived() {
@@ -103,7 +98,6 @@ impl Queue {
     }
 
     /// Returns views of up to `limit` running jobs after the cursor `after`, longest running first.
-    #[must_use]
     pub fn longest_running(&self, after: Option<(Timestamp, JobId)>, limit: usize) -> Vec<JobView> {
         let place = |lease: &Lease| (lease.started_at, lease.job.id);
         let mut leases: Vec<_> = self.leases.iter().map(|(no, lease)| (place(lease), no)).collect();
@@ -119,7 +113,6 @@ impl Queue {
 
     /// Returns views of up to `limit` jobs that wait for their retry at the head of an ordered group. Each
     /// has a cursor to pass as `after`.
-    #[must_use]
     pub fn ordered_retries(
         &self,
         after: Option<(Timestamp, GroupNo)>,
@@ -130,7 +123,6 @@ impl Queue {
     }
 
     /// The jobs that a worker runs.
-    #[must_use]
     pub fn running_of(&self, worker: &WorkerId) -> Vec<WorkerJob> {
         let held = self.leases.held_by(worker);
         held.into_iter()
@@ -146,7 +138,6 @@ impl Queue {
 
     /// Whether jobs are being loaded from the store, or are about to be, so that a fetch which has just found
     /// no job may soon find one.
-    #[must_use]
     pub fn is_reading_jobs(&self, now: Now) -> bool {
         if self.record.paused_at.is_some()
             || self.deliverable() != super::admission::shortage::Deliverable::All
@@ -163,7 +154,6 @@ impl Queue {
     }
 
     /// Whether the queue is waiting for records that it has requested from the store.
-    #[must_use]
     pub fn is_loading(&self) -> bool {
         self.loads.any_in_flight()
     }
@@ -190,13 +180,11 @@ impl Queue {
     }
 
     /// Returns the number of ready jobs, in memory and in the store.
-    #[must_use]
     pub fn ready_count(&self) -> u64 {
         self.ready.count()
     }
 
     /// Returns the view of a job of this queue that is in `state`.
-    #[must_use]
     pub fn show(&self, job: &Job, state: JobState) -> JobView {
         // The first job of an ordered group keeps its ready position while it waits for a retry.
         let is_retrying = state == JobState::Ready && self.ready.groups().is_retrying(job);

@@ -142,7 +142,6 @@ impl Queue {
     }
 
     /// Returns the size of the waiting jobs in memory, in bytes, and the current bounds of the windows.
-    #[must_use]
     pub fn held(&self) -> (usize, Window) {
         (self.ready.bytes() + self.timers.bytes(), self.config.window)
     }

@@ -121,7 +121,6 @@ pub enum Ending {
 
 impl Change {
     /// Returns the queue that the change affects, if its state ([`QueueFacts`]) is needed to plan the change.
-    #[must_use]
     pub fn queue(&self) -> Option<&QueueName> {
         match self {
             Change::DeclareQueue { name, .. }
@@ -146,7 +145,6 @@ impl Change {
 
     /// Whether the change could create a stream, or a queue that drops or expires jobs. Queues with generated
     /// names do not count, because no schedule can be using them as its target.
-    #[must_use]
     pub fn may_create_lossy_queue(&self) -> bool {
         match self {
             Change::DeclareQueue { settings, is_generated, .. } => {
@@ -163,7 +161,6 @@ impl Change {
 
     /// Whether the caller must fill in the job counts in [`QueueFacts`] for this change. If not, they may be
     /// left at zero.
-    #[must_use]
     pub fn needs_job_counts(&self) -> bool {
         match self {
             Change::DeleteQueue(..) => true,
@@ -273,7 +270,6 @@ impl Plan {
     }
 
     /// Whether the planned change affects a stream or a subscription to one.
-    #[must_use]
     pub fn changes_streams(&self) -> bool {
         self.edits.iter().any(|edit| {
             matches!(
@@ -284,13 +280,11 @@ impl Plan {
     }
 
     /// Returns the stream that the planned change deletes.
-    #[must_use]
     pub fn deleted_stream(&self) -> Option<&QueueName> {
         self.edits.iter().find_map(|edit| if let Edit::RemoveStream(name) = edit { Some(name) } else { None })
     }
 
     /// Whether the planned change removes a binding.
-    #[must_use]
     pub fn unbinds(&self) -> bool {
         self.edits.iter().any(|edit| matches!(edit, Edit::Unbind(_)))
     }
@@ -356,7 +350,6 @@ impl Topology {
 
     /// Returns what the plan for a declaration or binding does to this table. Call this before
     /// [`apply`](Topology::apply).
-    #[must_use]
     pub fn effect_of(&self, plan: &Plan) -> Declared {
         let exists = plan.edits.iter().rev().find_map(|edit| match edit {
             Edit::PutQueue(name, _) => Some(self.queue(name).is_some_and(|queue| !queue.is_implicit)),

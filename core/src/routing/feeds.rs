@@ -38,7 +38,6 @@ impl Topology {
 
     /// Returns what a new binding would mean for a queue whose messages an operator has selected otherwise,
     /// or `None` if the binding exists or there is no such selection.
-    #[must_use]
     pub fn conflict_of(&self, binding: &Binding) -> Option<BindingConflict> {
         let Destination::Queue(queue) = &binding.to else { return None };
         if self.bindings.contains(binding) {

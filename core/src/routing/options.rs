@@ -82,7 +82,6 @@ pub enum RetriedReturns {
 
 impl DelayedRetry {
     /// Returns the delay in milliseconds for a message that has been given back `returns` times before.
-    #[must_use]
     pub fn delay_ms(self, is_failure: bool, returns: u64) -> Option<u64> {
         let steps = match (self.returns, is_failure) {
             (RetriedReturns::All | RetriedReturns::Failed, true) => returns.saturating_add(1),
@@ -113,13 +112,11 @@ pub struct QueueDeclaration {
 
 impl Topology {
     /// The options of a queue or stream.
-    #[must_use]
     pub fn options(&self, name: &QueueName) -> DeclaredOptions {
         self.options.get(name).copied().unwrap_or_default()
     }
 
     /// The imported policies, as a text that only the AMQP port interprets.
-    #[must_use]
     pub fn policies(&self) -> Option<&Arc<str>> {
         self.policies.as_ref()
     }

@@ -80,7 +80,6 @@ pub struct TopicSet(BTreeMap<String, ()>);
 
 impl TopicSet {
     /// Creates the set.
-    #[must_use]
     pub fn new(patterns: &[String]) -> TopicSet {
         TopicSet(patterns.iter().map(|pattern| (map_key(pattern), ())).collect())
     }
@@ -96,7 +95,6 @@ impl TopicSet {
     }
 
     /// Returns whether one of the patterns matches.
-    #[must_use]
     pub fn matches(&self, routing_key: &str) -> bool {
         !matching(&self.0, routing_key).is_empty()
     }

@@ -291,7 +291,6 @@ impl DeclaredQueue {
     }
 
     /// Whether the queue is deleted when the server starts.
-    #[must_use]
     pub(crate) fn ends_with_restart(&self) -> bool {
         let QueueSettings { exclusive, auto_delete, durable, .. } = self.settings;
         exclusive || auto_delete && !durable && !self.is_old_expiring_subscription()
@@ -304,7 +303,6 @@ impl DeclaredQueue {
 
 impl Topology {
     /// Whether a consumer of this queue must be recorded with [`NoteConsumer`](super::Change::NoteConsumer).
-    #[must_use]
     pub fn is_unconsumed(&self, name: &QueueName) -> bool {
         self.unconsumed.contains(name)
     }
@@ -318,19 +316,16 @@ impl Topology {
     }
 
     /// Returns the queues that have expired and should be deleted with [`Ending::Expired`].
-    #[must_use]
     pub fn expired_queues(&self, now: Mono) -> Vec<QueueName> {
         self.queues_where(|name, queue| self.has_expired(name, queue, now))
     }
 
     /// The queues that are exclusive to a connection.
-    #[must_use]
     pub fn exclusive_queues(&self, connection: ConnectionNo) -> Vec<QueueName> {
         self.queues_where(|_, queue| queue.owner == Some(connection))
     }
 
     /// Returns the queues that should be deleted with [`Ending::Restarted`] after recovery.
-    #[must_use]
     pub fn transient_queues(&self) -> Vec<QueueName> {
         self.queues_where(|name, queue| queue.ends_with_restart() && !self.inherited.contains(name))
     }

@@ -141,7 +141,6 @@ impl Topology {
 
     /// Whether a binding is stored on disk. That is the case only if its source and destination both survive
     /// a restart.
-    #[must_use]
     pub fn is_durable(&self, binding: &Binding) -> bool {
         let is_durable = |name: &str| self.exchange(name).is_ok_and(|exchange| self.stores(exchange));
         is_durable(&binding.exchange)

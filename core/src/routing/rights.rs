@@ -48,7 +48,6 @@ fn has_uuid(text: &str) -> bool {
 
 impl<'a> Requester<'a> {
     /// Creates the requester for an authenticated caller.
-    #[must_use]
     pub fn of(caller: &'a Caller, connection: Option<ConnectionNo>) -> Requester<'a> {
         let token = if let Principal::Token(id) = caller.principal { Some(id) } else { None };
         Requester { grant: &caller.grant, token, connection }
@@ -113,7 +112,6 @@ impl<'a> Requester<'a> {
 
 impl Topology {
     /// Whether the queue is a temporary one that the requester has created.
-    #[must_use]
     pub(crate) fn is_owned_by(&self, requester: Requester<'_>, name: &QueueName) -> bool {
         self.queue(name).is_some_and(|queue| match queue.owner {
             Some(owner) => requester.connection == Some(owner),

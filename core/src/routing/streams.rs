@@ -79,13 +79,11 @@ pub(super) fn conflict(text: String) -> RoutingError {
 }
 
 /// Returns the error for a stream that does not exist.
-#[must_use]
 pub fn no_stream(name: &QueueName) -> ApiError {
     ApiError::new(ErrorCode::NotFound, format!("there is no stream {name}"))
 }
 
 /// Returns the error for a stream's name where a queue is expected.
-#[must_use]
 pub fn not_a_queue(name: &QueueName) -> ApiError {
     let text = format!(
         "{name} is a stream, not a queue; publish to one of its topics, and subscribe a queue with another \
@@ -120,7 +118,6 @@ fn read_all<T: DeserializeOwned>(
 
 impl Topology {
     /// The settings of a stream.
-    #[must_use]
     pub fn stream(&self, name: &QueueName) -> Option<&StreamRecord> {
         self.streams.records.get(name)
     }
@@ -131,7 +128,6 @@ impl Topology {
     }
 
     /// The subscription of a queue to a stream.
-    #[must_use]
     pub fn feed(&self, queue: &QueueName) -> Option<&Feed> {
         self.streams.feeds.get(queue)
     }
@@ -142,7 +138,6 @@ impl Topology {
     }
 
     /// The last number that was given to a stream or a subscription.
-    #[must_use]
     pub fn last_stream_no(&self) -> StreamNo {
         self.streams.last_no
     }

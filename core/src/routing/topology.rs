@@ -54,7 +54,6 @@ pub struct ExchangeRecord {
 
 impl ExchangeRecord {
     /// A durable exchange without further settings.
-    #[must_use]
     pub fn durable(kind: ExchangeKind) -> ExchangeRecord {
         ExchangeRecord {
             kind,
@@ -149,7 +148,6 @@ pub struct Binding {
 
 impl Binding {
     /// A binding without headers, filter and arguments.
-    #[must_use]
     pub fn new(exchange: &str, routing_key: &str, to: Destination) -> Binding {
         Binding {
             to,
@@ -163,7 +161,6 @@ impl Binding {
 
     /// Computes the value of [`arguments`](Binding::arguments) from a canonical encoding of the AMQP
     /// arguments.
-    #[must_use]
     pub fn digest(arguments: &[u8]) -> u64 {
         Sha256::digest(arguments).iter().take(8).fold(0, |sum, byte| sum << 8 | u64::from(*byte))
     }
@@ -301,7 +298,6 @@ impl Topology {
     }
 
     /// The declaration of a queue, if it has one.
-    #[must_use]
     pub fn queue(&self, name: &QueueName) -> Option<&DeclaredQueue> {
         self.queues.get(name)
     }
@@ -317,7 +313,6 @@ impl Topology {
     }
 
     /// The approximate memory of all bindings, in bytes.
-    #[must_use]
     pub fn binding_bytes(&self) -> usize {
         self.binding_bytes
     }
@@ -416,7 +411,6 @@ impl Topology {
     }
 
     /// How many AMQP consumers a queue has.
-    #[must_use]
     pub fn consumers(&self, name: &QueueName) -> u32 {
         self.consumers.get(name).map_or(0, |consumers| consumers.count)
     }

@@ -11,7 +11,6 @@ use crate::requests::{BindingView, ExchangeView, QueueRoutingView};
 
 impl Topology {
     /// All exchanges with their bindings.
-    #[must_use]
     pub fn list_exchanges(&self, grant: &Grant) -> Vec<ExchangeView> {
         let visible = self.exchanges.iter().filter(|(name, _)| grant.covers_exchange(name));
         let views = visible.map(|(name, exchange)| ExchangeView {
@@ -82,7 +81,6 @@ impl Topology {
     }
 
     /// The settings and bindings of a queue.
-    #[must_use]
     pub fn describe_queue(&self, grant: &Grant, name: &QueueName) -> QueueRoutingView {
         let settings = self.queue(name).map(|queue| queue.settings.clone()).unwrap_or_default();
         let overflow = match (settings.refuses_beyond, settings.dead_letters_refused) {

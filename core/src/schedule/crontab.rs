@@ -118,7 +118,6 @@ pub(super) fn parse(text: &str) -> Result<Crontab, BadSchedule> {
 /// assert!(weekday_note("0 0 9 ? * 2-6").is_some());
 /// assert!(weekday_note("0 0 9 ? * MON-FRI").is_none());
 /// ```
-#[must_use]
 pub fn weekday_note(expression: &str) -> Option<&'static str> {
     let fields: Vec<&str> = expression.split_whitespace().collect();
     let weekday = fields.get(if fields.len() == 5 { 4 } else { 5 })?;

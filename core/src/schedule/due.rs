@@ -36,7 +36,6 @@ impl Plan {
     ///
     /// The work is bounded, even after years of downtime. It takes a binary search to find the latest missed
     /// time, and at most [`MISSED_COUNT_MAX`] steps to count the missed times.
-    #[must_use]
     pub fn due(&self, after: Timestamp, now: Timestamp, serving_since: Timestamp, catch_up: CatchUp) -> Due {
         let missed = self.latest_in(after, missed_until(now, serving_since));
         match (missed, catch_up) {

@@ -18,14 +18,12 @@ pub struct Firing {
 
 impl Firing {
     /// Creates the regular (not manual) firing for a scheduled time.
-    #[must_use]
     pub fn planned(name: &str, created_at: Timestamp, nominal: Timestamp) -> Firing {
         Firing { id: firing_id(name, created_at, nominal), nominal, manual: false }
     }
 
     /// Returns the job to enqueue, which is the schedule's job with this firing's id and with headers that
     /// identify the schedule.
-    #[must_use]
     pub fn job(&self, spec: &ScheduleSpec) -> JobSpec {
         let run_at = self.spread_start(spec).map_or(RunAt::Now, RunAt::At);
         let mut job = JobSpec { id: Some(self.id), run_at, ..spec.job.clone() };

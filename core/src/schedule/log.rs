@@ -49,7 +49,6 @@ fn encode(value: &impl Encode) -> Bytes {
 impl FiringLog {
     /// Restores the log from the note that [`writes`](FiringLog::writes) stored. The log is empty if the note
     /// is invalid, or belongs to a schedule of the same name that an older version deleted.
-    #[must_use]
     pub fn recalled(record: &ScheduleRecord, bytes: &[u8]) -> FiringLog {
         let stored: Option<(Timestamp, Note)> =
             bytes.strip_prefix(&[LAYOUT]).and_then(|body| crate::wire::decode_exact(body).ok());
@@ -88,13 +87,11 @@ impl FiringLog {
     }
 
     /// Returns the range of keys whose values [`list`](FiringLog::list) needs. The end is exclusive.
-    #[must_use]
     pub fn key_range(name: &str) -> (Bytes, Bytes) {
         (keys::firing_key(name, 0), keys::firing_key(name, FIRINGS_MAX))
     }
 
     /// Builds the list that users see from the stored lines. Invalid lines are left out.
-    #[must_use]
     pub fn list(&self, record: &ScheduleRecord, stored: &[Bytes], now: Timestamp) -> FiringList {
         let decode = |bytes: &Bytes| crate::wire::decode_exact(bytes.strip_prefix(&[LAYOUT])?).ok();
         let mut lines: BTreeMap<u64, FiringLine> = stored.iter().filter_map(decode).collect();
@@ -108,7 +105,6 @@ impl FiringLog {
     }
 
     /// Returns the job or workflow of the last firing.
-    #[must_use]
     pub fn last_run(&self, record: &ScheduleRecord) -> Option<Run> {
         match (&self.note.last_run, record.last_job) {
             (Some(run @ Run::Job { id, .. }), Some(last)) if *id == last => Some(run.clone()),
@@ -119,14 +115,12 @@ impl FiringLog {
     }
 
     /// Returns the time that waits for the end of the last job or workflow.
-    #[must_use]
     pub fn held(&self, record: &ScheduleRecord, now: Timestamp) -> Option<Timestamp> {
         self.note.held.filter(|at| record.paused_at.is_none() && !record.has_dealt_with(*at) && *at <= now)
     }
 
     /// Returns the first time that has not fired, and the job or workflow that prevents it, if the schedule
     /// has been skipping its times or waiting for an hour or more.
-    #[must_use]
     pub fn blockage(&self, record: &ScheduleRecord, now: Timestamp) -> Option<(Timestamp, Option<Run>)> {
         if let Some(held) = self.held(record, now) {
             return (now.since_ms(held) >= BLOCKED_MS).then(|| (held, self.last_run(record)));
@@ -178,7 +172,6 @@ impl FiringLog {
 
     /// Returns the log with the times that are dropped if `record` continues after `until`, as it does when
     /// it is resumed or gets other times.
-    #[must_use]
     pub fn dropped(
         &self,
         record: &ScheduleRecord,

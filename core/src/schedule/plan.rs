@@ -86,7 +86,6 @@ impl Plan {
 
     /// The first firing strictly after `after`. `None` if there is none up to the option `until`, or until
     /// 2100, where the calendar of the `cron` crate ends. The work is bounded for every expression.
-    #[must_use]
     pub fn next_after(&self, after: Timestamp) -> Option<Timestamp> {
         self.next_ignoring_bounds(self.not_before_start(after)).filter(|next| *next <= self.bounds.1)
     }
@@ -117,7 +116,6 @@ impl Plan {
     }
 
     /// The first `count` firings after `after`, or fewer at the end of the calendar.
-    #[must_use]
     pub fn next_n(&self, after: Timestamp, count: usize) -> Vec<Timestamp> {
         std::iter::successors(self.next_after(after), |last| self.next_after(*last)).take(count).collect()
     }

@@ -46,7 +46,6 @@ pub struct ScheduleRecord {
 
 impl ScheduleRecord {
     /// A new schedule, which fires from `now` on.
-    #[must_use]
     pub fn new(spec: ScheduleSpec, now: Timestamp) -> ScheduleRecord {
         ScheduleRecord {
             spec,
@@ -90,7 +89,6 @@ impl ScheduleRecord {
     /// Returns the schedule adjusted for a clock that was set back. The new time applies immediately, and
     /// firings made while the clock was ahead are not repeated. Returns `None` if no correction is needed, or
     /// if the times from `now` on have already fired.
-    #[must_use]
     pub fn corrected(&self, now: Timestamp) -> Option<ScheduleRecord> {
         self.dealt.is_corrected(self.dealt_until, now).then(|| {
             let mut dealt = self.dealt.clone();
@@ -100,7 +98,6 @@ impl ScheduleRecord {
     }
 
     /// Whether a scheduled time has been handled.
-    #[must_use]
     pub fn has_dealt_with(&self, at: Timestamp) -> bool {
         at <= self.dealt_until || self.dealt.period_of(at).is_some()
     }
@@ -108,7 +105,6 @@ impl ScheduleRecord {
     /// Returns the firing that is due now, as [`Plan::due`] does, but skips scheduled times that already
     /// fired while the clock was ahead. Missed times before those are skipped too, because the schedule has
     /// already fired for a later time.
-    #[must_use]
     pub fn due(&self, plan: &Plan, now: Timestamp, serving_since: Timestamp) -> Due {
         let serving_since = if self.spec.job.meta().fire_late { Timestamp(0) } else { serving_since };
         let Some(reached) = self.dealt.reached(self.dealt_until, now) else {
@@ -158,21 +154,18 @@ impl ScheduleRecord {
     /// Returns the schedule with a new spec. If the timing has changed, firings that were due before `now`
     /// are dropped. Otherwise they are kept, because applications register the same schedule at every start,
     /// and that must not skip a firing. No time fires twice, even if the clock was set back.
-    #[must_use]
     pub fn replaced(&self, spec: ScheduleSpec, now: Timestamp) -> ScheduleRecord {
         let record = if self.spec.has_same_times(&spec) { self.clone() } else { self.restarted(now) };
         ScheduleRecord { spec, ..record }
     }
 
     /// Returns the schedule paused at `now`. An already paused schedule is returned unchanged.
-    #[must_use]
     pub fn paused(&self, now: Timestamp) -> ScheduleRecord {
         ScheduleRecord { paused_at: self.paused_at.or(Some(now)), ..self.clone() }
     }
 
     /// Returns the resumed schedule. Firings missed during the pause are not caught up, and earlier ones are
     /// not repeated if the clock was set back. A schedule that is not paused is returned unchanged.
-    #[must_use]
     pub fn resumed(&self, now: Timestamp) -> ScheduleRecord {
         let record = if self.paused_at.is_some() { self.restarted(now) } else { self.clone() };
         ScheduleRecord { paused_at: None, ..record }
@@ -180,7 +173,6 @@ impl ScheduleRecord {
 
     /// Returns the schedule updated for a firing. `skipped` is the number of times skipped before it. A
     /// manual firing only sets `last_job`.
-    #[must_use]
     pub fn fired(&self, firing: &Firing, skipped: u64) -> ScheduleRecord {
         let last_job = Some(firing.id);
         if firing.manual {
@@ -214,7 +206,6 @@ impl ScheduleRecord {
     }
 
     /// Returns the schedule advanced to `until`, with `skipped` more firings counted as skipped.
-    #[must_use]
     pub fn skipped(&self, skipped: u64, until: Timestamp) -> ScheduleRecord {
         let record =
             ScheduleRecord { skipped_total: self.skipped_total.saturating_add(skipped), ..self.clone() };
@@ -223,7 +214,6 @@ impl ScheduleRecord {
 
     /// Returns the view that users see. It lists no upcoming firings if the schedule is paused or its timing
     /// cannot be parsed.
-    #[must_use]
     pub fn view(&self, plan: Option<&Plan>, now: Timestamp) -> ScheduleView {
         let from = now.max(self.dealt_until);
         let live = plan.filter(|_| self.paused_at.is_none());
@@ -242,7 +232,6 @@ impl ScheduleRecord {
 }
 
 /// Encodes a schedule.
-#[must_use]
 pub fn encode_schedule(record: &ScheduleRecord) -> Bytes {
     let ScheduleRecord { spec, created_at, paused_at, dealt_until, last_nominal, last_job, .. } = record;
     let totals = (record.fired_total, record.skipped_total);

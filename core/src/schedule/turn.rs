@@ -66,7 +66,6 @@ pub enum Decision {
 
 impl ScheduleState {
     /// The writes that store the state.
-    #[must_use]
     pub fn writes(&self) -> Vec<crate::store::Write> {
         [self.record.writes(), self.log.writes(&self.record)].concat()
     }
@@ -87,13 +86,11 @@ impl Fire {
     }
 
     /// Creates a firing that a user has requested.
-    #[must_use]
     pub fn manual(record: &ScheduleRecord, log: &FiringLog, firing: Firing, now: Timestamp) -> Fire {
         Fire::new(ScheduleState { record: record.clone(), log: log.clone() }, firing, now)
     }
 
     /// Returns the state to commit if the firing created no job, because `holder` had its unique key.
-    #[must_use]
     pub fn blocked(&self, holder: JobId, now: Timestamp) -> ScheduleState {
         let ScheduleState { record, mut log } = self.before.clone();
         let cause = Run::Job { queue: record.spec.queue.clone(), id: holder };
@@ -103,14 +100,12 @@ impl Fire {
 
     /// Returns the state to commit if a planned firing started nothing, because another workflow had its
     /// name.
-    #[must_use]
     pub fn name_taken(&self, now: Timestamp) -> ScheduleState {
         let other = Run::Workflow(self.firing.workflow_name(&self.before.record.spec.name));
         self.skipped(SkipReason::Unique, Some(&other), now)
     }
 
     /// Returns the state to commit if the job of a planned firing can never be enqueued.
-    #[must_use]
     pub fn too_large(&self, now: Timestamp) -> ScheduleState {
         self.skipped(SkipReason::TooLarge, None, now)
     }
@@ -122,7 +117,6 @@ impl Fire {
     }
 
     /// Returns the state to commit if a manual firing only repeated an earlier one.
-    #[must_use]
     pub fn undone(&self) -> ScheduleState {
         self.before.clone()
     }
@@ -130,7 +124,6 @@ impl Fire {
 
 impl Turn<'_> {
     /// Returns the job or workflow whose state [`decide`](Turn::decide) needs to know, if there is one.
-    #[must_use]
     pub fn run_to_check(&self) -> Option<Run> {
         let run = self.log.last_run(self.record).filter(|_| self.overlap() != Overlap::Allow)?;
         (self.is_held() || self.due().fire.is_some()).then_some(run)
@@ -138,7 +131,6 @@ impl Turn<'_> {
 
     /// Decides about the next time that is due. `is_running` says that the result of
     /// [`run_to_check`](Turn::run_to_check) has not ended.
-    #[must_use]
     pub fn decide(&self, is_running: bool) -> Decision {
         let is_skipped = is_running && self.overlap() == Overlap::Skip;
         if is_running && !is_skipped && self.is_held() {

@@ -20,7 +20,6 @@ pub(super) fn validate_workflow(
 
 impl Firing {
     /// Returns the name of the workflow that this firing starts, such as `nightly@2026-01-01T03:00:00.000Z`.
-    #[must_use]
     pub(crate) fn workflow_name(&self, schedule: &str) -> String {
         let name = format!("{}@{}", schedule.replace('/', "."), self.nominal.to_rfc3339());
         // The end of the id separates two triggers within a millisecond, and the schedules `a/b` and `a.b`.

@@ -34,7 +34,6 @@ const ABBREVIATIONS: [(&str, &str); 16] = [
 
 /// Formats an instant in the local time of a zone, such as `Mon 2026-03-02 03:30:00 Europe/Berlin`. Returns
 /// `None` for an unknown zone.
-#[must_use]
 pub fn local_time(at: crate::time::Timestamp, zone: &str, zones: &TimeZoneDatabase) -> Option<String> {
     let local = Zone::find(zone, zones).ok()?.local(at.to_utc()?)?;
     Some(format!("{} {zone}", local.format("%a %Y-%m-%d %H:%M:%S")))

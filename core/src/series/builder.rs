@@ -100,7 +100,6 @@ pub struct SeriesBuilder {
 
 impl SeriesBuilder {
     /// Prepares the answer for the `range_ms` milliseconds up to `now`, rounded up to whole steps of `tier`.
-    #[must_use]
     pub fn new(query: SeriesQuery, grant: Grant, tier: Tier, range_ms: u64, now: Timestamp) -> SeriesBuilder {
         let steps = range_ms.clamp(1, tier.range_ms_max).div_ceil(tier.step_ms);
         SeriesBuilder {
@@ -119,7 +118,6 @@ impl SeriesBuilder {
     }
 
     /// Returns the start of the oldest row that is needed.
-    #[must_use]
     pub fn start(&self) -> Timestamp {
         Timestamp(self.from.0.saturating_sub(if self.query.compare { self.range_ms() } else { 0 }))
     }
@@ -244,7 +242,6 @@ impl SeriesBuilder {
     }
 
     /// Returns the answer.
-    #[must_use]
     pub fn finish(mut self) -> SeriesView {
         let mut total = Sum::default();
         self.steps.iter().for_each(|step| total.add(step));

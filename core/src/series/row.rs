@@ -109,7 +109,6 @@ pub struct Row {
 
 impl Row {
     /// Whether nothing happened and no job was waiting.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.queues.is_empty() && self.other == QueueStats::default() && self.annotations.is_empty()
     }
@@ -156,7 +155,6 @@ impl Row {
     }
 
     /// Encodes the row for the store.
-    #[must_use]
     pub fn to_bytes(&self) -> Bytes {
         let mut bytes = vec![VERSION];
         encode_into(&mut bytes, self);
@@ -164,7 +162,6 @@ impl Row {
     }
 
     /// Decodes a stored row. Returns `None` if it is damaged or from a newer version.
-    #[must_use]
     pub fn from_bytes(bytes: &[u8]) -> Option<Row> {
         decode_exact(bytes.strip_prefix(&[VERSION])?).ok()
     }

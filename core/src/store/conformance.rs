@@ -55,7 +55,6 @@ pub fn delete(key: impl AsRef<[u8]>) -> Write {
 }
 
 /// Creates a batch that counts as new work and belongs to no queue.
-#[must_use]
 pub fn batch(writes: Vec<Write>) -> Batch {
     Batch { writes, ..Batch::default() }
 }

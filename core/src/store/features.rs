@@ -38,7 +38,6 @@ impl Feature {
     const ALL: [Feature; 2] = [Feature::InheritedLimits, Feature::TokenTopics];
 
     /// Returns the stored name, which must never change.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Feature::InheritedLimits => "inherited-limits",

@@ -103,21 +103,18 @@ pub type QueueNo = u32;
 
 /// Whether this key was introduced with format 3, so that versions which only know formats up to 2 ignore it.
 /// Such keys sort before all others.
-#[must_use]
 pub fn is_of_format_3(key: &[u8]) -> bool {
     key.first().is_some_and(|region| matches!(region, b'0'..=b'Z'))
 }
 
 /// Returns the key of the lease record for jobs that were delivered together. The record is identified by the
 /// token of its first job.
-#[must_use]
 pub fn lease_batch_key(queue: QueueNo, first: Token) -> Bytes {
     by_token(queue, first, &[])
 }
 
 /// Returns the key of the bitmap that marks which leases of a batch have ended. It sorts directly after the
 /// batch's own key.
-#[must_use]
 pub fn ended_key(queue: QueueNo, first: Token) -> Bytes {
     by_token(queue, first, &[1])
 }
@@ -128,7 +125,6 @@ fn by_token(queue: QueueNo, token: Token, end: &[u8]) -> Bytes {
 
 /// Decodes the key of a lease batch or of its bitmap of ended leases. Returns the token of the batch's first
 /// job, and `true` for a bitmap key. Returns `None` for other keys.
-#[must_use]
 pub fn lease_batch_of(key: &[u8]) -> Option<(Token, bool)> {
     let number = |from: usize| Some(u64::from_be_bytes(key.get(from..from + 8)?.try_into().ok()?));
     let ended = match key.get(21..)? {
@@ -140,68 +136,57 @@ pub fn lease_batch_of(key: &[u8]) -> Option<(Token, bool)> {
 }
 
 /// Key of a queue's record.
-#[must_use]
 pub fn queue_key(name: &QueueName) -> Bytes {
     named(region::QUEUE, name.as_str())
 }
 
 /// Key of a schedule.
-#[must_use]
 pub fn schedule_key(name: &str) -> Bytes {
     named(region::SCHEDULE, name)
 }
 
 /// Returns the key of a schedule's handled periods, which prevent double firings after a clock correction.
-#[must_use]
 pub fn schedule_clock_key(name: &str) -> Bytes {
     [&[region::SCHEDULE_NOTES, b'c'][..], name.as_bytes()].concat().into()
 }
 
 /// Returns the key of the note that says where a schedule's list of firings ends.
-#[must_use]
 pub fn firing_note_key(name: &str) -> Bytes {
     [&[region::SCHEDULE_NOTES, b'f'][..], name.as_bytes()].concat().into()
 }
 
 /// Returns the key of a line in a schedule's list of firings. Names contain no zero byte.
-#[must_use]
 pub fn firing_key(name: &str, slot: u8) -> Bytes {
     [&[region::FIRINGS][..], name.as_bytes(), &[0, slot]].concat().into()
 }
 
 /// Returns the key of a run of a schedule. No name of a schedule is empty, so it is no [`firing_key`].
-#[must_use]
 pub fn run_key(name: &str, slot: u8) -> Bytes {
     firing_key(&format!("\0{name}"), slot)
 }
 
 /// Returns the range of the runs of one schedule, or of all.
-#[must_use]
 pub fn run_range(name: Option<&str>) -> (Bytes, Bytes) {
     let key = |slot| name.map_or_else(|| firing_key("", slot), |name| run_key(name, slot));
     (key(0), key(u8::MAX))
 }
 
 /// Key of a store-wide value.
-#[must_use]
 pub fn meta_key(name: &str) -> Bytes {
     named(region::META, name)
 }
 
 /// Key of an access token.
-#[must_use]
 pub fn token_key(id: AccessTokenId) -> Bytes {
     [&[region::TOKEN][..], &id.0.to_be_bytes()].concat().into()
 }
 
 /// Key of an entry of the audit log.
-#[must_use]
 pub fn audit_key(seq: u64) -> Bytes {
     [&[region::AUDIT][..], &seq.to_be_bytes()].concat().into()
 }
 
 /// The number in a key of the audit log; `None` for other keys.
-#[must_use]
 pub fn audit_seq(key: &[u8]) -> Option<u64> {
     let number = key.strip_prefix(&[region::AUDIT])?;
     number.try_into().ok().map(u64::from_be_bytes)
@@ -212,37 +197,31 @@ fn named(region: u8, name: &str) -> Bytes {
 }
 
 /// Key of the lease record of a job.
-#[must_use]
 pub fn lease_key(queue: QueueNo, id: &JobId) -> Bytes {
     of_queue(region::LEASE, queue, &[&id.0])
 }
 
 /// Key of the limits of a queue.
-#[must_use]
 pub fn limits_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"l"])
 }
 
 /// Returns the key of a queue's rate limiter state. It sorts after the key of the queue's limits.
-#[must_use]
 pub fn rate_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"r"])
 }
 
 /// Returns the key of the setting that says which job events a queue publishes.
-#[must_use]
 pub(crate) fn events_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"e"])
 }
 
 /// Returns the key of a queue's length limits.
-#[must_use]
 pub fn length_limits_key(queue: QueueNo) -> Bytes {
     of_queue(region::LIMITS, queue, &[b"n"])
 }
 
 /// Key of the index entry of a job.
-#[must_use]
 pub fn index_key(queue: QueueNo, id: &JobId) -> Bytes {
     of_queue(region::INDEX, queue, &[&id.0])
 }
@@ -267,13 +246,11 @@ pub(crate) fn of_queue(region: u8, queue: QueueNo, parts: &[&[u8]]) -> Bytes {
 }
 
 /// Returns the start and exclusive end of the keys whose first byte is `region`.
-#[must_use]
 pub fn region_range(region: u8) -> (Bytes, Bytes) {
     (Bytes::copy_from_slice(&[region]), Bytes::copy_from_slice(&[region + 1]))
 }
 
 /// Returns the start and exclusive end of the keys of a queue whose first byte is `region`.
-#[must_use]
 pub fn queue_range(region: u8, queue: QueueNo) -> (Bytes, Bytes) {
     let bound = |queue: QueueNo| of_queue(region, queue, &[]);
     let end = queue.checked_add(1).map_or_else(|| region_range(region).1, bound);
@@ -281,7 +258,6 @@ pub fn queue_range(region: u8, queue: QueueNo) -> (Bytes, Bytes) {
 }
 
 /// The id in the key of a lease or index entry; `None` for other keys.
-#[must_use]
 pub fn id_of(key: &[u8]) -> Option<JobId> {
     Some(JobId(key.get(5..)?.try_into().ok()?))
 }

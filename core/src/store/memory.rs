@@ -23,7 +23,6 @@ struct MemoryState {
 
 impl MemoryStore {
     /// An empty store.
-    #[must_use]
     pub fn new() -> MemoryStore {
         MemoryStore::default()
     }

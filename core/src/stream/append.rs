@@ -41,7 +41,6 @@ pub struct Appends {
 
 /// Returns the id by which a repeated request is recognised, or `None` unless all its messages have ids. It
 /// depends on every id, so that a request which merely starts like an earlier one is not dropped.
-#[must_use]
 pub fn request_id(messages: &[JobSpec]) -> Option<JobId> {
     if let [only] = messages {
         return only.id;
@@ -62,7 +61,6 @@ pub(super) fn key_part(first: JobId) -> KeyPart {
 
 /// Like [`request_id`], for messages whose ids come from one idempotency key. Its last bytes depend on the
 /// content, so that a stream notices a reused key even after it has deleted the messages.
-#[must_use]
 pub fn keyed_request_id(messages: &[JobSpec]) -> Option<JobId> {
     let mut content = Sha256::new();
     for JobSpec { id, kind, payload, .. } in messages {
@@ -98,7 +96,6 @@ impl Appends {
     }
 
     /// Returns the number of streams whose copies of a message fit into one commit, which is at least one.
-    #[must_use]
     pub fn streams_per_commit(message: &JobSpec) -> usize {
         (STREAM_MESSAGE_BYTES_MAX / batch_bytes(message)).max(1)
     }
@@ -144,13 +141,11 @@ impl Appends {
     }
 
     /// Returns whether there are no messages.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.streams.is_empty()
     }
 
     /// Returns an upper bound for the size of the writes, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }

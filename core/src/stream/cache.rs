@@ -22,7 +22,6 @@ pub struct ChunkCache {
 
 impl ChunkCache {
     /// Creates a cache of about this many bytes. It keeps the newest chunk whatever its size.
-    #[must_use]
     pub fn new(bytes_max: usize) -> ChunkCache {
         ChunkCache { bytes_max, ..ChunkCache::default() }
     }

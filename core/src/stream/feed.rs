@@ -108,7 +108,6 @@ impl FeedRoom {
 
     /// Returns whether these messages would exceed a limit in bytes. A message that alone exceeds it goes
     /// into the empty queue, because it would otherwise block the subscription for ever.
-    #[must_use]
     pub fn exceeds_bytes(&self, new: Length) -> bool {
         let exceeds = |(max, used): (Length, Length)| {
             (used + new).bytes > max.bytes && (used.bytes > 0 || new.jobs > 1)

@@ -30,7 +30,6 @@ pub const CHUNKS: [u8; 2] = region::STREAM_CHUNKS;
 
 /// Returns the key of the random number that is added to a stream's number to give its incarnation. Backups
 /// omit this record, because a restored stream uses some offsets again.
-#[must_use]
 pub fn incarnation_base() -> Bytes {
     crate::store::keys::meta_key("incarnations")
 }
@@ -103,7 +102,6 @@ impl ChunkKey {
     }
 
     /// Encodes the key.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut key = Vec::with_capacity(ChunkKey::BYTES_MAX);
         key.put_slice(&CHUNKS);

@@ -80,7 +80,6 @@ pub struct Appended {
 
 impl Appended {
     /// Returns the number of messages that a stream knew already, and the kind and id of the first.
-    #[must_use]
     pub fn repeated(&self) -> Option<(u64, &str)> {
         self.repeated.as_ref().map(|(count, first)| (*count, first.as_str()))
     }
@@ -210,14 +209,12 @@ impl Logs {
     }
 
     /// Returns the position of a subscription.
-    #[must_use]
     pub fn feed_position(&self, feed: &Feed) -> Position {
         let stored = self.position(feed.stream, &Reader::Feed(feed.no)).unwrap_or_default();
         Position { offset: stored.offset.max(feed.start), ..stored }
     }
 
     /// Returns the offset of the first message of a stream that a subscribed queue has yet to get.
-    #[must_use]
     pub fn needed_from(&self, stream: StreamNo) -> u64 {
         let feeds = self.feeds.values().filter(|feed| feed.stream == stream && feed.selection.is_some());
         let stored = |no| self.position(stream, &Reader::Feed(no)).unwrap_or_default().offset;
@@ -225,7 +222,6 @@ impl Logs {
     }
 
     /// Returns the part of a stream that readers can see, or `None` if it has been deleted.
-    #[must_use]
     pub fn bounds(&self, stream: StreamNo) -> Option<Bounds> {
         self.logs.get(&stream).map(|log| log.bounds)
     }
@@ -324,14 +320,12 @@ impl Logs {
 
     /// Whether a stream knows the idempotency key of a [keyed request](super::keyed_request_id) with other
     /// content.
-    #[must_use]
     pub fn is_key_reused(&self, stream: StreamNo, request: JobId, now: Timestamp) -> bool {
         let known = request.0.first_chunk().and_then(|key| self.recent.with_key(stream, key, now));
         known.is_some_and(|known| known != request)
     }
 
     /// Whether any stream remembers a request.
-    #[must_use]
     pub fn knows_request(&self, request: JobId) -> bool {
         self.logs.keys().any(|stream| self.recent.state(&(*stream, request)).is_some())
     }
@@ -342,7 +336,6 @@ impl Logs {
     }
 
     /// Returns the stored position of a reader.
-    #[must_use]
     pub fn position(&self, stream: StreamNo, reader: &Reader) -> Option<Position> {
         self.logs.get(&stream)?.positions.get(reader).copied()
     }
@@ -353,7 +346,6 @@ impl Logs {
     }
 
     /// Returns what is not stored about the readers of a stream.
-    #[must_use]
     pub fn readers(&self, stream: StreamNo) -> Option<&Readers> {
         self.logs.get(&stream).map(|log| &log.readers)
     }

@@ -28,7 +28,6 @@ pub struct Position {
 
 impl Position {
     /// Returns the position of a new reader.
-    #[must_use]
     pub fn at(offset: u64) -> Position {
         Position { offset, ..Position::default() }
     }

@@ -27,13 +27,11 @@ pub struct Selection {
 impl Selection {
     /// Selects the messages that match the filter and one of the topic patterns, or any topic if there is no
     /// pattern.
-    #[must_use]
     pub fn new(topics: &[String], filter: MessageFilter) -> Selection {
         Selection { topics: (!topics.is_empty()).then(|| TopicSet::new(topics)), filter, feed: None }
     }
 
     /// Selects the messages for a subscription, without those that its queue has got through a binding.
-    #[must_use]
     pub fn of_feed(queue: &QueueName, feed: &Feed) -> Selection {
         Selection {
             feed: Some(bound::tag(queue, feed.no)),
@@ -90,7 +88,6 @@ pub struct Entry {
 
 impl Entry {
     /// Returns the exchange and the routing key with which the message was published.
-    #[must_use]
     pub fn destination(&self) -> (&str, &str) {
         let envelope = &*self.job.meta().envelope;
         let exchange = envelope.exchange.as_deref().unwrap_or(TOPIC_EXCHANGE);
@@ -99,7 +96,6 @@ impl Entry {
 
     /// Returns the stored message, whose routing headers may be missing; see
     /// [`destination`](Entry::destination).
-    #[must_use]
     pub fn job(&self) -> &Job {
         &self.job
     }
@@ -118,7 +114,6 @@ impl Entry {
 
     /// Returns the job for a subscribed queue. It has no id, because the queue would take a second replay
     /// with the message's id for a duplicate.
-    #[must_use]
     pub fn into_job(self) -> JobSpec {
         let offset = Some(self.offset);
         let mut job = self.into_message();
@@ -229,7 +224,6 @@ pub fn read_page(
 
 /// Like [`read_page`], if `cache` has all of `offsets` in chunks of at most `bytes_max` in total. It then
 /// needs no I/O and little time, so the caller does not have to change to another thread.
-#[must_use]
 pub fn read_cached_tail(
     cache: &Mutex<ChunkCache>,
     bytes_max: usize,

@@ -32,13 +32,11 @@ pub struct StreamRetention {
 
 impl StreamRetention {
     /// Returns the retention with limits that a user has chosen.
-    #[must_use]
     pub fn chosen(limits: StreamLimits) -> StreamRetention {
         StreamRetention { limits, chosen: limits, needed_from: 0 }
     }
 
     /// Returns the limit at which the stream becomes full.
-    #[must_use]
     pub fn refusing(&self) -> StreamLimits {
         let max_bytes = self.limits.max_bytes.filter(|_| self.chosen.max_bytes.is_none());
         StreamLimits { max_age_ms: None, max_bytes }
@@ -47,7 +45,6 @@ impl StreamRetention {
 
 impl Topology {
     /// Returns the retention of a stream, with `needed_from` still at 0.
-    #[must_use]
     pub fn stream_retention(&self, name: &QueueName) -> Option<StreamRetention> {
         let (record, default) = (self.stream(name)?, StreamLimits::default());
         let (limits, marks) = (record.limits, self.options(name).chosen_limits);
@@ -76,7 +73,6 @@ pub struct Trim {
 }
 
 /// Returns whether the oldest chunk exceeds a limit.
-#[must_use]
 pub fn is_over_limits(bounds: Bounds, limits: StreamLimits, now: Timestamp) -> bool {
     let is_old = limits.max_age_ms.is_some_and(|max| now.since_ms(bounds.first.at) > max);
     bounds.messages() > 0 && (is_old || limits.max_bytes.is_some_and(|max| bounds.bytes() > max))

@@ -34,7 +34,6 @@ fn lateness(reader: &StreamConsumer, readers: &Readers, slowest: u64) -> Option<
 
 impl Topology {
     /// Describes a stream with all its readers, or returns `None` if it does not exist.
-    #[must_use]
     pub fn describe_stream(
         &self,
         grant: &Grant,
@@ -113,7 +112,6 @@ impl Topology {
     }
 
     /// Returns the number of messages that wait in a stream for a subscribed queue.
-    #[must_use]
     pub fn lag_of(&self, queue: &QueueName, logs: &Logs) -> Option<u64> {
         let feed = self.feed(queue)?;
         let offset = logs.feed_position(feed).offset;
@@ -123,7 +121,6 @@ impl Topology {
 }
 
 /// Describes a consumer. Messages that it can no longer read already count as missed.
-#[must_use]
 pub fn consumer_view(name: &str, position: Position, bounds: Bounds, now: Timestamp) -> StreamConsumer {
     let first = bounds.first.offset;
     let Position { offset: readable, missed, missed_at } =

@@ -42,7 +42,6 @@ impl JobCopy {
     /// Describes a copy of `message`. The closure `change` receives the message without its kind, payload,
     /// tags and metadata, and adjusts it for the queue. Fields and headers that it sets replace those of the
     /// message.
-    #[must_use]
     pub fn new(message: &JobSpec, change: impl FnOnce(&mut JobSpec)) -> JobCopy {
         let options = message.options.as_deref().map(|options| JobOptions {
             backoff: options.backoff.clone(),
@@ -57,7 +56,6 @@ impl JobCopy {
     }
 
     /// Combines the copy with its message into the job that the queue receives.
-    #[must_use]
     pub fn into_job(self, message: JobSpec) -> JobSpec {
         let JobSpec { kind, payload, options: shared, .. } = message;
         let options = match (self.0.options, shared) {
@@ -182,7 +180,6 @@ impl<T> Outgoing<T> {
     }
 
     /// Whether a stream receives a message.
-    #[must_use]
     pub fn has_appends(&self) -> bool {
         !self.appends.is_empty()
     }
@@ -204,25 +201,21 @@ impl<T> Outgoing<T> {
     }
 
     /// Whether no queue or stream receives a message.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.queues.is_empty() && self.appends.is_empty()
     }
 
     /// Whether the batch must be published before another message is added.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.shared_bytes + self.appends.bytes() >= FULL_BYTES
     }
 
     /// The number of queues that receive messages.
-    #[must_use]
     pub fn queues(&self) -> usize {
         self.queues.len()
     }
 
     /// Returns the number and size of the messages for one queue.
-    #[must_use]
     pub fn length_for(&self, queue: &QueueName) -> Length {
         self.queues.get(queue).map(|to| to.length).unwrap_or_default()
     }
@@ -233,13 +226,11 @@ impl<T> Outgoing<T> {
     }
 
     /// Estimates the memory in bytes that the batch uses until the queues have received the messages.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.appends.bytes() + if self.is_shared() { self.shared_bytes } else { self.whole_bytes }
     }
 
     /// Estimates the bytes that all queues and streams together store for the messages.
-    #[must_use]
     pub fn copies_bytes(&self) -> usize {
         self.whole_bytes + self.appends.bytes()
     }
@@ -262,7 +253,6 @@ impl<T> Outgoing<T> {
 
     /// Builds the batch, like [`begin`](super::begin). The copies of a message that have no id share one
     /// from `new_id`.
-    #[must_use]
     pub fn begin(
         self,
         (epoch, number): (Epoch, u64),

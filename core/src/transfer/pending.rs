@@ -43,19 +43,16 @@ pub(super) fn jobs_of(messages: &[JobSpec], copies: Vec<(usize, JobCopy)>) -> Ve
 impl Pending {
     /// Returns the key of the shared record that this transfer refers to, if any. The record may be deleted
     /// once all transfers that refer to it have been enqueued.
-    #[must_use]
     pub fn shared_record(&self) -> Option<Bytes> {
         matches!(self.jobs, Jobs::Shared { .. }).then(|| shared_key(&self.key))
     }
 
     /// Whether the transfer refers to a shared record.
-    #[must_use]
     pub fn is_shared(&self) -> bool {
         matches!(self.jobs, Jobs::Shared { .. })
     }
 
     /// Estimates the size of the jobs, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         match &self.jobs {
             Jobs::Whole(jobs) => jobs.iter().map(JobSpec::weight).sum(),
@@ -66,7 +63,6 @@ impl Pending {
     }
 
     /// Builds the jobs.
-    #[must_use]
     pub fn into_transfer(self) -> Transfer {
         let jobs = match self.jobs {
             Jobs::Whole(jobs) => jobs,

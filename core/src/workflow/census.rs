@@ -103,7 +103,6 @@ impl Census {
     }
 
     /// Returns the numbers of workflows.
-    #[must_use]
     pub fn counts(&self, now: Timestamp) -> WorkflowCounts {
         WorkflowCounts { stalled: self.stalled(now).count() as u64, ..self.counts }
     }

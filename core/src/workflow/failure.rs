@@ -93,7 +93,6 @@ impl Workflow {
     }
 
     /// Returns how the workflow's jobs are cancelled, if that differs from an ordinary cancellation.
-    #[must_use]
     pub fn ending(&self) -> Option<Ending> {
         let even_if_dead = self.ends_dead().then_some(Ending::EvenIfDead { retention_ms: self.retention_ms });
         self.extension.is_terminated.then_some(Ending::AtOnce).or(even_if_dead)

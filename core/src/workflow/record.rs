@@ -158,26 +158,22 @@ impl Workflow {
     }
 
     /// The id.
-    #[must_use]
     pub fn id(&self) -> WorkflowId {
         self.id
     }
 
     /// The name.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// The queues that the workflow uses.
-    #[must_use]
     pub fn queues(&self) -> &[QueueName] {
         &self.queues
     }
 
     /// Whether a caller may see the workflow. It must cover all its queues, and share queues with the token
     /// that has started it.
-    #[must_use]
     pub fn is_visible_to(&self, grant: &Grant) -> bool {
         let scope = &self.extension.scope;
         let is_related = || scope.iter().any(|own| grant.queues.iter().any(|other| own.overlaps(other)));
@@ -186,26 +182,22 @@ impl Workflow {
     }
 
     /// The job that waits for the workflow.
-    #[must_use]
     pub fn parent(&self) -> Option<&WorkflowParent> {
         self.parent.as_ref().map(|parent| &parent.job)
     }
 
     /// Whether the node at this position is a batch that is still open for its producer. Once it is closed,
     /// only its own jobs add to it.
-    #[must_use]
     pub fn is_open(&self, at: u16) -> bool {
         self.nodes.get(usize::from(at)).is_some_and(|node| node.counts.open)
     }
 
     /// Whether the workflow is running, or was cancelled and still has jobs that have not ended.
-    #[must_use]
     pub fn is_active(&self) -> bool {
         self.state() == WorkflowState::Running || self.has_jobs_to_cancel()
     }
 
     /// The state.
-    #[must_use]
     pub fn state(&self) -> WorkflowState {
         let has = |state| self.nodes.iter().any(|node| node.state() == state);
         match () {
@@ -282,7 +274,6 @@ impl Workflow {
     }
 
     /// Whether a node with these counts has jobs that must be cancelled.
-    #[must_use]
     pub fn cancels(&self, counts: &BatchCounts) -> bool {
         match self.is_cancelled {
             true => {
@@ -293,7 +284,6 @@ impl Workflow {
     }
 
     /// Returns the jobs that must be cancelled.
-    #[must_use]
     pub fn jobs_to_cancel(&self) -> JobTargets {
         self.targets(|counts| self.cancels(counts))
     }
@@ -308,7 +298,6 @@ impl Workflow {
     }
 
     /// Whether the workflow still needs its queues, and must not be deleted.
-    #[must_use]
     pub fn is_unfinished(&self) -> bool {
         let state = self.state();
         state == WorkflowState::Running

@@ -74,7 +74,6 @@ pub struct NodeJob {
 impl NodeJob {
     /// Returns the copy that adds the job's membership when it is
     /// [published](crate::transfer::Outgoing::add).
-    #[must_use]
     pub fn copy(&self) -> JobCopy {
         JobCopy::new(&self.job, |copy| {
             let run = &mut *copy.meta_mut().run;

@@ -12,7 +12,6 @@ const NAMED_MAX: usize = 5;
 
 impl Workflow {
     /// Returns the workflow with its nodes.
-    #[must_use]
     pub fn view(&self) -> WorkflowView {
         WorkflowView {
             id: self.id,
@@ -27,7 +26,6 @@ impl Workflow {
     }
 
     /// Returns the workflow without its nodes.
-    #[must_use]
     pub fn summary(&self) -> WorkflowSummary {
         let mut nodes = BTreeMap::new();
         self.nodes.iter().for_each(|node| *nodes.entry(node.state()).or_default() += 1);

@@ -163,7 +163,6 @@ pub struct NodeFigures {
 }
 
 /// Renders the metrics of a node in the Prometheus text format.
-#[must_use]
 pub fn node_metrics(figures: &NodeFigures) -> String {
     let mut out = String::with_capacity(2_048);
     family(&mut out, "windlass_node_info", "gauge", "The name and cluster state of this node.")

@@ -30,7 +30,6 @@ pub(crate) struct TurnGuard(CurrentTurn, Turn);
 
 impl CurrentTurn {
     /// Returns the current turn.
-    #[must_use]
     pub fn get(&self) -> Turn {
         self.0.get()
     }

@@ -53,7 +53,6 @@ fn link_of(alert: &KeyedAlert) -> (String, &'static str) {
 }
 
 /// Returns the path of the page that explains an alert.
-#[must_use]
 pub fn alert_address(alert: &KeyedAlert) -> String {
     link_of(alert).0
 }

@@ -155,7 +155,6 @@ fn split_namespace(address: &str) -> (&str, &str) {
 }
 
 /// Returns the access token from the environment. This is for commands that have no `--token-file` flag.
-#[must_use]
 pub fn token_of_environment() -> Option<String> {
     std::env::var(TOKEN_ENV)
         .ok()
@@ -323,7 +322,6 @@ fn retry_delay(request: &Request, error: &Error) -> Option<Duration> {
 }
 
 /// Converts an error of the client library into a [`CliError`].
-#[must_use]
 pub fn translate(address: &str, error: &Error) -> CliError {
     match error {
         Error::Server(e) | Error::Refused(e) => CliError::api(e),
@@ -341,7 +339,6 @@ pub fn translate(address: &str, error: &Error) -> CliError {
 }
 
 /// Returns a new job id that sorts by creation time.
-#[must_use]
 pub(crate) fn new_id() -> JobId {
     JobId::v7(value::now(), rand::random())
 }

@@ -71,7 +71,6 @@ impl CliError {
     }
 
     /// Converts an error response of the server.
-    #[must_use]
     pub fn api(error: &ApiError) -> CliError {
         let exit = match error.code {
             ErrorCode::Invalid | ErrorCode::TooLarge | ErrorCode::Unsupported => Exit::Usage,
@@ -85,7 +84,6 @@ impl CliError {
     }
 
     /// Creates the error for a server that cannot be reached.
-    #[must_use]
     pub(crate) fn unreachable(server: &str, why: &str) -> CliError {
         if why.ends_with(NATIVE_PORT_IS) {
             return CliError::new(Exit::Unreachable, why);
@@ -101,7 +99,6 @@ impl CliError {
     }
 
     /// Returns whether the client reached a port of another protocol, in which case retrying is useless.
-    #[must_use]
     pub(crate) fn is_other_port(&self) -> bool {
         self.text.ends_with(NATIVE_PORT_IS)
     }

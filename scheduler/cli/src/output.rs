@@ -30,7 +30,6 @@ pub struct Output {
 
 impl Output {
     /// Detects whether stdout and stderr are terminals, and whether `NO_COLOR` is set.
-    #[must_use]
     pub fn new(json: bool) -> Output {
         let no_colour = std::env::var_os("NO_COLOR").is_some_and(|v| !v.is_empty());
         Output {
@@ -115,7 +114,6 @@ impl Output {
     }
 
     /// Returns `text` in the ANSI colour `code`, or unchanged if colours are disabled.
-    #[must_use]
     pub fn paint(&self, code: u8, text: &str) -> String {
         if self.colour { format!("\x1b[{code}m{text}\x1b[0m") } else { text.to_owned() }
     }
@@ -172,7 +170,6 @@ pub struct TableCell {
 
 impl TableCell {
     /// Returns a coloured cell.
-    #[must_use]
     pub fn coloured(colour: u8, text: impl Into<String>) -> TableCell {
         TableCell { colour: Some(colour), ..TableCell::from(text) }
     }
@@ -212,7 +209,6 @@ pub fn note(text: impl AsRef<str>) {
 }
 
 /// Returns the ANSI colour code in which the name of a state is shown.
-#[must_use]
 pub(crate) fn state_colour(state: JobState) -> u8 {
     match state {
         JobState::Succeeded => 32,
@@ -230,7 +226,6 @@ pub fn jobs(number: u64) -> String {
 }
 
 /// Formats a duration compactly, such as `632ms`, `4.6s`, `17m 42s`, `14h 1m` or `2d 14h`.
-#[must_use]
 pub fn span(ms: u64) -> String {
     let (seconds, minutes, hours, days) = (ms / 1_000, ms / 60_000, ms / 3_600_000, ms / 86_400_000);
     let two = |large: u64, unit: char, small: u64, below: char| match small {
@@ -248,7 +243,6 @@ pub fn span(ms: u64) -> String {
 }
 
 /// Formats `at` relative to `now`, such as `5m ago` or `in 5m`.
-#[must_use]
 pub fn relative(at: Timestamp, now: Timestamp) -> String {
     if at > now {
         format!("in {}", span(at.since_ms(now)))
@@ -258,7 +252,6 @@ pub fn relative(at: Timestamp, now: Timestamp) -> String {
 }
 
 /// Formats a size with a binary unit, such as `1.5 MiB`.
-#[must_use]
 pub fn bytes(count: u64) -> String {
     const UNITS: [&str; 4] = ["KiB", "MiB", "GiB", "TiB"];
     if count < 1024 {
@@ -274,13 +267,11 @@ pub fn bytes(count: u64) -> String {
 }
 
 /// Formats text for a table cell: on one line, truncated, and with control characters escaped.
-#[must_use]
 pub fn cell(text: &str) -> String {
     one_line(text, CELL_CHARS_MAX)
 }
 
 /// Formats text as one line of at most `chars_max` characters, with control characters escaped.
-#[must_use]
 pub fn one_line(text: &str, chars_max: usize) -> String {
     let line = text.chars().take(chars_max + 1).map(|c| if c.is_whitespace() { ' ' } else { c });
     let line = line.collect::<String>();
@@ -295,7 +286,6 @@ pub fn one_line(text: &str, chars_max: usize) -> String {
 
 /// Formats a payload for display. A JSON string is unquoted, other text is unchanged, and binary data is
 /// replaced by its size and type.
-#[must_use]
 pub fn payload_text(payload: &Payload) -> String {
     if payload.is_json()
         && let Ok(text) = serde_json::from_slice::<String>(&payload.data)

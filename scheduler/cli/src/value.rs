@@ -15,7 +15,6 @@ pub use windlass_protocol::quantity::{duration, instant};
 use super::error::CliError;
 
 /// Returns the current wall-clock time.
-#[must_use]
 pub fn now() -> Timestamp {
     let since = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH).unwrap_or_default();
     Timestamp(millis(since))
@@ -31,7 +30,6 @@ pub(crate) fn backoff(text: &str) -> Result<Backoff, String> {
 }
 
 /// Formats a backoff policy in the syntax that `backoff` parses.
-#[must_use]
 pub fn backoff_text(backoff: &Backoff) -> String {
     let wait = |ms: &u64| humantime::format_duration(Duration::from_millis(*ms)).to_string().replace(' ', "");
     let (text, jitter) = match backoff {
@@ -77,7 +75,6 @@ pub fn bare(text: &str) -> Result<String, std::convert::Infallible> {
 }
 
 /// Returns the path without surrounding quotes and whitespace, like [`bare`].
-#[must_use]
 pub fn bare_path(path: PathBuf) -> PathBuf {
     path.to_str().map(|path| PathBuf::from(text::value(path))).unwrap_or(path)
 }

@@ -22,7 +22,6 @@ use crate::queue::unwritten;
 
 impl Access {
     /// Returns the tokens of this namespace, sorted by name.
-    #[must_use]
     pub fn list(&self) -> Vec<AccessTokenView> {
         sorted(self.state().tokens.values().map(|entry| &entry.record))
     }

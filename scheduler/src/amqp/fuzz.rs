@@ -20,7 +20,6 @@ use crate::definitions::import;
 const NOW: Timestamp = Timestamp(1_780_000_000_000);
 
 /// Decodes `bytes` as frames, and each frame as a method. Returns the number of frames.
-#[must_use]
 pub fn conversation(bytes: &[u8]) -> usize {
     let mut buffer = BytesMut::from(bytes);
     let mut seen = 0;

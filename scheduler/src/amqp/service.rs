@@ -24,7 +24,6 @@ pub struct AmqpParts {
 
 impl AmqpParts {
     /// Creates the shared dependencies. `access` checks each client's password as an access token.
-    #[must_use]
     pub(crate) fn new(
         state: AmqpState,
         (access, audit): (Access, Audit),
@@ -35,7 +34,6 @@ impl AmqpParts {
 }
 
 /// Starts accepting connections. Must be called on the arbiter.
-#[must_use]
 pub fn open(listener: impl Listen, parts: AmqpParts) -> Listener {
     let limit = start_tasks(&parts);
     let phases = parts.phases.clone();

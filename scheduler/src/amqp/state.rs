@@ -129,7 +129,6 @@ impl AmqpState {
     }
 
     /// Returns the number of open connections.
-    #[must_use]
     pub fn connections(&self) -> u32 {
         self.inner.connection_limit.taken()
     }

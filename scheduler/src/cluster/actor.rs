@@ -61,7 +61,6 @@ impl Cluster {
 
     /// Creates the handle for a node without gossip. Such a node detects dead workers only by missed
     /// heartbeats.
-    #[must_use]
     pub fn alone(name: &str, facts: Facts) -> Cluster {
         let membership = watch::channel(Membership::default()).1;
         let facts = watch::Sender::new(facts);
@@ -70,13 +69,11 @@ impl Cluster {
     }
 
     /// Returns the cluster id. Members with a different id are ignored.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the bound gossip address, or `None` if gossip is off.
-    #[must_use]
     pub fn addr(&self) -> Option<SocketAddr> {
         self.addr
     }
@@ -87,13 +84,11 @@ impl Cluster {
     }
 
     /// Returns the live members, including this node, ordered by id.
-    #[must_use]
     pub fn members(&self) -> Vec<Member> {
         self.membership.borrow().live.values().cloned().collect()
     }
 
     /// Returns the live members and the nodes that left recently.
-    #[must_use]
     pub fn membership(&self) -> Membership {
         self.membership.borrow().clone()
     }
@@ -106,7 +101,6 @@ impl Cluster {
     }
 
     /// Returns the key-value pairs (facts) that this node publishes in the gossip.
-    #[must_use]
     pub fn facts(&self) -> Facts {
         self.facts.borrow().clone()
     }

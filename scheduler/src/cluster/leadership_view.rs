@@ -75,7 +75,6 @@ pub(crate) struct Leadership {
 }
 
 impl Leadership {
-    #[must_use]
     #[cfg(test)]
     pub(crate) fn alone(node: &str, epoch: Epoch, clock: &Clock) -> Leadership {
         Leadership::alone_with(windlass_core::namespace::DEFAULT_SHARD, node, epoch, clock)
@@ -93,19 +92,16 @@ impl Leadership {
     /// Creates the handle for a node with a leadership loop. API requests read the current owner from `view`.
     /// The `orders` channel should have a capacity of one or two. When the channel is full, a drain request
     /// fails with `Busy`.
-    #[must_use]
     pub(crate) fn new(view: watch::Receiver<LeadershipView>, orders: mpsc::Sender<DrainOrder>) -> Leadership {
         Leadership { view, orders: Some(orders) }
     }
 
     /// Returns `true` if no other node can take over.
-    #[must_use]
     pub(crate) fn is_alone(&self) -> bool {
         self.orders.is_none()
     }
 
     /// Returns the current ownership.
-    #[must_use]
     pub(crate) fn view(&self) -> LeadershipView {
         self.view.borrow().clone()
     }

@@ -19,7 +19,6 @@ use super::facts;
 use super::membership::Membership;
 
 /// Returns the HMAC of a node's name and native address.
-#[must_use]
 pub(crate) fn proof(nonce: Nonce, name: &str, native: &str) -> String {
     let proof = <Hmac<Sha256> as KeyInit>::new_from_slice(&nonce.0.to_be_bytes());
     let mut proof = proof.expect("HMAC accepts a key of any length");

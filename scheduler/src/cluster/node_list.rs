@@ -18,7 +18,6 @@ use super::membership::{Member, Membership};
 /// by name.
 ///
 /// `own` describes the local node. As for every other node, the leader row overrides its reported state.
-#[must_use]
 pub(crate) fn node_list(
     view: &LeadershipView,
     membership: &Membership,
@@ -95,7 +94,6 @@ fn of_member(member: &Member, now: Now) -> ClusterNode {
 }
 
 /// Builds the description of a node from the values that it publishes.
-#[must_use]
 pub(crate) fn node_from_facts(name: &str, all: &Facts) -> ClusterNode {
     let state = NodeState::named(&facts::text(all, facts::STATE)).unwrap_or_default();
     // A node that still sends gossip is alive, so treat a reported state of `Gone` as `Standby`.

@@ -109,7 +109,6 @@ impl Protocol {
         [Protocol::Native, Protocol::Http, Protocol::Faktory, Protocol::Amqp];
 
     /// The protocol's name in log lines.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Protocol::Native => "native",
@@ -142,7 +141,6 @@ pub struct RelayTarget {
 impl RelayTarget {
     /// Creates a target without PROXY headers. The owner then sees the standby's address instead of the
     /// client's.
-    #[must_use]
     pub fn plain(at: impl Into<Arc<str>>) -> RelayTarget {
         RelayTarget { at: at.into(), key: None }
     }
@@ -178,19 +176,16 @@ pub struct Traffic(Arc<[PortTraffic; 4]>);
 
 impl Traffic {
     /// Returns the traffic counters for the port of one protocol.
-    #[must_use]
     pub fn figures(&self, protocol: Protocol) -> RelayFigures {
         self.load(protocol).figures()
     }
 
     /// Returns the traffic counters of all ports, by protocol name.
-    #[must_use]
     pub fn all(&self) -> Vec<(&'static str, RelayFigures)> {
         Protocol::ALL.into_iter().map(|protocol| (protocol.name(), self.figures(protocol))).collect()
     }
 
     /// Returns the number of open connections on all ports.
-    #[must_use]
     pub fn connections(&self) -> u32 {
         self.0.iter().map(|load| load.figures().connections).sum()
     }
@@ -250,7 +245,6 @@ impl Relay {
     }
 
     /// Returns the traffic counters of this port, including the traffic of earlier proxies on it.
-    #[must_use]
     pub fn figures(&self) -> RelayFigures {
         self.traffic.figures(self.protocol)
     }

@@ -131,7 +131,6 @@ impl Shared {
 impl ShardWatch {
     /// Starts the tasks, which run until the receiver of the orders is dropped. Must be called on the node's
     /// actix arbiter.
-    #[must_use]
     pub fn start(settings: WatchSettings) -> (ShardWatch, mpsc::Receiver<ShardOrder>) {
         let (orders, ordered) = mpsc::channel(ORDERS_MAX);
         let planner = Mutex::new(Planner::new(settings.me.clone(), FailoverTiming::default()));
@@ -154,7 +153,6 @@ impl ShardWatch {
     }
 
     /// Returns a receiver for the state of the cluster, which is published after every read.
-    #[must_use]
     pub fn view(&self) -> watch::Receiver<Arc<ClusterView>> {
         self.shared.view.subscribe()
     }

@@ -49,7 +49,6 @@ pub struct Field {
 
 impl Field {
     /// Returns the name of the setting's environment variable.
-    #[must_use]
     pub fn env(&self) -> String {
         format!("WINDLASS_{}", self.key.to_ascii_uppercase())
     }
@@ -237,7 +236,6 @@ pub const FIELDS: &[Field] = &[
 ];
 
 /// Returns the table of settings as Markdown, for `docs/reference/configuration.md`.
-#[must_use]
 pub fn reference() -> String {
     let mut out = String::from("| key | flag | variable | default | description |\n|---|---|---|---|---|\n");
     for field in FIELDS {

@@ -108,7 +108,6 @@ impl From<ApiError> for BulkEnd {
 
 impl BulkOperations {
     /// Creates an empty list of operations.
-    #[must_use]
     pub(crate) fn new(
         registry: QueueRegistry,
         (access, audit): (Access, Audit),
@@ -205,7 +204,6 @@ impl BulkOperations {
     }
 
     /// Lists the running operations and the recently ended ones, newest first.
-    #[must_use]
     pub(crate) fn list(&self, grant: &Grant) -> Vec<BulkView> {
         let known = lock(&self.known);
         let visible = known.iter().rev().filter(|entry| entry.is_visible_to(grant));

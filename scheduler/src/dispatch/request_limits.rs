@@ -32,7 +32,6 @@ pub struct RequestLimits {
 impl RequestLimits {
     /// Creates limits that allow `connections_max` connections and `enqueue_bytes_max` bytes of enqueue
     /// requests in flight.
-    #[must_use]
     pub(crate) fn new(
         connections_max: u32,
         enqueue_bytes_max: usize,
@@ -49,7 +48,6 @@ impl RequestLimits {
     }
 
     /// Returns the number of open connections.
-    #[must_use]
     pub fn connections(&self) -> u32 {
         self.connection_limit.taken()
     }

@@ -28,7 +28,6 @@ pub struct Password(String);
 
 impl Password {
     /// Creates a password. Returns `None` for an empty text, which would give no protection.
-    #[must_use]
     pub(crate) fn new(text: &str) -> Option<Password> {
         let text = text.trim_end_matches(['\r', '\n']);
         (!text.is_empty()).then(|| Password(text.to_owned()))

@@ -30,7 +30,6 @@ pub struct FaktoryParts {
 impl FaktoryParts {
     /// Creates the shared dependencies. If `password` is set or any token exists, clients must authenticate
     /// with `password` or with the Faktory password of a token.
-    #[must_use]
     pub(crate) fn new(
         shared: FaktoryState,
         password: Option<Password>,
@@ -70,7 +69,6 @@ pub(crate) fn refusal(text: &str) -> Bytes {
 }
 
 /// Starts accepting connections. Must be called on the arbiter.
-#[must_use]
 pub fn open(listener: impl Listen, parts: FaktoryParts) -> Listener {
     // Keep renewing leases until the last phase of the shutdown, so that workers are not declared lost while
     // the server is draining.

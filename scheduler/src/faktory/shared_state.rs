@@ -74,7 +74,6 @@ pub(super) struct SharedTables {
 
 impl FaktoryState {
     /// Creates a state without workers or reservations.
-    #[must_use]
     pub(crate) fn new(parts: FaktoryStateParts) -> FaktoryState {
         let started_at = parts.clock.now().wall;
         let connection_limit = Arc::new(ConnectionLimit::new(parts.connections_max));
@@ -102,7 +101,6 @@ impl FaktoryState {
     }
 
     /// Returns the number of open Faktory connections.
-    #[must_use]
     pub fn connections(&self) -> u32 {
         self.inner.connection_limit.taken()
     }
@@ -113,14 +111,12 @@ impl FaktoryState {
     }
 
     /// How many worker processes are connected.
-    #[must_use]
     pub(crate) fn workers_connected(&self) -> usize {
         self.state().workers.connected()
     }
 
     /// Lists the worker processes with their running jobs. Only jobs in queues that `grant` covers are
     /// included.
-    #[must_use]
     pub fn list_workers(&self, grant: &Grant) -> Vec<WorkerView> {
         let now = self.now();
         let state = self.state();
@@ -142,7 +138,6 @@ impl FaktoryState {
     }
 
     /// How many connected worker processes take jobs from each queue.
-    #[must_use]
     pub fn subscribers(&self) -> HashMap<QueueName, u32> {
         let mut counts = HashMap::new();
         for (_, process) in self.state().workers.iter().filter(|(_, process)| process.is_connected()) {
@@ -154,7 +149,6 @@ impl FaktoryState {
     }
 
     /// Whether a connected worker process of a queue has all these labels.
-    #[must_use]
     pub fn has_worker(&self, queue: &QueueName, labels: &[String]) -> bool {
         let has_all = |process: &Process| labels.iter().all(|label| process.info.labels.contains(label));
         let state = self.state();
@@ -163,7 +157,6 @@ impl FaktoryState {
     }
 
     /// Returns display names for those of `ids` that are Faktory lease holders.
-    #[must_use]
     pub fn names(&self, ids: &[WorkerId]) -> HashMap<WorkerId, String> {
         let state = self.state();
         let name = |id: &WorkerId| {

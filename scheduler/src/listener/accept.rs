@@ -125,7 +125,6 @@ pub struct Listener {
 
 impl Listener {
     /// Starts accepting connections. Must be called on the node's actix arbiter.
-    #[must_use]
     pub(crate) fn open(
         listener: impl Listen,
         serve: impl Serve,

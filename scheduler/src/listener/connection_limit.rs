@@ -36,7 +36,6 @@ struct Shared {
 
 impl ConnectionLimit {
     /// Allows `max` connections, of which at most [`UNGREETED_MAX`] may be unauthenticated.
-    #[must_use]
     pub(crate) fn new(max: u32) -> ConnectionLimit {
         ConnectionLimit {
             open: Arc::new(Semaphore::new(max as usize)),
@@ -48,13 +47,11 @@ impl ConnectionLimit {
     }
 
     /// Returns the number of open connections.
-    #[must_use]
     pub(crate) fn taken(&self) -> u32 {
         self.max - self.open.available_permits() as u32
     }
 
     /// Returns the maximum number of connections.
-    #[must_use]
     pub(crate) fn max(&self) -> u32 {
         self.max
     }
@@ -162,7 +159,6 @@ impl ConnectionPermit {
     }
 
     /// Returns the deadline for completing the handshake.
-    #[must_use]
     pub(crate) fn deadline(&self) -> Instant {
         self.deadline
     }

@@ -70,7 +70,6 @@ impl Port {
     }
 
     /// Returns the bound address.
-    #[must_use]
     pub fn addr(&self) -> SocketAddr {
         self.addr
     }

@@ -94,7 +94,6 @@ impl ProxyHeaderKey {
 
     /// Returns a signed PROXY header for a connection from the client `peer` to the proxy address `at`. The
     /// owner accepts the header only on the port named `port`.
-    #[must_use]
     pub fn header(&self, port: &str, peer: SocketAddr, at: SocketAddr, now: Timestamp) -> Vec<u8> {
         let mut out = Vec::with_capacity(BYTES_MAX);
         out.extend_from_slice(SIGNATURE);
@@ -156,7 +155,6 @@ pub struct ProxyHeaders {
 impl ProxyHeaders {
     /// Creates a verifier that accepts headers signed with any of `keys`. Include the previous owner's key,
     /// because standbys take a moment to learn of a new owner.
-    #[must_use]
     pub(crate) fn new(keys: impl IntoIterator<Item = ProxyHeaderKey>, clock: Clock) -> ProxyHeaders {
         let keys = Arc::new(Mutex::new(keys.into_iter().collect()));
         ProxyHeaders { port: "", keys, node_key: None, clock, log_limiter: Arc::default() }
@@ -180,7 +178,6 @@ impl ProxyHeaders {
 
     /// Returns a verifier for the port named `port`. A header is valid only for the port named in its
     /// signature.
-    #[must_use]
     pub fn at(&self, port: &'static str) -> ProxyHeaders {
         ProxyHeaders { port, ..self.clone() }
     }
@@ -301,7 +298,6 @@ pub struct PeerOrigin {
 
 impl PeerOrigin {
     /// Creates a `PeerOrigin` for a simulated connection, which has neither a socket nor a PROXY header.
-    #[must_use]
     pub fn direct(peer: SocketAddr) -> PeerOrigin {
         PeerOrigin::open(peer, (Ipv4Addr::UNSPECIFIED, 0).into(), None)
     }
@@ -366,7 +362,6 @@ impl PeerOrigin {
     }
 
     /// The client's address.
-    #[must_use]
     pub fn peer(&self) -> SocketAddr {
         self.peer
     }

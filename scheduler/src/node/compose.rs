@@ -277,7 +277,6 @@ impl LocalNode {
     }
 
     /// Returns a dispatcher that executes requests in-process, without a socket.
-    #[must_use]
     pub fn api(&self) -> Dispatcher {
         Dispatcher::new(&self.api)
     }

@@ -42,19 +42,16 @@ impl NodeMemory {
 
     /// Returns the size of the memtable, which is a sixteenth of the memory limit. During a checkpoint, the
     /// memtables may use up to four times as much.
-    #[must_use]
     pub(crate) fn overlay_bytes(self) -> usize {
         self.part(16)
     }
 
     /// Returns the size of sled's cache, a sixteenth of the limit.
-    #[must_use]
     pub(crate) fn sled_cache_bytes(self) -> u64 {
         self.0 / 16
     }
 
     /// Returns the memory for the waiting jobs of all queues, an eighth of the limit.
-    #[must_use]
     pub(crate) fn window_bytes(self) -> usize {
         self.part(8)
     }
@@ -62,13 +59,11 @@ impl NodeMemory {
     /// Returns the memory for batches that wait for the store writer, a quarter of the limit. When half of it
     /// is used, new work is refused with `Busy`. With a smaller share, producers of large payloads would be
     /// refused so often that some would starve.
-    #[must_use]
     pub(crate) fn waiting_bytes(self) -> usize {
         self.part(4)
     }
 
     /// Returns the memory for jobs that are being received from clients, a quarter of the limit.
-    #[must_use]
     pub(crate) fn enqueue_bytes(self) -> usize {
         self.part(4)
     }
@@ -172,7 +167,6 @@ pub struct NodeConfig {
 
 impl NodeConfig {
     /// Returns the default settings, with all ports on loopback at their standard numbers.
-    #[must_use]
     pub fn new(store: StoreConfig) -> NodeConfig {
         let loopback = |port| Some(SocketAddr::new(IpAddr::V4(Ipv4Addr::LOCALHOST), port));
         NodeConfig {
@@ -258,7 +252,6 @@ impl NodeConfig {
 
 impl ConfiguredTokens {
     /// Returns the tokens in a node's settings.
-    #[must_use]
     pub(crate) fn of(config: &NodeConfig) -> ConfiguredTokens {
         ConfiguredTokens {
             admin: config.admin_token.clone(),

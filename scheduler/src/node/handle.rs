@@ -53,38 +53,32 @@ impl Node {
 
 impl RunningNode {
     /// Returns the bound address of the dashboard and the HTTP API.
-    #[must_use]
     pub fn http_addr(&self) -> Option<SocketAddr> {
         self.started.addrs.http
     }
 
     /// Returns the bound address of the native port.
-    #[must_use]
     pub fn native_addr(&self) -> Option<SocketAddr> {
         self.started.addrs.native
     }
 
     /// Returns the bound address of the Faktory port.
-    #[must_use]
     pub fn faktory_addr(&self) -> Option<SocketAddr> {
         self.started.addrs.faktory
     }
 
     /// Returns the bound address of the AMQP port.
-    #[must_use]
     pub fn amqp_addr(&self) -> Option<SocketAddr> {
         self.started.addrs.amqp
     }
 
     /// Returns the bound address of the gossip.
-    #[must_use]
     pub fn gossip_addr(&self) -> Option<SocketAddr> {
         self.started.addrs.gossip
     }
 
     /// Returns a dispatcher that executes requests in the namespace `default`, in-process and without a
     /// socket. Requests fail with `Unavailable` while another node owns that namespace.
-    #[must_use]
     pub fn api(&self) -> Dispatcher {
         self.started.api.read().unwrap_or_else(PoisonError::into_inner).clone()
     }

@@ -44,7 +44,6 @@ pub(crate) struct MemoryBudget {
 
 impl MemoryBudget {
     /// Creates a budget of approximately `bytes_max` bytes for waiting jobs.
-    #[must_use]
     pub(crate) fn new(bytes_max: usize) -> Arc<MemoryBudget> {
         MemoryBudget::with_finished(bytes_max, FINISHED_BYTES_BASE)
     }
@@ -74,7 +73,6 @@ impl MemoryBudget {
     }
 
     /// Bytes held by all queues.
-    #[must_use]
     pub(crate) fn held(&self) -> usize {
         self.held.load(Ordering::Relaxed)
     }

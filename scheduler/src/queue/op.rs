@@ -21,7 +21,6 @@ pub type Then = Box<dyn FnOnce(Result<Reply, ApiError>) + Send>;
 pub type Look = Box<dyn FnOnce(Result<(&Queue, Now, Known), ApiError>) + Send>;
 
 /// Returns a request id that is unique in this process.
-#[must_use]
 pub(crate) fn next_request() -> RequestId {
     static NEXT: AtomicU64 = AtomicU64::new(1);
     RequestId(NEXT.fetch_add(1, Ordering::Relaxed))
@@ -44,7 +43,6 @@ pub(crate) enum Act {
 
 impl Act {
     /// Returns the command for this action, with a new request id.
-    #[must_use]
     pub(crate) fn command(self, id: JobId) -> Command {
         let (reply, known) = (next_request(), None);
         match self {

@@ -240,13 +240,11 @@ impl QueueRegistry {
     }
 
     /// The queue with this name, if there is one.
-    #[must_use]
     pub fn find(&self, name: &QueueName) -> Option<QueueHandle> {
         self.directory.read().unwrap_or_else(PoisonError::into_inner).get(name).cloned()
     }
 
     /// Returns all queues, sorted by name.
-    #[must_use]
     pub fn all(&self) -> Vec<QueueHandle> {
         self.directory.read().unwrap_or_else(PoisonError::into_inner).values().cloned().collect()
     }
@@ -280,13 +278,11 @@ impl QueueRegistry {
     }
 
     /// Whether the store has no room for new jobs.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.writer.space() == Space::Low
     }
 
     /// How many queues there are.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.directory.read().unwrap_or_else(PoisonError::into_inner).len()
     }

@@ -131,7 +131,6 @@ impl Handler<OpenInbox> for InboxOpener {
 
 impl HttpWorkers {
     /// Creates an empty worker table and starts its lease keeper. Must be called on the arbiter.
-    #[must_use]
     pub(crate) fn open(parts: HttpWorkersParts) -> HttpWorkers {
         let (clock, lease_ms) = (parts.clock.clone(), parts.lease_ms);
         let (table, registration_lock) = (Mutex::default(), tokio::sync::Mutex::default());

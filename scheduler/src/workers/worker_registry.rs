@@ -121,7 +121,6 @@ struct Workers {
 
 impl WorkerRegistry {
     /// Starts the registry. Must be called on the arbiter.
-    #[must_use]
     pub(crate) fn start(parts: WorkerRegistryParts) -> WorkerRegistry {
         let workers = Workers {
             parts,

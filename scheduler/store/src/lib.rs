@@ -62,7 +62,6 @@ pub enum Engine {
 
 impl Engine {
     /// Returns the name used in flags and configuration files.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Engine::Sled => "sled",
@@ -123,19 +122,16 @@ impl Default for StoreConfig {
 
 impl StoreConfig {
     /// Returns the default settings for the sled engine in `data_dir`.
-    #[must_use]
     pub fn sled(data_dir: impl Into<PathBuf>) -> StoreConfig {
         StoreConfig { engine: Engine::Sled, data_dir: data_dir.into(), ..StoreConfig::default() }
     }
 
     /// Returns the default settings for the PostgreSQL engine at `database`.
-    #[must_use]
     pub fn postgres(database: DatabaseUrl) -> StoreConfig {
         StoreConfig { engine: Engine::Postgres, database: Some(database), ..StoreConfig::default() }
     }
 
     /// Returns the store's location for messages, as a directory or a URL without the password.
-    #[must_use]
     pub fn place(&self) -> String {
         match (self.engine, &self.database) {
             (Engine::Postgres, Some(database)) => database.place(),
@@ -146,7 +142,6 @@ impl StoreConfig {
 
     /// Returns the memory limits for the PostgreSQL engine, which are taken from the same settings as for
     /// sled.
-    #[must_use]
     pub fn bounds(&self) -> PgMemoryLimits {
         PgMemoryLimits {
             overlay_bytes: self.overlay_bytes,
@@ -156,7 +151,6 @@ impl StoreConfig {
     }
 
     /// Returns the settings for the in-memory engine.
-    #[must_use]
     pub fn memory() -> StoreConfig {
         StoreConfig { engine: Engine::Memory, ..StoreConfig::default() }
     }

@@ -138,13 +138,11 @@ impl PgStore {
 
     /// Returns the error that stopped the store from writing, if any. The usual cause is that another node
     /// took over.
-    #[must_use]
     pub fn failure(&self) -> Option<CommitError> {
         self.engine.tree.failure().cloned()
     }
 
     /// Returns the database that contains this store.
-    #[must_use]
     pub fn database(&self) -> &Database {
         &self.engine.database
     }

@@ -241,20 +241,17 @@ impl StoreWriter {
     /// Returns whether the number and the total size of the waiting batches are both below half of their
     /// limits. If not, new work should be refused as busy, so that the remaining capacity is reserved for
     /// batches that complete existing jobs.
-    #[must_use]
     pub fn has_room(&self) -> bool {
         self.shared.waiting_batches.load(Ordering::Relaxed) < WAITING_BATCHES_MAX / 2
             && self.shared.waiting_bytes.load(Ordering::Relaxed) < self.shared.waiting_bytes_max / 2
     }
 
     /// Returns whether the store has space for new work. Cheap to call.
-    #[must_use]
     pub fn space(&self) -> Space {
         if self.room() == Room::Ample { Space::Ample } else { Space::Low }
     }
 
     /// Returns the room that the store and the namespace's quota leave. Cheap to call.
-    #[must_use]
     pub fn room(&self) -> Room {
         self.shared.quota.room().max(self.shared.store.room())
     }
@@ -273,7 +270,6 @@ impl StoreWriter {
 
     /// Returns the panic guards of the node. Essential components, such as the writer thread, hold a guard so
     /// that a panic in one of them stops the node.
-    #[must_use]
     pub fn lifelines(&self) -> &PanicGuards {
         &self.shared.lifelines
     }
@@ -314,13 +310,11 @@ impl StoreWriter {
     }
 
     /// Returns the underlying store. Reads from it may block.
-    #[must_use]
     pub fn store(&self) -> &Arc<dyn Store> {
         &self.shared.store
     }
 
     /// Returns the statistics for metrics.
-    #[must_use]
     pub fn stats(&self) -> WriterStats {
         let shared = &self.shared;
         WriterStats {

@@ -144,7 +144,6 @@ mod platform {
 
 /// Reads an environment variable. Bytes that are not UTF-8 become U+FFFD, which its parser refuses. Ignoring
 /// such a variable would silently apply the default.
-#[must_use]
 pub fn environment(name: &str) -> Option<String> {
     std::env::var_os(name).map(|value| value.to_string_lossy().into_owned())
 }

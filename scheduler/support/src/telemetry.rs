@@ -57,7 +57,6 @@ pub enum Format {
 
 impl Format {
     /// Returns the name used in flags and configuration files.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Format::Auto => "auto",
@@ -67,7 +66,6 @@ impl Format {
     }
 
     /// Returns whether log lines are JSON. For `Auto`, this depends on whether standard error is a terminal.
-    #[must_use]
     pub fn is_json(self) -> bool {
         match self {
             Format::Auto => !std::io::stderr().is_terminal(),

@@ -42,7 +42,6 @@ pub fn read(path: &Path) -> Result<String, String> {
 /// Returns the name to show in error messages for a file that should contain a secret. If neither the file
 /// nor its directory exists, the name is hidden, because the user may have entered the secret itself by
 /// mistake.
-#[must_use]
 pub fn shown(path: &Path) -> String {
     let parent = path.parent().filter(|dir| !dir.as_os_str().is_empty());
     if path.exists() || parent.is_some_and(Path::is_dir) {

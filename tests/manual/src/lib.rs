@@ -6,7 +6,6 @@ use std::process::ExitCode;
 include!(concat!(env!("OUT_DIR"), "/guides.rs"));
 
 /// Runs the program of the guide with this file name, without its extension.
-#[must_use]
 pub fn run(name: &str) -> ExitCode {
     run_program(name).unwrap_or_else(|| {
         eprintln!("no guide named {name:?} has a Rust program");

@@ -35,7 +35,6 @@ pub struct Clock {
 
 impl Clock {
     /// Creates a clock that is correct at simulation time 0.
-    #[must_use]
     pub fn new() -> Clock {
         Clock { offset_ms: 0, floor: 0, latest: WALL_START_MS, born: 0 }
     }
@@ -60,7 +59,6 @@ impl Clock {
     }
 
     /// Returns the latest wall time that any server process has seen.
-    #[must_use]
     pub fn latest(&self) -> Timestamp {
         Timestamp(self.latest)
     }
@@ -90,7 +88,6 @@ impl Clock {
 
     /// Returns the simulation time at which a timer for the earlier of the two deadlines next wakes up to
     /// check the clock.
-    #[must_use]
     pub fn wakes_at(&self, at: u64, wall: Option<Timestamp>, mono: Option<Mono>) -> Option<u64> {
         let shown = self.shown(at);
         let wall_in = wall.map(|until| until.0.saturating_sub(shown).min(WALL_NAP_MS_MAX));

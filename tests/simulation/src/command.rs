@@ -33,7 +33,6 @@ struct Arguments {
 }
 
 /// Runs the command line program.
-#[must_use]
 pub(crate) fn main() -> ExitCode {
     let arguments = Arguments::parse();
     let commit = report::commit();

@@ -79,7 +79,6 @@ pub struct Disk {
 
 impl Disk {
     /// Creates an empty disk.
-    #[must_use]
     pub fn new(seed: u64) -> Disk {
         Disk {
             durable: BTreeMap::new(),
@@ -105,7 +104,6 @@ impl Disk {
     }
 
     /// Returns the free space.
-    #[must_use]
     pub fn room(&self) -> Room {
         self.room
     }
@@ -181,7 +179,6 @@ impl Disk {
     }
 
     /// Returns the durable value of a key.
-    #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<Bytes> {
         self.durable.get(key).cloned()
     }

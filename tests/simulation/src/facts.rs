@@ -42,7 +42,6 @@ pub struct QueueFacts {
 
 impl QueueFacts {
     /// Returns whether the queue is paused, whether or not that is durable yet.
-    #[must_use]
     pub fn is_paused(&self) -> bool {
         self.paused_pending.last().map_or(self.paused_durable, |(_, paused)| *paused)
     }
@@ -69,7 +68,6 @@ pub struct Facts {
 
 impl Facts {
     /// Creates the initial state for `queues` empty queues.
-    #[must_use]
     pub fn new(queues: usize) -> Facts {
         Facts {
             jobs: BTreeMap::new(),
@@ -83,7 +81,6 @@ impl Facts {
     }
 
     /// Returns the state of a job. An unknown job is [`Phase::Absent`].
-    #[must_use]
     pub fn job(&self, key: &Key) -> &JobStates {
         self.jobs.get(key).unwrap_or(&self.none)
     }
@@ -203,7 +200,6 @@ impl Facts {
     }
 
     /// Returns whether a job is dead and has used exactly `attempts` attempts.
-    #[must_use]
     pub fn is_dead_with(&self, key: &Key, attempts: u32) -> bool {
         let fact = self.job(key).latest();
         fact.phase == Phase::Dead && fact.attempts == attempts

@@ -132,7 +132,6 @@ pub const KINDS: [&str; 14] = [
 
 impl What {
     /// Returns the index of this kind of fault in [`KINDS`].
-    #[must_use]
     pub fn kind(&self) -> usize {
         match self {
             What::ServerCrash { .. } => 0,
@@ -167,7 +166,6 @@ pub struct Size {
 }
 
 /// Generates the faults of a seed.
-#[must_use]
 pub fn plan(rng: &mut Rng, size: Size) -> Vec<Fault> {
     let calm = rng.chance(50);
     let per_kind: Vec<u32> =

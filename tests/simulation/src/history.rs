@@ -187,7 +187,6 @@ pub enum Event {
 
 impl Event {
     /// Returns whether the event is relevant to the job `key`.
-    #[must_use]
     pub fn about(&self, key: &Key) -> bool {
         match self {
             Event::EnqueueSent { queue, ids, .. } => *queue == key.0 && ids.contains(&key.1),

@@ -101,7 +101,6 @@ pub struct Checkers {
 
 impl Checkers {
     /// Creates the checkers for a simulation.
-    #[must_use]
     pub fn new(setup: &Setup) -> Checkers {
         Checkers {
             all_or_none: all_or_none::Checker::default(),

@@ -144,7 +144,6 @@ pub struct Outcome {
 const LINES_MAX: usize = 120;
 
 /// Runs one seed.
-#[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
     let mut world = world::World::new(seed, options);
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| world.run())) {

@@ -23,7 +23,6 @@ pub struct Sum {
 
 /// Runs seeds in parallel. `progress` is called periodically with the number of seeds completed since its
 /// last call.
-#[must_use]
 pub fn run_many(first: u64, seeds: u64, threads: usize, progress: &(dyn Fn(u64) + Sync)) -> Sum {
     let one = |seed: u64, sum: &mut Sum| {
         let outcome = run(seed, &Options { shrink: true, ..Options::default() });

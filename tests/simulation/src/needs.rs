@@ -22,7 +22,6 @@ static LABELS: LazyLock<[Vec<String>; 3]> =
     LazyLock::new(|| [vec!["x".to_owned(), "y".to_owned()], vec!["x".to_owned()], vec![]]);
 
 /// Returns the labels of a worker.
-#[must_use]
 pub fn labels_of(setup: &Setup, worker: usize) -> &'static [String] {
     if setup.needs.is_none() { &[] } else { &LABELS[worker % LABELS.len()] }
 }
@@ -31,7 +30,6 @@ pub fn labels_of(setup: &Setup, worker: usize) -> &'static [String] {
 pub const RARE: [&str; 2] = ["orders.eu", "audit.user.login"];
 
 /// Returns the kinds that a worker handles. The first worker handles all kinds, so that every job can run.
-#[must_use]
 pub fn kinds_of(setup: &Setup, worker: usize) -> Kinds {
     let kinds: [&[&str]; 3] = [&[], &["*", "orders.*"], &["*", "audit.#"]];
     if setup.needs.is_none() { Kinds::default() } else { Kinds::new(kinds[worker % kinds.len()]) }

@@ -43,7 +43,6 @@ pub struct Network {
 
 impl Network {
     /// Creates a network for `clients` clients.
-    #[must_use]
     pub fn new(seed: u64, clients: usize) -> Network {
         Network {
             streams: BTreeMap::new(),

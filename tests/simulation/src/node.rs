@@ -105,7 +105,6 @@ pub struct Node {
 
 impl Node {
     /// Creates a server that is not running.
-    #[must_use]
     pub fn down(process: u64) -> Node {
         Node {
             process,
@@ -135,14 +134,12 @@ impl Node {
     }
 
     /// Returns the schedules.
-    #[must_use]
     pub fn entries(&self) -> &[Entry] {
         &self.schedules.entries
     }
 }
 
 /// Returns the protocol-level id of a worker process.
-#[must_use]
 pub fn worker_id(process: Process) -> WorkerId {
     let mut bytes = [0; 16];
     bytes[0] = process.worker as u8;
@@ -151,7 +148,6 @@ pub fn worker_id(process: Process) -> WorkerId {
 }
 
 /// Returns the worker process that has this id.
-#[must_use]
 pub fn process_of(id: WorkerId) -> Process {
     let life = u32::from_be_bytes([id.0[1], id.0[2], id.0[3], id.0[4]]);
     Process { worker: usize::from(id.0[0]), life }

@@ -34,14 +34,12 @@ pub struct Operator {
 
 impl Operator {
     /// Creates the operator for a seed.
-    #[must_use]
     pub fn new(seed: u64) -> Operator {
         let updates = Rng::new(seed, 60).chance(400).then(|| Rng::new(seed, 61));
         Operator { rng: Rng::new(seed, 3), updates, asked: BTreeMap::new(), wants: Vec::new() }
     }
 
     /// Returns whether the operator has finished its clean-up.
-    #[must_use]
     pub fn is_done(&self) -> bool {
         self.wants.is_empty()
     }

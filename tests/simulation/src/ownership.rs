@@ -147,7 +147,6 @@ pub struct Sum {
 }
 
 /// Runs one seed.
-#[must_use]
 pub fn run(seed: u64, options: &Options) -> Outcome {
     let mut world = world::World::new(seed, options);
     if let Err(panic) = catch_unwind(AssertUnwindSafe(|| world.run())) {
@@ -164,7 +163,6 @@ pub fn run(seed: u64, options: &Options) -> Outcome {
 
 /// Runs seeds in parallel. `progress` is called periodically with the number of seeds completed since its
 /// last call.
-#[must_use]
 pub fn run_many(first: u64, seeds: u64, threads: usize, progress: &(dyn Fn(u64) + Sync)) -> Sum {
     let one = |seed: u64, sum: &mut Sum| {
         let outcome = run(seed, &Options::default());
@@ -189,7 +187,6 @@ const LINES_MAX: usize = 60;
 
 /// Formats a violation with the last events, the shortest list of faults that still causes it, and the
 /// command to reproduce it.
-#[must_use]
 pub fn explain(outcome: &Outcome, options: &Options, commit: &str) -> String {
     let Some((invariant, _)) = outcome.violation else {
         return format!("seed {}: all invariants held\n", outcome.seed);
@@ -221,7 +218,6 @@ pub fn explain(outcome: &Outcome, options: &Options, commit: &str) -> String {
 }
 
 /// Formats the total statistics of many runs.
-#[must_use]
 pub fn summary(sum: &Sum) -> String {
     let list = |names: &[&str], counts: &[u64]| {
         let each: Vec<String> =

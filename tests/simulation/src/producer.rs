@@ -45,21 +45,18 @@ pub struct Producer {
 
 impl Producer {
     /// Creates a producer that enqueues `left` jobs.
-    #[must_use]
     pub fn new(seed: u64, index: usize, left: u64) -> Producer {
         let (rng, keys) = (Rng::new(seed, 10 + index as u64), Rng::new(seed, 40 + index as u64));
         Producer { rng, keys, asked: BTreeMap::new(), left, again: 0 }
     }
 
     /// Returns whether the producer has no pending call or retry.
-    #[must_use]
     pub fn is_done(&self) -> bool {
         self.asked.is_empty() && self.again == 0
     }
 }
 
 /// Extracts the options that the checkers need from a job's spec.
-#[must_use]
 pub fn params_of(spec: &JobSpec, firing: Option<(usize, Timestamp)>) -> JobParams {
     let options = spec.options.as_deref();
     let unique = spec.unique();

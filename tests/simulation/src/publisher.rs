@@ -21,7 +21,6 @@ pub struct Publisher {
 
 impl Publisher {
     /// Creates a publisher that sends `left` messages.
-    #[must_use]
     pub fn new(seed: u64, left: u64) -> Publisher {
         Publisher { rng: Rng::new(seed, 19), left }
     }

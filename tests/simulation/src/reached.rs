@@ -35,7 +35,6 @@ pub const SITUATIONS: [&str; 24] = [
 ];
 
 /// Returns the index in `SITUATIONS` of the situation that an event represents, if any.
-#[must_use]
 pub fn situation(event: &Event, undurable: bool) -> Option<usize> {
     Some(match event {
         Event::Accepted { duplicate: true, params, key, .. } if params.id != Some(key.1) => 21,

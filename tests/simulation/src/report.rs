@@ -12,7 +12,6 @@ fn line(at: u64, event: &Event) -> String {
 }
 
 /// Formats all events, one per line.
-#[must_use]
 pub fn trace(history: &[(u64, Event)]) -> String {
     let mut text = String::new();
     for (at, event) in history {
@@ -23,7 +22,6 @@ pub fn trace(history: &[(u64, Event)]) -> String {
 }
 
 /// Formats the last `max` events of a job, or of the whole run if `key` is `None`.
-#[must_use]
 pub fn lines(history: &[(u64, Event)], key: Option<Key>, max: usize) -> Vec<String> {
     let about = |event: &Event| key.is_none_or(|key| event.about(&key));
     let mut lines: Vec<_> = history
@@ -38,7 +36,6 @@ pub fn lines(history: &[(u64, Event)], key: Option<Key>, max: usize) -> Vec<Stri
 }
 
 /// Formats a violation with its events, its faults and the command to reproduce it.
-#[must_use]
 pub fn violation(outcome: &Outcome, commit: &str) -> String {
     let Some(violation) = &outcome.violation else {
         return format!("seed {}: all invariants held\n", outcome.seed);
@@ -70,7 +67,6 @@ pub fn violation(outcome: &Outcome, commit: &str) -> String {
 }
 
 /// Formats the total statistics of many runs.
-#[must_use]
 pub fn summary(seeds: u64, stats: &Stats, violations: u64) -> String {
     let faults: Vec<String> =
         KINDS.iter().zip(stats.faults).map(|(kind, count)| format!("{kind} {count}")).collect();
@@ -88,7 +84,6 @@ pub fn summary(seeds: u64, stats: &Stats, violations: u64) -> String {
 }
 
 /// Returns the hash of the checked-out commit, or "unknown".
-#[must_use]
 pub fn commit() -> String {
     let output = std::process::Command::new("git").args(["rev-parse", "HEAD"]).output();
     match output {

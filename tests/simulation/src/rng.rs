@@ -7,7 +7,6 @@ pub struct Rng(u64);
 
 impl Rng {
     /// Creates stream number `stream` of a seed.
-    #[must_use]
     pub fn new(seed: u64, stream: u64) -> Rng {
         let mut rng = Rng(seed ^ stream.wrapping_mul(0xd6e8_feb8_6659_fd93));
         let start = rng.next() ^ stream;

@@ -5,7 +5,6 @@
 const RUNS_MAX: usize = 600;
 
 /// Returns the shortest list found for which `fails` is still true.
-#[must_use]
 pub fn shortest<F: Clone>(faults: Vec<F>, fails: impl Fn(&[F]) -> bool) -> Vec<F> {
     let mut runs = 0;
     let mut fails = |faults: &[F]| {

@@ -84,7 +84,6 @@ pub struct Worker {
 
 impl Worker {
     /// Creates a worker that has not started yet.
-    #[must_use]
     pub fn new(seed: u64, index: usize, behaviour: Behaviour) -> Worker {
         Worker {
             behaviour,

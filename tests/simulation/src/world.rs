@@ -226,14 +226,12 @@ pub struct World {
 }
 
 /// Returns the name of the queue with this index.
-#[must_use]
 pub fn queue_name(index: usize) -> QueueName {
     QueueName::new(&format!("q{index}")).expect("the queue name is valid")
 }
 
 impl World {
     /// Creates the initial state for a seed.
-    #[must_use]
     pub fn new(seed: u64, options: &Options) -> World {
         let setup = Setup::draw(seed);
         let faults = options.faults.clone().unwrap_or_else(|| {

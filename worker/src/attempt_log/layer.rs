@@ -31,7 +31,6 @@ pub struct AttemptLogLayer;
 
 impl AttemptLogLayer {
     /// Creates a layer that keeps the events of all levels and targets.
-    #[must_use]
     pub fn new() -> AttemptLogLayer {
         AttemptLogLayer
     }

@@ -54,13 +54,11 @@ pub struct Backup {
 
 impl Backup {
     /// Returns when the backup was started, by the server's clock.
-    #[must_use]
     pub fn taken_at(&self) -> Timestamp {
         self.view.taken_at
     }
 
     /// Returns the approximate size of the archive in bytes. The real size may be larger or smaller.
-    #[must_use]
     pub fn estimated_bytes(&self) -> u64 {
         self.view.estimated_bytes
     }

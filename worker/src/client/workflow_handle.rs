@@ -72,7 +72,6 @@ impl Client {
     }
 
     /// Returns a handle for requests about the workflow with this name or id.
-    #[must_use]
     pub fn workflow(&self, name: impl Into<String>) -> WorkflowHandle<'_> {
         WorkflowHandle { client: self, name: name.into(), is_duplicate: false, caller: None }
     }
@@ -89,7 +88,6 @@ impl Client {
 impl JobCtx {
     /// Like [`Client::workflow`], but jobs that are added to a batch through this handle are not added again
     /// when this job runs again. See [`JobCtx::batch`].
-    #[must_use]
     pub fn workflow(&self, name: impl Into<String>) -> WorkflowHandle<'_> {
         WorkflowHandle { caller: Some(self), ..self.client().workflow(name) }
     }
@@ -97,13 +95,11 @@ impl JobCtx {
 
 impl WorkflowHandle<'_> {
     /// Returns the workflow's name, or the id with which this handle was created.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns `true` if [`Client::start`] found a workflow with this name, and so started nothing.
-    #[must_use]
     pub fn is_duplicate(&self) -> bool {
         self.is_duplicate
     }

@@ -112,7 +112,6 @@ impl JobCtx {
     }
 
     /// Returns whether the job has the option [`live_log`](crate::Job::live_log).
-    #[must_use]
     pub fn has_live_log(&self) -> bool {
         self.meta().live_log
     }

@@ -46,7 +46,6 @@ impl StepRetries {
     /// Calls the function up to `attempts` times, and at least once. The job is suspended for `backoff` after
     /// the first failure, and twice as long after each further one, up to an hour. A longer `backoff` stays
     /// the same.
-    #[must_use]
     pub fn new(attempts: u32, backoff: Duration) -> StepRetries {
         StepRetries { attempts, backoff, timeout: Duration::MAX }
     }

@@ -231,7 +231,6 @@ impl JobCtx {
     /// Returns the current turn, such as `turns:3`, or `None` outside a [loop](JobCtx::repeat). Pass it along
     /// with a request for a signal. A signal [for that turn](crate::SignalOptions::turn) is refused in any
     /// other.
-    #[must_use]
     pub fn turn(&self) -> Option<String> {
         suffix().strip_prefix('@').map(str::to_owned)
     }

@@ -98,7 +98,6 @@ impl Fake {
     ///
     /// # Panics
     /// Panics if it is called outside a tokio runtime.
-    #[must_use]
     pub fn new() -> Fake {
         let (client, mut inbox) = Client::of_worker();
         let address = SocketAddr::from(([127, 0, 0, 1], 0));
@@ -116,14 +115,12 @@ impl Fake {
     }
 
     /// Returns the client to pass to the code under test.
-    #[must_use]
     pub fn client(&self) -> Client {
         self.client.clone()
     }
 
     /// Returns the payloads of all waiting jobs of this type, in the order in which they were enqueued.
     /// Payloads that cannot be deserialised as `J` are skipped.
-    #[must_use]
     pub fn enqueued<J: JobKind>(&self) -> Vec<J> {
         let jobs = self.jobs.lock();
         let own = jobs.waiting.iter().filter(|(_, job)| job.kind == J::KIND);

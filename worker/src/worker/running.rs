@@ -32,7 +32,6 @@ impl RunningWorker {
     }
 
     /// Returns the id that identifies this worker to the server.
-    #[must_use]
     pub fn id(&self) -> WorkerId {
         self.id
     }

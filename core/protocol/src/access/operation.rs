@@ -39,7 +39,6 @@ pub enum Flag {
 impl Request {
     /// Returns whether a client may send the request again if the connection was lost before the response
     /// arrived.
-    #[must_use]
     pub fn may_be_repeated(&self) -> bool {
         match self {
             // The next connection may lead to another node, which would then be drained too.
@@ -57,7 +56,6 @@ impl Request {
 
 impl Operation {
     /// Returns the operation of a request.
-    #[must_use]
     pub fn of(request: &Request) -> Operation {
         match request {
             // Job events reveal the jobs of other queues, so binding to the events exchange needs a stronger
@@ -84,7 +82,6 @@ impl Operation {
     }
 
     /// Returns the operation of an HTTP worker's request.
-    #[must_use]
     pub fn of_work(request: &WorkRequest) -> Operation {
         match request {
             WorkRequest::Fetch(_) => Operation::Fetch,
@@ -97,7 +94,6 @@ impl Operation {
 
     /// Returns whether the operation is recorded in the audit log. All changes that only operators and admins
     /// may make are recorded, and so are the start of a backup and a producer's changes of existing jobs.
-    #[must_use]
     pub fn is_audited(self) -> bool {
         matches!(self.need(), Need::Steer | Need::Manage) && !self.has(Flag::Unaudited)
             || self.has(Flag::Audited)
@@ -105,7 +101,6 @@ impl Operation {
 
     /// Returns whether the operation affects or reveals all queues, so that a token limited to some queues
     /// may not use it.
-    #[must_use]
     pub fn reaches_everything(self) -> bool {
         self.has(Flag::AllQueues) || matches!(self.need(), Need::Manage | Need::Review)
     }

@@ -44,13 +44,11 @@ pub struct AccessTokenRecord {
 
 impl AccessTokenRecord {
     /// Returns the rights that the token grants.
-    #[must_use]
     pub fn grant(&self) -> Grant {
         Grant { role: self.role, queues: self.queues.clone(), topics: self.topics.clone() }
     }
 
     /// Returns whether some topics are closed to the token, which older versions would not enforce.
-    #[must_use]
     pub fn limits_topics(&self) -> bool {
         self.topics != all_topics(&self.queues)
     }
@@ -91,7 +89,6 @@ pub struct AuditRecord {
 impl AuditRecord {
     /// Returns whether a producer, worker or web token can cause such an entry. These entries have a limit of
     /// their own, so that an application cannot push those of the operators out of the log.
-    #[must_use]
     pub fn is_routine(&self) -> bool {
         let is_routine = |it: &Operation| it.name() == self.operation && Role::Worker.allows(it.need());
         TokenRole::of(&self.who, Role::Producer) == TokenRole::Web || Operation::ALL.iter().any(is_routine)
@@ -109,7 +106,6 @@ fn decode<T: Decode<()>>(layout: u8, bytes: &[u8]) -> Result<T, BadRecord> {
 }
 
 /// Encodes a token.
-#[must_use]
 pub fn encode_token(record: &AccessTokenRecord) -> Bytes {
     let AccessTokenRecord { id, name, role, queues, topics, created_at, expires_at, hash, faktory } = record;
     let fields = (id, name, role, queues, created_at, expires_at, hash, faktory);
@@ -135,7 +131,6 @@ pub fn decode_token(bytes: &[u8]) -> Result<AccessTokenRecord, BadRecord> {
 }
 
 /// Encodes an audit entry.
-#[must_use]
 pub fn encode_audit(record: &AuditRecord) -> Bytes {
     encode(LAYOUT, record)
 }

@@ -58,7 +58,6 @@ impl<'a> Target<'a> {
     }
 
     /// Returns the queues that an HTTP worker's request names.
-    #[must_use]
     pub fn of_work(request: &'a WorkRequest) -> Vec<&'a QueueName> {
         match request {
             WorkRequest::Fetch(fetch) => fetch.queues.iter().map(|(queue, _)| queue).collect(),

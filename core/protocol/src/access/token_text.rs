@@ -26,7 +26,6 @@ pub struct AccessTokenId(pub u64);
 
 impl AccessTokenId {
     /// Parses an id. Returns `None` if the text is not a valid id.
-    #[must_use]
     pub fn parse(text: &str) -> Option<AccessTokenId> {
         from_hex(text).map(u64::from_be_bytes).map(AccessTokenId)
     }
@@ -68,14 +67,12 @@ pub struct AccessTokenText {
 
 impl AccessTokenText {
     /// Creates a token from random numbers.
-    #[must_use]
     pub fn new(id: u64, secret: [u8; SECRET_BYTES]) -> AccessTokenText {
         AccessTokenText { id: AccessTokenId(id), secret }
     }
 
     /// Returns the namespace that a token's text ends with. Returns `None` for a token of `default`, for a
     /// cluster token, and for a text that is not a token.
-    #[must_use]
     pub fn namespace_of(text: &str) -> Option<NamespaceName> {
         let text = crate::text::value(text);
         AccessTokenText::parse(text)?;
@@ -83,7 +80,6 @@ impl AccessTokenText {
     }
 
     /// Parses a token, with or without a namespace. Returns `None` if the text is not a valid token.
-    #[must_use]
     pub fn parse(text: &str) -> Option<AccessTokenText> {
         let text = match text.trim().split_once('.') {
             Some((token, namespace)) => NamespaceName::new(namespace).ok().map(|_| token)?,
@@ -95,21 +91,18 @@ impl AccessTokenText {
     }
 
     /// Returns the secret part, from which the stored hash is computed.
-    #[must_use]
     pub fn secret(&self) -> &[u8; SECRET_BYTES] {
         &self.secret
     }
 
     /// Returns the complete text including the secret. Show it only to the user for whom the token was
     /// created.
-    #[must_use]
     pub fn to_text(&self) -> String {
         let secret = hex::encode(self.secret);
         format!("{MARK}{}_{secret}", self.id)
     }
 
     /// Like [`to_text`](AccessTokenText::to_text), for a token of the given namespace.
-    #[must_use]
     pub fn to_text_in(&self, namespace: &NamespaceName) -> String {
         if namespace.is_default() { self.to_text() } else { format!("{}.{namespace}", self.to_text()) }
     }
@@ -123,7 +116,6 @@ impl fmt::Debug for AccessTokenText {
 
 /// Redacts the secrets of tokens and Faktory passwords in a text that will be logged. A token becomes
 /// `wl_<id>_…`.
-#[must_use]
 pub fn without_secrets(text: &str) -> String {
     [MARK, FAKTORY_MARK].into_iter().fold(text.to_owned(), |text, mark| {
         let mut parts = text.split(mark);

@@ -29,7 +29,6 @@ pub enum TokenRole {
 
 impl TokenRole {
     /// Returns the role of a token with this stored name and role.
-    #[must_use]
     pub fn of(name: &str, role: Role) -> TokenRole {
         match role {
             Role::Producer if name.ends_with(SUFFIX) => TokenRole::Web,
@@ -71,7 +70,6 @@ impl TokenRole {
 }
 
 /// Returns the name of a token as it was chosen.
-#[must_use]
 pub fn plain_name(stored: &str) -> &str {
     let mut suffixes = proxy::ROLES.iter().map(|(_, suffix)| *suffix).chain([SUFFIX]);
     suffixes.find_map(|suffix| stored.strip_suffix(suffix)).unwrap_or(stored)
@@ -108,14 +106,12 @@ impl TryFrom<String> for TokenRole {
 
 impl Caller {
     /// Returns the caller's role with its further grant.
-    #[must_use]
     pub fn token_role(&self) -> TokenRole {
         let name = if matches!(self.principal, Principal::Token(_)) { &self.name } else { "" };
         TokenRole::of(name, self.grant.role)
     }
 
     /// Returns the caller with the rights that it has for one operation, if they exceed those of its role.
-    #[must_use]
     pub fn granted(&self, operation: Operation) -> Option<Caller> {
         let grant = || Grant { role: Role::Operator, ..self.grant.clone() };
         (operation.has(Flag::Web) && self.token_role() == TokenRole::Web)

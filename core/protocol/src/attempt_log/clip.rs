@@ -2,7 +2,6 @@
 
 /// Shortens an error to at most `max` bytes (at least 200). Keeps a quarter from the beginning and the rest
 /// from the end, where a stack trace has the actual error. A line between them says how much is missing.
-#[must_use]
 pub fn clip(error: String, max: usize) -> String {
     if error.len() <= max {
         return error;

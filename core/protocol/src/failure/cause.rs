@@ -23,7 +23,6 @@ pub struct Cause {
 
 impl Cause {
     /// Returns the cause of an error that a job of this kind has reported.
-    #[must_use]
     pub fn new(kind: &str, error: &str) -> Cause {
         Cause { kind: kind.to_owned(), error: pattern(error) }
     }
@@ -38,7 +37,6 @@ impl Cause {
     }
 
     /// Returns the id that identifies this cause in filters and URLs.
-    #[must_use]
     pub fn id(&self) -> FailureId {
         let digest = Sha256::new().chain_update(&self.kind).chain_update([0]).chain_update(&self.error);
         FailureId(digest.finalize().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)))

@@ -26,7 +26,6 @@ const COMPLAINTS: [&str; 8] =
 
 /// Returns the line that names the cause, or an empty string if there is no output. The outputs must have no
 /// colour codes.
-#[must_use]
 pub fn telling_line<'a>(stderr: &'a str, stdout: &'a str) -> &'a str {
     // A script may print its error to stdout, and only a warning to stderr.
     let outputs = [stderr, stdout];

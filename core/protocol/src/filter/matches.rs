@@ -15,7 +15,6 @@ use crate::time::Timestamp;
 
 impl Filter {
     /// Whether the job matches.
-    #[must_use]
     pub fn matches(&self, job: &JobView, now: Timestamp) -> bool {
         let now = match self.as_of() {
             // Exclude jobs that have changed since the `as_of` time, unless the filter only tests properties
@@ -34,7 +33,6 @@ impl Filter {
 
     /// Whether the filter can be applied to a message at publish time, because it only tests properties that
     /// are known by then.
-    #[must_use]
     pub fn suits_messages(&self) -> bool {
         self.terms.iter().all(|term| {
             matches!(

@@ -62,7 +62,6 @@ const SHOWN: [(u32, &str); 8] = [
 ];
 
 /// Returns the flag bits that say which properties are present. Bits 0 and 1 do not stand for a property.
-#[must_use]
 pub fn flags(properties: &[u8]) -> u16 {
     properties.first_chunk().map_or(0, |flags| u16::from_be_bytes(*flags))
 }
@@ -98,7 +97,6 @@ pub fn values(properties: &[u8]) -> impl Iterator<Item = (u32, &[u8])> {
 
 /// Whether an AMQP client can decode the properties. This needs checking because any producer can set the
 /// header with the properties to arbitrary text.
-#[must_use]
 pub fn is_well_formed(properties: &[u8]) -> bool {
     let flags = flags(properties);
     let is_readable = |(bit, value): &(u32, &[u8])| *bit != HEADERS || field_table::is_well_formed(value);
@@ -109,7 +107,6 @@ pub fn is_well_formed(properties: &[u8]) -> bool {
 
 /// Returns a copy of the properties with the header table replaced, and without the properties whose flag
 /// bits are in `removed`.
-#[must_use]
 pub fn with_headers(properties: &[u8], headers: &FieldTable, removed: &[u32]) -> Bytes {
     let flags = removed.iter().fold(flags(properties), |flags, bit| flags & !(1 << bit));
     let mut replaced = BytesMut::with_capacity(properties.len() + headers.0.len());
@@ -126,7 +123,6 @@ pub fn with_headers(properties: &[u8], headers: &FieldTable, removed: &[u32]) ->
 impl Metadata {
     /// Returns a job's headers as users, filters and workers see them: the stored headers followed by its
     /// [`message_headers`](Metadata::message_headers).
-    #[must_use]
     pub fn readable_headers(&self) -> Vec<(String, String)> {
         let mut headers = self.to_headers();
         if let Some(decoded) = self.message_headers() {
@@ -138,7 +134,6 @@ impl Metadata {
 
     /// Returns the decoded headers and properties of a job's AMQP message, except those with the same name as
     /// a stored header. Returns `None` if the job is not an AMQP message.
-    #[must_use]
     pub fn message_headers(&self) -> Option<Vec<(String, String)>> {
         let decoded = decode(self.envelope.amqp_properties.as_ref()?);
         let mut names: BTreeSet<_> = self.headers.iter().map(|(name, _)| name.clone()).collect();
@@ -173,7 +168,6 @@ fn bytes_as_text(bytes: &[u8]) -> String {
 impl FieldValue<'_> {
     /// The value as a text header: a string as it is, binary data in Base64, anything else as JSON. `None`
     /// for a void value.
-    #[must_use]
     pub fn to_text(self) -> Option<String> {
         match self.to_json(0) {
             Value::Null => None,

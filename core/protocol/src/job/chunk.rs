@@ -33,7 +33,6 @@ pub struct Chunk {
 
 impl Chunk {
     /// Encodes jobs as a chunk.
-    #[must_use]
     pub fn encode<'a>(jobs: impl ExactSizeIterator<Item = &'a Job>) -> Bytes {
         Chunk::encode_to_vec(jobs).into()
     }
@@ -87,7 +86,6 @@ impl Chunk {
     }
 
     /// Number of jobs, including deleted ones.
-    #[must_use]
     pub fn jobs(&self) -> usize {
         self.jobs
     }
@@ -105,7 +103,6 @@ impl Chunk {
     }
 
     /// Size of a job in bytes.
-    #[must_use]
     pub fn job_bytes(&self, index: usize) -> usize {
         self.body(index).len()
     }
@@ -116,7 +113,6 @@ impl Chunk {
     }
 
     /// The id of a job, without decoding it.
-    #[must_use]
     pub fn id(&self, index: usize) -> JobId {
         let mut id = [0; ID_BYTES];
         id.copy_from_slice(&self.body(index)[..ID_BYTES]);
@@ -124,7 +120,6 @@ impl Chunk {
     }
 
     /// The index of the job with this id.
-    #[must_use]
     pub fn find(&self, id: &JobId) -> Option<usize> {
         (0..self.jobs).find(|index| self.body(*index)[..ID_BYTES] == id.0)
     }
@@ -150,7 +145,6 @@ pub struct DeletedBitmap(Vec<u64>);
 
 impl DeletedBitmap {
     /// Whether the job is deleted.
-    #[must_use]
     pub fn has(&self, index: usize) -> bool {
         self.0.get(index / 64).is_some_and(|word| (word >> (index % 64)) & 1 == 1)
     }
@@ -168,13 +162,11 @@ impl DeletedBitmap {
     }
 
     /// Number of deleted jobs.
-    #[must_use]
     pub fn count(&self) -> usize {
         self.0.iter().map(|word| word.count_ones() as usize).sum()
     }
 
     /// Encodes the bitmap.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         let mut out = Vec::with_capacity(1 + 8 * self.0.len());
         out.push(BITMAP_LAYOUT);
@@ -208,7 +200,6 @@ pub struct ChunkIds(Bytes);
 
 impl ChunkIds {
     /// Encodes ids.
-    #[must_use]
     pub fn encode(ids: &[JobId]) -> Bytes {
         let mut out = Vec::with_capacity(1 + ID_BYTES * ids.len());
         out.push(IDS_LAYOUT);

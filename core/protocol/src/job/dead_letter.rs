@@ -45,7 +45,6 @@ pub fn inherit(letter: &mut JobSpec, dead: Option<&JobOptions>, queue: &QueueNam
 }
 
 /// Whether forwarding `letter` to `queue` would create an endless loop.
-#[must_use]
 pub fn is_cycle(letter: &JobSpec, queue: &QueueName) -> bool {
     let Some(path) = &letter.meta().envelope.dead_letter_path else {
         return false;
@@ -57,7 +56,6 @@ pub fn is_cycle(letter: &JobSpec, queue: &QueueName) -> bool {
 /// Returns the id that a dead letter gets in the queue `to`. The id is deterministic, so that forwarding
 /// again after a crash creates no duplicate. It also depends on the source queue, because copies of a message
 /// in several queues may share an id.
-#[must_use]
 pub fn copy_id(dead: &Job, from: &QueueName, to: &QueueName) -> JobId {
     let died_at = dead.past.as_ref().and_then(|past| past.ended).map_or(dead.enqueued_at, |(_, at)| at);
     let hash = Sha256::new().chain_update(dead.id.0).chain_update(died_at.0.to_be_bytes());

@@ -9,7 +9,6 @@ use crate::limits;
 
 impl Metadata {
     /// Returns the job's group name with surrounding spaces trimmed, or `None` if it has no group.
-    #[must_use]
     pub fn group(&self) -> Option<&str> {
         self.group.as_deref().map(str::trim).filter(|group| !group.is_empty())
     }
@@ -17,7 +16,6 @@ impl Metadata {
 
 impl JobOptions {
     /// The group of the job.
-    #[must_use]
     pub fn group(&self) -> Option<&str> {
         self.meta.group()
     }
@@ -57,7 +55,6 @@ impl JobSpec {
 
 impl Payload {
     /// Returns the group name found at `path` in the payload.
-    #[must_use]
     pub fn group_at(&self, path: &str) -> Option<String> {
         let found = payload_path::resolve(self, path).1.into_iter().find_map(as_text);
         found.map(|text| group_of(&text)).filter(|group| !group.is_empty())
@@ -90,7 +87,6 @@ fn group_of(text: &str) -> String {
 
 impl Job {
     /// The group of the job.
-    #[must_use]
     pub fn group(&self) -> Option<&str> {
         self.options.as_ref()?.group()
     }
@@ -98,7 +94,6 @@ impl Job {
 
 impl JobSpec {
     /// Returns the group that the job gets in a queue which takes groups from the path `group_by`.
-    #[must_use]
     pub fn group_with(&self, group_by: Option<&str>) -> Option<String> {
         let own = self.options.as_ref().and_then(|options| options.group());
         own.map(str::to_owned).or_else(|| self.payload.group_at(group_by?))

@@ -19,7 +19,6 @@ impl Length {
     pub const MAX: Length = Length { jobs: u64::MAX, bytes: u64::MAX };
 
     /// Returns the `Length` of a queue that holds only this job.
-    #[must_use]
     pub fn of(job: &JobSpec) -> Length {
         Length { jobs: 1, bytes: job.payload.data.len() as u64 }
     }
@@ -30,7 +29,6 @@ impl Length {
     }
 
     /// Whether this length has more jobs or more bytes than `max`.
-    #[must_use]
     pub fn exceeds(self, max: Length) -> bool {
         self.jobs > max.jobs || self.bytes > max.bytes
     }

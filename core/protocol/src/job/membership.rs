@@ -41,7 +41,6 @@ pub enum Stepping {
 
 impl Stepping {
     /// Returns the name of the wait at which the job's last run has ended.
-    #[must_use]
     pub fn awaited(&self) -> Option<&str> {
         if let Stepping::Suspended(name) = self { Some(name) } else { None }
     }
@@ -50,7 +49,6 @@ impl Stepping {
 impl RunState {
     /// Returns the waits at which the job's last run has ended, each with the signals whose first ends it.
     /// That list is empty for a wait for one signal.
-    #[must_use]
     pub fn waits(&self) -> Vec<(String, Vec<String>)> {
         let Some(Stepping::Suspended(name)) = &self.steps else { return Vec::new() };
         let first = (name.clone(), self.awaits.as_deref().cloned().unwrap_or_default());
@@ -70,7 +68,6 @@ impl RunState {
     }
 
     /// Whether the job's node has got this signal while it was held.
-    #[must_use]
     pub fn has_early_signal(&self, name: &str) -> bool {
         self.early_signals.as_ref().is_some_and(|signals| signals.iter().any(|(known, _)| known == name))
     }
@@ -89,42 +86,36 @@ impl RunState {
 
 impl Job {
     /// Returns the job's place in its workflow, if it has one.
-    #[must_use]
     #[inline]
     pub fn membership(&self) -> Option<Membership> {
         self.options.as_ref()?.meta.run.membership
     }
 
     /// Whether the job has steps or signals.
-    #[must_use]
     #[inline]
     pub fn has_steps(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.meta.run.steps.is_some())
     }
 
     /// Whether the job has output.
-    #[must_use]
     #[inline]
     pub fn has_output(&self) -> bool {
         self.options.as_ref().is_some_and(|options| options.meta.run.output.is_some())
     }
 
     /// Returns `None` if a cancellation simply ends the job.
-    #[must_use]
     #[inline]
     pub fn on_cancel(&self) -> Option<OnCancel> {
         self.options.as_ref()?.meta.run.on_cancel
     }
 
     /// Returns the name that a waiting job is suspended on. A job that waits for a retry is not suspended.
-    #[must_use]
     pub fn awaited(&self) -> Option<&str> {
         let last = self.past.as_ref()?.history.last()?;
         self.meta().run.steps.as_ref()?.awaited().filter(|_| last.outcome == AttemptOutcome::Snoozed)
     }
 
     /// Returns whether a delayed job is `retrying`. A job that is suspended in its last attempt is not.
-    #[must_use]
     pub fn awaits_retry(&self) -> bool {
         self.attempts() > 0 && self.awaited().is_none()
     }

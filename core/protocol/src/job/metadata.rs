@@ -399,7 +399,6 @@ fn has_row(rows: &[(&str, &[usize])], name: &str) -> bool {
 
 impl Metadata {
     /// Returns the fields that these headers set. It allocates nothing if there is no reserved header.
-    #[must_use]
     pub fn fields_of(headers: &[(String, String)]) -> Sparse<Metadata> {
         let mut fields = Sparse::<Metadata>(None);
         for (name, value) in headers.iter().filter(|(name, _)| name.starts_with(header::PREFIX)) {
@@ -435,13 +434,11 @@ impl Metadata {
     }
 
     /// Returns the value of the first of the [application's headers](Metadata::headers) with this name.
-    #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.headers.iter().find(|(known, _)| known == name).map(|(_, value)| value.as_str())
     }
 
     /// Returns the value of a header as workers see it, which may be the text of a field.
-    #[must_use]
     pub fn any_header(&self, name: &str) -> Option<Cow<'_, str>> {
         self.text_of(name).or_else(|| self.header(name).map(Cow::Borrowed))
     }
@@ -490,7 +487,6 @@ impl Metadata {
     }
 
     /// Returns all headers as they are stored and sent.
-    #[must_use]
     pub fn to_headers(&self) -> Vec<(String, String)> {
         let mut headers = Vec::new();
         self.for_each_header(|name, value| headers.push((name.to_owned(), value.to_owned())));
@@ -498,7 +494,6 @@ impl Metadata {
     }
 
     /// Returns the size of all headers in bytes, with `overhead` bytes for each.
-    #[must_use]
     #[inline]
     pub fn bytes(&self, overhead: usize) -> usize {
         let mut bytes = 0;

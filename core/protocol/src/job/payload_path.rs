@@ -32,7 +32,6 @@ pub fn resolve<'a, 'p>(payload: &'a Payload, path: &'p str) -> (&'p str, Vec<&'a
 
 impl Payload {
     /// Returns whether this is JSON with a value at a path such as `customer.id`.
-    #[must_use]
     pub fn has_value_at(&self, path: &str) -> bool {
         !resolve(self, path).1.is_empty()
     }

@@ -57,7 +57,6 @@ impl<C> Decode<C> for Job {
 bincode::impl_borrow_decode!(Job);
 
 /// Encodes a job.
-#[must_use]
 pub fn encode_job(job: &Job) -> Bytes {
     let mut out = Vec::with_capacity(1 + encoded_bytes(job));
     out.push(LAYOUT);

@@ -55,7 +55,6 @@ impl Job {
 
     /// Returns the headers for the worker that runs this attempt. Only on the last attempt must the worker
     /// know whether the job would survive its loss.
-    #[must_use]
     #[inline]
     pub fn delivered_headers(&self, attempt: u32) -> Vec<(String, String)> {
         let mut headers = self.options.as_ref().map(|it| it.meta.readable_headers()).unwrap_or_default();
@@ -67,7 +66,6 @@ impl Job {
 
     /// Returns the metadata for a view. It names a rule that differs from the default, so that a job which is
     /// built from the view gets the same rule.
-    #[must_use]
     pub fn shown_meta(&self) -> Metadata {
         let mut meta = self.meta().clone();
         // A job without a kind only stands for the outcome of a job whose options are no longer known.

@@ -4,7 +4,6 @@ use super::{AttemptOutcome, AttemptRecord, Job};
 
 impl AttemptRecord {
     /// Whether the job was given back to its queue.
-    #[must_use]
     pub fn is_return(&self) -> bool {
         self.outcome == AttemptOutcome::Released
     }
@@ -12,7 +11,6 @@ impl AttemptRecord {
 
 impl Job {
     /// Returns how often the job was given back to its queue.
-    #[must_use]
     pub fn returns(&self) -> u64 {
         let Some(past) = &self.past else { return 0 };
         u64::from(self.meta().run.earlier_returns)

@@ -45,19 +45,16 @@ named_enum! {
 
 impl JobState {
     /// Whether this is a final state. A job leaves a final state only on an explicit request.
-    #[must_use]
     pub fn is_final(self) -> bool {
         matches!(self, JobState::Succeeded | JobState::Dead | JobState::Cancelled | JobState::Expired)
     }
 
     /// Whether a job in this state is waiting or dead, so that it can be changed before it runs again.
-    #[must_use]
     pub fn can_be_corrected(self) -> bool {
         self == JobState::Dead || !self.is_final() && self != JobState::Running
     }
 
     /// Whether a job may go from this state to `next` in one step.
-    #[must_use]
     pub fn may_become(self, next: JobState) -> bool {
         TRANSITIONS.contains(&(self, next))
     }

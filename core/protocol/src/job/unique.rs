@@ -146,7 +146,6 @@ impl Unique {
     }
 
     /// Uses the whole payload as the unique key.
-    #[must_use]
     pub fn payload() -> Unique {
         Unique::default()
     }
@@ -206,7 +205,6 @@ impl Unique {
     }
 
     /// Serialises the option as JSON.
-    #[must_use]
     pub fn to_json(&self) -> String {
         serde_json::to_string(self).expect("strings and numbers always serialise")
     }
@@ -253,7 +251,6 @@ impl Unique {
     }
 
     /// Computes the unique key of a job with this kind and payload.
-    #[must_use]
     pub fn key_of(&self, kind: &str, payload: &Payload) -> UniqueKey {
         let digits = self.key.as_ref().and_then(|key| key.strip_prefix(HASH_PREFIX));
         if let Some(hash) =
@@ -285,7 +282,6 @@ impl Unique {
     }
 
     /// Whether a job in this state holds its key.
-    #[must_use]
     pub fn holds(&self, state: JobState, enqueued_at: Timestamp, now: Timestamp) -> bool {
         let by_state = match state {
             JobState::Scheduled | JobState::Ready | JobState::Held => true,
@@ -319,7 +315,6 @@ impl JobSpec {
     }
 
     /// Returns the job's [`Unique`] option, if it has one.
-    #[must_use]
     pub fn unique(&self) -> Option<&Unique> {
         Some(&self.unique_option()?.unique)
     }
@@ -347,14 +342,12 @@ impl JobSpec {
 
 impl Job {
     /// Returns the job's [`Unique`] option, if it has one.
-    #[must_use]
     pub fn unique(&self) -> Option<&Unique> {
         Some(&self.options.as_ref()?.meta.unique.as_ref()?.unique)
     }
 
     /// Returns the unique key that the job holds or has held.
     #[inline]
-    #[must_use]
     pub fn unique_key(&self) -> Option<UniqueKey> {
         self.unique().map(|unique| unique.key_of(&self.kind, &self.payload))
     }

@@ -52,13 +52,11 @@ impl NamespaceName {
     }
 
     /// Returns whether this is the namespace `default`.
-    #[must_use]
     pub fn is_default(&self) -> bool {
         &*self.0 == DEFAULT
     }
 
     /// The name as text.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }

@@ -81,13 +81,11 @@ pub struct NamespaceRecord {
 impl NamespaceRecord {
     /// Returns the record of a namespace that is being created, with no pin, no quotas and no database of its
     /// own. [`NamespaceRecord::default`] returns the initial record of `default`.
-    #[must_use]
     pub fn new(shard: ShardNo, name: NamespaceName, id: NamespaceId) -> NamespaceRecord {
         NamespaceRecord { shard, name, id, state: NamespaceState::Creating, ..NamespaceRecord::default() }
     }
 
     /// Returns a copy of the record in another state.
-    #[must_use]
     pub fn in_state(&self, state: NamespaceState) -> NamespaceRecord {
         NamespaceRecord { state, ..self.clone() }
     }

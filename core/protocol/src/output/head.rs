@@ -98,7 +98,6 @@ pub struct OutputHead {
 
 impl OutputHead {
     /// Returns the offset of the last event.
-    #[must_use]
     pub fn end(&self) -> u64 {
         self.end
     }

@@ -11,20 +11,17 @@ pub(super) fn hash(text: &str) -> u32 {
 }
 
 /// Returns a job's [`progress`](crate::job::RunState::progress) for a report that follows this offset.
-#[must_use]
 pub fn write_progress(offset: u64, progress: &JobProgress) -> String {
     serde_json::to_string(&(offset, progress)).unwrap_or_default()
 }
 
 /// Returns the number by which a follower says which progress it has seen.
-#[must_use]
 pub fn progress_hash(progress: Option<&str>) -> u32 {
     progress.map_or(0, hash)
 }
 
 impl OutputPage {
     /// Creates an empty page.
-    #[must_use]
     pub fn at(offset: u64) -> OutputPage {
         OutputPage { offset, ..OutputPage::default() }
     }

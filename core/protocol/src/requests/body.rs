@@ -334,7 +334,6 @@ impl JobBody<'_> {
 }
 
 /// Returns an empty job, which has no kind and the payload `null`.
-#[must_use]
 pub fn blank() -> JobSpec {
     JobSpec::new("", Payload::json("null"))
 }

@@ -35,7 +35,6 @@ pub enum Deletion {
 
 impl Deletion {
     /// Returns the queue and the deletion of a request, if it deletes or cancels jobs of a named queue.
-    #[must_use]
     pub fn of(request: &Request) -> Option<(&QueueName, Deletion)> {
         Some(match request {
             Request::DeleteQueue(it) => (&it.queue, Deletion::Queue),
@@ -88,7 +87,6 @@ impl DeletionCount {
     }
 
     /// Returns the number of all jobs.
-    #[must_use]
     pub fn jobs(&self) -> u64 {
         self.unfinished + self.dead + self.stored
     }

@@ -46,7 +46,6 @@ named_enum! {
 
 impl ErrorCode {
     /// Whether the same request may succeed later.
-    #[must_use]
     pub fn is_retryable(self) -> bool {
         matches!(self, ErrorCode::Busy | ErrorCode::StoreFull | ErrorCode::Unavailable | ErrorCode::Timeout)
     }
@@ -153,7 +152,6 @@ pub struct ErrorMeaning {
 // Clients of protocol 6 get no reasons, and recognise these errors by their messages.
 impl ApiError {
     /// Creates an error. If the code is retryable, the error suggests a retry after 250 ms.
-    #[must_use]
     pub fn new(code: ErrorCode, message: impl Into<String>) -> ApiError {
         let retry_after_ms = code.is_retryable().then_some(250);
         ApiError { code, message: message.into(), retry_after_ms, reason: None }
@@ -171,13 +169,11 @@ impl ApiError {
     }
 
     /// Creates the error for a message that a length limit refuses which was declared over AMQP.
-    #[must_use]
     pub fn over_declared_length(queue: &QueueName) -> ApiError {
         ApiError::new(ErrorCode::Busy, format!("queue {queue} is full")).because(ErrorReason::NoRoom)
     }
 
     /// Creates the error for a message that a full stream refuses.
-    #[must_use]
     pub fn full_stream(stream: &QueueName) -> ApiError {
         let text = format!(
             "a subscribed queue is too far behind; let it catch up, unsubscribe it, or run `windlass stream set` \
@@ -187,20 +183,17 @@ impl ApiError {
     }
 
     /// Creates the error for a caller whose token has ended since it was authenticated.
-    #[must_use]
     pub fn token_ended() -> ApiError {
         ApiError::new(ErrorCode::Denied, TOKEN_ENDED).because(ErrorReason::TokenEnded)
     }
 
     /// Creates the error for the id of a worker that has registered with another token.
-    #[must_use]
     pub fn foreign_worker() -> ApiError {
         let text = "this worker id belongs to another access token; omit the worker id to get a new one";
         ApiError::new(ErrorCode::Denied, text).because(ErrorReason::ForeignWorker)
     }
 
     /// Creates the error for an idempotency key that was used for `earlier`, such as "another job".
-    #[must_use]
     pub fn key_reused(earlier: &str) -> ApiError {
         let text = format!("the idempotency key was already used for {earlier}; use a new key");
         ApiError::new(ErrorCode::Conflict, text).because(ErrorReason::KeyReused)
@@ -208,7 +201,6 @@ impl ApiError {
 
     /// Returns what the error means for a request that is executed completely or not at all, such as an
     /// enqueue. For others, use [`meaning_for`](ApiError::meaning_for).
-    #[must_use]
     pub fn meaning(&self) -> ErrorMeaning {
         use ErrorCode::{Busy, Internal, StaleLease, StoreFailed, StoreFull, Timeout, Unavailable};
         let name = self.code.name();
@@ -236,7 +228,6 @@ impl ApiError {
     }
 
     /// Returns what the error means as the response to an operation.
-    #[must_use]
     pub fn meaning_for(&self, operation: Operation) -> ErrorMeaning {
         let mut meaning = self.meaning();
         if operation.has(Flag::Stepwise) && meaning.retry != RetryAdvice::Never {

@@ -40,7 +40,6 @@ pub struct HeldLease {
 
 impl HeldLease {
     /// Returns the text form of the lease.
-    #[must_use]
     pub fn to_text(&self) -> String {
         let Token { epoch, delivery } = self.lease.token;
         let worker = uuid::Uuid::from_bytes(self.worker.0);
@@ -68,7 +67,6 @@ impl QueueName {
     /// Encodes the name for use inside a lease or a cursor, which scripts paste into JSON and shell commands
     /// without quoting. A name that contains characters other than letters, digits and `_-.:/@` becomes `~`
     /// followed by the name in Base64.
-    #[must_use]
     pub fn to_word(&self) -> String {
         match self.as_str() {
             name if is_plain_word(name) => name.to_owned(),
@@ -77,7 +75,6 @@ impl QueueName {
     }
 
     /// Reverses [`QueueName::to_word`]. Returns `None` if the word does not encode a valid name.
-    #[must_use]
     pub fn from_word(word: &str) -> Option<QueueName> {
         match word.strip_prefix('~') {
             Some(encoded) => {
@@ -89,7 +86,6 @@ impl QueueName {
 }
 
 /// Formats a worker's id as a full UUID. The `Display` form is shortened.
-#[must_use]
 pub fn worker_to_text(worker: WorkerId) -> String {
     uuid::Uuid::from_bytes(worker.0).to_string()
 }

@@ -53,7 +53,6 @@ impl Serialize for PayloadJson<'_> {
 }
 
 /// Encodes data as Base64 with padding (RFC 4648 §4), as used for payloads that are not JSON.
-#[must_use]
 pub fn base64(data: &[u8]) -> String {
     STANDARD.encode(data)
 }
@@ -115,25 +114,21 @@ pub struct JobView {
 
 impl JobView {
     /// Returns how long the job's last run has taken, in milliseconds, or `None` if it has not ended.
-    #[must_use]
     pub fn took_ms(&self) -> Option<u64> {
         self.attempts.last().and_then(|run| Some(run.ended_at?.since_ms(run.started_at)))
     }
 
     /// Returns the job's group.
-    #[must_use]
     pub fn group(&self) -> Option<&str> {
         self.meta.group()
     }
 
     /// Returns the value of one of the [application's headers](Metadata::headers).
-    #[must_use]
     pub fn header(&self, name: &str) -> Option<&str> {
         self.meta.header(name)
     }
 
     /// Returns when the job last ended, ran or was enqueued.
-    #[must_use]
     pub fn active_at(&self) -> Timestamp {
         let attempt = self.attempts.last().map(|attempt| attempt.ended_at.unwrap_or(attempt.started_at));
         self.ended_at.or(attempt).unwrap_or(self.enqueued_at)
@@ -145,27 +140,23 @@ impl JobView {
     }
 
     /// Returns the `unique` option that the job was enqueued with.
-    #[must_use]
     pub fn unique(&self) -> Option<&Unique> {
         Some(&self.meta.unique.as_ref()?.unique)
     }
 
     /// The stored headers, followed by the decoded headers and properties of an AMQP message.
-    #[must_use]
     pub fn readable_headers(&self) -> Vec<(String, String)> {
         self.meta.readable_headers()
     }
 
     /// Returns whether the job's full data is available. For a job that ended a while ago, only the id, queue
     /// and final state are kept, and its kind is empty.
-    #[must_use]
     pub fn has_details(&self) -> bool {
         !self.kind.is_empty()
     }
 
     /// If the job has succeeded but its result could not be stored or is no longer kept, returns a message
     /// that says so. [`result`](JobView::result) is then not the handler's result.
-    #[must_use]
     pub fn lost_result(&self) -> Option<String> {
         let cause = match self.result.as_ref().and_then(Payload::as_note) {
             _ if self.state != JobState::Succeeded => return None,
@@ -179,7 +170,6 @@ impl JobView {
     }
 
     /// Returns whether an attempt started or ended after `then`, or the job ended after `then`.
-    #[must_use]
     pub fn has_run_since(&self, then: Timestamp) -> bool {
         let later = |at: Option<Timestamp>| at.is_some_and(|at| at > then);
         let runs = || self.attempts.iter().any(|run| run.started_at > then || later(run.ended_at));
@@ -188,14 +178,12 @@ impl JobView {
 
     /// Returns whether the job's state may have changed since `then`, because it has run or has become ready
     /// since.
-    #[must_use]
     pub fn has_changed_since(&self, then: Timestamp) -> bool {
         self.has_run_since(then) || self.state == JobState::Ready && self.run_at > then
     }
 
     /// Summarises the state, the attempts, the reason for waiting and the last error in one line, such as
     /// `retrying after attempt 1 of 20, next in 59m 57s: exit status 1`.
-    #[must_use]
     pub fn status_line(&self, now: Timestamp) -> String {
         let mut line = self.state.to_string();
         if self.attempt > 0 {
@@ -222,7 +210,6 @@ impl JobView {
 
     /// Returns the shell command that shows this job. The command names the queue, because the copies of a
     /// message in different queues share an id.
-    #[must_use]
     pub fn get_command(&self) -> String {
         let queue = self.queue.as_str();
         // A name that begins with `-` would be read as a flag if it were a separate argument.
@@ -439,7 +426,6 @@ pub struct ScheduleView {
 
 impl ScheduleView {
     /// Returns whether the schedule is not paused and has no time left before its option `until`.
-    #[must_use]
     pub fn is_finished(&self) -> bool {
         !self.paused && self.next.is_empty() && self.spec.options.until.is_some()
     }

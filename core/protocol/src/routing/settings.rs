@@ -20,7 +20,6 @@ const QUORUM_HIGH_PRIORITY: i8 = 5;
 const DELAYED_OFFER_MS: u64 = 1_000;
 
 /// Returns the expiry of a message that becomes due at `start` and has this time to live in milliseconds.
-#[must_use]
 pub fn expiry_after(start: Timestamp, ttl_ms: u64, now: Timestamp) -> Timestamp {
     match ttl_ms {
         0 if start <= now => EXPIRES_ON_ARRIVAL,
@@ -38,7 +37,6 @@ fn rank(priority: u8, max: u8) -> i8 {
 impl QueueSettings {
     /// Returns the milliseconds after which messages move to the dead-letter exchange. Clients use such a
     /// queue without consumers to delay messages.
-    #[must_use]
     pub fn delay_ms(&self) -> Option<u64> {
         self.message_ttl_ms.filter(|_| self.dead_letter.is_some())
     }

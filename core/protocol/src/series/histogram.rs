@@ -50,25 +50,21 @@ impl Histogram {
     }
 
     /// Returns the number of durations.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.counts.iter().copied().fold(0, u64::saturating_add)
     }
 
     /// Returns the number of durations of at most `ms`, which must be one of [`BOUNDS_MS`].
-    #[must_use]
     pub fn count_up_to(&self, ms: u64) -> u64 {
         self.counts.iter().zip(BOUNDS_MS).take_while(|(_, bound)| *bound <= ms).map(|(count, _)| count).sum()
     }
 
     /// Returns the sum of all durations in milliseconds.
-    #[must_use]
     pub fn sum_ms(&self) -> u64 {
         self.sum_ms
     }
 
     /// Estimates the median and the 95th and 99th percentiles. Returns `None` if the histogram is empty.
-    #[must_use]
     pub fn percentiles(&self) -> Option<Percentiles> {
         let [p50_ms, p95_ms, p99_ms] = [50, 95, 99].map(|percent| self.percentile(percent));
         Some(Percentiles { p50_ms: p50_ms?, p95_ms: p95_ms?, p99_ms: p99_ms? })

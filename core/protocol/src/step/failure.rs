@@ -25,13 +25,11 @@ pub struct StepFailure {
 
 impl StepFailure {
     /// Reads the value of a step. Returns `None` if the step has succeeded.
-    #[must_use]
     pub fn of(value: &Payload) -> Option<StepFailure> {
         serde_json::from_slice(value.data.strip_prefix(br#"{"windlass_failed":"#)?.strip_suffix(b"}")?).ok()
     }
 
     /// Returns the value to save.
-    #[must_use]
     pub fn to_value(&self) -> Payload {
         Payload::json(serde_json::json!({"windlass_failed": self}).to_string())
     }
@@ -39,7 +37,6 @@ impl StepFailure {
 
 impl StepView {
     /// Returns whether the step has failed for the last time, and the error of an attempt names it.
-    #[must_use]
     pub fn is_cause_of(&self, error: &str) -> bool {
         // Each library quotes the name as its language does.
         let quoted = [format!("step {:?}", self.name), format!("step '{}'", self.name)];
@@ -47,13 +44,11 @@ impl StepView {
     }
 
     /// Returns the failure that is saved in place of the step's value.
-    #[must_use]
     pub fn failure(&self) -> Option<StepFailure> {
         self.value.as_ref().filter(|_| self.state == StepState::Saved).and_then(StepFailure::of)
     }
 
     /// Returns whether this is a step that has failed in all of its attempts.
-    #[must_use]
     pub fn has_failed(&self) -> bool {
         self.failure()
             .is_some_and(|failure| failure.failures > 0 && failure.wait.is_none() && !failure.unsaved)

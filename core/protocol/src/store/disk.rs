@@ -17,13 +17,11 @@ pub struct DiskSpace {
 
 impl DiskSpace {
     /// Creates the figures of a disk from their sizes in bytes.
-    #[must_use]
     pub fn new(total_bytes: u64, free_bytes: u64, reserved_bytes: u64) -> DiskSpace {
         DiskSpace { total_bytes, free_bytes, reserved_bytes }
     }
 
     /// Whether the space that is left for new jobs is less than a tenth of the disk and less than 10 GiB.
-    #[must_use]
     pub fn is_running_out(self) -> bool {
         self.free_bytes.saturating_sub(self.reserved_bytes) < (self.total_bytes / 10).min(10 << 30)
     }

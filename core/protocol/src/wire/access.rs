@@ -6,7 +6,6 @@ use crate::id::QueueName;
 
 impl Operation {
     /// Returns the operation of a frame of the native protocol.
-    #[must_use]
     pub fn of_frame(frame: &ClientFrame) -> Operation {
         match frame {
             // A heartbeat needs no further right. It only renews leases if the client is a worker, and a
@@ -29,7 +28,6 @@ impl Operation {
 
 impl<'a> Target<'a> {
     /// Returns the queues that a frame of the native protocol names.
-    #[must_use]
     pub fn of_frame(frame: &'a ClientFrame) -> Vec<&'a QueueName> {
         match frame {
             ClientFrame::Subscribe(subscription) => {

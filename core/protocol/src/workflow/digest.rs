@@ -10,7 +10,6 @@ pub const DIGEST_BYTES_MAX: usize = 1_024;
 /// A digest consists of `name:value` pairs that are separated by commas. Only the names that both have are
 /// compared, because a deployment may add a parameter to the children or rename them. A part without a colon
 /// has the empty name.
-#[must_use]
 pub fn digests_agree(first: &str, second: &str) -> bool {
     let first: BTreeMap<_, _> = pairs(first).collect();
     pairs(second).all(|(name, value)| first.get(name).is_none_or(|known| *known == value))

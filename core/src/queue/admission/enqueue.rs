@@ -32,7 +32,6 @@ impl Queue {
 
     /// Returns a lookup for each id that is not in memory but may be in the store. The caller runs the
     /// lookups and passes the hits in [`NewJobs::known`].
-    #[must_use]
     pub fn suspects(&self, ids: impl Iterator<Item = JobId>) -> Vec<Lookup> {
         let archive = &self.ended.archive;
         if self.ids.has_none_stored() && self.chunks.is_empty() && archive.is_empty() {
@@ -57,20 +56,17 @@ impl Queue {
     }
 
     /// Returns where to search the store for an id that is not in memory.
-    #[must_use]
     pub fn lookup(&self, id: JobId) -> Lookup {
         let pages = self.ended.archive.candidates(&id, Timestamp::MAX).collect();
         Lookup { id, chunks: self.chunks.candidates(&id), pages, horizon: self.ids.horizon() }
     }
 
     /// Whether the id is in memory, so that no read from the store is needed.
-    #[must_use]
     pub fn holds(&self, id: &JobId) -> bool {
         self.slots.contains_key(id) || self.ended.find(id).is_some() || self.unflushed_state(id).is_some()
     }
 
     /// Whether the id is not in memory but may be in the store.
-    #[must_use]
     pub fn may_store(&self, id: &JobId) -> bool {
         self.may_store_with(id, &mut self.chunks.id_lookup())
             || !self.holds(id) && self.ended.archive.candidates(id, Timestamp::MAX).next().is_some()

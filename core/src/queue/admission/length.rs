@@ -27,38 +27,32 @@ pub(crate) struct Drops {
 impl Queue {
     /// Returns the number of jobs that the length limit has dropped since the server started, excluding dead
     /// letters.
-    #[must_use]
     pub fn dropped_over_length(&self) -> u64 {
         self.drops.over_length
     }
 
     /// Returns the number of published messages that have expired since the server started, excluding dead
     /// letters.
-    #[must_use]
     pub fn expired_messages(&self) -> u64 {
         self.drops.expired_messages
     }
 
     /// Returns the number and size of all ready jobs, in memory and in the store.
-    #[must_use]
     pub fn length(&self) -> Length {
         Length { jobs: self.ready.count(), bytes: self.ready.size().payload }
     }
 
     /// Returns the length limits of the queue.
-    #[must_use]
     pub fn length_limits(&self) -> LengthLimits {
         self.admission.limits
     }
 
     /// Returns the length limits and their usage. The caller fills in the number of refusals.
-    #[must_use]
     pub fn length_view(&self) -> LengthView {
         LengthView::new(self.admission.limits, self.waiting_length())
     }
 
     /// Returns the length and demand of the queue, which decide how many messages of a stream it gets.
-    #[must_use]
     pub fn load(&self, now: Now) -> QueueLoad {
         let LengthLimits { max_length, max_bytes } = self.admission.limits;
         let [jobs, bytes] = [max_length, max_bytes].map(|max| max.unwrap_or(u64::MAX));
@@ -70,7 +64,6 @@ impl Queue {
     }
 
     /// Returns when a worker or consumer of any port last asked for jobs, or `now` if one is waiting.
-    #[must_use]
     pub fn fetched_at(&self, now: Now) -> Mono {
         if self.waiting_workers.is_empty() { self.parking.fetched_at() } else { now.mono }
     }

@@ -175,7 +175,6 @@ impl Queue {
 
     /// Returns the running job that must end before this job can start, because both have the same unique key
     /// and the setting `rerun`.
-    #[must_use]
     pub fn running_before(&self, job: &JobView) -> Option<JobId> {
         let option = job.meta.unique.as_ref().filter(|option| option.rerun)?;
         self.reruns.running(&option.unique.key_of(&job.kind, &job.payload)).filter(|id| *id != job.id)

@@ -217,7 +217,6 @@ impl Queue {
     }
 
     /// Returns the shortage of space because of which jobs of the queue wait, if there is one.
-    #[must_use]
     pub fn held_by_shortage(&self) -> Option<Shortage> {
         let held = (self.deliverable() != Deliverable::All).then_some(self.shortage.shortage);
         held.or(self.shortage.has_delayed_parent.then_some(Shortage::Children))

@@ -177,7 +177,6 @@ impl StepSizes {
 impl Queue {
     /// Returns the size of everything that the queue stores for its jobs, in bytes, apart from the
     /// [evictable jobs](crate::queue::Archive::evictable_bytes).
-    #[must_use]
     pub fn stored_bytes(&self) -> u64 {
         let waiting = self.ready.size().stored + self.timers.size().stored;
         waiting + self.leases.stored_bytes() + self.ended.stored_bytes() + self.steps.sizes.bytes()

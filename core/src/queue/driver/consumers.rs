@@ -247,7 +247,6 @@ pub(super) fn settle_expiries(new: &mut NewJobs, now: Timestamp) -> bool {
 
 impl<S: Shell> Driver<S> {
     /// The consumer with this id, while it is subscribed.
-    #[must_use]
     pub fn consumer(&self, worker: &WorkerId) -> Option<&dyn Consumer> {
         self.consumers.get(worker)
     }

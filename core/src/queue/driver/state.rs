@@ -6,13 +6,11 @@ use crate::queue::{Deadline, Length, Queue, QueueOutput, Reply, Ticket};
 
 impl<S: Shell> Driver<S> {
     /// Returns the time by which [`Driver::tick`] must be called.
-    #[must_use]
     pub fn next_deadline(&self) -> Deadline {
         if self.stopped.is_some() { Deadline::default() } else { self.queue.next_deadline() }
     }
 
     /// The queue itself.
-    #[must_use]
     pub fn queue(&self) -> &Queue {
         &self.queue
     }
@@ -41,32 +39,27 @@ impl<S: Shell> Driver<S> {
     }
 
     /// Returns the handle of the worker's newest known session.
-    #[must_use]
     pub fn link(&self, worker: &WorkerId) -> Option<&S::Link> {
         self.sessions.link(worker)
     }
 
     /// Whether all of the queue's batches are durable.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.batches.count() == 0
     }
 
     /// Whether nothing waits for a commit, except for the replies to reports of workers.
-    #[must_use]
     pub fn holds_only_reports(&self) -> bool {
         self.held.iter().all(|held| matches!(held.out, QueueOutput::Reply(_, Reply::Reported(_))))
     }
 
     /// Whether no operation is pending.
-    #[must_use]
     pub fn has_no_ops(&self) -> bool {
         self.pending.is_empty() && self.gate.is_empty()
     }
 
     /// Returns the number and size of the [published](Op::Publish) jobs that wait until the queue accepts new
     /// jobs. [`Driver::poll`] enqueues them then.
-    #[must_use]
     pub fn published(&self) -> Length {
         self.gate.waiting()
     }
@@ -78,38 +71,32 @@ impl<S: Shell> Driver<S> {
     }
 
     /// Returns the number of batches that are not durable yet.
-    #[must_use]
     pub fn batches(&self) -> usize {
         self.batches.count()
     }
 
     /// Whether all batches have been submitted to the writer.
-    #[must_use]
     pub fn all_submitted(&self) -> bool {
         self.batches.all_sent()
     }
 
     /// Returns the total number of submitted batches, for comparison with
     /// [`Progress::answered`](super::Progress::answered).
-    #[must_use]
     pub fn submissions(&self) -> u64 {
         self.batches.submissions()
     }
 
     /// Returns the ticket of the last batch that is known to be durable.
-    #[must_use]
     pub fn durable(&self) -> Ticket {
         self.durable
     }
 
     /// Whether batches are waiting to be resubmitted because the disk is full.
-    #[must_use]
     pub fn is_full(&self) -> bool {
         self.full
     }
 
     /// Whether the queue has permanently stopped writing.
-    #[must_use]
     pub fn is_stopped(&self) -> bool {
         self.stopped.is_some()
     }

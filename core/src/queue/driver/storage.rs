@@ -28,7 +28,6 @@ impl<S: Shell> Driver<S> {
     }
 
     /// Whether the store has refused a batch that is still not durable.
-    #[must_use]
     pub fn is_stalled(&self) -> bool {
         self.durable < self.stalled_until
     }

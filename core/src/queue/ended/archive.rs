@@ -166,13 +166,11 @@ impl Archive {
     }
 
     /// Returns the archive of a queue.
-    #[must_use]
     pub fn of(queue: &Queue) -> &Archive {
         &queue.ended.archive
     }
 
     /// Returns the number of jobs.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.jobs.iter().sum()
     }
@@ -187,7 +185,6 @@ impl Archive {
     }
 
     /// Returns the pages with jobs in `state`, newest first.
-    #[must_use]
     pub fn pages_of(&self, state: JobState) -> Vec<PageNo> {
         self.pages.iter().rev().filter(|(_, page)| page.state == state).map(|(no, _)| *no).collect()
     }

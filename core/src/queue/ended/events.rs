@@ -28,7 +28,6 @@ struct JobEvent<'a> {
 
 impl Queue {
     /// Returns the final job states for which the queue publishes an event.
-    #[must_use]
     pub fn events(&self) -> &QueueEvents {
         &self.events
     }

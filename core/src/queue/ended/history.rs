@@ -57,7 +57,6 @@ impl EndedJobs {
 
 impl Queue {
     /// Returns the retention of the queue, and the number and size of the jobs that it applies to.
-    #[must_use]
     pub fn retention(&self) -> RetentionView {
         let (jobs, bytes) = self.ended.history.size();
         let (jobs, bytes) = (jobs + self.ended.archive.count(), bytes + self.ended.archive.bytes());
@@ -66,20 +65,17 @@ impl Queue {
     }
 
     /// Returns the number of ended jobs that are stored on disk, including the dead ones.
-    #[must_use]
     pub fn stored_ended(&self) -> u64 {
         self.ended.stored() + self.ended.archive.count()
     }
 
     /// Returns a sequence number above those of all jobs in the history that have ended in `state`, or `None`
     /// if there are no such jobs. A [listing](crate::queue::read::newest_in_history) starts there.
-    #[must_use]
     pub fn history_end(&self, state: JobState) -> Option<u64> {
         (self.ended.history.jobs(state) > 0).then_some(self.next_seq)
     }
 
     /// Whether the queue has yet to check its history for jobs that are due to be deleted.
-    #[must_use]
     pub fn is_trimming_history(&self, now: Timestamp) -> bool {
         let checks = [self.ended.history.next_scan(Ticket::MAX), self.ended.archive.next_check(Ticket::MAX)];
         checks.into_iter().flatten().any(|at| at <= now)

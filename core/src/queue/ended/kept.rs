@@ -95,7 +95,6 @@ impl KeptJobs {
 impl Queue {
     /// Returns the number of finished jobs that are kept in the store, for their own retention time or that
     /// of the queue.
-    #[must_use]
     pub fn kept_count(&self) -> u64 {
         self.ended.stored() - self.dead_count()
     }

@@ -20,7 +20,6 @@ struct Handlers {
 impl Kinds {
     /// Creates a set from kinds and topic patterns. In a pattern the word `*` matches one word of a kind, and
     /// `#` any number of words.
-    #[must_use]
     pub fn new(names: &[impl AsRef<str>]) -> Kinds {
         let exact = names.iter().map(|name| name.as_ref().to_owned()).collect::<BTreeSet<_>>();
         let patterns =
@@ -29,13 +28,11 @@ impl Kinds {
     }
 
     /// Whether the worker accepts every job kind, which is the case if it has declared no kinds.
-    #[must_use]
     pub fn is_any(&self) -> bool {
         self.0.is_none()
     }
 
     /// Whether the worker has a handler for this kind.
-    #[must_use]
     #[inline]
     pub fn has(&self, kind: &str) -> bool {
         self.0.as_ref().is_none_or(|handlers| {

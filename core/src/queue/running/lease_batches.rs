@@ -120,7 +120,6 @@ struct FoundLease {
 
 impl LeaseRecords {
     /// Creates an empty set. `seed` is the hash seed.
-    #[must_use]
     pub(crate) fn new(seed: u64) -> LeaseRecords {
         LeaseRecords { by_job: IdMap::with_hasher(IdHash::new(seed)), lease_batches: BTreeMap::new() }
     }
@@ -195,7 +194,6 @@ impl LeaseRecords {
     }
 
     /// Returns all lease records by job id.
-    #[must_use]
     pub fn all(&self) -> BTreeMap<JobId, LeaseRecord> {
         self.by_job.iter().map(|(id, found)| (*id, found.lease_record.clone())).collect()
     }

@@ -43,7 +43,6 @@ impl Queue {
     }
 
     /// Returns the workers that have running jobs.
-    #[must_use]
     pub fn lease_holders(&self) -> Vec<WorkerId> {
         self.leases.workers()
     }

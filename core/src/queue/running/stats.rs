@@ -62,7 +62,6 @@ impl Queue {
     }
 
     /// Returns when the longest-waiting job became ready, or `None` if no ready job is in memory.
-    #[must_use]
     pub fn waiting_since(&self) -> Option<Timestamp> {
         self.ready_since()
     }

@@ -79,7 +79,6 @@ macro_rules! record_bytes {
     ($type:ty) => {
         impl $type {
             /// Encodes the record as one byte with the layout version, followed by bincode.
-            #[must_use]
             pub fn to_bytes(&self) -> Bytes {
                 let mut out = Vec::with_capacity(48);
                 out.push(LAYOUT);

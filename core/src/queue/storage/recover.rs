@@ -66,7 +66,6 @@ impl Recovery {
     pub const SIZE_REGIONS: &[u8] = &[region::QUEUE_NOTES, region::STEPS];
 
     /// Starts a recovery from the queue's own record.
-    #[must_use]
     pub fn new(name: QueueName, record: QueueRecord, config: QueueConfig) -> Recovery {
         let next_seq = record.seq_reserved;
         Recovery {
@@ -290,7 +289,6 @@ impl Recovery {
 
     /// Returns the recovered queue and its first effects. Recovered leases are valid for at least a lease
     /// time, during which their workers can resume them.
-    #[must_use]
     pub fn finish(self, now: Now) -> (Queue, Effects) {
         let Recovery {
             mut queue,

@@ -94,7 +94,6 @@ impl Queue {
 
     /// Returns whether the queue is idle, and holds more than its window allows until its loads have ended.
     /// A load in flight prevents [parking](Queue::park), and keeps the evicted jobs in memory.
-    #[must_use]
     pub fn holds_jobs_for_loads(&self, now: Mono) -> bool {
         let is_idle = self.waiting_workers.is_empty() && now >= self.parking.busy_until;
         let (bytes, window) = self.held();

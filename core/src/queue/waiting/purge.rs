@@ -51,7 +51,6 @@ pub struct PurgeStep {
 impl PurgeStep {
     /// Returns the first step of a purge that deletes the waiting jobs that were enqueued until `began`. With
     /// `all`, it also deletes dead and finished jobs.
-    #[must_use]
     pub fn first(began: Timestamp, all: bool) -> PurgeStep {
         PurgeStep { began, all, pass: Pass::Ready, page: None }
     }

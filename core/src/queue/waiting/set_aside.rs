@@ -50,14 +50,12 @@ impl Queue {
     }
 
     /// Returns the job kinds that a worker accepts, or `None` if the worker is unknown to the queue.
-    #[must_use]
     pub fn kinds_of(&self, worker: &WorkerId) -> Option<&Kinds> {
         self.ready.groups().classes.abilities_of(worker).map(|worker| &worker.kinds)
     }
 
     /// Whether a worker that has fetched from this queue and is still connected has these labels and a
     /// handler for this kind.
-    #[must_use]
     pub fn has_worker(&self, labels: &[String], kind: &str) -> bool {
         self.ready.groups().classes.has_worker(labels, kind)
     }

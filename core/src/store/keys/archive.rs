@@ -34,7 +34,6 @@ impl JobPosition {
     }
 
     /// Returns the position of a job that was read from the archive, and `None` for other jobs.
-    #[must_use]
     pub fn as_archived(self) -> Option<ArchivePosition> {
         let JobPosition::Kept { until: ARCHIVED, seq } = self else { return None };
         Some(ArchivePosition {
@@ -63,7 +62,6 @@ impl ArchiveKey {
     }
 
     /// Decodes a key of the archive; `None` for other keys.
-    #[must_use]
     pub(crate) fn from_key(key: &[u8]) -> Option<ArchiveKey> {
         let (page, rest) = key.strip_prefix(&[region::ENDED_KINDS])?.get(4..)?.split_first_chunk()?;
         let page = Some(PageNo::from_be_bytes(*page)).filter(|page| *page < PAGES_END)?;

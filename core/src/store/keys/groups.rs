@@ -15,7 +15,6 @@ pub type GroupNo = u64;
 pub(crate) const GROUP_PART: GroupNo = 0xffff;
 
 /// Returns the number of the named group. The empty name, used for jobs without a group, has the number 0.
-#[must_use]
 pub fn group_no(name: &str) -> GroupNo {
     if name.is_empty() {
         return 0;
@@ -28,38 +27,32 @@ pub fn group_no(name: &str) -> GroupNo {
 /// cohort precedes the group number in keys, so groups that appear at about the same time are stored
 /// together. Adding a million groups then appends to the store instead of modifying a million blocks. A group
 /// keeps its cohort while it has ready or running jobs.
-#[must_use]
 pub fn cohort(seq: u64) -> u32 {
     u32::try_from(seq / 1_024).unwrap_or(u32::MAX)
 }
 
 /// Returns the key of the limits for a group, or for all groups that match a pattern.
-#[must_use]
 pub fn group_limits_key(queue: QueueNo, groups: &str) -> Bytes {
     of_queue(region::GROUP_LIMITS, queue, &[b"l", groups.as_bytes()])
 }
 
 /// Returns the key of a group's run-time state, such as its rate limiter. These keys sort after all keys of
 /// group limits.
-#[must_use]
 pub fn group_state_key(queue: QueueNo, group: GroupNo) -> Bytes {
     of_queue(region::GROUP_LIMITS, queue, &[b"r", &group.to_be_bytes()])
 }
 
 /// Key of the limits of a kind.
-#[must_use]
 pub fn kind_limits_key(queue: QueueNo, kind: &str) -> Bytes {
     of_queue(region::GROUP_LIMITS, queue, &[b"k", kind.as_bytes()])
 }
 
 /// Returns the key of a kind's rate limiter state. These keys sort after all keys of limits.
-#[must_use]
 pub fn kind_rate_key(queue: QueueNo, kind: &str) -> Bytes {
     of_queue(region::GROUP_LIMITS, queue, &[b"q", kind.as_bytes()])
 }
 
 /// Returns the key of a queue's `group_by` setting, the payload path that determines a job's group.
-#[must_use]
 pub fn group_by_key(queue: QueueNo) -> Bytes {
     of_queue(region::GROUP_LIMITS, queue, &[b"g"])
 }

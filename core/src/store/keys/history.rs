@@ -17,7 +17,6 @@ const EXPIRED: Timestamp = Timestamp(SUCCEEDED.0 + 2);
 
 impl JobPosition {
     /// Returns the position in the queue's history of a job that has ended in the final state `state`.
-    #[must_use]
     pub(crate) fn in_history(state: JobState, seq: u64) -> JobPosition {
         match state {
             JobState::Dead => JobPosition::Dead { seq },
@@ -30,7 +29,6 @@ impl JobPosition {
     /// Returns the state and sequence number of a job in the queue's history, which consists of the dead jobs
     /// and the finished jobs that are stored because of the queue's retention. Returns `None` for other
     /// positions.
-    #[must_use]
     pub fn as_history(self) -> Option<(JobState, u64)> {
         match self {
             JobPosition::Dead { seq } => Some((JobState::Dead, seq)),
@@ -44,7 +42,6 @@ impl JobPosition {
 
 /// Returns the start and exclusive end of the keys of the finished jobs that are stored until a time of their
 /// own.
-#[must_use]
 pub fn kept_range(queue: QueueNo) -> (Bytes, Bytes) {
     (of_queue(region::KEPT, queue, &[]), JobPosition::Kept { until: SUCCEEDED, seq: 0 }.key(queue))
 }

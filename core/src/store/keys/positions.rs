@@ -56,13 +56,11 @@ impl JobPosition {
     /// Encodes the index entry for an ended job whose data has been deleted. The entry has the form of a
     /// [`JobPosition::Kept`] with a sequence number that no job can have, so older versions simply find no
     /// job there.
-    #[must_use]
     pub fn ended(Ended { how, made, until }: Ended) -> JobPosition {
         JobPosition::Kept { until, seq: Ended::seq(how, made) }
     }
 
     /// Decodes an entry made by [`JobPosition::ended`]. Returns `None` for the position of a stored job.
-    #[must_use]
     pub fn as_ended(self) -> Option<Ended> {
         let JobPosition::Kept { until, seq: seq @ ENDED_SEQS.. } = self else { return None };
         let mut all = End::ALL.into_iter().flat_map(|how| [(how, false), (how, true)]);
@@ -71,7 +69,6 @@ impl JobPosition {
     }
 
     /// Returns the key region (the first byte of the key) for this position.
-    #[must_use]
     pub fn region(self) -> u8 {
         match self {
             JobPosition::Ready { .. } => region::READY,
@@ -83,7 +80,6 @@ impl JobPosition {
     }
 
     /// Key of the job's record.
-    #[must_use]
     pub fn key(self, queue: QueueNo) -> Bytes {
         self.key_in(self.region(), queue)
     }
@@ -97,7 +93,6 @@ impl JobPosition {
     }
 
     /// Encodes the position as an index value, which is the key without the queue number.
-    #[must_use]
     pub fn to_value(self) -> Bytes {
         let mut value = ShortBytes::default();
         value.put(&[self.region()]);
@@ -130,14 +125,12 @@ impl JobPosition {
     }
 
     /// Decodes a value of the index; `None` if it is invalid.
-    #[must_use]
     pub fn from_value(value: &[u8]) -> Option<JobPosition> {
         let (region, tail) = value.split_first()?;
         JobPosition::from_tail(*region, tail)
     }
 
     /// Decodes the key of a job's record; `None` for other keys.
-    #[must_use]
     pub fn from_key(key: &[u8]) -> Option<(QueueNo, JobPosition)> {
         let (region, rest) = key.split_first()?;
         let queue = QueueNo::from_be_bytes(rest.get(..4)?.try_into().ok()?);
@@ -189,7 +182,6 @@ pub enum ChunkPosition {
 
 impl ChunkPosition {
     /// Returns where the job with this sequence number is stored.
-    #[must_use]
     pub fn place(self, seq: u64) -> JobPosition {
         match self {
             ChunkPosition::Ready { priority } => JobPosition::Ready { priority, seq },
@@ -218,7 +210,6 @@ pub struct ChunkKey {
 
 impl ChunkKey {
     /// The chunk that starts with the job at this position; `None` for positions that are never in a chunk.
-    #[must_use]
     pub fn beginning_at(place: JobPosition) -> Option<ChunkKey> {
         match place {
             JobPosition::Ready { priority, seq } => {
@@ -235,25 +226,21 @@ impl ChunkKey {
     }
 
     /// Key of the chunk.
-    #[must_use]
     pub fn key(self, queue: QueueNo) -> Bytes {
         self.in_region([region::CHUNK, region::GROUPED_CHUNK, region::TIMER_CHUNK], queue)
     }
 
     /// Key of the bitmap of deleted jobs.
-    #[must_use]
     pub fn deleted_key(self, queue: QueueNo) -> Bytes {
         self.in_region([region::HOLES, region::GROUPED_HOLES, region::TIMER_HOLES], queue)
     }
 
     /// Key of the jobs' ids.
-    #[must_use]
     pub fn ids_key(self, queue: QueueNo) -> Bytes {
         self.in_region([region::IDS; 3], queue)
     }
 
     /// Returns where the chunk's job with this index is stored.
-    #[must_use]
     pub fn place(self, index: usize) -> JobPosition {
         self.row.place(self.first.saturating_add(index as u64))
     }
@@ -270,7 +257,6 @@ impl ChunkKey {
     }
 
     /// Decodes the key of a chunk, its bitmap or its ids; `None` for other keys.
-    #[must_use]
     pub fn from_key(key: &[u8]) -> Option<(QueueNo, ChunkKey)> {
         let jobs = match *key.first()? {
             region::CHUNK | region::HOLES => region::READY,
@@ -290,7 +276,6 @@ impl ChunkKey {
 
 /// Returns the key range of the chunks that may contain jobs with keys from `from` to `to`. Returns `None` if
 /// jobs with such keys are never stored in chunks.
-#[must_use]
 pub(crate) fn chunk_range(from: &[u8], to: &[u8]) -> Option<(Bytes, Bytes)> {
     // `row_bytes` is the length of the key prefix that all jobs of a chunk share.
     let (chunks, row_bytes) = match *from.first()? {
@@ -323,7 +308,6 @@ fn unflip(byte: u8) -> i8 {
 
 /// Returns the start and exclusive end of the keys of a queue's ready jobs with this priority, beginning at
 /// sequence number `seq`.
-#[must_use]
 pub(crate) fn level_range(queue: QueueNo, priority: i8, seq: u64) -> (Bytes, Bytes) {
     let from = JobPosition::Ready { priority, seq }.key(queue);
     let to = match priority.checked_sub(1) {

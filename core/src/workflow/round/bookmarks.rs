@@ -46,7 +46,6 @@ impl Bookmarks {
 
     /// Returns the size of all workflows with their results and the jobs of nodes that have not started, in
     /// bytes. Returns `None` before the first round, which counts it.
-    #[must_use]
     pub fn stored_bytes(&self) -> Option<u64> {
         self.stored_bytes
     }

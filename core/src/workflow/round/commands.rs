@@ -81,7 +81,6 @@ pub struct WorkflowStart {
 
 impl WorkflowStart {
     /// Creates a start for a caller that may use all queues.
-    #[must_use]
     pub fn new(spec: WorkflowSpec, options: WorkflowOptions) -> WorkflowStart {
         WorkflowStart { spec, options, ..WorkflowStart::default() }
     }
@@ -89,7 +88,6 @@ impl WorkflowStart {
 
 impl WorkflowCommand {
     /// Returns the command which records that a parent has got the signal `name` from this workflow.
-    #[must_use]
     pub fn after_signal(id: WorkflowId, name: &str) -> WorkflowCommand {
         match name == end_signal_name(id) {
             true => WorkflowCommand::EndSignalled(id),
@@ -98,13 +96,11 @@ impl WorkflowCommand {
     }
 
     /// Whether the command can make a workflow use another queue.
-    #[must_use]
     pub fn names_queues(&self) -> bool {
         matches!(self, WorkflowCommand::Start(_) | WorkflowCommand::Add { .. })
     }
 
     /// Returns the approximate size in memory, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         1024 + match self {
             WorkflowCommand::Start(start) => start.spec.bytes(),

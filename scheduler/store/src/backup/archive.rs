@@ -247,7 +247,6 @@ fn read_all(archive: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ArchiveError> {
 }
 
 /// Returns whether `bytes` is a complete and undamaged archive.
-#[must_use]
 pub fn is_valid_archive(bytes: &[u8]) -> bool {
     read_all(bytes).is_ok()
 }

@@ -59,7 +59,6 @@ impl Location {
     }
 
     /// Whether this is a bucket, or a directory to which a backup has been written.
-    #[must_use]
     pub fn may_have_backup(&self) -> bool {
         let Location::Directory(path) = self else { return true };
         let may_exist = |folder| !matches!(path.join(folder).try_exists(), Ok(false));
@@ -103,7 +102,6 @@ fn unpack(folder: &str, name: &str, object: Option<Bytes>) -> Result<Bytes, Targ
 ///
 /// # Panics
 /// Panics if a value does not survive a round trip, or is accepted under another name.
-#[must_use]
 pub fn fuzz(bytes: &[u8]) -> bool {
     if let Ok(location @ Location::Bucket(..)) = Location::parse(&String::from_utf8_lossy(bytes)) {
         assert_eq!(Location::parse(&location.to_string()), Ok(location));

@@ -40,7 +40,6 @@ pub enum RestoreError {
 
 impl RestoreError {
     /// Whether only one namespace cannot be restored.
-    #[must_use]
     pub fn is_of_one_namespace(&self) -> bool {
         matches!(self, RestoreError::NotFound(_) | RestoreError::Target(TargetError::Damaged(_)))
     }

@@ -15,7 +15,6 @@ use crate::{StoreConfig, namespaces};
 
 /// Returns whether a record belongs to the content of a namespace, rather than to its place in an
 /// installation.
-#[must_use]
 pub fn is_restored(key: &[u8]) -> bool {
     key.first() != Some(&region::NAMESPACES) && *key != namespaces::id_key()
 }

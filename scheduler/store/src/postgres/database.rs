@@ -124,13 +124,11 @@ impl Database {
     }
 
     /// Returns the hosts and the database name for messages, without credentials.
-    #[must_use]
     pub fn place(&self) -> String {
         self.inner.url.place()
     }
 
     /// Returns the URL, with the password.
-    #[must_use]
     pub fn url(&self) -> &DatabaseUrl {
         &self.inner.url
     }
@@ -274,7 +272,6 @@ impl Drop for DbConnection {
 
 impl DbConnection {
     /// Creates the handle without connecting yet.
-    #[must_use]
     pub fn new(database: Database) -> DbConnection {
         DbConnection { database, connection: None, server: None, left: None, used: Instant::now() }
     }

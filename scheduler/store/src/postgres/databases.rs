@@ -26,13 +26,11 @@ impl Databases {
     }
 
     /// Returns the database that contains the catalog and the namespace `default`.
-    #[must_use]
     pub fn main(&self) -> &Database {
         &self.main
     }
 
     /// Returns the database with this name, or the main database for `None`.
-    #[must_use]
     pub fn get(&self, name: Option<&str>) -> Option<&Database> {
         name.map_or(Some(&self.main), |name| self.named.get(name))
     }

@@ -41,7 +41,6 @@ pub enum ShardError {
 
 impl ShardError {
     /// Returns whether a later attempt can succeed without a change of the configuration.
-    #[must_use]
     pub fn is_transient(&self) -> bool {
         matches!(self, ShardError::Database { source: Unfit::Db(error), .. } if !matches!(error, DbError::Refused(_)))
     }

@@ -199,13 +199,11 @@ impl DatabaseUrl {
     }
 
     /// Returns whether the URL contains a password.
-    #[must_use]
     pub fn has_password(&self) -> bool {
         self.config.get_password().is_some_and(|password| !password.is_empty())
     }
 
     /// Returns the hosts and the database name for messages, without credentials.
-    #[must_use]
     pub fn place(&self) -> String {
         let hosts: Vec<_> = self.hosts.iter().map(ToString::to_string).collect();
         format!("postgres://{}/{}", hosts.join(","), self.config.get_dbname().unwrap_or_default())
@@ -219,7 +217,6 @@ impl fmt::Debug for DatabaseUrl {
 }
 
 /// Returns whether `text` is a database URL rather than a path.
-#[must_use]
 pub fn is_database_url(text: &str) -> bool {
     text.starts_with("postgres://") || text.starts_with("postgresql://")
 }

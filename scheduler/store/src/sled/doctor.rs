@@ -75,7 +75,6 @@ pub struct SegmentReport {
 
 impl StoreReport {
     /// Returns whether the store is undamaged and could be opened.
-    #[must_use]
     pub fn is_whole(&self) -> bool {
         self.damage.is_empty()
     }

@@ -8,7 +8,6 @@ use windlass_core::store::Epoch;
 use windlass_core::time::{Timestamp, millis};
 
 /// Returns the first epoch of a copy that is made now, of a store or backup that had reached `epoch`.
-#[must_use]
 pub fn epoch_after(epoch: Epoch) -> Epoch {
     epoch_of_copy(epoch, now())
 }

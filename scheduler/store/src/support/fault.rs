@@ -36,13 +36,11 @@ macro_rules! points {
             pub const ALL: &[Point] = &[$(Point::$point),*];
 
             /// The name used in the environment variable.
-            #[must_use]
             pub fn name(self) -> &'static str {
                 match self { $(Point::$point => $name,)* }
             }
 
             /// Returns whether an I/O error can be injected at this point.
-            #[must_use]
             pub fn can_fail(self) -> bool {
                 match self { $(Point::$point => $fails,)* }
             }

@@ -17,20 +17,17 @@ pub struct Rng {
 
 impl Rng {
     /// Returns a generator seeded by the operating system.
-    #[must_use]
     pub fn system() -> Rng {
         Rng::default()
     }
 
     /// Returns a generator whose output depends only on the seed and the order of calls. Do not use it for
     /// secrets.
-    #[must_use]
     pub fn seeded(seed: u64) -> Rng {
         Rng { seeded: Some(Arc::new(AtomicU64::new(seed))) }
     }
 
     /// Returns a random 64-bit number.
-    #[must_use]
     pub fn u64(&self) -> u64 {
         match &self.seeded {
             None => rand::random(),
@@ -39,7 +36,6 @@ impl Rng {
     }
 
     /// Returns a random 128-bit number.
-    #[must_use]
     pub fn u128(&self) -> u128 {
         u128::from(self.u64()) << 64 | u128::from(self.u64())
     }

@@ -11,7 +11,6 @@ pub(crate) fn system_roots() -> RootCertStore {
 }
 
 /// Returns the TLS settings for HTTPS requests. Reads the system's certificates, and skips invalid ones.
-#[must_use]
 pub fn https_config() -> ClientConfig {
     https_config_with(system_roots())
 }

@@ -29,7 +29,6 @@ pub trait Disk: 'static {
 
 impl StoreWriter {
     /// Starts a writer without a thread. Must be called on an actix arbiter, and stops with that arbiter.
-    #[must_use]
     pub fn simulated(store: Arc<dyn Store>, disk: impl Disk) -> StoreWriter {
         let shared = WriterShared::new(store, WAITING_BYTES_DEFAULT);
         // The channel has one extra slot, so that the stop command always fits.

@@ -100,38 +100,32 @@ impl Fact {
 
     /// Returns whether the job is waiting and past its expiry time. The queue may remove such a job without
     /// producing an event.
-    #[must_use]
     pub fn may_be_expired(&self, wall: Timestamp) -> bool {
         self.phase == Phase::Live && self.lease.is_none() && self.expires_at.is_some_and(|at| at <= wall)
     }
 
     /// Returns whether one more lost worker would make the job dead. Such a job may be postponed.
-    #[must_use]
     pub fn is_suspect(&self) -> bool {
         self.crashes + 1 >= windlass_core::limits::CRASHES_MAX
     }
 
     /// Returns the job's priority.
-    #[must_use]
     pub fn priority(&self) -> i8 {
         self.params.as_ref().map_or(0, |params| params.priority)
     }
 
     /// Returns whether the job's unique key has the setting `rerun`.
-    #[must_use]
     pub fn has_rerun(&self) -> bool {
         self.params.as_ref().is_some_and(|params| params.rerun)
     }
 
     /// Returns the job's group, if any.
-    #[must_use]
     pub fn group(&self) -> Option<&str> {
         self.params.as_ref()?.group.as_deref()
     }
 
     /// Returns whether the queue delivers the job through its scheduler for job groups. That is the case if
     /// the job has a group, requires labels or has a kind with limits.
-    #[must_use]
     pub fn uses_group_dispatch(&self) -> bool {
         let is_special = |params: &std::rc::Rc<JobParams>| {
             !params.needs.is_empty() || params.kind == crate::needs::LIMITED
@@ -155,13 +149,11 @@ pub struct JobStates {
 
 impl JobStates {
     /// Returns the latest state, whether or not it is durable.
-    #[must_use]
     pub fn latest(&self) -> &Fact {
         self.pending.last().map_or(&self.durable, |(_, fact)| fact)
     }
 
     /// Returns whether all changes are durable.
-    #[must_use]
     pub fn is_settled(&self) -> bool {
         self.pending.is_empty()
     }

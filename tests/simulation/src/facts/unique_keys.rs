@@ -44,7 +44,6 @@ impl Fact {
 
     /// Returns whether the job may hold this unique key. The answer is uncertain for a job that waits for a
     /// retry: it takes the key again when the retry is due, and no event reports that.
-    #[must_use]
     pub fn may_hold_key(&self, unique: &UniqueKey) -> bool {
         self.has_key && self.unique_key().as_ref() == Some(unique) && self.is_between_attempts()
     }
@@ -53,7 +52,6 @@ impl Fact {
 impl Facts {
     /// Returns the jobs in `page` that a bulk retry or delete of dead jobs must change: those that are still
     /// dead with the same attempt count. A retry also skips jobs whose unique key is held by another job.
-    #[must_use]
     pub fn touched(&self, queue: usize, retry: bool, page: &[(JobId, u32)]) -> Vec<Key> {
         let mut taken = BTreeSet::new();
         let dead = page.iter().filter(|(id, attempts)| self.is_dead_with(&(queue, *id), *attempts));
@@ -69,7 +67,6 @@ impl Facts {
     }
 
     /// Returns the job that holds a unique key.
-    #[must_use]
     pub fn key_holder(&self, queue: usize, unique: &UniqueKey) -> Option<Key> {
         let holds = |fact: &Fact| fact.holds_key() && fact.unique_key().as_ref() == Some(unique);
         self.jobs.iter().find(|(key, states)| key.0 == queue && holds(states.latest())).map(|(key, _)| *key)
@@ -77,7 +74,6 @@ impl Facts {
 
     /// Returns the running job that `key` must wait for, because both have the same unique key and the
     /// setting `rerun`.
-    #[must_use]
     pub fn running_before(&self, key: &Key) -> Option<Key> {
         let fact = self.job(key).latest();
         let unique = fact.unique_key().filter(|_| fact.has_rerun())?;

@@ -68,19 +68,16 @@ pub struct QueueActor {
 
 impl QueueActor {
     /// Returns the core's queue.
-    #[must_use]
     pub fn queue(&self) -> &Queue {
         self.driver.queue()
     }
 
     /// Finds the batch that ends with `ticket`, and returns the last ticket of the previous batch.
-    #[must_use]
     pub fn batch_after(&self, ticket: Ticket) -> Ticket {
         self.batches.0.get(&ticket).copied().unwrap_or(ticket - 1)
     }
 
     /// Returns whether the queue has no pending batch, lookup or operation.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.driver.is_idle() && !self.driver.is_waiting() && self.driver.has_no_ops()
     }

@@ -88,7 +88,6 @@ pub struct Notes {
 
 impl Notes {
     /// Creates an observer for queue `q`, starting at wall time `wall`.
-    #[must_use]
     pub fn new(q: usize, wall: Timestamp) -> Notes {
         Notes { q, wall, ..Notes::default() }
     }

@@ -56,7 +56,6 @@ pub struct Schedules {
 
 impl Schedules {
     /// Returns the time that a schedule is currently firing for, or `None` if no firing is in progress.
-    #[must_use]
     pub fn nominal(&self, index: usize) -> Option<Timestamp> {
         self.entries[index].change.as_ref()?.firing.as_ref().map(|firing| firing.nominal)
     }
@@ -80,7 +79,6 @@ impl Entry {
 }
 
 /// Returns the name of the schedule with this index.
-#[must_use]
 pub fn name(index: usize) -> String {
     format!("s{index}")
 }
@@ -256,7 +254,6 @@ impl World {
 }
 
 /// Builds the spec of a simulated schedule.
-#[must_use]
 pub fn spec_of(wanted: &crate::world::Scheduled, index: usize) -> ScheduleSpec {
     let mut job = windlass_core::job::JobSpec::new("fire", windlass_core::job::Payload::json("0"));
     // Use few attempts and short delays so that runs finish quickly.

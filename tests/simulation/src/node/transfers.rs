@@ -23,7 +23,6 @@ pub struct Transfers {
 
 impl Transfers {
     /// Returns whether no transfer is waiting for its commit.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.begun.is_empty()
     }

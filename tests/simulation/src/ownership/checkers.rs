@@ -124,7 +124,6 @@ pub struct Checkers {
 
 impl Checkers {
     /// Creates the checkers for a new run.
-    #[must_use]
     pub fn new(timing: FailoverTiming, nodes: usize) -> Checkers {
         Checkers {
             journal: Journal::default(),
@@ -148,25 +147,21 @@ impl Checkers {
     }
 
     /// Returns whether a database fail-over has lost the commit that enqueued a job.
-    #[must_use]
     pub fn is_lost(&self, job: Job) -> bool {
         self.journal.lost_jobs.contains(&job)
     }
 
     /// Returns whether the journal records a job as finished.
-    #[must_use]
     pub fn has_ended(&self, job: Job) -> bool {
         self.work.has_ended(job)
     }
 
     /// Returns the node that became the owner through this claim, if it is serving clients.
-    #[must_use]
     pub fn server(&self, claim: ClaimNo) -> Option<usize> {
         self.leader.server(claim)
     }
 
     /// Returns whether the leader row still names the owner that made this claim.
-    #[must_use]
     pub fn owns(&self, claim: ClaimNo) -> bool {
         self.journal.claim == claim
     }

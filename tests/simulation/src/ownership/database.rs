@@ -163,7 +163,6 @@ pub struct Database {
 
 impl Database {
     /// Creates an empty database without an owner.
-    #[must_use]
     pub fn new(skipped: SkippedChecks) -> Database {
         let row = Row { epoch: 0, nonce: Nonce(0), seq: 0, beat: 0, owner: None, claim: 0 };
         Database {
@@ -181,7 +180,6 @@ impl Database {
     }
 
     /// Returns the leader row as a standby reads it.
-    #[must_use]
     pub fn leader(&self) -> LeaderRow {
         LeaderRow { epoch: self.row.epoch, beat: self.row.beat, owner: self.row.owner.clone() }
     }

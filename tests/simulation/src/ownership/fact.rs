@@ -68,7 +68,6 @@ pub enum Fact {
 
 impl Fact {
     /// Returns whether the event is left out of the trace because it is too frequent, like a heartbeat.
-    #[must_use]
     pub fn is_routine(&self) -> bool {
         match self {
             Fact::Wrote { own, .. } => matches!(own.statement, Statement::Beat { .. }),

@@ -72,7 +72,6 @@ pub const OUTAGE_MS_MIN: u64 = 1_000;
 
 impl What {
     /// Returns the index of this kind of fault in [`KINDS`].
-    #[must_use]
     pub fn kind(&self) -> usize {
         match self {
             What::NodeKill { .. } => 0,
@@ -94,7 +93,6 @@ impl What {
 
     /// Returns which nodes the fault can prevent from sending heartbeats: `Some(Some(node))` for one node,
     /// `Some(None)` for all nodes, and `None` for no node.
-    #[must_use]
     pub fn harms(&self) -> Option<Option<usize>> {
         match self {
             What::GossipCut { .. }
@@ -114,7 +112,6 @@ impl What {
     }
 
     /// Returns the duration of the fault.
-    #[must_use]
     pub fn lasts_ms(&self) -> u64 {
         match *self {
             What::NodeKill { down_ms: ms, .. }
@@ -136,7 +133,6 @@ impl What {
 }
 
 /// Generates the faults of a seed. All of them start before `until_ms`.
-#[must_use]
 pub fn plan(rng: &mut Rng, nodes: usize, until_ms: u64) -> Vec<Fault> {
     let kinds: Vec<usize> = (0..KINDS.len()).filter(|_| rng.chance(350)).collect();
     if kinds.is_empty() {

@@ -82,7 +82,6 @@ pub enum TokenCheck {
 impl Ledger {
     /// Builds an owner's view of the jobs from the journal, using only the writes for which `reads` returns
     /// true. Lease timeouts restart at `at`, because workers could not report while there was no owner.
-    #[must_use]
     pub fn load(groups: &[Rc<Group>], at: u64, reads: impl Fn(&Write) -> bool) -> Ledger {
         let mut ledger = Ledger::default();
         for write in groups.iter().flat_map(|group| &group.writes).filter(|write| reads(write)) {
@@ -93,7 +92,6 @@ impl Ledger {
     }
 
     /// Returns the state of a submitted job.
-    #[must_use]
     pub fn known(&self, job: Job) -> Known {
         match self.jobs.get(&job) {
             None => Known::New,
@@ -103,7 +101,6 @@ impl Ledger {
     }
 
     /// Checks the token of a report for a job.
-    #[must_use]
     pub fn check_token(&self, job: Job, token: Token) -> TokenCheck {
         let entry = self.jobs.get(&job).copied().unwrap_or_default();
         match (entry.ended, entry.lease) {

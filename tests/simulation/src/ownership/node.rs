@@ -92,7 +92,6 @@ pub struct Node {
 
 impl Node {
     /// Creates a stopped node named `node-{number}`.
-    #[must_use]
     pub fn new(number: usize) -> Node {
         let name: NodeName = format!("node-{number}").parse().expect("the node name is valid");
         let standby = Standby::new(name.clone(), 0, windlass_core::cluster::FailoverTiming::default());

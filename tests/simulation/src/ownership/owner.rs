@@ -64,7 +64,6 @@ pub struct Owner {
 
 impl Owner {
     /// Creates the owner state for a successful claim.
-    #[must_use]
     pub fn new(claim: ClaimNo, fence: Fence) -> Owner {
         let start_seq = fence.seq();
         Owner {
@@ -85,13 +84,11 @@ impl Owner {
     }
 
     /// Returns whether the owner is serving clients.
-    #[must_use]
     pub fn serves(&self) -> bool {
         self.ledger.is_some() && !self.leaves
     }
 
     /// Returns whether the owner is waiting for the reply to `call`.
-    #[must_use]
     pub fn awaits(&self, call: u64) -> bool {
         self.call.is_some_and(|(alone, _)| alone == call) || self.calls.iter().any(|(sent, ..)| *sent == call)
     }
@@ -107,7 +104,6 @@ fn answer_of(reply: &Reply) -> StatementResult {
 }
 
 /// Returns the hash of a journal after `group` is appended to it. `before` is the journal's previous hash.
-#[must_use]
 pub fn chain(before: u64, group: &Group) -> u64 {
     (before ^ group.id).wrapping_mul(0x9e37_79b9_7f4a_7c15).rotate_left(23)
 }

@@ -29,7 +29,6 @@ pub const SITUATIONS: [&str; 19] = [
 ];
 
 /// Returns the index of the situation that an event represents, if any.
-#[must_use]
 pub fn situation(fact: &Fact, checkers: &Checkers) -> Option<usize> {
     let reopened = |to: &Statement| matches!(to, Statement::Reopen { .. });
     Some(match fact {

@@ -151,7 +151,6 @@ pub struct World {
 
 impl World {
     /// Creates the initial state for a seed.
-    #[must_use]
     pub fn new(seed: u64, options: &Options) -> World {
         let setup = Setup::draw(&mut Rng::new(seed, 21));
         let plan = || fault::plan(&mut Rng::new(seed, 22), setup.nodes, setup.faults_ms);

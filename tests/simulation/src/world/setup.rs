@@ -84,7 +84,6 @@ pub struct Setup {
 
 impl Setup {
     /// Generates the parameters for a seed. One run in fifty is a long one.
-    #[must_use]
     pub fn draw(seed: u64) -> Setup {
         let rng = &mut Rng::new(seed, 6);
         let long = rng.chance(20);
@@ -138,7 +137,6 @@ impl Setup {
     }
 
     /// Returns the parameters that are needed to generate faults.
-    #[must_use]
     pub fn size(&self) -> Size {
         Size {
             workers: self.workers,

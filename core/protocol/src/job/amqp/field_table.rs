@@ -68,7 +68,6 @@ impl FieldTable {
     }
 
     /// The first value with this name.
-    #[must_use]
     pub fn get(&self, name: &str) -> Option<FieldValue<'_>> {
         self.pairs().find(|(found, _)| *found == name).map(|(_, value)| value)
     }
@@ -87,7 +86,6 @@ impl FieldTable {
 
     /// Returns the value with this name if it has the type timestamp, which [`FieldValue`] does not tell from
     /// an integer.
-    #[must_use]
     pub fn time(&self, name: &str) -> Option<Timestamp> {
         let mut rest = &self.0[..];
         loop {
@@ -102,7 +100,6 @@ impl FieldTable {
     }
 
     /// The first value with this name, if it is a string.
-    #[must_use]
     pub fn text(&self, name: &str) -> Option<&str> {
         match self.get(name)? {
             FieldValue::Text(text) => Some(text),
@@ -242,7 +239,6 @@ impl FieldTableBuilder {
     }
 
     /// Creates a builder that already contains the pairs of `table` for whose names `is_kept` returns `true`.
-    #[must_use]
     pub fn from_pairs(table: &FieldTable, is_kept: impl Fn(&str) -> bool) -> Self {
         let (mut built, mut rest) = (BytesMut::new(), &table.0[..]);
         loop {
@@ -255,7 +251,6 @@ impl FieldTableBuilder {
     }
 
     /// Returns the table.
-    #[must_use]
     pub fn build(self) -> FieldTable {
         FieldTable(self.0.freeze())
     }

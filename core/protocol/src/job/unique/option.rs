@@ -66,14 +66,12 @@ impl From<Unique> for UniqueOption {
 impl UniqueOption {
     /// Returns the option with `rerun` set. If `until` has its default value, it becomes
     /// [`UniqueUntil::Start`].
-    #[must_use]
     pub fn rerun(unique: Unique) -> UniqueOption {
         let unique = if unique.until == UniqueUntil::default() { unique.until_start() } else { unique };
         UniqueOption { unique, rerun: true }
     }
 
     /// Serialises the option as JSON.
-    #[must_use]
     pub fn to_json(&self) -> String {
         let json = serde_json::to_string(self).expect("strings and numbers always serialise");
         // The default of `until` is omitted. With `rerun` it must be written, or it would be read as `start`
@@ -109,7 +107,6 @@ impl JobSpec {
     }
 
     /// Returns the job's complete `unique` option, if it has one.
-    #[must_use]
     pub fn unique_option(&self) -> Option<&UniqueOption> {
         self.options.as_ref()?.meta.unique.as_deref()
     }

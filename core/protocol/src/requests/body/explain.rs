@@ -123,7 +123,6 @@ const SYNONYMS: [(&str, &str); 6] = [
 ];
 
 /// Adds a suggestion to serde's message about an unknown key or value.
-#[must_use]
 pub fn explain(message: &str) -> String {
     let quoted: Vec<&str> = message.split('`').skip(1).step_by(2).collect();
     let Some((unknown, known)) = quoted.split_first() else { return message.to_owned() };

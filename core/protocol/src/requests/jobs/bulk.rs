@@ -25,7 +25,6 @@ impl BulkAct {
     /// Returns whether the action applies to a job in this state. For example, a ready job needs no retry.
     /// This also keeps the operation from running for ever on jobs that still match the filter after the
     /// action.
-    #[must_use]
     pub fn touches(self, state: JobState) -> bool {
         match self {
             BulkAct::Retry => matches!(
@@ -46,7 +45,6 @@ impl BulkAct {
     /// Retry and delete operations skip jobs that have run since the operation started. Otherwise a job that
     /// fails again immediately would be retried for ever, and a job that has run in the meantime would be
     /// deleted unintentionally. A cancel operation includes such jobs, unless they have ended.
-    #[must_use]
     pub fn wants(self, job: &JobView, began: Timestamp) -> bool {
         self.touches(job.state) && (self == BulkAct::Cancel || !job.has_run_since(began))
     }
@@ -95,7 +93,6 @@ named_enum! {
 
 impl BulkState {
     /// Returns whether the operation has ended.
-    #[must_use]
     pub fn is_over(self) -> bool {
         matches!(self, BulkState::Done | BulkState::Cancelled | BulkState::Failed)
     }

@@ -33,7 +33,6 @@ pub struct JobCopyRequest<'a> {
 impl JobCopyRequest<'_> {
     /// Returns the id of the copy. It depends only on the request, so repeating the request creates no second
     /// job, even after the original has been deleted.
-    #[must_use]
     pub fn copy_id(&self) -> JobId {
         let parts = [self.queue.map_or("", QueueName::as_str), self.changes, self.key];
         let hash = Sha256::new().chain_update(self.id.0);
@@ -145,7 +144,6 @@ impl JobCopyRequest<'_> {
     }
 
     /// Returns the message for an `error` in deleting the original after its copy has been stored.
-    #[must_use]
     pub fn not_deleted(copy: Enqueued, error: &dyn std::fmt::Display) -> String {
         format!("the copy {} is stored, but the original is not deleted: {error}", copy.id)
     }
@@ -168,7 +166,6 @@ impl JobChanges {
     }
 
     /// Returns the changes as a JSON object.
-    #[must_use]
     pub fn to_json(&self) -> String {
         let members: Vec<_> = self.0.iter().map(|(key, value)| format!("\"{key}\":{value}")).collect();
         format!("{{{}}}", members.join(","))

@@ -91,7 +91,6 @@ pub(crate) struct JobJson<'a> {
 
 impl JobView {
     /// Whether the job is a Celery task.
-    #[must_use]
     pub fn is_celery_task(&self) -> bool {
         if self.meta.envelope.amqp_properties.is_none() {
             return false;
@@ -102,13 +101,11 @@ impl JobView {
 
     /// Whether the job is a Celery task that its worker has acknowledged. Celery does so before it runs the
     /// task, and also after an exception, so the state `succeeded` says nothing about the outcome.
-    #[must_use]
     pub fn is_only_acknowledged(&self) -> bool {
         self.state == JobState::Succeeded && self.is_celery_task()
     }
 
     /// Returns [`reason`](JobView::reason), or a note that the outcome of the job is unknown.
-    #[must_use]
     pub fn shown_reason(&self) -> &str {
         if self.reason.is_empty() && self.is_only_acknowledged() {
             "outcome unknown: Celery also acknowledges failed tasks, which become dead only if its worker has -E"

@@ -35,13 +35,11 @@ pub struct Comparison {
 
 impl EnqueueOutcome {
     /// Returns the outcome of a job that was not compared.
-    #[must_use]
     pub fn new(id: JobId, duplicate: bool) -> EnqueueOutcome {
         EnqueueOutcome { id, duplicate, comparison: None }
     }
 
     /// Whether the id belongs to a job with another kind or payload.
-    #[must_use]
     pub fn differs(&self) -> bool {
         self.comparison.as_ref().is_some_and(|it| it.other_kind.is_some() || it.other_payload)
     }
@@ -93,7 +91,6 @@ impl JobSpec {
     }
 
     /// Compares this job with the job that has its id, which may be the placeholder of an ended job.
-    #[must_use]
     pub fn compare_with(&self, earlier: &Job) -> Option<Comparison> {
         if earlier.kind.is_empty() {
             let kind = earlier.meta().run.ended_kind.as_deref().filter(|kind| *kind != self.kind)?;
@@ -103,7 +100,6 @@ impl JobSpec {
     }
 
     /// Compares this job with one that was sent earlier with the same id.
-    #[must_use]
     pub fn compare_with_spec(&self, earlier: &JobSpec) -> Option<Comparison> {
         self.compare(&earlier.kind, &earlier.payload, earlier.meta())
     }

@@ -15,7 +15,6 @@ pub struct JsonText(pub String);
 
 impl JsonText {
     /// Returns the JSON.
-    #[must_use]
     pub fn as_str(&self) -> &str {
         &self.0
     }
@@ -66,7 +65,6 @@ pub struct JobProgress {
 
 impl JobProgress {
     /// Creates a report. It shortens a long message, and leaves out data that is too large.
-    #[must_use]
     pub fn new(percent: u8, message: String, data: Option<JsonText>) -> JobProgress {
         let data = data.filter(|data| data.0.len() <= limits::PROGRESS_DATA_BYTES_MAX);
         JobProgress { percent: percent.min(100), message: clip(message, limits::PROGRESS_BYTES_MAX), data }
@@ -79,7 +77,6 @@ pub(crate) fn read_progress(header: &str) -> Option<(u64, JobProgress)> {
 
 impl JobView {
     /// Returns the last progress of any run. Unlike the field `progress`, it lasts across waits and retries.
-    #[must_use]
     pub fn last_progress(&self) -> Option<JobProgress> {
         read_progress(self.meta.run.progress.as_ref()?).map(|(_, progress)| progress)
     }
@@ -113,14 +110,12 @@ pub struct Emitted {
 
 impl Emitted {
     /// Returns the size that counts against the limits, in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         let texts = [self.value.as_ref().map(|it| &it.0), self.log.as_ref()].into_iter().flatten();
         limits::OUTPUT_EVENT_BYTES + texts.chain(self.names()).map(String::len).sum::<usize>()
     }
 
     /// Returns whether the value or line is too large to store.
-    #[must_use]
     pub fn is_too_large(&self) -> bool {
         let text = self.value.as_ref().map(JsonText::as_str).or(self.log.as_deref());
         text.is_some_and(|text| text.len() > limits::OUTPUT_VALUE_BYTES_MAX)
@@ -193,7 +188,6 @@ fn final_state<S: Serializer>(state: &Option<JobState>, out: S) -> Result<S::Ok,
 
 impl OutputEvent {
     /// Returns whether this event tells the reader to discard an earlier one.
-    #[must_use]
     pub fn supersedes(&self, earlier: &OutputEvent) -> bool {
         matches!((&self.content, &earlier.content),
             (OutputContent::Discard { step, since }, OutputContent::Output { step: of, .. })
@@ -208,7 +202,6 @@ impl OutputEvent {
     }
 
     /// Returns whether this is the last event.
-    #[must_use]
     pub fn is_end(&self) -> bool {
         matches!(self.content, OutputContent::End { .. })
     }

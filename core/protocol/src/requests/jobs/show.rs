@@ -7,7 +7,6 @@ use crate::requests::{AttemptView, JobView};
 use crate::time::{Mono, Now, Timestamp};
 
 /// Returns the view of a message that binding filters inspect before the message is routed to any queue.
-#[must_use]
 pub fn preview(mut message: JobSpec) -> JobView {
     if let Some(options) = &mut message.options
         && let Some(decoded) = options.meta.message_headers()
@@ -25,7 +24,6 @@ pub fn preview(mut message: JobSpec) -> JobView {
 }
 
 /// Returns the view of a job of this queue that is in `state`.
-#[must_use]
 pub fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
     let options = job.options.as_deref();
     let past = job.past.as_deref();
@@ -84,7 +82,6 @@ pub fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
 }
 
 /// Returns the reason that is shown for a job which is suspended on this name.
-#[must_use]
 pub fn suspended_at(name: &str) -> String {
     format!("suspended at the wait {name:?}")
 }

@@ -35,7 +35,6 @@ pub enum StepKind {
 
 impl StepState {
     /// Returns the kind of a record in this state.
-    #[must_use]
     pub fn kind(self) -> StepKind {
         if self == StepState::Saved { StepKind::Step } else { StepKind::Wait }
     }
@@ -81,7 +80,6 @@ pub struct StepView {
 
 impl StepView {
     /// Returns the name of the signal that has ended this wait for the first of several, if it is one.
-    #[must_use]
     pub fn taken_signal(&self) -> Option<String> {
         #[derive(serde::Deserialize)]
         #[serde(deny_unknown_fields)]

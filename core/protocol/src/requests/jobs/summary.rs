@@ -27,13 +27,11 @@ pub struct SummaryQuery {
 
 impl SummaryQuery {
     /// Returns the query for the jobs of `filter` that `act` takes and a workflow still needs.
-    #[must_use]
     pub fn needed_by_workflows(filter: &str, act: crate::requests::BulkAct) -> SummaryQuery {
         SummaryQuery::unfinished_with(crate::job::header::WORKFLOW, filter, act)
     }
 
     /// Returns the query for the jobs of `filter` that `act` takes and that may have started children.
-    #[must_use]
     pub fn with_steps(filter: &str, act: crate::requests::BulkAct) -> SummaryQuery {
         SummaryQuery::unfinished_with(crate::job::header::STEPS, filter, act)
     }
@@ -76,7 +74,6 @@ pub struct JobSummary {
 
 impl JobSummary {
     /// Returns the number of jobs in each state to which `act` applies, or nothing while the scan goes on.
-    #[must_use]
     pub fn touched_by(&self, act: crate::requests::BulkAct) -> Vec<(JobState, u64)> {
         let counts = self.counts.iter().map(|(state, count)| (*state, *count));
         counts.filter(|(state, count)| self.scan.complete && *count > 0 && act.touches(*state)).collect()
@@ -155,7 +152,6 @@ impl FailureView {
 impl JobView {
     /// Returns the error of the last attempt that failed or lost its worker. For a dead job without such an
     /// attempt, returns the reason for its state.
-    #[must_use]
     pub fn last_error(&self) -> Option<&str> {
         let has_failed = |outcome| matches!(outcome, Some(AttemptOutcome::Failed | AttemptOutcome::Lost));
         let failed = self.attempts.iter().rev().find(|attempt| has_failed(attempt.outcome));
@@ -166,7 +162,6 @@ impl JobView {
 
 impl Cause {
     /// Returns the cause of a job's [last error](JobView::last_error), or `None` if the job has never failed.
-    #[must_use]
     pub fn of(job: &JobView) -> Option<Cause> {
         job.last_error().map(|error| Cause::new(&job.kind, error).in_schedule(job.header(HEADER_SCHEDULE)))
     }

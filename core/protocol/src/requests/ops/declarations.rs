@@ -39,7 +39,6 @@ pub struct DeclareQueue {
 
 impl DeclareQueue {
     /// Creates a call that declares nothing.
-    #[must_use]
     pub fn new(queue: QueueName) -> DeclareQueue {
         DeclareQueue {
             queue,

@@ -99,7 +99,6 @@ macro_rules! operations {
             pub const ALL: &'static [Operation] = &[$(Operation::$op,)+ $(Operation::$right,)+];
 
             /// Returns the name of the operation in errors, in the audit log and on the native port.
-            #[must_use]
             pub fn name(self) -> &'static str {
                 match self {
                     $(Operation::$op => $name,)+
@@ -108,7 +107,6 @@ macro_rules! operations {
             }
 
             /// Returns the right that a caller needs for the operation.
-            #[must_use]
             pub const fn need(self) -> Need {
                 match self {
                     $(Operation::$op => Need::$need,)+
@@ -117,7 +115,6 @@ macro_rules! operations {
             }
 
             /// Returns whether the operation has a flag.
-            #[must_use]
             pub fn has(self, flag: Flag) -> bool {
                 match self {
                     $($(Operation::$op => matches!(flag, $(Flag::$flag)|+),)?)+
@@ -147,7 +144,6 @@ macro_rules! operations {
             }
 
             /// Returns the object that the caller's token must cover.
-            #[must_use]
             pub fn target(&self) -> Target<'_> {
                 match self {
                     $(Request::$op $((when!({ _arguments } $shape)))? => {
@@ -158,7 +154,6 @@ macro_rules! operations {
             }
 
             /// Reads the JSON arguments of the operation with this name, if there is one.
-            #[must_use]
             pub fn parse(name: &str, json: &[u8]) -> Option<Result<Request, BodyError>> {
                 match name {
                     $($name => either!(

@@ -79,7 +79,6 @@ struct ForJob {
 
 impl UnknownRequest {
     /// Returns the lease of the job for which a worker has sent a request that this version does not have.
-    #[must_use]
     pub fn lease(&self) -> Option<LeaseRef> {
         let arguments: ForJob = serde_json::from_str(&self.json).ok()?;
         (self.error.code == ErrorCode::Unsupported).then_some(arguments.lease)
@@ -88,7 +87,6 @@ impl UnknownRequest {
 
 impl Request {
     /// Creates a request from its name and the JSON of its arguments, even if this version cannot read them.
-    #[must_use]
     pub fn named(name: String, json: String) -> Request {
         let error = match Request::parse(&name, json.as_bytes()).or_else(|| parse_twin(&name, &json)) {
             Some(Ok(request)) => return request,
@@ -197,7 +195,6 @@ fn parse_twin(name: &str, json: &str) -> Option<Result<Request, BodyError>> {
 
 impl Request {
     /// Returns the function that converts the response for a client of this protocol version.
-    #[must_use]
     pub fn response_converter(&self, protocol: u16) -> fn(Response) -> Response {
         let is_twin = |save: &super::SaveValue| {
             !save.keep_attempts

@@ -41,7 +41,6 @@ pub struct ChangeGroupLimits {
 
 impl ChangeGroupLimits {
     /// Creates a call that changes nothing.
-    #[must_use]
     pub fn new(queue: QueueName, groups: impl Into<String>) -> ChangeGroupLimits {
         ChangeGroupLimits {
             queue,
@@ -57,7 +56,6 @@ impl ChangeGroupLimits {
     }
 
     /// Creates a call that replaces all limits. Those that are `None` or `false` follow the wider patterns.
-    #[must_use]
     pub fn replacing(queue: QueueName, groups: impl Into<String>, limits: GroupLimits) -> ChangeGroupLimits {
         let GroupSetting { at_once, rate, weight, in_order, dead_blocks } = limits.into();
         let (in_order, dead_blocks) = (in_order.map(Some), dead_blocks.map(Some));

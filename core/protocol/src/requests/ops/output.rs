@@ -22,7 +22,6 @@ pub struct EmitOutput {
 
 impl EmitOutput {
     /// Returns whether the call only reports progress, and so needs no write.
-    #[must_use]
     pub fn is_only_progress(&self) -> bool {
         self.index.unwrap_or(0) == 0 && self.events.iter().all(|event| event.progress.is_some())
     }
@@ -50,7 +49,6 @@ pub struct FollowedJob {
 
 impl FollowedJob {
     /// Begins to follow a job after this offset.
-    #[must_use]
     pub fn new(id: JobId, queue: Option<QueueName>, offset: u64) -> FollowedJob {
         FollowedJob { id, queue, offset, last: None, seen: None }
     }
@@ -125,7 +123,6 @@ impl OutputPages {
 
 impl OutputPage {
     /// Returns the values and lines as text, without those that are superseded.
-    #[must_use]
     pub fn into_text(self) -> String {
         let (mut events, mut text) = (Vec::new(), OutputText::default());
         self.events.into_iter().for_each(|event| event.apply_to(&mut events));

@@ -31,7 +31,6 @@ pub struct LastRuns {
 impl LastRuns {
     /// Returns the runs that a list shows for a schedule: a failure, after the run that is running meanwhile.
     /// Otherwise a run that has not ended, because an earlier success would hide that the schedule is stuck.
-    #[must_use]
     pub fn most_telling(&self, schedule: &str) -> Vec<&ScheduleRun> {
         match (self.open.get(schedule), self.runs.get(schedule)) {
             (Some(open), Some(last)) if last.error.is_some() => {

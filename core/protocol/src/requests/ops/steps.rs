@@ -38,7 +38,6 @@ pub struct SaveValue {
 
 impl SaveValue {
     /// Creates the call without options.
-    #[must_use]
     pub fn new(lease: LeaseRef, name: String, value: Payload) -> SaveValue {
         SaveValue {
             lease,
@@ -95,13 +94,11 @@ pub struct OpenWait {
 
 impl OpenWait {
     /// Creates a wait for the first of `signals`, or for its own name if there are none.
-    #[must_use]
     pub fn new(name: String, signals: Vec<String>, timeout_ms: Option<u64>) -> OpenWait {
         OpenWait { name, timeout_ms, until_ms: None, signals }
     }
 
     /// Returns the deadline of the wait if it begins `now`. It may have passed.
-    #[must_use]
     pub fn deadline(&self, now: Timestamp) -> Option<Timestamp> {
         self.timeout_ms.map(|ms| now.plus_ms(ms)).into_iter().chain(self.until_ms).min()
     }
@@ -128,7 +125,6 @@ pub struct AwaitAny {
 
 impl AwaitAny {
     /// Creates the call without options.
-    #[must_use]
     pub fn new(lease: LeaseRef, waits: Vec<OpenWait>) -> AwaitAny {
         AwaitAny { lease, waits, keep_running: false, keep_attempts: false, not_before_ms: None }
     }
@@ -205,7 +201,6 @@ pub struct SendSignal {
 
 impl SendSignal {
     /// Creates the call for a single signal without options.
-    #[must_use]
     pub fn new(to: Recipient, name: String, value: Payload) -> SendSignal {
         SendSignal { to, name, mode: SignalMode::Single, value, key: None, turn: None }
     }

@@ -76,13 +76,11 @@ pub struct QueueFull {
 
 impl LengthLimits {
     /// Creates limits on the number of waiting jobs and on their size in bytes.
-    #[must_use]
     pub fn new(max_length: Option<u64>, max_bytes: Option<u64>) -> LengthLimits {
         LengthLimits { max_length, max_bytes }
     }
 
     /// Returns whether no limit is set.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == LengthLimits::default()
     }
@@ -121,20 +119,17 @@ impl LengthLimits {
 
 impl LengthView {
     /// Creates the view of a queue with these limits and waiting jobs, and without refusals.
-    #[must_use]
     pub fn new(limits: LengthLimits, waiting: Length) -> LengthView {
         let LengthLimits { max_length, max_bytes } = limits;
         LengthView { max_length, max_bytes, length: waiting.jobs, bytes: waiting.bytes, refused: 0 }
     }
 
     /// Returns the limits.
-    #[must_use]
     pub fn limits(&self) -> LengthLimits {
         LengthLimits::new(self.max_length, self.max_bytes)
     }
 
     /// Returns the number and size of the waiting jobs.
-    #[must_use]
     pub fn waiting(&self) -> Length {
         Length { jobs: self.length, bytes: self.bytes }
     }
@@ -142,7 +137,6 @@ impl LengthView {
 
 impl QueueFull {
     /// Returns the details of an error response, if it says that a queue is full.
-    #[must_use]
     pub fn of(error: &ApiError) -> Option<QueueFull> {
         match &error.reason {
             Some(ErrorReason::QueueFull(full)) => Some(QueueFull::clone(full)),

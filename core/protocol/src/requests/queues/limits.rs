@@ -54,7 +54,6 @@ pub struct QueueLimitsView {
 
 impl StartRate {
     /// Returns how many jobs may start at the same time, with the default applied.
-    #[must_use]
     pub fn burst(self) -> u32 {
         self.burst.unwrap_or(self.starts / 10).clamp(1, self.starts.max(1))
     }
@@ -62,7 +61,6 @@ impl StartRate {
     /// Returns the number of jobs that start per `per_ms` while the queue has a backlog. This rate is lower
     /// than `starts`, so that a window which also contains a burst stays within the limit. If the burst is as
     /// large as `starts`, the rate equals `starts`.
-    #[must_use]
     pub fn sustained_starts(self) -> u32 {
         if self.burst() >= self.starts { self.starts } else { self.starts - self.burst() + 1 }
     }
@@ -87,7 +85,6 @@ impl StartRate {
 
 impl QueueLimits {
     /// Returns whether no limit is set.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == QueueLimits::default()
     }
@@ -169,13 +166,11 @@ pub const WEIGHT_MAX: u32 = 1_000;
 
 impl GroupLimits {
     /// Whether nothing is set.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         *self == GroupLimits::default()
     }
 
     /// Returns the effective concurrency and rate limits. An ordered group runs at most one job at a time.
-    #[must_use]
     pub fn limits(&self) -> QueueLimits {
         let at_once = if self.in_order { self.at_once.or(Some(1)).min(Some(1)) } else { self.at_once };
         QueueLimits { at_once, rate: self.rate }
@@ -288,7 +283,6 @@ pub fn validate_path(path: &str) -> Result<(), ApiError> {
 
 impl GroupsView {
     /// Returns the limits that apply to a group or pattern, including the inherited ones.
-    #[must_use]
     pub fn limits_of(&self, groups: &str) -> GroupLimits {
         let begin = groups.strip_suffix('*').unwrap_or(groups);
         let fits = |set: &&GroupLimitsView| {
@@ -308,7 +302,6 @@ impl GroupsView {
     }
 
     /// Whether limits were set for exactly this group or pattern.
-    #[must_use]
     pub fn has_own(&self, groups: &str) -> bool {
         self.limits.iter().any(|set| set.groups == groups)
     }

@@ -40,7 +40,6 @@ impl Retention {
         [JobState::Succeeded, JobState::Cancelled, JobState::Expired, JobState::Dead];
 
     /// Returns the retention time of jobs in `state` in milliseconds, or `None` if the default applies.
-    #[must_use]
     #[inline]
     pub fn time_ms(&self, state: JobState) -> Option<u64> {
         match state {
@@ -164,7 +163,6 @@ impl RetentionChange {
     }
 
     /// Returns the retention that results from applying this change to `before`.
-    #[must_use]
     pub fn apply_to(&self, before: Retention) -> Retention {
         Retention {
             succeeded_ms: self.succeeded_ms.unwrap_or(before.succeeded_ms),
@@ -176,7 +174,6 @@ impl RetentionChange {
     }
 
     /// Returns whether the change has a time or a size limit.
-    #[must_use]
     pub fn changes_stored_jobs(&self) -> bool {
         RetentionChange { finished_max: None, ..*self } != RetentionChange::default()
     }

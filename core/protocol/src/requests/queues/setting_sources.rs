@@ -56,7 +56,6 @@ pub struct SourcedSetting {
 
 impl SourcedSetting {
     /// Describes a setting. Unless it has the `declared` value, it comes from `other`.
-    #[must_use]
     pub fn new(name: String, value: Value, declared: Option<&Value>, other: SettingSource) -> SourcedSetting {
         let source = if declared == Some(&value) { SettingSource::Declaration } else { other };
         SourcedSetting { overridden: declared.filter(|it| **it != value).cloned(), name, value, source }

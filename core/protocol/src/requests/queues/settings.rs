@@ -157,7 +157,6 @@ impl SettingsChange {
     }
 
     /// Returns the concurrency and rate limits after this change.
-    #[must_use]
     pub fn limits(&self, before: QueueLimits) -> QueueLimits {
         QueueLimits {
             at_once: self.at_once.unwrap_or(before.at_once),
@@ -166,7 +165,6 @@ impl SettingsChange {
     }
 
     /// Returns the length limits after this change.
-    #[must_use]
     pub fn length_limits(&self, before: LengthLimits) -> LengthLimits {
         LengthLimits::new(
             self.max_length.unwrap_or(before.max_length),
@@ -175,25 +173,21 @@ impl SettingsChange {
     }
 
     /// Returns the change to the retention, which is empty if the member is left out.
-    #[must_use]
     pub fn retention_change(&self) -> RetentionChange {
         retention_change(self.retention)
     }
 
     /// Returns the change of the payload path from which new jobs get their group.
-    #[must_use]
     pub fn grouping_by(path: Option<String>) -> SettingsChange {
         SettingsChange { group_by: Some(path), ..SettingsChange::default() }
     }
 
     /// Returns the change that pauses or resumes a queue.
-    #[must_use]
     pub fn pausing(paused: bool) -> SettingsChange {
         SettingsChange { paused: Some(Some(paused)), ..SettingsChange::default() }
     }
 
     /// Returns the change of how many finished jobs a queue keeps in memory.
-    #[must_use]
     pub fn keeping_finished(max: u32) -> SettingsChange {
         RetentionChange { finished_max: Some(Some(max)), ..RetentionChange::default() }.into()
     }
@@ -257,13 +251,11 @@ impl QueueDefaultsChange {
     }
 
     /// Returns the change to the retention, which is empty if the member is left out.
-    #[must_use]
     pub fn retention_change(&self) -> RetentionChange {
         retention_change(self.retention)
     }
 
     /// Returns the defaults after this change.
-    #[must_use]
     pub fn apply_to(&self, before: QueueDefaults) -> QueueDefaults {
         QueueDefaults { retention: self.retention_change().apply_to(before.retention) }
     }

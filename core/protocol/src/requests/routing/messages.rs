@@ -179,7 +179,6 @@ impl QueueEvents {
 
 /// Returns whether a routing key matches a topic pattern, in which `*` matches one word and `#` any number of
 /// words.
-#[must_use]
 pub fn topic_matches(topic: &str, routing_key: &str) -> bool {
     fn words(text: &str) -> impl Iterator<Item = &str> {
         text.split('.').filter(|_| !text.is_empty())

@@ -323,13 +323,11 @@ pub struct StreamView {
 
 impl StreamView {
     /// Returns the number of retained messages.
-    #[must_use]
     pub fn messages(&self) -> u64 {
         self.end.saturating_sub(self.first)
     }
 
     /// Returns the limits.
-    #[must_use]
     pub fn limits(&self) -> StreamLimits {
         StreamLimits { max_age_ms: self.max_age_ms, max_bytes: self.max_bytes }
     }
@@ -366,7 +364,6 @@ pub struct StreamConsumer {
 
 impl StreamConsumer {
     /// Returns the request that moves this reader of `stream`, or `None` if it has no stored position.
-    #[must_use]
     pub fn seek(&self, stream: QueueName, position: StreamStart) -> Option<Request> {
         if !self.is_queue {
             let consumer = self.name.clone();

@@ -67,7 +67,6 @@ pub struct ScheduleOptions {
 
 impl ScheduleOptions {
     /// Returns the overlap as users write it.
-    #[must_use]
     pub fn overlap_name(&self) -> &'static str {
         if self.starts_retry { "retry" } else { self.overlap.name() }
     }
@@ -99,7 +98,6 @@ impl ScheduleSpec {
     }
 
     /// Returns the policy for missed times as users write it: `latest`, `skip` or `all`.
-    #[must_use]
     pub fn catch_up_name(&self) -> &'static str {
         match (self.catch_up, self.options.catch_up_max) {
             (CatchUp::Skip, _) => "skip",
@@ -109,7 +107,6 @@ impl ScheduleSpec {
     }
 
     /// Returns whether both schedules fire at the same times, provided that they were created together.
-    #[must_use]
     pub fn has_same_times(&self, other: &ScheduleSpec) -> bool {
         let (own, others) = (&self.options, &other.options);
         self.when == other.when

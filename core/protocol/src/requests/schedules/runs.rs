@@ -64,7 +64,6 @@ named_enum! {
 
 impl RunState {
     /// Returns whether the run has not ended yet.
-    #[must_use]
     pub fn is_open(self) -> bool {
         matches!(self, RunState::Waiting | RunState::Running | RunState::Retrying)
     }
@@ -101,7 +100,6 @@ pub struct ScheduleRun {
 
 impl ScheduleRun {
     /// Creates a run that has just been started.
-    #[must_use]
     pub fn new(run: Run, queues: Vec<QueueName>, fired_at: Timestamp) -> ScheduleRun {
         let (job, workflow, queues) = match run {
             Run::Job { queue, id } => (Some(id), None, vec![queue]),
@@ -124,7 +122,6 @@ impl ScheduleRun {
 
     /// Returns whether the run has succeeded or has an error. Only such a run shows whether its schedule
     /// works.
-    #[must_use]
     pub fn has_outcome(&self) -> bool {
         self.state == RunState::Succeeded || self.error.is_some()
     }

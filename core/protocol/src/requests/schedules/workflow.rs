@@ -98,7 +98,6 @@ impl ScheduleSpec {
     }
 
     /// Returns the schedule's queue and the queues of its workflow. A caller needs access to all of them.
-    #[must_use]
     pub fn queues(&self, now: Timestamp) -> BTreeSet<QueueName> {
         let mut queues = BTreeSet::from([self.queue.clone()]);
         // A workflow that cannot be parsed is neither stored nor started.

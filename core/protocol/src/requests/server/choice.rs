@@ -5,7 +5,6 @@ use crate::namespace::NamespaceName;
 use crate::requests::{ApiError, ErrorCode};
 
 /// Returns the error for a namespace that does not exist.
-#[must_use]
 pub fn no_namespace(name: &NamespaceName) -> ApiError {
     let text = format!("there is no namespace {name}; create it with `windlass namespace create {name}`");
     ApiError::new(ErrorCode::NotFound, text)

@@ -60,7 +60,6 @@ impl NamespaceChange {
     }
 
     /// Returns the settings that give a new namespace the quotas of `record`.
-    #[must_use]
     pub fn with_quotas_of(record: &NamespaceRecord) -> NamespaceChange {
         let NamespaceSettings { memory_bytes, max_bytes, max_connections } = record.settings;
         NamespaceChange {
@@ -72,7 +71,6 @@ impl NamespaceChange {
     }
 
     /// Returns the name of the additional database, or `None` for the main store.
-    #[must_use]
     pub fn database_name(&self) -> Option<String> {
         self.database.clone().filter(|name| name != MAIN_DATABASE)
     }
@@ -149,7 +147,6 @@ pub struct NamespaceFigures {
 
 impl NamespaceFigures {
     /// Says what a deletion of the namespace would remove, or returns `None` if it is empty.
-    #[must_use]
     pub fn content(&self) -> Option<String> {
         let counts = [
             ("jobs", self.jobs),
@@ -208,13 +205,11 @@ impl NamespaceView {
     }
 
     /// Returns whether the state and the figures are unknown.
-    #[must_use]
     pub fn is_unknown(&self) -> bool {
         self.error.as_deref() == Some(UNKNOWN)
     }
 
     /// Describes a namespace that has no owner.
-    #[must_use]
     pub fn of(record: &NamespaceRecord) -> NamespaceView {
         NamespaceView {
             name: record.name.clone(),

@@ -78,13 +78,11 @@ pub struct SeriesPoint {
 
 impl SeriesPoint {
     /// Converts one of the point's counts to a rate per second.
-    #[must_use]
     pub fn rate(&self, count: u64) -> f64 {
         count as f64 / self.seconds.max(1) as f64
     }
 
     /// Returns the share of the attempts that failed, from 0 to 1, or `None` if there were no attempts.
-    #[must_use]
     pub fn failed_share(&self) -> Option<f64> {
         let attempts = self.succeeded.saturating_add(self.failed);
         (attempts > 0).then(|| self.failed as f64 / attempts as f64)

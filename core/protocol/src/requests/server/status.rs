@@ -55,7 +55,6 @@ pub struct Alert {
 
 impl Alert {
     /// Creates an alert that refers to no queue, job or failure.
-    #[must_use]
     pub fn new(code: AlertCode, text: String) -> Alert {
         Alert { code, text, queue: None, job: None, failure: None }
     }
@@ -76,7 +75,6 @@ pub struct QueueStatus {
 
 impl QueueStatus {
     /// Estimates how long the queue needs to become empty, in milliseconds. Returns `None` unless it shrinks.
-    #[must_use]
     pub fn empty_in_ms(&self) -> Option<u64> {
         let ready = self.queue.ready();
         let shrinks = -self.growth_per_minute.filter(|growth| *growth <= -1.0)?;
@@ -87,14 +85,12 @@ impl QueueStatus {
 impl QueueView {
     /// Returns the number of ready jobs.
     #[doc(hidden)]
-    #[must_use]
     pub fn ready(&self) -> u64 {
         self.counts.get(&crate::job::JobState::Ready).copied().unwrap_or(0)
     }
 
     /// Returns whether the ready jobs only wait for the end of the queue's
     /// [delay](crate::routing::QueueSettings::delay_ms), and so need no worker.
-    #[must_use]
     pub fn only_delays(&self, delay_ms: Option<u64>) -> bool {
         const LATE_MS: u64 = 60_000;
         self.workers == 0 && delay_ms.is_some_and(|ms| self.oldest_wait_ms <= ms.saturating_add(LATE_MS))

@@ -90,7 +90,6 @@ fn stored_name<'de, D: serde::Deserializer<'de>>(from: D) -> Result<String, D::E
 impl AccessTokenView {
     /// Returns the milliseconds until the token expires, if it is in the last fifth of its life and in its
     /// last week. Tokens that last less than a day are meant to expire, and are left out.
-    #[must_use]
     pub fn expires_soon_in_ms(&self, now: Timestamp) -> Option<u64> {
         const DAY_MS: u64 = 24 * 60 * 60 * 1000;
         let at = self.expires_at?;
@@ -155,7 +154,6 @@ pub struct AuditPage {
 
 impl AccessTokenRecord {
     /// Returns the token as it is shown to users.
-    #[must_use]
     pub fn view(&self) -> AccessTokenView {
         AccessTokenView {
             id: self.id,

@@ -44,19 +44,16 @@ pub struct SizedQueue {
 
 impl Usage {
     /// Returns the size of a queue in bytes, which is 0 if the queue is unknown.
-    #[must_use]
     pub fn of_queue(&self, queue: &QueueName) -> u64 {
         self.queues.get(queue).copied().unwrap_or(0)
     }
 
     /// Adds the size to each queue of a list.
-    #[must_use]
     pub fn with_sizes(&self, queues: Vec<QueueView>) -> Vec<SizedQueue> {
         queues.into_iter().map(|view| SizedQueue { stored_bytes: self.of_queue(&view.name), view }).collect()
     }
 
     /// Whether the namespace has used at least 80 % of its quota.
-    #[must_use]
     pub fn is_near_quota(&self) -> bool {
         self.max_bytes.is_some_and(|max| self.bytes >= max - max / 5)
     }

@@ -117,7 +117,6 @@ pub struct ParentSpec {
 
 impl WorkflowSpec {
     /// Returns the approximate size of the nodes in bytes.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         let node_bytes = |node: &NodeSpec| {
             let edges = node.after.iter().map(|edge| 8 + edge.field.as_ref().map_or(0, String::len));

@@ -142,7 +142,6 @@ pub struct BatchCounts {
 
 impl BatchCounts {
     /// Returns the number of jobs that have not ended.
-    #[must_use]
     pub fn pending(&self) -> u64 {
         self.total.saturating_sub(self.succeeded).saturating_sub(self.dead).saturating_sub(self.cancelled)
     }
@@ -198,7 +197,6 @@ pub struct WorkflowCounts {
 
 impl WorkflowCounts {
     /// Returns the number of workflows in a state.
-    #[must_use]
     pub fn of(mut self, state: WorkflowState) -> u64 {
         *self.count_mut(state)
     }
@@ -245,7 +243,6 @@ fn results_json<S: Serializer>(results: &[Option<Payload>], serializer: S) -> Re
 impl WorkflowNode {
     /// Whether the node has died, and was then cancelled so that the failure node could run. The reason of
     /// every cancelled node then begins with its name, by which the libraries find it too.
-    #[must_use]
     pub fn has_failed_workflow(&self) -> bool {
         let error = self.reason.strip_prefix(&self.name).and_then(|rest| rest.strip_prefix(": "));
         self.state == WorkflowNodeState::Cancelled

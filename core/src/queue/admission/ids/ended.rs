@@ -67,7 +67,6 @@ pub struct Horizon {
 
 impl Horizon {
     /// Whether the id of this ended job has expired.
-    #[must_use]
     pub(crate) fn is_past(&self, ended: &Ended) -> bool {
         ended.until <= if ended.made { self.made } else { self.chosen }
     }

@@ -59,13 +59,11 @@ pub struct PageSize {
 impl Archive {
     /// Returns the size of the jobs that only the default retention keeps, in bytes. They do not count
     /// against the quota, because they are deleted to make room.
-    #[must_use]
     pub fn evictable_bytes(queue: &Queue) -> u64 {
         queue.ended.archive.default_bytes(&queue.ended.history.retention())
     }
 
     /// Returns the pages of these jobs.
-    #[must_use]
     pub fn evictable_pages(queue: &Queue) -> Vec<PageSize> {
         let (pages, retention) = (&queue.ended.archive.pages, queue.ended.history.retention());
         let evictable = pages.iter().filter(|(_, page)| retention.time_ms(page.state).is_none());
@@ -74,7 +72,6 @@ impl Archive {
 
     /// Returns how many evictable bytes the queues of a namespace may have together. `quota_left` is the room
     /// that other data leaves of the quota. The result reaches 0 before the disk is low.
-    #[must_use]
     pub fn room(quota_left: Option<u64>, disk: Option<DiskSpace>) -> u64 {
         let spare = |disk: DiskSpace| disk.free_bytes.saturating_sub(disk.reserved_bytes / 4 * 5) / DISK_PART;
         [quota_left, disk.map(spare)].into_iter().flatten().fold(FINISHED_NAMESPACE_BYTES_MAX, u64::min)
@@ -82,7 +79,6 @@ impl Archive {
 
     /// Chooses the oldest pages of all queues, so that the others fit into `room`. Returns for each queue the
     /// argument of its [`Command::EvictFinished`](crate::queue::Command::EvictFinished), if it needs one.
-    #[must_use]
     pub fn choose_evictions(queues: &[Vec<PageSize>], room: u64) -> Vec<Option<PageNo>> {
         let of_queues = queues.iter().enumerate();
         let mut pages: Vec<_> =

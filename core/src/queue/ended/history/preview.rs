@@ -30,7 +30,6 @@ impl RetentionPreview {
 impl Queue {
     /// Begins to find the jobs that a change would delete. Returns `None` if it lowers no limit, because the
     /// jobs that are due anyway are not its effect.
-    #[must_use]
     pub fn preview_retention(&self, change: &RetentionChange, now: Timestamp) -> Option<RetentionPreview> {
         let old = self.ended.history.retention();
         let new = change.apply_to(old);

@@ -26,7 +26,6 @@ pub(crate) fn on(number: usize) -> bool {
 }
 
 /// Returns how often this thread has executed the injection point of the most recently enabled bug.
-#[must_use]
 pub fn reached() -> u64 {
     REACHED.get()
 }

@@ -70,7 +70,6 @@ pub struct Edit {
 pub const MODEL: &str = "model";
 
 /// Returns all injected bugs.
-#[must_use]
 pub fn all() -> Vec<&'static Plant> {
     let groups = [
         backup::PLANTS,
