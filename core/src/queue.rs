@@ -54,7 +54,7 @@ pub use admission::length::{Length, OVER_LENGTH};
 pub use admission::shortage::Shortage;
 pub use admission::size::recount;
 pub use admission::{DeclaredRules, Origin, Rules};
-pub use command::{Command, Ending, IdTrace, Known, Lookup, NewJobs, Stored};
+pub use command::{CancelMode, Command, IdTrace, Known, Lookup, NewJobs, Stored};
 pub use declarations::Declarations;
 pub use effect::{Effects, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
 pub use ended::archive::{Archive, PageSize};

@@ -35,7 +35,7 @@ mod subscriptions;
 mod topology;
 mod views;
 
-pub use change::{Change, Context, DeleteConditions, Ending, Plan, QueueFacts, TopologyLimits};
+pub use change::{Change, Context, DeleteConditions, DeletionReason, Plan, QueueFacts, TopologyLimits};
 pub use error::RoutingError;
 pub use feeds::BindingConflict;
 pub use filter::{MessageFacts, MessageFilter};

@@ -3,7 +3,7 @@
 //! ```text
 //!   ScheduleSpec ──parse──► Plan ──next_after(t)──► the next instant, strictly later
 //!   Record (stored) + Plan + now ──due──► the nominal time to fire, and how many were skipped
-//!   Turn: the same, and whether the last job has ended ──decide──► fire, skip or wait
+//!   Evaluation: the same, and whether the last job has ended ──decide──► fire, skip or wait
 //!   name, created_at, nominal ──firing_id──► the id of the firing's job: a repetition is a duplicate
 //! ```
 //!
@@ -29,13 +29,13 @@ mod crontab;
 mod days;
 mod dealt;
 mod due;
+mod evaluation;
 mod every;
 mod firing;
 mod log;
 mod options;
 mod plan;
 mod record;
-mod turn;
 mod workflow;
 mod zone;
 
@@ -44,13 +44,13 @@ use jiff::tz::TimeZoneDatabase;
 pub use crontab::weekday_note;
 pub use dealt::CORRECTION_MS;
 pub use due::{Due, LATE_MS_MAX, MISSED_COUNT_MAX};
+pub use evaluation::{Decision, Evaluation, Fire, ScheduleState};
 pub use firing::Firing;
 #[cfg(test)]
 pub(crate) use log::FIRINGS_MAX;
 pub use log::FiringLog;
 pub use plan::Plan;
 pub use record::{ScheduleRecord, decode_schedule, encode_schedule};
-pub use turn::{Decision, Fire, ScheduleState, Turn};
 pub use windlass_protocol::schedule::*;
 pub use zone::local_time;
 

@@ -34,7 +34,7 @@ use bincode::{Decode, Encode};
 pub(crate) use append::Beside;
 pub use append::{Appends, keyed_request_id, request_id};
 pub use cache::ChunkCache;
-pub use feed::{FeedRoom, Hold};
+pub use feed::{FeedRoom, StallReason};
 pub use logs::{Appended, Logs};
 pub use position::{Position, Reader};
 pub use read::{Entry, Page, PageSize, Selection, offset_at, read_cached_page, read_cached_tail, read_page};

@@ -22,7 +22,7 @@ mod outgoing_test;
 mod pending;
 
 use bytes::Bytes;
-pub use outgoing::{Begun, JobCopy, Outgoing};
+pub use outgoing::{JobCopy, Outgoing, TransferBatch};
 pub(crate) use pending::reconcile;
 pub use pending::{Pending, Unfinished, unfinished};
 

@@ -50,7 +50,7 @@ use windlass_protocol::requests::{ApiError, ErrorCode, Request, RetryAdvice, bod
 
 use crate::problem::{HttpResult, Problem};
 use crate::routes::RequestMemory;
-use crate::{CurrentTurn, Dashboard, Turn, sign_in};
+use crate::{ConnectionPhase, CurrentPhase, Dashboard, sign_in};
 
 /// The maximum size of a body with one job. It leaves room for the payload, all options at their limits, and
 /// escapes in names.
@@ -111,7 +111,8 @@ async fn read_up_to(
     if !may_cut && announced.is_some_and(|length| length > max) {
         return Err(too_large());
     }
-    let (mut memory, _turn) = (None, CurrentTurn::begin(req, Turn::Client, Turn::Server));
+    let (mut memory, _phase) =
+        (None, CurrentPhase::begin(req, ConnectionPhase::Client, ConnectionPhase::Server));
     let mut bytes = BytesMut::new();
     let mut is_cut = false;
     let read = async {

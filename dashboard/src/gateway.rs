@@ -14,9 +14,9 @@ mod directory;
 mod hangup;
 mod node_backend;
 mod origin;
+mod phase;
 pub(crate) mod proxy;
 pub(crate) mod routing;
-mod turn;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -30,7 +30,7 @@ use windlass_protocol::namespace::NamespaceName;
 pub use directory::{ConnectFuture, Directory, Location, LocationFuture, Owner, OwnerStream};
 pub use hangup::Hangup;
 pub use origin::{ConnectionOrigin, UserCheck};
-pub use turn::{CurrentTurn, Turn};
+pub use phase::{ConnectionPhase, CurrentPhase};
 
 use self::node_backend::NodeBackend;
 use crate::{Backend, Dashboard, MountedNamespace, Options, routes, sign_in};

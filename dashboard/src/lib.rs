@@ -59,8 +59,8 @@ use windlass_protocol::time::Timestamp;
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
 pub use figures::{AttemptTotals, BackupFigures, ExchangeTraffic, MetricFigures, UnroutedKey};
 pub use gateway::{
-    ConnectFuture, ConnectionOrigin, CurrentTurn, Directory, Gateway, Hangup, Location, LocationFuture,
-    Owner, OwnerStream, Turn, UserCheck,
+    ConnectFuture, ConnectionOrigin, ConnectionPhase, CurrentPhase, Directory, Gateway, Hangup, Location,
+    LocationFuture, Owner, OwnerStream, UserCheck,
 };
 #[doc(hidden)]
 pub use pages::overview::alert_address;

@@ -35,7 +35,7 @@ use windlass_core::time::Timestamp;
 use windlass_dashboard::UserCheck;
 
 pub(crate) use audit::Audit;
-pub(crate) use connections::{Listed, TakesJobs};
+pub(crate) use connections::{ConnectionListGuard, TakesJobs};
 pub use secret::AdminToken;
 
 use self::refusals::Refusals;

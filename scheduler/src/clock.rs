@@ -242,14 +242,14 @@ impl Clock {
         if matches!(self.inner.source, Source::Given(_)) {
             return work();
         }
-        self.note_running();
+        self.measure_stall();
         let result = work();
-        self.note_running();
+        self.measure_stall();
         result
     }
 
     /// Returns the length of the stall since the last call in milliseconds, or 0.
-    fn note_running(&self) -> u64 {
+    fn measure_stall(&self) -> u64 {
         lock(&self.inner.pace).note(millis(self.inner.origin.elapsed()))
     }
 
@@ -259,7 +259,7 @@ impl Clock {
             return;
         }
         loop {
-            let stalled = self.note_running();
+            let stalled = self.measure_stall();
             if stalled > 0 && logs {
                 tracing::warn!(
                     ms = stalled + STALL_MS_MAX,

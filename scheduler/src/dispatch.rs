@@ -94,7 +94,7 @@ pub(crate) struct DispatcherParts {
     /// The cluster's membership.
     pub cluster: Cluster,
     /// Tracks which node owns each shard.
-    pub seats: Leadership,
+    pub leadership: Leadership,
     /// The traffic that this node has forwarded as a standby.
     pub traffic: Traffic,
     /// The TLS settings of the ports, if TLS is enabled.

@@ -133,7 +133,7 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
                 .local_addr(addr);
             let http = builder.finish(map_config(app, |()| AppConfig::default()));
             let watchdog = Rc::new(Watchdog::new(connections));
-            let http = apply_fn_factory(http, move |opened: Opened, http| {
+            let http = apply_fn_factory(http, move |opened: ReadyConnection, http| {
                 let closed = watchdog.watch(&opened.0.progress, opened.0.origin.peer());
                 Abortable::new(http.call(opened), closed).map(|ended| ended.unwrap_or(Ok(())))
             });
@@ -160,7 +160,7 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
 /// Passes the details of a connection to the handlers of its requests.
 fn describe_connection(stream: &Watched, data: &mut Extensions) {
     data.insert(stream.hangup.clone());
-    data.insert(stream.progress.turn.clone());
+    data.insert(stream.progress.phase.clone());
     let (server, origin) = (stream.origin.server(), stream.origin.clone());
     data.insert(ConnectionOrigin { server, check_user: Box::new(move || origin.check_user()) });
     Gateway::on_connect(data);
@@ -170,7 +170,7 @@ fn describe_connection(stream: &Watched, data: &mut Extensions) {
 }
 
 /// A connection that is ready for HTTP, in the form that actix takes.
-type Opened = (Watched, Protocol, Option<SocketAddr>);
+type ReadyConnection = (Watched, Protocol, Option<SocketAddr>);
 
 /// Handles the PROXY header and the TLS handshake of a connection before it is passed to the HTTP service.
 #[derive(Clone)]
@@ -184,7 +184,7 @@ struct HttpOpening {
 }
 
 impl HttpOpening {
-    async fn run(self, stream: TcpStream) -> Result<Opened, DispatchError> {
+    async fn run(self, stream: TcpStream) -> Result<ReadyConnection, DispatchError> {
         let open = self.connections.token();
         let from = stream.peer_addr().map_err(DispatchError::Io)?;
         set_socket_options(&stream);

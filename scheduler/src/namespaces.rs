@@ -35,7 +35,7 @@ pub(crate) struct Scope {
     pub(crate) catalog: SharedCatalog,
     /// Only `default` has an editor.
     pub(crate) editor: Option<CatalogEditor>,
-    pub(crate) places: Option<Arc<dyn Places>>,
+    pub(crate) places: Option<Arc<dyn NamespaceLocator>>,
     /// Whether only cluster tokens may manage namespaces, cluster tokens and nodes, even before there is a
     /// second namespace.
     pub(crate) reserves_management: bool,
@@ -43,7 +43,7 @@ pub(crate) struct Scope {
 }
 
 /// Knows where the namespaces run, on this node or on others.
-pub(crate) trait Places: Send + Sync {
+pub(crate) trait NamespaceLocator: Send + Sync {
     /// Returns a namespace with its owner and its load.
     fn describe<'a>(&'a self, record: &'a NamespaceRecord) -> BoxFuture<'a, NamespaceView>;
 
@@ -97,7 +97,7 @@ impl Scope {
     ///
     /// # Errors
     /// Returns `Unsupported` on a node that cannot have namespaces.
-    pub(crate) fn places(&self) -> Result<&dyn Places, ApiError> {
+    pub(crate) fn places(&self) -> Result<&dyn NamespaceLocator, ApiError> {
         self.places.as_deref().ok_or_else(unsupported)
     }
 }

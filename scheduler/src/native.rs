@@ -79,7 +79,7 @@ pub struct SessionParts {
     /// The node's clock.
     pub clock: Clock,
     /// The random number generator for the weighted choice between a worker's queues.
-    pub chance: Rng,
+    pub rng: Rng,
     /// The details of this node for the handshake.
     pub greeting: Arc<Greeting>,
     /// The cluster nodes to announce to clients, or `None` for a standalone server.

@@ -43,11 +43,11 @@ pub(crate) mod worker_limits;
 
 pub(crate) use bulk::retry_while_busy;
 pub use deletion::Deletion;
-pub(crate) use followed::Followed;
+pub(crate) use followed::FollowedState;
 pub(crate) use lookup::{Purpose, Wanted, no_job};
 pub(crate) use memory_budget::MemoryBudget;
 pub(crate) use op::{Act, next_request};
-pub use op::{ActorShell, FromQueue, Look, Op, Then, Turn, WorkerLink};
+pub use op::{ActorShell, ExclusiveOp, FromQueue, Look, Op, Then, WorkerLink};
 pub(crate) use permit::Permit;
 pub(crate) use query::JobPages;
 pub(crate) use registry::QueueNotices;
@@ -250,7 +250,7 @@ impl QueueHandle {
 
     /// Sends a note about running jobs. It is only a hint, so it is dropped if the mailbox is full.
     pub(crate) fn note(&self, note: windlass_core::queue::LeaseNote) {
-        let _ = self.0.addr.try_send(actor::Note(note));
+        let _ = self.0.addr.try_send(actor::NoteLeases(note));
     }
 
     /// Sends an operation and waits for its reply. `op` builds the operation from the reply callback.

@@ -32,7 +32,7 @@ use std::collections::BTreeMap;
 use std::sync::atomic::AtomicBool;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
-pub(crate) use changes::Changed;
+pub(crate) use changes::RoutingChanged;
 pub(crate) use error::RoutingRecoverError;
 use outbox_status::OutboxStatuses;
 use publish::Transfers;
@@ -49,7 +49,7 @@ pub(crate) use windlass_core::routing::{
     DeadLetterTarget, HeaderValue, MessageFacts, QueueSettings, RoutingError,
 };
 use windlass_core::routing::{
-    Destination, Ending, RecoverError, Recovered, Requester, Topology, TopologyLimits,
+    DeletionReason, Destination, RecoverError, Recovered, Requester, Topology, TopologyLimits,
 };
 use windlass_core::stream::{Appends, StreamNo};
 use windlass_core::time::Mono;
@@ -177,7 +177,8 @@ impl Router {
         let names = table.queues().map(|(name, _)| name.clone()).collect();
         let handles = registry.open_recovered(names).await?.into_iter();
         let handles = handles.map(|queue| (queue.name().clone(), queue)).collect();
-        let transient = table.transient_queues().into_iter().map(|name| (name, Ending::Restarted)).collect();
+        let transient =
+            table.transient_queues().into_iter().map(|name| (name, DeletionReason::Restarted)).collect();
         let streams = Streams::recover(&**writer.store(), &table, registry.notices(), clock.now().wall)
             .map_err(RecoverError::from)?;
         reserve_stream_names(&registry, &table);
@@ -224,7 +225,7 @@ impl Router {
         // Start the expiry timers of queues now, because clients could not use them while the server was
         // down.
         let now = router.now();
-        router.state().table.note_use_of_all(now);
+        router.state().table.postpone_all_expiries(now);
         router.repeat("delete expired queues", Router::delete_expired_queues);
         router.repeat("publish job events", Router::publish_events);
         streams::keep_streams(&router);
@@ -357,7 +358,7 @@ impl Router {
         let now = self.now();
         let mut state = self.state();
         state.table.check_visible(requester, name)?;
-        state.table.note_use(name, now);
+        state.table.postpone_expiry(name, now);
         self.existing_queue(&state, name).ok_or_else(|| RoutingError::NoQueue(name.clone()))
     }
 

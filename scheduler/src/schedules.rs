@@ -51,7 +51,7 @@ use crate::rng::Rng;
 use crate::routing::Router;
 use crate::store::writer::StoreWriter;
 use actor::{FireDue, GetWarnings, ScheduleActor, ScheduleRequest, StopSchedules};
-use change::{ChangeRequest, Changed, Reply};
+use change::{ChangeRequest, Reply, ScheduleChanged};
 use persistence::NodePersistence;
 
 /// Maximum number of schedules per node. Each may fire every second, and all are read at startup.
@@ -113,7 +113,7 @@ pub fn start(
     rng: Rng,
 ) -> Result<ScheduleHandle, ScheduleLoadError> {
     let store = writer.store().clone();
-    let line = writer.lifelines().hold("the schedules");
+    let line = writer.panic_guards().hold("the schedules");
     let zones = Zones::of_system();
     tracing::debug!(%zones, "schedules are loaded");
     let persistence = Box::new(NodePersistence { router, writer, _line: line });
@@ -175,7 +175,7 @@ impl ScheduleHandle {
     }
 
     /// Returns once the change is durable, or with `Busy` if too many changes are pending.
-    async fn change(&self, name: &str, change: ChangeRequest) -> Result<Changed, ApiError> {
+    async fn change(&self, name: &str, change: ChangeRequest) -> Result<ScheduleChanged, ApiError> {
         self.request(|reply| ScheduleRequest::Change(name.to_owned(), change, reply)).await
     }
 

@@ -117,7 +117,7 @@ impl HandlerRegistry {
 }
 
 /// How the execution of a handler ended.
-enum Ending {
+enum HandlerEnd {
     Returned(Verdict),
     TimedOut,
     /// The attempt has timed out, and its blocking work still runs.
@@ -155,7 +155,7 @@ impl WorkerSlot {
     /// lost its lease.
     pub(crate) fn skip(mut self) {
         if self.job.running().stop.reason().is_some() {
-            self.report(classify(&self.job, Ending::Returned(not_started())));
+            self.report(classify(&self.job, HandlerEnd::Returned(not_started())));
         }
     }
 
@@ -214,7 +214,7 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
             process.around(work.instrument(span.clone())).await
         }
         // Return the job to the queue with a delay, so that a worker that has a handler for it can get it.
-        None => Ending::Returned(Verdict::Snooze(registry.without_handler(job.kind()))),
+        None => HandlerEnd::Returned(Verdict::Snooze(registry.without_handler(job.kind()))),
     };
     job.flush_output().await;
     let _in_span = span.entered();
@@ -231,7 +231,7 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
 }
 
 /// Runs the handler until it returns, times out, or exceeds the grace period of a stop request.
-async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> Ending {
+async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> HandlerEnd {
     let called = AssertUnwindSafe(crate::room::watch(Some(job.id()), async {
         job.prepare_replay().await;
         service.call_once(job.clone()).await
@@ -254,22 +254,22 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     };
     let ending = tokio::select! {
         biased;
-        result = called.catch_unwind() => Ending::Returned(match result {
+        result = called.catch_unwind() => HandlerEnd::Returned(match result {
             Ok(Ok(verdict)) => job.review(verdict).await,
             // A tower layer that wraps the handler returned an error.
             Ok(Err(e)) => Verdict::retry(e),
             Err(panic) => panicked(&*panic),
         }),
-        () = timeout => Ending::TimedOut,
-        reason = overdue(registry, job) => Ending::Dropped(reason),
+        () = timeout => HandlerEnd::TimedOut,
+        reason = overdue(registry, job) => HandlerEnd::Dropped(reason),
     };
     // A late attempt has failed, whatever the handler returns. A handler that blocks its thread also keeps
     // the timer from firing, so the clock decides.
     let Some(deadline) = passed_deadline() else {
-        if let Ending::Returned(verdict) = &ending {
+        if let HandlerEnd::Returned(verdict) = &ending {
             job.notice_cancellation(verdict).await;
         }
-        if matches!(ending, Ending::Returned(Verdict::Retry { .. } | Verdict::Snooze(_))) {
+        if matches!(ending, HandlerEnd::Returned(Verdict::Retry { .. } | Verdict::Snooze(_))) {
             // `try_join!` or `timeout` may have dropped the future of blocking work, which still runs.
             tokio::select! {
                 biased;
@@ -292,9 +292,9 @@ async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> 
     stop.raise(StopLevel::TimedOut);
     tokio::select! {
         biased;
-        () = stop.threads_ended() => Ending::TimedOut,
-        () = tokio::time::sleep(registry.blocking_grace.saturating_sub(deadline.elapsed())) => Ending::Abandoned,
-        _ = stop.raised(Some(StopLevel::TimedOut)) => Ending::Abandoned,
+        () = stop.threads_ended() => HandlerEnd::TimedOut,
+        () = tokio::time::sleep(registry.blocking_grace.saturating_sub(deadline.elapsed())) => HandlerEnd::Abandoned,
+        _ = stop.raised(Some(StopLevel::TimedOut)) => HandlerEnd::Abandoned,
     }
 }
 
@@ -317,7 +317,7 @@ async fn overdue(registry: &HandlerRegistry, job: &JobCtx) -> StopLevel {
 }
 
 /// Returns the outcome to report for an attempt, or `None` if the lease was lost or the job was suspended.
-fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
+fn classify(job: &JobCtx, ending: HandlerEnd) -> Option<wire::Verdict> {
     let stop = &job.running().stop;
     let verdict = match ending {
         _ if stop.reason() >= Some(StopLevel::LeaseLost) => {
@@ -327,8 +327,8 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
             }
             return None;
         }
-        Ending::Returned(verdict) => verdict,
-        Ending::TimedOut if stop.never_started() => {
+        HandlerEnd::Returned(verdict) => verdict,
+        HandlerEnd::TimedOut if stop.never_started() => {
             log::warning!(
                 "no thread or slot was free for the handler before the job's timeout, so the job is \
                  returned to the queue without using an attempt; raise blocking_threads or concurrency, or \
@@ -336,13 +336,13 @@ fn classify(job: &JobCtx, ending: Ending) -> Option<wire::Verdict> {
             );
             Verdict::Snooze(NOT_STARTED_WAIT)
         }
-        Ending::TimedOut => return Some(log_outcome(job, Verdict::retry(timeout_text(job)).into_wire())),
-        Ending::Abandoned => {
+        HandlerEnd::TimedOut => return Some(log_outcome(job, Verdict::retry(timeout_text(job)).into_wire())),
+        HandlerEnd::Abandoned => {
             let text = format!("{}; its blocking work did not end and was abandoned", timeout_text(job));
             return Some(log_outcome(job, Verdict::retry(text).into_wire()));
         }
-        Ending::Dropped(StopLevel::Cancelled) => Verdict::cancel("cancelled while it ran"),
-        Ending::Dropped(_) => return Some(wire::Verdict::Released),
+        HandlerEnd::Dropped(StopLevel::Cancelled) => Verdict::cancel("cancelled while it ran"),
+        HandlerEnd::Dropped(_) => return Some(wire::Verdict::Released),
     };
     // After a stop request, a handler's error does not count as a failed attempt. If the handler saw the
     // request, its `Ok` does not count as success either, because the handler may have done only part of the

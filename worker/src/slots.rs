@@ -43,7 +43,7 @@ pub(crate) struct Usage {
 }
 
 /// A job or a call that needs a slot.
-enum Work {
+enum SlotUser {
     /// A single job, and the time by which it must start.
     Job(WorkerSlot, Instant),
     /// A call of a handler for many jobs. It has no deadline, because each of its jobs has a task that ends
@@ -54,14 +54,14 @@ enum Work {
 struct State {
     free: u32,
     /// It is empty while a slot is free. The deadlines are in ascending order.
-    waiting: VecDeque<Work>,
+    waiting: VecDeque<SlotUser>,
 }
 
 impl State {
     fn deadline(&self) -> Option<Instant> {
         self.waiting.iter().find_map(|work| match work {
-            Work::Job(_, start_by) => Some(*start_by),
-            Work::Call(_) => None,
+            SlotUser::Job(_, start_by) => Some(*start_by),
+            SlotUser::Call(_) => None,
         })
     }
 
@@ -75,8 +75,8 @@ impl State {
     fn release_jobs(&mut self) {
         for work in std::mem::take(&mut self.waiting) {
             match work {
-                Work::Job(job, _) => job.skip(),
-                Work::Call(_) => self.waiting.push_back(work),
+                SlotUser::Job(job, _) => job.skip(),
+                SlotUser::Call(_) => self.waiting.push_back(work),
             }
         }
     }
@@ -113,22 +113,22 @@ impl Slots {
     /// Runs each job as soon as it gets a slot.
     pub(crate) fn add_jobs(self: &Arc<Slots>, jobs: Vec<WorkerSlot>) {
         let start_by = Instant::now() + self.wait_max;
-        self.add(jobs.into_iter().map(|job| Work::Job(job, start_by)));
+        self.add(jobs.into_iter().map(|job| SlotUser::Job(job, start_by)));
     }
 
     /// Runs a call of a handler for many jobs as soon as it gets a slot. Returns whether it has to wait.
     pub(crate) fn add_call(self: &Arc<Slots>, call: BoxFuture<'static, ()>) -> bool {
-        self.add(std::iter::once(Work::Call(call))) == 0 && self.has_queue
+        self.add(std::iter::once(SlotUser::Call(call))) == 0 && self.has_queue
     }
 
     /// Returns the number of works that have got a slot.
-    fn add(self: &Arc<Slots>, mut works: impl Iterator<Item = Work>) -> usize {
+    fn add(self: &Arc<Slots>, mut works: impl Iterator<Item = SlotUser>) -> usize {
         let mut state = self.state.lock();
         let starting: Vec<_> = works.by_ref().take(state.free as usize).collect();
         state.free -= u32::try_from(starting.len()).expect("it is at most `free`");
         for work in works {
             match work {
-                Work::Job(job, _) if job.job().dies_with_worker() => job.skip(),
+                SlotUser::Job(job, _) if job.job().dies_with_worker() => job.skip(),
                 work => state.waiting.push_back(work),
             }
         }
@@ -162,8 +162,8 @@ impl Slots {
     }
 
     /// Adds `usage` to the sum until the returned share is changed or dropped.
-    pub(crate) fn share(self: &Arc<Slots>, usage: Usage) -> Share {
-        let mut share = Share { slots: Arc::clone(self), usage: Usage::default() };
+    pub(crate) fn share(self: &Arc<Slots>, usage: Usage) -> UsageShare {
+        let mut share = UsageShare { slots: Arc::clone(self), usage: Usage::default() };
         share.set(usage);
         share
     }
@@ -187,13 +187,13 @@ struct Runner {
 }
 
 impl Runner {
-    async fn run(mut self, first: Work) {
+    async fn run(mut self, first: SlotUser) {
         let mut next = Some(first);
         while let Some(work) = next {
             match work {
-                Work::Job(job, _) if job.job().running().stop.reason().is_some() => job.skip(),
-                Work::Job(job, _) => execute(Arc::clone(&self.slots.registry), job).await,
-                Work::Call(call) => call.await,
+                SlotUser::Job(job, _) if job.job().running().stop.reason().is_some() => job.skip(),
+                SlotUser::Job(job, _) => execute(Arc::clone(&self.slots.registry), job).await,
+                SlotUser::Call(call) => call.await,
             }
             // Handlers that never wait would otherwise keep the application's other tasks from running.
             tokio::task::coop::consume_budget().await;
@@ -202,7 +202,7 @@ impl Runner {
     }
 
     /// Returns the next work, or frees the slot. One lock covers both, so nothing waits while a slot is free.
-    fn next(&mut self) -> Option<Work> {
+    fn next(&mut self) -> Option<SlotUser> {
         let mut state = self.slots.state.lock();
         // After the process was suspended, this runs before the connection's timer does.
         state.release_if_late(Instant::now());
@@ -233,12 +233,12 @@ impl Drop for Runner {
 
 /// The contribution of one job or call to the worker's [`Usage`].
 #[derive(Debug)]
-pub(crate) struct Share {
+pub(crate) struct UsageShare {
     slots: Arc<Slots>,
     usage: Usage,
 }
 
-impl Share {
+impl UsageShare {
     pub(crate) fn set(&mut self, new: Usage) {
         let old = std::mem::replace(&mut self.usage, new);
         self.slots.usage.send_if_modified(|sum| {
@@ -250,7 +250,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for UsageShare {
     fn drop(&mut self) {
         self.set(Usage::default());
     }

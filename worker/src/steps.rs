@@ -161,7 +161,7 @@ impl JobCtx {
     /// is `JOB_ID:NAME`, followed by `@LOOP:TURN` for each enclosing loop, and is the same in every try and
     /// run.
     pub fn step_key(&self) -> Option<String> {
-        threads::Place::of(self).key.map(|key| format!("{}:{key}", self.id()))
+        threads::StepScope::of(self).key.map(|key| format!("{}:{key}", self.id()))
     }
 
     /// Runs the work of a step, including its save.

@@ -40,12 +40,12 @@ pub struct Workflow {
 #[derive(Debug, Clone)]
 struct Node {
     name: String,
-    work: Work,
+    work: NodeDraft,
     after: Vec<Edge>,
 }
 
 #[derive(Debug, Clone)]
-enum Work {
+enum NodeDraft {
     Job(Box<Job>),
     Batch { results: bool },
 }
@@ -86,7 +86,7 @@ impl Workflow {
     /// Adds a node that runs one job. It starts at once, unless it gets an edge with
     /// [`after`](Workflow::after) or a similar method.
     pub fn job(self, name: impl Into<String>, job: impl IntoJob) -> Workflow {
-        self.node(name.into(), Work::Job(Box::new(Job::of(job))))
+        self.node(name.into(), NodeDraft::Job(Box::new(Job::of(job))))
     }
 
     /// Adds a job that starts when the previous node has succeeded. The node is named after the job's kind,
@@ -111,7 +111,7 @@ impl Workflow {
             .iter()
             .map(|node| node.name.clone())
             .rfind(|name| Some(name) != self.options.on_failure.as_ref());
-        self.node(name, Work::Job(Box::new(job))).after(previous)
+        self.node(name, NodeDraft::Job(Box::new(job))).after(previous)
     }
 
     /// Adds a batch, which takes any number of jobs after the start; see
@@ -119,13 +119,13 @@ impl Workflow {
     /// ended. Its result is `{"total", "succeeded", "dead", "cancelled"}`. A batch cannot wait for other
     /// nodes.
     pub fn batch(self, name: impl Into<String>) -> Workflow {
-        self.node(name.into(), Work::Batch { results: false })
+        self.node(name.into(), NodeDraft::Batch { results: false })
     }
 
     /// Like [`batch`](Workflow::batch), but the result is the list of the jobs' results in the order of
     /// adding, with `null` for a job that has not succeeded.
     pub fn batch_with_results(self, name: impl Into<String>) -> Workflow {
-        self.node(name.into(), Work::Batch { results: true })
+        self.node(name.into(), NodeDraft::Batch { results: true })
     }
 
     /// Makes the node that was added last wait until all these nodes have succeeded.
@@ -158,7 +158,7 @@ impl Workflow {
         self
     }
 
-    fn node(mut self, name: String, work: Work) -> Workflow {
+    fn node(mut self, name: String, work: NodeDraft) -> Workflow {
         self.nodes.push(Node { name, work, after: Vec::new() });
         self
     }
@@ -211,8 +211,8 @@ impl Node {
     fn into_spec(self, hooks: &Hooks) -> Result<NodeSpec, Error> {
         let Node { name, work, after } = self;
         let work = match work {
-            Work::Batch { results } => NodeWork::Batch { results },
-            Work::Job(job) => {
+            NodeDraft::Batch { results } => NodeWork::Batch { results },
+            NodeDraft::Job(job) => {
                 let job = hooks.apply(*job)?;
                 let has_payload = job.has_payload;
                 let (queue, job) =

@@ -88,7 +88,7 @@ impl AlertRules {
     ///
     /// # Errors
     /// `Conflict` at [`RULES_MAX`].
-    pub fn set_queue(&mut self, call: &SetQueueAlerts) -> Result<(), ApiError> {
+    pub fn set_queue_rules(&mut self, call: &SetQueueAlerts) -> Result<(), ApiError> {
         let rules = QueueAlerts { off: call.off, max_wait_ms: call.max_wait_ms };
         set(
             &mut self.queues,

@@ -7,7 +7,7 @@ mod pattern;
 
 pub use cause::{Cause, FailureId};
 #[doc(hidden)]
-pub use command::telling_line;
+pub use command::cause_line;
 
 use crate::attempt_log;
 pub use crate::attempt_log::clip::clip;
@@ -28,7 +28,7 @@ const PANIC: &str = "panicked at ";
 pub fn headline(error: &str) -> &str {
     let error = attempt_log::without_log(error);
     let first = error.lines().map(str::trim).find(|line| !line.is_empty()).unwrap_or_default();
-    // If the first line is an exit status, the shell worker has already appended the telling line of the
+    // If the first line is an exit status, the shell worker has already appended the cause line of the
     // command's output to it.
     if first.starts_with("exit status ") || first.starts_with("ended by signal ") {
         return first;

@@ -18,7 +18,7 @@ const CAUSES_MAX: usize = 8;
 
 /// The deaths of one cause.
 #[derive(Debug, Clone, Copy, Default)]
-struct Seen {
+struct DeathsOfCause {
     last_at: Timestamp,
     /// Their number among the newest dead jobs of the queue.
     jobs: u64,
@@ -34,7 +34,7 @@ pub struct Deaths {
     /// The number of dead jobs of each kind, or `None` if they have not been counted.
     pub kinds: Option<BTreeMap<String, u64>>,
     /// The recent deaths by kind, and then by error.
-    recent: BTreeMap<String, BTreeMap<String, Seen>>,
+    recent: BTreeMap<String, BTreeMap<String, DeathsOfCause>>,
 }
 
 impl Deaths {
@@ -53,10 +53,10 @@ impl Deaths {
         }
         self.recent.retain(|_, errors| errors.values().any(|seen| is_recent(seen.last_at, now)));
         (self.count, self.last, self.kinds) = (count, last, None);
-        let mut found = BTreeMap::<Cause, Seen>::new();
+        let mut found = BTreeMap::<Cause, DeathsOfCause>::new();
         for (cause, at) in newest.into_iter().filter(|(_, at)| is_recent(*at, now)) {
             let seen = found.entry(cause).or_default();
-            *seen = Seen { last_at: seen.last_at.max(at), jobs: seen.jobs + 1 };
+            *seen = DeathsOfCause { last_at: seen.last_at.max(at), jobs: seen.jobs + 1 };
         }
         for (Cause { kind, error }, seen) in found {
             if self.recent.len() < KINDS_MAX || self.recent.contains_key(&kind) {
@@ -108,7 +108,7 @@ impl Deaths {
     }
 }
 
-impl Seen {
+impl DeathsOfCause {
     /// Ranks a flood above single deaths, and otherwise a later death above an earlier one.
     fn weight(&self, now: Timestamp) -> (bool, Timestamp) {
         (self.jobs >= CauseAlert::FLOOD_JOBS && is_recent(self.last_at, now), self.last_at)

@@ -108,7 +108,7 @@ impl Causes {
 }
 
 #[derive(Debug, Clone, Serialize, Deserialize)]
-struct Tracked {
+struct TrackedAlert {
     alert: KeyedAlert,
     is_active: bool,
     /// When `is_active` last changed.
@@ -121,7 +121,7 @@ struct Tracked {
     causes: Causes,
 }
 
-impl Tracked {
+impl TrackedAlert {
     fn is_due(&self, now: Timestamp) -> bool {
         let delay_ms = match self.alert.known_code() {
             _ if !self.is_active => END_MS[self.ends.min(END_MS.len() - 1)],
@@ -146,7 +146,7 @@ pub struct Notice {
 /// The state of the sent alerts. It is stored, so that a restart or a fail-over repeats nothing.
 #[derive(Debug, Clone, Default, Serialize, Deserialize)]
 pub struct Notifier {
-    keys: BTreeMap<String, Tracked>,
+    keys: BTreeMap<String, TrackedAlert>,
     sent_at: Option<Timestamp>,
 }
 
@@ -174,7 +174,7 @@ impl Notifier {
             let causes = Causes::default();
             self.keys.insert(
                 key,
-                Tracked { alert, is_active: true, since: now, is_announced: false, ends: 0, causes },
+                TrackedAlert { alert, is_active: true, since: now, is_announced: false, ends: 0, causes },
             );
         }
     }

@@ -89,15 +89,16 @@ impl Replay {
             self.end_at_hole(until);
             return Ok(());
         }
-        // A cut may begin before the base. Writing those values again is harmless, since the cut ends after
+        // A slice may begin before the base. Writing those values again is harmless, since the slice ends after
         // it.
-        let cuts = object.cuts.iter().zip(&object.batches);
-        for (cut, batches) in cuts.filter(|(cut, _)| cut.store == self.base.store && cut.lsn > self.base.lsn)
+        let slices = object.slices.iter().zip(&object.batches);
+        for (slice, batches) in
+            slices.filter(|(slice, _)| slice.store == self.base.store && slice.lsn > self.base.lsn)
         {
-            if cut.at > until {
+            if slice.at > until {
                 self.is_done = true;
-                if let Some(since) = cut.since.filter(|since| *since < until) {
-                    let [since, at] = [since, cut.at].map(|time| time.to_rfc3339());
+                if let Some(since) = slice.since.filter(|since| *since < until) {
+                    let [since, at] = [since, slice.at].map(|time| time.to_rfc3339());
                     self.fail(format!(
                         "the changes between {since} and {at} have no times, as after a crash or an outage of \
                          the target; --at {at} includes all of them"
@@ -105,9 +106,9 @@ impl Replay {
                 }
                 return Ok(());
             }
-            apply(cut.batches, batches)?;
-            if object.tracks.get(&cut.store).is_some_and(|track| track.at >= cut.at) {
-                self.reached = cut.at;
+            apply(slice.batches, batches)?;
+            if object.tracks.get(&slice.store).is_some_and(|track| track.at >= slice.at) {
+                self.reached = slice.at;
             }
         }
         match object.tracks.get(&self.base.store).filter(|track| track.generation == self.base.generation) {

@@ -140,10 +140,10 @@ pub(super) struct Track {
     /// All changes that were durable by this time have been sent.
     pub(super) at: Timestamp,
     pub(super) base: LastBase,
-    /// The last log object of the generation that has a cut with `since`.
+    /// The last log object of the generation that has a slice with `since`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) untimed: Option<u64>,
-    /// The last log object that has a cut of the store or begins its generation. Version 0.1.4 omits it.
+    /// The last log object that has a slice of the store or begins its generation. Version 0.1.4 omits it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) changed: Option<u64>,
     /// When the log has noticed that the namespace no longer exists. Version 0.1.4 omits it.
@@ -169,7 +169,7 @@ pub(super) type Tracks = BTreeMap<StoreId, Track>;
 
 /// Describes the records of one store up to `lsn`, which were durable by the time `at`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct Cut {
+pub(super) struct JournalSlice {
     pub(super) store: StoreId,
     pub(super) at: Timestamp,
     pub(super) lsn: u64,
@@ -178,17 +178,18 @@ pub(super) struct Cut {
     /// Set if the records may be much older than `at`, as after a restart. They are newer than this time.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) since: Option<Timestamp>,
-    /// The value of [`Track::changed`] before this cut.
+    /// The value of [`Track::changed`] before this slice.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) previous: Option<u64>,
 }
 
-/// An object of the log. It is one line of JSON, followed by the batches of its cuts.
+/// An object of the log. It is one line of JSON, followed by the batches of its slices.
 #[derive(Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub(super) struct LogObject {
-    /// The state after the cuts.
+    /// The state after the slices.
     pub(super) tracks: Tracks,
-    pub(super) cuts: Vec<Cut>,
+    #[serde(rename = "cuts")]
+    pub(super) slices: Vec<JournalSlice>,
     /// Only the first object of a run has it.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) origin: Option<Origin>,
@@ -217,8 +218,8 @@ impl LogObject {
     /// Returns whether the log objects from the number `first` up to this one, exclusive, are known to have
     /// no change of a store. A replay can then do without them.
     pub(super) fn has_all_changes_from(&self, first: u64, store: StoreId) -> bool {
-        let previous = match self.cuts.iter().find(|cut| cut.store == store) {
-            Some(cut) => cut.previous,
+        let previous = match self.slices.iter().find(|slice| slice.store == store) {
+            Some(slice) => slice.previous,
             None => self.tracks.get(&store).and_then(|track| track.changed),
         };
         previous.is_some_and(|number| number < first)
@@ -236,8 +237,8 @@ impl LogObject {
     pub(super) fn decode(mut bytes: Bytes) -> Option<LogObject> {
         let line = bytes.split_to(bytes.iter().position(|byte| *byte == b'\n')? + 1);
         let mut object: LogObject = serde_json::from_slice(&line).ok()?;
-        for cut in &object.cuts {
-            object.batches.push((cut.bytes <= bytes.len()).then(|| bytes.split_to(cut.bytes))?);
+        for slice in &object.slices {
+            object.batches.push((slice.bytes <= bytes.len()).then(|| bytes.split_to(slice.bytes))?);
         }
         bytes.is_empty().then_some(object)
     }

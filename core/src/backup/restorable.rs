@@ -141,9 +141,9 @@ impl Contents {
                     ignored.entry(*store).or_insert((at, Vec::new()));
                 }
             }
-            for (cut, batches) in object.iter().flat_map(|it| it.cuts.iter().zip(&it.batches)) {
+            for (slice, batches) in object.iter().flat_map(|it| it.slices.iter().zip(&it.batches)) {
                 let (_, bytes) =
-                    ignored.entry(cut.store).or_insert((cut.since.unwrap_or(cut.at), Vec::new()));
+                    ignored.entry(slice.store).or_insert((slice.since.unwrap_or(slice.at), Vec::new()));
                 bytes.extend(batches.iter().take(COMPARED_BYTES_MAX - bytes.len()));
             }
         }
@@ -167,7 +167,8 @@ impl Contents {
     ) -> Result<bool, TargetError> {
         for (_, object) in self.log(target, first..=self.end.min(first + COMPARED_OBJECTS_MAX)) {
             let object = intact(object)?.unwrap_or_default();
-            for (_, batches) in object.cuts.iter().zip(&object.batches).filter(|(cut, _)| cut.store == store)
+            for (_, batches) in
+                object.slices.iter().zip(&object.batches).filter(|(slice, _)| slice.store == store)
             {
                 match bytes.strip_prefix(&batches[..]) {
                     Some(rest @ [_, ..]) => bytes = rest,
@@ -235,8 +236,9 @@ impl Contents {
         let mut holes = Vec::new();
         while let Some(number) = last.filter(|number| *number >= base.from) {
             let object = intact(LogObject::read(target, number, self.run_of(number)))?.unwrap_or_default();
-            let own = object.cuts.iter().rev().filter(|cut| cut.store == base.store && cut.lsn > base.lsn);
-            holes.extend(own.filter_map(|cut| Some(cut.since?..cut.at)));
+            let own =
+                object.slices.iter().rev().filter(|slice| slice.store == base.store && slice.lsn > base.lsn);
+            holes.extend(own.filter_map(|slice| Some(slice.since?..slice.at)));
             let before = self.tracks_at(target, number.saturating_sub(1))?.remove(&base.store);
             last = before.and_then(|track| track.untimed).filter(|earlier| *earlier < number);
         }

@@ -50,7 +50,7 @@ impl Default for Settings {
 
 /// The records up to `lsn` have become durable between the times `since` and `at`.
 #[derive(Clone, Copy)]
-struct Note {
+struct DurableInterval {
     since: Timestamp,
     at: Timestamp,
     lsn: u64,
@@ -58,17 +58,17 @@ struct Note {
 
 /// An open store, and the times at which its journal has grown.
 #[derive(Clone)]
-struct Followed {
+struct FollowedStore {
     source: Arc<dyn Source>,
     /// The times of the records that have not been sent.
-    notes: VecDeque<Note>,
+    notes: VecDeque<DurableInterval>,
     /// The time of the last look at the journal, and its end.
     seen: (Timestamp, Mark),
     /// The beginning of a lag from before the notes, and the record that the log must reach to end it.
     behind: Option<(Timestamp, u64)>,
 }
 
-impl Followed {
+impl FollowedStore {
     /// Returns the time of the oldest change that the log lacks.
     fn unsent_since(&self) -> Option<Timestamp> {
         self.behind.map(|(since, _)| since).into_iter().chain(self.notes.front().map(|note| note.at)).min()
@@ -86,7 +86,7 @@ struct Position {
 
 #[derive(Default)]
 struct State {
-    stores: BTreeMap<StoreId, Followed>,
+    stores: BTreeMap<StoreId, FollowedStore>,
     /// `None` while this server has no run.
     position: Option<Position>,
     /// The end of the run that this server may continue. A full target must be pruned before it can.
@@ -124,7 +124,7 @@ impl State {
 
     /// Returns the time of the oldest change that cannot be restored.
     fn lacks_since(&self, store: StoreId) -> Option<Timestamp> {
-        let unsent = self.stores.get(&store).and_then(Followed::unsent_since);
+        let unsent = self.stores.get(&store).and_then(FollowedStore::unsent_since);
         match self.last_base(store) {
             Some(LastBase::MissingSince(at)) => Some(unsent.map_or(at, |unsent| unsent.min(at))),
             _ => unsent,
@@ -160,15 +160,15 @@ impl Uploader {
         let (saved, end, now, mut state) =
             (self.host.lag_starts(), source.end(), self.host.now(), self.state());
         let known = state.stores.remove(&store).filter(|known| known.seen.1.salt == end.salt);
-        let behind = known.as_ref().map_or(saved.get(&store).copied(), Followed::unsent_since);
+        let behind = known.as_ref().map_or(saved.get(&store).copied(), FollowedStore::unsent_since);
         state.saved = saved;
         let mut notes = known.map(|known| known.notes).unwrap_or_default();
         notes.retain(|note| note.lsn < end.lsn);
         // The journal has no times, so the age of the records of an earlier process is unknown.
-        notes.push_back(Note { since: Timestamp(0), at: now, lsn: end.lsn });
+        notes.push_back(DurableInterval { since: Timestamp(0), at: now, lsn: end.lsn });
         state.stores.insert(
             store,
-            Followed { source, notes, seen: (now, end), behind: behind.map(|since| (since, end.lsn)) },
+            FollowedStore { source, notes, seen: (now, end), behind: behind.map(|since| (since, end.lsn)) },
         );
     }
 
@@ -197,7 +197,7 @@ impl Uploader {
             if end.lsn > followed.seen.1.lsn {
                 let since = followed.notes.get(NOTES_MAX - 1).map_or(followed.seen.0, |last| last.since);
                 followed.notes.truncate(NOTES_MAX - 1);
-                followed.notes.push_back(Note { since, at: now, lsn: end.lsn });
+                followed.notes.push_back(DurableInterval { since, at: now, lsn: end.lsn });
             }
             followed.seen = (now, end);
         }

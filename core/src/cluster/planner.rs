@@ -77,7 +77,7 @@ enum Role {
 
 /// What the node knows about one shard.
 #[derive(Debug, Clone)]
-struct Tracked {
+struct TrackedShard {
     spec: ShardSpec,
     role: Role,
     standby: Standby,
@@ -115,7 +115,7 @@ pub struct Planner {
     me: NodeName,
     timing: FailoverTiming,
     nodes: Vec<NodeStatus>,
-    shards: BTreeMap<ShardNo, Tracked>,
+    shards: BTreeMap<ShardNo, TrackedShard>,
     /// The end of a drain that was requested on this node.
     drained_until: Mono,
     /// The end of a drain that is recorded in this node's row.
@@ -147,7 +147,7 @@ impl Planner {
         self.nodes = nodes;
         self.shards.values_mut().for_each(|tracked| tracked.removed = true);
         for spec in specs {
-            let tracked = self.shards.entry(spec.shard).or_insert_with(|| Tracked {
+            let tracked = self.shards.entry(spec.shard).or_insert_with(|| TrackedShard {
                 spec: spec.clone(),
                 role: Role::Watching,
                 last_owner: None,
@@ -211,7 +211,7 @@ impl Planner {
     /// Returns the shards that this node should release now. Call it after each successful read of the main
     /// database. Each term as owner is named at most once.
     pub fn releases(&mut self, now: Mono) -> Vec<(ShardNo, ReleaseReason)> {
-        self.note_servers(now);
+        self.record_serving_nodes(now);
         let drained = self.is_drained(now);
         if !drained {
             self.shards.values_mut().for_each(|tracked| tracked.rescued_at = None);
@@ -338,7 +338,7 @@ impl Planner {
     }
 
     /// Records which node serves each shard, and whether the last move has reached its target.
-    fn note_servers(&mut self, now: Mono) {
+    fn record_serving_nodes(&mut self, now: Mono) {
         let placement = self.placement(now);
         let server = |state: &ShardState<'_>| placement.server(state).map(|node| node.name.clone());
         let servers: Vec<_> =

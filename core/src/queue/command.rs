@@ -380,7 +380,7 @@ pub enum Command {
         /// The job as read from the store, if it is not in memory.
         known: Known,
         /// The rules.
-        how: Ending,
+        how: CancelMode,
     },
     /// Stores the declarations of an application in one commit. The reply says what was stored.
     Declare {
@@ -394,7 +394,7 @@ pub enum Command {
 /// How [`Command::End`] differs from an ordinary cancellation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Ending {
+pub enum CancelMode {
     /// The job is not woken for its compensation.
     AtOnce,
     /// A dead job is cancelled too, unless its compensation has failed.

@@ -26,7 +26,7 @@ use std::fmt;
 
 use batches::Batches;
 use consumers::Consumers;
-use gate::Gate;
+use gate::SpaceGate;
 use sessions::Sessions;
 
 use super::id_map::{IdHash, KeyMap};
@@ -56,13 +56,13 @@ pub struct Driver<S: Shell> {
     queue: Queue,
     shell: S,
     pending: VecDeque<Op<S>>,
-    gate: Gate<S>,
+    gate: SpaceGate<S>,
     /// The operation that waits for a read from the store. No other operation runs until then, which
     /// preserves their order.
     awaiting_query: Option<Op<S>>,
     /// An action that needs exclusive access to the queue, such as deleting it. The queue is suspended until
     /// the caller has performed it.
-    turn: Option<(S::Turn, S::Then)>,
+    exclusive: Option<(S::Exclusive, S::Then)>,
     suspended: bool,
     callers: KeyMap<RequestId, S::Then>,
     held: VecDeque<HeldOutput>,
@@ -99,9 +99,9 @@ impl<S: Shell> Driver<S> {
             queue,
             shell,
             pending: VecDeque::new(),
-            gate: Gate::new(),
+            gate: SpaceGate::new(),
             awaiting_query: None,
-            turn: None,
+            exclusive: None,
             suspended: false,
             callers: KeyMap::with_hasher(IdHash::new(seed)),
             held: VecDeque::new(),
@@ -161,7 +161,7 @@ impl<S: Shell> Driver<S> {
         // Clear the flag, so that the batch is submitted again after the next input. The writer may have room
         // by then.
         self.busy = false;
-        self.turn.take().map(|(turn, then)| Output::Turn(turn, then))
+        self.exclusive.take().map(|(exclusive, then)| Output::Exclusive(exclusive, then))
     }
 
     /// Returns the next operation to execute. Those that have waited for room resume one batch at a time,
@@ -189,9 +189,9 @@ impl<S: Shell> Driver<S> {
 
     fn begin(&mut self, now: Now, op: Op<S>) {
         match op {
-            Op::Turn(turn, then) if self.stopped.is_none() => {
+            Op::Exclusive(exclusive, then) if self.stopped.is_none() => {
                 self.suspended = true;
-                self.turn = Some((turn, then));
+                self.exclusive = Some((exclusive, then));
             }
             mut op => match self.query_for(now, &mut op) {
                 Some(query) => {

@@ -27,7 +27,7 @@ impl Shell for Plain {
     type Then = u64;
     type Link = (WorkerId, u64);
     type Look = Infallible;
-    type Turn = &'static str;
+    type Exclusive = &'static str;
 }
 
 impl SessionLink for (WorkerId, u64) {
@@ -76,7 +76,7 @@ impl Bench {
                     [WorkerEvent::Deliver { jobs, .. }] => format!("deliver {}", jobs.len()),
                     events => format!("events {}", events.len()),
                 },
-                Output::Turn(turn, _) => turn.to_owned(),
+                Output::Exclusive(action, _) => action.to_owned(),
                 Output::Full(_) => "full".to_owned(),
                 Output::Stopped(_) => "stopped".to_owned(),
                 _ => "else".to_owned(),
@@ -191,7 +191,7 @@ fn blocking_fetch_still_uses_the_worker_labels_after_the_queue_is_deleted() {
     let mut bench = Bench::new();
     bench.driver.take([blocking_fetch(1, 1)]);
     bench.all_durable();
-    bench.driver.begin_anew(bench.now, 2, &bench.progress);
+    bench.driver.recreate(bench.now, 2, &bench.progress);
     assert_eq!(bench.poll(), [""; 0]);
     assert_eq!(bench.driver.queue().labels_of(&ANN), ["gpu"]);
 }
@@ -346,8 +346,8 @@ fn publishes_are_queued_in_order_while_the_queue_refuses_new_jobs() {
 fn suspended_queue_submits_earlier_batches_and_postpones_later_operations() {
     let mut bench = Bench::new();
     let last = bench.driver.queue().tickets().0;
-    bench.driver.take([enqueue(1), Op::Turn("turn", 5), enqueue(2)]);
-    assert_eq!(bench.poll(), [format!("submit {}", last + 1), "turn".to_owned()]);
+    bench.driver.take([enqueue(1), Op::Exclusive("exclusive", 5), enqueue(2)]);
+    assert_eq!(bench.poll(), [format!("submit {}", last + 1), "exclusive".to_owned()]);
     assert!(bench.driver.is_waiting());
     bench.driver.go_on(5, Ok(Reply::Done(0)));
     assert_eq!(bench.poll(), ["answer 5: true".to_owned(), format!("submit {}", last + 2)]);

@@ -33,7 +33,7 @@ use litemap::LiteMap;
 
 use self::classes::PLAIN;
 pub(super) use self::group::retry_at;
-use self::group::{Gate, Group, TableEntries, place_of};
+use self::group::{Eligibility, Group, TableEntries, place_of};
 pub(super) use self::loads::LaneLoad;
 use self::loads::Tail;
 use self::pace::Pace;
@@ -359,12 +359,12 @@ impl Groups {
 
     /// Checks the group's limits for its subqueue `no`. Returns how many jobs may start, or the time at which
     /// to check again.
-    fn gate(&self, no: GroupNo) -> Gate {
+    fn gate(&self, no: GroupNo) -> Eligibility {
         self.gate_at(no, self.now)
     }
 
-    fn gate_at(&self, no: GroupNo, now: Now) -> Gate {
-        let Some(group) = self.groups.get(group_of_part(no)) else { return Gate::Open(usize::MAX) };
+    fn gate_at(&self, no: GroupNo, now: Now) -> Eligibility {
+        let Some(group) = self.groups.get(group_of_part(no)) else { return Eligibility::Open(usize::MAX) };
         let part = if group_of_part(no) == no { Some(group) } else { self.groups.get(no) };
         group.gate(now, part, group.share.running)
     }
@@ -404,7 +404,7 @@ impl Groups {
     /// a job.
     fn review_part(&mut self, no: GroupNo) -> bool {
         let gate = self.gate(no);
-        let is_open = matches!(gate, Gate::Open(_));
+        let is_open = matches!(gate, Eligibility::Open(_));
         let Some(group) = self.groups.get_mut(no) else { return is_open };
         group.was_blocked = !is_open;
         let Some(group) = self.groups.get(no) else { return is_open };
@@ -435,7 +435,7 @@ impl Groups {
             let class =
                 if is_plain { PLAIN } else { self.class_of_head(no, &Arc::clone(&head.job), lists_kind) };
             match gate {
-                Gate::Open(room) if !is_behind => {
+                Eligibility::Open(room) if !is_behind => {
                     if before.turn.is_none_or(|before| before.priority != priority) {
                         self.join(no, class, priority);
                     }

@@ -68,7 +68,7 @@ impl Queue {
     /// are durable. Workers with running jobs are notified that their leases have ended, and waiting workers
     /// are woken to fetch again.
     #[must_use]
-    pub fn begin_anew(&mut self, no: QueueNo, now: Now) -> Effects {
+    pub fn recreate(&mut self, no: QueueNo, now: Now) -> Effects {
         let fresh = Queue::vacant(self.name.clone(), no, self.config, now);
         let mut old = std::mem::replace(self, fresh);
         // Continue the numbering of batches and lease tokens, so that a late report for the old queue matches

@@ -33,7 +33,7 @@ pub enum Change {
     DeleteQueue(QueueName, DeleteConditions),
     /// Deletes a temporary queue, unless the reason for deleting it no longer applies. Only the server sends
     /// this request.
-    EndQueue(QueueName, Ending),
+    EndQueue(QueueName, DeletionReason),
     /// Creates an exchange, or checks that it exists with these settings.
     DeclareExchange(String, ExchangeRecord),
     /// Deletes an exchange with its bindings.
@@ -108,7 +108,7 @@ pub struct DeleteConditions {
 
 /// The reason for deleting a temporary queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Ending {
+pub enum DeletionReason {
     /// The queue has not been used for its declared expiry time.
     Expired,
     /// The queue's last consumer left at this time.

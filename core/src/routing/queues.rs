@@ -5,8 +5,8 @@ use super::records::{delete_queue_record, put_queue_record};
 use super::rights::is_reply_name;
 use super::topology::Edit;
 use super::{
-    ConnectionNo, DeclaredOptions, DeclaredQueue, DeleteConditions, Destination, Ending, QueueSettings,
-    RoutingError, Topology, not_a_queue,
+    ConnectionNo, DeclaredOptions, DeclaredQueue, DeleteConditions, DeletionReason, Destination,
+    QueueSettings, RoutingError, Topology, not_a_queue,
 };
 use crate::access::Operation;
 use crate::id::QueueName;
@@ -224,20 +224,20 @@ impl Planner<'_> {
 
     /// Deletes a temporary queue if the reason still applies. The queue may have been used, or deleted and
     /// declared again, since the server requested the deletion.
-    pub(super) fn end_queue(&mut self, name: &QueueName, ending: Ending) {
+    pub(super) fn end_queue(&mut self, name: &QueueName, ending: DeletionReason) {
         let Some(queue) = self.table.queue(name) else { return };
         let is_due = match ending {
-            Ending::Expired => self.table.has_expired(name, queue, self.context.now),
-            Ending::LastConsumerLeft(at) => {
+            DeletionReason::Expired => self.table.has_expired(name, queue, self.context.now),
+            DeletionReason::LastConsumerLeft(at) => {
                 queue.settings.auto_delete && self.table.consumers(name) == 0 && queue.used_at <= at
             }
-            Ending::Disconnected(connection) => queue.owner == Some(connection),
-            Ending::Restarted => queue.ends_with_restart(),
+            DeletionReason::Disconnected(connection) => queue.owner == Some(connection),
+            DeletionReason::Restarted => queue.ends_with_restart(),
         };
         if is_due {
             // An expired subscription queue is only deleted once its running jobs have ended. A queue with
             // AMQP's `x-expires` is deleted regardless.
-            let if_none_running = ending == Ending::Expired && queue.is_implicit;
+            let if_none_running = ending == DeletionReason::Expired && queue.is_implicit;
             self.plan.moves_dead = !queue.is_implicit;
             self.remove_queue(name, DeleteConditions { if_none_running, ..DeleteConditions::default() });
         }
@@ -315,7 +315,7 @@ impl Topology {
         is_overdue && self.consumers(name) == 0
     }
 
-    /// Returns the queues that have expired and should be deleted with [`Ending::Expired`].
+    /// Returns the queues that have expired and should be deleted with [`DeletionReason::Expired`].
     pub fn expired_queues(&self, now: Mono) -> Vec<QueueName> {
         self.queues_where(|name, queue| self.has_expired(name, queue, now))
     }
@@ -325,7 +325,7 @@ impl Topology {
         self.queues_where(|_, queue| queue.owner == Some(connection))
     }
 
-    /// Returns the queues that should be deleted with [`Ending::Restarted`] after recovery.
+    /// Returns the queues that should be deleted with [`DeletionReason::Restarted`] after recovery.
     pub fn transient_queues(&self) -> Vec<QueueName> {
         self.queues_where(|name, queue| queue.ends_with_restart() && !self.inherited.contains(name))
     }

@@ -453,7 +453,8 @@ fn running_jobs_delay_the_expiry_of_a_subscription_but_not_of_an_amqp_queue() {
     let waits = ["typed", "amqp"].map(|queue| {
         let requester = Requester { grant: &Grant::ALL, token: None, connection: None };
         let context = Context { requester, queue: WITH_JOBS, now: Mono(5_000), limits: server.limits };
-        let plan = server.table.plan(&Change::EndQueue(name(queue), Ending::Expired), context).unwrap();
+        let plan =
+            server.table.plan(&Change::EndQueue(name(queue), DeletionReason::Expired), context).unwrap();
         plan.delete.unwrap().1.if_none_running
     });
     assert_eq!(waits, [true, false]);

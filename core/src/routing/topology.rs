@@ -399,14 +399,14 @@ impl Topology {
     }
 
     /// Records that a client has used a queue, which postpones its expiry.
-    pub fn note_use(&mut self, name: &QueueName, now: Mono) {
+    pub fn postpone_expiry(&mut self, name: &QueueName, now: Mono) {
         if let Some(queue) = self.queues.get_mut(name) {
             queue.used_at = queue.used_at.max(now);
         }
     }
 
     /// Restarts the expiry timer of every queue.
-    pub fn note_use_of_all(&mut self, now: Mono) {
+    pub fn postpone_all_expiries(&mut self, now: Mono) {
         self.queues.values_mut().for_each(|queue| queue.used_at = now);
     }
 
@@ -436,14 +436,14 @@ impl Topology {
             return false;
         }
         self.consumers.remove(name);
-        self.note_use(name, now);
+        self.postpone_expiry(name, now);
         self.queue(name).is_some_and(|queue| queue.settings.auto_delete)
     }
 
     pub(super) fn edit(&mut self, edit: Edit) {
         match edit {
             Edit::PutQueue(name, queue) => drop(self.queues.insert(name, *queue)),
-            Edit::UseQueue(name, now) => self.note_use(&name, now),
+            Edit::UseQueue(name, now) => self.postpone_expiry(&name, now),
             Edit::SetUnconsumed(name, true) => drop(self.unconsumed.insert(name)),
             Edit::SetUnconsumed(name, false) => drop(self.unconsumed.remove(&name)),
             Edit::RemoveQueue(name) => {

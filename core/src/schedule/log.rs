@@ -23,7 +23,7 @@ const SKIP_REPORTED_MS: u64 = 24 * 3_600_000;
 
 /// The stored part of a [`FiringLog`].
 #[derive(Debug, Clone, PartialEq, Eq, Default, Encode, Decode)]
-struct Note {
+struct StoredFirings {
     /// The number of lines since the schedule was created.
     count: u64,
     newest: Option<FiringLine>,
@@ -35,7 +35,7 @@ struct Note {
 /// The end of a schedule's list of firings, and what the option `overlap` needs to remember.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct FiringLog {
-    note: Note,
+    note: StoredFirings,
     /// The lines that are new or have changed since the last commit, by number.
     unsaved: BTreeMap<u64, FiringLine>,
 }
@@ -50,7 +50,7 @@ impl FiringLog {
     /// Restores the log from the note that [`writes`](FiringLog::writes) stored. The log is empty if the note
     /// is invalid, or belongs to a schedule of the same name that an older version deleted.
     pub fn recalled(record: &ScheduleRecord, bytes: &[u8]) -> FiringLog {
-        let stored: Option<(Timestamp, Note)> =
+        let stored: Option<(Timestamp, StoredFirings)> =
             bytes.strip_prefix(&[LAYOUT]).and_then(|body| crate::wire::decode_exact(body).ok());
         let note = stored.filter(|(created_at, _)| *created_at == record.created_at).map(|(_, note)| note);
         FiringLog { note: note.unwrap_or_default(), unsaved: BTreeMap::new() }

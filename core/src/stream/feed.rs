@@ -23,7 +23,7 @@ const SCARCE_BYTES_MIN: u64 = 1 << 20;
 /// Why a subscription does not advance.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
-pub enum Hold {
+pub enum StallReason {
     /// Enough jobs wait for workers.
     Window,
     /// Too many jobs cannot run yet.
@@ -36,14 +36,14 @@ pub enum Hold {
     BlockedInSpace,
 }
 
-impl fmt::Display for Hold {
+impl fmt::Display for StallReason {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
-            Hold::Window => "its queue has enough ready jobs; start workers or resume the queue",
-            Hold::Budget => "its queue has too many jobs that are delayed or blocked; run or delete them",
-            Hold::Length => "its queue is at a length limit; start workers or raise the limit",
-            Hold::Space => "space is short; start workers, or raise the quota or free the disk",
-            Hold::BlockedInSpace => {
+            StallReason::Window => "its queue has enough ready jobs; start workers or resume the queue",
+            StallReason::Budget => "its queue has too many jobs that are delayed or blocked; run or delete them",
+            StallReason::Length => "its queue is at a length limit; start workers or raise the limit",
+            StallReason::Space => "space is short; start workers, or raise the quota or free the disk",
+            StallReason::BlockedInSpace => {
                 "space is short, and its queue has many jobs that are delayed or blocked; run or delete them, or \
                  raise the quota or free the disk"
             }
@@ -76,12 +76,13 @@ impl FeedRoom {
     ///
     /// # Errors
     /// The reason why the queue gets nothing now.
-    pub fn page(&self) -> Result<PageSize, Hold> {
+    pub fn page(&self) -> Result<PageSize, StallReason> {
         let QueueLoad { ready, waiting, is_starved, .. } = self.load;
-        let window = (!is_starved).then_some((WINDOW - ready, Hold::Window));
-        let lengths = self.limits().map(|(max, used)| (max - used, Hold::Length));
+        let window = (!is_starved).then_some((WINDOW - ready, StallReason::Window));
+        let lengths = self.limits().map(|(max, used)| (max - used, StallReason::Length));
         let mut page = self.page_for_space()?;
-        for (left, hold) in lengths.into_iter().chain([(BUDGET - waiting, Hold::Budget)]).chain(window) {
+        for (left, hold) in lengths.into_iter().chain([(BUDGET - waiting, StallReason::Budget)]).chain(window)
+        {
             if left.jobs == 0 || left.bytes == 0 {
                 return Err(hold);
             }
@@ -91,7 +92,7 @@ impl FeedRoom {
     }
 
     /// Leaves the last quarter of the quota to the producers, as far as the workers still have jobs.
-    fn page_for_space(&self) -> Result<PageSize, Hold> {
+    fn page_for_space(&self) -> Result<PageSize, StallReason> {
         let (used, max) = self.quota.unwrap_or_default();
         if self.room == Room::Ample && used <= max - max / 4 {
             return Ok(PageSize { messages: CHUNK_JOBS_MAX, bytes: STREAM_PAGE_BYTES_MAX });
@@ -100,10 +101,10 @@ impl FeedRoom {
         // queue gets a page, unless many such queues are about to stop the producers.
         let is_empty = self.load.ready.jobs == 0 && (self.room == Room::Low || used <= max - max / 8);
         if self.room == Room::Exhausted || !is_empty && !self.load.is_starved {
-            return Err(Hold::Space);
+            return Err(StallReason::Space);
         }
         let has_room = self.load.waiting.bytes < SCARCE_BYTES_MIN.max(max / 16);
-        if has_room { Ok(SCARCE_PAGE) } else { Err(Hold::BlockedInSpace) }
+        if has_room { Ok(SCARCE_PAGE) } else { Err(StallReason::BlockedInSpace) }
     }
 
     /// Returns whether these messages would exceed a limit in bytes. A message that alone exceeds it goes
@@ -135,9 +136,9 @@ mod tests {
     fn only_jobs_that_can_run_fill_the_window() {
         let messages = |room: FeedRoom| room.page().map(|page| page.messages);
         assert_eq!(messages(room(9_990, 50_000, false)), Ok(10));
-        assert_eq!(messages(room(10_000, 0, false)), Err(Hold::Window));
+        assert_eq!(messages(room(10_000, 0, false)), Err(StallReason::Window));
         assert_eq!(messages(room(10_000, 0, true)), Ok(CHUNK_JOBS_MAX));
-        assert_eq!(messages(room(10_000, 990_000, true)), Err(Hold::Budget));
+        assert_eq!(messages(room(10_000, 990_000, true)), Err(StallReason::Budget));
     }
 
     #[test]

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use super::keys::each_chunk;
-use super::{Bounds, Hold, Position, StreamNo};
+use super::{Bounds, Position, StallReason, StreamNo};
 use crate::requests::StreamLimits;
 use crate::store::{ReadError, Store};
 use crate::time::Timestamp;
@@ -22,7 +22,7 @@ pub struct Readers {
     /// The messages that were missed by readers without a name, and by consumers that have disconnected.
     pub others: Position,
     /// For each subscription that has messages but does not advance, the reason and since when.
-    pub holds: BTreeMap<u64, (Hold, Timestamp)>,
+    pub holds: BTreeMap<u64, (StallReason, Timestamp)>,
     /// The offset of each consumer that has unread messages, and since when it has been there.
     pub(super) idle: BTreeMap<String, (u64, Timestamp)>,
     /// The start and the end of the latest gaps that have been counted.
@@ -46,7 +46,7 @@ pub struct LateReaders {
 
 impl Readers {
     /// Restarts the time after which a consumer expires.
-    pub fn note_use(&mut self, consumer: &str) {
+    pub fn postpone_expiry(&mut self, consumer: &str) {
         self.idle.remove(consumer);
     }
 

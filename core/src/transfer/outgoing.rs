@@ -98,7 +98,7 @@ pub struct Outgoing<T> {
 
 /// A batch of transfers.
 #[derive(Debug)]
-pub struct Begun<T> {
+pub struct TransferBatch<T> {
     /// The writes to commit.
     pub writes: Vec<Write>,
     /// The transfers to pass to their queues once the writes are durable.
@@ -258,11 +258,11 @@ impl<T> Outgoing<T> {
         (epoch, number): (Epoch, u64),
         now: Timestamp,
         mut new_id: impl FnMut() -> JobId,
-    ) -> Begun<T> {
+    ) -> TransferBatch<T> {
         let is_shared = self.is_shared();
         let messages: Arc<[JobSpec]> = self.messages.into();
         let mut ids = vec![None; messages.len()];
-        let mut begun = Begun { writes: Vec::new(), transfers: Vec::new() };
+        let mut begun = TransferBatch { writes: Vec::new(), transfers: Vec::new() };
         for (queue, Copies { recipient, mut copies, .. }) in self.queues {
             for (message, JobCopy(copy)) in &mut copies {
                 copy.id.get_or_insert_with(|| *ids[*message].get_or_insert_with(&mut new_id));

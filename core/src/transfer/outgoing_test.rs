@@ -29,7 +29,7 @@ fn mark(copy: &mut JobSpec) {
 }
 
 /// Builds a batch that sends one message to `queues` queues. The copy for the first queue is modified.
-fn fan_out(message: &JobSpec, queues: usize) -> Begun<()> {
+fn fan_out(message: &JobSpec, queues: usize) -> TransferBatch<()> {
     let copy = |number: usize| {
         let copy = JobCopy::new(message, |copy| _ = (number == 0).then(|| mark(copy)));
         (format!("q{number:05}").parse().unwrap(), (), copy)
@@ -57,7 +57,7 @@ fn maximum_size_message_sent_to_every_queue_is_stored_once() {
 #[test]
 fn shared_message_can_be_deleted_once_all_queues_have_enqueued_it() {
     let store = MemoryStore::default();
-    let Begun { writes, transfers } = fan_out(&message(3_000_000), 2);
+    let TransferBatch { writes, transfers } = fan_out(&message(3_000_000), 2);
     commit(&store, writes);
     let key = transfers[0].1.shared_record().unwrap();
     for ((), pending) in transfers {

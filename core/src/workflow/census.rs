@@ -30,7 +30,7 @@ pub enum Stall {
 
 /// What a census knows about one workflow.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) struct Standing {
+pub(super) struct CensusEntry {
     /// `None` for dead children whose parent has ended, which the list of dead workflows omits too.
     state: Option<WorkflowState>,
     /// The time from which it counts as stalled unless it changes.
@@ -38,7 +38,7 @@ pub(super) struct Standing {
 }
 
 impl Workflow {
-    pub(super) fn standing(&self) -> Standing {
+    pub(super) fn standing(&self) -> CensusEntry {
         let state = self.state();
         let open = self.nodes.iter().filter(|node| node.counts.open);
         let idle_since = open.filter_map(|node| node.counts.added_at.or(node.started_at)).min();
@@ -53,7 +53,7 @@ impl Workflow {
             }
             _ => idle_since.map(|at| (at.plus_ms(OPEN_BATCH_MS), Stall::OpenBatch)),
         };
-        Standing { state: (state != WorkflowState::Dead || self.is_unfinished()).then_some(state), stall }
+        CensusEntry { state: (state != WorkflowState::Dead || self.is_unfinished()).then_some(state), stall }
     }
 }
 
@@ -84,14 +84,14 @@ impl Census {
         round.changes.iter().for_each(|(id, before, after)| self.change(*id, *before, *after));
     }
 
-    fn change(&mut self, id: WorkflowId, before: Option<Standing>, after: Option<Standing>) {
-        if let Some(Standing { state, stall }) = before {
+    fn change(&mut self, id: WorkflowId, before: Option<CensusEntry>, after: Option<CensusEntry>) {
+        if let Some(CensusEntry { state, stall }) = before {
             if let Some(state) = state {
                 *self.counts.count_mut(state) = self.counts.of(state).saturating_sub(1);
             }
             stall.map(|stall| self.stalls.remove(&(stall, id)));
         }
-        if let Some(Standing { state, stall }) = after {
+        if let Some(CensusEntry { state, stall }) = after {
             state.into_iter().for_each(|state| *self.counts.count_mut(state) += 1);
             self.stalls.extend(stall.map(|stall| (stall, id)));
         }

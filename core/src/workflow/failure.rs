@@ -9,7 +9,7 @@ use serde_json::json;
 use super::record::{Node, ParentSignal, Phase, Workflow};
 use crate::access::QueuePattern;
 use crate::job::Payload;
-use crate::queue::Ending;
+use crate::queue::CancelMode;
 use crate::requests::{EdgeKind, WorkflowNodeState as State, WorkflowState};
 use crate::time::Timestamp;
 
@@ -93,9 +93,10 @@ impl Workflow {
     }
 
     /// Returns how the workflow's jobs are cancelled, if that differs from an ordinary cancellation.
-    pub fn ending(&self) -> Option<Ending> {
-        let even_if_dead = self.ends_dead().then_some(Ending::EvenIfDead { retention_ms: self.retention_ms });
-        self.extension.is_terminated.then_some(Ending::AtOnce).or(even_if_dead)
+    pub fn ending(&self) -> Option<CancelMode> {
+        let even_if_dead =
+            self.ends_dead().then_some(CancelMode::EvenIfDead { retention_ms: self.retention_ms });
+        self.extension.is_terminated.then_some(CancelMode::AtOnce).or(even_if_dead)
     }
 
     /// Skips the failure node or notes the failure, if the other nodes have come far enough.

@@ -2,7 +2,7 @@
 
 use super::WorkflowStart;
 use super::failure::Extension;
-use super::record::{Link, Node, Parent, ParentSignal, Phase, Work, Workflow};
+use super::record::{Link, Node, Parent, ParentSignal, Phase, StoredWork, Workflow};
 use crate::codec::Unencoded;
 use crate::ends::Outcome;
 use crate::id::{JobId, QueueName, WorkflowId};
@@ -74,10 +74,10 @@ impl Workflow {
     fn push_node(&mut self, spec: &NodeSpec, after: Vec<Link>, now: Timestamp) -> Result<(), ApiError> {
         let (work, queues, is_batch) = match &spec.work {
             NodeWork::Job { queue, job, has_payload } => {
-                let work = Work::Job { kind: job.kind.clone(), has_payload: *has_payload, id: None };
+                let work = StoredWork::Job { kind: job.kind.clone(), has_payload: *has_payload, id: None };
                 (work, vec![self.queue_position(queue)?], false)
             }
-            NodeWork::Batch { results } => (Work::Batch { keeps_results: *results }, Vec::new(), true),
+            NodeWork::Batch { results } => (StoredWork::Batch { keeps_results: *results }, Vec::new(), true),
         };
         self.nodes.push(Node {
             name: spec.name.clone(),
@@ -206,7 +206,7 @@ impl Workflow {
     fn batch(&mut self, at: u16) -> Result<&mut Node, ApiError> {
         let name = &self.name;
         match self.nodes.get_mut(usize::from(at)) {
-            Some(node) if matches!(node.work, Work::Batch { .. }) => Ok(node),
+            Some(node) if matches!(node.work, StoredWork::Batch { .. }) => Ok(node),
             Some(node) => {
                 let text = format!("node {} of workflow {name} is a job, not a batch", node.name);
                 Err(ApiError::new(ErrorCode::Conflict, text))

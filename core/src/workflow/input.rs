@@ -9,7 +9,7 @@ use serde_json::{Value, json};
 use super::graph::Decision;
 use super::keys;
 use super::read::each_result;
-use super::record::{Link, Node, Parent, Work, Workflow};
+use super::record::{Link, Node, Parent, StoredWork, Workflow};
 use crate::job::Payload;
 use crate::limits;
 use crate::requests::EdgeKind;
@@ -58,17 +58,17 @@ impl<S: Reads + ?Sized> Input<'_, S> {
     fn push_edge(&mut self, edge: &Link) -> Result<(), InputError> {
         let node = self.workflow.node(edge.from);
         match (&node.work, edge.on) {
-            (Work::Job { .. }, EdgeKind::Death) => {
+            (StoredWork::Job { .. }, EdgeKind::Death) => {
                 let (id, error) = node.death.clone().unwrap_or_default();
                 self.push(&json!({ "id": id, "error": error }).to_string())
             }
-            (Work::Job { .. }, _) => self.push_results(edge.from, 1),
-            (Work::Batch { keeps_results: true }, EdgeKind::Success | EdgeKind::End) => {
+            (StoredWork::Job { .. }, _) => self.push_results(edge.from, 1),
+            (StoredWork::Batch { keeps_results: true }, EdgeKind::Success | EdgeKind::End) => {
                 self.push("[")?;
                 self.push_results(edge.from, node.counts.total)?;
                 self.push("]")
             }
-            (Work::Batch { .. }, _) => {
+            (StoredWork::Batch { .. }, _) => {
                 let counts = &node.counts;
                 let (total, succeeded, dead, cancelled) =
                     (counts.total, counts.succeeded, counts.dead, counts.cancelled);
@@ -125,7 +125,7 @@ pub(super) fn payload_for(
     node: &Node,
     own: Payload,
 ) -> Result<Payload, InputError> {
-    let has_payload = matches!(node.work, Work::Job { has_payload: true, .. });
+    let has_payload = matches!(node.work, StoredWork::Job { has_payload: true, .. });
     if let Some(failure) = workflow.extension.failure.as_ref().filter(|_| !has_payload) {
         // No other node starts after a failure.
         return Ok(failure.to_payload());

@@ -63,7 +63,7 @@ pub(super) struct Link {
 }
 
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
-pub(super) enum Work {
+pub(super) enum StoredWork {
     Job { kind: String, has_payload: bool, id: Option<JobId> },
     Batch { keeps_results: bool },
 }
@@ -86,7 +86,7 @@ pub(super) enum Phase {
 pub(super) struct Node {
     pub(super) name: String,
     pub(super) after: Vec<Link>,
-    pub(super) work: Work,
+    pub(super) work: StoredWork,
     /// Positions in [`Workflow::queues`].
     pub(super) queues: Vec<u8>,
     pub(super) phase: Phase,
@@ -114,8 +114,8 @@ impl Node {
     /// Returns the number of results, or `None` for a batch that keeps none.
     pub(super) fn result_count(&self) -> Option<u64> {
         match self.work {
-            Work::Job { .. } => Some(1),
-            Work::Batch { keeps_results } => keeps_results.then_some(self.counts.total),
+            StoredWork::Job { .. } => Some(1),
+            StoredWork::Batch { keeps_results } => keeps_results.then_some(self.counts.total),
         }
     }
 }
@@ -144,7 +144,7 @@ impl Workflow {
         let edges = workflow.nodes.iter().flat_map(|node| &node.after);
         let mut edges = edges.chain(workflow.parent.iter().map(|parent| &parent.edge));
         let has_queues = |node: &Node| {
-            (!node.queues.is_empty() || matches!(node.work, Work::Batch { .. }))
+            (!node.queues.is_empty() || matches!(node.work, StoredWork::Batch { .. }))
                 && node.queues.iter().all(|queue| usize::from(*queue) < workflow.queues.len())
         };
         if workflow.nodes.len() <= limits::WORKFLOW_NODES_MAX
@@ -258,9 +258,9 @@ impl Workflow {
         for node in self.nodes.iter().filter(|node| is_selected(&node.counts)) {
             for queue in self.queues_of(node) {
                 match node.work {
-                    Work::Job { id, .. } => targets.jobs.extend(id.map(|id| (queue.clone(), id))),
-                    Work::Batch { .. } if targets.batch_queues.contains(queue) => {}
-                    Work::Batch { .. } => targets.batch_queues.push(queue.clone()),
+                    StoredWork::Job { id, .. } => targets.jobs.extend(id.map(|id| (queue.clone(), id))),
+                    StoredWork::Batch { .. } if targets.batch_queues.contains(queue) => {}
+                    StoredWork::Batch { .. } => targets.batch_queues.push(queue.clone()),
                 }
             }
         }
@@ -269,7 +269,8 @@ impl Workflow {
 
     /// Returns the position and the counts of each batch.
     pub fn batches(&self) -> impl Iterator<Item = (u16, BatchCounts)> {
-        let batches = (0..).zip(&self.nodes).filter(|(_, node)| matches!(node.work, Work::Batch { .. }));
+        let batches =
+            (0..).zip(&self.nodes).filter(|(_, node)| matches!(node.work, StoredWork::Batch { .. }));
         batches.map(|(at, node)| (at, node.counts))
     }
 

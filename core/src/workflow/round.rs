@@ -20,10 +20,10 @@ pub use bookmarks::Bookmarks;
 pub use commands::{WorkflowCommand, WorkflowStart};
 use overlay::Overlay;
 
-use super::census::Standing;
+use super::census::CensusEntry;
 use super::input::{InputError, payload_for};
 use super::keys;
-use super::record::{JobTargets, Node, Phase, Work, Workflow};
+use super::record::{JobTargets, Node, Phase, StoredWork, Workflow};
 use crate::horizon::Hold;
 use crate::id::{JobId, QueueName, WorkflowId};
 use crate::job::{JobSpec, Membership};
@@ -116,20 +116,20 @@ pub struct RoundPlan {
 }
 
 /// A workflow that the round has read or created.
-struct Opened {
+struct OpenWorkflow {
     workflow: Workflow,
     /// The stored record, which is empty for a new workflow.
     stored: Bytes,
     /// The stored index keys.
     index: BTreeSet<Bytes>,
-    standing: Option<Standing>,
+    standing: Option<CensusEntry>,
 }
 
 struct Round<'a, S: ?Sized> {
     store: Overlay<'a, S>,
     now: Timestamp,
     random: &'a mut dyn FnMut() -> u128,
-    opened: BTreeMap<WorkflowId, Opened>,
+    opened: BTreeMap<WorkflowId, OpenWorkflow>,
     /// The size of the opened workflows and of the new jobs, in bytes.
     bytes: usize,
     phase_bytes: usize,
@@ -186,7 +186,7 @@ pub fn plan_round<S: Reads + ?Sized>(
     round.settle_descendants()?;
 
     round.begin_phase();
-    let mut opened: Vec<Opened> = std::mem::take(&mut round.opened).into_values().collect();
+    let mut opened: Vec<OpenWorkflow> = std::mem::take(&mut round.opened).into_values().collect();
     if !is_full {
         round.start_released(&mut opened)?;
     }
@@ -233,7 +233,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 let workflow = Workflow::from_bytes(&stored)?;
                 let index = index_keys(&workflow);
                 self.bytes += stored.len() + index.iter().map(Bytes::len).sum::<usize>();
-                entry.insert(Opened { standing: Some(workflow.standing()), workflow, stored, index })
+                entry.insert(OpenWorkflow { standing: Some(workflow.standing()), workflow, stored, index })
             }
         };
         Ok(Some(&mut opened.workflow))
@@ -300,7 +300,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
 
     /// Enqueues the jobs of released nodes for as long as the phase has room. The workflows take turns, and
     /// those with few such nodes go first, so that a large fan-out does not hold up the others.
-    fn start_released(&mut self, opened: &mut [Opened]) -> Result<(), ReadError> {
+    fn start_released(&mut self, opened: &mut [OpenWorkflow]) -> Result<(), ReadError> {
         let is_released = |node: &Node| node.phase == Phase::Released;
         opened.sort_by_cached_key(|it| it.workflow.nodes.iter().filter(|node| is_released(node)).count());
         let mut turns: VecDeque<_> = opened.iter_mut().map(|opened| &mut opened.workflow).collect();
@@ -330,7 +330,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 let new_id = self.new_id();
                 self.enqueue(queue, new_id, job, membership);
                 (node.phase, node.counts.total) = (Phase::Started, 1);
-                if let Work::Job { id, .. } = &mut node.work {
+                if let StoredWork::Job { id, .. } = &mut node.work {
                     *id = Some(new_id);
                 }
             }
@@ -353,7 +353,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     }
 
     /// Writes a workflow and its index keys if they have changed, or deletes it if its retention has ended.
-    fn save(&mut self, Opened { mut workflow, stored, index, standing }: Opened) {
+    fn save(&mut self, OpenWorkflow { mut workflow, stored, index, standing }: OpenWorkflow) {
         let (id, key) = (workflow.id, keys::listed(keys::RECORDS, workflow.id));
         self.plan_chores(&mut workflow);
         let has_expired = self.has_expired(&workflow);

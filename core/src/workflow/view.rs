@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use super::failure::Failure;
 use super::graph::Decision;
-use super::record::{Node, Phase, Work, Workflow};
+use super::record::{Node, Phase, StoredWork, Workflow};
 use crate::requests::{Edge, WorkflowNode, WorkflowNodeState as State, WorkflowSummary, WorkflowView};
 
 /// The maximum number of nodes that a reason names.
@@ -47,8 +47,8 @@ impl Workflow {
 
     fn node_view(&self, node: &Node) -> WorkflowNode {
         let (kind, job, batch) = match &node.work {
-            Work::Job { kind, id, .. } => (Some(kind.clone()), *id, None),
-            Work::Batch { .. } => (None, None, Some(node.counts)),
+            StoredWork::Job { kind, id, .. } => (Some(kind.clone()), *id, None),
+            StoredWork::Batch { .. } => (None, None, Some(node.counts)),
         };
         let after = node.after.iter().map(|edge| Edge {
             node: self.node(edge.from).name.clone(),
@@ -70,7 +70,7 @@ impl Workflow {
     }
 
     pub(super) fn reason(&self, node: &Node) -> String {
-        let (counts, is_batch) = (&node.counts, matches!(node.work, Work::Batch { .. }));
+        let (counts, is_batch) = (&node.counts, matches!(node.work, StoredWork::Batch { .. }));
         let error = node.death.as_ref().map_or("", |(_, error)| error);
         let deciding = |decision| {
             node.after

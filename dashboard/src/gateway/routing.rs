@@ -15,7 +15,7 @@ use windlass_protocol::namespace::NamespaceName;
 use windlass_protocol::requests::{ApiError, ErrorCode};
 
 use super::waiting::{HeldBody, Wait};
-use super::{CurrentTurn, Gateway, Hangup, Location, Owner, Turn, base64_names, proxy};
+use super::{ConnectionPhase, CurrentPhase, Gateway, Hangup, Location, Owner, base64_names, proxy};
 use crate::api::rabbitmq;
 use crate::problem::Problem;
 use crate::sign_in::{remote_sessions, token_of};
@@ -39,11 +39,11 @@ pub(crate) async fn route(
     req: ServiceRequest,
     next: Next<impl MessageBody + 'static>,
 ) -> Result<ServiceResponse<BoxBody>, Error> {
-    let turn = CurrentTurn::begin(req.request(), Turn::Server, Turn::Idle);
+    let phase = CurrentPhase::begin(req.request(), ConnectionPhase::Server, ConnectionPhase::Idle);
     let response = admit(req, next).await?;
     Ok(match response.response().body().size() {
         BodySize::Sized(bytes) if bytes <= FREE_BYTES as u64 => response,
-        _ => response.map_body(|_, body| HeldBody { body, _guard: turn }.boxed()),
+        _ => response.map_body(|_, body| HeldBody { body, _guard: phase }.boxed()),
     })
 }
 

@@ -69,7 +69,7 @@ struct Table {
 }
 
 /// Counts a waiting request until it is dropped.
-pub(super) struct Place {
+pub(super) struct WaitingGuard {
     requests: WaitingRequests,
     share: (NamespaceName, Wait),
 }
@@ -84,13 +84,13 @@ impl WaitingRequests {
     }
 
     /// Fails with `Busy` if the namespace has used up its share.
-    pub(super) fn admit(&self, namespace: &NamespaceName, wait: Wait) -> Result<Place, ApiError> {
+    pub(super) fn admit(&self, namespace: &NamespaceName, wait: Wait) -> Result<WaitingGuard, ApiError> {
         let (mut table, share) = (self.table(), (namespace.clone(), wait));
         let held = table.shares.get(&share).copied().unwrap_or(0);
         if table.max.is_none_or(|max| held < HELD_PER_FREE_MAX * max.saturating_sub(table.total)) {
             table.total += 1;
             table.shares.insert(share.clone(), held + 1);
-            return Ok(Place { requests: self.clone(), share });
+            return Ok(WaitingGuard { requests: self.clone(), share });
         }
         let what = if wait == Wait::Fetch { "fetches" } else { "requests for results or messages" };
         if table.logged_at.is_none_or(|at| at.elapsed() >= LOG_INTERVAL) {
@@ -105,7 +105,7 @@ impl WaitingRequests {
     }
 }
 
-impl Drop for Place {
+impl Drop for WaitingGuard {
     fn drop(&mut self) {
         let mut table = self.requests.table();
         table.total -= 1;
@@ -158,7 +158,7 @@ mod tests {
     fn each_share_leaves_room_for_the_others_and_for_requests_that_do_not_wait() {
         let requests = WaitingRequests::default();
         requests.limit(4_000);
-        let fill = |name: &str, wait| -> Vec<Place> {
+        let fill = |name: &str, wait| -> Vec<WaitingGuard> {
             let name = NamespaceName::new(name).unwrap();
             std::iter::from_fn(|| requests.admit(&name, wait).ok()).collect()
         };

@@ -18,7 +18,7 @@ use windlass_protocol::schedule::HEADER_SCHEDULE;
 use windlass_protocol::shown::without_colours;
 
 use self::life::Phase;
-use self::steps::{Place, Steps};
+use self::steps::{Steps, WorkflowPosition};
 use super::jobs::{self, JobListFilter};
 use super::parts::row::{JobRow, buttons, cause, celery_call, state_label};
 use crate::api::jobs::queue_of;
@@ -53,7 +53,7 @@ pub(crate) struct JobDetailPage {
     life: Vec<Phase>,
     steps: Steps,
     output: Option<output::ShownOutput>,
-    workflow: Option<Place>,
+    workflow: Option<WorkflowPosition>,
     /// The URL of the workflow that the job waits for.
     children: Option<String>,
     /// The other queues' copies of the same message.

@@ -162,7 +162,7 @@ pub(crate) async fn load(dashboard: &Dashboard, shell: PageLayout) -> Result<Sch
         .page_of(views)
         .into_iter()
         .map(|view| ScheduleRow {
-            last_runs: runs.most_telling(&view.spec.name).into_iter().cloned().collect(),
+            last_runs: runs.most_relevant(&view.spec.name).into_iter().cloned().collect(),
             view,
         })
         .collect();

@@ -84,12 +84,12 @@ impl Audit {
     }
 
     /// Records a change whose operation is audited only in some cases.
-    pub(crate) async fn note_change(&self, caller: &Caller, operation: Operation, target: String) {
+    pub(crate) async fn record_change(&self, caller: &Caller, operation: Operation, target: String) {
         self.append(caller, operation.name(), target, 1, None).await;
     }
 
     /// Writes the audit entry for a finished bulk operation, including the number of jobs that it changed.
-    pub(crate) async fn note_end(&self, caller: &Caller, bulk: &BulkView) {
+    pub(crate) async fn record_bulk_end(&self, caller: &Caller, bulk: &BulkView) {
         if caller.principal == Principal::Process {
             return;
         }
@@ -99,7 +99,7 @@ impl Audit {
     }
 
     /// Writes the audit entry for the start of a purge, so that a purge is recorded even if a crash ends it.
-    pub(crate) async fn note_purge_start(&self, caller: &Caller, target: String) {
+    pub(crate) async fn record_purge_start(&self, caller: &Caller, target: String) {
         self.append(caller, "queue.purge.start", target, 0, None).await;
     }
 

@@ -30,12 +30,12 @@ pub(super) struct ConnectionList {
 }
 
 /// Keeps a connection in the list until it is dropped.
-pub(crate) struct Listed {
+pub(crate) struct ConnectionListGuard {
     list: Arc<Mutex<ConnectionList>>,
     number: u64,
 }
 
-impl Drop for Listed {
+impl Drop for ConnectionListGuard {
     fn drop(&mut self) {
         lock(&self.list).open.remove(&self.number);
     }
@@ -50,7 +50,7 @@ impl Access {
         address: String,
         client: &str,
         takes_jobs: TakesJobs,
-    ) -> Listed {
+    ) -> ConnectionListGuard {
         let view = ConnectionView {
             protocol: protocol.to_owned(),
             address,
@@ -63,7 +63,7 @@ impl Access {
         list.last += 1;
         let number = list.last;
         list.open.insert(number, (view, takes_jobs));
-        Listed { list: Arc::clone(&self.inner.connections), number }
+        ConnectionListGuard { list: Arc::clone(&self.inner.connections), number }
     }
 
     /// Returns the open connections, oldest first.

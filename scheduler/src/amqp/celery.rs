@@ -170,8 +170,7 @@ impl AmqpSession {
         let Some(queue) = self.state.registry().find(&task.queue) else { return };
         let acknowledged = task.job.id;
         // The acknowledged job may still be running, so the copy needs a new id.
-        let job =
-            Job { id: JobId::v7(now, self.state.parts().chance.u128()), ..Arc::unwrap_or_clone(task.job) };
+        let job = Job { id: JobId::v7(now, self.state.parts().rng.u128()), ..Arc::unwrap_or_clone(task.job) };
         let attempt = AttemptRecord {
             attempt: job.attempts() + 1,
             worker: task.worker,

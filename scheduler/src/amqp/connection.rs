@@ -44,7 +44,7 @@ impl Serve for AmqpParts {
         mut reader: R,
         mut writer: W,
         mut origin: PeerOrigin,
-        mut pass: ConnectionPermit,
+        mut permit: ConnectionPermit,
     ) where
         R: AsyncRead + Unpin + 'static,
         W: AsyncWrite + Unpin + 'static,
@@ -54,7 +54,7 @@ impl Serve for AmqpParts {
             origin.read_header(&mut reader, &mut buffer).await?;
             greet(&mut reader, &mut buffer, &mut writer, &origin, &self.access, self.reserve).await
         };
-        let negotiated = timeout_at(pass.deadline(), greeting).await.unwrap_or(Err(HandshakeError::Gone));
+        let negotiated = timeout_at(permit.deadline(), greeting).await.unwrap_or(Err(HandshakeError::Gone));
         let (caller, negotiated, client) = match negotiated {
             Ok(negotiated) => negotiated,
             Err(HandshakeError::Gone) => return,
@@ -75,7 +75,7 @@ impl Serve for AmqpParts {
                 return;
             }
         };
-        pass.greeted();
+        permit.finish_handshake();
         let (mut session, events) =
             AmqpSession::new(&self, caller, origin.peer().to_string(), negotiated, client);
         let mut wire =

@@ -160,7 +160,7 @@ impl AmqpSession {
         if self.channel(number)?.reply_consumer.is_some() {
             return refuse("reply consumer already set");
         }
-        let address = format!("{REPLY_TO}.{:032x}", self.state.parts().chance.u128());
+        let address = format!("{REPLY_TO}.{:032x}", self.state.parts().rng.u128());
         let addresses = Arc::clone(&self.state.inner.reply_addresses);
         lock(&addresses.0).insert(address.clone(), (self.reply_to.clone(), number));
         self.channel(number)?.reply_consumer =

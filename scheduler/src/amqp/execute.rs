@@ -221,7 +221,7 @@ impl AmqpSession {
         }
         let is_generated = name.is_empty() && !passive;
         let name =
-            if is_generated { format!("{GENERATED}{:032x}", self.state.parts().chance.u128()) } else { name };
+            if is_generated { format!("{GENERATED}{:032x}", self.state.parts().rng.u128()) } else { name };
         if !passive {
             let (name, flags) = (queue_name(&name)?, QueueFlags { durable, exclusive, auto_delete });
             let target = format!("queue {name}");

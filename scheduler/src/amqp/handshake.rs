@@ -176,7 +176,7 @@ async fn read_credentials(
 }
 
 /// The contents of `connection.tune-ok` and `connection.open`.
-struct Opening {
+struct ConnectionParameters {
     frame_bytes_max: usize,
     heartbeat_s: u16,
     namespace: Option<NamespaceName>,
@@ -187,7 +187,7 @@ async fn read_opening(
     reader: &mut (impl AsyncRead + Unpin),
     buffer: &mut BytesMut,
     writer: &mut (impl AsyncWrite + Unpin),
-) -> Result<Opening, HandshakeError> {
+) -> Result<ConnectionParameters, HandshakeError> {
     let tune = Method::Tune {
         channels_max: CHANNELS_MAX,
         frame_bytes_max: FRAME_BYTES_MAX as u32,
@@ -213,7 +213,7 @@ async fn read_opening(
     let namespace = NamespaceName::of_virtual_host(&vhost).map_err(|why| {
         AmqpError::connection(ReplyCode::NOT_ALLOWED, format!("vhost '{vhost}' not found; {why}"))
     })?;
-    Ok(Opening { frame_bytes_max, heartbeat_s, namespace })
+    Ok(ConnectionParameters { frame_bytes_max, heartbeat_s, namespace })
 }
 
 /// Performs the handshake up to `connection.open`, without authenticating the client.
@@ -241,7 +241,7 @@ pub(super) async fn greet(
     let Credentials { client, user, token } = read_credentials(reader, buffer, &mut greetings).await?;
     // Clients report a wrong password best if it is refused before `connection.tune`.
     access.identify(token.as_deref(), &from, &|| origin.check_user()).map_err(|error| login_error(&error))?;
-    let Opening { frame_bytes_max, heartbeat_s, namespace } =
+    let ConnectionParameters { frame_bytes_max, heartbeat_s, namespace } =
         read_opening(reader, buffer, &mut greetings).await?;
     let caller = access.admit(namespace.as_ref(), token.as_deref(), origin);
     let caller = Arc::new(caller.map_err(|error| login_error(&error))?);

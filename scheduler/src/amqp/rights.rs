@@ -9,7 +9,7 @@ use super::error::{AmqpError, ReplyCode, refused};
 use super::session::AmqpSession;
 use crate::access::rights;
 use crate::queue::QueueHandle;
-use crate::routing::{Changed, RoutingError};
+use crate::routing::{RoutingChanged, RoutingError};
 
 pub(super) fn queue_name(text: &str) -> Result<QueueName, AmqpError> {
     QueueName::new(text).map_err(|error| AmqpError::invalid(error.0))
@@ -71,12 +71,12 @@ impl AmqpSession {
         &self,
         change: Change,
         target: impl FnOnce() -> String,
-    ) -> Result<Changed, AmqpError> {
+    ) -> Result<RoutingChanged, AmqpError> {
         let changed = self.state.router().change(&self.caller, Some(self.connection), change).await;
         let changed = changed.map_err(|error| self.refusal(error))?;
         match changed.audit {
             Some(operation @ (Operation::PutStream | Operation::UnbindQueue)) => {
-                self.audit.note_change(&self.caller, operation, target()).await;
+                self.audit.record_change(&self.caller, operation, target()).await;
             }
             Some(operation) => self.audit.note(&self.caller, operation, target(), Ok(changed.count)).await,
             None => {}

@@ -34,7 +34,7 @@ use super::wire::frame::{
 };
 use super::wire::method::Method;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
-use crate::access::{Access, Audit, Listed, TakesJobs};
+use crate::access::{Access, Audit, ConnectionListGuard, TakesJobs};
 use crate::dropped::DropReason;
 use crate::queue::consumers::{ClientInfo, ConsumerId, ForwardCredit, QueueOps};
 
@@ -94,7 +94,7 @@ pub(super) struct AmqpSession {
     pub(super) output_memory: OutputMemory,
     /// The class id and method id of the current method, for error replies.
     pub(super) method: (u16, u16),
-    _listed: Listed,
+    _listed: ConnectionListGuard,
 }
 
 /// Whether the connection stays open after a frame.
@@ -471,7 +471,7 @@ mod tests {
         let parts = AmqpStateParts {
             router,
             clock,
-            chance: rng,
+            rng,
             lease_ms: 8_000,
             connections_max: 1,
             memory: Default::default(),

@@ -38,7 +38,7 @@ pub(crate) struct AmqpStateParts {
     /// The node's clock.
     pub clock: Clock,
     /// The random number generator for queue names, consumer tags and reply addresses.
-    pub chance: Rng,
+    pub rng: Rng,
     /// How long a lease lasts without renewal, in milliseconds.
     pub lease_ms: u64,
     /// Maximum number of connections.
@@ -80,7 +80,7 @@ impl AmqpState {
     pub(crate) async fn recover(parts: AmqpStateParts) -> Result<AmqpState, ApiError> {
         // Start connection numbers at a random value. Stored attempts refer to connections by number, so
         // numbers from before the restart must not be reused.
-        let first_connection = (parts.chance.u64() >> 33) as u32 + 1;
+        let first_connection = (parts.rng.u64() >> 33) as u32 + 1;
         let state = AmqpState {
             inner: Arc::new(SharedAmqpState {
                 connection_limit: Arc::new(ConnectionLimit::new(parts.connections_max)),

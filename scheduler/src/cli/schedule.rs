@@ -345,7 +345,7 @@ fn list(all: &[ScheduleView], last_runs: &LastRuns, out: Output) -> Result<(), C
         let fired = count(schedule.fired_total);
         let [name, when, queue] =
             [&schedule.spec.name, &cell(&when(&schedule.spec)), &cell(&target(&schedule.spec))];
-        let outcome = runs::summary(&last_runs.most_telling(name));
+        let outcome = runs::summary(&last_runs.most_relevant(name));
         vec![name.into(), when.into(), queue.into(), next, last.into(), fired.into(), outcome]
     };
     out.table(&["SCHEDULE", "WHEN", "TO", "NEXT", "LAST", "FIRED", "OUTCOME"], all.iter().map(row).collect())

@@ -438,9 +438,9 @@ async fn run_checks(session: &mut DbConnection) -> Vec<Finding> {
         };
         note("format", format);
         let owner = match leader_row::read(session, SHARD).await {
-            Ok(Some(row)) => Ok(match row.seat.owner {
-                Some(owner) => format!("{owner}, epoch {}", row.seat.epoch),
-                None => format!("none, epoch {}", row.seat.epoch),
+            Ok(Some(row)) => Ok(match row.leader.owner {
+                Some(owner) => format!("{owner}, epoch {}", row.leader.epoch),
+                None => format!("none, epoch {}", row.leader.epoch),
             }),
             Ok(None) => Err("the row that records the owner is missing".to_owned()),
             Err(error) => Err(error.to_string()),

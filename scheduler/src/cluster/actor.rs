@@ -55,7 +55,7 @@ impl Cluster {
 
     /// Starts reporting live members to the worker registry, until the gossip stops. Members that join or die
     /// are logged only if `logs` is set. Must be called on the node's actix arbiter.
-    pub(crate) fn tell_and_log(&self, registry: WorkerRegistry, logs: bool) {
+    pub(crate) fn report_members(&self, registry: WorkerRegistry, logs: bool) {
         ClusterActor { registry, membership: self.membership.clone(), known: BTreeMap::new(), logs }.start();
     }
 

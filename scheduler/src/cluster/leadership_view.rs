@@ -184,11 +184,12 @@ impl OwnerHistory {
             let Some(row) = view.rows.get(&record.shard) else { continue };
             if let Some(owner) = reported.get(&record.shard) {
                 let mut shards = self.shards.borrow_mut();
-                shards.entry(record.shard).and_modify(|(known, _)| known.seat.owner = Some(owner.clone()));
+                shards.entry(record.shard).and_modify(|(known, _)| known.leader.owner = Some(owner.clone()));
                 continue;
             }
-            let is_same =
-                |known: &ShardRow| (known.seat.epoch, &known.seat.owner) == (row.seat.epoch, &row.seat.owner);
+            let is_same = |known: &ShardRow| {
+                (known.leader.epoch, &known.leader.owner) == (row.leader.epoch, &row.leader.owner)
+            };
             let is_known = self.shards.borrow().get(&record.shard).is_some_and(|(known, _)| is_same(known));
             if let Some(database) = databases.get(record.database.as_deref()).filter(|_| !is_known) {
                 self.read(record.shard, database).await;
@@ -213,9 +214,9 @@ impl OwnerHistory {
     fn publish_shards(&self) {
         let (mut shards, mut all_moves) = (Vec::new(), Vec::new());
         for (&shard, (row, moves)) in &*self.shards.borrow() {
-            let owner = row.seat.owner.as_ref().map(ToString::to_string);
+            let owner = row.leader.owner.as_ref().map(ToString::to_string);
             let since = moves.first().map(|last| last.at).unwrap_or_default();
-            shards.push(ShardOwner { shard, epoch: row.seat.epoch, owner, since, moves_total: row.moves });
+            shards.push(ShardOwner { shard, epoch: row.leader.epoch, owner, since, moves_total: row.moves });
             all_moves.extend(moves.iter().cloned().map(|OwnerChange { at, epoch, from, to, why }| {
                 MoveView { at, shard, epoch, from, to, why }
             }));
@@ -239,9 +240,9 @@ fn node_of_row(row: &NodeRow) -> ClusterNode {
     ClusterNode {
         name: row.status.name.to_string(),
         state,
-        native: address(&row.presence.native),
-        http: address(&row.presence.http),
-        faktory: address(&row.presence.faktory),
+        native: address(&row.addresses.native),
+        http: address(&row.addresses.http),
+        faktory: address(&row.addresses.faktory),
         lag_ms: row.status.silent_ms,
         ..ClusterNode::default()
     }

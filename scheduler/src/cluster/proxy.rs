@@ -273,14 +273,14 @@ enum RelayOpening {
 impl Serve for RelayService {
     const NAME: &'static str = "relay";
 
-    async fn serve<R, W>(self, mut reader: R, mut writer: W, origin: PeerOrigin, mut pass: ConnectionPermit)
+    async fn serve<R, W>(self, mut reader: R, mut writer: W, origin: PeerOrigin, mut permit: ConnectionPermit)
     where
         R: AsyncRead + Unpin + 'static,
         W: AsyncWrite + Unpin + 'static,
     {
         let load = self.config.traffic.load(self.config.protocol);
         let _open = load.enter();
-        let received = match self.opening(&mut reader, &pass).await {
+        let received = match self.opening(&mut reader, &permit).await {
             RelayOpening::Forward(received) => received,
             RelayOpening::Respond(answer) => return close_with(reader, writer, answer).await,
             RelayOpening::Close => return,
@@ -295,11 +295,11 @@ impl Serve for RelayService {
             Err(why) => {
                 load.refused();
                 self.log_refusal(origin.peer(), &why);
-                let page = self.page(&mut reader, received, &pass).await;
+                let page = self.page(&mut reader, received, &permit).await;
                 return close_with(reader, writer, responses::unavailable(&self.config, why, page)).await;
             }
         };
-        pass.greeted();
+        permit.finish_handshake();
         set_reset_on_close(&owner, self.config.protocol, true);
         let unanswered = Cell::new(responses::unanswered(&self.config));
         let (answered_at, protocol) = (Cell::new(None), self.config.protocol);
@@ -350,7 +350,11 @@ impl RelayService {
 
     /// Reads enough of an HTTP connection to recognise a health probe. All other traffic is forwarded
     /// unchanged.
-    async fn opening(&self, reader: &mut (impl AsyncRead + Unpin), pass: &ConnectionPermit) -> RelayOpening {
+    async fn opening(
+        &self,
+        reader: &mut (impl AsyncRead + Unpin),
+        permit: &ConnectionPermit,
+    ) -> RelayOpening {
         if self.config.protocol != Protocol::Http || self.config.tls {
             return RelayOpening::Forward(Bytes::new());
         }
@@ -368,7 +372,7 @@ impl RelayService {
                 }
             }
         };
-        match timeout_at(pass.deadline(), reading).await {
+        match timeout_at(permit.deadline(), reading).await {
             Ok(opening) => opening,
             // Browsers open spare connections without sending anything.
             Err(_) if received.is_empty() => RelayOpening::Close,
@@ -400,7 +404,7 @@ impl RelayService {
         &self,
         reader: &mut (impl AsyncRead + Unpin),
         received: Bytes,
-        pass: &ConnectionPermit,
+        permit: &ConnectionPermit,
     ) -> Option<String> {
         if self.config.protocol != Protocol::Http || self.config.tls {
             return None;
@@ -413,7 +417,7 @@ impl RelayService {
                 }
             }
         };
-        let deadline = pass.deadline().min(Instant::now() + HEAD_WAIT);
+        let deadline = permit.deadline().min(Instant::now() + HEAD_WAIT);
         let _ = timeout_at(deadline, reading).await;
         languages_of_page(&head)
     }

@@ -41,7 +41,7 @@ pub struct WatchSettings {
     /// The node's name.
     pub me: NodeName,
     /// The node's addresses.
-    pub presence: NodeAddresses,
+    pub addresses: NodeAddresses,
     /// See [`NodeRow::key`].
     pub key: Nonce,
     /// Whether the node releases shards to even out the load.

@@ -172,7 +172,7 @@ impl Policies {
     }
 
     /// Adds a note for each unused policy of `imported`. Call it after all objects have been looked up.
-    pub(crate) fn note_use(&self, imported: &PolicyLists, notes: &mut Vec<String>) {
+    pub(crate) fn report_unused(&self, imported: &PolicyLists, notes: &mut Vec<String>) {
         let is_imported = |it: &&Prepared| {
             imported.policies.iter().chain(&imported.operator_policies).any(|new| new.name == it.policy.name)
         };

@@ -277,7 +277,7 @@ struct BulkRun {
 
 impl BulkRun {
     async fn drive(self, pace: Option<u32>, dry_run: bool, token_revoked: impl Future<Output = ()>) {
-        let _guard = self.bulks.registry.writer().lifelines().hold("a bulk operation");
+        let _guard = self.bulks.registry.writer().panic_guards().hold("a bulk operation");
         let work = async {
             self.count().await?;
             if !dry_run {
@@ -318,7 +318,7 @@ impl BulkRun {
         tracing::info!(bulk = self.id, state = state.name(), done, skipped, error, "bulk operation ended");
         view = BulkView { state, error, ended_at, ..view };
         if !dry_run {
-            self.bulks.audit.note_end(&self.caller, &view).await;
+            self.bulks.audit.record_bulk_end(&self.caller, &view).await;
         }
         self.bulks.change(self.id, |known| *known = view);
     }

@@ -31,7 +31,7 @@ impl DispatcherParts {
     /// and the shards of other namespaces only if it may see these.
     pub(super) async fn cluster_view(&self, caller: &Caller) -> Result<ClusterView, ApiError> {
         let (grant, scope) = (&caller.grant, self.access.scope());
-        let mut view = self.seats.view();
+        let mut view = self.leadership.view();
         let mut nodes = self.nodes(&view).await?;
         let is_confined =
             scope.catalog.get().has_several() && (grant.is_limited() || !self.access.sees_namespaces(caller));
@@ -69,10 +69,10 @@ impl DispatcherParts {
 
     /// Drains a node, so that another node takes over its shards.
     pub(super) async fn drain(&self, node: Option<String>, hold_ms: u64) -> Result<ops::Done, ApiError> {
-        if let Some(trouble) = self.writer.store().trouble().filter(|_| !self.seats.is_alone()) {
+        if let Some(trouble) = self.writer.store().trouble().filter(|_| !self.leadership.is_alone()) {
             return Err(ApiError::new(ErrorCode::Conflict, format!("no node can take over now: {trouble}")));
         }
-        let nodes = self.nodes(&self.seats.view()).await?;
+        let nodes = self.nodes(&self.leadership.view()).await?;
         if let Some(wanted) = &node {
             let known = nodes.iter().find(|known| known.name == *wanted);
             let known = known.ok_or_else(|| {
@@ -96,11 +96,11 @@ impl DispatcherParts {
         if !nodes.iter().any(|known| other(&known)) {
             return Err(cluster::no_other_node());
         }
-        self.seats.drain(node, hold_ms).await.map(|()| ops::Done { count: 1 })
+        self.leadership.drain(node, hold_ms).await.map(|()| ops::Done { count: 1 })
     }
 
     pub(super) async fn set_maintenance(&self, node: &str, is_on: bool) -> Result<ops::Done, ApiError> {
-        if self.seats.is_alone() {
+        if self.leadership.is_alone() {
             return Err(cluster::no_other_node());
         }
         let scope = self.access.scope();
@@ -180,7 +180,7 @@ pub(super) fn dead_nodes(parts: &DispatcherParts) -> Vec<String> {
     let (membership, own) =
         (parts.cluster.membership(), cluster::node_from_facts(&parts.node, &parts.cluster.facts()));
     // The list also considers the heartbeats in the database.
-    let nodes = cluster::node_list(&parts.seats.view(), &membership, own, parts.clock.now()).into_iter();
+    let nodes = cluster::node_list(&parts.leadership.view(), &membership, own, parts.clock.now()).into_iter();
     let gone = nodes.filter(|node| node.state == NodeState::Gone).map(|node| node.name);
     gone.filter(|name| membership.has_died(name, parts.clock.system_wall())).collect()
 }

@@ -5,7 +5,7 @@ use windlass_core::access::{Caller, Grant};
 use windlass_core::filter::Filter;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, JobState};
-use windlass_core::queue::{Command, Ending, LeaseNote};
+use windlass_core::queue::{CancelMode, Command, LeaseNote};
 use windlass_core::requests::ops::{self, Accepted, ServerTime};
 use windlass_core::requests::{
     ApiError, EnqueueOutcome, ErrorCode, JobPage, JobView, Request, Response, ScheduleView,
@@ -57,7 +57,7 @@ impl DispatcherParts {
             UpdateJob(update) => self.update_job(grant, update).await,
             CancelJob { id, queue } => self.cancel_job(Wanted { id, queue: queue.as_ref(), grant }).await,
             TerminateJob { id, queue } => {
-                let command = Command::End { reply: next_request(), id, known: None, how: Ending::AtOnce };
+                let command = Command::End { reply: next_request(), id, known: None, how: CancelMode::AtOnce };
                 self.change_job(Wanted { id, queue: queue.as_ref(), grant }, command).await
             },
             RetryJob { id, queue, reset_attempts } => {
@@ -190,7 +190,7 @@ impl DispatcherParts {
                 let now = self.clock.now().wall;
                 self.history.alerts.change(&self.writer, |rules| rules.silence(*call, now)).await
             },
-            SetQueueAlerts(call) => self.history.alerts.change(&self.writer, |it| it.set_queue(&call)).await,
+            SetQueueAlerts(call) => self.history.alerts.change(&self.writer, |it| it.set_queue_rules(&call)).await,
             TestAlerts => super::alerts::sender::send_test(self).await,
             ListConnections => Ok(self.connections(grant)),
             ListOutboxes => Ok(self.router.outboxes().list()),
@@ -278,7 +278,7 @@ impl DispatcherParts {
 
     async fn purge_queue(&self, caller: &Caller, purge: ops::PurgeQueue) -> Result<ops::Done, ApiError> {
         let (queue, all) = (self.queue(&purge.queue)?, purge.all);
-        self.audit.note_purge_start(caller, describe(&purge.into())).await;
+        self.audit.record_purge_start(caller, describe(&purge.into())).await;
         // A shutdown waits for audited requests, so a long purge must end early.
         let is_stopping = || self.changes.is_closed();
         Ok(ops::Done { count: self.registry.purge(&queue, all, is_stopping).await? })

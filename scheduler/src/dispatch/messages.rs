@@ -120,7 +120,7 @@ impl DispatcherParts {
         if let Some((operation, name)) = changed.audit.zip(queue)
             && let Some(target) = self.router.with_table(|table| audit_target(table, operation, &name, lag))
         {
-            self.audit.note_change(caller, operation, target).await;
+            self.audit.record_change(caller, operation, target).await;
         }
         Ok(Done { count: changed.count })
     }

@@ -113,7 +113,7 @@ impl DispatcherParts {
         if let Some(old) = before.filter(is_seek) {
             let target =
                 format!("stream {name}, consumer {consumer:?}: from offset {old} to {}", view.offset);
-            self.audit.note_change(caller, Operation::SetStreamConsumer, target).await;
+            self.audit.record_change(caller, Operation::SetStreamConsumer, target).await;
         }
         Ok(view)
     }
@@ -126,7 +126,7 @@ impl DispatcherParts {
         let DeleteStreamConsumer { stream, consumer } = &call;
         self.router.delete_consumer(self.router.stream_no(stream)?, consumer).await?;
         let target = format!("stream {stream}, consumer {consumer:?}");
-        self.audit.note_change(caller, Operation::DeleteStreamConsumer, target).await;
+        self.audit.record_change(caller, Operation::DeleteStreamConsumer, target).await;
         Ok(Done { count: 1 })
     }
 

@@ -63,7 +63,7 @@ impl FaktoryState {
         held: Held<Reservation>,
         report: &FailArguments,
     ) -> Result<bool, ApiError> {
-        let verdict = report.verdict(&held.with.terms, self.parts().chance.u64());
+        let verdict = report.verdict(&held.with.terms, self.parts().rng.u64());
         let discards = matches!(verdict, Verdict::Cancelled { .. });
         let recorded = self.report(key, held, verdict).await?;
         if recorded && discards {

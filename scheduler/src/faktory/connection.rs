@@ -205,19 +205,20 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> LineStream<R, W> {
 impl Serve for FaktoryParts {
     const NAME: &'static str = "faktory";
 
-    async fn serve<R, W>(self, reader: R, writer: W, mut origin: PeerOrigin, mut pass: ConnectionPermit)
+    async fn serve<R, W>(self, reader: R, writer: W, mut origin: PeerOrigin, mut permit: ConnectionPermit)
     where
         R: AsyncRead + Unpin + 'static,
         W: AsyncWrite + Unpin + 'static,
     {
         let mut wire =
             LineStream::new(reader, writer, self.budget.clone(), self.shared.parts().memory.deliveries());
-        let (hello, caller) = match timeout_at(pass.deadline(), greet(&mut wire, &mut origin, &self)).await {
-            Ok(Some(greeted)) => greeted,
+        let (hello, caller) = match timeout_at(permit.deadline(), greet(&mut wire, &mut origin, &self)).await
+        {
+            Ok(Some(finish_handshake)) => finish_handshake,
             Ok(None) => return wire.close().await,
             Err(_) => return,
         };
-        pass.greeted();
+        permit.finish_handshake();
         let takes_jobs = if hello.wid.is_some() { TakesJobs::Yes } else { TakesJobs::No };
         let (origin_text, client) =
             (origin.peer().to_string(), hello.hostname.as_deref().unwrap_or_default());
@@ -259,7 +260,7 @@ async fn greet(
     origin: &mut PeerOrigin,
     parts: &FaktoryParts,
 ) -> Option<(FaktoryHello, Arc<Caller>)> {
-    let rng = &parts.shared.parts().chance;
+    let rng = &parts.shared.parts().rng;
     let challenge = parts.is_closed().then(|| Challenge::new([rng.u64(), rng.u64()]));
     wire.out.extend_from_slice(greeting_line(challenge.as_ref()).as_bytes());
     // Flush now, because a client sends nothing until it has read the greeting.

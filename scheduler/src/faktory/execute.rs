@@ -252,7 +252,7 @@ impl FaktorySession {
     fn inbox(&mut self) -> &Inbox {
         self.inbox.get_or_insert_with(|| {
             let holder = self.worker.holder(self.named, self.connection);
-            let (session, rng) = (u64::from(self.connection) + 1, self.parts.shared.parts().chance.clone());
+            let (session, rng) = (u64::from(self.connection) + 1, self.parts.shared.parts().rng.clone());
             // Ignore lease events from the queues. A reservation is ended by the worker's `ACK` or `FAIL` or
             // by its own expiry, even if its lease ends earlier.
             let on_event = Box::new(|_: &_, _: &_| {});

@@ -29,7 +29,7 @@ pub(crate) struct FaktoryStateParts {
     /// The node's clock.
     pub clock: Clock,
     /// The random number generator for password salts and retry jitter.
-    pub chance: Rng,
+    pub rng: Rng,
     /// How long a lease lasts without renewal, in milliseconds.
     pub lease_ms: u64,
     /// Maximum number of connections.

@@ -7,7 +7,7 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, AbortRegistration};
-use windlass_dashboard::Turn;
+use windlass_dashboard::ConnectionPhase;
 
 use super::watched::Progress;
 use crate::listener::{LogLimiter, is_nearly_full};
@@ -59,10 +59,11 @@ impl Watchdog {
         let (mut open, mut quiet) = (connections.len(), Vec::new());
         for Connection { progress, peer, close } in connections.iter() {
             let Some(progress) = progress.upgrade() else { continue };
-            let turn = if progress.is_blocked.get() { Turn::Client } else { progress.turn.get() };
-            let checks = if turn == Turn::Server { 0 } else { progress.quiet_checks.get() + 1 };
+            let phase =
+                if progress.is_blocked.get() { ConnectionPhase::Client } else { progress.phase.get() };
+            let checks = if phase == ConnectionPhase::Server { 0 } else { progress.quiet_checks.get() + 1 };
             progress.quiet_checks.set(checks);
-            if turn != Turn::Idle && checks > STALL_S * CHECKS_PER_S {
+            if phase != ConnectionPhase::Idle && checks > STALL_S * CHECKS_PER_S {
                 if let Some(left_out) = self.log.pass() {
                     tracing::warn!(%peer, left_out, "closing an HTTP connection that has stalled for {STALL_S} s");
                 }
@@ -92,7 +93,7 @@ mod tests {
         let [_idle, partial_request, not_reading, slow] = &all;
         let watched = all.each_ref().map(|it| watchdog.watch(it, ([127, 0, 0, 1], 1).into()));
         let closed = || watched.each_ref().map(|it| it.handle().is_aborted());
-        assert!(partial_request.turn.note_input() && !partial_request.turn.note_input());
+        assert!(partial_request.phase.record_input() && !partial_request.phase.record_input());
         not_reading.is_blocked.set(true);
         slow.is_blocked.set(true);
         (0..30 * CHECKS_PER_S).for_each(|_| watchdog.check());

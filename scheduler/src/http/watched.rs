@@ -9,14 +9,14 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::task::task_tracker::TaskTrackerToken;
-use windlass_dashboard::{CurrentTurn, Hangup};
+use windlass_dashboard::{CurrentPhase, Hangup};
 
 use crate::listener::{PeerOrigin, Stream};
 
 /// The progress of a connection.
 #[derive(Default)]
 pub(super) struct Progress {
-    pub(super) turn: CurrentTurn,
+    pub(super) phase: CurrentPhase,
     /// Whether the socket has refused the last write.
     pub(super) is_blocked: Cell<bool>,
     /// The number of checks since bytes were last read or written. Counting them needs no clock.
@@ -56,7 +56,7 @@ impl AsyncRead for Watched {
         let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
         if room > 0 && buf.remaining() == room {
             self.hangup.notify();
-        } else if self.progress.turn.note_input() {
+        } else if self.progress.phase.record_input() {
             self.progress.quiet_checks.set(0);
         }
         Poll::Ready(read)

@@ -54,13 +54,13 @@ pub(crate) trait Serve: Clone + 'static {
     const NAME: &'static str;
 
     /// Serves a connection until it closes. `pass` holds the handshake deadline. The handler must call
-    /// [`ConnectionPermit::greeted`] on it when the handshake is complete.
+    /// [`ConnectionPermit::finish_handshake`] on it when the handshake is complete.
     fn serve<R, W>(
         self,
         reader: R,
         writer: W,
         origin: PeerOrigin,
-        pass: ConnectionPermit,
+        permit: ConnectionPermit,
     ) -> impl Future<Output = ()> + 'static
     where
         R: AsyncRead + Unpin + 'static,
@@ -89,7 +89,7 @@ pub(crate) trait Handle<R, W>: Clone + 'static {
         reader: R,
         writer: W,
         origin: PeerOrigin,
-        pass: ConnectionPermit,
+        permit: ConnectionPermit,
     ) -> impl Future<Output = ()> + 'static;
 
     /// See [`Serve::excuse`].
@@ -106,9 +106,9 @@ impl<S: Serve, R: AsyncRead + Unpin + 'static, W: AsyncWrite + Unpin + 'static> 
         reader: R,
         writer: W,
         origin: PeerOrigin,
-        pass: ConnectionPermit,
+        permit: ConnectionPermit,
     ) -> impl Future<Output = ()> + 'static {
-        self.serve(reader, writer, origin, pass)
+        self.serve(reader, writer, origin, permit)
     }
 
     fn rejection(&self, why: Rejection) -> Bytes {
@@ -208,8 +208,8 @@ async fn accept<L: Listen>(
             Some(place) => {
                 let mut share = limit.share(peer.ip());
                 if share.take() {
-                    let pass = ConnectionPermit::new(place, permit, share);
-                    sessions.spawn_local(admit::<L, _>(raw, peer, serve, pass, refusal_log));
+                    let permit = ConnectionPermit::new(place, permit, share);
+                    sessions.spawn_local(admit::<L, _>(raw, peer, serve, permit, refusal_log));
                     continue;
                 }
                 // Many workers may share one address. Connections over the per-address limit wait in separate
@@ -219,9 +219,9 @@ async fn accept<L: Listen>(
                     let limit = Arc::clone(&limit);
                     sessions.spawn_local(async move {
                         share.wait().await;
-                        let pass = ConnectionPermit::new(place, limit.admit_unauthenticated().await, share);
+                        let permit = ConnectionPermit::new(place, limit.admit_unauthenticated().await, share);
                         drop(queued);
-                        admit::<L, _>(raw, peer, serve, pass, refusal_log).await;
+                        admit::<L, _>(raw, peer, serve, permit, refusal_log).await;
                     });
                     continue;
                 }
@@ -245,12 +245,12 @@ async fn admit<L: Listen, S: Handle<L::Reader, L::Writer>>(
     raw: L::Raw,
     peer: SocketAddr,
     serve: S,
-    pass: ConnectionPermit,
+    permit: ConnectionPermit,
     refusal_log: Rc<LogLimiter>,
 ) {
-    match timeout_at(pass.deadline(), L::begin(raw, peer)).await {
+    match timeout_at(permit.deadline(), L::begin(raw, peer)).await {
         Ok(Ok(AcceptedStream::Ready(reader, writer, origin))) => {
-            serve.handle(reader, writer, origin, pass).await;
+            serve.handle(reader, writer, origin, permit).await;
         }
         Ok(Ok(AcceptedStream::Plain(mut reader, writer))) => {
             log_refusal(

@@ -63,14 +63,14 @@ impl ConnectionLimit {
     }
 
     /// Counts a new connection from `peer` against the per-address limit.
-    pub(super) fn share(self: &Arc<Self>, peer: IpAddr) -> Share {
+    pub(super) fn share(self: &Arc<Self>, peer: IpAddr) -> AddressPermit {
         let origin = origin(peer);
         let new =
             || Shared { permits: Arc::new(Semaphore::new(UNGREETED_PER_ADDRESS_MAX)), unauthenticated: 0 };
         let mut shares = lock(&self.shares);
         let shared = shares.entry(origin).or_insert_with(new);
         shared.unauthenticated += 1;
-        Share { limit: Arc::clone(self), origin, permits: Arc::clone(&shared.permits), held: None }
+        AddressPermit { limit: Arc::clone(self), origin, permits: Arc::clone(&shared.permits), held: None }
     }
 
     /// Returns a slot for a connection that must wait, or `None` if too many are already waiting.
@@ -105,14 +105,14 @@ fn origin(peer: IpAddr) -> IpAddr {
 
 /// A guard that counts one connection against the per-address limit until it is dropped.
 #[derive(Debug)]
-pub(super) struct Share {
+pub(super) struct AddressPermit {
     limit: Arc<ConnectionLimit>,
     origin: IpAddr,
     permits: Arc<Semaphore>,
     held: Option<OwnedSemaphorePermit>,
 }
 
-impl Share {
+impl AddressPermit {
     /// Tries to take a permit. Returns `false` if the address has reached its limit.
     pub(super) fn take(&mut self) -> bool {
         self.held = Arc::clone(&self.permits).try_acquire_owned().ok();
@@ -125,7 +125,7 @@ impl Share {
     }
 }
 
-impl Drop for Share {
+impl Drop for AddressPermit {
     fn drop(&mut self) {
         let mut shares = lock(&self.limit.shares);
         if let Some(shared) = shares.get_mut(&self.origin) {
@@ -143,7 +143,7 @@ impl Drop for Share {
 #[derive(Debug)]
 pub(crate) struct ConnectionPermit {
     place: OwnedSemaphorePermit,
-    unauthenticated: Option<(Option<OwnedSemaphorePermit>, Share)>,
+    unauthenticated: Option<(Option<OwnedSemaphorePermit>, AddressPermit)>,
     deadline: Instant,
 }
 
@@ -152,7 +152,7 @@ impl ConnectionPermit {
     pub(super) fn new(
         place: OwnedSemaphorePermit,
         unauthenticated: Option<OwnedSemaphorePermit>,
-        share: Share,
+        share: AddressPermit,
     ) -> ConnectionPermit {
         let deadline = Instant::now() + Duration::from_millis(limits::HANDSHAKE_MS_MAX);
         ConnectionPermit { place, unauthenticated: Some((unauthenticated, share)), deadline }
@@ -170,7 +170,7 @@ impl ConnectionPermit {
 
     /// Marks the connection as authenticated, so that it no longer counts against the limits for
     /// unauthenticated connections.
-    pub(crate) fn greeted(&mut self) {
+    pub(crate) fn finish_handshake(&mut self) {
         self.unauthenticated = None;
     }
 }
@@ -196,7 +196,7 @@ mod tests {
                 .is_err()
         };
         assert!(waits(Arc::clone(&limit)).await, "one more connection waits");
-        inside[0].greeted();
+        inside[0].finish_handshake();
         assert!(!waits(Arc::clone(&limit)).await, "an authenticated connection frees its slot");
         assert_eq!(limit.taken() as usize, UNGREETED_MAX, "an authenticated connection still counts as open");
         drop(inside);

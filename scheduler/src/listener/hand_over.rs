@@ -24,7 +24,7 @@ pub(crate) struct RoutedConnection {
     pub(crate) received: Bytes,
     pub(crate) origin: PeerOrigin,
     /// The connection's place in the limits of the node's port.
-    pub(crate) pass: ConnectionPermit,
+    pub(crate) permit: ConnectionPermit,
 }
 
 /// The connections of one protocol that are on their way to a namespace.
@@ -52,7 +52,7 @@ impl Listener {
 
 async fn receive(mut inbox: Inbox, serve: impl Serve, open: Arc<ConnectionLimit>, sessions: TaskTracker) {
     let (rejections, reserve) = (TaskTracker::new(), ConnectionLimit::new(RESERVE_MAX));
-    while let Some(RoutedConnection { reader, writer, received, origin, pass }) =
+    while let Some(RoutedConnection { reader, writer, received, origin, permit }) =
         inbox.connections.recv().await
     {
         let (reader, writer) = match register_here(reader, writer) {
@@ -62,7 +62,7 @@ async fn receive(mut inbox: Inbox, serve: impl Serve, open: Arc<ConnectionLimit>
                 continue;
             }
         };
-        let handler = match (inbox.reached_quota)(&open, pass.free_places()) {
+        let handler = match (inbox.reached_quota)(&open, permit.free_places()) {
             None => Ok((serve.clone(), None)),
             Some(max) => {
                 let handler = serve.beyond_limit(max, reserve.taken());
@@ -71,7 +71,7 @@ async fn receive(mut inbox: Inbox, serve: impl Serve, open: Arc<ConnectionLimit>
         };
         match handler.and_then(|handler| Ok((handler, open.take().ok_or(open.max())?))) {
             Ok(((handler, reserved), place)) => {
-                let serving = handler.serve(Cursor::new(received).chain(reader), writer, origin, pass);
+                let serving = handler.serve(Cursor::new(received).chain(reader), writer, origin, permit);
                 // Without the box, the task would reserve memory for the large future twice.
                 let serving = Box::pin(serving);
                 sessions.spawn_local(async move {

@@ -72,24 +72,24 @@ impl Serve for SessionParts {
         mut reader: R,
         mut writer: W,
         mut origin: PeerOrigin,
-        mut pass: ConnectionPermit,
+        mut permit: ConnectionPermit,
     ) where
         R: AsyncRead + Unpin + 'static,
         W: AsyncWrite + Unpin + 'static,
     {
         let mut buffer = BytesMut::with_capacity(limits::FRAME_BYTES_MAX_UNGREETED);
         let greeting =
-            timeout_at(pass.deadline(), read_hello(&mut reader, &mut buffer, &mut origin, &self)).await;
+            timeout_at(permit.deadline(), read_hello(&mut reader, &mut buffer, &mut origin, &self)).await;
         let peer = origin.peer();
         let (hello, caller) = match greeting.unwrap_or_else(|_| Err(handshake_timeout())) {
-            Ok(greeted) => greeted,
+            Ok(finish_handshake) => finish_handshake,
             Err(ConnectionEnd::Gone) => return,
             Err(ConnectionEnd::Http) => return write_and_close(&mut writer, &not_http(Self::NAME)).await,
             Err(ConnectionEnd::Refused(error)) => {
                 return refuse(&mut writer, peer, error, &self.budget).await;
             }
         };
-        pass.greeted();
+        permit.finish_handshake();
         let takes_jobs = if hello.worker.is_some() { TakesJobs::Yes } else { TakesJobs::No };
         let _listed =
             self.access.list_connection(&caller, Self::NAME, peer.to_string(), &hello.client, takes_jobs);

@@ -199,7 +199,7 @@ impl SessionActor {
     fn try_fetch(&mut self, ctx: &Context<Self>) -> bool {
         let Some(worker) = &mut self.worker else { return true };
         let (id, blocks) = (worker.id, worker.fetcher.may_block());
-        let Some((name, slots)) = worker.fetcher.next(self.parts.chance.u64()) else { return true };
+        let Some((name, slots)) = worker.fetcher.next(self.parts.rng.u64()) else { return true };
         let kinds = (!worker.kinds.is_any()).then(|| worker.kinds.clone());
         let asked = self.find(&name).is_some_and(|handle| {
             self.link.touch(&handle);

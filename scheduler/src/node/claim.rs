@@ -100,9 +100,9 @@ impl SharedNode {
         if is_early && tokio::time::timeout_at(self.first_claim_at, claim.release.cancelled()).await.is_ok() {
             return Ok(TermEnd::Orderly);
         }
-        let nonce = Nonce(host.config.chance.u128());
+        let nonce = Nonce(host.config.rng.u128());
         let Some(store) = self.claim(&record, &claim, nonce).await? else { return Ok(TermEnd::Orderly) };
-        if claim.row.seat.owner.is_some() {
+        if claim.row.leader.owner.is_some() {
             self.takeovers.announce(&host.joined.cluster, claim.row.nonce);
         }
         let is_default = name.is_default();
@@ -145,8 +145,8 @@ impl SharedNode {
         claim: &Claim,
         nonce: Nonce,
     ) -> Result<Option<Arc<PgStore>>, String> {
-        let who = Claimant { name: self.name.clone(), presence: self.presence.clone(), shard: claim.shard };
-        let (database, seen, why) = (claim.database.clone(), claim.row.seat.clone(), claim.why.clone());
+        let who = Claimant { name: self.name.clone(), addresses: self.addresses.clone(), shard: claim.shard };
+        let (database, seen, why) = (claim.database.clone(), claim.row.leader.clone(), claim.why.clone());
         let (bounds, theirs) = (store_config_of(&self.host.config, record).bounds(), record.clone());
         let claiming = spawn_blocking(move || {
             let store = PgStore::claim(&database, &who, &seen, nonce, bounds, &why)?;

@@ -19,7 +19,7 @@ use windlass_core::store::keys::meta_key;
 use windlass_core::wire::{GossipInvitation, GossipKey, NodeAt};
 
 use super::descriptors::ConnectionShares;
-use super::ports::presence;
+use super::ports::advertised_addresses;
 use super::table::RESPONSE_TIMEOUT;
 use super::{NodeConfig, StartError, quota};
 use crate::access::{Access, Audit, ConfiguredTokens};
@@ -79,7 +79,7 @@ pub(super) struct JoinedCluster {
     pub(super) cluster: Cluster,
     /// The handle for reading which node owns each shard. `None` with an embedded store, which allows only
     /// one node.
-    pub(super) seats: Option<Leadership>,
+    pub(super) leadership: Option<Leadership>,
     /// Addresses of the other nodes. `None` with an embedded store.
     pub(super) others: Option<watch::Receiver<Vec<NodeAt>>>,
     /// The counters of the traffic that this node has forwarded to other nodes.
@@ -93,10 +93,10 @@ impl JoinedCluster {
         node: &str,
         addrs: Addrs,
     ) -> Result<JoinedCluster, StartError> {
-        let own = own_facts(&presence(addrs, config.advertise.as_deref()));
+        let own = own_facts(&advertised_addresses(addrs, config.advertise.as_deref()));
         // No other server needs the key, and workers get it whenever they connect, so it is not stored.
         let cluster = gossip(config, node, own, GossipKey(rand::random())).await?;
-        Ok(JoinedCluster { cluster, seats: None, others: None, traffic: Traffic::default() })
+        Ok(JoinedCluster { cluster, leadership: None, others: None, traffic: Traffic::default() })
     }
 }
 
@@ -171,7 +171,7 @@ impl LocalNode {
         writer: StoreWriter,
     ) -> Result<(LocalNode, SessionParts), StartError> {
         let Setup { node, scope, outboxes, shares, tls, joined, .. } = setup;
-        let (clock, rng) = (config.clock.clone(), config.chance.clone());
+        let (clock, rng) = (config.clock.clone(), config.rng.clone());
         task::guarded("check the clock", clock.clone().keep_pace());
         let guards = guards(config, scope.clone(), &writer)?;
         let (registry, workers) = (recover(config, &scope, &writer)?, start_worker_registry(config));
@@ -184,11 +184,11 @@ impl LocalNode {
             .map_err(unreadable)?;
         let schedules = schedules::start(router.clone(), writer.clone(), clock.clone(), rng.clone())?;
         let peers = peers(&joined, &node, &writer, &rng).await?;
-        let JoinedCluster { cluster, seats, traffic, .. } = joined;
+        let JoinedCluster { cluster, leadership, traffic, .. } = joined;
         let (shard, epoch) = (scope.record.shard, writer.store().epoch());
-        let seats = seats.unwrap_or_else(|| Leadership::alone_with(shard, &node, epoch, &clock));
+        let leadership = leadership.unwrap_or_else(|| Leadership::alone_with(shard, &node, epoch, &clock));
         // All namespaces follow the same gossip, so only one of them logs its changes.
-        cluster.tell_and_log(workers.clone(), scope.name().is_default());
+        cluster.report_members(workers.clone(), scope.name().is_default());
         let budget = Arc::new(RequestLimits::new(shares.native, config.memory.enqueue_bytes(), setup.memory));
         let phases = ShutdownPhases::default();
         let parts = Arc::new(DispatcherParts {
@@ -209,7 +209,7 @@ impl LocalNode {
             audit: guards.1,
             schedules,
             cluster,
-            seats,
+            leadership,
             traffic,
             tls,
             writer,
@@ -312,14 +312,14 @@ pub(super) fn guards(
     scope: Scope,
     writer: &StoreWriter,
 ) -> Result<(Access, Audit), StartError> {
-    let (clock, rng) = (config.clock.clone(), config.chance.clone());
+    let (clock, rng) = (config.clock.clone(), config.rng.clone());
     let access = Access::recover_in(scope, writer.clone(), clock.clone(), rng, ConfiguredTokens::of(config))?;
     config.check_exposure(access.is_closed())?;
     Ok((access, Audit::recover(writer.clone(), clock)?))
 }
 
 fn start_outboxes(outboxes: &Outboxes, parts: &DispatcherParts) -> Result<OutboxRelays, StartError> {
-    let started = outboxes.start(&parts.router, &parts.clock, parts.writer.lifelines());
+    let started = outboxes.start(&parts.router, &parts.clock, parts.writer.panic_guards());
     started.map_err(|e| StartError::Failed(format!("the outboxes cannot be started: {e}")))
 }
 
@@ -339,7 +339,7 @@ fn recover(config: &NodeConfig, scope: &Scope, writer: &StoreWriter) -> Result<Q
     let parts = QueueRegistryParts {
         writer: writer.clone(),
         clock: config.clock.clone(),
-        chance: config.chance.clone(),
+        rng: config.rng.clone(),
         // The worker registry must find a silent worker first. A queue would hand the jobs back to that
         // worker, and they would be lost twice. The registry counts from the last frame, which may follow a
         // heartbeat.
@@ -368,7 +368,7 @@ async fn router(
     registry: &QueueRegistry,
     writer: &StoreWriter,
 ) -> Result<Router, StartError> {
-    let (clock, rng) = (config.clock.clone(), config.chance.clone());
+    let (clock, rng) = (config.clock.clone(), config.rng.clone());
     let mut limits = windlass_core::routing::TopologyLimits::default();
     // Raise the memory limit for bindings by an eighth of `--memory`. Waiting jobs get the same share.
     limits.binding_bytes += config.memory.window_bytes();
@@ -400,7 +400,7 @@ fn sessions(
         api: Dispatcher::new(api),
         hub: api.hub.clone(),
         clock: config.clock.clone(),
-        chance: config.chance.clone(),
+        rng: config.rng.clone(),
         greeting: Arc::new(greeting),
         peers,
         access: api.access.clone(),
@@ -435,7 +435,7 @@ fn polls(
         registry: registry.clone(),
         hub: workers.clone(),
         clock: config.clock.clone(),
-        chance: config.chance.clone(),
+        rng: config.rng.clone(),
         heartbeat_ms: config.heartbeat_ms,
         lease_ms: config.lease_ms,
         draining: phases.draining.clone(),
@@ -453,7 +453,7 @@ fn faktory_state(
     FaktoryState::new(FaktoryStateParts {
         registry: registry.clone(),
         clock: config.clock.clone(),
-        chance: config.chance.clone(),
+        rng: config.rng.clone(),
         lease_ms: config.lease_ms,
         connections_max: shares.faktory,
         memory: budget.memory.clone(),
@@ -474,7 +474,7 @@ async fn amqp_state(
     let state = AmqpState::recover(AmqpStateParts {
         router: parts.router.clone(),
         clock: config.clock.clone(),
-        chance: config.chance.clone(),
+        rng: config.rng.clone(),
         lease_ms: config.lease_ms,
         connections_max: shares.amqp,
         memory: parts.budget.memory.clone(),
@@ -508,8 +508,8 @@ pub(super) fn advertised_addr(addr: SocketAddr, host: Option<&str>) -> String {
 
 /// Returns the initial key-value pairs that the node publishes in the gossip. The state is `Owner`, because a
 /// node with an embedded store is the owner from the start.
-pub(super) fn own_facts(presence: &NodeAddresses) -> Facts {
-    let NodeAddresses { http, native, faktory, .. } = presence.clone();
+pub(super) fn own_facts(addresses: &NodeAddresses) -> Facts {
+    let NodeAddresses { http, native, faktory, .. } = addresses.clone();
     let ports = [(facts::HTTP, http), (facts::NATIVE, native), (facts::FAKTORY, faktory)];
     let words = [
         (facts::ROLE, facts::SERVER.to_owned()),
@@ -526,7 +526,7 @@ pub(super) async fn name_of(config: &NodeConfig, writer: &StoreWriter) -> Result
     if let Some(name) = &config.name {
         return Ok(name.to_string());
     }
-    let initial = format!("node-{:016x}", config.chance.u64());
+    let initial = format!("node-{:016x}", config.rng.u64());
     let id = read_or_init(writer, "node", initial.into()).await?;
     Ok(String::from_utf8_lossy(&id).into_owned())
 }

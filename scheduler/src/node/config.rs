@@ -162,7 +162,7 @@ pub struct NodeConfig {
     /// The node's clock. Defaults to the system clock.
     pub clock: Clock,
     /// The random number generator. Defaults to one seeded by the operating system.
-    pub chance: Rng,
+    pub rng: Rng,
 }
 
 impl NodeConfig {
@@ -204,7 +204,7 @@ impl NodeConfig {
             reserve_management: false,
             clock_reference: ClockReference::default(),
             clock: Clock::system(),
-            chance: Rng::system(),
+            rng: Rng::system(),
         }
     }
 

@@ -75,7 +75,7 @@ impl Table {
         let of = |node: &NodeRow| {
             let outboxes = reports.get(node.status.name.as_str())?.outboxes.as_ref()?;
             let outboxes = outboxes.iter().filter(|outbox| namespace_of(outbox) == *namespace);
-            let port = node.presence.amqp.as_ref().map(|_| "an AMQP port".to_owned());
+            let port = node.addresses.amqp.as_ref().map(|_| "an AMQP port".to_owned());
             Some(outboxes.map(|outbox| format!("the outbox {outbox}")).chain(port).collect::<Services>())
         };
         let Some(own) = nodes.iter().find(|node| node.status.name.as_str() == self.node).and_then(of) else {

@@ -17,10 +17,10 @@ use windlass_dashboard::{
     ConnectFuture, Directory, Location, LocationFuture, NodeFigures, Owner, OwnerStream,
 };
 
-use super::table::{Place, Table};
+use super::table::{NamespaceLookup, Table};
 use crate::cluster::proxy::{OWNER_WAIT, Peer, Protocol};
 use crate::cluster::shard_watch::ClusterView;
-use crate::namespaces::{Places, Restores};
+use crate::namespaces::{NamespaceLocator, Restores};
 use crate::store::StoreConfig;
 
 /// A report that arrives this many rounds after the last known one was measured after that one became known.
@@ -38,10 +38,12 @@ impl Directory for Table {
         let (table, name) = (self.clone(), name.clone());
         Box::pin(async move {
             match Table::locate(&table, &name, Instant::now() + OWNER_WAIT).await {
-                Place::Local(_) => Location::Here,
-                Place::Remote(shard, peer) => Location::Remote(Arc::new(RemoteOwner { table, shard, peer })),
-                Place::Unavailable(why) => Location::Unavailable(why),
-                Place::Unknown => Location::Unknown,
+                NamespaceLookup::Local(_) => Location::Here,
+                NamespaceLookup::Remote(shard, peer) => {
+                    Location::Remote(Arc::new(RemoteOwner { table, shard, peer }))
+                }
+                NamespaceLookup::Unavailable(why) => Location::Unavailable(why),
+                NamespaceLookup::Unknown => Location::Unknown,
             }
         })
     }
@@ -104,7 +106,7 @@ impl Owner for RemoteOwner {
     }
 }
 
-impl Places for Table {
+impl NamespaceLocator for Table {
     fn problems(&self, shard: ShardNo) -> Vec<String> {
         let catalog = self.catalog.get();
         let (Some(record), Some(local)) = (catalog.of_shard(shard), self.local(shard)) else {

@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 
 use tokio::sync::watch;
 
-use super::run::{NodeOrder, Started, run};
+use super::run::{NodeOrder, StartedNode, run};
 use super::{NodeConfig, StartError};
 use crate::dispatch::Dispatcher;
 
@@ -16,7 +16,7 @@ pub struct Node;
 /// A node that runs on its own thread. Dropping the handle stops the node immediately, like
 /// [`kill`](RunningNode::kill).
 pub struct RunningNode {
-    started: Started,
+    started: StartedNode,
     orders: watch::Sender<NodeOrder>,
     ended: watch::Receiver<bool>,
     thread: Mutex<Option<JoinHandle<()>>>,

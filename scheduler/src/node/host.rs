@@ -13,7 +13,7 @@ use super::compose::{Addrs, JoinedCluster};
 use super::descriptors::ConnectionShares;
 use super::front::Front;
 use super::ports::Ports;
-use super::run::{NodeOrder, Started};
+use super::run::{NodeOrder, StartedNode};
 use super::table::Table;
 use crate::dispatch::Dispatcher;
 use crate::listener::{ConnectionLimit, ProxyHeaders};
@@ -91,8 +91,8 @@ impl Host {
         Addrs { gossip: self.joined.cluster.addr(), ..self.ports.addrs }
     }
 
-    pub(super) fn started(&self) -> Started {
-        Started { addrs: self.addrs(), api: Arc::clone(&self.api) }
+    pub(super) fn started(&self) -> StartedNode {
+        StartedNode { addrs: self.addrs(), api: Arc::clone(&self.api) }
     }
 
     /// Resolves when the namespaces must stop.

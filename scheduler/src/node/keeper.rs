@@ -16,7 +16,7 @@ use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::table::Table;
 use crate::access::Access;
-use crate::namespaces::{CatalogEdit, CatalogEditor, Places};
+use crate::namespaces::{CatalogEdit, CatalogEditor, NamespaceLocator};
 use crate::task;
 
 /// The delay before a step that has failed is repeated.

@@ -37,7 +37,7 @@ use super::descriptors::{ConnectionShares, raise_limit};
 use super::host::Host;
 use super::maintenance::has_other_candidate;
 use super::port_roles::PortRoles;
-use super::ports::{Ports, RelayShared, Relays, presence};
+use super::ports::{Ports, RelayShared, Relays, advertised_addresses};
 use super::run::{NodeOrder, StartedSender};
 use super::table::{MEASURE_TIMEOUT, Table};
 use super::{NodeConfig, StartError};
@@ -71,7 +71,7 @@ const CHECK_INTERVAL: Duration = Duration::from_millis(250);
 pub(super) struct SharedNode {
     pub(super) host: Rc<Host>,
     pub(super) name: NodeName,
-    pub(super) presence: NodeAddresses,
+    pub(super) addresses: NodeAddresses,
     pub(super) databases: Databases,
     pub(super) watch: ShardWatch,
     pub(super) roles: PortRoles,
@@ -158,13 +158,13 @@ impl SharedNode {
         let shared_key = prepared?;
         let first_claim_at = compare_at_start(databases.main(), &clock, &mut config.clock_reference).await;
         task::guarded("check the clock", clock.clone().keep_pace());
-        let presence = presence(ports.addrs, config.advertise.as_deref());
-        let cluster = gossip(&config, name.as_str(), own_facts(&presence), shared_key).await?;
+        let addresses = advertised_addresses(ports.addrs, config.advertise.as_deref());
+        let cluster = gossip(&config, name.as_str(), own_facts(&addresses), shared_key).await?;
         let peers = PeerAddresses::keep(cluster.clone(), name.clone());
-        let key = Nonce(config.chance.u128());
+        let key = Nonce(config.rng.u128());
         let (watch, shards) = ShardWatch::start(WatchSettings {
             me: name.clone(),
-            presence: presence.clone(),
+            addresses: addresses.clone(),
             key,
             rebalance: config.rebalance,
             databases: databases.clone(),
@@ -176,8 +176,9 @@ impl SharedNode {
             "report the namespaces",
             table.clone().keep_reporting(watch.clone(), config.outboxes.names()),
         );
-        let (owners, seats, drains) = OwnerHistory::new();
-        let joined = JoinedCluster { cluster, seats: Some(seats), others: Some(peers.others()), traffic };
+        let (owners, leadership, drains) = OwnerHistory::new();
+        let joined =
+            JoinedCluster { cluster, leadership: Some(leadership), others: Some(peers.others()), traffic };
         let headers = ProxyHeaders::of_node(key.into(), clock);
         let host = Rc::new(Host::new(config, ports, shares, table, joined, Some(headers)));
         let node = SharedNode {
@@ -190,7 +191,7 @@ impl SharedNode {
             ready: Cell::new(Some(ready)),
             host,
             name,
-            presence,
+            addresses,
             databases,
             watch,
             owners,

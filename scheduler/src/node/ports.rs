@@ -79,7 +79,7 @@ impl Ports {
 
 /// Returns the addresses at which other machines reach the ports. If `host` is given, it replaces the IP
 /// address.
-pub(super) fn presence(addrs: Addrs, host: Option<&str>) -> NodeAddresses {
+pub(super) fn advertised_addresses(addrs: Addrs, host: Option<&str>) -> NodeAddresses {
     let at = |addr: Option<SocketAddr>| addr.map(|addr| advertised_addr(addr, host));
     let Addrs { http, native, faktory, amqp, gossip: _ } = addrs;
     NodeAddresses { native: at(native), http: at(http), faktory: at(faktory), amqp: at(amqp) }
@@ -148,11 +148,11 @@ impl Relays {
 
     /// Points the proxies at the owner named in `row`.
     pub(super) fn follow(&self, row: &ShardRow, me: &NodeName) {
-        let owned = row.seat.owner.as_ref().is_some_and(|owner| owner != me);
+        let owned = row.leader.owner.as_ref().is_some_and(|owner| owner != me);
         let key = row.introduced_with.map(ProxyHeaderKey::from);
         for (_, protocol, owner_sender) in &self.relays {
             let target = protocol
-                .address(&row.presence)
+                .address(&row.addresses)
                 .filter(|_| owned)
                 .map(|at| RelayTarget { key, ..RelayTarget::plain(at) });
             owner_sender.send_if_modified(|known| {

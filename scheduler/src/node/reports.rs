@@ -66,7 +66,7 @@ pub(super) fn owner_of<'a>(view: &'a ClusterView, reports: &Reports, shard: Shar
         (row.is_none() || view.problems.contains_key(&shard)) && !view.problems.contains_key(&DEFAULT_SHARD);
     let live =
         view.nodes.iter().filter(|node| has_newer_reports && node.status.silent_ms < limits::NODE_SILENCE_MS);
-    live.map(|node| &node.status.name).find(serves).or_else(|| row?.seat.owner.as_ref())
+    live.map(|node| &node.status.name).find(serves).or_else(|| row?.leader.owner.as_ref())
 }
 
 impl Table {
@@ -135,7 +135,7 @@ impl Table {
             let reports = self.reports.borrow();
             let others = view.nodes.iter().filter(|node| node.status.name.as_str() != self.node);
             let peers = others.filter_map(|node| {
-                let (name, addresses) = (node.status.name.to_string(), node.presence.clone());
+                let (name, addresses) = (node.status.name.to_string(), node.addresses.clone());
                 let certificate = reports.get(&name)?.certificate;
                 Some((
                     &node.status.name,

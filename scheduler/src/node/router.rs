@@ -14,7 +14,7 @@ use windlass_core::cluster::ShardNo;
 use windlass_core::requests::choose_namespace;
 use windlass_core::requests::{ApiError, ErrorCode};
 
-use super::table::{Place, Table};
+use super::table::{NamespaceLookup, Table};
 use crate::access::ConfiguredTokens;
 use crate::cluster::proxy::{OWNER_WAIT, Peer, PeerStream, Protocol, REDIAL};
 use crate::listener::{
@@ -53,9 +53,9 @@ impl Handle<PeerReader, PeerWriter> for ConnectionRouter {
         reader: PeerReader,
         writer: PeerWriter,
         origin: PeerOrigin,
-        pass: ConnectionPermit,
+        permit: ConnectionPermit,
     ) {
-        let connection = RoutedConnection { reader, writer, received: Bytes::new(), origin, pass };
+        let connection = RoutedConnection { reader, writer, received: Bytes::new(), origin, permit };
         if let Some(only) = self.table.only_namespace() {
             // If the namespace is stopping, the connection is closed and the client tries again.
             return drop(only.inbox(self.protocol).send(connection).await);
@@ -84,11 +84,11 @@ impl ConnectionRouter {
                 drop(inbox.send(RoutedConnection { origin: connection.origin.routed(), ..connection }));
             }
             Ok(Route::Remote(shard, owner, stream)) => {
-                let RoutedConnection { reader, writer, received, mut pass, .. } = connection;
+                let RoutedConnection { reader, writer, received, mut permit, .. } = connection;
                 // The connection to the owner needs a second file descriptor. If the port is full, the count
                 // is off by one until this connection closes.
                 let _descriptor = self.limit.reserve(1);
-                pass.greeted();
+                permit.finish_handshake();
                 let replaced = self.table.replaced(shard, &owner);
                 self.table.traffic.forward(self.protocol, reader, writer, stream, received, replaced).await;
             }
@@ -109,8 +109,8 @@ impl ConnectionRouter {
     /// # Errors
     /// Returns the last bytes to send to the client.
     async fn read_login(&self, connection: &mut RoutedConnection) -> Result<Login, Bytes> {
-        let RoutedConnection { reader, writer, origin, pass, .. } = connection;
-        let (mut buffer, deadline) = (BytesMut::new(), pass.deadline());
+        let RoutedConnection { reader, writer, origin, permit, .. } = connection;
+        let (mut buffer, deadline) = (BytesMut::new(), permit.deadline());
         // After a timeout, the protocol's reader below times out too, and has the right message.
         if let Ok(Err(_)) = timeout_at(deadline, origin.read_header(reader, &mut buffer)).await {
             return Err(Bytes::new());
@@ -134,21 +134,23 @@ impl ConnectionRouter {
         let deadline = Instant::now() + OWNER_WAIT;
         let why = loop {
             let why = match table.locate(&name, deadline).await {
-                Place::Unknown => {
+                NamespaceLookup::Unknown => {
                     return Err(self.configured.refuse_unknown(&table.catalog, false, &name, token));
                 }
-                Place::Unavailable(why) => break why,
+                NamespaceLookup::Unavailable(why) => break why,
                 // The wait is limited, so that a stalled namespace cannot use up the port's slots for
                 // unauthenticated connections.
-                Place::Local(local) => {
+                NamespaceLookup::Local(local) => {
                     match timeout_at(deadline, local.inbox(self.protocol).clone().reserve_owned()).await {
                         Ok(Ok(inbox)) => return Ok(Route::Local(inbox)),
                         _ => format!("namespace {name} accepts no connections at this moment; try again"),
                     }
                 }
                 // Two nodes with different views must not pass a connection back and forth.
-                Place::Remote(..) if origin.is_routed() => format!("namespace {name} is moving; try again"),
-                Place::Remote(shard, owner) => {
+                NamespaceLookup::Remote(..) if origin.is_routed() => {
+                    format!("namespace {name} is moving; try again")
+                }
+                NamespaceLookup::Remote(shard, owner) => {
                     let (endpoints, needs_tls) = ((origin.peer(), origin.server()), table.tls.is_some());
                     match owner.connect(self.protocol, endpoints, needs_tls, &table.clock).await {
                         Ok(stream) => return Ok(Route::Remote(shard, owner, stream)),

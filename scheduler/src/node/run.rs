@@ -35,13 +35,13 @@ impl NodeOrder {
 }
 
 /// The addresses and the dispatcher of a node that has started.
-pub(super) struct Started {
+pub(super) struct StartedNode {
     pub addrs: Addrs,
     /// The current dispatcher of `default`. While another node owns that namespace, its requests fail.
     pub api: Arc<RwLock<Dispatcher>>,
 }
 
-pub(super) type StartedSender = SyncSender<Result<Started, StartError>>;
+pub(super) type StartedSender = SyncSender<Result<StartedNode, StartError>>;
 
 /// Builds the single-threaded tokio runtime for an arbiter.
 pub(super) fn current_thread() -> tokio::runtime::Runtime {

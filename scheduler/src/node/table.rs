@@ -82,7 +82,7 @@ pub(super) struct PlaceMap {
 }
 
 /// The result of looking up a namespace.
-pub(super) enum Place {
+pub(super) enum NamespaceLookup {
     Local(Arc<LocalNamespace>),
     Remote(ShardNo, Arc<Peer>),
     /// The reason is sent to clients before they are authenticated, so it contains no details.
@@ -188,26 +188,29 @@ impl Table {
     }
 
     /// Looks up a namespace, and waits until `deadline` if it has no owner.
-    pub(super) async fn locate(&self, name: &NamespaceName, deadline: Instant) -> Place {
+    pub(super) async fn locate(&self, name: &NamespaceName, deadline: Instant) -> NamespaceLookup {
         // Another node may have created the namespace a moment ago.
         if let Some(watch) = self.watch.get()
             && self.catalog.get().named(name).is_none()
         {
             if !watch.refresh().await {
-                return Place::Unavailable("the list of namespaces cannot be read; try again".to_owned());
+                return NamespaceLookup::Unavailable(
+                    "the list of namespaces cannot be read; try again".to_owned(),
+                );
             }
             self.follow_catalog();
         }
         let shard = match self.catalog.get().named(name) {
             Some(record) if record.state <= NamespaceState::Active => record.shard,
-            _ => return Place::Unknown,
+            _ => return NamespaceLookup::Unknown,
         };
         let mut places = self.places.subscribe();
         loop {
             let (found, has_failed) = {
                 let places = places.borrow_and_update();
-                let local = places.local.get(&shard).cloned().map(Place::Local);
-                let remote = || places.remote.get(&shard).map(|peer| Place::Remote(shard, Arc::clone(peer)));
+                let local = places.local.get(&shard).cloned().map(NamespaceLookup::Local);
+                let remote =
+                    || places.remote.get(&shard).map(|peer| NamespaceLookup::Remote(shard, Arc::clone(peer)));
                 (local.or_else(remote), places.errors.contains_key(&shard))
             };
             if let Some(place) = found {
@@ -216,7 +219,7 @@ impl Table {
             // No other node could open the namespace instead, so waiting is pointless.
             let is_hopeless = has_failed && self.watch.get().is_none();
             if is_hopeless || timeout_at(deadline, places.changed()).await.is_err() {
-                return Place::Unavailable(format!(
+                return NamespaceLookup::Unavailable(format!(
                     "namespace {name} is not available at this moment; try again, or run `windlass namespace \
                      list` to see why"
                 ));

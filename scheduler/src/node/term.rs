@@ -77,7 +77,7 @@ struct ThreadParts {
 }
 
 /// The handles that the thread of a term sends back once the namespace is ready.
-struct Begun {
+struct TermHandles {
     api: Dispatcher,
     access: Access,
     connections: Vec<Arc<ConnectionLimit>>,
@@ -101,7 +101,7 @@ impl Term {
             }
         };
         let silent = |_| Err(StartError::Failed("the namespace's thread exited without an error".to_owned()));
-        let Begun { api, access, connections, phases } = match has_begun.await.unwrap_or_else(silent) {
+        let TermHandles { api, access, connections, phases } = match has_begun.await.unwrap_or_else(silent) {
             Ok(begun) => begun,
             Err(error) => {
                 term.ended().await;
@@ -121,7 +121,7 @@ impl Term {
     fn spawn(
         host: &Rc<Host>,
         parts: ThreadParts,
-        begun: oneshot::Sender<Result<Begun, StartError>>,
+        begun: oneshot::Sender<Result<TermHandles, StartError>>,
     ) -> Result<Term, StartError> {
         let record = parts.setup.scope.record.clone();
         // The descriptors of `default` are part of those that the node reserves for itself.
@@ -265,7 +265,7 @@ fn thread_parts(
 /// The body of a term's thread.
 fn run(
     parts: ThreadParts,
-    begun: oneshot::Sender<Result<Begun, StartError>>,
+    begun: oneshot::Sender<Result<TermHandles, StartError>>,
     mut orders: watch::Receiver<NodeOrder>,
 ) {
     let (name, writer) = (parts.setup.scope.name().clone(), parts.writer.clone());
@@ -282,7 +282,12 @@ fn run(
         match opened {
             Ok(node) => {
                 let (api, access, phases) = (node.api(), node.api.access.clone(), node.phases.clone());
-                let _ = begun.send(Ok(Begun { api, access, connections: node.connections.clone(), phases }));
+                let _ = begun.send(Ok(TermHandles {
+                    api,
+                    access,
+                    connections: node.connections.clone(),
+                    phases,
+                }));
                 serve(&node, orders).await;
             }
             Err(error) => drop(begun.send(Err(error))),
@@ -303,7 +308,7 @@ fn run(
 
 async fn open(parts: ThreadParts) -> Result<LocalNode, StartError> {
     let ThreadParts { config, setup, writer, native, amqp, faktory } = parts;
-    writer.commit_in_turn();
+    writer.start_inline_commits();
     let faktory = faktory.map(|(port, headers)| Port::adopt(port, setup.tls.clone(), headers)).transpose()?;
     let shares = setup.shares;
     let (mut node, sessions) = LocalNode::compose(&config, setup, writer).await?;
@@ -318,7 +323,7 @@ async fn serve(node: &LocalNode, mut orders: watch::Receiver<NodeOrder>) {
         tokio::select! {
             biased;
             order = NodeOrder::next(&mut orders) => order,
-            () = node.api.writer.lifelines().cut() => NodeOrder::Kill,
+            () = node.api.writer.panic_guards().panicked() => NodeOrder::Kill,
             () = crate::task::panicked() => NodeOrder::Kill,
         }
     };

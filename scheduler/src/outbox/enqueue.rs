@@ -17,7 +17,7 @@ use windlass_core::shown::shown;
 use windlass_core::time::{Timestamp, millis};
 
 use super::table::{OutboxRow, REASON_BYTES_MAX, RowKey};
-use super::waiting::{Queues, Waiting};
+use super::waiting::{Queues, WaitingRows};
 use crate::queue::Permit;
 use crate::routing::{Outgoing, Router, with_permits};
 
@@ -62,7 +62,7 @@ struct Step {
 struct RowPage<'a> {
     router: &'a Router,
     namespace: &'a NamespaceName,
-    waiting: &'a mut Waiting,
+    waiting: &'a mut WaitingRows,
     /// The rows for the following steps.
     later: Vec<Entry>,
     outcome: Outcome,
@@ -72,7 +72,7 @@ struct RowPage<'a> {
 pub(super) async fn enqueue(
     router: &Router,
     namespace: &NamespaceName,
-    waiting: &mut Waiting,
+    waiting: &mut WaitingRows,
     rows: Vec<OutboxRow>,
     now: Timestamp,
 ) -> Outcome {

@@ -10,7 +10,7 @@ use windlass_core::namespace::NamespaceName;
 use super::enqueue::{Outcome, enqueue};
 use super::neighbours::Neighbours;
 use super::table::{PAGE_ROWS_MAX, RowKey, Table};
-use super::waiting::Waiting;
+use super::waiting::WaitingRows;
 use crate::clock::Clock;
 use crate::fault::{self, Point};
 use crate::routing::Router;
@@ -36,7 +36,7 @@ pub(super) struct Relay {
     clock: Clock,
     poll: Duration,
     status: Status,
-    waiting: Waiting,
+    waiting: WaitingRows,
     /// The rows that have been enqueued but not deleted. They are kept across errors, so that an outage of
     /// the database makes no second job even if it outlasts the memory of ids.
     undeleted: Vec<RowKey>,
@@ -53,7 +53,7 @@ impl Relay {
         poll: Duration,
         status: Status,
     ) -> Relay {
-        let (table, waiting) = (Table::new(database), Waiting::default());
+        let (table, waiting) = (Table::new(database), WaitingRows::default());
         Relay {
             table,
             neighbours,

@@ -30,7 +30,7 @@ struct WaitingRow {
 
 /// The rows of one outbox that wait.
 #[derive(Default)]
-pub(super) struct Waiting {
+pub(super) struct WaitingRows {
     rows: BTreeMap<RowKey, WaitingRow>,
     /// For each blocked queue, the `seq` of the first row that waits for it. Rebuilt for each page.
     blocked_after: HashMap<QueueName, i64>,
@@ -38,7 +38,7 @@ pub(super) struct Waiting {
     lists: HashSet<Queues>,
 }
 
-impl Waiting {
+impl WaitingRows {
     /// Returns how many keys must be listed to find a page of rows behind the waiting ones.
     pub(super) fn list_limit(&self) -> usize {
         self.rows.len().min(WAITING_ROWS_MAX) + PAGE_ROWS_MAX
@@ -135,7 +135,7 @@ mod tests {
 
     #[test]
     fn only_the_first_waiting_outbox_row_of_a_queue_is_tried_again() {
-        let (mut waiting, now) = (Waiting::default(), Instant::now());
+        let (mut waiting, now) = (WaitingRows::default(), Instant::now());
         waiting.retry_later(key(2), &queues("a"), "queue a is full", now);
         waiting.retry_later(key(3), &queues("a"), "another reason", now);
         assert_eq!(waiting.reason(), Some("queue a is full"));
@@ -149,7 +149,7 @@ mod tests {
 
     #[test]
     fn waiting_outbox_message_blocks_only_later_rows_of_its_queues() {
-        let (mut waiting, now) = (Waiting::default(), Instant::now());
+        let (mut waiting, now) = (WaitingRows::default(), Instant::now());
         waiting.retry_later(key(2), &queues("a"), "full", now);
         assert!(waiting.wait_if_behind(key(4), &queues("a b")));
         for _ in 0..2 {
@@ -163,7 +163,7 @@ mod tests {
 
     #[test]
     fn outbox_row_of_a_recreated_table_is_not_mistaken_for_a_waiting_row() {
-        let (mut waiting, now) = (Waiting::default(), Instant::now());
+        let (mut waiting, now) = (WaitingRows::default(), Instant::now());
         let shared = waiting.share(queues("a").to_vec());
         assert!(Arc::ptr_eq(&shared, &waiting.share(queues("a").to_vec())));
         waiting.retry_later(key(1), &shared, "full", now);
@@ -174,7 +174,7 @@ mod tests {
 
     #[test]
     fn number_of_waiting_outbox_rows_is_bounded() {
-        let (mut waiting, now, full) = (Waiting::default(), Instant::now(), queues("a"));
+        let (mut waiting, now, full) = (WaitingRows::default(), Instant::now(), queues("a"));
         assert_eq!(waiting.select(&keys(0..5_000), now).len(), PAGE_ROWS_MAX);
         (0..2_000).for_each(|seq| waiting.retry_later(key(seq), &full, "full", now));
         assert_eq!(waiting.list_limit(), 2_000 + PAGE_ROWS_MAX);

@@ -23,7 +23,7 @@ use windlass_core::store::{Batch, CommitError, ReadError, Room, Space};
 
 use super::gauges::Gauges;
 use super::memory_budget::MemoryShare;
-use super::op::{ActorShell, FromQueue, Op, Then, Turn};
+use super::op::{ActorShell, ExclusiveOp, FromQueue, Op, Then};
 use super::registry::{QueueNotices, QueueRegistryParts};
 use super::report::{QueueReport, REPORT_DELAY};
 use super::{Ops, QueueFigures, busy, store_full};
@@ -156,16 +156,16 @@ fn waits_for_report(ops: &[Op]) -> bool {
 }
 
 /// The message for a [`LeaseNote`].
-pub(super) struct Note(pub(super) LeaseNote);
+pub(super) struct NoteLeases(pub(super) LeaseNote);
 
-impl actix::Message for Note {
+impl actix::Message for NoteLeases {
     type Result = ();
 }
 
-impl Handler<Note> for QueueActor {
+impl Handler<NoteLeases> for QueueActor {
     type Result = ();
 
-    fn handle(&mut self, Note(note): Note, ctx: &mut Self::Context) {
+    fn handle(&mut self, NoteLeases(note): NoteLeases, ctx: &mut Self::Context) {
         self.notes.push(note);
         self.drive(ctx);
     }
@@ -201,7 +201,7 @@ impl QueueActor {
         notices: Arc<QueueNotices>,
         parts: &QueueRegistryParts,
     ) -> QueueActor {
-        let guard = parts.writer.lifelines().hold(format!("queue {}", queue.no()));
+        let guard = parts.writer.panic_guards().hold(format!("queue {}", queue.no()));
         // The quota must know the size before the namespace accepts its first request.
         let gauges = Arc::new(Gauges::default());
         parts.writer.quota().resize_queue(gauges.replace_size(queue.stored_bytes()), queue.stored_bytes());
@@ -211,7 +211,7 @@ impl QueueActor {
             progress: watch::Sender::default(),
             clock: parts.clock.clone(),
             skipped_ms: parts.clock.skipped_ms().unwrap_or(0),
-            rng: parts.chance.clone(),
+            rng: parts.rng.clone(),
             figures,
             gauges,
             shortage: Cell::default(),
@@ -338,8 +338,8 @@ impl QueueActor {
             Output::Send(worker, events) => self.send(worker, events),
             Output::Find(query) => self.find(query, ctx),
             Output::Load(from) => self.load(from, ctx),
-            Output::Turn(Turn::Delete(order), then) => self.delete(order, then, ctx),
-            Output::Turn(Turn::Retire, then) => self.retire(then, ctx),
+            Output::Exclusive(ExclusiveOp::Delete(order), then) => self.delete(order, then, ctx),
+            Output::Exclusive(ExclusiveOp::Retire, then) => self.retire(then, ctx),
             Output::Full(error) => {
                 if let Some(left_out) = self.full_warnings.pass() {
                     tracing::warn!(queue = %self.driver.queue().name(), error, left_out, "the store is full");
@@ -452,7 +452,7 @@ impl QueueActor {
                 writer.read(move |store| read::load(store, no, wanted))
             };
             let may_recover = || writer.store().is_shared() || writer.store().space() == Space::Low;
-            super::patient_read::read_patiently(may_recover, read).await
+            super::patient_read::read_with_retries(may_recover, read).await
         };
         let permit = self.share.load_permit();
         let reading = async { (permit.await, reading.await) };

@@ -75,7 +75,7 @@ fn registry_with(writer: StoreWriter, resume_grace_ms: u64) -> QueueRegistry {
     let parts = QueueRegistryParts {
         writer,
         clock: Clock::system(),
-        chance: Rng::system(),
+        rng: Rng::system(),
         lease_ms: 8_000,
         resume_grace_ms,
         memory: MemoryBudget::new(1 << 30),
@@ -264,7 +264,7 @@ fn commits_of_a_backlog(fetches_with_report: bool) -> (u32, u32) {
     actix_rt::System::new().block_on(async {
         let store = Arc::new(ScriptedStore::<CommitThreads>::default());
         let writer = StoreWriter::start(store.clone()).unwrap();
-        writer.commit_in_turn();
+        writer.start_inline_commits();
         let (registry, name) = (registry_with(writer, 3_000), QueueName::default());
         registry.enqueue(&name, vec![JobSpec::new("a", Payload::json("1")); 301], Vec::new()).await.unwrap();
         let (queue, (link, mut received)) = (registry.find(&name).unwrap(), worker());

@@ -101,7 +101,7 @@ impl QueueActor {
         };
         ctx.wait(wrap_future::<_, Self>(ending).map(move |ended, actor, ctx| {
             let ended = ended.map(|()| {
-                actor.begin_anew(deletion.next_no);
+                actor.recreate(deletion.next_no);
                 Reply::Done(jobs + actor.discard_publishes(&deletion))
             });
             actor.driver.go_on(then, ended);
@@ -143,10 +143,10 @@ impl QueueActor {
         if self.driver.all_submitted() || self.driver.is_full() { Ok(jobs) } else { Err(busy()) }
     }
 
-    fn begin_anew(&mut self, no: QueueNo) {
+    fn recreate(&mut self, no: QueueNo) {
         self.progress.send_modify(|progress| progress.error = None);
         let (old, progress) = (self.driver.queue().no(), self.progress.borrow().clone());
-        self.driver.begin_anew(self.clock.now(), no, &progress);
+        self.driver.recreate(self.clock.now(), no, &progress);
         tracing::info!(queue = %self.driver.queue().name(), no = old, "queue deleted");
         // Remove the old keys in a separate task, because the registry may now stop this actor at any time.
         crate::task::guarded("remove the keys of a deleted queue", sweep(self.writer.clone(), old));

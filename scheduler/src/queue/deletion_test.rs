@@ -28,7 +28,7 @@ fn registry(store: &Arc<MemoryStore>) -> QueueRegistry {
     let writer = StoreWriter::start(store.clone()).expect("a writer");
     let (clock, rng, memory) = (Clock::system(), Rng::system(), MemoryBudget::new(1 << 30));
     let (lease_ms, resume_grace_ms, ids) = (8_000, 3_000, Memory::default());
-    let parts = QueueRegistryParts { writer, clock, chance: rng, lease_ms, resume_grace_ms, memory, ids };
+    let parts = QueueRegistryParts { writer, clock, rng, lease_ms, resume_grace_ms, memory, ids };
     QueueRegistry::recover(parts).expect("whole")
 }
 

@@ -19,7 +19,7 @@ const IDLE_CHECK: Duration = Duration::from_secs(10);
 
 /// The state of a followed job.
 #[derive(Debug, Default)]
-pub(crate) struct Followed {
+pub(crate) struct FollowedState {
     pub(crate) tip: OutputTip,
     /// `None` until the tip is complete. After an error it is no longer updated.
     pub(crate) status: Option<Result<(), ApiError>>,
@@ -27,7 +27,7 @@ pub(crate) struct Followed {
 
 /// The followed jobs of a queue. Each is one of the queue's waits for a result, which are limited.
 #[derive(Debug, Default)]
-pub(super) struct FollowedJobs(Mutex<HashMap<JobId, watch::Sender<Followed>>>);
+pub(super) struct FollowedJobs(Mutex<HashMap<JobId, watch::Sender<FollowedState>>>);
 
 impl FollowedJobs {
     pub(super) fn update(&self, id: JobId, tip: OutputTip) {
@@ -56,7 +56,7 @@ impl QueueHandle {
         id: JobId,
         writer: &StoreWriter,
         lookups: &Arc<Semaphore>,
-    ) -> watch::Receiver<Followed> {
+    ) -> watch::Receiver<FollowedState> {
         let start = || {
             let state = watch::Sender::default();
             crate::task::spawn(self.clone().track(id, state.clone(), writer.clone(), Arc::clone(lookups)));
@@ -68,7 +68,7 @@ impl QueueHandle {
     async fn track(
         self,
         id: JobId,
-        state: watch::Sender<Followed>,
+        state: watch::Sender<FollowedState>,
         writer: StoreWriter,
         lookups: Arc<Semaphore>,
     ) {
@@ -87,7 +87,7 @@ impl QueueHandle {
         };
         // The job may be retried, so later followers must read it again.
         lock(&jobs.0).remove(&id);
-        state.send_modify(|Followed { tip, status }| {
+        state.send_modify(|FollowedState { tip, status }| {
             *status = Some(ended.map(|job| {
                 *tip = OutputTip {
                     offset: tip.offset,
@@ -101,7 +101,7 @@ impl QueueHandle {
     async fn load_tip(
         &self,
         id: JobId,
-        state: &watch::Sender<Followed>,
+        state: &watch::Sender<FollowedState>,
         writer: StoreWriter,
     ) -> Result<(), ApiError> {
         let job = self.job(id).await?.ok_or(Refusal::NoJob(id))?;
@@ -110,7 +110,7 @@ impl QueueHandle {
             found.offset =
                 writer.read(move |store| OutputTip::read_offset(store, owner)).await.map_err(unreadable)?;
         }
-        state.send_modify(|Followed { tip, status }| {
+        state.send_modify(|FollowedState { tip, status }| {
             // The actor may have sent a newer state meanwhile.
             (tip.owner, tip.offset) = (tip.owner.or(found.owner), tip.offset.max(found.offset));
             tip.progress = tip.progress.take().or(found.progress);

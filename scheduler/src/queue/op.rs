@@ -82,7 +82,7 @@ pub struct FromQueue {
 }
 
 /// An operation that the actor performs itself while the driver is suspended.
-pub enum Turn {
+pub enum ExclusiveOp {
     /// Deletes the queue and all its jobs. Replies with the number of deleted jobs once the deletion is
     /// durable.
     Delete(Deletion),
@@ -97,7 +97,7 @@ impl Shell for ActorShell {
     type Then = Then;
     type Link = WorkerLink;
     type Look = Look;
-    type Turn = Turn;
+    type Exclusive = ExclusiveOp;
 }
 
 impl SessionLink for WorkerLink {

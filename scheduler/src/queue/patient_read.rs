@@ -10,7 +10,7 @@ const PAUSE: Duration = Duration::from_millis(250);
 /// How often a read is still repeated after the disk was last low. The store reopens within a second.
 const TRIES_AFTER_SHORTAGE: u32 = 20;
 
-pub(super) async fn read_patiently<T, F>(
+pub(super) async fn read_with_retries<T, F>(
     may_recover: impl Fn() -> bool,
     read: impl Fn() -> F,
 ) -> Result<T, ReadError>
@@ -47,7 +47,7 @@ mod tests {
                 reads.set(reads.get() + 1);
                 if reads.get() > failures { Ok(()) } else { Err(ReadError::Failed(String::new())) }
             };
-            assert_eq!(read_patiently(|| reads.get() <= low_reads, read).await.is_ok(), succeeds);
+            assert_eq!(read_with_retries(|| reads.get() <= low_reads, read).await.is_ok(), succeeds);
         }
     }
 }

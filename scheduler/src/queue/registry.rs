@@ -30,7 +30,7 @@ use super::consumers::Consumers;
 use super::defaults::Defaults;
 use super::deletion::{Deletion, sweep};
 use super::memory_budget::MemoryBudget;
-use super::op::{Op, Turn};
+use super::op::{ExclusiveOp, Op};
 use super::worker_limits::WorkerLimits;
 use super::{MAILBOX_MESSAGES_MAX, QueueAddress, QueueFigures, QueueHandle, no_queue};
 use crate::background::Background;
@@ -51,7 +51,7 @@ pub(crate) struct QueueRegistryParts {
     /// The node's clock.
     pub clock: Clock,
     /// The random number generator for job ids and jitter.
-    pub chance: Rng,
+    pub rng: Rng,
     /// How long a lease lasts without renewal, in milliseconds.
     pub lease_ms: u64,
     /// How long a disconnected worker has to resume its leases, in milliseconds.
@@ -162,11 +162,11 @@ fn take_no(next_no: &AtomicU32) -> Result<QueueNo, ApiError> {
 /// Asks the registry actor to open or create queues.
 #[derive(Message)]
 #[rtype(result = "Result<Vec<QueueHandle>, ApiError>")]
-struct OpenQueues(Vec<QueueName>, Opening);
+struct OpenQueues(Vec<QueueName>, OpenReason);
 
 /// The reason why a queue is opened. It determines which checks apply if the queue must be created.
 #[derive(Clone, Copy, PartialEq, Eq)]
-enum Opening {
+enum OpenReason {
     /// A job or worker refers to the queue. If the queue is new, its name must pass
     /// [`QueueName::check_plain`].
     FirstUse,
@@ -293,19 +293,22 @@ impl QueueRegistry {
     /// Returns `Invalid` if the name of a new queue fails [`QueueName::check_plain`], `Busy` if there would
     /// be more than [`limits::QUEUES_MAX`] queues, and `Unavailable` while the node is stopping.
     pub async fn open(&self, names: &[QueueName]) -> Result<Vec<QueueHandle>, ApiError> {
-        self.open_for(names, Opening::FirstUse).await
+        self.open_for(names, OpenReason::FirstUse).await
     }
 
     /// Opens a queue that a client has declared. The stricter rules for names of implicitly created queues do
     /// not apply.
     pub(crate) async fn open_declared(&self, name: &QueueName) -> Result<QueueHandle, ApiError> {
-        self.open_for(std::slice::from_ref(name), Opening::Declared).await?.pop().ok_or_else(super::stopping)
+        self.open_for(std::slice::from_ref(name), OpenReason::Declared)
+            .await?
+            .pop()
+            .ok_or_else(super::stopping)
     }
 
     /// Opens the queues whose declarations were recovered from the store, even if they exceed the limit on
     /// the number of queues.
     pub(crate) async fn open_recovered(&self, names: Vec<QueueName>) -> Result<Vec<QueueHandle>, ApiError> {
-        self.open_for(&names, Opening::Recovered).await
+        self.open_for(&names, OpenReason::Recovered).await
     }
 
     /// Checks that a later [`open`](QueueRegistry::open) will not refuse the name.
@@ -313,7 +316,7 @@ impl QueueRegistry {
         if self.find(name).is_some() { Ok(()) } else { self.notices().check_new_name(name) }
     }
 
-    async fn open_for(&self, names: &[QueueName], opening: Opening) -> Result<Vec<QueueHandle>, ApiError> {
+    async fn open_for(&self, names: &[QueueName], opening: OpenReason) -> Result<Vec<QueueHandle>, ApiError> {
         let found: Vec<_> = names.iter().filter_map(|name| self.find(name)).collect();
         if found.len() == names.len() {
             return Ok(found);
@@ -339,7 +342,7 @@ impl QueueRegistry {
     pub async fn delete(&self, name: &QueueName, if_empty: bool, running: bool) -> Result<u64, ApiError> {
         let handle = self.find(name).ok_or_else(|| no_queue(name))?;
         let order = Deletion { next_no: take_no(&self.next_no)?, if_empty, running };
-        handle.ask(|then| Op::Turn(Turn::Delete(order), then)).await
+        handle.ask(|then| Op::Exclusive(ExclusiveOp::Delete(order), then)).await
     }
 
     /// Enqueues jobs and commits the writes in `alongside` with them. Returns once they are durable.
@@ -401,9 +404,10 @@ impl QueueRegistryActor {
         // The mailbox is ordered, so the actor handles all operations from handles that have since been
         // dropped before it handles `Retire`.
         let asked = async move {
-            let results =
-                join_all(gone.iter().map(|handle| handle.ask::<u64>(|then| Op::Turn(Turn::Retire, then))))
-                    .await;
+            let results = join_all(
+                gone.iter().map(|handle| handle.ask::<u64>(|then| Op::Exclusive(ExclusiveOp::Retire, then))),
+            )
+            .await;
             // Keep a queue that refuses to stop and responds with `Busy`, because it has jobs or is about to
             // get some.
             let stay = gone.into_iter().zip(results).filter(|(_, gone)| gone.is_err());
@@ -415,16 +419,16 @@ impl QueueRegistryActor {
         }));
     }
 
-    fn open(&mut self, name: QueueName, opening: Opening) -> Result<QueueHandle, ApiError> {
+    fn open(&mut self, name: QueueName, opening: OpenReason) -> Result<QueueHandle, ApiError> {
         let known = self.directory.read().unwrap_or_else(PoisonError::into_inner).get(&name).cloned();
         if let Some(handle) = known {
             return Ok(handle);
         }
-        if opening == Opening::FirstUse {
+        if opening == OpenReason::FirstUse {
             self.notices.check_new_name(&name)?;
         }
         let count = self.directory.read().unwrap_or_else(PoisonError::into_inner).len();
-        if count >= limits::QUEUES_MAX && opening != Opening::Recovered {
+        if count >= limits::QUEUES_MAX && opening != OpenReason::Recovered {
             let text = format!(
                 "cannot create a queue: there are already {count} queues; delete some or use fewer names"
             );
@@ -439,7 +443,7 @@ impl QueueRegistryActor {
     fn config(&self) -> QueueConfig {
         QueueConfig {
             epoch: self.parts.writer.store().epoch(),
-            seed: self.parts.chance.u64(),
+            seed: self.parts.rng.u64(),
             lease_ms: self.parts.lease_ms,
             resume_grace_ms: self.parts.resume_grace_ms,
             window: Window::default(),
@@ -505,7 +509,7 @@ impl QueueRegistry {
         let parts = QueueRegistryParts {
             writer: StoreWriter::start(Arc::new(store)).unwrap(),
             clock: Clock::system(),
-            chance: Rng::system(),
+            rng: Rng::system(),
             lease_ms: 8_000,
             resume_grace_ms: 3_000,
             memory: MemoryBudget::new(1 << 30),

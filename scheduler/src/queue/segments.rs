@@ -223,7 +223,7 @@ impl QueueScan {
 
 /// The result of a scan: the scanned keys in order, each with its job if the job still exists, and whether
 /// the scan reached the end of the segment.
-pub(super) type Seen = (Vec<(Vec<u8>, Option<JobView>)>, bool);
+pub(super) type SegmentScan = (Vec<(Vec<u8>, Option<JobView>)>, bool);
 
 /// Reads the jobs of a segment that follow the position `last`.
 pub(super) async fn read_step(
@@ -232,7 +232,7 @@ pub(super) async fn read_step(
     segment: PageSegment,
     last: &[u8],
     now: Timestamp,
-) -> Result<Seen, ApiError> {
+) -> Result<SegmentScan, ApiError> {
     match (segment.range(queue.keys_no(), now), segment.history(), segment.archive()) {
         (Some((from, to)), ..) => from_store(writer, queue, from, to, last).await,
         (_, Some(state), _) => from_history(writer, queue, state, last).await,
@@ -247,7 +247,7 @@ async fn from_store(
     mut from: Bytes,
     to: Bytes,
     last: &[u8],
-) -> Result<Seen, ApiError> {
+) -> Result<SegmentScan, ApiError> {
     if !last.is_empty() {
         let mut behind = last.to_vec();
         behind.push(0);
@@ -264,7 +264,7 @@ async fn from_history(
     queue: &QueueHandle,
     state: JobState,
     last: &[u8],
-) -> Result<Seen, ApiError> {
+) -> Result<SegmentScan, ApiError> {
     let Some(end) = queue.read(move |queue, _| queue.history_end(state)).await? else {
         return Ok((Vec::new(), true));
     };
@@ -279,7 +279,7 @@ async fn from_archive(
     queue: &QueueHandle,
     state: JobState,
     last: &[u8],
-) -> Result<Seen, ApiError> {
+) -> Result<SegmentScan, ApiError> {
     let pages = queue.read(move |queue, _| Archive::of(queue).pages_of(state)).await?;
     if pages.is_empty() {
         return Ok((Vec::new(), true));
@@ -291,7 +291,7 @@ async fn from_archive(
 }
 
 /// Replaces the jobs that were read from the store with the queue's current view of them.
-async fn with_current_states(queue: &QueueHandle, found: ScanResult) -> Result<Seen, ApiError> {
+async fn with_current_states(queue: &QueueHandle, found: ScanResult) -> Result<SegmentScan, ApiError> {
     let ScanResult { stored, exhausted } = found;
     let places: Vec<(JobId, Vec<u8>)> = stored
         .iter()
@@ -303,7 +303,11 @@ async fn with_current_states(queue: &QueueHandle, found: ScanResult) -> Result<S
     Ok((places.into_iter().map(|(id, key)| (key, by_id.remove(&id))).collect(), exhausted))
 }
 
-async fn from_memory(queue: &QueueHandle, segment: PageSegment, last: &[u8]) -> Result<Seen, ApiError> {
+async fn from_memory(
+    queue: &QueueHandle,
+    segment: PageSegment,
+    last: &[u8],
+) -> Result<SegmentScan, ApiError> {
     let jobs = match segment {
         PageSegment::OrderedRetries => return ordered_retries(queue, last).await,
         PageSegment::Running => {
@@ -323,7 +327,7 @@ async fn from_memory(queue: &QueueHandle, segment: PageSegment, last: &[u8]) -> 
     Ok((jobs.into_iter().map(|job| (place(&job), Some(job))).collect(), exhausted))
 }
 
-async fn ordered_retries(queue: &QueueHandle, last: &[u8]) -> Result<Seen, ApiError> {
+async fn ordered_retries(queue: &QueueHandle, last: &[u8]) -> Result<SegmentScan, ApiError> {
     let after = last.split_first_chunk().and_then(|(at, group)| {
         Some((Timestamp(u64::from_be_bytes(*at)), u64::from_be_bytes(group.try_into().ok()?)))
     });

@@ -73,7 +73,7 @@ impl Default for Scans {
 }
 
 struct Entry {
-    newest: Started,
+    newest: StartedScan,
     /// The last complete result, while `newest` is running.
     previous: Option<Arc<ScanState>>,
     /// Whether the result of `newest` must not be reused once it is complete.
@@ -82,7 +82,7 @@ struct Entry {
 
 /// A scan that is running or has ended.
 #[derive(Clone)]
-struct Started {
+struct StartedScan {
     state: Arc<ScanState>,
     actions: u64,
     /// Once the scan has ended: the time until which its result is reused, or its error.
@@ -211,7 +211,7 @@ impl QueueRegistry {
         request: ScanRequest,
         context: &ScanContext<'_>,
         wanted_until: Instant,
-    ) -> Result<(Started, Option<Arc<ScanState>>), ApiError> {
+    ) -> Result<(StartedScan, Option<Arc<ScanState>>), ApiError> {
         let mut entries = lock(&self.notices().scans.entries);
         entries.retain(|_, entry| entry.wanted_until() >= Instant::now());
         let entry = match entries.remove(&request) {
@@ -240,7 +240,7 @@ impl QueueRegistry {
         request: &ScanRequest,
         context: &ScanContext<'_>,
         wanted_until: Instant,
-    ) -> Result<Started, ApiError> {
+    ) -> Result<StartedScan, ApiError> {
         let filter = request.parsed_filter()?;
         let before = request
             .cursor
@@ -272,6 +272,6 @@ impl QueueRegistry {
                 Some(began.elapsed()).filter(|took| *took >= QUICK).unwrap_or_default() * PAUSE_FACTOR;
             sender.send_replace(Some(result.map(|()| Instant::now() + pause)));
         });
-        Ok(Started { state, actions: context.actions, end })
+        Ok(StartedScan { state, actions: context.actions, end })
     }
 }

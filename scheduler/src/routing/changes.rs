@@ -26,7 +26,7 @@ const RETRY: Duration = Duration::from_millis(20);
 const DELETE_RETRIES_MAX: u32 = 100;
 
 /// The result of an accepted change.
-pub(crate) struct Changed {
+pub(crate) struct RoutingChanged {
     /// The number of deleted jobs if a queue was deleted, otherwise [`Plan::count`].
     pub(crate) count: u64,
     /// How many of the deleted jobs were ready.
@@ -48,7 +48,7 @@ impl Router {
         caller: &Caller,
         connection: Option<ConnectionNo>,
         change: Change,
-    ) -> Result<Changed, RoutingError> {
+    ) -> Result<RoutingChanged, RoutingError> {
         let (router, caller) = (self.clone(), caller.clone());
         // Run in a separate task. A disconnecting client drops this future, which could otherwise leave the
         // table out of sync with the store.
@@ -57,7 +57,11 @@ impl Router {
         task.await.unwrap_or_else(|_| Err(stopping().into()))
     }
 
-    async fn execute(&self, requester: Requester<'_>, change: Change) -> Result<Changed, RoutingError> {
+    async fn execute(
+        &self,
+        requester: Requester<'_>,
+        change: Change,
+    ) -> Result<RoutingChanged, RoutingError> {
         if let Change::DeleteQueue(name, _) | Change::EndQueue(name, _) = &change {
             self.drain_dead_letters(name).await;
             self.move_dead_jobs_early(requester, &change, name).await?;
@@ -82,7 +86,7 @@ impl Router {
             None => None,
         };
         let effect = self.state().table.effect_of(&plan);
-        let mut changed = Changed { count: plan.count, ready: queue.ready, audit: plan.audit, effect };
+        let mut changed = RoutingChanged { count: plan.count, ready: queue.ready, audit: plan.audit, effect };
         let deleted = plan.delete.clone();
         if let Some((name, conditions)) = &deleted {
             self.check_no_workflow(name).await?;

@@ -10,9 +10,9 @@ use windlass_core::horizon::Hold;
 use windlass_core::id::QueueName;
 use windlass_core::queue::Queue;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::routing::{Change, ConnectionNo, Ending};
+use windlass_core::routing::{Change, ConnectionNo, DeletionReason};
 
-use super::changes::Changed;
+use super::changes::RoutingChanged;
 use super::{Router, RoutingError};
 use crate::background::Next;
 use crate::queue::QueueHandle;
@@ -29,13 +29,13 @@ const END_RETRY: Duration = Duration::from_millis(50);
 impl Router {
     /// Returns the exclusive queues of a connection, to be passed to
     /// [`delete_orphans`](Router::delete_orphans).
-    pub(crate) fn queues_of(&self, connection: ConnectionNo) -> Vec<(QueueName, Ending)> {
+    pub(crate) fn queues_of(&self, connection: ConnectionNo) -> Vec<(QueueName, DeletionReason)> {
         let names = self.state().table.exclusive_queues(connection);
-        names.into_iter().map(|name| (name, Ending::Disconnected(connection))).collect()
+        names.into_iter().map(|name| (name, DeletionReason::Disconnected(connection))).collect()
     }
 
     /// Deletes queues whose connection has closed.
-    pub(crate) async fn delete_orphans(&self, queues: Vec<(QueueName, Ending)>) {
+    pub(crate) async fn delete_orphans(&self, queues: Vec<(QueueName, DeletionReason)>) {
         for (name, ending) in queues {
             self.end_queue(name, ending).await;
         }
@@ -50,17 +50,17 @@ impl Router {
                 self.with_table(|table| table.queue(&name).is_some_and(|queue| !queue.is_implicit));
             if let Some(queue) = self.registry().find(&name).filter(|_| is_declared) {
                 let Ok(fetched_at) = queue.read(Queue::fetched_at).await else { continue };
-                self.state().table.note_use(&name, fetched_at);
+                self.state().table.postpone_expiry(&name, fetched_at);
             }
             // A delay queue expires soon after its messages, which must reach their destination first.
             if self.pending_dead_letters(&name).await == 0 {
-                self.end_queue(name, Ending::Expired).await;
+                self.end_queue(name, DeletionReason::Expired).await;
             }
         }
         Ok(Next::after(tokio::time::sleep(EXPIRY_INTERVAL)))
     }
 
-    async fn end_queue(&self, name: QueueName, ending: Ending) {
+    async fn end_queue(&self, name: QueueName, ending: DeletionReason) {
         if self.registry().horizon().hold == Hold::PausedCopy
             && self.with_table(|table| table.queue(&name).is_some_and(|queue| !queue.settings.exclusive))
         {
@@ -68,7 +68,7 @@ impl Router {
         }
         for attempt in 1..=END_ATTEMPTS {
             match self.change(&Caller::process(), None, Change::EndQueue(name.clone(), ending)).await {
-                Ok(Changed { count: jobs @ 1.., .. }) if ending == Ending::Expired => {
+                Ok(RoutingChanged { count: jobs @ 1.., .. }) if ending == DeletionReason::Expired => {
                     return tracing::warn!(queue = %name, jobs, "deleted a queue and its jobs, because the queue was unused for longer than its \
                          expiry time");
                 }
@@ -76,7 +76,7 @@ impl Router {
                 // The queue cannot be deleted while a job is running. It remains expired, so the next scan
                 // retries the deletion.
                 Err(RoutingError::Failed(error))
-                    if ending == Ending::Expired && error.code == ErrorCode::Conflict =>
+                    if ending == DeletionReason::Expired && error.code == ErrorCode::Conflict =>
                 {
                     return;
                 }
@@ -143,7 +143,7 @@ impl Router {
     pub(crate) async fn unregister_consumer(&self, name: &QueueName) {
         let now = self.now();
         if self.forget_consumer(name) {
-            self.end_queue(name.clone(), Ending::LastConsumerLeft(now)).await;
+            self.end_queue(name.clone(), DeletionReason::LastConsumerLeft(now)).await;
         }
     }
 

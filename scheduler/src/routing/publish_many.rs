@@ -25,7 +25,7 @@ const ROUTES_MAX: usize = 256;
 
 /// The messages of a request, ready to be published.
 #[derive(Default)]
-struct Gathered {
+struct PreparedMessages {
     outgoing: Outgoing,
     keyed: KeyedMessages,
     /// The routing keys of the messages that have no destination.
@@ -68,7 +68,7 @@ impl Router {
 
     async fn try_publish_many(&self, exchange: &str, request: PublishMany) -> Result<Vec<String>, Refused> {
         let must_route = request.must_route;
-        let Gathered { outgoing, keyed, unrouted, queues } = self.gather(exchange, request)?;
+        let PreparedMessages { outgoing, keyed, unrouted, queues } = self.gather(exchange, request)?;
         if let Some(routing_key) = unrouted.first().filter(|_| must_route) {
             return Err((DropReason::Unroutable, no_destination(exchange, routing_key)));
         }
@@ -79,7 +79,7 @@ impl Router {
         Ok(unrouted)
     }
 
-    fn gather(&self, exchange: &str, request: PublishMany) -> Result<Gathered, Refused> {
+    fn gather(&self, exchange: &str, request: PublishMany) -> Result<PreparedMessages, Refused> {
         let PublishMany { routing_keys, jobs, .. } = request;
         if routing_keys.len() != jobs.len() {
             return Err((
@@ -96,7 +96,7 @@ impl Router {
         } else {
             request_id(&jobs)
         };
-        let (mut gathered, mut routes) = (Gathered::default(), BTreeMap::new());
+        let (mut gathered, mut routes) = (PreparedMessages::default(), BTreeMap::new());
         for (index, (routing_key, mut job)) in routing_keys.into_iter().zip(jobs).enumerate() {
             let request = whole.or(job.id);
             job.publish_to(exchange, &routing_key);

@@ -34,13 +34,13 @@ pub(crate) struct WorkflowInbox {
     pub(crate) commits: AtomicU64,
     /// The workflows as of the last round.
     pub(crate) census: Mutex<Census>,
-    waiting: Mutex<Waiting>,
+    waiting: Mutex<WaitingCommands>,
     watched: Mutex<BTreeMap<WorkflowId, watch::Sender<()>>>,
 }
 
 /// Commands and their callers, in the same order.
 #[derive(Default)]
-pub(crate) struct Waiting {
+pub(crate) struct WaitingCommands {
     pub(crate) commands: VecDeque<WorkflowCommand>,
     pub(crate) callers: VecDeque<Caller>,
     bytes: usize,
@@ -76,7 +76,7 @@ impl WorkflowInbox {
         answer.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    pub(crate) fn take(&self) -> Waiting {
+    pub(crate) fn take(&self) -> WaitingCommands {
         std::mem::take(&mut *lock(&self.waiting))
     }
 

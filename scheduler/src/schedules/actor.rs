@@ -23,7 +23,7 @@ use windlass_core::store::{Store, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
 use windlass_core::workflow::WorkflowStart;
 
-use super::change::{Change, ChangeOutcome, ChangeReply, ChangeRequest, Changed, Reply, no_schedule};
+use super::change::{Change, ChangeOutcome, ChangeReply, ChangeRequest, Reply, ScheduleChanged, no_schedule};
 use super::entry::ScheduleEntry;
 use super::persistence::Persistence;
 use super::runs::Runs;
@@ -327,7 +327,7 @@ impl ScheduleActor {
             ChangeOutcome::Committed => None,
         };
         // Ignore a send error, because the requester may have stopped waiting.
-        let _ = reply.send(Ok(Changed { view, job }));
+        let _ = reply.send(Ok(ScheduleChanged { view, job }));
     }
 
     fn refuse(&mut self, name: &str, reply: Option<ChangeReply>, error: ApiError, now: Now) {

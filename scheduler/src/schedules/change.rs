@@ -9,10 +9,10 @@ use windlass_core::time::Timestamp;
 /// Receives the result of a request.
 pub(super) type Reply<T> = oneshot::Sender<Result<T, ApiError>>;
 /// Receives the result of a change.
-pub(super) type ChangeReply = Reply<Changed>;
+pub(super) type ChangeReply = Reply<ScheduleChanged>;
 
 /// The result of a requested change.
-pub(super) struct Changed {
+pub(super) struct ScheduleChanged {
     /// The schedule afterwards, unless it was deleted.
     pub(super) view: Option<ScheduleView>,
     /// The job that was enqueued.

@@ -23,7 +23,7 @@ pub(crate) fn guarded(name: &str, work: impl Future<Output = ()> + 'static) -> J
 
 /// Resolves when a [`guarded`] task of this thread has panicked.
 pub(crate) async fn panicked() {
-    GUARDS.with(PanicGuards::clone).cut().await;
+    GUARDS.with(PanicGuards::clone).panicked().await;
 }
 
 /// Starts a task on the current runtime, like [`tokio::spawn`].

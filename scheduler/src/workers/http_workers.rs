@@ -72,7 +72,7 @@ pub(crate) struct HttpWorkersParts {
     /// The node's clock.
     pub clock: Clock,
     /// The random number generator for worker ids and the weighted choice between queues.
-    pub chance: Rng,
+    pub rng: Rng,
     /// The heartbeat interval that is recommended to workers, in milliseconds.
     pub heartbeat_ms: u64,
     /// Time without a request after which a worker is lost, in milliseconds, unless it requested another
@@ -214,7 +214,7 @@ impl HttpWorkers {
         let names: Vec<QueueName> = queues.iter().map(|(name, _)| name.clone()).collect();
         let handles = self.parts().registry.open(&names).await?;
         let queues = handles.into_iter().zip(queues).map(|(handle, (_, weight))| (handle, weight)).collect();
-        let id = info.id.unwrap_or_else(|| WorkerId(self.parts().chance.u128().to_be_bytes()));
+        let id = info.id.unwrap_or_else(|| WorkerId(self.parts().rng.u128().to_be_bytes()));
         let kinds = Kinds::new(&info.kinds);
         let labels = labels::read(info.labels.clone())?;
         let worker = self.find_or_register(sender, id, Some(info)).await?;

@@ -21,7 +21,7 @@ fn on_arbiter(test: impl AsyncFnOnce(QueueRegistry, Vec<QueueHandle>)) {
         let parts = QueueRegistryParts {
             writer: StoreWriter::start(Arc::new(MemoryStore::new())).unwrap(),
             clock: Clock::system(),
-            chance: Rng::system(),
+            rng: Rng::system(),
             lease_ms: 8_000,
             resume_grace_ms: 3_000,
             memory: MemoryBudget::new(1 << 30),

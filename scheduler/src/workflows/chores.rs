@@ -8,7 +8,7 @@ use tokio::sync::{Semaphore, SemaphorePermit};
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
 use windlass_core::job::JobState;
-use windlass_core::queue::{Command, Ending};
+use windlass_core::queue::{CancelMode, Command};
 use windlass_core::requests::ops::Done;
 use windlass_core::requests::{ApiError, ErrorCode, JobQuery, JobView};
 use windlass_core::step::StepAction;
@@ -77,7 +77,7 @@ impl Chores {
     }
 }
 
-fn cancellation(id: JobId, ending: Option<Ending>) -> Command {
+fn cancellation(id: JobId, ending: Option<CancelMode>) -> Command {
     ending.map_or_else(
         || Act::Cancel.command(id),
         |how| Command::End { reply: next_request(), id, known: None, how },

@@ -18,7 +18,7 @@ use crate::fault::{self, Point};
 use crate::mutex::lock;
 use crate::queue::{Permit, QueueHandle, stopping, unwritten};
 use crate::rng::Rng;
-use crate::routing::workflow_inbox::Waiting;
+use crate::routing::workflow_inbox::WaitingCommands;
 use crate::routing::{Outgoing, Recipient, with_permits};
 
 /// The delay before the next round while the store is full.
@@ -35,7 +35,7 @@ struct Coordinator {
     rng: Rng,
     chores: Chores,
     /// The commands that have been taken from the inbox and did not fit into a round yet.
-    taken: Waiting,
+    taken: WaitingCommands,
     bookmarks: Bookmarks,
     /// The queues that have got nodes since the allowance was used up, with their sizes before that.
     fed: BTreeMap<QueueName, (QueueHandle, u64)>,
@@ -49,7 +49,7 @@ impl Workflows {
             workflows: self,
             rng,
             chores,
-            taken: Waiting::default(),
+            taken: WaitingCommands::default(),
             bookmarks: Bookmarks::default(),
             fed: BTreeMap::new(),
         };

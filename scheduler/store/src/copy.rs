@@ -23,7 +23,7 @@ use windlass_core::catalog::{Catalog, CatalogWrite};
 use windlass_core::namespace::{NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
 
-use self::opened::Opened;
+use self::opened::OpenStore;
 use super::{DatabaseUrl, OpenError, StoreConfig, namespaces};
 use crate::lsm::INCOMPLETE_COPY;
 pub use crate::support::epoch::epoch_after;
@@ -98,7 +98,7 @@ pub fn copy_into(
     progress: &mut dyn FnMut(Copied),
 ) -> Result<(Copied, Vec<NamespaceRecord>), CopyError> {
     let (default, mut merged) = (NamespaceRecord::default(), Vec::new());
-    let source = Opened::new(from, &default)?;
+    let source = OpenStore::new(from, &default)?;
     let copied = source.catalog().and_then(|original| {
         let lacks_database = |record: &&NamespaceRecord| {
             record.database.as_ref().is_some_and(|name| !databases.contains_key(name))
@@ -142,7 +142,7 @@ pub fn each_namespace(
         let batch = Batch { writes: visit(record, store)?, settles: true, queue: None };
         Ok(store.commit(vec![batch]).into_iter().collect::<Result<(), _>>()?)
     };
-    let default = Opened::new(main, &NamespaceRecord::default())?;
+    let default = OpenStore::new(main, &NamespaceRecord::default())?;
     let visited = editor::Editor::open(&default).and_then(|(_, catalog)| {
         apply(&NamespaceRecord::default(), default.store())?;
         for record in catalog.active().filter(|record| !record.name.is_default()) {
@@ -159,7 +159,7 @@ pub fn each_namespace(
                 }
                 None => main.clone(),
             };
-            let opened = Opened::new(&config, record)?;
+            let opened = OpenStore::new(&config, record)?;
             close(opened.store(), apply(record, opened.store()))?;
         }
         Ok(catalog)
@@ -201,10 +201,10 @@ fn copy_namespace(
     record: &NamespaceRecord,
     done: Copied,
     progress: &mut dyn FnMut(Copied),
-    then: impl FnOnce(&Opened, Copied, &mut dyn FnMut(Copied)) -> Result<Copied, CopyError>,
+    then: impl FnOnce(&OpenStore, Copied, &mut dyn FnMut(Copied)) -> Result<Copied, CopyError>,
 ) -> Result<Copied, CopyError> {
     let epoch_min = epoch_after(source.epoch().max(to.epoch_min));
-    let target = Opened::create(&StoreConfig { epoch_min, ..to.clone() }, record)?;
+    let target = OpenStore::create(&StoreConfig { epoch_min, ..to.clone() }, record)?;
     let copied = match count(target.store()) {
         // The other namespaces can only be reached through the catalog, which is written after them.
         Ok(0) => marked_incomplete(record.name.is_default().then(|| target.store()), || {
@@ -242,7 +242,7 @@ fn copy_others(
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
     for record in catalog.active().filter(|record| !record.name.is_default()) {
-        let source = Opened::new(from, record)?;
+        let source = OpenStore::new(from, record)?;
         let own =
             record.database.as_ref().and_then(|name| databases.get(name)).map(|url| in_database(to, url));
         let to = own.as_ref().unwrap_or(to);
@@ -385,7 +385,8 @@ mod tests {
         let (one, other) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
         let (source, to) = (open(&StoreConfig::sled(one.path())).unwrap(), StoreConfig::sled(other.path()));
         source.commit(vec![batch(vec![put("k", "v")])]);
-        let fail = |_: &Opened, _, _: &mut dyn FnMut(Copied)| Err(CommitError::Failed(String::new()).into());
+        let fail =
+            |_: &OpenStore, _, _: &mut dyn FnMut(Copied)| Err(CommitError::Failed(String::new()).into());
         copy_namespace(&*source, &to, &NamespaceRecord::default(), Copied::default(), &mut |_| {}, fail)
             .unwrap_err();
         let refusal = open(&to).map(drop).unwrap_err().to_string();

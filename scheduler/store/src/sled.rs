@@ -259,7 +259,7 @@ impl Store for SledStore {
         if !first {
             return Ok(());
         }
-        self.engine.note_end()?;
+        self.engine.record_clean_shutdown()?;
         let shared = files::share_owner(&self.engine.config.data_dir);
         shared.map_err(|error| {
             CommitError::Failed(format!("failed to change the owner of the store's files: {error}"))

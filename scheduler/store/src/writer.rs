@@ -1,7 +1,7 @@
 //! Implements group commit. The store writer collects the batches that the queue actors submit, and commits
 //! all waiting batches together.
 //!
-//! Small groups are committed inline on the actors' thread, once it has no other work (`turn`). All other
+//! Small groups are committed inline on the actors' thread, once it has no other work (`inline`). All other
 //! groups are committed by a dedicated writer thread.
 //!
 //! A group costs one `fdatasync` regardless of its number of batches, so the writer thread does not delay a
@@ -14,10 +14,10 @@
 //!
 //! In a simulation there are no threads, and a task performs the commits instead ([`simulated`]).
 
+mod inline;
 mod quota;
 pub mod simulated;
 mod thread;
-mod turn;
 #[doc(hidden)]
 pub mod write;
 
@@ -35,8 +35,8 @@ use crate::backup::Backups;
 use crate::support::fault::{self, Point};
 use crate::support::mutex::lock;
 use crate::support::panic_guard::PanicGuards;
+use inline::InlineCommits;
 use quota::Quota;
-use turn::Turn;
 
 /// Maximum number of batches waiting for the writer. Further submissions fail with `Busy`.
 pub(crate) const WAITING_BATCHES_MAX: usize = 16_384;
@@ -116,11 +116,11 @@ struct WriterShared {
     thread: Mutex<Option<JoinHandle<Result<(), CommitError>>>>,
     /// The result of closing the store, kept for repeated calls to `stop`.
     closed: OnceLock<Result<(), CommitError>>,
-    turn: Turn,
+    inline: InlineCommits,
     /// The queues for which the store has refused a batch. Their later batches are refused too, until the
     /// queue calls `resume`.
     refused: Mutex<RefusedQueues>,
-    lifelines: PanicGuards,
+    panic_guards: PanicGuards,
     backups: Backups,
     is_damaged: Arc<AtomicBool>,
     quota: Quota,
@@ -174,7 +174,7 @@ impl StoreWriter {
         let sender = Arc::new(sender);
         let (theirs, wake) = (Arc::clone(&shared), Arc::downgrade(&sender));
         let thread = std::thread::Builder::new().name("store-writer".to_owned()).spawn(move || {
-            let _line = theirs.lifelines.hold("the store writer");
+            let _line = theirs.panic_guards.hold("the store writer");
             thread::WriterThread::new(Arc::clone(&theirs), receiver, wake).run()
         })?;
         *lock(&shared.thread) = Some(thread);
@@ -230,7 +230,7 @@ impl StoreWriter {
     fn send(&self, order: WriterOrder) -> SendResult {
         use tokio::sync::mpsc::error::TrySendError as NotSent;
         match &self.sender {
-            WriterSender::Thread(thread) => self.shared.turn.send(order, thread),
+            WriterSender::Thread(thread) => self.shared.inline.send(order, thread),
             WriterSender::Task(task) => task.try_send(order).map_err(|refused| match refused {
                 NotSent::Full(order) => TrySendError::Full(order),
                 NotSent::Closed(order) => TrySendError::Disconnected(order),
@@ -270,8 +270,8 @@ impl StoreWriter {
 
     /// Returns the panic guards of the node. Essential components, such as the writer thread, hold a guard so
     /// that a panic in one of them stops the node.
-    pub fn lifelines(&self) -> &PanicGuards {
-        &self.shared.lifelines
+    pub fn panic_guards(&self) -> &PanicGuards {
+        &self.shared.panic_guards
     }
 
     /// Runs `work` against the store on the blocking thread pool, so that the read does not delay the actors.
@@ -338,7 +338,7 @@ impl StoreWriter {
         self.shared.store.end();
         match &self.sender {
             WriterSender::Thread(thread) => {
-                self.shared.turn.close(thread);
+                self.shared.inline.close(thread);
                 // The send fails only if the thread has already exited.
                 let _ = thread.send(WriterOrder::Stop);
             }
@@ -368,9 +368,9 @@ impl WriterShared {
             batches: AtomicU64::new(0),
             thread: Mutex::default(),
             closed: OnceLock::new(),
-            turn: Turn::default(),
+            inline: InlineCommits::default(),
             refused: Mutex::default(),
-            lifelines: PanicGuards::default(),
+            panic_guards: PanicGuards::default(),
             quota: Quota::default(),
         })
     }
@@ -456,7 +456,7 @@ impl Committer {
         let begun = Instant::now();
         let results = if count == 0 { Vec::new() } else { self.shared.store.commit(batches) };
         debug_assert_eq!(results.len(), count, "a store returns one result per batch");
-        self.shared.turn.record_duration(begun.elapsed());
+        self.shared.inline.record_duration(begun.elapsed());
         self.note(&group.slots, &results);
         results
     }

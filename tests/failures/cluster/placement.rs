@@ -45,7 +45,7 @@ impl Node {
         let named = eu.map(|url| ("eu".to_owned(), DatabaseUrl::parse(url).expect("a URL")));
         let settings = WatchSettings {
             me: name.parse().expect("a name"),
-            presence: NodeAddresses::default(),
+            addresses: NodeAddresses::default(),
             key: Nonce(rand::random()),
             rebalance: true,
             databases: Databases::new(database(url), named.into_iter().collect()).expect("threads"),
@@ -79,8 +79,8 @@ async fn follow(name: NodeName, watch: ShardWatch, mut orders: mpsc::Receiver<Sh
         let (name, watch, stores) = (name.clone(), watch.clone(), Arc::clone(&stores));
         std::thread::spawn(move || match order {
             ShardOrder::Claim { shard, database, row, why } => {
-                let who = Claimant { name, presence: NodeAddresses::default(), shard };
-                match PgStore::claim(&database, &who, &row.seat, Nonce(rand::random()), TINY, &why) {
+                let who = Claimant { name, addresses: NodeAddresses::default(), shard };
+                match PgStore::claim(&database, &who, &row.leader, Nonce(rand::random()), TINY, &why) {
                     Ok(store) => {
                         stores.lock().expect("not poisoned").insert(shard, Arc::new(store));
                         watch.serving(shard);

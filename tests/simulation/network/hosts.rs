@@ -194,7 +194,7 @@ pub(crate) async fn server(site: Site) -> turmoil::Result {
         heartbeat_ms: HEARTBEAT_MS,
         resume_grace_ms: GRACE_MS,
         clock: clock(),
-        chance: if site.plant.system_rng { Rng::system() } else { rng },
+        rng: if site.plant.system_rng { Rng::system() } else { rng },
         ..NodeConfig::new(StoreConfig::memory())
     };
     let addr = SocketAddr::new(std::net::Ipv4Addr::UNSPECIFIED.into(), PORT);
@@ -204,7 +204,7 @@ pub(crate) async fn server(site: Site) -> turmoil::Result {
     tokio::select! {
         biased;
         () = site.stop.notified() => {}
-        () = writer.lifelines().cut() => return Err("an essential task of the node has exited".into()),
+        () = writer.panic_guards().panicked() => return Err("an essential task of the node has exited".into()),
     }
     node.stop().await;
     // Wait for the lease records that may still be in flight. The queues have already committed everything

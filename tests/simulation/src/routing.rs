@@ -13,7 +13,7 @@ use std::collections::BTreeMap;
 use windlass_core::access::Grant;
 use windlass_core::id::QueueName;
 use windlass_core::routing::{
-    Change, ConnectionNo, Context, Ending, Plan, QueueFacts, Requester, Topology, TopologyLimits,
+    Change, ConnectionNo, Context, DeletionReason, Plan, QueueFacts, Requester, Topology, TopologyLimits,
 };
 use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{Batch, Store};
@@ -94,7 +94,9 @@ impl World {
             86..88 => {
                 let connection = self.rng.below(self.clients.len() as u64) as ConnectionNo;
                 let queues = self.table.exclusive_queues(connection);
-                queues.into_iter().try_for_each(|name| self.end_queue(name, Ending::Disconnected(connection)))
+                queues
+                    .into_iter()
+                    .try_for_each(|name| self.end_queue(name, DeletionReason::Disconnected(connection)))
             }
             88..97 => self.let_time_pass(),
             _ => self.restart(None),
@@ -170,16 +172,16 @@ impl World {
         })
     }
 
-    fn end_queue(&mut self, name: QueueName, ending: Ending) -> Result<(), Violation> {
+    fn end_queue(&mut self, name: QueueName, ending: DeletionReason) -> Result<(), Violation> {
         let server = Requester { grant: &Grant::ALL, token: None, connection: None };
         let plan = self.plan(server, &Change::EndQueue(name.clone(), ending));
         let Some(plan) = plan.filter(|plan| plan.delete.is_some()) else { return Ok(()) };
         self.check_ending(&name, ending)?;
         self.note(match ending {
-            Ending::Expired => "expiry",
-            Ending::LastConsumerLeft(_) => "auto-delete",
-            Ending::Disconnected(_) => "end of an exclusive queue",
-            Ending::Restarted => "end of a transient queue",
+            DeletionReason::Expired => "expiry",
+            DeletionReason::LastConsumerLeft(_) => "auto-delete",
+            DeletionReason::Disconnected(_) => "end of an exclusive queue",
+            DeletionReason::Restarted => "end of a transient queue",
         });
         self.execute(plan)
     }
@@ -190,7 +192,7 @@ impl World {
             self.used_at.insert(name.clone(), self.now);
         }
         if self.table.remove_consumer(&name, self.now) {
-            self.end_queue(name, Ending::LastConsumerLeft(self.now))?;
+            self.end_queue(name, DeletionReason::LastConsumerLeft(self.now))?;
         }
         Ok(())
     }
@@ -202,7 +204,7 @@ impl World {
             if self.rng.chance(500) {
                 self.request()?;
             }
-            self.end_queue(name, Ending::Expired)?;
+            self.end_queue(name, DeletionReason::Expired)?;
         }
         Ok(())
     }
@@ -219,6 +221,9 @@ impl World {
         self.used_at = self.table.queues().map(|(name, _)| (name.clone(), self.now)).collect();
         self.creators.retain(|name, _| self.table.queue(name).is_some());
         self.note("restart");
-        self.table.transient_queues().into_iter().try_for_each(|name| self.end_queue(name, Ending::Restarted))
+        self.table
+            .transient_queues()
+            .into_iter()
+            .try_for_each(|name| self.end_queue(name, DeletionReason::Restarted))
     }
 }

@@ -259,14 +259,14 @@ pub struct Schedule {
     zone: String,
     catch_up: CatchUp,
     options: ScheduleOptions,
-    work: Work,
+    work: ScheduledWork,
     topic: Option<String>,
     exchange: Option<String>,
 }
 
 /// What a schedule starts.
 #[derive(Debug, Clone)]
-enum Work {
+enum ScheduledWork {
     Job(Box<Job>),
     Workflow(Box<(WorkflowSpec, WorkflowOptions)>),
 }
@@ -275,13 +275,17 @@ impl Schedule {
     /// Creates a schedule from a cron expression with five, six or seven fields, or from a shorthand such as
     /// `@daily`.
     pub fn cron(name: impl Into<String>, expression: impl Into<String>, job: impl IntoJob) -> Schedule {
-        Schedule::new(name.into(), When::Cron(expression.into()), Work::Job(Box::new(Job::of(job))))
+        Schedule::new(name.into(), When::Cron(expression.into()), ScheduledWork::Job(Box::new(Job::of(job))))
     }
 
     /// Creates a schedule that fires at a fixed interval, counted from its creation. The interval must be at
     /// least one second.
     pub fn every(name: impl Into<String>, interval: Duration, job: impl IntoJob) -> Schedule {
-        Schedule::new(name.into(), When::EveryMs(millis(interval)), Work::Job(Box::new(Job::of(job))))
+        Schedule::new(
+            name.into(),
+            When::EveryMs(millis(interval)),
+            ScheduledWork::Job(Box::new(Job::of(job))),
+        )
     }
 
     /// Like [`cron`](Schedule::cron), but starts a workflow, which must have no name. Write an interval as
@@ -301,10 +305,10 @@ impl Schedule {
         expression: impl Into<String>,
         workflow: (WorkflowSpec, WorkflowOptions),
     ) -> Schedule {
-        Schedule::new(name.into(), When::Cron(expression.into()), Work::Workflow(Box::new(workflow)))
+        Schedule::new(name.into(), When::Cron(expression.into()), ScheduledWork::Workflow(Box::new(workflow)))
     }
 
-    fn new(name: String, when: When, work: Work) -> Schedule {
+    fn new(name: String, when: When, work: ScheduledWork) -> Schedule {
         let (zone, catch_up) = ("UTC".to_owned(), CatchUp::default());
         Schedule {
             name,
@@ -402,11 +406,11 @@ impl IntoSchedule for ScheduleSpec {
 impl IntoSchedule for Schedule {
     fn into_spec(self) -> Result<ScheduleSpec, Error> {
         let ((queue, mut job), workflow) = match self.work {
-            Work::Job(job) => (job.into_parts()?, None),
-            Work::Workflow(_) if self.topic.is_some() => {
+            ScheduledWork::Job(job) => (job.into_parts()?, None),
+            ScheduledWork::Workflow(_) if self.topic.is_some() => {
                 return Err(Error::Invalid("a schedule with a workflow cannot publish a message".to_owned()));
             }
-            Work::Workflow(workflow) => ((QueueName::default(), body::blank()), Some(workflow)),
+            ScheduledWork::Workflow(workflow) => ((QueueName::default(), body::blank()), Some(workflow)),
         };
         if job.id.is_some() || !matches!(job.run_at, RunAt::Now | RunAt::AfterMs(0)) {
             let text = "the job of a schedule cannot have an id, an idempotency key, a delay or a start time";

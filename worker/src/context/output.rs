@@ -14,7 +14,7 @@ use windlass_protocol::requests::{ErrorCode, RetryAdvice};
 
 use super::{JobCtx, lease_of};
 use crate::log;
-use crate::steps::threads::Place;
+use crate::steps::threads::StepScope;
 use crate::stop::StopLevel;
 
 /// How long events are gathered before they are sent.
@@ -28,10 +28,10 @@ const REQUEST_BYTES: usize = 128 * 1024;
 
 /// The output of a run. A job without output allocates nothing.
 #[derive(Debug, Default)]
-pub(crate) struct Output(OnceLock<watch::Sender<Unsent>>);
+pub(crate) struct Output(OnceLock<watch::Sender<UnsentOutput>>);
 
 #[derive(Debug, Default)]
-struct Unsent {
+struct UnsentOutput {
     /// The next requests, each with its size in bytes.
     requests: VecDeque<(EmitOutput, usize)>,
     bytes: usize,
@@ -45,7 +45,7 @@ struct Unsent {
     is_closed: bool,
 }
 
-impl Unsent {
+impl UnsentOutput {
     /// Adds an event. `None` stands for one that is dropped, which the server sees from the next index.
     fn push(&mut self, job: &JobCtx, event: Option<Emitted>) {
         let is_needed = |it: &Emitted| it.progress.is_some() || it.discard.is_some();
@@ -97,7 +97,7 @@ impl JobCtx {
     /// # let _ = answer;
     /// ```
     pub fn emit<T: Serialize + ?Sized>(&self, value: &T) {
-        let Place { step, in_loop, .. } = Place::of(self);
+        let StepScope { step, in_loop, .. } = StepScope::of(self);
         self.push_output(to_json(value).map(|value| Emitted {
             value: Some(value),
             step,
@@ -139,7 +139,7 @@ impl JobCtx {
         self.0.output.0.get().is_some_and(|unsent| !unsent.borrow().is_closed)
     }
 
-    fn unsent(&self) -> &watch::Sender<Unsent> {
+    fn unsent(&self) -> &watch::Sender<UnsentOutput> {
         self.0.output.0.get_or_init(watch::Sender::default)
     }
 
@@ -181,7 +181,8 @@ impl JobCtx {
     async fn send_output(self) {
         let (mut changes, mut is_sending) = (self.unsent().subscribe(), true);
         while is_sending {
-            let is_urgent = |unsent: &Unsent| unsent.awaited > unsent.ended || unsent.requests.len() > 1;
+            let is_urgent =
+                |unsent: &UnsentOutput| unsent.awaited > unsent.ended || unsent.requests.len() > 1;
             let _ = tokio::time::timeout(GATHER_TIME, changes.wait_for(is_urgent)).await;
             let mut next = None;
             self.unsent().send_modify(|unsent| next = unsent.pop());

@@ -71,15 +71,15 @@ pub async fn join(member: MemberConfig) -> anyhow::Result<(ChitchatHandle, Socke
         extra_liveness_predicate: None,
         protocol_version: ProtocolVersion::V1,
     };
-    let transport = Opened(Mutex::new(Some(Box::new(socket))));
+    let transport = BoundTransport(Mutex::new(Some(Box::new(socket))));
     Ok((spawn_chitchat(config, member.facts, &transport).await?, listen))
 }
 
 /// A chitchat transport that returns a socket that is already bound.
-struct Opened(Mutex<Option<Box<dyn Socket>>>);
+struct BoundTransport(Mutex<Option<Box<dyn Socket>>>);
 
 #[async_trait::async_trait]
-impl Transport for Opened {
+impl Transport for BoundTransport {
     async fn open(&self, _: SocketAddr) -> anyhow::Result<Box<dyn Socket>> {
         self.0.lock().take().context("the gossip socket was already taken")
     }

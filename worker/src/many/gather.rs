@@ -14,7 +14,7 @@ use crate::context::JobCtx;
 use crate::executor::{not_started, panicked};
 use crate::handler::JobService;
 use crate::mutex::Mutex;
-use crate::slots::{Share, Slots, Usage};
+use crate::slots::{Slots, Usage, UsageShare};
 use crate::spans::Span;
 use crate::stop::{StartGuard, StartPermit, StopLevel, ThreadGuard};
 use crate::verdict::Verdict;
@@ -56,7 +56,7 @@ struct CallState<T> {
     stage: Stage,
     /// Whether the call has found no free slot.
     is_queued: bool,
-    share: Share,
+    share: UsageShare,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]

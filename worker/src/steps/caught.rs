@@ -121,7 +121,7 @@ impl RunState {
     fn raise(&self, name: &str, failure: Failure, is_saved: bool, is_replayed: bool) {
         let (outer, calls) = (CURRENT_STEP.try_with(String::clone).ok(), self.calls.load(Ordering::Acquire));
         self.raised.lock().insert(name.to_owned(), Raised { failure, outer, is_saved, is_replayed, calls });
-        loops::note_used(name, StepKind::Step);
+        loops::record_used_name(name, StepKind::Step);
     }
 
     /// Returns the error that an earlier run has caught at this call of the step.

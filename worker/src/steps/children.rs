@@ -33,7 +33,7 @@ struct ChildrenOutcome<R> {
 /// The member of [`ChildrenOutcome`]'s JSON that identifies the started jobs. Batches that older versions
 /// have started have no digest.
 #[derive(Deserialize)]
-struct Started {
+struct StartedChildren {
     digest: Option<String>,
 }
 
@@ -115,7 +115,7 @@ impl JobCtx {
         let ended = self.wait(state, within(name, Duration::MAX)).await?;
         claim.keep();
         let failed = |why: String| Error::Step { name: name.to_owned(), source: why.into() };
-        if decode::<Started>(name, ended.value.as_ref())?
+        if decode::<StartedChildren>(name, ended.value.as_ref())?
             .digest
             .is_some_and(|first| !digests_agree(&first, &digest))
         {

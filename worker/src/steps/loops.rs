@@ -28,10 +28,10 @@ const CLEANUP_STEP: &str = "windlass:cleanup";
 
 tokio::task_local! {
     /// The turn whose function is being polled.
-    static TURN: Arc<Turn>;
+    static TURN: Arc<LoopTurn>;
 }
 
-struct Turn {
+struct LoopTurn {
     name: String,
     /// The loops and numbers of this turn and the enclosing ones, such as `@shops:3@pages:0`.
     suffix: String,
@@ -62,7 +62,7 @@ struct Cursor {
 }
 
 /// Notes that the current turn, if there is one, has used a name.
-pub(super) fn note_used(name: &str, kind: StepKind) {
+pub(super) fn record_used_name(name: &str, kind: StepKind) {
     let _ = TURN.try_with(|turn| {
         let mut used = turn.used.lock();
         if kind == StepKind::Step { &mut used.steps } else { &mut used.waits }.push(name.to_owned());
@@ -93,7 +93,7 @@ pub(super) fn without_cursor(value: Payload) -> Payload {
     cursor.map_or(value, |cursor| Payload::json(cursor.state.get().to_owned()))
 }
 
-impl Turn {
+impl LoopTurn {
     /// Adds the names of this turn to the save that ends it, so that the next turn can use them.
     fn free_names(&self, state: &RunState, save: &mut SaveValue) -> Result<(), Error> {
         let mut used = std::mem::take(&mut *self.used.lock());
@@ -122,9 +122,9 @@ impl Turn {
 
 /// Records that a wait for several signals has returned `signal`. The turn deletes the signal at its end,
 /// unless a wait outside the turn has the same name.
-pub(super) fn note_taken(state: &RunState, signal: &str) {
+pub(super) fn record_taken_signal(state: &RunState, signal: &str) {
     if !state.is_claimed(signal, StepKind::Wait) {
-        return note_used(signal, StepKind::Wait);
+        return record_used_name(signal, StepKind::Wait);
     }
     let _ = TURN.try_with(|turn| {
         if !turn.used.lock().waits.iter().any(|name| name == signal) {
@@ -222,7 +222,7 @@ impl JobCtx {
                 // The server deletes records only as part of a save, so this saves a random value.
                 let mut save = self.new_save(CLEANUP_STEP, Payload::json(format!("\"{}\"", random_id())));
                 save.forget = Some(Forgotten { steps: Vec::new(), waits: vec![name.to_owned()] });
-                note_used(CLEANUP_STEP, StepKind::Step);
+                record_used_name(CLEANUP_STEP, StepKind::Step);
                 Box::pin(self.store_as_step(state, save)).await
             }
         }
@@ -311,7 +311,7 @@ impl JobCtx {
                 claim.keep();
                 return Ok(current);
             }
-            let scope = Arc::new(Turn {
+            let scope = Arc::new(LoopTurn {
                 name: name.to_owned(),
                 suffix: format!("{}@{name}:{}", suffix(), cursor.turn),
                 loops: [enclosing_loops(), vec![name.to_owned()]].concat(),
@@ -332,7 +332,7 @@ impl JobCtx {
             }
             // The last turn may receive a signal that it cannot delete. If this loop is inside another one,
             // the enclosing turn must make the same check.
-            scope.kept_signal.get().inspect(|signal| note_taken(state, signal));
+            scope.kept_signal.get().inspect(|signal| record_taken_signal(state, signal));
             cursor = Cursor {
                 turn: cursor.turn + 1,
                 done: next.is_none(),

@@ -127,7 +127,7 @@ impl OpenWaits {
 
     /// Records that the server has checked `waits`. Those that have not ended were still open at the time
     /// `checked`.
-    pub(super) fn note_sent(&mut self, waits: &[OpenWait], checked: Timestamp) {
+    pub(super) fn record_checked(&mut self, waits: &[OpenWait], checked: Timestamp) {
         for wait in waits.iter().filter(|wait| self.undecided.contains_key(&wait.name)) {
             self.unsent.remove(&wait.name);
             self.order.place(&wait.name, Stage::Open, checked.plus_ms(1));

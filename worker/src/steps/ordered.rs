@@ -54,7 +54,7 @@ impl RunState {
                 // A step that was dropped after losing a race may still have been saved. The turn must delete
                 // its record, or it would win the race in the next turn.
                 if !self.is_claimed(name, StepKind::Step) {
-                    loops::note_used(name, StepKind::Step);
+                    loops::record_used_name(name, StepKind::Step);
                 }
             })
         })
@@ -158,7 +158,7 @@ impl JobCtx {
         match self.note_lost_lease(self.own_client().call(call).await) {
             Ok(checked) => {
                 state.is_cancelled.fetch_or(checked.cancelled, Ordering::Release);
-                state.note_ends(&waits, checked.ended, Some(latest));
+                state.record_ended_waits(&waits, checked.ended, Some(latest));
             }
             // Stop checking. If one of the waits is invalid, it gets the error when it sends its own request.
             Err(error) if error.retry() == RetryAdvice::Never => {

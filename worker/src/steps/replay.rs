@@ -22,12 +22,12 @@ const PATCH: &str = "windlass:patch:";
 /// The steps and waits of earlier runs that this run has not reached.
 #[derive(Debug, Default)]
 pub(super) struct Replay {
-    ahead: [HashMap<String, Place>; 2],
+    ahead: [HashMap<String, HistoryPosition>; 2],
     /// The position of the newest record that this run has reached. Older records in `ahead` were skipped,
     /// like the steps inside a finished step.
-    reached: Option<Place>,
+    reached: Option<HistoryPosition>,
     /// The ended waits that this run has reached since the last step began or the last wait returned.
-    awaited: HashMap<String, Place>,
+    awaited: HashMap<String, HistoryPosition>,
     /// Whether the run has begun new work, or has read a saved value, which may be a cursor from which the
     /// handler continues.
     pub(super) is_over: bool,
@@ -35,7 +35,7 @@ pub(super) struct Replay {
 
 /// The position of a record in the job's history: when it was stored, and whether it is an open wait. An open
 /// wait sorts after steps of the same time, because a run saves its steps before it is suspended.
-type Place = (Timestamp, bool);
+type HistoryPosition = (Timestamp, bool);
 
 impl Replay {
     pub(super) fn expect(&mut self, name: &str, state: StepState, at: Timestamp) {
@@ -47,7 +47,7 @@ impl Replay {
         // Two kinds of records do not advance `reached`, because they can be newer than the steps that follow
         // them in the code: the answer of `patched`, and an ended wait, which may have lost a race.
         let is_in_order =
-            |(_, is_open): &Place| *is_open || kind == StepKind::Step && !name.starts_with(PATCH);
+            |(_, is_open): &HistoryPosition| *is_open || kind == StepKind::Step && !name.starts_with(PATCH);
         self.reached = self.reached.max(place.filter(is_in_order));
         if kind == StepKind::Step {
             self.awaited.clear();

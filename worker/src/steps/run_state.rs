@@ -16,7 +16,7 @@ use windlass_protocol::time::Timestamp;
 use super::CURRENT_STEP;
 use super::activity::Activity;
 use super::caught::Raised;
-use super::loops::note_used;
+use super::loops::record_used_name;
 use super::races::{RACED_STEP, Races};
 use super::replay::Replay;
 use super::series::{Backlog, Series, numbered, positions};
@@ -385,7 +385,7 @@ impl Claim<'_> {
     /// Reserves the name for the rest of the run, or of the turn of a loop.
     pub(super) fn keep(mut self) {
         let Some(name) = self.name.take() else { return };
-        note_used(name, self.kind);
+        record_used_name(name, self.kind);
         let _ = CURRENT_STEP.try_with(|outer| {
             self.state.names.lock().nested.entry(outer.clone()).or_default().push(name.to_owned());
         });

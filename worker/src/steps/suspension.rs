@@ -6,7 +6,7 @@ use windlass_protocol::time::Timestamp;
 
 use super::DROP_WAIT;
 use super::activity::run_wait;
-use super::loops::{note_opened, note_used};
+use super::loops::{note_opened, record_used_name};
 use super::run_state::{RunState, Stored};
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
@@ -14,9 +14,9 @@ use crate::job::derived_id;
 use crate::stop::StopLevel;
 
 /// Keeps a wait open until it is dropped.
-struct Opened<'a>(&'a RunState, &'a str);
+struct OpenWaitGuard<'a>(&'a RunState, &'a str);
 
-impl Drop for Opened<'_> {
+impl Drop for OpenWaitGuard<'_> {
     fn drop(&mut self) {
         self.0.activity.change_waits(|open| open.close(self.1));
     }
@@ -25,14 +25,19 @@ impl Drop for Opened<'_> {
 impl RunState {
     /// Records the server's response to a request about `waits`. `latest` is the `not_before` time of that
     /// request.
-    pub(super) fn note_ends(&self, waits: &[OpenWait], ended: Vec<StepView>, latest: Option<Timestamp>) {
+    pub(super) fn record_ended_waits(
+        &self,
+        waits: &[OpenWait],
+        ended: Vec<StepView>,
+        latest: Option<Timestamp>,
+    ) {
         // The response may omit later ends, so the other waits are only known to be open until the last end
         // in it.
         let checked = ended.last().map(|last| last.at).or(latest).unwrap_or_default();
         if ended.is_empty() {
             // Do not notify the waiting calls, because that would restart their timer for detecting a
             // neglected step.
-            return self.activity.with_waits(|open| open.note_sent(waits, checked));
+            return self.activity.with_waits(|open| open.record_checked(waits, checked));
         }
         self.activity.change_waits(|open| {
             for step in ended {
@@ -42,7 +47,7 @@ impl RunState {
                     open.end(&name, &self.insert(&name, step.into()));
                 }
             }
-            open.note_sent(waits, checked);
+            open.record_checked(waits, checked);
         });
     }
 }
@@ -73,7 +78,7 @@ impl JobCtx {
             open.open(wait);
             ended.inspect(|ended| open.end(name, ended));
         });
-        let _opened = Opened(state, name);
+        let _opened = OpenWaitGuard(state, name);
         let neglected = |step| {
             state.misuse(format!(
                 "the wait {name:?} cannot begin before the step {step:?} has ended, but the handler does not \
@@ -120,7 +125,7 @@ impl JobCtx {
             tokio::time::sleep(DROP_WAIT).await;
             return Err(Error::Suspended);
         }
-        state.note_ends(&waits, ended, latest);
+        state.record_ended_waits(&waits, ended, latest);
         Ok(())
     }
 
@@ -144,7 +149,7 @@ fn continue_joint_wait(state: &RunState, waits: &mut [OpenWait]) {
     names.sort_unstable();
     let name = format!("first-{}", derived_id(&names.join("\n")));
     if let Some(joint) = state.get(&name, StepKind::Wait) {
-        note_used(&name, StepKind::Wait);
+        record_used_name(&name, StepKind::Wait);
         waits.iter_mut().for_each(|wait| wait.until_ms = wait.deadline(joint.at));
     }
 }

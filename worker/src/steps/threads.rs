@@ -16,14 +16,14 @@ use crate::worker::BLOCKING_GRACE_DEFAULT;
 
 tokio::task_local! {
     /// The step and loop that have started the blocking work on this thread.
-    static INHERITED: Place;
+    static INHERITED: StepScope;
     /// The channel of a step with a timeout. It closes once the time is over and all threads have ended.
     static THREADS: mpsc::WeakSender<()>;
 }
 
 /// The step and loop in which code runs.
 #[derive(Clone)]
-pub(crate) struct Place {
+pub(crate) struct StepScope {
     pub(crate) step: Option<String>,
     /// The innermost loop, if there is no step.
     pub(crate) in_loop: Option<String>,
@@ -31,12 +31,12 @@ pub(crate) struct Place {
     pub(super) key: Option<String>,
 }
 
-impl Place {
+impl StepScope {
     /// Returns the step and loop in which the caller runs. Warns if the caller may be a task that a running
     /// step has spawned, because a spawned task does not inherit the task-local name of the step.
-    pub(crate) fn of(job: &JobCtx) -> Place {
+    pub(crate) fn of(job: &JobCtx) -> StepScope {
         static WARNED: WarnedKinds = WarnedKinds::new();
-        let place = Place::current();
+        let place = StepScope::current();
         if place.step.is_none()
             && !crate::room::is_in_handler()
             && !is_in_blocking_work()
@@ -52,11 +52,12 @@ impl Place {
         place
     }
 
-    fn current() -> Place {
+    fn current() -> StepScope {
         let step = CURRENT_STEP.try_with(String::clone).ok();
         let in_loop = loops::current_name().filter(|_| step.is_none());
-        let inherited = INHERITED.try_with(Place::clone).ok().filter(|_| step.is_none() && in_loop.is_none());
-        inherited.unwrap_or_else(|| Place { key: step.as_deref().map(loops::key_of), step, in_loop })
+        let inherited =
+            INHERITED.try_with(StepScope::clone).ok().filter(|_| step.is_none() && in_loop.is_none());
+        inherited.unwrap_or_else(|| StepScope { key: step.as_deref().map(loops::key_of), step, in_loop })
     }
 }
 
@@ -93,7 +94,7 @@ pub(crate) fn is_in_blocking_work() -> bool {
 
 /// Makes work on another thread a part of the current step.
 pub(crate) fn inherit<R>(work: impl FnOnce() -> R) -> impl FnOnce() -> R {
-    let place = Place::current();
+    let place = StepScope::current();
     move || INHERITED.sync_scope(place, work)
 }
 

@@ -11,7 +11,7 @@ use windlass_protocol::requests::ops::{GetTime, OpenWait};
 use windlass_protocol::requests::{StepKind, StepState};
 use windlass_protocol::time::millis;
 
-use super::loops::{is_older_than_turn, name_in_loop, note_taken};
+use super::loops::{is_older_than_turn, name_in_loop, record_taken_signal};
 use super::run_state::RunState;
 use super::series::{Series, numbered};
 use super::{CURRENT_STEP, decode};
@@ -139,7 +139,7 @@ impl JobCtx {
         let mut wait = within(name, timeout);
         wait.signals = signals.iter().map(|signal| (*signal).to_owned()).collect();
         let first: Option<FirstSignal<T>> = self.value_of(wait, false).await?;
-        Ok(first.inspect(|first| note_taken(self.running().steps.state(), &first.name)))
+        Ok(first.inspect(|first| record_taken_signal(self.running().steps.state(), &first.name)))
     }
 
     /// Returns the next signal of a [series](crate::JobHandle::send), or `None` after the timeout.

@@ -21,12 +21,12 @@ const TRAILERS: [&str; 12] = [
     "rsync error:",
 ];
 /// The words with which tools such as `cp` and `curl` report an error, in lower case.
-const COMPLAINTS: [&str; 8] =
+const TOOL_ERROR_WORDS: [&str; 8] =
     ["cannot ", "could not ", "denied", "error", "failed", "no such ", "not found", "refused"];
 
 /// Returns the line that names the cause, or an empty string if there is no output. The outputs must have no
 /// colour codes.
-pub fn telling_line<'a>(stderr: &'a str, stdout: &'a str) -> &'a str {
+pub fn cause_line<'a>(stderr: &'a str, stdout: &'a str) -> &'a str {
     // A script may print its error to stdout, and only a warning to stderr.
     let outputs = [stderr, stdout];
     let line = outputs.into_iter().find_map(error_line).or_else(|| outputs.into_iter().find_map(last_line));
@@ -42,24 +42,24 @@ fn error_line(output: &str) -> Option<&str> {
             (is_announced || names_error(lines[at])).then_some(lines[at])
         })
     };
-    let complaint = || lines.iter().copied().rfind(|line| is_telling(line) && is_complaint(line));
-    python_error(output).or_else(|| panic_message(output)).or_else(named).or_else(complaint)
+    let tool_error = || lines.iter().copied().rfind(|line| may_name_cause(line) && is_tool_error(line));
+    python_error(output).or_else(|| panic_message(output)).or_else(named).or_else(tool_error)
 }
 
 fn last_line(output: &str) -> Option<&str> {
-    output.lines().rfind(|line| is_telling(line)).or(output.lines().rfind(|line| !line.trim().is_empty()))
+    output.lines().rfind(|line| may_name_cause(line)).or(output.lines().rfind(|line| !line.trim().is_empty()))
 }
 
-fn is_telling(line: &str) -> bool {
+fn may_name_cause(line: &str) -> bool {
     !line.starts_with(char::is_whitespace)
         && line.contains(char::is_alphanumeric)
         && !TRAILERS.iter().any(|start| line.starts_with(start))
 }
 
 /// Whether a tool reports an error in the usual form, as in `cp: cannot stat 'a'`.
-fn is_complaint(line: &str) -> bool {
+fn is_tool_error(line: &str) -> bool {
     line.to_lowercase().split_once(": ").is_some_and(|(tool, text)| {
-        !tool.contains(' ') && tool != "warning" && COMPLAINTS.iter().any(|word| text.contains(word))
+        !tool.contains(' ') && tool != "warning" && TOOL_ERROR_WORDS.iter().any(|word| text.contains(word))
     })
 }
 
@@ -114,14 +114,14 @@ mod tests {
         ] {
             let expected = output.split_once('»').unwrap().1.lines().next().unwrap_or_default().trim();
             let output = output.replace('»', "");
-            assert_eq!([telling_line(&output, ""), telling_line("", &output)], [expected; 2]);
+            assert_eq!([cause_line(&output, ""), cause_line("", &output)], [expected; 2]);
         }
     }
 
     #[test]
     fn stdout_is_used_only_if_it_names_an_error_and_stderr_does_not() {
-        assert_eq!(telling_line("Warning: -x is deprecated", "ERROR: no bucket\nbye"), "ERROR: no bucket");
-        assert_eq!(telling_line("cp: cannot stat 'a'", "ERROR: no bucket"), "cp: cannot stat 'a'");
-        assert_eq!(telling_line("the disk is full", "copying"), "the disk is full");
+        assert_eq!(cause_line("Warning: -x is deprecated", "ERROR: no bucket\nbye"), "ERROR: no bucket");
+        assert_eq!(cause_line("cp: cannot stat 'a'", "ERROR: no bucket"), "cp: cannot stat 'a'");
+        assert_eq!(cause_line("the disk is full", "copying"), "the disk is full");
     }
 }

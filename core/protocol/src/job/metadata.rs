@@ -156,7 +156,7 @@ fields! {
         pub envelope: Sparse<Envelope> = Sparse(None);
         /// The state that only the server writes.
         pub run: Sparse<RunState> = Sparse(None);
-        places: Places = Places(Vec::new());
+        places: HeaderPositions = HeaderPositions(Vec::new());
     }
 }
 
@@ -370,18 +370,18 @@ fn format_membership(Membership { workflow, node, member }: Membership) -> Strin
 /// The positions of the reserved headers that were read. It is empty if they came in the order in which they
 /// are written anyway. It has no meaning, so it is not compared.
 #[derive(Debug, Clone, Default)]
-struct Places(Vec<Place>);
+struct HeaderPositions(Vec<HeaderPosition>);
 
-impl PartialEq for Places {
-    fn eq(&self, _: &Places) -> bool {
+impl PartialEq for HeaderPositions {
+    fn eq(&self, _: &HeaderPositions) -> bool {
         true
     }
 }
 
-impl Eq for Places {}
+impl Eq for HeaderPositions {}
 
 #[derive(Debug, Clone)]
-struct Place {
+struct HeaderPosition {
     name: &'static str,
     /// The number of plain headers before this one.
     after: usize,
@@ -412,12 +412,12 @@ impl Metadata {
         let Some(&(known, _)) = rows().find(|(known, _)| *known == name) else {
             return self.headers.push((name, value));
         };
-        let place = Place { name: known, after: self.headers.len(), repeated: None };
+        let place = HeaderPosition { name: known, after: self.headers.len(), repeated: None };
         if self.text_of(known).is_some() {
             if !self.places.0.iter().rev().any(|place| place.name == known) {
                 self.places.0.push(place.clone());
             }
-            return self.places.0.push(Place { repeated: Some(value), ..place });
+            return self.places.0.push(HeaderPosition { repeated: Some(value), ..place });
         }
         let read = match known {
             _ if has_row(Envelope::ROWS, known) => self.envelope.read_own(known, value),
@@ -557,10 +557,11 @@ impl From<Vec<(String, String)>> for Metadata {
         let mut meta = Metadata::default();
         headers.into_iter().for_each(|(name, value)| meta.add_header(name, value));
         let mut later = rows();
-        let is_usual =
-            |place: &Place| place.after == meta.headers.len() && later.any(|(name, _)| *name == place.name);
+        let is_usual = |place: &HeaderPosition| {
+            place.after == meta.headers.len() && later.any(|(name, _)| *name == place.name)
+        };
         if meta.places.0.iter().all(is_usual) {
-            meta.places = Places::default();
+            meta.places = HeaderPositions::default();
         }
         meta
     }

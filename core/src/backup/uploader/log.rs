@@ -2,15 +2,15 @@
 
 use bytes::Bytes;
 
-use super::{Followed, Note, Position, Uploader};
-use crate::backup::objects::{Base, Cut, LastBase, LogObject, Track};
+use super::{DurableInterval, FollowedStore, Position, Uploader};
+use crate::backup::objects::{Base, JournalSlice, LastBase, LogObject, Track};
 use crate::backup::{BASES, Gap, LOG, StoreId, TargetError};
 
-/// The approximate size of a cut's description, in bytes.
+/// The approximate size of a slice's description, in bytes.
 const CUT_BYTES: usize = 100;
 /// Smaller changes count as this many bytes towards the next base, because each costs a restore a request.
 const REQUEST_BYTES: u64 = 32 << 10;
-/// A cut whose records may be older than this says so, in milliseconds. Notes are made once a second.
+/// A slice whose records may be older than this says so, in milliseconds. Notes are made once a second.
 const TIMED_MS_MAX: u64 = 2_000;
 /// A larger step back of the clock begins a generation, because a restore stops at the first later time.
 pub(super) const STEP_BACK_MS_MAX: u64 = 10_000;
@@ -24,7 +24,7 @@ pub(super) struct Upload {
     then: Position,
 }
 
-impl Followed {
+impl FollowedStore {
     /// Adds the unsent changes to `object` until they fill `room` bytes, and moves `track` past them.
     fn read(
         &self,
@@ -38,8 +38,8 @@ impl Followed {
         if end.salt != track.mark.salt || end.lsn < track.mark.lsn {
             return Err(Gap::Diverged);
         }
-        let last = Note { since: now, at: now, lsn: end.lsn };
-        for Note { since, at, lsn } in self.notes.iter().copied().chain([last]) {
+        let last = DurableInterval { since: now, at: now, lsn: end.lsn };
+        for DurableInterval { since, at, lsn } in self.notes.iter().copied().chain([last]) {
             if track.at.since_ms(at) > STEP_BACK_MS_MAX {
                 return Err(Gap::Dropped);
             }
@@ -52,7 +52,7 @@ impl Followed {
                     let since = Some(since.max(track.at)).filter(|since| at.since_ms(*since) > TIMED_MS_MAX);
                     track.untimed = since.map(|_| number).or(track.untimed);
                     let previous = track.changed.replace(number);
-                    object.cuts.push(Cut {
+                    object.slices.push(JournalSlice {
                         store,
                         at,
                         lsn: changes.last.lsn,
@@ -163,7 +163,7 @@ impl Uploader {
                 bases.push(Base { logged: position.next, ..base });
             }
         }
-        if object.cuts.is_empty()
+        if object.slices.is_empty()
             && bases.is_empty()
             && !owes_answer
             && object.tracks.values().all(|it| it.generation < position.next)
@@ -173,7 +173,8 @@ impl Uploader {
         }
         let now = self.host.now();
         object.tracks.retain(|store, track| {
-            let own = object.cuts.iter().filter(|cut| cut.store == *store).map(|cut| cut.bytes as u64);
+            let own =
+                object.slices.iter().filter(|slice| slice.store == *store).map(|slice| slice.bytes as u64);
             if let (LastBase::Sent { log_bytes, .. }, own @ 1..) = (&mut track.base, own.sum::<u64>()) {
                 *log_bytes = log_bytes.saturating_add(own.max(REQUEST_BYTES));
             }

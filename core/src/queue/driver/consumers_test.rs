@@ -17,7 +17,7 @@ impl Shell for Plain {
     type Then = ();
     type Link = WorkerId;
     type Look = Infallible;
-    type Turn = Infallible;
+    type Exclusive = Infallible;
 }
 
 impl SessionLink for WorkerId {

@@ -16,7 +16,7 @@ const LANES: [Room; 3] = [Room::Ample, Room::Low, Room::Exhausted];
 const EARLY_SIGNAL_BYTES_MAX: usize = 1 << 20;
 
 /// The room that the store has, and the operations that wait for more.
-pub(super) struct Gate<S: Shell> {
+pub(super) struct SpaceGate<S: Shell> {
     room: Room,
     /// The error for requests that need more room.
     why: Option<ApiError>,
@@ -26,9 +26,9 @@ pub(super) struct Gate<S: Shell> {
     early_signal_bytes: usize,
 }
 
-impl<S: Shell> Gate<S> {
-    pub(super) fn new() -> Gate<S> {
-        Gate {
+impl<S: Shell> SpaceGate<S> {
+    pub(super) fn new() -> SpaceGate<S> {
+        SpaceGate {
             room: Room::Ample,
             why: None,
             lanes: Default::default(),

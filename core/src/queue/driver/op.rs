@@ -30,7 +30,7 @@ pub trait Shell {
     /// A read-only query on the queue's state in memory.
     type Look;
     /// An exclusive action that the host performs while the queue is suspended.
-    type Turn;
+    type Exclusive;
 
     /// Called before a command is applied.
     fn deciding(&mut self, _now: Now, _command: &Command) {}
@@ -144,7 +144,7 @@ pub enum Op<S: Shell> {
     /// Replies when all earlier writes are durable. Later writes do not delay the reply.
     Flush(S::Then),
     /// Suspends the queue so that the host can perform an exclusive action, such as deleting the queue.
-    Turn(S::Turn, S::Then),
+    Exclusive(S::Exclusive, S::Then),
     /// An operation of the [consumer](super::Consumer) with this id.
     Consumer(WorkerId, ConsumerOp),
     /// Like [`Op::Publish`], for jobs of any [origin](Origin::rules) that waits for room.
@@ -178,7 +178,7 @@ impl<S: Shell> Op<S> {
             | Op::Resume { then, .. }
             | Op::Dead { then, .. }
             | Op::Flush(then)
-            | Op::Turn(_, then) => Some(Output::Answer(then, Err(error))),
+            | Op::Exclusive(_, then) => Some(Output::Answer(then, Err(error))),
             Op::Read(_, look) => Some(Output::Look(look, Err(error))),
             Op::Tell(_)
             | Op::Kinds { .. }
@@ -210,7 +210,7 @@ pub enum Output<S: Shell> {
     Load(LoadFrom),
     /// Perform this exclusive action and call [`go_on`](super::Driver::go_on). All earlier batches have been
     /// submitted, and the driver must get no other input until then.
-    Turn(S::Turn, S::Then),
+    Exclusive(S::Exclusive, S::Then),
     /// The disk is full. [Resubmit](super::Driver::resend) the batches after a delay.
     Full(String),
     /// The queue has permanently stopped writing. Log this for the operator.

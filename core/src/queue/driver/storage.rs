@@ -114,7 +114,7 @@ impl<S: Shell> Driver<S> {
         self.stopped = Some(error);
     }
 
-    /// Resumes the queue after the action of [`Output::Turn`], and sends `answer` to the caller that
+    /// Resumes the queue after the action of [`Output::Exclusive`], and sends `answer` to the caller that
     /// requested it.
     pub fn go_on(&mut self, then: S::Then, answer: Result<Reply, ApiError>) {
         self.suspended = false;
@@ -123,7 +123,7 @@ impl<S: Shell> Driver<S> {
 
     /// Replaces a deleted queue with an empty queue that has the same name and a new queue number. The writer
     /// must have answered all batches of the old queue. Those that it has refused are discarded.
-    pub fn begin_anew(&mut self, now: Now, queue: QueueNo, progress: &Progress) {
+    pub fn recreate(&mut self, now: Now, queue: QueueNo, progress: &Progress) {
         self.batches.drop_durable(progress.durable);
         // Do not send `Command::Durable` to the old queue. It could respond with new writes while its keys
         // are being deleted.
@@ -133,7 +133,7 @@ impl<S: Shell> Driver<S> {
         self.refuse_all(&self.gone());
         self.batches.rename(queue);
         self.consumers.is_due = true;
-        let effects = self.queue.begin_anew(queue, now);
+        let effects = self.queue.recreate(queue, now);
         self.execute(effects);
     }
 

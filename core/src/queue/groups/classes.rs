@@ -28,7 +28,7 @@ pub(super) type LaneOrder = (Reverse<i8>, u32, GroupNo);
 
 /// An eviction candidate: whether the group is blocked, its number of jobs in memory, and the group. The
 /// greatest value is evicted first.
-pub(super) type Held = (bool, usize, GroupNo);
+pub(super) type EvictionCandidate = (bool, usize, GroupNo);
 
 /// The sort key that decides which class is loaded next, smallest first. The flag says whether the class
 /// already has a job that can start. If it does, the second field is the priority of the jobs to load.
@@ -64,7 +64,7 @@ pub(super) struct Class {
     /// The groups that have a job in memory and may start it, in the order in which they will be served.
     pub(super) turns: BTreeSet<Turn>,
     /// All groups with jobs in memory.
-    pub(super) held: BTreeSet<Held>,
+    pub(super) held: BTreeSet<EvictionCandidate>,
     /// Lanes from which more jobs are to be read.
     pub(super) wanted: BTreeSet<LaneOrder>,
     /// The lane at which the next load begins.
@@ -86,7 +86,7 @@ pub(super) struct Class {
 struct IndexEntries {
     first: Option<(bool, Turn)>,
     last: Option<Turn>,
-    fullest: Option<Held>,
+    fullest: Option<EvictionCandidate>,
     load: Option<LoadRank>,
     limited: Option<()>,
 }
@@ -119,7 +119,7 @@ pub(crate) struct Classes {
     /// The group that will be served last in each class.
     lasts: BTreeSet<(Turn, ClassNo)>,
     /// The group in each class whose jobs would be evicted first.
-    fullest: BTreeSet<(Held, ClassNo)>,
+    fullest: BTreeSet<(EvictionCandidate, ClassNo)>,
     /// The classes that a connected worker can run and that have lanes to load.
     to_load: BTreeSet<(LoadRank, ClassNo)>,
     /// The classes with waiting jobs whose kind has limits. Only classes that a connected worker can run are
@@ -344,7 +344,7 @@ impl Classes {
 
     /// Returns the group whose jobs should be evicted first. Blocked groups are preferred, and then the group
     /// with the most jobs in memory.
-    pub(super) fn next_to_evict(&self, now: Now) -> Option<Held> {
+    pub(super) fn next_to_evict(&self, now: Now) -> Option<EvictionCandidate> {
         let at_limit = self.limited().filter(|class| self.room(class, now) == 0);
         let at_limit = at_limit.filter_map(|class| class.held.last()).map(|(_, jobs, no)| (true, *jobs, *no));
         let plain = self.get(PLAIN).and_then(|class| class.held.last().copied());

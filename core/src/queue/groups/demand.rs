@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::group::Gate;
+use super::group::Eligibility;
 use super::{Groups, group_of_part, is_named};
 use crate::store::keys::GroupNo;
 use crate::time::Now;
@@ -36,8 +36,8 @@ impl Groups {
         match self.gate_at(no, now) {
             // The limits of a group depend on its name, which is not known until it is in memory.
             _ if is_named(no) && self.has_limits() && !self.groups.contains(group_of_part(no)) => 1,
-            Gate::Open(room) => room as u64,
-            Gate::Blocked(_) | Gate::Retry(_) => 0,
+            Eligibility::Open(room) => room as u64,
+            Eligibility::Blocked(_) | Eligibility::Retry(_) => 0,
         }
     }
 }

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use litemap::LiteMap;
 
 use super::classes::ClassNo;
-use super::turns::{Share, Turn};
+use super::turns::{Turn, UsedTime};
 use crate::id::JobId;
 use crate::job::{AttemptOutcome, Job};
 use crate::queue::running::limiter::Limiter;
@@ -34,7 +34,7 @@ pub(super) struct Group {
     pub(super) cohort: u32,
     /// The worker time that the group has used. If the group has several subqueues, only the value in the
     /// first one is used.
-    pub(super) share: Share,
+    pub(super) share: UsedTime,
     /// Whether the group is scheduled by the kind of its first job. This is set when a worker could not take
     /// that job because it has no handler for the kind.
     pub(super) lists_kind: bool,
@@ -90,7 +90,7 @@ pub(super) struct TableEntries {
 
 /// Whether a group may start a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum Gate {
+pub(super) enum Eligibility {
     /// This many jobs may start now.
     Open(usize),
     /// No job may start before this time. With `None`, the group waits for an event such as the end of a job.
@@ -99,13 +99,13 @@ pub(super) enum Gate {
     Retry(Timestamp),
 }
 
-impl Gate {
+impl Eligibility {
     /// Returns the time at which to check the group again, on the monotonic clock or on the wall clock.
     pub(super) fn opens_at(self) -> (Option<Mono>, Option<Timestamp>) {
         match self {
-            Gate::Open(_) => (None, None),
-            Gate::Blocked(at) => (at, None),
-            Gate::Retry(at) => (None, Some(at)),
+            Eligibility::Open(_) => (None, None),
+            Eligibility::Blocked(at) => (at, None),
+            Eligibility::Retry(at) => (None, Some(at)),
         }
     }
 }
@@ -115,7 +115,7 @@ impl Group {
     pub(super) fn new(name: Arc<str>, limits: GroupLimits, run_ms: u64, now: Mono) -> Group {
         let mut limiter = Limiter::default();
         limiter.change(now, limits.limits());
-        Group { name, limits, limiter, share: Share::new(run_ms), ..Group::default() }
+        Group { name, limits, limiter, share: UsedTime::new(run_ms), ..Group::default() }
     }
 
     /// Returns the group's first job in memory.
@@ -171,23 +171,23 @@ impl Group {
 
     /// Decides whether the group may start the first job of its subqueue `part` now, while `running` of its
     /// jobs are running.
-    pub(super) fn gate(&self, now: Now, part: Option<&Group>, running: usize) -> Gate {
+    pub(super) fn gate(&self, now: Now, part: Option<&Group>, running: usize) -> Eligibility {
         if self.blocked_by.is_some() {
-            return Gate::Blocked(None);
+            return Eligibility::Blocked(None);
         }
         // The first job of an ordered group keeps its position until its retry, and blocks the later jobs.
         if self.limits.in_order {
             let retry_at = part.and_then(Group::head).map_or(self.retry_at, |head| retry_at(&head.job));
             if retry_at > now.wall {
-                return Gate::Retry(retry_at);
+                return Eligibility::Retry(retry_at);
             }
         }
         if self.throttle.until > now.mono {
-            return Gate::Blocked(Some(self.throttle.until));
+            return Eligibility::Blocked(Some(self.throttle.until));
         }
         match self.limiter.room(now.mono, running) {
-            0 => Gate::Blocked(self.limiter.next_start(now.mono)),
-            room => Gate::Open(room),
+            0 => Eligibility::Blocked(self.limiter.next_start(now.mono)),
+            room => Eligibility::Open(room),
         }
     }
 

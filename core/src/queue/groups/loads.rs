@@ -8,7 +8,7 @@ use std::sync::Arc;
 use super::super::effect::{LaneStart, LoadFrom, Ticket};
 use super::super::machine::Window;
 use super::classes::{Class, ClassNo, LaneOrder, PLAIN};
-use super::group::{Gate, Group, place_of, retry_at};
+use super::group::{Eligibility, Group, place_of, retry_at};
 use super::{Groups, Lane, is_named, parts};
 use crate::queue::waiting::window::WaitingJob;
 use crate::store::keys::{self, GROUP_PART, GroupNo, JobPosition};
@@ -179,7 +179,7 @@ impl Groups {
     }
 
     pub(super) fn may_start(&self, no: GroupNo) -> bool {
-        matches!(self.gate(no), Gate::Open(_))
+        matches!(self.gate(no), Eligibility::Open(_))
     }
 
     /// Stops counting a job that is only on disk, without loading it. Returns `false` if no such job is
@@ -443,7 +443,7 @@ impl Groups {
         self.arriving = None;
         let key = (lane.group, Reverse(lane.priority));
         // Groups with limits keep the workers busy only if many of them are in memory.
-        let is_unlimited = self.gate(lane.group) == Gate::Open(usize::MAX);
+        let is_unlimited = self.gate(lane.group) == Eligibility::Open(usize::MAX);
         let most = if is_unlimited { self.share_at_pace() } else { self.share() }.min(self.bound.load);
         let Some(tail) = self.tails.get_mut(&key) else {
             self.review(lane.group);

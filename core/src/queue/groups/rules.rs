@@ -10,7 +10,7 @@ use std::ops::Bound;
 use bytes::Bytes;
 
 use super::group::{DeadInOrder, Group, Throttle};
-use super::{Gate, Groups, group_of_part, is_named};
+use super::{Eligibility, Groups, group_of_part, is_named};
 use crate::id::JobId;
 use crate::job::{BadRecord, Job, validate_group};
 use crate::limits::{GROUP_LIMITS_MAX, PAGE_MAX};
@@ -481,8 +481,10 @@ impl Groups {
         let parts = parts.map(|part| (part.jobs as u64, part.running));
         let (jobs, running) = parts.fold((0, 0), |sum, part| (sum.0 + part.0, sum.1 + part.1));
         let next_start_at = match self.gate(no) {
-            Gate::Blocked(Some(at)) => Some(self.now.wall.plus_ms(at.0.saturating_sub(self.now.mono.0))),
-            Gate::Retry(at) => Some(at),
+            Eligibility::Blocked(Some(at)) => {
+                Some(self.now.wall.plus_ms(at.0.saturating_sub(self.now.mono.0)))
+            }
+            Eligibility::Retry(at) => Some(at),
             _ => None,
         };
         let is_retrying = self.retrying_head(no).is_some_and(|head| self.is_retrying(head));

@@ -55,7 +55,7 @@ impl Turn {
 
 /// The worker time that a group has used, or that all jobs without a group have used together.
 #[derive(Debug, Clone, Copy, Default)]
-pub(super) struct Share {
+pub(super) struct UsedTime {
     /// The virtual time.
     pub(super) time: u64,
     /// The number of running jobs in all subqueues of the group.
@@ -71,10 +71,10 @@ fn cost(run_ms: u64, weight: u32) -> u64 {
     run_ms.max(1).saturating_mul(UNIT) / u64::from(weight.max(1))
 }
 
-impl Share {
+impl UsedTime {
     /// Creates the state for a group whose jobs are expected to run for `run_ms`.
-    pub(super) fn new(run_ms: u64) -> Share {
-        Share { run_ms, ..Share::default() }
+    pub(super) fn new(run_ms: u64) -> UsedTime {
+        UsedTime { run_ms, ..UsedTime::default() }
     }
 
     fn start(&mut self, weight: u32, joins_at: u64, by_starts: bool) {
@@ -106,7 +106,7 @@ pub(super) struct Clock {
     joined: u32,
     /// The worker time used by the jobs without a group. For fair queueing, these jobs count as one more
     /// group.
-    pub(super) others: Share,
+    pub(super) others: UsedTime,
 }
 
 impl Clock {
@@ -128,7 +128,7 @@ pub(super) struct RateBound {
 impl Groups {
     /// Records whether a rate limit keeps a waiting worker from starting a job. If the queue's own rate limit
     /// is exhausted, `queue_rate` is the time at which it allows the next start.
-    pub(crate) fn note_rates(&mut self, queue_rate: Option<Mono>) {
+    pub(crate) fn record_rate_waits(&mut self, queue_rate: Option<Mono>) {
         if let Some(at) = queue_rate.or_else(|| self.classes.next_awaited_start(self.now)) {
             self.rate_bound.until = at.plus_ms(RATE_BOUND_MS);
         }

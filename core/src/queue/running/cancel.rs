@@ -11,7 +11,7 @@ use crate::job::{Job, JobState, OnCancel};
 use crate::limits::WORKFLOW_RETENTION_MS_DEFAULT;
 use crate::queue::admin::{Attempts, HELD_MS_MIN, RemovedJob};
 use crate::queue::admission::replace::replaced_reason;
-use crate::queue::command::{Ending, Known};
+use crate::queue::command::{CancelMode, Known};
 use crate::queue::effect::{QueueOutput, Refusal, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
 use crate::requests::JobView;
@@ -32,11 +32,11 @@ impl Queue {
         reply: RequestId,
         id: JobId,
         known: Known,
-        ending: Option<Ending>,
+        ending: Option<CancelMode>,
         fx: &mut EffectsBuilder,
     ) -> Result<(), Refusal> {
         let (job, state) = self.job_anywhere(&id, &known)?;
-        let terminates = ending == Some(Ending::AtOnce);
+        let terminates = ending == Some(CancelMode::AtOnce);
         let on_cancel = job.on_cancel().filter(|_| !terminates);
         let refuse = |advice| Err(Refusal::WrongState { id, state, advice });
         let ends_dead = on_cancel.is_some() || ending.is_some();
@@ -112,11 +112,11 @@ impl Queue {
         now: Now,
         place: JobPosition,
         mut job: Arc<Job>,
-        ending: Option<Ending>,
+        ending: Option<CancelMode>,
         fx: &mut EffectsBuilder,
     ) -> Arc<Job> {
         let (cause, retention_ms) = match ending {
-            Some(Ending::EvenIfDead { retention_ms }) => {
+            Some(CancelMode::EvenIfDead { retention_ms }) => {
                 ("its workflow was cancelled or has failed", retention_ms)
             }
             _ => ("it was terminated", WORKFLOW_RETENTION_MS_DEFAULT),

@@ -184,7 +184,7 @@ mod tests {
         assert_eq!((first.order(9), second.order(9)), (vec![1], vec![2]));
         second.pass(limits::SUSPECT_WAIT_MS - 1);
         second.apply(Command::Renew { worker: ANN });
-        let _ = first.queue.begin_anew(2, first.now);
+        let _ = first.queue.recreate(2, first.now);
         second.pass(1);
         assert_eq!(second.order(9), [1], "the deleted queue holds no suspect");
     }

@@ -82,7 +82,7 @@ impl Queue {
         let special = if waits { self.ready.next_awaited(0, now) } else { None };
         self.limiter.wait(now.mono, for_all || special.is_some());
         if waits {
-            self.ready.note_rates(self.limiter.wake_at());
+            self.ready.record_rate_waits(self.limiter.wake_at());
         }
         if !for_all && special.is_none() {
             return;

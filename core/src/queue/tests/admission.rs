@@ -26,7 +26,7 @@ impl Shell for Host {
     type Then = ();
     type Link = (WorkerId, u64);
     type Look = Infallible;
-    type Turn = Infallible;
+    type Exclusive = Infallible;
 }
 
 /// A driver whose store answers at once.
@@ -421,7 +421,7 @@ fn default_retention_applies_only_until_the_queue_is_stored() {
     rig.run([defaults(3)]);
     assert_eq!(rig.driver.queue().retention().retention.dead_ms, Some(2));
     assert_eq!(rig.recovered().retention().retention.dead_ms, Some(2));
-    rig.driver.begin_anew(NOW, 2, &rig.progress);
+    rig.driver.recreate(NOW, 2, &rig.progress);
     assert_eq!(rig.driver.queue().retention().retention.dead_ms, Some(3));
 }
 

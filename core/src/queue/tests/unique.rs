@@ -28,7 +28,7 @@ impl Shell for Plain {
     type Then = ();
     type Link = Ann;
     type Look = Infallible;
-    type Turn = Infallible;
+    type Exclusive = Infallible;
 }
 
 #[derive(Clone, Copy)]

@@ -13,7 +13,7 @@ use crate::id::WorkflowId;
 use crate::store::keys::QueueNo;
 use crate::store::versioned::prefix_end;
 use crate::time::Timestamp;
-use crate::workflow::census::Standing;
+use crate::workflow::census::CensusEntry;
 
 /// The maximum number of queues with a bookmark. Each costs one scan per round.
 const QUEUES_MAX: usize = 16;
@@ -33,7 +33,7 @@ pub struct Bookmarks {
     /// The size of all workflows after the round, in bytes.
     pub(super) stored_bytes: Option<u64>,
     /// The workflows whose standing the round has changed, before and after it.
-    pub(in crate::workflow) changes: Vec<(WorkflowId, Option<Standing>, Option<Standing>)>,
+    pub(in crate::workflow) changes: Vec<(WorkflowId, Option<CensusEntry>, Option<CensusEntry>)>,
 }
 
 impl Bookmarks {
@@ -51,7 +51,7 @@ impl Bookmarks {
     }
 
     /// Notes that the end records of a queue have been deleted up to `key`.
-    pub(super) fn note_counted(&mut self, queue: QueueNo, key: Bytes) {
+    pub(super) fn record_deleted_up_to(&mut self, queue: QueueNo, key: Bytes) {
         self.counted.retain(|(other, _)| *other != queue);
         self.counted.push_front((queue, key));
         self.counted.truncate(QUEUES_MAX);
@@ -96,16 +96,16 @@ mod tests {
     #[test]
     fn ranges_begin_with_the_first_queue_and_at_the_last_counted_record() {
         let mut bookmarks = Bookmarks { first_queue: 1, ..Bookmarks::default() };
-        bookmarks.note_counted(1, key(1, 1));
-        bookmarks.note_counted(0, key(0, 2));
-        bookmarks.note_counted(1, key(1, 3));
+        bookmarks.record_deleted_up_to(1, key(1, 1));
+        bookmarks.record_deleted_up_to(0, key(0, 2));
+        bookmarks.record_deleted_up_to(1, key(1, 3));
         assert_eq!(read(&bookmarks, 3), [(1, 3), (2, 1), (2, 2), (2, 3), (0, 2), (0, 3)]);
     }
 
     #[test]
     fn queue_that_loses_its_bookmark_is_read_from_its_start() {
         let (mut bookmarks, queues) = (Bookmarks::default(), QUEUES_MAX as QueueNo + 1);
-        (0..queues).for_each(|queue| bookmarks.note_counted(queue, key(queue, 3)));
+        (0..queues).for_each(|queue| bookmarks.record_deleted_up_to(queue, key(queue, 3)));
         let found = read(&bookmarks, queues);
         assert_eq!(found[..4], [(0, 1), (0, 2), (0, 3), (1, 3)]);
         assert_eq!(found.len(), 3 + QUEUES_MAX);

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use serde_json::value::RawValue;
 
-use super::{Opened, Round};
+use super::{OpenWorkflow, Round};
 use crate::access::QueuePattern;
 use crate::id::{QueueName, WorkflowId};
 use crate::job::{JobSpec, Payload};
@@ -212,8 +212,10 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         self.store.put(keys::name(&name), keys::id_value(id));
         start.ancestor.into_iter().try_for_each(|ancestor| self.link(ancestor, id))?;
         self.bytes += spec.bytes();
-        self.opened
-            .insert(id, Opened { workflow, stored: Bytes::new(), index: BTreeSet::new(), standing: None });
+        self.opened.insert(
+            id,
+            OpenWorkflow { workflow, stored: Bytes::new(), index: BTreeSet::new(), standing: None },
+        );
         Ok(Ok(Response::WorkflowStarted(WorkflowStarted { id, name, duplicate: false })))
     }
 

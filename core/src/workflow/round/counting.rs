@@ -37,7 +37,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
             if !is_complete {
                 break;
             }
-            self.plan.bookmarks.note_counted(last, key);
+            self.plan.bookmarks.record_deleted_up_to(last, key);
         }
         if !is_complete || bytes >= self.phase_bytes {
             self.plan.bookmarks.first_queue = if last < first { last } else { last.wrapping_add(1) };

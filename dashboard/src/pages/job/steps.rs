@@ -134,7 +134,7 @@ pub(super) async fn children(dashboard: &Dashboard, job: &JobView) -> Option<Str
 }
 
 /// The place of a job in a workflow.
-pub(super) struct Place {
+pub(super) struct WorkflowPosition {
     /// The URL of the node's row on the workflow's page.
     pub(super) address: String,
     pub(super) workflow: String,
@@ -142,10 +142,10 @@ pub(super) struct Place {
 }
 
 /// Returns `None` if the job has no workflow, the workflow is no longer kept, or the user may not see it.
-pub(super) async fn place(dashboard: &Dashboard, job: &JobView) -> Option<Place> {
+pub(super) async fn place(dashboard: &Dashboard, job: &JobView) -> Option<WorkflowPosition> {
     let Membership { workflow, node, .. } = job.meta.run.membership?;
     let view = dashboard.call(ops::GetWorkflow { workflow: workflow.to_string() }).await.ok()?;
-    Some(Place {
+    Some(WorkflowPosition {
         address: format!("/workflows/{workflow}#node-{node}"),
         node: view.nodes.get(usize::from(node))?.name.clone(),
         workflow: view.name,

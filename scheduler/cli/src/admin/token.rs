@@ -158,9 +158,10 @@ async fn list(server: &Server, has_token: bool, out: Output) -> Result<(), CliEr
         .call(ops::ListClusterTokens)
         .await
         .or_else(|error| if error.code == ErrorCode::Denied.name() { Ok(Vec::new()) } else { Err(error) })?;
-    let listed = |token, all_namespaces| Listed { token, all_namespaces };
+    let listed = |token, all_namespaces| ListedToken { token, all_namespaces };
     let tokens = own.into_iter().map(|token| listed(token, false));
-    let tokens: Vec<Listed> = tokens.chain(for_all.into_iter().map(|token| listed(token, true))).collect();
+    let tokens: Vec<ListedToken> =
+        tokens.chain(for_all.into_iter().map(|token| listed(token, true))).collect();
     if out.json {
         return out.json_value(&tokens);
     }
@@ -178,16 +179,16 @@ async fn list(server: &Server, has_token: bool, out: Output) -> Result<(), CliEr
 
 /// A token of the current namespace, or a cluster token.
 #[derive(serde::Serialize)]
-struct Listed {
+struct ListedToken {
     #[serde(flatten)]
     token: AccessTokenView,
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     all_namespaces: bool,
 }
 
-fn print(tokens: &[Listed], out: Output) -> Result<(), CliError> {
+fn print(tokens: &[ListedToken], out: Output) -> Result<(), CliError> {
     let now = value::now();
-    let row = |Listed { token, all_namespaces }: &Listed| -> Vec<TableCell> {
+    let row = |ListedToken { token, all_namespaces }: &ListedToken| -> Vec<TableCell> {
         let queues: Vec<&str> = token.queues.iter().map(QueuePattern::as_str).collect();
         let queues = if queues.is_empty() { "all".to_owned() } else { cell(&queues.join(",")) };
         let topics = match (token.queues.is_empty(), token.topics.is_empty()) {

@@ -40,7 +40,7 @@ pub(super) fn parse(text: &str, defaults: &Defaults) -> Result<ParsedJob, String
 
 /// The keys that distinguish the output of `job list --json` and `job get --json` from a new job.
 #[derive(Deserialize)]
-struct Listed<'a> {
+struct ListedJobKeys<'a> {
     #[serde(borrow)]
     jobs: Option<Vec<&'a RawValue>>,
     #[serde(borrow)]
@@ -54,7 +54,7 @@ struct Listed<'a> {
 /// # Errors
 /// Returns the reason why a job cannot be copied.
 pub(super) fn parse_listed(text: &str, defaults: &Defaults) -> Option<Result<Vec<LineJob>, String>> {
-    let Listed { jobs, enqueued_at } = serde_json::from_str(text).ok()?;
+    let ListedJobKeys { jobs, enqueued_at } = serde_json::from_str(text).ok()?;
     let texts = jobs.map(|jobs| jobs.into_iter().map(RawValue::get).collect());
     let texts: Vec<&str> = texts.or_else(|| enqueued_at.map(|_| vec![text]))?;
     let copy = |text: &str| {

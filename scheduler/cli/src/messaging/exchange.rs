@@ -96,7 +96,7 @@ pub fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
             ExchangeVerb::Bind(bind) => {
                 let line = format!("queue {} bound to exchange {}", bind.queue, bind.exchange);
                 let binding = binding(bind);
-                note_unmatched_events(&server, &binding).await;
+                warn_of_unmatched_events(&server, &binding).await;
                 (server.call(ops::BindQueue { binding }).await?, line)
             }
             ExchangeVerb::Unbind(bind) => {
@@ -116,7 +116,7 @@ pub fn run(args: ExchangeArgs, out: Output) -> Result<(), CliError> {
 }
 
 /// Prints a note if a binding for job events matches no event of an existing queue, as after a typing error.
-async fn note_unmatched_events(server: &Server, binding: &Binding) {
+async fn warn_of_unmatched_events(server: &Server, binding: &Binding) {
     if binding.exchange != EVENTS_EXCHANGE {
         return;
     }

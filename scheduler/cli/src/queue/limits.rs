@@ -157,7 +157,7 @@ pub(super) async fn run(server: &Server, args: LimitsArgs, out: Output) -> Resul
                 change.dead_blocks.get_or_insert(Some(false));
             }
             let view = server.call(change.clone()).await?;
-            note_narrower(&view, &change);
+            warn_of_narrower_groups(&view, &change);
             view
         }
         (_, _, Some(kind)) if sets => {
@@ -255,7 +255,7 @@ fn show_declared(declared: &QueueSettings, out: Output) -> Result<(), CliError> 
 }
 
 /// Warns about the more specific groups that do not follow a new limit of a pattern.
-fn note_narrower(view: &GroupsView, change: &ChangeGroupLimits) {
+fn warn_of_narrower_groups(view: &GroupsView, change: &ChangeGroupLimits) {
     let (pattern, new) = (&change.groups, view.limits_of(&change.groups));
     let differs = |own: &GroupLimits| {
         change.at_once.is_some() && own.at_once != new.at_once

@@ -5,7 +5,7 @@ use std::process::ExitStatus;
 
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio_util::sync::CancellationToken;
-use windlass_protocol::failure::telling_line;
+use windlass_protocol::failure::cause_line;
 use windlass_protocol::job::Payload;
 use windlass_protocol::limits;
 use windlass_protocol::shown::without_colours;
@@ -142,7 +142,7 @@ pub(super) fn failure(status: ExitStatus, stderr: &Captured, stdout: &Captured) 
     };
     let plain = |bytes: &[u8]| without_colours(&String::from_utf8_lossy(bytes)).into_owned();
     let tails = [plain(&stderr.tail), plain(&stdout.tail)];
-    let short: String = telling_line(&tails[0], &tails[1]).chars().take(HEADLINE_CHARS_MAX).collect();
+    let short: String = cause_line(&tails[0], &tails[1]).chars().take(HEADLINE_CHARS_MAX).collect();
     let [stderr, stdout] = [stderr, stdout].map(|captured| plain(captured.end()).trim().to_owned());
     let mut text = if short.is_empty() { how } else { format!("{how}: {short}") };
     for (name, output) in [("stderr", stderr), ("stdout", stdout)] {

@@ -68,7 +68,7 @@ impl AmqpSession {
         let stream = self.named_stream(number, &queue)?;
 
         let tag =
-            if tag.is_empty() { format!("amq.ctag-{:016x}", self.state.parts().chance.u64()) } else { tag };
+            if tag.is_empty() { format!("amq.ctag-{:016x}", self.state.parts().rng.u64()) } else { tag };
         let channel = self.channel(number)?;
         let answers = channel.reply_consumer.as_ref().map(|consumer| &*consumer.tag);
         if channel.consumers.contains_key(&*tag) || answers == Some(&*tag) {
@@ -299,7 +299,7 @@ impl AmqpSession {
 
     /// Leases the next ready job of a queue without waiting.
     async fn take_one(&self, id: ConsumerId, queue: &QueueHandle) -> Option<TakenJob> {
-        let (worker, session, rng) = (id.worker(), 1, self.state.parts().chance.clone());
+        let (worker, session, rng) = (id.worker(), 1, self.state.parts().rng.clone());
         let inbox = Inbox::open(worker, session, self.broken.clone(), rng, Box::new(|_, _| {}));
         let memory = Some(self.output_memory.body.account().clone());
         let request =

@@ -78,7 +78,7 @@ struct OpenPublish {
 
 /// A batch of messages that has not been sent to the queues yet, with the sequence number of each publish.
 #[derive(Default)]
-struct Gathered {
+struct PendingPublishes {
     messages: Outgoing,
     permits: Vec<Permit>,
     publishes: Vec<u64>,
@@ -92,9 +92,9 @@ pub(in crate::amqp) struct Publishes {
     order: PublishOrder,
     /// Batches of messages with a single destination, by queue. To preserve the publish order, either this or
     /// `shared` is always empty.
-    gathered: BTreeMap<QueueName, Gathered>,
+    gathered: BTreeMap<QueueName, PendingPublishes>,
     /// The batch of messages with several destination queues, or with a stream.
-    shared: Gathered,
+    shared: PendingPublishes,
     /// Total bytes in the unsent batches.
     bytes: usize,
     open: BTreeMap<u64, OpenPublish>,
@@ -120,7 +120,7 @@ impl Publishes {
             router,
             order: PublishOrder::default(),
             gathered: BTreeMap::new(),
-            shared: Gathered::default(),
+            shared: PendingPublishes::default(),
             bytes: 0,
             open: BTreeMap::new(),
             count: 0,
@@ -208,7 +208,7 @@ impl Publishes {
     pub(in crate::amqp) fn flush(&mut self) {
         self.bytes = 0;
         let shared = Some(std::mem::take(&mut self.shared)).filter(|shared| !shared.publishes.is_empty());
-        for Gathered { messages, permits, publishes, has_new_work } in
+        for PendingPublishes { messages, permits, publishes, has_new_work } in
             std::mem::take(&mut self.gathered).into_values().chain(shared)
         {
             let origin = match has_new_work {

@@ -61,7 +61,7 @@ pub(super) fn of(
     }
     // The policies come last, so that they change only the objects that the file does not list.
     all.push(Declaration::Policies { json: Some(serde_json::json!(lists).to_string()), replace });
-    policies.note_use(&lists, &mut own_notes);
+    policies.report_unused(&lists, &mut own_notes);
     notes.extend(own_notes.into_iter().map(|note| format!("in {host}, {note}")));
     Ok(all)
 }

@@ -66,14 +66,14 @@ fn label(catalog: &Catalog, shard: ShardNo) -> String {
 }
 
 fn owner(row: &ShardRow) -> String {
-    match &row.seat.owner {
-        Some(owner) => format!("owner {owner}, epoch {}", row.seat.epoch),
-        None => format!("no owner, epoch {}", row.seat.epoch),
+    match &row.leader.owner {
+        Some(owner) => format!("owner {owner}, epoch {}", row.leader.epoch),
+        None => format!("no owner, epoch {}", row.leader.epoch),
     }
 }
 
 fn owners<'a>(rows: impl Iterator<Item = &'a ShardRow>) -> usize {
-    rows.filter_map(|row| row.seat.owner.as_ref()).collect::<std::collections::BTreeSet<_>>().len()
+    rows.filter_map(|row| row.leader.owner.as_ref()).collect::<std::collections::BTreeSet<_>>().len()
 }
 
 /// Returns the number of connections that the server, the database and the role allow.

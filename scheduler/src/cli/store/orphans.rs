@@ -18,13 +18,13 @@ use crate::store::copy::relocate::DatabaseUrls;
 pub(super) struct OrphanArgs {
     /// Make this shard a namespace; stop all nodes first
     #[arg(long, value_name = "DATABASE/SHARD", value_parser = place, requires = "name", conflicts_with = "delete")]
-    adopt: Option<Place>,
+    adopt: Option<ShardLocation>,
     /// Name of the adopted namespace
     #[arg(long = "as", value_name = "NAME", requires = "adopt")]
     name: Option<NamespaceName>,
     /// Delete this shard with all its data
     #[arg(long, value_name = "DATABASE/SHARD", value_parser = place)]
-    delete: Option<Place>,
+    delete: Option<ShardLocation>,
     /// Do not ask for confirmation
     #[arg(long, short)]
     yes: bool,
@@ -33,17 +33,18 @@ pub(super) struct OrphanArgs {
 }
 
 #[derive(Debug, Clone)]
-struct Place(String, ShardNo);
+struct ShardLocation(String, ShardNo);
 
-fn place(typed: &str) -> Result<Place, String> {
+fn place(typed: &str) -> Result<ShardLocation, String> {
     let parts = text::value(typed).rsplit_once('/');
-    let place = parts.and_then(|(database, shard)| Some(Place(database.to_owned(), shard.parse().ok()?)));
+    let place =
+        parts.and_then(|(database, shard)| Some(ShardLocation(database.to_owned(), shard.parse().ok()?)));
     place.ok_or_else(|| "expected a database and a number as the list shows them, such as eu/3".to_owned())
 }
 
 pub(super) fn run(args: &OrphanArgs, out: Output) -> Result<(), CliError> {
     let databases = args.cluster.databases()?;
-    if let Some((Place(database, shard), name)) = args.adopt.as_ref().zip(args.name.as_ref()) {
+    if let Some((ShardLocation(database, shard), name)) = args.adopt.as_ref().zip(args.name.as_ref()) {
         let adopted =
             with_progress(out, |progress| orphans::adopt(&databases, (database, *shard), name, progress));
         return report(
@@ -54,7 +55,7 @@ pub(super) fn run(args: &OrphanArgs, out: Output) -> Result<(), CliError> {
             out,
         );
     }
-    let Some(Place(database, shard)) = &args.delete else { return list(&databases, out) };
+    let Some(ShardLocation(database, shard)) = &args.delete else { return list(&databases, out) };
     let mut answer = Ok(args.yes);
     let ask = |records| {
         if !args.yes {

@@ -81,7 +81,7 @@ impl MainDatabase {
             return Err(DbError::Refused("the leader row is missing from the database".to_owned()));
         }
         // A released shard must go to the right node, so a recent drain has to be known by then.
-        let epochs = rows.iter().map(|(shard, row)| (*shard, row.seat.epoch)).collect();
+        let epochs = rows.iter().map(|(shard, row)| (*shard, row.leader.epoch)).collect();
         if is_changed || !was_current || epochs != self.epochs || self.shared.now() >= self.nodes_due {
             self.read_nodes(session).await?;
             self.epochs = epochs;
@@ -134,7 +134,7 @@ impl MainDatabase {
         let heartbeat = Heartbeat {
             name: settings.me.clone(),
             key: settings.key,
-            presence: settings.presence.clone(),
+            addresses: settings.addresses.clone(),
             rebalance: settings.rebalance,
             databases: settings.databases.names().map(str::to_owned).collect(),
             serves: lock(&self.shared.planner).served(),

@@ -104,7 +104,7 @@ impl Poller {
                 }
             };
             self.keep_own(&namespaces, &mut rows);
-            let live = self.note_beats(&rows);
+            let live = self.check_heartbeats(&rows);
             let previous_read = last_read.replace(asked_at).unwrap_or(asked_at);
             // Publish before ordering a claim, so that the node finds the namespace in the view.
             self.shared.view.send_modify(|view| {
@@ -117,7 +117,7 @@ impl Poller {
                 let elsewhere =
                     |shard: &ShardNo| active.active().any(|n| n.shard == *shard && n.database != self.name);
                 for (shard, row) in &rows {
-                    if view.rows.get(shard).is_none_or(|known| known.seat.beat != row.seat.beat) {
+                    if view.rows.get(shard).is_none_or(|known| known.leader.beat != row.leader.beat) {
                         view.beat_at.insert(*shard, previous_read);
                     }
                 }
@@ -193,25 +193,25 @@ impl Poller {
     }
 
     /// Logs lost commits and duplicate node names. Returns the shards that another live node owns.
-    fn note_beats(&mut self, rows: &Rows) -> Vec<ShardNo> {
+    fn check_heartbeats(&mut self, rows: &Rows) -> Vec<ShardNo> {
         self.beats.retain(|shard, _| rows.contains_key(shard));
         let (planner, me) = (lock(&self.shared.planner), &self.shared.settings.me);
         let mut live = Vec::new();
-        for (&shard, ShardRow { seat, .. }) in rows {
+        for (&shard, ShardRow { leader, .. }) in rows {
             let beats = self.beats.entry(shard).or_default();
             // The nodes continue with the remaining data, so this log line is the only sign of the loss.
-            if std::mem::replace(&mut beats.last, seat.beat) > seat.beat {
+            if std::mem::replace(&mut beats.last, leader.beat) > leader.beat {
                 let advice = "check whether a backup was restored or a lagging replica was promoted";
                 let text = "the database has gone back in time to an earlier state; changes that were \
                      confirmed after that state are lost";
-                tracing::error!(shard, epoch = seat.epoch, advice, text);
+                tracing::error!(shard, epoch = leader.epoch, advice, text);
             }
             if !planner.watches(shard) {
                 (beats.first, beats.warned_of_name) = (None, false);
                 continue;
             }
-            let has_changed = *beats.first.get_or_insert(seat.beat) != seat.beat;
-            let Some(owner) = seat.owner.as_ref().filter(|_| has_changed) else { continue };
+            let has_changed = *beats.first.get_or_insert(leader.beat) != leader.beat;
+            let Some(owner) = leader.owner.as_ref().filter(|_| has_changed) else { continue };
             if owner != me {
                 live.push(shard);
             } else if !std::mem::replace(&mut beats.warned_of_name, true) {
@@ -235,7 +235,7 @@ impl Poller {
             };
             match database {
                 Ok(database) => {
-                    let why = self.reason(shard, &row.seat, now);
+                    let why = self.reason(shard, &row.leader, now);
                     let claim = ShardOrder::Claim { shard, database, row: Box::new(row.clone()), why };
                     // The send fails only if the node is stopping.
                     let _ = self.shared.orders.send(claim).await;
@@ -248,9 +248,9 @@ impl Poller {
         }
     }
 
-    fn reason(&self, shard: ShardNo, seat: &LeaderRow, now: Mono) -> String {
-        match &seat.owner {
-            None if seat.epoch == 0 => "there was no previous owner".to_owned(),
+    fn reason(&self, shard: ShardNo, leader: &LeaderRow, now: Mono) -> String {
+        match &leader.owner {
+            None if leader.epoch == 0 => "there was no previous owner".to_owned(),
             None => "the previous owner released ownership".to_owned(),
             Some(owner) if *owner == self.shared.settings.me => {
                 "this node was already the recorded owner".to_owned()
@@ -268,16 +268,16 @@ impl Poller {
         let doubted: BTreeMap<ShardNo, &str> = {
             let planner = lock(&self.shared.planner);
             let others =
-                rows.iter().filter(|(_, row)| row.seat.owner.as_ref().is_some_and(|owner| owner != me));
+                rows.iter().filter(|(_, row)| row.leader.owner.as_ref().is_some_and(|owner| owner != me));
             let doubted = others.filter(|(shard, _)| planner.doubts(**shard, now));
-            doubted.filter_map(|(shard, row)| Some((*shard, row.presence.any()?))).collect()
+            doubted.filter_map(|(shard, row)| Some((*shard, row.addresses.any()?))).collect()
         };
         let addrs: BTreeSet<&str> = doubted.values().copied().collect();
         self.probes.retain(|addr, probes| {
             if !addrs.contains(addr.as_str()) {
                 probes.reset();
             }
-            rows.values().any(|row| row.presence.any() == Some(addr.as_str()))
+            rows.values().any(|row| row.addresses.any() == Some(addr.as_str()))
         });
         let mut closed = BTreeSet::new();
         for addr in addrs {
@@ -287,7 +287,7 @@ impl Poller {
         }
         let reading = |(shard, row): (&ShardNo, &ShardRow)| RowReading {
             shard: *shard,
-            row: row.seat.clone(),
+            row: row.leader.clone(),
             refused: doubted.get(shard).is_some_and(|addr| closed.contains(addr)),
         };
         rows.iter().map(reading).collect()

@@ -13,7 +13,7 @@ use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::check_timeout;
 use crate::dispatch::DispatcherParts;
-use crate::queue::{Followed, Wanted, stopping, unreadable};
+use crate::queue::{FollowedState, Wanted, stopping, unreadable};
 
 /// The default timeout of a request, in milliseconds. It is shorter than those of common proxies.
 const TIMEOUT_MS_DEFAULT: u64 = 10_000;
@@ -22,14 +22,14 @@ const RESPONSE_BYTES_MAX: usize = 1 << 20;
 
 struct Follower {
     position: FollowedJob,
-    job: Result<watch::Receiver<Followed>, ApiError>,
+    job: Result<watch::Receiver<FollowedState>, ApiError>,
 }
 
 impl Follower {
     /// Waits until the reader has something to learn.
     async fn news(&mut self) -> Result<OutputTip, ApiError> {
         let position = &self.position;
-        let has_news = |job: &Followed| {
+        let has_news = |job: &FollowedState| {
             job.status.as_ref().is_some_and(|it| it.is_err() || job.tip.has_news_for(position))
         };
         let news = match &mut self.job {

@@ -14,7 +14,7 @@ use windlass_core::queue::{NewJobs, Origin, Reply};
 use windlass_core::requests::{EnqueueOutcome, ErrorCode};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, Room, Write};
-use windlass_core::transfer::{Begun, Pending, Transfer};
+use windlass_core::transfer::{Pending, Transfer, TransferBatch};
 
 use super::{Publication, Published, Receipt, Recipient};
 use crate::clock::Clock;
@@ -46,7 +46,7 @@ pub(in crate::routing) struct Transfers {
     rng: Rng,
     batches: Mutex<Batches>,
     /// The messages that each queue has not received yet.
-    waiting: Mutex<BTreeMap<QueueNo, Waiting>>,
+    waiting: Mutex<BTreeMap<QueueNo, WaitingParcels>>,
     /// The reference count of each stored record that several queues share: the number of stored transfers
     /// that still refer to it.
     shared_records: Mutex<BTreeMap<Bytes, usize>>,
@@ -87,7 +87,7 @@ enum Parcel {
 }
 
 #[derive(Default)]
-struct Waiting {
+struct WaitingParcels {
     /// The batches of messages that wait to be sent to one queue, in order. Each comes with the handle that
     /// notifies its publisher.
     parcels: VecDeque<(Parcel, Recipient, Option<Arc<Receipt>>)>,
@@ -198,7 +198,7 @@ impl Transfers {
             self.notices.dropped.record(DropReason::Duplicate, count, detail);
         }
         let promise = self.promise(|| messages.copies_bytes());
-        let Begun { mut writes, transfers } =
+        let TransferBatch { mut writes, transfers } =
             messages.begin((self.writer.store().epoch(), number), now, new_id);
         self.writer.quota().grow_streams(appends.iter().map(Write::bytes).sum::<usize>() as u64);
         writes.extend(alongside.into_iter().chain(appends));
@@ -402,7 +402,7 @@ impl Transfers {
     }
 }
 
-impl Waiting {
+impl WaitingParcels {
     /// Posts the waiting groups of messages (parcels) in order until the queue is busy. `copy` turns a parcel
     /// that refers to a shared record into operations, or returns `None` if there is not enough memory.
     fn offer(&mut self, mut copy: impl FnMut(&mut Parcel) -> Option<Vec<Op>>) {

@@ -36,7 +36,7 @@ impl Router {
     /// Returns `Invalid` for a name that no consumer can have.
     pub(crate) fn consumer_offset(&self, stream: StreamNo, name: &str) -> Result<Option<u64>, ApiError> {
         let logs = &mut self.inner.streams.state().logs;
-        logs.readers_mut(stream).into_iter().for_each(|readers| readers.note_use(name));
+        logs.readers_mut(stream).into_iter().for_each(|readers| readers.postpone_expiry(name));
         Ok(logs.position(stream, &reader(name)?).map(|position| position.offset))
     }
 

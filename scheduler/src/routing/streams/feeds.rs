@@ -11,7 +11,7 @@ use windlass_core::job::dead_letter;
 use windlass_core::queue::{Length, Origin, Queue};
 use windlass_core::requests::{ApiError, ErrorCode, StreamStart};
 use windlass_core::routing::{Change, Feed, QueueSettings, Topology};
-use windlass_core::stream::{Entry, FeedRoom, Hold, Position, Reader, Selection};
+use windlass_core::stream::{Entry, FeedRoom, Position, Reader, Selection, StallReason};
 use windlass_core::transfer::JobCopy;
 
 use super::{Lane, MemoryWait, StreamCursor};
@@ -29,7 +29,7 @@ const PAUSE_MIN: Duration = Duration::from_millis(25);
 const SMALL_PAGE: usize = 100;
 
 /// A subscription with its queue, as they are at one moment.
-struct Subscribed {
+struct FeedSnapshot {
     feed: Feed,
     queue: QueueHandle,
     settings: QueueSettings,
@@ -49,7 +49,7 @@ struct Feeder {
 pub(super) fn feed(router: &Router, queue: QueueName, no: u64) -> tokio::task::JoinHandle<()> {
     let mut feeder = Feeder::default();
     router.repeat(&format!("feed queue {queue} from its stream"), async move |router| {
-        let Some(Subscribed { feed, .. }) = router.subscribed(&queue, no) else { return Ok(Next::Never) };
+        let Some(FeedSnapshot { feed, .. }) = router.subscribed(&queue, no) else { return Ok(Next::Never) };
         match feeder.step(&router, &queue, &feed).await {
             // The stream or the queue is being deleted, or the queue is busy.
             Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Busy) => {
@@ -91,9 +91,9 @@ impl Feeder {
     async fn feed_page(
         &mut self,
         router: &Router,
-        to: &Subscribed,
+        to: &FeedSnapshot,
         position: Position,
-    ) -> Result<Option<Hold>, ApiError> {
+    ) -> Result<Option<StallReason>, ApiError> {
         let (&Feed { no, stream, .. }, quota) = (&to.feed, router.inner.writer.quota());
         let mut load = to.queue.read(Queue::load).await?;
         // A worker also finds nothing for a moment while the queue loads jobs from the store.
@@ -125,7 +125,7 @@ impl Feeder {
         let is_cut = found.entries.len() == size.messages && size.messages < SMALL_PAGE;
         let (jobs, left) = router.jobs_of(to, &room, found.entries);
         if left == Some(position.offset) {
-            return Ok(Some(Hold::Length));
+            return Ok(Some(StallReason::Length));
         }
         let (next, first) = (left.unwrap_or(found.next), position.offset + found.missed);
         let position = position.moved(next, first, router.clock().now().wall);
@@ -203,16 +203,16 @@ impl Router {
         }
     }
 
-    fn subscribed(&self, name: &QueueName, no: u64) -> Option<Subscribed> {
+    fn subscribed(&self, name: &QueueName, no: u64) -> Option<FeedSnapshot> {
         let state = self.state();
         let feed = state.table.feed(name).filter(|feed| feed.no == no)?.clone();
         let settings = state.table.queue(name)?.settings.clone();
-        Some(Subscribed { feed, queue: state.handles.get(name)?.clone(), settings })
+        Some(FeedSnapshot { feed, queue: state.handles.get(name)?.clone(), settings })
     }
 
     /// Returns the jobs for as many messages as the queue has room for, and the offset of the first other
     /// one.
-    fn jobs_of(&self, to: &Subscribed, room: &FeedRoom, entries: Vec<Entry>) -> (Outgoing, Option<u64>) {
+    fn jobs_of(&self, to: &FeedSnapshot, room: &FeedRoom, entries: Vec<Entry>) -> (Outgoing, Option<u64>) {
         let (now, mut jobs) = (self.clock().now().wall, Outgoing::default());
         for entry in entries {
             let (offset, mut job) = (entry.offset, entry.into_job());

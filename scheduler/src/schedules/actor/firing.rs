@@ -3,7 +3,7 @@
 use actix::{ActorFutureExt, AsyncContext, Context, WrapFuture};
 use windlass_core::id::JobId;
 use windlass_core::requests::{ApiError, Enqueued, ErrorCode};
-use windlass_core::schedule::{Decision, Fire, Firing, Overlap, Run, ScheduleState, Turn};
+use windlass_core::schedule::{Decision, Evaluation, Fire, Firing, Overlap, Run, ScheduleState};
 use windlass_core::time::{Now, Timestamp};
 
 use super::ScheduleActor;
@@ -15,29 +15,29 @@ type ActorContext = Context<ScheduleActor>;
 
 impl ScheduleActor {
     /// Returns the state of a schedule, unless it is unknown or cannot be parsed.
-    fn turn_of(&self, name: &str, now: Timestamp) -> Option<Turn<'_>> {
+    fn evaluation_of(&self, name: &str, now: Timestamp) -> Option<Evaluation<'_>> {
         let entry = self.entries.get(name)?;
         let (record, plan) = (entry.record.as_ref()?, entry.plan.as_ref()?);
-        Some(Turn { record, log: &entry.log, plan, now, serving_since: self.serving_since })
+        Some(Evaluation { record, log: &entry.log, plan, now, serving_since: self.serving_since })
     }
 
     /// Fires a due schedule, or skips or delays the firing according to its policies.
     pub(super) fn fire(&mut self, name: &str, now: Now, ctx: &mut ActorContext) {
         // A schedule that is paused, is being changed or waits for a retry is planned again when that ends.
         let is_due = self.entries.get(name).is_some_and(|entry| entry.due_at(now.wall).is_some());
-        let Some(turn) = self.turn_of(name, now.wall).filter(|_| is_due) else { return };
-        if let Some(record) = turn.record.corrected(now.wall) {
-            let ahead_ms = turn.record.dealt_until.since_ms(now.wall);
+        let Some(evaluation) = self.evaluation_of(name, now.wall).filter(|_| is_due) else { return };
+        if let Some(record) = evaluation.record.corrected(now.wall) {
+            let ahead_ms = evaluation.record.dealt_until.since_ms(now.wall);
             tracing::warn!(
                 schedule = name,
                 ahead_ms,
                 "the clock was set back; the schedule continues from the current time"
             );
-            let change = Change::saving(ScheduleState { record, log: turn.log.clone() });
+            let change = Change::saving(ScheduleState { record, log: evaluation.log.clone() });
             return self.begin(name, change, ctx);
         }
-        let Some(run) = turn.run_to_check() else { return self.decide(name, false, now, ctx) };
-        let options = turn.record.spec.options;
+        let Some(run) = evaluation.run_to_check() else { return self.decide(name, false, now, ctx) };
+        let options = evaluation.record.spec.options;
         let act = (options.overlap == Overlap::Cancel)
             .then_some(Act::Cancel)
             .or(options.starts_retry.then_some(Act::Retry));
@@ -49,7 +49,11 @@ impl ScheduleActor {
     }
 
     fn decide(&mut self, name: &str, is_running: bool, now: Now, ctx: &mut ActorContext) {
-        let Some(decision) = self.turn_of(name, now.wall).map(|turn| turn.decide(is_running)) else { return };
+        let Some(decision) =
+            self.evaluation_of(name, now.wall).map(|evaluation| evaluation.decide(is_running))
+        else {
+            return;
+        };
         let Some(entry) = self.entries.get_mut(name) else { return };
         match decision {
             Decision::Fire(fire) => {
@@ -99,9 +103,9 @@ impl ScheduleActor {
         ctx: &mut ActorContext,
     ) {
         let now = self.clock.now().wall;
-        let firing = match (nominal, self.turn_of(name, now)) {
+        let firing = match (nominal, self.evaluation_of(name, now)) {
             (None, _) => Ok(Firing { id: JobId::v7(now, self.rng.u128()), nominal: now, manual: true }),
-            (Some(nominal), Some(turn)) => turn.backfill(nominal),
+            (Some(nominal), Some(evaluation)) => evaluation.backfill(nominal),
             (Some(_), None) => Err(ApiError::new(
                 ErrorCode::Unsupported,
                 format!("this version of Windlass cannot parse schedule {name}"),

@@ -138,7 +138,7 @@ impl HttpWorkers {
                 HttpWorkers { inner }.note(id, queue, event);
             }
         });
-        let open = OpenInbox(Arc::clone(&link), id, self.parts().chance.clone(), on_event);
+        let open = OpenInbox(Arc::clone(&link), id, self.parts().rng.clone(), on_event);
         let inbox = self.inner.inboxes.send(open).await.map_err(|_| stopping())?;
         let fetches = Semaphore::new(limits::FETCHES_WAITING_MAX);
         let worker = Arc::new(HttpWorker {

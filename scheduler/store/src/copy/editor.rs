@@ -5,7 +5,7 @@ use windlass_core::namespace::NamespaceRecord;
 use windlass_core::store::{Batch, ReadError, Write};
 
 use super::CopyError;
-use super::opened::{Opened, database_error};
+use super::opened::{OpenStore, database_error};
 use crate::postgres::catalog;
 use crate::postgres::database::DbConnection;
 
@@ -15,16 +15,16 @@ pub(super) fn failed(error: impl std::fmt::Display) -> CopyError {
 
 /// The open store of `default`, and the version of the catalog in PostgreSQL.
 pub(super) struct Editor<'a> {
-    default: &'a Opened,
+    default: &'a OpenStore,
     version: u64,
 }
 
 impl Editor<'_> {
     /// Reads the catalog.
-    pub(super) fn open(default: &Opened) -> Result<(Editor<'_>, Catalog), CopyError> {
+    pub(super) fn open(default: &OpenStore) -> Result<(Editor<'_>, Catalog), CopyError> {
         let (catalog, version) = match default {
-            Opened::Embedded(store) => (read_catalog(&**store), 0),
-            Opened::Shared(store) => {
+            OpenStore::Embedded(store) => (read_catalog(&**store), 0),
+            OpenStore::Shared(store) => {
                 let mut session = DbConnection::new(store.database().clone());
                 let stored = store.database().wait(async move { catalog::read(&mut session).await });
                 let stored = stored.map_err(failed)?;
@@ -41,7 +41,7 @@ impl Editor<'_> {
             let results = self.default.store().commit(vec![Batch { writes, settles: true, queue: None }]);
             Ok(results.into_iter().collect::<Result<(), _>>()?)
         };
-        let Opened::Shared(store) = self.default else {
+        let OpenStore::Shared(store) = self.default else {
             return commit(writes.chain([guard_write()]).collect());
         };
         commit(vec![guard_write()])?;

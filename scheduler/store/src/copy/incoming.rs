@@ -7,7 +7,7 @@ use windlass_core::store::keys::region;
 use windlass_core::store::{Epoch, ReadError, features};
 
 use super::editor::failed;
-use super::opened::Opened;
+use super::opened::OpenStore;
 use super::{Copied, CopyError, CopyWriter, close, count, epoch_after};
 use crate::postgres::database::{Database, DbConnection};
 use crate::postgres::shards;
@@ -32,7 +32,7 @@ pub fn last_shard(store: &StoreConfig) -> Result<ShardNo, CopyError> {
 }
 
 /// The store of a namespace that is not active yet. All methods block the thread.
-pub struct Incoming(Opened);
+pub struct Incoming(OpenStore);
 
 impl Incoming {
     /// Creates the store of `record` in `to`, with an epoch above that of the backup.
@@ -40,7 +40,7 @@ impl Incoming {
     /// # Errors
     /// Fails if the store cannot be created.
     pub fn create(to: &StoreConfig, record: &NamespaceRecord, epoch: Epoch) -> Result<Incoming, CopyError> {
-        let target = Opened::create(&StoreConfig { epoch_min: epoch_after(epoch), ..to.clone() }, record)?;
+        let target = OpenStore::create(&StoreConfig { epoch_min: epoch_after(epoch), ..to.clone() }, record)?;
         namespaces::adopt(target.store(), record)?;
         Ok(Incoming(target))
     }

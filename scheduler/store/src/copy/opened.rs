@@ -13,7 +13,7 @@ use crate::postgres::{PgStore, open_shard_alone, shards};
 use crate::{Engine, OpenError, StoreConfig, namespaces, open};
 
 /// The open store of a namespace.
-pub(super) enum Opened {
+pub(super) enum OpenStore {
     Embedded(Arc<dyn Store>),
     Shared(PgStore),
 }
@@ -22,48 +22,48 @@ pub(super) fn database_error(error: impl std::fmt::Display) -> OpenError {
     OpenError::Database(error.to_string())
 }
 
-impl Opened {
+impl OpenStore {
     /// Opens an existing namespace of the store `main`.
-    pub(super) fn new(main: &StoreConfig, record: &NamespaceRecord) -> Result<Opened, OpenError> {
+    pub(super) fn new(main: &StoreConfig, record: &NamespaceRecord) -> Result<OpenStore, OpenError> {
         Ok(match main.engine {
-            Engine::Postgres => Opened::Shared(open_shard_alone(main, record)?),
-            _ if record.name.is_default() => Opened::Embedded(open(main)?),
-            _ => Opened::Embedded(namespaces::open(&namespaces::config_of(main, record), record)?),
+            Engine::Postgres => OpenStore::Shared(open_shard_alone(main, record)?),
+            _ if record.name.is_default() => OpenStore::Embedded(open(main)?),
+            _ => OpenStore::Embedded(namespaces::open(&namespaces::config_of(main, record), record)?),
         })
     }
 
     /// Creates a namespace in the store `main` unless it exists, and opens it.
-    pub(super) fn create(main: &StoreConfig, record: &NamespaceRecord) -> Result<Opened, OpenError> {
+    pub(super) fn create(main: &StoreConfig, record: &NamespaceRecord) -> Result<OpenStore, OpenError> {
         match &main.database {
-            _ if record.name.is_default() => Opened::new(main, record),
+            _ if record.name.is_default() => OpenStore::new(main, record),
             Some(url) if main.engine == Engine::Postgres => {
                 let (database, theirs) =
                     (Database::new(url.clone()).map_err(database_error)?, record.clone());
                 let handle = database.clone();
                 let created = database.wait(async move { Ok(shards::create(&handle, &theirs).await) });
                 created.map_err(database_error)?.map_err(database_error)?;
-                Opened::new(main, record)
+                OpenStore::new(main, record)
             }
             _ => {
                 namespaces::create_parent(&main.data_dir)?;
                 let store = open(&namespaces::config_of(main, record))?;
                 namespaces::sync(&main.data_dir.join(namespaces::DIRECTORY))?;
-                Ok(Opened::Embedded(store))
+                Ok(OpenStore::Embedded(store))
             }
         }
     }
 
     pub(super) fn store(&self) -> &dyn Store {
         match self {
-            Opened::Embedded(store) => &**store,
-            Opened::Shared(store) => store,
+            OpenStore::Embedded(store) => &**store,
+            OpenStore::Shared(store) => store,
         }
     }
 
     /// Returns the catalog of this store of `default`, if all its namespaces can be read from here.
     pub(super) fn catalog(&self) -> Result<Catalog, CopyError> {
         let (_, catalog) = Editor::open(self)?;
-        let is_shared = matches!(self, Opened::Shared(_));
+        let is_shared = matches!(self, OpenStore::Shared(_));
         if let Some(record) = catalog.active().find(|record| is_shared && record.database.is_some()) {
             return Err(CopyError::Open(database_error(format!(
                 "namespace {} is in another database, which this command cannot read; run `windlass backup` \
@@ -84,7 +84,7 @@ impl Opened {
             .commit(vec![Batch { writes, settles: true, queue: None }])
             .into_iter()
             .collect::<Result<(), _>>()?;
-        if let Opened::Shared(store) = self {
+        if let OpenStore::Shared(store) = self {
             let failed = |error: &dyn std::fmt::Display| CommitError::Failed(error.to_string());
             let writing = store.write_catalog(0, catalog.writes().map(|write| store_write(&write)).collect());
             store

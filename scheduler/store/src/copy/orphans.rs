@@ -15,7 +15,7 @@ use windlass_core::store::Store;
 
 use super::editor::{Editor, failed};
 use super::incoming::last_shard;
-use super::opened::Opened;
+use super::opened::OpenStore;
 use super::relocate::{DatabaseUrls, MoveError};
 use super::{Copied, CopyError, close, copy_namespace};
 use crate::postgres::database::{Database, DbConnection, DbError};
@@ -123,7 +123,7 @@ pub fn adopt(
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {
     let default = NamespaceRecord::default();
-    let default = Opened::new(&databases.config_of(&default)?, &default).map_err(CopyError::from)?;
+    let default = OpenStore::new(&databases.config_of(&default)?, &default).map_err(CopyError::from)?;
     let adopted = open(databases, database, shard).and_then(|(old, source)| {
         let copied = add(&default, databases, &old, &source, name, progress);
         // The data is only read, so an error while closing loses nothing.
@@ -139,7 +139,7 @@ pub fn adopt(
 
 /// Copies the shard to a new number, because the catalog may have used its own.
 fn add(
-    default: &Opened,
+    default: &OpenStore,
     databases: &DatabaseUrls,
     old: &NamespaceRecord,
     source: &PgStore,

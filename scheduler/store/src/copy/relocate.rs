@@ -12,7 +12,7 @@ use windlass_core::store::Store;
 
 use super::editor::{Editor, failed};
 use super::incoming::last_shard;
-use super::opened::Opened;
+use super::opened::OpenStore;
 use super::{Copied, CopyError, close, copy_namespace};
 use crate::postgres::{open_shard_alone, shards};
 use crate::{DatabaseUrl, StoreConfig};
@@ -61,7 +61,7 @@ pub fn relocate(
 ) -> Result<Copied, MoveError> {
     let default = NamespaceRecord::default();
     // Only the owner of `default` may change the catalog.
-    let default = Opened::new(&databases.config_of(&default)?, &default).map_err(CopyError::from)?;
+    let default = OpenStore::new(&databases.config_of(&default)?, &default).map_err(CopyError::from)?;
     let moved = relocate_as_owner(&default, databases, name, to, progress);
     // If the shard cannot be released, a node claims it after a timeout.
     let _ = default.store().close();
@@ -69,7 +69,7 @@ pub fn relocate(
 }
 
 fn relocate_as_owner(
-    default: &Opened,
+    default: &OpenStore,
     databases: &DatabaseUrls,
     name: &NamespaceName,
     to: Option<&str>,

@@ -8,7 +8,7 @@ use windlass_core::store::keys::{region, region_range};
 use windlass_core::store::{Batch, Store, Write};
 
 use super::editor::Editor;
-use super::opened::Opened;
+use super::opened::OpenStore;
 use super::relocate::MoveError;
 use super::{Copied, CopyError, CopyWriter, copy_namespace, correct};
 use crate::{Engine, StoreConfig, namespaces, open};
@@ -25,7 +25,7 @@ pub fn restore(
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, MoveError> {
     let source = open(backup).map_err(CopyError::from)?;
-    let default = Opened::new(to, &NamespaceRecord::default()).map_err(|e| MoveError::Failed(e.into()));
+    let default = OpenStore::new(to, &NamespaceRecord::default()).map_err(|e| MoveError::Failed(e.into()));
     let restored = default.and_then(|default| {
         let restored = add(&*source, &default, to, name, corrections, progress);
         // Every change is durable already, so an error while closing loses nothing.
@@ -38,7 +38,7 @@ pub fn restore(
 
 fn add(
     source: &dyn Store,
-    default: &Opened,
+    default: &OpenStore,
     to: &StoreConfig,
     name: &NamespaceName,
     corrections: Option<&Corrections>,

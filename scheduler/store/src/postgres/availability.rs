@@ -16,7 +16,7 @@ const ENDING_WAIT: Duration = Duration::from_secs(2);
 /// The state of the database as this node sees it.
 #[derive(Debug, Default)]
 pub(super) struct Availability {
-    trouble: Mutex<Option<DatabaseOutage>>,
+    outage: Mutex<Option<DatabaseOutage>>,
     /// A description of the server setting that could cause confirmed data to be lost, if there is one.
     unsafe_setting: Mutex<Option<String>>,
     /// The last result of [`find_slowdown`](super::row_versions::find_slowdown).
@@ -46,29 +46,29 @@ impl Availability {
     /// database counts as recovered only in that case, because a heartbeat does not prove that there is
     /// space.
     pub(super) fn mark_available(&self, written: bool) {
-        if let Some(trouble) = self.trouble().take_if(|trouble| written || !trouble.full) {
-            tracing::info!(seconds = trouble.since.elapsed().as_secs_f32(), "PostgreSQL is available again");
+        if let Some(outage) = self.outage().take_if(|outage| written || !outage.full) {
+            tracing::info!(seconds = outage.since.elapsed().as_secs_f32(), "PostgreSQL is available again");
         }
     }
 
     pub(super) fn mark_unreachable(&self, text: String) {
-        let mut trouble = self.trouble();
-        match &mut *trouble {
-            Some(trouble) => trouble.text = text,
+        let mut outage = self.outage();
+        match &mut *outage {
+            Some(outage) => outage.text = text,
             None => {
                 tracing::warn!(error = text, "PostgreSQL is not responding; retrying");
-                *trouble = Some(DatabaseOutage { since: Instant::now(), text, full: false });
+                *outage = Some(DatabaseOutage { since: Instant::now(), text, full: false });
             }
         }
     }
 
     pub(super) fn mark_full(&self, text: String) {
-        let mut trouble = self.trouble();
-        let since = trouble.as_ref().filter(|trouble| trouble.full).map(|full| full.since);
+        let mut outage = self.outage();
+        let since = outage.as_ref().filter(|outage| outage.full).map(|full| full.since);
         if since.is_none() {
             tracing::warn!(error = text, "PostgreSQL is out of space or other resources; retrying");
         }
-        *trouble = Some(DatabaseOutage { since: since.unwrap_or_else(Instant::now), text, full: true });
+        *outage = Some(DatabaseOutage { since: since.unwrap_or_else(Instant::now), text, full: true });
     }
 
     /// Records an unsafe server setting, or with `None` that all settings are safe.
@@ -92,8 +92,8 @@ impl Availability {
         lock(&self.slowdown).clone()
     }
 
-    fn trouble(&self) -> std::sync::MutexGuard<'_, Option<DatabaseOutage>> {
-        lock(&self.trouble)
+    fn outage(&self) -> std::sync::MutexGuard<'_, Option<DatabaseOutage>> {
+        lock(&self.outage)
     }
 
     /// Returns `Space::Low`, which makes the server refuse new work, during a database outage or while a
@@ -105,7 +105,7 @@ impl Availability {
 
     /// Like [`space`](Availability::space), but an unsafe setting lets accepted work go on.
     pub(super) fn room(&self) -> Room {
-        if self.trouble().as_ref().is_some_and(DatabaseOutage::lasts) {
+        if self.outage().as_ref().is_some_and(DatabaseOutage::lasts) {
             return Room::Closed;
         }
         if lock(&self.unsafe_setting).is_some() { Room::Low } else { Room::Ample }
@@ -113,14 +113,14 @@ impl Availability {
 
     /// Returns the message that explains why new work is refused, or `None` if work is accepted.
     pub(super) fn text(&self) -> Option<String> {
-        let trouble = self.trouble();
-        let Some(trouble) = trouble.as_ref().filter(|trouble| trouble.lasts()) else {
+        let outage = self.outage();
+        let Some(outage) = outage.as_ref().filter(|outage| outage.lasts()) else {
             return lock(&self.unsafe_setting).clone();
         };
-        let since = trouble.since.elapsed().as_secs();
+        let since = outage.since.elapsed().as_secs();
         Some(format!(
             "{} (for the last {since} s); the server resumes automatically when PostgreSQL recovers",
-            trouble.text
+            outage.text
         ))
     }
 
@@ -139,7 +139,7 @@ impl Availability {
     /// # Errors
     /// Returns `Unknown` if the store is stopping and no further attempt should be made.
     pub(super) async fn pause(&self, time: Duration) -> Result<(), CommitError> {
-        let away = self.trouble().as_ref().map(|trouble| (trouble.since.elapsed(), trouble.text.clone()));
+        let away = self.outage().as_ref().map(|outage| (outage.since.elapsed(), outage.text.clone()));
         let (elapsed, text) = away.unwrap_or_default();
         let ending = self.ending.load(Ordering::Relaxed) && elapsed > ENDING_WAIT;
         if self.cut.load(Ordering::Relaxed) || ending {

@@ -267,7 +267,7 @@ impl CommitTask {
             FenceStep::Fenced => {
                 // The leader row is read only to put the new owner's epoch into the error.
                 let row = super::leader_row::read(&mut self.session, self.engine.shard).await.ok().flatten();
-                return Err(CommitError::Fenced { by: row.map_or(0, |row| row.seat.epoch) });
+                return Err(CommitError::Fenced { by: row.map_or(0, |row| row.leader.epoch) });
             }
             FenceStep::Regressed { confirmed, found } => {
                 return Err(CommitError::Failed(format!(

@@ -50,9 +50,9 @@ impl NodeAddresses {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShardRow {
     /// The fields that leader election is based on.
-    pub seat: LeaderRow,
+    pub leader: LeaderRow,
     /// Addresses of the owner.
-    pub presence: NodeAddresses,
+    pub addresses: NodeAddresses,
     /// The key for signing PROXY headers, which is the owner's nonce. `None` if the owner does not accept
     /// such headers. It is secret and must never be logged.
     pub introduced_with: Option<Nonce>,
@@ -196,14 +196,14 @@ fn decode(row: &Row) -> Result<ShardRow, DbError> {
     let owner = owner
         .transpose()
         .map_err(|error| DbError::Refused(format!("the stored owner name is invalid: {error}")))?;
-    let seat = LeaderRow { epoch: number(row, 0), beat: number(row, 1), owner };
+    let leader = LeaderRow { epoch: number(row, 0), beat: number(row, 1), owner };
     let proof: &[u8] = row.get(7);
     let (native, http, faktory) = (row.get(3), row.get(4), row.get(5));
-    let presence = NodeAddresses { native, http, faktory, amqp: amqp_of(proof) };
+    let addresses = NodeAddresses { native, http, faktory, amqp: amqp_of(proof) };
     // The column starts with the 16-byte nonce, whichever version wrote it.
     let nonce = Nonce(proof.first_chunk().map_or(0, |nonce| u128::from_be_bytes(*nonce)));
     let introduced_with = introduced_with(proof);
-    Ok(ShardRow { seat, presence, introduced_with, moves: number(row, 6), nonce })
+    Ok(ShardRow { leader, addresses, introduced_with, moves: number(row, 6), nonce })
 }
 
 /// Claims ownership if the leader row still matches `seen`. Returns `None` if another node claimed it first
@@ -234,8 +234,8 @@ pub(crate) async fn claim(
         durably!(),
         " FROM own"
     );
-    let (name, presence) = me;
-    let stored = [&proof(nonce), presence.amqp.as_deref().unwrap_or_default().as_bytes()].concat();
+    let (name, addresses) = me;
+    let stored = [&proof(nonce), addresses.amqp.as_deref().unwrap_or_default().as_bytes()].concat();
     let rows = session
         .query(
             SQL,
@@ -244,9 +244,9 @@ pub(crate) async fn claim(
                 (&column(seen.epoch), Type::INT8),
                 (&stored.as_slice(), Type::BYTEA),
                 (&name.as_str(), Type::TEXT),
-                (&presence.native, Type::TEXT),
-                (&presence.http, Type::TEXT),
-                (&presence.faktory, Type::TEXT),
+                (&addresses.native, Type::TEXT),
+                (&addresses.http, Type::TEXT),
+                (&addresses.faktory, Type::TEXT),
                 (&why, Type::TEXT),
                 (&column(crate::support::epoch::leap_from(seen.epoch, nonce) - seen.epoch), Type::INT8),
                 (&column(seen.beat), Type::INT8),

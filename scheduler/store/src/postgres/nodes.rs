@@ -44,7 +44,7 @@ pub struct Heartbeat {
     /// maintenance.
     pub key: Nonce,
     /// The node's addresses.
-    pub presence: NodeAddresses,
+    pub addresses: NodeAddresses,
     /// See [`NodeStatus::rebalance`].
     pub rebalance: bool,
     /// See [`NodeStatus::databases`].
@@ -62,7 +62,7 @@ pub struct NodeRow {
     /// The fields that placement is based on.
     pub status: NodeStatus,
     /// The node's addresses.
-    pub presence: NodeAddresses,
+    pub addresses: NodeAddresses,
     /// The random key of the node's process, which signs PROXY headers that are sent to it. It is secret and
     /// must never be logged.
     pub key: Nonce,
@@ -91,7 +91,7 @@ pub async fn beat(session: &mut DbConnection, heartbeat: &Heartbeat) -> Result<(
         RETURNING ",
         without_waiting!()
     );
-    let Heartbeat { name, key, presence, rebalance, databases, serves, facts } = heartbeat;
+    let Heartbeat { name, key, addresses, rebalance, databases, serves, facts } = heartbeat;
     let serves: Vec<i16> = serves.iter().copied().map(shard_column).collect();
     let (key, silence_ms) = (key.0.to_be_bytes(), column(limits::NODE_SILENCE_MS));
     let params: &[Param<'_>] = &[
@@ -100,10 +100,10 @@ pub async fn beat(session: &mut DbConnection, heartbeat: &Heartbeat) -> Result<(
         (rebalance, Type::BOOL),
         (databases, Type::TEXT_ARRAY),
         (&serves, Type::INT2_ARRAY),
-        (&presence.native, Type::TEXT),
-        (&presence.http, Type::TEXT),
-        (&presence.faktory, Type::TEXT),
-        (&presence.amqp, Type::TEXT),
+        (&addresses.native, Type::TEXT),
+        (&addresses.http, Type::TEXT),
+        (&addresses.faktory, Type::TEXT),
+        (&addresses.amqp, Type::TEXT),
         (&&facts[..], Type::BYTEA),
         (&silence_ms, Type::INT8),
     ];
@@ -156,7 +156,7 @@ fn decode(row: &Row) -> Option<NodeRow> {
     };
     Some(NodeRow {
         status,
-        presence: NodeAddresses {
+        addresses: NodeAddresses {
             native: row.get(7),
             http: row.get(8),
             faktory: row.get(9),

@@ -52,7 +52,7 @@ pub struct Claimant {
     /// The node's name, which must be unique among live nodes.
     pub name: NodeName,
     /// The addresses at which clients and other nodes reach the node.
-    pub presence: NodeAddresses,
+    pub addresses: NodeAddresses,
     /// The shard to claim.
     pub shard: ShardNo,
 }
@@ -104,7 +104,7 @@ impl PgStore {
                 return Ok(Err(ClaimError::Newer(newer)));
             }
             let unsafe_setting = migrations::unsafe_setting(&mut session).await?;
-            let me = (&asked.name, &asked.presence);
+            let me = (&asked.name, &asked.addresses);
             let claimed = leader_row::claim(&mut session, asked.shard, &seen, nonce, me, &reason).await?;
             Ok(Ok((claimed, unsafe_setting)))
         })??;
@@ -186,25 +186,25 @@ pub fn open_shard_alone(config: &StoreConfig, namespace: &NamespaceRecord) -> Re
         row.map_err(|e| failed(&e))?.ok_or_else(|| failed(&"the leader row is missing from the database"))
     };
     let mut first = read()?;
-    if let Some(holder) = &first.seat.owner {
+    if let Some(holder) = &first.leader.owner {
         std::thread::sleep(Duration::from_millis(limits::SILENCE_MS));
-        if read()?.seat != first.seat {
+        if read()?.leader != first.leader {
             return Err(OpenError::Owned { place: place.clone(), holder: holder.to_string() });
         }
     }
-    if first.seat.epoch < config.epoch_min {
-        let (theirs, seen, least) = (Arc::clone(&session), first.seat.clone(), config.epoch_min);
+    if first.leader.epoch < config.epoch_min {
+        let (theirs, seen, least) = (Arc::clone(&session), first.leader.clone(), config.epoch_min);
         let raised = async move { leader_row::raise(&mut *theirs.lock().await, shard, &seen, least).await };
         database.wait(raised).map_err(|e| failed(&e))?;
         first = read()?;
     }
     let name = NodeName::new("alone").map_err(|e| failed(&e))?;
-    let who = Claimant { name, presence: NodeAddresses::default(), shard };
+    let who = Claimant { name, addresses: NodeAddresses::default(), shard };
     let nonce = Nonce(Rng::system().u128());
     PgStore::claim(
         &database,
         &who,
-        &first.seat,
+        &first.leader,
         nonce,
         config.bounds(),
         "a command-line tool opened the store",

@@ -400,7 +400,7 @@ impl<'a> Checkpointer<'a> {
         let snapshot = engine.tree.snapshot();
         let mut journal = lock(&engine.journal);
         let segments = journal.log.release(start, |no| snapshot.index.held().contains_key(&no));
-        engine.note_journal(&journal);
+        engine.update_journal_size(&journal);
         drop(journal);
         engine.allocator_wake.notify_all();
         engine.progress.notify_all();

@@ -18,7 +18,7 @@ use super::journal::{Journal, JournalGroup, Lsn, SegmentLayout};
 use super::lock::Lock;
 use super::manifest::{Manifest, WriteError};
 use super::reserve::Reserve;
-use super::tail::Unsent;
+use super::tail::UnsentSegments;
 use super::value_log::{ValueLog, ValuePointer};
 use super::{SledLimits, journal};
 use crate::StoreConfig;
@@ -68,7 +68,7 @@ pub(super) struct SledEngine {
     pub(super) is_checkpoint_blocked: AtomicBool,
     pub(super) reserve: Reserve,
     /// `None` without a continuous backup.
-    pub(super) unsent: Option<Arc<Unsent>>,
+    pub(super) unsent: Option<Arc<UnsentSegments>>,
     pub(super) _lock: Lock,
 }
 
@@ -116,12 +116,12 @@ impl SledEngine {
             unsent: None,
             _lock: held,
         };
-        engine.note_journal(&lock(&engine.journal));
+        engine.update_journal_size(&lock(&engine.journal));
         engine
     }
 
     /// Updates the lock-free copies of the journal's size and segment count.
-    pub(super) fn note_journal(&self, log: &OpenJournal) {
+    pub(super) fn update_journal_size(&self, log: &OpenJournal) {
         self.tree.journal_bytes.store(log.log.bytes(), Ordering::Relaxed);
         self.journal_segments.store(log.log.segments(), Ordering::Relaxed);
         self.has_reserve.store(log.log.prepared() > 0, Ordering::Relaxed);
@@ -182,7 +182,7 @@ impl SledEngine {
         commit.take(group);
         let StagedCommit { results, log, .. } = commit;
         if let Some(log) = log {
-            self.note_journal(&log);
+            self.update_journal_size(&log);
         }
         if self.checkpoint_due() || self.room() == Room::Exhausted {
             self.tree.wake_checkpoint();
@@ -253,7 +253,7 @@ impl SledEngine {
             Ok(last_lsn) => last_lsn,
             Err(error) => return self.fail(format!("failed to seal the journal: {error}")),
         };
-        if let Err(error) = self.note_tail(last_lsn) {
+        if let Err(error) = self.record_journal_end(last_lsn) {
             tracing::warn!(%error, "failed to record the journal's end in the manifest");
         }
     }
@@ -267,7 +267,7 @@ impl SledEngine {
     }
 
     /// Records in the manifest that the journal extends at least to `last_lsn`.
-    fn note_tail(&self, last_lsn: Lsn) -> Result<(), WriteError> {
+    fn record_journal_end(&self, last_lsn: Lsn) -> Result<(), WriteError> {
         let mut manifest = lock(&self.manifest);
         if manifest.end_lsn >= last_lsn {
             return Ok(());
@@ -281,7 +281,7 @@ impl SledEngine {
     /// Records key prefixes of newer features (guarded regions) in the manifest. This must happen before the
     /// first key with such a prefix is written. From then on, versions that do not know these prefixes refuse
     /// to open the store.
-    fn note_guarded(&self, guarded: GuardedRegions) -> Result<(), CommitError> {
+    fn record_guarded_regions(&self, guarded: GuardedRegions) -> Result<(), CommitError> {
         let mut manifest = lock(&self.manifest);
         let noted = Manifest { guarded, ..manifest.clone() };
         match self.reserve.with_emergency_space(self, || noted.write(&self.config.data_dir)) {
@@ -301,14 +301,14 @@ impl SledEngine {
 
     /// Records the end of the journal as the last step of a clean shutdown. The background threads must
     /// already have stopped.
-    pub(super) fn note_end(&self) -> Result<(), CommitError> {
+    pub(super) fn record_clean_shutdown(&self) -> Result<(), CommitError> {
         fault::pass(Point::CloseBegin);
         if let Some(error) = self.tree.failure() {
             return Err(error.clone());
         }
         let failed = |what: &str, error: String| CommitError::Failed(format!("failed to {what}: {error}"));
         let last_lsn = self.seal().map_err(|error| failed("seal the journal", error.to_string()))?;
-        self.note_tail(last_lsn).map_err(|error| failed("write the manifest", error.to_string()))?;
+        self.record_journal_end(last_lsn).map_err(|error| failed("write the manifest", error.to_string()))?;
         self.tree.blocks().sync().map_err(|error| failed("sync sled", error.to_string()))
     }
 
@@ -436,7 +436,7 @@ impl<'a> StagedCommit<'a> {
         let guarded = GuardedRegions::of(&batch.writes);
         if !self.log().guarded.has(guarded) {
             let guarded = self.log().guarded.with(guarded);
-            self.engine.note_guarded(guarded)?;
+            self.engine.record_guarded_regions(guarded)?;
             self.log().guarded = guarded;
         }
         let log = self.log();

@@ -26,11 +26,11 @@ const SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Chooses the segments to copy.
 #[derive(Debug, Default)]
 pub(super) struct Collector {
-    seen: BTreeMap<SegmentNo, Seen>,
+    seen: BTreeMap<SegmentNo, SpaceObservation>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct Seen {
+struct SpaceObservation {
     live_bytes: u64,
     since: Instant,
     /// Whether a copy could leave as large a gap at the end of a segment as it would remove.
@@ -64,7 +64,7 @@ impl Collector {
         let (held, mut found) = (snapshot.index.held(), Vec::new());
         for (no, size) in kept {
             let live_bytes = held.get(&no).copied().unwrap_or(0);
-            let fresh = Seen { live_bytes, since: Instant::now(), is_futile: false };
+            let fresh = SpaceObservation { live_bytes, since: Instant::now(), is_futile: false };
             let seen = self.seen.entry(no).or_insert(fresh);
             if seen.live_bytes != live_bytes {
                 *seen = fresh;

@@ -16,7 +16,7 @@ use super::files;
 use super::journal::{self, Journal, JournalGroup, ReplayStart, SegmentLayout};
 use super::lock::Lock;
 use super::manifest::{self, Manifest, WriteError};
-use super::tail::Unsent;
+use super::tail::UnsentSegments;
 use super::undo::Undo;
 use super::value_log::ValueLog;
 use super::{SledLimits, segment_allocator};
@@ -52,7 +52,10 @@ impl From<BlocksError> for OpenError {
 }
 
 /// Opens the store in a data directory, or creates it.
-pub(super) fn open(config: &StoreConfig, unsent: Option<Arc<Unsent>>) -> Result<SledEngine, OpenError> {
+pub(super) fn open(
+    config: &StoreConfig,
+    unsent: Option<Arc<UnsentSegments>>,
+) -> Result<SledEngine, OpenError> {
     let dir = &config.data_dir;
     let at = |source| OpenError::io(dir, source);
     files::enter_data_dir(dir).map_err(at)?;
@@ -170,7 +173,7 @@ fn reopen(
     mut limits: SledLimits,
     lock: Lock,
     mut manifest: Manifest,
-    unsent: Option<&Unsent>,
+    unsent: Option<&UnsentSegments>,
 ) -> Result<SledEngine, OpenError> {
     let dir = &config.data_dir;
     let at = |source| OpenError::io(dir, source);

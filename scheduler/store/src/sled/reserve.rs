@@ -96,7 +96,7 @@ impl Reserve {
         if lacks_space && spare.is_empty() && has_other_room && (has_freed || ballast.is_some()) {
             spare.extend(log.give_up_prepared());
         }
-        engine.note_journal(&journal);
+        engine.update_journal_size(&journal);
         drop(journal);
         spare.iter().for_each(|path| files::remove_unneeded(path));
         if !spare.is_empty() {

@@ -80,7 +80,7 @@ fn prepare(engine: &SledEngine) -> Result<(), Unprepared> {
         Ok(segment) => {
             let mut journal = lock(&engine.journal);
             journal.log.adopt(segment);
-            engine.note_journal(&journal);
+            engine.update_journal_size(&journal);
             drop(journal);
             engine.progress.notify_all();
             Ok(())

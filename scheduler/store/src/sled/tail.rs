@@ -21,7 +21,7 @@ const MARGIN_SEGMENTS: u64 = 4;
 
 /// The segments that the store no longer needs, but the backup may.
 #[derive(Debug, Default)]
-pub(super) struct Unsent {
+pub(super) struct UnsentSegments {
     /// The number of the first segment that the backup needs.
     from: AtomicU64,
     /// Their sizes. The paths sort by the segments' numbers.
@@ -30,7 +30,7 @@ pub(super) struct Unsent {
     end: Mutex<Mark>,
 }
 
-impl Unsent {
+impl UnsentSegments {
     pub(super) fn keep(&self, paths: &mut Vec<PathBuf>) {
         let sized = |path: PathBuf| (path.clone(), files::disk_bytes(&path));
         lock(&self.segments).extend(paths.drain(..).map(sized));
@@ -61,11 +61,11 @@ impl Unsent {
 pub(crate) struct Tail {
     engine: Weak<SledEngine>,
     layout: SegmentLayout,
-    unsent: Arc<Unsent>,
+    unsent: Arc<UnsentSegments>,
 }
 
 impl Tail {
-    pub(super) fn new(engine: &Arc<SledEngine>, unsent: Arc<Unsent>) -> Tail {
+    pub(super) fn new(engine: &Arc<SledEngine>, unsent: Arc<UnsentSegments>) -> Tail {
         Tail { engine: Arc::downgrade(engine), layout: engine.shape.clone(), unsent }
     }
 
@@ -153,7 +153,7 @@ mod tests {
     fn segments_are_dropped_while_the_disk_still_takes_jobs() {
         let dir = tempfile::tempdir().unwrap();
         let (config, _) = with_unsent_segments(dir.path());
-        let unsent = Arc::new(Unsent::default());
+        let unsent = Arc::new(UnsentSegments::default());
         let mut engine = super::super::opening::open(&config, Some(Arc::clone(&unsent))).unwrap();
         assert!(unsent.take_unneeded(&engine).is_empty());
         // With such segments, only the margin is missing.

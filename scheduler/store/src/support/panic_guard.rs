@@ -9,26 +9,26 @@ use tokio_util::sync::CancellationToken;
 /// Creates guards and waits for the first panic in a guarded component. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct PanicGuards {
-    cut: CancellationToken,
+    panicked: CancellationToken,
 }
 
 /// A guard held by one component. If it is dropped during a panic, its node or namespace stops.
 #[derive(Debug)]
 pub struct PanicGuard {
-    cut: CancellationToken,
-    whose: String,
+    panicked: CancellationToken,
+    component: String,
 }
 
 impl PanicGuards {
     /// Returns a guard for the component with the given name.
     #[must_use]
-    pub fn hold(&self, whose: impl Into<String>) -> PanicGuard {
-        PanicGuard { cut: self.cut.clone(), whose: whose.into() }
+    pub fn hold(&self, component: impl Into<String>) -> PanicGuard {
+        PanicGuard { panicked: self.panicked.clone(), component: component.into() }
     }
 
     /// Resolves when a guarded component has panicked.
-    pub async fn cut(&self) {
-        self.cut.cancelled().await;
+    pub async fn panicked(&self) {
+        self.panicked.cancelled().await;
     }
 }
 
@@ -36,10 +36,10 @@ impl Drop for PanicGuard {
     fn drop(&mut self) {
         if std::thread::panicking() {
             tracing::error!(
-                part = self.whose,
+                part = self.component,
                 "a component of the node has panicked; the node is shutting down"
             );
-            self.cut.cancel();
+            self.panicked.cancel();
         }
     }
 }
@@ -50,15 +50,15 @@ mod tests {
 
     #[test]
     fn panic_guard_stops_the_node_only_if_it_is_dropped_during_a_panic() {
-        let lines = PanicGuards::default();
-        drop(lines.hold("one"));
-        assert!(!lines.cut.is_cancelled());
-        let line = lines.hold("another");
+        let guards = PanicGuards::default();
+        drop(guards.hold("one"));
+        assert!(!guards.panicked.is_cancelled());
+        let guard = guards.hold("another");
         let thread = std::thread::spawn(move || {
-            let _line = line;
+            let _guard = guard;
             panic!("on purpose");
         });
         thread.join().expect_err("it panicked");
-        assert!(lines.cut.is_cancelled());
+        assert!(guards.panicked.is_cancelled());
     }
 }

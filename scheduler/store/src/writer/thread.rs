@@ -91,7 +91,7 @@ impl WriterThread {
                 break;
             }
         }
-        if self.committer.shared.turn.has_panicked() {
+        if self.committer.shared.inline.has_panicked() {
             // Do not close a store whose commit was interrupted by a panic. A clean close could mark
             // unverified data as complete.
             return Err(CommitError::Failed("a commit has panicked".to_owned()));
@@ -157,7 +157,7 @@ impl WriterThread {
         if let Some((_, group)) = self.flight.pop_front() {
             let orders = group.orders;
             self.committer.report(group, results);
-            self.committer.shared.turn.finished(orders);
+            self.committer.shared.inline.finished(orders);
         }
         true
     }

@@ -155,7 +155,7 @@ impl Shell for Server {
     type Then = Box<dyn FnOnce(Result<Reply, ApiError>)>;
     type Link = Session;
     type Look = ();
-    type Turn = ();
+    type Exclusive = ();
 }
 
 /// The only session of the only worker.

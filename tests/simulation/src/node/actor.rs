@@ -252,7 +252,7 @@ impl World {
             Output::Fault(text) => self.emit(Event::Fault { queue: q, text }),
             Output::Stopped(error) => self.emit(Event::Fault { queue: q, text: error.to_string() }),
             Output::Look(look, _) => match look {},
-            Output::Turn(turn, _) => match turn {},
+            Output::Exclusive(turn, _) => match turn {},
         }
     }
 

@@ -232,7 +232,7 @@ impl Shell for Notes {
     type Then = Then;
     type Link = Link;
     type Look = Infallible;
-    type Turn = Infallible;
+    type Exclusive = Infallible;
 
     fn deciding(&mut self, now: Now, command: &Command) {
         self.notes.push_back(Note::Shown(now.wall));

@@ -4,8 +4,8 @@
 use windlass_core::queue::{Command, NewJobs, Ticket, read};
 use windlass_core::retry::Backoff;
 use windlass_core::schedule::{
-    CatchUp, Decision, Fire, Firing, FiringLog, Plan, Run, ScheduleRecord, ScheduleSpec, ScheduleState, Turn,
-    When, decode_schedule,
+    CatchUp, Decision, Evaluation, Fire, Firing, FiringLog, Plan, Run, ScheduleRecord, ScheduleSpec,
+    ScheduleState, When, decode_schedule,
 };
 use windlass_core::store::{Batch, Write, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
@@ -147,9 +147,11 @@ impl World {
             self.setup.schedules[index].corrected = true;
             Decision::Save(Box::new(ScheduleState { record, log: log.clone() }))
         } else {
-            let turn = Turn { record, log, plan, now: now.wall, serving_since };
+            let evaluation = Evaluation { record, log, plan, now: now.wall, serving_since };
             let is_forgotten = self.planted == Some(Planted::LastJobForgotten) && !entry.has_fired;
-            turn.decide(!is_forgotten && turn.run_to_check().is_some_and(|run| self.is_running(index, &run)))
+            evaluation.decide(
+                !is_forgotten && evaluation.run_to_check().is_some_and(|run| self.is_running(index, &run)),
+            )
         };
         let entry = &mut self.node.schedules.entries[index];
         match decision {

@@ -5,7 +5,7 @@ use std::collections::BTreeSet;
 use windlass_core::access::Role;
 use windlass_core::id::QueueName;
 use windlass_core::routing::{
-    Binding, Change, DeclaredQueue, Destination, Ending, Plan, RecoverError, Recovered, Topology,
+    Binding, Change, DeclaredQueue, DeletionReason, Destination, Plan, RecoverError, Recovered, Topology,
 };
 use windlass_core::store::Batch;
 
@@ -142,18 +142,18 @@ impl World {
     }
 
     /// Checks the server's decision to delete a queue.
-    pub(super) fn check_ending(&self, name: &QueueName, ending: Ending) -> Result<(), Violation> {
+    pub(super) fn check_ending(&self, name: &QueueName, ending: DeletionReason) -> Result<(), Violation> {
         let settings = self.table.queue(name).map(|queue| queue.settings.clone()).unwrap_or_default();
         let is_idle = !self.consumers.contains(name);
         let used_at = self.used_at.get(name).copied().unwrap_or(self.now);
         let is_due = match ending {
-            Ending::Expired => {
+            DeletionReason::Expired => {
                 is_idle && settings.expires_ms.is_some_and(|ms| self.now >= used_at.plus_ms(ms))
             }
-            Ending::LastConsumerLeft(_) => is_idle && settings.auto_delete,
-            Ending::Disconnected(_) => settings.exclusive,
+            DeletionReason::LastConsumerLeft(_) => is_idle && settings.auto_delete,
+            DeletionReason::Disconnected(_) => settings.exclusive,
             // Only an AMQP client can ask for a queue that does not survive a restart.
-            Ending::Restarted => {
+            DeletionReason::Restarted => {
                 settings.queue_type.is_some()
                     && (settings.exclusive || settings.auto_delete && !settings.durable)
             }

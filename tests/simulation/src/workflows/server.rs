@@ -74,7 +74,7 @@ impl Shell for Observer {
     type Then = Then;
     type Link = Link;
     type Look = Infallible;
-    type Turn = Infallible;
+    type Exclusive = Infallible;
 
     fn deciding(&mut self, _now: Now, command: &Command) {
         match command {
@@ -285,7 +285,7 @@ impl World {
                 Output::Died(_) | Output::Announced => {}
                 Output::Fault(text) | Output::Full(text) => return Err(fault(text)),
                 Output::Stopped(error) => return Err(fault(error)),
-                Output::Look(never, _) | Output::Turn(never, _) => match never {},
+                Output::Look(never, _) | Output::Exclusive(never, _) => match never {},
             }
         }
         Ok(())

@@ -18,14 +18,14 @@ pub(super) fn data<'a, T: Deserialize<'a>>(text: &'a str, error: &serde_json::Er
     }
     let mut reader = serde_json::Deserializer::from_str(text);
     let (place, message) = match serde_path_to_error::deserialize::<_, T>(&mut reader) {
-        Ok(_) => (Place::default(), message),
-        Err(error) => (Place::of(error.path()), error.into_inner().to_string()),
+        Ok(_) => (BodyLocation::default(), message),
+        Err(error) => (BodyLocation::of(error.path()), error.into_inner().to_string()),
     };
     at_place(place, &message)
 }
 
 /// Rewords a message of serde about the value at `place`.
-fn at_place(Place { job, key }: Place, message: &str) -> String {
+fn at_place(BodyLocation { job, key }: BodyLocation, message: &str) -> String {
     let message = message.rsplit_once(" at line ").map_or(message, |(message, _)| message);
     let rest = match mismatch(message) {
         Some((expected, found)) => {
@@ -40,20 +40,20 @@ fn at_place(Place { job, key }: Place, message: &str) -> String {
 
 /// The location of an invalid value in a request body.
 #[derive(Default)]
-struct Place {
+struct BodyLocation {
     /// The position of the job in a batch, starting at 1.
     job: Option<usize>,
     /// The path to the value, as keys separated by dots.
     key: String,
 }
 
-impl Place {
-    fn of(path: &serde_path_to_error::Path) -> Place {
-        let mut place = Place::default();
+impl BodyLocation {
+    fn of(path: &serde_path_to_error::Path) -> BodyLocation {
+        let mut place = BodyLocation::default();
         for segment in path {
             match segment {
                 Segment::Seq { index } if place.job.is_none() && matches!(&*place.key, "" | "jobs") => {
-                    place = Place { job: Some(index + 1), key: String::new() };
+                    place = BodyLocation { job: Some(index + 1), key: String::new() };
                 }
                 Segment::Seq { index } => place.key.push_str(&format!(" (value {})", index + 1)),
                 Segment::Map { key } | Segment::Enum { variant: key } => {

@@ -31,7 +31,7 @@ pub struct LastRuns {
 impl LastRuns {
     /// Returns the runs that a list shows for a schedule: a failure, after the run that is running meanwhile.
     /// Otherwise a run that has not ended, because an earlier success would hide that the schedule is stuck.
-    pub fn most_telling(&self, schedule: &str) -> Vec<&ScheduleRun> {
+    pub fn most_relevant(&self, schedule: &str) -> Vec<&ScheduleRun> {
         match (self.open.get(schedule), self.runs.get(schedule)) {
             (Some(open), Some(last)) if last.error.is_some() => {
                 let is_other = open.state == RunState::Running && last.state != RunState::Running;

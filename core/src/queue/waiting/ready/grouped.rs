@@ -120,10 +120,10 @@ impl Ready {
         self.groups.skip_limits(ms);
     }
 
-    /// See [`Groups::note_rates`].
+    /// See [`Groups::record_rate_waits`].
     #[inline]
-    pub(crate) fn note_rates(&mut self, queue_rate: Option<Mono>) {
-        self.groups.note_rates(queue_rate);
+    pub(crate) fn record_rate_waits(&mut self, queue_rate: Option<Mono>) {
+        self.groups.record_rate_waits(queue_rate);
     }
 
     /// Sets the path of the payload field from which new jobs take their group.

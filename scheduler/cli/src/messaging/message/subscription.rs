@@ -28,7 +28,7 @@ pub(super) async fn subscribe(server: &Server, wanted: Subscribe, out: Output) -
     };
     let before = bound_topics(server, &queue).await;
     server.show(wanted, out, |_| out.line(line)).await?;
-    note_removed(server, &queue, &topics, before, out).await;
+    warn_of_removed_topics(server, &queue, &topics, before, out).await;
     Ok(())
 }
 
@@ -49,7 +49,7 @@ pub(super) async fn subscribe_to_stream(
     };
     let before = bound_topics(server, &queue).await;
     server.show(wanted, out, print).await?;
-    note_removed(server, &queue, &topics, before, out).await;
+    warn_of_removed_topics(server, &queue, &topics, before, out).await;
     Ok(())
 }
 
@@ -61,7 +61,7 @@ async fn bound_topics(server: &Server, queue: &QueueName) -> Vec<String> {
 }
 
 /// An AMQP program may have bound some of the topics that a subscription replaces.
-async fn note_removed(
+async fn warn_of_removed_topics(
     server: &Server,
     queue: &QueueName,
     wanted: &[String],

@@ -31,8 +31,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["no queue ends early"],
         edits: &[Edit {
             file: "routing/queues.rs",
-            find: "Ending::Expired => self.table",
-            plant: "Ending::Expired => PLANTED || self.table",
+            find: "DeletionReason::Expired => self.table",
+            plant: "DeletionReason::Expired => PLANTED || self.table",
         }],
     },
     Plant {

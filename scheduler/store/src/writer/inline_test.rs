@@ -49,7 +49,7 @@ impl Bench {
     fn new() -> Bench {
         let disk = Arc::new(ScriptedStore::<Disk>::default());
         let writer = StoreWriter::start(Arc::clone(&disk) as Arc<dyn Store>).unwrap();
-        writer.commit_in_turn();
+        writer.start_inline_commits();
         let (report, reported) = sync_channel(10_000);
         Bench { writer, disk, report, reported }
     }
@@ -109,7 +109,7 @@ impl Bench {
     /// Waits until commits run inline and the disk is not considered slow, which can take a while on a busy
     /// machine.
     async fn settled(&self) {
-        while !self.is_in_place().await || self.writer.shared.turn.is_slow() {}
+        while !self.is_in_place().await || self.writer.shared.inline.is_slow() {}
     }
 }
 
@@ -297,7 +297,7 @@ fn actor_thread_does_not_commit_while_the_writer_thread_has_a_pending_resume_com
         bench.disk.script.is_full.store(false, Ordering::Relaxed);
         let release = bench.occupy_thread();
         let WriterSender::Thread(thread) = &bench.writer.sender else { unreachable!() };
-        assert!(bench.writer.shared.turn.send_to_thread(WriterOrder::Resume(7), thread).is_ok());
+        assert!(bench.writer.shared.inline.send_to_thread(WriterOrder::Resume(7), thread).is_ok());
         bench.submit(1, 10, Some(7));
         bench.assert_no_result().await;
         drop(release);

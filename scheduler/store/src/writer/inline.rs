@@ -44,8 +44,8 @@ const SLOW: [(Duration, Duration); 2] = [
 /// The state for inline commits. It holds the writer commands that the actors have submitted since the last
 /// inline commit, and the data that decides which thread commits them.
 #[derive(Default)]
-pub(super) struct Turn {
-    state: Mutex<TurnState>,
+pub(super) struct InlineCommits {
+    state: Mutex<InlineState>,
     /// Notified when a command is submitted, or when the writer thread becomes idle while commands are
     /// waiting.
     wake: Notify,
@@ -56,7 +56,7 @@ pub(super) struct Turn {
 }
 
 #[derive(Default)]
-struct TurnState {
+struct InlineState {
     phase: Phase,
     orders: VecDeque<WriterOrder>,
     bytes: usize,
@@ -82,10 +82,10 @@ enum Phase {
 impl StoreWriter {
     /// Enables inline commits of small groups on the current thread. Must be called on an actix arbiter, and
     /// lasts until that arbiter stops. Has no effect for a shared store.
-    pub fn commit_in_turn(&self) {
+    pub fn start_inline_commits(&self) {
         let WriterSender::Thread(thread) = &self.sender else { return };
         if !self.shared.store.is_shared() && self.shared.store.groups_in_flight_max() == 1 {
-            self.shared.turn.state().phase = Phase::Gathering;
+            self.shared.inline.state().phase = Phase::Gathering;
             let end = TurnEnd { writer: self.clone(), thread: Arc::clone(thread) };
             actix_rt::spawn(end.run());
         }
@@ -101,31 +101,31 @@ struct TurnEnd {
 impl TurnEnd {
     async fn run(self) {
         let shared = &self.writer.shared;
-        let _line = shared.lifelines.hold("the store writer");
+        let _line = shared.panic_guards.hold("the store writer");
         let mut committer = Committer::new(Arc::clone(shared));
         loop {
-            shared.turn.wake.notified().await;
-            shared.turn.gather().await;
-            shared.turn.end(&mut committer, &self.thread);
+            shared.inline.wake.notified().await;
+            shared.inline.gather().await;
+            shared.inline.end(&mut committer, &self.thread);
         }
     }
 }
 
 impl Drop for TurnEnd {
     fn drop(&mut self) {
-        let turn = &self.writer.shared.turn;
+        let inline = &self.writer.shared.inline;
         if std::thread::panicking() {
-            let mut state = turn.state();
+            let mut state = inline.state();
             state.phase = Phase::Panicked;
             state.orders.clear();
         } else {
-            turn.close(&self.thread);
+            inline.close(&self.thread);
         }
     }
 }
 
-impl Turn {
-    fn state(&self) -> MutexGuard<'_, TurnState> {
+impl InlineCommits {
+    fn state(&self) -> MutexGuard<'_, InlineState> {
         // A panic in a commit cannot corrupt this state, because the lock is not held during a commit.
         lock(&self.state)
     }
@@ -185,7 +185,7 @@ impl Turn {
 
     /// Sends all collected commands to the writer thread. Commands that do not fit into its channel stay
     /// queued and are retried when the actors next run out of work.
-    fn hand_over(&self, state: &mut TurnState, thread: &SyncSender<WriterOrder>) {
+    fn hand_over(&self, state: &mut InlineState, thread: &SyncSender<WriterOrder>) {
         while let Some(order) = state.orders.pop_front() {
             if let Err(TrySendError::Full(order)) = self.send_to_thread(order, thread) {
                 state.orders.push_front(order);
@@ -275,5 +275,5 @@ impl Turn {
 }
 
 #[cfg(test)]
-#[path = "turn_test.rs"]
+#[path = "inline_test.rs"]
 mod tests;

@@ -55,9 +55,9 @@ impl Bench {
         }
     }
 
-    fn turn(&self) -> Turn<'_> {
+    fn evaluation(&self) -> Evaluation<'_> {
         let Bench { state, plan, now, serving_since, .. } = self;
-        Turn { record: &state.record, log: &state.log, plan, now: *now, serving_since: *serving_since }
+        Evaluation { record: &state.record, log: &state.log, plan, now: *now, serving_since: *serving_since }
     }
 
     /// Stores a state, and continues with the log that a restarted server would read.
@@ -72,7 +72,7 @@ impl Bench {
 
     fn settle(&mut self) {
         loop {
-            match self.turn().decide(self.is_running && self.turn().run_to_check().is_some()) {
+            match self.evaluation().decide(self.is_running && self.evaluation().run_to_check().is_some()) {
                 Decision::Fire(fire) => {
                     self.fired.push(fire.firing.nominal.since_ms(START) / HOUR);
                     self.is_running = true;
@@ -215,7 +215,7 @@ fn firing_that_a_unique_key_suppresses_is_listed_as_skipped() {
     let holder = bench.state.record.last_job.unwrap();
     for at in [2, 3] {
         bench.now = hour(at);
-        let Decision::Fire(fire) = bench.turn().decide(false) else { panic!("hour {at} is due") };
+        let Decision::Fire(fire) = bench.evaluation().decide(false) else { panic!("hour {at} is due") };
         bench.commit(fire.fired.clone());
         bench.commit(fire.blocked(holder, bench.now));
     }
@@ -309,9 +309,9 @@ fn backfill_has_the_id_of_the_planned_firing_and_needs_a_past_time_of_the_schedu
     let mut bench = Bench::new(r#""overlap":"queue""#);
     bench.run_until(2);
     let before_creation = Timestamp(START.0 - 5 * HOUR);
-    let firing = bench.turn().backfill(before_creation).unwrap();
+    let firing = bench.evaluation().backfill(before_creation).unwrap();
     assert_eq!(firing, Firing { manual: true, ..Firing::planned("s", START, before_creation) });
-    let code = |at| bench.turn().backfill(at).unwrap_err().code;
+    let code = |at| bench.evaluation().backfill(at).unwrap_err().code;
     assert_eq!([code(hour(1).plus_ms(1)), code(hour(3))], [ErrorCode::Invalid; 2]);
     assert_eq!(code(hour(2)), ErrorCode::Conflict, "this time is still waiting");
 }

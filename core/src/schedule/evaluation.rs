@@ -1,7 +1,7 @@
 //! Decides what a schedule does next, by its policies for missed times and for overlap.
 //!
-//! The caller first asks [`Turn::run_to_check`], looks up whether that job or workflow has ended, and passes
-//! the answer to [`Turn::decide`]. No lock is kept between firings, so none can leak.
+//! The caller first asks [`Evaluation::run_to_check`], looks up whether that job or workflow has ended, and passes
+//! the answer to [`Evaluation::decide`]. No lock is kept between firings, so none can leak.
 //!
 //! - With the catch-up `all`, the overlap `skip` runs only the oldest missed time and `cancel` only the
 //!   latest. With `queue`, times that become due meanwhile also wait in line, up to `catch_up_max`.
@@ -16,9 +16,9 @@ use crate::id::JobId;
 use crate::requests::{ApiError, ErrorCode, SkipReason};
 use crate::time::Timestamp;
 
-/// A schedule at one moment.
+/// A schedule and the current time, from which its next action is decided.
 #[derive(Debug, Clone, Copy)]
-pub struct Turn<'a> {
+pub struct Evaluation<'a> {
     /// The schedule's record.
     pub record: &'a ScheduleRecord,
     /// The schedule's list of firings.
@@ -51,7 +51,7 @@ pub struct Fire {
     before: ScheduleState,
 }
 
-/// The result of [`Turn::decide`].
+/// The result of [`Evaluation::decide`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Decision {
     /// Enqueue a job or start a workflow.
@@ -122,15 +122,15 @@ impl Fire {
     }
 }
 
-impl Turn<'_> {
-    /// Returns the job or workflow whose state [`decide`](Turn::decide) needs to know, if there is one.
+impl Evaluation<'_> {
+    /// Returns the job or workflow whose state [`decide`](Evaluation::decide) needs to know, if there is one.
     pub fn run_to_check(&self) -> Option<Run> {
         let run = self.log.last_run(self.record).filter(|_| self.overlap() != Overlap::Allow)?;
         (self.is_held() || self.due().fire.is_some()).then_some(run)
     }
 
     /// Decides about the next time that is due. `is_running` says that the result of
-    /// [`run_to_check`](Turn::run_to_check) has not ended.
+    /// [`run_to_check`](Evaluation::run_to_check) has not ended.
     pub fn decide(&self, is_running: bool) -> Decision {
         let is_skipped = is_running && self.overlap() == Overlap::Skip;
         if is_running && !is_skipped && self.is_held() {
@@ -218,5 +218,5 @@ impl Turn<'_> {
 }
 
 #[cfg(test)]
-#[path = "turn_test.rs"]
+#[path = "evaluation_test.rs"]
 mod tests;
