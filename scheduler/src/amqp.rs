@@ -30,7 +30,7 @@ mod events;
 mod execute;
 pub mod fuzz;
 mod handshake;
-mod message;
+pub(crate) mod message;
 mod output;
 mod publishing;
 mod purge;
@@ -72,8 +72,3 @@ pub const CONNECTIONS_MAX: u32 = 4_000;
 /// The heartbeat interval that the server proposes, in seconds. It is long because some client libraries send
 /// heartbeats only while the application is calling them.
 const HEARTBEAT_S: u16 = 60;
-
-/// Whether Celery's workers use this exchange for their events or control messages.
-pub(crate) fn is_celery_control(exchange: &str) -> bool {
-    exchange == "celeryev" || exchange.ends_with(".pidbox")
-}

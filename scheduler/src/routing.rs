@@ -83,7 +83,7 @@ struct RouterShared {
     traffic: traffic::Traffic,
     outboxes: OutboxStatuses,
     workflow_inbox: WorkflowInbox,
-    /// See [`Router::claim_dead_letters`].
+    /// Whether the task that publishes the dead letters has started.
     has_forwarder: AtomicBool,
 }
 

@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use windlass_core::id::QueueName;
-use windlass_core::job::amqp::FRAME_PROPERTIES_BYTES_MAX;
+use windlass_core::job::amqp::{FRAME_PROPERTIES_BYTES_MAX, FieldTable, FieldTableBuilder, FieldValue};
 use windlass_core::job::{AttemptOutcome, AttemptRecord, Job, JobOptions, JobSpec, clip, dead_letter};
 use windlass_core::queue::dead_letter::{is_past_retention, stays};
 use windlass_core::queue::{Command, OVER_LENGTH, Origin, Queue, Shortage, Stored};
@@ -22,7 +22,6 @@ use windlass_core::time::{Mono, Timestamp};
 use windlass_core::transfer::JobCopy;
 
 use super::message::{CC, Message, Properties, is_message, replace_headers};
-use super::wire::{FieldTable, FieldTableBuilder, FieldValue};
 use crate::background::Next;
 use crate::dropped::DropReason;
 use crate::queue::{KeptLetters, QueueHandle};
@@ -56,11 +55,9 @@ const ERROR_BYTES_MAX: usize = 2 * 1024;
 /// The dead-letter reason of a message that a consumer rejected or that failed in a worker.
 const REJECTED: &str = "rejected";
 
-/// Starts the task that publishes the dead letters of a namespace, unless it is already running.
+/// Starts the task that publishes the dead letters of a namespace.
 pub(crate) fn forward_dead_letters(router: &Router) {
-    if !router.claim_dead_letters() {
-        return;
-    }
+    router.set_has_forwarder();
     // The key is `keys_no`, which changes when a deletion of the queue restarts the sequence numbers.
     let mut scans: BTreeMap<QueueNo, Scan> = BTreeMap::new();
     router.repeat("publish dead letters", async move |router| {

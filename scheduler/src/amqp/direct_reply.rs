@@ -12,10 +12,11 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use windlass_core::access::Operation;
 use windlass_core::connection_memory::{Account, Held, Priority};
+use windlass_core::job::amqp;
 
 use super::channel::Channel;
 use super::error::{AmqpError, ReplyCode};
-use super::message::{self, Message, fields};
+use super::message::Message;
 use super::publishing::publish::Confirms;
 use super::session::AmqpSession;
 use super::wire::frame::put_content;
@@ -145,7 +146,7 @@ impl Channel {
 
 /// Returns the byte range of the `reply-to` value.
 fn reply_to(properties: &[u8]) -> Option<Range<usize>> {
-    let (_, field) = fields(properties).find(|(bit, _)| *bit == message::REPLY_TO)?;
+    let (_, field) = amqp::fields(properties).find(|(bit, _)| *bit == amqp::REPLY_TO)?;
     Some(field.start + 1..field.end)
 }
 

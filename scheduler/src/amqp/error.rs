@@ -3,6 +3,8 @@
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::routing::RoutingError;
 
+use crate::amqp::message::MessageError;
+
 /// An AMQP reply code: its number, and the name that prefixes the error text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct ReplyCode(pub(super) u16, &'static str);
@@ -79,6 +81,15 @@ pub(super) fn refused(error: ApiError) -> AmqpError {
     AmqpError {
         ends_connection: code == ReplyCode::INTERNAL_ERROR,
         ..AmqpError::channel(code, error.message)
+    }
+}
+
+impl From<MessageError> for AmqpError {
+    fn from(error: MessageError) -> AmqpError {
+        match error {
+            MessageError::Truncated => AmqpError::connection(ReplyCode::SYNTAX_ERROR, error.to_string()),
+            MessageError::Invalid(text) => AmqpError::invalid(text),
+        }
     }
 }
 

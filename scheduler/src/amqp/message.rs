@@ -1,4 +1,4 @@
-//! Converts between messages and jobs. The body is the payload; exchange, routing key and properties are
+//! Converts between AMQP messages and jobs. The body is the payload; exchange, routing key and properties are
 //! headers of the job. Properties are stored as the bytes that were published, and
 //! [decoded](windlass_core::job::amqp) for other protocols.
 //!
@@ -8,10 +8,9 @@ use std::cell::OnceCell;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD as BASE64;
-use bytes::{Bytes, BytesMut};
+use bytes::{BufMut, Bytes, BytesMut};
 use windlass_core::id::QueueName;
-use windlass_core::job::amqp::{self, values_of};
-pub(super) use windlass_core::job::amqp::{REPLY_TO, fields};
+use windlass_core::job::amqp::{self, FieldTable, FieldTableBuilder, FieldValue, values_of};
 use windlass_core::job::{Job, JobSpec, Payload, RunAt, clip, header};
 use windlass_core::limits;
 use windlass_core::quantity::instant;
@@ -22,9 +21,6 @@ use windlass_core::routing::expiry_after;
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::JobCopy;
 
-use super::error::{AmqpError, ReplyCode};
-use super::wire::arguments::{Argument, ArgumentWriter};
-use super::wire::{FieldTable, FieldTableBuilder, FieldValue};
 use crate::routing::{HeaderValue, MessageFacts, QueueSettings, RoutingError, Targets};
 
 /// The job kind of a message that has no `task` header, `type` property or routing key.
@@ -35,58 +31,74 @@ const OPTION_HEADERS: [&str; 3] = [header::UNIQUE, header::GROUP, header::NEEDS]
 /// The header that delays a message to a delayed exchange, in milliseconds.
 const DELAY: &str = "x-delay";
 /// The header that holds additional routing keys.
-pub(super) const CC: &str = "CC";
+pub(crate) const CC: &str = "CC";
 /// Like [`CC`], but this header is removed before the message is stored.
 const BCC: &str = "BCC";
 /// Maximum number of routing keys in the `CC` or `BCC` header. It is limited because all other connections
 /// wait while the keys are routed.
 const COPY_KEYS_MAX: usize = 1_024;
 
-fn refuse(text: String) -> AmqpError {
-    AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text)
+/// The reason why a message cannot become a job.
+#[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum MessageError {
+    /// The flags of the properties announce more values than follow.
+    #[error("the properties are truncated")]
+    Truncated,
+    /// A property or a header has an invalid value, or the message exceeds a limit.
+    #[error("{0}")]
+    Invalid(String),
+}
+
+fn refuse(text: String) -> MessageError {
+    MessageError::Invalid(text)
+}
+
+/// Whether Celery's workers use this exchange for their events or control messages.
+pub(crate) fn is_celery_control(exchange: &str) -> bool {
+    exchange == "celeryev" || exchange.ends_with(".pidbox")
 }
 
 /// Returns whether a job was published as an AMQP message.
-pub(super) fn is_message(job: &Job) -> bool {
+pub(crate) fn is_message(job: &Job) -> bool {
     job.meta().envelope.amqp_properties.is_some()
 }
 
 /// A message, as published or delivered.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Message {
-    pub(super) exchange: String,
-    pub(super) routing_key: String,
+pub(crate) struct Message {
+    pub(crate) exchange: String,
+    pub(crate) routing_key: String,
     /// The property flags and values in wire format.
-    pub(super) properties: Bytes,
-    pub(super) body: Bytes,
+    pub(crate) properties: Bytes,
+    pub(crate) body: Bytes,
     /// Whether the publisher gets the message back if no queue receives it.
-    pub(super) mandatory: bool,
+    pub(crate) mandatory: bool,
 }
 
 /// The message properties that the server interprets. All other properties are passed through without
 /// validation.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
-pub(super) struct Properties {
+pub(crate) struct Properties {
     content_type: String,
-    pub(super) headers: FieldTable,
+    pub(crate) headers: FieldTable,
     priority: u8,
     /// The message's time to live in milliseconds, as text.
-    pub(super) expiration: Option<String>,
+    pub(crate) expiration: Option<String>,
     /// The AMQP `type` property.
     kind: String,
-    pub(super) user_id: Option<String>,
+    pub(crate) user_id: Option<String>,
 }
 
 impl Properties {
     /// Keeps `type` from becoming the kind of a message with a topic, because the handlers of subscribers are
     /// selected by matching their topics against the kind.
-    pub(super) fn prefer_topic_as_kind(&mut self, message: &Message) {
+    pub(crate) fn prefer_topic_as_kind(&mut self, message: &Message) {
         if message.exchange == TOPIC_EXCHANGE && !message.routing_key.is_empty() {
             self.kind.clear();
         }
     }
 
-    pub(super) fn read(bytes: &Bytes) -> Result<Properties, AmqpError> {
+    pub(crate) fn read(bytes: &Bytes) -> Result<Properties, MessageError> {
         let (mut read, mut count) = (Properties::default(), 0);
         for (bit, value) in amqp::values(bytes) {
             let text = || String::from_utf8_lossy(value).into_owned();
@@ -102,13 +114,13 @@ impl Properties {
             }
         }
         if bytes.len() < 2 || count < (amqp::flags(bytes) >> 2).count_ones() {
-            return Err(AmqpError::connection(ReplyCode::SYNTAX_ERROR, "the properties are truncated"));
+            return Err(MessageError::Truncated);
         }
         Ok(read)
     }
 
     /// The routing keys in the header `name`, which is `CC` or `BCC`.
-    pub(super) fn routing_keys(&self, name: &str) -> Result<Vec<String>, AmqpError> {
+    pub(crate) fn routing_keys(&self, name: &str) -> Result<Vec<String>, MessageError> {
         let keys = match self.headers.get(name) {
             None => return Ok(Vec::new()),
             Some(FieldValue::Array(keys)) => keys,
@@ -134,37 +146,51 @@ impl Properties {
         let table =
             headers.fold(FieldTableBuilder::default(), |table, (name, value)| table.text(name, value));
         let mut out = BytesMut::new();
-        let mut to = ArgumentWriter::new(&mut out);
         // Set the flags for these properties: content type, headers, delivery mode, message id, timestamp and
         // type.
         let flags: u16 = [15, 13, 12, 7, 6, 5].iter().map(|bit| 1 << bit).sum();
         let priority = u8::try_from(job.priority).ok().filter(|priority| *priority > 0);
-        (flags | u16::from(priority.is_some()) << amqp::PRIORITY).write(&mut to);
-        job.payload.mime().to_owned().write(&mut to);
-        table.build().write(&mut to);
+        out.put_u16(flags | u16::from(priority.is_some()) << amqp::PRIORITY);
+        put_short_text(&mut out, job.payload.mime());
+        put_table(&mut out, &table.build());
         const PERSISTENT: u8 = 2;
-        PERSISTENT.write(&mut to);
+        out.put_u8(PERSISTENT);
         if let Some(priority) = priority {
-            priority.write(&mut to);
+            out.put_u8(priority);
         }
-        job.id.to_string().write(&mut to);
-        (job.enqueued_at.0 / 1_000).write(&mut to);
-        job.kind.write(&mut to);
+        put_short_text(&mut out, &job.id.to_string());
+        out.put_u64(job.enqueued_at.0 / 1_000);
+        put_short_text(&mut out, &job.kind);
         out.freeze()
     }
+}
+
+/// Writes an AMQP short string. Text of more than 255 bytes, such as a long error message, is truncated.
+pub(crate) fn put_short_text(out: &mut BytesMut, text: &str) {
+    const BYTES_MAX: usize = u8::MAX as usize;
+    if text.len() > BYTES_MAX {
+        return put_short_text(out, &clip(text.to_owned(), BYTES_MAX));
+    }
+    out.put_u8(text.len() as u8);
+    out.extend_from_slice(text.as_bytes());
+}
+
+fn put_table(out: &mut BytesMut, table: &FieldTable) {
+    out.put_u32(table.0.len() as u32);
+    out.extend_from_slice(&table.0);
 }
 
 /// Parses a Celery `eta`, which is an ISO 8601 time (UTC if it has no offset). Returns `None` if the time is
 /// invalid or beyond the maximum delay. The task is then delivered immediately, and the worker handles the
 /// `eta`.
-pub(super) fn due(eta: &str, now: Timestamp) -> Option<Timestamp> {
+pub(crate) fn due(eta: &str, now: Timestamp) -> Option<Timestamp> {
     let at = instant(eta).or_else(|_| instant(&format!("{eta}Z"))).ok()?;
     // Round up, because the `eta` has microseconds and a worker that got the task early would delay it again.
     Some(at.plus_ms(1)).filter(|at| at.since_ms(now) <= limits::DELAY_MS_MAX)
 }
 
 /// Returns `properties` with the headers replaced and the expiration removed.
-pub(super) fn replace_headers(properties: &[u8], headers: &FieldTable) -> Bytes {
+pub(crate) fn replace_headers(properties: &[u8], headers: &FieldTable) -> Bytes {
     amqp::with_headers(properties, headers, &[amqp::EXPIRATION])
 }
 
@@ -184,8 +210,8 @@ fn option_text(name: &str, value: FieldValue<'_>) -> Option<String> {
 /// A message that has been converted to a job. The settings of its destination queues have not been applied
 /// yet.
 #[derive(Debug)]
-pub(super) struct MessageJob {
-    pub(super) job: JobSpec,
+pub(crate) struct MessageJob {
+    pub(crate) job: JobSpec,
     headers: FieldTable,
     /// The priority of the message, which can exceed that of a job.
     priority: u8,
@@ -195,8 +221,8 @@ impl MessageJob {
     /// Sets the unique key, group and labels that the headers of the message ask for.
     ///
     /// # Errors
-    /// Returns `PRECONDITION_FAILED` if a value is invalid.
-    pub(super) fn apply_option_headers(&mut self, now: Timestamp) -> Result<(), AmqpError> {
+    /// Fails if a value is invalid.
+    pub(crate) fn apply_option_headers(&mut self, now: Timestamp) -> Result<(), MessageError> {
         let mut options = self.headers.pairs().filter(|(name, _)| OPTION_HEADERS.contains(name)).peekable();
         if options.peek().is_none() {
             return Ok(());
@@ -210,12 +236,12 @@ impl MessageJob {
     /// time to live starts after the delay.
     ///
     /// # Errors
-    /// Returns `PRECONDITION_FAILED` if the header is not a number, or the delay is too long.
-    pub(super) fn apply_delay(
+    /// Fails if the header is not a number, or the delay is too long.
+    pub(crate) fn apply_delay(
         &mut self,
         now: Timestamp,
         applies: impl FnOnce() -> bool,
-    ) -> Result<(), AmqpError> {
+    ) -> Result<(), MessageError> {
         let Some(value) = self.headers.get(DELAY).filter(|value| *value != FieldValue::Void && applies())
         else {
             return Ok(());
@@ -235,7 +261,7 @@ impl MessageJob {
     }
 
     /// Makes the delay and the time to live of the message begin `ms` milliseconds later.
-    pub(super) fn begin_later(&mut self, ms: u64) {
+    pub(crate) fn begin_later(&mut self, ms: u64) {
         if let RunAt::At(due) = &mut self.job.run_at {
             *due = due.plus_ms(ms);
         }
@@ -246,7 +272,7 @@ impl MessageJob {
     }
 
     /// Returns the queues and streams that `route` finds for any of the routing keys, without duplicates.
-    pub(super) fn targets(
+    pub(crate) fn targets(
         &self,
         routing_key: &str,
         more_keys: &[String],
@@ -268,7 +294,7 @@ impl MessageJob {
     }
 
     /// Applies a queue's settings to `copy`, which is the job without its payload and headers.
-    pub(super) fn adapt(&self, copy: &mut JobSpec, queue: &QueueSettings, now: Timestamp) {
+    pub(crate) fn adapt(&self, copy: &mut JobSpec, queue: &QueueSettings, now: Timestamp) {
         if !queue.has_priorities() {
             copy.priority = 0;
         }
@@ -284,19 +310,22 @@ impl MessageJob {
     }
 
     /// Returns the copy of this job for a queue with the given settings.
-    pub(super) fn copy_for(&self, queue: &QueueSettings, now: Timestamp) -> JobCopy {
+    pub(crate) fn copy_for(&self, queue: &QueueSettings, now: Timestamp) -> JobCopy {
         JobCopy::new(&self.job, |copy| self.adapt(copy, queue, now))
     }
 }
 
 impl Message {
     /// Returns the message's headers.
-    pub(super) fn header_table(&self) -> FieldTable {
+    pub(crate) fn header_table(&self) -> FieldTable {
         Properties::read(&self.properties).unwrap_or_default().headers
     }
 
     /// Returns the routing keys in `CC` and `BCC`, and removes `BCC` from the message.
-    pub(super) fn take_copy_keys(&mut self, properties: &mut Properties) -> Result<Vec<String>, AmqpError> {
+    pub(crate) fn take_copy_keys(
+        &mut self,
+        properties: &mut Properties,
+    ) -> Result<Vec<String>, MessageError> {
         let mut keys = properties.routing_keys(CC)?;
         if properties.headers.get(BCC).is_some() {
             keys.extend(properties.routing_keys(BCC)?);
@@ -312,8 +341,8 @@ impl Message {
     /// Converts this message into a job. `properties` are the message's decoded properties.
     ///
     /// # Errors
-    /// Returns `PRECONDITION_FAILED` if the expiration is invalid or the message exceeds a limit.
-    pub(super) fn job(&self, properties: Properties, now: Timestamp) -> Result<MessageJob, AmqpError> {
+    /// Fails if the expiration is invalid or the message exceeds a limit.
+    pub(crate) fn job(&self, properties: Properties, now: Timestamp) -> Result<MessageJob, MessageError> {
         let own_ttl = properties.expiration.as_deref().map(|text| {
             text.parse::<u64>()
                 .map_err(|_| refuse(format!("invalid expiration '{}'", clip(text.to_owned(), 64))))
@@ -340,13 +369,13 @@ impl Message {
 
     /// Returns the job that a queue with the given settings would store for this message.
     #[cfg(test)]
-    pub(super) fn to_job(&self, queue: &QueueSettings, now: Timestamp) -> Result<JobSpec, AmqpError> {
+    pub(crate) fn to_job(&self, queue: &QueueSettings, now: Timestamp) -> Result<JobSpec, MessageError> {
         let message = self.job(Properties::read(&self.properties)?, now)?;
         Ok(message.copy_for(queue, now).into_job(message.job))
     }
 
     /// Converts a job into the message that a consumer receives.
-    pub(super) fn of_job(job: &Job, queue: &QueueName) -> Message {
+    pub(crate) fn of_job(job: &Job, queue: &QueueName) -> Message {
         let DeliveredJob { exchange, routing_key, properties, body } = DeliveredJob::new(job, queue);
         let (exchange, routing_key) = (exchange.to_owned(), routing_key.to_owned());
         Message { exchange, routing_key, properties, body: body.clone(), mandatory: false }
@@ -354,15 +383,15 @@ impl Message {
 }
 
 /// A view of a job as the message that a consumer receives. It borrows the names and the body from the job.
-pub(super) struct DeliveredJob<'a> {
-    pub(super) exchange: &'a str,
-    pub(super) routing_key: &'a str,
-    pub(super) properties: Bytes,
-    pub(super) body: &'a Bytes,
+pub(crate) struct DeliveredJob<'a> {
+    pub(crate) exchange: &'a str,
+    pub(crate) routing_key: &'a str,
+    pub(crate) properties: Bytes,
+    pub(crate) body: &'a Bytes,
 }
 
 impl<'a> DeliveredJob<'a> {
-    pub(super) fn new(job: &'a Job, queue: &'a QueueName) -> DeliveredJob<'a> {
+    pub(crate) fn new(job: &'a Job, queue: &'a QueueName) -> DeliveredJob<'a> {
         let envelope = &*job.meta().envelope;
         let exchange = envelope.exchange.as_deref().unwrap_or_default();
         let routing_key = envelope.routing_key.as_deref().unwrap_or(queue.as_str());
@@ -400,11 +429,10 @@ mod tests {
     /// Encodes properties with a content type, Celery's `task` header and an expiration.
     fn properties(expiration: &str) -> Bytes {
         let mut out = BytesMut::new();
-        let mut to = ArgumentWriter::new(&mut out);
-        0b1010_0001_0000_0000_u16.write(&mut to);
-        "application/json".to_owned().write(&mut to);
-        FieldTableBuilder::default().text("task", "shop.add").build().write(&mut to);
-        expiration.to_owned().write(&mut to);
+        out.put_u16(0b1010_0001_0000_0000);
+        put_short_text(&mut out, "application/json");
+        put_table(&mut out, &FieldTableBuilder::default().text("task", "shop.add").build());
+        put_short_text(&mut out, expiration);
         out.freeze()
     }
 
@@ -440,8 +468,8 @@ mod tests {
         assert_eq!(spec.options.as_ref().unwrap().expires_at, Some(NOW.plus_ms(5_000)));
         assert_eq!(Message::of_job(&job(spec), &QueueName::default()), message("5000"));
         assert_eq!(
-            message("soon").to_job(&QueueSettings::default(), NOW).unwrap_err().code,
-            ReplyCode::PRECONDITION_FAILED
+            message("soon").to_job(&QueueSettings::default(), NOW).unwrap_err(),
+            MessageError::Invalid("invalid expiration 'soon'".to_owned())
         );
     }
 

@@ -6,7 +6,7 @@
 use windlass_core::access::Grant;
 use windlass_core::filter::Filter;
 use windlass_core::id::{JobId, QueueName};
-use windlass_core::job::amqp::values_of;
+use windlass_core::job::amqp::{FieldValue, values_of};
 use windlass_core::job::{Job, JobOptions, JobState, dead_letter};
 use windlass_core::queue::{Length, Origin, read};
 use windlass_core::requests::ops::{ReturnDeadLetters, ReturnedLetters};
@@ -15,7 +15,6 @@ use windlass_core::time::Timestamp;
 
 use super::dead_letter::DEATHS;
 use super::message::{Message, MessageJob, Properties};
-use super::wire::FieldValue;
 use crate::queue::{Act, Permit, QueueHandle, stopping, store_full, unreadable};
 use crate::routing::{Outgoing, QueueSettings, Recipient, Router, with_permits};
 

@@ -3,7 +3,6 @@
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 
-use super::dead_letter::forward_dead_letters;
 use super::state::AmqpState;
 use crate::access::{Access, Audit};
 use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, Reserve, ShutdownPhases};
@@ -51,7 +50,6 @@ pub(crate) fn open_routed(inbox: Inbox, parts: AmqpParts) -> Listener {
 fn start_tasks(parts: &AmqpParts) -> Arc<ConnectionLimit> {
     let (owner, closing) = (parts.state.clone(), parts.phases.closing.clone());
     let (clock, lease_ms) = (owner.parts().clock.clone(), owner.parts().lease_ms);
-    forward_dead_letters(owner.router());
     crate::task::guarded("renew the leases of AMQP consumers", async move {
         tokio::select! {
             biased;

@@ -25,9 +25,9 @@ const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 const DRAIN_POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 impl Router {
-    /// Returns `true` for the first caller, which must start the task that forwards the dead letters.
-    pub(crate) fn claim_dead_letters(&self) -> bool {
-        !self.inner.has_forwarder.swap(true, Ordering::Relaxed)
+    /// Records that the task that publishes the dead letters has started.
+    pub(crate) fn set_has_forwarder(&self) {
+        self.inner.has_forwarder.store(true, Ordering::Relaxed);
     }
 
     /// Returns the queues that have dead jobs and a dead-letter exchange, each with the sequence number of

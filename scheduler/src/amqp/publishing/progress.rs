@@ -10,11 +10,11 @@ use std::sync::atomic::Ordering;
 use windlass_core::job::JobSpec;
 use windlass_core::store::Room;
 
-use crate::amqp::message::Message;
+use crate::amqp::PUBLISH_BYTES_MAX;
+use crate::amqp::message::{Message, is_celery_control};
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::frame::{is_publish, is_settlement, peek_payload};
 use crate::amqp::wire::method::Method;
-use crate::amqp::{PUBLISH_BYTES_MAX, is_celery_control};
 use crate::counted_bytes::CountedBytes;
 use crate::routing::{MessageFacts, Targets};
 

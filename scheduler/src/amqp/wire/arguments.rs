@@ -4,6 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::FieldTable;
 use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::message::put_short_text;
 
 /// Reads arguments in order.
 pub(in crate::amqp) struct ArgumentReader {
@@ -61,12 +62,7 @@ impl<'a> ArgumentWriter<'a> {
 
     /// Writes an AMQP short string. Text of more than 255 bytes, such as a long error message, is truncated.
     pub(super) fn short_text(&mut self, text: &str) {
-        const BYTES_MAX: usize = u8::MAX as usize;
-        if text.len() > BYTES_MAX {
-            return self.short_text(&windlass_core::job::clip(text.to_owned(), BYTES_MAX));
-        }
-        self.out().put_u8(text.len() as u8);
-        self.out.extend_from_slice(text.as_bytes());
+        put_short_text(self.out(), text);
     }
 }
 
