@@ -7,15 +7,14 @@
 //!                          └── deliver ◄─┴── queue::consumers (credit) ◄──────┘
 //! ```
 //!
-//! - `wire` implements the wire format, and `error` the reply codes. `message` converts between messages and
-//!   jobs.
+//! - `wire` implements the wire format, and `error` the reply codes. `crate::message` converts between
+//!   messages and jobs.
 //! - [`routing`](crate::routing) manages exchanges, bindings and declared queues. `crate::definitions` parses
 //!   the arguments of their declarations, and applies policies.
 //! - `connection` does the socket I/O, `handshake` authenticates clients, and `session` handles frames.
 //!   `execute`, `publishing`, `consuming`, `direct_reply`, `events`, `output`, `purge`, `rights` and
 //!   `channel` are parts of the session.
-//! - `dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange, and
-//!   `returns` sends them back.
+//! - `crate::dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange.
 //! - [`AmqpState`] holds the state that all connections share. `workers::keeper` renews the leases of
 //!   delivered messages until their connection closes.
 
@@ -23,18 +22,15 @@ mod celery;
 mod channel;
 mod connection;
 mod consuming;
-mod dead_letter;
 mod direct_reply;
 mod error;
 mod events;
 mod execute;
 pub mod fuzz;
 mod handshake;
-pub(crate) mod message;
 mod output;
 mod publishing;
 mod purge;
-mod returns;
 mod rights;
 mod service;
 mod session;
@@ -42,8 +38,6 @@ mod state;
 mod wire;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
-pub(crate) use dead_letter::forward_dead_letters;
-pub(crate) use returns::return_dead_letters;
 pub(crate) use service::open_routed;
 pub use service::{AmqpParts, open};
 pub use state::AmqpState;

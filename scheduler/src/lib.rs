@@ -41,6 +41,7 @@ pub mod clock;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod cluster;
 pub mod config;
+mod dead_letter;
 mod definitions;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod dispatch;
@@ -50,6 +51,7 @@ pub mod faktory;
 mod http;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod listener;
+mod message;
 mod namespaces;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod native;

@@ -17,11 +17,11 @@ use windlass_core::queue::Command;
 use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::time::Timestamp;
 
-use super::message::{Message, Properties};
 use super::session::AmqpSession;
 use super::state::AmqpState;
 use super::wire::FieldTable;
 use crate::access::rights::check_queues;
+use crate::message::{Message, Properties};
 use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, next_request};
 

@@ -10,9 +10,9 @@ use windlass_core::limits;
 use super::consuming::settle::Unacked;
 use super::direct_reply::ReplyConsumer;
 use super::error::{AmqpError, ReplyCode};
-use super::message::Message;
 use super::publishing::publish::Confirms;
 use super::publishing::transaction::Transaction;
+use crate::message::Message;
 use crate::queue::consumers::ConsumerId;
 
 /// A published message whose frames have not all been received yet.

@@ -16,12 +16,12 @@ use windlass_core::job::amqp;
 
 use super::channel::Channel;
 use super::error::{AmqpError, ReplyCode};
-use super::message::Message;
 use super::publishing::publish::Confirms;
 use super::session::AmqpSession;
 use super::wire::frame::put_content;
 use super::wire::method::Method;
 use crate::dropped::DropReason;
+use crate::message::Message;
 use crate::mutex::lock;
 
 /// The name of the pseudo-queue for direct replies.

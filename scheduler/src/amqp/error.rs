@@ -3,7 +3,7 @@
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::routing::RoutingError;
 
-use crate::amqp::message::MessageError;
+use crate::message::MessageError;
 
 /// An AMQP reply code: its number, and the name that prefixes the error text.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]

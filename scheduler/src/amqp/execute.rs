@@ -11,7 +11,6 @@ use super::consuming::consume::{Consume, ready};
 use super::consuming::settle::{Settlement, Tags};
 use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
-use super::message::Message;
 use super::rights::queue_name;
 use super::session::AmqpSession;
 use super::wire::method::Method;
@@ -22,6 +21,7 @@ use crate::definitions::arguments::{
 };
 use crate::definitions::import::{apply_policy, queue_change, table};
 use crate::definitions::policies::encode;
+use crate::message::Message;
 
 /// The prefix of server-generated queue names.
 const GENERATED: &str = "amq.gen-";

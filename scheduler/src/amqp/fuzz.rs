@@ -10,12 +10,13 @@ use windlass_core::routing::{DeadLetterTarget, QueueSettings, Topology, Topology
 use windlass_core::time::Timestamp;
 
 use super::consuming::streams;
-use super::message::{Message, Properties};
 use super::wire::FieldTable;
 use super::wire::frame::{METHOD, next_frame};
 use super::wire::method::Method;
-use super::{celery, dead_letter, handshake};
+use super::{celery, handshake};
+use crate::dead_letter;
 use crate::definitions::import;
+use crate::message::{Message, Properties};
 
 const NOW: Timestamp = Timestamp(1_780_000_000_000);
 

@@ -165,9 +165,8 @@ impl<'a> Gathering<'a> {
         // Celery publishes its events even if no client consumes them. Job events may match no binding on
         // purpose, but an exchange without any binding drops all of the events that a user has turned on.
         let is_bound = |name: &str| router.with_table(|table| table.bindings().any(|it| it.exchange == name));
-        let is_optional = |name: &str| {
-            crate::amqp::message::is_celery_control(name) || name == EVENTS_EXCHANGE && is_bound(name)
-        };
+        let is_optional =
+            |name: &str| crate::message::is_celery_control(name) || name == EVENTS_EXCHANGE && is_bound(name);
         for traffic in router.traffic().list(self.facts.now) {
             if grant.covers_exchange(&traffic.name)
                 && !is_optional(&traffic.name)

@@ -17,7 +17,7 @@ use windlass_core::workflow::Census;
 use super::authorization::describe;
 use super::settings::change_settings;
 use super::{DispatcherParts, accept_jobs, cluster, messages, namespaces, restore, schedule_runs, streams};
-use crate::amqp::return_dead_letters;
+use crate::dead_letter::return_dead_letters;
 use crate::queue::{Act, Wanted, next_request};
 
 type Reply = Result<Response, ApiError>;

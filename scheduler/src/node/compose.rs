@@ -178,7 +178,7 @@ impl LocalNode {
         let router = router(config, &registry, &writer).await?;
         quota::count_workflows(&scope, &writer).await?;
         Workflows::of(&router).coordinate(rng.clone());
-        crate::amqp::forward_dead_letters(&router);
+        crate::dead_letter::forward_dead_letters(&router);
         let catalog = scope.catalog.clone();
         hold_leases_during_outages(&registry, catalog, clock.clone(), config.lease_ms, setup.unowned_since)
             .map_err(unreadable)?;

@@ -11,11 +11,11 @@ use windlass_core::time::Timestamp;
 
 use super::settle::{Settlement, Unacked};
 use crate::amqp::celery::task_id;
-use crate::amqp::message::{DeliveredJob, Properties, due};
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::frame::{HEARTBEAT, OVERHEAD, put_frame};
 use crate::amqp::wire::method::{Deliver, put_deliver};
 use crate::amqp::wire::{FieldTable, FieldTableBuilder};
+use crate::message::{DeliveredJob, Properties, due};
 use crate::queue::consumers::Delivery;
 use crate::routing::QueueSettings;
 

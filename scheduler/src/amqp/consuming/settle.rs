@@ -15,11 +15,11 @@ use windlass_core::wire::{Token, Verdict};
 
 use super::deliver::DeliveryRules;
 use crate::amqp::channel::Channel;
-use crate::amqp::dead_letter::TOO_MANY_DELIVERIES;
 use crate::amqp::error::{AmqpError, ReplyCode};
-use crate::amqp::message::is_message;
 use crate::amqp::session::{AmqpSession, not_open};
+use crate::dead_letter::TOO_MANY_DELIVERIES;
 use crate::dropped::DropReason;
+use crate::message::is_message;
 use crate::queue::consumers::{ConsumerId, Delivery, QueueOps};
 use crate::queue::{Op, QueueHandle, next_request};
 

@@ -11,10 +11,10 @@ use windlass_core::stream::{Entry, PageSize, UnsentPage};
 
 use super::deliver::with_number_if_it_fits;
 use super::streams::{OFFSET, StreamReads};
-use crate::amqp::message::DeliveredJob;
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::frame::put_content;
 use crate::amqp::wire::method::{Deliver, put_deliver};
+use crate::message::DeliveredJob;
 use crate::routing::{Found, MemoryWait, PageMemory, StreamCursor};
 
 const TURN: Duration = Duration::from_millis(UnsentPage::TURN_MS);

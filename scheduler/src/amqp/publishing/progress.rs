@@ -11,11 +11,11 @@ use windlass_core::job::JobSpec;
 use windlass_core::store::Room;
 
 use crate::amqp::PUBLISH_BYTES_MAX;
-use crate::amqp::message::{Message, is_celery_control};
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::frame::{is_publish, is_settlement, peek_payload};
 use crate::amqp::wire::method::Method;
 use crate::counted_bytes::CountedBytes;
+use crate::message::{Message, is_celery_control};
 use crate::routing::{MessageFacts, Targets};
 
 /// A blocked message with a time to live. That time must not begin before the message can enter its queues,

@@ -20,16 +20,16 @@ use windlass_core::time::Timestamp;
 use windlass_core::unique::OnConflict;
 
 use super::transaction::Uncommitted;
-use crate::amqp::dead_letter::{Death, Letter, TOO_LONG, route};
 use crate::amqp::direct_reply::DirectReply;
 use crate::amqp::error::{AmqpError, ReplyCode, refused};
-use crate::amqp::message::{Message, MessageJob, Properties};
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::frame::put_content;
 use crate::amqp::wire::method::Method;
 use crate::amqp::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX, celery};
 use crate::counted_bytes::CountedBytes;
+use crate::dead_letter::{Death, Letter, TOO_LONG, route};
 use crate::dropped::DropReason;
+use crate::message::{Message, MessageJob, Properties};
 use crate::queue::{Permit, QueueHandle};
 use crate::routing::{
     CopyFor, Outgoing, PublishOrder, QueueSettings, Recipient, Router, Targets, with_permits,

@@ -26,12 +26,12 @@ use windlass_core::time::Timestamp;
 use super::publish::{COPY_BYTES, Publisher, Routed, Stored};
 use crate::amqp::consuming::settle::Settlement;
 use crate::amqp::error::{AmqpError, ReplyCode, refused};
-use crate::amqp::message::{Message, MessageJob};
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::method::Method;
 use crate::amqp::{PUBLISHES_IN_FLIGHT_MAX, TRANSACTION_BYTES_MAX, TRANSACTIONS_BYTES_MAX};
 use crate::counted_bytes::CountedBytes;
 use crate::dropped::DropReason;
+use crate::message::{Message, MessageJob};
 use crate::routing::Targets;
 
 /// How long the deliveries of a client that has gone stay with it, so that its commit can settle them.
@@ -281,7 +281,7 @@ mod tests {
     use bytes::Bytes;
 
     use super::*;
-    use crate::amqp::message::Properties;
+    use crate::message::Properties;
 
     #[test]
     fn size_is_limited_for_each_transaction_and_for_all_transactions_together() {

@@ -4,7 +4,7 @@ use bytes::{Buf, BufMut, Bytes, BytesMut};
 
 use super::FieldTable;
 use crate::amqp::error::{AmqpError, ReplyCode};
-use crate::amqp::message::put_short_text;
+use crate::message::put_short_text;
 
 /// Reads arguments in order.
 pub(in crate::amqp) struct ArgumentReader {

@@ -5,6 +5,10 @@
 //!   expires.
 //! - An `x-death` from a publisher is not used to detect cycles, but its counts are continued.
 //! - With `reject-publish-dlx`, one message causes at most 1,024 dead letters with 32 MiB in total.
+//!
+//! `returns` sends dead letters back to the queue that they came from.
+
+mod returns;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -27,6 +31,8 @@ use crate::dropped::DropReason;
 use crate::queue::{KeptLetters, QueueHandle};
 use crate::routing::{CopyFor, DeadLetterTarget, Outgoing, Recipient, Router};
 
+pub(crate) use returns::return_dead_letters;
+
 /// How often queues are polled for dead jobs that were enqueued through another protocol. The death of an
 /// AMQP message triggers a scan immediately.
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
@@ -39,13 +45,13 @@ const REROUTE_INTERVAL_MS: u64 = 30_000;
 /// server's time.
 const REROUTE_MS_PER_JOB: u64 = 3;
 /// The failure reason of a message that exceeded its delivery limit.
-pub(super) const TOO_MANY_DELIVERIES: &str = "it was given back too often";
+pub(crate) const TOO_MANY_DELIVERIES: &str = "it was given back too often";
 /// RabbitMQ's dead-letter reason for a message that exceeded the length limit of its queue.
-pub(super) const TOO_LONG: &str = "maxlen";
+pub(crate) const TOO_LONG: &str = "maxlen";
 /// Maximum number of `x-death` entries. Properties have a size limit, and chains of delay queues can be long.
 const DEATHS_MAX: usize = 16;
 /// The header that lists the queues in which a message was dead-lettered.
-pub(super) const DEATHS: &str = "x-death";
+const DEATHS: &str = "x-death";
 const MARKS: [&str; 2] = ["x-first-death-", "x-last-death-"];
 /// The header of a dead letter that holds the job's last error. It is set only for jobs that were enqueued
 /// through another protocol.
@@ -196,35 +202,35 @@ fn letter_of(router: &Router, job: &Job, queue: &QueueName, target: &DeadLetterT
 }
 
 /// A message that a queue has dead-lettered or refused.
-pub(super) struct Death<'a> {
-    pub(super) message: &'a Message,
-    pub(super) queue: &'a QueueName,
+pub(crate) struct Death<'a> {
+    pub(crate) message: &'a Message,
+    pub(crate) queue: &'a QueueName,
     /// The dead-letter reason, in RabbitMQ's terms.
-    pub(super) reason: &'a str,
+    pub(crate) reason: &'a str,
     /// The dead job, if the message was stored. The ids of the dead letter's copies are derived from it.
-    pub(super) job: Option<&'a Job>,
+    pub(crate) job: Option<&'a Job>,
 }
 
 /// A dead letter with one copy for each destination queue.
-pub(super) struct Letter {
-    pub(super) job: JobSpec,
-    pub(super) copies: Vec<CopyFor>,
-    pub(super) streams: Vec<StreamNo>,
+pub(crate) struct Letter {
+    pub(crate) job: JobSpec,
+    pub(crate) copies: Vec<CopyFor>,
+    pub(crate) streams: Vec<StreamNo>,
     /// The queues that get their copies from an earlier [part](Letter::into_parts). Their subscriptions to
     /// the streams must skip the message.
-    pub(super) copied_to: Vec<QueueName>,
+    pub(crate) copied_to: Vec<QueueName>,
     /// The number of copies that were dropped because they would form a dead-letter cycle.
     cycles: u64,
 }
 
 impl Letter {
     /// Returns whether no queue or stream gets the dead letter.
-    pub(super) fn is_unrouted(&self) -> bool {
+    pub(crate) fn is_unrouted(&self) -> bool {
         self.copies.is_empty() && self.streams.is_empty()
     }
 
     /// Splits the streams so that each part fits into a commit. No publisher could be refused instead.
-    pub(super) fn into_parts(mut self) -> impl Iterator<Item = Letter> {
+    pub(crate) fn into_parts(mut self) -> impl Iterator<Item = Letter> {
         let count = Appends::streams_per_commit(&self.job);
         let rest = self.streams.split_off(count.min(self.streams.len()));
         let part = |streams: &[StreamNo]| Letter {
@@ -239,7 +245,7 @@ impl Letter {
     }
 
     /// Records dropped copies in the metrics and the log.
-    pub(super) fn count_dropped(&self, router: &Router, from: &QueueName) {
+    pub(crate) fn count_dropped(&self, router: &Router, from: &QueueName) {
         let (exchange, routing_key) = self.job.destination().unwrap_or_default();
         let (reason, count) = match self.cycles {
             0 if self.is_unrouted() => {
@@ -257,7 +263,7 @@ impl Letter {
 
 /// Finds the destination queues of a dead letter. `options` are the options of the dead job. Returns `None`
 /// if the dead letter would not be a valid job.
-pub(super) fn route(
+pub(crate) fn route(
     router: &Router,
     death: &Death<'_>,
     options: Option<&JobOptions>,
@@ -294,7 +300,7 @@ pub(super) fn route(
 
 /// Builds the message that is published to the dead-letter exchange. If its properties would not fit into a
 /// frame, the oldest `x-death` entries are omitted.
-pub(super) fn letter(
+pub(crate) fn letter(
     original: &Message,
     queue: &QueueName,
     reason: &str,

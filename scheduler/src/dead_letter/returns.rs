@@ -13,8 +13,8 @@ use windlass_core::requests::ops::{ReturnDeadLetters, ReturnedLetters};
 use windlass_core::requests::{ApiError, JobQuery, JobView, ROUTING_KEY_BYTES_MAX};
 use windlass_core::time::Timestamp;
 
-use super::dead_letter::DEATHS;
-use super::message::{Message, MessageJob, Properties};
+use super::DEATHS;
+use crate::message::{Message, MessageJob, Properties};
 use crate::queue::{Act, Permit, QueueHandle, stopping, store_full, unreadable};
 use crate::routing::{Outgoing, QueueSettings, Recipient, Router, with_permits};
 
