@@ -47,7 +47,6 @@ mod reservations;
 mod service;
 mod shared_state;
 
-pub(crate) use fetched_job::was_pushed;
 pub use greeting::Password;
 pub(crate) use service::refusal;
 pub use service::{FaktoryParts, open};

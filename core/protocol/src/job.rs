@@ -369,6 +369,8 @@ pub const ROUTING_KEY_BYTES_MAX: usize = 255;
 pub const EVENTS_EXCHANGE: &str = "windlass.events";
 /// The header of a job that was pushed through the Faktory port.
 pub const FAKTORY: &str = "faktory";
+/// The content type of a payload that is a whole Faktory job, because its fields do not fit into the header.
+pub const FAKTORY_CONTENT_TYPE: &str = "application/vnd.faktory.job+json";
 
 /// A job in a queue: the spec with its defaults resolved, and its history.
 #[derive(Debug, Clone, PartialEq, Eq)]

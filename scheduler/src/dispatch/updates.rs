@@ -2,17 +2,20 @@
 
 use windlass_core::access::{Grant, Operation};
 use windlass_core::id::QueueName;
-use windlass_core::job::JobSpec;
+use windlass_core::job::{FAKTORY, FAKTORY_CONTENT_TYPE, JobSpec};
 use windlass_core::queue::Command;
 use windlass_core::requests::ops::UpdateJob;
 use windlass_core::requests::{ApiError, ErrorCode, JobView};
 
 use super::DispatcherParts;
-use crate::faktory;
 use crate::queue::{Act, Wanted, next_request, no_job};
 
 fn invalid(error: impl ToString) -> ApiError {
     ApiError::new(ErrorCode::Invalid, error.to_string())
+}
+
+fn is_from_faktory(job: &JobView) -> bool {
+    job.meta.header(FAKTORY).is_some() || job.payload.content_type == FAKTORY_CONTENT_TYPE
 }
 
 impl DispatcherParts {
@@ -20,7 +23,7 @@ impl DispatcherParts {
         let UpdateJob { id, queue, update } = call;
         update.validate(self.clock.now().wall).map_err(invalid)?;
         let wanted = Wanted { id, queue: queue.as_ref(), grant };
-        if update.max_attempts.is_some() && faktory::was_pushed(&*self.get_job(wanted).await?) {
+        if update.max_attempts.is_some() && is_from_faktory(&*self.get_job(wanted).await?) {
             let text = format!(
                 "job {id} comes from a Faktory client, and its field retry limits its attempts; \
                  leave out max_attempts"

@@ -14,11 +14,6 @@ use super::json::{JsonFields, JsonObject, quote};
 use super::pushed_job::{ENVELOPE, WHOLE};
 use super::reservations::{RESERVE_MS_DEFAULT, RESERVE_MS_MIN, RETRY_DEFAULT, RetryTerms};
 
-/// Whether a Faktory client has pushed the job, so that the job has Faktory's own fields.
-pub(crate) fn was_pushed(job: &JobView) -> bool {
-    FetchedJob::of_view(job).envelope().is_some()
-}
-
 /// The fields needed to serialise a job, borrowed from a `Job` or a `JobView`.
 pub(super) struct FetchedJob<'a> {
     id: JobId,

@@ -20,7 +20,7 @@ use super::reservations::{RETRY_DEFAULT, attempts};
 /// The header that stores the fields of a pushed job other than its queue, type and arguments.
 pub(super) const ENVELOPE: &str = windlass_core::job::FAKTORY;
 /// The content type of a payload that contains the entire Faktory job instead of only its arguments.
-pub(super) const WHOLE: &str = "application/vnd.faktory.job+json";
+pub(super) const WHOLE: &str = windlass_core::job::FAKTORY_CONTENT_TYPE;
 /// Maximum size of the [`ENVELOPE`] header, which holds the job's Faktory fields. The remaining header space
 /// is left for the trace context.
 const ENVELOPE_BYTES_MAX: usize = limits::HEADERS_BYTES_MAX - 1_024;
