@@ -62,6 +62,9 @@ pub(crate) const TRANSACTIONS_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub(crate) const OUT_BYTES_HIGH: usize = 1024 * 1024;
 /// Maximum number of connections.
 pub const CONNECTIONS_MAX: u32 = 4_000;
+/// How long a node keeps a forwarded connection after the owner has closed it. An owner that sees no
+/// close in this time knows that the node has failed, and not the client.
+pub(crate) const HALF_OPEN_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
 /// The heartbeat interval that the server proposes, in seconds. It is long because some client libraries send
 /// heartbeats only while the application is calling them.

@@ -1,5 +1,4 @@
-//! Runs several servers on one shared store. Tracks which nodes are alive and which node is the owner, and
-//! forwards the connections of standbys to the owner.
+//! Runs several servers on one shared store. Tracks which nodes are alive and which node is the owner.
 //!
 //! - `membership` and `gossip` track live servers and workers by gossip (the chitchat library).
 //!   `ClusterActor` notifies the worker registry of workers that died.
@@ -15,7 +14,6 @@
 //! - `port_probe` checks whether an owner that has stopped sending heartbeats still accepts connections.
 //! - `takeovers` notifies a replaced owner that cannot reach the database.
 //! - `invitations` limits the number of workers in the gossip.
-//! - [`proxy`] forwards every connection from a standby's ports to the owner.
 //!
 //! Gossip data is only advisory. The store decides which node is the owner. The unit of ownership is called a
 //! shard. Each namespace is one shard.
@@ -33,7 +31,6 @@ mod node_auth;
 mod node_list;
 pub(crate) mod peer_addresses;
 pub(crate) mod port_probe;
-pub mod proxy;
 pub mod shard_watch;
 pub(crate) mod takeovers;
 

@@ -51,6 +51,7 @@ use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response, WorkRequest, WorkResponse, ops};
 use windlass_core::store::{Room, Space};
 use windlass_core::time::Timestamp;
+use windlass_dashboard::RelayFigures;
 
 pub(crate) use alerts::sender::start as start_alerts;
 pub(crate) use bulk::BulkOperations;
@@ -60,7 +61,6 @@ pub use request_limits::RequestLimits;
 use crate::access::rights::refused;
 use crate::access::{Access, Audit};
 use crate::clock::Clock;
-use crate::cluster::proxy::Traffic;
 use crate::cluster::{Cluster, Leadership};
 use crate::dispatch::authorization::{check_work, count, describe};
 use crate::faktory::FaktoryState;
@@ -70,6 +70,9 @@ use crate::routing::Router;
 use crate::schedules;
 use crate::store::writer::StoreWriter;
 use crate::workers::{HttpWorkers, WorkerRegistry};
+
+/// The traffic that a standby has forwarded, by the name of the protocol.
+pub(crate) type RelaysByPort = Vec<(&'static str, RelayFigures)>;
 
 /// The components of a node that the dispatcher needs to execute requests.
 pub(crate) struct DispatcherParts {
@@ -95,8 +98,8 @@ pub(crate) struct DispatcherParts {
     pub cluster: Cluster,
     /// Tracks which node owns each shard.
     pub leadership: Leadership,
-    /// The traffic that this node has forwarded as a standby.
-    pub traffic: Traffic,
+    /// Returns the traffic that this node has forwarded as a standby.
+    pub relays: Box<dyn Fn() -> RelaysByPort + Send + Sync>,
     /// The TLS settings of the ports, if TLS is enabled.
     pub tls: Option<Tls>,
     /// The store's writer, which provides the store's statistics.

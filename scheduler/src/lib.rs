@@ -23,7 +23,8 @@
 //! - [`queue`]: one actor per queue, around the state machine in `windlass_core::queue`.
 //! - [`schedules`]: the actor that fires schedules.
 //! - `outbox`: turns rows in applications' databases into jobs.
-//! - [`cluster`]: membership, leadership, and the proxy of a standby.
+//! - [`cluster`]: membership and leadership.
+//! - [`proxy`]: forwards the connections of a standby to the owner.
 //! - [`cli`]: the list of commands, and those that need the engine, a store or the settings.
 //! - [`fault`]: injects failures for tests.
 //! - [`panic_guard`]: exits the process when an essential part panics.
@@ -57,6 +58,8 @@ mod namespaces;
 pub mod native;
 pub mod node;
 mod outbox;
+#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
+pub mod proxy;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
 pub mod queue;
 #[cfg_attr(not(feature = "internal-docs"), doc(hidden))]

@@ -77,9 +77,6 @@ pub const UNGREETED_PER_ADDRESS_MAX: usize = UNGREETED_MAX / 4 * 3;
 /// rather than refused because all workers behind one address connect at once after a restart. A waiting
 /// connection uses a file descriptor, but nothing is read from it.
 pub const QUEUED_MAX: usize = 1_024;
-/// How long a node keeps a forwarded AMQP connection after the owner has closed it. An owner that sees no
-/// close in this time knows that the node has failed, and not the client.
-pub(crate) const AMQP_HALF_OPEN_MAX: std::time::Duration = std::time::Duration::from_secs(1);
 
 const _: () = assert!(
     UNGREETED_MAX + QUEUED_MAX < limits::CONNECTIONS_MAX,

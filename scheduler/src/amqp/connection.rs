@@ -19,7 +19,7 @@ use super::session::{AmqpSession, Flow};
 use super::wire::frame::{HEARTBEAT, next_frame, put_frame};
 use super::wire::method::Method;
 use super::{FRAME_BYTES_MAX, OUT_BYTES_HIGH};
-use crate::listener::{AMQP_HALF_OPEN_MAX, ConnectionPermit, PeerOrigin, Rejection, Reserve, Serve};
+use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Reserve, Serve};
 use crate::namespaces::Login;
 
 /// The number of bytes to read from the socket at a time.
@@ -293,7 +293,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             self.writer.shutdown().await?;
             self.reader.read(&mut [0]).await
         };
-        timeout(3 * AMQP_HALF_OPEN_MAX, closed).await.is_err()
+        timeout(3 * super::HALF_OPEN_MAX, closed).await.is_err()
     }
 
     fn prepare_buffer(&mut self, read_bytes: usize, may_read: bool) {

@@ -1,22 +1,11 @@
-//! Entry points to the cluster's decoders for fuzz tests. Each panics if its decoder violates an invariant.
+//! The entry point to the gossip's decoder for fuzz tests. It panics if the decoder violates an invariant.
 
 use std::net::{Ipv4Addr, SocketAddr};
 
 use windlass_core::time::{Mono, Now, Timestamp};
 
 use super::membership::{MemberFacts, Membership};
-use super::proxy::health_probe::{self, RequestHead};
 use super::{facts, node_from_facts};
-
-/// Reads the head of an HTTP request. A decision about the first bytes must not change when more arrive.
-pub fn http_head(bytes: &[u8]) {
-    let whole = health_probe::classify(bytes);
-    for end in 0..bytes.len().min(32) {
-        let early = health_probe::classify(&bytes[..end]);
-        assert!(early == RequestHead::Unfinished || early == whole, "{early:?} became {whole:?}");
-    }
-    assert!(health_probe::languages_of_page(bytes).is_none() || health_probe::is_complete(bytes));
-}
 
 /// Reads successive states of a gossiping node. Zero bytes separate the states, and each line is a fact of
 /// the form `name=value`. The node's load must be a number that JSON can hold.

@@ -185,7 +185,7 @@ impl Backend for Dispatcher {
             state: NodeState::Owner,
             has_owner: true,
             rss_bytes: crate::system::resident_bytes(),
-            relays: parts.traffic.all(),
+            relays: (parts.relays)(),
             refused: parts.access.refusals().all(),
             tls_ends_at: parts.tls.as_ref().and_then(|tls| tls.identity.ends_at()),
         }

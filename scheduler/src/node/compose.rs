@@ -27,7 +27,6 @@ use crate::alerts::Alerts;
 use crate::amqp::{self, AmqpParts, AmqpState, AmqpStateParts};
 use crate::clock::Clock;
 use crate::cluster::facts::{self, Facts};
-use crate::cluster::proxy::Traffic;
 use crate::cluster::{Cluster, GossipConfig, Leadership};
 use crate::dispatch::{BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits};
 use crate::faktory::{self, FaktoryParts, FaktoryState, FaktoryStateParts};
@@ -37,6 +36,7 @@ use crate::listener::{
 use crate::namespaces::Scope;
 use crate::native::{self, ClusterPeers, Greeting, SessionParts};
 use crate::outbox::{OutboxRelays, Outboxes};
+use crate::proxy::Traffic;
 use crate::queue::consumers::ByteLimits;
 use crate::queue::{MemoryBudget, Op, QueueRegistry, QueueRegistryParts};
 use crate::rng::Rng;
@@ -210,7 +210,7 @@ impl LocalNode {
             schedules,
             cluster,
             leadership,
-            traffic,
+            relays: Box::new(move || traffic.all()),
             tls,
             writer,
             clock,

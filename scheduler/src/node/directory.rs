@@ -18,9 +18,9 @@ use windlass_dashboard::{
 };
 
 use super::table::{NamespaceLookup, Table};
-use crate::cluster::proxy::{OWNER_WAIT, Peer, Protocol};
 use crate::cluster::shard_watch::ClusterView;
 use crate::namespaces::{NamespaceLocator, Restores};
+use crate::proxy::{OWNER_WAIT, Peer, Protocol};
 use crate::store::StoreConfig;
 
 /// A report that arrives this many rounds after the last known one was measured after that one became known.

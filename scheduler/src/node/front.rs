@@ -9,9 +9,9 @@ use super::StartError;
 use super::host::Host;
 use super::router::ConnectionRouter;
 use crate::access::ConfiguredTokens;
-use crate::cluster::proxy::Protocol;
 use crate::http::{self, HttpPort, HttpServer};
 use crate::listener::{ConnectionLimit, Listener, ShutdownPhases};
+use crate::proxy::Protocol;
 
 /// Timeout for closing the connections that are being routed or forwarded.
 const CLOSE_TIMEOUT: Duration = Duration::from_millis(250);

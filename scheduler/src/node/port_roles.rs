@@ -19,7 +19,7 @@ use super::StartError;
 use super::front::Front;
 use super::host::Host;
 use super::ports::{RelayShared, Relays};
-use crate::cluster::proxy::Protocol;
+use crate::proxy::Protocol;
 use crate::store::postgres::leader_row::ShardRow;
 
 /// The listeners at the ports of a node.

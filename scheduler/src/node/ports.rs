@@ -12,9 +12,9 @@ use super::compose::{Addrs, advertised_addr};
 use super::descriptors::ConnectionShares;
 use super::{NodeConfig, StartError};
 use crate::clock::Clock;
-use crate::cluster::proxy::{Protocol, Relay, RelayConfig, RelayTarget, Traffic};
 use crate::http::HTTP_THREADS;
 use crate::listener::{Port, ProxyHeaderKey, ProxyHeaders, Tls};
+use crate::proxy::{Protocol, Relay, RelayConfig, RelayTarget, Traffic};
 use crate::store::postgres::leader_row::{NodeAddresses, ShardRow};
 use crate::task;
 

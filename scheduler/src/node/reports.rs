@@ -17,9 +17,9 @@ use windlass_core::namespace::DEFAULT_SHARD;
 use windlass_core::requests::NamespaceFigures;
 
 use super::table::Table;
-use crate::cluster::proxy::Peer;
 use crate::cluster::shard_watch::{ClusterView, ShardWatch};
 use crate::listener::{CertificateHash, certificate_hash};
+use crate::proxy::Peer;
 
 /// The maximum length of an error in a report. With 64 namespaces, the report stays below its size limit.
 const ERROR_BYTES_MAX: usize = 400;

@@ -16,12 +16,12 @@ use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::table::{NamespaceLookup, Table};
 use crate::access::ConfiguredTokens;
-use crate::cluster::proxy::{OWNER_WAIT, Peer, PeerStream, Protocol, REDIAL};
 use crate::listener::{
     ConnectionLimit, ConnectionPermit, Handle, LogLimiter, PeerOrigin, PeerReader, PeerWriter, Rejection,
     RoutedConnection, close_with, native_refusal,
 };
 use crate::namespaces::Login;
+use crate::proxy::{OWNER_WAIT, Peer, PeerStream, Protocol, REDIAL};
 use crate::{amqp, native};
 
 /// The handler of the native or the AMQP port.

@@ -15,11 +15,11 @@ use windlass_dashboard::Dashboard;
 use super::reports::Reports;
 use super::{NodeConfig, NodeMemory};
 use crate::clock::Clock;
-use crate::cluster::proxy::{Peer, Protocol, Traffic};
 use crate::cluster::shard_watch::ShardWatch;
 use crate::dispatch::Dispatcher;
 use crate::listener::{ConnectionLimit, RoutedConnection, ShutdownPhases, Tls};
 use crate::namespaces::{Restores, SharedCatalog};
+use crate::proxy::{Peer, Protocol, Traffic};
 use crate::store::StoreConfig;
 
 /// Timeout for responding to pending operator requests before connections are closed.

@@ -18,11 +18,11 @@ use super::table::LocalNamespace;
 use super::{NodeConfig, NodeMemory, StartError};
 use crate::access::Access;
 use crate::clock::Clock;
-use crate::cluster::proxy::Protocol;
 use crate::dispatch::Dispatcher;
 use crate::listener::{ConnectionLimit, Port, ProxyHeaders, RoutedConnection, ShutdownPhases};
 use crate::namespaces::{CatalogEditor, Scope};
 use crate::poll::on_own_wake;
+use crate::proxy::Protocol;
 use crate::store::writer::StoreWriter;
 use crate::store::{StoreConfig, namespaces};
 

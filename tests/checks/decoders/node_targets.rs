@@ -11,7 +11,7 @@ use tempfile::TempDir;
 use windlass_scheduler::config::{FIELDS, ServerFlags, resolve};
 use windlass_scheduler::store::DatabaseUrl;
 pub use windlass_scheduler::store::fuzzing;
-use windlass_scheduler::{amqp, cli, cluster, faktory, fault, listener, queue};
+use windlass_scheduler::{amqp, cli, cluster, faktory, fault, listener, proxy, queue};
 
 use crate::targets::{Target, accepted};
 
@@ -34,7 +34,7 @@ pub const NODE: &[Target] = &[
     Target { name: "amqp_arguments", run: amqp::fuzz::arguments, memory_factor: Some(256) },
     Target { name: "faktory_glob", run: faktory::fuzz::glob, memory_factor: Some(64) },
     Target { name: "proxy_header", run: listener::fuzz::proxy_header, memory_factor: Some(8) },
-    Target { name: "http_head", run: cluster::fuzz::http_head, memory_factor: Some(64) },
+    Target { name: "http_head", run: proxy::fuzz::http_head, memory_factor: Some(64) },
     Target { name: "gossip_facts", run: cluster::fuzz::gossip_facts, memory_factor: Some(64) },
     Target { name: "cursors", run: queue::fuzz::cursors, memory_factor: Some(64) },
     Target { name: "fault_points", run: fault::fuzz, memory_factor: Some(64) },

@@ -34,7 +34,9 @@
 
 mod bidirectional_copy;
 mod forward;
-pub(super) mod health_probe;
+#[doc(hidden)]
+pub mod fuzz;
+mod health_probe;
 mod responses;
 
 use std::cell::Cell;
