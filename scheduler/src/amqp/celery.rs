@@ -4,7 +4,6 @@
 //! event for the failure. So the server remembers the delivered tasks until an event announces their end.
 //! A dead copy then replaces the acknowledged job.
 
-use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,6 +16,7 @@ use windlass_core::queue::Command;
 use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::time::Timestamp;
 
+use super::delivered_tasks::Task;
 use super::session::AmqpSession;
 use super::state::AmqpState;
 use super::wire::FieldTable;
@@ -33,10 +33,6 @@ const TASK_HEADER: &[u8] = b"\x04taskS";
 const HOST_HEADER: &[u8] = b"\x08hostnameS";
 /// How long the acknowledgement of a failed task is awaited. With `acks_late`, it can follow the event.
 const ACK_WAIT: Duration = Duration::from_secs(60);
-/// The maximum number of remembered tasks. The one that was delivered first is forgotten.
-const TASKS_MAX: usize = 10_000;
-/// The maximum total size of the remembered tasks in bytes.
-const TASKS_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// The maximum length of a task id in bytes.
 const TASK_ID_BYTES_MAX: usize = 255;
 
@@ -44,51 +40,6 @@ const TASK_ID_BYTES_MAX: usize = 255;
 pub(super) fn is_event(message: &Message) -> bool {
     [EVENTS, "worker."].iter().any(|start| message.routing_key.starts_with(start))
         && message.properties.windows(HOST_HEADER.len()).any(|it| it == HOST_HEADER)
-}
-
-/// A task that was delivered to a worker.
-struct Task {
-    id: String,
-    queue: QueueName,
-    job: Arc<Job>,
-    worker: WorkerId,
-    started_at: Timestamp,
-}
-
-/// The tasks whose end has not been announced yet.
-#[derive(Default)]
-pub(super) struct DeliveredTasks {
-    /// The tasks in the order of delivery.
-    tasks: BTreeMap<u64, Task>,
-    numbers: HashMap<String, u64>,
-    last: u64,
-    bytes: usize,
-}
-
-impl DeliveredTasks {
-    fn insert(&mut self, task: Task) {
-        // A retry by Celery is a new message with the same task id.
-        self.remove(&task.id);
-        self.last += 1;
-        self.bytes += task.job.weight();
-        self.numbers.insert(task.id.clone(), self.last);
-        self.tasks.insert(self.last, task);
-        while (self.tasks.len() > TASKS_MAX || self.bytes > TASKS_BYTES_MAX)
-            && let Some(oldest) = self.tasks.values().next().map(|task| task.id.clone())
-        {
-            self.remove(&oldest);
-        }
-    }
-
-    fn get_mut(&mut self, id: &str) -> Option<&mut Task> {
-        self.tasks.get_mut(self.numbers.get(id)?)
-    }
-
-    fn remove(&mut self, id: &str) -> Option<Task> {
-        let task = self.tasks.remove(&self.numbers.remove(id)?)?;
-        self.bytes -= task.job.weight();
-        Some(task)
-    }
 }
 
 /// The fields of a Celery event that the server uses.
@@ -141,7 +92,7 @@ impl AmqpSession {
     /// Processes a published message if it has Celery events. The message is routed as usual in any case.
     pub(super) fn watch_celery_events(&self, message: &Message, now: Timestamp) {
         let Some(tasks) = self.state.inner.celery_tasks.get() else { return };
-        if !message.routing_key.starts_with(EVENTS) || lock(tasks).tasks.is_empty() {
+        if !message.routing_key.starts_with(EVENTS) || lock(tasks).is_empty() {
             return;
         }
         for Event { kind, uuid, exception, traceback } in events_in(&message.body) {
@@ -214,44 +165,7 @@ async fn delete_acknowledged(queue: &QueueHandle, id: JobId) {
 
 #[cfg(test)]
 mod tests {
-    use windlass_core::job::Payload;
-
     use super::*;
-
-    fn task(id: usize, bytes: usize) -> Task {
-        let (payload, at) = (Payload::json(vec![b'1'; bytes]), Timestamp(0));
-        let (kind, options, past) = ("task".to_owned(), None, None);
-        let job = Job {
-            id: JobId([0; 16]),
-            kind,
-            payload,
-            priority: 0,
-            enqueued_at: at,
-            run_at: at,
-            options,
-            redelivers: false,
-            past,
-        };
-        Task {
-            id: id.to_string(),
-            queue: QueueName::default(),
-            job: Arc::new(job),
-            worker: WorkerId([0; 16]),
-            started_at: at,
-        }
-    }
-
-    #[test]
-    fn remembered_tasks_are_limited_in_number_and_size() {
-        let mut tasks = DeliveredTasks::default();
-        (0..=TASKS_MAX).chain([5]).for_each(|id| tasks.insert(task(id, 1)));
-        assert_eq!(
-            (tasks.tasks.len(), tasks.get_mut("0").is_some(), tasks.get_mut("1").is_some()),
-            (TASKS_MAX, false, true)
-        );
-        (0..20).for_each(|id| tasks.insert(task(id, 1024 * 1024)));
-        assert_eq!((tasks.tasks.len(), tasks.numbers.len()), (15, 15));
-    }
 
     #[test]
     fn events_are_read_alone_or_from_a_list_and_other_bodies_are_ignored() {

@@ -8,10 +8,10 @@ use windlass_core::connection_memory::Held;
 use windlass_core::limits;
 
 use super::consuming::settle::Unacked;
-use super::direct_reply::ReplyConsumer;
 use super::error::{AmqpError, ReplyCode};
 use super::publishing::publish::Confirms;
 use super::publishing::transaction::Transaction;
+use super::reply_addresses::ReplyConsumer;
 use crate::message::Message;
 use crate::queue::consumers::ConsumerId;
 

@@ -2,38 +2,21 @@
 //! requester consumes from `amq.rabbitmq.reply-to` and sets that name as the `reply-to` of its request. The
 //! server replaces the name with an address that is unique to the requester's channel.
 
-use std::collections::HashMap;
 use std::ops::Range;
-use std::sync::{Arc, Mutex};
-use std::time::Duration;
 
 use bytes::{BufMut, BytesMut};
-use tokio::sync::mpsc;
-use tokio::time::Instant;
 use windlass_core::access::Operation;
-use windlass_core::connection_memory::{Account, Held, Priority};
 use windlass_core::job::amqp;
 
 use super::channel::Channel;
 use super::error::{AmqpError, ReplyCode};
 use super::publishing::publish::Confirms;
+use super::reply_addresses::{REPLY_TO, Reply, ReplyTo};
 use super::session::AmqpSession;
 use super::wire::frame::put_content;
 use super::wire::method::Method;
 use crate::dropped::DropReason;
 use crate::message::Message;
-use crate::mutex::lock;
-
-/// The name of the pseudo-queue for direct replies.
-pub(super) const REPLY_TO: &str = "amq.rabbitmq.reply-to";
-/// Maximum bytes of replies buffered for one connection. Further replies are refused.
-const REPLY_BYTES_MAX: usize = 32 * 1024 * 1024;
-/// The size of that buffer from which the publishers of replies wait. Each of them may add one more reply.
-const REPLY_BYTES_HIGH: usize = REPLY_BYTES_MAX / 2;
-/// Approximate memory for a buffered reply without its body and properties, in bytes.
-const REPLY_OVERHEAD_BYTES: usize = 512;
-/// How long publishers wait for a connection that reads none of its replies. They have other callers too.
-const STALL: Duration = Duration::from_secs(10);
 
 /// The result of passing on a message that has no queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -43,82 +26,6 @@ pub(super) enum DirectReply {
     Refused,
     /// The message is not a direct reply, or its caller has gone.
     NoAddress,
-}
-
-/// A direct reply and the channel that receives it.
-pub(super) struct Reply {
-    channel: u16,
-    message: Message,
-    _memory: Held,
-}
-
-/// The sender that passes direct replies to one connection.
-#[derive(Clone)]
-pub(super) struct ReplyTo {
-    sender: mpsc::Sender<Reply>,
-    /// Counts the replies until they are copied to the connection's output.
-    memory: Account,
-    /// When the connection last took a reply, or got one while its buffer was low.
-    kept_up_at: Arc<Mutex<Instant>>,
-}
-
-impl ReplyTo {
-    pub(super) fn new(memory: Account) -> (ReplyTo, mpsc::Receiver<Reply>) {
-        let (sender, receiver) = mpsc::channel(REPLY_BYTES_MAX / REPLY_OVERHEAD_BYTES);
-        (ReplyTo { sender, memory, kept_up_at: Arc::new(Mutex::new(Instant::now())) }, receiver)
-    }
-
-    fn is_behind(&self) -> bool {
-        self.memory.bytes() >= REPLY_BYTES_HIGH
-    }
-
-    /// Whether a connection that has sent a reply here must wait before it publishes again.
-    pub(super) fn holds_back_publishers(&self) -> bool {
-        self.is_behind() && lock(&self.kept_up_at).elapsed() < STALL
-    }
-
-    /// Buffers a reply. Returns `false` if there is no room for it.
-    fn send(&self, channel: u16, message: &Message) -> bool {
-        if !self.is_behind() {
-            *lock(&self.kept_up_at) = Instant::now();
-        }
-        let bytes = message.body.len() + message.properties.len() + REPLY_OVERHEAD_BYTES;
-        let fits =
-            self.memory.bytes() + bytes <= REPLY_BYTES_MAX && self.memory.has_room(bytes, Priority::Work);
-        fits && self
-            .sender
-            .try_send(Reply { channel, message: message.clone(), _memory: self.memory.hold(bytes) })
-            .is_ok()
-    }
-}
-
-/// Maps each reply address to the connection and channel that consume from it.
-#[derive(Default)]
-pub(super) struct ReplyAddresses(Mutex<HashMap<String, (ReplyTo, u16)>>);
-
-impl ReplyAddresses {
-    /// Returns whether a channel consumes from this reply address.
-    pub(super) fn has(&self, address: &str) -> bool {
-        self.get(address).is_some()
-    }
-
-    /// Returns the connection and the channel that consume from a reply address.
-    fn get(&self, address: &str) -> Option<(ReplyTo, u16)> {
-        if address.starts_with(REPLY_TO) { lock(&self.0).get(address).cloned() } else { None }
-    }
-}
-
-/// A channel's consumer of direct replies.
-pub(super) struct ReplyConsumer {
-    pub(super) tag: String,
-    address: String,
-    addresses: Arc<ReplyAddresses>,
-}
-
-impl Drop for ReplyConsumer {
-    fn drop(&mut self) {
-        lock(&self.addresses.0).remove(&self.address);
-    }
 }
 
 impl Channel {
@@ -162,10 +69,9 @@ impl AmqpSession {
             return refuse("reply consumer already set");
         }
         let address = format!("{REPLY_TO}.{:032x}", self.state.parts().rng.u128());
-        let addresses = Arc::clone(&self.state.inner.reply_addresses);
-        lock(&addresses.0).insert(address.clone(), (self.reply_to.clone(), number));
-        self.channel(number)?.reply_consumer =
-            Some(ReplyConsumer { tag: tag.to_owned(), address, addresses });
+        let consumer =
+            self.state.inner.reply_addresses.consume(address, tag, (self.reply_to.clone(), number));
+        self.channel(number)?.reply_consumer = Some(consumer);
         Ok(())
     }
 
@@ -191,7 +97,7 @@ impl AmqpSession {
     /// Delivers a direct reply after the confirms that its channel is waiting for. A request reaches its
     /// consumer before it is durable, and some clients expect no reply before the confirm.
     pub(super) fn reply(&mut self, reply: Reply) {
-        *lock(&self.reply_to.kept_up_at) = Instant::now();
+        self.reply_to.keep_up();
         let confirms = self.channels.get(&reply.channel).and_then(|channel| channel.confirms.as_ref());
         self.held_replies.push_back((confirms.map_or(0, Confirms::published), reply));
         self.release_replies();
@@ -226,10 +132,13 @@ impl AmqpSession {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use bytes::Bytes;
     use windlass_core::connection_memory::ConnectionMemory;
 
     use super::*;
+    use crate::amqp::reply_addresses::ReplyAddresses;
 
     /// Encoded properties from `content-type` to `reply-to`, followed by `expiration`.
     const PROPERTIES: &[u8] =
@@ -240,15 +149,10 @@ mod tests {
         let (reply_to, _receiver) = ReplyTo::new(ConnectionMemory::default().requests());
         let addresses = Arc::new(ReplyAddresses::default());
         let address = "amq.rabbitmq.reply-to.1".to_owned();
-        lock(&addresses.0).insert(address.clone(), (reply_to, 1));
         let message = || Message { properties: Bytes::from_static(PROPERTIES), ..Message::default() };
         let mut channel = Channel::default();
         assert!(channel.address_replies(&mut message()).is_err(), "the channel has no reply consumer");
-        channel.reply_consumer = Some(ReplyConsumer {
-            tag: String::new(),
-            address: address.clone(),
-            addresses: addresses.clone(),
-        });
+        channel.reply_consumer = Some(addresses.consume(address.clone(), "", (reply_to, 1)));
         let mut addressed = message();
         channel.address_replies(&mut addressed).unwrap();
         let at = super::reply_to(&addressed.properties).unwrap();
@@ -259,23 +163,6 @@ mod tests {
         assert_eq!(again, addressed, "a specific address is not replaced");
         drop(channel);
         assert!(!addresses.has(&address));
-    }
-
-    #[tokio::test(start_paused = true)]
-    async fn publishers_wait_for_a_slow_caller_before_a_reply_is_dropped_but_not_for_a_stalled_one() {
-        for bytes in [100, 3_000_000] {
-            let (to, mut replies) = ReplyTo::new(ConnectionMemory::default().requests());
-            let message = Message { body: vec![0; bytes].into(), ..Message::default() };
-            tokio::time::advance(STALL).await;
-            while !to.holds_back_publishers() {
-                assert!(to.send(1, &message), "{bytes} bytes");
-            }
-            replies.recv().await.unwrap();
-            assert!(!to.holds_back_publishers());
-            assert!(to.send(1, &message) && to.holds_back_publishers());
-            tokio::time::advance(STALL).await;
-            assert!(to.send(1, &message) && !to.holds_back_publishers());
-        }
     }
 
     #[test]

@@ -6,8 +6,8 @@ use std::sync::Arc;
 use tokio::sync::{Notify, mpsc, watch};
 
 use super::consuming::streams::StreamEvent;
-use super::direct_reply::Reply;
 use super::publishing::publish::Stored;
+use super::reply_addresses::Reply;
 use super::session::AmqpSession;
 
 /// An event that a session receives from inside the server.

@@ -9,8 +9,8 @@ use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, Rou
 use super::channel::Arriving;
 use super::consuming::consume::{Consume, ready};
 use super::consuming::settle::{Settlement, Tags};
-use super::direct_reply::REPLY_TO;
 use super::error::{AmqpError, ReplyCode};
+use super::reply_addresses::REPLY_TO;
 use super::rights::queue_name;
 use super::session::AmqpSession;
 use super::wire::method::Method;

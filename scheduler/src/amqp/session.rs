@@ -17,7 +17,6 @@ use super::consuming::consume::Consumer;
 use super::consuming::hung::HungChannels;
 use super::consuming::settle::{EndedDeliveries, Unacked};
 use super::consuming::streams::{StreamConsumer, StreamEvent, StreamReads};
-use super::direct_reply::{Reply, ReplyTo};
 use super::error::{AmqpError, ReplyCode};
 use super::events::SessionEvents;
 use super::handshake::{Negotiated, login_error};
@@ -27,6 +26,7 @@ use super::publishing::publish::Publishes;
 use super::publishing::reservations::Reservations;
 use super::publishing::transaction::Commit;
 use super::purge::Purge;
+use super::reply_addresses::{Reply, ReplyTo};
 use super::service::AmqpParts;
 use super::state::AmqpState;
 use super::wire::frame::{

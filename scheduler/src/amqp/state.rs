@@ -12,8 +12,8 @@ use windlass_core::requests::{ApiError, JobView};
 use windlass_core::time::{Mono, Now};
 use windlass_core::wire::Verdict;
 
-use super::celery::DeliveredTasks;
-use super::direct_reply::ReplyAddresses;
+use super::delivered_tasks::DeliveredTasks;
+use super::reply_addresses::ReplyAddresses;
 use crate::clock::Clock;
 use crate::definitions::policies::Policies;
 use crate::listener::ConnectionLimit;

@@ -15,8 +15,8 @@ use windlass_core::queue::{Command, Queue};
 
 use super::deliver::{DeliveryRules, delivered_properties, was_delivered};
 use super::settle::{Settlement, Unacked};
-use crate::amqp::direct_reply::REPLY_TO;
 use crate::amqp::error::{AmqpError, ReplyCode, refused};
+use crate::amqp::reply_addresses::REPLY_TO;
 use crate::amqp::session::AmqpSession;
 use crate::amqp::wire::method::Method;
 use crate::amqp::wire::{FieldTable, FieldValue};
