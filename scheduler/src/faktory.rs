@@ -35,6 +35,7 @@ mod info;
 mod jid;
 mod json;
 mod line;
+mod line_stream;
 mod mutate;
 mod parse;
 mod permissions;

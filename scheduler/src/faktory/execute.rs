@@ -13,9 +13,9 @@ use windlass_core::queue::Command;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::arguments::Beat;
-use super::connection::{CloseReason, LineStream};
 use super::fetched_job::FetchedJob;
 use super::greeting::FaktoryHello;
+use super::line_stream::{CloseReason, LineStream};
 use super::parse::FaktoryCommand;
 use super::permissions::{audit_entry, check_permission, operation};
 use super::processes::{ProcessInfo, ProcessKey, ProcessState};

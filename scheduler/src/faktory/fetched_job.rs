@@ -10,9 +10,28 @@ use windlass_core::requests::JobView;
 use windlass_core::time::Timestamp;
 
 use super::failure::{EarlierFailure, from_error};
+use super::jid::job_id;
 use super::json::{JsonFields, JsonObject, quote};
-use super::pushed_job::{ENVELOPE, WHOLE};
+use super::pushed_job::{ENVELOPE, PushedJob, WHOLE};
 use super::reservations::{RESERVE_MS_DEFAULT, RESERVE_MS_MIN, RETRY_DEFAULT, RetryTerms};
+
+impl PushedJob {
+    /// Returns the JSON that `FETCH` would return for this job if it were enqueued at `now`.
+    pub(super) fn round_trip(self, now: Timestamp) -> String {
+        let job = Job {
+            id: job_id(&self.jid, 0),
+            kind: self.spec.kind,
+            payload: self.spec.payload,
+            priority: self.spec.priority,
+            enqueued_at: now,
+            run_at: now,
+            options: self.spec.options,
+            redelivers: false,
+            past: None,
+        };
+        FetchedJob::of_job(&self.queue, &job).serialise().json
+    }
+}
 
 /// The fields needed to serialise a job, borrowed from a `Job` or a `JobView`.
 pub(super) struct FetchedJob<'a> {

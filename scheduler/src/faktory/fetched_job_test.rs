@@ -5,7 +5,6 @@ use windlass_core::id::WorkerId;
 use windlass_core::job::{AttemptRecord, JobHistory, JobOptions};
 
 use super::*;
-use crate::faktory::pushed_job::PushedJob;
 
 const NOW: Timestamp = Timestamp(1_700_000_000_000);
 

@@ -150,22 +150,6 @@ impl PushedJob {
         spec.validate(now).map_err(|error| error.0)?;
         Ok(PushedJob { jid: jid.to_owned(), queue, spec, receipt })
     }
-
-    /// Returns the JSON that `FETCH` would return for this job if it were enqueued at `now`.
-    pub(super) fn round_trip(self, now: Timestamp) -> String {
-        let job = windlass_core::job::Job {
-            id: job_id(&self.jid, 0),
-            kind: self.spec.kind,
-            payload: self.spec.payload,
-            priority: self.spec.priority,
-            enqueued_at: now,
-            run_at: now,
-            options: self.spec.options,
-            redelivers: false,
-            past: None,
-        };
-        super::fetched_job::FetchedJob::of_job(&self.queue, &job).serialise().json
-    }
 }
 
 /// The fields of a pushed job that the server interprets.

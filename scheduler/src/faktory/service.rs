@@ -6,8 +6,8 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use bytes::{Bytes, BytesMut};
 use windlass_core::access::{Caller, Principal};
 
-use super::connection::LineBudget;
 use super::greeting::{Challenge, FaktoryHello, Password, greeting_line};
+use super::line_stream::LineBudget;
 use super::reply::FaktoryReply;
 use super::shared_state::FaktoryState;
 use crate::access::{Access, Audit};
