@@ -113,10 +113,10 @@ pub fn start(
     rng: Rng,
 ) -> Result<ScheduleHandle, ScheduleLoadError> {
     let store = writer.store().clone();
-    let line = writer.panic_guards().hold("the schedules");
+    let guard = writer.panic_guards().hold("the schedules");
     let zones = Zones::of_system();
     tracing::debug!(%zones, "schedules are loaded");
-    let persistence = Box::new(NodePersistence { router, writer, _line: line });
+    let persistence = Box::new(NodePersistence { router, writer, _guard: guard });
     let actor = ScheduleActor::load(&*store, persistence, clock, rng, zones.database)?;
     Ok(ScheduleHandle { runs: actor.runs.clone(), addr: start_actor(actor, MAILBOX_MESSAGES_MAX) })
 }

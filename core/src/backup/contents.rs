@@ -89,8 +89,8 @@ impl Replay {
             self.end_at_hole(until);
             return Ok(());
         }
-        // A slice may begin before the base. Writing those values again is harmless, since the slice ends after
-        // it.
+        // A slice may begin before the base, and then writes values that are older than those of the base.
+        // This is harmless, because the slice ends after the base and so writes the newer values too.
         let slices = object.slices.iter().zip(&object.batches);
         for (slice, batches) in
             slices.filter(|(slice, _)| slice.store == self.base.store && slice.lsn > self.base.lsn)

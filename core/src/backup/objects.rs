@@ -151,7 +151,8 @@ pub(super) struct Track {
     pub(super) deleted_at: Option<Timestamp>,
 }
 
-/// The state from which the next base becomes due. It is in the target, so that restarts do not postpone one.
+/// Determines when the next base is due. It is stored in the target, because otherwise each restart of the
+/// server would reset it and postpone the base.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub(super) enum LastBase {
@@ -175,7 +176,8 @@ pub(super) struct JournalSlice {
     pub(super) lsn: u64,
     pub(super) batches: u32,
     pub(super) bytes: usize,
-    /// Set if the records may be much older than `at`, as after a restart. They are newer than this time.
+    /// The earliest time at which the records can have become durable. It is set only if that is long before
+    /// `at`, as after a restart.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) since: Option<Timestamp>,
     /// The value of [`Track::changed`] before this slice.

@@ -1,7 +1,8 @@
 //! Decides what a schedule does next, by its policies for missed times and for overlap.
 //!
-//! The caller first asks [`Evaluation::run_to_check`], looks up whether that job or workflow has ended, and passes
-//! the answer to [`Evaluation::decide`]. No lock is kept between firings, so none can leak.
+//! The caller first asks [`Evaluation::run_to_check`], looks up whether that job or workflow has ended, and
+//! passes the answer to [`Evaluation::decide`]. Overlap is thus detected without a lock, which a crashed job
+//! could leave behind.
 //!
 //! - With the catch-up `all`, the overlap `skip` runs only the oldest missed time and `cancel` only the
 //!   latest. With `queue`, times that become due meanwhile also wait in line, up to `catch_up_max`.

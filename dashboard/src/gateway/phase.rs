@@ -20,8 +20,8 @@ pub enum ConnectionPhase {
     Server,
 }
 
-/// The current [`ConnectionPhase`] of a connection. Put a clone into the connection's data in the HTTP server's
-/// `on_connect` hook.
+/// The current [`ConnectionPhase`] of a connection. Put a clone into the connection's data in the HTTP
+/// server's `on_connect` hook.
 #[derive(Debug, Clone, Default)]
 pub struct CurrentPhase(Rc<Cell<ConnectionPhase>>);
 

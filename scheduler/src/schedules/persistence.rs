@@ -60,7 +60,7 @@ pub(super) struct NodePersistence {
     pub(super) writer: StoreWriter,
     /// Exits the process if the schedule actor panics. The actor owns this struct, so its panic drops the
     /// guard.
-    pub(super) _line: PanicGuard,
+    pub(super) _guard: PanicGuard,
 }
 
 impl Persistence for NodePersistence {

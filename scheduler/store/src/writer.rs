@@ -174,7 +174,7 @@ impl StoreWriter {
         let sender = Arc::new(sender);
         let (theirs, wake) = (Arc::clone(&shared), Arc::downgrade(&sender));
         let thread = std::thread::Builder::new().name("store-writer".to_owned()).spawn(move || {
-            let _line = theirs.panic_guards.hold("the store writer");
+            let _guard = theirs.panic_guards.hold("the store writer");
             thread::WriterThread::new(Arc::clone(&theirs), receiver, wake).run()
         })?;
         *lock(&shared.thread) = Some(thread);

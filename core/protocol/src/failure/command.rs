@@ -3,9 +3,9 @@
 
 use super::{panic_message, python_error};
 
-/// How the lines begin that name an error, unless their first word is the name of an error.
+/// The prefixes of lines that name an error. A line also counts if its first word is the name of an error.
 const ERROR_STARTS: [&str; 4] = ["Caused by: ", "[cause]: ", "Exception in thread ", "panic: "];
-/// How the lines begin that programs print after the cause.
+/// The prefixes of lines that programs print after the cause.
 const TRAILERS: [&str; 12] = [
     "Node.js v",
     "(Use `node ",
@@ -35,7 +35,7 @@ pub fn cause_line<'a>(stderr: &'a str, stdout: &'a str) -> &'a str {
 
 fn error_line(output: &str) -> Option<&str> {
     let lines = Vec::from_iter(output.lines().filter(|line| !line.trim().is_empty()));
-    // With a chain of errors, the last one is the original.
+    // A chain of errors is printed with its root cause last, so search from the end.
     let named = || {
         (0..lines.len()).rev().find_map(|at| {
             let is_announced = at > 0 && announces_error(lines[at - 1]);

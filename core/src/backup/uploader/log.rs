@@ -7,12 +7,15 @@ use crate::backup::objects::{Base, JournalSlice, LastBase, LogObject, Track};
 use crate::backup::{BASES, Gap, LOG, StoreId, TargetError};
 
 /// The approximate size of a slice's description, in bytes.
-const CUT_BYTES: usize = 100;
-/// Smaller changes count as this many bytes towards the next base, because each costs a restore a request.
+const SLICE_BYTES: usize = 100;
+/// The next base becomes due by the size of the changes since the last one. Smaller changes count as this
+/// many bytes, because a restore needs one request for each log object, however small it is.
 const REQUEST_BYTES: u64 = 32 << 10;
-/// A slice whose records may be older than this says so, in milliseconds. Notes are made once a second.
+/// A slice gets [`JournalSlice::since`] if its records may be older than its time by more than this many
+/// milliseconds. The uploader samples the journal once a second, so a smaller difference is normal.
 const TIMED_MS_MAX: u64 = 2_000;
-/// A larger step back of the clock begins a generation, because a restore stops at the first later time.
+/// If the clock steps back by more than this, a new generation begins. A restore stops at the first slice
+/// that is later than the requested time, so it would miss the slices that follow with earlier times.
 pub(super) const STEP_BACK_MS_MAX: u64 = 10_000;
 
 /// A log object and the bases that it makes valid. After an error it is sent again unchanged, because the
@@ -48,7 +51,7 @@ impl FollowedStore {
                 let (batches, bytes) = (changes.batches, changes.bytes.len());
                 track.mark = changes.last;
                 if batches > 0 {
-                    room = room.saturating_sub(bytes + CUT_BYTES);
+                    room = room.saturating_sub(bytes + SLICE_BYTES);
                     let since = Some(since.max(track.at)).filter(|since| at.since_ms(*since) > TIMED_MS_MAX);
                     track.untimed = since.map(|_| number).or(track.untimed);
                     let previous = track.changed.replace(number);

@@ -101,7 +101,7 @@ struct TurnEnd {
 impl TurnEnd {
     async fn run(self) {
         let shared = &self.writer.shared;
-        let _line = shared.panic_guards.hold("the store writer");
+        let _guard = shared.panic_guards.hold("the store writer");
         let mut committer = Committer::new(Arc::clone(shared));
         loop {
             shared.inline.wake.notified().await;

@@ -39,7 +39,7 @@ impl StoreWriter {
 }
 
 async fn run(shared: Arc<WriterShared>, mut receiver: mpsc::Receiver<WriterOrder>, mut disk: impl Disk) {
-    let _line = shared.panic_guards.hold("the store writer");
+    let _guard = shared.panic_guards.hold("the store writer");
     let mut committer = Committer::new(Arc::clone(&shared));
     // After the stop command, still commit the batches in the channel, because `submit` has already accepted
     // them.

@@ -46,7 +46,8 @@ def _adjust_model(
     model: pydantic.BaseModel, plain: dict[str, Any], position: Position, strict: bool, omitted: Omitted
 ) -> None:
     fields = type(model).model_fields
-    # Other defaults stay and count as set, because existing unique keys contain them.
+    # A default other than None is omitted only in a patch or if `strict` is set. Otherwise it stays, and the receiver
+    # counts it as set. Omitting it would change the payload, which would no longer match existing unique keys.
     is_patch = not any(field.is_required() for field in fields.values())
     for name, field in fields.items():
         if (written := field.serialization_alias or name) not in plain:
