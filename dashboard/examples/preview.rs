@@ -27,7 +27,7 @@ async fn main() -> std::io::Result<()> {
         Some(many @ ("cluster" | "lost")) => {
             let fake = fake::Fake::busy();
             let view = if many == "lost" { made::lost() } else { made::three() };
-            fake.world.lock().expect("the lock is not poisoned").cluster = Some(view);
+            fake.data.lock().expect("the lock is not poisoned").cluster = Some(view);
             fake
         }
         Some(_) => fake::Fake::empty(),
@@ -43,7 +43,7 @@ async fn main() -> std::io::Result<()> {
 
 /// Adds data that tends to break layouts, such as long names and errors that are whole stack traces.
 fn odd(fake: &fake::Fake) {
-    let mut world = fake.world.lock().expect("the lock is not poisoned");
+    let mut data = fake.data.lock().expect("the lock is not poisoned");
     let trace = "Traceback (most recent call last):\n  File \"/app/mail.py\", line 7, in send\n    connect(host, port)\n\
                  ConnectionRefusedError: [Errno 111] Connection refused: smtp-2.eu-central.mail.example.org:587";
     for (queue, kind) in [
@@ -53,18 +53,18 @@ fn odd(fake: &fake::Fake) {
             r"App\Jobs\Billing\Invoices\SendInvoiceReminderByMail",
         ),
     ] {
-        let id = world.add(queue, kind, r#"{"to":"ada@example.org"}"#, JobState::Dead, 12_000);
-        let view = world.jobs.get_mut(&id).expect("just added");
+        let id = data.add(queue, kind, r#"{"to":"ada@example.org"}"#, JobState::Dead, 12_000);
+        let view = data.jobs.get_mut(&id).expect("just added");
         for attempt in &mut view.attempts {
             trace.clone_into(&mut attempt.error);
         }
         view.reason = format!("failed 3 of 3 attempts: {trace}");
     }
-    let id = world.add("images", "resize_image", r#"{"image":"s3://photos/1.jpg"}"#, JobState::Ready, 90_000);
-    let waits = world.jobs.get_mut(&id).expect("just added");
+    let id = data.add("images", "resize_image", r#"{"image":"s3://photos/1.jpg"}"#, JobState::Ready, 90_000);
+    let waits = data.jobs.get_mut(&id).expect("just added");
     "queue images runs at most 5 jobs at once, and has 5 running".clone_into(&mut waits.reason);
     waits.meta.group = Some("gold/globex".to_owned());
     let problems =
         ["queue mail is paused; waiting jobs: 12", "no worker takes jobs from queue search; waiting jobs: 5"];
-    world.problems.extend(problems.map(str::to_owned));
+    data.problems.extend(problems.map(str::to_owned));
 }

@@ -30,8 +30,8 @@ mod node;
 pub(crate) mod ports;
 mod shortage;
 mod subscribers;
+pub(crate) mod tester;
 mod workflows;
-pub(crate) mod world;
 
 use std::time::{Duration, Instant};
 
@@ -40,7 +40,7 @@ use anyhow::{Context, Result, ensure};
 use crate::random::dice::{Dice, Sizes};
 use crate::random::generators::{FEATURES, Feature};
 use crate::random::node::Nodes;
-use crate::random::world::{QUEUES, World};
+use crate::random::tester::{QUEUES, RandomTester};
 
 /// The seeds that run if no environment variable is set. The last two use PostgreSQL.
 const DEFAULT_SEEDS: [u64; 5] = [0, 1, 2, 143, 7];
@@ -111,43 +111,44 @@ fn command(seed: u64) -> String {
 fn run_seed(seed: u64) -> Result<String> {
     let nodes = if seed % 4 == 3 { Nodes::pair()? } else { Some(Nodes::single()?) };
     let Some(nodes) = nodes else { return Ok("skipped without PostgreSQL".to_owned()) };
-    let mut world = World::in_namespace(nodes, (seed % 5 == 2).then(|| "tenant".parse()).transpose()?)?;
-    let result = (0..ROUNDS).try_for_each(|round| run_round(&mut world, seed, round));
+    let mut tester =
+        RandomTester::in_namespace(nodes, (seed % 5 == 2).then(|| "tenant".parse()).transpose()?)?;
+    let result = (0..ROUNDS).try_for_each(|round| run_round(&mut tester, seed, round));
     // Finish with a restart, because some stored records are read only at start-up, so no request would
     // detect that they are broken.
-    let result = result.and_then(|()| world.restart(false)).and_then(|()| checks::when_idle(&mut world));
-    let result = result.and_then(|()| workflows::drain(&mut world));
+    let result = result.and_then(|()| tester.restart(false)).and_then(|()| checks::when_idle(&mut tester));
+    let result = result.and_then(|()| workflows::drain(&mut tester));
     let result = result.and_then(|workflows| {
-        shortage::check_sizes(&mut world)?;
-        shortage::run(&mut world, shortage::Limit::Quota, seed).map(|()| workflows)
+        shortage::check_sizes(&mut tester)?;
+        shortage::run(&mut tester, shortage::Limit::Quota, seed).map(|()| workflows)
     });
-    let result = result.and_then(|workflows| world.check_default_is_empty().map(|()| workflows));
-    let workflows = result.map_err(|error| world.explain(&error))?;
-    Ok(format!("{}, {workflows}, at most {} MiB", world.ledger.summary(), world.nodes.peak_bytes >> 20))
+    let result = result.and_then(|workflows| tester.check_default_is_empty().map(|()| workflows));
+    let workflows = result.map_err(|error| tester.explain(&error))?;
+    Ok(format!("{}, {workflows}, at most {} MiB", tester.ledger.summary(), tester.nodes.peak_bytes >> 20))
 }
 
 /// Runs one round with a random subset of the features. A small subset makes interactions between its
 /// features much more likely.
-fn run_round(world: &mut World, seed: u64, round: u64) -> Result<()> {
+fn run_round(tester: &mut RandomTester, seed: u64, round: u64) -> Result<()> {
     let mut dice = Dice::new([seed, round, u64::MAX]);
     let sizes = dice.pick(&Sizes::ALL);
     let features: Vec<&Feature> = FEATURES.iter().filter(|feature| dice.chance(feature.chance)).collect();
     let names: Vec<&str> = features.iter().map(|feature| feature.name).collect();
-    world.note(format!("round {round}: {sizes:?}, {names:?}"));
-    world.begin_round(sizes);
-    world.expiry_chance = dice.pick(&[0.05, 0.35, 0.8]);
-    world.usual_queues = dice.pick(&[&QUEUES[..1], &QUEUES[..]]);
+    tester.note(format!("round {round}: {sizes:?}, {names:?}"));
+    tester.begin_round(sizes);
+    tester.expiry_chance = dice.pick(&[0.05, 0.35, 0.8]);
+    tester.usual_queues = dice.pick(&[&QUEUES[..1], &QUEUES[..]]);
     for step in 0..STEPS {
         // Each step has its own random number generator, so a step that depends on timing does not change the
         // later steps.
-        world.begin_step(Dice::new([seed, round, step]));
+        tester.begin_step(Dice::new([seed, round, step]));
         if step == SETUP_STEPS {
-            world.budget = ROUND_BUDGET;
+            tester.budget = ROUND_BUDGET;
         }
         let generate = dice.pick(&features).choose(&mut dice);
-        generate(world).with_context(|| format!("step {step} of round {round}"))?;
-        world.nodes.check()?;
+        generate(tester).with_context(|| format!("step {step} of round {round}"))?;
+        tester.nodes.check()?;
     }
-    checks::when_idle(world)?;
-    checks::trim(world)
+    checks::when_idle(tester)?;
+    checks::trim(tester)
 }

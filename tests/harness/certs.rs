@@ -110,7 +110,7 @@ pub fn flags(cert: &Path, key: &Path) -> Vec<String> {
 
 /// A TLS server with its own certificate authority and data directory.
 #[derive(Debug)]
-pub struct Site {
+pub struct TlsServer {
     /// The server.
     pub server: Server,
     /// The authority that signed the server's certificate.
@@ -119,19 +119,19 @@ pub struct Site {
     _data: TempDir,
 }
 
-impl Site {
+impl TlsServer {
     /// Starts a server with a certificate from a new authority.
     ///
     /// # Panics
     /// Panics if the server does not start.
-    pub fn open(signed: &Signed<'_>) -> Site {
+    pub fn open(signed: &Signed<'_>) -> TlsServer {
         let authority = Authority::new();
         authority.sign(signed);
         let data = tempfile::tempdir().expect("a directory");
         let flags = authority.flags();
         let flags: Vec<&str> = flags.iter().map(String::as_str).collect();
         let server = Server::start(data.path(), &flags).expect("the server starts");
-        Site { server, authority, _data: data }
+        TlsServer { server, authority, _data: data }
     }
 
     /// Returns the native address as a `tls://` URL for clients.

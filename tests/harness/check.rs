@@ -29,7 +29,7 @@ use windlass_core::job::JobState;
 
 use crate::dump::Dump;
 use crate::history::{Verb, part_files};
-use crate::life::{Life, World, lives};
+use crate::life::{Life, RunContext, lives};
 
 /// The longest time, in microseconds, from when the server sends a job until its handler starts, if the
 /// worker suffers no fault. If a handler starts more than this long after an event, the job must have been
@@ -73,13 +73,13 @@ pub trait Property {
     fn name(&self) -> &'static str;
 
     /// Checks the history of one job.
-    fn life(&mut self, life: &Life, world: &World, found: &mut Found<'_>) {
-        let _ = (life, world, found);
+    fn life(&mut self, life: &Life, context: &RunContext, found: &mut Found<'_>) {
+        let _ = (life, context, found);
     }
 
     /// Runs the checks that span all jobs, after each job has been visited.
-    fn end(&mut self, world: &World, found: &mut Found<'_>) {
-        let _ = (world, found);
+    fn end(&mut self, context: &RunContext, found: &mut Found<'_>) {
+        let _ = (context, found);
     }
 }
 
@@ -177,7 +177,7 @@ impl fmt::Display for Report {
 /// # Errors
 /// Fails if the history cannot be read or has too many truncated lines.
 pub fn check(dir: &Path, dump: Dump, options: &Options) -> Result<Report> {
-    let (world, torn) = World::read(dir, options.lease_ms, dump)?;
+    let (context, torn) = RunContext::read(dir, options.lease_ms, dump)?;
     let mut report = Report { torn, ..Report::default() };
     let mut properties = properties();
     properties.retain(|property| !options.without.iter().any(|name| property.name().starts_with(name)));
@@ -185,20 +185,20 @@ pub fn check(dir: &Path, dump: Dump, options: &Options) -> Result<Report> {
         let (lives, torn) = lives(&part)?;
         report.torn += torn;
         for life in lives {
-            report.count(&life, &world.dump);
+            report.count(&life, &context.dump);
             let before = report.violations.len();
             for property in &mut properties {
                 let name = property.name();
-                property.life(&life, &world, &mut Found { property: name, all: &mut report.violations });
+                property.life(&life, &context, &mut Found { property: name, all: &mut report.violations });
             }
             if report.violations.len() > before && report.evidence.len() < SHOWN_MAX {
-                report.evidence.push(evidence(&life, &world));
+                report.evidence.push(evidence(&life, &context));
             }
         }
     }
     for property in &mut properties {
         let name = property.name();
-        property.end(&world, &mut Found { property: name, all: &mut report.violations });
+        property.end(&context, &mut Found { property: name, all: &mut report.violations });
     }
     ensure!(
         report.torn <= options.torn_max,
@@ -229,16 +229,16 @@ pub fn must_hold(dir: tempfile::TempDir, dump: Dump, options: &Options) -> Resul
 }
 
 /// Formats the events of a job, together with the faults that happened during its lifetime.
-fn evidence(life: &Life, world: &World) -> String {
+fn evidence(life: &Life, context: &RunContext) -> String {
     let (first, last) = match (life.events.first(), life.events.last()) {
         (Some(first), Some(last)) => (first.t, last.t),
         _ => return String::new(),
     };
-    let around = world.events.iter().filter(|event| event.t >= first && event.t <= last);
+    let around = context.events.iter().filter(|event| event.t >= first && event.t <= last);
     let mut events: Vec<_> = life.events.iter().chain(around).collect();
     events.sort_by_key(|event| event.t);
     let lines = events.iter().take(60).map(|event| serde_json::to_string(event).unwrap_or_default());
-    let kept = world.dump.jobs.get(&life.id).map_or("not in the dump".to_owned(), |job| format!("{job:?}"));
+    let kept = context.dump.jobs.get(&life.id).map_or("not in the dump".to_owned(), |job| format!("{job:?}"));
     format!("job {}: {kept}\n  {}", life.id, lines.collect::<Vec<_>>().join("\n  "))
 }
 

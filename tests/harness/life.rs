@@ -1,4 +1,5 @@
-//! Reads a recorded history into one [`Life`] per job, and a [`World`] with the events that belong to no job.
+//! Reads a recorded history into one [`Life`] per job, and a [`RunContext`] with the events that belong
+//! to no job.
 
 use std::collections::{BTreeMap, HashMap};
 use std::path::Path;
@@ -177,7 +178,7 @@ fn begun(event: &Event, token: (u64, u64)) -> Run {
 
 /// The part of a history that does not belong to a single job.
 #[derive(Debug, Default)]
-pub struct World {
+pub struct RunContext {
     /// Events of faults, schedules and connections, in chronological order.
     pub events: Vec<Event>,
     /// The lease duration of the server under test, in microseconds.
@@ -186,14 +187,14 @@ pub struct World {
     pub dump: Dump,
 }
 
-impl World {
+impl RunContext {
     /// Reads the events that do not belong to a job. Also returns the number of truncated lines.
     ///
     /// # Errors
     /// Fails if the file cannot be read.
-    pub fn read(dir: &Path, lease_ms: u64, dump: Dump) -> Result<(World, usize)> {
+    pub fn read(dir: &Path, lease_ms: u64, dump: Dump) -> Result<(RunContext, usize)> {
         let (events, torn) = history::read(&history::common_file(dir))?;
-        Ok((World { events, lease_us: lease_ms * 1_000, dump }, torn))
+        Ok((RunContext { events, lease_us: lease_ms * 1_000, dump }, torn))
     }
 
     /// Returns the faults of process `victim` between `from` and `to`.

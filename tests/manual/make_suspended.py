@@ -17,51 +17,51 @@ import tempfile
 from pathlib import Path
 
 from pages import COMMANDS, PROJECT, Shell
-from suspended_jobs import CASES, FOLDER, WORKERS, Site
+from suspended_jobs import CASES, FOLDER, WORKERS, Deployment
 
 # Whatever the date of a test is, every retention that has begun before the upgrade has then passed.
 IN_THE_PAST = "env FAKETIME='@2020-01-01 00:00:00' FAKETIME_DONT_FAKE_MONOTONIC=1 LD_PRELOAD=$(echo /usr/lib/*/faketime/libfaketimeMT.so.1)"
 
 
-def enqueue(site, queue, name):
+def enqueue(deployment, queue, name):
     # With one attempt, a failed replay cannot hide behind a retry.
     body = {"kind": CASES[name].kind, "queue": queue, "payload": {}, "max_attempts": 1, "retention_ms": 3_600_000}
-    return site.request("/jobs", body)["id"]
+    return deployment.request("/jobs", body)["id"]
 
 
-def race_step(site, queue, is_early, is_ordered):
+def race_step(deployment, queue, is_early, is_ordered):
     """Sends the signal while the step runs, or after it has won. Returns the case and the job."""
     name = "signal won" if is_early and is_ordered else "step won"
-    job = enqueue(site, queue, name)
-    site.until(job, lambda _: (job, "check") in site.ledger())
+    job = enqueue(deployment, queue, name)
+    deployment.until(job, lambda _: (job, "check") in deployment.ledger())
     if is_early:
-        site.signal(job, "approved")
+        deployment.signal(job, "approved")
     if name == "signal won":
-        site.until(job, lambda _: (job, "took-approved") in site.ledger())
-    (site.shell.folder / f"gate-{job}").touch()
-    site.until_suspended(job, "go")
+        deployment.until(job, lambda _: (job, "took-approved") in deployment.ledger())
+    (deployment.shell.folder / f"gate-{job}").touch()
+    deployment.until_suspended(job, "go")
     if not is_early:
-        site.signal(job, "approved")
+        deployment.signal(job, "approved")
     return name, job
 
 
-def suspend_jobs(site, queue, is_ordered):
+def suspend_jobs(deployment, queue, is_ordered):
     # Without the order, the step wins although the signal is stored with an earlier time.
-    jobs = [race_step(site, queue, is_early, is_ordered) for is_early in (True, False)]
+    jobs = [race_step(deployment, queue, is_early, is_ordered) for is_early in (True, False)]
     for name, case in CASES.items():
         if case.kind != "race_step":
-            jobs.append((name, job := enqueue(site, queue, name)))
-            site.answer(job, case.before)
-            site.until_suspended(job, "second" if name == "children" else case.after[0])
+            jobs.append((name, job := enqueue(deployment, queue, name)))
+            deployment.answer(job, case.before)
+            deployment.until_suspended(job, "second" if name == "children" else case.after[0])
             if name == "decided race":
-                site.signal(job, "no")
+                deployment.signal(job, "no")
 
     def children():
-        return [it["state"] for it in site.request(f"/jobs?queue={queue}")["jobs"] if it["kind"] == "child"]
+        return [it["state"] for it in deployment.request(f"/jobs?queue={queue}")["jobs"] if it["kind"] == "child"]
 
-    site.until(job, lambda _: [it for it in children() if it != "succeeded"] == ["scheduled"])
+    deployment.until(job, lambda _: [it for it in children() if it != "succeeded"] == ["scheduled"])
     for _, job in jobs:
-        site.until_suspended(job)
+        deployment.until_suspended(job)
     return [{"queue": queue, "case": name, "id": job} for name, job in jobs]
 
 
@@ -69,14 +69,14 @@ def main(name, *values):
     jobs = []
     with tempfile.TemporaryDirectory(dir=PROJECT) as path, Shell(Path(path), COMMANDS) as shell:
         (shell.folder / "ledger").touch()
-        site = Site(shell, IN_THE_PAST)
+        deployment = Deployment(shell, IN_THE_PAST)
         for language in WORKERS:
             for defaults in ("", *values):
                 queue = f"{language}-{defaults or 'plain'}"
-                worker = site.start_worker(queue, defaults)
-                jobs += suspend_jobs(site, queue, is_ordered=not values or defaults == "2028")
+                worker = deployment.start_worker(queue, defaults)
+                jobs += suspend_jobs(deployment, queue, is_ordered=not values or defaults == "2028")
                 worker.stop(signal.SIGTERM)
-        site.server.stop(signal.SIGTERM)
+        deployment.server.stop(signal.SIGTERM)
         (shell.folder / "jobs.json").write_text(json.dumps(jobs, indent=2))
         with tarfile.open(FOLDER / f"{name}.tar.xz", "x:xz") as archive:
             for file in "store", "ledger", "jobs.json":

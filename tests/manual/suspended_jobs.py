@@ -50,7 +50,7 @@ CASES = {
 }
 
 
-class Site:
+class Deployment:
     """A server on the data directory `store`, and its workers."""
 
     def __init__(self, shell, wrapper=""):

@@ -7,20 +7,21 @@ import json
 
 import pytest
 from pages import COMMANDS, Shell
-from suspended_jobs import CASES, FOLDER, WORKERS, Site
+from suspended_jobs import CASES, FOLDER, WORKERS, Deployment
 
 ARCHIVES = sorted(FOLDER.glob("*.tar.xz"))
 assert ARCHIVES
 
 
-def finish(site, queue, jobs):
+def finish(deployment, queue, jobs):
     # The last child of the case "children" waits too.
-    (child,) = (it for it in site.request(f"/jobs?queue={queue}&state=scheduled")["jobs"] if it["kind"] == "child")
-    worker = site.start_worker(queue)
-    site.signal(child["id"], "go")
+    scheduled = deployment.request(f"/jobs?queue={queue}&state=scheduled")["jobs"]
+    (child,) = (it for it in scheduled if it["kind"] == "child")
+    worker = deployment.start_worker(queue)
+    deployment.signal(child["id"], "go")
     for job in jobs:
-        site.answer(job["id"], CASES[job["case"]].after)
-        site.until(job["id"], lambda state: state == "succeeded")
+        deployment.answer(job["id"], CASES[job["case"]].after)
+        deployment.until(job["id"], lambda state: state == "succeeded")
     worker.stop()
 
 
@@ -32,16 +33,16 @@ def test_suspended_jobs_finish_on_their_branches_and_repeat_no_effect(archive, l
         stored = json.loads((folder / "jobs.json").read_text())
         queues = sorted({job["queue"] for job in stored if job["queue"].startswith(language)})
         assert queues
-        site = Site(shell)
+        deployment = Deployment(shell)
         # The server would otherwise hold its deletions, because the store is years old.
         shell.run("windlass clock accept --yes")
         for queue in queues:
             jobs = [job for job in stored if job["queue"] == queue]
-            finish(site, queue, jobs)
+            finish(deployment, queue, jobs)
             for job in jobs:
-                case, result = CASES[job["case"]], site.request(f"/jobs/{job['id']}")["result"]
-                effects = [effect for owner, effect in site.ledger() if owner == job["id"]]
+                case, result = CASES[job["case"]], deployment.request(f"/jobs/{job['id']}")["result"]
+                effects = [effect for owner, effect in deployment.ledger() if owner == job["id"]]
                 assert (result, sorted(effects)) == (case.result, sorted(case.effects)), job
         # Each parent has three children, with one effect each. A child that is started again has another id.
         parents = sum(job["case"] == "children" for job in stored)
-        assert sum(effect == "work" for _, effect in site.ledger()) == 3 * parents
+        assert sum(effect == "work" for _, effect in deployment.ledger()) == 3 * parents

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 use windlass_core::{horizon, limits};
 use windlass_tests::api::text;
 
-use crate::workflows::Site;
+use crate::workflows::ApiServer;
 
 const MINUTE_MS: u64 = 60_000;
 const DAY_MS: u64 = 86_400_000;
@@ -19,19 +19,19 @@ fn fail_over_and_held_deletions_use_the_documented_times() {
 
 #[test]
 fn default_lease_is_eight_seconds() {
-    let site = Site::new();
-    site.ok("POST /jobs", &json!({"kind": "k"}));
-    assert_eq!(site.ok("POST /fetch", &json!({"wait_ms": 0}))["lease_ms"], 8_000);
+    let api = ApiServer::new();
+    api.ok("POST /jobs", &json!({"kind": "k"}));
+    assert_eq!(api.ok("POST /fetch", &json!({"wait_ms": 0}))["lease_ms"], 8_000);
 }
 
 #[test]
 fn job_with_one_attempt_survives_a_crashed_worker_only_with_redeliver() {
-    let site = Site::new();
+    let api = ApiServer::new();
     for (redeliver, state) in [(false, "dead"), (true, "ready")] {
-        let job = site.ok("POST /jobs", &json!({"kind": "k", "max_attempts": 1, "redeliver": redeliver}));
-        let fetched = site.ok("POST /fetch", &json!({"wait_ms": 0, "lease_ms": 60 * MINUTE_MS}));
-        site.ok(&format!("POST /workers/{}/lost", text(&fetched["worker"])), &json!({"reason": "signal 11"}));
-        site.until(&format!("/jobs/{}", text(&job["id"])), |view| view["state"] == state);
+        let job = api.ok("POST /jobs", &json!({"kind": "k", "max_attempts": 1, "redeliver": redeliver}));
+        let fetched = api.ok("POST /fetch", &json!({"wait_ms": 0, "lease_ms": 60 * MINUTE_MS}));
+        api.ok(&format!("POST /workers/{}/lost", text(&fetched["worker"])), &json!({"reason": "signal 11"}));
+        api.until(&format!("/jobs/{}", text(&job["id"])), |view| view["state"] == state);
     }
 }
 
@@ -47,16 +47,16 @@ fn lost_worker_uses_no_attempt_of_a_job_from_any_source() {
         ("POST /messages/news", json!({"kind": "k"}), 0),
         ("POST /messages/news", json!({"kind": "k", "redeliver": false}), 1),
     ] {
-        let site = Site::new();
-        site.ok("PUT /subscriptions/default", &json!({"topics": ["news"]}));
-        site.ok(request, &body);
+        let api = ApiServer::new();
+        api.ok("PUT /subscriptions/default", &json!({"topics": ["news"]}));
+        api.ok(request, &body);
         if request.contains("schedules") {
-            site.ok("POST /schedules/s/trigger", &json!({}));
+            api.ok("POST /schedules/s/trigger", &json!({}));
         }
-        let fetched = site.ok("POST /fetch", &json!({"wait_ms": 30_000, "lease_ms": 60 * MINUTE_MS}));
-        site.ok(&format!("POST /workers/{}/lost", text(&fetched["worker"])), &json!({"reason": "signal 11"}));
+        let fetched = api.ok("POST /fetch", &json!({"wait_ms": 30_000, "lease_ms": 60 * MINUTE_MS}));
+        api.ok(&format!("POST /workers/{}/lost", text(&fetched["worker"])), &json!({"reason": "signal 11"}));
         let path = format!("/jobs/{}", text(&fetched["jobs"][0]["id"]));
-        let job = site.until(&path, |view| view["crashes"] == 1);
+        let job = api.until(&path, |view| view["crashes"] == 1);
         assert_eq!(job["attempt"], attempts, "{request} {body}");
         assert_eq!(job.to_string().contains("redeliver"), attempts == 1, "{job}");
         assert!(!fetched.to_string().contains("redeliver"), "{fetched}");
@@ -71,14 +71,14 @@ fn copy_keeps_the_rule_for_lost_workers_unless_it_is_changed() {
         (false, json!({"headers": {"tenant": "a"}, "max_attempts": 5}), 1),
         (false, json!({"redeliver": true}), 0),
     ] {
-        let site = Site::new();
+        let api = ApiServer::new();
         let original =
-            site.ok("POST /jobs", &json!({"kind": "k", "delay_ms": 600 * MINUTE_MS, "redeliver": redeliver}));
+            api.ok("POST /jobs", &json!({"kind": "k", "delay_ms": 600 * MINUTE_MS, "redeliver": redeliver}));
         let copy =
-            site.ok(&format!("POST /jobs/{}/copy", text(&original["id"])), &json!({"changes": changes}));
-        let fetched = site.ok("POST /fetch", &json!({"wait_ms": 30_000, "lease_ms": 60 * MINUTE_MS}));
-        site.ok(&format!("POST /workers/{}/lost", text(&fetched["worker"])), &json!({"reason": "signal 11"}));
-        let job = site.until(&format!("/jobs/{}", text(&copy["id"])), |view| view["crashes"] == 1);
+            api.ok(&format!("POST /jobs/{}/copy", text(&original["id"])), &json!({"changes": changes}));
+        let fetched = api.ok("POST /fetch", &json!({"wait_ms": 30_000, "lease_ms": 60 * MINUTE_MS}));
+        api.ok(&format!("POST /workers/{}/lost", text(&fetched["worker"])), &json!({"reason": "signal 11"}));
+        let job = api.until(&format!("/jobs/{}", text(&copy["id"])), |view| view["crashes"] == 1);
         assert_eq!(job["redeliver"] == false, attempts == 1, "{job}");
         assert!(!job["headers"].to_string().contains("redeliver"), "{job}");
         assert_eq!(job["attempt"], attempts, "{redeliver} {changes}");
@@ -88,15 +88,15 @@ fn copy_keeps_the_rule_for_lost_workers_unless_it_is_changed() {
 /// Enqueues `count` jobs in one request, of which ten are due in each millisecond. Returns the longest time
 /// in milliseconds between a job's due time and its delivery.
 fn largest_lateness_ms(count: u64) -> u64 {
-    let site = Site::new();
+    let api = ApiServer::new();
     let job = |due_ms: u64| json!({"kind": "k", "delay_ms": due_ms, "payload": due_ms});
     let jobs: Value = (0..count).map(|n| job(MINUTE_MS + n / 10)).collect();
-    site.ok("POST /jobs/batch", &json!({"jobs": jobs}));
-    site.advance(MINUTE_MS - 1);
+    api.ok("POST /jobs/batch", &json!({"jobs": jobs}));
+    api.advance(MINUTE_MS - 1);
     let (mut delivered, mut largest_ms) = (0_u64, 0_u64);
     for now_ms in (MINUTE_MS - 1)..(MINUTE_MS + 60) {
         loop {
-            let fetched = site.fetch(json!({"wait_ms": 0, "count": 100}));
+            let fetched = api.fetch(json!({"wait_ms": 0, "count": 100}));
             if fetched.is_empty() {
                 break;
             }
@@ -107,7 +107,7 @@ fn largest_lateness_ms(count: u64) -> u64 {
                 delivered += 1;
             }
         }
-        site.advance(1);
+        api.advance(1);
     }
     assert_eq!(delivered, count);
     largest_ms
@@ -125,11 +125,11 @@ fn due_times_of_a_large_request_are_rounded_up_by_at_most_20_ms() {
 
 #[test]
 fn wait_without_a_timeout_lasts_until_its_signal() {
-    let site = Site::new();
-    let job = site.running_job("k", json!({}));
+    let api = ApiServer::new();
+    let job = api.running_job("k", json!({}));
     job.wait("go", None);
-    site.advance(365 * DAY_MS);
-    assert!(site.fetch(json!({"wait_ms": 0})).is_empty());
+    api.advance(365 * DAY_MS);
+    assert!(api.fetch(json!({"wait_ms": 0})).is_empty());
     job.signal("go", &json!(1));
-    assert_eq!(site.take("k").path(), job.path());
+    assert_eq!(api.take("k").path(), job.path());
 }

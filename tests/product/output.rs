@@ -11,7 +11,7 @@ use tokio::sync::Semaphore;
 use windlass_tests::api::{Leased, TIMEOUT, text};
 use windlass_worker::{Client, Job, JobCtx, OutputContent, OutputEvent, State, Worker};
 
-use crate::workflows::Site;
+use crate::workflows::ApiServer;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -29,25 +29,25 @@ fn summary(events: &Value) -> Value {
     events.as_array().into_iter().flatten().filter_map(main).collect()
 }
 
-fn read(site: &Site, job: &Leased, query: &str) -> Value {
-    summary(&site.get(&format!("{}/output{query}", job.path()))["events"])
+fn read(api: &ApiServer, job: &Leased, query: &str) -> Value {
+    summary(&api.get(&format!("{}/output{query}", job.path()))["events"])
 }
 
 #[test]
 fn late_reader_gets_output_progress_and_end_in_order_from_any_offset() {
-    let site = Site::new();
-    let job = site.running_job("k", json!({}));
+    let api = ApiServer::new();
+    let job = api.running_job("k", json!({}));
     let events = json!([{"value": "a"}, {"progress": {"percent": 50}}, {"value": null}, {"value": "c\n\nd"}]);
     for _ in 0..2 {
         job.report("output", json!({"index": 0, "events": events}));
     }
     job.ack(Value::Null);
-    assert_eq!(read(&site, &job, ""), json!(["a", 50, null, "c\n\nd", "succeeded"]));
+    assert_eq!(read(&api, &job, ""), json!(["a", 50, null, "c\n\nd", "succeeded"]));
     for query in ["?offset=2", "?last=1"] {
-        assert_eq!(read(&site, &job, query), json!([50, "c\n\nd", "succeeded"]));
+        assert_eq!(read(&api, &job, query), json!([50, "c\n\nd", "succeeded"]));
     }
     let headers = [("Accept", "text/event-stream"), ("Last-Event-ID", "2")];
-    let body = site.send(&format!("GET {}/output", job.path()), &headers, &Value::Null).unwrap().body;
+    let body = api.send(&format!("GET {}/output", job.path()), &headers, &Value::Null).unwrap().body;
     assert!(
         body.contains("id: 3\ndata: {\"type\":\"output\",\"value\":\"c\\n\\nd\",\"offset\":3}\n\n"),
         "{body}"
@@ -57,68 +57,68 @@ fn late_reader_gets_output_progress_and_end_in_order_from_any_offset() {
 
 #[test]
 fn only_the_current_lease_can_emit_and_a_retry_supersedes_the_earlier_run() {
-    let site = Site::new();
-    let first = site.running_job("k", json!({}));
+    let api = ApiServer::new();
+    let first = api.running_job("k", json!({}));
     emit(&first, &["old"]);
     first.report("release", json!({}));
-    let second = site.take("k");
+    let second = api.take("k");
     let body = |job: &Leased| job.with_lease(json!({"id": job.job["id"], "events": [{"value": "new"}]}));
-    site.refused(&format!("POST {}/output", first.path()), &body(&first), "stale_lease");
+    api.refused(&format!("POST {}/output", first.path()), &body(&first), "stale_lease");
     assert_eq!(
-        site.ok("POST /output", &json!({"jobs": [body(&first), body(&second)]})),
+        api.ok("POST /output", &json!({"jobs": [body(&first), body(&second)]})),
         json!({"stale": [0]})
     );
     let invalid = second.with_lease(json!({"events": [{"value": 1}, {}]}));
-    site.refused(&format!("POST {}/output", second.path()), &invalid, "invalid");
-    assert_eq!(read(&site, &second, ""), json!(["old", "discard", "new"]));
+    api.refused(&format!("POST {}/output", second.path()), &invalid, "invalid");
+    assert_eq!(read(&api, &second, ""), json!(["old", "discard", "new"]));
 }
 
 #[test]
 fn successful_run_without_output_supersedes_the_earlier_run() {
-    let site = Site::new();
-    let first = site.running_job("k", json!({}));
+    let api = ApiServer::new();
+    let first = api.running_job("k", json!({}));
     emit(&first, &["old"]);
     first.report("release", json!({}));
-    site.take("k").ack(Value::Null);
-    assert_eq!(read(&site, &first, ""), json!(["old", "discard", "succeeded"]));
-    assert_eq!(read(&site, &first, "?offset=2"), json!(["succeeded"]));
+    api.take("k").ack(Value::Null);
+    assert_eq!(read(&api, &first, ""), json!(["old", "discard", "succeeded"]));
+    assert_eq!(read(&api, &first, "?offset=2"), json!(["succeeded"]));
 }
 
 #[test]
 fn successful_compensation_supersedes_only_its_own_earlier_run() {
-    let site = Site::new();
+    let api = ApiServer::new();
     for (earlier, last, expected) in [
         (&[][..], &[][..], json!(["booked", "cancelled"])),
         (&["a", "b"], &["a"], json!(["booked", "a", "b", "discard", "cancelled"])),
     ] {
-        let job = site.running_job("k", json!({}));
+        let job = api.running_job("k", json!({}));
         job.report("wake-on-cancel", json!({}));
         emit(&job, &["booked"]);
         job.report("release", json!({}));
-        site.post(&format!("{}/cancel", job.path()));
+        api.post(&format!("{}/cancel", job.path()));
         for (values, end) in [(earlier, "release"), (last, "ack")] {
-            let run = site.take("k");
+            let run = api.take("k");
             for value in values {
                 emit(&run, &[value]);
             }
             run.report(end, json!({}));
         }
-        assert_eq!(read(&site, &job, ""), expected);
+        assert_eq!(read(&api, &job, ""), expected);
     }
 }
 
 #[test]
 fn reader_gets_an_end_after_a_death_a_cancellation_or_a_deletion() {
-    let site = Site::new();
+    let api = ApiServer::new();
     for (route, state) in [
         ("", "dead"),
         ("POST JOB/cancel", "cancelled"),
         ("DELETE JOB", "deleted"),
         ("DELETE /queues/default", "deleted"),
     ] {
-        let job = site.running_job("k", json!({}));
+        let job = api.running_job("k", json!({}));
         let follow = |timeout_ms: u64| {
-            site.ok(
+            api.ok(
                 "POST /jobs/follow",
                 &json!({"jobs": [{"id": job.job["id"], "seen": 0}], "timeout_ms": timeout_ms}),
             )
@@ -130,56 +130,56 @@ fn reader_gets_an_end_after_a_death_a_cancellation_or_a_deletion() {
                 job.die("no");
             } else {
                 job.report("release", json!({}));
-                site.ok(&route.replace("JOB", &job.path()), &Value::Null);
+                api.ok(&route.replace("JOB", &job.path()), &Value::Null);
             }
             assert_eq!(summary(&reader.join().unwrap()["jobs"][0]["events"]), json!([state]));
         });
     }
-    site.refused("GET /jobs/01010101-0101-0101-0101-010101010101/output", &Value::Null, "not_found");
+    api.refused("GET /jobs/01010101-0101-0101-0101-010101010101/output", &Value::Null, "not_found");
 }
 
 #[test]
 fn output_stays_for_an_hour_or_for_the_retention_of_its_job() {
     for (options, kept_ms) in [(json!({}), HOUR_MS), (json!({"retention_ms": 3 * HOUR_MS}), 3 * HOUR_MS)] {
-        let site = Site::new();
-        let job = site.running_job("k", options);
+        let api = ApiServer::new();
+        let job = api.running_job("k", options);
         emit(&job, &["a"]);
         job.ack(Value::Null);
-        site.advance(kept_ms - 600_000);
-        assert_eq!(read(&site, &job, ""), json!(["a", "succeeded"]));
-        site.advance(700_000);
-        site.until(&format!("{}/output?offset=1", job.path()), |page| page["events"][0]["type"] == "dropped");
+        api.advance(kept_ms - 600_000);
+        assert_eq!(read(&api, &job, ""), json!(["a", "succeeded"]));
+        api.advance(700_000);
+        api.until(&format!("{}/output?offset=1", job.path()), |page| page["events"][0]["type"] == "dropped");
         if kept_ms == HOUR_MS {
-            assert_eq!(site.get(&format!("{}/output", job.path()))["events"][0]["type"], "dropped");
-            assert_eq!(site.get(&job.path())["kind"], "k", "the job stays for longer than its output");
+            assert_eq!(api.get(&format!("{}/output", job.path()))["events"][0]["type"], "dropped");
+            assert_eq!(api.get(&job.path())["kind"], "k", "the job stays for longer than its output");
         }
     }
 }
 
 #[test]
 fn progress_lasts_across_a_wait_and_a_restart_but_the_released_member_does_not() {
-    let mut site = Site::with(&[]);
-    let job = site.running_job("k", json!({}));
+    let mut api = ApiServer::with(&[]);
+    let job = api.running_job("k", json!({}));
     job.report("progress", json!({"percent": 25}));
     assert_eq!(job.view()["last_progress"], json!({"percent": 25, "message": ""}));
     let progress = json!({"percent": 75, "message": "almost", "data": {"rows": 3}});
     job.report("output", json!({"events": [{"progress": progress}]}));
     assert_eq!(job.view()["progress"], json!([75, "almost"]));
     job.wait("approved", None);
-    site.server.kill().unwrap();
-    site.server.restart().unwrap();
+    api.server.kill().unwrap();
+    api.server.restart().unwrap();
     assert_eq!((&job.view()["progress"], &job.view()["last_progress"]), (&Value::Null, &progress));
-    assert_eq!(read(&site, &job, ""), json!([75]));
+    assert_eq!(read(&api, &job, ""), json!([75]));
 }
 
 #[test]
 fn request_for_many_jobs_returns_only_those_with_news() {
-    let site = Site::new();
-    site.ok("POST /jobs/batch", &json!({"jobs": vec![json!({"kind": "k"}); 256]}));
-    let (job, idle) = (site.take("k"), site.jobs("default", "ready"));
+    let api = ApiServer::new();
+    api.ok("POST /jobs/batch", &json!({"jobs": vec![json!({"kind": "k"}); 256]}));
+    let (job, idle) = (api.take("k"), api.jobs("default", "ready"));
     emit(&job, &["a"]);
     let jobs: Value = idle.iter().chain([&job.job]).map(|job| json!({"id": job["id"], "seen": 0})).collect();
-    let pages = site.ok("POST /jobs/follow", &json!({"jobs": jobs, "timeout_ms": 0}))["jobs"].take();
+    let pages = api.ok("POST /jobs/follow", &json!({"jobs": jobs, "timeout_ms": 0}))["jobs"].take();
     assert_eq!(
         (&pages[0]["index"], summary(&pages[0]["events"]), &pages[1]),
         (&json!(255), json!(["a"]), &Value::Null)
@@ -188,14 +188,14 @@ fn request_for_many_jobs_returns_only_those_with_news() {
 
 #[test]
 fn web_token_acts_on_single_jobs_and_workflows_of_its_queues() {
-    let site = Site::new();
+    let api = ApiServer::new();
     let admin =
-        site.with_token(text(&site.ok("POST /tokens", &json!({"name": "admin", "role": "admin"}))["secret"]));
+        api.with_token(text(&api.ok("POST /tokens", &json!({"name": "admin", "role": "admin"}))["secret"]));
     let made = admin.ok("POST /tokens", &json!({"name": "site", "role": "web", "queues": ["default"]}));
     assert_eq!(json!([made["name"], made["role"], made["web"]]), json!(["site", "producer", true]));
     admin.refused("POST /tokens", &json!({"name": "site", "role": "viewer"}), "conflict");
     admin.refused("POST /tokens", &json!({"name": "a (web)", "role": "producer"}), "invalid");
-    let web = site.with_token(text(&made["secret"]));
+    let web = api.with_token(text(&made["secret"]));
     let hidden = admin.ok("POST /jobs", &json!({"kind": "k", "queue": "payroll"}));
     web.ok("POST /jobs", &json!({"kind": "k"}));
     assert_eq!(web.get("/jobs/summary?within_ms=10000")["counts"]["ready"], 1);
@@ -238,16 +238,16 @@ async fn count(State(gate): State<Arc<Semaphore>>, job: JobCtx) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn rust_followers_get_each_value_once_although_the_server_is_killed() -> Result<()> {
-    let (mut site, gate) = (Site::with(&["--lease", "1m", "--grace", "1m"]), Arc::new(Semaphore::new(0)));
-    let client = Client::connect(site.server.address()).await?;
-    let worker = Worker::builder(site.server.address()).gossip(false).state(Arc::clone(&gate));
+    let (mut api, gate) = (ApiServer::with(&["--lease", "1m", "--grace", "1m"]), Arc::new(Semaphore::new(0)));
+    let client = Client::connect(api.server.address()).await?;
+    let worker = Worker::builder(api.server.address()).gossip(false).state(Arc::clone(&gate));
     let _worker = worker.handle("count", count).build().start()?;
     let job = client.job(client.enqueue(Job::of_kind("count")).await?.id);
     let mut early = job.follow(0).await?;
     assert_eq!(early.next().await?.map(|event| event.offset), Some(1));
-    site.server.kill()?;
+    api.server.kill()?;
     gate.add_permits(1);
-    site.server.restart()?;
+    api.server.restart()?;
     let readers = [early, job.follow(1).await?].map(|it| it.into_stream().try_collect::<Vec<OutputEvent>>());
     let expected =
         Value::from_iter((1..12_000).chain([100, 12_000]).map(Value::from).chain([json!("succeeded")]));
@@ -261,14 +261,14 @@ async fn rust_followers_get_each_value_once_although_the_server_is_killed() -> R
 #[tokio::test]
 #[ignore = "long"]
 async fn rust_job_succeeds_beyond_the_limits_and_its_reader_is_told() -> Result<()> {
-    let site = Site::new();
-    let client = Client::connect(site.server.address()).await?;
+    let api = ApiServer::new();
+    let client = Client::connect(api.server.address()).await?;
     let flood = |job: JobCtx| async move {
         job.log("begun");
         job.emit(&"x".repeat(70_000));
         (0..200).for_each(|_| job.emit(&"x".repeat(60_000)));
     };
-    let _worker = Worker::builder(site.server.address()).handle("flood", flood).build().start()?;
+    let _worker = Worker::builder(api.server.address()).handle("flood", flood).build().start()?;
     let job = client.job(client.enqueue(Job::of_kind("flood").live_log(true)).await?.id);
     job.wait::<()>(TIMEOUT).await?;
     let events: Vec<OutputEvent> = job.follow(0).await?.into_stream().try_collect().await?;

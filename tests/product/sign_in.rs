@@ -3,20 +3,20 @@
 use serde_json::{Value, json};
 use windlass_tests::api::text;
 
-use crate::workflows::Site;
+use crate::workflows::ApiServer;
 
 #[test]
 fn only_the_token_of_a_proxy_names_a_user_and_never_with_a_higher_role() {
-    let site = Site::new();
+    let api = ApiServer::new();
     let admin =
-        site.with_token(text(&site.ok("POST /tokens", &json!({"name": "a", "role": "admin"}))["secret"]));
-    let create = |spec: Value| site.with_token(text(&admin.ok("POST /tokens", &spec)["secret"]));
+        api.with_token(text(&api.ok("POST /tokens", &json!({"name": "a", "role": "admin"}))["secret"]));
+    let create = |spec: Value| api.with_token(text(&admin.ok("POST /tokens", &spec)["secret"]));
     let proxy = create(json!({"name": "sso", "role": "operator", "proxy": true}));
     let viewer = create(json!({"name": "plain", "role": "viewer"}));
     admin.refused("POST /tokens", &json!({"name": "w", "role": "worker", "proxy": true}), "invalid");
     admin.ok("POST /jobs", &json!({"kind": "k"}));
     let (user, role) = (("Windlass-User", "first"), |name| ("Windlass-Role", name));
-    for (api, headers, status) in [
+    for (client, headers, status) in [
         (&viewer, vec![user, role("operator")], 403),
         (&proxy, vec![role("operator")], 401),
         (&proxy, vec![user], 403),
@@ -25,7 +25,7 @@ fn only_the_token_of_a_proxy_names_a_user_and_never_with_a_higher_role() {
         (&proxy, vec![user, role("operator"), role("viewer")], 401),
         (&proxy, vec![user, role("operator"), ("X-Forwarded-For", "192.0.2.1, 192.0.2.2")], 200),
     ] {
-        let answer = api.send("POST /queues/default/pause", &headers, &Value::Null).unwrap();
+        let answer = client.send("POST /queues/default/pause", &headers, &Value::Null).unwrap();
         assert_eq!(answer.status, status, "{headers:?}: {}", answer.body);
     }
     let log = admin.get("/audit").to_string();

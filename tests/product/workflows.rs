@@ -30,13 +30,13 @@ const DAY_MS: u64 = 24 * HOUR_MS;
 const MIB: usize = 1 << 20;
 
 /// A server for one test.
-pub(crate) struct Site {
+pub(crate) struct ApiServer {
     pub(crate) server: Server,
     pub(crate) api: Api,
     dir: TempDir,
 }
 
-impl Deref for Site {
+impl Deref for ApiServer {
     type Target = Api;
 
     fn deref(&self) -> &Api {
@@ -44,16 +44,16 @@ impl Deref for Site {
     }
 }
 
-impl Site {
+impl ApiServer {
     /// Starts a server with the memory store and the test clock.
-    pub(crate) fn new() -> Site {
-        Site::with(&["--test"])
+    pub(crate) fn new() -> ApiServer {
+        ApiServer::with(&["--test"])
     }
 
-    pub(crate) fn with(flags: &[&str]) -> Site {
+    pub(crate) fn with(flags: &[&str]) -> ApiServer {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let server = Server::start(&dir.path().join("data"), flags).expect("the server starts");
-        Site { api: Api::new(server.http), server, dir }
+        ApiServer { api: Api::new(server.http), server, dir }
     }
 
     /// Enqueues a job with these options in the queue `default`, and fetches it.

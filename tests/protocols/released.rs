@@ -10,7 +10,7 @@ use windlass_core::wire::{decode_exact, encode_into};
 use windlass_dashboard::ROUTES;
 
 use crate::access::native::requests;
-use crate::http::support::Site;
+use crate::http::support::ApiServer;
 
 const RECORD: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/protocols/released.txt");
 
@@ -33,7 +33,7 @@ fn members(object: &Value) -> impl Iterator<Item = (&String, &Value)> {
 
 /// Returns a line for each parameter, body and successful response, and for each member of a schema.
 fn openapi_lines() -> Vec<String> {
-    let (mut document, mut lines) = (Site::open().get("/api/v1/openapi.json"), Vec::new());
+    let (mut document, mut lines) = (ApiServer::open().get("/api/v1/openapi.json"), Vec::new());
     remove_texts(&mut document);
     for (path, methods) in members(&document["paths"]) {
         for (method, operation) in members(methods) {

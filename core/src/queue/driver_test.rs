@@ -13,7 +13,7 @@ use crate::wire::Token;
 const ANN: WorkerId = WorkerId([1; 16]);
 const LEASE_MS: u64 = 1_000;
 
-struct Bench {
+struct DrivenQueue {
     driver: Driver<Plain>,
     now: Now,
     progress: Progress,
@@ -45,8 +45,8 @@ impl SessionLink for (WorkerId, u64) {
     }
 }
 
-impl Bench {
-    fn new() -> Bench {
+impl DrivenQueue {
+    fn new() -> DrivenQueue {
         let now = Now { wall: Timestamp(1_000), mono: Mono(0) };
         let config = QueueConfig {
             epoch: 1,
@@ -60,9 +60,9 @@ impl Bench {
         };
         let (queue, first) = Queue::create(QueueName::default(), 1, config, now);
         let driver = Driver::new(queue, first, Plain);
-        let mut bench = Bench { driver, now, progress: Progress::default() };
-        bench.all_durable();
-        bench
+        let mut queue = DrivenQueue { driver, now, progress: Progress::default() };
+        queue.all_durable();
+        queue
     }
 
     /// Polls the driver until it is idle, and returns a short description of each output.
@@ -122,24 +122,24 @@ fn enqueue(n: u8) -> Op<Plain> {
 
 #[test]
 fn reply_waits_for_its_own_commit_but_not_for_later_commits() {
-    let mut bench = Bench::new();
-    let last = bench.driver.queue().tickets().0;
-    assert_eq!(bench.enqueue(1), [format!("submit {}", last + 1)]);
-    assert_eq!(bench.enqueue(2), [format!("submit {}", last + 2)]);
-    assert_eq!(bench.durable(last + 1), ["answer 1: true"]);
-    assert_eq!(bench.durable(last + 2), ["answer 2: true"]);
+    let mut queue = DrivenQueue::new();
+    let last = queue.driver.queue().tickets().0;
+    assert_eq!(queue.enqueue(1), [format!("submit {}", last + 1)]);
+    assert_eq!(queue.enqueue(2), [format!("submit {}", last + 2)]);
+    assert_eq!(queue.durable(last + 1), ["answer 1: true"]);
+    assert_eq!(queue.durable(last + 2), ["answer 2: true"]);
 }
 
 #[test]
 fn pending_delivery_is_dropped_when_the_worker_opens_a_new_session() {
-    let mut bench = Bench::new();
-    bench.enqueue(1);
-    bench.all_durable();
-    assert!(matches!(&bench.fetch(1)[..], [submit] if submit.starts_with("submit")));
+    let mut queue = DrivenQueue::new();
+    queue.enqueue(1);
+    queue.all_durable();
+    assert!(matches!(&queue.fetch(1)[..], [submit] if submit.starts_with("submit")));
     let resume = Op::Resume { link: (ANN, 2), leases: Vec::new(), then: 9 };
-    bench.driver.take([resume]);
-    bench.poll();
-    let outputs = bench.durable(bench.driver.queue().tickets().0);
+    queue.driver.take([resume]);
+    queue.poll();
+    let outputs = queue.durable(queue.driver.queue().tickets().0);
     assert!(outputs.contains(&"answer 9: true".to_owned()), "{outputs:?}");
     assert!(outputs.iter().all(|outputs| !outputs.starts_with("deliver")), "{outputs:?}");
 }
@@ -148,37 +148,37 @@ fn pending_delivery_is_dropped_when_the_worker_opens_a_new_session() {
 /// executed.
 #[test]
 fn delivery_is_dropped_if_a_new_session_begins_before_it_is_sent() {
-    let mut bench = Bench::new();
-    bench.enqueue(1);
-    bench.all_durable();
-    bench.fetch(1);
-    bench.driver.take([Op::Resume { link: (ANN, 2), leases: Vec::new(), then: 9 }]);
-    let outputs = bench.durable(bench.driver.queue().tickets().0);
+    let mut queue = DrivenQueue::new();
+    queue.enqueue(1);
+    queue.all_durable();
+    queue.fetch(1);
+    queue.driver.take([Op::Resume { link: (ANN, 2), leases: Vec::new(), then: 9 }]);
+    let outputs = queue.durable(queue.driver.queue().tickets().0);
     assert!(outputs.iter().all(|outputs| !outputs.starts_with("deliver")), "{outputs:?}");
 }
 
 #[test]
 fn resume_from_an_outdated_worker_session_does_not_end_any_lease() {
-    let mut bench = Bench::new();
-    bench.enqueue(1);
-    bench.fetch(2);
-    bench.all_durable();
-    bench.driver.take([Op::Resume { link: (ANN, 1), leases: Vec::new(), then: 9 }]);
-    assert_eq!(bench.poll(), ["answer 9: false"]);
-    assert!(bench.driver.queue().is_leased(&JobId([1; 16]), Token { epoch: 1, delivery: 1 }));
+    let mut queue = DrivenQueue::new();
+    queue.enqueue(1);
+    queue.fetch(2);
+    queue.all_durable();
+    queue.driver.take([Op::Resume { link: (ANN, 1), leases: Vec::new(), then: 9 }]);
+    assert_eq!(queue.poll(), ["answer 9: false"]);
+    assert!(queue.driver.queue().is_leased(&JobId([1; 16]), Token { epoch: 1, delivery: 1 }));
 }
 
 #[test]
 fn blocking_fetch_receives_jobs_enqueued_together_in_one_delivery() {
-    let mut bench = Bench::new();
-    bench.driver.take([blocking_fetch(1, 5)]);
-    assert_eq!(bench.poll(), [""; 0]);
-    bench.driver.take([enqueue(1), enqueue(2)]);
-    bench.poll();
-    let outputs = bench.durable(bench.driver.queue().tickets().0);
+    let mut queue = DrivenQueue::new();
+    queue.driver.take([blocking_fetch(1, 5)]);
+    assert_eq!(queue.poll(), [""; 0]);
+    queue.driver.take([enqueue(1), enqueue(2)]);
+    queue.poll();
+    let outputs = queue.durable(queue.driver.queue().tickets().0);
     assert_eq!(outputs, ["answer 1: true", "answer 2: true", "deliver 2"]);
-    bench.enqueue(3);
-    let outputs = bench.durable(bench.driver.queue().tickets().0);
+    queue.enqueue(3);
+    let outputs = queue.durable(queue.driver.queue().tickets().0);
     assert_eq!(
         outputs,
         ["answer 3: true", "events 1"],
@@ -188,12 +188,12 @@ fn blocking_fetch_receives_jobs_enqueued_together_in_one_delivery() {
 
 #[test]
 fn blocking_fetch_still_uses_the_worker_labels_after_the_queue_is_deleted() {
-    let mut bench = Bench::new();
-    bench.driver.take([blocking_fetch(1, 1)]);
-    bench.all_durable();
-    bench.driver.recreate(bench.now, 2, &bench.progress);
-    assert_eq!(bench.poll(), [""; 0]);
-    assert_eq!(bench.driver.queue().labels_of(&ANN), ["gpu"]);
+    let mut queue = DrivenQueue::new();
+    queue.driver.take([blocking_fetch(1, 1)]);
+    queue.all_durable();
+    queue.driver.recreate(queue.now, 2, &queue.progress);
+    assert_eq!(queue.poll(), [""; 0]);
+    assert_eq!(queue.driver.queue().labels_of(&ANN), ["gpu"]);
 }
 
 #[test]
@@ -204,89 +204,89 @@ fn blocking_fetch_is_cancelled_by_a_new_fetch_or_a_closed_session() {
         (Op::Resume { link: (ANN, 2), leases: Vec::new(), then: 9 }, &["answer 9: true"]),
     ];
     for (ending, outputs) in endings {
-        let mut bench = Bench::new();
-        bench.driver.take([blocking_fetch(1, 1), ending]);
-        assert_eq!(bench.poll(), outputs);
-        bench.enqueue(1);
-        assert_eq!(bench.driver.queue().length().jobs, 1, "the job still waits");
+        let mut queue = DrivenQueue::new();
+        queue.driver.take([blocking_fetch(1, 1), ending]);
+        assert_eq!(queue.poll(), outputs);
+        queue.enqueue(1);
+        assert_eq!(queue.driver.queue().length().jobs, 1, "the job still waits");
     }
 }
 
 /// Returns a queue whose only job is leased in a commit that is still in flight, and the ticket of that
 /// commit.
-fn with_held_delivery() -> (Bench, Ticket) {
-    let mut bench = Bench::new();
-    bench.enqueue(1);
-    bench.all_durable();
-    bench.fetch(1);
-    let leased = bench.driver.queue().tickets().0;
-    (bench, leased)
+fn with_held_delivery() -> (DrivenQueue, Ticket) {
+    let mut queue = DrivenQueue::new();
+    queue.enqueue(1);
+    queue.all_durable();
+    queue.fetch(1);
+    let leased = queue.driver.queue().tickets().0;
+    (queue, leased)
 }
 
 #[test]
 fn lease_does_not_run_out_while_its_delivery_waits_for_the_commit() {
-    let (mut bench, leased) = with_held_delivery();
-    bench.now = Now { wall: bench.now.wall.plus_ms(LEASE_MS), mono: bench.now.mono.plus_ms(LEASE_MS) };
-    bench.driver.tick();
-    bench.poll();
-    assert_eq!(bench.durable(leased), ["deliver 1"]);
+    let (mut queue, leased) = with_held_delivery();
+    queue.now = Now { wall: queue.now.wall.plus_ms(LEASE_MS), mono: queue.now.mono.plus_ms(LEASE_MS) };
+    queue.driver.tick();
+    queue.poll();
+    assert_eq!(queue.durable(leased), ["deliver 1"]);
 }
 
 #[test]
 fn job_is_not_delivered_and_uses_no_attempt_if_its_lease_ended_before_the_commit() {
     let worker = ANN;
-    let (mut bench, leased) = with_held_delivery();
-    bench.driver.take([Op::Tell(Command::Lost { worker, why: String::new() })]);
-    bench.poll();
-    assert_eq!(bench.durable(leased), ["deliver 0"]);
+    let (mut queue, leased) = with_held_delivery();
+    queue.driver.take([Op::Tell(Command::Lost { worker, why: String::new() })]);
+    queue.poll();
+    assert_eq!(queue.durable(leased), ["deliver 0"]);
     for ending in [Op::Away { worker, session: 1 }, Op::Lost { worker, session: 1, why: String::new() }] {
-        let (mut bench, _) = with_held_delivery();
-        bench.driver.take([ending]);
-        bench.poll();
-        assert_eq!((bench.driver.queue().length().jobs, bench.driver.queue().totals().failed), (1, 0));
+        let (mut queue, _) = with_held_delivery();
+        queue.driver.take([ending]);
+        queue.poll();
+        assert_eq!((queue.driver.queue().length().jobs, queue.driver.queue().totals().failed), (1, 0));
     }
 }
 
 #[test]
 fn queued_lease_renewal_is_applied_before_a_later_tick() {
-    let mut bench = Bench::new();
-    bench.enqueue(1);
-    bench.fetch(1);
-    bench.all_durable();
-    bench.now = Now { wall: bench.now.wall.plus_ms(LEASE_MS), mono: bench.now.mono.plus_ms(LEASE_MS) };
-    bench.driver.take([Op::Tell(Command::Renew { worker: ANN })]);
-    bench.driver.tick();
-    bench.poll();
-    assert_eq!(bench.driver.queue().running().count(), 1);
+    let mut queue = DrivenQueue::new();
+    queue.enqueue(1);
+    queue.fetch(1);
+    queue.all_durable();
+    queue.now = Now { wall: queue.now.wall.plus_ms(LEASE_MS), mono: queue.now.mono.plus_ms(LEASE_MS) };
+    queue.driver.take([Op::Tell(Command::Renew { worker: ANN })]);
+    queue.driver.tick();
+    queue.poll();
+    assert_eq!(queue.driver.queue().running().count(), 1);
 }
 
 #[test]
 fn batch_refused_by_a_busy_writer_is_resubmitted_before_later_ones() {
-    let mut bench = Bench::new();
-    let last = bench.driver.queue().tickets().0;
-    bench.driver.take([enqueue(1)]);
-    assert!(matches!(bench.driver.poll(bench.now), Some(Output::Submit(..))));
-    bench.driver.writer_busy();
-    assert_eq!(bench.enqueue(2), [""; 0]);
-    assert!(!bench.driver.all_submitted());
-    assert_eq!(bench.poll(), [format!("submit {}", last + 1), format!("submit {}", last + 2)]);
+    let mut queue = DrivenQueue::new();
+    let last = queue.driver.queue().tickets().0;
+    queue.driver.take([enqueue(1)]);
+    assert!(matches!(queue.driver.poll(queue.now), Some(Output::Submit(..))));
+    queue.driver.writer_busy();
+    assert_eq!(queue.enqueue(2), [""; 0]);
+    assert!(!queue.driver.all_submitted());
+    assert_eq!(queue.poll(), [format!("submit {}", last + 1), format!("submit {}", last + 2)]);
 }
 
 #[test]
 fn batches_are_resent_in_order_after_a_full_disk() {
-    let mut bench = Bench::new();
-    let last = bench.driver.queue().tickets().0;
-    bench.enqueue(1);
-    bench.enqueue(2);
+    let mut queue = DrivenQueue::new();
+    let last = queue.driver.queue().tickets().0;
+    queue.enqueue(1);
+    queue.enqueue(2);
     for ticket in [last + 1, last + 2] {
-        bench.progress.answer(ticket, Err(CommitError::Full(String::new())));
+        queue.progress.answer(ticket, Err(CommitError::Full(String::new())));
     }
-    bench.driver.progressed(bench.now, &bench.progress);
-    assert_eq!(bench.poll(), ["full"]);
-    assert_eq!(bench.enqueue(3), [""; 0], "no batch overtakes the failed batches");
-    bench.progress.error = None;
-    bench.driver.resend(&bench.progress);
-    assert_eq!(bench.poll(), [1, 2, 3].map(|n| format!("submit {}", last + n)));
+    queue.driver.progressed(queue.now, &queue.progress);
+    assert_eq!(queue.poll(), ["full"]);
+    assert_eq!(queue.enqueue(3), [""; 0], "no batch overtakes the failed batches");
+    queue.progress.error = None;
+    queue.driver.resend(&queue.progress);
+    assert_eq!(queue.poll(), [1, 2, 3].map(|n| format!("submit {}", last + n)));
 }
 
 fn publish(n: u8) -> Op<Plain> {
@@ -298,45 +298,45 @@ fn publish(n: u8) -> Op<Plain> {
 
 #[test]
 fn length_limit_is_applied_after_earlier_publishes_are_enqueued() {
-    let mut bench = Bench::new();
-    bench.driver.set_closed(Some(ApiError::new(ErrorCode::Busy, "no room")));
-    bench.driver.take([publish(1), publish(2), Op::Tell(Command::Trim(Length { jobs: 1, ..Length::MAX }))]);
-    assert_eq!(bench.poll(), [""; 0]);
-    bench.driver.set_closed(None);
-    bench.all_durable();
-    assert!(bench.driver.has_no_ops());
-    assert_eq!(bench.driver.queue().ready_count(), 1);
+    let mut queue = DrivenQueue::new();
+    queue.driver.set_closed(Some(ApiError::new(ErrorCode::Busy, "no room")));
+    queue.driver.take([publish(1), publish(2), Op::Tell(Command::Trim(Length { jobs: 1, ..Length::MAX }))]);
+    assert_eq!(queue.poll(), [""; 0]);
+    queue.driver.set_closed(None);
+    queue.all_durable();
+    assert!(queue.driver.has_no_ops());
+    assert_eq!(queue.driver.queue().ready_count(), 1);
 }
 
 #[test]
 fn full_queue_accepts_messages_that_were_already_published() {
-    let mut bench = Bench::new();
+    let mut queue = DrivenQueue::new();
     let limits = crate::requests::LengthLimits::new(Some(0), None);
-    bench.driver.take([Op::Ask(Command::change_settings(RequestId(9), limits), 9), publish(1)]);
-    bench.all_durable();
-    assert_eq!(bench.driver.queue().ready_count(), 1);
-    assert_eq!(bench.enqueue(2), ["answer 2: false"]);
+    queue.driver.take([Op::Ask(Command::change_settings(RequestId(9), limits), 9), publish(1)]);
+    queue.all_durable();
+    assert_eq!(queue.driver.queue().ready_count(), 1);
+    assert_eq!(queue.enqueue(2), ["answer 2: false"]);
 }
 
 #[test]
 fn publishes_are_queued_in_order_while_the_queue_refuses_new_jobs() {
-    let mut bench = Bench::new();
-    let last = bench.driver.queue().tickets().0;
-    bench.driver.set_closed(Some(ApiError::new(ErrorCode::Busy, "no room")));
-    bench.driver.take([publish(1), enqueue(2), publish(3)]);
-    assert_eq!(bench.poll(), ["answer 2: false"]);
-    assert!(bench.driver.published() == Length { jobs: 2, bytes: 2 } && !bench.driver.has_no_ops());
-    bench.driver.set_closed(None);
-    bench.driver.take([publish(4)]);
-    assert_eq!(bench.poll(), [format!("submit {}", last + 3)], "together");
-    let all = bench.durable(last + 3);
+    let mut queue = DrivenQueue::new();
+    let last = queue.driver.queue().tickets().0;
+    queue.driver.set_closed(Some(ApiError::new(ErrorCode::Busy, "no room")));
+    queue.driver.take([publish(1), enqueue(2), publish(3)]);
+    assert_eq!(queue.poll(), ["answer 2: false"]);
+    assert!(queue.driver.published() == Length { jobs: 2, bytes: 2 } && !queue.driver.has_no_ops());
+    queue.driver.set_closed(None);
+    queue.driver.take([publish(4)]);
+    assert_eq!(queue.poll(), [format!("submit {}", last + 3)], "together");
+    let all = queue.durable(last + 3);
     assert_eq!(all, [1, 3, 4].map(|n| format!("answer {n}: true")));
-    bench.driver.set_closed(Some(ApiError::new(ErrorCode::Busy, "no room")));
-    bench.driver.take([publish(5)]);
-    bench.poll();
-    bench.driver.stop(CommitError::Failed("no".to_owned()));
+    queue.driver.set_closed(Some(ApiError::new(ErrorCode::Busy, "no room")));
+    queue.driver.take([publish(5)]);
+    queue.poll();
+    queue.driver.stop(CommitError::Failed("no".to_owned()));
     assert_eq!(
-        bench.poll(),
+        queue.poll(),
         ["stopped", "answer 5: false"],
         "a waiting publish is refused when the queue stops"
     );
@@ -344,66 +344,66 @@ fn publishes_are_queued_in_order_while_the_queue_refuses_new_jobs() {
 
 #[test]
 fn suspended_queue_submits_earlier_batches_and_postpones_later_operations() {
-    let mut bench = Bench::new();
-    let last = bench.driver.queue().tickets().0;
-    bench.driver.take([enqueue(1), Op::Exclusive("exclusive", 5), enqueue(2)]);
-    assert_eq!(bench.poll(), [format!("submit {}", last + 1), "exclusive".to_owned()]);
-    assert!(bench.driver.is_waiting());
-    bench.driver.go_on(5, Ok(Reply::Done(0)));
-    assert_eq!(bench.poll(), ["answer 5: true".to_owned(), format!("submit {}", last + 2)]);
+    let mut queue = DrivenQueue::new();
+    let last = queue.driver.queue().tickets().0;
+    queue.driver.take([enqueue(1), Op::Exclusive("exclusive", 5), enqueue(2)]);
+    assert_eq!(queue.poll(), [format!("submit {}", last + 1), "exclusive".to_owned()]);
+    assert!(queue.driver.is_waiting());
+    queue.driver.go_on(5, Ok(Reply::Done(0)));
+    assert_eq!(queue.poll(), ["answer 5: true".to_owned(), format!("submit {}", last + 2)]);
 }
 
 #[test]
 fn failed_commit_refuses_pending_and_later_requests() {
-    let mut bench = Bench::new();
-    bench.enqueue(1);
-    let ticket = bench.driver.queue().tickets().0;
-    bench.progress.answer(ticket, Err(CommitError::Failed("no".to_owned())));
-    bench.driver.progressed(bench.now, &bench.progress);
-    assert_eq!(bench.poll(), ["answer 1: false", "stopped"]);
-    assert_eq!(bench.enqueue(2), ["answer 2: false"]);
-    assert_eq!(bench.fetch(1), ["deliver 0"]);
-    assert_eq!(bench.driver.next_deadline(), Deadline::default());
+    let mut queue = DrivenQueue::new();
+    queue.enqueue(1);
+    let ticket = queue.driver.queue().tickets().0;
+    queue.progress.answer(ticket, Err(CommitError::Failed("no".to_owned())));
+    queue.driver.progressed(queue.now, &queue.progress);
+    assert_eq!(queue.poll(), ["answer 1: false", "stopped"]);
+    assert_eq!(queue.enqueue(2), ["answer 2: false"]);
+    assert_eq!(queue.fetch(1), ["deliver 0"]);
+    assert_eq!(queue.driver.next_deadline(), Deadline::default());
 }
 
 /// If a job were evicted during the read, it would be found neither in memory nor in the store, and its id
 /// could be enqueued twice.
 #[test]
 fn queue_cannot_be_modified_during_a_store_query() {
-    let mut bench = Bench::new();
+    let mut queue = DrivenQueue::new();
     let id = JobId::v7(Timestamp(1_000), 7);
     let unknown = Command::Cancel { reply: RequestId(1), id, known: None };
-    bench.driver.awaiting_query = Some(Op::Ask(unknown, 1));
-    assert!(bench.driver.queue_mut().is_none());
-    bench.driver.found(bench.now, Ok(StoreFindings::default()));
-    assert_eq!(bench.poll(), ["answer 1: false"]);
-    assert!(bench.driver.queue_mut().is_some());
+    queue.driver.awaiting_query = Some(Op::Ask(unknown, 1));
+    assert!(queue.driver.queue_mut().is_none());
+    queue.driver.found(queue.now, Ok(StoreFindings::default()));
+    assert_eq!(queue.poll(), ["answer 1: false"]);
+    assert!(queue.driver.queue_mut().is_some());
 }
 
 /// A resume that presents stale lease tokens still opens the new session. Its reply lists which leases are
 /// valid.
 #[test]
 fn fetch_from_an_outdated_worker_session_is_ignored() {
-    let mut bench = Bench::new();
+    let mut queue = DrivenQueue::new();
     let leases = vec![(JobId([1; 16]), Token { epoch: 1, delivery: 1 })];
-    bench.driver.take([Op::Resume { link: (ANN, 2), leases, then: 9 }]);
-    bench.all_durable();
-    assert_eq!(bench.fetch(1), [""; 0]);
-    assert_eq!(bench.fetch(2), ["deliver 0"]);
+    queue.driver.take([Op::Resume { link: (ANN, 2), leases, then: 9 }]);
+    queue.all_durable();
+    assert_eq!(queue.fetch(1), [""; 0]);
+    assert_eq!(queue.fetch(2), ["deliver 0"]);
 }
 
 #[test]
 fn a_flush_waits_for_earlier_writes_and_not_for_later_ones() {
-    let mut bench = Bench::new();
-    let last = bench.driver.queue().tickets().0;
-    bench.driver.take([Op::Flush(7)]);
-    assert_eq!(bench.poll(), ["answer 7: true"]);
-    bench.enqueue(1);
-    bench.driver.take([Op::Flush(8)]);
-    assert_eq!(bench.enqueue(2), [format!("submit {}", last + 2)]);
-    assert_eq!(bench.durable(last + 1), ["answer 1: true", "answer 8: true"]);
-    bench.driver.take([Op::Flush(9)]);
-    bench.poll();
-    bench.driver.stop(CommitError::Failed("no".to_owned()));
-    assert!(bench.poll().contains(&"answer 9: false".to_owned()));
+    let mut queue = DrivenQueue::new();
+    let last = queue.driver.queue().tickets().0;
+    queue.driver.take([Op::Flush(7)]);
+    assert_eq!(queue.poll(), ["answer 7: true"]);
+    queue.enqueue(1);
+    queue.driver.take([Op::Flush(8)]);
+    assert_eq!(queue.enqueue(2), [format!("submit {}", last + 2)]);
+    assert_eq!(queue.durable(last + 1), ["answer 1: true", "answer 8: true"]);
+    queue.driver.take([Op::Flush(9)]);
+    queue.poll();
+    queue.driver.stop(CommitError::Failed("no".to_owned()));
+    assert!(queue.poll().contains(&"answer 9: false".to_owned()));
 }

@@ -27,7 +27,7 @@ fn hourly(keys: &str) -> ScheduleSpec {
 }
 
 /// A schedule with its store, and a job that runs until the test ends it.
-struct Bench {
+struct StoredSchedule {
     state: ScheduleState,
     plan: Plan,
     store: BTreeMap<Bytes, Bytes>,
@@ -37,14 +37,14 @@ struct Bench {
     fired: Vec<u64>,
 }
 
-impl Bench {
-    fn new(keys: &str) -> Bench {
-        Bench::of(hourly(keys))
+impl StoredSchedule {
+    fn new(keys: &str) -> StoredSchedule {
+        StoredSchedule::of(hourly(keys))
     }
 
-    fn of(spec: ScheduleSpec) -> Bench {
+    fn of(spec: ScheduleSpec) -> StoredSchedule {
         validate(&spec, START).unwrap();
-        Bench {
+        StoredSchedule {
             plan: Plan::parse(&spec, START).unwrap(),
             state: ScheduleState { record: ScheduleRecord::new(spec, START), log: FiringLog::default() },
             store: BTreeMap::new(),
@@ -56,7 +56,7 @@ impl Bench {
     }
 
     fn evaluation(&self) -> Evaluation<'_> {
-        let Bench { state, plan, now, serving_since, .. } = self;
+        let StoredSchedule { state, plan, now, serving_since, .. } = self;
         Evaluation { record: &state.record, log: &state.log, plan, now: *now, serving_since: *serving_since }
     }
 
@@ -122,52 +122,52 @@ impl Bench {
 
 #[test]
 fn overlap_allow_fires_while_the_last_job_runs() {
-    let mut bench = Bench::new(r#""overlap":"allow""#);
-    bench.run_until(3);
-    assert_eq!(bench.fired, [1, 2, 3]);
+    let mut schedule = StoredSchedule::new(r#""overlap":"allow""#);
+    schedule.run_until(3);
+    assert_eq!(schedule.fired, [1, 2, 3]);
 }
 
 #[test]
 fn overlap_skip_drops_the_times_at_which_the_last_job_has_not_ended() {
-    let mut bench = Bench::new(r#""overlap":"skip""#);
-    bench.run_until(4);
-    bench.end_job();
-    bench.run_until(5);
-    assert_eq!(bench.lines(), ["1 fired", "2-4 overlap", "5 fired"]);
-    assert_eq!((bench.state.record.fired_total, bench.state.record.skipped_total), (2, 3));
+    let mut schedule = StoredSchedule::new(r#""overlap":"skip""#);
+    schedule.run_until(4);
+    schedule.end_job();
+    schedule.run_until(5);
+    assert_eq!(schedule.lines(), ["1 fired", "2-4 overlap", "5 fired"]);
+    assert_eq!((schedule.state.record.fired_total, schedule.state.record.skipped_total), (2, 3));
 }
 
 #[test]
 fn single_skipped_time_is_reported_from_an_hour_until_a_day_later() {
-    let mut bench = Bench::new(r#""overlap":"skip""#);
-    bench.run_until(2);
-    let is_reported = |at| bench.state.log.blockage(&bench.state.record, hour(at)).is_some();
+    let mut schedule = StoredSchedule::new(r#""overlap":"skip""#);
+    schedule.run_until(2);
+    let is_reported = |at| schedule.state.log.blockage(&schedule.state.record, hour(at)).is_some();
     assert_eq!([2, 3, 25, 26].map(is_reported), [false, true, true, false]);
 }
 
 #[test]
 fn overlap_queue_and_cancel_fire_for_the_latest_time_when_the_last_job_has_ended() {
     for keys in [r#""overlap":"queue""#, r#""overlap":"queue","catch_up":"skip""#, r#""overlap":"cancel""#] {
-        let mut bench = Bench::new(keys);
-        bench.run_until(4);
-        assert_eq!(bench.state.log.held(&bench.state.record, bench.now), Some(hour(2)));
-        bench.restart_after(4);
-        assert_eq!(bench.fired, [1], "{keys}");
-        bench.end_job();
-        assert_eq!(bench.lines(), ["1 fired", "2-3 overlap", "4 fired"], "{keys}");
-        assert_eq!((bench.state.record.fired_total, bench.state.record.skipped_total), (2, 2));
+        let mut schedule = StoredSchedule::new(keys);
+        schedule.run_until(4);
+        assert_eq!(schedule.state.log.held(&schedule.state.record, schedule.now), Some(hour(2)));
+        schedule.restart_after(4);
+        assert_eq!(schedule.fired, [1], "{keys}");
+        schedule.end_job();
+        assert_eq!(schedule.lines(), ["1 fired", "2-3 overlap", "4 fired"], "{keys}");
+        assert_eq!((schedule.state.record.fired_total, schedule.state.record.skipped_total), (2, 2));
     }
 }
 
 #[test]
 fn catch_up_all_fires_for_the_latest_missed_times_oldest_first() {
-    let mut bench = Bench::new(r#""catch_up":"all","catch_up_max":3"#);
-    bench.restart_after(2);
-    bench.restart_after(10);
-    assert_eq!(bench.lines(), ["1 fired", "2 fired", "3-7 missed", "8 fired", "9 fired", "10 fired"]);
-    assert_eq!(bench.state.record.skipped_total, 5);
+    let mut schedule = StoredSchedule::new(r#""catch_up":"all","catch_up_max":3"#);
+    schedule.restart_after(2);
+    schedule.restart_after(10);
+    assert_eq!(schedule.lines(), ["1 fired", "2 fired", "3-7 missed", "8 fired", "9 fired", "10 fired"]);
+    assert_eq!(schedule.state.record.skipped_total, 5);
 
-    let mut by_default = Bench::new(r#""catch_up":"all""#);
+    let mut by_default = StoredSchedule::new(r#""catch_up":"all""#);
     by_default.restart_after(150);
     assert_eq!(by_default.fired, (51..=150).collect::<Vec<u64>>());
 }
@@ -177,67 +177,67 @@ fn time_during_a_restart_fires_only_with_the_flag_and_within_a_minute() {
     for (fires_late, late_ms, is_fired) in
         [(true, 59_000, true), (true, 61_000, false), (false, 1_000, false)]
     {
-        let mut bench = Bench::new(r#""catch_up":"skip""#);
-        bench.state.record.spec.job.meta_mut().fire_late = fires_late;
+        let mut schedule = StoredSchedule::new(r#""catch_up":"skip""#);
+        schedule.state.record.spec.job.meta_mut().fire_late = fires_late;
         let start = hour(1).plus_ms(late_ms);
-        assert_eq!(bench.state.record.due(&bench.plan, start, start).fire, is_fired.then(|| hour(1)));
+        assert_eq!(schedule.state.record.due(&schedule.plan, start, start).fire, is_fired.then(|| hour(1)));
     }
 }
 
 #[test]
 fn catch_up_all_with_overlap_queue_runs_the_times_one_after_the_other() {
-    let mut bench = Bench::new(r#""catch_up":"all","overlap":"queue""#);
-    bench.restart_after(3);
-    bench.run_until(4);
+    let mut schedule = StoredSchedule::new(r#""catch_up":"all","overlap":"queue""#);
+    schedule.restart_after(3);
+    schedule.run_until(4);
     for last in 1..=4 {
-        assert_eq!(bench.fired, (1..=last).collect::<Vec<u64>>());
-        bench.end_job();
+        assert_eq!(schedule.fired, (1..=last).collect::<Vec<u64>>());
+        schedule.end_job();
     }
 }
 
 #[test]
 fn missed_and_paused_times_are_listed_with_their_reason() {
-    let mut bench = Bench::new(r#""catch_up":"skip""#);
-    bench.restart_after(2);
-    bench.restart_after(4);
-    let paused = bench.state.record.paused(bench.now);
-    let log = bench.state.log.dropped(&paused, &bench.plan, hour(7), hour(7));
-    bench.now = hour(7);
-    bench.commit(ScheduleState { record: paused.resumed(hour(7)), log });
-    bench.run_until(8);
-    assert_eq!(bench.lines(), ["1-4 missed", "5-7 paused", "8 fired"]);
+    let mut schedule = StoredSchedule::new(r#""catch_up":"skip""#);
+    schedule.restart_after(2);
+    schedule.restart_after(4);
+    let paused = schedule.state.record.paused(schedule.now);
+    let log = schedule.state.log.dropped(&paused, &schedule.plan, hour(7), hour(7));
+    schedule.now = hour(7);
+    schedule.commit(ScheduleState { record: paused.resumed(hour(7)), log });
+    schedule.run_until(8);
+    assert_eq!(schedule.lines(), ["1-4 missed", "5-7 paused", "8 fired"]);
 }
 
 #[test]
 fn firing_that_a_unique_key_suppresses_is_listed_as_skipped() {
-    let mut bench = Bench::new(r#""unique":{"key":"a"}"#);
-    bench.run_until(1);
-    let holder = bench.state.record.last_job.unwrap();
+    let mut schedule = StoredSchedule::new(r#""unique":{"key":"a"}"#);
+    schedule.run_until(1);
+    let holder = schedule.state.record.last_job.unwrap();
     for at in [2, 3] {
-        bench.now = hour(at);
-        let Decision::Fire(fire) = bench.evaluation().decide(false) else { panic!("hour {at} is due") };
-        bench.commit(fire.fired.clone());
-        bench.commit(fire.blocked(holder, bench.now));
+        schedule.now = hour(at);
+        let Decision::Fire(fire) = schedule.evaluation().decide(false) else { panic!("hour {at} is due") };
+        schedule.commit(fire.fired.clone());
+        schedule.commit(fire.blocked(holder, schedule.now));
     }
-    assert_eq!(bench.lines(), ["1 fired", "2-3 unique"]);
-    let record = &bench.state.record;
+    assert_eq!(schedule.lines(), ["1 fired", "2-3 unique"]);
+    let record = &schedule.state.record;
     assert_eq!((record.fired_total, record.skipped_total, record.last_job), (1, 2, Some(holder)));
 }
 
 #[test]
 fn list_keeps_the_latest_200_lines() {
-    let mut bench = Bench::new(r#""zone":"UTC""#);
-    bench.run_until(450);
-    assert_eq!(bench.lines(), (251..=450).map(|at| format!("{at} fired")).collect::<Vec<_>>());
-    assert_eq!(bench.store.keys().filter(|key| key[0] == b'y').count(), usize::from(FIRINGS_MAX));
+    let mut schedule = StoredSchedule::new(r#""zone":"UTC""#);
+    schedule.run_until(450);
+    assert_eq!(schedule.lines(), (251..=450).map(|at| format!("{at} fired")).collect::<Vec<_>>());
+    assert_eq!(schedule.store.keys().filter(|key| key[0] == b'y').count(), usize::from(FIRINGS_MAX));
 }
 
 /// Later versions must be able to read these bytes.
 #[test]
 fn list_of_firings_has_a_stable_encoding() {
-    let mut bench = Bench::new(r#""overlap":"skip""#);
-    bench.run_until(2);
-    let hex = |key: Bytes| hex::encode(&bench.store[&key]);
+    let mut schedule = StoredSchedule::new(r#""overlap":"skip""#);
+    schedule.run_until(2);
+    let hex = |key: Bytes| hex::encode(&schedule.store[&key]);
     let (time, id) = ("fd008548779b010000", "b7b2ed62445f84fab34f5430848dbebb");
     let line = format!("{time}{time}01{time}0101000001{id}00");
     assert_eq!(hex(keys::firing_key("s", 1)), format!("0101{line}"));
@@ -247,44 +247,48 @@ fn list_of_firings_has_a_stable_encoding() {
 
 #[test]
 fn schedule_that_an_older_version_created_again_starts_with_an_empty_list() {
-    let mut bench = Bench::new(r#""zone":"UTC""#);
-    bench.run_until(2);
-    let again = ScheduleRecord::new(bench.state.record.spec.clone(), bench.now);
-    assert_eq!(FiringLog::recalled(&again, &bench.store[&keys::firing_note_key("s")]), FiringLog::default());
+    let mut schedule = StoredSchedule::new(r#""zone":"UTC""#);
+    schedule.run_until(2);
+    let again = ScheduleRecord::new(schedule.state.record.spec.clone(), schedule.now);
+    assert_eq!(
+        FiringLog::recalled(&again, &schedule.store[&keys::firing_note_key("s")]),
+        FiringLog::default()
+    );
 }
 
 #[test]
 fn last_job_is_looked_up_in_the_queue_that_it_was_enqueued_into() {
-    let mut bench = Bench::new(r#""overlap":"skip","queue":"old""#);
-    bench.run_until(1);
-    let moved = bench.state.record.replaced(hourly(r#""overlap":"skip","queue":"new""#), bench.now);
-    let last = bench.state.log.last_run(&moved);
+    let mut schedule = StoredSchedule::new(r#""overlap":"skip","queue":"old""#);
+    schedule.run_until(1);
+    let moved = schedule.state.record.replaced(hourly(r#""overlap":"skip","queue":"new""#), schedule.now);
+    let last = schedule.state.log.last_run(&moved);
     assert!(matches!(&last, Some(Run::Job { queue, .. }) if queue.as_str() == "old"), "{last:?}");
 }
 
 #[test]
 fn nothing_is_due_before_from_or_after_until() {
     let bounds = format!(r#""from":{},"until":{}"#, hour(3).0, hour(5).0);
-    let mut bench = Bench::new(&bounds);
-    bench.run_until(4);
-    assert!(!bench.state.record.view(Some(&bench.plan), bench.now).is_finished());
-    bench.run_until(9);
-    assert_eq!(bench.lines(), ["3 fired", "4 fired", "5 fired"]);
-    assert!(bench.state.record.view(Some(&bench.plan), bench.now).is_finished());
-    assert_eq!(validate(&hourly(&bounds), bench.now), Ok(()), "an application may store it again");
+    let mut schedule = StoredSchedule::new(&bounds);
+    schedule.run_until(4);
+    assert!(!schedule.state.record.view(Some(&schedule.plan), schedule.now).is_finished());
+    schedule.run_until(9);
+    assert_eq!(schedule.lines(), ["3 fired", "4 fired", "5 fired"]);
+    assert!(schedule.state.record.view(Some(&schedule.plan), schedule.now).is_finished());
+    assert_eq!(validate(&hourly(&bounds), schedule.now), Ok(()), "an application may store it again");
 
-    let extended = bench.state.record.replaced(hourly(&format!(r#""until":{}"#, hour(20).0)), bench.now);
-    assert_eq!(extended.dealt_until, bench.now, "the times after the old end are not caught up");
+    let extended =
+        schedule.state.record.replaced(hourly(&format!(r#""until":{}"#, hour(20).0)), schedule.now);
+    assert_eq!(extended.dealt_until, schedule.now, "the times after the old end are not caught up");
 }
 
 #[test]
 fn interval_is_counted_from_the_option_from() {
     let mut spec = hourly(&format!(r#""catch_up":"skip","from":{},"until":{}"#, hour(3).0 + 7, hour(6).0));
     spec.when = crate::schedule::When::EveryMs(HOUR);
-    let mut bench = Bench::of(spec);
-    assert_eq!(bench.plan.next_after(START), Some(hour(3).plus_ms(7)));
-    bench.restart_after(50);
-    assert_eq!(bench.lines(), ["3-5 missed"]);
+    let mut schedule = StoredSchedule::of(spec);
+    assert_eq!(schedule.plan.next_after(START), Some(hour(3).plus_ms(7)));
+    schedule.restart_after(50);
+    assert_eq!(schedule.lines(), ["3-5 missed"]);
 }
 
 #[test]
@@ -306,12 +310,12 @@ fn spread_delays_the_jobs_of_a_schedule_by_the_same_time_and_others_differently(
 
 #[test]
 fn backfill_has_the_id_of_the_planned_firing_and_needs_a_past_time_of_the_schedule() {
-    let mut bench = Bench::new(r#""overlap":"queue""#);
-    bench.run_until(2);
+    let mut schedule = StoredSchedule::new(r#""overlap":"queue""#);
+    schedule.run_until(2);
     let before_creation = Timestamp(START.0 - 5 * HOUR);
-    let firing = bench.evaluation().backfill(before_creation).unwrap();
+    let firing = schedule.evaluation().backfill(before_creation).unwrap();
     assert_eq!(firing, Firing { manual: true, ..Firing::planned("s", START, before_creation) });
-    let code = |at| bench.evaluation().backfill(at).unwrap_err().code;
+    let code = |at| schedule.evaluation().backfill(at).unwrap_err().code;
     assert_eq!([code(hour(1).plus_ms(1)), code(hour(3))], [ErrorCode::Invalid; 2]);
     assert_eq!(code(hour(2)), ErrorCode::Conflict, "this time is still waiting");
 }

@@ -5,9 +5,9 @@ use actix_web::test::TestRequest;
 use windlass_core::access::Role;
 use windlass_dashboard::{Options, ROUTES};
 
+use crate::app;
 use crate::fake::Fake;
 use crate::guard::{fill, request};
-use crate::site;
 
 /// The roles that may use each route, by their initials: producer, worker, viewer, operator, admin. `*` means
 /// any client, with or without a token.
@@ -248,7 +248,7 @@ fn table() -> Vec<(&'static str, &'static str, &'static str)> {
 /// name.
 fn closed() -> Fake {
     let fake = Fake::busy();
-    fake.world.lock().expect("the lock is not poisoned").tokens =
+    fake.data.lock().expect("the lock is not poisoned").tokens =
         Role::ALL.iter().map(|role| (role.name().to_owned(), *role)).collect();
     fake
 }
@@ -266,17 +266,17 @@ async fn permission_table_lists_every_route() {
 #[ignore = "long"]
 async fn every_route_enforces_the_permission_table() {
     let fake = closed();
-    let id = fake.world.lock().unwrap().jobs.keys().next().unwrap().to_string();
+    let id = fake.data.lock().unwrap().jobs.keys().next().unwrap().to_string();
     for route in ROUTES {
         let (_, _, who) =
             *table().iter().find(|row| (row.0, row.1) == (route.verb.name(), route.path)).unwrap();
         for role in Role::ALL {
-            // Use a fresh site for each request, because a request may delete the job that the next one
+            // Use a fresh dashboard for each request, because a request may delete the job that the next one
             // needs.
-            let site = site(closed(), Options::default()).await;
+            let app = app(closed(), Options::default()).await;
             let asked = request(route.verb, &fill(route.path, &id))
                 .insert_header((header::AUTHORIZATION, format!("Bearer {role}")));
-            let (status, _) = site.head(asked).await;
+            let (status, _) = app.head(asked).await;
             let may = who == "*" || who.contains(&role.name()[..1]);
             let place = format!("{role} {} {}: {status}", route.verb.name(), route.path);
             // `POST /login` fails for every role, because this test submits no token in the form.
@@ -295,14 +295,14 @@ async fn every_route_enforces_the_permission_table() {
 #[actix_rt::test]
 async fn protected_routes_require_a_valid_token() {
     let fake = closed();
-    let id = fake.world.lock().unwrap().jobs.keys().next().unwrap().to_string();
-    let before = fake.world.lock().unwrap().jobs.clone();
-    let site = site(fake.clone(), Options::default()).await;
-    let session = sign_in(&site, "admin").await;
+    let id = fake.data.lock().unwrap().jobs.keys().next().unwrap().to_string();
+    let before = fake.data.lock().unwrap().jobs.clone();
+    let app = app(fake.clone(), Options::default()).await;
+    let session = sign_in(&app, "admin").await;
     let cookie = |value: &str| ("cookie", format!("windlass_session={value}"));
     let works = TestRequest::get().uri("/api/v1/queues").insert_header(cookie(&session));
-    assert_eq!(site.ask(works).await.status, StatusCode::OK);
-    fake.world.lock().unwrap().tokens.remove("admin");
+    assert_eq!(app.ask(works).await.status, StatusCode::OK);
+    fake.data.lock().unwrap().tokens.remove("admin");
     let strangers: [Option<(&str, String)>; 3] = [None, Some(cookie("0")), Some(cookie(&session))];
     for route in ROUTES {
         let open = table().iter().any(|row| (row.0, row.1, row.2) == (route.verb.name(), route.path, "*"));
@@ -311,7 +311,7 @@ async fn protected_routes_require_a_valid_token() {
             if let Some((name, value)) = stranger {
                 asked = asked.insert_header((*name, value.clone()));
             }
-            let (status, headers) = site.head(asked).await;
+            let (status, headers) = app.head(asked).await;
             let place = format!("{stranger:?} {} {}: {status}", route.verb.name(), route.path);
             assert_eq!(status == StatusCode::UNAUTHORIZED, !open, "{place}");
             let is_rabbitmq = route.path.starts_with("/api/") && !route.path.starts_with("/api/v1/");
@@ -323,16 +323,16 @@ async fn protected_routes_require_a_valid_token() {
     }
     for header in ["Bearer nobody", "Bearer ", "Basic dmlld2VyOg==", "viewer"] {
         let asked = TestRequest::get().uri("/api/v1/queues").insert_header((header::AUTHORIZATION, header));
-        let reply = site.ask(asked).await;
+        let reply = app.ask(asked).await;
         assert_eq!(
             (reply.status, &reply.json()["code"]),
             (StatusCode::UNAUTHORIZED, &"unauthenticated".into())
         );
     }
-    assert_eq!(fake.world.lock().unwrap().jobs, before, "no job was changed");
+    assert_eq!(fake.data.lock().unwrap().jobs, before, "no job was changed");
 }
 
-async fn sign_in<S>(site: &crate::Site<S>, token: &str) -> String
+async fn sign_in<S>(app: &crate::DashboardApp<S>, token: &str) -> String
 where
     S: actix_web::dev::Service<
             actix_http::Request,
@@ -340,7 +340,7 @@ where
             Error = actix_web::Error,
         >,
 {
-    let reply = site.form("/login", &[("token", token), ("back", "/queues")]).await;
+    let reply = app.form("/login", &[("token", token), ("back", "/queues")]).await;
     assert_eq!(
         (reply.status, reply.header("location")),
         (StatusCode::SEE_OTHER, "/queues"),
@@ -355,25 +355,25 @@ where
 #[actix_rt::test]
 async fn user_signs_in_views_pages_and_signs_out() {
     let fake = closed();
-    let site = site(fake, Options { read_only: false, ..Options::default() }).await;
-    let reply = site.page("/jobs?state=dead").await;
+    let app = app(fake, Options { read_only: false, ..Options::default() }).await;
+    let reply = app.page("/jobs?state=dead").await;
     assert_eq!(reply.status, StatusCode::SEE_OTHER);
     assert_eq!(reply.header("location"), "/login?back=%2Fjobs%3Fstate%3Ddead");
-    let page = site.page("/login?back=%2Fjobs").await;
+    let page = app.page("/login?back=%2Fjobs").await;
     assert!(page.text.contains("name=\"token\"") && page.text.contains("value=\"/jobs\""), "{}", page.text);
     assert!(!page.text.contains("href=\"/workers\""), "the navigation is hidden before signing in");
-    let wrong = site.form("/login", &[("token", "nobody")]).await;
+    let wrong = app.form("/login", &[("token", "nobody")]).await;
     assert!(wrong.status == StatusCode::FORBIDDEN && wrong.text.contains("role=\"alert\""));
     assert!(wrong.header("set-cookie").is_empty());
 
-    let session = sign_in(&site, "viewer").await;
+    let session = sign_in(&app, "viewer").await;
     let cookie = ("cookie", format!("windlass_session={session}"));
     let page = |uri: &str| {
         TestRequest::get().uri(uri).insert_header(("accept", "text/html")).insert_header(cookie.clone())
     };
     for uri in ["/", "/queues", "/queues/images", "/exchanges", "/jobs", "/workers", "/cluster", "/schedules"]
     {
-        let reply = site.ask(page(uri)).await;
+        let reply = app.ask(page(uri)).await;
         assert_eq!(reply.status, StatusCode::OK, "{uri}");
         let forms = reply.text.matches("method=\"post\"").count();
         assert_eq!(forms, 1, "{uri} must offer a viewer no form except signing out");
@@ -386,15 +386,15 @@ async fn user_signs_in_views_pages_and_signs_out() {
         .uri("/do")
         .insert_header(cookie.clone())
         .set_form([("do", "queue:pause"), ("queue", "default")]);
-    assert_eq!(site.ask(paused).await.status, StatusCode::FORBIDDEN);
-    let reply = site.ask(TestRequest::post().uri("/logout").insert_header(cookie.clone())).await;
+    assert_eq!(app.ask(paused).await.status, StatusCode::FORBIDDEN);
+    let reply = app.ask(TestRequest::post().uri("/logout").insert_header(cookie.clone())).await;
     assert_eq!((reply.status, reply.header("location")), (StatusCode::SEE_OTHER, "/login"));
-    assert_eq!(site.ask(page("/")).await.status, StatusCode::SEE_OTHER);
+    assert_eq!(app.ask(page("/")).await.status, StatusCode::SEE_OTHER);
 
-    let operator = ("cookie", format!("windlass_session={}", sign_in(&site, "operator").await));
+    let operator = ("cookie", format!("windlass_session={}", sign_in(&app, "operator").await));
     let audit =
         TestRequest::get().uri("/audit").insert_header(operator).insert_header(("accept", "text/html"));
-    let reply = site.ask(audit).await;
+    let reply = app.ask(audit).await;
     assert!(
         reply.text.contains("queue.pause") && reply.text.contains("queue &#60;mail&#62;"),
         "{}",

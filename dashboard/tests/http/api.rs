@@ -6,22 +6,22 @@ use windlass_core::job::JobState;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_dashboard::Options;
 
+use crate::app;
 use crate::fake::Fake;
-use crate::site;
 
 #[actix_rt::test]
 async fn repeated_enqueue_with_the_same_id_reports_a_duplicate() {
-    let site = site(Fake::empty(), Options::default()).await;
+    let app = app(Fake::empty(), Options::default()).await;
     let body = r#"{"queue":"mail.eu/high","kind":"send_email","payload":{"n":12345678901234567890,"x":1.10},
                    "id":"01890a5d-ac96-774b-bcce-b302099a8057","priority":5,"tags":["vip"],"headers":{"traceparent":"00"}}"#;
-    let first = site.post("/api/v1/jobs", body).await;
+    let first = app.post("/api/v1/jobs", body).await;
     assert_eq!(first.status, StatusCode::CREATED, "{}", first.text);
     assert_eq!(first.text, r#"{"id":"01890a5d-ac96-774b-bcce-b302099a8057"}"#);
     assert_eq!(first.header("location"), "/api/v1/jobs/01890a5d-ac96-774b-bcce-b302099a8057");
-    let again = site.post("/api/v1/jobs", body).await;
+    let again = app.post("/api/v1/jobs", body).await;
     assert_eq!(again.status, StatusCode::OK);
     assert_eq!(again.json()["duplicate_of"], "01890a5d-ac96-774b-bcce-b302099a8057");
-    let job = site.get("/api/v1/jobs/01890a5d-ac96-774b-bcce-b302099a8057").await;
+    let job = app.get("/api/v1/jobs/01890a5d-ac96-774b-bcce-b302099a8057").await;
     assert_eq!(job.status, StatusCode::OK);
     assert!(job.text.contains(r#""payload":{"n":12345678901234567890,"x":1.10}"#), "{}", job.text);
     assert_eq!(job.json()["queue"], "mail.eu/high");
@@ -30,7 +30,7 @@ async fn repeated_enqueue_with_the_same_id_reports_a_duplicate() {
 
 #[actix_rt::test]
 async fn invalid_requests_get_problem_json_responses() {
-    let site = site(Fake::empty(), Options::default()).await;
+    let app = app(Fake::empty(), Options::default()).await;
     let cases = [
         ("/api/v1/jobs", "{", 400, "malformed", "line 1 column 1"),
         ("/api/v1/jobs", "", 400, "malformed", "empty"),
@@ -54,7 +54,7 @@ async fn invalid_requests_get_problem_json_responses() {
         ("/api/v1/schedules", r#"{"name":"s","kind":"k"}"#, 422, "invalid", "cron or every_ms"),
     ];
     for (uri, body, status, code, part) in cases {
-        let reply = site.post(uri, body).await;
+        let reply = app.post(uri, body).await;
         assert_eq!(reply.status.as_u16(), status, "{uri} {body}: {}", reply.text);
         assert_eq!(reply.header("content-type"), "application/problem+json");
         let problem = reply.json();
@@ -65,11 +65,11 @@ async fn invalid_requests_get_problem_json_responses() {
         assert_eq!(problem["type"], format!("urn:windlass:error:{code}"));
     }
     for uri in ["/api/v1/jobs?stat=dead", "/api/v1/jobs?state=asleep", "/api/v1/jobs?limit=x"] {
-        assert_eq!(site.get(uri).await.status, StatusCode::BAD_REQUEST, "{uri}");
+        assert_eq!(app.get(uri).await.status, StatusCode::BAD_REQUEST, "{uri}");
     }
-    let detail = site.get("/api/v1/jobs?stat=dead").await.json()["detail"].as_str().unwrap().to_owned();
+    let detail = app.get("/api/v1/jobs?stat=dead").await.json()["detail"].as_str().unwrap().to_owned();
     assert!(detail.contains("did you mean \"state\""), "{detail}");
-    assert_eq!(site.get("/api/v1/jobs?limit=0").await.status, StatusCode::UNPROCESSABLE_ENTITY);
+    assert_eq!(app.get("/api/v1/jobs?limit=0").await.status, StatusCode::UNPROCESSABLE_ENTITY);
     for (uri, part) in [
         ("/api/v1/jobs?kind=k&limit=x", "limit must be a whole number in the allowed range, not \\\"x\\\""),
         (
@@ -78,14 +78,14 @@ async fn invalid_requests_get_problem_json_responses() {
         ),
         ("/api/v1/jobs?kind=M%FCller", "the URL parameter kind is not valid UTF-8"),
     ] {
-        let reply = site.get(uri).await;
+        let reply = app.get(uri).await;
         assert!(
             reply.status == StatusCode::BAD_REQUEST && reply.text.contains(part),
             "{uri}: {}",
             reply.text
         );
     }
-    let kindless = site.get("/api/v1/jobs?queue=mail&kind=").await;
+    let kindless = app.get("/api/v1/jobs?queue=mail&kind=").await;
     assert_eq!(kindless.status, StatusCode::UNPROCESSABLE_ENTITY);
     assert!(kindless.json()["detail"].as_str().unwrap().contains("omit it"));
 }
@@ -94,10 +94,10 @@ async fn invalid_requests_get_problem_json_responses() {
 /// field would silently use its default.
 #[actix_rt::test]
 async fn form_that_is_not_urlencoded_utf8_is_refused() {
-    let site = site(Fake::empty(), Options::default()).await;
+    let app = app(Fake::empty(), Options::default()).await;
     let form = |media: &'static str, body: &'static str| {
         let request = TestRequest::post().uri("/enqueue").insert_header(("content-type", media));
-        site.ask(request.set_payload(body))
+        app.ask(request.set_payload(body))
     };
     let urlencoded = "application/x-www-form-urlencoded";
     assert_eq!(form(urlencoded, "kind=k&payload=%22M%C3%BCller%22").await.status, StatusCode::SEE_OTHER);
@@ -115,62 +115,62 @@ async fn form_that_is_not_urlencoded_utf8_is_refused() {
 #[actix_rt::test]
 async fn batch_response_has_an_entry_for_each_job() {
     let fake = Fake::empty();
-    let site = site(fake.clone(), Options::default()).await;
+    let app = app(fake.clone(), Options::default()).await;
     let body = r#"{"jobs":[{"kind":"a"},{"kind":"b","delay_ms":60000},{"kind":"c","id":"01890a5d-ac96-774b-bcce-b302099a8057"}]}"#;
-    let reply = site.post("/api/v1/jobs/batch", body).await;
+    let reply = app.post("/api/v1/jobs/batch", body).await;
     assert_eq!(reply.status, StatusCode::CREATED);
     let jobs = reply.json()["jobs"].as_array().unwrap().clone();
     assert_eq!(jobs.len(), 3);
     assert_eq!(jobs[2]["id"], "01890a5d-ac96-774b-bcce-b302099a8057");
     assert!(jobs.iter().all(|job| job.get("duplicate_of").is_none()));
-    let states: Vec<JobState> = fake.world.lock().unwrap().jobs.values().map(|view| view.state).collect();
+    let states: Vec<JobState> = fake.data.lock().unwrap().jobs.values().map(|view| view.state).collect();
     assert_eq!(states.iter().filter(|state| **state == JobState::Scheduled).count(), 1);
-    let refused = site.post("/api/v1/jobs/batch", r#"[{"kind":"a"},{"kind":"b","queue":"other"}]"#).await;
+    let refused = app.post("/api/v1/jobs/batch", r#"[{"kind":"a"},{"kind":"b","queue":"other"}]"#).await;
     assert_eq!(refused.status, StatusCode::UNPROCESSABLE_ENTITY);
-    assert_eq!(fake.world.lock().unwrap().jobs.len(), 3, "a refused batch enqueues nothing");
+    assert_eq!(fake.data.lock().unwrap().jobs.len(), 3, "a refused batch enqueues nothing");
 }
 
 #[actix_rt::test]
 async fn oversized_request_bodies_are_refused() {
-    let site = site(Fake::empty(), Options::default()).await;
+    let app = app(Fake::empty(), Options::default()).await;
     let payload = "x".repeat(5 * 1024 * 1024);
-    let reply = site.post("/api/v1/jobs", format!(r#"{{"kind":"k","payload":"{payload}"}}"#)).await;
+    let reply = app.post("/api/v1/jobs", format!(r#"{{"kind":"k","payload":"{payload}"}}"#)).await;
     assert_eq!(
         (reply.status, reply.json()["code"].as_str()),
         (StatusCode::PAYLOAD_TOO_LARGE, Some("too_large"))
     );
     let almost = "x".repeat(4 * 1024 * 1024 - 2);
-    let reply = site.post("/api/v1/jobs", format!(r#"{{"kind":"k","payload":"{almost}"}}"#)).await;
+    let reply = app.post("/api/v1/jobs", format!(r#"{{"kind":"k","payload":"{almost}"}}"#)).await;
     assert_eq!(reply.status, StatusCode::CREATED, "{}", reply.text);
     let announced = TestRequest::post().uri("/api/v1/jobs").insert_header(("content-length", "99999999999"));
-    assert_eq!(site.ask(announced).await.status, StatusCode::PAYLOAD_TOO_LARGE);
+    assert_eq!(app.ask(announced).await.status, StatusCode::PAYLOAD_TOO_LARGE);
 }
 
 #[actix_rt::test]
 async fn percent_encoded_slashes_in_names_are_decoded() {
     let fake = Fake::busy();
-    let site = site(fake.clone(), Options::default()).await;
-    let reply = site.post("/api/v1/queues/mail.eu%2Fhigh/pause", "").await;
+    let app = app(fake.clone(), Options::default()).await;
+    let reply = app.post("/api/v1/queues/mail.eu%2Fhigh/pause", "").await;
     assert_eq!(reply.status, StatusCode::OK, "{}", reply.text);
-    assert!(fake.world.lock().unwrap().paused.contains_key("mail.eu/high"));
-    let retried = site.post("/api/v1/queues/mail.eu%2Fhigh/dead/retry?kind=send_email", "").await;
+    assert!(fake.data.lock().unwrap().paused.contains_key("mail.eu/high"));
+    let retried = app.post("/api/v1/queues/mail.eu%2Fhigh/dead/retry?kind=send_email", "").await;
     assert_eq!(retried.json()["count"], 7);
-    assert_eq!(site.get("/api/v1/schedules/weekday%2Fdigest").await.json()["cron"], "30 8 * * mon-fri");
-    let listed = site.get("/api/v1/jobs?queue=mail.eu%2Fhigh&state=ready&limit=3").await.json();
+    assert_eq!(app.get("/api/v1/schedules/weekday%2Fdigest").await.json()["cron"], "30 8 * * mon-fri");
+    let listed = app.get("/api/v1/jobs?queue=mail.eu%2Fhigh&state=ready&limit=3").await.json();
     assert_eq!(listed["jobs"].as_array().unwrap().len(), 3);
     let next = listed["next"].as_str().unwrap();
-    let rest = site.get(&format!("/api/v1/jobs?queue=mail.eu%2Fhigh&state=ready&cursor={next}")).await.json();
+    let rest = app.get(&format!("/api/v1/jobs?queue=mail.eu%2Fhigh&state=ready&cursor={next}")).await.json();
     assert_eq!(rest["jobs"].as_array().unwrap().len(), 4);
     assert!(rest["next"].is_null());
 }
 
 #[actix_rt::test]
 async fn schedule_can_be_created_paused_triggered_and_deleted() {
-    let site = site(Fake::empty(), Options::default()).await;
+    let app = app(Fake::empty(), Options::default()).await;
     let body = r#"{"cron":"0 9 * * mon-fri","zone":"Asia/Shanghai","catch_up":"skip","queue":"mail","kind":"digest",
                    "payload":{"big":9007199254740993},"max_attempts":3}"#;
     let put = TestRequest::put().uri("/api/v1/schedules/morning").set_payload(body);
-    let reply = site.ask(put).await;
+    let reply = app.ask(put).await;
     assert_eq!(reply.status, StatusCode::OK, "{}", reply.text);
     assert!(reply.text.contains(r#""payload":{"big":9007199254740993}"#), "{}", reply.text);
     let view = reply.json();
@@ -178,23 +178,23 @@ async fn schedule_can_be_created_paused_triggered_and_deleted() {
         (&view["name"], &view["kind"], &view["max_attempts"]),
         (&"morning".into(), &"digest".into(), &3.into())
     );
-    assert_eq!(site.post("/api/v1/schedules/morning/pause", "").await.json()["paused"], true);
-    let fired = site.post("/api/v1/schedules/morning/trigger", "").await;
+    assert_eq!(app.post("/api/v1/schedules/morning/pause", "").await.json()["paused"], true);
+    let fired = app.post("/api/v1/schedules/morning/trigger", "").await;
     assert_eq!(fired.status, StatusCode::CREATED);
     assert!(fired.json()["id"].is_string());
-    let gone = site.ask(TestRequest::delete().uri("/api/v1/schedules/morning")).await;
+    let gone = app.ask(TestRequest::delete().uri("/api/v1/schedules/morning")).await;
     assert_eq!(gone.status, StatusCode::OK);
-    assert_eq!(site.get("/api/v1/schedules/morning").await.status, StatusCode::NOT_FOUND);
+    assert_eq!(app.get("/api/v1/schedules/morning").await.status, StatusCode::NOT_FOUND);
     let twice = TestRequest::put()
         .uri("/api/v1/schedules/a")
         .set_payload(r#"{"name":"b","kind":"k","every_ms":1000}"#);
-    assert_eq!(site.ask(twice).await.status, StatusCode::UNPROCESSABLE_ENTITY);
+    assert_eq!(app.ask(twice).await.status, StatusCode::UNPROCESSABLE_ENTITY);
 }
 
 #[actix_rt::test]
 async fn backend_errors_map_to_http_statuses() {
     let fake = Fake::empty();
-    let site = site(fake.clone(), Options::default()).await;
+    let app = app(fake.clone(), Options::default()).await;
     let cases = [
         (ErrorCode::Busy, 429, "1"),
         (ErrorCode::StoreFull, 503, "1"),
@@ -209,24 +209,24 @@ async fn backend_errors_map_to_http_statuses() {
         (ErrorCode::Unsupported, 501, ""),
     ];
     for (code, status, retry_after) in cases {
-        fake.world.lock().unwrap().broken = Some(ApiError::new(code, "it says why"));
-        let reply = site.get("/api/v1/queues").await;
+        fake.data.lock().unwrap().broken = Some(ApiError::new(code, "it says why"));
+        let reply = app.get("/api/v1/queues").await;
         assert_eq!((reply.status.as_u16(), reply.header("retry-after")), (status, retry_after), "{code:?}");
         assert_eq!(reply.json()["code"], code.name());
         assert_eq!(reply.json()["detail"], "it says why");
     }
-    assert_eq!(site.get("/readyz").await.status, StatusCode::SERVICE_UNAVAILABLE);
-    assert_eq!(site.get("/healthz").await.status, StatusCode::OK);
+    assert_eq!(app.get("/readyz").await.status, StatusCode::SERVICE_UNAVAILABLE);
+    assert_eq!(app.get("/healthz").await.status, StatusCode::OK);
 }
 
 #[actix_rt::test]
 async fn metrics_are_well_formed_and_bounded() {
     let fake = Fake::busy();
     for n in 0..400 {
-        fake.world.lock().unwrap().add(&format!("tenant-{n}"), "k", "1", JobState::Ready, 1_000);
+        fake.data.lock().unwrap().add(&format!("tenant-{n}"), "k", "1", JobState::Ready, 1_000);
     }
-    let site = site(fake, Options::default()).await;
-    let reply = site.get("/metrics").await;
+    let app = app(fake, Options::default()).await;
+    let reply = app.get("/metrics").await;
     assert_eq!(reply.header("content-type"), "text/plain; version=0.0.4; charset=utf-8");
     let mut families = std::collections::BTreeSet::new();
     let mut queues = std::collections::BTreeSet::new();
@@ -253,24 +253,24 @@ async fn metrics_are_well_formed_and_bounded() {
 async fn wait_returns_the_finished_job_or_times_out() {
     let fake = Fake::empty();
     let (done, open) = {
-        let mut world = fake.world.lock().unwrap();
-        (world.add("q", "k", "1", JobState::Succeeded, 5), world.add("q", "k", "1", JobState::Ready, 5))
+        let mut data = fake.data.lock().unwrap();
+        (data.add("q", "k", "1", JobState::Succeeded, 5), data.add("q", "k", "1", JobState::Ready, 5))
     };
-    let site = site(fake, Options::default()).await;
-    let reply = site.get(&format!("/api/v1/jobs/{done}/wait?timeout_ms=10")).await;
+    let app = app(fake, Options::default()).await;
+    let reply = app.get(&format!("/api/v1/jobs/{done}/wait?timeout_ms=10")).await;
     assert!(reply.text.contains(r#""message_id":9007199254740993"#), "{}", reply.text);
     assert_eq!(
-        site.get(&format!("/api/v1/jobs/{open}/wait?timeout_ms=10")).await.status,
+        app.get(&format!("/api/v1/jobs/{open}/wait?timeout_ms=10")).await.status,
         StatusCode::GATEWAY_TIMEOUT
     );
-    let long = site.get(&format!("/api/v1/jobs/{open}/wait?timeout_ms=99999999")).await;
+    let long = app.get(&format!("/api/v1/jobs/{open}/wait?timeout_ms=99999999")).await;
     assert_eq!(long.status, StatusCode::UNPROCESSABLE_ENTITY);
 }
 
 #[actix_rt::test]
 async fn node_metrics_are_served_without_a_token() {
-    let site = site(Fake::empty(), Options::default()).await;
-    let reply = site.get("/metrics/node").await;
+    let app = app(Fake::empty(), Options::default()).await;
+    let reply = app.get("/metrics/node").await;
     assert_eq!(reply.status, StatusCode::OK);
     for family in ["windlass_node_info", "windlass_node_has_owner", "windlass_relay_bytes_total"] {
         assert!(reply.text.contains(&format!("# TYPE {family} ")), "{}", reply.text);

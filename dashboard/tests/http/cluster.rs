@@ -7,21 +7,21 @@ use windlass_core::access::Role;
 use windlass_core::requests::{ClusterNode, ClusterView, NodeState, ShardView};
 use windlass_dashboard::Options;
 
+use crate::app;
 use crate::fake::Fake;
 use crate::made::{lost, three};
 use crate::sample::HOSTILE;
-use crate::site;
 
 fn with(view: ClusterView) -> Fake {
     let fake = Fake::busy();
-    fake.world.lock().expect("the lock is not poisoned").cluster = Some(view);
+    fake.data.lock().expect("the lock is not poisoned").cluster = Some(view);
     fake
 }
 
 #[actix_rt::test]
 async fn single_node_page_explains_the_benefits_of_a_cluster() {
-    let site = site(Fake::busy(), Options::default()).await;
-    let text = site.page("/cluster").await.text;
+    let app = app(Fake::busy(), Options::default()).await;
+    let text = app.page("/cluster").await.text;
     assert!(text.contains("One node runs everything, on the store sled."), "{text}");
     assert!(
         text.contains("another takes over within seconds") && text.contains("docs/operations/cluster.md")
@@ -36,8 +36,8 @@ async fn single_node_page_explains_the_benefits_of_a_cluster() {
 
 #[actix_rt::test]
 async fn cluster_page_shows_three_nodes_and_their_ownership_changes() {
-    let site = site(with(three()), Options::default()).await;
-    let text = site.page("/cluster").await.text;
+    let app = app(with(three()), Options::default()).await;
+    let text = app.page("/cluster").await.text;
     assert!(
         text.contains("3 nodes. node-7f3a9c owns the queues; 1 standby is ready to take over."),
         "{text}"
@@ -52,24 +52,24 @@ async fn cluster_page_shows_three_nodes_and_their_ownership_changes() {
     assert!(text.contains("the owner was silent for 0.8 s"));
     assert_eq!(drawn("value=\"node:drain\""), 1, "the owner can be drained");
     assert!(!text.contains("docs/operations/cluster.md"));
-    let chinese = site.page("/cluster?lang=zh-CN").await.text;
+    let chinese = app.page("/cluster?lang=zh-CN").await.text;
     assert!(chinese.contains("<h1>集群</h1>") && chinese.contains("拥有者") && !chinese.contains('⁇'));
 }
 
 #[actix_rt::test]
 async fn cluster_page_warns_of_a_shard_without_a_live_owner() {
-    let site = site(with(lost()), Options::default()).await;
-    let text = site.page("/cluster").await.text;
+    let app = app(with(lost()), Options::default()).await;
+    let text = app.page("/cluster").await.text;
     assert!(text.contains("Shard 0 has no owner") && text.contains("the database does not answer"), "{text}");
     assert_eq!((text.matches("class=\"relay\"").count(), text.matches("pipe cut").count()), (0, 2));
-    let metrics = site.get("/metrics").await.text;
+    let metrics = app.get("/metrics").await.text;
     assert!(metrics.contains("\nwindlass_shard_owned{shard=\"0\"} 0\n"), "{metrics}");
     assert!(metrics.contains("\nwindlass_store_available 0\n"), "{metrics}");
 
     let mut dead = three();
     dead.shards[0].owner = Some("node-c99d20".to_owned());
-    let site = crate::site(with(dead), Options::default()).await;
-    let text = site.page("/cluster").await.text;
+    let app = crate::app(with(dead), Options::default()).await;
+    let text = app.page("/cluster").await.text;
     assert!(text.contains("node-c99d20 owns shard 0 but has stopped sending heartbeats"), "{text}");
     assert_eq!(text.matches("class=\"relay\"").count(), 0);
 }
@@ -77,22 +77,22 @@ async fn cluster_page_warns_of_a_shard_without_a_live_owner() {
 #[actix_rt::test]
 async fn node_is_drained_by_a_confirmed_form_or_by_the_api() {
     let fake = with(three());
-    let site = site(fake.clone(), Options::default()).await;
-    let drained = || fake.world.lock().unwrap().drained.clone();
+    let app = app(fake.clone(), Options::default()).await;
+    let drained = || fake.data.lock().unwrap().drained.clone();
     let order = [("do", "node:drain"), ("name", "node-7f3a9c"), ("back", "/cluster")];
-    let asked = site.form("/do", &order).await.text;
+    let asked = app.form("/do", &order).await.text;
     assert!(asked.contains("Drain the node node-7f3a9c? It releases its shards") && drained().is_empty());
     let sure: Vec<(&str, &str)> = order.iter().copied().chain([("confirm", "yes")]).collect();
-    let reply = site.form("/do", &sure).await;
+    let reply = app.form("/do", &sure).await;
     assert_eq!((reply.status, reply.header("location")), (StatusCode::SEE_OTHER, "/cluster"));
     assert_eq!(drained(), ["node-7f3a9c"]);
 
-    let reply = site.post("/api/v1/nodes/node-b04e11/drain?hold_ms=5000", "").await;
+    let reply = app.post("/api/v1/nodes/node-b04e11/drain?hold_ms=5000", "").await;
     assert_eq!((reply.status, &reply.json()["count"]), (StatusCode::OK, &1.into()));
     assert_eq!(drained(), ["node-7f3a9c", "node-b04e11"]);
-    assert_eq!(site.post("/api/v1/nodes/a/drain?hold=5", "").await.status, StatusCode::BAD_REQUEST);
+    assert_eq!(app.post("/api/v1/nodes/a/drain?hold=5", "").await.status, StatusCode::BAD_REQUEST);
 
-    let alone = crate::site(Fake::busy(), Options::default()).await;
+    let alone = crate::app(Fake::busy(), Options::default()).await;
     let reply = alone.post("/api/v1/nodes/node-7f3a9c/drain", "").await;
     assert_eq!((reply.status, &reply.json()["code"]), (StatusCode::CONFLICT, &"conflict".into()));
 }
@@ -100,18 +100,18 @@ async fn node_is_drained_by_a_confirmed_form_or_by_the_api() {
 #[actix_rt::test]
 async fn viewer_is_offered_no_drain_button() {
     let fake = with(three());
-    fake.world.lock().unwrap().tokens = [("viewer".to_owned(), Role::Viewer)].into();
-    let site = site(fake, Options::default()).await;
+    fake.data.lock().unwrap().tokens = [("viewer".to_owned(), Role::Viewer)].into();
+    let app = app(fake, Options::default()).await;
     let asked = TestRequest::get().uri("/cluster").insert_header((header::AUTHORIZATION, "Bearer viewer"));
-    let reply = site.ask(asked.insert_header(("accept", "text/html"))).await;
+    let reply = app.ask(asked.insert_header(("accept", "text/html"))).await;
     assert_eq!(reply.status, StatusCode::OK);
     assert!(reply.text.contains("node-b04e11") && !reply.text.contains("node:drain"));
 }
 
 #[actix_rt::test]
 async fn cluster_state_is_available_as_json_and_metrics() {
-    let site = site(with(three()), Options::default()).await;
-    let view = site.get("/api/v1/cluster").await.json();
+    let app = app(with(three()), Options::default()).await;
+    let view = app.get("/api/v1/cluster").await.json();
     assert_eq!((&view["name"], &view["shards"][0]["owner"]), (&"production".into(), &"node-7f3a9c".into()));
     let standby = &view["nodes"][1];
     assert_eq!((&standby["state"], &standby["clock_skew_ms"]), (&"standby".into(), &(-2_400).into()));
@@ -119,7 +119,7 @@ async fn cluster_state_is_available_as_json_and_metrics() {
         (&view["moves"][2]["to"], &view["trouble"]),
         (&serde_json::Value::Null, &serde_json::Value::Null)
     );
-    let metrics = site.get("/metrics").await.text;
+    let metrics = app.get("/metrics").await.text;
     for line in [
         "# TYPE windlass_shard_epoch gauge",
         "windlass_shard_epoch{shard=\"0\"} 12",
@@ -150,10 +150,10 @@ async fn text_reported_by_nodes_is_escaped() {
     (view.name, view.store, view.trouble) = (text(), text(), Some(text()));
     view.moves[0].why = text();
     view.moves[0].from = Some(text());
-    let site = site(with(view), Options::default()).await;
-    let page = site.page("/cluster").await.text;
+    let app = app(with(view), Options::default()).await;
+    let page = app.page("/cluster").await.text;
     assert!(!page.contains("<img") && !page.contains(" style="), "{page}");
-    let asked = site.form("/do", &[("do", "node:drain"), ("name", HOSTILE)]).await.text;
+    let asked = app.form("/do", &[("do", "node:drain"), ("name", HOSTILE)]).await.text;
     assert!(!asked.contains("<img"), "{asked}");
 }
 
@@ -164,11 +164,11 @@ async fn cluster_page_names_the_namespace_of_each_shard() {
     view.shards.push(ShardView { shard: 1, owner, ..ShardView::default() });
     view.shards.push(ShardView { shard: 2, ..ShardView::default() });
     view.moves[0].shard = 1;
-    let site = site(with(view), Options::default()).await;
-    let text = site.page("/cluster").await.text;
+    let app = app(with(view), Options::default()).await;
+    let text = app.page("/cluster").await.text;
     for part in ["spread over 2 of them", ">shop</text>", ">shop</td>", "Shard 2 (damaged) has no owner"] {
         assert!(text.contains(part), "{part} is not in {text}");
     }
-    let owned = site.get("/metrics/owned").await.text;
+    let owned = app.get("/metrics/owned").await.text;
     assert!(owned.contains("shard=\"0\"") && !owned.contains("shard=\"1\""), "{owned}");
 }

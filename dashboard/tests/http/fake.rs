@@ -36,12 +36,12 @@ use super::made::{attempt, failed};
 /// The fake node. Cheap to clone; all clones are the same node.
 #[derive(Clone, Default)]
 pub(crate) struct Fake {
-    pub(crate) world: Arc<Mutex<World>>,
+    pub(crate) data: Arc<Mutex<FakeData>>,
 }
 
 /// The state of the fake node.
 #[derive(Default)]
-pub(crate) struct World {
+pub(crate) struct FakeData {
     pub(crate) jobs: BTreeMap<JobId, JobView>,
     pub(crate) paused: BTreeMap<QueueName, Timestamp>,
     pub(crate) schedules: BTreeMap<String, ScheduleView>,
@@ -70,26 +70,26 @@ impl Backend for Fake {
     fn call(&self, caller: &Arc<Caller>, request: Request) -> ResponseFuture {
         let allowed = allows(&caller.grant, Operation::of(&request).for_role(caller.grant.role), None);
         let answer = match allowed {
-            Ok(()) => self.world.lock().expect("the lock is not poisoned").call(request),
+            Ok(()) => self.data.lock().expect("the lock is not poisoned").call(request),
             Err(refused) => Err(ApiError::new(ErrorCode::Denied, refused.to_string())),
         };
         Box::pin(async move { answer })
     }
 
     fn identify(&self, token: Option<&str>, from: &str, _: &UserCheck<'_>) -> Result<Caller, ApiError> {
-        let world = self.world.lock().expect("the lock is not poisoned");
-        if world.tokens.is_empty() {
+        let data = self.data.lock().expect("the lock is not poisoned");
+        if data.tokens.is_empty() {
             return Ok(Caller::unlimited(Principal::Anyone, "anyone").at(from));
         }
-        let role = token.and_then(|token| world.tokens.get(token)).copied();
+        let role = token.and_then(|token| data.tokens.get(token)).copied();
         let role = role.ok_or_else(|| ApiError::new(ErrorCode::Denied, "invalid token"))?;
         let name = token.unwrap_or_default();
         Ok(Caller { grant: Grant { role, ..Grant::ALL }, ..Caller::unlimited(Principal::Root, name) })
     }
 
     fn is_live(&self, caller: &Caller) -> bool {
-        let world = self.world.lock().expect("the lock is not poisoned");
-        world.tokens.is_empty() || world.tokens.contains_key(&caller.name)
+        let data = self.data.lock().expect("the lock is not poisoned");
+        data.tokens.is_empty() || data.tokens.contains_key(&caller.name)
     }
 
     fn leave(&self, _: &Arc<Caller>) -> Pin<Box<dyn Future<Output = ()> + Send>> {
@@ -100,7 +100,7 @@ impl Backend for Fake {
         if let Err(refused) = allows(&caller.grant, Operation::of_work(&request), None) {
             return Box::pin(async move { Err(ApiError::new(ErrorCode::Denied, refused.to_string())) });
         }
-        let broken = self.world.lock().expect("the lock is not poisoned").broken.clone();
+        let broken = self.data.lock().expect("the lock is not poisoned").broken.clone();
         let renewed = |status, count| Renewed { leases: vec![status; count], lease_ms: 8_000 };
         let answer = match (broken, request) {
             (Some(error), _) => Err(error),
@@ -120,7 +120,7 @@ impl Backend for Fake {
     }
 
     fn ready(&self) -> Result<(), Vec<String>> {
-        match &self.world.lock().expect("the lock is not poisoned").broken {
+        match &self.data.lock().expect("the lock is not poisoned").broken {
             Some(error) => Err(vec![error.message.clone()]),
             None => Ok(()),
         }
@@ -139,7 +139,7 @@ fn missing(what: &str) -> ApiError {
     ApiError::new(ErrorCode::NotFound, format!("there is no such {what}"))
 }
 
-impl World {
+impl FakeData {
     pub(crate) fn add(
         &mut self,
         queue_name: &str,

@@ -11,14 +11,14 @@ use windlass_core::requests::{
 use windlass_core::time::Timestamp;
 
 use super::super::made::HOSTILE;
-use super::{World, queue};
+use super::{FakeData, queue};
 
 const ID: WorkflowId = WorkflowId(JobId([9; 16]));
 const START: Timestamp = Timestamp(1_780_000_000_000);
 
 /// Answers and records a request, or returns `None` if it is not about workflows, steps or streams.
-pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Response, ApiError>> {
-    let duplicate = world.workflow_requests.contains(request);
+pub(super) fn respond(data: &mut FakeData, request: &Request) -> Option<Result<Response, ApiError>> {
+    let duplicate = data.workflow_requests.contains(request);
     let response = match request {
         Request::GetWorkflow(ops::GetWorkflow { workflow }) if workflow == "missing" => {
             return Some(Err(ApiError::new(ErrorCode::NotFound, "there is no such workflow")));
@@ -67,7 +67,7 @@ pub(super) fn respond(world: &mut World, request: &Request) -> Option<Result<Res
         }
         other => super::streams::respond(other)?,
     };
-    world.workflow_requests.push(request.clone());
+    data.workflow_requests.push(request.clone());
     Some(Ok(response))
 }
 

@@ -166,7 +166,7 @@ async fn requests_and_responses_pass_through_a_node_unchanged() {
     let payload = "商".repeat(200_000);
     let job = format!(r#"{{"kind":"k","payload":"{payload}"}}"#);
     check(&a.ask("POST /n/shop/api/v1/jobs", &job).await, 201, "location: /n/shop/api/v1/jobs/");
-    let id = *shop.world.lock().unwrap().jobs.keys().next().unwrap();
+    let id = *shop.data.lock().unwrap().jobs.keys().next().unwrap();
     let found = a.ask(&format!("GET /n/shop/api/v1/jobs/{id}?queue=default"), "").await;
     assert!(found.contains(&payload) && found.matches("content-security-policy").count() == 1);
 
@@ -174,7 +174,7 @@ async fn requests_and_responses_pass_through_a_node_unchanged() {
     check(&a.ask(head, "5\r\n{\"kin\r\n7\r\nd\":\"k\"}\r\n0\r\n\r\n").await, 201, "\"id\"");
     let head = format!("POST /api/v1/jobs\nauthorization: Bearer {}", token_of("shop"));
     check(&a.ask(&head, r#"{"kind":"k"}"#).await, 201, "\"id\"");
-    assert_eq!([shop, default].map(|fake| fake.world.lock().unwrap().jobs.len()), [3, 0]);
+    assert_eq!([shop, default].map(|fake| fake.data.lock().unwrap().jobs.len()), [3, 0]);
 
     let probe = a.ask("HEAD /n/shop/readyz", "").await;
     assert!(probe.contains("content-length: 6\r\n") && probe.ends_with("\r\n\r\n"), "{probe}");

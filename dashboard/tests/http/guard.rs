@@ -5,8 +5,8 @@ use actix_web::http::{Method, StatusCode};
 use actix_web::test::TestRequest;
 use windlass_dashboard::{Options, ROUTES, RouteMethod};
 
+use crate::app;
 use crate::fake::Fake;
-use crate::site;
 
 /// Replaces the placeholders in a route's path with values that exist on the fake node.
 pub(crate) fn fill(path: &str, id: &str) -> String {
@@ -39,14 +39,14 @@ pub(crate) fn request(verb: RouteMethod, uri: &str) -> TestRequest {
 #[actix_rt::test]
 async fn every_route_responds_with_the_security_headers() {
     let fake = Fake::busy();
-    let id = fake.world.lock().unwrap().jobs.keys().next().unwrap().to_string();
-    let site = site(fake, Options::default()).await;
+    let id = fake.data.lock().unwrap().jobs.keys().next().unwrap().to_string();
+    let app = app(fake, Options::default()).await;
     // Send the GET requests first, because one of the other requests deletes the job.
     let (reading, changing): (Vec<_>, Vec<_>) =
         ROUTES.iter().partition(|route| route.verb == RouteMethod::Get);
     for route in reading.into_iter().chain(changing) {
         let uri = fill(route.path, &id);
-        let (status, headers) = site.head(request(route.verb, &uri)).await;
+        let (status, headers) = app.head(request(route.verb, &uri)).await;
         assert_ne!(status, StatusCode::METHOD_NOT_ALLOWED, "{} {uri}", route.verb.name());
         assert!(
             !status.is_server_error() || status == StatusCode::GATEWAY_TIMEOUT,
@@ -68,35 +68,35 @@ async fn every_route_responds_with_the_security_headers() {
 
 #[actix_rt::test]
 async fn unsupported_methods_get_405_with_an_allow_header() {
-    let site = site(Fake::busy(), Options::default()).await;
+    let app = app(Fake::busy(), Options::default()).await;
     for route in ROUTES {
         let uri = fill(route.path, "01890a5d-ac96-774b-bcce-b302099a8057");
-        let reply = site.ask(TestRequest::with_uri(&uri).method(Method::TRACE)).await;
+        let reply = app.ask(TestRequest::with_uri(&uri).method(Method::TRACE)).await;
         assert_eq!(reply.status, StatusCode::METHOD_NOT_ALLOWED, "{uri}");
         assert_eq!(reply.header("content-type"), "application/problem+json");
         assert!(reply.header("allow").contains(route.verb.name()), "{uri}: {}", reply.header("allow"));
     }
     let head = TestRequest::with_uri("/healthz").method(Method::HEAD);
-    assert_eq!(site.ask(head).await.status, StatusCode::OK);
+    assert_eq!(app.ask(head).await.status, StatusCode::OK);
 }
 
 #[actix_rt::test]
 async fn read_only_node_refuses_every_change() {
     let fake = Fake::busy();
-    let id = fake.world.lock().unwrap().jobs.keys().next().unwrap().to_string();
-    let before = fake.world.lock().unwrap().jobs.clone();
-    let site = site(fake.clone(), Options { read_only: true, ..Options::default() }).await;
+    let id = fake.data.lock().unwrap().jobs.keys().next().unwrap().to_string();
+    let before = fake.data.lock().unwrap().jobs.clone();
+    let app = app(fake.clone(), Options { read_only: true, ..Options::default() }).await;
     let changing = |route: &&windlass_dashboard::Route| {
         // Users must be able to sign in and out on a read-only node.
         route.verb != RouteMethod::Get && !matches!(route.path, "/login" | "/logout")
     };
     for route in ROUTES.iter().filter(changing) {
         let uri = fill(route.path, &id);
-        let reply = site.ask(request(route.verb, &uri).set_payload(r#"{"kind":"k"}"#)).await;
+        let reply = app.ask(request(route.verb, &uri).set_payload(r#"{"kind":"k"}"#)).await;
         assert_eq!(reply.status, StatusCode::FORBIDDEN, "{uri}");
         assert_eq!(reply.json()["code"], "read_only");
     }
-    assert_eq!(fake.world.lock().unwrap().jobs, before);
+    assert_eq!(fake.data.lock().unwrap().jobs, before);
     for page in [
         "/",
         "/queues",
@@ -107,7 +107,7 @@ async fn read_only_node_refuses_every_change() {
         "/schedules",
         &format!("/jobs/{id}"),
     ] {
-        let text = site.page(page).await.text;
+        let text = app.page(page).await.text;
         assert!(!text.contains("method=\"post\""), "{page} must not offer a form on a read-only node");
     }
 }
@@ -115,7 +115,7 @@ async fn read_only_node_refuses_every_change() {
 #[actix_rt::test]
 async fn cross_site_requests_cannot_change_anything() {
     let fake = Fake::busy();
-    let site = site(fake.clone(), Options::default()).await;
+    let app = app(fake.clone(), Options::default()).await;
     let refused: [&[(&str, &str)]; 5] = [
         &[("sec-fetch-site", "cross-site")],
         &[("sec-fetch-site", "same-site")],
@@ -130,7 +130,7 @@ async fn cross_site_requests_cannot_change_anything() {
             for header in headers {
                 request = request.insert_header(*header);
             }
-            let reply = site.ask(request).await;
+            let reply = app.ask(request).await;
             assert_eq!(
                 (reply.status, reply.json()["code"].as_str()),
                 (StatusCode::FORBIDDEN, Some("cross_site"))
@@ -148,37 +148,37 @@ async fn cross_site_requests_cannot_change_anything() {
         for header in headers {
             request = request.insert_header(*header);
         }
-        assert_eq!(site.ask(request).await.status, StatusCode::OK, "{headers:?}");
+        assert_eq!(app.ask(request).await.status, StatusCode::OK, "{headers:?}");
     }
 }
 
 #[actix_rt::test]
 async fn unknown_host_name_is_refused_on_every_route() {
     let options = Options { hosts: vec!["jobs.example.org".to_owned()], ..Options::default() };
-    let site = site(Fake::busy(), options).await;
+    let app = app(Fake::busy(), options).await;
     for route in ROUTES {
         let uri = fill(route.path, "01890a5d-ac96-774b-bcce-b302099a8057");
         let reply =
-            site.ask(request(route.verb, &uri).insert_header(("host", "rebound.evil.example:7420"))).await;
+            app.ask(request(route.verb, &uri).insert_header(("host", "rebound.evil.example:7420"))).await;
         assert_eq!(reply.status, StatusCode::MISDIRECTED_REQUEST, "{uri}");
     }
     let known = TestRequest::get().uri("/healthz").insert_header(("host", "jobs.example.org"));
-    assert_eq!(site.ask(known).await.status, StatusCode::OK);
+    assert_eq!(app.ask(known).await.status, StatusCode::OK);
 }
 
 #[actix_rt::test]
 async fn unknown_url_returns_json_for_the_api_and_html_for_browsers() {
-    let site = site(Fake::busy(), Options::default()).await;
-    let reply = site.get("/api/v1/nothing").await;
+    let app = app(Fake::busy(), Options::default()).await;
+    let reply = app.get("/api/v1/nothing").await;
     assert_eq!(
         (reply.status, reply.header("content-type")),
         (StatusCode::NOT_FOUND, "application/problem+json")
     );
-    let reply = site.page("/nothing").await;
+    let reply = app.page("/nothing").await;
     assert_eq!(reply.status, StatusCode::NOT_FOUND);
     assert!(reply.text.contains("<h1>Not found</h1>"));
-    let reply = site.page("/jobs/01890a5d-ac96-774b-bcce-b302099a8057").await;
+    let reply = app.page("/jobs/01890a5d-ac96-774b-bcce-b302099a8057").await;
     assert_eq!(reply.status, StatusCode::NOT_FOUND);
-    assert_eq!(site.page("/jobs/x").await.status, StatusCode::BAD_REQUEST);
-    assert_eq!(site.page("/jobs?state=asleep").await.status, StatusCode::UNPROCESSABLE_ENTITY);
+    assert_eq!(app.page("/jobs/x").await.status, StatusCode::BAD_REQUEST);
+    assert_eq!(app.page("/jobs?state=asleep").await.status, StatusCode::UNPROCESSABLE_ENTITY);
 }

@@ -12,7 +12,7 @@ use windlass_core::requests::{
 };
 use windlass_core::time::Timestamp;
 
-use super::fake::World;
+use super::fake::FakeData;
 use super::made::{HOSTILE, now};
 
 /// The error of the failed attempts in the sample data.
@@ -26,22 +26,22 @@ pub(crate) fn failure_id() -> FailureId {
 }
 
 /// Returns `None` for all other requests.
-pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Response, ApiError>> {
+pub(crate) fn respond(data: &FakeData, request: &Request) -> Option<Result<Response, ApiError>> {
     let missing = || ApiError::new(ErrorCode::NotFound, "there is no such thing");
     Some(match request {
         Request::GetQueue(ops::GetQueue { queue }) => {
-            let view = world.queues().into_iter().find(|view| view.name == *queue).ok_or_else(missing);
+            let view = data.queues().into_iter().find(|view| view.name == *queue).ok_or_else(missing);
             view.map(|queue| {
                 Response::Queue(Box::new(QueueStatus { queue, waits_because: None, growth_per_minute: None }))
             })
         }
-        Request::SummarizeJobs(query) => Ok(Response::Summary(Box::new(summary(world, query)))),
-        Request::ListFailures(query) => match failures(world, query) {
+        Request::SummarizeJobs(query) => Ok(Response::Summary(Box::new(summary(data, query)))),
+        Request::ListFailures(query) => match failures(data, query) {
             list if query.id.is_some() && list.failures.is_empty() => Err(missing()),
             list => Ok(Response::Failures(Box::new(list))),
         },
         Request::PurgeQueue(_) => Ok(Response::Done(ops::Done { count: 0 })),
-        Request::GetSeries(_) => Ok(Response::Series(Box::new(series(world)))),
+        Request::GetSeries(_) => Ok(Response::Series(Box::new(series(data)))),
         Request::GetQueueDefaults | Request::ChangeQueueDefaults(_) => {
             Ok(Response::QueueDefaults(Box::default()))
         }
@@ -55,20 +55,20 @@ pub(crate) fn respond(world: &World, request: &Request) -> Option<Result<Respons
             connected_at: Timestamp(now().0 / MINUTE_MS * MINUTE_MS),
             worker: false,
         }])),
-        other => Ok(Response::Json(json_result(world, other)?.to_string())),
+        other => Ok(Response::Json(json_result(data, other)?.to_string())),
     })
 }
 
-fn scan(world: &World) -> ScanProgress {
-    let total = world.jobs.len() as u64;
-    let scanned = world.scanned.unwrap_or(total);
+fn scan(data: &FakeData) -> ScanProgress {
+    let total = data.jobs.len() as u64;
+    let scanned = data.scanned.unwrap_or(total);
     ScanProgress { complete: scanned == total, scanned, total, started_at: now() }
 }
 
-fn summary(world: &World, query: &SummaryQuery) -> JobSummary {
+fn summary(data: &FakeData, query: &SummaryQuery) -> JobSummary {
     let filter = Filter::parse(&query.filter).expect("the dashboard has validated the filter");
-    let found: Vec<&JobView> = world.jobs.values().rev().filter(|view| filter.matches(view, now())).collect();
-    let mut summary = JobSummary { scan: scan(world), ..JobSummary::default() };
+    let found: Vec<&JobView> = data.jobs.values().rev().filter(|view| filter.matches(view, now())).collect();
+    let mut summary = JobSummary { scan: scan(data), ..JobSummary::default() };
     found.iter().for_each(|view| *summary.counts.entry(view.state).or_default() += 1);
     let start = query.cursor.as_ref().and_then(|cursor| cursor.parse().ok()).unwrap_or(0);
     summary.next = (found.len() > start + PAGE).then(|| (start + PAGE).to_string());
@@ -76,9 +76,9 @@ fn summary(world: &World, query: &SummaryQuery) -> JobSummary {
     summary
 }
 
-fn failures(world: &World, query: &FailureQuery) -> FailureList {
+fn failures(data: &FakeData, query: &FailureQuery) -> FailureList {
     let mut all = BTreeMap::new();
-    let failed = world.jobs.values().filter(|job| matches!(job.state, JobState::Dead | JobState::Retrying));
+    let failed = data.jobs.values().filter(|job| matches!(job.state, JobState::Dead | JobState::Retrying));
     for job in failed.filter(|job| query.queue.as_ref().is_none_or(|queue| job.queue == *queue)) {
         let cause = Cause::new(&job.kind, job.last_error().unwrap_or_default());
         let view = all.entry(cause.id()).or_insert_with(|| FailureView {
@@ -99,14 +99,14 @@ fn failures(world: &World, query: &FailureQuery) -> FailureList {
         view.jobs.extend((query.id.is_some() && view.jobs.len() < 10).then(|| job.clone()));
     }
     let failures = all.into_values().filter(|view| query.id.is_none_or(|id| id == view.id)).collect();
-    FailureList { failures, range_ms: 60 * MINUTE_MS, scan: scan(world), ..FailureList::default() }
+    FailureList { failures, range_ms: 60 * MINUTE_MS, scan: scan(data), ..FailureList::default() }
 }
 
 /// Returns an hour of steady traffic, or no history for a node without jobs.
-fn series(world: &World) -> SeriesView {
+fn series(data: &FakeData) -> SeriesView {
     let from = Timestamp((now().0 / MINUTE_MS - 59) * MINUTE_MS);
     let empty = SeriesView { from, range_ms: 60 * MINUTE_MS, step_ms: MINUTE_MS, ..SeriesView::default() };
-    let Some(job) = world.jobs.values().next() else { return empty };
+    let Some(job) = data.jobs.values().next() else { return empty };
     let times = Some(Percentiles { p50_ms: 20, p95_ms: 300, p99_ms: 1_500 });
     let point = |minute: u64| SeriesPoint {
         at: from.plus_ms(minute * MINUTE_MS),
@@ -139,7 +139,7 @@ fn series(world: &World) -> SeriesView {
     }
 }
 
-fn json_result(world: &World, request: &Request) -> Option<serde_json::Value> {
+fn json_result(data: &FakeData, request: &Request) -> Option<serde_json::Value> {
     Some(match windlass_core::access::Operation::of(request).name() {
         "dead_letter.return" => serde_json::json!({"count": 0, "queues": {}, "skipped": {}}),
         "step.reset.failures" => serde_json::json!({"count": 0, "next": null}),
@@ -156,7 +156,7 @@ fn json_result(world: &World, request: &Request) -> Option<serde_json::Value> {
         }
         "alert.status" => {
             let alerts =
-                world.problems.iter().map(|text| Alert::new(AlertCode::Server, text.clone()).keyed("store"));
+                data.problems.iter().map(|text| Alert::new(AlertCode::Server, text.clone()).keyed("store"));
             serde_json::json!({"alerts": Vec::from_iter(alerts), "complete": true, "rules": {"silences": {}, "queues": {}}})
         }
         "schedule.runs" => serde_json::json!({"runs": []}),

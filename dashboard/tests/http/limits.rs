@@ -6,8 +6,8 @@ use windlass_core::requests::ops::ChangeGroupLimits;
 use windlass_core::requests::{GroupLimits, QueueLimits, Request, SettingsChange, StartRate, ops};
 use windlass_dashboard::Options;
 
+use crate::app;
 use crate::fake::{Fake, queue};
-use crate::site;
 
 /// The text of the row with this id, without markup.
 fn row(page: &str, id: &str) -> String {
@@ -18,7 +18,7 @@ fn row(page: &str, id: &str) -> String {
 
 #[actix_rt::test]
 async fn queue_page_shows_ttl_length_limit_and_dead_letter_target() {
-    let page = site(Fake::busy(), Options::default()).await.page("/queues/images").await.text;
+    let page = app(Fake::busy(), Options::default()).await.page("/queues/images").await.text;
     for (name, value) in [
         ("Message TTL", "1 min"),
         ("Length limit", "5,000"),
@@ -33,11 +33,11 @@ async fn queue_page_shows_ttl_length_limit_and_dead_letter_target() {
 
 #[actix_rt::test]
 async fn queue_page_shows_running_jobs_and_why_groups_are_waiting() {
-    let site = site(Fake::busy(), Options::default()).await;
-    assert!(site.page("/queues").await.text.contains("href=\"/queues/+base64/bWFpbC5ldS9oaWdo\""));
-    let own = site.page("/queues/+base64/bWFpbC5ldS9oaWdo").await.text;
+    let app = app(Fake::busy(), Options::default()).await;
+    assert!(app.page("/queues").await.text.contains("href=\"/queues/+base64/bWFpbC5ldS9oaWdo\""));
+    let own = app.page("/queues/+base64/bWFpbC5ldS9oaWdo").await.text;
     assert!(own.contains("/queues/+base64/bWFpbC5ldS9oaWdo?lang=") && !own.contains("/queues/mail"));
-    let page = site.page("/queues/images").await.text;
+    let page = app.page("/queues/images").await.text;
     assert_eq!(
         page.matches("<td class=\"queue\"><bdi>mailer-1</bdi>").count(),
         4,
@@ -61,13 +61,13 @@ async fn queue_page_shows_running_jobs_and_why_groups_are_waiting() {
     assert!(blocked < busy, "a blocked group is listed first");
     assert!(page.contains("href=\"/jobs/07070707-0707-0707-0707-070707070707?queue=images\""));
     assert!(page.contains("and 1,198 more groups"));
-    assert_eq!(site.page("/queues/none").await.status, StatusCode::NOT_FOUND);
+    assert_eq!(app.page("/queues/none").await.status, StatusCode::NOT_FOUND);
 }
 
 #[actix_rt::test]
 async fn limits_form_keeps_what_someone_else_has_changed() {
     let fake = Fake::busy();
-    let site = site(fake.clone(), Options::default()).await;
+    let app = app(fake.clone(), Options::default()).await;
     // The queue now has a rate of 100 a minute, which the form did not show.
     let slower = r#"{"at_once":5,"rate":{"starts":5,"per_ms":1000}}"#;
     let cases: [(&[(&str, &str)], _); 2] = [
@@ -75,8 +75,8 @@ async fn limits_form_keeps_what_someone_else_has_changed() {
         (&[("old_limits", slower), ("starts", "5"), ("per", "1s"), ("burst", "2")], Some(2)),
     ];
     for (fields, burst) in cases {
-        site.form("/queues/mail.eu%2Fhigh/limits", &[fields, &[("at_once", "3")]].concat()).await;
-        let sent = fake.world.lock().unwrap().limited.pop();
+        app.form("/queues/mail.eu%2Fhigh/limits", &[fields, &[("at_once", "3")]].concat()).await;
+        let sent = fake.data.lock().unwrap().limited.pop();
         let Some(Request::ChangeQueueSettings(sent)) = sent else { panic!("{sent:?}") };
         let limits = sent.change.limits(QueueLimits::default());
         let rate = limits.rate.expect("the rate stays");
@@ -88,13 +88,13 @@ async fn limits_form_keeps_what_someone_else_has_changed() {
 #[actix_rt::test]
 async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
     let fake = Fake::busy();
-    let site = site(fake.clone(), Options::default()).await;
-    let form = site.page("/queues/+base64/bWFpbC5ldS9oaWdo/limits").await.text;
+    let app = app(fake.clone(), Options::default()).await;
+    let form = app.page("/queues/+base64/bWFpbC5ldS9oaWdo/limits").await.text;
     assert!(
         form.contains("name=\"at_once\"") && form.contains("value=\"100\"") && form.contains("value=\"1m\"")
     );
     assert!(!form.contains("name=\"weight\""), "only groups have a weight");
-    let form = site.page("/queues/images/limits?groups=gold%2F*").await.text;
+    let form = app.page("/queues/images/limits?groups=gold%2F*").await.text;
     assert!(form.contains("value=\"50\"") && form.contains("name=\"weight\" type=\"number\""), "{form}");
 
     let rate = Some(StartRate { starts: 10, per_ms: 90_000, burst: None });
@@ -126,26 +126,26 @@ async fn limits_form_shows_the_current_limits_and_saves_new_ones() {
         ),
     ];
     for (more, request) in cases {
-        let reply = site.form("/queues/mail.eu%2Fhigh/limits", &[&fields, more].concat()).await;
+        let reply = app.form("/queues/mail.eu%2Fhigh/limits", &[&fields, more].concat()).await;
         assert_eq!(
             (reply.status, reply.header("location")),
             (StatusCode::SEE_OTHER, "/queues/+base64/bWFpbC5ldS9oaWdo")
         );
-        assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
+        assert_eq!(fake.data.lock().unwrap().limited.pop(), Some(request));
     }
     // If the user types the name of a group that already has limits, the form must not overwrite them,
     // because the user has not seen them.
-    let reply = site.form("/queues/images/limits", &[("groups", " gold/* "), ("at_once", "60")]).await;
+    let reply = app.form("/queues/images/limits", &[("groups", " gold/* "), ("at_once", "60")]).await;
     assert_eq!(reply.status, StatusCode::UNPROCESSABLE_ENTITY);
     assert!(reply.text.contains("already has limits"), "{}", reply.text);
     let set = |request: &Request| matches!(request, Request::ChangeGroupLimits(_));
-    assert!(!fake.world.lock().unwrap().limited.iter().any(set));
+    assert!(!fake.data.lock().unwrap().limited.iter().any(set));
 }
 
 #[actix_rt::test]
 async fn invalid_limits_form_keeps_the_input_and_changes_nothing() {
     let fake = Fake::busy();
-    let site = site(fake.clone(), Options::default()).await;
+    let app = app(fake.clone(), Options::default()).await;
     for (field, typed, wrong) in [
         ("at_once", "many", "the number of jobs must be a whole number"),
         ("starts", "5", "a rate needs a number of jobs and a time"),
@@ -153,7 +153,7 @@ async fn invalid_limits_form_keeps_the_input_and_changes_nothing() {
         ("dead_blocks", "yes", "only groups that run in order can wait for dead jobs"),
     ] {
         let fields = [("groups", "acme"), (field, typed)];
-        let reply = site.form("/queues/images/limits", &fields).await;
+        let reply = app.form("/queues/images/limits", &fields).await;
         assert_eq!(reply.status, StatusCode::UNPROCESSABLE_ENTITY, "{field}");
         assert!(
             reply.text.contains(wrong) && reply.text.contains(&format!("value=\"{typed}\"")),
@@ -162,36 +162,36 @@ async fn invalid_limits_form_keeps_the_input_and_changes_nothing() {
         );
         assert!(reply.text.contains("name=\"groups\" value=\"acme\""));
     }
-    assert!(fake.world.lock().unwrap().limited.is_empty());
+    assert!(fake.data.lock().unwrap().limited.is_empty());
 }
 
 #[actix_rt::test]
 async fn queue_page_buttons_remove_limits_and_set_the_group_by_path() {
     let fake = Fake::busy();
-    let site = site(fake.clone(), Options::default()).await;
+    let app = app(fake.clone(), Options::default()).await;
     let remove =
         [("do", "limits:remove"), ("queue", "images"), ("name", "acme"), ("groups", "acme"), ("back", "/")];
-    let asked = site.form("/do", &remove).await.text;
-    assert!(asked.contains("Remove the limits of acme?") && fake.world.lock().unwrap().limited.is_empty());
-    site.form("/do", &[&remove[..], &[("confirm", "yes")]].concat()).await;
+    let asked = app.form("/do", &remove).await.text;
+    assert!(asked.contains("Remove the limits of acme?") && fake.data.lock().unwrap().limited.is_empty());
+    app.form("/do", &[&remove[..], &[("confirm", "yes")]].concat()).await;
     let (groups, limits) = ("acme".to_owned(), GroupLimits::default());
     let request = Request::from(ops::ChangeGroupLimits::replacing(queue("images"), groups, limits));
-    assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
+    assert_eq!(fake.data.lock().unwrap().limited.pop(), Some(request));
     for (typed, path) in [(" customer.id ", Some("customer.id".to_owned())), ("", None)] {
         let fields = [("do", "groups:by"), ("queue", "images"), ("path", typed), ("back", "/queues/images")];
-        assert_eq!(site.form("/do", &fields).await.header("location"), "/queues/images");
+        assert_eq!(app.form("/do", &fields).await.header("location"), "/queues/images");
         let request = Request::from(ops::ChangeQueueSettings {
             queue: queue("images"),
             change: SettingsChange::grouping_by(path),
         });
-        assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
+        assert_eq!(fake.data.lock().unwrap().limited.pop(), Some(request));
     }
 }
 
 #[actix_rt::test]
 async fn retention_form_asks_for_confirmation_and_sends_only_the_changed_fields() {
     let fake = Fake::busy();
-    let site = site(fake.clone(), Options::default()).await;
+    let app = app(fake.clone(), Options::default()).await;
     let form = |dead| {
         [
             ("do", "retention:set"),
@@ -203,42 +203,42 @@ async fn retention_form_asks_for_confirmation_and_sends_only_the_changed_fields(
             ("dead", dead),
         ]
     };
-    assert!(site.form("/do", &form("90")).await.text.contains("the unit is missing"));
-    let asked = site.form("/do", &form(" 90d ")).await.text;
-    assert!(asked.contains("deleted permanently") && fake.world.lock().unwrap().limited.is_empty());
-    site.form("/do", &[&form(" 90d ")[..], &[("confirm", "yes")]].concat()).await;
+    assert!(app.form("/do", &form("90")).await.text.contains("the unit is missing"));
+    let asked = app.form("/do", &form(" 90d ")).await.text;
+    assert!(asked.contains("deleted permanently") && fake.data.lock().unwrap().limited.is_empty());
+    app.form("/do", &[&form(" 90d ")[..], &[("confirm", "yes")]].concat()).await;
     let change = windlass_core::requests::RetentionChange::default().succeeded(None);
     let change = change.dead(std::time::Duration::from_secs(90 * 86_400));
     let request = Request::from(ops::ChangeQueueSettings { queue: queue("images"), change: change.into() });
-    assert_eq!(fake.world.lock().unwrap().limited.pop(), Some(request));
+    assert_eq!(fake.data.lock().unwrap().limited.pop(), Some(request));
 }
 
 #[actix_rt::test]
 async fn reason_why_a_job_is_waiting_is_translated() {
     let fake = Fake::busy();
     let id = {
-        let mut world = fake.world.lock().unwrap();
-        let id = world.add("mail", "send", "1", JobState::Ready, 5_000);
+        let mut data = fake.data.lock().unwrap();
+        let id = data.add("mail", "send", "1", JobState::Ready, 5_000);
         "queue mail runs at most 5 jobs at once, and has 5 running"
-            .clone_into(&mut world.jobs.get_mut(&id).unwrap().reason);
+            .clone_into(&mut data.jobs.get_mut(&id).unwrap().reason);
         id
     };
-    let site = site(fake, Options::default()).await;
-    let page = site.page(&format!("/jobs/{id}")).await.text;
+    let app = app(fake, Options::default()).await;
+    let page = app.page(&format!("/jobs/{id}")).await.text;
     assert!(page.contains(
         "queue mail runs at most 5 jobs at once, and has 5 running</bdi> <a class=\"nowrap\" href=\"/queues/mail\""
     ));
-    let page = site.page(&format!("/jobs/{id}?lang=zh-CN")).await.text;
+    let page = app.page(&format!("/jobs/{id}?lang=zh-CN")).await.text;
     assert!(page.contains("队列 mail 最多同时运行 5 个任务，现有 5 个在运行"), "{page}");
 }
 
 #[actix_rt::test]
 async fn exchanges_page_shows_the_queues_for_a_routing_key() {
-    let site = site(Fake::busy(), Options::default()).await;
-    let page = site.page("/exchanges").await.text;
+    let app = app(Fake::busy(), Options::default()).await;
+    let page = app.page("/exchanges").await.text;
     assert!(page.contains("orders.*.created") && page.contains("args.total&#62;100"));
     assert!(!page.contains("id=\"route\""), "no routing key was given");
-    let page = site.page("/exchanges?key=orders.eu.created&exchange=").await.text;
+    let page = app.page("/exchanges?key=orders.eu.created&exchange=").await.text;
     let route = page.split("id=\"route\"").nth(1).unwrap().split("</section>").next().unwrap();
     assert!(
         route.contains("Destinations for <code><bdi>orders.eu.created")

@@ -45,23 +45,23 @@ impl Reply {
 }
 
 /// A dashboard service to which tests can send requests.
-pub(crate) struct Site<S> {
+pub(crate) struct DashboardApp<S> {
     service: S,
 }
 
-pub(crate) async fn site(
+pub(crate) async fn app(
     backend: fake::Fake,
     options: Options,
-) -> Site<impl Service<Request, Response = ServiceResponse<BoxBody>, Error = Error>> {
-    site_of(Dashboard::new(Arc::new(backend), options).gateway()).await
+) -> DashboardApp<impl Service<Request, Response = ServiceResponse<BoxBody>, Error = Error>> {
+    app_of(Dashboard::new(Arc::new(backend), options).gateway()).await
 }
 
-pub(crate) async fn site_of(
+pub(crate) async fn app_of(
     gateway: &Gateway,
-) -> Site<impl Service<Request, Response = ServiceResponse<BoxBody>, Error = Error> + use<>> {
+) -> DashboardApp<impl Service<Request, Response = ServiceResponse<BoxBody>, Error = Error> + use<>> {
     let app = App::new().configure(|cfg| gateway.configure(cfg));
     let service = test::init_service(app).await;
-    Site { service: Boxed(service) }
+    DashboardApp { service: Boxed(service) }
 }
 
 /// Boxes the body of every response, so that the type of the service can be named.
@@ -87,7 +87,7 @@ where
     }
 }
 
-impl<S> Site<S>
+impl<S> DashboardApp<S>
 where
     S: Service<Request, Response = ServiceResponse<BoxBody>, Error = Error>,
 {

@@ -7,8 +7,8 @@ use actix_web::test::TestRequest;
 use serde_json::{Value, json};
 use windlass_dashboard::{Options, ROUTES};
 
+use crate::app;
 use crate::fake::Fake;
-use crate::site;
 
 const ID: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
 const LEASE: &str = "1.1.0f1e2d3c4b5a69788796a5b4c3d2e1f0.default";
@@ -108,7 +108,7 @@ fn workflow_body_of(operation: &str) -> Value {
 
 #[actix_rt::test]
 async fn openapi_document_lists_exactly_the_api_routes() {
-    let document = site(Fake::empty(), Options::default()).await.get("/api/v1/openapi.json").await.json();
+    let document = app(Fake::empty(), Options::default()).await.get("/api/v1/openapi.json").await.json();
     let mut described = BTreeSet::new();
     for (path, item) in document["paths"].as_object().unwrap() {
         for verb in item.as_object().unwrap().keys().filter(|key| key.len() <= 6) {
@@ -126,9 +126,9 @@ async fn openapi_document_lists_exactly_the_api_routes() {
 #[actix_rt::test]
 async fn responses_match_the_openapi_document() {
     let fake = Fake::busy();
-    let ids: Vec<String> = fake.world.lock().unwrap().jobs.keys().map(ToString::to_string).collect();
-    let site = site(fake, Options::default()).await;
-    let document = site.get("/api/v1/openapi.json").await.json();
+    let ids: Vec<String> = fake.data.lock().unwrap().jobs.keys().map(ToString::to_string).collect();
+    let app = app(fake, Options::default()).await;
+    let document = app.get("/api/v1/openapi.json").await.json();
     assert_eq!(document["openapi"], "3.1.0");
     let events = &document["paths"]["/api/v1/events"]["post"];
     assert!(
@@ -177,7 +177,7 @@ async fn responses_match_the_openapi_document() {
             if !body.is_null() {
                 request = request.set_payload(body.to_string());
             }
-            let reply = site.ask(request).await;
+            let reply = app.ask(request).await;
             let known = &item["responses"][reply.status.as_str()];
             assert!(
                 known.is_object(),

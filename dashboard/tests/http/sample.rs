@@ -6,30 +6,30 @@ use windlass_core::requests::{WorkerJob, WorkerView};
 use windlass_core::schedule::{CatchUp, ScheduleOptions, ScheduleSpec, When};
 use windlass_core::time::Timestamp;
 
-use crate::fake::{Fake, World, now, queue, schedule, worker_id};
+use crate::fake::{Fake, FakeData, now, queue, schedule, worker_id};
 pub(crate) use crate::made::HOSTILE;
 
 impl Fake {
     /// Returns a node with sample jobs, workers and schedules.
     pub(crate) fn busy() -> Fake {
         let fake = Fake::default();
-        let mut world = fake.world.lock().expect("the lock is not poisoned");
-        add_jobs(&mut world);
-        add_workers(&mut world);
-        add_schedules(&mut world);
-        drop(world);
+        let mut data = fake.data.lock().expect("the lock is not poisoned");
+        add_jobs(&mut data);
+        add_workers(&mut data);
+        add_schedules(&mut data);
+        drop(data);
         fake
     }
 
     /// Adds a job, a worker and a warning with an HTML injection attempt in every text field. Returns the
     /// job's id.
     pub(crate) fn hostile(&self) -> JobId {
-        let mut world = self.world.lock().expect("the lock is not poisoned");
+        let mut data = self.data.lock().expect("the lock is not poisoned");
         let payload = serde_json::to_string(
             &serde_json::json!({ HOSTILE: [HOSTILE, "</pre><script>alert(2)</script>"] }),
         );
-        let id = world.add("default", HOSTILE, &payload.expect("it is JSON"), JobState::Dead, 5_000);
-        let view = world.jobs.get_mut(&id).expect("just added");
+        let id = data.add("default", HOSTILE, &payload.expect("it is JSON"), JobState::Dead, 5_000);
+        let view = data.jobs.get_mut(&id).expect("just added");
         view.tags = vec![HOSTILE.to_owned()];
         view.meta.headers = vec![(HOSTILE.to_owned(), HOSTILE.to_owned())];
         HOSTILE.clone_into(&mut view.reason);
@@ -39,31 +39,31 @@ impl Fake {
         }
         view.result =
             Some(Payload { content_type: HOSTILE.to_owned(), data: HOSTILE.as_bytes().to_vec().into() });
-        world.problems.push(HOSTILE.to_owned());
+        data.problems.push(HOSTILE.to_owned());
         let mut bad = worker(9, HOSTILE, &[("default", 1)], 2, Vec::new());
         bad.kinds = vec![HOSTILE.to_owned()];
         HOSTILE.clone_into(&mut bad.host);
         HOSTILE.clone_into(&mut bad.client);
-        world.workers.push(bad);
+        data.workers.push(bad);
         id
     }
 }
 
 /// Adds jobs in every state except `Held`.
-fn add_jobs(world: &mut World) {
+fn add_jobs(data: &mut FakeData) {
     for n in 0..64_u64 {
         let payload = format!(
             r#"{{"to":"user{n}@example.org","template":"welcome","account_id":{}}}"#,
             (1_u64 << 53) + 1 + n
         );
-        world.add("default", "send_email", &payload, JobState::Succeeded, 60_000 + n * 900);
+        data.add("default", "send_email", &payload, JobState::Succeeded, 60_000 + n * 900);
     }
     for n in 0..23_u64 {
         let payload = format!(r#"{{"image":"s3://photos/{n}.jpg","width":1280}}"#);
-        world.add("images", "resize_image", &payload, JobState::Ready, 3_000 + n * 700);
+        data.add("images", "resize_image", &payload, JobState::Ready, 3_000 + n * 700);
     }
     for n in 0..4_u64 {
-        world.add(
+        data.add(
             "images",
             "resize_image",
             r#"{"image":"s3://photos/big.tiff"}"#,
@@ -72,7 +72,7 @@ fn add_jobs(world: &mut World) {
         );
     }
     for n in 0..7_u64 {
-        world.add(
+        data.add(
             "mail.eu/high",
             "send_email",
             r#"{"to":"ada@example.org","campaign":"autumn"}"#,
@@ -80,10 +80,10 @@ fn add_jobs(world: &mut World) {
             400_000 + n * 61_000,
         );
     }
-    world.add("mail.eu/high", "send_email", r#"{"to":"grace@example.org"}"#, JobState::Retrying, 40_000);
-    world.add("default", "send_email", r#"{"to":"alan@example.org"}"#, JobState::Running, 2_000);
+    data.add("mail.eu/high", "send_email", r#"{"to":"grace@example.org"}"#, JobState::Retrying, 40_000);
+    data.add("default", "send_email", r#"{"to":"alan@example.org"}"#, JobState::Running, 2_000);
     for n in 0..12_u64 {
-        world.add(
+        data.add(
             "reports",
             "build_report",
             r#"{"month":"2026-10"}"#,
@@ -91,24 +91,24 @@ fn add_jobs(world: &mut World) {
             3_600_000 * (n + 1),
         );
     }
-    world.add("reports", "build_report", r#"{"month":"2026-09"}"#, JobState::Cancelled, 90_000_000);
-    world.add("reports", "build_report", r#"{"month":"2026-08"}"#, JobState::Expired, 190_000_000);
+    data.add("reports", "build_report", r#"{"month":"2026-09"}"#, JobState::Cancelled, 90_000_000);
+    data.add("reports", "build_report", r#"{"month":"2026-08"}"#, JobState::Expired, 190_000_000);
     for n in 0..5_u64 {
-        world.add("search", "reindex", r#"{"shard":3}"#, JobState::Ready, 94_000 + n * 1_000);
+        data.add("search", "reindex", r#"{"shard":3}"#, JobState::Ready, 94_000 + n * 1_000);
     }
-    world.paused.insert(queue("reports"), Timestamp(now().0 - 1_260_000));
+    data.paused.insert(queue("reports"), Timestamp(now().0 - 1_260_000));
 }
 
 /// Adds two busy workers and one that was lost.
-fn add_workers(world: &mut World) {
+fn add_workers(data: &mut FakeData) {
     let mut running: Vec<JobId> =
-        world.jobs.values().filter(|v| v.state == JobState::Running).map(|v| v.id).collect();
+        data.jobs.values().filter(|v| v.state == JobState::Running).map(|v| v.id).collect();
     running.sort();
-    let first = world.jobs.get_mut(&running[0]).expect("the job exists");
+    let first = data.jobs.get_mut(&running[0]).expect("the job exists");
     first.progress = Some((62, "tile 31 of 50".to_owned()));
-    let jobs = |world: &World, ids: &[JobId]| -> Vec<WorkerJob> {
+    let jobs = |data: &FakeData, ids: &[JobId]| -> Vec<WorkerJob> {
         ids.iter()
-            .map(|id| &world.jobs[id])
+            .map(|id| &data.jobs[id])
             .map(|v| WorkerJob {
                 queue: v.queue.clone(),
                 id: v.id,
@@ -118,8 +118,8 @@ fn add_workers(world: &mut World) {
             })
             .collect()
     };
-    let (a, b) = (jobs(world, &running[..3]), jobs(world, &running[3..]));
-    world.workers = vec![
+    let (a, b) = (jobs(data, &running[..3]), jobs(data, &running[3..]));
+    data.workers = vec![
         worker(1, "mailer-1", &[("default", 1), ("mail.eu/high", 3)], 8, b),
         worker(2, "images-1", &[("images", 1)], 4, a),
     ];
@@ -127,11 +127,11 @@ fn add_workers(world: &mut World) {
     "away".clone_into(&mut away.status);
     away.heartbeat_age_ms = 2_600;
     "dead".clone_into(&mut away.gossip);
-    world.workers.push(away);
+    data.workers.push(away);
 }
 
 /// Adds cron and interval schedules in several time zones.
-fn add_schedules(world: &mut World) {
+fn add_schedules(data: &mut FakeData) {
     for (name, when, zone, kind, q) in [
         ("nightly-report", When::Cron("0 3 * * *".to_owned()), "Europe/Berlin", "build_report", "reports"),
         ("cache-warm", When::EveryMs(90_000), "UTC", "warm_cache", "default"),
@@ -154,7 +154,7 @@ fn add_schedules(world: &mut World) {
             options: ScheduleOptions::default(),
         };
         let view = schedule(spec);
-        world.schedules.insert(name.to_owned(), view);
+        data.schedules.insert(name.to_owned(), view);
     }
 }
 

@@ -42,16 +42,16 @@ enum Fault {
 
 /// A store that records the jobs that became durable.
 #[derive(Clone)]
-pub(super) struct World {
+pub(super) struct RecordingStore {
     store: Arc<MemoryStore>,
     ledger: Rc<RefCell<Vec<JobSpec>>>,
     fault: Rc<Cell<Fault>>,
     commits: Rc<Cell<usize>>,
 }
 
-impl World {
-    pub(super) fn new() -> World {
-        World {
+impl RecordingStore {
+    pub(super) fn new() -> RecordingStore {
+        RecordingStore {
             store: Arc::new(MemoryStore::new()),
             ledger: Rc::default(),
             fault: Rc::new(Cell::new(Fault::None)),
@@ -100,7 +100,7 @@ impl World {
     }
 }
 
-impl Persistence for World {
+impl Persistence for RecordingStore {
     fn enqueue(
         &self,
         _queue: QueueName,
@@ -194,19 +194,19 @@ pub(super) fn on_arbiter(test: impl AsyncFnOnce()) {
 #[test]
 fn schedule_fires_once_for_each_scheduled_time() {
     on_arbiter(async || {
-        let (world, clock) = (World::new(), ManualClock::new(START));
-        let handle = world.start(clock.clock());
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+        let handle = store.start(clock.clock());
         let view = put(&handle, every_minute(CatchUp::Latest)).await;
         assert_eq!(view.next[0], START.plus_ms(MINUTE));
         for _ in 0..20 {
             clock.advance_ms(MINUTE / 4);
             settle(&handle).await;
         }
-        assert_eq!(world.minutes(), [1, 2, 3, 4, 5]);
+        assert_eq!(store.minutes(), [1, 2, 3, 4, 5]);
         let view = get(&handle).await;
         assert_eq!((view.fired_total, view.skipped_total), (5, 0));
         assert_eq!(view.last_fired, Some(START.plus_ms(5 * MINUTE)));
-        assert_eq!(view.last_job, world.ledger.borrow()[4].id);
+        assert_eq!(view.last_job, store.ledger.borrow()[4].id);
         assert_eq!(view.next[0], START.plus_ms(6 * MINUTE));
     });
 }
@@ -214,14 +214,14 @@ fn schedule_fires_once_for_each_scheduled_time() {
 #[test]
 fn schedule_fires_on_its_timer_without_any_client_request() {
     on_arbiter(async || {
-        let (world, clock) = (World::new(), ManualClock::new(START));
-        let handle = world.start(clock.clock());
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+        let handle = store.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
         clock.advance_ms(MINUTE);
         for _ in 0..1_000 {
             tokio::task::yield_now().await;
         }
-        assert_eq!(world.minutes(), [1]);
+        assert_eq!(store.minutes(), [1]);
     });
 }
 
@@ -229,24 +229,24 @@ fn schedule_fires_on_its_timer_without_any_client_request() {
 /// fire exactly once.
 #[test]
 fn schedule_fires_exactly_once_per_scheduled_time_across_crashes() {
-    let (world, clock) = (World::new(), ManualClock::new(START));
-    on_arbiter(async || drop(put(&world.start(clock.clock()), every_minute(CatchUp::Latest)).await));
+    let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+    on_arbiter(async || drop(put(&store.start(clock.clock()), every_minute(CatchUp::Latest)).await));
     for round in 0..30 {
         let fault = [Fault::CrashBefore, Fault::CrashAfter, Fault::None][round % 3];
         on_arbiter(async || {
-            world.fault.set(fault);
-            let handle = world.start(clock.clock());
+            store.fault.set(fault);
+            let handle = store.start(clock.clock());
             clock.advance_ms(MINUTE);
             settle(&handle).await;
         });
-        world.fault.set(Fault::None);
+        store.fault.set(Fault::None);
         on_arbiter(async || {
-            let handle = world.start(clock.clock());
+            let handle = store.start(clock.clock());
             settle(&handle).await;
             assert_eq!(get(&handle).await.fired_total, round as u64 + 1, "{fault:?}");
         });
     }
-    assert_eq!(world.minutes(), (1..=30).collect::<Vec<u64>>());
+    assert_eq!(store.minutes(), (1..=30).collect::<Vec<u64>>());
 }
 
 #[test]
@@ -254,9 +254,9 @@ fn firings_missed_during_downtime_follow_the_catch_up_policy() {
     for (policy, fired, skipped) in
         [(CatchUp::Latest, vec![1, 600, 601], 598), (CatchUp::Skip, vec![1, 601], 599)]
     {
-        let (world, clock) = (World::new(), ManualClock::new(START));
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
         on_arbiter(async || {
-            let handle = world.start(clock.clock());
+            let handle = store.start(clock.clock());
             put(&handle, every_minute(policy)).await;
             clock.advance_ms(MINUTE);
             settle(&handle).await;
@@ -264,12 +264,12 @@ fn firings_missed_during_downtime_follow_the_catch_up_policy() {
         // The server is down for 9 hours, 59 minutes and 30 seconds.
         clock.advance_ms(10 * HOUR - MINUTE / 2);
         on_arbiter(async || {
-            let handle = world.start(clock.clock());
+            let handle = store.start(clock.clock());
             settle(&handle).await;
             clock.advance_ms(MINUTE);
             settle(&handle).await;
             let view = get(&handle).await;
-            assert_eq!(world.minutes(), fired, "{policy:?}");
+            assert_eq!(store.minutes(), fired, "{policy:?}");
             assert_eq!((view.fired_total, view.skipped_total), (fired.len() as u64, skipped), "{policy:?}");
         });
     }
@@ -280,14 +280,14 @@ fn firings_missed_during_downtime_follow_the_catch_up_policy() {
 fn firings_missed_in_a_forward_clock_jump_follow_the_catch_up_policy() {
     for (policy, fired) in [(CatchUp::Latest, vec![599, 600]), (CatchUp::Skip, vec![600])] {
         on_arbiter(async || {
-            let (world, clock) = (World::new(), ManualClock::new(START));
-            let handle = world.start(clock.clock());
+            let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+            let handle = store.start(clock.clock());
             put(&handle, every_minute(policy)).await;
             clock.advance_ms(10 * HOUR + 1);
             settle(&handle).await;
             // The firing at minute 600 is on time, because that minute has only just passed. The one at
             // minute 599 is the latest that was missed.
-            assert_eq!(world.minutes(), fired, "{policy:?}");
+            assert_eq!(store.minutes(), fired, "{policy:?}");
         });
     }
 }
@@ -295,77 +295,77 @@ fn firings_missed_in_a_forward_clock_jump_follow_the_catch_up_policy() {
 /// The clock is set back while the server is down.
 #[test]
 fn schedule_does_not_fire_twice_if_the_clock_is_set_back() {
-    let world = World::new();
+    let store = RecordingStore::new();
     let late = ManualClock::new(START.plus_ms(HOUR));
     on_arbiter(async || {
-        let handle = world.start(late.clock());
+        let handle = store.start(late.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
         late.advance_ms(3 * MINUTE);
         settle(&handle).await;
     });
-    let fired = world.minutes();
+    let fired = store.minutes();
     assert!(!fired.is_empty());
     let early = ManualClock::new(START.plus_ms(HOUR));
     on_arbiter(async || {
-        let handle = world.start(early.clock());
+        let handle = store.start(early.clock());
         early.advance_ms(3 * MINUTE);
         settle(&handle).await;
-        assert_eq!(world.minutes(), fired);
+        assert_eq!(store.minutes(), fired);
         early.advance_ms(MINUTE);
         settle(&handle).await;
-        assert_eq!(world.minutes().len(), fired.len() + 1);
+        assert_eq!(store.minutes().len(), fired.len() + 1);
     });
 }
 
 #[test]
 fn paused_schedule_stays_paused_after_a_restart_and_skips_missed_firings() {
-    let (world, clock) = (World::new(), ManualClock::new(START));
+    let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
     on_arbiter(async || {
-        let handle = world.start(clock.clock());
+        let handle = store.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
         let paused = handle.pause("nightly").await.unwrap();
         assert!(paused.paused && paused.next.is_empty());
     });
     on_arbiter(async || {
-        let handle = world.start(clock.clock());
+        let handle = store.start(clock.clock());
         clock.advance_ms(HOUR + MINUTE / 2);
         settle(&handle).await;
         assert!(get(&handle).await.paused);
-        assert_eq!(world.minutes(), Vec::<u64>::new());
+        assert_eq!(store.minutes(), Vec::<u64>::new());
         let resumed = handle.resume("nightly").await.unwrap();
         assert_eq!(resumed.next[0], START.plus_ms(61 * MINUTE));
         clock.advance_ms(MINUTE);
         settle(&handle).await;
-        assert_eq!(world.minutes(), [61]);
+        assert_eq!(store.minutes(), [61]);
     });
 }
 
 #[test]
 fn schedule_firing_is_retried_if_the_store_refuses_it() {
     on_arbiter(async || {
-        let (world, clock) = (World::new(), ManualClock::new(START));
-        let handle = world.start(clock.clock());
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+        let handle = store.start(clock.clock());
         put(&handle, every_minute(CatchUp::Skip)).await;
-        world.fault.set(Fault::Refused);
+        store.fault.set(Fault::Refused);
         clock.advance_ms(MINUTE);
         settle(&handle).await;
-        let tried = world.commits.get();
+        let tried = store.commits.get();
         assert!(tried >= 2, "the put and at least one firing were attempted");
         settle(&handle).await;
-        assert_eq!(world.commits.get(), tried, "the retry is delayed");
+        assert_eq!(store.commits.get(), tried, "the retry is delayed");
         assert_eq!(get(&handle).await.fired_total, 0, "a firing is not counted until it is durable");
-        world.fault.set(Fault::None);
+        store.fault.set(Fault::None);
         clock.advance_leases_ms(10_000);
         settle(&handle).await;
-        assert_eq!(world.minutes(), [1]);
+        assert_eq!(store.minutes(), [1]);
     });
 }
 
 #[test]
 fn manual_trigger_is_marked_as_manual_and_does_not_change_the_next_firing_time() {
     on_arbiter(async || {
-        let (world, clock) = (World::new(), ManualClock::new(START));
-        let handle = world.start(clock.clock());
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+        let handle = store.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
         let mut ids = Vec::new();
         for _ in 0..2 {
@@ -374,12 +374,12 @@ fn manual_trigger_is_marked_as_manual_and_does_not_change_the_next_firing_time()
         assert_ne!(ids[0], ids[1]);
         clock.advance_ms(MINUTE);
         settle(&handle).await;
-        assert_eq!(world.minutes(), [0, 0, 1]);
+        assert_eq!(store.minutes(), [0, 0, 1]);
         let header = |job: &JobSpec, name: &str| {
             let headers = &job.options.as_ref().unwrap().meta.headers;
             headers.iter().find(|(key, _)| key == name).unwrap().1.clone()
         };
-        let ledger = world.ledger.borrow().clone();
+        let ledger = store.ledger.borrow().clone();
         let triggers: Vec<String> = ledger.iter().map(|job| header(job, HEADER_TRIGGER)).collect();
         assert_eq!(triggers, ["manual", "manual", "plan"]);
         assert!(ledger.iter().all(|job| header(job, HEADER_SCHEDULE) == "nightly"));
@@ -389,9 +389,9 @@ fn manual_trigger_is_marked_as_manual_and_does_not_change_the_next_firing_time()
 
 #[test]
 fn schedule_changes_are_durable_and_invalid_requests_are_rejected() {
-    let (world, clock) = (World::new(), ManualClock::new(START));
+    let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
     on_arbiter(async || {
-        let handle = world.start(clock.clock());
+        let handle = store.start(clock.clock());
         for error in [
             handle.pause("nightly").await.unwrap_err(),
             handle.resume("nightly").await.unwrap_err(),
@@ -406,16 +406,16 @@ fn schedule_changes_are_durable_and_invalid_requests_are_rejected() {
         assert_eq!(error.code, ErrorCode::Invalid);
         assert!(error.message.starts_with("minute field"), "{}", error.message);
 
-        world.fault.set(Fault::Refused);
+        store.fault.set(Fault::Refused);
         let error = handle.put(every_minute(CatchUp::Latest)).await.unwrap_err();
         assert_eq!(error.code, ErrorCode::StoreFull);
         assert_eq!(handle.get("nightly").await.unwrap_err().code, ErrorCode::NotFound);
 
-        world.fault.set(Fault::None);
+        store.fault.set(Fault::None);
         put(&handle, spec(When::Cron("30 2 * * *".to_owned()), CatchUp::Latest)).await;
-        let commits = world.commits.get();
+        let commits = store.commits.get();
         let again = put(&handle, spec(When::Cron("30 2 * * *".to_owned()), CatchUp::Latest)).await;
-        assert_eq!(world.commits.get(), commits, "an identical schedule needs no commit");
+        assert_eq!(store.commits.get(), commits, "an identical schedule needs no commit");
         assert_eq!(again.next[0].to_rfc3339(), "2026-03-28T01:30:00.000Z");
         assert_eq!(
             again.next[1].to_rfc3339(),
@@ -424,13 +424,13 @@ fn schedule_changes_are_durable_and_invalid_requests_are_rejected() {
         );
     });
     on_arbiter(async || {
-        let handle = world.start(clock.clock());
+        let handle = store.start(clock.clock());
         assert_eq!(get(&handle).await.spec.when, When::Cron("30 2 * * *".to_owned()));
         let answer = handle.delete("nightly").await;
         assert_eq!(answer, Ok(ops::Done { count: 1 }));
     });
     on_arbiter(async || {
-        let handle = world.start(clock.clock());
+        let handle = store.start(clock.clock());
         assert_eq!(handle.list().await, Ok(Vec::new()));
     });
 }
@@ -440,8 +440,8 @@ fn schedule_changes_are_durable_and_invalid_requests_are_rejected() {
 #[test]
 fn changes_to_one_schedule_are_applied_one_at_a_time() {
     on_arbiter(async || {
-        let (world, clock) = (World::new(), ManualClock::new(START));
-        let handle = world.start(clock.clock());
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+        let handle = store.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
         let calls = (0..10).map(|n| {
             let handle = &handle;
@@ -454,7 +454,7 @@ fn changes_to_one_schedule_are_applied_one_at_a_time() {
         let paused = futures_util::future::join_all(calls).await;
         assert_eq!(paused, (0..10).map(|n| n % 2 == 0).collect::<Vec<bool>>());
 
-        world.fault.set(Fault::CrashBefore);
+        store.fault.set(Fault::CrashBefore);
         let hung = handle.clone();
         actix::spawn(async move { hung.trigger("nightly", None).await });
         settle(&handle).await;
@@ -473,34 +473,34 @@ fn changes_to_one_schedule_are_applied_one_at_a_time() {
 #[test]
 fn stopped_schedule_actor_stops_firing_and_refuses_requests() {
     on_arbiter(async || {
-        let (world, clock) = (World::new(), ManualClock::new(START));
-        let handle = world.start(clock.clock());
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+        let handle = store.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
         handle.stop().await;
         handle.stop().await;
         clock.advance_ms(HOUR);
         let error = handle.get("nightly").await.unwrap_err();
         assert_eq!(error.code, ErrorCode::Unavailable);
-        assert_eq!(world.minutes(), Vec::<u64>::new());
+        assert_eq!(store.minutes(), Vec::<u64>::new());
     });
 }
 
 #[test]
 fn overlap_and_the_list_of_firings_survive_restarts_and_are_deleted_with_the_schedule() {
-    let (world, clock) = (World::new(), ManualClock::new(START));
+    let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
     let mut spec = every_minute(CatchUp::Latest);
     spec.options.overlap = Overlap::Skip;
     for _ in 0..3 {
         on_arbiter(async || {
-            let handle = world.start(clock.clock());
+            let handle = store.start(clock.clock());
             put(&handle, spec.clone()).await;
             clock.advance_ms(MINUTE);
             settle(&handle).await;
         });
     }
-    assert_eq!(world.minutes(), [1]);
+    assert_eq!(store.minutes(), [1]);
     on_arbiter(async || {
-        let handle = world.start(clock.clock());
+        let handle = store.start(clock.clock());
         let list = handle.firings("nightly").await.unwrap();
         let lines: Vec<_> = list.firings.iter().map(|line| (line.reason, line.count)).collect();
         assert_eq!(lines, [(Some(SkipReason::Overlap), 2), (None, 1)]);
@@ -511,18 +511,18 @@ fn overlap_and_the_list_of_firings_survive_restarts_and_are_deleted_with_the_sch
         left.push(key.to_vec());
         true
     };
-    world.store.scan(b"n", b"z", &mut collect).unwrap();
+    store.store.scan(b"n", b"z", &mut collect).unwrap();
     assert_eq!(left, Vec::<Vec<u8>>::new());
 }
 
 #[test]
 fn schedule_that_a_job_has_blocked_for_an_hour_has_a_warning() {
     for overlap in [Overlap::Skip, Overlap::Queue] {
-        let (world, clock) = (World::new(), ManualClock::new(START));
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
         let mut spec = every_minute(CatchUp::Latest);
         spec.options.overlap = overlap;
         on_arbiter(async || {
-            let handle = world.start(clock.clock());
+            let handle = store.start(clock.clock());
             put(&handle, spec.clone()).await;
             let mut warnings = Vec::new();
             for _ in 0..2 {
@@ -540,10 +540,10 @@ fn schedule_that_a_job_has_blocked_for_an_hour_has_a_warning() {
 
 #[test]
 fn schedule_can_be_stored_again_after_its_last_time() {
-    let (world, clock) = (World::new(), ManualClock::new(START));
+    let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
     let once = spec(When::Cron("0 0 0 1 1 * 2040".to_owned()), CatchUp::Latest);
     on_arbiter(async || {
-        let handle = world.start(clock.clock());
+        let handle = store.start(clock.clock());
         put(&handle, once.clone()).await;
         clock.advance_ms(30 * 365 * 24 * 60 * MINUTE);
         settle(&handle).await;
@@ -553,13 +553,13 @@ fn schedule_can_be_stored_again_after_its_last_time() {
 
 #[test]
 fn damaged_schedule_record_prevents_startup() {
-    let world = World::new();
+    let store = RecordingStore::new();
     let key = windlass_core::store::keys::schedule_key("nightly");
     let put = Write::Put { key, value: vec![1, 2, 3].into() };
-    world.store.commit(vec![Batch { writes: vec![put], ..Batch::default() }]).remove(0).unwrap();
+    store.store.commit(vec![Batch { writes: vec![put], ..Batch::default() }]).remove(0).unwrap();
     on_arbiter(async || {
         let refused =
-            start_with(&*world.store, world.clone(), Clock::system(), Rng::system()).err().expect("refused");
+            start_with(&*store.store, store.clone(), Clock::system(), Rng::system()).err().expect("refused");
         assert!(refused.to_string().contains("\"nightly\""), "{refused}");
     });
 }
@@ -569,8 +569,8 @@ fn damaged_schedule_record_prevents_startup() {
 #[test]
 fn replaced_schedule_fires_at_its_new_times() {
     on_arbiter(async || {
-        let (world, clock) = (World::new(), ManualClock::new(START));
-        let handle = world.start(clock.clock());
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+        let handle = store.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
         clock.advance_ms(MINUTE);
         settle(&handle).await;
@@ -580,8 +580,8 @@ fn replaced_schedule_fires_at_its_new_times() {
         settle(&handle).await;
         clock.advance_ms(MINUTE);
         settle(&handle).await;
-        assert_eq!(world.minutes(), [1, 10]);
-        let ids: Vec<JobId> = world.ledger.borrow().iter().filter_map(|job| job.id).collect();
+        assert_eq!(store.minutes(), [1, 10]);
+        let ids: Vec<JobId> = store.ledger.borrow().iter().filter_map(|job| job.id).collect();
         let id = |minute: u64| {
             windlass_core::schedule::firing_id("nightly", START, START.plus_ms(minute * MINUTE))
         };

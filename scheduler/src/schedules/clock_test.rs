@@ -4,7 +4,7 @@ use windlass_core::access::Grant;
 use windlass_core::schedule::{CatchUp, When};
 
 use super::ScheduleHandle;
-use super::actor_test::{HOUR, MINUTE, START, World, every_minute, on_arbiter, put, settle, spec};
+use super::actor_test::{HOUR, MINUTE, RecordingStore, START, every_minute, on_arbiter, put, settle, spec};
 use crate::clock::ManualClock;
 
 /// The clock is wrongly a year ahead for a while. The test covers this with and without a restart, and with
@@ -21,17 +21,17 @@ fn schedules_keep_firing_after_the_clock_is_corrected() {
         (When::Cron("* * * * *".to_owned()), true),
     ] {
         for made_ahead in [false, true] {
-            let (world, clock) = (World::new(), ManualClock::new(START));
+            let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
             let spec = || spec(when.clone(), CatchUp::Skip);
             let case = format!("{when:?}, restarts: {restarts}, made ahead: {made_ahead}");
             let then = async |handle: &ScheduleHandle| {
                 settle(handle).await;
-                let before = world.minutes().len();
+                let before = store.minutes().len();
                 for _ in 0..3 {
                     clock.advance_ms(MINUTE);
                     settle(handle).await;
                 }
-                assert_eq!(world.minutes().len(), before + 3, "{case}: {:?}", world.minutes());
+                assert_eq!(store.minutes().len(), before + 3, "{case}: {:?}", store.minutes());
                 assert_eq!(handle.oddities(&Grant::ALL, 5).await, (vec![], 0), "{case}");
                 // Reach the same dates again, this time with a correct clock.
                 clock.advance_ms(YEAR - 6 * MINUTE);
@@ -40,7 +40,7 @@ fn schedules_keep_firing_after_the_clock_is_corrected() {
                     clock.advance_ms(MINUTE);
                     settle(handle).await;
                 }
-                let mut fired = world.minutes();
+                let mut fired = store.minutes();
                 let count = fired.len();
                 fired.sort_unstable();
                 fired.dedup();
@@ -49,7 +49,7 @@ fn schedules_keep_firing_after_the_clock_is_corrected() {
                 assert!(last.windows(2).all(|pair| pair[1] == pair[0] + 1), "{case}: {last:?}");
             };
             on_arbiter(async || {
-                let handle = world.start(clock.clock());
+                let handle = store.start(clock.clock());
                 if !made_ahead {
                     put(&handle, spec()).await;
                 }
@@ -69,7 +69,7 @@ fn schedules_keep_firing_after_the_clock_is_corrected() {
             });
             if restarts {
                 clock.set_back_ms(YEAR);
-                on_arbiter(async || then(&world.start(clock.clock())).await);
+                on_arbiter(async || then(&store.start(clock.clock())).await);
             }
         }
     }
@@ -80,8 +80,8 @@ fn schedules_keep_firing_after_the_clock_is_corrected() {
 #[test]
 fn firings_made_while_the_clock_was_ahead_are_not_repeated() {
     on_arbiter(async || {
-        let (world, clock) = (World::new(), ManualClock::new(START));
-        let handle = world.start(clock.clock());
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START));
+        let handle = store.start(clock.clock());
         put(&handle, spec(When::Cron("0 * * * *".to_owned()), CatchUp::Latest)).await;
         for _ in 0..6 {
             clock.advance_ms(HOUR);
@@ -92,21 +92,21 @@ fn firings_made_while_the_clock_was_ahead_are_not_repeated() {
             clock.advance_ms(HOUR);
             settle(&handle).await;
         }
-        assert_eq!(world.minutes(), [60, 120, 180, 240, 300, 360]);
+        assert_eq!(store.minutes(), [60, 120, 180, 240, 300, 360]);
         let (warnings, count) = handle.oddities(&Grant::ALL, 5).await;
         assert_eq!(count, 1);
         assert!(warnings[0].contains("nightly") && warnings[0].contains("2026-03-28T06:00"), "{warnings:?}");
         clock.advance_ms(2 * HOUR);
         settle(&handle).await;
-        assert_eq!(world.minutes().last(), Some(&420));
+        assert_eq!(store.minutes().last(), Some(&420));
     });
 }
 
 #[test]
 fn schedule_paused_while_the_clock_was_ahead_fires_after_resume() {
     on_arbiter(async || {
-        let (world, clock) = (World::new(), ManualClock::new(START.plus_ms(40 * 24 * HOUR)));
-        let handle = world.start(clock.clock());
+        let (store, clock) = (RecordingStore::new(), ManualClock::new(START.plus_ms(40 * 24 * HOUR)));
+        let handle = store.start(clock.clock());
         put(&handle, every_minute(CatchUp::Latest)).await;
         handle.pause("nightly").await.unwrap();
         clock.set_back_ms(40 * 24 * HOUR);
@@ -115,6 +115,6 @@ fn schedule_paused_while_the_clock_was_ahead_fires_after_resume() {
         assert_eq!(resumed.next[0], START.plus_ms(MINUTE));
         clock.advance_ms(MINUTE);
         settle(&handle).await;
-        assert_eq!(world.minutes(), [1]);
+        assert_eq!(store.minutes(), [1]);
     });
 }

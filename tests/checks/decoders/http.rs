@@ -84,8 +84,8 @@ impl TestApp {
         let ask = runtime.block_on(async {
             let node = fake::Fake::default();
             for state in JobState::ALL {
-                let mut world = node.world.lock().expect("the lock is not poisoned");
-                world.add("default", "k<fuzz>", "{\"a\":\"<fuzz>\"}", state, 1_000);
+                let mut data = node.data.lock().expect("the lock is not poisoned");
+                data.add("default", "k<fuzz>", "{\"a\":\"<fuzz>\"}", state, 1_000);
             }
             let dashboard = Dashboard::new(Arc::new(node), Options::default());
             let app = App::new().configure(|cfg| dashboard.configure(cfg));

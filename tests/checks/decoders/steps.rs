@@ -39,7 +39,7 @@ pub enum InjectedBug {
     KeptLeases,
 }
 
-struct World<'a> {
+struct FuzzedQueue<'a> {
     bug: InjectedBug,
     commits: u64,
     input: Reader<'a>,
@@ -74,7 +74,7 @@ pub fn core_step(data: &[u8]) {
 pub fn step_with_bug(data: &[u8], bug: InjectedBug) {
     let now = Now { wall: Timestamp(1_767_225_600_000), mono: Mono(0) };
     let (queue, effects) = Queue::create(QueueName::default(), QUEUE, tuning(1), now);
-    let mut world = World {
+    let mut fuzzed = FuzzedQueue {
         bug,
         commits: 0,
         input: Reader(data),
@@ -94,18 +94,18 @@ pub fn step_with_bug(data: &[u8], bug: InjectedBug) {
         ended: BTreeSet::new(),
         expiries: BTreeMap::new(),
     };
-    world.take(effects);
+    fuzzed.take(effects);
     for _ in 0..STEPS_MAX {
-        if !world.input.has_more() {
+        if !fuzzed.input.has_more() {
             break;
         }
-        world.step();
-        world.check();
+        fuzzed.step();
+        fuzzed.check();
     }
-    world.settle();
-    world.check_confirmed();
-    world.crash();
-    world.check_confirmed();
+    fuzzed.settle();
+    fuzzed.check_confirmed();
+    fuzzed.crash();
+    fuzzed.check_confirmed();
 }
 
 pub(super) fn tuning(epoch: u64) -> QueueConfig {
@@ -127,7 +127,7 @@ fn worker(n: usize) -> WorkerId {
     WorkerId((n as u128).to_be_bytes())
 }
 
-impl World<'_> {
+impl FuzzedQueue<'_> {
     fn step(&mut self) {
         match self.input.byte() % 20 {
             0..=3 => self.enqueue(),

@@ -34,15 +34,15 @@ fn setting(port: &ReservedPort, secret: &str) -> Setting {
 
 fn survives_an_outage_and_a_lost_disk(service: &Process, port: &ReservedPort, bucket: &str) -> Result<()> {
     ensure!(BackedUp::start(Some(bucket), setting(port, "wrong")).is_err());
-    let mut site = BackedUp::start(Some(bucket), setting(port, &format!("{SECRET}\r\n")))?;
-    site.run("store check s3://missing/jobs", 5, "NoSuchBucket")?;
+    let mut node = BackedUp::start(Some(bucket), setting(port, &format!("{SECRET}\r\n")))?;
+    node.run("store check s3://missing/jobs", 5, "NoSuchBucket")?;
     service.signal(Signal::STOP)?;
-    enqueue(&site.api, 100);
-    site.until_uploads_fail();
-    enqueue(&site.api, 100);
+    enqueue(&node.api, 100);
+    node.until_uploads_fail();
+    enqueue(&node.api, 100);
     service.signal(Signal::CONT)?;
-    site.lose_the_disk()?;
-    ensure!(site.api.jobs("default", "ready").len() == 200);
+    node.lose_the_disk()?;
+    ensure!(node.api.jobs("default", "ready").len() == 200);
     Ok(())
 }
 

@@ -42,10 +42,10 @@ impl BackedUp {
         let target = target.map_or_else(|| format!("{}/备份", dir.path().display()), str::to_owned);
         let flags = ["--backup-to", &target, "--backup-interval", "100ms"];
         let server = Server::start_in(setting, &dir.path().join("data"), &flags)?;
-        let site = BackedUp { api: Api::new(server.http), server, target, dir };
-        site.run("namespace create shop", 0, "")?;
-        site.catch_up();
-        Ok(site)
+        let node = BackedUp { api: Api::new(server.http), server, target, dir };
+        node.run("namespace create shop", 0, "")?;
+        node.catch_up();
+        Ok(node)
     }
 
     pub(super) fn path(&self, name: &str) -> PathBuf {
@@ -147,83 +147,83 @@ pub(super) fn records(dir: &Path) -> Result<BTreeMap<Vec<u8>, bytes::Bytes>> {
 #[test]
 #[ignore = "long"]
 fn lost_data_directory_is_restored_and_continues_the_backup() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    site.lose_the_disk()?;
-    ensure!(http::get(site.server.http, "/metrics")?.1.contains("\nwindlass_backup_lag_seconds"));
-    ensure!(http::get(site.server.http, "/cluster")?.1.contains("Restorable from"));
+    let mut node = BackedUp::in_directory()?;
+    node.lose_the_disk()?;
+    ensure!(http::get(node.server.http, "/metrics")?.1.contains("\nwindlass_backup_lag_seconds"));
+    ensure!(http::get(node.server.http, "/cluster")?.1.contains("Restorable from"));
     Ok(())
 }
 
 #[test]
 #[ignore = "long"]
 fn earlier_time_undoes_a_purge_and_the_deletion_of_a_namespace() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    enqueue(&site.api, 3);
-    enqueue(&site.api.in_namespace("shop"), 2);
-    let before = site.catch_up();
-    site.run("queue purge default --yes", 0, "")?;
-    site.run("namespace delete shop --force --yes", 0, "")?;
-    site.server.stop()?;
-    site.run("backup ~/last --from TARGET", 0, "")?;
-    site.run(&format!("backup ~/before --from TARGET --at {before}"), 0, "shop")?;
-    ensure!((site.jobs_in("before")?, site.jobs_in("last")?) == (3, 0));
-    site.run("backup ~/shop --from TARGET --namespace shop", 3, "no namespace shop")?;
-    site.run("backup ~/shop --from TARGET --at 2020-01-01T00:00:00Z", 3, "begins at")?;
-    site.run("backup ~/shop --from TARGET --at 2100-01-01T00:00:00Z", 2, "future")?;
-    site.run(&format!("backup ~/shop --from TARGET --namespace shop --at {before}"), 0, "")?;
-    site.server.restart()?;
-    site.run("namespace restore shop ~/shop", 0, "")?;
-    ensure!(site.api.in_namespace("shop").jobs("default", "ready").len() == 2);
+    let mut node = BackedUp::in_directory()?;
+    enqueue(&node.api, 3);
+    enqueue(&node.api.in_namespace("shop"), 2);
+    let before = node.catch_up();
+    node.run("queue purge default --yes", 0, "")?;
+    node.run("namespace delete shop --force --yes", 0, "")?;
+    node.server.stop()?;
+    node.run("backup ~/last --from TARGET", 0, "")?;
+    node.run(&format!("backup ~/before --from TARGET --at {before}"), 0, "shop")?;
+    ensure!((node.jobs_in("before")?, node.jobs_in("last")?) == (3, 0));
+    node.run("backup ~/shop --from TARGET --namespace shop", 3, "no namespace shop")?;
+    node.run("backup ~/shop --from TARGET --at 2020-01-01T00:00:00Z", 3, "begins at")?;
+    node.run("backup ~/shop --from TARGET --at 2100-01-01T00:00:00Z", 2, "future")?;
+    node.run(&format!("backup ~/shop --from TARGET --namespace shop --at {before}"), 0, "")?;
+    node.server.restart()?;
+    node.run("namespace restore shop ~/shop", 0, "")?;
+    ensure!(node.api.in_namespace("shop").jobs("default", "ready").len() == 2);
     Ok(())
 }
 
 #[test]
 fn check_without_verify_reports_a_damaged_last_object() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    enqueue(&site.api, 2);
-    site.catch_up();
-    site.server.stop()?;
-    site.run("store check TARGET", 0, "period")?;
-    fs::write(site.objects("log")?.pop().unwrap_or_default(), "damaged")?;
-    site.run("store check TARGET", 6, "is missing or damaged").map(drop)
+    let mut node = BackedUp::in_directory()?;
+    enqueue(&node.api, 2);
+    node.catch_up();
+    node.server.stop()?;
+    node.run("store check TARGET", 0, "period")?;
+    fs::write(node.objects("log")?.pop().unwrap_or_default(), "damaged")?;
+    node.run("store check TARGET", 6, "is missing or damaged").map(drop)
 }
 
 #[test]
 #[ignore = "long"]
 fn damaged_object_ends_the_restore_there_and_is_reported() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    enqueue(&site.api, 2);
-    let before = site.catch_up();
-    site.catch_up();
-    site.api.ok("POST /jobs", &json!({"kind": "k", "payload": "the third job"}));
-    site.catch_up();
-    site.catch_up();
-    site.server.stop()?;
-    for path in site.objects("log")? {
+    let mut node = BackedUp::in_directory()?;
+    enqueue(&node.api, 2);
+    let before = node.catch_up();
+    node.catch_up();
+    node.api.ok("POST /jobs", &json!({"kind": "k", "payload": "the third job"}));
+    node.catch_up();
+    node.catch_up();
+    node.server.stop()?;
+    for path in node.objects("log")? {
         if String::from_utf8_lossy(&fs::read(&path)?).contains("the third job") {
             fs::write(path, "damaged")?;
         }
     }
-    site.run(&format!("store check TARGET --verify --at {before}"), 0, "warning")?;
-    site.run("store check TARGET --verify", 6, "is missing or damaged")?;
-    site.run("backup ~/copy --from TARGET --no-tokens", 6, "it ends there because the object log/")?;
-    site.run("store check ~/copy --verify", 2, "check it with `windlass doctor")?;
-    ensure!(site.jobs_in("copy")? == 2);
-    let report = site.run("store check TARGET --verify", 6, "")?;
+    node.run(&format!("store check TARGET --verify --at {before}"), 0, "warning")?;
+    node.run("store check TARGET --verify", 6, "is missing or damaged")?;
+    node.run("backup ~/copy --from TARGET --no-tokens", 6, "it ends there because the object log/")?;
+    node.run("store check ~/copy --verify", 2, "check it with `windlass doctor")?;
+    ensure!(node.jobs_in("copy")? == 2);
+    let report = node.run("store check TARGET --verify", 6, "")?;
     let run = report.split(" --backup-take-over ").nth(1).and_then(|rest| rest.split(';').next());
-    site.server
+    node.server
         .setting
         .env
         .push(("WINDLASS_BACKUP_TAKE_OVER".to_owned(), run.unwrap_or_default().to_owned()));
-    site.server.restart()?;
-    site.catch_up();
-    site.server.stop()?;
-    site.run("backup ~/renewed --from TARGET", 0, "a take-over")?;
-    site.run("store check TARGET --verify", 0, "is missing or damaged")?;
-    ensure!(site.jobs_in("renewed")? == 3);
-    site.objects("parts")?.iter().try_for_each(fs::remove_file)?;
-    site.run("backup ~/nothing --from TARGET", 6, "the object parts/")?;
-    ensure!(!site.path("nothing").exists());
+    node.server.restart()?;
+    node.catch_up();
+    node.server.stop()?;
+    node.run("backup ~/renewed --from TARGET", 0, "a take-over")?;
+    node.run("store check TARGET --verify", 0, "is missing or damaged")?;
+    ensure!(node.jobs_in("renewed")? == 3);
+    node.objects("parts")?.iter().try_for_each(fs::remove_file)?;
+    node.run("backup ~/nothing --from TARGET", 6, "the object parts/")?;
+    ensure!(!node.path("nothing").exists());
     Ok(())
 }
 
@@ -231,21 +231,21 @@ fn damaged_object_ends_the_restore_there_and_is_reported() -> Result<()> {
 #[ignore = "long"]
 fn deleted_objects_are_reported_and_replaced_with_new_bases() -> Result<()> {
     for folder in ["parts", "bases", "log"] {
-        let mut site = BackedUp::in_directory()?;
-        enqueue(&site.api, 2);
-        site.catch_up();
-        enqueue(&site.api, 1);
-        site.server.stop()?;
+        let mut node = BackedUp::in_directory()?;
+        enqueue(&node.api, 2);
+        node.catch_up();
+        enqueue(&node.api, 1);
+        node.server.stop()?;
         // The last log object stays, because it says that there are bases.
-        site.objects(folder)?.iter().rev().skip((folder == "log").into()).try_for_each(fs::remove_file)?;
-        site.run("store check TARGET", 6, "FAIL")?;
-        let bases = site.objects("bases")?;
-        site.server.restart()?;
-        let new_bases = || Some(site.objects("bases").ok()?.iter().filter(|it| !bases.contains(it)).count());
+        node.objects(folder)?.iter().rev().skip((folder == "log").into()).try_for_each(fs::remove_file)?;
+        node.run("store check TARGET", 6, "FAIL")?;
+        let bases = node.objects("bases")?;
+        node.server.restart()?;
+        let new_bases = || Some(node.objects("bases").ok()?.iter().filter(|it| !bases.contains(it)).count());
         until_blocking("there are new bases", TIMEOUT, || new_bases().filter(|count| *count == 2));
-        site.server.stop()?;
-        site.run("backup ~/copy --from TARGET", 0, "")?;
-        ensure!(site.jobs_in("copy")? == 3);
+        node.server.stop()?;
+        node.run("backup ~/copy --from TARGET", 0, "")?;
+        ensure!(node.jobs_in("copy")? == 3);
     }
     Ok(())
 }
@@ -257,30 +257,30 @@ fn full_target_raises_an_alert_at_a_start_and_is_freed_by_a_shorter_period() -> 
         let (disk, dir) =
             (Disk::mount(16).map_err(|error| probe::Skip(error.to_string()))?, tempfile::tempdir()?);
         let (clock, target) = (FakeClock::new(dir.path())?, disk.path().to_string_lossy());
-        let mut site = BackedUp::start(Some(&target), clock.setting())?;
-        site.api.ok("POST /jobs", &json!({"kind": "large", "payload": "x".repeat(1 << 20)}));
-        let until_bases = |site: &BackedUp, count| {
+        let mut node = BackedUp::start(Some(&target), clock.setting())?;
+        node.api.ok("POST /jobs", &json!({"kind": "large", "payload": "x".repeat(1 << 20)}));
+        let until_bases = |node: &BackedUp, count| {
             until_blocking("the bases", TIMEOUT, || {
-                site.objects("bases").ok().filter(|it| it.len() == count)
+                node.objects("bases").ok().filter(|it| it.len() == count)
             });
         };
         for day in 1..=2 {
-            site.server.stop()?;
+            node.server.stop()?;
             clock.set_offset(day * 25 * 3_600)?;
-            site.server.restart()?;
-            site.run("clock accept --yes", 0, "")?;
-            until_bases(&site, 2 * day as usize + 2);
+            node.server.restart()?;
+            node.run("clock accept --yes", 0, "")?;
+            until_bases(&node, 2 * day as usize + 2);
         }
-        site.server.stop()?;
+        node.server.stop()?;
         disk.fill()?;
-        site.server.restart()?;
-        site.api.until("/alerts", |alerts| alerts.to_string().contains("is not running: No space"));
-        ensure!(http::get(site.server.http, "/cluster")?.1.contains("Failing"));
-        site.server.stop()?;
-        site.server.setting.env.push(("WINDLASS_BACKUP_KEEP".to_owned(), "1h".to_owned()));
-        site.server.restart()?;
-        until_bases(&site, 4);
-        site.api.until("/alerts", |alerts| !alerts.to_string().contains("is not running"));
+        node.server.restart()?;
+        node.api.until("/alerts", |alerts| alerts.to_string().contains("is not running: No space"));
+        ensure!(http::get(node.server.http, "/cluster")?.1.contains("Failing"));
+        node.server.stop()?;
+        node.server.setting.env.push(("WINDLASS_BACKUP_KEEP".to_owned(), "1h".to_owned()));
+        node.server.restart()?;
+        until_bases(&node, 4);
+        node.api.until("/alerts", |alerts| !alerts.to_string().contains("is not running"));
         Ok(())
     })
 }
@@ -288,97 +288,97 @@ fn full_target_raises_an_alert_at_a_start_and_is_freed_by_a_shorter_period() -> 
 #[test]
 #[ignore = "long"]
 fn lost_namespace_raises_an_alert_and_stays_restorable() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    enqueue(&site.api.in_namespace("shop"), 2);
-    site.server.stop()?;
-    fs::remove_dir_all(site.path("data/namespaces"))?;
-    site.server.restart()?;
-    site.run("alert list", 0, "another namespace cannot be opened")?;
-    site.run("backup ~/copy --from TARGET", 0, "")?;
-    site.run("namespace restore again ~/copy --from shop", 0, "")?;
-    ensure!(site.api.in_namespace("again").jobs("default", "ready").len() == 2);
+    let mut node = BackedUp::in_directory()?;
+    enqueue(&node.api.in_namespace("shop"), 2);
+    node.server.stop()?;
+    fs::remove_dir_all(node.path("data/namespaces"))?;
+    node.server.restart()?;
+    node.run("alert list", 0, "another namespace cannot be opened")?;
+    node.run("backup ~/copy --from TARGET", 0, "")?;
+    node.run("namespace restore again ~/copy --from shop", 0, "")?;
+    ensure!(node.api.in_namespace("again").jobs("default", "ready").len() == 2);
     Ok(())
 }
 
 #[test]
 #[ignore = "long"]
 fn outdated_copy_does_not_continue_the_backup_until_it_takes_over() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    enqueue(&site.api, 1);
-    site.catch_up();
-    site.run("backup ~/restored --from TARGET", 0, "")?;
-    site.run("backup ~/manual", 0, "")?;
-    site.server.process().signal(rustix::process::Signal::STOP)?;
+    let mut node = BackedUp::in_directory()?;
+    enqueue(&node.api, 1);
+    node.catch_up();
+    node.run("backup ~/restored --from TARGET", 0, "")?;
+    node.run("backup ~/manual", 0, "")?;
+    node.server.process().signal(rustix::process::Signal::STOP)?;
     probe::run(
         "cp",
-        &["-a", &site.path("data").to_string_lossy(), &site.path("snapshot").to_string_lossy()],
+        &["-a", &node.path("data").to_string_lossy(), &node.path("snapshot").to_string_lossy()],
     )?;
-    site.server.process().signal(rustix::process::Signal::CONT)?;
-    enqueue(&site.api, 4);
-    let before = site.catch_up();
-    site.server.stop()?;
-    let log = site.objects("log")?;
-    site.refused_run("restored", "the original has written")?;
-    site.refused_run("manual", "another data directory")?;
-    let run = site.refused_run("snapshot", "this data directory lacks")?;
-    ensure!(site.objects("log")? == log);
-    site.server =
-        Server::start(&site.path("snapshot"), &["--backup-to", &site.target, "--backup-take-over", &run])?;
-    site.api = Api::new(site.server.http);
-    site.catch_up();
-    site.run("backup ~/new --from TARGET", 0, "")?;
+    node.server.process().signal(rustix::process::Signal::CONT)?;
+    enqueue(&node.api, 4);
+    let before = node.catch_up();
+    node.server.stop()?;
+    let log = node.objects("log")?;
+    node.refused_run("restored", "the original has written")?;
+    node.refused_run("manual", "another data directory")?;
+    let run = node.refused_run("snapshot", "this data directory lacks")?;
+    ensure!(node.objects("log")? == log);
+    node.server =
+        Server::start(&node.path("snapshot"), &["--backup-to", &node.target, "--backup-take-over", &run])?;
+    node.api = Api::new(node.server.http);
+    node.catch_up();
+    node.run("backup ~/new --from TARGET", 0, "")?;
     // The exit code depends on whether the original has uploaded anything after that time.
     windlass(
-        &site.server,
-        &format!("backup {} --from {} --at {before} --no-tokens", site.path("old").display(), site.target),
+        &node.server,
+        &format!("backup {} --from {} --at {before} --no-tokens", node.path("old").display(), node.target),
     )?;
-    ensure!((site.jobs_in("new")?, site.jobs_in("old")?) == (1, 5));
-    site.refused_run("data", "another data directory").map(drop)
+    ensure!((node.jobs_in("new")?, node.jobs_in("old")?) == (1, 5));
+    node.refused_run("data", "another data directory").map(drop)
 }
 
 #[test]
 #[ignore = "long"]
 fn restored_copy_takes_the_target_only_when_told_and_the_original_resumes() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    site.run("backup ~/copy --from TARGET", 0, "")?;
-    let run = site.refused_run("copy", "the original has written")?;
-    let copy = Server::start(&site.path("copy"), &["--backup-to", &site.target, "--backup-take-over", &run])?;
-    site.api.until("/alerts", |alerts| alerts.to_string().contains("another data directory"));
-    enqueue(&site.api, 3);
+    let mut node = BackedUp::in_directory()?;
+    node.run("backup ~/copy --from TARGET", 0, "")?;
+    let run = node.refused_run("copy", "the original has written")?;
+    let copy = Server::start(&node.path("copy"), &["--backup-to", &node.target, "--backup-take-over", &run])?;
+    node.api.until("/alerts", |alerts| alerts.to_string().contains("another data directory"));
+    enqueue(&node.api, 3);
     drop(copy);
-    site.catch_up();
-    site.server.stop()?;
-    site.run("backup ~/last --from TARGET", 0, "a take-over has abandoned")?;
-    ensure!(site.jobs_in("last")? == 3);
+    node.catch_up();
+    node.server.stop()?;
+    node.run("backup ~/last --from TARGET", 0, "a take-over has abandoned")?;
+    ensure!(node.jobs_in("last")? == 3);
     Ok(())
 }
 
 #[test]
 #[ignore = "long"]
 fn time_before_a_restart_is_reported_only_if_changes_were_unsent() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    let away = site.path("away");
+    let mut node = BackedUp::in_directory()?;
+    let away = node.path("away");
     for (name, is_away, code, mentions) in [("whole", false, 0, ""), ("holed", true, 6, "have no times")] {
         if is_away {
-            fs::rename(&site.target, &away)?;
+            fs::rename(&node.target, &away)?;
         }
-        enqueue(&site.api, 1);
-        site.server.stop()?;
+        enqueue(&node.api, 1);
+        node.server.stop()?;
         let at = Clock::system().now().wall.to_rfc3339();
         // A shorter time counts as the precision of a restore.
         std::thread::sleep(Duration::from_secs(3));
-        site.server.restart()?;
+        node.server.restart()?;
         if is_away {
-            fs::rename(&away, &site.target)?;
+            fs::rename(&away, &node.target)?;
         }
-        site.catch_up();
-        let report = site.run(&format!("backup ~/{name} --from TARGET --at {at}"), code, mentions)?;
+        node.catch_up();
+        let report = node.run(&format!("backup ~/{name} --from TARGET --at {at}"), code, mentions)?;
         // Whether the idle namespace counts as restored into the gap depends on the first upload after it.
         let reached =
             Vec::from_iter(report.split("confirmed before ").skip(1).filter_map(|it| it.split_once('Z')));
         let [(default, _), (shop, _)] = reached[..] else { anyhow::bail!("{report}") };
         ensure!(report.contains("authentication") == (is_away && shop > default), "{report}");
-        ensure!(site.run("store check TARGET", 0, "")?.contains("default, after a gap") == is_away);
+        ensure!(node.run("store check TARGET", 0, "")?.contains("default, after a gap") == is_away);
     }
     Ok(())
 }
@@ -386,25 +386,25 @@ fn time_before_a_restart_is_reported_only_if_changes_were_unsent() -> Result<()>
 #[test]
 #[ignore = "long"]
 fn backup_without_its_runs_is_restored_and_refused_by_an_empty_server() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    site.server.stop()?;
+    let mut node = BackedUp::in_directory()?;
+    node.server.stop()?;
     for _ in 0..2 {
-        site.server.restart()?;
-        enqueue(&site.api, 1);
-        site.server.stop()?;
+        node.server.restart()?;
+        enqueue(&node.api, 1);
+        node.server.stop()?;
     }
     for (folder, code) in [("runs", 0), ("log", 6), ("bases", 3)] {
-        fs::remove_dir_all(Path::new(&site.target).join(folder))?;
-        site.run(&format!("server {ONLY_NATIVE} --data-dir ~/new --backup-to TARGET"), 1, "it has a backup")?;
-        site.run(&format!("backup ~/without-{folder} --from TARGET"), code, "")?;
+        fs::remove_dir_all(Path::new(&node.target).join(folder))?;
+        node.run(&format!("server {ONLY_NATIVE} --data-dir ~/new --backup-to TARGET"), 1, "it has a backup")?;
+        node.run(&format!("backup ~/without-{folder} --from TARGET"), code, "")?;
     }
-    ensure!(site.jobs_in("without-runs")? == 2);
+    ensure!(node.jobs_in("without-runs")? == 2);
     Ok(())
 }
 
 #[test]
 fn unusable_settings_and_an_unmounted_target_are_named() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
+    let mut node = BackedUp::in_directory()?;
     for (flags, code, why) in [
         ("--backup-to ~/missing", 1, "does not exist"),
         ("--backup-to ~/new/inner", 1, "inside the data directory"),
@@ -412,21 +412,21 @@ fn unusable_settings_and_an_unmounted_target_are_named() -> Result<()> {
         ("--backup-to TARGET --backup-keep 7", 2, "unit"),
         ("--backup-to https://127.0.0.1/bucket", 2, "AWS_ENDPOINT_URL"),
     ] {
-        site.run(&format!("server {ONLY_NATIVE} --data-dir ~/new {flags}"), code, why)?;
+        node.run(&format!("server {ONLY_NATIVE} --data-dir ~/new {flags}"), code, why)?;
     }
-    site.server.stop()?;
-    fs::remove_dir_all(&site.target)?;
-    fs::create_dir(&site.target)?;
-    site.refused_run("data", "check that its disk is mounted")?;
-    ensure!(fs::read_dir(&site.target)?.count() == 0 && !site.path("new").exists());
+    node.server.stop()?;
+    fs::remove_dir_all(&node.target)?;
+    fs::create_dir(&node.target)?;
+    node.refused_run("data", "check that its disk is mounted")?;
+    ensure!(fs::read_dir(&node.target)?.count() == 0 && !node.path("new").exists());
     Ok(())
 }
 
 #[test]
 #[ignore = "long"]
 fn fifty_kills_under_load_cause_no_gap_and_no_further_base() -> Result<()> {
-    let mut site = BackedUp::in_directory()?;
-    let (api, shop) = (site.api.clone(), site.api.in_namespace("shop"));
+    let mut node = BackedUp::in_directory()?;
+    let (api, shop) = (node.api.clone(), node.api.in_namespace("shop"));
     shop.ok("PUT /streams/log", &json!({"topics": ["#"]}));
     for round in 0..50 {
         api.start(&format!("w{round}"), json!({"a": {}}));
@@ -436,16 +436,16 @@ fn fifty_kills_under_load_cause_no_gap_and_no_further_base() -> Result<()> {
             scope.spawn(|| while api.send("POST /jobs", &[], &json!({"kind": "k"})).is_ok() {});
             scope.spawn(|| while shop.send("POST /publish/sold", &[], &json!(1)).is_ok() {});
             std::thread::sleep(Duration::from_millis(round * 37 % 150));
-            site.server.kill()
+            node.server.kill()
         })?;
-        site.server.restart()?;
+        node.server.restart()?;
     }
-    site.catch_up();
-    site.server.stop()?;
-    ensure!(site.objects("bases")?.len() == 2);
-    site.run("backup ~/copy --from TARGET", 0, "")?;
-    ensure!(records(&site.path("copy"))? == records(&site.path("data"))?);
-    let of_shop = |name| records(&namespaces::directories(&site.path(name))?[0]);
+    node.catch_up();
+    node.server.stop()?;
+    ensure!(node.objects("bases")?.len() == 2);
+    node.run("backup ~/copy --from TARGET", 0, "")?;
+    ensure!(records(&node.path("copy"))? == records(&node.path("data"))?);
+    let of_shop = |name| records(&namespaces::directories(&node.path(name))?[0]);
     let (mut copy, mut original) = (of_shop("copy")?, of_shop("data")?);
     // A restore adds the name of the namespace, and makes its streams distinguishable from the original's.
     copy.retain(|key, _| *key != *windlass_core::catalog::own_record_write(&Default::default()).key());

@@ -29,19 +29,19 @@ impl Aging {
         let dir = tempfile::tempdir()?;
         let clock = FakeClock::new(dir.path())?;
         let server = Server::start_in(clock.setting(), &dir.path().join("data"), &[])?;
-        let site = Aging { api: Api::new(server.http), server, clock, dir };
-        let api = &site.api;
+        let node = Aging { api: Api::new(server.http), server, clock, dir };
+        let api = &node.api;
         let take = |queue: &str, retention_ms: Option<u64>| {
             api.ok("POST /jobs", &json!({"queue": queue, "kind": "k", "retention_ms": retention_ms}));
             api.take_from(queue, "k")
         };
         // The number of held jobs would otherwise depend on when the other queues end theirs.
-        site.run("queue retention --new-queues --succeeded 0s --cancelled 0s --expired 0s", "in memory")?;
+        node.run("queue retention --new-queues --succeeded 0s --cancelled 0s --expired 0s", "in memory")?;
         api.ok("PUT /queues/history/retention", &json!({"succeeded_ms": HOUR_MS, "dead_ms": HOUR_MS}));
         take("history", None).ack(Value::Null);
         take("history", None).die("on purpose");
         take("history", Some(HOUR_MS)).ack(Value::Null);
-        ensure!(!site.is_remembered()?);
+        ensure!(!node.is_remembered()?);
         api.take("once").ack(Value::Null);
         api.ok("PUT /streams/log", &json!({"topics": ["#"], "max_age_ms": HOUR_MS}));
         api.ok("POST /publish/sold", &json!(1));
@@ -52,9 +52,9 @@ impl Aging {
         }
         api.take("ended").ack(Value::Null);
         api.until_state("ended", "succeeded");
-        site.run("job enqueue k --queue brief --expires-in 1h", "")?;
-        site.run("schedule add hourly --kind k --queue fired --every 1h", "")?;
-        Ok(site)
+        node.run("job enqueue k --queue brief --expires-in 1h", "")?;
+        node.run("schedule add hourly --kind k --queue fired --every 1h", "")?;
+        Ok(node)
     }
 
     fn run(&self, line: &str, mentions: &str) -> Result<()> {
@@ -96,23 +96,23 @@ fn until_deleted(api: &Api, messages: u64) {
 #[ignore = "long"]
 fn start_a_year_ahead_deletes_nothing() -> Result<()> {
     repeat(|| {
-        let mut site = Aging::start()?;
-        site.restart_after(365)?;
-        ensure!(site.until_held(true).contains("up to 3 ended jobs and 1 messages"));
-        site.api.ok("POST /publish/sold", &json!(2));
-        assert_retained(&site.api);
-        site.restart_after(365)?;
-        assert_retained(&site.api);
-        site.restart_after(0)?;
-        site.until_held(false);
-        assert_retained(&site.api);
-        ensure!(site.is_remembered()?);
+        let mut node = Aging::start()?;
+        node.restart_after(365)?;
+        ensure!(node.until_held(true).contains("up to 3 ended jobs and 1 messages"));
+        node.api.ok("POST /publish/sold", &json!(2));
+        assert_retained(&node.api);
+        node.restart_after(365)?;
+        assert_retained(&node.api);
+        node.restart_after(0)?;
+        node.until_held(false);
+        assert_retained(&node.api);
+        ensure!(node.is_remembered()?);
         // This message is deleted on time only if it has the true time, and the one before does not block it.
-        site.api.ok("POST /publish/sold", &json!(3));
-        site.clock.set_offset(DAY_SECONDS / 2)?;
-        until_deleted(&site.api, 3);
-        site.clock.set_offset(365 * DAY_SECONDS)?;
-        site.until_held(true);
+        node.api.ok("POST /publish/sold", &json!(3));
+        node.clock.set_offset(DAY_SECONDS / 2)?;
+        until_deleted(&node.api, 3);
+        node.clock.set_offset(365 * DAY_SECONDS)?;
+        node.until_held(true);
         Ok(())
     })
 }
@@ -121,23 +121,23 @@ fn start_a_year_ahead_deletes_nothing() -> Result<()> {
 #[ignore = "long"]
 fn server_works_at_once_after_a_month_and_deletes_when_the_clock_is_accepted() -> Result<()> {
     repeat(|| {
-        let mut site = Aging::start()?;
-        site.restart_after(30)?;
-        ensure!(site.api.fetch(json!({"queues": ["brief"]})).is_empty() && !site.is_remembered()?);
-        site.api.take_from("fired", "k").ack(Value::Null);
-        ensure!(site.api.get("/overview")["problems"].to_string().contains("clock accept"));
-        site.api.until_state("limited", "cancelled");
-        site.api.start("new", json!({"a": {}, "b": {"after": ["a"]}}));
-        ["a", "b"].iter().for_each(|kind| site.api.take(kind).ack(Value::Null));
-        site.api.until_state("new", "succeeded");
-        site.api.ok("DELETE /workflows/new", &Value::Null);
-        site.api.refused("GET /workflows/new", &Value::Null, "not_found");
-        expect(&windlass(&site.server, "clock accept")?, 2, "--yes")?;
-        assert_retained(&site.api);
-        site.run("clock accept --yes", "up to 3 ended jobs")?;
-        until_deleted(&site.api, 1);
-        site.restart_after(30)?;
-        site.run("clock accept", "already follows")
+        let mut node = Aging::start()?;
+        node.restart_after(30)?;
+        ensure!(node.api.fetch(json!({"queues": ["brief"]})).is_empty() && !node.is_remembered()?);
+        node.api.take_from("fired", "k").ack(Value::Null);
+        ensure!(node.api.get("/overview")["problems"].to_string().contains("clock accept"));
+        node.api.until_state("limited", "cancelled");
+        node.api.start("new", json!({"a": {}, "b": {"after": ["a"]}}));
+        ["a", "b"].iter().for_each(|kind| node.api.take(kind).ack(Value::Null));
+        node.api.until_state("new", "succeeded");
+        node.api.ok("DELETE /workflows/new", &Value::Null);
+        node.api.refused("GET /workflows/new", &Value::Null, "not_found");
+        expect(&windlass(&node.server, "clock accept")?, 2, "--yes")?;
+        assert_retained(&node.api);
+        node.run("clock accept --yes", "up to 3 ended jobs")?;
+        until_deleted(&node.api, 1);
+        node.restart_after(30)?;
+        node.run("clock accept", "already follows")
     })
 }
 
@@ -145,18 +145,18 @@ fn server_works_at_once_after_a_month_and_deletes_when_the_clock_is_accepted() -
 #[ignore = "long"]
 fn paused_copies_are_unchanged_after_a_year_until_they_are_resumed() -> Result<()> {
     repeat(|| {
-        let mut site = Aging::start()?;
-        site.run("queue pause history", "")?;
-        site.run("backup ~/backup", "")?;
-        site.run("namespace restore copy ~/backup --paused", "clock accept --resume --namespace copy")?;
-        site.server.stop()?;
-        site.clock.set_offset(DAY_SECONDS)?;
-        site.run("store copy ~/backup ~/other", "may have fired them: hourly;")?;
-        site.run("store pause ~/data", "default, copy")?;
-        site.restart_after(365)?;
-        let copy = site.api.in_namespace("copy");
+        let mut node = Aging::start()?;
+        node.run("queue pause history", "")?;
+        node.run("backup ~/backup", "")?;
+        node.run("namespace restore copy ~/backup --paused", "clock accept --resume --namespace copy")?;
+        node.server.stop()?;
+        node.clock.set_offset(DAY_SECONDS)?;
+        node.run("store copy ~/backup ~/other", "may have fired them: hourly;")?;
+        node.run("store pause ~/data", "default, copy")?;
+        node.restart_after(365)?;
+        let copy = node.api.in_namespace("copy");
         copy.ok("PUT /subscriptions/fleeting", &json!({"topics": ["#"], "expires_ms": 1_000}));
-        for api in [&site.api, &copy] {
+        for api in [&node.api, &copy] {
             assert_retained(api);
             ensure!(
                 api.jobs("brief", "ready").len() == 1 && api.get("/workflows/limited")["state"] == "running"
@@ -164,16 +164,16 @@ fn paused_copies_are_unchanged_after_a_year_until_they_are_resumed() -> Result<(
             ensure!(api.get("/schedules/hourly")["fired_total"] == 0);
         }
         ensure!(copy.get("/queues").to_string().contains("fleeting"));
-        site.run("clock accept --yes", "past their deadline")?;
-        site.run("clock accept --resume", "resumed")?;
-        until_deleted(&site.api, 1);
-        site.api.until_state("limited", "cancelled");
+        node.run("clock accept --yes", "past their deadline")?;
+        node.run("clock accept --resume", "resumed")?;
+        until_deleted(&node.api, 1);
+        node.api.until_state("limited", "cancelled");
         let paused =
-            ["history", "brief"].map(|it| site.api.get(&format!("/queues/{it}"))["queue"]["paused"].clone());
-        ensure!(paused == [true, false] && site.api.get("/schedules/hourly")["paused"] == false);
+            ["history", "brief"].map(|it| node.api.get(&format!("/queues/{it}"))["queue"]["paused"].clone());
+        ensure!(paused == [true, false] && node.api.get("/schedules/hourly")["paused"] == false);
         ensure!(
-            site.api.jobs("brief", "ready").is_empty()
-                && site.api.get("/schedules/hourly")["fired_total"] == 0
+            node.api.jobs("brief", "ready").is_empty()
+                && node.api.get("/schedules/hourly")["fired_total"] == 0
         );
         assert_retained(&copy);
         Ok(())

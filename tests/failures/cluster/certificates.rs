@@ -11,15 +11,15 @@ use windlass_scheduler::store::postgres::database::{Database, DbConnection};
 use windlass_tests::certs::{Authority, Signed};
 use windlass_tests::postgres::Postgres;
 
-struct Site {
+struct TlsPostgres {
     server: Postgres,
     dir: tempfile::TempDir,
 }
 
-impl Site {
-    fn start() -> Result<Option<Site>> {
+impl TlsPostgres {
+    fn start() -> Result<Option<TlsPostgres>> {
         let dir = tempfile::tempdir()?;
-        Ok(Postgres::start()?.map(|server| Site { server, dir }))
+        Ok(Postgres::start()?.map(|server| TlsPostgres { server, dir }))
     }
 
     /// Gives the server a self-signed certificate, and returns the path of the certificate file.
@@ -60,9 +60,9 @@ fn refused(found: Result<bool, String>, advice: &str) -> Result<()> {
 
 #[test]
 fn store_command_with_a_url_reads_the_authority_from_the_environment() -> Result<()> {
-    let Some(site) = Site::start()? else { return Ok(()) };
-    let own = site.install_self_signed(named("debian", &["debian"])?)?;
-    let url = format!("postgres://windlass@{}/windlass?sslmode=verify-ca", site.server.address());
+    let Some(postgres) = TlsPostgres::start()? else { return Ok(()) };
+    let own = postgres.install_self_signed(named("debian", &["debian"])?)?;
+    let url = format!("postgres://windlass@{}/windlass?sslmode=verify-ca", postgres.server.address());
     let migrate = |ca: &Path| {
         let mut command = std::process::Command::new(windlass_tests::process::binary());
         anyhow::Ok(command.args(["store", "migrate", &url]).env("WINDLASS_STORE_CA", ca).output()?)
@@ -77,63 +77,63 @@ fn store_command_with_a_url_reads_the_authority_from_the_environment() -> Result
 /// name.
 #[test]
 fn connection_to_a_default_debian_postgres_behaves_like_psql() -> Result<()> {
-    let Some(site) = Site::start()? else { return Ok(()) };
-    let own = site.install_self_signed(named("debian", &["debian"])?)?;
-    ensure!(site.connect("", None) == Ok(true), "the URL from the README must work without options");
-    ensure!(site.connect("?sslmode=disable", None) == Ok(false));
-    refused(site.connect("?sslmode=require", None), "--store-ca")?;
+    let Some(postgres) = TlsPostgres::start()? else { return Ok(()) };
+    let own = postgres.install_self_signed(named("debian", &["debian"])?)?;
+    ensure!(postgres.connect("", None) == Ok(true), "the URL from the README must work without options");
+    ensure!(postgres.connect("?sslmode=disable", None) == Ok(false));
+    refused(postgres.connect("?sslmode=require", None), "--store-ca")?;
     ensure!(
-        site.connect("?sslmode=require", Some(&own)) == Ok(true),
+        postgres.connect("?sslmode=require", Some(&own)) == Ok(true),
         "a certificate passed with --store-ca must be trusted"
     );
-    refused(site.connect("", Some(&Authority::new().ca())), "--store-ca")
+    refused(postgres.connect("", Some(&Authority::new().ca())), "--store-ca")
 }
 
 /// The first example in PostgreSQL's manual, `openssl req -x509`, creates a CA certificate that has a common
 /// name but no alternative names.
 #[test]
 fn self_signed_certificate_from_the_postgres_manual_can_be_trusted() -> Result<()> {
-    let Some(site) = Site::start()? else { return Ok(()) };
+    let Some(postgres) = TlsPostgres::start()? else { return Ok(()) };
     let mut params = named("localhost", &[])?;
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
-    let own = site.install_self_signed(params.clone())?;
-    ensure!(site.connect("?sslmode=verify-full", Some(&own)) == Ok(true));
+    let own = postgres.install_self_signed(params.clone())?;
+    ensure!(postgres.connect("?sslmode=verify-full", Some(&own)) == Ok(true));
     let option = format!("?sslmode=verify-full&sslrootcert={}", own.display());
-    ensure!(site.connect(&option, None) == Ok(true));
-    refused(site.connect("?sslmode=verify-full", None), "pass that same certificate with --store-ca")?;
+    ensure!(postgres.connect(&option, None) == Ok(true));
+    refused(postgres.connect("?sslmode=verify-full", None), "pass that same certificate with --store-ca")?;
     params.not_before = date_time_ymd(2020, 1, 1);
     params.not_after = date_time_ymd(2021, 1, 1);
-    let own = site.install_self_signed(params)?;
-    refused(site.connect("?sslmode=verify-full", Some(&own)), "expired")
+    let own = postgres.install_self_signed(params)?;
+    refused(postgres.connect("?sslmode=verify-full", Some(&own)), "expired")
 }
 
 /// Cloud SQL issues certificates for `project:instance`, which is not a host name.
 #[test]
 fn verify_ca_checks_the_issuer_but_not_the_host_name() -> Result<()> {
-    let Some(site) = Site::start()? else { return Ok(()) };
+    let Some(postgres) = TlsPostgres::start()? else { return Ok(()) };
     let authority = Authority::new();
     authority.sign(&Signed { names: &[], common_name: "project:instance", expired: false });
     let read = |path| std::fs::read_to_string(path);
-    site.server.offer_tls(&read(authority.cert())?, &read(authority.key())?)?;
-    ensure!(site.connect("?sslmode=verify-ca", Some(&authority.ca())) == Ok(true));
-    refused(site.connect("?sslmode=verify-full", Some(&authority.ca())), "sslmode=verify-ca")?;
-    refused(site.connect("?sslmode=verify-ca", Some(&Authority::new().ca())), "--store-ca")
+    postgres.server.offer_tls(&read(authority.cert())?, &read(authority.key())?)?;
+    ensure!(postgres.connect("?sslmode=verify-ca", Some(&authority.ca())) == Ok(true));
+    refused(postgres.connect("?sslmode=verify-full", Some(&authority.ca())), "sslmode=verify-ca")?;
+    refused(postgres.connect("?sslmode=verify-ca", Some(&Authority::new().ca())), "--store-ca")
 }
 
 #[test]
 fn connection_that_should_be_verified_never_falls_back_to_plain_text() -> Result<()> {
-    let Some(site) = Site::start()? else { return Ok(()) };
-    ensure!(site.connect("", None) == Ok(false), "loopback needs no TLS");
+    let Some(postgres) = TlsPostgres::start()? else { return Ok(()) };
+    ensure!(postgres.connect("", None) == Ok(false), "loopback needs no TLS");
     let authority = Authority::new();
-    let error = site.connect("", Some(&authority.ca())).expect_err("the server has no TLS");
+    let error = postgres.connect("", Some(&authority.ca())).expect_err("the server has no TLS");
     ensure!(error.contains("sslmode=disable"), "{error}");
     Ok(())
 }
 
 #[test]
 fn direct_tls_to_a_server_that_lacks_it_fails_with_advice() -> Result<()> {
-    let Some(site) = Site::start()? else { return Ok(()) };
-    let found = site.connect("?sslmode=require&sslnegotiation=direct", None);
+    let Some(postgres) = TlsPostgres::start()? else { return Ok(()) };
+    let found = postgres.connect("?sslmode=require&sslnegotiation=direct", None);
     ensure!(found.as_ref().is_err_and(|error| error.contains("needs PostgreSQL 17")), "{found:?}");
     Ok(())
 }

@@ -7,7 +7,7 @@ use windlass_tests::wait::until_blocking;
 
 use super::support::{Node, TIMEOUT, database, insert, job, message, session, wait_for_pending};
 use crate::random::ports::amqp::{AmqpClient, Args};
-use crate::random::world::Token;
+use crate::random::tester::Token;
 
 #[tokio::test]
 #[ignore = "long"]

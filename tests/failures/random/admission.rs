@@ -13,7 +13,7 @@ use windlass_tests::wait::until_blocking;
 use crate::random::node::{Nodes, ROOT_TOKEN};
 use crate::random::ports::amqp::{AmqpClient, Args, Source};
 use crate::random::ports::{faktory, native};
-use crate::random::world::World;
+use crate::random::tester::RandomTester;
 
 const SENT: usize = 5;
 
@@ -44,18 +44,18 @@ const EXPECTED: [(&str, [u64; 5]); 12] = [
     ("event", [5, 5, 2, 0, 5]),
 ];
 
-struct Site {
-    world: World,
+struct TesterWithClients {
+    tester: RandomTester,
     api: Api,
     amqp: AmqpClient,
 }
 
-impl Site {
-    fn new() -> Result<Site> {
-        let mut world = World::new(Nodes::single()?)?;
-        world.token = world.tokens[0].clone();
-        let amqp = AmqpClient::connect(world.server().amqp.expect("AMQP is on"), world.token.clone())?;
-        Ok(Site { api: Api::new(world.server().http).with_token(ROOT_TOKEN), amqp, world })
+impl TesterWithClients {
+    fn new() -> Result<TesterWithClients> {
+        let mut tester = RandomTester::new(Nodes::single()?)?;
+        tester.token = tester.tokens[0].clone();
+        let amqp = AmqpClient::connect(tester.server().amqp.expect("AMQP is on"), tester.token.clone())?;
+        Ok(TesterWithClients { api: Api::new(tester.server().http).with_token(ROOT_TOKEN), amqp, tester })
     }
 
     fn declare(&mut self, queue: &str, arguments: &Value) -> Result<()> {
@@ -96,16 +96,16 @@ impl Site {
         let job = JobSpec::new("k", Payload::json("1"));
         let _ = self.api.answer("POST /jobs", &json!({"queue": "enqueue.http", "kind": "k"}));
         native::send(
-            &mut self.world,
+            &mut self.tester,
             Request::from(ops::Enqueue { queue: "enqueue.native".parse()?, jobs: vec![job.clone()] }),
             "",
         )?;
-        let push = json!({"jid": format!("job-{:08}", self.world.ledger.request), "jobtype": "k", "args": [], "queue": "enqueue.faktory"});
-        faktory::send(&mut self.world, &format!("PUSH {push}"))?;
+        let push = json!({"jid": format!("job-{:08}", self.tester.ledger.request), "jobtype": "k", "args": [], "queue": "enqueue.faktory"});
+        faktory::send(&mut self.tester, &format!("PUSH {push}"))?;
         let _ = self.api.answer("POST /publish/publish.http", &json!(1));
         let message =
             Publish { exchange: None, routing_key: "publish.native".to_owned(), job, must_route: true };
-        native::send(&mut self.world, message, "")?;
+        native::send(&mut self.tester, message, "")?;
         let _ = self
             .api
             .answer("POST /workflows", &json!({"nodes": {"a": {"kind": "k", "queue": "workflow.start"}}}));
@@ -126,7 +126,7 @@ impl Site {
 }
 
 fn check(rule: Rule) -> Result<()> {
-    let mut site = Site::new()?;
+    let mut clients = TesterWithClients::new()?;
     let arguments = match rule {
         Rule::RejectPublish => json!({"x-max-length": 2, "x-overflow": "reject-publish"}),
         Rule::DropHead => json!({"x-max-length": 2}),
@@ -134,30 +134,32 @@ fn check(rule: Rule) -> Result<()> {
         Rule::LengthLimit | Rule::Quota => json!({}),
     };
     for (queue, _) in EXPECTED {
-        site.declare(queue, &arguments)?;
-        site.api.ok("POST /exchanges/amq.topic/bindings", &json!({"queue": queue, "routing_key": queue}));
+        clients.declare(queue, &arguments)?;
+        clients.api.ok("POST /exchanges/amq.topic/bindings", &json!({"queue": queue, "routing_key": queue}));
         if let Rule::LengthLimit = rule {
-            site.api.ok(&format!("PATCH /queues/{queue}/settings"), &json!({"max_length": 2}));
+            clients.api.ok(&format!("PATCH /queues/{queue}/settings"), &json!({"max_length": 2}));
         }
     }
     // The rules that a queue applies itself must be restored at the start.
-    site.world.restart(false)?;
-    site.amqp = AmqpClient::connect(site.world.server().amqp.expect("AMQP is on"), site.world.token.clone())?;
-    site.api = Api::new(site.world.server().http).with_token(ROOT_TOKEN);
-    let running = (0..SENT).map(|_| site.accept_work()).collect::<Result<Vec<_>>>()?;
-    site.api.ok("PUT /subscriptions/stream", &json!({"stream": "log", "from": "next"}));
+    clients.tester.restart(false)?;
+    clients.amqp =
+        AmqpClient::connect(clients.tester.server().amqp.expect("AMQP is on"), clients.tester.token.clone())?;
+    clients.api = Api::new(clients.tester.server().http).with_token(ROOT_TOKEN);
+    let running = (0..SENT).map(|_| clients.accept_work()).collect::<Result<Vec<_>>>()?;
+    clients.api.ok("PUT /subscriptions/stream", &json!({"stream": "log", "from": "next"}));
     if let Rule::Quota = rule {
-        site.api.ok("POST /jobs", &json!({"kind": "k", "queue": "large", "payload": "x".repeat(2 << 20)}));
-        site.api.ok("PUT /namespaces/default", &json!({"max_bytes": 1 << 20}));
-        site.api.until("/usage", |usage| usage["max_bytes"] == 1 << 20);
+        clients.api.ok("POST /jobs", &json!({"kind": "k", "queue": "large", "payload": "x".repeat(2 << 20)}));
+        clients.api.ok("PUT /namespaces/default", &json!({"max_bytes": 1 << 20}));
+        clients.api.until("/usage", |usage| usage["max_bytes"] == 1 << 20);
     }
-    site.api.ok("PUT /subscriptions/stream", &json!({"stream": "log", "from": "first", "restart": true}));
+    clients.api.ok("PUT /subscriptions/stream", &json!({"stream": "log", "from": "first", "restart": true}));
     for jobs in &running {
-        site.send_new_work()?;
-        site.continue_work(jobs);
+        clients.send_new_work()?;
+        clients.continue_work(jobs);
     }
     let wrong = || {
-        let found = EXPECTED.iter().map(|(queue, counts)| (*queue, site.ready(queue), counts[rule as usize]));
+        let found =
+            EXPECTED.iter().map(|(queue, counts)| (*queue, clients.ready(queue), counts[rule as usize]));
         found.filter(|(_, ready, expected)| ready != expected).collect::<Vec<_>>()
     };
     let started = std::time::Instant::now();
@@ -202,22 +204,23 @@ fn quota_stops_only_new_work() -> Result<()> {
 
 #[test]
 fn rejected_copy_of_a_message_becomes_a_dead_letter_whichever_port_enqueued_it() -> Result<()> {
-    let mut site = Site::new()?;
-    site.declare("letter", &json!({}))?;
-    site.declare("orders", &json!({"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "letter"}))?;
-    site.publish_over_amqp("orders")?;
-    site.api.until("/queues/orders", |status| status["queue"]["counts"]["ready"] == 1);
-    let id = text(&site.api.jobs("orders", "ready")[0]["id"]).to_owned();
-    site.api.ok(&format!("POST /jobs/{id}/copy"), &json!({}));
+    let mut clients = TesterWithClients::new()?;
+    clients.declare("letter", &json!({}))?;
+    clients
+        .declare("orders", &json!({"x-dead-letter-exchange": "", "x-dead-letter-routing-key": "letter"}))?;
+    clients.publish_over_amqp("orders")?;
+    clients.api.until("/queues/orders", |status| status["queue"]["counts"]["ready"] == 1);
+    let id = text(&clients.api.jobs("orders", "ready")[0]["id"]).to_owned();
+    clients.api.ok(&format!("POST /jobs/{id}/copy"), &json!({}));
     let mut copy = std::process::Command::new(windlass_tests::process::binary());
-    copy.args(["job", "copy", &id, "--key", "second", "--server", &site.world.server().address()]);
+    copy.args(["job", "copy", &id, "--key", "second", "--server", &clients.tester.server().address()]);
     let output = copy.env("WINDLASS_ACCESS_TOKEN", ROOT_TOKEN).output()?;
     ensure!(output.status.success(), "{output:?}");
-    site.amqp.sources.insert(String::new(), Source::default());
+    clients.amqp.sources.insert(String::new(), Source::default());
     for tag in 1..=3 {
-        site.amqp.call(1, "Get", &Args::ticket().text("orders").bits(&[false]))?;
-        site.amqp.send(1, "Reject", &Args::default().number(tag, 8).bits(&[false]))?;
+        clients.amqp.call(1, "Get", &Args::ticket().text("orders").bits(&[false]))?;
+        clients.amqp.send(1, "Reject", &Args::default().number(tag, 8).bits(&[false]))?;
     }
-    site.api.until("/queues/letter", |status| status["queue"]["counts"]["ready"] == 3);
+    clients.api.until("/queues/letter", |status| status["queue"]["counts"]["ready"] == 3);
     Ok(())
 }

@@ -14,7 +14,7 @@ use windlass_tests::http;
 use crate::random::generators::{self, FAN_PREFIX};
 use crate::random::ledger::{EVENTS, Mark, Terms, mark_of};
 use crate::random::node::TIMEOUT;
-use crate::random::world::World;
+use crate::random::tester::RandomTester;
 
 /// A node counts as idle if it creates no job and logs no warning for this long. This is longer than the
 /// one-second interval at which the server retries failed work.
@@ -35,49 +35,49 @@ const LISTINGS: usize = 3;
 
 /// Returns a snapshot of all settings, which a refused request must not change. The ledger tracks jobs
 /// separately.
-pub(crate) fn settings(world: &mut World) -> Result<BTreeSet<String>> {
+pub(crate) fn settings(tester: &mut RandomTester) -> Result<BTreeSet<String>> {
     let mut lines = BTreeSet::new();
-    let schedules = world.admin(ops::ListSchedules)?;
-    let is_scheduled = schedules.iter().any(|view| view.spec.queue.as_str() == world.subject);
+    let schedules = tester.admin(ops::ListSchedules)?;
+    let is_scheduled = schedules.iter().any(|view| view.spec.queue.as_str() == tester.subject);
     lines.extend(schedules.iter().map(|view| format!("{:?}, paused: {}", view.spec, view.paused)));
-    let tokens = world.admin(ops::ListTokens)?;
+    let tokens = tester.admin(ops::ListTokens)?;
     lines.extend(tokens.iter().filter(|view| view.expires_at.is_none()).map(|view| format!("{view:?}")));
-    let exchanges = world.admin(ops::ListExchanges)?;
-    let stays = |name: &String| !world.temporary_exchanges.contains(name);
+    let exchanges = tester.admin(ops::ListExchanges)?;
+    let stays = |name: &String| !tester.temporary_exchanges.contains(name);
     for exchange in exchanges.iter().filter(|exchange| stays(&exchange.name)) {
         lines.insert(format!("exchange {:?}, {:?}", exchange.name, exchange.kind));
         let lasting = exchange.bindings.iter().filter(|binding| {
             binding.to_exchange.as_ref().is_none_or(stays)
-                && binding.queue.as_ref().is_none_or(|queue| !world.ledger.is_temporary(queue.as_str()))
+                && binding.queue.as_ref().is_none_or(|queue| !tester.ledger.is_temporary(queue.as_str()))
         });
         lines.extend(lasting.map(|binding| format!("{binding:?}")));
     }
-    lines.extend(generators::streams::settings(world)?);
+    lines.extend(generators::streams::settings(tester)?);
     // Skip queues that can change without a request: a schedule may create its queue, and a temporary queue
     // may disappear.
-    if let Ok(queue) = world.subject.parse()
+    if let Ok(queue) = tester.subject.parse()
         && !is_scheduled
-        && !world.ledger.is_temporary(&world.subject)
+        && !tester.ledger.is_temporary(&tester.subject)
     {
-        lines.extend(queue_settings(world, &queue)?);
+        lines.extend(queue_settings(tester, &queue)?);
     }
     Ok(lines)
 }
 
-fn queue_settings(world: &mut World, queue: &QueueName) -> Result<Vec<String>> {
-    let Some(view) = world.queues()?.into_iter().find(|view| view.name == *queue) else {
+fn queue_settings(tester: &mut RandomTester, queue: &QueueName) -> Result<Vec<String>> {
+    let Some(view) = tester.queues()?.into_iter().find(|view| view.name == *queue) else {
         return Ok(Vec::new());
     };
     let mut lines = vec![format!("queue {queue}, paused: {}, retention: {}", view.paused, view.finished_max)];
-    if let Ok(report) = world.ask(ops::GetQueueSettings { queue: queue.clone() })? {
+    if let Ok(report) = tester.ask(ops::GetQueueSettings { queue: queue.clone() })? {
         // The declared arguments are recorded with the routing.
         lines.push(format!("{:?}", SettingsView { declared: None, sources: Vec::new(), ..report.settings }));
     }
-    if let Ok(view) = world.ask(ops::GetQueueRouting { queue: queue.clone() })? {
+    if let Ok(view) = tester.ask(ops::GetQueueRouting { queue: queue.clone() })? {
         // Omit the bindings here, because the permanent ones were already recorded with their exchanges.
         lines.push(format!("{:?}", QueueRoutingView { bindings: Vec::new(), ..view }));
     }
-    if let Ok(groups) = world.ask(ops::ListGroups { queue: queue.clone() })? {
+    if let Ok(groups) = tester.ask(ops::ListGroups { queue: queue.clone() })? {
         lines.push(format!("groups {:?} by {:?}", groups.limits, groups.group_by));
         lines.extend(groups.kinds.iter().map(|view| format!("kind {:?} {:?}", view.kind, view.limits)));
     }
@@ -86,43 +86,43 @@ fn queue_settings(world: &mut World, queue: &QueueName) -> Result<Vec<String>> {
 
 /// Disconnects all clients and pauses all schedules. Then checks that the node becomes idle and has every
 /// expected job and event.
-pub(crate) fn when_idle(world: &mut World) -> Result<()> {
-    world.note("end of the random requests".to_owned());
-    generators::end_sessions(world)?;
-    for view in world.admin(ops::ListSchedules)? {
-        world.admin(ops::PauseSchedule { name: view.spec.name })?;
+pub(crate) fn when_idle(tester: &mut RandomTester) -> Result<()> {
+    tester.note("end of the random requests".to_owned());
+    generators::end_sessions(tester)?;
+    for view in tester.admin(ops::ListSchedules)? {
+        tester.admin(ops::PauseSchedule { name: view.spec.name })?;
     }
-    wait_until_idle(world)?;
-    cause_event(world)?;
-    check_events(world)?;
-    crate::random::subscribers::check(world)?;
-    check_jobs(world)?;
-    generators::check_retention(world)?;
-    crate::random::workflows::check(world)?;
-    world.nodes.check()
+    wait_until_idle(tester)?;
+    cause_event(tester)?;
+    check_events(tester)?;
+    crate::random::subscribers::check(tester)?;
+    check_jobs(tester)?;
+    generators::check_retention(tester)?;
+    crate::random::workflows::check(tester)?;
+    tester.nodes.check()
 }
 
-pub(crate) fn wait_until_idle(world: &mut World) -> Result<()> {
+pub(crate) fn wait_until_idle(tester: &mut RandomTester) -> Result<()> {
     let started = Instant::now();
     let (mut quiet_since, mut before) = (started, (0, 0));
     loop {
-        world.nodes.check()?;
-        let overview = world.admin(ops::GetOverview)?;
+        tester.nodes.check()?;
+        let overview = tester.admin(ops::GetOverview)?;
         let stopped = overview.problems.iter().find(|problem| problem.contains("stopped"));
         ensure!(stopped.is_none(), "the overview reports {stopped:?}");
         let running = overview.counts.get(&JobState::Running).copied().unwrap_or(0);
         let is_ready = |server: &windlass_tests::process::Server| {
             http::get(server.http, "/readyz").is_ok_and(|(status, _)| status == 200)
         };
-        let now = (overview.totals[0], world.nodes.log.len());
+        let now = (overview.totals[0], tester.nodes.log.len());
         let activity = if now.0 != before.0 {
             Some("it keeps creating jobs".to_owned())
         } else if now.1 != before.1 {
-            Some(format!("it keeps logging {:?}", world.nodes.log.last()))
+            Some(format!("it keeps logging {:?}", tester.nodes.log.last()))
         } else if running > 0 {
             Some(format!("{running} jobs run without a worker"))
         } else {
-            (!world.nodes.servers.iter().any(is_ready)).then(|| "/readyz fails".to_owned())
+            (!tester.nodes.servers.iter().any(is_ready)).then(|| "/readyz fails".to_owned())
         };
         before = now;
         match activity {
@@ -137,26 +137,26 @@ pub(crate) fn wait_until_idle(world: &mut World) -> Result<()> {
 
 /// Cancels a job, so that there is always an event to wait for. Without this event, a stuck event publisher
 /// would look idle if its retry interval is longer than [`QUIET`].
-fn cause_event(world: &mut World) -> Result<()> {
+fn cause_event(tester: &mut RandomTester) -> Result<()> {
     let queue: QueueName = "test.probe".parse()?;
     let events = QueueEvents { states: BTreeSet::from([JobState::Cancelled]) };
-    world.admin(ops::ChangeQueueSettings { queue: queue.clone(), change: events.into() })?;
-    let id = JobId((world.ledger.request as u128).to_be_bytes());
+    tester.admin(ops::ChangeQueueSettings { queue: queue.clone(), change: events.into() })?;
+    let id = JobId((tester.ledger.request as u128).to_be_bytes());
     let job = JobSpec { id: Some(id), ..JobSpec::new("probe", Payload::json("null")) };
-    world.admin(ops::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
-    if world.ask(ops::CancelJob { id, queue: Some(queue.clone()) })?.is_ok() {
-        world.ledger.events.insert((queue.to_string(), id), world.ledger.request);
+    tester.admin(ops::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
+    if tester.ask(ops::CancelJob { id, queue: Some(queue.clone()) })?.is_ok() {
+        tester.ledger.events.insert((queue.to_string(), id), tester.ledger.request);
     }
     Ok(())
 }
 
 /// Checks that an event arrived for every job that finished in a queue that publishes events.
-fn check_events(world: &mut World) -> Result<()> {
+fn check_events(tester: &mut RandomTester) -> Result<()> {
     let (started, queue) = (Instant::now(), EVENTS.parse()?);
-    let mut expected = std::mem::take(&mut world.ledger.events);
+    let mut expected = std::mem::take(&mut tester.ledger.events);
     while !expected.is_empty() {
         ensure!(started.elapsed() < TIMEOUT, "no event arrived for {:?}", expected.first_key_value());
-        world.each_job(Some(&queue), JobState::Ready, |job| {
+        tester.each_job(Some(&queue), JobState::Ready, |job| {
             let event: Value = serde_json::from_slice(&job.payload.data).unwrap_or_default();
             if let (Some(queue), Some(Ok(id))) =
                 (event["queue"].as_str(), event["id"].as_str().map(str::parse))
@@ -171,33 +171,33 @@ fn check_events(world: &mut World) -> Result<()> {
 
 /// Checks that every confirmed job still exists unless the ledger has a valid reason for its absence, and
 /// that no refused job exists.
-fn check_jobs(world: &mut World) -> Result<()> {
+fn check_jobs(tester: &mut RandomTester) -> Result<()> {
     let mut missing = Vec::new();
     for _ in 0..LISTINGS {
-        let present = list_jobs(world)?;
+        let present = list_jobs(tester)?;
         for (queue, mark) in present.keys() {
-            world.ledger.check_not_refused(queue, Some(*mark))?;
+            tester.ledger.check_not_refused(queue, Some(*mark))?;
         }
-        missing = world.ledger.missing(&present);
+        missing = tester.ledger.missing(&present);
         if missing.is_empty() {
-            world.ledger.reset(present);
+            tester.ledger.reset(present);
             return Ok(());
         }
-        wait_until_idle(world)?;
+        wait_until_idle(tester)?;
     }
     bail!("{} confirmed jobs are lost, such as {}", missing.len(), missing[..missing.len().min(5)].join(", "))
 }
 
-fn list_jobs(world: &mut World) -> Result<BTreeMap<(String, Mark), Terms>> {
+fn list_jobs(tester: &mut RandomTester) -> Result<BTreeMap<(String, Mark), Terms>> {
     let mut present = BTreeMap::new();
-    generators::streams::list_messages(world, &mut present)?;
-    for view in world.queues()? {
+    generators::streams::list_messages(tester, &mut present)?;
+    for view in tester.queues()? {
         let is_empty = KEPT.iter().all(|state| view.counts.get(state).is_none_or(|count| *count == 0));
         if is_empty || view.name.as_str() == EVENTS {
             continue;
         }
         for state in KEPT {
-            world.each_job(Some(&view.name), state, |job| {
+            tester.each_job(Some(&view.name), state, |job| {
                 let Some(mark) = mark_of(&job.payload.data) else { return };
                 let soon = job.enqueued_at.plus_ms(60_000);
                 let terms = Terms {
@@ -217,19 +217,19 @@ fn list_jobs(world: &mut World) -> Result<BTreeMap<(String, Mark), Terms>> {
 
 /// Deletes the queues that belong to large fan-outs or have large backlogs, so that the load does not grow
 /// from round to round.
-pub(crate) fn trim(world: &mut World) -> Result<()> {
+pub(crate) fn trim(tester: &mut RandomTester) -> Result<()> {
     const JOBS_MAX: u64 = 5_000;
-    world.note("large queues and streams are deleted".to_owned());
-    generators::streams::trim(world)?;
-    for view in world.queues()? {
+    tester.note("large queues and streams are deleted".to_owned());
+    generators::streams::trim(tester)?;
+    for view in tester.queues()? {
         if view.name.as_str().starts_with(FAN_PREFIX) || view.counts.values().sum::<u64>() > JOBS_MAX {
             // A temporary queue may be gone already.
             let request = ops::DeleteQueue { queue: view.name.clone(), if_empty: false, running: true };
-            if world.ask(request)?.is_ok() {
-                world.ledger.remove_rules(view.name.as_str());
+            if tester.ask(request)?.is_ok() {
+                tester.ledger.remove_rules(view.name.as_str());
             }
-            world.ledger.excuse_queue(view.name.as_str());
+            tester.ledger.excuse_queue(view.name.as_str());
         }
     }
-    world.bind_own_queues()
+    tester.bind_own_queues()
 }

@@ -13,7 +13,7 @@ use crate::random::dice::{Dice, Sizes};
 use crate::random::generators::FEATURES;
 use crate::random::node::Nodes;
 use crate::random::ports::amqp::METHODS;
-use crate::random::world::World;
+use crate::random::tester::RandomTester;
 
 /// The maximum number of passes over the generators. The test ends as soon as every request has been sent.
 const PASSES_MAX: u64 = 150;
@@ -66,28 +66,28 @@ fn requests_of_the_product() -> Result<BTreeSet<String>> {
 #[ignore = "long"]
 fn random_request_generators_cover_every_request_type() -> Result<()> {
     let all = requests_of_the_product()?;
-    let mut world = World::new(Nodes::single()?)?;
-    world.seeks_coverage = true;
+    let mut tester = RandomTester::new(Nodes::single()?)?;
+    tester.seeks_coverage = true;
     let generators = FEATURES.iter().filter(|feature| feature.name != "restarts");
     let generators = generators.flat_map(|feature| feature.generators);
     let generators: Vec<_> = generators.flat_map(|(weight, it)| std::iter::repeat_n(*it, *weight)).collect();
     let mut run = || {
         for pass in 0..PASSES_MAX {
-            world.begin_round(Sizes::SMALL);
+            tester.begin_round(Sizes::SMALL);
             for (step, generate) in (0..).zip(&generators) {
-                world.begin_step(Dice::new([u64::MAX, pass, step]));
-                generate(&mut world)?;
+                tester.begin_step(Dice::new([u64::MAX, pass, step]));
+                generate(&mut tester)?;
             }
-            println!("after pass {pass}, these requests are missing: {:?}", &all - &world.covered);
-            if all.is_subset(&world.covered) {
+            println!("after pass {pass}, these requests are missing: {:?}", &all - &tester.covered);
+            if all.is_subset(&tester.covered) {
                 println!("all {} requests were generated in {} passes", all.len(), pass + 1);
                 break;
             }
         }
         anyhow::Ok(())
     };
-    run().map_err(|error| world.explain(&error))?;
-    let missing = &all - &world.covered;
+    run().map_err(|error| tester.explain(&error))?;
+    let missing = &all - &tester.covered;
     ensure!(missing.is_empty(), "add generators in tests/failures/random/generators for {missing:#?}");
     Ok(())
 }

@@ -32,12 +32,12 @@ pub(crate) use self::workflows::run_jobs;
 use crate::random::dice::Dice;
 use crate::random::ledger::Ledger;
 use crate::random::ports::amqp::AmqpClient;
-use crate::random::world::World;
+use crate::random::tester::RandomTester;
 
 /// The name prefix of the queues in large fan-outs.
 pub(crate) const FAN_PREFIX: &str = "fan.";
 
-type Generator = fn(&mut World) -> Result<()>;
+type Generator = fn(&mut RandomTester) -> Result<()>;
 
 /// A set of request generators that a round enables or disables together.
 pub(crate) struct Feature {
@@ -216,15 +216,15 @@ impl Sessions {
 }
 
 /// Ends the sessions of all clients.
-pub(crate) fn end_sessions(world: &mut World) -> Result<()> {
-    while !world.sessions.amqp.is_empty() {
-        amqp_consumers::leave(world)?;
+pub(crate) fn end_sessions(tester: &mut RandomTester) -> Result<()> {
+    while !tester.sessions.amqp.is_empty() {
+        amqp_consumers::leave(tester)?;
     }
-    while !world.sessions.native.is_empty() {
-        workers::leave(world)?;
+    while !tester.sessions.native.is_empty() {
+        workers::leave(tester)?;
     }
-    while !world.sessions.http.is_empty() {
-        workers::leave_over_http(world)?;
+    while !tester.sessions.http.is_empty() {
+        workers::leave_over_http(tester)?;
     }
-    faktory::fail_all(world)
+    faktory::fail_all(tester)
 }

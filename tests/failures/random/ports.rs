@@ -11,28 +11,28 @@ use anyhow::Result;
 use windlass_core::requests::Request;
 use windlass_core::requests::ops::Call;
 
-use crate::random::world::{Outcome, World};
+use crate::random::tester::{Outcome, RandomTester};
 
 /// Sends a request over the native protocol, the HTTP API or a dashboard form, chosen at random from those
 /// that support it.
-pub(crate) fn send(world: &mut World, call: &(impl Call + Clone)) -> Result<Outcome> {
+pub(crate) fn send(tester: &mut RandomTester, call: &(impl Call + Clone)) -> Result<Outcome> {
     let request: &Request = &call.clone().into();
     let calls = [routes::api(request), routes::form(request)].into_iter().flatten();
-    send_or(world, request, calls)
+    send_or(tester, request, calls)
 }
 
 /// Like [`send`], for a request whose equivalent HTTP calls the generator builds itself.
 pub(crate) fn send_or(
-    world: &mut World,
+    tester: &mut RandomTester,
     call: &(impl Call + Clone),
     calls: impl IntoIterator<Item = http::Call>,
 ) -> Result<Outcome> {
     let request: &Request = &call.clone().into();
     let calls: Vec<_> = std::iter::once(None).chain(calls.into_iter().map(Some)).collect();
-    let call = world
+    let call = tester
         .pick_request(&calls, |call| call.as_ref().map_or_else(|| native::name(request), http::Call::name));
-    world.checked(|world| match call {
-        Some(call) => http::send(world, &call),
-        None => native::send(world, request.clone(), &format!("{request:?}")),
+    tester.checked(|tester| match call {
+        Some(call) => http::send(tester, &call),
+        None => native::send(tester, request.clone(), &format!("{request:?}")),
     })
 }

@@ -17,7 +17,7 @@ use windlass_tests::process::binary;
 use crate::random::checks;
 use crate::random::dice::Dice;
 use crate::random::node::{Nodes, ROOT_TOKEN};
-use crate::random::world::World;
+use crate::random::tester::RandomTester;
 
 /// The queue whose jobs are worked off.
 const WORK: &str = "phase.work";
@@ -61,9 +61,9 @@ fn accepted_work_finishes_at_a_quota_and_on_a_full_disk() -> Result<()> {
             }
         };
         let Some(nodes) = nodes else { continue };
-        let mut world = World::new(nodes)?;
-        let result = run(&mut world, limit, seed).and_then(|()| check_sizes(&mut world));
-        result.map_err(|error| world.explain(&error)).with_context(|| format!("seed {seed}, {limit:?}"))?;
+        let mut tester = RandomTester::new(nodes)?;
+        let result = run(&mut tester, limit, seed).and_then(|()| check_sizes(&mut tester));
+        result.map_err(|error| tester.explain(&error)).with_context(|| format!("seed {seed}, {limit:?}"))?;
     }
     Ok(())
 }
@@ -73,20 +73,20 @@ fn accepted_work_finishes_at_a_quota_and_on_a_full_disk() -> Result<()> {
 fn shorter_retention_frees_a_disk_that_another_program_has_filled() -> Result<()> {
     let disk = Disk::mount(128).inspect_err(|why| windlass_tests::skip(format_args!("no small disk: {why}")));
     let Ok(disk) = disk else { return Ok(()) };
-    let mut world = World::new(Nodes::on_disk(disk)?)?;
-    let (api, retention) = (api(&mut world), format!("PUT /queues/{WORK}/retention"));
+    let mut tester = RandomTester::new(Nodes::on_disk(disk)?)?;
+    let (api, retention) = (api(&mut tester), format!("PUT /queues/{WORK}/retention"));
     let plan = Plan { payload: filler(100_000), batch: 5, ..Plan::default() };
     demand(&api, &retention, &json!({"succeeded_ms": 3_600_000}))?;
     let (mut accepted, mut ended) = (fill(&api, &plan)?, BTreeSet::new());
     work(&api, &plan, (&mut accepted, &mut ended), 0)?;
-    world.nodes.fill_disk()?;
+    tester.nodes.fill_disk()?;
     demand(&api, &retention, &json!({"succeeded_ms": 1}))?;
     demand(&api, "POST /jobs", &json!({"queue": WORK, "kind": "k"})).map(drop)
 }
 
-fn api(world: &mut World) -> Api {
-    let api = Api::new(world.server().http).with_token(ROOT_TOKEN);
-    world.namespace().map_or_else(|| api.clone(), |name| api.in_namespace(name.as_str()))
+fn api(tester: &mut RandomTester) -> Api {
+    let api = Api::new(tester.server().http).with_token(ROOT_TOKEN);
+    tester.namespace().map_or_else(|| api.clone(), |name| api.in_namespace(name.as_str()))
 }
 
 fn filler(bytes: usize) -> Value {
@@ -113,8 +113,8 @@ fn demand(api: &Api, route: &str, body: &Value) -> Result<Value> {
     insist(api, route, body)?.or_else(|code| bail!("{route} was refused with {code}"))
 }
 
-/// Runs one phase. The world must have no clients.
-pub(crate) fn run(world: &mut World, limit: Limit, seed: u64) -> Result<()> {
+/// Runs one phase. The tester must have no clients.
+pub(crate) fn run(tester: &mut RandomTester, limit: Limit, seed: u64) -> Result<()> {
     let mut dice = Dice::new([seed, u64::MAX, 0]);
     let plan = Plan {
         payload: filler(dice.pick(&[50_000, 100_000, 700_000])),
@@ -126,35 +126,35 @@ pub(crate) fn run(world: &mut World, limit: Limit, seed: u64) -> Result<()> {
         has_retention: seed % 2 == 1,
         restarts: dice.chance(0.5),
     };
-    world.note(format!(
+    tester.note(format!(
         "phase with a shortage of {limit:?}: {:.300}",
         format!("{plan:?}").replace("xxxx", "")
     ));
-    let name = world.namespace().map_or("default".to_owned(), ToString::to_string);
-    let set_quota = |world: &mut World, max: Value| {
-        let root = Api::new(world.server().http).with_token(ROOT_TOKEN);
+    let name = tester.namespace().map_or("default".to_owned(), ToString::to_string);
+    let set_quota = |tester: &mut RandomTester, max: Value| {
+        let root = Api::new(tester.server().http).with_token(ROOT_TOKEN);
         demand(&root, &format!("PUT /namespaces/{name}"), &json!({"max_bytes": max}))
     };
     let retention = json!({"succeeded_ms": plan.has_retention.then_some(3_600_000)});
-    demand(&api(world), &format!("PUT /queues/{WORK}/retention"), &retention)?;
+    demand(&api(tester), &format!("PUT /queues/{WORK}/retention"), &retention)?;
     if limit != Limit::Disk {
-        let used = set_quota(world, Value::Null)?["bytes"].as_u64().context("a namespace has a size")?;
-        set_quota(world, json!(used + (8 << 20)))?;
+        let used = set_quota(tester, Value::Null)?["bytes"].as_u64().context("a namespace has a size")?;
+        set_quota(tester, json!(used + (8 << 20)))?;
     }
-    let mut accepted = fill(&api(world), &plan)?;
+    let mut accepted = fill(&api(tester), &plan)?;
     let (half, mut ended) = (accepted.len() / 2, BTreeSet::new());
-    work(&api(world), &plan, (&mut accepted, &mut ended), half)?;
+    work(&api(tester), &plan, (&mut accepted, &mut ended), half)?;
     if limit == Limit::Database {
-        world.nodes.fill_database(Duration::from_secs(3))?;
+        tester.nodes.fill_database(Duration::from_secs(3))?;
     } else if plan.restarts {
-        world.restart(true)?;
+        tester.restart(true)?;
     }
-    work(&api(world), &plan, (&mut accepted, &mut ended), 0)?;
-    let api = api(world);
+    work(&api(tester), &plan, (&mut accepted, &mut ended), 0)?;
+    let api = api(tester);
     demand(&api, &format!("POST /queues/{BALLAST}/purge"), &json!({"all": true}))?;
     demand(&api, "POST /jobs", &json!({"queue": BALLAST, "kind": "k", "payload": plan.payload}))?;
-    set_quota(world, Value::Null)?;
-    world.nodes.check()
+    set_quota(tester, Value::Null)?;
+    tester.nodes.check()
 }
 
 /// Enqueues into both queues in turn until the server refuses. Returns the ids in [`WORK`].
@@ -236,22 +236,22 @@ fn handle(api: &Api, plan: &Plan, job: &Leased) -> Result<bool> {
 
 /// Checks that the reported sizes equal a recount of a backup. Retention and expiries can change the store in
 /// between, so a difference must last.
-pub(crate) fn check_sizes(world: &mut World) -> Result<()> {
-    world.note("the sizes are counted".to_owned());
-    checks::wait_until_idle(world)?;
+pub(crate) fn check_sizes(tester: &mut RandomTester) -> Result<()> {
+    tester.note("the sizes are counted".to_owned());
+    checks::wait_until_idle(tester)?;
     let mut differences = Vec::new();
     for _ in 0..3 {
         let (dir, mut backup) = (tempfile::tempdir()?, std::process::Command::new(binary()));
-        let (copy, namespace) = (dir.path().join("copy"), world.namespace().cloned().unwrap_or_default());
+        let (copy, namespace) = (dir.path().join("copy"), tester.namespace().cloned().unwrap_or_default());
         backup.arg("backup").arg(&copy).args([
             "--server",
-            &world.server().address(),
+            &tester.server().address(),
             "--namespace",
             namespace.as_str(),
         ]);
         let output = backup.env("WINDLASS_ACCESS_TOKEN", ROOT_TOKEN).output()?;
         ensure!(output.status.success(), "{output:?}");
-        let usage = world.admin(ops::GetUsage)?;
+        let usage = tester.admin(ops::GetUsage)?;
         let store = store::open(&StoreConfig::sled(copy))?;
         let mut sizes = vec![(
             "workflows".to_owned(),

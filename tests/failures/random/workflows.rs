@@ -14,7 +14,7 @@ use windlass_core::requests::{
 use crate::random::checks::KEPT;
 use crate::random::generators::run_jobs;
 use crate::random::node::TIMEOUT;
-use crate::random::world::World;
+use crate::random::tester::RandomTester;
 
 /// The unfinished and the dead jobs of a node, as the queues list them.
 #[derive(Debug, Default)]
@@ -29,13 +29,13 @@ impl Jobs {
     }
 }
 
-fn list_workflows(world: &mut World) -> Result<Vec<WorkflowView>> {
+fn list_workflows(tester: &mut RandomTester) -> Result<Vec<WorkflowView>> {
     let (mut views, mut query) = (Vec::new(), WorkflowQuery::default());
     loop {
-        let page = world.admin(query.clone())?;
+        let page = tester.admin(query.clone())?;
         for summary in page.workflows {
             // The workflow's retention may have ended meanwhile.
-            if let Ok(view) = world.ask(ops::GetWorkflow { workflow: summary.id.to_string() })? {
+            if let Ok(view) = tester.ask(ops::GetWorkflow { workflow: summary.id.to_string() })? {
                 views.push(view);
             }
         }
@@ -46,13 +46,16 @@ fn list_workflows(world: &mut World) -> Result<Vec<WorkflowView>> {
     }
 }
 
-fn list_jobs(world: &mut World, views: &[WorkflowView]) -> Result<BTreeMap<(WorkflowId, usize), Jobs>> {
+fn list_jobs(
+    tester: &mut RandomTester,
+    views: &[WorkflowView],
+) -> Result<BTreeMap<(WorkflowId, usize), Jobs>> {
     let mut nodes: BTreeMap<_, Jobs> = BTreeMap::new();
     let is_used =
         |name: &QueueName| views.iter().flat_map(|view| &view.nodes).any(|node| node.queues.contains(name));
-    for queue in world.queues()?.into_iter().filter(|queue| is_used(&queue.name)) {
+    for queue in tester.queues()?.into_iter().filter(|queue| is_used(&queue.name)) {
         for state in KEPT {
-            world.each_job(Some(&queue.name), state, |job| {
+            tester.each_job(Some(&queue.name), state, |job| {
                 if let Some(of) = job.meta.run.membership {
                     let member =
                         nodes.entry((of.workflow, of.node.into())).or_default().members.entry(of.member);
@@ -140,26 +143,26 @@ fn check_workflow(view: &WorkflowView, jobs: &BTreeMap<(WorkflowId, usize), Jobs
 
 /// Checks all workflows on an idle node. Jobs still expire and are counted in the background, so a difference
 /// is an error only if it lasts.
-pub(crate) fn check(world: &mut World) -> Result<Vec<WorkflowView>> {
+pub(crate) fn check(tester: &mut RandomTester) -> Result<Vec<WorkflowView>> {
     let started = Instant::now();
     loop {
-        let views = list_workflows(world)?;
-        let jobs = list_jobs(world, &views)?;
+        let views = list_workflows(tester)?;
+        let jobs = list_jobs(tester, &views)?;
         match views.iter().try_for_each(|view| check_workflow(view, &jobs)) {
             Err(_) if started.elapsed() < TIMEOUT => std::thread::sleep(Duration::from_millis(200)),
             result => return result.map(|()| views),
         }
-        world.nodes.check()?;
+        tester.nodes.check()?;
     }
 }
 
 /// Cancels the jobs of workflows that cannot run, because of limits, labels, delays or waits.
-fn cancel_jobs(world: &mut World) -> Result<()> {
+fn cancel_jobs(tester: &mut RandomTester) -> Result<()> {
     let filter = "header.windlass-workflow:*/*".to_owned();
     let spec = BulkSpec { act: BulkAct::Cancel, filter, reason: String::new(), pace: None, dry_run: false };
-    world.admin(spec)?;
+    tester.admin(spec)?;
     let started = Instant::now();
-    while world.admin(ops::ListBulks)?.iter().any(|it| !it.state.is_over()) {
+    while tester.admin(ops::ListBulks)?.iter().any(|it| !it.state.is_over()) {
         ensure!(started.elapsed() < TIMEOUT, "a bulk operation did not finish");
         std::thread::sleep(Duration::from_millis(10));
     }
@@ -168,12 +171,12 @@ fn cancel_jobs(world: &mut World) -> Result<()> {
 
 /// Runs or cancels the jobs of all workflows, and then closes their batches. Checks that no workflow is left
 /// running, and returns a summary.
-pub(crate) fn drain(world: &mut World) -> Result<String> {
-    world.note("all workflows are drained".to_owned());
-    world.token = world.tokens[0].clone();
+pub(crate) fn drain(tester: &mut RandomTester) -> Result<String> {
+    tester.note("all workflows are drained".to_owned());
+    tester.token = tester.tokens[0].clone();
     let started = Instant::now();
     loop {
-        let views = check(world)?;
+        let views = check(tester)?;
         let running: Vec<_> = views.iter().filter(|view| view.state == WorkflowState::Running).collect();
         let Some(first) = running.first() else {
             let nodes = views.iter().flat_map(|view| &view.nodes);
@@ -193,18 +196,18 @@ pub(crate) fn drain(world: &mut World) -> Result<String> {
         let mut has_run = false;
         for queue in queues {
             // A queue with a strict limit yields one job at a time, so cancelling its jobs is quicker.
-            while run_jobs(world, queue)? > 1 {
+            while run_jobs(tester, queue)? > 1 {
                 has_run = true;
             }
         }
         if busy.is_empty() {
             for (id, node) in open {
-                world.admin(ops::CloseBatch {
+                tester.admin(ops::CloseBatch {
                     node: NodeRef { workflow: id.to_string(), node: node.name.clone() },
                 })?;
             }
         } else if !has_run {
-            cancel_jobs(world)?;
+            cancel_jobs(tester)?;
         }
     }
 }

@@ -5,7 +5,7 @@ use windlass_core::job::JobState;
 use windlass_core::limits::CRASHES_MAX;
 
 use super::{Found, Property};
-use crate::life::{Life, Run, World};
+use crate::life::{Life, Run, RunContext};
 
 /// The process name of the server in fault events.
 const SERVER: &str = "server";
@@ -19,7 +19,7 @@ impl Property for Attempts {
         "S7 attempts are counted correctly"
     }
 
-    fn life(&mut self, life: &Life, world: &World, found: &mut Found<'_>) {
+    fn life(&mut self, life: &Life, context: &RunContext, found: &mut Found<'_>) {
         let retried = life.had(crate::history::Verb::Retry);
         for run in &life.runs {
             if run.attempt == 0 || run.attempt > run.max_attempts && !retried {
@@ -30,8 +30,8 @@ impl Property for Attempts {
             let old = &life.runs[at - 1];
             let allowed = if old.end.as_ref().is_some_and(|(at, _)| life.may_be_new_after(*at)) {
                 1
-            } else if is_free(old, new, world) {
-                unconfirmed(&life.runs[..at], new, world).map(|run| run.attempt).fold(old.attempt, u32::min)
+            } else if is_free(old, new, context) {
+                unconfirmed(&life.runs[..at], new, context).map(|run| run.attempt).fold(old.attempt, u32::min)
             } else if may_be_spared(&life.runs[..at - 1], old) || is_redelivered(life, old) {
                 old.attempt
             } else {
@@ -47,7 +47,7 @@ impl Property for Attempts {
                 );
             }
         }
-        let Some(kept) = world.dump.jobs.get(&life.id).filter(|_| !retried) else { return };
+        let Some(kept) = context.dump.jobs.get(&life.id).filter(|_| !retried) else { return };
         if life.runs.windows(2).any(|pair| pair[1].attempt < pair[0].attempt) {
             // The attempt number went down. Either the id was reused for a new job, or the loop above has
             // already reported the violation.
@@ -66,14 +66,14 @@ impl Property for Attempts {
 
 /// Returns whether the run `old` may have ended without using up an attempt. That is the case if the job was
 /// snoozed or released, or if a server fault may have lost the lease before it was durable.
-fn is_free(old: &Run, new: &Run, world: &World) -> bool {
+fn is_free(old: &Run, new: &Run, context: &RunContext) -> bool {
     let given_back = match &old.end {
         Some((_, verdict)) => verdict == "snooze",
         None => old.stopped.is_some() || matches!(old.report, Some((_, None))),
     };
     let orderly =
-        world.faults(&old.proc, old.start, new.start).any(|event| event.what.as_deref() == Some("term"));
-    given_back || orderly || world.disturbed(SERVER, old.start.saturating_sub(1_000_000), new.start)
+        context.faults(&old.proc, old.start, new.start).any(|event| event.what.as_deref() == Some("term"));
+    given_back || orderly || context.disturbed(SERVER, old.start.saturating_sub(1_000_000), new.start)
 }
 
 /// Returns whether `run` may have lost its worker with `redeliver`, which only the jobs of schedules have.
@@ -91,9 +91,13 @@ fn may_be_spared(earlier: &[Run], run: &Run) -> bool {
 
 /// Returns the last of the `earlier` runs if a server fault before the run `new` may have lost them. The
 /// embedded store delivers a job before the previous outcome is durable, so one fault can lose several.
-fn unconfirmed<'a>(earlier: &'a [Run], new: &'a Run, world: &'a World) -> impl Iterator<Item = &'a Run> {
+fn unconfirmed<'a>(
+    earlier: &'a [Run],
+    new: &'a Run,
+    context: &'a RunContext,
+) -> impl Iterator<Item = &'a Run> {
     earlier.iter().rev().take_while(|run| {
-        run.recorded().is_none() && world.disturbed(SERVER, run.start.saturating_sub(1_000_000), new.start)
+        run.recorded().is_none() && context.disturbed(SERVER, run.start.saturating_sub(1_000_000), new.start)
     })
 }
 

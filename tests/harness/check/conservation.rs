@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use windlass_core::job::JobState;
 
 use super::{Found, Property};
-use crate::life::World;
+use crate::life::RunContext;
 
 /// Checks that each queue's counters match the jobs that the server lists at the end of the run.
 #[derive(Debug)]
@@ -16,10 +16,10 @@ impl Property for Conservation {
         "S12 counters match the jobs"
     }
 
-    fn end(&mut self, world: &World, found: &mut Found<'_>) {
+    fn end(&mut self, context: &RunContext, found: &mut Found<'_>) {
         let none = BTreeMap::new();
-        for (queue, counters) in &world.dump.counters {
-            let counted = world.dump.counted.get(queue).unwrap_or(&none);
+        for (queue, counters) in &context.dump.counters {
+            let counted = context.dump.counted.get(queue).unwrap_or(&none);
             for state in JobState::ALL {
                 let (says, is) = (counters.get(&state).unwrap_or(&0), counted.get(&state).unwrap_or(&0));
                 if says != is {

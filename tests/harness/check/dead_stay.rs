@@ -4,7 +4,7 @@ use windlass_core::job::JobState;
 
 use super::{Found, Property};
 use crate::history::Verb;
-use crate::life::{Life, Run, World};
+use crate::life::{Life, Run, RunContext};
 
 /// Checks that each job that became dead is still dead at the end of the run.
 #[derive(Debug)]
@@ -15,13 +15,13 @@ impl Property for DeadStay {
         "S11 dead jobs stay"
     }
 
-    fn life(&mut self, life: &Life, world: &World, found: &mut Found<'_>) {
+    fn life(&mut self, life: &Life, context: &RunContext, found: &mut Found<'_>) {
         let ordered = [Verb::Retry, Verb::Delete, Verb::Cancel].into_iter().any(|f| life.had(f));
         let seen_dead = life.ended.iter().any(|(_, what)| what == JobState::Dead.name());
         if ordered || !(seen_dead || life.runs.iter().any(is_last)) {
             return;
         }
-        let state = world.dump.jobs.get(&life.id).map(|job| job.state);
+        let state = context.dump.jobs.get(&life.id).map(|job| job.state);
         if state != Some(JobState::Dead) {
             let now = state.map_or("missing", JobState::name);
             found.add(Some(life.id), format!("the job was dead and is now {now}"));

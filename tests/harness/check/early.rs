@@ -2,7 +2,7 @@
 
 use super::{Found, Property};
 use crate::history::Verb;
-use crate::life::{Life, World};
+use crate::life::{Life, RunContext};
 
 /// The tolerance in microseconds: 1 ms because the server truncates to milliseconds, and 1 ms for the
 /// difference between the two clocks.
@@ -17,7 +17,7 @@ impl Property for Early {
         "S8 never early"
     }
 
-    fn life(&mut self, life: &Life, _: &World, found: &mut Found<'_>) {
+    fn life(&mut self, life: &Life, _: &RunContext, found: &mut Found<'_>) {
         if life.had(Verb::Retry) {
             return;
         }

@@ -5,7 +5,7 @@ use windlass_worker::ErrorCode;
 
 use super::{Found, Property};
 use crate::history::Verb;
-use crate::life::{Life, Run, World};
+use crate::life::{Life, Run, RunContext};
 
 /// Checks the final state of each job against its runs.
 #[derive(Debug)]
@@ -16,9 +16,9 @@ impl Property for Ended {
         "S2 confirmed jobs run and finish"
     }
 
-    fn life(&mut self, life: &Life, world: &World, found: &mut Found<'_>) {
-        let state = world.dump.jobs.get(&life.id).map(|job| job.state);
-        let done = life.runs.iter().any(|run| counts(run, world));
+    fn life(&mut self, life: &Life, context: &RunContext, found: &mut Found<'_>) {
+        let state = context.dump.jobs.get(&life.id).map(|job| job.state);
+        let done = life.runs.iter().any(|run| counts(run, context));
         match state {
             Some(state) if !state.is_final() => {
                 found.add(Some(life.id), format!("the job is still {state} at the end of the run"));
@@ -40,12 +40,12 @@ impl Property for Ended {
 /// Returns whether the server may have recorded this run as a success. That is ruled out only if the server
 /// refused the report as stale and the connection stayed up. After a reconnect the worker resends its report,
 /// so the server may have accepted the first copy and refused only the second.
-fn counts(run: &Run, world: &World) -> bool {
+fn counts(run: &Run, context: &RunContext) -> bool {
     match (&run.end, &run.report) {
         (Some((_, verdict)), _) if verdict != "done" => false,
         (Some(_), None | Some((_, None))) => true,
         (Some((end, _)), Some((replied, Some(code)))) => {
-            code != ErrorCode::StaleLease.name() || world.cut(&run.proc, *end, *replied).is_some()
+            code != ErrorCode::StaleLease.name() || context.cut(&run.proc, *end, *replied).is_some()
         }
         (None, _) => false,
     }

@@ -7,7 +7,7 @@ use windlass_core::job::JobState;
 
 use super::{Found, Property};
 use crate::history::{Kind, Verb};
-use crate::life::{Life, World};
+use crate::life::{Life, RunContext};
 
 /// Checks for lost and unexpected jobs. It tracks which of the jobs on the server also appear in the history.
 #[derive(Debug, Default)]
@@ -20,8 +20,8 @@ impl Property for Lost {
         "S1 no confirmed job is lost"
     }
 
-    fn life(&mut self, life: &Life, world: &World, found: &mut Found<'_>) {
-        let kept = world.dump.jobs.get(&life.id);
+    fn life(&mut self, life: &Life, context: &RunContext, found: &mut Found<'_>) {
+        let kept = context.dump.jobs.get(&life.id);
         if kept.is_some() {
             self.known.insert(life.id);
         }
@@ -47,8 +47,8 @@ impl Property for Lost {
         }
     }
 
-    fn end(&mut self, world: &World, found: &mut Found<'_>) {
-        for (id, job) in &world.dump.jobs {
+    fn end(&mut self, context: &RunContext, found: &mut Found<'_>) {
+        for (id, job) in &context.dump.jobs {
             if !self.known.contains(id) && job.firing.is_none() {
                 found.add(Some(*id), "the job exists although it was never enqueued".to_owned());
             }

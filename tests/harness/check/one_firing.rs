@@ -6,7 +6,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use windlass_core::id::JobId;
 
 use super::{Found, Property};
-use crate::life::{Life, World};
+use crate::life::{Life, RunContext};
 
 /// Collects the jobs of each schedule by scheduled time.
 #[derive(Debug, Default)]
@@ -25,14 +25,14 @@ impl Property for OneFiring {
         "S9 one firing per scheduled time"
     }
 
-    fn life(&mut self, life: &Life, _: &World, _: &mut Found<'_>) {
+    fn life(&mut self, life: &Life, _: &RunContext, _: &mut Found<'_>) {
         if let Some(firing) = &life.firing {
             self.note(life.id, firing);
         }
     }
 
-    fn end(&mut self, world: &World, found: &mut Found<'_>) {
-        for (id, job) in &world.dump.jobs {
+    fn end(&mut self, context: &RunContext, found: &mut Found<'_>) {
+        for (id, job) in &context.dump.jobs {
             if let Some(firing) = &job.firing {
                 self.note(*id, firing);
             }
@@ -42,7 +42,7 @@ impl Property for OneFiring {
                 found.add(None, format!("schedule {name} fired {} times for {nominal}: {ids:?}", ids.len()));
             }
         }
-        for schedule in &world.dump.schedules {
+        for schedule in &context.dump.schedules {
             let none = BTreeMap::new();
             let times = self.firings.get(&schedule.name).unwrap_or(&none);
             let seen = times.len() as u64;

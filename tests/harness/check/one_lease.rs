@@ -7,7 +7,7 @@
 //! until one lease duration before the cancellation.
 
 use super::{Found, IN_FLIGHT_MAX_US, Property};
-use crate::life::{Life, Run, World};
+use crate::life::{Life, Run, RunContext};
 
 /// Checks that the leases of each job do not overlap.
 #[derive(Debug)]
@@ -18,11 +18,11 @@ impl Property for OneLease {
         "S3 one live lease"
     }
 
-    fn life(&mut self, life: &Life, world: &World, found: &mut Found<'_>) {
+    fn life(&mut self, life: &Life, context: &RunContext, found: &mut Found<'_>) {
         if life.runs.len() < 2 {
             return;
         }
-        let claims: Vec<_> = life.runs.iter().map(|run| (run, claim(run, world))).collect();
+        let claims: Vec<_> = life.runs.iter().map(|run| (run, claim(run, context))).collect();
         for (index, (one, (from, to))) in claims.iter().enumerate() {
             for (other, (begin, end)) in &claims[index + 1..] {
                 if from.max(begin) < to.min(end) {
@@ -41,23 +41,24 @@ impl Property for OneLease {
 
 /// Returns the interval during which a run certainly held its lease. The interval is empty if that is
 /// unknown.
-fn claim(run: &Run, world: &World) -> (u64, u64) {
+fn claim(run: &Run, context: &RunContext) -> (u64, u64) {
     if let Some((end, _)) = &run.end
         && matches!(run.report, Some((_, None)))
     {
         return (run.start, *end);
     }
     let before = run.start.saturating_sub(IN_FLIGHT_MAX_US);
-    if world.disturbed(&run.proc, before, run.start) || world.cut(&run.proc, before, run.start).is_some() {
+    if context.disturbed(&run.proc, before, run.start) || context.cut(&run.proc, before, run.start).is_some()
+    {
         return (run.start, run.start);
     }
-    let refused = run.report.as_ref().map(|(replied, _)| replied.saturating_sub(world.lease_us));
-    let cancelled = run.stopped.map(|at| at.saturating_sub(world.lease_us));
+    let refused = run.report.as_ref().map(|(replied, _)| replied.saturating_sub(context.lease_us));
+    let cancelled = run.stopped.map(|at| at.saturating_sub(context.lease_us));
     let ended = run.end.as_ref().map(|(end, _)| *end);
     let known =
-        [refused, cancelled, ended].into_iter().flatten().min().unwrap_or(run.start + world.lease_us / 2);
-    let fault = world.faults(&run.proc, run.start, known).next().map(|event| event.t);
-    let to = [fault, world.cut(&run.proc, run.start, known)].into_iter().flatten().fold(known, u64::min);
+        [refused, cancelled, ended].into_iter().flatten().min().unwrap_or(run.start + context.lease_us / 2);
+    let fault = context.faults(&run.proc, run.start, known).next().map(|event| event.t);
+    let to = [fault, context.cut(&run.proc, run.start, known)].into_iter().flatten().fold(known, u64::min);
     (run.start, to.max(run.start))
 }
 

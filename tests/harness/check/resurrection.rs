@@ -4,7 +4,7 @@ use windlass_core::job::JobState;
 
 use super::{Found, IN_FLIGHT_MAX_US, Property};
 use crate::history::{Kind, Verb};
-use crate::life::{Life, World};
+use crate::life::{Life, RunContext};
 
 /// Checks that no job runs after it has finished.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ impl Property for Resurrection {
         "S6 no resurrection"
     }
 
-    fn life(&mut self, life: &Life, world: &World, found: &mut Found<'_>) {
+    fn life(&mut self, life: &Life, context: &RunContext, found: &mut Found<'_>) {
         if life.had(Verb::Retry) || life.had(Verb::Delete) {
             return;
         }
@@ -45,8 +45,8 @@ impl Property for Resurrection {
         for at in cancelled.chain(life.ended.iter().map(|(at, _)| *at)) {
             let late = life.runs.iter().find(|run| {
                 run.start > at.saturating_add(IN_FLIGHT_MAX_US)
-                    && !world.disturbed(&run.proc, at, run.start)
-                    && world.cut(&run.proc, at, run.start).is_none()
+                    && !context.disturbed(&run.proc, at, run.start)
+                    && context.cut(&run.proc, at, run.start).is_none()
             });
             if let Some(run) = late {
                 found.add(

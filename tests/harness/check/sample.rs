@@ -8,7 +8,7 @@ use windlass_core::job::JobState;
 use super::{Found, Violation, properties};
 use crate::dump::{Dump, DumpedJob, DumpedSchedule};
 use crate::history::{Event, Kind, Verb};
-use crate::life::{Life, World};
+use crate::life::{Life, RunContext};
 
 pub(super) fn job(state: &str, attempt: u32) -> DumpedJob {
     let state = state.parse().expect("a state");
@@ -30,7 +30,7 @@ fn id(number: u8) -> JobId {
 #[derive(Debug, Default)]
 pub(super) struct Sample {
     events: BTreeMap<u8, Vec<Event>>,
-    world: Vec<Event>,
+    context_events: Vec<Event>,
     dump: Dump,
     ops: u64,
 }
@@ -71,25 +71,26 @@ impl Sample {
 
     pub(super) fn nemesis(&mut self, victim: &str, what: &str, at: u64) {
         let event = Event::new(victim, Verb::Nemesis, Kind::Info).what(what);
-        self.world.push(Event { t: at * 1_000, ..event });
+        self.context_events.push(Event { t: at * 1_000, ..event });
     }
 
     pub(super) fn cut(&mut self, proc: &str, at: u64) {
-        self.world.push(Event { t: at * 1_000, ..Event::new(proc, Verb::Link, Kind::Fail) });
+        self.context_events.push(Event { t: at * 1_000, ..Event::new(proc, Verb::Link, Kind::Fail) });
     }
 
     /// Asserts that exactly the properties in `expected` are violated.
     pub(super) fn breaks(&self, expected: &[&str]) {
-        let world = World { events: self.world.clone(), lease_us: 8_000_000, dump: self.dump.clone() };
+        let context =
+            RunContext { events: self.context_events.clone(), lease_us: 8_000_000, dump: self.dump.clone() };
         let mut all: Vec<Violation> = Vec::new();
         for mut property in properties() {
             let mut found = Found { property: property.name(), all: &mut all };
             for (number, events) in &self.events {
                 let mut events = events.clone();
                 events.sort_by_key(|event| event.t);
-                property.life(&Life::of(id(*number), events), &world, &mut found);
+                property.life(&Life::of(id(*number), events), &context, &mut found);
             }
-            property.end(&world, &mut found);
+            property.end(&context, &mut found);
         }
         let mut broken: Vec<_> =
             all.iter().map(|v| v.property.split(' ').next().unwrap_or_default()).collect();

@@ -4,7 +4,7 @@ use windlass_core::job::JobState;
 
 use super::{Found, Property};
 use crate::history::Verb;
-use crate::life::{Life, World};
+use crate::life::{Life, RunContext};
 
 /// Checks the accepted reports and the result of each job.
 #[derive(Debug)]
@@ -15,7 +15,7 @@ impl Property for Stale {
         "S5 stale reports are refused"
     }
 
-    fn life(&mut self, life: &Life, world: &World, found: &mut Found<'_>) {
+    fn life(&mut self, life: &Life, context: &RunContext, found: &mut Found<'_>) {
         for (index, old) in life.runs.iter().enumerate() {
             let Some((end, _)) = old.end.as_ref().filter(|_| old.recorded().is_some()) else { continue };
             if let Some(newer) = life.runs[index + 1..].iter().find(|newer| newer.start < *end) {
@@ -28,7 +28,7 @@ impl Property for Stale {
                 );
             }
         }
-        let Some(kept) = world.dump.jobs.get(&life.id) else { return };
+        let Some(kept) = context.dump.jobs.get(&life.id) else { return };
         let (Some(believed), false) = (kept.result_token, life.had(Verb::Retry)) else { return };
         if kept.state == JobState::Succeeded
             && let Some(last) = life.runs.last()

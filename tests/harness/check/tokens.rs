@@ -1,7 +1,7 @@
 //! S4: a job's token increases with every delivery, even across restarts, and no token is delivered twice.
 
 use super::{Found, IN_FLIGHT_MAX_US, Property};
-use crate::life::{Life, World};
+use crate::life::{Life, RunContext};
 
 /// Checks the order of each job's tokens.
 #[derive(Debug)]
@@ -12,7 +12,7 @@ impl Property for Tokens {
         "S4 tokens increase"
     }
 
-    fn life(&mut self, life: &Life, world: &World, found: &mut Found<'_>) {
+    fn life(&mut self, life: &Life, context: &RunContext, found: &mut Found<'_>) {
         for run in life.runs.iter().filter(|run| run.starts > 1) {
             found.add(Some(life.id), format!("{:?} was delivered {} times", run.token, run.starts));
         }
@@ -21,8 +21,8 @@ impl Property for Tokens {
                 // A run with a lower token may legitimately start later, because its delivery may have been
                 // in flight or buffered in a suspended process.
                 lower.start > higher.start + IN_FLIGHT_MAX_US
-                    && !world.disturbed(&lower.proc, higher.start, lower.start)
-                    && world.cut(&lower.proc, higher.start, lower.start).is_none()
+                    && !context.disturbed(&lower.proc, higher.start, lower.start)
+                    && context.cut(&lower.proc, higher.start, lower.start).is_none()
             };
             if let Some(higher) = life.runs[index + 1..].iter().find(|higher| late(higher)) {
                 found.add(Some(life.id), format!("{:?} came after {:?}", lower.token, higher.token));

@@ -6,28 +6,28 @@ use windlass_core::requests::{BulkAct, BulkSpec, GroupLimits, ops};
 use windlass_worker::Job;
 
 use crate::browser::chromium::{Browser, Look, open};
-use crate::browser::site::Site;
+use crate::browser::dashboard_server::DashboardServer;
 
 /// Creates sample data for every page and returns the paths of the pages.
-pub(crate) async fn pages(site: &mut Site) -> Result<Vec<String>> {
-    site.work(&["mail.eu/a-rather-long-queue-name-that-does-not-fit", "mail"]);
-    let dead = site.dead("mail").await?;
-    let running = site.enqueue("mail.eu/a-rather-long-queue-name-that-does-not-fit", "slow").await?;
-    site.until(running, JobState::Running).await?;
+pub(crate) async fn pages(app: &mut DashboardServer) -> Result<Vec<String>> {
+    app.work(&["mail.eu/a-rather-long-queue-name-that-does-not-fit", "mail"]);
+    let dead = app.dead("mail").await?;
+    let running = app.enqueue("mail.eu/a-rather-long-queue-name-that-does-not-fit", "slow").await?;
+    app.until(running, JobState::Running).await?;
     let spec =
         r#"{"name":"nightly","cron":"0 3 * * *","zone":"Europe/Berlin","kind":"quick","queue":"mail"}"#;
-    put_schedule(site, spec).await?;
+    put_schedule(app, spec).await?;
     // Pause a group, so that its job keeps waiting.
     let (groups, limits) =
         ("a-customer/*".to_owned(), GroupLimits { at_once: Some(0), ..GroupLimits::default() });
-    site.client.call(ops::ChangeGroupLimits::replacing("mail".parse()?, groups, limits)).await?;
+    app.client.call(ops::ChangeGroupLimits::replacing("mail".parse()?, groups, limits)).await?;
     let waits = Job::new("quick", &serde_json::json!({}))?.queue("mail").group("a-customer/with-a-long-name");
-    site.client.enqueue(waits).await?;
-    site.client.publish("mistyped.key", &1).await?;
-    let stream = site.client.stream("order-history");
+    app.client.enqueue(waits).await?;
+    app.client.publish("mistyped.key", &1).await?;
+    let stream = app.client.stream("order-history");
     stream.set(windlass_worker::StreamChange::default().topics(["orders.#"])).await?;
     stream.seek("search", windlass_worker::StreamStart::First).await?;
-    site.client.publish("orders.eu.created", &serde_json::json!({"note": "long".repeat(80)})).await?;
+    app.client.publish("orders.eu.created", &serde_json::json!({"note": "long".repeat(80)})).await?;
     let mut pages: Vec<String> = [
         "/streams",
         "/streams/order-history",
@@ -57,25 +57,25 @@ pub(crate) async fn pages(site: &mut Site) -> Result<Vec<String>> {
     for dry_run in [true, false] {
         let (filter, reason) = ("state:dead queue:mail".to_owned(), "the relay is back".to_owned());
         let spec = BulkSpec { act: BulkAct::Cancel, filter, reason, pace: Some(1), dry_run };
-        site.client.call(spec).await?;
+        app.client.call(spec).await?;
     }
     pages.extend(["/bulk", "/bulk/1", "/bulk/2"].map(str::to_owned));
     let failure =
-        windlass_core::failure::Cause::of(&site.job(dead).await?).context("the job has failed")?.id();
+        windlass_core::failure::Cause::of(&app.job(dead).await?).context("the job has failed")?.id();
     pages.extend([
         format!("/jobs/{dead}"),
         format!("/jobs/{running}"),
         format!("/jobs/{dead}/copy"),
         format!("/failures/{failure}"),
     ]);
-    pages.extend(crate::browser::workflows::pages(site).await?);
+    pages.extend(crate::browser::workflows::pages(app).await?);
     Ok(pages)
 }
 
 /// Creates a schedule through the HTTP API.
-async fn put_schedule(site: &Site, body: &str) -> Result<()> {
+async fn put_schedule(app: &DashboardServer, body: &str) -> Result<()> {
     use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let host = site.url.trim_start_matches("http://");
+    let host = app.url.trim_start_matches("http://");
     let mut stream = tokio::net::TcpStream::connect(host).await?;
     let head = format!(
         "POST /api/v1/schedules HTTP/1.1\r\nhost: {host}\r\nconnection: close\r\ncontent-length: {}\r\n\r\n",
@@ -100,13 +100,13 @@ async fn brightness(browser: &Browser) -> Result<f64> {
 #[ignore = "long"]
 async fn no_page_is_wider_than_a_small_screen() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let mut site = Site::start().await?;
-    let pages = pages(&mut site).await?;
+    let mut app = DashboardServer::start().await?;
+    let pages = pages(&mut app).await?;
     for (width, lang) in [(360, "en"), (320, "zh-CN"), (768, "en")] {
         browser.look(Look { width, ..Look::default() }).await?;
         for page in &pages {
             let join = if page.contains('?') { '&' } else { '?' };
-            browser.goto(&site.page(&format!("{page}{join}lang={lang}"))).await?;
+            browser.goto(&app.page(&format!("{page}{join}lang={lang}"))).await?;
             browser.until("document.documentElement.classList.contains('js')").await?;
             let wide = browser.eval("document.documentElement.scrollWidth - innerWidth").await?;
             assert!(
@@ -117,42 +117,42 @@ async fn no_page_is_wider_than_a_small_screen() -> Result<()> {
     }
     // Skip the console check, because the 404 page logs an expected error.
     browser.driver.clone().close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn choosing_chinese_translates_every_page_and_persists_across_pages() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let mut site = Site::start().await?;
-    let pages = pages(&mut site).await?;
-    browser.goto(&site.page("/")).await?;
+    let mut app = DashboardServer::start().await?;
+    let pages = pages(&mut app).await?;
+    browser.goto(&app.page("/")).await?;
     browser.click("#lang").await?;
     browser.until("document.documentElement.lang === 'zh-CN'").await?;
     // Skip the error pages, because they log errors to the console.
     for page in pages.iter().filter(|page| *page != "/nothing" && !page.contains("stat:")) {
-        browser.goto(&site.page(page)).await?;
+        browser.goto(&app.page(page)).await?;
         browser.until("document.documentElement.classList.contains('js')").await?;
         assert_eq!(browser.eval("document.documentElement.lang").await?, "zh-CN", "{page}");
         let nav = browser.eval("document.querySelector('nav.side').innerText").await?;
         assert!(nav.as_str().is_some_and(|text| text.contains("队列") && !text.contains("Queues")), "{nav}");
     }
     // Messages from the server are translated too.
-    browser.goto(&site.page("/")).await?;
+    browser.goto(&app.page("/")).await?;
     browser.until_text("没有工作进程处理队列 idle，其中有 2 个任务在等待").await?;
-    browser.goto(&site.page("/workers")).await?;
+    browser.goto(&app.page("/workers")).await?;
     browser.until("/前/.test(document.querySelector('time').innerText)").await?;
     browser.click("#lang").await?;
     browser.until("document.documentElement.lang === 'en'").await?;
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn theme_follows_the_system_unless_overridden() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let site = Site::start().await?;
-    browser.goto(&site.page("/")).await?;
+    let app = DashboardServer::start().await?;
+    browser.goto(&app.page("/")).await?;
     browser.until("document.documentElement.classList.contains('js')").await?;
     assert!(brightness(&browser).await? > 200.0);
     browser.look(Look { dark: true, ..Look::default() }).await?;
@@ -160,14 +160,14 @@ async fn theme_follows_the_system_unless_overridden() -> Result<()> {
     browser.click("#theme").await?;
     assert_eq!(browser.eval("document.documentElement.dataset.theme").await?, "light");
     assert!(brightness(&browser).await? > 200.0, "the theme switch overrides the system setting");
-    browser.goto(&site.page("/queues")).await?;
+    browser.goto(&app.page("/queues")).await?;
     assert_eq!(
         browser.eval("document.documentElement.dataset.theme").await?,
         "light",
         "the theme persists across pages"
     );
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 /// Checks the landmarks, accessible names and headings that screen readers rely on.
@@ -189,12 +189,12 @@ async fn pages_have_aria_landmarks_and_accessible_names() -> Result<()> {
           for (const id of e.getAttribute('aria-labelledby').split(' ')) if (!document.getElementById(id)) bad.push('no ' + id);
         return bad.join('; '); })()";
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let mut site = Site::start().await?;
-    for page in pages(&mut site).await? {
-        browser.goto(&site.page(&page)).await?;
+    let mut app = DashboardServer::start().await?;
+    for page in pages(&mut app).await? {
+        browser.goto(&app.page(&page)).await?;
         browser.until("document.documentElement.classList.contains('js')").await?;
         assert_eq!(browser.eval(CHECK).await?, "", "{page}");
     }
     browser.driver.clone().close().await?;
-    site.stop().await
+    app.stop().await
 }

@@ -5,7 +5,7 @@ use serde_json::{Value, json};
 
 use crate::browser::appearance::pages;
 use crate::browser::chromium::{Browser, Look, open};
-use crate::browser::site::Site;
+use crate::browser::dashboard_server::DashboardServer;
 
 /// Rule sets, written as options for `axe.run`.
 const ALL: &str = "";
@@ -58,19 +58,19 @@ async fn check_page(
 
 /// Checks every page in one language. Each language has its own test, so that they run in parallel.
 async fn check_language(lang: &str, looks: &[(u32, bool, &str)]) -> Result<()> {
-    let Some((browser, site, pages)) = start().await? else { return Ok(()) };
+    let Some((browser, app, pages)) = start().await? else { return Ok(()) };
     let mut all = Vec::new();
     for page in &pages {
         let join = if page.contains('?') { '&' } else { '?' };
         let page = format!("{page}{join}lang={lang}");
-        browser.goto(&site.page(&page)).await?;
+        browser.goto(&app.page(&page)).await?;
         browser.until("document.documentElement.classList.contains('js')").await?;
         browser
             .eval("document.querySelectorAll('details').forEach((details) => (details.open = true))")
             .await?;
         check_page(&browser, &page, looks, &mut all).await?;
     }
-    finish(browser, site, &all).await
+    finish(browser, app, &all).await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -89,9 +89,9 @@ async fn no_chinese_page_has_accessibility_violations() -> Result<()> {
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn no_dialog_has_accessibility_violations() -> Result<()> {
-    let Some((browser, site, _)) = start().await? else { return Ok(()) };
+    let Some((browser, app, _)) = start().await? else { return Ok(()) };
     let mut all = Vec::new();
-    browser.goto(&site.page("/jobs?state=dead&lang=en")).await?;
+    browser.goto(&app.page("/jobs?state=dead&lang=en")).await?;
     browser.until("document.documentElement.classList.contains('js')").await?;
     for open in
         ["document.querySelector('#keys').showModal()", "document.querySelector('#more').showPopover()"]
@@ -103,23 +103,23 @@ async fn no_dialog_has_accessibility_violations() -> Result<()> {
     browser.eval("document.querySelector('#jobs td.end form:last-child').submit()").await?;
     browser.until_text("Delete this job?").await?;
     check_page(&browser, "the confirmation page", ENGLISH, &mut all).await?;
-    finish(browser, site, &all).await
+    finish(browser, app, &all).await
 }
 
-/// Opens a browser that loads axe-core into every page, and a site with content on all its pages.
-async fn start() -> Result<Option<(Browser, Site, Vec<String>)>> {
+/// Opens a browser that loads axe-core into every page, and a server with content on all its pages.
+async fn start() -> Result<Option<(Browser, DashboardServer, Vec<String>)>> {
     let Some(source) = source() else { return Ok(None) };
     let Some(browser) = open(Look::default()).await else { return Ok(None) };
-    let mut site = Site::start().await?;
-    let pages = pages(&mut site).await?;
+    let mut app = DashboardServer::start().await?;
+    let pages = pages(&mut app).await?;
     browser.devtools("Page.addScriptToEvaluateOnNewDocument", json!({"source": source})).await?;
-    Ok(Some((browser, site, pages)))
+    Ok(Some((browser, app, pages)))
 }
 
-async fn finish(browser: Browser, site: Site, all: &[String]) -> Result<()> {
+async fn finish(browser: Browser, app: DashboardServer, all: &[String]) -> Result<()> {
     assert!(all.is_empty(), "{} findings:\n{}", all.len(), all.join("\n"));
     assert_eq!(browser.eval("typeof axe.run").await?, Value::from("function"));
     // Skip the console check, because the 404 page logs an expected error.
     browser.driver.clone().close().await?;
-    site.stop().await
+    app.stop().await
 }

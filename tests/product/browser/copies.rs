@@ -4,20 +4,20 @@ use anyhow::Result;
 use windlass_worker::Job;
 
 use crate::browser::chromium::{Look, open};
-use crate::browser::site::Site;
+use crate::browser::dashboard_server::DashboardServer;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn jobs_with_the_same_id_are_updated_and_selected_separately() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let site = Site::start().await?;
-    let id = site.enqueue("billing", "report_{n}").await?;
+    let app = DashboardServer::start().await?;
+    let id = app.enqueue("billing", "report_{n}").await?;
     let copy = async |queue: &str| -> Result<()> {
-        site.client.enqueue(Job::new("report_{n}", &1)?.queue(queue).id(id)).await?;
+        app.client.enqueue(Job::new("report_{n}", &1)?.queue(queue).id(id)).await?;
         Ok(())
     };
     copy("shipping").await?;
-    browser.goto(&site.page(&format!("/jobs/{id}"))).await?;
+    browser.goto(&app.page(&format!("/jobs/{id}"))).await?;
     let queues =
         "[...document.querySelectorAll('#jobs td.queue')].map((cell) => cell.innerText).sort().join()";
     browser.until(&format!("{queues} === 'billing,shipping'")).await?;
@@ -35,5 +35,5 @@ async fn jobs_with_the_same_id_are_updated_and_selected_separately() -> Result<(
         .until("document.querySelector('#confirm[open]')?.innerText.includes('report_{n}') === true")
         .await?;
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }

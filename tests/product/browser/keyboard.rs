@@ -5,16 +5,16 @@ use fantoccini::key::Key;
 use windlass_core::job::JobState;
 
 use crate::browser::chromium::{Look, open};
-use crate::browser::site::Site;
+use crate::browser::dashboard_server::DashboardServer;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn dead_job_can_be_retried_with_the_keyboard() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let mut site = Site::start().await?;
-    site.work(&["mail"]);
-    let id = site.dead("mail").await?;
-    browser.goto(&site.page("/")).await?;
+    let mut app = DashboardServer::start().await?;
+    app.work(&["mail"]);
+    let id = app.dead("mail").await?;
+    browser.goto(&app.page("/")).await?;
     browser.until("document.documentElement.classList.contains('js')").await?;
     browser.press("?").await?;
     browser.until("document.querySelector('#keys').open").await?;
@@ -45,34 +45,34 @@ async fn dead_job_can_be_retried_with_the_keyboard() -> Result<()> {
     let outline = browser.eval("getComputedStyle(document.activeElement).outlineStyle !== 'none'").await?;
     assert_eq!(outline, true, "the focused element has an outline");
     browser.press(Key::Enter).await?;
-    site.until(id, JobState::Succeeded).await?;
+    app.until(id, JobState::Succeeded).await?;
     browser.until("document.querySelector('#job-head .state.succeeded') !== null").await?;
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn keyboard_shortcuts_are_ignored_in_input_fields_and_p_key_pauses_live_updates() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let site = Site::start().await?;
-    site.enqueue("first", "quick").await?;
-    browser.goto(&site.page("/jobs")).await?;
+    let app = DashboardServer::start().await?;
+    app.enqueue("first", "quick").await?;
+    browser.goto(&app.page("/jobs")).await?;
     browser.until("document.documentElement.classList.contains('js')").await?;
     browser.press("/").await?;
     browser.until("document.activeElement.name === 'filter'").await?;
     browser.press("gqp?t").await?;
     assert_eq!(browser.eval("document.activeElement.value").await?, "gqp?t");
-    browser.goto(&site.page("/queues")).await?;
+    browser.goto(&app.page("/queues")).await?;
     browser.until("document.querySelector('#q-first') !== null").await?;
     browser.press("p").await?;
     browser.until("document.querySelector('#live').innerText.includes('Paused')").await?;
-    site.enqueue("second", "quick").await?;
+    app.enqueue("second", "quick").await?;
     // Wait for two update intervals, during which the paused page must not change.
     tokio::time::sleep(std::time::Duration::from_millis(2_200)).await;
     assert_eq!(browser.eval("document.querySelector('#q-second') === null").await?, true);
     browser.press("p").await?;
     browser.until("document.querySelector('#q-second') !== null").await?;
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }

@@ -4,15 +4,15 @@ use anyhow::Result;
 use windlass_core::job::JobState;
 
 use crate::browser::chromium::{Look, open};
-use crate::browser::site::Site;
+use crate::browser::dashboard_server::DashboardServer;
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn concurrency_limit_set_in_the_dashboard_applies_until_it_is_removed() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let mut site = Site::start().await?;
-    let first = site.enqueue("mail.eu/high", "slow").await?;
-    browser.goto(&site.page("/queues")).await?;
+    let mut app = DashboardServer::start().await?;
+    let first = app.enqueue("mail.eu/high", "slow").await?;
+    browser.goto(&app.page("/queues")).await?;
     browser.click("tr[id^='q-mail.eu'] th a").await?;
     browser.until("document.querySelector('#l-queue') !== null").await?;
     browser.click("#l-queue a.button").await?;
@@ -20,12 +20,12 @@ async fn concurrency_limit_set_in_the_dashboard_applies_until_it_is_removed() ->
     browser.click("form.form button.primary").await?;
     browser.until_text("The limits are saved.").await?;
 
-    let second = site.enqueue("mail.eu/high", "slow").await?;
-    site.work(&["mail.eu/high"]);
-    site.until(first, JobState::Running).await?;
+    let second = app.enqueue("mail.eu/high", "slow").await?;
+    app.work(&["mail.eu/high"]);
+    app.until(first, JobState::Running).await?;
     browser.until("document.querySelector('#l-queue').innerText.includes('1 / 1')").await?;
     browser.until(&format!("document.querySelector('#running #j-{first}') !== null")).await?;
-    browser.goto(&site.page(&format!("/jobs/{second}"))).await?;
+    browser.goto(&app.page(&format!("/jobs/{second}"))).await?;
     browser.until_text("queue mail.eu/high runs at most 1 jobs at once, and has 1 running").await?;
 
     browser.click(".reason a").await?;
@@ -33,11 +33,11 @@ async fn concurrency_limit_set_in_the_dashboard_applies_until_it_is_removed() ->
     browser.click("#l-queue form button").await?;
     browser.until("document.querySelector('#confirm').open").await?;
     browser.click("#confirm button[data-yes]").await?;
-    site.until(second, JobState::Running).await?;
+    app.until(second, JobState::Running).await?;
     browser.until("document.querySelectorAll('#running tbody tr').length === 2").await?;
     for id in [first, second] {
-        site.client.cancel(id).await?;
+        app.client.cancel(id).await?;
     }
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }

@@ -9,7 +9,7 @@ use windlass_tests::http;
 use windlass_worker::{Job, QueueName};
 
 use crate::browser::chromium::{Look, open};
-use crate::browser::site::Site;
+use crate::browser::dashboard_server::DashboardServer;
 
 /// A JavaScript expression that lists the visible elements that overflow their card or the screen. Elements
 /// in scrolling boxes are ignored.
@@ -26,9 +26,9 @@ const OVERFLOWING: &str =
 
 /// Starts a server with these queues. They are declared over AMQP, because the other protocols do not allow
 /// special characters in new queue names.
-async fn site_with(queues: &[&str]) -> Result<Site> {
-    let site = Site::with(|config| config.amqp = config.native).await?;
-    let address = site.server.node().amqp_addr().context("the node has an AMQP port")?;
+async fn app_with(queues: &[&str]) -> Result<DashboardServer> {
+    let app = DashboardServer::with(|config| config.amqp = config.native).await?;
+    let address = app.server.node().amqp_addr().context("the node has an AMQP port")?;
     let mut stream = tokio::net::TcpStream::connect(address).await?;
     let method = |channel: u16, payload: &[u8]| {
         let length = u32::try_from(payload.len()).expect("a short frame");
@@ -55,7 +55,7 @@ async fn site_with(queues: &[&str]) -> Result<Site> {
         let is_close = answer.starts_with(&[0, 10, 0, 50]) || answer.starts_with(&[0, 20, 0, 40]);
         ensure!(!is_close, "{}", String::from_utf8_lossy(&answer));
     }
-    Ok(site)
+    Ok(app)
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -63,7 +63,7 @@ async fn site_with(queues: &[&str]) -> Result<Site> {
 async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
     let (long, name) = ("m".repeat(120), "q".repeat(QUEUE_NAME_BYTES_MAX));
-    let mut site = site_with(&[&name]).await?;
+    let mut app = app_with(&[&name]).await?;
     let queue = QueueName::new(&name)?;
     let limits = QueueLimits { at_once: Some(2), rate: None };
     let of_groups = GroupLimits { in_order: true, ..GroupLimits::default() };
@@ -79,15 +79,15 @@ async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
             keep_others: false,
         }),
     ] {
-        site.client.call(request).await?;
+        app.client.call(request).await?;
     }
     let id =
-        site.client.enqueue(Job::new(long.as_str(), &1)?.queue(name.as_str()).group(long.as_str())).await?.id;
+        app.client.enqueue(Job::new(long.as_str(), &1)?.queue(name.as_str()).group(long.as_str())).await?.id;
     let fetch = json!({"queues": [name], "name": long, "lease_ms": 600_000}).to_string();
-    assert_eq!(http::post(site.url.trim_start_matches("http://").parse()?, "/api/v1/fetch", &fetch)?.0, 200);
-    site.work(&[&name]);
+    assert_eq!(http::post(app.url.trim_start_matches("http://").parse()?, "/api/v1/fetch", &fetch)?.0, 200);
+    app.work(&[&name]);
     let broken = Job::new("broken", &json!({"failures": 1, "type": long}))?.queue(name.as_str());
-    site.until(site.client.enqueue(broken).await?.id, windlass_core::job::JobState::Dead).await?;
+    app.until(app.client.enqueue(broken).await?.id, windlass_core::job::JobState::Dead).await?;
     let mut found = Vec::new();
     for width in [1280, 390] {
         browser.look(Look { width, ..Look::default() }).await?;
@@ -101,7 +101,7 @@ async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
             &format!("/queues/{name}"),
             &format!("/jobs/{id}"),
         ] {
-            browser.goto(&site.page(page)).await?;
+            browser.goto(&app.page(page)).await?;
             browser
                 .eval("document.querySelectorAll('.folded details').forEach((row) => (row.open = true))")
                 .await?;
@@ -113,28 +113,28 @@ async fn long_names_do_not_overflow_their_dashboard_cards() -> Result<()> {
     }
     assert!(found.is_empty(), "{found:#?}");
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn long_name_moves_no_column() -> Result<()> {
     const EDGES: &str = "[...document.querySelectorAll('main thead th')].map((cell) => cell.offsetLeft)";
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let site = Site::start().await?;
+    let app = DashboardServer::start().await?;
     let mut edges = Vec::new();
     for name in ["q".to_owned(), "W".repeat(128)] {
-        site.enqueue(&name, &name).await?;
+        app.enqueue(&name, &name).await?;
         // The alert appears a moment later. With the long name, it makes the overview taller than the window.
-        browser.goto(&site.page("/")).await?;
+        browser.goto(&app.page("/")).await?;
         browser.until_text(&format!("No worker takes jobs from queue {name:.1}")).await?;
         for page in ["/", "/queues", "/jobs"] {
-            browser.goto(&site.page(page)).await?;
+            browser.goto(&app.page(page)).await?;
             edges.push(browser.eval(EDGES).await?);
         }
     }
     assert_eq!(edges[..3], edges[3..]);
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -144,15 +144,15 @@ async fn dashboard_links_and_buttons_work_for_queue_names_with_special_character
     // Similar names are included, so that a link that drops a character would reach the wrong queue.
     let names =
         [".", "..", "+..", " mail ", "mail", "a/b#c?d=%41&e", "Ada's \"{n}\", *\\", "订单", "u\u{308}", "ü"];
-    let site = site_with(&names).await?;
-    let id = site.enqueue("default", "k").await?;
+    let app = app_with(&names).await?;
+    let id = app.enqueue("default", "k").await?;
     for name in names {
         let mut job = windlass_core::job::JobSpec::new("k", windlass_worker::Payload::json("1"));
         job.id = Some(id);
-        site.client.call(ops::Enqueue { queue: QueueName::new(name)?, jobs: vec![job] }).await?;
+        app.client.call(ops::Enqueue { queue: QueueName::new(name)?, jobs: vec![job] }).await?;
     }
     for name in names {
-        browser.goto(&site.page("/queues")).await?;
+        browser.goto(&app.page("/queues")).await?;
         let link = format!(
             "[...document.querySelectorAll('tbody th a')].find((a) => a.textContent === {})",
             json!(name)
@@ -177,23 +177,23 @@ async fn dashboard_links_and_buttons_work_for_queue_names_with_special_character
         browser.click("#confirm button[data-yes]").await?;
         browser.until_text("No job matches.").await?;
     }
-    assert_eq!(site.job(id).await?.queue.as_str(), "default");
+    assert_eq!(app.job(id).await?.queue.as_str(), "default");
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn queue_with_a_nul_or_line_break_in_its_name_can_be_paused() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let site = site_with(&["a\0b", "a\nb"]).await?;
+    let app = app_with(&["a\0b", "a\nb"]).await?;
     for path in ["/queues/a%00b", "/queues/a%0Ab"] {
-        browser.goto(&site.page(path)).await?;
+        browser.goto(&app.page(path)).await?;
         browser.click("#queue-head form.act button").await?;
         browser.until("document.querySelector('#queue-head').innerText.includes('Paused')").await?;
     }
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 /// Users' scripts paste a lease token into JSON, and a cursor into a URL or a command line, without escaping
@@ -201,8 +201,8 @@ async fn queue_with_a_nul_or_line_break_in_its_name_can_be_paused() -> Result<()
 #[tokio::test(flavor = "multi_thread")]
 async fn lease_tokens_and_cursors_need_no_escaping_for_any_queue_name() -> Result<()> {
     let queue = "Ada's \"订单\" #1 & more";
-    let site = site_with(&[queue]).await?;
-    let address = site.url.trim_start_matches("http://").parse()?;
+    let app = app_with(&[queue]).await?;
+    let address = app.url.trim_start_matches("http://").parse()?;
     let read = |(status, body): (u16, String)| -> Result<serde_json::Value> {
         ensure!(status < 300, "{body}");
         Ok(serde_json::from_str(&body)?)
@@ -221,23 +221,23 @@ async fn lease_tokens_and_cursors_need_no_escaping_for_any_queue_name() -> Resul
     read(http::post(address, &format!("/api/v1/jobs/{id}/ack"), &json!({"lease": lease}).to_string())?)?;
     let rest = read(http::get(address, &format!("/api/v1/jobs?state=ready&cursor={cursor}"))?)?;
     assert_eq!(rest["jobs"].as_array().map(Vec::len), Some(1), "{rest}");
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn names_with_a_common_beginning_and_end_are_shown_in_full() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let site = crate::workflows::Site::new();
+    let app = crate::workflows::ApiServer::new();
     for database in ["orders", "users"] {
         let name = format!("backup-database-{database}-to-the-second-site-5f0c3a9d");
         let command = format!("/usr/local/bin/backup-database --to /mnt/second-site --name {database}");
         let schedule = json!({"cron": "0 3 * * *", "kind": "shell", "queue": name, "payload": command});
-        site.ok(&format!("PUT /schedules/{name}"), &schedule);
-        site.post(&format!("/schedules/{name}/trigger"));
-        site.ok("POST /workflows", &windlass_tests::api::workflow(&name, json!({&name: {"queue": name}})));
-        site.ok(&format!("PUT /streams/{name}-log"), &json!({}));
-        assert_eq!(site.fetch(json!({"queues": [name], "name": name})).len(), 1);
+        app.ok(&format!("PUT /schedules/{name}"), &schedule);
+        app.post(&format!("/schedules/{name}/trigger"));
+        app.ok("POST /workflows", &windlass_tests::api::workflow(&name, json!({&name: {"queue": name}})));
+        app.ok(&format!("PUT /streams/{name}-log"), &json!({}));
+        assert_eq!(app.fetch(json!({"queues": [name], "name": name})).len(), 1);
     }
     // Lists, for each name and command, whether none of its boxes cuts it off.
     let visible = "[...document.querySelectorAll('main :is(tbody th, td.queue) .name, main td.wraps bdi')]
@@ -247,7 +247,7 @@ async fn names_with_a_common_beginning_and_end_are_shown_in_full() -> Result<()>
     for (width, dark) in [(390, false), (390, true), (1280, false), (1280, true)] {
         browser.look(Look { width, dark, ..Look::default() }).await?;
         for page in ["/", "/schedules", "/queues", "/jobs", "/workflows", "/streams", "/workers"] {
-            browser.goto(&format!("http://{}{page}", site.server.http)).await?;
+            browser.goto(&format!("http://{}{page}", app.server.http)).await?;
             let names: Vec<bool> = serde_json::from_value(browser.eval(visible).await?)?;
             assert!(names.len() >= 2 && !names.contains(&false), "{page} at {width}: {names:?}");
         }

@@ -7,28 +7,28 @@ use windlass_core::requests::ops;
 use windlass_worker::Job;
 
 use crate::browser::chromium::{Look, open};
-use crate::browser::site::Site;
+use crate::browser::dashboard_server::DashboardServer;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn overview_with_alerts_queues_and_failures_fits_a_laptop_screen() -> Result<()> {
     let Some(browser) = open(Look { width: 1440, ..Look::default() }).await else { return Ok(()) };
-    let mut site = Site::start().await?;
-    site.work(&["mail"]);
+    let mut app = DashboardServer::start().await?;
+    app.work(&["mail"]);
     for error in ["Timeout", "Key", "Value", "Type", "Index"] {
         let job = Job::new("broken", &json!({"host": 1, "failures": 1, "type": error}))?.queue("mail");
-        site.until(site.client.enqueue(job).await?.id, JobState::Dead).await?;
+        app.until(app.client.enqueue(job).await?.id, JobState::Dead).await?;
     }
     for n in 0..8 {
-        site.enqueue(&format!("unserved-{n}"), "quick").await?;
+        app.enqueue(&format!("unserved-{n}"), "quick").await?;
     }
-    site.client.call(ops::AddAnnotation { text: "deploy <b>1.4.2</b>".to_owned() }).await?;
-    browser.goto(&site.page("/")).await?;
+    app.client.call(ops::AddAnnotation { text: "deploy <b>1.4.2</b>".to_owned() }).await?;
+    browser.goto(&app.page("/")).await?;
     let full = "['#queues tbody tr', '#failures tbody tr', '#more-alerts'].map((css) => document.querySelectorAll(css).length)";
     browser
         .until(&format!("{full}.join() === '6,4,1' && !!document.querySelector('[data-tip*=deploy]')"))
         .await?;
     for lang in ["en", "zh-CN"] {
-        browser.goto(&site.page(&format!("/?lang={lang}"))).await?;
+        browser.goto(&app.page(&format!("/?lang={lang}"))).await?;
         let height = browser.eval("document.documentElement.scrollHeight").await?;
         assert!(height.as_u64().is_some_and(|height| height <= 900), "{lang}: {height} px");
     }
@@ -40,20 +40,20 @@ async fn overview_with_alerts_queues_and_failures_fits_a_laptop_screen() -> Resu
     let has_text = "document.querySelector('#tip').innerText.includes('deploy <b>1.4.2</b>')";
     browser.until(&format!("(() => {{ {point}; return {has_text}; }})()")).await?;
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn queues_are_searched_sorted_and_paged() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let site = Site::start().await?;
+    let app = DashboardServer::start().await?;
     for n in (0..103).chain([57, 57]) {
-        site.enqueue(&format!("Tenant-{n:03}"), "quick").await?;
+        app.enqueue(&format!("Tenant-{n:03}"), "quick").await?;
     }
-    site.enqueue("other", "quick").await?;
+    app.enqueue("other", "quick").await?;
     let names = "[...document.querySelectorAll('#queues tbody th a')].map((link) => link.innerText)";
-    browser.goto(&site.page("/queues?sort=name")).await?;
+    browser.goto(&app.page("/queues?sort=name")).await?;
     browser.find("[name=search]").await?.send_keys(" tenant\n").await?;
     browser.until("location.search.includes('tenant')").await?;
     browser.click("a[rel=next]").await?;
@@ -61,7 +61,7 @@ async fn queues_are_searched_sorted_and_paged() -> Result<()> {
     browser.click("thead a[href$='sort=ready']").await?;
     browser.until(&format!("{names}[0] === 'Tenant-057' && {names}.length === 100")).await?;
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -71,13 +71,13 @@ async fn name_column_of_every_list_is_readable_at_every_width() -> Result<()> {
         "Math.min(...[...document.querySelectorAll('table:is(.list, .queues) > tbody > tr > th')]
         .map((cell) => cell.offsetWidth))";
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let mut site = Site::start().await?;
-    crate::browser::appearance::pages(&mut site).await?;
+    let mut app = DashboardServer::start().await?;
+    crate::browser::appearance::pages(&mut app).await?;
     let mut narrow = Vec::new();
     for page in
         ["/", "/failures", "/queues", "/queues/mail", "/workers", "/schedules", "/exchanges", "/streams"]
     {
-        browser.goto(&site.page(page)).await?;
+        browser.goto(&app.page(page)).await?;
         for width in (360..=1440).step_by(40) {
             browser.look(Look { width, ..Look::default() }).await?;
             let pixels = browser.eval(NARROWEST).await?;
@@ -86,5 +86,5 @@ async fn name_column_of_every_list_is_readable_at_every_width() -> Result<()> {
     }
     assert!(narrow.is_empty(), "{narrow:#?}");
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }

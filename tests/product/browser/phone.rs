@@ -4,7 +4,7 @@ use anyhow::Result;
 use windlass_core::job::JobState;
 
 use crate::browser::chromium::{Look, open};
-use crate::browser::site::Site;
+use crate::browser::dashboard_server::DashboardServer;
 
 /// Returns a JavaScript expression that is true if the element is visible and fits the width of the screen.
 fn is_inside(css: &str) -> String {
@@ -18,13 +18,13 @@ fn is_inside(css: &str) -> String {
 #[ignore = "long"]
 async fn job_list_shows_the_error_and_a_retry_button_on_a_phone() -> Result<()> {
     let Some(browser) = open(Look::default()).await else { return Ok(()) };
-    let mut site = Site::start().await?;
+    let mut app = DashboardServer::start().await?;
     let queue = "mail.eu/a-rather-long-queue-name-that-does-not-fit";
-    site.work(&[queue]);
+    app.work(&[queue]);
     for width in [390, 320] {
         browser.look(Look { width, ..Look::default() }).await?;
-        let id = site.dead(queue).await?;
-        browser.goto(&site.page("/")).await?;
+        let id = app.dead(queue).await?;
+        browser.goto(&app.page("/")).await?;
         browser.click(".dock a[href='/jobs']").await?;
         browser
             .until("location.pathname === '/jobs' && document.documentElement.classList.contains('js')")
@@ -36,18 +36,18 @@ async fn job_list_shows_the_error_and_a_retry_button_on_a_phone() -> Result<()> 
         let error = format!("document.querySelector('{row} .hint').innerText");
         assert_eq!(browser.eval(&error).await?, "the first attempt fails for good");
         browser.click(&format!("{row} .end button")).await?;
-        site.until(id, JobState::Succeeded).await?;
+        app.until(id, JobState::Succeeded).await?;
     }
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn phone_menu_links_to_every_page() -> Result<()> {
     let Some(browser) = open(Look { width: 320, ..Look::default() }).await else { return Ok(()) };
-    let site = Site::start().await?;
-    browser.goto(&site.page("/schedules")).await?;
+    let app = DashboardServer::start().await?;
+    browser.goto(&app.page("/schedules")).await?;
     browser.click(".dock button").await?;
     let wide = "[...document.querySelectorAll('nav.side a')].map((a) => a.getAttribute('href'))";
     let seen = "[...document.querySelectorAll('.dock a')].filter((a) => a.checkVisibility()).map((a) => a.getAttribute('href'))";
@@ -56,5 +56,5 @@ async fn phone_menu_links_to_every_page() -> Result<()> {
     browser.click("#more a[href='/cluster']").await?;
     browser.until("location.pathname === '/cluster'").await?;
     browser.close().await?;
-    site.stop().await
+    app.stop().await
 }

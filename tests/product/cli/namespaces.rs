@@ -197,18 +197,18 @@ fn copy_under_another_name_does_not_accept_the_tokens_of_the_original() {
 
 #[test]
 fn flag_reserves_the_management_before_there_is_a_second_namespace() {
-    let site = crate::workflows::Site::with(&["--reserve-management"]);
-    let made = site.api.ok("POST /tokens", &serde_json::json!({"name": "team", "role": "admin"}));
-    let team = site.api.with_token(made["secret"].as_str().expect("a secret"));
+    let api = crate::workflows::ApiServer::with(&["--reserve-management"]);
+    let made = api.api.ok("POST /tokens", &serde_json::json!({"name": "team", "role": "admin"}));
+    let team = api.api.with_token(made["secret"].as_str().expect("a secret"));
     team.refused("PUT /namespaces/payroll", &serde_json::json!({}), "denied");
 }
 
 #[test]
 fn reserved_management_is_closed_to_the_admins_of_default() {
-    let site = crate::workflows::Site::with(&[]);
+    let api = crate::workflows::ApiServer::with(&[]);
     let with = |token: &str, line: &str| {
         let mut command = std::process::Command::new(windlass_tests::process::binary());
-        command.args(line.split(' ')).env("WINDLASS_SERVER", site.server.address());
+        command.args(line.split(' ')).env("WINDLASS_SERVER", api.server.address());
         command.env("WINDLASS_ACCESS_TOKEN", token.trim());
         run(command)
     };

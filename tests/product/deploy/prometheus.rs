@@ -13,7 +13,7 @@ use windlass_tests::process::{Process, ReservedPort};
 use windlass_tests::wait::until_blocking;
 
 use crate::deploy::files;
-use crate::workflows::Site;
+use crate::workflows::ApiServer;
 
 /// Starts Prometheus, or returns `None` if it is not installed.
 fn start(dir: &Path, target: SocketAddr, address: SocketAddr) -> Result<Option<Process>> {
@@ -64,30 +64,30 @@ fn until_alerts(prometheus: SocketAddr, expected: &[&str]) {
 #[test]
 #[ignore = "long"]
 fn each_incident_raises_its_alert_and_a_temporary_queue_raises_none() -> Result<()> {
-    let (mut site, dir, port) = (Site::with(&[]), tempfile::tempdir()?, ReservedPort::loopback()?);
+    let (mut api, dir, port) = (ApiServer::with(&[]), tempfile::tempdir()?, ReservedPort::loopback()?);
     let prometheus = SocketAddr::from(([127, 0, 0, 1], port.number()));
-    site.ok("PUT /subscriptions/replies", &json!({"topics": ["reply"], "expires_ms": 3_600_000}));
-    site.ok("POST /publish/reply", &json!(1));
-    site.ok("POST /jobs", &json!({"kind": "k", "queue": "small", "delay_ms": 3_600_000}));
-    site.ok("PUT /queues/small/length", &json!({"max_length": 1}));
-    let Some(_process) = start(dir.path(), site.server.http, prometheus)? else {
+    api.ok("PUT /subscriptions/replies", &json!({"topics": ["reply"], "expires_ms": 3_600_000}));
+    api.ok("POST /publish/reply", &json!(1));
+    api.ok("POST /jobs", &json!({"kind": "k", "queue": "small", "delay_ms": 3_600_000}));
+    api.ok("PUT /queues/small/length", &json!({"max_length": 1}));
+    let Some(_process) = start(dir.path(), api.server.http, prometheus)? else {
         windlass_tests::skip("there is no Prometheus (apt-get install prometheus)");
         return Ok(());
     };
     until_blocking("the first scrape", TIMEOUT, || query(prometheus, "windlass_queue_full_total").pop());
     until_alerts(prometheus, &[]);
 
-    site.start("w", json!({"charge": {}}));
-    site.take("charge").die("declined");
-    site.refused("POST /jobs", &json!({"kind": "k", "queue": "small"}), "queue_full");
-    site.ok("POST /jobs", &json!({"kind": "k", "queue": "mail"}));
+    api.start("w", json!({"charge": {}}));
+    api.take("charge").die("declined");
+    api.refused("POST /jobs", &json!({"kind": "k", "queue": "small"}), "queue_full");
+    api.ok("POST /jobs", &json!({"kind": "k", "queue": "mail"}));
     let lasting = ["WindlassJobsDead default", "WindlassQueueFull small"];
     until_alerts(
         prometheus,
         &[&lasting[..], &["WindlassNoWorkers mail", "WindlassWorkflowsStalled"]].concat(),
     );
 
-    site.server.kill()?;
+    api.server.kill()?;
     until_blocking("the alert", TIMEOUT, || {
         query(prometheus, "ALERTS").into_iter().find(|it| it["alertname"] == "WindlassDown")
     });

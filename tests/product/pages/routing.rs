@@ -11,7 +11,7 @@ use windlass_tests::api::text;
 use windlass_worker::Client;
 
 use super::visitor::Visitor;
-use crate::workflows::Site;
+use crate::workflows::ApiServer;
 
 const SEEDS: u64 = 12;
 const KEYS: [&str; 4] = ["a", "b", "a.b", "b.c"];
@@ -19,15 +19,15 @@ const PATTERNS: [&str; 7] = ["a", "b", "a.b", "a.*", "*", "b.#", "#.c"];
 
 /// Declares four exchanges that lead to each other, to three queues and to a stream with two subscribed
 /// queues.
-async fn declare(site: &Site, client: &Client, seed: u64) {
+async fn declare(api: &ApiServer, client: &Client, seed: u64) {
     let (mut rng, name) =
         (SmallRng::seed_from_u64(seed), |what: &str, number: usize| format!("s{seed}-{what}{number}"));
     let mut pick = |count: usize| rng.random_range(0..count);
-    site.ok(&format!("PUT /streams/{}", name("q", 3)), &json!({}));
+    api.ok(&format!("PUT /streams/{}", name("q", 3)), &json!({}));
     for number in 0..2 {
         let topics = Vec::from_iter((number == 1).then(|| PATTERNS[pick(PATTERNS.len())]));
         let feed = json!({"stream": name("q", 3), "topics": topics});
-        site.ok(&format!("PUT /subscriptions/{}", name("fed", number)), &feed);
+        api.ok(&format!("PUT /subscriptions/{}", name("fed", number)), &feed);
     }
     let mut objects = Vec::new();
     for number in 0..4 {
@@ -67,28 +67,28 @@ fn queues_in(list: &Value) -> BTreeSet<String> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn routing_test_names_exactly_the_queues_that_get_the_message() {
-    let site = Site::new();
-    let client = Client::connect(site.server.native.to_string()).await.unwrap();
+    let api = ApiServer::new();
+    let client = Client::connect(api.server.native.to_string()).await.unwrap();
     let mut kinds_of_hops = BTreeSet::new();
     for seed in 0..SEEDS {
-        declare(&site, &client, seed).await;
+        declare(&api, &client, seed).await;
         let (stream, mut expected) = (format!("s{seed}-q3"), Vec::new());
         let by_exchange =
             (0..4).flat_map(|number| KEYS.map(|key| (format!("s{seed}-x{number}"), key.to_owned())));
         let by_name = ["q0", "q3", "missing"].map(|name| (String::new(), format!("s{seed}-{name}")));
         for (exchange, key) in by_exchange.chain(by_name) {
-            let hops = site.get(&format!("/route?exchange={exchange}&key={key}"));
+            let hops = api.get(&format!("/route?exchange={exchange}&key={key}"));
             kinds_of_hops.extend(hops.as_array().unwrap().iter().map(|hop| {
                 (hop["exchange"] == stream, hop["to_exchange"].is_string(), text(&hop["filter"]).to_owned())
             }));
             let message = json!(format!("seed {seed}: {exchange} {key}"));
-            site.ok(&format!("POST /publish/{key}?exchange={exchange}"), &message);
+            api.ok(&format!("POST /publish/{key}?exchange={exchange}"), &message);
             expected.push((message, queues_in(&hops)));
         }
         let is_caught_up = |it: &Value| it["consumers"].as_array().unwrap().iter().all(|it| it["lag"] == 0);
-        site.until(&format!("/streams/{stream}"), is_caught_up);
-        let messages = site.get(&format!("/streams/{stream}/messages?from=first"))["messages"].take();
-        let jobs = site.get(&format!("/jobs?filter=queue:s{seed}-*&limit=1000"))["jobs"].take();
+        api.until(&format!("/streams/{stream}"), is_caught_up);
+        let messages = api.get(&format!("/streams/{stream}/messages?from=first"))["messages"].take();
+        let jobs = api.get(&format!("/jobs?filter=queue:s{seed}-*&limit=1000"))["jobs"].take();
         for (message, named) in expected {
             let copies = |list: &Value| {
                 Vec::from_iter(list.as_array().unwrap().iter().filter(|it| it["payload"] == message).cloned())
@@ -99,7 +99,7 @@ async fn routing_test_names_exactly_the_queues_that_get_the_message() {
         }
     }
     assert_eq!(kinds_of_hops.len(), 4, "the seeds must cover bindings of both kinds, alternates and streams");
-    let page = |query| Visitor::new(site.server.http).open(&format!("/exchanges?{query}"));
+    let page = |query| Visitor::new(api.server.http).open(&format!("/exchanges?{query}"));
     page("exchange=&key=s0-q3").assert_says("Destinations for").assert_says("s0-fed0");
     page("exchange=&key=s0-missing").assert_says("No queue receives");
 }

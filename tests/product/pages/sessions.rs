@@ -4,15 +4,15 @@ use serde_json::{Value, json};
 use windlass_tests::api::text;
 
 use super::visitor::Visitor;
-use crate::workflows::Site;
+use crate::workflows::ApiServer;
 
 fn is_signed_in(visitor: &Visitor, url: &str) -> bool {
     visitor.open(url).url == url
 }
 
-fn restart(site: &mut Site) {
-    site.server.stop().expect("the server stops");
-    site.server.restart().expect("the server starts");
+fn restart(api: &mut ApiServer) {
+    api.server.stop().expect("the server stops");
+    api.server.restart().expect("the server starts");
 }
 
 #[test]
@@ -20,12 +20,12 @@ fn session_survives_a_restart_unless_it_was_ended_or_its_token_was() {
     let dir = tempfile::tempdir().unwrap();
     let (file, root) = (dir.path().join("token"), "the-first-admin-token");
     std::fs::write(&file, root).unwrap();
-    let mut site = Site::with(&["--admin-token-file", file.to_str().unwrap()]);
-    let admin = site.with_token(root);
+    let mut api = ApiServer::with(&["--admin-token-file", file.to_str().unwrap()]);
+    let admin = api.with_token(root);
     let token = |name| admin.ok("POST /tokens", &json!({"name": name, "role": "viewer"}))["secret"].take();
     let tokens = [json!(root), token("kept"), token("revoked"), token("left")];
     let visitors = tokens.map(|token| {
-        let visitor = Visitor::new(site.server.http);
+        let visitor = Visitor::new(api.server.http);
         visitor.sign_in("", text(&token));
         visitor
     });
@@ -33,24 +33,24 @@ fn session_survives_a_restart_unless_it_was_ended_or_its_token_was() {
     let stolen = visitors[3].cookies.borrow().clone();
     visitors[3].send("POST", "/logout", &[], "");
     visitors[3].cookies.replace(stolen);
-    restart(&mut site);
+    restart(&mut api);
     assert_eq!(visitors.each_ref().map(|it| is_signed_in(it, "/queues")), [true, true, false, false]);
     assert_eq!(visitors[1].open("/tokens").status, 403, "a session has the rights of its token");
     std::fs::write(&file, "the-second-admin-token").unwrap();
-    restart(&mut site);
+    restart(&mut api);
     assert!(!is_signed_in(&visitors[0], "/queues"));
 }
 
 #[test]
 fn signing_out_ends_the_sessions_of_all_namespaces() {
-    let site = Site::with(&[]);
-    let secret = site.ok("POST /tokens", &json!({"name": "a", "role": "admin"}))["secret"].take();
-    let admin = site.with_token(text(&secret));
+    let api = ApiServer::with(&[]);
+    let secret = api.ok("POST /tokens", &json!({"name": "a", "role": "admin"}))["secret"].take();
+    let admin = api.with_token(text(&secret));
     admin.ok("PUT /namespaces/shop", &json!({}));
     let all = admin.ok("POST /cluster/tokens", &json!({"name": "all", "role": "admin"}));
-    let shop = site.with_token(text(&all["secret"])).in_namespace("shop");
+    let shop = api.with_token(text(&all["secret"])).in_namespace("shop");
     let shop = shop.ok("POST /tokens", &json!({"name": "v", "role": "viewer"}));
-    let visitor = Visitor::new(site.server.http);
+    let visitor = Visitor::new(api.server.http);
     visitor.sign_in("", text(&secret));
     visitor.sign_in("/n/shop", text(&secret)).assert_says("Only a token of the namespace shop");
     visitor.sign_in("/n/shop", text(&shop["secret"]));
@@ -63,9 +63,9 @@ fn signing_out_ends_the_sessions_of_all_namespaces() {
 
 #[test]
 fn other_site_can_link_to_a_page_but_can_neither_post_a_form_nor_use_the_api() {
-    let site = Site::new();
-    let visitor = Visitor::new(site.server.http);
-    visitor.sign_in("", text(&site.ok("POST /tokens", &json!({"name": "a", "role": "admin"}))["secret"]));
+    let api = ApiServer::new();
+    let visitor = Visitor::new(api.server.http);
+    visitor.sign_in("", text(&api.ok("POST /tokens", &json!({"name": "a", "role": "admin"}))["secret"]));
     let foreign = |method, url, body| visitor.send(method, url, &[("Sec-Fetch-Site", "cross-site")], body);
     assert_eq!(foreign("GET", "/queues", "").url, "/queues");
     assert_eq!(foreign("GET", "/api/v1/backup", "").status, 401);

@@ -6,7 +6,7 @@ use serde_json::{Value, json};
 use windlass_tests::api::{Api, Leased, text, workflow};
 
 use super::visitor::{Form, Page, Visitor};
-use crate::workflows::Site;
+use crate::workflows::ApiServer;
 
 const HOUR_MS: u64 = 3_600_000;
 
@@ -72,7 +72,7 @@ struct Tour {
     visitor: Visitor,
     /// For each kind of form, the pages that offer it.
     offers: BTreeMap<String, BTreeSet<String>>,
-    _site: Site,
+    _site: ApiServer,
 }
 
 /// Names the kind of a form.
@@ -108,14 +108,14 @@ fn assert_works(page: &Page, from: &str) {
 impl Tour {
     /// Signs in with such a token, and opens every page that can be reached.
     fn begin(mut token: Value) -> Tour {
-        let site = Site::new();
-        let admin = site.ok("POST /tokens", &json!({"name": "first", "role": "admin"}));
-        let admin = site.with_token(text(&admin["secret"]));
+        let api = ApiServer::new();
+        let admin = api.ok("POST /tokens", &json!({"name": "first", "role": "admin"}));
+        let admin = api.with_token(text(&admin["secret"]));
         populate(&admin, "other");
         let linked = populate(&admin, "shop");
         admin.ok("POST /tokens", &json!({"name": "spare", "role": "viewer"}));
         token["name"] = json!("visitor");
-        let visitor = Visitor::new(site.server.http);
+        let visitor = Visitor::new(api.server.http);
         let home = visitor.sign_in("", text(&admin.ok("POST /tokens", &token)["secret"]));
         assert_works(&home, "signing in");
         let mut pending =
@@ -137,7 +137,7 @@ impl Tour {
             }
         }
         offers.remove("logout");
-        Tour { admin, visitor, offers, _site: site }
+        Tour { admin, visitor, offers, _site: api }
     }
 
     /// Returns the kinds of the forms, those last that remove what others need.
@@ -253,36 +253,36 @@ fn every_form_that_is_sent_twice_acts_once() {
 
 #[test]
 fn submissions_that_arrive_together_act_once_and_a_new_page_acts_again() {
-    let site = Site::new();
-    site.ok("PUT /schedules/s", &json!({"every_ms": HOUR_MS, "kind": "shell"}));
+    let api = ApiServer::new();
+    api.ok("PUT /schedules/s", &json!({"every_ms": HOUR_MS, "kind": "shell"}));
     for runs in 1..=2 {
-        let form = Visitor::new(site.server.http).open("/schedules/s").form("schedule:trigger");
-        let at = site.server.http;
+        let form = Visitor::new(api.server.http).open("/schedules/s").form("schedule:trigger");
+        let at = api.server.http;
         std::thread::scope(|scope| {
             for _ in 0..8 {
                 scope.spawn(|| Visitor::new(at).submit(&form).assert_says("has fired once").status);
             }
         });
-        assert_eq!(site.jobs("default", "ready").len(), runs);
+        assert_eq!(api.jobs("default", "ready").len(), runs);
     }
 }
 
 #[test]
 fn form_that_is_resent_after_a_restart_does_not_act_again() {
-    let mut site = Site::with(&[]);
-    let form = Visitor::new(site.server.http).open("/enqueue").form("kind").with("kind", "shell");
-    let visitor = Visitor::new(site.server.http);
+    let mut api = ApiServer::with(&[]);
+    let form = Visitor::new(api.server.http).open("/enqueue").form("kind").with("kind", "shell");
+    let visitor = Visitor::new(api.server.http);
     visitor.submit(&form.clone().with("payload", "1"));
     let purge = visitor.submit(&visitor.open("/queues/default").form("queue:purge")).form("confirm");
     visitor.submit(&purge).assert_says("The job is deleted");
     let job = visitor.submit(&form).url;
-    site.server.stop().unwrap();
-    site.server.restart().unwrap();
+    api.server.stop().unwrap();
+    api.server.restart().unwrap();
     assert_eq!(visitor.submit(&form).url, job);
     visitor.submit(&purge).assert_says("cannot tell whether this has already been done");
-    assert_eq!(site.jobs("default", "ready").len(), 1);
+    assert_eq!(api.jobs("default", "ready").len(), 1);
     assert!(
-        site.take("shell").header("windlass-live-log").is_some(),
+        api.take("shell").header("windlass-live-log").is_some(),
         "a command shows its output while it runs"
     );
 }

@@ -7,16 +7,13 @@ use serde_json::json;
 use windlass_tests::process::binary;
 use windlass_worker::{Client, Message, StreamStart};
 
-use super::{Site, assert_mentions, publish, site};
+use super::{ApiServer, assert_mentions, publish, start_server};
 
 /// Runs a command line, and returns its exit code with its output.
-pub(super) fn windlass(site: &Site, line: &str) -> (i32, String) {
+pub(super) fn windlass(api: &ApiServer, line: &str) -> (i32, String) {
     let mut command = Command::new(binary());
-    let output = command
-        .args(line.split(' '))
-        .env("WINDLASS_SERVER", site.server.address())
-        .output()
-        .expect("it runs");
+    let output =
+        command.args(line.split(' ')).env("WINDLASS_SERVER", api.server.address()).output().expect("it runs");
     (
         output.status.code().unwrap_or(-1),
         String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned(),
@@ -25,9 +22,9 @@ pub(super) fn windlass(site: &Site, line: &str) -> (i32, String) {
 
 #[test]
 fn command_line_creates_reads_moves_and_deletes() {
-    let site = Site::new();
+    let api = ApiServer::new();
     let run = |line: &str| {
-        let (code, text) = windlass(&site, line);
+        let (code, text) = windlass(&api, line);
         assert_eq!(code, 0, "{line}: {text}");
         text
     };
@@ -38,7 +35,7 @@ fn command_line_creates_reads_moves_and_deletes() {
         run("stream set log --topics a b --max-age none"),
         "stream log: topics a b, max age none, max size 1GiB\n"
     );
-    publish(&site, "a", 0..3);
+    publish(&api, "a", 0..3);
     for _ in 0..2 {
         run("message publish b --payload {\"n\":3} --id 5d2f0f3c-6d0b-4c7e-9a53-0c6f1d0e7b11");
     }
@@ -48,27 +45,27 @@ fn command_line_creates_reads_moves_and_deletes() {
     assert_eq!(offsets("stream read log --consumer audit"), [0; 0]);
     assert_mentions(&run("stream seek log audit 1"), &["at offset 1", "lag: 3"]);
     run("message subscribe q b --stream log");
-    assert_mentions(&windlass(&site, "stream seek log q first").1, &["--queue"]);
+    assert_mentions(&windlass(&api, "stream seek log q first").1, &["--queue"]);
     run("stream seek log q first --queue");
-    assert_eq!(site.take_from("q", "b").payload(), &json!({"n": 3}));
+    assert_eq!(api.take_from("q", "b").payload(), &json!({"n": 3}));
     assert_mentions(&run("stream get log"), &["4 messages", "audit", "queue"]);
-    site.ok("PUT /queues/q/length", &json!({"max_length": 1}));
-    publish(&site, "b", 4..6);
-    site.until("/streams/log", |view| view["consumers"][1]["lag"] == 1);
+    api.ok("PUT /queues/q/length", &json!({"max_length": 1}));
+    publish(&api, "b", 4..6);
+    api.until("/streams/log", |view| view["consumers"][1]["lag"] == 1);
     assert_mentions(&run("message subscribe q a"), &["lag of 1", "no longer match", "--from 5"]);
     assert_mentions(&run("message subscribe q"), &["lag of 1", "--stream log --from 5"]);
     assert_mentions(&run("stream list"), &["log", "a b"]);
-    assert_mentions(&windlass(&site, "stream set log --max-age 7").1, &["unit"]);
-    assert_mentions(&windlass(&site, "stream delete log").1, &["6 messages", "--yes"]);
+    assert_mentions(&windlass(&api, "stream set log --max-age 7").1, &["unit"]);
+    assert_mentions(&windlass(&api, "stream delete log").1, &["6 messages", "--yes"]);
     run("stream delete log --consumer audit");
     run("stream delete log --yes");
-    assert_eq!(windlass(&site, "stream read log").0, 3);
+    assert_eq!(windlass(&api, "stream read log").0, 3);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn consumer_stores_only_the_messages_that_its_loop_has_finished() -> Result<()> {
-    let site = site();
-    let client = Client::connect(site.server.address()).await?;
+    let api = start_server();
+    let client = Client::connect(api.server.address()).await?;
     let messages: Result<Vec<_>, _> = (0..3).map(|number| Message::new("a", &number)).collect();
     assert_eq!(client.publish_many(messages?).await?.routed, 3);
     let stream = client.stream("log").from(StreamStart::First).consumer("search");
@@ -83,7 +80,7 @@ async fn consumer_stores_only_the_messages_that_its_loop_has_finished() -> Resul
     }
     // The reader stores its position while it waits.
     let waiting = tokio::spawn(async move { reader.next().await });
-    site.until("/streams/log", |view| view["consumers"][0]["offset"] == 3);
+    api.until("/streams/log", |view| view["consumers"][0]["offset"] == 3);
     client.publish("a", &3).await?;
     assert_eq!(waiting.await??.map(|message| message.offset), Some(3));
     assert_eq!(stored().await?, 3);
@@ -92,28 +89,27 @@ async fn consumer_stores_only_the_messages_that_its_loop_has_finished() -> Resul
 
 #[tokio::test(flavor = "multi_thread")]
 async fn idempotency_key_means_the_same_message_over_http_and_in_a_library() -> Result<()> {
-    let site = site();
-    let client = Client::connect(site.server.address()).await?;
-    let over_http =
-        |key| site.send("POST /publish/a", &[("Idempotency-Key", key)], &1.into()).unwrap().status;
+    let api = start_server();
+    let client = Client::connect(api.server.address()).await?;
+    let over_http = |key| api.send("POST /publish/a", &[("Idempotency-Key", key)], &1.into()).unwrap().status;
     assert_eq!(over_http("first"), 201);
     for key in ["first", "second"] {
         client.publish_message(Message::new("a", &1)?.idempotency_key(key)).await?;
     }
     assert_eq!(over_http("second"), 201);
-    assert_eq!(site.get("/streams/log")["end"], 2);
+    assert_eq!(api.get("/streams/log")["end"], 2);
     Ok(())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn chosen_uuid7_is_recognised_in_another_batch() -> Result<()> {
     use windlass_worker::{Job, JobId, Timestamp};
-    let site = site();
-    let client = Client::connect(site.server.address()).await?;
+    let api = start_server();
+    let client = Client::connect(api.server.address()).await?;
     for batch in [[1, 2], [2, 3]] {
         let message = |ms| Message::of("a", Job::of_kind("a").id(JobId::v7(Timestamp(ms), 0)));
         client.publish_many(batch.map(message)).await?;
     }
-    assert_eq!(site.get("/streams/log")["end"], 3);
+    assert_eq!(api.get("/streams/log")["end"], 3);
     Ok(())
 }

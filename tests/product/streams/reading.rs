@@ -7,16 +7,16 @@ use serde_json::{Value, json};
 use windlass_core::time::Timestamp;
 use windlass_tests::api::TIMEOUT;
 
-use super::{HOUR_MS, Site, assert_mentions, publish, read, site};
+use super::{ApiServer, HOUR_MS, assert_mentions, publish, read, start_server};
 
 #[test]
 fn reader_starts_at_a_word_an_offset_an_age_or_a_time() {
-    let site = site();
+    let api = start_server();
     for numbers in [0..3, 3..5, 5..6] {
-        site.advance(HOUR_MS);
-        publish(&site, "a", numbers);
+        api.advance(HOUR_MS);
+        publish(&api, "a", numbers);
     }
-    let time = site.get("/streams/log/messages?from=3")["messages"][0]["time"].as_u64().unwrap();
+    let time = api.get("/streams/log/messages?from=3")["messages"][0]["time"].as_u64().unwrap();
     let [exact, later] = [time, time + 1_000].map(|ms| Timestamp(ms - ms % 1_000).to_rfc3339());
     let unescaped = exact.replace('Z', "+00:00");
     for (from, first) in
@@ -24,16 +24,16 @@ fn reader_starts_at_a_word_an_offset_an_age_or_a_time() {
             .into_iter()
             .chain([(&*exact, 3), (&*later, 5), (&*unescaped, 3)])
     {
-        assert_eq!(read(&site, &format!("from={from}")), (first..6).collect::<Vec<_>>(), "{from}");
+        assert_eq!(read(&api, &format!("from={from}")), (first..6).collect::<Vec<_>>(), "{from}");
     }
-    assert_eq!(read(&site, ""), [0; 0]);
+    assert_eq!(read(&api, ""), [0; 0]);
     assert_mentions(
-        &site.refused("GET /streams/log/messages?from=7", &Value::Null, "conflict"),
+        &api.refused("GET /streams/log/messages?from=7", &Value::Null, "conflict"),
         &["next offset is 6"],
     );
     for from in ["-1", "oldest", "1.5", "2030-01-01", ""] {
         assert_eq!(
-            site.answer(&format!("GET /streams/log/messages?from={from}"), &Value::Null).status,
+            api.answer(&format!("GET /streams/log/messages?from={from}"), &Value::Null).status,
             400,
             "{from}"
         );
@@ -42,98 +42,98 @@ fn reader_starts_at_a_word_an_offset_an_age_or_a_time() {
 
 #[test]
 fn page_is_limited_by_count_size_and_scanned_messages() {
-    let site = site();
-    (0..3).for_each(|part| drop(publish(&site, "a.x", part * 8_000..(part + 1) * 8_000)));
-    publish(&site, "b", [24_000]);
-    assert_eq!(read(&site, "from=first").len(), 100);
-    assert_eq!(read(&site, "from=7998&limit=3&topic=a.*&topic=c"), [7_998, 7_999, 8_000]);
-    assert_eq!(read(&site, "from=20000&filter=args.n%3E23998"), [23_999, 24_000]);
-    let page = site.get("/streams/log/messages?from=first&topic=b&wait_ms=50000");
+    let api = start_server();
+    (0..3).for_each(|part| drop(publish(&api, "a.x", part * 8_000..(part + 1) * 8_000)));
+    publish(&api, "b", [24_000]);
+    assert_eq!(read(&api, "from=first").len(), 100);
+    assert_eq!(read(&api, "from=7998&limit=3&topic=a.*&topic=c"), [7_998, 7_999, 8_000]);
+    assert_eq!(read(&api, "from=20000&filter=args.n%3E23998"), [23_999, 24_000]);
+    let page = api.get("/streams/log/messages?from=first&topic=b&wait_ms=50000");
     assert_eq!(
         page,
         json!({"messages": [], "next": 20_000, "end": 24_001, "missed": 0, "incarnation": page["incarnation"]})
     );
     for size in [2_000_000, 600_000, 600_000] {
-        site.ok("POST /publish/large", &json!({"n": size, "text": "x".repeat(size)}));
+        api.ok("POST /publish/large", &json!({"n": size, "text": "x".repeat(size)}));
     }
-    assert_eq!([read(&site, "from=24001"), read(&site, "from=24002")], [[2_000_000], [600_000]]);
+    assert_eq!([read(&api, "from=24001"), read(&api, "from=24002")], [[2_000_000], [600_000]]);
 }
 
 #[test]
 fn waiting_reader_gets_the_next_match_and_notices_a_deletion() {
-    let site = site();
+    let api = start_server();
     let path = "/streams/log/messages?from=0&topic=b&wait_ms=30000";
     std::thread::scope(|scope| {
-        let api = &site.api;
-        let readers: Vec<_> = (0..20).map(|_| scope.spawn(move || api.get(path))).collect();
-        publish(&site, "a", [1]);
-        publish(&site, "b", [2]);
+        let client = &api.api;
+        let readers: Vec<_> = (0..20).map(|_| scope.spawn(move || client.get(path))).collect();
+        publish(&api, "a", [1]);
+        publish(&api, "b", [2]);
         readers.into_iter().for_each(|reader| assert_eq!(reader.join().unwrap()["messages"][0]["offset"], 1));
-        let late =
-            scope.spawn(|| api.refused("GET /streams/log/messages?wait_ms=50000", &Value::Null, "not_found"));
-        assert_eq!(site.ok("DELETE /streams/log", &Value::Null)["count"], 2);
+        let late = scope
+            .spawn(|| client.refused("GET /streams/log/messages?wait_ms=50000", &Value::Null, "not_found"));
+        assert_eq!(api.ok("DELETE /streams/log", &Value::Null)["count"], 2);
         late.join().unwrap();
     });
 }
 
 #[test]
 fn retention_deletes_by_age_and_size_and_offsets_go_on() {
-    let site = site();
-    site.ok("PUT /streams/log", &json!({"max_age_ms": 2 * HOUR_MS}));
-    publish(&site, "a", 0..2);
-    site.advance(HOUR_MS);
-    publish(&site, "a", 2..4);
-    site.advance(HOUR_MS + 1_000);
-    site.until("/streams/log", |view| view["first"] == 2);
-    let refusal = site.refused("GET /streams/log/messages?from=1", &Value::Null, "conflict");
+    let api = start_server();
+    api.ok("PUT /streams/log", &json!({"max_age_ms": 2 * HOUR_MS}));
+    publish(&api, "a", 0..2);
+    api.advance(HOUR_MS);
+    publish(&api, "a", 2..4);
+    api.advance(HOUR_MS + 1_000);
+    api.until("/streams/log", |view| view["first"] == 2);
+    let refusal = api.refused("GET /streams/log/messages?from=1", &Value::Null, "conflict");
     assert_mentions(&refusal, &["first offset is 2"]);
-    assert_eq!(site.get("/streams/log/messages?from=1&skip_deleted=true")["missed"], 1);
-    site.advance(HOUR_MS);
-    let empty = site.until("/streams/log", |view| view["first"] == 4);
+    assert_eq!(api.get("/streams/log/messages?from=1&skip_deleted=true")["missed"], 1);
+    api.advance(HOUR_MS);
+    let empty = api.until("/streams/log", |view| view["first"] == 4);
     assert_eq!(json!([empty["bytes"], empty["oldest_at"], empty["end"]]), json!([0, null, 4]));
-    (4..14).for_each(|n| drop(site.ok("POST /publish/a", &json!({"n": n, "text": "x".repeat(1_000)}))));
-    site.ok("PUT /streams/log", &json!({"max_bytes": 3_500}));
-    site.until("/streams/log", |view| view["bytes"].as_u64() <= Some(3_500));
-    assert_eq!(read(&site, "from=first"), [11, 12, 13]);
+    (4..14).for_each(|n| drop(api.ok("POST /publish/a", &json!({"n": n, "text": "x".repeat(1_000)}))));
+    api.ok("PUT /streams/log", &json!({"max_bytes": 3_500}));
+    api.until("/streams/log", |view| view["bytes"].as_u64() <= Some(3_500));
+    assert_eq!(read(&api, "from=first"), [11, 12, 13]);
 }
 
 #[test]
 fn consumer_keeps_its_position_and_is_told_what_it_has_missed() {
-    let site = site();
-    let put = |body: Value| site.ok("PUT /streams/log/consumers/a%2Fb", &body)["offset"].clone();
-    publish(&site, "a", 0..3);
-    assert_eq!(read(&site, "consumer=a%2Fb&from=1"), [1, 2]);
-    assert_eq!(site.get("/streams/log")["consumers"], json!([]), "reading stores no position");
+    let api = start_server();
+    let put = |body: Value| api.ok("PUT /streams/log/consumers/a%2Fb", &body)["offset"].clone();
+    publish(&api, "a", 0..3);
+    assert_eq!(read(&api, "consumer=a%2Fb&from=1"), [1, 2]);
+    assert_eq!(api.get("/streams/log")["consumers"], json!([]), "reading stores no position");
     assert_eq!([put(json!({"offset": 1})), put(json!({"offset": "next", "if_new": true}))], [1, 1]);
-    assert_eq!(read(&site, "consumer=a%2Fb&from=first"), [1, 2]);
-    site.refused("PUT /streams/log/consumers/a%2Fb", &json!({"offset": 4}), "conflict");
-    site.advance(8 * 24 * HOUR_MS);
-    publish(&site, "a", [3]);
-    let view = site.until("/streams/log", |view| view["first"] == 3);
+    assert_eq!(read(&api, "consumer=a%2Fb&from=first"), [1, 2]);
+    api.refused("PUT /streams/log/consumers/a%2Fb", &json!({"offset": 4}), "conflict");
+    api.advance(8 * 24 * HOUR_MS);
+    publish(&api, "a", [3]);
+    let view = api.until("/streams/log", |view| view["first"] == 3);
     assert_eq!([&view["consumers"][0]["missed"], &view["consumers"][0]["lag"]], [2, 1]);
-    assert_eq!(site.get("/streams/log/messages?consumer=a%2Fb")["missed"], 2);
+    assert_eq!(api.get("/streams/log/messages?consumer=a%2Fb")["missed"], 2);
     put(json!({"offset": 4}));
-    assert_mentions(&site.get("/overview")["problems"].to_string(), &["stream log", "'a/b'", "missed: 2"]);
-    let metrics = windlass_tests::http::get(site.server.http, "/metrics").unwrap().1;
+    assert_mentions(&api.get("/overview")["problems"].to_string(), &["stream log", "'a/b'", "missed: 2"]);
+    let metrics = windlass_tests::http::get(api.server.http, "/metrics").unwrap().1;
     assert_mentions(&metrics, &[r#"windlass_stream_missed_total{stream="log",consumer="a/b"} 2"#]);
-    site.advance(HOUR_MS);
-    assert_eq!(site.get("/overview")["problems"], json!([]));
-    site.ok("DELETE /streams/log/consumers/a%2Fb", &Value::Null);
-    site.refused("DELETE /streams/log/consumers/a%2Fb", &Value::Null, "not_found");
+    api.advance(HOUR_MS);
+    assert_eq!(api.get("/overview")["problems"], json!([]));
+    api.ok("DELETE /streams/log/consumers/a%2Fb", &Value::Null);
+    api.refused("DELETE /streams/log/consumers/a%2Fb", &Value::Null, "not_found");
 }
 
 #[test]
 #[ignore = "long"]
 fn numbers_of_streams_and_consumers_are_limited() {
-    let site = site();
+    let api = start_server();
     for number in 0..1_000 {
-        site.ok(&format!("PUT /streams/log/consumers/c{number}"), &json!({"offset": 0}));
-        site.ok(&format!("PUT /streams/s{}", number.max(1)), &json!({}));
+        api.ok(&format!("PUT /streams/log/consumers/c{number}"), &json!({"offset": 0}));
+        api.ok(&format!("PUT /streams/s{}", number.max(1)), &json!({}));
     }
-    site.refused("PUT /streams/log/consumers/more", &json!({"offset": 0}), "conflict");
-    site.refused("PUT /streams/more", &json!({}), "conflict");
-    site.ok("PUT /streams/log/consumers/c0", &json!({"offset": 0}));
-    let listed = site.get("/streams")[0].take();
+    api.refused("PUT /streams/log/consumers/more", &json!({"offset": 0}), "conflict");
+    api.refused("PUT /streams/more", &json!({}), "conflict");
+    api.ok("PUT /streams/log/consumers/c0", &json!({"offset": 0}));
+    let listed = api.get("/streams")[0].take();
     assert_eq!(
         (listed["consumers"].as_array().map(Vec::len), &listed["consumer_count"]),
         (Some(20), &json!(1_000))
@@ -141,8 +141,8 @@ fn numbers_of_streams_and_consumers_are_limited() {
 }
 
 /// Opens an event stream, and returns the lines with the fields of its events.
-fn events(site: &Site, query: &str, header: &str) -> impl Iterator<Item = String> + use<> {
-    let mut socket = TcpStream::connect(site.server.http).expect("the server listens");
+fn events(api: &ApiServer, query: &str, header: &str) -> impl Iterator<Item = String> + use<> {
+    let mut socket = TcpStream::connect(api.server.http).expect("the server listens");
     socket.set_read_timeout(Some(TIMEOUT)).expect("the timeout is valid");
     let head = "Host: localhost\r\nAccept: text/event-stream\r\n";
     write!(socket, "GET /api/v1/streams/log/messages?{query} HTTP/1.0\r\n{head}{header}\r\n")
@@ -153,17 +153,17 @@ fn events(site: &Site, query: &str, header: &str) -> impl Iterator<Item = String
 
 #[test]
 fn server_sent_events_follow_the_stream_and_resume_after_the_last_id() {
-    let site = site();
-    publish(&site, "a", 0..2);
-    let mut lines = events(&site, "from=first&topic=a", "Last-Event-ID: 0\r\n");
+    let api = start_server();
+    publish(&api, "a", 0..2);
+    let mut lines = events(&api, "from=first&topic=a", "Last-Event-ID: 0\r\n");
     assert_eq!(lines.next().as_deref(), Some("id: 1"));
     assert_mentions(&lines.next().unwrap(), &[r#""payload":{"n":1}"#]);
-    publish(&site, "b", [2]);
-    windlass_tests::http::post(site.server.http, "/api/v1/publish/a", "{\r\n\n\"n\": 3}").unwrap();
+    publish(&api, "b", [2]);
+    windlass_tests::http::post(api.server.http, "/api/v1/publish/a", "{\r\n\n\"n\": 3}").unwrap();
     let data = lines.find(|line| line.starts_with("data: ")).unwrap();
     let message: Value = serde_json::from_str(&data["data: ".len()..]).unwrap();
     assert_eq!([&message["offset"], &message["payload"]["n"]], [3, 3]);
-    site.ok("DELETE /streams/log", &Value::Null);
+    api.ok("DELETE /streams/log", &Value::Null);
     assert_eq!(lines.find(|line| line.starts_with("event")).as_deref(), Some("event: error"));
     assert_mentions(&lines.next().unwrap(), &["not_found"]);
     assert_eq!(lines.next(), None);
@@ -171,16 +171,16 @@ fn server_sent_events_follow_the_stream_and_resume_after_the_last_id() {
 
 #[test]
 fn consumer_does_not_expire_while_it_has_an_event_stream() {
-    let site = site();
-    publish(&site, "a", [0]);
-    site.ok("PUT /streams/log", &json!({"consumer_expiry_ms": 3_000}));
+    let api = start_server();
+    publish(&api, "a", [0]);
+    api.ok("PUT /streams/log", &json!({"consumer_expiry_ms": 3_000}));
     for name in ["connected", "gone"] {
-        site.ok(&format!("PUT /streams/log/consumers/{name}"), &json!({"offset": 0}));
+        api.ok(&format!("PUT /streams/log/consumers/{name}"), &json!({"offset": 0}));
     }
-    let mut lines = events(&site, "consumer=connected", "");
+    let mut lines = events(&api, "consumer=connected", "");
     assert_eq!(lines.next().as_deref(), Some("id: 0"));
-    let view = site.until("/streams/log", |view| {
-        site.advance(3_000);
+    let view = api.until("/streams/log", |view| {
+        api.advance(3_000);
         !view.to_string().contains("gone")
     });
     assert_eq!(view["consumers"][0]["name"], "connected");
@@ -188,43 +188,43 @@ fn consumer_does_not_expire_while_it_has_an_event_stream() {
 
 #[test]
 fn stopping_server_ends_an_event_stream_with_an_error() {
-    let mut site = site();
-    publish(&site, "a", [0]);
-    let mut lines = events(&site, "from=first", "");
+    let mut api = start_server();
+    publish(&api, "a", [0]);
+    let mut lines = events(&api, "from=first", "");
     assert_eq!(lines.next().as_deref(), Some("id: 0"));
-    site.server.stop().unwrap();
+    api.server.stop().unwrap();
     assert_mentions(&lines.collect::<String>(), &["event: error", "unavailable"]);
 }
 
 #[test]
 fn reader_of_events_is_listed_with_its_offset() {
-    let site = site();
-    let mut lines = events(&site, "from=first", "");
+    let api = start_server();
+    let mut lines = events(&api, "from=first", "");
     assert_eq!(lines.next().as_deref(), Some("id: -1"));
-    publish(&site, "a", 0..2);
-    let view = site.until("/streams/log", |view| view["consumers"][0]["offset"] == 2);
+    publish(&api, "a", 0..2);
+    let view = api.until("/streams/log", |view| view["consumers"][0]["offset"] == 2);
     assert_mentions(&view.to_string(), &["events: "]);
     drop(lines);
-    site.until("/streams/log", |view| {
-        publish(&site, "a", [2]);
+    api.until("/streams/log", |view| {
+        publish(&api, "a", [2]);
         view["consumer_count"] == 0
     });
 }
 
 #[test]
 fn consumer_does_not_expire_while_it_receives_events() {
-    let site = site();
+    let api = start_server();
     for name in ["gone", "reading"] {
-        site.ok(&format!("PUT /streams/log/consumers/{name}"), &json!({"offset": 0}));
+        api.ok(&format!("PUT /streams/log/consumers/{name}"), &json!({"offset": 0}));
     }
-    let lines = std::cell::RefCell::new(events(&site, "consumer=reading", ""));
+    let lines = std::cell::RefCell::new(events(&api, "consumer=reading", ""));
     lines.borrow_mut().next().unwrap();
-    site.ok("PUT /streams/log", &json!({"consumer_expiry_ms": super::HOUR_MS}));
+    api.ok("PUT /streams/log", &json!({"consumer_expiry_ms": super::HOUR_MS}));
     let has =
         |view: &Value, name: &str| view["consumers"].as_array().unwrap().iter().any(|it| it["name"] == name);
-    let view = site.until("/streams/log", |view| {
-        site.advance(super::HOUR_MS / 20);
-        publish(&site, "a", [0]);
+    let view = api.until("/streams/log", |view| {
+        api.advance(super::HOUR_MS / 20);
+        publish(&api, "a", [0]);
         lines.borrow_mut().find(|line| line.starts_with("data: ")).unwrap();
         !has(view, "gone")
     });

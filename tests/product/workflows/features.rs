@@ -5,18 +5,18 @@ use serde_json::{Value, json};
 use windlass_tests::amqp::declare_queue_with;
 use windlass_tests::api::{text, workflow};
 
-use super::{DAY_MS, HOUR_MS, Site, counts, members, on, states};
+use super::{ApiServer, DAY_MS, HOUR_MS, counts, members, on, states};
 
 #[test]
 fn headers_of_workflows_and_steps_are_removed_from_what_clients_send() {
-    let site = Site::new();
-    site.start("w", json!({"a": {}, "b": {"after": ["a"]}}));
-    let real = site.take("a");
+    let api = ApiServer::new();
+    api.start("w", json!({"a": {}, "b": {"after": ["a"]}}));
+    let real = api.take("a");
     let forged = real.header("windlass-workflow").unwrap();
     let headers = json!({"windlass-workflow": forged, "windlass-steps": "confirmed", "tenant": "acme"});
     let job = json!({"kind": "forged", "headers": headers});
-    site.ok("PUT /subscriptions/default", &json!({"topics": ["forged"]}));
-    site.start("open", json!({"batch": {"batch": {}}}));
+    api.ok("PUT /subscriptions/default", &json!({"topics": ["forged"]}));
+    api.start("open", json!({"batch": {"batch": {}}}));
     let requests = [
         ("POST /jobs".to_owned(), job.clone()),
         ("POST /jobs/batch".to_owned(), json!({"jobs": [job]})),
@@ -30,27 +30,27 @@ fn headers_of_workflows_and_steps_are_removed_from_what_clients_send() {
         ("POST /workflows/open/nodes/batch/jobs".to_owned(), json!({"jobs": [job]})),
     ];
     for (route, body) in requests {
-        site.ok(&route, &body);
+        api.ok(&route, &body);
         if route == "POST /schedules" {
-            site.post("/schedules/s/trigger");
+            api.post("/schedules/s/trigger");
         }
-        let job = site.take("forged");
+        let job = api.take("forged");
         assert_eq!(job.header("tenant").as_deref(), Some("acme"), "{route}");
         assert_eq!(job.header("windlass-steps"), None, "{route}");
         assert_ne!(job.header("windlass-workflow").as_ref(), Some(&forged), "{route}");
         job.ack(Value::Null);
     }
-    site.catch_up();
-    assert_eq!(states(&site.get("/workflows/w"), ["a", "b"]), ["running", "held"]);
+    api.catch_up();
+    assert_eq!(states(&api.get("/workflows/w"), ["a", "b"]), ["running", "held"]);
 }
 
 #[test]
 fn token_that_is_limited_to_queues_must_cover_all_queues_of_a_workflow() {
-    let site = Site::new();
-    let admin = site.ok("POST /tokens", &json!({"name": "admin", "role": "admin"}));
-    let admin = site.with_token(text(&admin["secret"]));
+    let api = ApiServer::new();
+    let admin = api.ok("POST /tokens", &json!({"name": "admin", "role": "admin"}));
+    let admin = api.with_token(text(&admin["secret"]));
     let shop = admin.ok("POST /tokens", &json!({"name": "shop", "role": "operator", "queues": ["shop*"]}));
-    let shop = site.with_token(text(&shop["secret"]));
+    let shop = api.with_token(text(&shop["secret"]));
     let nodes = |queue: &str| json!({"a": {"queue": "shop"}, "b": {"queue": queue, "after": ["a"]}, "c": {"batch": {"results": true}}});
     let addition =
         |queue: &str| json!({"jobs": [{"kind": "k", "queue": "shop"}, {"kind": "k", "queue": queue}]});
@@ -87,106 +87,106 @@ fn token_that_is_limited_to_queues_must_cover_all_queues_of_a_workflow() {
 
 #[test]
 fn dead_and_expired_jobs_of_workflows_are_not_forwarded_as_dead_letters() {
-    let site = Site::with(&["--test", "--amqp", "127.0.0.1:0"]);
-    let amqp = site.server.amqp.unwrap();
+    let api = ApiServer::with(&["--test", "--amqp", "127.0.0.1:0"]);
+    let amqp = api.server.amqp.unwrap();
     let arguments = [("x-dead-letter-exchange", ""), ("x-dead-letter-routing-key", "letters")];
     declare_queue_with(amqp, "/", "guest", "letters", &[]).unwrap();
     declare_queue_with(amqp, "/", "guest", "default", &arguments).unwrap();
-    site.start("w", json!({"fails": {}, "expires": {"expires_in_ms": HOUR_MS}}));
-    site.take("fails").die("broken");
-    site.advance(2 * HOUR_MS);
-    site.until_state("w", "dead");
+    api.start("w", json!({"fails": {}, "expires": {"expires_in_ms": HOUR_MS}}));
+    api.take("fails").die("broken");
+    api.advance(2 * HOUR_MS);
+    api.until_state("w", "dead");
     // Dead letters are forwarded in order, so the others would arrive before this one.
-    site.running_job("plain", json!({})).die("broken");
-    let letters = site.fetch(json!({"queues": ["letters"], "count": 10, "wait_ms": 40_000}));
+    api.running_job("plain", json!({})).die("broken");
+    let letters = api.fetch(json!({"queues": ["letters"], "count": 10, "wait_ms": 40_000}));
     assert_eq!(letters.iter().map(|letter| &letter.job["kind"]).collect::<Vec<_>>(), ["plain"]);
-    assert_eq!(site.post("/workflows/w/retry")["count"], 2);
-    site.take("fails").ack(Value::Null);
-    site.take("expires").ack(Value::Null);
-    site.until_state("w", "succeeded");
+    assert_eq!(api.post("/workflows/w/retry")["count"], 2);
+    api.take("fails").ack(Value::Null);
+    api.take("expires").ack(Value::Null);
+    api.until_state("w", "succeeded");
 }
 
 #[test]
 fn full_queue_refuses_additions_but_not_the_next_node() {
-    let site = Site::new();
-    site.start("w", json!({"a": {"queue": "first"}, "b": {"after": ["a"]}, "batch": {"batch": {}}}));
-    site.add("w", "batch", 0..2);
-    site.ok("PUT /queues/default/length", &json!({"max_length": 2}));
-    site.refused("POST /workflows/w/nodes/batch/jobs", &members(2..4), "queue_full");
-    site.take_from("first", "a").ack(Value::Null);
-    site.take("b").ack(Value::Null);
-    assert_eq!(counts(&site.until_node("w", "b", "succeeded"), "batch"), [2, 0, 0, 0]);
+    let api = ApiServer::new();
+    api.start("w", json!({"a": {"queue": "first"}, "b": {"after": ["a"]}, "batch": {"batch": {}}}));
+    api.add("w", "batch", 0..2);
+    api.ok("PUT /queues/default/length", &json!({"max_length": 2}));
+    api.refused("POST /workflows/w/nodes/batch/jobs", &members(2..4), "queue_full");
+    api.take_from("first", "a").ack(Value::Null);
+    api.take("b").ack(Value::Null);
+    assert_eq!(counts(&api.until_node("w", "b", "succeeded"), "batch"), [2, 0, 0, 0]);
 }
 
 #[test]
 fn purged_jobs_count_as_cancelled() {
-    let site = Site::new();
+    let api = ApiServer::new();
     let later = json!({"delay_ms": DAY_MS, "group": "g"});
-    site.start(
+    api.start(
         "w",
         json!({"a": {}, "later": later, "batch": {"batch": {}}, "end": on("batch", "end"), "asleep": {}}),
     );
-    site.take("asleep").wait("confirmed", None);
-    site.add("w", "batch", 0..3_000);
-    site.ok("POST /queues/default/purge", &json!({}));
-    site.post("/workflows/w/nodes/batch/close");
-    let end = site.take("end");
+    api.take("asleep").wait("confirmed", None);
+    api.add("w", "batch", 0..3_000);
+    api.ok("POST /queues/default/purge", &json!({}));
+    api.post("/workflows/w/nodes/batch/close");
+    let end = api.take("end");
     assert_eq!(end.payload()["cancelled"], 3_000);
     end.ack(Value::Null);
-    assert_eq!(states(&site.until_state("w", "cancelled"), ["a", "later", "asleep"]), ["cancelled"; 3]);
-    site.refused("POST /workflows/w/retry", &Value::Null, "conflict");
+    assert_eq!(states(&api.until_state("w", "cancelled"), ["a", "later", "asleep"]), ["cancelled"; 3]);
+    api.refused("POST /workflows/w/retry", &Value::Null, "conflict");
 }
 
 #[test]
 fn dead_job_that_its_queue_no_longer_keeps_counts_as_cancelled() {
-    let site = Site::new();
-    site.start("w", json!({"a": {}, "b": {"after": ["a"]}}));
-    site.ok("PUT /queues/default/retention", &json!({"dead_ms": HOUR_MS}));
-    site.take("a").die("broken");
-    site.until_state("w", "dead");
-    site.advance(2 * HOUR_MS);
-    assert_eq!(states(&site.until_state("w", "cancelled"), ["a", "b"]), ["cancelled"; 2]);
+    let api = ApiServer::new();
+    api.start("w", json!({"a": {}, "b": {"after": ["a"]}}));
+    api.ok("PUT /queues/default/retention", &json!({"dead_ms": HOUR_MS}));
+    api.take("a").die("broken");
+    api.until_state("w", "dead");
+    api.advance(2 * HOUR_MS);
+    assert_eq!(states(&api.until_state("w", "cancelled"), ["a", "b"]), ["cancelled"; 2]);
 }
 
 #[test]
 fn result_reaches_the_next_node_although_its_queue_keeps_no_finished_jobs() {
-    let site = Site::new();
-    site.start("w", json!({"a": {}, "slow": {}, "b": {"after": ["a", "slow"]}}));
-    site.ok("PUT /queues/default/retention", &json!({"finished_max": 0, "succeeded_ms": 0}));
-    site.take("a").ack(json!(1));
-    site.advance(30 * DAY_MS);
-    site.take("slow").ack(json!(2));
-    assert_eq!(site.take("b").payload(), &json!({"a": 1, "slow": 2}));
+    let api = ApiServer::new();
+    api.start("w", json!({"a": {}, "slow": {}, "b": {"after": ["a", "slow"]}}));
+    api.ok("PUT /queues/default/retention", &json!({"finished_max": 0, "succeeded_ms": 0}));
+    api.take("a").ack(json!(1));
+    api.advance(30 * DAY_MS);
+    api.take("slow").ack(json!(2));
+    assert_eq!(api.take("b").payload(), &json!({"a": 1, "slow": 2}));
 }
 
 #[test]
 fn namespaces_have_separate_workflows() {
-    let site = Site::new();
-    site.ok("PUT /namespaces/shop", &json!({}));
-    let shop = site.in_namespace("shop");
-    for api in [&*site, &shop] {
-        assert_eq!(api.start("w", json!({"a": {}, "b": {"after": ["a"]}}))["duplicate"], false);
+    let api = ApiServer::new();
+    api.ok("PUT /namespaces/shop", &json!({}));
+    let shop = api.in_namespace("shop");
+    for client in [&*api, &shop] {
+        assert_eq!(client.start("w", json!({"a": {}, "b": {"after": ["a"]}}))["duplicate"], false);
     }
     shop.take("a").ack(json!("shop"));
     assert_eq!(shop.take("b").payload(), "shop");
-    assert_eq!(states(&site.get("/workflows/w"), ["a", "b"]), ["running", "held"]);
+    assert_eq!(states(&api.get("/workflows/w"), ["a", "b"]), ["running", "held"]);
 }
 
 #[test]
 fn namespace_with_an_open_batch_is_deleted_only_by_force() {
-    let site = Site::new();
-    site.ok("PUT /namespaces/shop", &json!({}));
-    site.in_namespace("shop").start("w", json!({"mails": {"batch": {}}}));
-    assert!(site.refused("DELETE /namespaces/shop", &Value::Null, "conflict").contains("workflow"));
-    site.ok("DELETE /namespaces/shop?force=true", &Value::Null);
+    let api = ApiServer::new();
+    api.ok("PUT /namespaces/shop", &json!({}));
+    api.in_namespace("shop").start("w", json!({"mails": {"batch": {}}}));
+    assert!(api.refused("DELETE /namespaces/shop", &Value::Null, "conflict").contains("workflow"));
+    api.ok("DELETE /namespaces/shop?force=true", &Value::Null);
 }
 
 #[test]
 fn copying_a_dead_job_cannot_delete_it_from_its_workflow() {
-    let site = Site::new();
-    site.start("w", json!({"a": {}}));
-    let job = site.take("a");
+    let api = ApiServer::new();
+    api.start("w", json!({"a": {}}));
+    let job = api.take("a");
     job.die("broken");
-    site.refused(&format!("POST {}/copy", job.path()), &json!({"delete": true}), "invalid");
+    api.refused(&format!("POST {}/copy", job.path()), &json!({"delete": true}), "invalid");
     assert_eq!(job.view()["state"], "dead");
 }

@@ -11,7 +11,7 @@ use windlass_core::requests::{HeldLease, StepState};
 use windlass_tests::api::{Leased, text};
 use windlass_worker::{Client, Job};
 
-use super::Site;
+use super::ApiServer;
 
 /// Waits for the job's signal. In the job's first run, also sends the signal at the same time, over another
 /// connection. Returns whether the wait got the signal.
@@ -38,13 +38,13 @@ async fn wait([worker, sender]: &[Client; 2], job: &Leased, is_first_run: bool) 
 async fn ten_thousand_signals_that_race_with_their_waits_all_arrive() -> Result<()> {
     const JOBS: usize = 10_000;
     // A store on disk leaves time between the decision and the commit.
-    let site = Site::with(&[]);
+    let api = ApiServer::with(&[]);
     let clients =
-        [Client::connect(site.server.address()).await?, Client::connect(site.server.address()).await?];
+        [Client::connect(api.server.address()).await?, Client::connect(api.server.address()).await?];
     clients[0].enqueue_many((0..JOBS).map(|number| Job::new("race", &number))).await?;
     let (mut started, mut finished, mut suspended) = (BTreeSet::new(), 0, 0);
     while finished < JOBS {
-        let jobs = site.fetch(json!({"count": 100, "wait_ms": 40_000}));
+        let jobs = api.fetch(json!({"count": 100, "wait_ms": 40_000}));
         ensure!(!jobs.is_empty(), "{} jobs were not woken", JOBS - finished);
         let waits = jobs.iter().map(|job| wait(&clients, job, started.insert(job.path())));
         let has_signal = try_join_all(waits).await?;
@@ -53,7 +53,7 @@ async fn ten_thousand_signals_that_race_with_their_waits_all_arrive() -> Result<
             done.map(|(job, _)| job.with_lease(json!({"id": job.job["id"], "ack": {}}))).collect();
         (finished, suspended) = (finished + reports.len(), suspended + jobs.len() - reports.len());
         if !reports.is_empty() {
-            let answer = site.ok("POST /reports", &json!({"reports": reports}));
+            let answer = api.ok("POST /reports", &json!({"reports": reports}));
             ensure!(
                 answer["reports"].as_array().is_some_and(|all| all.iter().all(|it| it["code"] == "recorded")),
                 "{answer}"

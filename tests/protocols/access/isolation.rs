@@ -43,7 +43,7 @@ const MINE: u8 = 1;
 const THEIRS: u8 = 2;
 const BOTH: u8 = 3;
 
-struct World {
+struct ServerWithTokens {
     server: TestServer,
     tokens: BTreeMap<Role, CreatedAccessToken>,
     admin: CreatedAccessToken,
@@ -51,8 +51,8 @@ struct World {
     addresses_to_mask: Vec<String>,
 }
 
-impl World {
-    async fn make(has_hidden_queues: bool) -> World {
+impl ServerWithTokens {
+    async fn make(has_hidden_queues: bool) -> ServerWithTokens {
         let mut config = TestServer::config();
         let clock = ManualClock::new(CLOCK_START);
         config.clock = clock.clock();
@@ -75,23 +75,23 @@ impl World {
             node.faktory_addr().expect("the port is enabled"),
         ];
         let addresses_to_mask = addresses.map(|addr| addr.to_string()).to_vec();
-        let world = World { server, tokens, admin, addresses_to_mask };
-        world.fill(OWN, OWN_WORKER, "k", &[MINE, BOTH]).await;
+        let node = ServerWithTokens { server, tokens, admin, addresses_to_mask };
+        node.fill(OWN, OWN_WORKER, "k", &[MINE, BOTH]).await;
         if has_hidden_queues {
-            world.fill(OTHER, OTHER_WORKER, "salary", &[THEIRS, BOTH]).await;
-            world.fill("payroll.eu", OTHER_WORKER, "salary", &[4]).await;
+            node.fill(OTHER, OTHER_WORKER, "salary", &[THEIRS, BOTH]).await;
+            node.fill("payroll.eu", OTHER_WORKER, "salary", &[4]).await;
         }
         // Workflows of the same millisecond are listed in a random order.
         clock.advance_ms(1);
         let has_history = async || {
             let failures =
-                world.admin_asks("GET", "/api/v1/failures", &Value::Null).json()["failures"].clone();
+                node.admin_asks("GET", "/api/v1/failures", &Value::Null).json()["failures"].clone();
             failures
                 .as_array()
                 .is_some_and(|all| all.iter().all(|failure| failure["attempts"] == failure["dead"]))
         };
         until("the history has all failures", Duration::from_secs(60), has_history).await.expect("in time");
-        world
+        node
     }
 
     /// Fills a queue with jobs in several states, and adds a worker that runs one of them, a schedule, a
@@ -242,26 +242,26 @@ fn without_rates(value: &mut Value) {
 /// Returns the part of a response that is compared between the servers. JSON and metrics are compared in
 /// full. An HTML page is reduced to how often it contains each of the [`CANARIES`], the words that appear
 /// only in hidden queues.
-fn comparable(world: &World, answer: &Answer) -> String {
+fn comparable(node: &ServerWithTokens, answer: &Answer) -> String {
     if let Ok(mut value) = serde_json::from_str::<Value>(&answer.body) {
         without_rates(&mut value);
-        return world.masked(&format!("{} {value}", answer.status));
+        return node.masked(&format!("{} {value}", answer.status));
     }
     if answer.body.starts_with("# HELP") {
         // Both servers run in one process, whose memory use changes between the requests.
         let lines = answer.body.lines().filter(|line| !line.contains("resident_memory_bytes"));
-        return world.masked(&format!("{} {}", answer.status, lines.collect::<Vec<_>>().join("\n")));
+        return node.masked(&format!("{} {}", answer.status, lines.collect::<Vec<_>>().join("\n")));
     }
     // The random keys of forms may contain any number.
     let without_keys = || answer.body.split('<').filter(|tag| !tag.contains("name=\"once\""));
     let seen = CANARIES.map(|word| without_keys().map(|part| part.matches(word).count()).sum::<usize>());
-    format!("{} {seen:?} {}", answer.status, world.masked(answer.header("location")))
+    format!("{} {seen:?} {}", answer.status, node.masked(answer.header("location")))
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn http_routes_reveal_no_other_queues_to_a_queue_scoped_token() {
-    let (empty, with_hidden) = (World::make(false).await, World::make(true).await);
+    let (empty, with_hidden) = (ServerWithTokens::make(false).await, ServerWithTokens::make(true).await);
     assert_eq!(
         with_hidden.admin_asks("GET", "/api/v1/failures?queue=payroll", &Value::Null).json()["failures"][0]["id"],
         HIDDEN_FAILURE
@@ -273,16 +273,16 @@ async fn http_routes_reveal_no_other_queues_to_a_queue_scoped_token() {
         let asks = asked(verb, path);
         for role in empty.tokens.keys() {
             for (path, body) in &asks {
-                let [one, other] = [&empty, &with_hidden].map(|world| {
-                    let token = &world.tokens[role].secret;
+                let [one, other] = [&empty, &with_hidden].map(|node| {
+                    let token = &node.tokens[role].secret;
                     let answer = match path.starts_with("/live") {
-                        true => world.listen(token, path),
-                        false => world.ask(token, verb, path, body),
+                        true => node.listen(token, path),
+                        false => node.ask(token, verb, path, body),
                     };
                     if path.ends_with("/bulk") {
-                        world.finish_bulks();
+                        node.finish_bulks();
                     }
-                    (answer.status, comparable(world, &answer))
+                    (answer.status, comparable(node, &answer))
                 });
                 assert_eq!(one.1, other.1, "{verb} {path} {body} reveals other queues to {role}");
                 served += usize::from(one.0 < 400);
@@ -300,11 +300,11 @@ async fn http_routes_reveal_no_other_queues_to_a_queue_scoped_token() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
-    let (empty, with_hidden) = (World::make(false).await, World::make(true).await);
+    let (empty, with_hidden) = (ServerWithTokens::make(false).await, ServerWithTokens::make(true).await);
     let mut clients = Vec::new();
     for role in empty.tokens.keys() {
-        let client = async |world: &World| {
-            connect(&world.server, &world.tokens[role].secret).await.expect("the token is accepted")
+        let client = async |node: &ServerWithTokens| {
+            connect(&node.server, &node.tokens[role].secret).await.expect("the token is accepted")
         };
         clients.push((role, [(&empty, client(&empty).await), (&with_hidden, client(&with_hidden).await)]));
     }
@@ -325,13 +325,13 @@ async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
             asked.insert(Operation::of(&request));
             for (role, pair) in &clients {
                 let mut answers = Vec::new();
-                for (world, client) in pair {
+                for (node, client) in pair {
                     answers.push(match client.call(request.clone()).await {
-                        Ok(response) => shown(world, &response),
-                        Err(error) => world.masked(&error.to_string()),
+                        Ok(response) => shown(node, &response),
+                        Err(error) => node.masked(&error.to_string()),
                     });
                     if matches!(request, Request::StartBulk(_)) {
-                        world.finish_bulks();
+                        node.finish_bulks();
                     }
                 }
                 assert_eq!(answers[0], answers[1], "{request:?} reveals other queues to {role}");
@@ -341,20 +341,20 @@ async fn native_requests_reveal_no_other_queues_to_a_queue_scoped_token() {
     assert!(asked.len() > 30, "{asked:?}");
 }
 
-fn shown(world: &World, response: &Response) -> String {
+fn shown(node: &ServerWithTokens, response: &Response) -> String {
     let mut value = serde_json::to_value(response).expect("JSON");
     without_rates(&mut value);
     // Jobs of the same millisecond can be sorted by their random ids.
     if let Some(jobs) = value.get_mut("jobs").and_then(Value::as_array_mut) {
-        jobs.sort_by_cached_key(|job| world.masked(&job.to_string()));
+        jobs.sort_by_cached_key(|job| node.masked(&job.to_string()));
     }
-    world.masked(&value.to_string())
+    node.masked(&value.to_string())
 }
 
 #[tokio::test(flavor = "multi_thread")]
 #[ignore = "long"]
 async fn faktory_commands_reveal_no_other_queues_to_a_queue_scoped_token() {
-    let (empty, with_hidden) = (World::make(false).await, World::make(true).await);
+    let (empty, with_hidden) = (ServerWithTokens::make(false).await, ServerWithTokens::make(true).await);
     // Another client reserves a job in a hidden queue.
     let at = with_hidden.server.node().faktory_addr().expect("the port is enabled");
     let admin = make(
@@ -380,11 +380,11 @@ async fn faktory_commands_reveal_no_other_queues_to_a_queue_scoped_token() {
     ];
     for role in empty.tokens.keys() {
         for command in COMMANDS.map(|(command, _)| command).into_iter().chain(more) {
-            let [one, other] = [&empty, &with_hidden].map(|world| {
+            let [one, other] = [&empty, &with_hidden].map(|node| {
                 let password =
-                    world.tokens[role].faktory_password.as_deref().expect("the token has a Faktory password");
-                let at = world.server.node().faktory_addr().expect("the port is enabled");
-                world.masked(&Peer::connect(at, password, "own").0.ask(command))
+                    node.tokens[role].faktory_password.as_deref().expect("the token has a Faktory password");
+                let at = node.server.node().faktory_addr().expect("the port is enabled");
+                node.masked(&Peer::connect(at, password, "own").0.ask(command))
             });
             assert_eq!(one, other, "{command} reveals other queues to {role}");
             assert_eq!(
@@ -401,9 +401,9 @@ async fn faktory_commands_reveal_no_other_queues_to_a_queue_scoped_token() {
 /// queue the existing schedule belongs to.
 #[tokio::test]
 async fn schedule_name_conflict_does_not_reveal_the_queue_of_the_existing_schedule() {
-    let world = World::make(true).await;
+    let node = ServerWithTokens::make(true).await;
     let client =
-        connect(&world.server, &world.tokens[&Role::Operator].secret).await.expect("the token is accepted");
+        connect(&node.server, &node.tokens[&Role::Operator].secret).await.expect("the token is accepted");
     let put =
         Request::from(ops::PutSchedule { spec: crate::access::native::schedule("payday-payroll", OWN) });
     let error =

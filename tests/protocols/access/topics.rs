@@ -10,7 +10,7 @@ use windlass_tests::http::send;
 use crate::access::support::{connect, is_denied, limited, queue, server_with_tokens};
 
 /// Returns a server, and the API and the secret of its admin.
-async fn site() -> (TestServer, Api, String) {
+async fn start_server() -> (TestServer, Api, String) {
     let (server, mut tokens) = server_with_tokens(false).await;
     let secret = tokens.pop().expect("the admin's token").1.secret;
     let admin = Api::new(server.node().http_addr().expect("the port is open")).with_token(&secret);
@@ -33,7 +33,7 @@ fn subscriptions(topic: &str) -> [(&'static str, Value); 4] {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn right_to_publish_is_no_right_to_subscribe() {
-    let (_server, admin, _) = site().await;
+    let (_server, admin, _) = start_server().await;
     let blog = token(&admin, &json!({"name": "blog", "role": "worker", "queues": ["blog*", "amq.topic"]}));
     for (route, body) in subscriptions("#") {
         assert!(blog.refused(route, &body, "denied").contains("--topic '#'"), "{route}");
@@ -47,7 +47,7 @@ async fn right_to_publish_is_no_right_to_subscribe() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn limited_token_subscribes_only_to_the_topics_that_it_covers() {
-    let (_server, admin, _) = site().await;
+    let (_server, admin, _) = start_server().await;
     let spec =
         json!({"name": "blog", "role": "worker", "queues": ["blog*", "amq.topic"], "topics": ["posts.#"]});
     let blog = token(&admin, &spec);
@@ -83,7 +83,7 @@ async fn limited_token_subscribes_only_to_the_topics_that_it_covers() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn topics_are_set_and_enforced_on_the_native_port() {
-    let (server, _, admin) = site().await;
+    let (server, _, admin) = start_server().await;
     let spec = limited("blog", Role::Worker, &["blog", "amq.topic"]);
     let spec = AccessTokenSpec { topics: vec!["posts.#".to_owned()], ..spec };
     let admin = connect(&server, &admin).await.expect("the token is accepted");
@@ -104,7 +104,7 @@ async fn topics_are_set_and_enforced_on_the_native_port() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn dashboard_creates_lists_and_revokes_a_token_with_topics() {
-    let (server, admin, secret) = site().await;
+    let (server, admin, secret) = start_server().await;
     let (at, bearer) = (server.node().http_addr().expect("the port is open"), format!("Bearer {secret}"));
     let headers = [("Authorization", &*bearer), ("Content-Type", "application/x-www-form-urlencoded")];
     let form = b"name=blog&role=worker&queues=blog,amq.topic&topics=news.%23,+tips.*&expires=1d";
@@ -127,7 +127,7 @@ async fn dashboard_creates_lists_and_revokes_a_token_with_topics() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn producer_cannot_remove_topics_and_a_worker_leaves_an_audit_entry() {
-    let (_server, admin, _) = site().await;
+    let (_server, admin, _) = start_server().await;
     let [producer, worker] = ["producer", "worker"]
         .map(|role| token(&admin, &json!({"name": format!("app-{role}"), "role": role})));
     let removals = [

@@ -5,15 +5,15 @@ use windlass_core::requests::ops::ReturnDeadLetters;
 use windlass_core::requests::{ErrorCode, Request};
 use windlass_worker::Client;
 
-use crate::http::support::Site;
+use crate::http::support::ApiServer;
 
 const RETURN: &str = "/api/v1/queues/a%2Fb/dead-letters/return";
 
 #[tokio::test]
 async fn call_has_the_same_result_and_audit_entry_on_both_ports() {
-    let site = Site::open();
-    site.enqueue(json!({"kind": "k", "queue": "a/b"}));
-    let client = Client::connect(site.server.address()).await.unwrap();
+    let api = ApiServer::open();
+    api.enqueue(json!({"kind": "k", "queue": "a/b"}));
+    let client = Client::connect(api.server.address()).await.unwrap();
     let call = ReturnDeadLetters {
         queue: "a/b".parse().unwrap(),
         filter: "kind:k".to_owned(),
@@ -22,8 +22,8 @@ async fn call_has_the_same_result_and_audit_entry_on_both_ports() {
     };
     let result = client.call(call).await.unwrap();
     assert_eq!(result.skipped.values().sum::<u64>(), 1);
-    assert_eq!(site.post(RETURN, json!({"filter": "kind:k"})).json(), json!(result));
-    let audit = site.get("/api/v1/audit").to_string();
+    assert_eq!(api.post(RETURN, json!({"filter": "kind:k"})).json(), json!(result));
+    let audit = api.get("/api/v1/audit").to_string();
     for part in ["dead_letter.return", "queue a/b: kind:k"] {
         assert_eq!(audit.matches(part).count(), 2, "{audit}");
     }
@@ -31,8 +31,8 @@ async fn call_has_the_same_result_and_audit_entry_on_both_ports() {
 
 #[tokio::test]
 async fn unreadable_call_gets_an_error_on_the_same_connection() {
-    let site = Site::open();
-    let client = Client::connect(site.server.address()).await.unwrap();
+    let api = ApiServer::open();
+    let client = Client::connect(api.server.address()).await.unwrap();
     for (name, json, code) in [
         ("no.such", "{}", ErrorCode::Unsupported),
         ("dead_letter.return", "{", ErrorCode::Invalid),
@@ -47,8 +47,8 @@ async fn unreadable_call_gets_an_error_on_the_same_connection() {
 #[tokio::test]
 async fn untyped_request_gets_the_response_of_its_operation() {
     use windlass_worker::Response;
-    let site = Site::open();
-    let client = Client::connect(site.server.address()).await.unwrap();
+    let api = ApiServer::open();
+    let client = Client::connect(api.server.address()).await.unwrap();
     assert_eq!(client.call(Request::ListWorkers).await.unwrap(), Response::Workers(Vec::new()));
     assert_eq!(client.call(Request::ListStreams).await.unwrap(), Response::Streams(Vec::new()));
 }
@@ -64,9 +64,9 @@ fn queue_name_with_spaces_stays_exact_in_an_operation() {
 
 #[test]
 fn errors_have_a_reason_an_effect_and_a_time_to_retry() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k"}));
-    site.ask("PATCH", "/api/v1/queues/default/settings", &json!({"max_length": 1}));
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k"}));
+    api.ask("PATCH", "/api/v1/queues/default/settings", &json!({"max_length": 1}));
     for (method, path, body, expected) in [
         ("POST", "/api/v1/jobs", json!({"kind": "k"}), ["queue_full", "none", "after_room"]),
         ("POST", RETURN, json!({"queue": "other"}), ["invalid", "none", "never"]),
@@ -75,7 +75,7 @@ fn errors_have_a_reason_an_effect_and_a_time_to_retry() {
         ("GET", "/api/v1/nothing", Value::Null, ["unknown_route", "none", "never"]),
         ("GET", &format!("/api/v1/jobs/{id}/wait?timeout_ms=1"), Value::Null, ["timeout", "unknown", "soon"]),
     ] {
-        let error = site.ask(method, path, &body).json();
+        let error = api.ask(method, path, &body).json();
         assert_eq!(["reason", "effect", "retry"].map(|member| error[member].clone()), expected, "{error}");
     }
 }

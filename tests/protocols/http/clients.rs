@@ -7,7 +7,7 @@ use std::process::Command;
 use windlass_tests::clients;
 pub(crate) use windlass_tests::clients::{has, root};
 
-use crate::http::support::Site;
+use crate::http::support::ApiServer;
 
 fn run_checks(command: &mut Command) {
     let output = command.output().expect("the interpreter can be started");
@@ -35,16 +35,16 @@ fn with(program: &str, (mut language, client): (Command, PathBuf)) -> Option<(Co
 #[ignore = "long"]
 fn python_client_enqueues_and_runs_jobs() {
     if let Some((mut program, client)) = python("basics.py") {
-        let site = Site::open();
-        run_checks(program.arg(format!("http://{}", site.server.http)).arg(client));
+        let api = ApiServer::open();
+        run_checks(program.arg(format!("http://{}", api.server.http)).arg(client));
     }
 }
 
 #[test]
 fn typescript_client_enqueues_and_runs_jobs() {
     if let Some((mut program, client)) = node("basics.mjs") {
-        let site = Site::open();
-        run_checks(program.arg(format!("http://{}", site.server.http)).arg(client));
+        let api = ApiServer::open();
+        run_checks(program.arg(format!("http://{}", api.server.http)).arg(client));
     }
 }
 
@@ -53,8 +53,8 @@ fn in_both_languages(name: &str) {
     for (mut program, client) in
         [python(&format!("{name}.py")), node(&format!("{name}.mjs"))].into_iter().flatten()
     {
-        let site = Site::open();
-        run_checks(program.arg(format!("http://{}", site.server.http)).arg(client));
+        let api = ApiServer::open();
+        run_checks(program.arg(format!("http://{}", api.server.http)).arg(client));
     }
 }
 

@@ -10,12 +10,12 @@ use serde_json::json;
 use windlass_tests::process::Process;
 
 use crate::http::clients::{has, root};
-use crate::http::support::Site;
+use crate::http::support::ApiServer;
 
 const TIMEOUT: Duration = Duration::from_secs(40);
 
 /// Returns the worker's code block, with the address of this server.
-fn text(site: &Site) -> String {
+fn text(api: &ApiServer) -> String {
     let page =
         fs::read_to_string(root().join("docs/reference/http.md")).expect("docs/reference/http.md exists");
     let blocks = page.split("```sh\n").skip(1).filter_map(|rest| rest.split("```").next());
@@ -24,7 +24,7 @@ fn text(site: &Site) -> String {
         panic!("expected one shell worker in the page, found {}", worker.len())
     };
     assert_eq!(worker.matches("127.0.0.1:7420").count(), 1, "{worker}");
-    worker.replace("127.0.0.1:7420", &site.server.http.to_string())
+    worker.replace("127.0.0.1:7420", &api.server.http.to_string())
 }
 
 /// A shell and all its child processes; killed when dropped.
@@ -61,11 +61,11 @@ fn shell_worker_from_the_docs_handles_any_command_output() {
     if !has_tools() {
         return;
     }
-    let mut site = Site::open();
+    let mut api = ApiServer::open();
     // An interactive shell reads pasted text line by line.
-    let _worker = Shell::start(&["--norc", "--noediting", "-i"], Some(&text(&site)));
+    let _worker = Shell::start(&["--norc", "--noediting", "-i"], Some(&text(&api)));
     let enqueue =
-        |command: &str| site.enqueue(json!({"kind": "shell", "payload": command, "max_attempts": 1}));
+        |command: &str| api.enqueue(json!({"kind": "shell", "payload": command, "max_attempts": 1}));
     let cases = [
         ("echo hello; cat", "hello\n".to_owned()),
         ("seq 30000", (1..=30_000).map(|n| format!("{n}\n")).collect()),
@@ -75,21 +75,21 @@ fn shell_worker_from_the_docs_handles_any_command_output() {
     let (huge, failed) =
         (enqueue("head -c 3000000 /dev/urandom"), enqueue("seq 100000; echo the reason; exit 3"));
     for (id, (command, result)) in ids.iter().zip(cases) {
-        let job = site.until(id, "succeeded", TIMEOUT);
+        let job = api.until(id, "succeeded", TIMEOUT);
         assert!(job["result"] == json!(result), "{command}: {}", &job.to_string()[..500]);
     }
-    site.until(&huge, "succeeded", TIMEOUT);
-    let failed = site.until(&failed, "dead", TIMEOUT);
+    api.until(&huge, "succeeded", TIMEOUT);
+    let failed = api.until(&failed, "dead", TIMEOUT);
     let error = failed["attempts"][0]["error"].as_str().expect("an error");
     assert!(error.trim_end().ends_with("the reason"), "{error}");
     // The worker must deliver the result even if the server is down when the job finishes.
-    let id = site.enqueue(json!({"kind": "shell", "payload": "sleep 1; echo done"}));
-    site.until(&id, "running", TIMEOUT);
-    site.enqueue(json!({"kind": "other", "queue": "other"}));
-    site.server.kill().expect("the server is killed");
+    let id = api.enqueue(json!({"kind": "shell", "payload": "sleep 1; echo done"}));
+    api.until(&id, "running", TIMEOUT);
+    api.enqueue(json!({"kind": "other", "queue": "other"}));
+    api.server.kill().expect("the server is killed");
     std::thread::sleep(Duration::from_secs(2));
-    site.server.restart().expect("the server restarts");
-    let job = site.until(&id, "succeeded", TIMEOUT);
+    api.server.restart().expect("the server restarts");
+    let job = api.until(&id, "succeeded", TIMEOUT);
     assert_eq!((&job["attempt"], &job["result"]), (&json!(1), &json!("done\n")));
 }
 
@@ -99,13 +99,13 @@ fn killed_shell_worker_loses_its_lease() {
     if !has_tools() {
         return;
     }
-    let site = Site::open();
+    let api = ApiServer::open();
     // Run only the body of the here-document, so that the signal reaches the worker itself.
-    let text = text(&site);
+    let text = text(&api);
     let inside = text.split_once("WORKER'\n").and_then(|(_, rest)| rest.rsplit_once("WORKER\n"));
     let worker = Shell::start(&["-c", inside.expect("the worker is in a here-document").0], None);
-    let id = site.enqueue(json!({"kind": "shell", "payload": "sleep 20"}));
-    site.until(&id, "running", TIMEOUT);
+    let id = api.enqueue(json!({"kind": "shell", "payload": "sleep 20"}));
+    api.until(&id, "running", TIMEOUT);
     worker.0.signal(Signal::KILL).expect("the worker is running");
-    site.until(&id, "ready", TIMEOUT);
+    api.until(&id, "ready", TIMEOUT);
 }

@@ -4,7 +4,7 @@ use serde_json::{Value, json};
 use windlass_core::access::Role;
 
 use crate::access::support::{post, server_with_tokens};
-use crate::http::support::Site;
+use crate::http::support::ApiServer;
 
 const QUEUE: &str = "/api/v1/queues/mail";
 const DECLARE: &str = "/api/v1/queues/mail/declarations";
@@ -18,19 +18,19 @@ fn outcomes_in(response: &Value) -> String {
 }
 
 #[track_caller]
-fn declare(site: &Site, body: Value) -> String {
-    outcomes_in(&site.post(DECLARE, body).json())
+fn declare(api: &ApiServer, body: Value) -> String {
+    outcomes_in(&api.post(DECLARE, body).json())
 }
 
 #[track_caller]
-fn put(site: &Site, resource: &str, body: Value) {
-    let answer = site.ask("PUT", &format!("{QUEUE}/{resource}"), &body);
+fn put(api: &ApiServer, resource: &str, body: Value) {
+    let answer = api.ask("PUT", &format!("{QUEUE}/{resource}"), &body);
     assert_eq!(answer.status, 200, "{}", answer.body);
 }
 
 /// Returns `at_once` and `in_order` of each group and pattern that has limits.
-fn groups(site: &Site) -> Value {
-    let all = site.get(&format!("{QUEUE}/groups"))["limits"].take();
+fn groups(api: &ApiServer) -> Value {
+    let all = api.get(&format!("{QUEUE}/groups"))["limits"].take();
     let all = all.as_array().expect("a list").iter();
     all.map(|it| (it["groups"].as_str().expect("a name"), json!([it["at_once"], it["in_order"]]))).collect()
 }
@@ -48,58 +48,55 @@ fn everything(n: u64, apply: bool) -> Value {
 
 #[test]
 fn only_apply_replaces_the_values_of_an_operator_even_after_a_restart() {
-    let mut site = Site::open();
+    let mut api = ApiServer::open();
     let all = |outcome: &str| [outcome; 5].join(" ");
-    assert_eq!(declare(&site, everything(2, false)), all("stored"));
-    site.server.kill().unwrap();
-    site.server.restart().unwrap();
-    assert_eq!(declare(&site, everything(2, false)), all("unchanged"));
-    assert_eq!(declare(&site, everything(3, false)), all("stored"));
+    assert_eq!(declare(&api, everything(2, false)), all("stored"));
+    api.server.kill().unwrap();
+    api.server.restart().unwrap();
+    assert_eq!(declare(&api, everything(2, false)), all("unchanged"));
+    assert_eq!(declare(&api, everything(3, false)), all("stored"));
 
     let mut by_operator = everything(1, true);
     by_operator["as_declaration"] = false.into();
-    assert_eq!(declare(&site, by_operator), all("stored"));
-    assert_eq!(declare(&site, everything(4, false)), all("kept"));
+    assert_eq!(declare(&api, by_operator), all("stored"));
+    assert_eq!(declare(&api, everything(4, false)), all("kept"));
     assert_eq!(
-        (groups(&site), &site.get(&format!("{QUEUE}/limits"))["at_once"]),
+        (groups(&api), &api.get(&format!("{QUEUE}/limits"))["at_once"]),
         (json!({"*": [1, false]}), &json!(1))
     );
 
-    assert_eq!(declare(&site, everything(4, true)), all("stored"));
-    assert_eq!(declare(&site, everything(5, false)), all("stored"));
+    assert_eq!(declare(&api, everything(4, true)), all("stored"));
+    assert_eq!(declare(&api, everything(5, false)), all("stored"));
 }
 
 #[test]
 fn starting_worker_undoes_no_setting_that_protects_jobs() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let protective = json!({
         "length": {"max_length": 0},
         "retention": {"succeeded_ms": 5_000},
         "kinds": [{"kind": "export", "at_once": 0}],
         "groups": [{"groups": "*", "at_once": 2, "in_order": true}],
     });
-    assert_eq!(declare(&site, protective), "stored stored stored stored");
-    assert_eq!(declare(&site, everything(1, false)), "stored kept kept kept kept");
-    assert_eq!(groups(&site), json!({"*": [2, true]}));
-    assert_eq!(declare(&site, everything(1, true)), "unchanged stored stored stored stored");
+    assert_eq!(declare(&api, protective), "stored stored stored stored");
+    assert_eq!(declare(&api, everything(1, false)), "stored kept kept kept kept");
+    assert_eq!(groups(&api), json!({"*": [2, true]}));
+    assert_eq!(declare(&api, everything(1, true)), "unchanged stored stored stored stored");
 }
 
 #[test]
 fn first_retention_of_dead_jobs_is_stored_only_while_there_are_none() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let retention = json!({"retention": {"dead_ms": 60_000}});
-    assert_eq!(
-        outcomes_in(&site.post("/api/v1/queues/new/declarations", retention.clone()).json()),
-        "stored"
-    );
-    site.failed("mail", "send", "broken", "dead");
-    assert_eq!(declare(&site, retention), "kept");
-    assert_eq!(site.get(&format!("{QUEUE}/retention"))["dead_ms"], Value::Null);
+    assert_eq!(outcomes_in(&api.post("/api/v1/queues/new/declarations", retention.clone()).json()), "stored");
+    api.failed("mail", "send", "broken", "dead");
+    assert_eq!(declare(&api, retention), "kept");
+    assert_eq!(api.get(&format!("{QUEUE}/retention"))["dead_ms"], Value::Null);
 }
 
 #[test]
 fn group_inherits_from_the_wider_pattern_but_keeps_no_copy_of_its_pause() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let declared = |n: u64| {
         json!({"groups": [
             {"groups": "a/1", "weight": n},
@@ -107,64 +104,64 @@ fn group_inherits_from_the_wider_pattern_but_keeps_no_copy_of_its_pause() {
             {"groups": "*", "in_order": true},
         ]})
     };
-    assert_eq!(declare(&site, declared(1)), "stored stored stored");
-    assert_eq!(groups(&site), json!({"*": [null, true], "a/*": [3, true], "a/1": [3, true]}));
-    put(&site, "groups", json!({"groups": "a/*", "at_once": 0}));
-    assert_eq!(declare(&site, declared(2)), "unchanged kept stored");
-    assert_eq!(groups(&site), json!({"*": [null, true], "a/*": [0, true], "a/1": [0, true]}));
-    put(&site, "groups", json!({"groups": "a/*"}));
-    assert_eq!(groups(&site), json!({"*": [null, true], "a/1": [null, true]}));
+    assert_eq!(declare(&api, declared(1)), "stored stored stored");
+    assert_eq!(groups(&api), json!({"*": [null, true], "a/*": [3, true], "a/1": [3, true]}));
+    put(&api, "groups", json!({"groups": "a/*", "at_once": 0}));
+    assert_eq!(declare(&api, declared(2)), "unchanged kept stored");
+    assert_eq!(groups(&api), json!({"*": [null, true], "a/*": [0, true], "a/1": [0, true]}));
+    put(&api, "groups", json!({"groups": "a/*"}));
+    assert_eq!(groups(&api), json!({"*": [null, true], "a/1": [null, true]}));
 }
 
 #[test]
 fn group_stores_only_its_own_limits_and_follows_later_changes_after_a_restart() {
-    let mut site = Site::open();
-    put(&site, "groups", json!({"groups": "*", "at_once": 0, "in_order": true}));
-    put(&site, "groups", json!({"groups": "a", "weight": 3}));
-    put(&site, "groups", json!({"groups": "b", "in_order": false}));
-    put(&site, "groups", json!({"groups": "c", "weight": 3, "inherit": false}));
-    site.server.kill().unwrap();
-    site.server.restart().unwrap();
-    put(&site, "groups", json!({"groups": "*", "at_once": 5, "in_order": true}));
-    assert_eq!(groups(&site), json!({"*": [5, true], "a": [5, true], "b": [5, false], "c": [null, false]}));
+    let mut api = ApiServer::open();
+    put(&api, "groups", json!({"groups": "*", "at_once": 0, "in_order": true}));
+    put(&api, "groups", json!({"groups": "a", "weight": 3}));
+    put(&api, "groups", json!({"groups": "b", "in_order": false}));
+    put(&api, "groups", json!({"groups": "c", "weight": 3, "inherit": false}));
+    api.server.kill().unwrap();
+    api.server.restart().unwrap();
+    put(&api, "groups", json!({"groups": "*", "at_once": 5, "in_order": true}));
+    assert_eq!(groups(&api), json!({"*": [5, true], "a": [5, true], "b": [5, false], "c": [null, false]}));
     for _ in 0..2 {
-        site.enqueue(json!({"kind": "k", "queue": "mail", "group": "a"}));
+        api.enqueue(json!({"kind": "k", "queue": "mail", "group": "a"}));
     }
-    let fetch = || site.fetch(json!({"queues": ["mail"], "wait_ms": 0, "lease_ms": 600_000}))["jobs"].take();
+    let fetch = || api.fetch(json!({"queues": ["mail"], "wait_ms": 0, "lease_ms": 600_000}))["jobs"].take();
     assert_eq!([fetch(), fetch()].map(|jobs| jobs.as_array().map(Vec::len)), [Some(1), Some(0)]);
 
-    put(&site, "groups", json!({"groups": "b", "at_once": 2, "inherit": true}));
-    put(&site, "groups", json!({"groups": "c"}));
-    assert_eq!(groups(&site), json!({"*": [5, true], "a": [5, true], "b": [2, false]}));
+    put(&api, "groups", json!({"groups": "b", "at_once": 2, "inherit": true}));
+    put(&api, "groups", json!({"groups": "c"}));
+    assert_eq!(groups(&api), json!({"*": [5, true], "a": [5, true], "b": [2, false]}));
 }
 
 #[test]
 fn group_can_be_changed_after_the_order_for_its_dead_blocks_has_ended() {
-    let site = Site::open();
-    put(&site, "groups", json!({"groups": "*", "in_order": true}));
-    put(&site, "groups", json!({"groups": "a", "dead_blocks": true}));
-    put(&site, "groups", json!({"groups": "*"}));
-    put(&site, "groups", json!({"groups": "a", "at_once": 2, "inherit": true}));
-    assert_eq!(groups(&site), json!({"a": [2, false]}));
+    let api = ApiServer::open();
+    put(&api, "groups", json!({"groups": "*", "in_order": true}));
+    put(&api, "groups", json!({"groups": "a", "dead_blocks": true}));
+    put(&api, "groups", json!({"groups": "*"}));
+    put(&api, "groups", json!({"groups": "a", "at_once": 2, "inherit": true}));
+    assert_eq!(groups(&api), json!({"a": [2, false]}));
 }
 
 #[test]
 fn new_limit_is_added_to_the_values_of_an_operator() {
-    let site = Site::open();
-    put(&site, "groups", json!({"groups": "*", "at_once": 7}));
-    assert_eq!(declare(&site, json!({"groups": [{"groups": "*", "at_once": 1, "in_order": true}]})), "kept");
-    assert_eq!(groups(&site), json!({"*": [7, true]}));
+    let api = ApiServer::open();
+    put(&api, "groups", json!({"groups": "*", "at_once": 7}));
+    assert_eq!(declare(&api, json!({"groups": [{"groups": "*", "at_once": 1, "in_order": true}]})), "kept");
+    assert_eq!(groups(&api), json!({"*": [7, true]}));
 }
 
 #[test]
 fn invalid_declaration_stores_none_of_the_others() {
-    let site = Site::open();
-    assert_eq!(declare(&site, json!({"limits": {"at_once": 1}})), "stored");
+    let api = ApiServer::open();
+    assert_eq!(declare(&api, json!({"limits": {"at_once": 1}})), "stored");
     for invalid in [json!({"groups": "a*b", "at_once": 1}), json!({"groups": "a", "dead_blocks": true})] {
         let body = json!({"limits": {"at_once": 2}, "groups": [{"groups": "*", "at_once": 1}, invalid]});
-        assert_eq!(site.post(DECLARE, body).status, 422);
+        assert_eq!(api.post(DECLARE, body).status, 422);
     }
-    assert_eq!((groups(&site), &site.get(&format!("{QUEUE}/limits"))["at_once"]), (json!({}), &json!(1)));
+    assert_eq!((groups(&api), &api.get(&format!("{QUEUE}/limits"))["at_once"]), (json!({}), &json!(1)));
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -3,27 +3,27 @@
 use serde_json::json;
 use windlass_tests::http::{Answer, send};
 
-use crate::http::support::{Site, now};
+use crate::http::support::{ApiServer, now};
 
-fn event(site: &Site, headers: &[(&str, &str)], body: &str) -> Answer {
-    send(site.server.http, "POST", "/api/v1/events?queue=events", headers, body.as_bytes())
+fn event(api: &ApiServer, headers: &[(&str, &str)], body: &str) -> Answer {
+    send(api.server.http, "POST", "/api/v1/events?queue=events", headers, body.as_bytes())
         .expect("the server responds")
 }
 
 #[test]
 fn structured_binary_and_batched_cloudevents_become_jobs() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let body = json!({"specversion": "1.0", "id": "a-1", "source": "/shop", "type": "order.placed", "subject": "17",
         "time": "2026-11-24T10:00:00Z", "data": {"cents": 12_345}, "partition": 7, "vip": true});
     let structured = [("Content-Type", "application/cloudevents+json; charset=utf-8")];
-    let first = event(&site, &structured, &body.to_string());
+    let first = event(&api, &structured, &body.to_string());
     assert_eq!(first.status, 201, "{}", first.body);
-    let again = event(&site, &structured, &body.to_string());
+    let again = event(&api, &structured, &body.to_string());
     assert_eq!(
         (again.status, &again.json()["jobs"][0]["duplicate_of"]),
         (200, &first.json()["jobs"][0]["id"])
     );
-    let job = site.take(json!({"queues": ["events"], "wait_ms": 0}));
+    let job = api.take(json!({"queues": ["events"], "wait_ms": 0}));
     assert_eq!((&job.job["kind"], &job.job["payload"]), (&json!("order.placed"), &json!({"cents": 12_345})));
     let headers = &job.job["headers"];
     for (name, value) in [
@@ -42,8 +42,8 @@ fn structured_binary_and_batched_cloudevents_become_jobs() {
         ("ce-source", "/caf%C3%A9"),
         ("ce-type", "note"),
     ];
-    assert_eq!(event(&site, &binary, "hello").status, 201);
-    let note = site.take(json!({"queues": ["events"], "wait_ms": 0}));
+    assert_eq!(event(&api, &binary, "hello").status, 201);
+    let note = api.take(json!({"queues": ["events"], "wait_ms": 0}));
     assert_eq!(note.job["payload"], json!({"content_type": "text/plain", "base64": "aGVsbG8="}));
     assert_eq!(note.job["headers"]["ce-source"], "/café");
     let batch = json!([
@@ -52,32 +52,32 @@ fn structured_binary_and_batched_cloudevents_become_jobs() {
         {"specversion": "1.0", "id": "c-3", "source": "s", "type": "t"},
     ]);
     let batched = [("Content-Type", "application/cloudevents-batch+json")];
-    let taken = event(&site, &batched, &batch.to_string());
+    let taken = event(&api, &batched, &batch.to_string());
     assert_eq!(
         (taken.status, taken.json()["jobs"].as_array().map(Vec::len)),
         (201, Some(3)),
         "{}",
         taken.body
     );
-    let all = site.fetch(json!({"queues": ["events"], "wait_ms": 0, "count": 10}));
+    let all = api.fetch(json!({"queues": ["events"], "wait_ms": 0, "count": 10}));
     let payloads: Vec<_> = all["jobs"].as_array().unwrap().iter().map(|job| job["payload"].clone()).collect();
     assert_eq!(payloads[0], json!({"content_type": "image/png", "base64": "AAEC"}));
     assert_eq!(payloads[1], json!({"content_type": "text/plain", "base64": "cGxhaW4="}));
     assert_eq!(payloads[2], json!(null));
-    assert_eq!(event(&site, &batched, "[]").status, 200);
+    assert_eq!(event(&api, &batched, "[]").status, 200);
 }
 
 /// The specification requires a server to preserve these attributes: <https://github.com/cloudevents/spec>.
 #[test]
 fn cloudevent_attributes_and_data_are_preserved() {
-    let site = Site::open();
-    let take = || site.take(json!({"queues": ["events"], "wait_ms": 0})).job;
+    let api = ApiServer::open();
+    let take = || api.take(json!({"queues": ["events"], "wait_ms": 0})).job;
     let structured = [("Content-Type", "Application/CloudEvents+JSON; charset=utf-8")];
     let traceparent = "00-0af7651916cd43dd8448eb211c80319c-b9c7c989f97918e1-01";
     let body = json!({"specversion": "1.0", "id": "a", "source": "s", "type": "t", "data": {"a": 1},
         "datacontenttype": "application/json; charset=utf-8", "dataschema": "/s", "dataclassification": "secret",
         "traceparent": traceparent, "tracestate": "rojo=1"});
-    let answer = event(&site, &structured, &body.to_string());
+    let answer = event(&api, &structured, &body.to_string());
     assert_eq!(answer.status, 201, "{}", answer.body);
     let job = take();
     assert_eq!(job["payload"], json!({"a": 1}));
@@ -91,14 +91,14 @@ fn cloudevent_attributes_and_data_are_preserved() {
         assert_eq!(job["headers"][name], value, "{}", job["headers"]);
     }
     let coded = json!({"specversion": "1.0", "id": "b", "source": "s", "type": "t", "data": null, "data_base64": "AAEC"});
-    assert_eq!(event(&site, &structured, &coded.to_string()).status, 201);
+    assert_eq!(event(&api, &structured, &coded.to_string()).status, 201);
     assert_eq!(take()["payload"], json!({"content_type": "application/octet-stream", "base64": "AAEC"}));
 
     let binary = |id: &str, media: &str, data: &str| {
         let mut headers =
             vec![("ce-specversion", "1.0"), ("ce-id", id), ("ce-source", "s"), ("ce-type", "\"a.b\"")];
         headers.extend((!media.is_empty()).then_some(("Content-Type", media)));
-        let answer = event(&site, &headers, data);
+        let answer = event(&api, &headers, data);
         assert_eq!(answer.status, 201, "{media}: {}", answer.body);
         let job = take();
         assert_eq!(job["kind"], "a.b", "a header value may be quoted");
@@ -119,7 +119,7 @@ fn cloudevent_attributes_and_data_are_preserved() {
 
 #[test]
 fn invalid_cloudevents_are_refused_and_enqueue_nothing() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let structured = [("Content-Type", "application/cloudevents+json")];
     let good = json!({"specversion": "1.0", "id": "1", "source": "s", "type": "t"});
     let without = |name: &str| {
@@ -150,30 +150,30 @@ fn invalid_cloudevents_are_refused_and_enqueue_nothing() {
         ("{".to_owned(), 400, "JSON"),
     ];
     for (body, status, part) in cases {
-        let answer = event(&site, &structured, &body);
+        let answer = event(&api, &structured, &body);
         assert_eq!(answer.status, status, "{body}: {}", answer.body);
         assert!(answer.json()["detail"].as_str().unwrap().contains(part), "{}", answer.body);
     }
-    assert_eq!(event(&site, &[("Content-Type", "application/json")], "{}").status, 415);
+    assert_eq!(event(&api, &[("Content-Type", "application/json")], "{}").status, 415);
     let mixed = format!("[{good},{}]", without("id"));
     let batched = [("Content-Type", "application/cloudevents-batch+json")];
-    let answer = event(&site, &batched, &mixed);
+    let answer = event(&api, &batched, &mixed);
     assert!(answer.status == 422 && answer.body.contains("event 1: "), "{}", answer.body);
-    assert_eq!(site.get("/api/v1/jobs")["jobs"], json!([]));
+    assert_eq!(api.get("/api/v1/jobs")["jobs"], json!([]));
 }
 
 #[test]
 fn job_list_accepts_filter_expressions() {
-    let site = Site::open();
+    let api = ApiServer::open();
     for n in 0..30 {
         let body = json!({"queue": if n % 2 == 0 { "even" } else { "odd" }, "kind": "k", "payload": {"user": {"id": n}},
             "tags": [format!("t{}", n % 3)], "priority": n % 5, "delay_ms": if n == 7 { 60_000 } else { 0 }});
-        site.enqueue(body);
+        api.enqueue(body);
     }
-    let dead = site.take(now_of("even"));
-    site.report(&dead, "fail", json!({"error": "Connection timed out", "outcome": "dead"}));
+    let dead = api.take(now_of("even"));
+    api.report(&dead, "fail", json!({"error": "Connection timed out", "outcome": "dead"}));
     let count = |filter: &str| {
-        let page = site.get(&format!("/api/v1/jobs?limit=1000&filter={}", encode(filter)));
+        let page = api.get(&format!("/api/v1/jobs?limit=1000&filter={}", encode(filter)));
         page["jobs"].as_array().unwrap().len()
     };
     assert_eq!(count(""), 30);
@@ -182,16 +182,16 @@ fn job_list_accepts_filter_expressions() {
     assert_eq!(count("args.user.id<10 tag:t0"), 4);
     assert_eq!(count("error:\"TIMED out\" attempt:1 queue:e*"), 1);
     assert_eq!(count("age>1h"), 0);
-    let page = site.get("/api/v1/jobs?queue=odd&limit=50&filter=args.user.id%3E20");
+    let page = api.get("/api/v1/jobs?queue=odd&limit=50&filter=args.user.id%3E20");
     assert_eq!((page["jobs"].as_array().unwrap().len(), page["next"].is_null()), (5, true), "{page}");
     assert_eq!(page["scanned"], 15, "the page reports that all jobs of the queue were scanned");
-    let wrong = site.ask("GET", "/api/v1/jobs?filter=kind:k%20stat:dead", &json!(null));
+    let wrong = api.ask("GET", "/api/v1/jobs?filter=kind:k%20stat:dead", &json!(null));
     let detail = wrong.json()["detail"].clone();
     assert_eq!(
         (wrong.status, &detail),
         (422, &json!("the filter: column 8: there is no field \"stat\"; did you mean \"state\"?"))
     );
-    assert_eq!(site.ask("GET", "/api/v1/jobs?filter=queue:nowhere", &json!(null)).status, 404);
+    assert_eq!(api.ask("GET", "/api/v1/jobs?filter=queue:nowhere", &json!(null)).status, 404);
 }
 
 fn now_of(queue: &str) -> serde_json::Value {

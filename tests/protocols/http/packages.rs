@@ -15,7 +15,7 @@ use windlass_tests::clients::{ready, root, run, virtual_environment};
 use windlass_tests::process::Process;
 use windlass_worker::{Client, Job, Message, Worker};
 
-use crate::http::support::Site;
+use crate::http::support::ApiServer;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 /// The worker of each language serves the queue of that name.
@@ -106,13 +106,13 @@ async fn check_messages(client: &Client, receipts: &mut mpsc::Receiver<String>) 
 #[tokio::test]
 #[ignore = "long"]
 async fn jobs_messages_and_idempotency_keys_pass_between_all_three_languages() -> Result<()> {
-    let (site, dir) = (Site::open(), tempfile::tempdir()?);
-    let url = format!("http://{}", site.server.http);
+    let (api, dir) = (ApiServer::open(), tempfile::tempdir()?);
+    let url = format!("http://{}", api.server.http);
     let Some(_peers) = ready("the packages", start_peers(dir.path(), &url)) else { return Ok(()) };
 
     let (receipt_sender, mut receipts) = mpsc::channel(16);
     let news_sender = receipt_sender.clone();
-    let peer = Worker::builder(site.server.address())
+    let peer = Worker::builder(api.server.address())
         .subscription("rust", ["news.*"])
         .handle(
             "greet",
@@ -124,7 +124,7 @@ async fn jobs_messages_and_idempotency_keys_pass_between_all_three_languages() -
         })
         .build()
         .start()?;
-    let collector = Worker::builder(site.server.address())
+    let collector = Worker::builder(api.server.address())
         .queues(["receipts"])
         .handle("greet", move |greet: Greet| {
             let sender = receipt_sender.clone();
@@ -133,7 +133,7 @@ async fn jobs_messages_and_idempotency_keys_pass_between_all_three_languages() -
         .build()
         .start()?;
 
-    let client = Client::connect(site.server.address()).await?;
+    let client = Client::connect(api.server.address()).await?;
     // A worker subscribes before it runs its first job, so the subscriptions exist after this step.
     check_jobs(&client).await?;
     check_idempotency_keys(&client).await?;

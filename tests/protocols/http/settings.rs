@@ -2,19 +2,19 @@
 
 use serde_json::{Value, json};
 
-use crate::http::support::Site;
+use crate::http::support::ApiServer;
 
 const SETTINGS: &str = "/api/v1/queues/mail/settings";
 
 #[track_caller]
-fn patch(site: &Site, change: &Value) {
-    let answer = site.ask("PATCH", SETTINGS, change);
+fn patch(api: &ApiServer, change: &Value) {
+    let answer = api.ask("PATCH", SETTINGS, change);
     assert_eq!(answer.status, 200, "{}", answer.body);
 }
 
 /// Returns the value, the source and the overridden declaration of each setting that somebody has set.
-fn sources(site: &Site) -> Value {
-    let all = site.get(SETTINGS)["sources"].take();
+fn sources(api: &ApiServer) -> Value {
+    let all = api.get(SETTINGS)["sources"].take();
     let set = all.as_array().expect("a list").iter().filter(|it| it["source"] != "default");
     set.map(|it| (it["name"].as_str().expect("a name"), json!([it["value"], it["source"], it["overridden"]])))
         .collect()
@@ -22,63 +22,63 @@ fn sources(site: &Site) -> Value {
 
 #[test]
 fn declaration_does_not_overwrite_an_operator_even_after_a_restart() {
-    let mut site = Site::open();
+    let mut api = ApiServer::open();
     let declaration = |n: u64| json!({"as_declaration": true, "at_once": n, "max_length": n, "retention": {"dead_ms": n * 1_000}});
-    patch(&site, &declaration(5));
-    patch(&site, &json!({"at_once": 2, "retention": {"dead_ms": null}}));
-    site.server.kill().unwrap();
-    site.server.restart().unwrap();
-    patch(&site, &declaration(9));
+    patch(&api, &declaration(5));
+    patch(&api, &json!({"at_once": 2, "retention": {"dead_ms": null}}));
+    api.server.kill().unwrap();
+    api.server.restart().unwrap();
+    patch(&api, &declaration(9));
     let expected = json!({
         "at_once": [2, "operator", 9],
         "max_length": [9, "declaration", null],
         "retention.dead_ms": [null, "operator", 9_000],
     });
-    assert_eq!(sources(&site), expected);
-    assert!(site.page("/queues/mail").contains("set by an operator; declared: 9"));
+    assert_eq!(sources(&api), expected);
+    assert!(api.page("/queues/mail").contains("set by an operator; declared: 9"));
 
     // A deployment adopts the operator's value, and is rolled back.
-    patch(&site, &declaration(2));
-    patch(&site, &declaration(9));
-    assert_eq!(sources(&site), expected);
+    patch(&api, &declaration(2));
+    patch(&api, &declaration(9));
+    assert_eq!(sources(&api), expected);
     let shown = std::process::Command::new(windlass_tests::process::binary())
         .args(["queue", "get", "mail"])
-        .env("WINDLASS_SERVER", site.server.address())
+        .env("WINDLASS_SERVER", api.server.address())
         .output()
         .unwrap();
     assert!(String::from_utf8_lossy(&shown.stdout).contains("operator (declared: 9)"), "{shown:?}");
 
     // The declared value gives the setting back to the application.
-    patch(&site, &json!({"at_once": 9}));
-    patch(&site, &declaration(7));
-    assert_eq!(sources(&site)["at_once"], json!([7, "declaration", null]));
+    patch(&api, &json!({"at_once": 9}));
+    patch(&api, &declaration(7));
+    assert_eq!(sources(&api)["at_once"], json!([7, "declaration", null]));
 }
 
 #[test]
 fn every_setting_can_be_declared_and_reset() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let mut change = json!({
         "paused": true, "at_once": 1, "rate": {"starts": 10, "per_ms": 1_000}, "max_length": 2, "max_bytes": 3,
         "group_by": "a.b", "events": ["dead"], "retention": {"finished_max": 4, "succeeded_ms": 5_000},
     });
     for declared in [9, 13] {
         change["as_declaration"] = true.into();
-        patch(&site, &change);
-        let set = sources(&site);
+        patch(&api, &change);
+        let set = sources(&api);
         let kinds: Vec<_> = set.as_object().unwrap().values().map(|it| it[1].as_str().unwrap()).collect();
         assert_eq!(kinds, vec!["declaration"; declared], "{set}");
         change.as_object_mut().unwrap().values_mut().for_each(|value| *value = Value::Null);
     }
-    assert_eq!(site.get(SETTINGS)["retention"]["finished_max"], 1_000);
+    assert_eq!(api.get(SETTINGS)["retention"]["finished_max"], 1_000);
 }
 
 #[test]
 fn settings_can_be_sent_back_and_a_deletion_removes_the_declaration() {
-    let site = Site::open();
-    patch(&site, &json!({"as_declaration": true, "at_once": 5}));
-    patch(&site, &site.get(SETTINGS));
-    assert_eq!(sources(&site), json!({"at_once": [5, "declaration", null]}));
-    assert_eq!(site.ask("DELETE", "/api/v1/queues/mail", &Value::Null).status, 200);
-    site.enqueue(json!({"kind": "k", "queue": "mail"}));
-    assert_eq!(sources(&site), json!({}));
+    let api = ApiServer::open();
+    patch(&api, &json!({"as_declaration": true, "at_once": 5}));
+    patch(&api, &api.get(SETTINGS));
+    assert_eq!(sources(&api), json!({"at_once": [5, "declaration", null]}));
+    assert_eq!(api.ask("DELETE", "/api/v1/queues/mail", &Value::Null).status, 200);
+    api.enqueue(json!({"kind": "k", "queue": "mail"}));
+    assert_eq!(sources(&api), json!({}));
 }

@@ -11,21 +11,21 @@ use windlass_tests::process::Server;
 pub(crate) const LEASE_MS: u64 = 3_000;
 
 /// A server process with its temporary data directory.
-pub(crate) struct Site {
+pub(crate) struct ApiServer {
     pub(crate) server: Server,
     // Declared last, so that the server is dropped first.
     _dir: tempfile::TempDir,
 }
 
-impl Site {
-    pub(crate) fn open() -> Site {
-        Site::with(&["--lease", "3s", "--heartbeat", "500ms", "--grace", "6s"])
+impl ApiServer {
+    pub(crate) fn open() -> ApiServer {
+        ApiServer::with(&["--lease", "3s", "--heartbeat", "500ms", "--grace", "6s"])
     }
 
-    pub(crate) fn with(flags: &[&str]) -> Site {
+    pub(crate) fn with(flags: &[&str]) -> ApiServer {
         let dir = tempfile::tempdir().expect("a temporary directory");
         let server = Server::start(dir.path(), flags).expect("the server starts");
-        Site { server, _dir: dir }
+        ApiServer { server, _dir: dir }
     }
 
     pub(crate) fn ask(&self, method: &str, path: &str, body: &Value) -> Answer {

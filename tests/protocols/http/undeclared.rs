@@ -4,12 +4,12 @@ use serde_json::{Value, json};
 use windlass_core::access::Need;
 use windlass_dashboard::{Gate, ROUTES, RouteMethod};
 
-use crate::http::support::Site;
+use crate::http::support::ApiServer;
 
 #[test]
 fn every_route_refuses_an_unknown_parameter_or_body() {
-    let site = Site::open();
-    let document = site.get("/api/v1/openapi.json");
+    let api = ApiServer::open();
+    let document = api.get("/api/v1/openapi.json");
     let mut checked = 0;
     for route in ROUTES.iter().filter(|route| route.path.starts_with("/api/v1")) {
         let path = route.path.replace("{id}", "01890a5d-ac96-774b-bcce-b302099a8057");
@@ -17,7 +17,7 @@ fn every_route_refuses_an_unknown_parameter_or_body() {
             (route.verb.name(), path.replace("{failure}", "0123456789abcdef").replace(['{', '}'], ""));
         let operation = &document["paths"][route.path][method.to_lowercase()];
         let refused = |path: &str, body: Value, word: &str| {
-            let answer = site.ask(method, path, &body);
+            let answer = api.ask(method, path, &body);
             assert!(answer.status == 400 && answer.body.contains(word), "{method} {path}: {}", answer.body);
         };
         let may_have_any_body = route.verb == RouteMethod::Get || route.gate == Gate::Needs(Need::Work);
@@ -32,33 +32,33 @@ fn every_route_refuses_an_unknown_parameter_or_body() {
 
 #[test]
 fn option_in_the_wrong_place_deletes_nothing_and_the_error_names_the_right_one() {
-    let site = Site::open();
-    let dead = site.failed("q", "mail", "no", "dead");
+    let api = ApiServer::open();
+    let dead = api.failed("q", "mail", "no", "dead");
     for (method, path, body, advice) in [
         ("POST", "/api/v1/queues/q/dead/delete", json!({"kind": "other"}), "parameters are kind"),
         ("DELETE", "/api/v1/queues/q", json!({"if_empty": true}), "if_empty, running"),
         ("POST", "/api/v1/queues/q/purge?all=false", json!({"all": true}), "in its body"),
     ] {
-        let answer = site.ask(method, path, &body);
+        let answer = api.ask(method, path, &body);
         assert!(answer.status == 400 && answer.body.contains(advice), "{path}: {}", answer.body);
     }
-    assert_eq!(site.job(&dead)["state"], "dead");
+    assert_eq!(api.job(&dead)["state"], "dead");
 }
 
 #[test]
 fn empty_bodies_and_cache_busters_are_accepted() {
-    let site = Site::open();
-    assert_eq!(site.ask("POST", "/api/v1/jobs?_source=cron", &json!({"kind": "k"})).status, 201);
-    assert_eq!(site.ask("POST", "/api/v1/queues/default/dead/delete?_=17&kind=k", &Value::Null).status, 200);
+    let api = ApiServer::open();
+    assert_eq!(api.ask("POST", "/api/v1/jobs?_source=cron", &json!({"kind": "k"})).status, 201);
+    assert_eq!(api.ask("POST", "/api/v1/queues/default/dead/delete?_=17&kind=k", &Value::Null).status, 200);
     for body in [json!({}), json!(""), Value::Null] {
-        assert_eq!(site.ask("POST", "/api/v1/queues/default/pause?_=17", &body).status, 200, "{body}");
+        assert_eq!(api.ask("POST", "/api/v1/queues/default/pause?_=17", &body).status, 200, "{body}");
     }
 }
 
 #[test]
 fn only_remarks_in_a_body_are_ignored() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k"}));
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k"}));
     for (path, body, status) in [
         ("queues/default/pause".to_owned(), json!({"reason": "deployment"}), 200),
         ("jobs?queue=mail&delay_ms=3600000".to_owned(), json!({"kind": "k"}), 400),
@@ -67,6 +67,6 @@ fn only_remarks_in_a_body_are_ignored() {
         ("queues/default/dead/delete".to_owned(), json!({"older_than": "1d"}), 400),
         (format!("jobs/{id}/cancel"), json!({"reason": "duplicate"}), 200),
     ] {
-        assert_eq!(site.ask("POST", &format!("/api/v1/{path}"), &body).status, status, "{path} {body}");
+        assert_eq!(api.ask("POST", &format!("/api/v1/{path}"), &body).status, status, "{path} {body}");
     }
 }

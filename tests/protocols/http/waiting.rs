@@ -10,53 +10,53 @@ use windlass_tests::http::{get, post};
 use windlass_tests::process::{Server, Setting};
 use windlass_tests::wait::until_blocking;
 
-use crate::http::support::{Site, now};
+use crate::http::support::{ApiServer, now};
 
 const TIMEOUT: Duration = Duration::from_secs(60);
 const UNKNOWN: &str = "01890a5d-ac96-774b-bcce-b302099a8057";
 
-fn wait_for(site: &Site, ids: &[String], timeout_ms: u64) -> Value {
+fn wait_for(api: &ApiServer, ids: &[String], timeout_ms: u64) -> Value {
     let jobs: Vec<_> = ids.iter().map(|id| json!({"id": id, "queue": "default"})).collect();
-    let answer = site.post("/api/v1/jobs/wait", json!({"jobs": jobs, "timeout_ms": timeout_ms}));
+    let answer = api.post("/api/v1/jobs/wait", json!({"jobs": jobs, "timeout_ms": timeout_ms}));
     assert_eq!(answer.status, 200, "{}", answer.body);
     answer.json()
 }
 
 #[test]
 fn one_request_waits_for_many_jobs_and_returns_those_that_have_ended() {
-    let site = Site::open();
-    let batch = site.post("/api/v1/jobs/batch", json!({"jobs": vec![json!({"kind": "k"}); 1_000]})).json();
+    let api = ApiServer::open();
+    let batch = api.post("/api/v1/jobs/batch", json!({"jobs": vec![json!({"kind": "k"}); 1_000]})).json();
     let id_of = |job: &Value| job["id"].as_str().unwrap().to_owned();
     let mut ids: Vec<_> = batch["jobs"].as_array().unwrap().iter().map(id_of).collect();
-    assert_eq!(wait_for(&site, &ids, 0), json!({"jobs": [], "errors": []}));
+    assert_eq!(wait_for(&api, &ids, 0), json!({"jobs": [], "errors": []}));
     let ended = std::thread::scope(|scope| {
-        let waiting = scope.spawn(|| wait_for(&site, &ids, 60_000));
-        site.report(&site.take(now()), "ack", json!({"result": 7}));
+        let waiting = scope.spawn(|| wait_for(&api, &ids, 60_000));
+        api.report(&api.take(now()), "ack", json!({"result": 7}));
         waiting.join().unwrap()
     });
     assert_eq!(ended["jobs"].as_array().map(Vec::len), Some(1), "{ended}");
     assert_eq!((id_of(&ended["jobs"][0]), &ended["jobs"][0]["result"]), (ids[0].clone(), &json!(7)));
 
     ids[1] = UNKNOWN.to_owned();
-    let ended = wait_for(&site, &ids, 0);
+    let ended = wait_for(&api, &ids, 0);
     assert_eq!((id_of(&ended["jobs"][0]), id_of(&ended["errors"][0])), (ids[0].clone(), ids[1].clone()));
     assert_eq!(ended["errors"][0]["code"], "not_found");
-    let without_queue = site.post("/api/v1/jobs/wait", json!({"jobs": [{"id": ids[0]}]})).json();
+    let without_queue = api.post("/api/v1/jobs/wait", json!({"jobs": [{"id": ids[0]}]})).json();
     assert_eq!(without_queue["jobs"][0]["state"], "succeeded");
     for count in [0, 1_001] {
         let jobs = vec![json!({"id": UNKNOWN}); count];
-        assert_eq!(site.post("/api/v1/jobs/wait", json!({"jobs": jobs})).status, 422);
+        assert_eq!(api.post("/api/v1/jobs/wait", json!({"jobs": jobs})).status, 422);
     }
 }
 
 #[test]
 fn response_with_large_results_has_the_jobs_that_ended_first() {
-    let site = Site::open();
-    let ids: Vec<_> = (0..8).map(|_| site.enqueue(json!({"kind": "k", "retention_ms": 600_000}))).collect();
+    let api = ApiServer::open();
+    let ids: Vec<_> = (0..8).map(|_| api.enqueue(json!({"kind": "k", "retention_ms": 600_000}))).collect();
     for _ in &ids {
-        site.report(&site.take(now()), "ack", json!({"result": "x".repeat(1_000_000)}));
+        api.report(&api.take(now()), "ack", json!({"result": "x".repeat(1_000_000)}));
     }
-    let ended = wait_for(&site, &Vec::from_iter(ids.iter().rev().cloned()), 0);
+    let ended = wait_for(&api, &Vec::from_iter(ids.iter().rev().cloned()), 0);
     let ended = ended["jobs"].as_array().unwrap().iter().map(|job| job["id"].as_str().unwrap());
     assert_eq!(Vec::from_iter(ended), ids[..5]);
 }
@@ -93,29 +93,29 @@ fn waits_leave_connections_for_probes_and_workers_and_end_with_their_client() ->
 
 #[test]
 fn name_in_base64_reaches_the_same_queue_as_a_percent_encoded_one() {
-    let site = Site::open();
+    let api = ApiServer::open();
     for (queue, encoded) in [("team/mail", "dGVhbS9tYWls"), ("a/../b", "YS8uLi9i")] {
-        site.enqueue(json!({"kind": "k", "queue": queue}));
-        assert_eq!(site.get(&format!("/n/default/api/v1/queues/+base64/{encoded}"))["queue"]["name"], queue);
+        api.enqueue(json!({"kind": "k", "queue": queue}));
+        assert_eq!(api.get(&format!("/n/default/api/v1/queues/+base64/{encoded}"))["queue"]["name"], queue);
     }
 }
 
 #[test]
 fn passed_deadline_is_ordered_before_a_later_signal_and_after_an_earlier_one() {
-    let site = Site::open();
+    let api = ApiServer::open();
     for (signal_first, wait) in [json!({"name": "paid"}), json!({"name": "first", "signals": ["paid"]})]
         .into_iter()
         .flat_map(|wait| [(true, wait.clone()), (false, wait)])
     {
-        let id = site.enqueue(json!({"kind": "order"}));
+        let id = api.enqueue(json!({"kind": "order"}));
         let steps = format!("/api/v1/jobs/{id}/steps");
-        site.post(&format!("/api/v1/jobs/{id}/signals/paid"), json!(1));
-        let paid_at = site.get(&steps)["steps"][0]["at"].as_u64().expect("a time");
-        let lease = site.fetch(json!({"queues": ["default"]}))["jobs"][0]["lease"].take();
+        api.post(&format!("/api/v1/jobs/{id}/signals/paid"), json!(1));
+        let paid_at = api.get(&steps)["steps"][0]["at"].as_u64().expect("a time");
+        let lease = api.fetch(json!({"queues": ["default"]}))["jobs"][0]["lease"].take();
         let until = if signal_first { paid_at + 1 } else { paid_at - 1 };
-        while site.get("/api/v1/time")["now_ms"].as_u64() <= Some(paid_at + 1) {}
+        while api.get("/api/v1/time")["now_ms"].as_u64() <= Some(paid_at + 1) {}
         let waits = json!({"lease": lease, "waits": [wait, {"name": "deadline", "until_ms": until}]});
-        let ended = site.post(&format!("/api/v1/jobs/{id}/waits"), waits).json()["ended"].take();
+        let ended = api.post(&format!("/api/v1/jobs/{id}/waits"), waits).json()["ended"].take();
         let deadline = &ended[usize::from(signal_first)];
         assert_eq!(
             (&deadline["name"], &deadline["deadline"]),
@@ -123,14 +123,14 @@ fn passed_deadline_is_ordered_before_a_later_signal_and_after_an_earlier_one() {
             "{ended}"
         );
         // A later run finds the same times.
-        assert!(site.get(&steps)["steps"].as_array().expect("a list").contains(deadline));
+        assert!(api.get(&steps)["steps"].as_array().expect("a list").contains(deadline));
     }
 }
 
 #[test]
 fn duplicate_says_whether_its_idempotency_key_was_used_with_another_payload() {
-    let site = Site::open();
-    assert_eq!(site.ask("PUT", "/api/v1/subscriptions/ledger", &json!({"topics": ["paid"]})).status, 200);
+    let api = ApiServer::open();
+    assert_eq!(api.ask("PUT", "/api/v1/subscriptions/ledger", &json!({"topics": ["paid"]})).status, 200);
     let cases = [
         ((json!({"a": 1}), None), (json!({"a": 1}), None), false),
         ((json!({"a": 1}), None), (json!({"a": 2}), None), true),
@@ -146,39 +146,39 @@ fn duplicate_says_whether_its_idempotency_key_was_used_with_another_payload() {
             let headers = digest.map_or(json!({}), |digest| json!({"windlass-payload-digest": digest}));
             json!({"kind": "pay", "id": id, "payload": payload, "headers": headers})
         });
-        let [_, again] = jobs.clone().map(|job| site.post("/api/v1/jobs", job));
+        let [_, again] = jobs.clone().map(|job| api.post("/api/v1/jobs", job));
         assert_eq!(again.json()["duplicate_of"], id);
         assert_eq!(again.json()["other_payload"] == true, differs, "case {n}");
 
-        let [_, again] = jobs.map(|job| site.post("/api/v1/messages/paid", job));
+        let [_, again] = jobs.map(|job| api.post("/api/v1/messages/paid", job));
         assert_eq!(again.status, if differs { 422 } else { 201 }, "case {n}: {}", again.body);
     }
 }
 
 #[test]
 fn duplicate_names_the_other_kind_that_has_used_a_chosen_id() {
-    let site = Site::open();
+    let api = ApiServer::open();
     for id in ["01890a5d-ac96-874b-bcce-b302099a8057", "01890a5d-ac96-474b-bcce-b302099a8057"] {
-        site.enqueue(json!({"kind": "receipt", "id": id}));
+        api.enqueue(json!({"kind": "receipt", "id": id}));
         let jobs = json!([{"kind": "new"}, {"kind": "invoice", "id": id}]);
-        let batch = site.post("/api/v1/jobs/batch", json!({"jobs": jobs})).json();
+        let batch = api.post("/api/v1/jobs/batch", json!({"jobs": jobs})).json();
         assert_eq!(batch["jobs"][1], json!({"id": id, "duplicate_of": id, "other_kind": "receipt"}));
-        let again = site.post("/api/v1/jobs", json!({"kind": "receipt", "id": id})).json();
+        let again = api.post("/api/v1/jobs", json!({"kind": "receipt", "id": id})).json();
         assert_eq!(again, json!({"id": id, "duplicate_of": id}));
     }
 }
 
 #[test]
 fn refused_wait_names_the_limit_of_its_job() {
-    let site = Site::open();
-    let id = site.post("/api/v1/jobs", json!({"kind": "k"})).json()["id"].as_str().unwrap().to_owned();
-    let wait = || site.ask("GET", &format!("/api/v1/jobs/{id}/wait"), &Value::Null);
+    let api = ApiServer::open();
+    let id = api.post("/api/v1/jobs", json!({"kind": "k"})).json()["id"].as_str().unwrap().to_owned();
+    let wait = || api.ask("GET", &format!("/api/v1/jobs/{id}/wait"), &Value::Null);
     std::thread::scope(|scope| {
         let waits = [(); 65].map(|()| scope.spawn(wait));
         until_blocking("a wait is refused", TIMEOUT, || {
             waits.iter().any(ScopedJoinHandle::is_finished).then_some(())
         });
-        site.report(&site.take(now()), "ack", json!({}));
+        api.report(&api.take(now()), "ack", json!({}));
         let answers = waits.into_iter().map(|it| it.join().unwrap());
         let refusals: Vec<_> = answers.filter(|it| it.status != 200).map(|it| it.body).collect();
         assert!(refusals.len() == 1 && refusals[0].contains("the limit for one job is 64"), "{refusals:?}");

@@ -9,54 +9,54 @@ use serde_json::json;
 use windlass_core::limits::WORKER_QUEUES_MAX;
 use windlass_tests::http::send;
 
-use crate::http::support::{Job, LEASE_MS, Site, now};
+use crate::http::support::{ApiServer, Job, LEASE_MS, now};
 
 #[test]
 fn http_worker_fetches_runs_and_acknowledges_a_job() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let body =
         json!({"queue": "mail", "kind": "send", "payload": {"n": 1}, "tags": ["vip"], "headers": {"a": "b"}});
-    let id = site.enqueue(body);
-    let job = site.take(json!({"queues": ["mail"], "wait_ms": 0, "name": "curl", "kinds": ["send"]}));
+    let id = api.enqueue(body);
+    let job = api.take(json!({"queues": ["mail"], "wait_ms": 0, "name": "curl", "kinds": ["send"]}));
     assert_eq!((job.id(), &job.job["payload"], &job.job["attempt"]), (&*id, &json!({"n": 1}), &json!(1)));
     assert_eq!((&job.job["tags"], &job.job["headers"]), (&json!(["vip"]), &json!({"a": "b"})));
-    let workers = site.workers();
+    let workers = api.workers();
     assert_eq!(
         (workers.len(), &workers[0]["name"], &workers[0]["running_count"]),
         (1, &json!("curl"), &json!(1))
     );
-    let progress = site.report(&job, "progress", json!({"percent": 40, "message": "half"}));
+    let progress = api.report(&job, "progress", json!({"percent": 40, "message": "half"}));
     assert_eq!((progress.status, &progress.json()["state"]), (200, &json!("held")), "{}", progress.body);
-    assert_eq!(site.job(&id)["progress"], json!([40, "half"]));
-    let ack = site.report(&job, "ack", json!({"result": {"big": 9_007_199_254_740_993_u64}}));
+    assert_eq!(api.job(&id)["progress"], json!([40, "half"]));
+    let ack = api.report(&job, "ack", json!({"result": {"big": 9_007_199_254_740_993_u64}}));
     assert_eq!(ack.status, 200, "{}", ack.body);
-    let done = site.job(&id);
+    let done = api.job(&id);
     assert_eq!(
         (&done["state"], &done["result"]),
         (&json!("succeeded"), &json!({"big": 9_007_199_254_740_993_u64}))
     );
-    let again = site.report(&job, "ack", json!({}));
+    let again = api.report(&job, "ack", json!({}));
     assert_eq!((again.status, &again.json()["code"]), (409, &json!("stale_lease")));
 }
 
 #[test]
 fn fetch_waits_for_a_job_or_returns_empty_on_timeout() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let began = Instant::now();
-    let empty = site.fetch(json!({"wait_ms": 300}));
+    let empty = api.fetch(json!({"wait_ms": 300}));
     assert_eq!(empty["jobs"], json!([]));
     assert!(began.elapsed() >= Duration::from_millis(300));
     std::thread::scope(|scope| {
         let waiting = scope.spawn(|| {
-            let job = site.take(json!({"queues": ["a", "b"], "wait_ms": 20_000}));
+            let job = api.take(json!({"queues": ["a", "b"], "wait_ms": 20_000}));
             (job.id().to_owned(), Instant::now())
         });
         // The fetch must be waiting before the job is enqueued.
-        while site.workers().iter().all(|worker| worker["queues"] != json!([["a", 1], ["b", 1]])) {
+        while api.workers().iter().all(|worker| worker["queues"] != json!([["a", 1], ["b", 1]])) {
             std::thread::sleep(Duration::from_millis(10));
         }
         let enqueued = Instant::now();
-        let id = site.enqueue(json!({"kind": "k", "queue": "b"}));
+        let id = api.enqueue(json!({"kind": "k", "queue": "b"}));
         let (got, at) = waiting.join().expect("the task does not panic");
         assert_eq!(got, id);
         assert!(at.duration_since(enqueued) < Duration::from_secs(2), "{:?}", at.duration_since(enqueued));
@@ -65,14 +65,14 @@ fn fetch_waits_for_a_job_or_returns_empty_on_timeout() {
 
 #[test]
 fn fail_snooze_and_release_requests_each_set_the_expected_job_state() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let run = |verb: &str, body| {
-        let id = site.enqueue(json!({"kind": "k", "max_attempts": 5}));
-        let job = site.take(now());
-        let answer = site.report(&job, verb, body);
+        let id = api.enqueue(json!({"kind": "k", "max_attempts": 5}));
+        let job = api.take(now());
+        let answer = api.report(&job, verb, body);
         assert_eq!(answer.status, 200, "{verb}: {}", answer.body);
-        let shown = site.job(&id);
-        let removed = site.ask("DELETE", &format!("/api/v1/jobs/{id}"), &json!(null));
+        let shown = api.job(&id);
+        let removed = api.ask("DELETE", &format!("/api/v1/jobs/{id}"), &json!(null));
         assert_eq!(removed.status, 200);
         shown
     };
@@ -87,9 +87,9 @@ fn fail_snooze_and_release_requests_each_set_the_expected_job_state() {
 
 #[test]
 fn invalid_worker_requests_are_refused_and_change_nothing() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k"}));
-    let job = site.take(now());
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k"}));
+    let job = api.take(now());
     let cases = [
         ("ack", json!({"lease": "nonsense"}), 422, "invalid"),
         ("ack", json!({"leese": "x"}), 422, "invalid"),
@@ -100,7 +100,7 @@ fn invalid_worker_requests_are_refused_and_change_nothing() {
         ("heartbeat", json!({"lease": "1.1.00000000000000000000000000000000.default"}), 409, "stale_lease"),
     ];
     for (verb, body, status, code) in cases {
-        let answer = site.post(&format!("/api/v1/jobs/{id}/{verb}"), body.clone());
+        let answer = api.post(&format!("/api/v1/jobs/{id}/{verb}"), body.clone());
         assert_eq!(
             (answer.status, &answer.json()["code"]),
             (status, &json!(code)),
@@ -111,68 +111,68 @@ fn invalid_worker_requests_are_refused_and_change_nothing() {
     let too_much =
         [json!({"count": 0}), json!({"wait_ms": 60_000}), json!({"lease_ms": 1}), json!({"queues": []})];
     for body in too_much {
-        assert_eq!(site.post("/api/v1/fetch", body.clone()).status, 422, "{body}");
+        assert_eq!(api.post("/api/v1/fetch", body.clone()).status, 422, "{body}");
     }
-    assert_eq!(site.post("/api/v1/fetch", json!({"weights": {"other": 2}})).status, 422);
-    assert_eq!(site.job(&id)["state"], "running");
-    assert_eq!(site.report(&job, "ack", json!({})).status, 200);
+    assert_eq!(api.post("/api/v1/fetch", json!({"weights": {"other": 2}})).status, 422);
+    assert_eq!(api.job(&id)["state"], "running");
+    assert_eq!(api.report(&job, "ack", json!({})).status, 200);
 }
 
 #[test]
 fn worker_receives_only_jobs_that_it_has_a_handler_for() {
-    let site = Site::open();
-    let newer = site.enqueue(json!({"kind": "newer", "max_attempts": 1}));
-    let known = site.enqueue(json!({"kind": "known"}));
-    let job = site.take(json!({"wait_ms": 20_000, "kinds": ["known"]}));
-    assert_eq!((job.id(), site.report(&job, "ack", json!({})).status), (&*known, 200));
-    assert_eq!(site.fetch(json!({"wait_ms": 300, "kinds": ["known"]}))["jobs"], json!([]));
-    let waits = site.job(&newer);
+    let api = ApiServer::open();
+    let newer = api.enqueue(json!({"kind": "newer", "max_attempts": 1}));
+    let known = api.enqueue(json!({"kind": "known"}));
+    let job = api.take(json!({"wait_ms": 20_000, "kinds": ["known"]}));
+    assert_eq!((job.id(), api.report(&job, "ack", json!({})).status), (&*known, 200));
+    assert_eq!(api.fetch(json!({"wait_ms": 300, "kinds": ["known"]}))["jobs"], json!([]));
+    let waits = api.job(&newer);
     assert_eq!((&waits["state"], &waits["attempt"]), (&json!("ready"), &json!(0)), "{waits}");
     assert_eq!(waits["reason"], "no worker of queue default has a handler for the kind newer");
-    let new = site.take(json!({"wait_ms": 20_000, "kinds": ["known", "newer"]}));
+    let new = api.take(json!({"wait_ms": 20_000, "kinds": ["known", "newer"]}));
     assert_eq!((new.id(), &new.job["attempt"]), (&*newer, &json!(1)));
 }
 
 #[test]
 fn fetch_accepts_topic_patterns_in_its_list_of_job_kinds() {
-    let site = Site::open();
-    site.enqueue(json!({"kind": "orders.eu.paid"}));
-    let created = site.enqueue(json!({"kind": "orders.eu.created"}));
+    let api = ApiServer::open();
+    api.enqueue(json!({"kind": "orders.eu.paid"}));
+    let created = api.enqueue(json!({"kind": "orders.eu.created"}));
     let fetch = json!({"wait_ms": 0, "kinds": ["orders.*.created"]});
-    assert_eq!(site.take(fetch.clone()).id(), created);
-    assert_eq!(site.fetch(fetch)["jobs"], json!([]));
+    assert_eq!(api.take(fetch.clone()).id(), created);
+    assert_eq!(api.fetch(fetch)["jobs"], json!([]));
 }
 
 #[test]
 fn job_is_delivered_only_to_a_worker_that_has_its_required_labels() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k", "needs": ["gpu", "eu"]}));
-    assert_eq!(site.fetch(json!({"wait_ms": 300}))["jobs"], json!([]));
-    assert_eq!(site.fetch(json!({"wait_ms": 300, "labels": ["eu"]}))["jobs"], json!([]));
-    let job = site.take(json!({"wait_ms": 20_000, "labels": ["eu", "gpu", "linux"], "client": "curl"}));
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k", "needs": ["gpu", "eu"]}));
+    assert_eq!(api.fetch(json!({"wait_ms": 300}))["jobs"], json!([]));
+    assert_eq!(api.fetch(json!({"wait_ms": 300, "labels": ["eu"]}))["jobs"], json!([]));
+    let job = api.take(json!({"wait_ms": 20_000, "labels": ["eu", "gpu", "linux"], "client": "curl"}));
     assert_eq!((job.id(), &job.job["attempt"]), (&*id, &json!(1)));
-    assert!(site.workers().iter().any(|worker| worker["client"] == "curl (eu, gpu, linux)"));
-    assert_eq!(site.report(&job, "ack", json!({})).status, 200);
-    assert_eq!(site.post("/api/v1/fetch", json!({"labels": ["a b"]})).status, 422);
-    assert_eq!(site.post("/api/v1/jobs", json!({"kind": "k", "needs": ["a b"]})).status, 422);
+    assert!(api.workers().iter().any(|worker| worker["client"] == "curl (eu, gpu, linux)"));
+    assert_eq!(api.report(&job, "ack", json!({})).status, 200);
+    assert_eq!(api.post("/api/v1/fetch", json!({"labels": ["a b"]})).status, 422);
+    assert_eq!(api.post("/api/v1/jobs", json!({"kind": "k", "needs": ["a b"]})).status, 422);
 }
 
 #[test]
 fn throttling_a_job_delays_its_group_but_not_other_groups() {
-    let site = Site::open();
-    let enqueue = |group: &str| site.enqueue(json!({"kind": "k", "group": group}));
+    let api = ApiServer::open();
+    let enqueue = |group: &str| api.enqueue(json!({"kind": "k", "group": group}));
     let first = enqueue("acme");
-    let job = site.take(now());
+    let job = api.take(now());
     let (second, other) = (enqueue("acme"), enqueue("other"));
     let begun = Instant::now();
-    assert_eq!(site.report(&job, "snooze", json!({"delay_ms": 2_000, "throttle": true})).status, 200);
-    assert_eq!(site.take(now()).id(), other);
-    assert_eq!(site.fetch(now())["jobs"], json!([]), "{}", site.job(&second));
-    let groups = site.get("/api/v1/queues/default/groups");
+    assert_eq!(api.report(&job, "snooze", json!({"delay_ms": 2_000, "throttle": true})).status, 200);
+    assert_eq!(api.take(now()).id(), other);
+    assert_eq!(api.fetch(now())["jobs"], json!([]), "{}", api.job(&second));
+    let groups = api.get("/api/v1/queues/default/groups");
     let acme = groups["groups"].as_array().and_then(|all| all.iter().find(|group| group["group"] == "acme"));
     assert!(acme.is_some_and(|group| group["throttled_until"].is_u64()), "{groups}");
     let wait = json!({"wait_ms": 20_000});
-    let mut again = [site.take(wait.clone()), site.take(wait)];
+    let mut again = [api.take(wait.clone()), api.take(wait)];
     assert!(begun.elapsed() >= Duration::from_millis(2_000), "{:?}", begun.elapsed());
     again.sort_by_key(|job| job.id() != first);
     assert_eq!([again[0].id(), again[1].id()], [first, second]);
@@ -183,17 +183,17 @@ fn throttling_a_job_delays_its_group_but_not_other_groups() {
 /// work.
 #[test]
 fn report_with_malformed_fields_still_finishes_the_attempt() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let report = |verb: &str, rest: &str| {
-        let id = site.enqueue(json!({"kind": "k", "max_attempts": 1}));
-        let job = site.take(now());
+        let id = api.enqueue(json!({"kind": "k", "max_attempts": 1}));
+        let job = api.take(now());
         let body = format!("{{\"lease\": {}, {rest}}}", job.job["lease"]);
         let path = format!("/api/v1/jobs/{id}/{verb}");
         let headers = [("Content-Type", "application/json")];
         let answer =
-            send(site.server.http, "POST", &path, &headers, body.as_bytes()).expect("the server responds");
+            send(api.server.http, "POST", &path, &headers, body.as_bytes()).expect("the server responds");
         assert_eq!(answer.status, 200, "{verb}: {}", answer.body);
-        site.job(&id)
+        api.job(&id)
     };
     let large = "x".repeat(1024 * 1024 + 1);
     let huge = large.repeat(20);
@@ -217,21 +217,21 @@ fn report_with_malformed_fields_still_finishes_the_attempt() {
 
 #[test]
 fn worker_that_dies_during_a_fetch_counts_as_lost() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k"}));
-    let job = site.take(now());
-    site.fetch(json!({"wait_ms": 500, "worker": job.worker}));
-    let ready = site.until(&id, "ready", Duration::from_secs(30));
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k"}));
+    let job = api.take(now());
+    api.fetch(json!({"wait_ms": 500, "worker": job.worker}));
+    let ready = api.until(&id, "ready", Duration::from_secs(30));
     assert_eq!(ready["crashes"], 1, "{ready}");
 }
 
 #[test]
 fn unresponsive_worker_loses_its_job_and_its_late_report_is_refused() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k"}));
-    let silent = site.take(json!({"wait_ms": 0, "name": "silent"}));
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k"}));
+    let silent = api.take(json!({"wait_ms": 0, "name": "silent"}));
     let began = Instant::now();
-    let other = site.take(json!({"wait_ms": 20_000, "name": "other"}));
+    let other = api.take(json!({"wait_ms": 20_000, "name": "other"}));
     let took = began.elapsed();
     assert_eq!((other.id(), &other.job["attempt"]), (&*id, &json!(1)));
     assert!(
@@ -239,100 +239,100 @@ fn unresponsive_worker_loses_its_job_and_its_late_report_is_refused() {
         "{took:?}"
     );
     for verb in ["ack", "fail", "heartbeat", "release"] {
-        assert_eq!(site.report(&silent, verb, json!({})).status, 409, "{verb}");
+        assert_eq!(api.report(&silent, verb, json!({})).status, 409, "{verb}");
     }
-    assert_eq!(site.report(&other, "ack", json!({})).status, 200);
-    let history = site.job(&id)["attempts"].clone();
+    assert_eq!(api.report(&other, "ack", json!({})).status, 200);
+    let history = api.job(&id)["attempts"].clone();
     assert_eq!((&history[0]["outcome"], &history[1]["outcome"]), (&json!("lost"), &json!("succeeded")));
     assert!(history[0]["error"].as_str().unwrap().contains("silent"), "{history}");
     // Inactive workers are removed from the list.
     let end = Instant::now() + Duration::from_secs(10);
-    while !site.workers().is_empty() {
-        assert!(Instant::now() < end, "{:?}", site.workers());
+    while !api.workers().is_empty() {
+        assert!(Instant::now() < end, "{:?}", api.workers());
         std::thread::sleep(Duration::from_millis(50));
     }
 }
 
 #[test]
 fn job_is_redelivered_if_the_fetch_response_is_lost_and_the_worker_stays_alive() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k"}));
-    let lost = site.take(json!({"wait_ms": 0}));
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k"}));
+    let lost = api.take(json!({"wait_ms": 0}));
     // The worker did not receive the job, and fetches again.
-    let again = site.take(json!({"wait_ms": 20_000, "worker": lost.worker}));
+    let again = api.take(json!({"wait_ms": 20_000, "worker": lost.worker}));
     assert_eq!((again.id(), &again.worker), (&*id, &lost.worker));
     assert_ne!(again.job["lease"], lost.job["lease"]);
-    assert_eq!(site.report(&again, "ack", json!({})).status, 200);
+    assert_eq!(api.report(&again, "ack", json!({})).status, 200);
 }
 
 #[test]
 fn queue_weights_given_as_a_list_are_refused_with_a_hint() {
-    let site = Site::open();
-    let refused = site.post("/api/v1/fetch", json!({"queues": ["a", "b"], "weights": [3, 1]}));
+    let api = ApiServer::open();
+    let refused = api.post("/api/v1/fetch", json!({"queues": ["a", "b"], "weights": [3, 1]}));
     assert!(refused.status == 422 && refused.body.contains("weights must be an object"), "{}", refused.body);
 }
 
 #[test]
 fn queue_retention_can_be_set_and_read() {
-    let site = Site::open();
-    site.enqueue(json!({"kind": "k"}));
+    let api = ApiServer::open();
+    api.enqueue(json!({"kind": "k"}));
     let path = "/api/v1/queues/default/retention";
-    let put = site.ask("PUT", path, &json!({"finished_max": 7}));
+    let put = api.ask("PUT", path, &json!({"finished_max": 7}));
     assert_eq!((put.status, &put.json()["finished_max"]), (200, &json!(7)));
-    site.ask("PUT", path, &json!({"succeeded_ms": 1_000, "dead_ms": 2_000}));
-    site.ask("PUT", path, &json!({"succeeded_ms": null, "max_bytes": 4_096}));
-    assert_eq!(site.ask("PUT", path, &json!({"finished_max": 9, "dead_ms": 0})).status, 422);
+    api.ask("PUT", path, &json!({"succeeded_ms": 1_000, "dead_ms": 2_000}));
+    api.ask("PUT", path, &json!({"succeeded_ms": null, "max_bytes": 4_096}));
+    assert_eq!(api.ask("PUT", path, &json!({"finished_max": 9, "dead_ms": 0})).status, 422);
     let expected = json!({
         "finished_max": 7, "succeeded_ms": null, "cancelled_ms": null, "expired_ms": null, "dead_ms": 2_000,
         "max_bytes": 4_096, "jobs": 0, "bytes": 0,
     });
-    assert_eq!(site.get(path), expected);
-    assert_eq!(site.ask("PUT", path, &json!({"finished": 7})).status, 422);
-    assert_eq!(site.ask("GET", "/api/v1/queues/nobody/retention", &json!(null)).status, 404);
+    assert_eq!(api.get(path), expected);
+    assert_eq!(api.ask("PUT", path, &json!({"finished": 7})).status, 422);
+    assert_eq!(api.ask("GET", "/api/v1/queues/nobody/retention", &json!(null)).status, 404);
 }
 
 #[test]
 #[ignore = "long"]
 fn heartbeats_renew_a_lease_and_report_cancellation() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k"}));
-    let job = site.take(now());
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k"}));
+    let job = api.take(now());
     let end = Instant::now() + Duration::from_millis(2 * LEASE_MS);
     while Instant::now() < end {
-        let beat = site.report(&job, "heartbeat", json!({}));
+        let beat = api.report(&job, "heartbeat", json!({}));
         assert_eq!((beat.status, &beat.json()["state"]), (200, &json!("held")), "{}", beat.body);
         std::thread::sleep(Duration::from_millis(300));
     }
-    assert_eq!(site.job(&id)["attempt"], 1);
-    assert_eq!(site.post(&format!("/api/v1/jobs/{id}/cancel"), json!(null)).status, 200);
+    assert_eq!(api.job(&id)["attempt"], 1);
+    assert_eq!(api.post(&format!("/api/v1/jobs/{id}/cancel"), json!(null)).status, 200);
     let lease = json!({"id": id, "lease": job.job["lease"]});
     let gone = json!({"id": "01890a5d-ac96-774b-bcce-b302099a8057", "lease": job.job["lease"]});
-    let beat = site.post("/api/v1/heartbeat", json!({"leases": [lease, gone]})).json();
+    let beat = api.post("/api/v1/heartbeat", json!({"leases": [lease, gone]})).json();
     assert_eq!(
         (&beat["leases"][0]["state"], &beat["leases"][1]["state"]),
         (&json!("cancel_requested"), &json!("lost"))
     );
-    assert_eq!(site.report(&job, "fail", json!({"error": "stopped"})).status, 200);
-    assert_eq!(site.job(&id)["state"], "cancelled");
+    assert_eq!(api.report(&job, "fail", json!({"error": "stopped"})).status, 200);
+    assert_eq!(api.job(&id)["state"], "cancelled");
 }
 
 #[test]
 #[ignore = "long"]
 fn long_lease_needs_no_heartbeat_but_ends_at_the_job_timeout() {
-    let site = Site::open();
-    site.enqueue(json!({"kind": "k"}));
-    let job = site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
+    let api = ApiServer::open();
+    api.enqueue(json!({"kind": "k"}));
+    let job = api.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
     std::thread::sleep(Duration::from_millis(LEASE_MS + 1_500));
-    assert_eq!(site.report(&job, "ack", json!({})).status, 200);
+    assert_eq!(api.report(&job, "ack", json!({})).status, 200);
     // The dead job's reason must name the timeout, and not only say that the attempts are used up.
-    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 300, "max_attempts": 1}));
-    site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
-    let dead = site.until(&id, "dead", Duration::from_secs(30));
+    let id = api.enqueue(json!({"kind": "k", "timeout_ms": 300, "max_attempts": 1}));
+    api.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
+    let dead = api.until(&id, "dead", Duration::from_secs(30));
     assert!(dead["reason"].as_str().is_some_and(|text| text.contains("timeout of 300 ms")), "{dead}");
 }
 
-fn wait_for_cancel_request(site: &Site, job: &Job) {
-    let beat = || site.report(job, "heartbeat", json!({})).json()["state"].clone();
+fn wait_for_cancel_request(api: &ApiServer, job: &Job) {
+    let beat = || api.report(job, "heartbeat", json!({})).json()["state"].clone();
     let states = std::iter::repeat_with(|| {
         std::thread::sleep(Duration::from_millis(50));
         beat()
@@ -342,24 +342,24 @@ fn wait_for_cancel_request(site: &Site, job: &Job) {
 
 #[test]
 fn timed_out_job_keeps_its_lease_until_its_worker_reports() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 300}));
-    let slow = site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
-    wait_for_cancel_request(&site, &slow);
-    assert_eq!(site.job(&id)["state"], "running");
-    assert_eq!(site.report(&slow, "ack", json!({})).status, 409);
-    let shown = site.job(&id);
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k", "timeout_ms": 300}));
+    let slow = api.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
+    wait_for_cancel_request(&api, &slow);
+    assert_eq!(api.job(&id)["state"], "running");
+    assert_eq!(api.report(&slow, "ack", json!({})).status, 409);
+    let shown = api.job(&id);
     assert!(shown["attempts"][0]["error"].as_str().unwrap().contains("timeout of 300 ms"), "{shown}");
 }
 
 #[test]
 fn timed_out_attempt_counts_when_its_worker_leaves() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k", "timeout_ms": 100, "max_attempts": 1}));
-    let slow = site.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
-    wait_for_cancel_request(&site, &slow);
-    assert_eq!(site.ask("DELETE", &format!("/api/v1/workers/{}", slow.worker), &json!(null)).status, 200);
-    let shown = site.job(&id);
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k", "timeout_ms": 100, "max_attempts": 1}));
+    let slow = api.take(json!({"wait_ms": 0, "lease_ms": 60_000}));
+    wait_for_cancel_request(&api, &slow);
+    assert_eq!(api.ask("DELETE", &format!("/api/v1/workers/{}", slow.worker), &json!(null)).status, 200);
+    let shown = api.job(&id);
     assert_eq!(shown["state"], "dead", "{shown}");
     assert!(shown["reason"].as_str().unwrap().contains("timeout of 100 ms"), "{shown}");
 }
@@ -367,44 +367,44 @@ fn timed_out_attempt_counts_when_its_worker_leaves() {
 #[test]
 #[ignore = "long"]
 fn lease_survives_a_server_crash() {
-    let mut site = Site::open();
-    let id = site.enqueue(json!({"kind": "k"}));
-    let job = site.take(json!({"wait_ms": 0, "name": "survivor"}));
+    let mut api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k"}));
+    let job = api.take(json!({"wait_ms": 0, "name": "survivor"}));
     // Enqueue another job to force a commit, which makes the running job's lease durable.
-    site.enqueue(json!({"kind": "other", "queue": "other"}));
-    site.enqueue(json!({"kind": "other", "delay_ms": 600_000}));
-    site.server.kill().expect("the server is killed");
-    site.server.restart().expect("the server restarts");
+    api.enqueue(json!({"kind": "other", "queue": "other"}));
+    api.enqueue(json!({"kind": "other", "delay_ms": 600_000}));
+    api.server.kill().expect("the server is killed");
+    api.server.restart().expect("the server restarts");
     let end = Instant::now() + Duration::from_millis(2 * LEASE_MS);
     while Instant::now() < end {
-        let beat = site.report(&job, "heartbeat", json!({}));
+        let beat = api.report(&job, "heartbeat", json!({}));
         assert_eq!(beat.status, 200, "{}", beat.body);
         std::thread::sleep(Duration::from_millis(300));
     }
-    assert_eq!(site.workers()[0]["running_count"], 1);
-    assert_eq!(site.report(&job, "ack", json!({"result": 1})).status, 200);
-    let done = site.job(&id);
+    assert_eq!(api.workers()[0]["running_count"], 1);
+    assert_eq!(api.report(&job, "ack", json!({"result": 1})).status, 200);
+    let done = api.job(&id);
     assert_eq!((&done["state"], done["attempts"].as_array().map(Vec::len)), (&json!("succeeded"), Some(1)));
 }
 
 #[test]
 fn waiting_fetch_of_a_leaving_worker_does_not_cost_its_job_an_attempt() {
-    let site = Site::open();
+    let api = ApiServer::open();
     for round in 0..20 {
         let queue = format!("a{round}");
-        let id = site.enqueue(json!({"kind": "k", "queue": queue, "max_attempts": 1}));
+        let id = api.enqueue(json!({"kind": "k", "queue": queue, "max_attempts": 1}));
         // Notifying many queues takes time, in which the fetch could lease the released job again.
         let queues: Vec<_> = (1..WORKER_QUEUES_MAX).map(|n| format!("z{n}")).chain([queue.clone()]).collect();
-        let job = site.take(json!({"queues": queues, "wait_ms": 0}));
+        let job = api.take(json!({"queues": queues, "wait_ms": 0}));
         std::thread::scope(|scope| {
             let body = json!({"queues": [queue], "worker": job.worker, "wait_ms": 500});
-            let site = &site;
-            scope.spawn(move || site.ask("POST", "/api/v1/fetch", &body));
+            let api = &api;
+            scope.spawn(move || api.ask("POST", "/api/v1/fetch", &body));
             std::thread::sleep(Duration::from_millis(20));
-            let left = site.ask("DELETE", &format!("/api/v1/workers/{}", job.worker), &json!(null));
+            let left = api.ask("DELETE", &format!("/api/v1/workers/{}", job.worker), &json!(null));
             assert_eq!(left.status, 200, "{}", left.body);
         });
-        let shown = site.job(&id);
+        let shown = api.job(&id);
         // The job is running if the fetch was so late that it registered the worker again.
         assert!(shown["state"] == "ready" || shown["state"] == "running", "{shown}");
     }
@@ -412,28 +412,28 @@ fn waiting_fetch_of_a_leaving_worker_does_not_cost_its_job_an_attempt() {
 
 #[test]
 fn deregistering_a_worker_releases_its_jobs() {
-    let site = Site::open();
-    let id = site.enqueue(json!({"kind": "k"}));
-    let job = site.take(now());
-    assert_eq!(site.ask("DELETE", &format!("/api/v1/workers/{}", job.worker), &json!(null)).status, 200);
-    let again = site.take(json!({"wait_ms": 5_000}));
+    let api = ApiServer::open();
+    let id = api.enqueue(json!({"kind": "k"}));
+    let job = api.take(now());
+    assert_eq!(api.ask("DELETE", &format!("/api/v1/workers/{}", job.worker), &json!(null)).status, 200);
+    let again = api.take(json!({"wait_ms": 5_000}));
     assert_eq!((again.id(), &again.job["attempt"]), (&*id, &json!(1)));
-    assert_eq!(site.ask("DELETE", &format!("/api/v1/workers/{}", job.worker), &json!(null)).status, 404);
+    assert_eq!(api.ask("DELETE", &format!("/api/v1/workers/{}", job.worker), &json!(null)).status, 404);
 }
 
 #[test]
 fn shutdown_ends_long_polls_with_503_and_retry_after() {
-    let mut site = Site::open();
-    let at = site.server.http;
+    let mut api = ApiServer::open();
+    let at = api.server.http;
     let waiting = std::thread::spawn(move || {
         let body = r#"{"wait_ms":40000}"#;
         send(at, "POST", "/api/v1/fetch", &[], body.as_bytes()).expect("the server responds")
     });
-    while site.workers().is_empty() {
+    while api.workers().is_empty() {
         std::thread::sleep(Duration::from_millis(10));
     }
     let began = Instant::now();
-    site.server.stop().expect("the server shuts down cleanly");
+    api.server.stop().expect("the server shuts down cleanly");
     assert!(began.elapsed() < Duration::from_secs(5), "{:?}", began.elapsed());
     let answer = waiting.join().expect("the task does not panic");
     assert_eq!((answer.status, answer.header("retry-after")), (503, "1"), "{}", answer.body);
@@ -443,41 +443,41 @@ fn shutdown_ends_long_polls_with_503_and_retry_after() {
 /// that response are therefore requeued only when their leases expire.
 #[test]
 fn abandoned_fetch_delays_a_job_by_at_most_one_lease() {
-    let site = Site::open();
+    let api = ApiServer::open();
     let body = r#"{"wait_ms":10000}"#;
-    let mut caller = TcpStream::connect(site.server.http).expect("connected");
+    let mut caller = TcpStream::connect(api.server.http).expect("connected");
     let head = format!(
         "POST /api/v1/fetch HTTP/1.1\r\nHost: x.localhost\r\nContent-Length: {}\r\n\r\n{body}",
         body.len()
     );
     caller.write_all(head.as_bytes()).expect("sent");
-    while site.workers().is_empty() {
+    while api.workers().is_empty() {
         std::thread::sleep(Duration::from_millis(10));
     }
     drop(caller);
-    let id = site.enqueue(json!({"kind": "k"}));
+    let id = api.enqueue(json!({"kind": "k"}));
     let began = Instant::now();
-    let job = site.take(json!({"wait_ms": 20_000}));
+    let job = api.take(json!({"wait_ms": 20_000}));
     assert_eq!(job.id(), id);
     assert!(began.elapsed() < Duration::from_millis(LEASE_MS + 2_000), "{:?}", began.elapsed());
 }
 
 #[test]
 fn concurrent_fetches_of_one_worker_get_different_jobs() {
-    let site = Site::open();
-    let worker = site.fetch(now())["worker"].clone();
+    let api = ApiServer::open();
+    let worker = api.fetch(now())["worker"].clone();
     let ids: std::collections::BTreeSet<String> = std::thread::scope(|scope| {
         let fetches: Vec<_> = (0..8)
-            .map(|_| scope.spawn(|| site.take(json!({"wait_ms": 20_000, "worker": worker})).id().to_owned()))
+            .map(|_| scope.spawn(|| api.take(json!({"wait_ms": 20_000, "worker": worker})).id().to_owned()))
             .collect();
         for _ in 0..8 {
-            site.enqueue(json!({"kind": "k"}));
+            api.enqueue(json!({"kind": "k"}));
         }
         fetches.into_iter().map(|fetch| fetch.join().expect("the task does not panic")).collect()
     });
     assert_eq!(ids.len(), 8);
-    site.enqueue(json!({"kind": "k"}));
-    site.enqueue(json!({"kind": "k"}));
-    let both = site.fetch(json!({"wait_ms": 0, "worker": worker, "count": 10}));
+    api.enqueue(json!({"kind": "k"}));
+    api.enqueue(json!({"kind": "k"}));
+    let both = api.fetch(json!({"wait_ms": 0, "worker": worker, "count": 10}));
     assert_eq!(both["jobs"].as_array().map(Vec::len), Some(2));
 }

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, ensure};
 use windlass_core::limits::HANDSHAKE_MS_MAX;
 use windlass_scheduler::listener::{QUEUED_MAX, UNGREETED_MAX, UNGREETED_PER_ADDRESS_MAX};
-use windlass_tests::certs::{Signed, Site};
+use windlass_tests::certs::{Signed, TlsServer};
 use windlass_tests::process::Server;
 use windlass_worker::{Client, Job};
 
@@ -109,16 +109,16 @@ fn wait_for_close(stream: &mut TcpStream, limit: Duration) -> Result<Duration> {
 #[test]
 #[ignore = "long"]
 fn slow_handshake_times_out() -> Result<()> {
-    let site = Site::open(&Signed::default());
+    let tls = TlsServer::open(&Signed::default());
     let data = tempfile::tempdir()?;
     let plain = Server::start(data.path(), &[])?;
     let hello = b"\x16\x03\x01\x02\x00\x01\x00\x01\xfc\x03\x03";
     let line = b"HELLO {\"v\":2,\"wid\":\"";
     let frame = b"\x40\x00\x00\x00\x00WLSS\x01\x00\x00\x00\x00";
     let ports: [(&str, SocketAddr, &[u8]); 5] = [
-        ("native, TLS", site.server.native, hello),
-        ("HTTP, TLS", site.server.http, hello),
-        ("Faktory, TLS", site.server.faktory, hello),
+        ("native, TLS", tls.server.native, hello),
+        ("HTTP, TLS", tls.server.http, hello),
+        ("Faktory, TLS", tls.server.faktory, hello),
         ("native", plain.native, frame),
         ("Faktory", plain.faktory, line),
     ];

@@ -20,7 +20,7 @@ use windlass_core::wire::{
     ClientFrame, Hello, LeaseRef, PROTOCOL, ServerFrame, Subscription, Token, decode_exact, encode_frame,
     next_frame,
 };
-use windlass_tests::certs::{Signed, Site};
+use windlass_tests::certs::{Signed, TlsServer};
 use windlass_tests::process::Server;
 use windlass_worker::{Client, Job};
 
@@ -275,10 +275,10 @@ fn client_hello() -> Result<Vec<u8>> {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 #[ignore = "long"]
 async fn malformed_tls_handshakes_cause_no_crash_or_leak() -> Result<()> {
-    let mut site = Site::open(&Signed::default());
-    let ports = [site.server.native, site.server.http, site.server.faktory];
+    let mut tls = TlsServer::open(&Signed::default());
+    let ports = [tls.server.native, tls.server.http, tls.server.faktory];
     let hello = client_hello()?;
-    send_malformed("TLS", &mut site.server, |rng| {
+    send_malformed("TLS", &mut tls.server, |rng| {
         let mut bytes = hello.clone();
         corrupt(rng, &mut bytes);
         if let Some(first) = bytes.first_mut().filter(|_| rng.random_bool(0.9)) {
@@ -290,7 +290,7 @@ async fn malformed_tls_handshakes_cause_no_crash_or_leak() -> Result<()> {
         exchange(&mut connect(ports[rng.random_range(0..ports.len())])?, &bytes)?;
         Ok(1)
     })?;
-    let client = Client::builder(site.address()).tls_ca(site.authority.ca()).connect().await?;
+    let client = Client::builder(tls.address()).tls_ca(tls.authority.ca()).connect().await?;
     client.enqueue(Job::new("after", &1)?).await?;
-    site.server.stop()
+    tls.server.stop()
 }

@@ -10,7 +10,7 @@ use rustls::pki_types::pem::PemObject;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{ClientConfig, ClientConnection, RootCertStore};
 
-use windlass_tests::certs::{Authority, Signed, Site};
+use windlass_tests::certs::{Authority, Signed, TlsServer};
 use windlass_worker::{Client, Job};
 
 /// The timeout for a renewal. The server checks the files every two seconds.
@@ -40,33 +40,33 @@ fn on_disk(authority: &Authority) -> Result<Vec<u8>> {
 #[test]
 #[ignore = "long"]
 fn renewed_certificate_is_presented_on_every_port() -> Result<()> {
-    let site = Site::open(&Signed::default());
-    let ports = [site.server.native, site.server.http, site.server.faktory];
-    let first = on_disk(&site.authority)?;
+    let tls = TlsServer::open(&Signed::default());
+    let ports = [tls.server.native, tls.server.http, tls.server.faktory];
+    let first = on_disk(&tls.authority)?;
     for port in ports {
-        ensure!(presented_certificate(port, &site.authority)? == first);
+        ensure!(presented_certificate(port, &tls.authority)? == first);
     }
     // Replace only the key, so that it does not match the certificate.
-    let (cert, key) = (std::fs::read(site.authority.cert())?, std::fs::read(site.authority.key())?);
-    site.authority.sign(&Signed { common_name: "second", ..Signed::default() });
-    let second = on_disk(&site.authority)?;
-    std::fs::write(site.authority.cert(), cert)?;
+    let (cert, key) = (std::fs::read(tls.authority.cert())?, std::fs::read(tls.authority.key())?);
+    tls.authority.sign(&Signed { common_name: "second", ..Signed::default() });
+    let second = on_disk(&tls.authority)?;
+    std::fs::write(tls.authority.cert(), cert)?;
     std::thread::sleep(Duration::from_secs(5));
     ensure!(
-        presented_certificate(ports[0], &site.authority)? == first,
+        presented_certificate(ports[0], &tls.authority)? == first,
         "the old certificate must stay in use until both files match"
     );
-    std::fs::write(site.authority.cert(), "no certificate")?;
+    std::fs::write(tls.authority.cert(), "no certificate")?;
     std::thread::sleep(Duration::from_secs(3));
-    ensure!(presented_certificate(ports[0], &site.authority)? == first);
+    ensure!(presented_certificate(ports[0], &tls.authority)? == first);
     // Complete the renewal with a matching pair.
-    let new_key = std::fs::read(site.authority.key())?;
+    let new_key = std::fs::read(tls.authority.key())?;
     ensure!(new_key != key && second != first);
-    site.authority.sign(&Signed { common_name: "third", ..Signed::default() });
-    let third = on_disk(&site.authority)?;
+    tls.authority.sign(&Signed { common_name: "third", ..Signed::default() });
+    let third = on_disk(&tls.authority)?;
     let end = Instant::now() + TIMEOUT;
     for port in ports {
-        while presented_certificate(port, &site.authority)? != third {
+        while presented_certificate(port, &tls.authority)? != third {
             ensure!(Instant::now() < end, "the renewed certificate is not presented at {port}");
             std::thread::sleep(Duration::from_millis(100));
         }
@@ -76,14 +76,14 @@ fn renewed_certificate_is_presented_on_every_port() -> Result<()> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn client_reads_its_authorities_again_when_it_reconnects() -> Result<()> {
-    let (mut site, next) = (Site::open(&Signed::default()), Authority::new());
-    let client = Client::builder(site.address()).tls_ca(site.authority.ca()).connect().await?;
+    let (mut tls, next) = (TlsServer::open(&Signed::default()), Authority::new());
+    let client = Client::builder(tls.address()).tls_ca(tls.authority.ca()).connect().await?;
     next.sign(&Signed::default());
-    site.server.stop()?;
+    tls.server.stop()?;
     for file in [Authority::ca, Authority::cert, Authority::key] {
-        std::fs::copy(file(&next), file(&site.authority))?;
+        std::fs::copy(file(&next), file(&tls.authority))?;
     }
-    site.server.restart()?;
+    tls.server.restart()?;
     client.enqueue(Job::new("k", &1)?).await?;
     Ok(())
 }

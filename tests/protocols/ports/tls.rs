@@ -5,7 +5,7 @@ use std::process::Command;
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use windlass_tests::certs::{Signed, Site};
+use windlass_tests::certs::{Signed, TlsServer};
 use windlass_tests::process::binary;
 use windlass_worker::{Client, Job, RawPayload, Worker};
 
@@ -14,10 +14,10 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn client_and_worker_run_a_job_over_tls() -> Result<()> {
-    let site = Site::open(&Signed::default());
-    let ca = site.authority.ca();
-    let client = Client::builder(site.address()).tls_ca(&ca).connect().await?;
-    let worker = Worker::builder(site.address())
+    let tls = TlsServer::open(&Signed::default());
+    let ca = tls.authority.ca();
+    let client = Client::builder(tls.address()).tls_ca(&ca).connect().await?;
+    let worker = Worker::builder(tls.address())
         .tls_ca(&ca)
         .handle("double", async |n: u64| Ok::<_, std::io::Error>(n * 2))
         .build();
@@ -28,7 +28,7 @@ async fn client_and_worker_run_a_job_over_tls() -> Result<()> {
     let enqueued = client.enqueue(Job::new("double", &21)?).await?;
     ensure!(client.wait::<u64>(enqueued.id, TIMEOUT).await? == 42);
     // Setting a CA enables TLS even if the address has no `tls://` prefix.
-    let plain = Client::builder(site.server.address()).tls_ca(&ca).connect().await?;
+    let plain = Client::builder(tls.server.address()).tls_ca(&ca).connect().await?;
     ensure!(plain.status(enqueued.id).await?.is_some());
     let _ = stop.send(());
     working.await??;
@@ -39,10 +39,10 @@ async fn client_and_worker_run_a_job_over_tls() -> Result<()> {
 /// them.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn large_payloads_arrive_completely_over_tls() -> Result<()> {
-    let site = Site::open(&Signed::default());
-    let ca = site.authority.ca();
-    let client = Client::builder(site.address()).tls_ca(&ca).connect().await?;
-    let worker = Worker::builder(site.address())
+    let tls = TlsServer::open(&Signed::default());
+    let ca = tls.authority.ca();
+    let client = Client::builder(tls.address()).tls_ca(&ca).connect().await?;
+    let worker = Worker::builder(tls.address())
         .tls_ca(&ca)
         .concurrency(4)
         .handle("length", async |payload: RawPayload| Ok::<_, std::io::Error>(payload.0.data.len()))
@@ -66,8 +66,8 @@ async fn large_payloads_arrive_completely_over_tls() -> Result<()> {
 
 #[test]
 fn command_line_connects_over_tls() -> Result<()> {
-    let site = Site::open(&Signed::default());
-    let (ca, server) = (site.authority.ca(), site.address());
+    let tls = TlsServer::open(&Signed::default());
+    let (ca, server) = (tls.authority.ca(), tls.address());
     let list = |command: &mut Command| -> Result<()> {
         let output = command.args(["queue", "list", "--json"]).env("WINDLASS_SERVER", &server).output()?;
         ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
@@ -97,15 +97,15 @@ fn curl_connects_over_https_and_gets_hsts() -> Result<()> {
     if !has("curl") {
         return Ok(());
     }
-    let site = Site::open(&Signed::default());
-    let url = format!("https://localhost:{}/api/v1/queues", site.server.http.port());
+    let tls = TlsServer::open(&Signed::default());
+    let url = format!("https://localhost:{}/api/v1/queues", tls.server.http.port());
     let curl = |args: &[&str], url: &str| -> Result<String> {
         let output =
             Command::new("curl").args(["-sS", "-i", "--max-time", "30"]).args(args).arg(url).output()?;
         ensure!(output.status.success(), "{url}: {}", String::from_utf8_lossy(&output.stderr));
         Ok(String::from_utf8_lossy(&output.stdout).to_lowercase())
     };
-    let ca = site.authority.ca();
+    let ca = tls.authority.ca();
     let ca = ca.to_str().context("the path is not UTF-8")?;
     let answer = curl(&["--cacert", ca], &url)?;
     ensure!(answer.starts_with("http/1.1 200"), "{answer}");
@@ -121,11 +121,11 @@ fn faktory_client_pushes_and_fetches_over_tls() -> Result<()> {
     if !has("python3") {
         return Ok(());
     }
-    let site = Site::open(&Signed::default());
+    let tls = TlsServer::open(&Signed::default());
     let program = concat!(env!("CARGO_MANIFEST_DIR"), "/protocols/ports/programs/faktory.py");
     let output = Command::new("python3")
-        .args(["-B", program, &site.server.faktory.port().to_string()])
-        .arg(site.authority.ca())
+        .args(["-B", program, &tls.server.faktory.port().to_string()])
+        .arg(tls.authority.ca())
         .output()?;
     let (stdout, errors) = (String::from_utf8_lossy(&output.stdout), String::from_utf8_lossy(&output.stderr));
     ensure!(output.status.success() && stdout.contains("all checks passed"), "{stdout}\n{errors}");
@@ -138,21 +138,21 @@ fn certificate_expiry_is_shown_in_metrics_and_the_overview() -> Result<()> {
     if !has("curl") {
         return Ok(());
     }
-    let ask = |site: &Site, path: &str| -> Result<String> {
-        let url = format!("https://localhost:{}{path}", site.server.http.port());
+    let ask = |tls: &TlsServer, path: &str| -> Result<String> {
+        let url = format!("https://localhost:{}{path}", tls.server.http.port());
         // Use `curl -k`, because the certificate may be expired.
         let output = Command::new("curl").args(["-sSk", "--max-time", "30", &url]).output()?;
         Ok(String::from_utf8(output.stdout)?)
     };
     for expired in [false, true] {
-        let site = Site::open(&Signed { expired, ..Signed::default() });
+        let tls = TlsServer::open(&Signed { expired, ..Signed::default() });
         for path in ["/metrics", "/metrics/node"] {
-            let metrics = ask(&site, path)?;
+            let metrics = ask(&tls, path)?;
             let left = metrics.lines().find_map(|line| line.strip_prefix("windlass_tls_expiry_seconds "));
             let left: f64 = left.with_context(|| format!("{path}: {metrics}"))?.parse()?;
             ensure!((left < 0.0) == expired, "{path}: {left}");
         }
-        let overview = ask(&site, "/api/v1/overview")?;
+        let overview = ask(&tls, "/api/v1/overview")?;
         ensure!(overview.contains("expired at 2021-01-01") == expired, "{overview}");
     }
     Ok(())

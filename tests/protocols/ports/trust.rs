@@ -2,12 +2,12 @@
 //! do.
 
 use anyhow::{Result, bail};
-use windlass_tests::certs::{Authority, Signed, Site};
+use windlass_tests::certs::{Authority, Signed, TlsServer};
 use windlass_tests::process::binary;
 use windlass_worker::{Client, ConnectionEvent, Error, Worker};
 
-async fn refusal(site: &Site, ca: Option<&Authority>) -> Result<String> {
-    let mut builder = Client::builder(site.address());
+async fn refusal(tls: &TlsServer, ca: Option<&Authority>) -> Result<String> {
+    let mut builder = Client::builder(tls.address());
     if let Some(ca) = ca {
         builder = builder.tls_ca(ca.ca());
     }
@@ -26,16 +26,13 @@ fn assert_contains(text: &str, words: &[&str]) {
 
 #[tokio::test]
 async fn certificate_from_an_unknown_ca_is_refused_with_a_hint_about_the_tls_ca_flag() -> Result<()> {
-    let site = Site::open(&Signed::default());
-    let message = refusal(&site, Some(&Authority::new())).await?;
-    assert_contains(
-        &message,
-        &["not signed by a trusted certificate authority", "--tls-ca", &site.address()],
-    );
+    let tls = TlsServer::open(&Signed::default());
+    let message = refusal(&tls, Some(&Authority::new())).await?;
+    assert_contains(&message, &["not signed by a trusted certificate authority", "--tls-ca", &tls.address()]);
     // Without a CA file, the client uses the system's CAs, which do not include the test CA.
-    assert_contains(&refusal(&site, None).await?, &["--tls-ca"]);
+    assert_contains(&refusal(&tls, None).await?, &["--tls-ca"]);
     let output = std::process::Command::new(binary())
-        .args(["queue", "list", "--server", &site.address()])
+        .args(["queue", "list", "--server", &tls.address()])
         .env_remove("WINDLASS_TLS_CA")
         .output()?;
     assert_contains(&String::from_utf8_lossy(&output.stderr), &["--tls-ca"]);
@@ -46,41 +43,38 @@ async fn certificate_from_an_unknown_ca_is_refused_with_a_hint_about_the_tls_ca_
 /// newline.
 #[tokio::test]
 async fn every_ca_in_a_concatenated_file_is_trusted() -> Result<()> {
-    let site = Site::open(&Signed::default());
-    let ours = std::fs::read_to_string(site.authority.ca())?;
+    let tls = TlsServer::open(&Signed::default());
+    let ours = std::fs::read_to_string(tls.authority.ca())?;
     let other = std::fs::read_to_string(Authority::new().ca())?;
-    let joined = site.authority.ca().with_file_name("joined.pem");
+    let joined = tls.authority.ca().with_file_name("joined.pem");
     for text in [format!("{}{ours}", other.trim_end()), format!("\u{feff}{ours}{other}")] {
         std::fs::write(&joined, text)?;
-        Client::builder(site.address()).tls_ca(&joined).connect().await?;
+        Client::builder(tls.address()).tls_ca(&joined).connect().await?;
     }
     Ok(())
 }
 
 #[tokio::test]
 async fn client_refuses_an_expired_certificate() -> Result<()> {
-    let site = Site::open(&Signed { expired: true, ..Signed::default() });
-    assert_contains(
-        &refusal(&site, Some(&site.authority)).await?,
-        &["has expired", "renew it on the server"],
-    );
+    let tls = TlsServer::open(&Signed { expired: true, ..Signed::default() });
+    assert_contains(&refusal(&tls, Some(&tls.authority)).await?, &["has expired", "renew it on the server"]);
     Ok(())
 }
 
 #[tokio::test]
 async fn client_refuses_a_certificate_for_another_host_name() -> Result<()> {
-    let site = Site::open(&Signed { names: &["queue.example"], ..Signed::default() });
-    assert_contains(&refusal(&site, Some(&site.authority)).await?, &["for another name", "queue.example"]);
+    let tls = TlsServer::open(&Signed { names: &["queue.example"], ..Signed::default() });
+    assert_contains(&refusal(&tls, Some(&tls.authority)).await?, &["for another name", "queue.example"]);
     Ok(())
 }
 
 /// A worker keeps retrying, because the certificate may be renewed, and reports why it cannot connect.
 #[tokio::test]
 async fn worker_reports_an_untrusted_certificate_and_keeps_retrying() -> Result<()> {
-    let site = Site::open(&Signed::default());
+    let tls = TlsServer::open(&Signed::default());
     let other = Authority::new();
     let (sender, mut reasons) = tokio::sync::mpsc::channel(16);
-    let worker = Worker::builder(site.address())
+    let worker = Worker::builder(tls.address())
         .tls_ca(other.ca())
         .handle("noop", async || ())
         .on_event(move |event| {

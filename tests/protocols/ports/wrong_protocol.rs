@@ -6,7 +6,7 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
-use windlass_tests::certs::{Authority, Signed, Site};
+use windlass_tests::certs::{Authority, Signed, TlsServer};
 use windlass_tests::http;
 use windlass_tests::process::Server;
 use windlass_worker::{Client, Error};
@@ -15,14 +15,14 @@ const TIMEOUT: Duration = Duration::from_secs(20);
 
 #[tokio::test]
 async fn plaintext_client_on_a_tls_port_gets_a_hint_to_use_tls() -> Result<()> {
-    let site = Site::open(&Signed::default());
-    match Client::connect(site.server.address()).await {
+    let tls = TlsServer::open(&Signed::default());
+    match Client::connect(tls.server.address()).await {
         Err(Error::Refused(error)) => ensure!(error.message.contains("tls://"), "{error}"),
         other => bail!("{other:?}"),
     }
     // The error arrives even though the server does not read the whole request.
     let body = vec![b'x'; 30_000];
-    let answer = http::send(site.server.http, "POST", "/api/v1/jobs", &[], &body)?;
+    let answer = http::send(tls.server.http, "POST", "/api/v1/jobs", &[], &body)?;
     ensure!(answer.status == 400 && answer.body.contains("this port speaks TLS"), "{answer:?}");
     Ok(())
 }
@@ -31,8 +31,8 @@ async fn plaintext_client_on_a_tls_port_gets_a_hint_to_use_tls() -> Result<()> {
 /// waits for the client's hello.
 #[test]
 fn plaintext_faktory_client_on_a_tls_port_gets_an_error_before_it_times_out() -> Result<()> {
-    let site = Site::open(&Signed::default());
-    let stream = TcpStream::connect(site.server.faktory)?;
+    let tls = TlsServer::open(&Signed::default());
+    let stream = TcpStream::connect(tls.server.faktory)?;
     stream.set_read_timeout(Some(TIMEOUT))?;
     let begun = Instant::now();
     let mut lines = BufReader::new(stream).lines();
@@ -51,14 +51,14 @@ fn plaintext_faktory_client_on_a_tls_port_gets_an_error_before_it_times_out() ->
 /// A client on the port of another protocol gets an error in its own protocol.
 #[tokio::test]
 async fn client_on_the_wrong_port_of_a_tls_server_gets_an_error_that_names_the_right_port() -> Result<()> {
-    let site = Site::open(&Signed::default());
-    for (port, name) in [(site.server.native, "native"), (site.server.faktory, "faktory")] {
+    let tls = TlsServer::open(&Signed::default());
+    for (port, name) in [(tls.server.native, "native"), (tls.server.faktory, "faktory")] {
         let answer = http::send(port, "GET", "/", &[], &[])?;
         let expected = format!("this is the {name} port of Windlass; HTTP is on 7420");
         ensure!(answer.status == 400 && answer.body.contains(&expected), "{answer:?}");
     }
-    let ca = site.authority.ca();
-    for (port, name) in [(site.server.http, "HTTP"), (site.server.faktory, "Faktory")] {
+    let ca = tls.authority.ca();
+    for (port, name) in [(tls.server.http, "HTTP"), (tls.server.faktory, "Faktory")] {
         let expected = format!("this is the {name} port; the native one is 7421 by default");
         for client in [
             Client::builder(port.to_string()),

@@ -55,7 +55,7 @@ impl Consumer for Counter {
     fn deliver(&self, _: Vec<(Arc<Job>, Token, u32)>) {}
 }
 
-struct Bench {
+struct QueueWithConsumers {
     driver: Driver<Plain>,
     now: Now,
     progress: Progress,
@@ -65,8 +65,8 @@ struct Bench {
     wake_ups: usize,
 }
 
-impl Bench {
-    fn new() -> Bench {
+impl QueueWithConsumers {
+    fn new() -> QueueWithConsumers {
         let now = Now { wall: Timestamp(1_000), mono: Mono(0) };
         let config = QueueConfig {
             epoch: 1,
@@ -80,7 +80,7 @@ impl Bench {
         };
         let (queue, first) = Queue::create(QueueName::default(), 1, config, now);
         let (driver, progress) = (Driver::new(queue, first, Plain), Progress::default());
-        Bench { driver, now, progress, published: 0, received: [0; 4], wake_ups: 0 }
+        QueueWithConsumers { driver, now, progress, published: 0, received: [0; 4], wake_ups: 0 }
     }
 
     /// Runs operations until everything is durable and delivered.
@@ -136,90 +136,90 @@ const PLAIN: (i32, bool) = (0, false);
 
 #[test]
 fn burst_of_jobs_is_divided_evenly_among_idle_consumers() {
-    let mut bench = Bench::new();
-    (0..4).for_each(|no| _ = bench.subscribe(no, 100, PLAIN));
-    bench.publish(22);
-    assert_eq!(bench.received, [6, 6, 5, 5]);
-    bench.publish(1);
-    assert_eq!(bench.received, [6, 6, 6, 5]);
+    let mut queue = QueueWithConsumers::new();
+    (0..4).for_each(|no| _ = queue.subscribe(no, 100, PLAIN));
+    queue.publish(22);
+    assert_eq!(queue.received, [6, 6, 5, 5]);
+    queue.publish(1);
+    assert_eq!(queue.received, [6, 6, 6, 5]);
 }
 
 #[test]
 fn consumer_without_credit_is_skipped_and_the_other_consumers_get_its_jobs() {
-    let mut bench = Bench::new();
-    let counters = [(0, 100), (1, 2), (2, 100)].map(|(no, jobs)| bench.subscribe(no, jobs, PLAIN));
-    bench.publish(30);
-    assert_eq!(bench.received, [14, 2, 14, 0]);
+    let mut queue = QueueWithConsumers::new();
+    let counters = [(0, 100), (1, 2), (2, 100)].map(|(no, jobs)| queue.subscribe(no, jobs, PLAIN));
+    queue.publish(30);
+    assert_eq!(queue.received, [14, 2, 14, 0]);
     counters[1].jobs.store(1, Relaxed);
-    bench.consumer_op(1, ConsumerOp::Wake);
-    bench.publish(1);
-    assert_eq!(bench.received, [14, 3, 14, 0]);
+    queue.consumer_op(1, ConsumerOp::Wake);
+    queue.publish(1);
+    assert_eq!(queue.received, [14, 3, 14, 0]);
 }
 
 #[test]
 fn low_priority_consumer_gets_jobs_only_when_higher_ones_have_no_credit() {
-    let mut bench = Bench::new();
-    bench.subscribe(0, 100, PLAIN);
-    bench.subscribe(1, 7, (5, false));
-    bench.publish(10);
-    assert_eq!(bench.received, [3, 7, 0, 0]);
+    let mut queue = QueueWithConsumers::new();
+    queue.subscribe(0, 100, PLAIN);
+    queue.subscribe(1, 7, (5, false));
+    queue.publish(10);
+    assert_eq!(queue.received, [3, 7, 0, 0]);
 }
 
 #[test]
 fn standby_consumer_gets_the_jobs_when_the_single_active_consumer_unsubscribes() {
-    let mut bench = Bench::new();
-    (0..3).for_each(|no| _ = bench.subscribe(no, if no == 0 { 5 } else { 100 }, (0, true)));
-    bench.publish(20);
-    bench.consumer_op(2, ConsumerOp::Wake);
-    assert_eq!(bench.received, [5, 0, 0, 0]);
-    bench.consumer_op(0, ConsumerOp::Unsubscribe { keep: Vec::new() });
-    assert_eq!(bench.received, [5, 20, 0, 0]);
+    let mut queue = QueueWithConsumers::new();
+    (0..3).for_each(|no| _ = queue.subscribe(no, if no == 0 { 5 } else { 100 }, (0, true)));
+    queue.publish(20);
+    queue.consumer_op(2, ConsumerOp::Wake);
+    assert_eq!(queue.received, [5, 0, 0, 0]);
+    queue.consumer_op(0, ConsumerOp::Unsubscribe { keep: Vec::new() });
+    assert_eq!(queue.received, [5, 20, 0, 0]);
 }
 
 #[test]
 fn length_limit_drops_only_jobs_that_no_consumer_can_accept() {
-    let mut bench = Bench::new();
-    bench.subscribe(0, 70, PLAIN);
-    let jobs = bench.jobs(100, |_| {});
-    bench.run([jobs, Op::Tell(Command::Trim(Length { jobs: 10, ..Length::MAX }))]);
-    assert_eq!((bench.received[0], bench.driver.queue().length().jobs), (70, 10));
+    let mut queue = QueueWithConsumers::new();
+    queue.subscribe(0, 70, PLAIN);
+    let jobs = queue.jobs(100, |_| {});
+    queue.run([jobs, Op::Tell(Command::Trim(Length { jobs: 10, ..Length::MAX }))]);
+    assert_eq!((queue.received[0], queue.driver.queue().length().jobs), (70, 10));
 }
 
 #[test]
 fn job_with_zero_ttl_is_offered_to_consumers_before_it_expires() {
-    let mut bench = Bench::new();
-    bench.subscribe(0, 7, PLAIN);
-    let jobs = bench.jobs(10, |job| job.options_mut().expires_at = Some(EXPIRES_ON_ARRIVAL));
-    bench.run([jobs]);
-    bench.now.wall = bench.now.wall.plus_ms(1);
-    bench.run([Op::Tell(Command::Tick)]);
-    assert_eq!((bench.received[0], bench.driver.queue().length().jobs), (7, 0));
+    let mut queue = QueueWithConsumers::new();
+    queue.subscribe(0, 7, PLAIN);
+    let jobs = queue.jobs(10, |job| job.options_mut().expires_at = Some(EXPIRES_ON_ARRIVAL));
+    queue.run([jobs]);
+    queue.now.wall = queue.now.wall.plus_ms(1);
+    queue.run([Op::Tell(Command::Tick)]);
+    assert_eq!((queue.received[0], queue.driver.queue().length().jobs), (7, 0));
 }
 
 #[test]
 fn delivery_to_a_consumer_stops_when_its_byte_credit_is_used_up() {
-    let mut bench = Bench::new();
-    bench.subscribe(0, 100, PLAIN).bytes.store(250_000, Relaxed);
-    let jobs = bench.jobs(10, |job| job.payload.data = vec![b'1'; 100_000].into());
-    bench.run([jobs]);
-    assert_eq!(bench.received[0], 3);
+    let mut queue = QueueWithConsumers::new();
+    queue.subscribe(0, 100, PLAIN).bytes.store(250_000, Relaxed);
+    let jobs = queue.jobs(10, |job| job.payload.data = vec![b'1'; 100_000].into());
+    queue.run([jobs]);
+    assert_eq!(queue.received[0], 3);
 }
 
 #[test]
 fn worker_fetch_stops_at_the_byte_limit() {
-    let mut bench = Bench::new();
-    let jobs = bench.jobs(8, |job| job.payload.data = vec![b'1'; limits::FETCH_BYTES_MAX / 4].into());
-    bench.run([jobs, Op::Fetch { link: WorkerId([0; 16]), slots: 100 }]);
-    assert_eq!((bench.received[0], bench.wake_ups), (4, 0));
+    let mut queue = QueueWithConsumers::new();
+    let jobs = queue.jobs(8, |job| job.payload.data = vec![b'1'; limits::FETCH_BYTES_MAX / 4].into());
+    queue.run([jobs, Op::Fetch { link: WorkerId([0; 16]), slots: 100 }]);
+    assert_eq!((queue.received[0], queue.wake_ups), (4, 0));
 }
 
 #[test]
 fn waiting_worker_is_woken_if_the_woken_consumer_has_no_credit() {
-    let mut bench = Bench::new();
-    let counter = bench.subscribe(0, 1, PLAIN);
-    bench.run([Op::Fetch { link: WorkerId([1; 16]), slots: 1 }]);
+    let mut queue = QueueWithConsumers::new();
+    let counter = queue.subscribe(0, 1, PLAIN);
+    queue.run([Op::Fetch { link: WorkerId([1; 16]), slots: 1 }]);
     // Simulate another queue using up the consumer's shared credit.
     counter.jobs.store(0, Relaxed);
-    bench.publish(1);
-    assert_eq!((bench.received[0], bench.wake_ups), (0, 1));
+    queue.publish(1);
+    assert_eq!((queue.received[0], queue.wake_ups), (0, 1));
 }

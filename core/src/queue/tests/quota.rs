@@ -1,6 +1,6 @@
 //! Tests rate quotas and blocked groups across restarts.
 
-use super::unique::{Ann, Bench, id};
+use super::unique::{Ann, SmallWindowQueue, id};
 use crate::id::RequestId;
 use crate::job::{JobSpec, Payload};
 use crate::queue::driver::Op;
@@ -29,22 +29,22 @@ fn commands(rate: Option<StartRate>) -> [Command; 3] {
 }
 
 /// Fetches each ready job, and returns how many have started.
-fn start_all(bench: &mut Bench) -> u64 {
-    let ready = bench.driver.queue().ready_count();
+fn start_all(queue: &mut SmallWindowQueue) -> u64 {
+    let ready = queue.driver.queue().ready_count();
     for _ in 0..ready {
-        bench.driver.take([Op::Fetch { link: Ann, slots: 1 }]);
-        bench.pass(0);
+        queue.driver.take([Op::Fetch { link: Ann, slots: 1 }]);
+        queue.pass(0);
     }
-    ready - bench.driver.queue().ready_count()
+    ready - queue.driver.queue().ready_count()
 }
 
-fn notes(bench: &Bench) -> usize {
+fn notes(queue: &SmallWindowQueue) -> usize {
     let ((from, to), mut count) = (queue_range(region::QUEUE_NOTES, 1), 0);
     let mut add = |_: &[u8], _| {
         count += 1;
         true
     };
-    Store::scan(&bench.store, &from, &to, &mut add).unwrap();
+    Store::scan(&queue.store, &from, &to, &mut add).unwrap();
     count
 }
 
@@ -52,52 +52,54 @@ fn notes(bench: &Bench) -> usize {
 fn quota_neither_delays_steady_traffic_nor_is_exceeded_if_the_server_restarts_in_every_window() {
     let quota = StartRate { starts: 20, per_ms: WINDOW_MS, burst: Some(20) };
     for (set, unset) in commands(Some(quota)).into_iter().zip(commands(None)) {
-        let (what, mut bench) = (format!("{set:?}"), Bench::new());
-        let (before, _) = (notes(&bench), bench.take(Op::Ask(set, ())).unwrap());
+        let (what, mut queue) = (format!("{set:?}"), SmallWindowQueue::new());
+        let (before, _) = (notes(&queue), queue.take(Op::Ask(set, ())).unwrap());
         for n in 0..60 {
-            bench.one(job(n));
-            bench.end(Verdict::Done(None));
-            bench.pass(WINDOW_MS / 10);
-            bench = if n % 7 == 0 { bench.restarted() } else { bench };
+            queue.one(job(n));
+            queue.end(Verdict::Done(None));
+            queue.pass(WINDOW_MS / 10);
+            queue = if n % 7 == 0 { queue.restarted() } else { queue };
         }
-        bench = bench.restarted();
-        (100..130).for_each(|n| _ = bench.one(job(n)));
-        let started = start_all(&mut bench);
+        queue = queue.restarted();
+        (100..130).for_each(|n| _ = queue.one(job(n)));
+        let started = start_all(&mut queue);
         assert!((9..=11).contains(&started), "{started} with {what}");
-        bench.take(Op::Ask(unset, ())).unwrap();
-        assert_eq!(notes(&bench), before, "{what}");
+        queue.take(Op::Ask(unset, ())).unwrap();
+        assert_eq!(notes(&queue), before, "{what}");
     }
 }
 
 #[test]
 fn jobs_behind_a_dead_job_count_as_waiting_although_they_are_not_in_memory() {
-    let (mut bench, limits) =
-        (Bench::new(), GroupLimits { in_order: true, dead_blocks: true, ..GroupLimits::default() });
-    bench.take(Op::Ask(Command::set_group_limits(RequestId(1), "g", limits), ())).unwrap();
-    (1..=2).for_each(|n| _ = bench.one(job(n)));
-    bench.end(Verdict::Dead { error: "no".to_owned() });
-    bench.pass(WINDOW_MS / 2);
-    let mut bench = bench.restarted();
-    bench.pass(WINDOW_MS / 2);
-    let queue = bench.driver.queue();
-    assert_eq!(queue.snapshot(bench.now).oldest_wait_ms, WINDOW_MS);
-    assert_eq!(queue.oldest_blocked_group().and_then(|group| group.blocked_by), Some(id(1)));
-    bench.take(Op::Ask(Command::Delete { reply: RequestId(1), id: id(1), known: None }, ())).unwrap();
-    bench.end(Verdict::Done(None));
-    assert_eq!(bench.driver.queue().snapshot(bench.now).oldest_wait_ms, 0);
+    let (mut queue, limits) = (
+        SmallWindowQueue::new(),
+        GroupLimits { in_order: true, dead_blocks: true, ..GroupLimits::default() },
+    );
+    queue.take(Op::Ask(Command::set_group_limits(RequestId(1), "g", limits), ())).unwrap();
+    (1..=2).for_each(|n| _ = queue.one(job(n)));
+    queue.end(Verdict::Dead { error: "no".to_owned() });
+    queue.pass(WINDOW_MS / 2);
+    let mut queue = queue.restarted();
+    queue.pass(WINDOW_MS / 2);
+    let engine = queue.driver.queue();
+    assert_eq!(engine.snapshot(queue.now).oldest_wait_ms, WINDOW_MS);
+    assert_eq!(engine.oldest_blocked_group().and_then(|group| group.blocked_by), Some(id(1)));
+    queue.take(Op::Ask(Command::Delete { reply: RequestId(1), id: id(1), known: None }, ())).unwrap();
+    queue.end(Verdict::Done(None));
+    assert_eq!(queue.driver.queue().snapshot(queue.now).oldest_wait_ms, 0);
 }
 
 #[test]
 fn quota_that_is_raised_in_two_steps_keeps_its_starts_across_a_restart_between_them() {
     let rate = |starts, burst| commands(Some(StartRate { starts, per_ms: WINDOW_MS, burst: Some(burst) }));
     for ((first, second), third) in rate(10, 10).into_iter().zip(rate(20, 10)).zip(rate(20, 20)) {
-        let (what, mut bench) = (format!("{third:?}"), Bench::new());
-        bench.take(Op::Ask(first, ())).unwrap();
-        (0..30).for_each(|n| _ = bench.one(job(n)));
-        (0..10).for_each(|_| bench.end(Verdict::Done(None)));
-        bench.take(Op::Ask(second, ())).unwrap();
-        let mut bench = bench.restarted();
-        bench.take(Op::Ask(third, ())).unwrap();
-        assert_eq!(start_all(&mut bench), 10, "{what}");
+        let (what, mut queue) = (format!("{third:?}"), SmallWindowQueue::new());
+        queue.take(Op::Ask(first, ())).unwrap();
+        (0..30).for_each(|n| _ = queue.one(job(n)));
+        (0..10).for_each(|_| queue.end(Verdict::Done(None)));
+        queue.take(Op::Ask(second, ())).unwrap();
+        let mut queue = queue.restarted();
+        queue.take(Op::Ask(third, ())).unwrap();
+        assert_eq!(start_all(&mut queue), 10, "{what}");
     }
 }

@@ -18,7 +18,7 @@ const WORKER: WorkerId = WorkerId([1; 16]);
 const REPLY: RequestId = RequestId(0);
 const JOBS: u8 = 24;
 
-struct Bench {
+struct QueueWithStore {
     queue: Queue,
     store: MemoryStore,
     now: Now,
@@ -47,16 +47,16 @@ fn id(n: u8) -> JobId {
     JobId([n; 16])
 }
 
-impl Bench {
+impl QueueWithStore {
     /// Creates a queue with [`JOBS`] jobs. Ended jobs are retained and produce events, so that the test can
     /// count them all in the store.
-    fn new(payload_bytes: usize, change: impl Fn(&mut JobSpec)) -> Bench {
+    fn new(payload_bytes: usize, change: impl Fn(&mut JobSpec)) -> QueueWithStore {
         let now = Now { wall: Timestamp(1_000), mono: Mono(0) };
         let queue = Queue::vacant(QueueName::default(), 1, config(), now);
-        let mut bench =
-            Bench { queue, store: MemoryStore::new(), now, largest: 0, batches: 0, crashes: false };
+        let mut queue =
+            QueueWithStore { queue, store: MemoryStore::new(), now, largest: 0, batches: 0, crashes: false };
         let states = [JobState::Succeeded, JobState::Dead, JobState::Cancelled, JobState::Expired];
-        bench.apply(Command::change_settings(REPLY, QueueEvents { states: states.into() }));
+        queue.apply(Command::change_settings(REPLY, QueueEvents { states: states.into() }));
         let payload = Payload::json(vec![b'1'; payload_bytes]);
         let job = |n| {
             let mut job = JobSpec { id: Some(id(n)), ..JobSpec::new("work", payload.clone()) };
@@ -66,9 +66,9 @@ impl Bench {
         };
         for first in (0..JOBS).step_by(4) {
             let new = NewJobs { jobs: (first..first + 4).map(job).collect(), ..NewJobs::default() };
-            bench.apply(Command::Enqueue { reply: REPLY, new });
+            queue.apply(Command::Enqueue { reply: REPLY, new });
         }
-        bench
+        queue
     }
 
     fn apply(&mut self, command: Command) -> Vec<QueueOutput> {
@@ -143,7 +143,7 @@ impl Bench {
 
 /// A test case: its name, a function that modifies each job, and a setup that returns a command which
 /// rewrites all jobs.
-type Case = (&'static str, fn(&mut JobSpec), fn(&mut Bench) -> Command);
+type Case = (&'static str, fn(&mut JobSpec), fn(&mut QueueWithStore) -> Command);
 
 fn expires(job: &mut JobSpec) {
     job.options_mut().expires_at = Some(Timestamp(2_000));
@@ -153,37 +153,37 @@ const CASES: [Case; 11] = [
     (
         "worker returns without its jobs",
         |_| {},
-        |bench| {
-            bench.fetch_all();
+        |queue| {
+            queue.fetch_all();
             Command::Resume { worker: WORKER, leases: Vec::new(), reply: REPLY }
         },
     ),
     (
         "worker is lost",
         |_| {},
-        |bench| {
-            bench.fetch_all();
+        |queue| {
+            queue.fetch_all();
             Command::Lost { worker: WORKER, why: "gone".to_owned() }
         },
     ),
     (
         "leases run out",
         |_| {},
-        |bench| {
-            bench.fetch_all();
-            bench.after(5_000)
+        |queue| {
+            queue.fetch_all();
+            queue.after(5_000)
         },
     ),
-    ("all succeed", |_| {}, |bench| bench.report_all(&Verdict::Done(None))),
+    ("all succeed", |_| {}, |queue| queue.report_all(&Verdict::Done(None))),
     (
         "all fail",
         |_| {},
-        |bench| bench.report_all(&Verdict::Retry { error: "no".to_owned(), retry_in_ms: None }),
+        |queue| queue.report_all(&Verdict::Retry { error: "no".to_owned(), retry_in_ms: None }),
     ),
-    ("all die", |_| {}, |bench| bench.report_all(&Verdict::Dead { error: "no".to_owned() })),
-    ("all expire", expires, |bench| bench.after(5_000)),
-    ("a fetch finds them expired", expires, |bench| {
-        bench.after(5_000);
+    ("all die", |_| {}, |queue| queue.report_all(&Verdict::Dead { error: "no".to_owned() })),
+    ("all expire", expires, |queue| queue.after(5_000)),
+    ("a fetch finds them expired", expires, |queue| {
+        queue.after(5_000);
         Command::Fetch { worker: WORKER, slots: 1 }
     }),
     ("length limit", |_| {}, |_| Command::Trim(Length::default())),
@@ -193,7 +193,7 @@ const CASES: [Case; 11] = [
             job.run_at = RunAt::AfterMs(100);
             job.options_mut().set_group(Some("a".to_owned()));
         },
-        |bench| bench.after(5_000),
+        |queue| queue.after(5_000),
     ),
     (
         "their kind gets a limit",
@@ -209,47 +209,47 @@ const CASES: [Case; 11] = [
 fn large_command_is_split_into_batches_of_bounded_size() {
     const PAYLOAD_BYTES: usize = 1_000_000;
     for (name, change, prepare) in CASES {
-        let mut bench = Bench::new(PAYLOAD_BYTES, change);
-        let command = prepare(&mut bench);
-        (bench.largest, bench.batches) = (0, 0);
-        bench.apply(command);
-        assert!(bench.largest < SPLIT_BYTES + 2 * PAYLOAD_BYTES, "{name}: {} bytes", bench.largest);
-        assert!(bench.batches >= 4, "{name}: {} batches", bench.batches);
+        let mut queue = QueueWithStore::new(PAYLOAD_BYTES, change);
+        let command = prepare(&mut queue);
+        (queue.largest, queue.batches) = (0, 0);
+        queue.apply(command);
+        assert!(queue.largest < SPLIT_BYTES + 2 * PAYLOAD_BYTES, "{name}: {} bytes", queue.largest);
+        assert!(queue.batches >= 4, "{name}: {} batches", queue.batches);
     }
 }
 
 #[test]
 fn a_crash_between_two_batches_loses_no_job_and_no_event() {
     for (name, change, prepare) in CASES {
-        let mut bench = Bench::new(10, change);
-        let command = prepare(&mut bench);
-        bench.queue.commits.set_split_bytes(0);
-        (bench.crashes, bench.batches) = (true, 0);
-        bench.apply(command);
-        assert!(bench.batches >= usize::from(JOBS), "{name}: {} batches", bench.batches);
+        let mut queue = QueueWithStore::new(10, change);
+        let command = prepare(&mut queue);
+        queue.queue.commits.set_split_bytes(0);
+        (queue.crashes, queue.batches) = (true, 0);
+        queue.apply(command);
+        assert!(queue.batches >= usize::from(JOBS), "{name}: {} batches", queue.batches);
     }
 }
 
 #[test]
 fn retry_of_many_dead_jobs_is_split_into_several_commits() {
-    let mut bench = Bench::new(1_000_000, |_| {});
-    let die = bench.report_all(&Verdict::Dead { error: "no".to_owned() });
-    bench.apply(die);
-    let stored = |n| read::by_id(&bench.store, 1, &bench.queue.lookup(id(n))).unwrap().map(|found| *found);
+    let mut queue = QueueWithStore::new(1_000_000, |_| {});
+    let die = queue.report_all(&Verdict::Dead { error: "no".to_owned() });
+    queue.apply(die);
+    let stored = |n| read::by_id(&queue.store, 1, &queue.queue.lookup(id(n))).unwrap().map(|found| *found);
     let dead = (0..JOBS).filter_map(stored).collect();
-    bench.largest = 0;
-    bench.apply(Command::RetryDead { reply: REPLY, dead });
-    assert!(bench.largest < 2 * SPLIT_BYTES, "{} bytes", bench.largest);
-    assert_eq!(bench.queue.length().jobs, u64::from(JOBS));
+    queue.largest = 0;
+    queue.apply(Command::RetryDead { reply: REPLY, dead });
+    assert!(queue.largest < 2 * SPLIT_BYTES, "{} bytes", queue.largest);
+    assert_eq!(queue.queue.length().jobs, u64::from(JOBS));
 }
 
 #[test]
 fn an_enqueue_that_cannot_fit_into_one_commit_is_refused() {
-    let mut bench = Bench::new(10, |_| {});
+    let mut queue = QueueWithStore::new(10, |_| {});
     let payload = Payload::json(vec![b'1'; limits::PAYLOAD_BYTES_MAX]);
     let jobs = (100..116).map(|n| JobSpec { id: Some(id(n)), ..JobSpec::new("work", payload.clone()) });
     let new = NewJobs { jobs: jobs.collect(), ..NewJobs::default() };
-    let refused = bench.queue.apply(bench.now, Command::Enqueue { reply: REPLY, new });
+    let refused = queue.queue.apply(queue.now, Command::Enqueue { reply: REPLY, new });
     assert!(matches!(refused, Err(Refusal::BadJob { index: 13, .. })), "{:?}", refused.err());
-    assert_eq!(bench.queue.length().jobs, u64::from(JOBS));
+    assert_eq!(queue.queue.length().jobs, u64::from(JOBS));
 }

@@ -45,7 +45,7 @@ impl SessionLink for Ann {
 }
 
 /// A queue with a window of two jobs, so that further jobs are only in the store.
-pub(super) struct Bench {
+pub(super) struct SmallWindowQueue {
     pub(super) store: MemoryStore,
     pub(super) driver: Driver<Plain>,
     pub(super) now: Now,
@@ -71,11 +71,11 @@ fn config() -> QueueConfig {
     }
 }
 
-impl Bench {
-    pub(super) fn new() -> Bench {
+impl SmallWindowQueue {
+    pub(super) fn new() -> SmallWindowQueue {
         let now = Now { wall: Timestamp(1_000_000), mono: Mono(0) };
         let (queue, first) = Queue::create(QueueName::default(), 1, config(), now);
-        Bench {
+        SmallWindowQueue {
             store: MemoryStore::new(),
             driver: Driver::new(queue, first, Plain),
             now,
@@ -87,16 +87,16 @@ impl Bench {
     }
 
     /// The same queue after a restart.
-    pub(super) fn restarted(self) -> Bench {
+    pub(super) fn restarted(self) -> SmallWindowQueue {
         let name = QueueName::default();
         let record = Store::get(&self.store, &queue_key(&name)).unwrap().expect("the queue has a record");
         let record = QueueRecord::from_bytes(&record).unwrap();
         let (queue, first) = read::recover(&self.store, name, record, config(), self.now).unwrap();
         let driver = Driver::new(queue, first, Plain);
-        Bench { driver, progress: Progress::default(), ..self }.settled()
+        SmallWindowQueue { driver, progress: Progress::default(), ..self }.settled()
     }
 
-    fn settled(mut self) -> Bench {
+    fn settled(mut self) -> SmallWindowQueue {
         self.settle();
         self
     }
@@ -216,20 +216,20 @@ fn failed() -> Verdict {
 }
 
 /// Enqueues job 1 and moves it to `state`, or deletes it if `state` is `None`.
-fn bring(bench: &mut Bench, unique: &Unique, state: Option<JobState>) {
+fn bring(queue: &mut SmallWindowQueue, unique: &Unique, state: Option<JobState>) {
     let run_at = if state == Some(JobState::Scheduled) { RunAt::AfterMs(50_000) } else { RunAt::Now };
     let mut spec = JobSpec { run_at, ..job(1, unique) };
-    let expires_at = (state == Some(JobState::Expired)).then(|| bench.now.wall.plus_ms(10));
+    let expires_at = (state == Some(JobState::Expired)).then(|| queue.now.wall.plus_ms(10));
     spec.options_mut().expires_at = expires_at;
-    assert_eq!(bench.one(spec), (id(1), false));
+    assert_eq!(queue.one(spec), (id(1), false));
     match state {
-        Some(JobState::Running) => drop(bench.fetch()),
-        Some(JobState::Retrying) => bench.end(failed()),
-        Some(JobState::Succeeded) => bench.end(Verdict::Done(None)),
-        Some(JobState::Dead) => bench.end(Verdict::Dead { error: "no".to_owned() }),
-        Some(JobState::Cancelled) => drop(bench.act(cancel, 1).unwrap()),
-        Some(JobState::Expired) => bench.pass(20),
-        None => drop(bench.act(delete, 1).unwrap()),
+        Some(JobState::Running) => drop(queue.fetch()),
+        Some(JobState::Retrying) => queue.end(failed()),
+        Some(JobState::Succeeded) => queue.end(Verdict::Done(None)),
+        Some(JobState::Dead) => queue.end(Verdict::Dead { error: "no".to_owned() }),
+        Some(JobState::Cancelled) => drop(queue.act(cancel, 1).unwrap()),
+        Some(JobState::Expired) => queue.pass(20),
+        None => drop(queue.act(delete, 1).unwrap()),
         Some(_) => {}
     }
 }
@@ -250,14 +250,14 @@ fn job_holds_its_unique_key_only_in_the_configured_states() {
     ] {
         for state in &all {
             for restart in [false, true] {
-                let mut bench = Bench::new();
-                bring(&mut bench, &unique, *state);
-                let mut bench = if restart { bench.restarted() } else { bench };
+                let mut queue = SmallWindowQueue::new();
+                bring(&mut queue, &unique, *state);
+                let mut queue = if restart { queue.restarted() } else { queue };
                 let held = holds.contains(state);
                 let expected = if held { (id(1), true) } else { (id(2), false) };
                 let what = format!("until {:?}, {state:?}, restarted: {restart}", unique.until);
-                assert_eq!(bench.one(job(2, &unique)), expected, "{what}");
-                assert_eq!(bench.records(), 1, "{what}");
+                assert_eq!(queue.one(job(2, &unique)), expected, "{what}");
+                assert_eq!(queue.records(), 1, "{what}");
             }
         }
     }
@@ -266,28 +266,28 @@ fn job_holds_its_unique_key_only_in_the_configured_states() {
 #[test]
 fn unique_key_is_held_exactly_for_its_configured_time() {
     for unique in [Unique::key("a").once_per(HOUR), Unique::key("a").at_most(HOUR)] {
-        let mut bench = Bench::new();
-        assert_eq!(bench.one(job(1, &unique)), (id(1), false));
+        let mut queue = SmallWindowQueue::new();
+        assert_eq!(queue.one(job(1, &unique)), (id(1), false));
         if unique.until == UniqueUntil::Time {
-            bench.end(Verdict::Done(None));
+            queue.end(Verdict::Done(None));
         }
-        bench.pass(3_599_999);
-        assert_eq!(bench.one(job(2, &unique)), (id(1), true));
-        bench.pass(1);
-        assert_eq!(bench.one(job(3, &unique)), (id(3), false));
+        queue.pass(3_599_999);
+        assert_eq!(queue.one(job(2, &unique)), (id(1), true));
+        queue.pass(1);
+        assert_eq!(queue.one(job(3, &unique)), (id(3), false));
     }
 }
 
 #[test]
 fn unique_key_record_is_deleted_with_its_job() {
-    let mut bench = Bench::new();
+    let mut queue = SmallWindowQueue::new();
     for unique in [Unique::key("a"), Unique::key("b").once_per(HOUR)] {
-        assert!(!bench.one(job(unique.key.as_ref().map_or(0, |key| key.as_bytes()[0]), &unique)).1);
-        bench.end(Verdict::Done(None));
+        assert!(!queue.one(job(unique.key.as_ref().map_or(0, |key| key.as_bytes()[0]), &unique)).1);
+        queue.end(Verdict::Done(None));
     }
-    assert_eq!(bench.records(), 1);
-    bench.pass(3_600_001);
-    assert_eq!(bench.records(), 0);
+    assert_eq!(queue.records(), 1);
+    queue.pass(3_600_001);
+    assert_eq!(queue.records(), 0);
 }
 
 #[test]
@@ -304,7 +304,7 @@ fn conflict_policy_decides_whether_a_waiting_job_with_the_same_key_is_updated() 
             (reschedule, "1", 9_000),
             (debounce, "2", 9_000),
         ] {
-            let mut bench = Bench::new();
+            let mut queue = SmallWindowQueue::new();
             // If `on_disk` is set, fill the memory with other jobs first, so that the job with the unique key
             // is only in the store.
             let before = if on_disk { 10..16 } else { 10..11 };
@@ -312,28 +312,28 @@ fn conflict_policy_decides_whether_a_waiting_job_with_the_same_key_is_updated() 
             let mut jobs: Vec<JobSpec> = before.map(|n| job(n, &Unique::payload())).collect();
             jobs.push(job(1, &how));
             jobs.push(job(20, &Unique::payload()));
-            bench.enqueue(jobs).unwrap();
-            let answer = bench.enqueue(vec![delayed(2, &how, 9_000), job(3, &Unique::payload())]);
+            queue.enqueue(jobs).unwrap();
+            let answer = queue.enqueue(vec![delayed(2, &how, 9_000), job(3, &Unique::payload())]);
             if how == Unique::key("a").or_refuse() {
                 let error = answer.unwrap_err();
                 assert_eq!(error.code, ErrorCode::Conflict);
                 assert!(error.message.contains(&id(1).to_string()), "{}", error.message);
                 assert_eq!(
-                    bench.driver.queue().ready_count(),
+                    queue.driver.queue().ready_count(),
                     count as u64 + 2,
                     "no job of the batch is enqueued"
                 );
             } else {
                 assert_eq!(answer.unwrap(), [(id(1), true), (id(3), false)]);
             }
-            let mut bench = if on_disk { bench.restarted() } else { bench };
-            (0..count).for_each(|_| drop(bench.fetch()));
+            let mut queue = if on_disk { queue.restarted() } else { queue };
+            (0..count).for_each(|_| drop(queue.fetch()));
             if start_ms > 0 {
-                assert_eq!(bench.fetch().0, id(20));
-                assert_eq!(bench.fetch().0, id(3));
-                bench.pass(start_ms);
+                assert_eq!(queue.fetch().0, id(20));
+                assert_eq!(queue.fetch().0, id(3));
+                queue.pass(start_ms);
             }
-            let (first, _, found) = bench.fetch();
+            let (first, _, found) = queue.fetch();
             assert_eq!((first, found), (id(1), Payload::json(payload)), "{how:?}");
         }
     }
@@ -348,123 +348,123 @@ fn new_payload_becomes_a_separate_job_if_the_unique_job_is_already_running() {
         (unique.clone().or_reschedule(), true),
         (unique.clone().or_debounce(), true),
     ] {
-        let mut bench = Bench::new();
-        bench.one(job(1, &how));
-        let (_, token, _) = bench.fetch();
+        let mut queue = SmallWindowQueue::new();
+        queue.one(job(1, &how));
+        let (_, token, _) = queue.fetch();
         let expected = if taken { (id(2), false) } else { (id(1), true) };
-        assert_eq!(bench.one(job(2, &how)), expected, "{how:?}");
-        assert_eq!(bench.records(), 1, "the new job has the key");
+        assert_eq!(queue.one(job(2, &how)), expected, "{how:?}");
+        assert_eq!(queue.records(), 1, "the new job has the key");
         // The end of the first job does not free the key that the second job holds.
         let outcomes = vec![(id(1), token, Verdict::Done(None))];
-        bench.take(Op::Ask(Command::Report { reply: RequestId(2), outcomes }, ())).unwrap();
+        queue.take(Op::Ask(Command::Report { reply: RequestId(2), outcomes }, ())).unwrap();
         let expected = if taken { (id(2), true) } else { (id(3), false) };
-        assert_eq!(bench.one(job(3, &unique)), expected, "{how:?}");
+        assert_eq!(queue.one(job(3, &unique)), expected, "{how:?}");
     }
-    let mut bench = Bench::new();
-    bench.one(job(1, &unique));
-    bench.fetch();
-    assert_eq!(bench.enqueue(vec![job(2, &unique.or_refuse())]).unwrap_err().code, ErrorCode::Conflict);
+    let mut queue = SmallWindowQueue::new();
+    queue.one(job(1, &unique));
+    queue.fetch();
+    assert_eq!(queue.enqueue(vec![job(2, &unique.or_refuse())]).unwrap_err().code, ErrorCode::Conflict);
 }
 
 #[test]
 fn finished_job_that_still_holds_a_unique_key_is_not_updated() {
     let unique = Unique::key("a").once_per(HOUR);
     for how in [unique.clone(), unique.clone().or_replace(), unique.or_debounce()] {
-        let mut bench = Bench::new();
-        bench.one(job(1, &how));
-        bench.end(Verdict::Done(None));
-        assert_eq!(bench.one(job(2, &how)), (id(1), true));
-        assert_eq!(bench.driver.queue().ready_count(), 0);
+        let mut queue = SmallWindowQueue::new();
+        queue.one(job(1, &how));
+        queue.end(Verdict::Done(None));
+        assert_eq!(queue.one(job(2, &how)), (id(1), true));
+        assert_eq!(queue.driver.queue().ready_count(), 0);
     }
 }
 
 #[test]
 fn debounce_does_not_postpone_a_job_for_ever() {
     let unique = Unique::key("a").or_debounce();
-    let mut bench = Bench::new();
-    bench.one(delayed(1, &unique, 1_000));
+    let mut queue = SmallWindowQueue::new();
+    queue.one(delayed(1, &unique, 1_000));
     for n in 2..30 {
-        bench.pass(500);
-        if bench.driver.queue().ready_count() > 0 {
-            assert_eq!(bench.now.wall, Timestamp(1_010_000));
+        queue.pass(500);
+        if queue.driver.queue().ready_count() > 0 {
+            assert_eq!(queue.now.wall, Timestamp(1_010_000));
             return;
         }
-        assert_eq!(bench.one(delayed(n, &unique, 1_000)), (id(1), true));
+        assert_eq!(queue.one(delayed(n, &unique, 1_000)), (id(1), true));
     }
     panic!("the job is still delayed");
 }
 
 #[test]
 fn debounce_keeps_the_backoff_of_an_old_job_or_delays_its_new_payload() {
-    let (mut bench, unique) = (Bench::new(), Unique::key("a").or_debounce());
-    bench.one(job(1, &unique));
-    bench.end(Verdict::Retry { error: "no".to_owned(), retry_in_ms: Some(3_600_000) });
-    bench.pass(60_000);
-    bench.one(JobSpec { payload: Payload::json("1"), ..delayed(2, &unique, 1_000) });
-    assert_eq!(bench.view(1).run_at.since_ms(bench.now.wall), 3_540_000);
+    let (mut queue, unique) = (SmallWindowQueue::new(), Unique::key("a").or_debounce());
+    queue.one(job(1, &unique));
+    queue.end(Verdict::Retry { error: "no".to_owned(), retry_in_ms: Some(3_600_000) });
+    queue.pass(60_000);
+    queue.one(JobSpec { payload: Payload::json("1"), ..delayed(2, &unique, 1_000) });
+    assert_eq!(queue.view(1).run_at.since_ms(queue.now.wall), 3_540_000);
     for n in 3..6 {
-        bench.one(delayed(n, &unique, 1_000));
-        assert_eq!(bench.view(1).run_at.since_ms(bench.now.wall), 1_000);
-        bench.pass(500);
+        queue.one(delayed(n, &unique, 1_000));
+        assert_eq!(queue.view(1).run_at.since_ms(queue.now.wall), 1_000);
+        queue.pass(500);
     }
 }
 
 #[test]
 fn jobs_with_the_same_unique_key_are_deduplicated_within_one_batch() {
-    let mut bench = Bench::new();
+    let mut queue = SmallWindowQueue::new();
     let (skip, replace) = (Unique::key("a"), Unique::key("b").or_replace());
     let jobs = vec![job(1, &skip), job(2, &skip), job(3, &replace), job(4, &replace)];
-    let answers = bench.enqueue(jobs).unwrap();
+    let answers = queue.enqueue(jobs).unwrap();
     assert_eq!(answers, [(id(1), false), (id(1), true), (id(3), false), (id(3), true)]);
-    assert_eq!([bench.fetch().2, bench.fetch().2], ["1", "4"].map(Payload::json));
+    assert_eq!([queue.fetch().2, queue.fetch().2], ["1", "4"].map(Payload::json));
     // A repeated id gets the same reply, even if its first job was deduplicated.
-    let answers = bench.enqueue(vec![job(7, &skip), job(7, &skip)]).unwrap();
+    let answers = queue.enqueue(vec![job(7, &skip), job(7, &skip)]).unwrap();
     assert_eq!(answers, [(id(1), true), (id(1), true)]);
     let refuse = Unique::key("c").or_refuse();
-    assert!(bench.enqueue(vec![job(5, &refuse), job(6, &refuse)]).is_err());
-    assert_eq!(bench.driver.queue().ready_count(), 0);
+    assert!(queue.enqueue(vec![job(5, &refuse), job(6, &refuse)]).is_err());
+    assert_eq!(queue.driver.queue().ready_count(), 0);
 }
 
 #[test]
 fn retried_dead_job_reacquires_its_unique_key_unless_another_job_holds_it() {
     let unique = Unique::key("a");
     for bulk in [false, true] {
-        let mut bench = Bench::new();
-        bring(&mut bench, &unique, Some(JobState::Dead));
-        let try_again = |bench: &mut Bench| match bulk {
-            true => bench.take(Op::Dead { act: DeadAct::Retry, ids: vec![id(1)], then: () }),
-            false => bench.act(retry, 1),
+        let mut queue = SmallWindowQueue::new();
+        bring(&mut queue, &unique, Some(JobState::Dead));
+        let try_again = |queue: &mut SmallWindowQueue| match bulk {
+            true => queue.take(Op::Dead { act: DeadAct::Retry, ids: vec![id(1)], then: () }),
+            false => queue.act(retry, 1),
         };
-        assert_eq!(bench.one(job(2, &unique)), (id(2), false));
-        match try_again(&mut bench) {
+        assert_eq!(queue.one(job(2, &unique)), (id(2), false));
+        match try_again(&mut queue) {
             Ok(reply) => assert_eq!((bulk, reply), (true, Reply::Done(0))),
             Err(error) => assert_eq!((bulk, error.code), (false, ErrorCode::Conflict)),
         }
-        bench.end(Verdict::Done(None));
-        try_again(&mut bench).unwrap();
-        assert_eq!(bench.one(job(3, &unique)), (id(1), true));
+        queue.end(Verdict::Done(None));
+        try_again(&mut queue).unwrap();
+        assert_eq!(queue.one(job(3, &unique)), (id(1), true));
     }
 }
 
 #[test]
 fn retried_cancelled_job_reacquires_its_unique_key_unless_another_job_holds_it() {
     let unique = Unique::key("a");
-    let mut bench = Bench::new();
-    bring(&mut bench, &unique, Some(JobState::Cancelled));
-    assert_eq!(bench.one(job(2, &unique)), (id(2), false));
-    assert_eq!(bench.act(retry, 1).unwrap_err().code, ErrorCode::Conflict);
-    bench.act(delete, 2).unwrap();
-    bench.act(retry, 1).unwrap();
-    assert_eq!(bench.one(job(3, &unique)), (id(1), true));
+    let mut queue = SmallWindowQueue::new();
+    bring(&mut queue, &unique, Some(JobState::Cancelled));
+    assert_eq!(queue.one(job(2, &unique)), (id(2), false));
+    assert_eq!(queue.act(retry, 1).unwrap_err().code, ErrorCode::Conflict);
+    queue.act(delete, 2).unwrap();
+    queue.act(retry, 1).unwrap();
+    assert_eq!(queue.one(job(3, &unique)), (id(1), true));
 }
 
 #[test]
 fn unique_key_is_scoped_to_the_job_kind_or_to_the_whole_queue() {
-    let mut bench = Bench::new();
+    let mut queue = SmallWindowQueue::new();
     let of_kind = |n, kind: &str, unique: &Unique| JobSpec { kind: kind.to_owned(), ..job(n, unique) };
     let (per_kind, per_queue) = (Unique::key("a"), Unique::key("a").per_queue());
-    assert_eq!(bench.one(of_kind(1, "x", &per_kind)), (id(1), false));
-    assert_eq!(bench.one(of_kind(2, "y", &per_kind)), (id(2), false));
-    assert_eq!(bench.one(of_kind(3, "x", &per_queue)), (id(3), false));
-    assert_eq!(bench.one(of_kind(4, "y", &per_queue)), (id(3), true));
+    assert_eq!(queue.one(of_kind(1, "x", &per_kind)), (id(1), false));
+    assert_eq!(queue.one(of_kind(2, "y", &per_kind)), (id(2), false));
+    assert_eq!(queue.one(of_kind(3, "x", &per_queue)), (id(3), false));
+    assert_eq!(queue.one(of_kind(4, "y", &per_queue)), (id(3), true));
 }

@@ -38,20 +38,20 @@ impl Script for Disk {
 /// The number of a batch, its result, and the thread that reported the result.
 type Reported = (u32, Result<(), CommitError>, ThreadId);
 
-struct Bench {
+struct InlineWriter {
     writer: StoreWriter,
     disk: Arc<ScriptedStore<Disk>>,
     report: SyncSender<Reported>,
     reported: Receiver<Reported>,
 }
 
-impl Bench {
-    fn new() -> Bench {
+impl InlineWriter {
+    fn new() -> InlineWriter {
         let disk = Arc::new(ScriptedStore::<Disk>::default());
         let writer = StoreWriter::start(Arc::clone(&disk) as Arc<dyn Store>).unwrap();
         writer.start_inline_commits();
         let (report, reported) = sync_channel(10_000);
-        Bench { writer, disk, report, reported }
+        InlineWriter { writer, disk, report, reported }
     }
 
     fn submit(&self, number: u32, bytes: usize, queue: Option<QueueNo>) {
@@ -120,12 +120,12 @@ fn on_arbiter(test: impl Future<Output = ()>) {
 #[test]
 fn small_batches_submitted_together_are_committed_as_one_group_on_the_actor_thread() {
     on_arbiter(async {
-        let bench = Bench::new();
-        (0..100).for_each(|number| bench.submit(number, 10, None));
+        let writer = InlineWriter::new();
+        (0..100).for_each(|number| writer.submit(number, 10, None));
         for number in 0..100 {
-            assert_eq!(bench.reported().await, (number, Ok(()), true));
+            assert_eq!(writer.reported().await, (number, Ok(()), true));
         }
-        assert_eq!(bench.writer.stats().groups, 1);
+        assert_eq!(writer.writer.stats().groups, 1);
     });
 }
 
@@ -134,17 +134,17 @@ fn small_batches_submitted_together_are_committed_as_one_group_on_the_actor_thre
 #[test]
 fn commit_on_the_actor_thread_waits_only_briefly_for_more_batches() {
     on_arbiter(async {
-        let bench = Bench::new();
-        bench.settled().await;
-        let before = bench.writer.stats().groups;
+        let writer = InlineWriter::new();
+        writer.settled().await;
+        let before = writer.writer.stats().groups;
         for number in 0..100 {
-            bench.submit(number, 10, None);
+            writer.submit(number, 10, None);
             yield_now().await;
         }
         for number in 0..100 {
-            assert_eq!(bench.reported().await.0, number);
+            assert_eq!(writer.reported().await.0, number);
         }
-        let groups = bench.writer.stats().groups - before;
+        let groups = writer.writer.stats().groups - before;
         assert!((2..=25).contains(&groups), "{groups} groups for 100 batches, with one batch per yield");
     });
 }
@@ -152,43 +152,43 @@ fn commit_on_the_actor_thread_waits_only_briefly_for_more_batches() {
 #[test]
 fn large_batch_and_all_earlier_batches_are_committed_by_the_writer_thread() {
     on_arbiter(async {
-        let bench = Bench::new();
-        bench.submit(0, 10, None);
-        bench.submit(1, BATCH_BYTES_MAX + 1, None);
-        assert_eq!(bench.reported().await, (0, Ok(()), false));
-        assert_eq!(bench.reported().await, (1, Ok(()), false));
+        let writer = InlineWriter::new();
+        writer.submit(0, 10, None);
+        writer.submit(1, BATCH_BYTES_MAX + 1, None);
+        assert_eq!(writer.reported().await, (0, Ok(()), false));
+        assert_eq!(writer.reported().await, (1, Ok(()), false));
         // A group of many small batches counts as large too, because it takes as long to write as one large
         // batch.
-        (0..8).for_each(|number| bench.submit(number, BATCH_BYTES_MAX - 10, None));
+        (0..8).for_each(|number| writer.submit(number, BATCH_BYTES_MAX - 10, None));
         for number in 0..8 {
-            let (reported, result, _) = bench.reported().await;
+            let (reported, result, _) = writer.reported().await;
             assert_eq!((reported, result), (number, Ok(())));
         }
-        while !bench.is_in_place().await {}
+        while !writer.is_in_place().await {}
     });
 }
 
 #[test]
 fn results_stay_in_order_when_commits_alternate_between_actor_and_writer_thread() {
     on_arbiter(async {
-        let bench = Bench::new();
+        let writer = InlineWriter::new();
         let mut places = [0, 0];
         let mut first = 0;
         // On a busy machine, the writer thread may commit all batches of an iteration, so repeat until both
         // threads have committed.
         while first < 5_000 || places.contains(&0) {
-            bench.settled().await;
+            writer.settled().await;
             let round = first..first + 500_u32;
             for number in round.clone() {
                 let is_large = number.wrapping_mul(2_654_435_761) >> 28 == 0;
-                bench.submit(number, if is_large { BATCH_BYTES_MAX * 2 } else { 20 }, None);
+                writer.submit(number, if is_large { BATCH_BYTES_MAX * 2 } else { 20 }, None);
                 if number % 7 == 0 {
                     yield_now().await;
                 }
             }
             first = round.end;
             for number in round {
-                let (reported, result, in_place) = bench.reported().await;
+                let (reported, result, in_place) = writer.reported().await;
                 assert_eq!((reported, result), (number, Ok(())));
                 places[usize::from(in_place)] += 1;
             }
@@ -200,14 +200,14 @@ fn results_stay_in_order_when_commits_alternate_between_actor_and_writer_thread(
 #[test]
 fn background_batches_go_to_the_writer_thread_only_while_no_client_waits_for_a_commit() {
     on_arbiter(async {
-        let bench = Bench::new();
+        let writer = InlineWriter::new();
         let is_inline = async |urgency| {
-            bench.submit_with(0, 10, None, urgency);
-            bench.reported().await.2
+            writer.submit_with(0, 10, None, urgency);
+            writer.reported().await.2
         };
         // Try several times, because on a busy machine a commit may make the disk look slow.
         for _ in 0..20 {
-            bench.settled().await;
+            writer.settled().await;
             let mut places = Vec::new();
             for _ in 0..BACKGROUND_BATCHES_INLINE {
                 places.push(is_inline(Urgency::Background).await);
@@ -227,29 +227,29 @@ fn background_batches_go_to_the_writer_thread_only_while_no_client_waits_for_a_c
 #[test]
 fn stalled_disk_blocks_the_actor_thread_only_once() {
     on_arbiter(async {
-        let bench = Bench::new();
-        bench.settled().await;
-        bench.disk.script.commit_ms.store(120, Ordering::Relaxed);
-        assert!(bench.is_in_place().await, "the first slow commit cannot be predicted");
+        let writer = InlineWriter::new();
+        writer.settled().await;
+        writer.disk.script.commit_ms.store(120, Ordering::Relaxed);
+        assert!(writer.is_in_place().await, "the first slow commit cannot be predicted");
         for _ in 0..3 {
-            assert!(!bench.is_in_place().await);
+            assert!(!writer.is_in_place().await);
         }
-        bench.disk.script.commit_ms.store(0, Ordering::Relaxed);
-        assert!(!bench.is_in_place().await, "the disk may stall again");
+        writer.disk.script.commit_ms.store(0, Ordering::Relaxed);
+        assert!(!writer.is_in_place().await, "the disk may stall again");
     });
 }
 
 #[test]
 fn commits_return_to_the_actor_thread_soon_after_a_single_slow_commit() {
     on_arbiter(async {
-        let bench = Bench::new();
-        bench.disk.script.commit_ms.store(8, Ordering::Relaxed);
+        let writer = InlineWriter::new();
+        writer.disk.script.commit_ms.store(8, Ordering::Relaxed);
         let begun = Instant::now();
-        assert!(bench.is_in_place().await);
-        assert!(!bench.is_in_place().await || begun.elapsed() > SLOW[1].1);
-        bench.disk.script.commit_ms.store(0, Ordering::Relaxed);
+        assert!(writer.is_in_place().await);
+        assert!(!writer.is_in_place().await || begun.elapsed() > SLOW[1].1);
+        writer.disk.script.commit_ms.store(0, Ordering::Relaxed);
         let begun = Instant::now();
-        while !bench.is_in_place().await {
+        while !writer.is_in_place().await {
             assert!(begun.elapsed() < Duration::from_secs(5), "inline commits did not resume");
         }
     });
@@ -258,11 +258,11 @@ fn commits_return_to_the_actor_thread_soon_after_a_single_slow_commit() {
 #[test]
 fn commit_goes_to_the_writer_thread_if_the_store_would_block() {
     on_arbiter(async {
-        let bench = Bench::new();
-        bench.disk.script.is_taken.store(true, Ordering::Relaxed);
-        assert!(!bench.is_in_place().await);
-        bench.disk.script.is_taken.store(false, Ordering::Relaxed);
-        while !bench.is_in_place().await {}
+        let writer = InlineWriter::new();
+        writer.disk.script.is_taken.store(true, Ordering::Relaxed);
+        assert!(!writer.is_in_place().await);
+        writer.disk.script.is_taken.store(false, Ordering::Relaxed);
+        while !writer.is_in_place().await {}
     });
 }
 
@@ -270,17 +270,17 @@ fn commit_goes_to_the_writer_thread_if_the_store_would_block() {
 #[test]
 fn batch_refused_on_the_actor_thread_fails_later_batches_of_the_same_queue() {
     on_arbiter(async {
-        let bench = Bench::new();
+        let writer = InlineWriter::new();
         let full = Err(CommitError::Full("test".to_owned()));
-        bench.disk.script.is_full.store(true, Ordering::Relaxed);
-        bench.submit(0, 10, Some(7));
-        assert_eq!(bench.reported().await, (0, full.clone(), true));
-        bench.disk.script.is_full.store(false, Ordering::Relaxed);
-        bench.submit(1, BATCH_BYTES_MAX + 1, Some(7));
-        assert_eq!(bench.reported().await, (1, full, false));
-        assert!(bench.writer.resume(7));
-        bench.submit(2, 10, Some(7));
-        let (number, result, _) = bench.reported().await;
+        writer.disk.script.is_full.store(true, Ordering::Relaxed);
+        writer.submit(0, 10, Some(7));
+        assert_eq!(writer.reported().await, (0, full.clone(), true));
+        writer.disk.script.is_full.store(false, Ordering::Relaxed);
+        writer.submit(1, BATCH_BYTES_MAX + 1, Some(7));
+        assert_eq!(writer.reported().await, (1, full, false));
+        assert!(writer.writer.resume(7));
+        writer.submit(2, 10, Some(7));
+        let (number, result, _) = writer.reported().await;
         assert_eq!((number, result), (2, Ok(())));
     });
 }
@@ -290,18 +290,18 @@ fn batch_refused_on_the_actor_thread_fails_later_batches_of_the_same_queue() {
 #[test]
 fn actor_thread_does_not_commit_while_the_writer_thread_has_a_pending_resume_command() {
     on_arbiter(async {
-        let bench = Bench::new();
-        bench.disk.script.is_full.store(true, Ordering::Relaxed);
-        bench.submit(0, 10, Some(7));
-        assert!(bench.reported().await.1.is_err());
-        bench.disk.script.is_full.store(false, Ordering::Relaxed);
-        let release = bench.occupy_thread();
-        let WriterSender::Thread(thread) = &bench.writer.sender else { unreachable!() };
-        assert!(bench.writer.shared.inline.send_to_thread(WriterOrder::Resume(7), thread).is_ok());
-        bench.submit(1, 10, Some(7));
-        bench.assert_no_result().await;
+        let writer = InlineWriter::new();
+        writer.disk.script.is_full.store(true, Ordering::Relaxed);
+        writer.submit(0, 10, Some(7));
+        assert!(writer.reported().await.1.is_err());
+        writer.disk.script.is_full.store(false, Ordering::Relaxed);
+        let release = writer.occupy_thread();
+        let WriterSender::Thread(thread) = &writer.writer.sender else { unreachable!() };
+        assert!(writer.writer.shared.inline.send_to_thread(WriterOrder::Resume(7), thread).is_ok());
+        writer.submit(1, 10, Some(7));
+        writer.assert_no_result().await;
         drop(release);
-        assert_eq!(bench.reported().await.1, Ok(()));
+        assert_eq!(writer.reported().await.1, Ok(()));
     });
 }
 
@@ -310,15 +310,15 @@ fn actor_thread_does_not_commit_while_the_writer_thread_has_a_pending_resume_com
 #[test]
 fn small_batch_is_committed_on_the_actor_thread_once_the_writer_thread_is_idle() {
     on_arbiter(async {
-        let bench = Bench::new();
+        let writer = InlineWriter::new();
         // Try several times, because on a busy machine the large commit may make the disk look slow.
         for _ in 0..20 {
-            bench.settled().await;
-            let release = bench.occupy_thread();
-            bench.submit(1, 10, None);
-            bench.assert_no_result().await;
+            writer.settled().await;
+            let release = writer.occupy_thread();
+            writer.submit(1, 10, None);
+            writer.assert_no_result().await;
             drop(release);
-            if bench.reported().await == (1, Ok(()), true) {
+            if writer.reported().await == (1, Ok(()), true) {
                 return;
             }
         }
@@ -329,14 +329,14 @@ fn small_batch_is_committed_on_the_actor_thread_once_the_writer_thread_is_idle()
 #[test]
 fn stopping_the_writer_commits_batches_pending_on_the_actor_thread() {
     let system = actix_rt::System::new();
-    let bench = system.block_on(async {
-        let bench = Bench::new();
-        (0..10).for_each(|number| bench.submit(number, 10, None));
-        bench
+    let writer = system.block_on(async {
+        let writer = InlineWriter::new();
+        (0..10).for_each(|number| writer.submit(number, 10, None));
+        writer
     });
     drop(system);
-    bench.writer.stop().unwrap();
-    let Bench { writer, report, reported, .. } = bench;
+    writer.writer.stop().unwrap();
+    let InlineWriter { writer, report, reported, .. } = writer;
     drop(report);
     assert_eq!(reported.iter().filter(|(_, result, _)| result.is_ok()).count(), 10);
     let refused = writer.submit(Batch::default(), Box::new(|_| {}));

@@ -230,7 +230,7 @@ mod tests {
     /// How long to wait for an event that must not happen.
     const MOMENT: Duration = Duration::from_millis(50);
 
-    struct Bench {
+    struct PipelinedWriter {
         writer: StoreWriter,
         store: Arc<ScriptedStore<RemoteStore>>,
         begun: Receiver<(usize, GroupDone)>,
@@ -238,14 +238,14 @@ mod tests {
         reported: Receiver<(u32, Result<(), CommitError>)>,
     }
 
-    impl Bench {
-        fn new() -> Bench {
+    impl PipelinedWriter {
+        fn new() -> PipelinedWriter {
             let (begin, begun) = sync_channel(10);
             let script = RemoteStore { begun: begin, refuses: Mutex::new(false) };
             let store = Arc::new(ScriptedStore { memory: MemoryStore::new(), script });
             let (report, reported) = sync_channel(100);
             let writer = StoreWriter::start(Arc::clone(&store) as Arc<dyn Store>).unwrap();
-            Bench { writer, store, begun, report, reported }
+            PipelinedWriter { writer, store, begun, report, reported }
         }
 
         fn submit(&self, number: u32, bytes: usize, queue: Option<QueueNo>) {
@@ -274,91 +274,91 @@ mod tests {
     /// response. Nothing else wakes the writer thread, so a lost wake-up would hang it.
     #[test]
     fn writer_thread_never_misses_the_wake_up_for_a_commit_result() {
-        let bench = Bench::new();
+        let writer = PipelinedWriter::new();
         for number in 0..20_000 {
-            bench.submit(number, 10, None);
+            writer.submit(number, 10, None);
             // Poll without sleeping, so that the result arrives while the writer thread is still busy, at a
             // different point each time.
             let asked = Instant::now();
             let (_, done) = loop {
-                if let Ok(handed_over) = bench.begun.try_recv() {
+                if let Ok(handed_over) = writer.begun.try_recv() {
                     break handed_over;
                 }
                 assert!(asked.elapsed() < TIMEOUT, "group {number} was not passed to the store");
             };
             (0..number % 512).for_each(|_| std::hint::spin_loop());
             done(vec![Ok(())]);
-            assert_eq!(bench.reported(), (number, Ok(())));
+            assert_eq!(writer.reported(), (number, Ok(())));
         }
     }
 
     #[test]
     fn only_large_commit_groups_are_sent_while_another_commit_is_in_flight() {
-        let bench = Bench::new();
-        bench.submit(0, 10, None);
-        let (_, first) = bench.handed_over();
-        bench.submit(1, 10, None);
-        bench.nothing_is_handed_over();
-        bench.submit(2, PIPELINE_BYTES_MIN, None);
-        let (count, second) = bench.handed_over();
+        let writer = PipelinedWriter::new();
+        writer.submit(0, 10, None);
+        let (_, first) = writer.handed_over();
+        writer.submit(1, 10, None);
+        writer.nothing_is_handed_over();
+        writer.submit(2, PIPELINE_BYTES_MIN, None);
+        let (count, second) = writer.handed_over();
         assert_eq!(count, 2, "the small batch waited and joined the large one");
-        bench.submit(3, PIPELINE_BYTES_MIN, None);
-        let (_, third) = bench.handed_over();
-        bench.submit(4, PIPELINE_BYTES_MIN, None);
-        bench.nothing_is_handed_over();
+        writer.submit(3, PIPELINE_BYTES_MIN, None);
+        let (_, third) = writer.handed_over();
+        writer.submit(4, PIPELINE_BYTES_MIN, None);
+        writer.nothing_is_handed_over();
         first(vec![Ok(())]);
-        assert_eq!(bench.reported(), (0, Ok(())));
-        let (_, fourth) = bench.handed_over();
+        assert_eq!(writer.reported(), (0, Ok(())));
+        let (_, fourth) = writer.handed_over();
         third(vec![Ok(())]);
-        assert!(bench.reported.recv_timeout(MOMENT).is_err(), "the previous group is not durable yet");
+        assert!(writer.reported.recv_timeout(MOMENT).is_err(), "the previous group is not durable yet");
         second(vec![Ok(()), Ok(())]);
         for number in 1..=3 {
-            assert_eq!(bench.reported(), (number, Ok(())));
+            assert_eq!(writer.reported(), (number, Ok(())));
         }
-        bench.submit(5, 10, None);
-        bench.nothing_is_handed_over();
+        writer.submit(5, 10, None);
+        writer.nothing_is_handed_over();
         fourth(vec![Ok(())]);
-        assert_eq!(bench.reported(), (4, Ok(())));
-        let (_, last) = bench.handed_over();
+        assert_eq!(writer.reported(), (4, Ok(())));
+        let (_, last) = writer.handed_over();
         last(vec![Ok(())]);
-        assert_eq!(bench.reported(), (5, Ok(())));
-        bench.writer.stop().unwrap();
+        assert_eq!(writer.reported(), (5, Ok(())));
+        writer.writer.stop().unwrap();
     }
 
     /// The store refuses the batch as soon as it receives the group, but the results are still reported in
     /// submission order.
     #[test]
     fn refused_batch_in_a_pipelined_commit_fails_later_batches_of_the_same_queue() {
-        let bench = Bench::new();
-        *bench.store.script.refuses.lock().unwrap() = true;
-        bench.submit(0, 10, Some(7));
-        let (_, first) = bench.handed_over();
-        bench.submit(1, PIPELINE_BYTES_MIN, Some(7));
-        bench.submit(2, PIPELINE_BYTES_MIN, Some(8));
-        let (count, second) = bench.handed_over();
+        let writer = PipelinedWriter::new();
+        *writer.store.script.refuses.lock().unwrap() = true;
+        writer.submit(0, 10, Some(7));
+        let (_, first) = writer.handed_over();
+        writer.submit(1, PIPELINE_BYTES_MIN, Some(7));
+        writer.submit(2, PIPELINE_BYTES_MIN, Some(8));
+        let (count, second) = writer.handed_over();
         assert_eq!(count, 1, "only the other queue's batch is sent");
         let full = Err(CommitError::Full("test".to_owned()));
-        assert!(bench.reported.recv_timeout(MOMENT).is_err(), "results are reported in order");
+        assert!(writer.reported.recv_timeout(MOMENT).is_err(), "results are reported in order");
         first(vec![full.clone()]);
         second(vec![Ok(())]);
         assert_eq!(
-            (bench.reported(), bench.reported(), bench.reported()),
+            (writer.reported(), writer.reported(), writer.reported()),
             ((0, full.clone()), (1, full), (2, Ok(())))
         );
-        assert!(bench.writer.resume(7));
-        bench.submit(3, 10, Some(7));
-        let (_, third) = bench.handed_over();
+        assert!(writer.writer.resume(7));
+        writer.submit(3, 10, Some(7));
+        let (_, third) = writer.handed_over();
         third(vec![Ok(())]);
-        assert_eq!(bench.reported(), (3, Ok(())));
-        bench.writer.stop().unwrap();
+        assert_eq!(writer.reported(), (3, Ok(())));
+        writer.writer.stop().unwrap();
     }
 
     #[test]
     fn commit_result_is_unknown_if_the_store_drops_the_callback() {
-        let bench = Bench::new();
-        bench.submit(0, 10, None);
-        drop(bench.handed_over());
-        assert!(matches!(bench.reported(), (0, Err(CommitError::Unknown(_)))));
-        bench.writer.stop().unwrap();
+        let writer = PipelinedWriter::new();
+        writer.submit(0, 10, None);
+        drop(writer.handed_over());
+        assert!(matches!(writer.reported(), (0, Err(CommitError::Unknown(_)))));
+        writer.writer.stop().unwrap();
     }
 }

@@ -11,7 +11,7 @@ use super::producers::destinations;
 use super::routing::{exchange_name, pattern, routing_key};
 use crate::random::ledger::{LETTERS, Ledger, Mark, Rule, Terms};
 use crate::random::ports::amqp::{AmqpClient, Args};
-use crate::random::world::{Outcome, World};
+use crate::random::tester::{Outcome, RandomTester};
 
 const CONNECTIONS_MAX: usize = 4;
 /// The channel for declaring and publishing. Consumers use another channel, so that a channel error here does
@@ -20,23 +20,23 @@ const CHANNEL: u16 = 2;
 
 /// Runs `work` with an open connection or a new one, which then stays open.
 pub(super) fn with_client<T>(
-    world: &mut World,
+    tester: &mut RandomTester,
     wants_new: bool,
-    work: impl FnOnce(&mut World, &mut AmqpClient) -> Result<T>,
+    work: impl FnOnce(&mut RandomTester, &mut AmqpClient) -> Result<T>,
 ) -> Result<T> {
-    let open = world.sessions.amqp.len();
+    let open = tester.sessions.amqp.len();
     let mut client = if open == 0 || wants_new && open < CONNECTIONS_MAX {
-        AmqpClient::connect(world.server().amqp.context("no AMQP port")?, world.token.clone())
+        AmqpClient::connect(tester.server().amqp.context("no AMQP port")?, tester.token.clone())
             .context("while opening an AMQP connection")?
     } else {
-        world.sessions.amqp.swap_remove(world.dice.below(open))
+        tester.sessions.amqp.swap_remove(tester.dice.below(open))
     };
-    let result = work(world, &mut client)?;
-    world.covered.append(&mut client.covered);
+    let result = work(tester, &mut client)?;
+    tester.covered.append(&mut client.covered);
     if client.is_closed() {
-        drop_client(client, &mut world.ledger)?;
+        drop_client(client, &mut tester.ledger)?;
     } else {
-        world.sessions.amqp.push(client);
+        tester.sessions.amqp.push(client);
     }
     Ok(result)
 }
@@ -53,37 +53,37 @@ pub(super) fn drop_client(client: AmqpClient, ledger: &mut Ledger) -> Result<()>
 
 /// Sends a method, waits for the reply, and adds both to the trace.
 pub(super) fn call(
-    world: &mut World,
+    tester: &mut RandomTester,
     client: &mut AmqpClient,
     channel: u16,
     name: &str,
     args: &Args,
 ) -> Result<Outcome> {
     let outcome = client.call(channel, name, args);
-    world.note_outcome(&client.token.name, &format!("AMQP {name}{}", args.shown), &outcome);
+    tester.note_outcome(&client.token.name, &format!("AMQP {name}{}", args.shown), &outcome);
     outcome
 }
 
 /// Sends an AMQP method that changes queues, exchanges or bindings. Returns the outcome, and whether the
 /// client's access token may delete jobs.
-fn change(world: &mut World, name: &str, args: &Args) -> Result<(Outcome, bool)> {
-    let wants_new = world.dice.chance(0.4);
-    with_client(world, wants_new, |world, client| {
-        let outcome = world.checked(|world| call(world, client, CHANNEL, name, args))?;
+fn change(tester: &mut RandomTester, name: &str, args: &Args) -> Result<(Outcome, bool)> {
+    let wants_new = tester.dice.chance(0.4);
+    with_client(tester, wants_new, |tester, client| {
+        let outcome = tester.checked(|tester| call(tester, client, CHANNEL, name, args))?;
         Ok((outcome, client.token.may_delete))
     })
 }
 
 /// Returns random AMQP queue arguments, and the [`Rule`] that describes how they can remove jobs.
-fn queue_arguments(world: &mut World) -> (Value, Option<Rule>) {
-    let dead_letters = match world.dice.below(6) {
+fn queue_arguments(tester: &mut RandomTester) -> (Value, Option<Rule>) {
+    let dead_letters = match tester.dice.below(6) {
         0 | 1 => Some((LETTERS.to_owned(), None)),
-        2 => Some((String::new(), Some(world.queue_text()))),
-        3 => Some((exchange_name(world), None)),
+        2 => Some((String::new(), Some(tester.queue_text()))),
+        3 => Some((exchange_name(tester), None)),
         _ => None,
     };
     let (exchange, key) = dead_letters.unzip();
-    let dice = &mut world.dice;
+    let dice = &mut tester.dice;
     let arguments = json!({
         "x-dead-letter-exchange": exchange, "x-dead-letter-routing-key": key.flatten(),
         "x-message-ttl": dice.maybe(0.3, &[-1, 0, 100, 300]),
@@ -112,87 +112,87 @@ fn queue_arguments(world: &mut World) -> (Value, Option<Rule>) {
     (arguments, rule)
 }
 
-pub(super) fn declare_queue(world: &mut World) -> Result<()> {
+pub(super) fn declare_queue(tester: &mut RandomTester) -> Result<()> {
     let (arguments, mut rule) =
-        if world.dice.chance(0.5) { queue_arguments(world) } else { (Value::Null, None) };
+        if tester.dice.chance(0.5) { queue_arguments(tester) } else { (Value::Null, None) };
     let [passive, durable, exclusive, auto_delete] =
-        [0.1, 0.8, 0.1, 0.1].map(|chance| world.dice.chance(chance));
+        [0.1, 0.8, 0.1, 0.1].map(|chance| tester.dice.chance(chance));
     if exclusive || auto_delete {
         rule = Some(Rule::Temporary);
     }
     // If the queue's settings may drop jobs, usually give it a name of its own. The regular queues then keep
     // their settings, so a job that is missing from one of them still counts as lost.
-    let name = match world.dice.below(10) {
+    let name = match tester.dice.below(10) {
         0 => String::new(),
-        1 | 2 => world.dice.odd_name(),
-        3..=8 if rule.is_some() => format!("shop.rules.{}", world.dice.below(30)),
-        _ => world.queue_text(),
+        1 | 2 => tester.dice.odd_name(),
+        3..=8 if rule.is_some() => format!("shop.rules.{}", tester.dice.below(30)),
+        _ => tester.queue_text(),
     };
-    world.subject.clone_from(&name);
+    tester.subject.clone_from(&name);
     let args = Args::ticket().text(&name).bits(&[passive, durable, exclusive, auto_delete, false]);
-    let (outcome, may_delete) = change(world, "QueueDeclare", &args.table(&arguments))?;
+    let (outcome, may_delete) = change(tester, "QueueDeclare", &args.table(&arguments))?;
     let name = match outcome {
         Outcome::Accepted(Value::String(name)) => name,
         Outcome::Refused(_) => return Ok(()),
         _ => name,
     };
     if let Some(rule) = rule.filter(|_| !passive) {
-        world.ledger.add_rule(&name, rule, may_delete);
+        tester.ledger.add_rule(&name, rule, may_delete);
     }
-    world.more_queues.push(name);
+    tester.more_queues.push(name);
     Ok(())
 }
 
-pub(super) fn exchange(world: &mut World) -> Result<()> {
-    let name = exchange_name(world);
-    if world.dice.chance(0.25) {
-        let args = Args::ticket().text(&name).bits(&[world.dice.chance(0.3), false]);
-        return change(world, "ExchangeDelete", &args).map(drop);
+pub(super) fn exchange(tester: &mut RandomTester) -> Result<()> {
+    let name = exchange_name(tester);
+    if tester.dice.chance(0.25) {
+        let args = Args::ticket().text(&name).bits(&[tester.dice.chance(0.3), false]);
+        return change(tester, "ExchangeDelete", &args).map(drop);
     }
-    let kind = world.dice.pick(&["direct", "fanout", "topic", "topic", "headers", "other"]);
-    let flags = [0.1, 0.7, 0.1, 0.05].map(|chance| world.dice.chance(chance));
+    let kind = tester.dice.pick(&["direct", "fanout", "topic", "topic", "headers", "other"]);
+    let flags = [0.1, 0.7, 0.1, 0.05].map(|chance| tester.dice.chance(chance));
     // Use only alternate exchanges that route to no queue, because filters and header bindings would make the
     // destination queues unpredictable for the test.
-    let arguments = json!({"alternate-exchange": world.dice.maybe(0.15, &["nowhere", name.as_str()])});
+    let arguments = json!({"alternate-exchange": tester.dice.maybe(0.15, &["nowhere", name.as_str()])});
     let args = Args::ticket().text(&name).text(kind).bits(&flags).table(&arguments);
-    if !change(world, "ExchangeDeclare", &args)?.0.is_refused() && flags[2] {
-        world.temporary_exchanges.insert(name);
+    if !change(tester, "ExchangeDeclare", &args)?.0.is_refused() && flags[2] {
+        tester.temporary_exchanges.insert(name);
     }
     Ok(())
 }
 
-pub(super) fn bind(world: &mut World) -> Result<()> {
-    let to_queue = world.dice.chance(0.7);
-    let destination = if to_queue { world.queue_text() } else { exchange_name(world) };
-    let start = Args::ticket().text(&destination).text(&exchange_name(world)).text(&pattern(world));
-    let headers = world.dice.maybe(0.2, &[json!({"x-match": "all", "tenant": "acme"})]).unwrap_or_default();
+pub(super) fn bind(tester: &mut RandomTester) -> Result<()> {
+    let to_queue = tester.dice.chance(0.7);
+    let destination = if to_queue { tester.queue_text() } else { exchange_name(tester) };
+    let start = Args::ticket().text(&destination).text(&exchange_name(tester)).text(&pattern(tester));
+    let headers = tester.dice.maybe(0.2, &[json!({"x-match": "all", "tenant": "acme"})]).unwrap_or_default();
     let args = start.clone().bits(&[false]).table(&headers);
-    change(world, if to_queue { "QueueBind" } else { "ExchangeBind" }, &args)?;
-    match world.dice.chance(0.3) {
-        true if to_queue => change(world, "QueueUnbind", &start.table(&headers)).map(drop),
-        true => change(world, "ExchangeUnbind", &args).map(drop),
+    change(tester, if to_queue { "QueueBind" } else { "ExchangeBind" }, &args)?;
+    match tester.dice.chance(0.3) {
+        true if to_queue => change(tester, "QueueUnbind", &start.table(&headers)).map(drop),
+        true => change(tester, "ExchangeUnbind", &args).map(drop),
         false => Ok(()),
     }
 }
 
 /// Purges or deletes a queue.
-pub(super) fn remove(world: &mut World) -> Result<()> {
-    let (queue, deletes) = (world.queue().to_string(), world.dice.chance(0.5));
-    let flags = [deletes && world.dice.chance(0.2), deletes && world.dice.chance(0.2), false];
+pub(super) fn remove(tester: &mut RandomTester) -> Result<()> {
+    let (queue, deletes) = (tester.queue().to_string(), tester.dice.chance(0.5));
+    let flags = [deletes && tester.dice.chance(0.2), deletes && tester.dice.chance(0.2), false];
     let args = Args::ticket().text(&queue).bits(&flags);
-    let (outcome, _) = change(world, if deletes { "QueueDelete" } else { "QueuePurge" }, &args)?;
+    let (outcome, _) = change(tester, if deletes { "QueueDelete" } else { "QueuePurge" }, &args)?;
     if !outcome.is_refused() {
-        world.ledger.excuse_queue(&queue);
+        tester.ledger.excuse_queue(&queue);
     }
     if deletes && outcome.is_accepted() {
-        world.ledger.remove_rules(&queue);
+        tester.ledger.remove_rules(&queue);
     }
     Ok(())
 }
 
 /// Sends a method that clients seldom send, or that only a server may send.
-pub(super) fn rare(world: &mut World) -> Result<()> {
-    let secret = Args::default().long(world.token.secret.as_bytes()).text("renewal");
+pub(super) fn rare(tester: &mut RandomTester) -> Result<()> {
+    let secret = Args::default().long(tester.token.secret.as_bytes()).text("renewal");
     let methods = [
         (0, "Blocked", Args::default().text("full")),
         (0, "Unblocked", Args::default()),
@@ -200,12 +200,12 @@ pub(super) fn rare(world: &mut World) -> Result<()> {
         (CHANNEL, "ChannelFlow", Args::default().bits(&[false])),
         (CHANNEL, "Ack", Args::default().number(1 << 40, 8).bits(&[false])),
     ];
-    let (channel, name, args) = world.dice.pick(&methods);
-    with_client(world, true, |world, client| {
-        if client.token.name == world.token.name {
-            call(world, client, 0, "UpdateSecret", &secret)?;
+    let (channel, name, args) = tester.dice.pick(&methods);
+    with_client(tester, true, |tester, client| {
+        if client.token.name == tester.token.name {
+            call(tester, client, 0, "UpdateSecret", &secret)?;
         }
-        world.note(format!("AMQP {name}{}", args.shown));
+        tester.note(format!("AMQP {name}{}", args.shown));
         client.send(channel, name, &args)?;
         client.barrier(CHANNEL)?;
         client.close(CHANNEL)
@@ -213,9 +213,9 @@ pub(super) fn rare(world: &mut World) -> Result<()> {
 }
 
 /// Returns the message properties for a burst: content type, headers, priority and an optional expiration.
-fn properties(world: &mut World, burst: &Burst) -> Args {
-    let dice = &mut world.dice;
-    let long = dice.chance(0.15).then(|| "漢".repeat(dice.size(world.sizes.payload.min(40_000))));
+fn properties(tester: &mut RandomTester, burst: &Burst) -> Args {
+    let dice = &mut tester.dice;
+    let long = dice.chance(0.15).then(|| "漢".repeat(dice.size(tester.sizes.payload.min(40_000))));
     let headers = json!({
         "tenant": dice.maybe(0.5, &["acme"]), "task": burst.kind, "argsrepr": long,
         "CC": dice.maybe(0.1, &[["mail", "orders"]]), "BCC": dice.maybe(0.05, &[["shop"]]),
@@ -231,24 +231,24 @@ fn properties(world: &mut World, burst: &Burst) -> Args {
 }
 
 /// Publishes a burst with confirms, in a transaction, or with neither.
-pub(super) fn publish(world: &mut World) -> Result<()> {
-    let (exchange, key) = if world.dice.chance(0.5) {
-        (String::new(), world.queue_text())
+pub(super) fn publish(tester: &mut RandomTester) -> Result<()> {
+    let (exchange, key) = if tester.dice.chance(0.5) {
+        (String::new(), tester.queue_text())
     } else {
-        (exchange_name(world), routing_key(world))
+        (exchange_name(tester), routing_key(tester))
     };
-    let before = destinations(world, &exchange, &key)?;
-    let burst = Burst { unique: None, ..Burst::new(world, before.len()) };
-    let properties = properties(world, &burst);
+    let before = destinations(tester, &exchange, &key)?;
+    let burst = Burst { unique: None, ..Burst::new(tester, before.len()) };
+    let properties = properties(tester, &burst);
     let burst = burst.first((32 << 20) / properties.bytes.len() as u64);
-    let args = Args::ticket().text(&exchange).text(&key).bits(&[world.dice.chance(0.5), false]);
+    let args = Args::ticket().text(&exchange).text(&key).bits(&[tester.dice.chance(0.5), false]);
     let mode =
-        world.dice.pick(&["confirm", "confirm", "confirm", "confirm", "TxCommit", "TxRollback", "plain"]);
-    let wants_new = world.dice.chance(0.5);
-    let confirmed = with_client(world, wants_new, |world, client| {
+        tester.dice.pick(&["confirm", "confirm", "confirm", "confirm", "TxCommit", "TxRollback", "plain"]);
+    let wants_new = tester.dice.chance(0.5);
+    let confirmed = with_client(tester, wants_new, |tester, client| {
         let label =
             format!("{mode} {:?} of {} bytes:{}{}", burst.marks, burst.bytes, args.shown, properties.shown);
-        world.note(format!("[{}] AMQP Publish {label}", client.token.name));
+        tester.note(format!("[{}] AMQP Publish {label}", client.token.name));
         match mode {
             "confirm" => _ = client.call(CHANNEL, "ConfirmSelect", &Args::default().bits(&[false]))?,
             "plain" => {}
@@ -258,15 +258,15 @@ pub(super) fn publish(world: &mut World) -> Result<()> {
             client.send(CHANNEL, "Publish", &args)?;
             client.send_content(CHANNEL, &properties, burst.payload(mark).as_bytes())?;
         }
-        let confirmed = finish_publishing(world, client, &burst, mode)?;
+        let confirmed = finish_publishing(tester, client, &burst, mode)?;
         client.close(CHANNEL)?;
         Ok(confirmed)
     })?;
     // Expect the message only in queues that were bound both before and after the publish, because temporary
     // bindings can disappear.
-    for queue in &before & &destinations(world, &exchange, &key)? {
+    for queue in &before & &destinations(tester, &exchange, &key)? {
         for mark in &confirmed {
-            world.ledger.confirm(&queue, *mark, Terms { is_amqp: true, ..burst.terms(*mark) });
+            tester.ledger.confirm(&queue, *mark, Terms { is_amqp: true, ..burst.terms(*mark) });
         }
     }
     Ok(())
@@ -275,7 +275,7 @@ pub(super) fn publish(world: &mut World) -> Result<()> {
 /// Completes the publishing of a burst, and returns the identifying numbers (marks) of the messages that the
 /// server confirmed.
 fn finish_publishing(
-    world: &mut World,
+    tester: &mut RandomTester,
     client: &mut AmqpClient,
     burst: &Burst,
     mode: &str,
@@ -284,9 +284,9 @@ fn finish_publishing(
         return client.barrier(CHANNEL).map(|_| Vec::new());
     }
     if mode != "confirm" {
-        let outcome = call(world, client, CHANNEL, mode, &Args::default())?;
+        let outcome = call(tester, client, CHANNEL, mode, &Args::default())?;
         if mode == "TxRollback" {
-            burst.marks.clone().for_each(|mark| world.ledger.refuse(mark));
+            burst.marks.clone().for_each(|mark| tester.ledger.refuse(mark));
         }
         return Ok(burst.marks.clone().filter(|_| mode == "TxCommit" && outcome.is_accepted()).collect());
     }
@@ -306,9 +306,9 @@ fn finish_publishing(
             confirmed.extend(answered.into_iter().filter(|_| method.name == "Ack"));
         }
     }
-    world.note(format!("AMQP confirmed {} messages, closed: {end:?}", confirmed.len()));
+    tester.note(format!("AMQP confirmed {} messages, closed: {end:?}", confirmed.len()));
     if burst.marks.clone().count() == 1 && end.is_some_and(|end| end.is_refused()) {
-        world.ledger.refuse(burst.marks.start);
+        tester.ledger.refuse(burst.marks.start);
     }
     Ok(confirmed)
 }

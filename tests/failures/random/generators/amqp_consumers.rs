@@ -7,25 +7,25 @@ use windlass_core::job::JobState;
 
 use super::amqp::{call, drop_client, with_client};
 use crate::random::ports::amqp::{AmqpClient, Args, CONSUMER_CHANNEL as CHANNEL, Source};
-use crate::random::world::{Outcome, World};
+use crate::random::tester::{Outcome, RandomTester};
 
 /// The first channel number used when a test step opens a new channel for each `basic.get`.
 const FIRST_EXTRA_CHANNEL: u16 = 10;
 
-pub(super) fn consume(world: &mut World) -> Result<()> {
-    let queue = if world.dice.chance(0.5) { world.queue() } else { world.queue_with(JobState::Ready)? };
-    let source = Source { queue: queue.to_string(), no_ack: world.dice.chance(0.12) };
-    let prefetch = world.dice.chance(0.5).then(|| world.dice.size(world.sizes.count * 2));
-    with_client(world, true, |world, client| {
+pub(super) fn consume(tester: &mut RandomTester) -> Result<()> {
+    let queue = if tester.dice.chance(0.5) { tester.queue() } else { tester.queue_with(JobState::Ready)? };
+    let source = Source { queue: queue.to_string(), no_ack: tester.dice.chance(0.12) };
+    let prefetch = tester.dice.chance(0.5).then(|| tester.dice.size(tester.sizes.count * 2));
+    with_client(tester, true, |tester, client| {
         if let Some(count) = prefetch {
-            let args = Args::default().number(0, 4).number(count as u64, 2).bits(&[world.dice.chance(0.2)]);
-            call(world, client, CHANNEL, "Qos", &args)?;
+            let args = Args::default().number(0, 4).number(count as u64, 2).bits(&[tester.dice.chance(0.2)]);
+            call(tester, client, CHANNEL, "Qos", &args)?;
         }
-        let tag = format!("c{}", world.ledger.request);
-        let flags = [false, source.no_ack, world.dice.chance(0.05), false];
+        let tag = format!("c{}", tester.ledger.request);
+        let flags = [false, source.no_ack, tester.dice.chance(0.05), false];
         let args = Args::ticket().text(&source.queue).text(&tag).bits(&flags).table(&Value::Null);
         client.sources.insert(tag.clone(), source);
-        if call(world, client, CHANNEL, "Consume", &args)?.is_refused() {
+        if call(tester, client, CHANNEL, "Consume", &args)?.is_refused() {
             client.sources.remove(&tag);
         }
         Ok(())
@@ -33,13 +33,13 @@ pub(super) fn consume(world: &mut World) -> Result<()> {
 }
 
 /// Fetches messages with `basic.get`, either all on one channel or each on a new channel.
-pub(super) fn get(world: &mut World) -> Result<()> {
+pub(super) fn get(tester: &mut RandomTester) -> Result<()> {
     let source =
-        Source { queue: world.queue_with(JobState::Ready)?.to_string(), no_ack: world.dice.chance(0.3) };
-    let (count, spreads) = (world.dice.size(world.sizes.count.min(1_500)) as u16, world.dice.chance(0.3));
-    with_client(world, false, |world, client| {
+        Source { queue: tester.queue_with(JobState::Ready)?.to_string(), no_ack: tester.dice.chance(0.3) };
+    let (count, spreads) = (tester.dice.size(tester.sizes.count.min(1_500)) as u16, tester.dice.chance(0.3));
+    with_client(tester, false, |tester, client| {
         let args = Args::ticket().text(&source.queue).bits(&[source.no_ack]);
-        world.note(format!(
+        tester.note(format!(
             "[{}] AMQP Get{} {count} times, many channels: {spreads}",
             client.token.name, args.shown
         ));
@@ -62,15 +62,15 @@ pub(super) fn get(world: &mut World) -> Result<()> {
 }
 
 /// Reads deliveries, and acknowledges, rejects or recovers some.
-pub(super) fn settle(world: &mut World) -> Result<()> {
-    with_client(world, false, |world, client| {
+pub(super) fn settle(tester: &mut RandomTester) -> Result<()> {
+    with_client(tester, false, |tester, client| {
         client.read_available().context("while reading AMQP deliveries")?;
         if client.unacknowledged.is_empty() {
             return Ok(());
         }
-        let last = &client.unacknowledged[world.dice.size(client.unacknowledged.len()) - 1];
+        let last = &client.unacknowledged[tester.dice.size(client.unacknowledged.len()) - 1];
         let (channel, tag) = (last.channel, last.tag);
-        let name = world.dice.pick(&[
+        let name = tester.dice.pick(&[
             "Ack",
             "Ack",
             "Ack",
@@ -81,22 +81,22 @@ pub(super) fn settle(world: &mut World) -> Result<()> {
             "Recover",
             "RecoverAsync",
         ]);
-        let (multiple, requeue) = (name != "Reject" && world.dice.chance(0.8), world.dice.chance(0.5));
+        let (multiple, requeue) = (name != "Reject" && tester.dice.chance(0.8), tester.dice.chance(0.5));
         let start = Args::default().number(tag, 8);
         let args = match name {
             "Ack" => start.bits(&[multiple]),
             "Nack" => start.bits(&[multiple, requeue]),
             "Reject" => start.bits(&[requeue]),
-            _ => return recover(world, client, channel, name),
+            _ => return recover(tester, client, channel, name),
         };
-        world.note(format!("[{}] AMQP {name}{}", client.token.name, args.shown));
+        tester.note(format!("[{}] AMQP {name}{}", client.token.name, args.shown));
         let settled = client
             .unacknowledged
             .extract_if(.., |it| it.channel == channel && (it.tag == tag || multiple && it.tag < tag));
         for message in settled {
-            world.ledger.check_not_refused(&message.queue, message.mark)?;
+            tester.ledger.check_not_refused(&message.queue, message.mark)?;
             if name == "Ack" || !requeue {
-                world.ledger.excuse(&message.queue, message.mark);
+                tester.ledger.excuse(&message.queue, message.mark);
             }
         }
         client.send(channel, name, &args)?;
@@ -105,12 +105,12 @@ pub(super) fn settle(world: &mut World) -> Result<()> {
 }
 
 /// Requeues all unacknowledged messages of a channel. Their delivery tags become invalid.
-fn recover(world: &mut World, client: &mut AmqpClient, channel: u16, name: &str) -> Result<()> {
+fn recover(tester: &mut RandomTester, client: &mut AmqpClient, channel: u16, name: &str) -> Result<()> {
     let args = Args::default().bits(&[true]);
     if name == "Recover" {
-        call(world, client, channel, name, &args)?;
+        call(tester, client, channel, name, &args)?;
     } else {
-        world.note(format!("AMQP {name}"));
+        tester.note(format!("AMQP {name}"));
         client.send(channel, name, &args)?;
         client.barrier(channel)?;
     }
@@ -121,24 +121,25 @@ fn recover(world: &mut World, client: &mut AmqpClient, channel: u16, name: &str)
 
 /// Ends an AMQP client, either cleanly by cancelling its consumers and closing the connection, or by dropping
 /// it with unread data.
-pub(super) fn leave(world: &mut World) -> Result<()> {
-    if world.sessions.amqp.is_empty() {
+pub(super) fn leave(tester: &mut RandomTester) -> Result<()> {
+    if tester.sessions.amqp.is_empty() {
         return Ok(());
     }
-    let mut client = world.sessions.amqp.swap_remove(world.dice.below(world.sessions.amqp.len()));
+    let mut client = tester.sessions.amqp.swap_remove(tester.dice.below(tester.sessions.amqp.len()));
     let has_auto_ack = client.sources.values().any(|source| source.no_ack);
     // Prefer a clean cancellation for an auto-ack consumer, because only then can the ledger record exactly
     // which messages the consumer received.
-    let way = if has_auto_ack && world.dice.chance(0.8) {
+    let way = if has_auto_ack && tester.dice.chance(0.8) {
         "cancel"
     } else {
-        world.dice.pick(&["cancel", "close", "drop"])
+        tester.dice.pick(&["cancel", "close", "drop"])
     };
-    world.note(format!("[{}] AMQP client disconnects by {way}", client.token.name));
+    tester.note(format!("[{}] AMQP client disconnects by {way}", client.token.name));
     if way == "cancel" {
         for tag in client.sources.keys().filter(|tag| !tag.is_empty()).cloned().collect::<Vec<_>>() {
             let args = Args::default().text(&tag).bits(&[false]);
-            if call(world, &mut client, CHANNEL, "Cancel", &args)?.is_accepted() && !client.has_lost_consumers
+            if call(tester, &mut client, CHANNEL, "Cancel", &args)?.is_accepted()
+                && !client.has_lost_consumers
             {
                 client.sources.remove(&tag);
             }
@@ -147,6 +148,6 @@ pub(super) fn leave(world: &mut World) -> Result<()> {
     if way != "drop" {
         client.close(0)?;
     }
-    world.covered.append(&mut client.covered);
-    drop_client(client, &mut world.ledger)
+    tester.covered.append(&mut client.covered);
+    drop_client(client, &mut tester.ledger)
 }

@@ -7,7 +7,7 @@ use windlass_core::time::Timestamp;
 use windlass_core::unique::{Unique, UniqueOption};
 
 use crate::random::ledger::{Mark, Terms};
-use crate::random::world::World;
+use crate::random::tester::RandomTester;
 
 pub(super) const KINDS: [&str; 3] = ["send", "resize", "orders.eu.created"];
 /// One hour, which is longer than any run.
@@ -45,13 +45,13 @@ pub(super) enum Conflict {
 
 impl Burst {
     /// Creates a random burst. `copies` is the number of queues that will store each job.
-    pub(super) fn new(world: &mut World, copies: usize) -> Burst {
-        let (dice, copies) = (&mut world.dice, copies.max(1));
-        let room = world.budget.0.clamp(100_000, BURST_BYTES_MAX) / copies;
-        let bytes = dice.size(world.sizes.payload).min(room);
-        let count = dice.size(world.sizes.count).min(room / bytes).min(world.budget.1 / copies).max(1);
-        world.budget.0 = world.budget.0.saturating_sub(bytes * count * copies);
-        world.budget.1 = world.budget.1.saturating_sub(count * copies);
+    pub(super) fn new(tester: &mut RandomTester, copies: usize) -> Burst {
+        let (dice, copies) = (&mut tester.dice, copies.max(1));
+        let room = tester.budget.0.clamp(100_000, BURST_BYTES_MAX) / copies;
+        let bytes = dice.size(tester.sizes.payload).min(room);
+        let count = dice.size(tester.sizes.count).min(room / bytes).min(tester.budget.1 / copies).max(1);
+        tester.budget.0 = tester.budget.0.saturating_sub(bytes * count * copies);
+        tester.budget.1 = tester.budget.1.saturating_sub(count * copies);
         let conflict = dice.pick(&[
             Conflict::Keep,
             Conflict::Refuse,
@@ -60,12 +60,12 @@ impl Burst {
             Conflict::Rerun,
         ]);
         Burst {
-            marks: world.ledger.new_marks(count),
+            marks: tester.ledger.new_marks(count),
             bytes,
             kind: if dice.chance(0.03) { dice.odd_name() } else { dice.pick(&KINDS).to_owned() },
             priority: dice.maybe(0.2, &[-128, -1, 3, 127]).unwrap_or(0),
             delay_ms: dice.maybe(0.15, &[1, 200, HOUR_MS]),
-            expires_ms: dice.maybe(world.expiry_chance, &[1, 300, 500, 500, HOUR_MS]),
+            expires_ms: dice.maybe(tester.expiry_chance, &[1, 300, 500, 500, HOUR_MS]),
             max_attempts: dice.maybe(0.3, &[1, 1, 2]),
             groups: dice.maybe(0.25, &[1, 3, 100, 100_000]),
             needs: dice.maybe(0.08, &["gpu", "nobody"]),

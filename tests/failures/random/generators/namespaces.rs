@@ -10,65 +10,65 @@ use windlass_core::store::keys::meta_key;
 use crate::random::node::ROOT_TOKEN;
 use crate::random::ports::native::NativeClient;
 use crate::random::ports::send;
-use crate::random::world::World;
+use crate::random::tester::RandomTester;
 
 /// The namespace that these generators create and delete.
 const NEIGHBOUR: &str = "neighbour";
 
 /// Creates the neighbour, or changes, uses or deletes it. Its jobs have the names of the run's own queues,
 /// and must never appear there.
-pub(super) fn manage(world: &mut World) -> Result<()> {
+pub(super) fn manage(tester: &mut RandomTester) -> Result<()> {
     let name: NamespaceName = NEIGHBOUR.parse()?;
-    let all = world.admin(ops::ListNamespaces)?;
+    let all = tester.admin(ops::ListNamespaces)?;
     let change = serde_json::from_value(json!({
-        "memory_bytes": world.dice.maybe(0.3, &[1, 32 << 20, 48 << 20]),
-        "max_bytes": world.dice.maybe(0.3, &[0, 1 << 20]),
-        "max_connections": world.dice.maybe(0.3, &[0, 1, 100]),
+        "memory_bytes": tester.dice.maybe(0.3, &[1, 32 << 20, 48 << 20]),
+        "max_bytes": tester.dice.maybe(0.3, &[0, 1 << 20]),
+        "max_connections": tester.dice.maybe(0.3, &[0, 1, 100]),
     }))?;
     let Some(view) = all.into_iter().find(|view| view.name == name) else {
-        return send(world, &ops::CreateNamespace { name, change }).map(drop);
+        return send(tester, &ops::CreateNamespace { name, change }).map(drop);
     };
-    match world.dice.below(4) {
-        0 => send(world, &ops::ChangeNamespace { name, change }).map(drop),
-        1 if view.state == NamespaceState::Active => enqueue(world, name),
+    match tester.dice.below(4) {
+        0 => send(tester, &ops::ChangeNamespace { name, change }).map(drop),
+        1 if view.state == NamespaceState::Active => enqueue(tester, name),
         _ => {
-            let force = view.figures.jobs > 0 && world.dice.chance(0.7);
-            send(world, &ops::DeleteNamespace { name, force }).map(drop)
+            let force = view.figures.jobs > 0 && tester.dice.chance(0.7);
+            send(tester, &ops::DeleteNamespace { name, force }).map(drop)
         }
     }
 }
 
-fn enqueue(world: &mut World, namespace: NamespaceName) -> Result<()> {
-    let mut client = NativeClient::connect_in(world.server().native, Some(namespace), ROOT_TOKEN, None)?;
+fn enqueue(tester: &mut RandomTester, namespace: NamespaceName) -> Result<()> {
+    let mut client = NativeClient::connect_in(tester.server().native, Some(namespace), ROOT_TOKEN, None)?;
     // The namespace may be restarting or at its connection limit.
     if !client.is_closed() {
         let jobs = vec![JobSpec::new(NEIGHBOUR, Payload::json("1"))];
         client.call(ops::Enqueue { queue: "shop".parse()?, jobs })?;
     }
-    world.covered.append(&mut client.covered);
+    tester.covered.append(&mut client.covered);
     let filter = format!("kind:{NEIGHBOUR}");
-    let page = world.admin(ops::SearchJobs { filter, cursor: None, limit: Some(1) })?;
+    let page = tester.admin(ops::SearchJobs { filter, cursor: None, limit: Some(1) })?;
     ensure!(page.jobs.is_empty(), "a job of another namespace has appeared: {:?}", page.jobs);
     Ok(())
 }
 
 /// Begins to restore the neighbour, and completes or cancels that.
-pub(super) fn restore(world: &mut World) -> Result<()> {
-    let id = NamespaceId(std::array::from_fn(|_| world.dice.pick(&[1, 2, 3, 5, 8, 13, 21, 34])));
-    if !send(world, &StartRestore { name: NEIGHBOUR.parse()?, id, ..StartRestore::default() })?.is_accepted()
+pub(super) fn restore(tester: &mut RandomTester) -> Result<()> {
+    let id = NamespaceId(std::array::from_fn(|_| tester.dice.pick(&[1, 2, 3, 5, 8, 13, 21, 34])));
+    if !send(tester, &StartRestore { name: NEIGHBOUR.parse()?, id, ..StartRestore::default() })?.is_accepted()
     {
         return Ok(());
     }
     let records = RestoreRecords(vec![(meta_key("example").to_vec(), vec![1])]);
-    send(world, &ops::WriteRestore { id, records })?;
-    let records = world.dice.maybe(0.7, &[1, 1, 2]);
-    send(world, &ops::EndRestore { id, records })?;
-    world.admin(ops::EndRestore { id, records: None }).map(drop)
+    send(tester, &ops::WriteRestore { id, records })?;
+    let records = tester.dice.maybe(0.7, &[1, 1, 2]);
+    send(tester, &ops::EndRestore { id, records })?;
+    tester.admin(ops::EndRestore { id, records: None }).map(drop)
 }
 
 /// Creates a cluster token, and revokes it again.
-pub(super) fn cluster_token(world: &mut World) -> Result<()> {
-    let spec = json!({"name": "everywhere", "role": world.dice.pick(&["worker", "viewer", "admin"])});
-    send(world, &ops::CreateClusterToken { spec: serde_json::from_value(spec)? })?;
-    send(world, &ops::RevokeToken { token: "everywhere".to_owned() }).map(drop)
+pub(super) fn cluster_token(tester: &mut RandomTester) -> Result<()> {
+    let spec = json!({"name": "everywhere", "role": tester.dice.pick(&["worker", "viewer", "admin"])});
+    send(tester, &ops::CreateClusterToken { spec: serde_json::from_value(spec)? })?;
+    send(tester, &ops::RevokeToken { token: "everywhere".to_owned() }).map(drop)
 }

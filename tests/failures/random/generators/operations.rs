@@ -16,68 +16,69 @@ use super::burst::{HOUR_MS, KINDS};
 use super::routing::{exchange_name, routing_key};
 use crate::random::node::TIMEOUT;
 use crate::random::ports::send;
-use crate::random::world::{Token, World};
+use crate::random::tester::{RandomTester, Token};
 
-pub(super) fn act_on_jobs(world: &mut World) -> Result<()> {
-    (0..3).try_for_each(|_| act_on_job(world))
+pub(super) fn act_on_jobs(tester: &mut RandomTester) -> Result<()> {
+    (0..3).try_for_each(|_| act_on_job(tester))
 }
 
-fn act_on_job(world: &mut World) -> Result<()> {
-    let job = world.some_job()?;
-    let (id, act) = (job.id, world.dice.pick(&[BulkAct::Cancel, BulkAct::Retry, BulkAct::Delete]));
-    let queue = world.dice.chance(0.5).then(|| job.queue.parse()).transpose()?;
+fn act_on_job(tester: &mut RandomTester) -> Result<()> {
+    let job = tester.some_job()?;
+    let (id, act) = (job.id, tester.dice.pick(&[BulkAct::Cancel, BulkAct::Retry, BulkAct::Delete]));
+    let queue = tester.dice.chance(0.5).then(|| job.queue.parse()).transpose()?;
     let names_queue = queue.is_some();
     let outcome = match act {
-        BulkAct::Cancel => send(world, &ops::CancelJob { id, queue })?,
-        BulkAct::Retry => send(world, &ops::RetryJob { id, queue, reset_attempts: false })?,
-        BulkAct::Delete => send(world, &ops::DeleteJob { id, queue })?,
+        BulkAct::Cancel => send(tester, &ops::CancelJob { id, queue })?,
+        BulkAct::Retry => send(tester, &ops::RetryJob { id, queue, reset_attempts: false })?,
+        BulkAct::Delete => send(tester, &ops::DeleteJob { id, queue })?,
     };
     if outcome.is_refused() || act == BulkAct::Retry {
         return Ok(());
     }
     if names_queue {
-        world.ledger.excuse(&job.queue, job.mark);
+        tester.ledger.excuse(&job.queue, job.mark);
     } else {
-        world.ledger.excuse_copies(job.mark);
+        tester.ledger.excuse_copies(job.mark);
     }
     Ok(())
 }
 
-pub(super) fn act_on_dead(world: &mut World) -> Result<()> {
-    let (queue, kind) = (world.queue_with(JobState::Dead)?, world.dice.maybe(0.3, &KINDS).map(str::to_owned));
-    if world.dice.chance(0.5) {
-        return send(world, &ops::RetryDead { queue, kind, reset_attempts: false }).map(drop);
+pub(super) fn act_on_dead(tester: &mut RandomTester) -> Result<()> {
+    let (queue, kind) =
+        (tester.queue_with(JobState::Dead)?, tester.dice.maybe(0.3, &KINDS).map(str::to_owned));
+    if tester.dice.chance(0.5) {
+        return send(tester, &ops::RetryDead { queue, kind, reset_attempts: false }).map(drop);
     }
-    let dead = world.jobs_near(Some(&queue), JobState::Dead)?;
-    if !send(world, &ops::DeleteDead { queue, kind })?.is_refused() {
-        dead.iter().for_each(|job| world.ledger.excuse(&job.queue, job.mark));
+    let dead = tester.jobs_near(Some(&queue), JobState::Dead)?;
+    if !send(tester, &ops::DeleteDead { queue, kind })?.is_refused() {
+        dead.iter().for_each(|job| tester.ledger.excuse(&job.queue, job.mark));
     }
     Ok(())
 }
 
 /// Starts a bulk operation and waits until it finishes. An operation that kept running could also remove the
 /// jobs of later test steps.
-pub(super) fn bulk(world: &mut World) -> Result<()> {
-    let queue = world.queue_with(JobState::Ready)?;
-    let act = world.dice.pick(&[BulkAct::Retry, BulkAct::Cancel, BulkAct::Cancel, BulkAct::Delete]);
-    let state = world.dice.maybe(0.4, &[JobState::Dead, JobState::Scheduled]);
-    let jobs = state.map(|state| world.jobs_near(Some(&queue), state)).transpose()?;
+pub(super) fn bulk(tester: &mut RandomTester) -> Result<()> {
+    let queue = tester.queue_with(JobState::Ready)?;
+    let act = tester.dice.pick(&[BulkAct::Retry, BulkAct::Cancel, BulkAct::Cancel, BulkAct::Delete]);
+    let state = tester.dice.maybe(0.4, &[JobState::Dead, JobState::Scheduled]);
+    let jobs = state.map(|state| tester.jobs_near(Some(&queue), state)).transpose()?;
     let state = state.map(|state| format!(" state:{state}")).unwrap_or_default();
     let filter = format!("queue:{}{state}", json!(queue));
-    let (pace, dry_run) = (world.dice.maybe(0.4, &[1, 100]), world.dice.chance(0.15));
+    let (pace, dry_run) = (tester.dice.maybe(0.4, &[1, 100]), tester.dice.chance(0.15));
     let spec = BulkSpec { act, filter, reason: String::new(), pace, dry_run };
-    if !send(world, &spec)?.is_refused() && act != BulkAct::Retry && !dry_run {
+    if !send(tester, &spec)?.is_refused() && act != BulkAct::Retry && !dry_run {
         match jobs {
-            Some(jobs) => jobs.iter().for_each(|job| world.ledger.excuse(&job.queue, job.mark)),
-            None => world.ledger.excuse_queue(queue.as_str()),
+            Some(jobs) => jobs.iter().for_each(|job| tester.ledger.excuse(&job.queue, job.mark)),
+            None => tester.ledger.excuse_queue(queue.as_str()),
         }
     }
     let started = Instant::now();
     loop {
-        let bulks = world.admin(ops::ListBulks)?;
+        let bulks = tester.admin(ops::ListBulks)?;
         let Some(newest) = bulks.first() else { return Ok(()) };
-        if pace.is_some() && (!newest.state.is_over() || world.dice.chance(0.2)) {
-            send(world, &ops::CancelBulk { id: newest.id })?;
+        if pace.is_some() && (!newest.state.is_over() || tester.dice.chance(0.2)) {
+            send(tester, &ops::CancelBulk { id: newest.id })?;
         }
         if newest.state.is_over() {
             return Ok(());
@@ -87,34 +88,34 @@ pub(super) fn bulk(world: &mut World) -> Result<()> {
     }
 }
 
-pub(super) fn pause(world: &mut World) -> Result<()> {
-    let queue = world.queue();
-    let request = match world.dice.below(4) {
+pub(super) fn pause(tester: &mut RandomTester) -> Result<()> {
+    let queue = tester.queue();
+    let request = match tester.dice.below(4) {
         0 => Request::from(ops::PauseQueue { queue }),
         1 => Request::from(ops::ChangeQueueSettings {
             queue,
-            change: SettingsChange::keeping_finished(world.dice.pick(&[0, 1, 10_000, u32::MAX])),
+            change: SettingsChange::keeping_finished(tester.dice.pick(&[0, 1, 10_000, u32::MAX])),
         }),
         _ => Request::from(ops::ResumeQueue { queue }),
     };
-    send(world, &request).map(drop)
+    send(tester, &request).map(drop)
 }
 
-pub(super) fn delete_queue(world: &mut World) -> Result<()> {
-    let (queue, if_empty, running) = (world.queue(), world.dice.chance(0.3), world.dice.chance(0.5));
-    let outcome = send(world, &ops::DeleteQueue { queue: queue.clone(), if_empty, running })?;
+pub(super) fn delete_queue(tester: &mut RandomTester) -> Result<()> {
+    let (queue, if_empty, running) = (tester.queue(), tester.dice.chance(0.3), tester.dice.chance(0.5));
+    let outcome = send(tester, &ops::DeleteQueue { queue: queue.clone(), if_empty, running })?;
     if !outcome.is_refused() && !if_empty {
-        world.ledger.excuse_queue(queue.as_str());
+        tester.ledger.excuse_queue(queue.as_str());
     }
     if outcome.is_accepted() {
-        world.ledger.remove_rules(queue.as_str());
+        tester.ledger.remove_rules(queue.as_str());
     }
     Ok(())
 }
 
-pub(super) fn limits(world: &mut World) -> Result<()> {
-    let queue = world.queue();
-    let dice = &mut world.dice;
+pub(super) fn limits(tester: &mut RandomTester) -> Result<()> {
+    let queue = tester.queue();
+    let dice = &mut tester.dice;
     let at_once = dice.maybe(0.4, &[0, 1, 5, 1_000, u32::MAX]);
     let rate = dice.maybe(0.3, &[0, 1, 1_000, u32::MAX]);
     let rate = rate.map(|starts| StartRate { starts, per_ms: dice.pick(&[1, 1_000, HOUR_MS]), burst: None });
@@ -142,28 +143,32 @@ pub(super) fn limits(world: &mut World) -> Result<()> {
             ))
         }
     };
-    send(world, &request).map(drop)
+    send(tester, &request).map(drop)
 }
 
 /// A time of every daily schedule in UTC: 2026-01-01T00:00:00Z.
 const PAST: Timestamp = Timestamp(1_767_225_600_000);
 
-pub(super) fn schedule_name(world: &mut World) -> String {
-    if world.dice.chance(0.1) { world.dice.odd_name() } else { world.dice.pick(&["tick", "tock"]).to_owned() }
+pub(super) fn schedule_name(tester: &mut RandomTester) -> String {
+    if tester.dice.chance(0.1) {
+        tester.dice.odd_name()
+    } else {
+        tester.dice.pick(&["tick", "tock"]).to_owned()
+    }
 }
 
-pub(super) fn put_schedule(world: &mut World) -> Result<()> {
-    let mut job = JobSpec::new(world.dice.pick(&KINDS), Payload::json("null"));
-    job.priority = world.dice.pick(&[0, 1]);
-    if world.dice.chance(0.3) {
-        job.publish_to(&exchange_name(world), &routing_key(world));
+pub(super) fn put_schedule(tester: &mut RandomTester) -> Result<()> {
+    let mut job = JobSpec::new(tester.dice.pick(&KINDS), Payload::json("null"));
+    job.priority = tester.dice.pick(&[0, 1]);
+    if tester.dice.chance(0.3) {
+        job.publish_to(&exchange_name(tester), &routing_key(tester));
     }
-    let when = match world.dice.maybe(0.4, &["* * * * * *", "@daily", "0 0 30 2 *", "0 6 LW * Mon#2"]) {
+    let when = match tester.dice.maybe(0.4, &["* * * * * *", "@daily", "0 0 30 2 *", "0 6 LW * Mon#2"]) {
         Some(cron) => When::Cron(cron.to_owned()),
-        None => When::EveryMs(world.dice.pick(&[0, 1_000, 1_000, HOUR_MS])),
+        None => When::EveryMs(tester.dice.pick(&[0, 1_000, 1_000, HOUR_MS])),
     };
-    let zone = world.dice.pick(&["UTC", "UTC", "UTC", "Europe/Berlin", "Nowhere"]).to_owned();
-    let (name, queue) = (schedule_name(world), world.queue());
+    let zone = tester.dice.pick(&["UTC", "UTC", "UTC", "Europe/Berlin", "Nowhere"]).to_owned();
+    let (name, queue) = (schedule_name(tester), tester.queue());
     let mut spec = ScheduleSpec {
         name,
         when,
@@ -173,22 +178,22 @@ pub(super) fn put_schedule(world: &mut World) -> Result<()> {
         job,
         options: ScheduleOptions::default(),
     };
-    if world.dice.chance(0.5) {
+    if tester.dice.chance(0.5) {
         let options = &mut spec.options;
-        options.overlap = world.dice.pick(&Overlap::ALL);
-        options.catch_up_max = world.dice.maybe(0.3, &[0, 1, 100]);
-        options.spread_ms = world.dice.pick(&[0, 0, 500, HOUR_MS]);
-        options.from = world.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
-        options.until = world.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
+        options.overlap = tester.dice.pick(&Overlap::ALL);
+        options.catch_up_max = tester.dice.maybe(0.3, &[0, 1, 100]);
+        options.spread_ms = tester.dice.pick(&[0, 0, 500, HOUR_MS]);
+        options.from = tester.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
+        options.until = tester.dice.maybe(0.2, &[PAST, Timestamp::MAX]);
     }
-    send(world, &ops::PutSchedule { spec }).map(drop)
+    send(tester, &ops::PutSchedule { spec }).map(drop)
 }
 
 /// Stores a schedule that accepts every action, including a trigger for [`PAST`], and returns its name.
-fn put_daily_schedule(world: &mut World) -> Result<String> {
+fn put_daily_schedule(tester: &mut RandomTester) -> Result<String> {
     let (name, zone) = ("tick".to_owned(), "UTC".to_owned());
     let (when, job) = (When::Cron("@daily".to_owned()), JobSpec::new(KINDS[0], Payload::json("null")));
-    let queue = world.queue();
+    let queue = tester.queue();
     let spec = ScheduleSpec {
         name: name.clone(),
         when,
@@ -198,13 +203,13 @@ fn put_daily_schedule(world: &mut World) -> Result<String> {
         job,
         options: ScheduleOptions::default(),
     };
-    send(world, &ops::PutSchedule { spec })?;
+    send(tester, &ops::PutSchedule { spec })?;
     Ok(name)
 }
 
-pub(super) fn act_on_schedule(world: &mut World) -> Result<()> {
+pub(super) fn act_on_schedule(tester: &mut RandomTester) -> Result<()> {
     for _ in 0..3 {
-        let name = if world.seeks_coverage { put_daily_schedule(world)? } else { schedule_name(world) };
+        let name = if tester.seeks_coverage { put_daily_schedule(tester)? } else { schedule_name(tester) };
         let actions = [
             "PauseSchedule",
             "PauseSchedule",
@@ -214,72 +219,72 @@ pub(super) fn act_on_schedule(world: &mut World) -> Result<()> {
             "TriggerSchedule",
             "DeleteSchedule",
         ];
-        let request = match world.pick_request(&actions, |action| format!("native {action}")) {
+        let request = match tester.pick_request(&actions, |action| format!("native {action}")) {
             "PauseSchedule" => Request::from(ops::PauseSchedule { name }),
             "ResumeSchedule" => Request::from(ops::ResumeSchedule { name }),
             "TriggerSchedule" => {
-                ops::TriggerSchedule { name, nominal: world.dice.maybe(0.5, &[PAST, Timestamp::MAX]) }.into()
+                ops::TriggerSchedule { name, nominal: tester.dice.maybe(0.5, &[PAST, Timestamp::MAX]) }.into()
             }
             _ => Request::from(ops::DeleteSchedule { name }),
         };
-        send(world, &request)?;
+        send(tester, &request)?;
     }
     Ok(())
 }
 
 /// Creates or revokes a token, even while clients use it.
-pub(super) fn tokens(world: &mut World) -> Result<()> {
-    if world.dice.below(4) == 0 {
+pub(super) fn tokens(tester: &mut RandomTester) -> Result<()> {
+    if tester.dice.below(4) == 0 {
         // The page shows the secret only as HTML, so this token is not used.
         let spec = json!({"name": "typed", "role": "worker", "queues": ["mail"], "topics": ["a.#"]});
         let form = json!({"name": "typed", "role": "worker", "queues": "mail", "topics": "a.#"});
         let call = crate::random::ports::http::Call::new("POST /tokens", &[]).form(&form);
         crate::random::ports::send_or(
-            world,
+            tester,
             &ops::CreateToken { spec: serde_json::from_value(spec)? },
             [call],
         )?;
-        return send(world, &ops::RevokeToken { token: "typed".to_owned() }).map(drop);
+        return send(tester, &ops::RevokeToken { token: "typed".to_owned() }).map(drop);
     }
-    let name = format!("extra-{}", world.dice.below(2));
-    if world.tokens.iter().any(|token| token.name == name) {
-        if send(world, &ops::RevokeToken { token: name.clone() })?.is_accepted() {
-            world.tokens.retain(|token| token.name != name);
+    let name = format!("extra-{}", tester.dice.below(2));
+    if tester.tokens.iter().any(|token| token.name == name) {
+        if send(tester, &ops::RevokeToken { token: name.clone() })?.is_accepted() {
+            tester.tokens.retain(|token| token.name != name);
         }
         return Ok(());
     }
     let spec = json!({
         "name": name,
-        "role": world.dice.pick(&["producer", "worker", "viewer", "operator", "admin"]),
-        "queues": world.dice.pick(&[&[][..], &["mail"], &["shop*", "fan.*", "amq.*"]]),
-        "expires_in_ms": world.dice.maybe(0.2, &[0, 300, HOUR_MS]),
-        "faktory": world.nodes.shard == 0,
+        "role": tester.dice.pick(&["producer", "worker", "viewer", "operator", "admin"]),
+        "queues": tester.dice.pick(&[&[][..], &["mail"], &["shop*", "fan.*", "amq.*"]]),
+        "expires_in_ms": tester.dice.maybe(0.2, &[0, 300, HOUR_MS]),
+        "faktory": tester.nodes.shard == 0,
     });
-    if let crate::random::world::Outcome::Accepted(answer) =
-        send(world, &ops::CreateToken { spec: serde_json::from_value(spec)? })?
+    if let crate::random::tester::Outcome::Accepted(answer) =
+        send(tester, &ops::CreateToken { spec: serde_json::from_value(spec)? })?
     {
-        world.tokens.push(Token::of(&answer));
+        tester.tokens.push(Token::of(&answer));
     }
     Ok(())
 }
 
 /// Tries to begin the maintenance of a node that does not exist, or to end it.
-pub(super) fn maintenance(world: &mut World) -> Result<()> {
-    let is_on = world.dice.chance(0.5);
-    send(world, &ops::SetMaintenance { node: "nobody".to_owned(), is_on })?;
-    send(world, &ops::ListMaintenance).map(drop)
+pub(super) fn maintenance(tester: &mut RandomTester) -> Result<()> {
+    let is_on = tester.dice.chance(0.5);
+    send(tester, &ops::SetMaintenance { node: "nobody".to_owned(), is_on })?;
+    send(tester, &ops::ListMaintenance).map(drop)
 }
 
 /// Drains the owner, or tries to drain a node that does not exist.
-pub(super) fn drain(world: &mut World) -> Result<()> {
-    let owner = if world.dice.chance(0.3) { world.nodes.owner(0)? } else { None };
+pub(super) fn drain(tester: &mut RandomTester) -> Result<()> {
+    let owner = if tester.dice.chance(0.3) { tester.nodes.owner(0)? } else { None };
     let Some((owner, epoch)) = owner else {
         let request =
             Request::from(ops::DrainNode { node: Some("nobody".to_owned()), hold_ms: DRAIN_HOLD_MS_DEFAULT });
-        return send(world, &request).map(drop);
+        return send(tester, &request).map(drop);
     };
-    if send(world, &ops::DrainNode { node: Some(owner.to_string()), hold_ms: 500 })?.is_accepted() {
-        world.nodes.owner(epoch)?;
+    if send(tester, &ops::DrainNode { node: Some(owner.to_string()), hold_ms: 500 })?.is_accepted() {
+        tester.nodes.owner(epoch)?;
     }
-    world.reconnect()
+    tester.reconnect()
 }

@@ -13,33 +13,33 @@ use super::burst::{Burst, Conflict};
 use super::routing::{exchange_name, routing_key};
 use crate::random::ports::http::{self, Call};
 use crate::random::ports::native::{self, NativeClient};
-use crate::random::world::{Outcome, World};
+use crate::random::tester::{Outcome, RandomTester};
 
 /// The maximum number of requests in a step that sends one job per request.
 const SINGLE_REQUESTS_MAX: u64 = 12;
 
-pub(super) fn enqueue(world: &mut World) -> Result<()> {
-    let (queue, burst) = (world.queue(), Burst::new(world, 1));
-    let port = world.dice.below(10);
+pub(super) fn enqueue(tester: &mut RandomTester) -> Result<()> {
+    let (queue, burst) = (tester.queue(), Burst::new(tester, 1));
+    let port = tester.dice.below(10);
     let parts = match port {
         0 | 1 => burst.without_options().first(SINGLE_REQUESTS_MAX).parts(0),
         2 => burst.first(SINGLE_REQUESTS_MAX).parts(0),
         // The last size, 20 MiB, deliberately exceeds the request size limit.
-        _ => burst.parts(world.dice.pick(&[1 << 20, 8 << 20, 15 << 20, 15 << 20, 20 << 20])),
+        _ => burst.parts(tester.dice.pick(&[1 << 20, 8 << 20, 15 << 20, 15 << 20, 20 << 20])),
     };
     for part in parts {
-        let outcome = world.checked(|world| send_jobs(world, &queue, &part, port))?;
-        record(world, queue.as_str(), &part, &outcome)?;
-        if outcome.is_accepted() && part.id_salt.is_some() && port > 1 && world.dice.chance(0.3) {
+        let outcome = tester.checked(|tester| send_jobs(tester, &queue, &part, port))?;
+        record(tester, queue.as_str(), &part, &outcome)?;
+        if outcome.is_accepted() && part.id_salt.is_some() && port > 1 && tester.dice.chance(0.3) {
             // Repeat the request, as a client does when it has missed the reply.
-            let outcome = send_jobs(world, &queue, &part, port)?;
-            excuse_replaced(world, queue.as_str(), &part, &outcome);
+            let outcome = send_jobs(tester, &queue, &part, port)?;
+            excuse_replaced(tester, queue.as_str(), &part, &outcome);
         }
     }
     Ok(())
 }
 
-fn send_jobs(world: &mut World, queue: &QueueName, burst: &Burst, port: usize) -> Result<Outcome> {
+fn send_jobs(tester: &mut RandomTester, queue: &QueueName, burst: &Burst, port: usize) -> Result<Outcome> {
     let (first, name) = (burst.marks.start, queue.as_str());
     let call = match port {
         0 => Call::new("POST /enqueue", &[]).form(&json!({
@@ -51,9 +51,9 @@ fn send_jobs(world: &mut World, queue: &QueueName, burst: &Burst, port: usize) -
             let jobs: Vec<String> = burst.marks.clone().map(|mark| burst.json(name, mark)).collect();
             Call::new("POST /api/v1/jobs/batch", &[]).json(&format!(r#"{{"jobs":[{}]}}"#, jobs.join(",")))
         }
-        _ => return native::send(world, request(queue, burst), &format!("Enqueue {name:?} {burst:?}")),
+        _ => return native::send(tester, request(queue, burst), &format!("Enqueue {name:?} {burst:?}")),
     };
-    http::send(world, &call)
+    http::send(tester, &call)
 }
 
 fn request(queue: &QueueName, burst: &Burst) -> Request {
@@ -72,7 +72,7 @@ fn cloud_event(burst: &Burst) -> Call {
         .json(&burst.payload(burst.marks.start))
 }
 
-fn record(world: &mut World, queue: &str, burst: &Burst, outcome: &Outcome) -> Result<()> {
+fn record(tester: &mut RandomTester, queue: &str, burst: &Burst, outcome: &Outcome) -> Result<()> {
     match outcome {
         Outcome::Accepted(answer) => {
             let answers = answer.as_array().or(answer["jobs"].as_array());
@@ -84,48 +84,48 @@ fn record(world: &mut World, queue: &str, burst: &Burst, outcome: &Outcome) -> R
                         "the new job {mark} was reported as a duplicate: {answer}"
                     );
                 } else {
-                    world.ledger.confirm(queue, mark, burst.terms(mark));
+                    tester.ledger.confirm(queue, mark, burst.terms(mark));
                 }
             }
         }
-        Outcome::Refused(_) => burst.marks.clone().for_each(|mark| world.ledger.refuse(mark)),
+        Outcome::Refused(_) => burst.marks.clone().for_each(|mark| tester.ledger.refuse(mark)),
         Outcome::Unknown => {}
     }
-    excuse_replaced(world, queue, burst, outcome);
+    excuse_replaced(tester, queue, burst, outcome);
     Ok(())
 }
 
-fn excuse_replaced(world: &mut World, queue: &str, burst: &Burst, outcome: &Outcome) {
+fn excuse_replaced(tester: &mut RandomTester, queue: &str, burst: &Burst, outcome: &Outcome) {
     if matches!(burst.unique, Some((_, Conflict::Replace | Conflict::Debounce))) && !outcome.is_refused() {
         let keys: Vec<String> = burst.marks.clone().filter_map(|mark| burst.terms(mark).unique_key).collect();
-        world.ledger.excuse_keys(queue, &keys.iter().collect());
+        tester.ledger.excuse_keys(queue, &keys.iter().collect());
     }
 }
 
 /// Returns the queues that must receive a message, regardless of its headers and payload.
-pub(super) fn destinations(world: &mut World, exchange: &str, key: &str) -> Result<BTreeSet<String>> {
+pub(super) fn destinations(tester: &mut RandomTester, exchange: &str, key: &str) -> Result<BTreeSet<String>> {
     let request = ops::RouteMessage { exchange: Some(exchange.to_owned()), routing_key: key.to_owned() };
-    let Ok(bindings) = world.ask(request)? else { return Ok(BTreeSet::new()) };
+    let Ok(bindings) = tester.ask(request)? else { return Ok(BTreeSet::new()) };
     // Later hops may depend on a filter, and a subscription to a stream gets its copy later.
     let first_hops = bindings.into_iter().filter(|it| it.exchange == exchange && !exchange.is_empty());
     let certain = first_hops.filter(|it| it.filter.is_empty() && it.headers.is_empty());
     let mut queues: BTreeSet<String> = certain.filter_map(|it| Some(it.queue?.to_string())).collect();
-    if exchange.is_empty() && world.queues()?.iter().any(|view| view.name.as_str() == key) {
+    if exchange.is_empty() && tester.queues()?.iter().any(|view| view.name.as_str() == key) {
         queues.insert(key.to_owned());
     }
     Ok(queues)
 }
 
-pub(super) fn publish(world: &mut World) -> Result<()> {
-    let (exchange, key) = (exchange_name(world), routing_key(world));
-    let before = destinations(world, &exchange, &key)?;
-    let burst = Burst::new(world, before.len()).without_options().first(SINGLE_REQUESTS_MAX);
-    let (port, must_route) = (world.dice.below(5), world.dice.chance(0.2));
+pub(super) fn publish(tester: &mut RandomTester) -> Result<()> {
+    let (exchange, key) = (exchange_name(tester), routing_key(tester));
+    let before = destinations(tester, &exchange, &key)?;
+    let burst = Burst::new(tester, before.len()).without_options().first(SINGLE_REQUESTS_MAX);
+    let (port, must_route) = (tester.dice.below(5), tester.dice.chance(0.2));
     let mut confirmed = Vec::new();
     for part in burst.parts(0) {
         let mark = part.marks.start;
-        let outcome = world.checked(|world| match port {
-            0 => http::send(world, &cloud_event(&part).query(&json!({"exchange": exchange, "key": key}))),
+        let outcome = tester.checked(|tester| match port {
+            0 => http::send(tester, &cloud_event(&part).query(&json!({"exchange": exchange, "key": key}))),
             1 | 2 => {
                 let payload = part.payload(mark);
                 let call = match port {
@@ -133,47 +133,47 @@ pub(super) fn publish(world: &mut World) -> Result<()> {
                     _ => Call::new("POST /api/v1/messages/{key}", &[&key])
                         .json(&format!(r#"{{"payload":{payload}}}"#)),
                 };
-                http::send(world, &call.query(&json!({"exchange": exchange, "must_route": must_route})))
+                http::send(tester, &call.query(&json!({"exchange": exchange, "must_route": must_route})))
             }
             _ => {
                 let label = format!("Publish {exchange:?} {key:?} {part:?}");
                 let (exchange, routing_key) = (Some(exchange.clone()), key.clone());
                 let message = Publish { exchange, routing_key, job: part.spec(mark), must_route };
-                native::send(world, message, &label)
+                native::send(tester, message, &label)
             }
         })?;
         match outcome {
             Outcome::Accepted(answer) => confirmed.push((mark, answer)),
-            Outcome::Refused(_) => world.ledger.refuse(mark),
+            Outcome::Refused(_) => tester.ledger.refuse(mark),
             Outcome::Unknown => {}
         }
     }
     // Expect the message only in queues that were bound both before and after the publish, because temporary
     // bindings can disappear.
-    let queues = &before & &destinations(world, &exchange, &key)?;
+    let queues = &before & &destinations(tester, &exchange, &key)?;
     for (mark, answer) in confirmed {
         let count = answer.get("queues").and_then(Value::as_u64).unwrap_or(u64::MAX);
         ensure!(count >= queues.len() as u64, "message {mark} went to {count} queues instead of {queues:?}");
-        queues.iter().for_each(|queue| world.ledger.confirm(queue, mark, burst.terms(mark)));
+        queues.iter().for_each(|queue| tester.ledger.confirm(queue, mark, burst.terms(mark)));
     }
     Ok(())
 }
 
 /// Stops or kills the owner, often while enqueues are in flight.
-pub(super) fn restart(world: &mut World) -> Result<()> {
+pub(super) fn restart(tester: &mut RandomTester) -> Result<()> {
     // Usually skip the restart, because it takes as long as dozens of other steps.
-    if !world.dice.chance(0.25) {
+    if !tester.dice.chance(0.25) {
         return Ok(());
     }
-    let mut client = NativeClient::connect(world.server().native, &world.tokens[0].secret, None)?;
-    if world.dice.chance(0.6) {
-        let (queue, burst) = (world.queue(), Burst::new(world, 1).without_options());
-        world.note(format!("native Enqueue without waiting {queue} {burst:?}"));
+    let mut client = NativeClient::connect(tester.server().native, &tester.tokens[0].secret, None)?;
+    if tester.dice.chance(0.6) {
+        let (queue, burst) = (tester.queue(), Burst::new(tester, 1).without_options());
+        tester.note(format!("native Enqueue without waiting {queue} {burst:?}"));
         for (number, part) in (0..).zip(burst.parts(4 << 20)) {
             client.send(&ClientFrame::Call { request: number, body: request(&queue, &part) })?;
         }
-        std::thread::sleep(Duration::from_millis(world.dice.below(20) as u64));
+        std::thread::sleep(Duration::from_millis(tester.dice.below(20) as u64));
     }
-    let kill = world.dice.chance(0.6);
-    world.restart(kill)
+    let kill = tester.dice.chance(0.6);
+    tester.restart(kill)
 }

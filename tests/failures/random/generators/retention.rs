@@ -10,41 +10,41 @@ use super::burst::HOUR_MS;
 use crate::random::ledger::Rule;
 use crate::random::node::TIMEOUT;
 use crate::random::ports::send;
-use crate::random::world::World;
+use crate::random::tester::RandomTester;
 
-pub(super) fn change(world: &mut World) -> Result<()> {
-    let queue = world.queue();
+pub(super) fn change(tester: &mut RandomTester) -> Result<()> {
+    let queue = tester.queue();
     let times = [None, Some(1), Some(500), Some(HOUR_MS), Some(HOUR_MS), Some(0), Some(u64::MAX)];
     let change = RetentionChange {
-        succeeded_ms: world.dice.maybe(0.7, &times),
-        cancelled_ms: world.dice.maybe(0.5, &times[..5]),
-        expired_ms: world.dice.maybe(0.5, &times[..5]),
-        dead_ms: world.dice.maybe(0.2, &times[..5]),
-        max_bytes: world.dice.maybe(0.4, &[None, Some(1), Some(20_000), Some(u64::MAX)]),
+        succeeded_ms: tester.dice.maybe(0.7, &times),
+        cancelled_ms: tester.dice.maybe(0.5, &times[..5]),
+        expired_ms: tester.dice.maybe(0.5, &times[..5]),
+        dead_ms: tester.dice.maybe(0.2, &times[..5]),
+        max_bytes: tester.dice.maybe(0.4, &[None, Some(1), Some(20_000), Some(u64::MAX)]),
         ..Default::default()
     };
-    let outcome = send(world, &ops::ChangeQueueSettings { queue: queue.clone(), change: change.into() })?;
+    let outcome = send(tester, &ops::ChangeQueueSettings { queue: queue.clone(), change: change.into() })?;
     if !outcome.is_refused() && change.dead_ms.flatten().is_some() {
         // The ledger does not know which jobs are dead.
-        world.ledger.add_rule(queue.as_str(), Rule::Drops, true);
+        tester.ledger.add_rule(queue.as_str(), Rule::Drops, true);
     }
     Ok(())
 }
 
 /// Checks on an idle node that each history shrinks to its size limit, and that all of its jobs are listed.
 /// Queues with a retention for dead jobs are left out, because some dead jobs are never deleted.
-pub(crate) fn check(world: &mut World) -> Result<()> {
+pub(crate) fn check(tester: &mut RandomTester) -> Result<()> {
     let started = Instant::now();
-    for name in world.queues()?.into_iter().map(|view| view.name) {
+    for name in tester.queues()?.into_iter().map(|view| view.name) {
         while let Ok(SettingsReport { retention: view, .. }) =
-            world.ask(ops::GetQueueSettings { queue: name.clone() })?
+            tester.ask(ops::GetQueueSettings { queue: name.clone() })?
         {
             if view.jobs == 0 || view.retention.dead_ms.is_some() {
                 break;
             }
             let (mut listed, mut holds_key) = (0, false);
             for state in [JobState::Succeeded, JobState::Cancelled, JobState::Expired] {
-                world.each_job(Some(&name), state, |job| {
+                tester.each_job(Some(&name), state, |job| {
                     listed += 1;
                     holds_key |= job.unique().is_some();
                 })?;

@@ -16,7 +16,7 @@ use super::{workers, workflows};
 use crate::random::ledger::JobRef;
 use crate::random::ports::http::{self, Call};
 use crate::random::ports::send_or;
-use crate::random::world::{Outcome, World};
+use crate::random::tester::{Outcome, RandomTester};
 
 const SIGNALS: [&str; 3] = ["go", "go", "stop/now"];
 const RESET_STEP: &str = "DELETE /api/v1/jobs/{id}/steps/{name}";
@@ -28,83 +28,83 @@ struct Run {
     lease: LeaseRef,
 }
 
-fn name(world: &mut World, usual: &[&str]) -> String {
-    match world.dice.below(20) {
-        0 => world.dice.odd_name(),
-        1 => world.dice.pick(&["a", "go", "all"]).to_owned(),
-        _ => world.dice.pick(usual).to_owned(),
+fn name(tester: &mut RandomTester, usual: &[&str]) -> String {
+    match tester.dice.below(20) {
+        0 => tester.dice.odd_name(),
+        1 => tester.dice.pick(&["a", "go", "all"]).to_owned(),
+        _ => tester.dice.pick(usual).to_owned(),
     }
 }
 
 /// Returns a JSON string that no other request uses.
-fn value(world: &mut World) -> String {
-    let room = world.budget.0.clamp(100, STEP_VALUE_BYTES_MAX + 100);
-    let bytes = world.dice.size(world.sizes.payload).min(room);
-    world.budget.0 = world.budget.0.saturating_sub(bytes);
-    format!("\"{}{}\"", world.ledger.request, "v".repeat(bytes))
+fn value(tester: &mut RandomTester) -> String {
+    let room = tester.budget.0.clamp(100, STEP_VALUE_BYTES_MAX + 100);
+    let bytes = tester.dice.size(tester.sizes.payload).min(room);
+    tester.budget.0 = tester.budget.0.saturating_sub(bytes);
+    format!("\"{}{}\"", tester.ledger.request, "v".repeat(bytes))
 }
 
 /// Fetches a job, which may belong to a workflow, and acts as its handler until it ends or is suspended.
-pub(super) fn run_handler(world: &mut World) -> Result<()> {
-    let queue = workflows::queue(world)?;
-    let mut jobs = workflows::fetch(world, &queue, 1)?;
+pub(super) fn run_handler(tester: &mut RandomTester) -> Result<()> {
+    let queue = workflows::queue(tester)?;
+    let mut jobs = workflows::fetch(tester, &queue, 1)?;
     if jobs.is_empty() {
         let mut job = JobSpec::new(workflows::KIND, Payload::json("null"));
-        job.options_mut().set_group(world.dice.maybe(0.3, &["g0", "g1"]).map(str::to_owned));
+        job.options_mut().set_group(tester.dice.maybe(0.3, &["g0", "g1"]).map(str::to_owned));
         // The queue may be full.
-        let _ = world.ask(ops::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
-        jobs = workflows::fetch(world, &queue, 1)?;
+        let _ = tester.ask(ops::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
+        jobs = workflows::fetch(tester, &queue, 1)?;
     }
     let Some((job, text)) = jobs.first() else { return Ok(()) };
     let run =
         Run { id: job.id.to_string(), text: text.clone(), lease: HeldLease::from_text(job.id, text)?.lease };
-    if world.seeks("POST /api/v1/jobs/{id}/series/{name}") {
-        append_signal(world, job.id)?;
+    if tester.seeks("POST /api/v1/jobs/{id}/series/{name}") {
+        append_signal(tester, job.id)?;
     }
-    if [RESET_STEP, "button step:reset"].iter().any(|it| world.seeks(it)) && world.dice.chance(0.5) {
-        save(world, &run)?;
-        wait(world, &run, "go".to_owned())?;
-        return repair(world, job.id);
+    if [RESET_STEP, "button step:reset"].iter().any(|it| tester.seeks(it)) && tester.dice.chance(0.5) {
+        save(tester, &run)?;
+        wait(tester, &run, "go".to_owned())?;
+        return repair(tester, job.id);
     }
-    for _ in 0..world.dice.size(6) {
-        let is_suspended = match world.dice.below(10) {
-            7 => end_turn(world, &run).map(|()| false)?,
-            8 => wake_on_cancel(world, &run).map(|()| false)?,
-            9 => wait_for_first(world, &run)?,
-            0..=2 => save(world, &run).map(|()| false)?,
-            3 => send_signal(world, job).map(|()| false)?,
-            4 => start_children(world, &run)?,
+    for _ in 0..tester.dice.size(6) {
+        let is_suspended = match tester.dice.below(10) {
+            7 => end_turn(tester, &run).map(|()| false)?,
+            8 => wake_on_cancel(tester, &run).map(|()| false)?,
+            9 => wait_for_first(tester, &run)?,
+            0..=2 => save(tester, &run).map(|()| false)?,
+            3 => send_signal(tester, job).map(|()| false)?,
+            4 => start_children(tester, &run)?,
             _ => {
-                let name = name(world, &SIGNALS);
-                wait(world, &run, name)?
+                let name = name(tester, &SIGNALS);
+                wait(tester, &run, name)?
             }
         };
         // Now and then go on, like a handler that ignores its suspension.
-        if is_suspended && world.dice.chance(0.8) {
-            return match world.dice.below(4) {
-                0 => repair(world, job.id),
+        if is_suspended && tester.dice.chance(0.8) {
+            return match tester.dice.below(4) {
+                0 => repair(tester, job.id),
                 1 => Ok(()),
-                _ => send_signal(world, job),
+                _ => send_signal(tester, job),
             };
         }
     }
-    let verdict = if world.dice.chance(0.5) { workers::verdict(world) } else { Verdict::Done(None) };
-    workflows::report(world, jobs, &verdict)
+    let verdict = if tester.dice.chance(0.5) { workers::verdict(tester) } else { Verdict::Done(None) };
+    workflows::report(tester, jobs, &verdict)
 }
 
 /// Saves a step. Checks that the value is listed if and only if the request was accepted.
-fn save(world: &mut World, run: &Run) -> Result<()> {
-    let (name, text) = (name(world, &["a", "b", "page/1"]), value(world));
+fn save(tester: &mut RandomTester, run: &Run) -> Result<()> {
+    let (name, text) = (name(tester, &["a", "b", "page/1"]), value(tester));
     let call = Call::new("PUT /api/v1/jobs/{id}/steps/{name}", &[&run.id, &name])
         .json(&format!(r#"{{"lease":{},"value":{text}}}"#, json!(run.text)));
     let value = Payload::json(text);
     let request = SaveValue::new(run.lease.clone(), name.clone(), value.clone());
-    let outcome = send_or(world, &request, [call])?;
+    let outcome = send_or(tester, &request, [call])?;
     let (mut cursor, mut is_listed) = (None, false);
     loop {
         let list =
             ops::ListSteps { id: run.lease.id, queue: Some(run.lease.queue.clone()), cursor, limit: None };
-        let Ok(page) = world.ask(list)? else { return Ok(()) };
+        let Ok(page) = tester.ask(list)? else { return Ok(()) };
         is_listed |= page.steps.iter().any(|step| {
             step.name == name && step.state == StepState::Saved && step.value.as_ref() == Some(&value)
         });
@@ -118,92 +118,96 @@ fn save(world: &mut World, run: &Run) -> Result<()> {
         // The steps are gone if the job has lost its lease and ended meanwhile.
         let heartbeat =
             Call::new("POST /api/v1/jobs/{id}/heartbeat", &[&run.id]).json(&json!({"lease": run.text}));
-        ensure!(!http::send(world, &heartbeat)?.is_accepted(), "the step {name:?} of job {} is lost", run.id);
+        ensure!(
+            !http::send(tester, &heartbeat)?.is_accepted(),
+            "the step {name:?} of job {} is lost",
+            run.id
+        );
     }
     Ok(())
 }
 
 /// Waits for a signal, and returns whether the job was suspended.
-fn wait(world: &mut World, run: &Run, name: String) -> Result<bool> {
-    let timeout_ms = world.dice.maybe(0.7, &[0, 1, 200, HOUR_MS, u64::MAX]);
+fn wait(tester: &mut RandomTester, run: &Run, name: String) -> Result<bool> {
+    let timeout_ms = tester.dice.maybe(0.7, &[0, 1, 200, HOUR_MS, u64::MAX]);
     let call = Call::new("POST /api/v1/jobs/{id}/steps/{name}/wait", &[&run.id, &name])
         .json(&json!({"lease": run.text, "timeout_ms": timeout_ms}));
-    send_wait(world, run, OpenWait::new(name, Vec::new(), timeout_ms), call)
+    send_wait(tester, run, OpenWait::new(name, Vec::new(), timeout_ms), call)
 }
 
 /// Sends one wait, natively or as `call`, and returns whether the job was suspended.
-fn send_wait(world: &mut World, run: &Run, wait: OpenWait, call: Call) -> Result<bool> {
-    let outcome = send_or(world, &AwaitAny::new(run.lease.clone(), vec![wait]), [call])?;
+fn send_wait(tester: &mut RandomTester, run: &Run, wait: OpenWait, call: Call) -> Result<bool> {
+    let outcome = send_or(tester, &AwaitAny::new(run.lease.clone(), vec![wait]), [call])?;
     Ok(matches!(outcome, Outcome::Accepted(it) if it["state"] == "suspended" || it["ended"] == json!([])))
 }
 
-fn wait_for_first(world: &mut World, run: &Run) -> Result<bool> {
-    let mut output = json!({"lease": run.text, "events": [{"value": world.dice.odd_name()}, {"log": "a"}]});
+fn wait_for_first(tester: &mut RandomTester, run: &Run) -> Result<bool> {
+    let mut output = json!({"lease": run.text, "events": [{"value": tester.dice.odd_name()}, {"log": "a"}]});
     let events = serde_json::from_str(&output["events"].to_string())?;
     let emit = ops::EmitOutput { lease: run.lease.clone(), index: None, events };
-    send_or(world, &emit, [Call::new("POST /api/v1/jobs/{id}/output", &[&run.id]).json(&output)])?;
-    let explain = ops::ExplainDelay { lease: run.lease.clone(), reason: world.dice.odd_name() };
-    send_or(world, &explain, [])?;
+    send_or(tester, &emit, [Call::new("POST /api/v1/jobs/{id}/output", &[&run.id]).json(&output)])?;
+    let explain = ops::ExplainDelay { lease: run.lease.clone(), reason: tester.dice.odd_name() };
+    send_or(tester, &explain, [])?;
     output["id"] = json!(run.id);
-    http::send(world, &Call::new("POST /api/v1/output", &[]).json(&json!({"jobs": [output]})))?;
-    let (signals, name) = (vec![name(world, &SIGNALS), "notes#1".to_owned()], name(world, &["first"]));
-    let timeout_ms = world.dice.maybe(0.7, &[0, 200, HOUR_MS]);
+    http::send(tester, &Call::new("POST /api/v1/output", &[]).json(&json!({"jobs": [output]})))?;
+    let (signals, name) = (vec![name(tester, &SIGNALS), "notes#1".to_owned()], name(tester, &["first"]));
+    let timeout_ms = tester.dice.maybe(0.7, &[0, 200, HOUR_MS]);
     let call = Call::new("POST /api/v1/jobs/{id}/steps/{name}/wait", &[&run.id, &name])
         .json(&json!({"lease": run.text, "timeout_ms": timeout_ms, "signals": signals}));
-    if world.dice.chance(0.4) {
+    if tester.dice.chance(0.4) {
         let waits = json!([{"name": name, "signals": signals, "timeout_ms": timeout_ms}, {"name": "other"}]);
         let check = json!({"lease": run.text, "waits": waits, "suspend": false, "not_before_ms": 1});
-        http::send(world, &Call::new("POST /api/v1/jobs/{id}/waits", &[&run.id]).json(&check))?;
+        http::send(tester, &Call::new("POST /api/v1/jobs/{id}/waits", &[&run.id]).json(&check))?;
         // The job is running, so this changes nothing.
         let late = json!({"lease": run.text, "name": name});
         let late = Call::new("POST /api/v1/jobs/{id}/wake", &[&run.id]).json(&late);
-        send_or(world, &ops::ReportLateCall { lease: run.lease.clone(), name }, [late])?;
+        send_or(tester, &ops::ReportLateCall { lease: run.lease.clone(), name }, [late])?;
         let call = Call::new("POST /api/v1/jobs/{id}/waits", &[&run.id])
             .json(&json!({"lease": run.text, "waits": waits}));
         return Ok(
-            matches!(http::send(world, &call)?, Outcome::Accepted(answer) if answer["ended"] == json!([])),
+            matches!(http::send(tester, &call)?, Outcome::Accepted(answer) if answer["ended"] == json!([])),
         );
     }
-    send_wait(world, run, OpenWait::new(name, signals, timeout_ms), call)
+    send_wait(tester, run, OpenWait::new(name, signals, timeout_ms), call)
 }
 
 /// Acts like the end of a turn of a loop.
-fn end_turn(world: &mut World, run: &Run) -> Result<()> {
-    let (steps, waits) = (vec![name(world, &["a", "b"])], vec![name(world, &SIGNALS)]);
-    let turn = world.ledger.request;
+fn end_turn(tester: &mut RandomTester, run: &Run) -> Result<()> {
+    let (steps, waits) = (vec![name(tester, &["a", "b"])], vec![name(tester, &SIGNALS)]);
+    let turn = tester.ledger.request;
     let call = Call::new("PUT /api/v1/jobs/{id}/steps/{name}", &[&run.id, "loop"])
         .json(&json!({"lease": run.text, "value": turn, "forget": {"steps": steps, "waits": waits}}));
     let save = SaveValue::new(run.lease.clone(), "loop".to_owned(), Payload::json(turn.to_string()));
-    send_or(world, &SaveValue { forget: Some(Forgotten { steps, waits }), ..save }, [call]).map(drop)
+    send_or(tester, &SaveValue { forget: Some(Forgotten { steps, waits }), ..save }, [call]).map(drop)
 }
 
-fn wake_on_cancel(world: &mut World, run: &Run) -> Result<()> {
+fn wake_on_cancel(tester: &mut RandomTester, run: &Run) -> Result<()> {
     let call =
         Call::new("POST /api/v1/jobs/{id}/wake-on-cancel", &[&run.id]).json(&json!({"lease": run.text}));
-    send_or(world, &ops::WakeOnCancel { lease: run.lease.clone() }, [call]).map(drop)
+    send_or(tester, &ops::WakeOnCancel { lease: run.lease.clone() }, [call]).map(drop)
 }
 
 /// Appends a signal to a series of a job in any state, or repairs that job.
-pub(super) fn steer(world: &mut World) -> Result<()> {
-    let id = world.some_job()?.id;
-    if world.dice.chance(0.5) { repair(world, id) } else { append_signal(world, id) }
+pub(super) fn steer(tester: &mut RandomTester) -> Result<()> {
+    let id = tester.some_job()?.id;
+    if tester.dice.chance(0.5) { repair(tester, id) } else { append_signal(tester, id) }
 }
 
-fn append_signal(world: &mut World, id: JobId) -> Result<()> {
+fn append_signal(tester: &mut RandomTester, id: JobId) -> Result<()> {
     let (name, text, key) =
-        (name(world, &["a", "go", "notes"]), value(world), world.dice.pick(&["k0", "k1", "k2"]));
+        (name(tester, &["a", "go", "notes"]), value(tester), tester.dice.pick(&["k0", "k1", "k2"]));
     let call = Call::new("POST /api/v1/jobs/{id}/series/{name}", &[&id.to_string(), &name]).json(&text);
     let (value, call) = (Payload::json(text), call.header("Idempotency-Key", key));
     let signal = SendSignal::new(Recipient::Job(id, None), name, value);
     let request = SendSignal { mode: SignalMode::Append, key: Some(key.to_owned()), ..signal };
-    send_or(world, &request, [call]).map(drop)
+    send_or(tester, &request, [call]).map(drop)
 }
 
 /// Resets some steps and waits of a job, and may terminate it.
-fn repair(world: &mut World, id: JobId) -> Result<()> {
+fn repair(tester: &mut RandomTester, id: JobId) -> Result<()> {
     let mut steps =
-        vec![(name(world, &["a", "go", "notes#1"]), world.dice.pick(&[StepKind::Step, StepKind::Wait]))];
-    if let Ok(page) = world.ask(ops::ListSteps { id, queue: None, cursor: None, limit: Some(4) })? {
+        vec![(name(tester, &["a", "go", "notes#1"]), tester.dice.pick(&[StepKind::Step, StepKind::Wait]))];
+    if let Ok(page) = tester.ask(ops::ListSteps { id, queue: None, cursor: None, limit: Some(4) })? {
         steps.extend(page.steps.into_iter().map(|step| (step.name, step.state.kind())));
     }
     for (name, kind) in steps {
@@ -214,39 +218,39 @@ fn repair(world: &mut World, id: JobId) -> Result<()> {
         let form =
             Call::new("POST /do", &[]).form(&json!({"do": action, "id": id, "name": name, "confirm": "yes"}));
         let calls = [Call::new(route, &[&id.to_string(), &name]), form];
-        send_or(world, &ops::ResetStep { id, queue: None, name, kind }, calls)?;
+        send_or(tester, &ops::ResetStep { id, queue: None, name, kind }, calls)?;
     }
-    if world.dice.chance(0.5) {
+    if tester.dice.chance(0.5) {
         let form =
             Call::new("POST /do", &[]).form(&json!({"do": "job:terminate", "id": id, "confirm": "yes"}));
         let calls = [Call::new("POST /api/v1/jobs/{id}/terminate", &[&id.to_string()]), form];
-        send_or(world, &ops::TerminateJob { id, queue: None }, calls)?;
+        send_or(tester, &ops::TerminateJob { id, queue: None }, calls)?;
     }
     Ok(())
 }
 
 /// Acts like `run_all` in the libraries, and returns whether the job was suspended.
-fn start_children(world: &mut World, run: &Run) -> Result<bool> {
-    let (graph, step) = (workflows::graph(world, true)?, name(world, &["all"]));
+fn start_children(tester: &mut RandomTester, run: &Run) -> Result<bool> {
+    let (graph, step) = (workflows::graph(tester, true)?, name(tester, &["all"]));
     let (node, on) =
-        (world.dice.pick(&graph.specs).name, world.dice.pick(&[EdgeKind::Success, EdgeKind::End]));
+        (tester.dice.pick(&graph.specs).name, tester.dice.pick(&[EdgeKind::Success, EdgeKind::End]));
     let body = json!({"parent": {"job": run.id, "lease": run.text, "step": step, "node": node, "on": on}});
     let parent = Some(ParentSpec { lease: run.lease.clone(), step: step.clone(), node, on });
     let spec = WorkflowSpec { parent, ..WorkflowSpec::default() };
-    let Outcome::Accepted(started) = workflows::send_start(world, graph, spec, body)? else {
+    let Outcome::Accepted(started) = workflows::send_start(tester, graph, spec, body)? else {
         return Ok(false);
     };
     let batch =
         NodeRef { workflow: started["id"].as_str().unwrap_or_default().to_owned(), node: "0".to_owned() };
-    workflows::add_to(world, &batch)?;
-    workflows::close_batch(world, batch)?;
-    wait(world, run, step)
+    workflows::add_to(tester, &batch)?;
+    workflows::close_batch(tester, batch)?;
+    wait(tester, run, step)
 }
 
-fn send_signal(world: &mut World, job: &JobRef) -> Result<()> {
-    let (name, text) = (name(world, &SIGNALS), value(world));
-    let queue = world.dice.chance(0.5).then(|| job.queue.parse()).transpose()?;
-    let replace = world.dice.chance(0.1);
+fn send_signal(tester: &mut RandomTester, job: &JobRef) -> Result<()> {
+    let (name, text) = (name(tester, &SIGNALS), value(tester));
+    let queue = tester.dice.chance(0.5).then(|| job.queue.parse()).transpose()?;
+    let replace = tester.dice.chance(0.1);
     let call = Call::new("POST /api/v1/jobs/{id}/signals/{name}", &[&job.id.to_string(), &name])
         .query(&json!({"queue": queue, "replace": replace}))
         .json(&text);
@@ -254,18 +258,18 @@ fn send_signal(world: &mut World, job: &JobRef) -> Result<()> {
     let mode = if replace { SignalMode::Replace } else { SignalMode::Single };
     let request =
         SendSignal { mode, ..SendSignal::new(Recipient::Job(job.id, queue), name, Payload::json(text)) };
-    send_or(world, &request, [call, Call::new("POST /do", &[]).form(&fields)]).map(drop)
+    send_or(tester, &request, [call, Call::new("POST /do", &[]).form(&fields)]).map(drop)
 }
 
 /// Sends a signal to a job in any state, reads its steps and output, and resets failed steps.
-pub(super) fn signal(world: &mut World) -> Result<()> {
-    let job = world.some_job()?;
-    send_signal(world, &job)?;
-    let cursor = world.dice.chance(0.1).then(|| world.dice.odd_name());
-    let limit = world.dice.maybe(0.5, &[0, 1, 1_000]);
+pub(super) fn signal(tester: &mut RandomTester) -> Result<()> {
+    let job = tester.some_job()?;
+    send_signal(tester, &job)?;
+    let cursor = tester.dice.chance(0.1).then(|| tester.dice.odd_name());
+    let limit = tester.dice.maybe(0.5, &[0, 1, 1_000]);
     let follow = ops::FollowJobs::from(ops::FollowedJob::new(job.id, None, 0));
-    send_or(world, &ops::FollowJobs { timeout_ms: Some(5), ..follow }, [])?;
-    send_or(world, &ops::ResetFailures { filter: format!("kind:{}", workflows::KIND), cursor: None }, [])?;
-    send_or(world, &ops::GetTime, [])?;
-    send_or(world, &ops::ListSteps { id: job.id, queue: None, cursor, limit }, []).map(drop)
+    send_or(tester, &ops::FollowJobs { timeout_ms: Some(5), ..follow }, [])?;
+    send_or(tester, &ops::ResetFailures { filter: format!("kind:{}", workflows::KIND), cursor: None }, [])?;
+    send_or(tester, &ops::GetTime, [])?;
+    send_or(tester, &ops::ListSteps { id: job.id, queue: None, cursor, limit }, []).map(drop)
 }

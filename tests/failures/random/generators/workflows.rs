@@ -16,7 +16,7 @@ use super::workers;
 use crate::random::ledger::{JobRef, Mark};
 use crate::random::ports::http::{self, Call};
 use crate::random::ports::{native, send_or};
-use crate::random::world::{Outcome, World};
+use crate::random::tester::{Outcome, RandomTester};
 
 /// The kind of most jobs of workflows, by which their worker finds them among other jobs.
 pub(super) const KIND: &str = "flow";
@@ -29,22 +29,22 @@ const SMALL_GRAPH_NODES_MAX: usize = 12;
 /// The number of jobs of one fetch that may get a large result. Together they exceed the limit of an input.
 const LARGE_RESULTS_MAX: usize = 5;
 
-pub(super) fn queue(world: &mut World) -> Result<QueueName> {
-    if world.seeks_coverage || world.dice.chance(0.6) {
-        let name = world.dice.pick(&OWN_QUEUES);
+pub(super) fn queue(tester: &mut RandomTester) -> Result<QueueName> {
+    if tester.seeks_coverage || tester.dice.chance(0.6) {
+        let name = tester.dice.pick(&OWN_QUEUES);
         // Let the other generators set limits on this queue, purge it and try to delete it.
-        if !world.more_queues.iter().any(|known| known == name) {
-            world.more_queues.push(name.to_owned());
+        if !tester.more_queues.iter().any(|known| known == name) {
+            tester.more_queues.push(name.to_owned());
         }
         return Ok(name.parse()?);
     }
-    Ok(world.queue())
+    Ok(tester.queue())
 }
 
 /// Returns a burst whose options a workflow usually accepts.
-fn burst(world: &mut World) -> Burst {
-    let burst = Burst::new(world, 1);
-    if world.dice.chance(0.05) {
+fn burst(tester: &mut RandomTester) -> Burst {
+    let burst = Burst::new(tester, 1);
+    if tester.dice.chance(0.05) {
         burst
     } else {
         Burst { kind: KIND.to_owned(), id_salt: None, unique: None, ..burst }
@@ -52,21 +52,21 @@ fn burst(world: &mut World) -> Burst {
 }
 
 /// Returns the name or the id of one of the newest workflows, in this state if there is one.
-pub(super) fn some_name(world: &mut World, state: Option<WorkflowState>) -> String {
+pub(super) fn some_name(tester: &mut RandomTester, state: Option<WorkflowState>) -> String {
     let query = WorkflowQuery { state, limit: Some(6), ..WorkflowQuery::default() };
-    match world.ask(query) {
-        Ok(Ok(page)) if !page.workflows.is_empty() && world.dice.chance(0.95) => {
-            let workflow = world.dice.pick(&page.workflows);
-            if world.dice.chance(0.7) { workflow.name } else { workflow.id.to_string() }
+    match tester.ask(query) {
+        Ok(Ok(page)) if !page.workflows.is_empty() && tester.dice.chance(0.95) => {
+            let workflow = tester.dice.pick(&page.workflows);
+            if tester.dice.chance(0.7) { workflow.name } else { workflow.id.to_string() }
         }
-        _ if state.is_some() && world.dice.chance(0.8) => some_name(world, None),
-        _ => world.dice.odd_name(),
+        _ if state.is_some() && tester.dice.chance(0.8) => some_name(tester, None),
+        _ => tester.dice.odd_name(),
     }
 }
 
-fn some_running(world: &mut World) -> Result<Option<WorkflowView>> {
-    let workflow = some_name(world, Some(WorkflowState::Running));
-    Ok(world.ask(ops::GetWorkflow { workflow })?.ok().filter(|view| view.state == WorkflowState::Running))
+fn some_running(tester: &mut RandomTester) -> Result<Option<WorkflowView>> {
+    let workflow = some_name(tester, Some(WorkflowState::Running));
+    Ok(tester.ask(ops::GetWorkflow { workflow })?.ok().filter(|view| view.state == WorkflowState::Running))
 }
 
 /// The nodes of a workflow for both protocols.
@@ -76,8 +76,8 @@ pub(super) struct Graph {
     marks: std::ops::Range<Mark>,
 }
 
-fn edges(world: &mut World, number: usize, is_small: bool) -> Vec<Edge> {
-    let dice = &mut world.dice;
+fn edges(tester: &mut RandomTester, number: usize, is_small: bool) -> Vec<Edge> {
+    let dice = &mut tester.dice;
     // In a large graph, the nodes from 10 to 99 wait for the first ten, and the others for the first hundred.
     let earlier =
         if is_small { number } else { [100, 10].into_iter().find(|end| number >= *end).unwrap_or(0) };
@@ -103,28 +103,28 @@ fn edges(world: &mut World, number: usize, is_small: bool) -> Vec<Edge> {
 }
 
 /// Generates a graph. `has_batch` makes its first node a batch.
-pub(super) fn graph(world: &mut World, has_batch: bool) -> Result<Graph> {
+pub(super) fn graph(tester: &mut RandomTester, has_batch: bool) -> Result<Graph> {
     let sizes = [200, WORKFLOW_NODES_MAX, WORKFLOW_NODES_MAX, WORKFLOW_NODES_MAX + 1];
     let large =
-        world.dice.maybe(0.1, &sizes).filter(|count| !world.seeks_coverage && *count <= world.budget.1);
-    let count = large.unwrap_or_else(|| world.dice.size(SMALL_GRAPH_NODES_MAX));
-    world.budget.1 = world.budget.1.saturating_sub(count);
-    let (burst, marks) = (burst(world), world.ledger.new_marks(count));
+        tester.dice.maybe(0.1, &sizes).filter(|count| !tester.seeks_coverage && *count <= tester.budget.1);
+    let count = large.unwrap_or_else(|| tester.dice.size(SMALL_GRAPH_NODES_MAX));
+    tester.budget.1 = tester.budget.1.saturating_sub(count);
+    let (burst, marks) = (burst(tester), tester.ledger.new_marks(count));
     let with_options = Burst { bytes: burst.bytes.min(WORKFLOW_BYTES_MAX / count), ..burst };
     let plain = Burst { bytes: 10, delay_ms: None, ..with_options.clone().without_options() };
-    let queues = [queue(world)?, queue(world)?];
+    let queues = [queue(tester)?, queue(tester)?];
     let mut graph = Graph { specs: Vec::new(), json: json!({}), marks: marks.clone() };
     for (number, mark) in marks.enumerate() {
         let name = format!("n{number}");
-        if (has_batch && number == 0) || (number < 3 && world.dice.chance(0.1)) {
-            let results = world.dice.chance(0.5);
+        if (has_batch && number == 0) || (number < 3 && tester.dice.chance(0.1)) {
+            let results = tester.dice.chance(0.5);
             graph.json[&name] = json!({"batch": {"results": results}});
             graph.specs.push(NodeSpec { name, work: NodeWork::Batch { results }, after: Vec::new() });
             continue;
         }
-        let (queue, after) = (world.dice.pick(&queues), edges(world, number, large.is_none()));
-        let burst = if world.dice.chance(0.25) { &with_options } else { &plain };
-        let has_payload = world.dice.chance(if large.is_some() { 0.995 } else { 0.5 });
+        let (queue, after) = (tester.dice.pick(&queues), edges(tester, number, large.is_none()));
+        let burst = if tester.dice.chance(0.25) { &with_options } else { &plain };
+        let has_payload = tester.dice.chance(if large.is_some() { 0.995 } else { 0.5 });
         let (mut job, mut fields) =
             (burst.spec(mark), serde_json::from_str::<Value>(&burst.json(queue.as_str(), mark))?);
         if let Some(members) = fields.as_object_mut().filter(|_| !has_payload) {
@@ -139,62 +139,62 @@ pub(super) fn graph(world: &mut World, has_batch: bool) -> Result<Graph> {
 }
 
 /// Records that none of these jobs may appear if their request was refused or was a duplicate.
-fn record(world: &mut World, marks: std::ops::Range<Mark>, outcome: &Outcome) {
+fn record(tester: &mut RandomTester, marks: std::ops::Range<Mark>, outcome: &Outcome) {
     if outcome.is_refused() || matches!(outcome, Outcome::Accepted(answer) if answer["duplicate"] == true) {
-        marks.for_each(|mark| world.ledger.refuse(mark));
+        marks.for_each(|mark| tester.ledger.refuse(mark));
     }
 }
 
 /// Starts a graph. `spec` and `body` have the other fields of the request.
 pub(super) fn send_start(
-    world: &mut World,
+    tester: &mut RandomTester,
     graph: Graph,
     spec: WorkflowSpec,
     mut body: Value,
 ) -> Result<Outcome> {
     body["nodes"] = graph.json;
     let last = graph.specs.last().filter(|node| node.after.is_empty() && graph.specs.len() > 1);
-    let on_failure = last.filter(|_| world.dice.chance(0.5)).map(|node| node.name.clone());
-    let deadline_ms = world.dice.maybe(0.2, &[200, HOUR_MS]);
+    let on_failure = last.filter(|_| tester.dice.chance(0.5)).map(|node| node.name.clone());
+    let deadline_ms = tester.dice.maybe(0.2, &[200, HOUR_MS]);
     (body["on_failure"], body["deadline_ms"]) = (json!(on_failure), json!(deadline_ms));
     let options = WorkflowOptions { on_failure, deadline_ms, digest: None };
     let spec = Box::new(WorkflowSpec { nodes: graph.specs, ..spec });
     let request = ops::StartWorkflow { spec, options: Box::new(options) };
-    let outcome = send_or(world, &request, [Call::new("POST /api/v1/workflows", &[]).json(&body)])?;
-    record(world, graph.marks, &outcome);
+    let outcome = send_or(tester, &request, [Call::new("POST /api/v1/workflows", &[]).json(&body)])?;
+    record(tester, graph.marks, &outcome);
     Ok(outcome)
 }
 
-pub(super) fn start(world: &mut World) -> Result<()> {
-    start_with(world, false).map(drop)
+pub(super) fn start(tester: &mut RandomTester) -> Result<()> {
+    start_with(tester, false).map(drop)
 }
 
-fn start_with(world: &mut World, has_batch: bool) -> Result<Outcome> {
-    let graph = graph(world, has_batch)?;
-    let name = match world.dice.below(20) {
-        0 => Some(world.dice.odd_name()),
+fn start_with(tester: &mut RandomTester, has_batch: bool) -> Result<Outcome> {
+    let graph = graph(tester, has_batch)?;
+    let name = match tester.dice.below(20) {
+        0 => Some(tester.dice.odd_name()),
         1..=5 => None,
         6..=9 => Some("again".to_owned()),
         _ => Some(format!("order-{}", graph.marks.start)),
     };
-    let retention_ms = world.dice.maybe(0.3, &[0, 1, 500, HOUR_MS, u64::MAX]);
+    let retention_ms = tester.dice.maybe(0.3, &[0, 1, 500, HOUR_MS, u64::MAX]);
     let body = json!({"name": name, "retention_ms": retention_ms});
-    send_start(world, graph, WorkflowSpec { name, retention_ms, ..WorkflowSpec::default() }, body)
+    send_start(tester, graph, WorkflowSpec { name, retention_ms, ..WorkflowSpec::default() }, body)
 }
 
 /// Returns a batch of a running workflow, which is started if necessary, or now and then any node.
-fn some_batch(world: &mut World) -> Result<NodeRef> {
-    if let Some(view) = some_running(world)? {
-        let is_any = world.dice.chance(0.05);
+fn some_batch(tester: &mut RandomTester) -> Result<NodeRef> {
+    if let Some(view) = some_running(tester)? {
+        let is_any = tester.dice.chance(0.05);
         if let Some(number) = view.nodes.iter().position(|node| is_any || node.batch.is_some()) {
             let node =
-                if world.dice.chance(0.5) { number.to_string() } else { view.nodes[number].name.clone() };
+                if tester.dice.chance(0.5) { number.to_string() } else { view.nodes[number].name.clone() };
             return Ok(NodeRef { workflow: view.name, node });
         }
     }
-    let workflow = match start_with(world, true)? {
+    let workflow = match start_with(tester, true)? {
         Outcome::Accepted(started) => started["name"].as_str().unwrap_or_default().to_owned(),
-        _ => some_name(world, None),
+        _ => some_name(tester, None),
     };
     Ok(NodeRef { workflow, node: "n0".to_owned() })
 }
@@ -206,20 +206,20 @@ fn node_call(action: &str, node: &NodeRef) -> Call {
     )
 }
 
-pub(super) fn add(world: &mut World) -> Result<()> {
-    let batch = some_batch(world)?;
-    add_to(world, &batch)
+pub(super) fn add(tester: &mut RandomTester) -> Result<()> {
+    let batch = some_batch(tester)?;
+    add_to(tester, &batch)
 }
 
 /// Adds a burst to a batch. Checks that a repeated request with an idempotency key adds nothing.
-pub(super) fn add_to(world: &mut World, batch: &NodeRef) -> Result<()> {
-    let (burst, queues) = (burst(world), [queue(world)?, queue(world)?]);
+pub(super) fn add_to(tester: &mut RandomTester, batch: &NodeRef) -> Result<()> {
+    let (burst, queues) = (burst(tester), [queue(tester)?, queue(tester)?]);
     let queue = |mark: Mark| &queues[mark as usize % queues.len()];
-    for part in burst.parts(world.dice.pick(&[1 << 20, 15 << 20])) {
-        let key = world.dice.chance(0.7).then(|| format!("key-{}", part.marks.start));
+    for part in burst.parts(tester.dice.pick(&[1 << 20, 15 << 20])) {
+        let key = tester.dice.chance(0.7).then(|| format!("key-{}", part.marks.start));
         let texts: Vec<String> =
             part.marks.clone().map(|mark| part.json(queue(mark).as_str(), mark)).collect();
-        let has_offset = key.is_some() && world.dice.chance(0.5);
+        let has_offset = key.is_some() && tester.dice.chance(0.5);
         let at_offset = "PUT /api/v1/workflows/{workflow}/nodes/{node}/jobs/{offset}";
         let call = if has_offset {
             Call::new(at_offset, &[&batch.workflow, &batch.node, "0"])
@@ -231,12 +231,12 @@ pub(super) fn add_to(world: &mut World, batch: &NodeRef) -> Result<()> {
         let jobs = part.marks.clone().map(|mark| (queue(mark).clone(), part.spec(mark))).collect();
         let addition = Box::new(BatchAddition { to: batch.clone(), jobs, key: key.clone() });
         let request = ops::AddToBatch { addition, offset: has_offset.then_some(0) };
-        let outcome = send_or(world, &request, [call.clone()])?;
-        record(world, part.marks, &outcome);
+        let outcome = send_or(tester, &request, [call.clone()])?;
+        record(tester, part.marks, &outcome);
         if outcome.is_accepted()
             && key.is_some()
-            && world.dice.chance(0.3)
-            && let Outcome::Accepted(answer) = send_or(world, &request, [call])?
+            && tester.dice.chance(0.3)
+            && let Outcome::Accepted(answer) = send_or(tester, &request, [call])?
         {
             ensure!(answer["duplicate"] == true, "a repeated addition was answered with {answer}");
         }
@@ -244,55 +244,55 @@ pub(super) fn add_to(world: &mut World, batch: &NodeRef) -> Result<()> {
     Ok(())
 }
 
-pub(super) fn close(world: &mut World) -> Result<()> {
-    let batch = some_batch(world)?;
-    close_batch(world, batch)
+pub(super) fn close(tester: &mut RandomTester) -> Result<()> {
+    let batch = some_batch(tester)?;
+    close_batch(tester, batch)
 }
 
-pub(super) fn close_batch(world: &mut World, batch: NodeRef) -> Result<()> {
+pub(super) fn close_batch(tester: &mut RandomTester, batch: NodeRef) -> Result<()> {
     let call = node_call("close", &batch);
-    send_or(world, &ops::CloseBatch { node: batch }, [call]).map(drop)
+    send_or(tester, &ops::CloseBatch { node: batch }, [call]).map(drop)
 }
 
 /// Cancels, retries or deletes a workflow.
-pub(super) fn steer(world: &mut World) -> Result<()> {
+pub(super) fn steer(tester: &mut RandomTester) -> Result<()> {
     const DELETE: &str = "DELETE /api/v1/workflows/{workflow}";
     let is_sought =
-        [DELETE, "native DeleteWorkflow", "button workflow:delete"].iter().any(|it| world.seeks(it));
-    if world.dice.chance(if is_sought { 0.6 } else { 0.2 }) {
-        let state = world.dice.maybe(0.7, &[WorkflowState::Cancelled, WorkflowState::Succeeded]);
-        let name = some_name(world, state);
+        [DELETE, "native DeleteWorkflow", "button workflow:delete"].iter().any(|it| tester.seeks(it));
+    if tester.dice.chance(if is_sought { 0.6 } else { 0.2 }) {
+        let state = tester.dice.maybe(0.7, &[WorkflowState::Cancelled, WorkflowState::Succeeded]);
+        let name = some_name(tester, state);
         let api = Call::new(DELETE, &[&name]);
         let fields = json!({"do": "workflow:delete", "workflow": name, "confirm": "yes"});
         let calls = [api, Call::new("POST /do", &[]).form(&fields)];
-        return send_or(world, &ops::DeleteWorkflow { workflow: name }, calls).map(drop);
+        return send_or(tester, &ops::DeleteWorkflow { workflow: name }, calls).map(drop);
     }
-    let state = world.dice.pick(&[WorkflowState::Dead, WorkflowState::Dead, WorkflowState::Running]);
-    let name = some_name(world, Some(state));
-    let (action, request): (_, Request) = match world.dice.below(6) {
+    let state = tester.dice.pick(&[WorkflowState::Dead, WorkflowState::Dead, WorkflowState::Running]);
+    let name = some_name(tester, Some(state));
+    let (action, request): (_, Request) = match tester.dice.below(6) {
         0 => ("terminate", ops::TerminateWorkflow { workflow: name.clone() }.into()),
         1 | 2 => ("cancel", ops::CancelWorkflow { workflow: name.clone() }.into()),
         _ => ("retry", ops::RetryWorkflow { workflow: name.clone() }.into()),
     };
     let api = Call::new(&format!("POST /api/v1/workflows/{{workflow}}/{action}"), &[&name]);
     let fields = json!({"do": format!("workflow:{action}"), "workflow": name, "confirm": "yes"});
-    send_or(world, &request, [api, Call::new("POST /do", &[]).form(&fields)]).map(drop)
+    send_or(tester, &request, [api, Call::new("POST /do", &[]).form(&fields)]).map(drop)
 }
 
-pub(super) fn signal(world: &mut World) -> Result<()> {
-    let workflow = some_name(world, Some(WorkflowState::Running));
-    let node = NodeRef { workflow, node: world.dice.pick(&["0", "n1", "n2"]).to_owned() };
+pub(super) fn signal(tester: &mut RandomTester) -> Result<()> {
+    let workflow = some_name(tester, Some(WorkflowState::Running));
+    let node = NodeRef { workflow, node: tester.dice.pick(&["0", "n1", "n2"]).to_owned() };
     let route = "POST /api/v1/workflows/{workflow}/nodes/{node}/signals/{name}";
     let call = Call::new(route, &[&node.workflow, &node.node, "go"]).json(&"1");
     let signal = ops::SendSignal::new(ops::Recipient::Node(node), "go".to_owned(), Payload::json("1"));
-    send_or(world, &signal, [call]).map(drop)
+    send_or(tester, &signal, [call]).map(drop)
 }
 
-pub(super) fn read(world: &mut World) -> Result<()> {
-    let limit = world.dice.maybe(0.5, &[0, 1, 1_000, 1_001]);
-    let cursor = world.dice.chance(0.1).then(|| world.dice.odd_name());
-    let (workflow, state) = (some_name(world, None), world.dice.maybe(0.5, &WorkflowState::ALL));
-    let node = NodeRef { workflow: workflow.clone(), node: world.dice.pick(&["0", "n1", "n2"]).to_owned() };
+pub(super) fn read(tester: &mut RandomTester) -> Result<()> {
+    let limit = tester.dice.maybe(0.5, &[0, 1, 1_000, 1_001]);
+    let cursor = tester.dice.chance(0.1).then(|| tester.dice.odd_name());
+    let (workflow, state) = (some_name(tester, None), tester.dice.maybe(0.5, &WorkflowState::ALL));
+    let node = NodeRef { workflow: workflow.clone(), node: tester.dice.pick(&["0", "n1", "n2"]).to_owned() };
     for request in [
         WorkflowQuery { name: None, state, cursor: cursor.clone(), limit }.into(),
         WorkflowQuery { name: Some(workflow.clone()), state, cursor: cursor.clone(), limit }.into(),
@@ -303,59 +303,67 @@ pub(super) fn read(world: &mut World) -> Result<()> {
         ops::ListResults { node, cursor, limit }.into(),
     ] {
         let label = format!("{request:?}");
-        native::send(world, request, &label)?;
+        native::send(tester, request, &label)?;
     }
     Ok(())
 }
 
 /// Fetches up to `count` jobs of the kind [`KIND`].
-pub(super) fn fetch(world: &mut World, queue: &QueueName, count: usize) -> Result<Vec<(JobRef, String)>> {
+pub(super) fn fetch(
+    tester: &mut RandomTester,
+    queue: &QueueName,
+    count: usize,
+) -> Result<Vec<(JobRef, String)>> {
     let body = json!({"queues": [queue], "kinds": [KIND], "labels": ["gpu"], "count": count, "wait_ms": 30});
-    let Outcome::Accepted(answer) = http::send(world, &Call::new("POST /api/v1/fetch", &[]).json(&body))?
+    let Outcome::Accepted(answer) = http::send(tester, &Call::new("POST /api/v1/fetch", &[]).json(&body))?
     else {
         return Ok(Vec::new());
     };
-    answer["jobs"].as_array().into_iter().flatten().map(|job| workers::fetched(world, job)).collect()
+    answer["jobs"].as_array().into_iter().flatten().map(|job| workers::fetched(tester, job)).collect()
 }
 
 /// Reports the same verdict for several jobs with one request.
-pub(super) fn report(world: &mut World, jobs: Vec<(JobRef, String)>, verdict: &Verdict) -> Result<()> {
-    if jobs.is_empty() { Ok(()) } else { workers::send_reports(world, jobs, verdict) }
+pub(super) fn report(
+    tester: &mut RandomTester,
+    jobs: Vec<(JobRef, String)>,
+    verdict: &Verdict,
+) -> Result<()> {
+    if jobs.is_empty() { Ok(()) } else { workers::send_reports(tester, jobs, verdict) }
 }
 
 /// Lets up to 100 jobs of a queue succeed, and returns their number.
-pub(crate) fn run_jobs(world: &mut World, queue: &QueueName) -> Result<usize> {
-    let jobs = fetch(world, queue, 100)?;
+pub(crate) fn run_jobs(tester: &mut RandomTester, queue: &QueueName) -> Result<usize> {
+    let jobs = fetch(tester, queue, 100)?;
     let count = jobs.len();
-    report(world, jobs, &Verdict::Done(Some(Payload::json("1"))))?;
+    report(tester, jobs, &Verdict::Done(Some(Payload::json("1"))))?;
     Ok(count)
 }
 
 /// Runs jobs of a running workflow for a few turns. Most succeed, some with the largest result.
-pub(super) fn work(world: &mut World) -> Result<()> {
-    for _ in 0..world.dice.size(6) {
-        let Some(view) = some_running(world)? else { return start(world) };
+pub(super) fn work(tester: &mut RandomTester) -> Result<()> {
+    for _ in 0..tester.dice.size(6) {
+        let Some(view) = some_running(tester)? else { return start(tester) };
         let running = view.nodes.iter().filter(|node| node.state == WorkflowNodeState::Running);
         let queues: Vec<&QueueName> = running.flat_map(|node| &node.queues).collect();
-        let Some(queue) = world.dice.maybe(if queues.is_empty() { 0.0 } else { 1.0 }, &queues) else {
+        let Some(queue) = tester.dice.maybe(if queues.is_empty() { 0.0 } else { 1.0 }, &queues) else {
             continue;
         };
-        let mut jobs = fetch(world, queue, 100)?;
-        if !world.seeks_coverage && world.budget.0 > 0 && world.dice.chance(0.2) {
+        let mut jobs = fetch(tester, queue, 100)?;
+        if !tester.seeks_coverage && tester.budget.0 > 0 && tester.dice.chance(0.2) {
             let large: Vec<_> = jobs.drain(..jobs.len().min(LARGE_RESULTS_MAX)).collect();
-            world.budget.0 = world.budget.0.saturating_sub(large.len() * RESULT_BYTES_MAX);
+            tester.budget.0 = tester.budget.0.saturating_sub(large.len() * RESULT_BYTES_MAX);
             // Leave room for the quotes that each encoding adds.
             let result = Payload::json(format!("\"{}\"", "r".repeat(RESULT_BYTES_MAX - 10)));
-            report(world, large, &Verdict::Done(Some(result)))?;
+            report(tester, large, &Verdict::Done(Some(result)))?;
         }
-        if world.dice.chance(0.4) {
-            let count = world.dice.size(LARGE_RESULTS_MAX).min(jobs.len());
-            let (any, dead) = (workers::verdict(world), Verdict::Dead { error: "broken".to_owned() });
-            let verdict = world.dice.pick(&[any, dead]);
-            report(world, jobs.drain(..count).collect(), &verdict)?;
+        if tester.dice.chance(0.4) {
+            let count = tester.dice.size(LARGE_RESULTS_MAX).min(jobs.len());
+            let (any, dead) = (workers::verdict(tester), Verdict::Dead { error: "broken".to_owned() });
+            let verdict = tester.dice.pick(&[any, dead]);
+            report(tester, jobs.drain(..count).collect(), &verdict)?;
         }
-        let result = world.dice.maybe(0.7, &["1", "[]"]).map(Payload::json);
-        report(world, jobs, &Verdict::Done(result))?;
+        let result = tester.dice.maybe(0.7, &["1", "[]"]).map(Payload::json);
+        report(tester, jobs, &Verdict::Done(result))?;
     }
     Ok(())
 }

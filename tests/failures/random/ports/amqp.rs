@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::socket::Socket;
 use crate::random::ledger::{Mark, mark_of};
-use crate::random::world::{Outcome, Token};
+use crate::random::tester::{Outcome, Token};
 
 /// The AMQP channel on which all consumers are registered.
 pub(crate) const CONSUMER_CHANNEL: u16 = 1;

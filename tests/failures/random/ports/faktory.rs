@@ -7,13 +7,13 @@ use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
 
 use super::socket::Socket;
-use crate::random::world::{Outcome, World};
+use crate::random::tester::{Outcome, RandomTester};
 
 /// Sends a command with the current step's token. If it is accepted, the outcome contains any bulk reply as a
 /// string.
-pub(crate) fn send(world: &mut World, command: &str) -> Result<Outcome> {
-    let token = world.token.name.clone();
-    let mut open = world.faktory_sockets.remove(&token);
+pub(crate) fn send(tester: &mut RandomTester, command: &str) -> Result<Outcome> {
+    let token = tester.token.name.clone();
+    let mut open = tester.faktory_sockets.remove(&token);
     if let Some(socket) = &mut open
         && (socket.receive(Duration::from_micros(1))? || socket.is_closed)
     {
@@ -21,44 +21,44 @@ pub(crate) fn send(world: &mut World, command: &str) -> Result<Outcome> {
     }
     let (mut socket, greeted) = match open {
         Some(socket) => (socket, Outcome::Accepted(Value::Null)),
-        None => connect(world)?,
+        None => connect(tester)?,
     };
     let mut outcome = Ok(greeted);
     if outcome.as_ref().is_ok_and(Outcome::is_accepted) {
         outcome = exchange(&mut socket, command);
         let verb = command.split(' ').next().unwrap_or_default();
-        world.covered.extend(["HELLO", verb].map(|verb| format!("Faktory {verb}")));
-        if world.dice.chance(0.1) {
+        tester.covered.extend(["HELLO", verb].map(|verb| format!("Faktory {verb}")));
+        if tester.dice.chance(0.1) {
             socket.send(b"END\r\n")?;
-            world.covered.insert("Faktory END".to_owned());
+            tester.covered.insert("Faktory END".to_owned());
         } else {
-            world.faktory_sockets.insert(token.clone(), socket);
+            tester.faktory_sockets.insert(token.clone(), socket);
         }
     }
     let start: String = command.chars().take(250).collect();
-    world.note_outcome(&token, &format!("Faktory ({} bytes) {start}", command.len()), &outcome);
+    tester.note_outcome(&token, &format!("Faktory ({} bytes) {start}", command.len()), &outcome);
     outcome
 }
 
-fn connect(world: &mut World) -> Result<(Socket, Outcome)> {
-    let mut socket = Socket::connect(world.server().faktory)?;
+fn connect(tester: &mut RandomTester) -> Result<(Socket, Outcome)> {
+    let mut socket = Socket::connect(tester.server().faktory)?;
     let greeting = line(&mut socket)?.unwrap_or_default();
     let greeting: Value = serde_json::from_str(greeting.trim_start_matches("+HI ")).unwrap_or_default();
     let salt = greeting["s"].as_str().unwrap_or_default();
-    let mut sum = Sha256::new().chain_update(&world.token.faktory_password).chain_update(salt).finalize();
+    let mut sum = Sha256::new().chain_update(&tester.token.faktory_password).chain_update(salt).finalize();
     for _ in 1..greeting["i"].as_u64().unwrap_or(1) {
         sum = Sha256::digest(sum);
     }
     let hash: String = sum.iter().map(|byte| format!("{byte:02x}")).collect();
-    let hello = json!({"v": 2, "wid": worker_id(world), "labels": ["gpu"], "pwdhash": hash});
+    let hello = json!({"v": 2, "wid": worker_id(tester), "labels": ["gpu"], "pwdhash": hash});
     let outcome = exchange(&mut socket, &format!("HELLO {hello}"))?;
     Ok((socket, outcome))
 }
 
 /// Returns the worker id for the current token. Each token needs its own id, because other tokens may not use
 /// it.
-pub(crate) fn worker_id(world: &World) -> String {
-    format!("worker-of-{}", world.token.name)
+pub(crate) fn worker_id(tester: &RandomTester) -> String {
+    format!("worker-of-{}", tester.token.name)
 }
 
 fn exchange(socket: &mut Socket, command: &str) -> Result<Outcome> {

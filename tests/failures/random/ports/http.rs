@@ -4,7 +4,7 @@ use anyhow::{Context, Result, bail};
 use serde_json::Value;
 
 use super::socket::Socket;
-use crate::random::world::{Outcome, World};
+use crate::random::tester::{Outcome, RandomTester};
 
 /// An HTTP request.
 #[derive(Debug, Clone)]
@@ -79,24 +79,24 @@ fn encode(text: &str) -> String {
 }
 
 /// Sends a request with the current step's token.
-pub(crate) fn send(world: &mut World, call: &Call) -> Result<Outcome> {
+pub(crate) fn send(tester: &mut RandomTester, call: &Call) -> Result<Outcome> {
     let method = call.route.split(' ').next().unwrap_or_default();
-    let token = world.token.name.clone();
+    let token = tester.token.name.clone();
     let mut text = format!("{method} {} HTTP/1.1\r\nHost: localhost\r\n", call.target);
-    text += &format!("Authorization: Bearer {}\r\n", world.token.secret);
+    text += &format!("Authorization: Bearer {}\r\n", tester.token.secret);
     text.extend(call.headers.iter().map(|(name, value)| format!("{name}: {value}\r\n")));
     text += &format!("Content-Length: {}\r\n\r\n{}", call.body.len(), call.body);
-    let mut socket = Socket::connect(world.server().http)?;
+    let mut socket = Socket::connect(tester.server().http)?;
     let outcome = socket.send(text.as_bytes()).and_then(|()| read_answer(&mut socket, method));
     let start: String = call.body.chars().take(220).collect();
     let label = format!("{method} {} ({} bytes) {start}", call.target, call.body.len());
-    world.note_outcome(&token, &label, &outcome);
+    tester.note_outcome(&token, &label, &outcome);
     // A request counts as covered if it was accepted. Requests about nodes always count, because a server
     // without a standby refuses them all. So does the test of alerts, which has no URL.
     if outcome.as_ref().is_ok_and(Outcome::is_accepted)
         || ["node:", "/nodes/", "/maintenance/", "/alerts/test"].iter().any(|part| call.name().contains(part))
     {
-        world.covered.extend([call.route.clone(), call.name()]);
+        tester.covered.extend([call.route.clone(), call.name()]);
     }
     outcome
 }

@@ -16,7 +16,7 @@ use windlass_core::requests::{ApiError, ErrorCode, Request, Response};
 use windlass_core::wire::{self, ClientFrame, Delivery, Hello, PROTOCOL, ServerFrame, WorkerHello};
 
 use super::socket::Socket;
-use crate::random::world::{Outcome, World};
+use crate::random::tester::{Outcome, RandomTester};
 
 pub(crate) struct NativeClient {
     /// Jobs that were received and not reported.
@@ -119,10 +119,10 @@ pub(crate) fn outcome_of_error(error: &ApiError) -> Result<Outcome> {
 }
 
 /// Sends a request with the current step's token. `label` describes the request in the trace.
-pub(crate) fn send(world: &mut World, call: impl Call, label: &str) -> Result<Outcome> {
+pub(crate) fn send(tester: &mut RandomTester, call: impl Call, label: &str) -> Result<Outcome> {
     let request: Request = call.into();
-    let (name, token) = (name(&request), world.token.clone());
-    let mut client = NativeClient::connect(world.server().native, &token.secret, None)?;
+    let (name, token) = (name(&request), tester.token.clone());
+    let mut client = NativeClient::connect(tester.server().native, &token.secret, None)?;
     let outcome = client.call(request).and_then(|answer| match answer {
         // Discard job listings and parts of backups, because converting them to JSON is slow and no generator
         // reads the JSON.
@@ -133,15 +133,15 @@ pub(crate) fn send(world: &mut World, call: impl Call, label: &str) -> Result<Ou
         Some(Err(error)) => outcome_of_error(&error),
         None => Ok(Outcome::Unknown),
     });
-    world.note_outcome(&token.name, &format!("native {label}"), &outcome);
-    world.covered.append(&mut client.covered);
+    tester.note_outcome(&token.name, &format!("native {label}"), &outcome);
+    tester.covered.append(&mut client.covered);
     // A request counts as covered unless it was refused, so a wait request that times out also counts. Drain
     // and maintenance requests always count, because a server without a standby refuses them all.
     // So does the test of alerts, which has no URL.
     if outcome.as_ref().is_ok_and(|outcome| !outcome.is_refused())
         || ["native DrainNode", "native SetMaintenance", "native TestAlerts"].contains(&name.as_str())
     {
-        world.covered.insert(name);
+        tester.covered.insert(name);
     }
     outcome
 }

@@ -14,26 +14,26 @@ use windlass_scheduler::testing::TestServer;
 use windlass_worker::{Client, Job, JobCtx, RawPayload, Verdict, Worker};
 
 /// A server, with a client and workers connected to it.
-pub(crate) struct Site {
+pub(crate) struct DashboardServer {
     pub(crate) server: TestServer,
     pub(crate) client: Client,
     pub(crate) url: String,
     workers: Vec<(watch::Sender<bool>, JoinHandle<()>)>,
 }
 
-impl Site {
-    pub(crate) async fn start() -> Result<Site> {
-        Site::with(|_| {}).await
+impl DashboardServer {
+    pub(crate) async fn start() -> Result<DashboardServer> {
+        DashboardServer::with(|_| {}).await
     }
 
     /// Starts a server with a modified configuration.
-    pub(crate) async fn with(change: impl FnOnce(&mut NodeConfig)) -> Result<Site> {
+    pub(crate) async fn with(change: impl FnOnce(&mut NodeConfig)) -> Result<DashboardServer> {
         let mut config = TestServer::config();
         change(&mut config);
         let server = TestServer::with(config)?;
         let client = Client::connect(server.native_addr().to_string()).await?;
         let url = server.http_url().context("the server has an HTTP port")?;
-        Ok(Site { server, client, url, workers: Vec::new() })
+        Ok(DashboardServer { server, client, url, workers: Vec::new() })
     }
 
     pub(crate) fn page(&self, path: &str) -> String {

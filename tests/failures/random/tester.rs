@@ -73,7 +73,7 @@ impl Token {
     }
 }
 
-pub(crate) struct World {
+pub(crate) struct RandomTester {
     pub(crate) dice: Dice,
     pub(crate) sizes: Sizes,
     /// The number of payload bytes and of jobs that the round may still enqueue.
@@ -111,14 +111,14 @@ pub(crate) struct World {
     started: Instant,
 }
 
-impl World {
-    pub(crate) fn new(nodes: Nodes) -> Result<World> {
-        World::in_namespace(nodes, None)
+impl RandomTester {
+    pub(crate) fn new(nodes: Nodes) -> Result<RandomTester> {
+        RandomTester::in_namespace(nodes, None)
     }
 
-    /// Creates a world whose requests all go to a new namespace, which the tokens select.
-    pub(crate) fn in_namespace(nodes: Nodes, namespace: Option<NamespaceName>) -> Result<World> {
-        let mut world = World {
+    /// Creates a tester whose requests all go to a new namespace, which the tokens select.
+    pub(crate) fn in_namespace(nodes: Nodes, namespace: Option<NamespaceName>) -> Result<RandomTester> {
+        let mut tester = RandomTester {
             dice: Dice::new([0; 3]),
             sizes: Sizes::SMALL,
             budget: FIRST_BUDGET,
@@ -142,26 +142,26 @@ impl World {
             started: Instant::now(),
         };
         if let Some(name) = namespace {
-            world.admin(ops::CreateNamespace { name: name.clone(), change: Box::default() })?;
-            (world.namespace, world.own, world.nodes.shard) = (Some(name), None, 1);
+            tester.admin(ops::CreateNamespace { name: name.clone(), change: Box::default() })?;
+            (tester.namespace, tester.own, tester.nodes.shard) = (Some(name), None, 1);
         }
         let unlimited = ["admin", "producer", "worker", "viewer"].map(|role| (role, vec![]));
         let limited = ["producer", "worker", "operator"].map(|role| (role, vec!["shop*", "amq.topic"]));
         for (role, queues) in unlimited.into_iter().chain(limited) {
             let name = if queues.is_empty() { role.to_owned() } else { format!("shop-{role}") };
             let topics = Vec::from_iter((!queues.is_empty()).then_some("#"));
-            let faktory = world.nodes.shard == 0;
+            let faktory = tester.nodes.shard == 0;
             let spec =
                 json!({"name": name, "role": role, "queues": queues, "topics": topics, "faktory": faktory});
-            let made = world.admin(ops::CreateToken { spec: serde_json::from_value(spec)? })?;
-            world.tokens.push(Token::of(&serde_json::to_value(made)?));
+            let made = tester.admin(ops::CreateToken { spec: serde_json::from_value(spec)? })?;
+            tester.tokens.push(Token::of(&serde_json::to_value(made)?));
         }
-        if world.namespace.is_none() {
+        if tester.namespace.is_none() {
             // Once there is a second namespace, only a cluster token may manage the installation.
-            ROOT_TOKEN.clone_into(&mut world.tokens[0].secret);
+            ROOT_TOKEN.clone_into(&mut tester.tokens[0].secret);
         }
-        world.bind_own_queues()?;
-        Ok(world)
+        tester.bind_own_queues()?;
+        Ok(tester)
     }
 
     /// Creates the queues in which the checks look for dead letters and events.
@@ -292,7 +292,10 @@ impl World {
     }
 
     /// Sends a request, and checks that the settings are unchanged if it is refused.
-    pub(crate) fn checked(&mut self, send: impl FnOnce(&mut World) -> Result<Outcome>) -> Result<Outcome> {
+    pub(crate) fn checked(
+        &mut self,
+        send: impl FnOnce(&mut RandomTester) -> Result<Outcome>,
+    ) -> Result<Outcome> {
         if self.seeks_coverage {
             return send(self);
         }
@@ -348,7 +351,7 @@ impl World {
         Ok(())
     }
 
-    /// Like [`World::ask`], but fails if the server refuses the request.
+    /// Like [`RandomTester::ask`], but fails if the server refuses the request.
     pub(crate) fn admin<C: ops::Call>(&mut self, call: C) -> Result<C::Output> {
         let request: Request = call.into();
         let response =
