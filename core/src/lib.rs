@@ -1,5 +1,5 @@
-//! The engine of Windlass: the rules of queues, schedules, routing, workflows and leader election, and the
-//! contract of a store.
+//! The engine of Windlass: the rules of queues, workers, schedules, routing, workflows and leader election,
+//! and the contract of a store.
 //!
 //! Applications use `windlass-worker` instead. The items of this crate are public because the server uses
 //! them, and may change in any version.
@@ -35,6 +35,7 @@ pub mod step;
 pub mod store;
 pub mod stream;
 pub mod transfer;
+pub mod workers;
 pub mod workflow;
 
 use windlass_protocol::codec;

@@ -13,6 +13,7 @@ mod batches;
 mod consumers;
 mod gate;
 mod op;
+mod polls;
 mod sessions;
 mod state;
 mod storage;
@@ -20,6 +21,7 @@ mod unsent;
 
 pub use consumers::{Consumer, ConsumerOp};
 pub use op::{DeadAct, Op, Output, Progress, SessionLink, Shell, StoreFindings, StoreQuery, WorkerEvent};
+pub(crate) use unsent::unreceived_verdict;
 
 use std::collections::VecDeque;
 use std::fmt;
@@ -264,7 +266,7 @@ impl<S: Shell> Driver<S> {
             return match op {
                 Op::Read(_, look) => self.outputs.push_back(Output::Look(look, Ok(found.job))),
                 // Send an empty delivery, so that the worker moves on to its other queues.
-                Op::Fetch { link, .. } | Op::BlockingFetch { link, .. } => {
+                Op::Fetch { link, .. } | Op::BlockingFetch { link, .. } | Op::Poll { link, .. } => {
                     let worker = link.worker();
                     self.sessions.attach(link);
                     self.sessions.notify(worker, WorkerEvent::Deliver { jobs: Vec::new(), drained: true });
@@ -399,6 +401,10 @@ impl<S: Shell> Driver<S> {
                 self.release_unsent(now, worker);
                 self.apply_without_reply(now, Command::Lost { worker, why });
             }
+            Op::Poll { link, kinds, slots } => self.poll_for(now, link, kinds, slots),
+            Op::Attach { link, id, token } => self.attach(now, link, id, token),
+            Op::ReleaseUnreceived { worker, received } => self.release_unreceived(now, worker, &received),
+            Op::Note(note) => self.queue.note_leases(note),
             Op::Consumer(worker, op) => self.operate_for_consumer(now, worker, op),
             // The operation comes from a session that a newer session of the worker has replaced, so it is
             // ignored.

@@ -1,4 +1,4 @@
-//! Hints that a queue and its host exchange. They cause no writes, so they need no command or output.
+//! Hints that a queue and its host exchange. They cause no writes, so they need no command.
 
 use super::machine::Queue;
 use crate::id::{JobId, WorkerId};
@@ -28,7 +28,7 @@ pub enum JobWarning {
 
 impl Queue {
     /// Keeps a note with the leases that it concerns.
-    pub fn note_leases(&mut self, note: LeaseNote) {
+    pub(super) fn note_leases(&mut self, note: LeaseNote) {
         match note {
             LeaseNote::Stopping(worker) => self.leases.mark_stopping(&worker),
             LeaseNote::DelayReason(id, token, reason) => self.explain_delay(&id, token, reason),

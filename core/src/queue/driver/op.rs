@@ -9,8 +9,8 @@ use crate::queue::admission::compare::{self, StoredComparisons, Suspect};
 use crate::queue::admission::unique;
 use crate::queue::read::{self, Reads};
 use crate::queue::{
-    Command, Effects, IdTrace, Known, Length, LoadFrom, Lookup, NewJobs, Origin, PurgeStep, Queue, Refusal,
-    Reply, Stored, Ticket,
+    Command, Effects, IdTrace, Known, LeaseNote, Length, LoadFrom, Lookup, NewJobs, Origin, PurgeStep, Queue,
+    Refusal, Reply, Stored, Ticket,
 };
 use crate::requests::ApiError;
 use crate::step::{StepOwner, StoredSteps, names};
@@ -94,6 +94,36 @@ pub enum Op<S: Shell> {
         /// The maximum number of jobs.
         slots: u32,
     },
+    /// Like [`Op::Kinds`] and [`Op::Fetch`]. The session is also told if the queue is
+    /// [loading](WorkerEvent::Loading) jobs.
+    Poll {
+        /// The worker's session.
+        link: S::Link,
+        /// The kinds for which the worker has handlers.
+        kinds: crate::queue::Kinds,
+        /// The maximum number of jobs.
+        slots: u32,
+    },
+    /// Makes a session receive the events of its worker's leases, and renews them. If the given lease has
+    /// already ended or its job was cancelled, the session is told so.
+    Attach {
+        /// The worker's session.
+        link: S::Link,
+        /// The job that the worker is running.
+        id: JobId,
+        /// The token of its lease.
+        token: Token,
+    },
+    /// Releases the jobs that have not reached a worker, without using an attempt. Recovered leases stay,
+    /// because the worker may have received their jobs before the restart.
+    ReleaseUnreceived {
+        /// The worker.
+        worker: WorkerId,
+        /// The sorted tokens of the leases whose jobs the worker may have received.
+        received: Vec<Token>,
+    },
+    /// Keeps a note with the leases that it concerns.
+    Note(LeaseNote),
     /// Sets the kinds of jobs that the following fetches of a session accept. By default they accept every
     /// kind.
     Kinds {
@@ -184,6 +214,10 @@ impl<S: Shell> Op<S> {
             | Op::Kinds { .. }
             | Op::Fetch { .. }
             | Op::BlockingFetch { .. }
+            | Op::Poll { .. }
+            | Op::Attach { .. }
+            | Op::ReleaseUnreceived { .. }
+            | Op::Note(_)
             | Op::Away { .. }
             | Op::Lost { .. }
             | Op::Consumer(..) => None,
@@ -237,6 +271,8 @@ pub enum WorkerEvent {
     },
     /// More jobs may be ready, so the worker should fetch again.
     WakeUp,
+    /// The queue is loading ready jobs from the store, so a [poll](Op::Poll) that found none may soon succeed.
+    Loading,
     /// The job was cancelled, so the worker should stop its handler.
     CancelRun {
         /// The job.

@@ -108,7 +108,7 @@ impl<S: Shell> Driver<S> {
         if self.stopped.is_some() {
             return;
         }
-        self.held.clear();
+        self.drop_held(true);
         self.refuse_all(&store_failed(&error));
         self.outputs.push_back(Output::Stopped(error.clone()));
         self.stopped = Some(error);
@@ -128,7 +128,7 @@ impl<S: Shell> Driver<S> {
         // Do not send `Command::Durable` to the old queue. It could respond with new writes while its keys
         // are being deleted.
         self.release_durable(progress.durable);
-        self.held.clear();
+        self.drop_held(false);
         (self.durable, self.full, self.stalled_until) = (self.queue.tickets().0, false, 0);
         self.refuse_all(&self.gone());
         self.batches.rename(queue);

@@ -1,11 +1,17 @@
 //! Keeps deliveries that wait for a commit from using an attempt. Their workers do not know of them, so they
 //! can neither renew the leases nor have run the jobs.
 
-use super::{Driver, Shell};
-use crate::id::WorkerId;
+use super::{Driver, Shell, WorkerEvent};
+use crate::id::{JobId, WorkerId};
 use crate::queue::{Command, QueueOutput};
 use crate::time::Now;
-use crate::wire::Verdict;
+use crate::wire::{Token, Verdict};
+
+/// Returns the outcome for a job that has not reached its worker. A release would count for the delivery
+/// limit of an AMQP queue.
+pub(crate) fn unreceived_verdict(worker: WorkerId) -> Verdict {
+    if worker.is_amqp() { Verdict::Snooze { ms: 0 } } else { Verdict::Released }
+}
 
 impl<S: Shell> Driver<S> {
     /// Renews the leases of held deliveries if a lease is about to end.
@@ -34,12 +40,37 @@ impl<S: Shell> Driver<S> {
             _ => &[],
         });
         let leased = jobs.filter(|(job, token, _)| self.queue.is_leased(&job.id, *token));
-        // A release would count for the delivery limit of an AMQP queue.
-        let verdict = if gone.is_amqp() { Verdict::Snooze { ms: 0 } } else { Verdict::Released };
-        let outcomes: Vec<_> = leased.map(|(job, token, _)| (job.id, *token, verdict.clone())).collect();
-        if !outcomes.is_empty() {
+        let leased = leased.map(|(job, token, _)| (job.id, *token)).collect();
+        self.release_all(now, gone, leased);
+    }
+
+    /// Executes [`Op::ReleaseUnreceived`](super::Op::ReleaseUnreceived).
+    pub(super) fn release_unreceived(&mut self, now: Now, worker: WorkerId, received: &[Token]) {
+        let held = self.queue.leases.held_by(&worker).into_iter().map(|(_, lease)| lease);
+        let unreceived =
+            held.filter(|lease| !lease.recovered && received.binary_search(&lease.token).is_err());
+        let unreceived = unreceived.map(|lease| (lease.job.id, lease.token)).collect();
+        self.release_all(now, worker, unreceived);
+    }
+
+    fn release_all(&mut self, now: Now, worker: WorkerId, leases: Vec<(JobId, Token)>) {
+        if !leases.is_empty() {
+            let outcomes =
+                leases.into_iter().map(|(id, token)| (id, token, unreceived_verdict(worker))).collect();
             let reply = self.next_request();
             self.apply_without_reply(now, Command::Report { reply, outcomes });
+        }
+    }
+
+    /// Drops the held outputs of a queue that has stopped or was deleted. A session polls no other queue while
+    /// it waits for a delivery, so it gets an empty one.
+    pub(super) fn drop_held(&mut self, drained: bool) {
+        for held in std::mem::take(&mut self.held) {
+            if let QueueOutput::Deliver { worker, .. } = held.out
+                && held.session.is_some_and(|session| self.sessions.number(&worker) == Some(session))
+            {
+                self.sessions.notify(worker, WorkerEvent::Deliver { jobs: Vec::new(), drained });
+            }
         }
     }
 }

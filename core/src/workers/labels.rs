@@ -2,16 +2,16 @@
 
 use std::sync::Arc;
 
-use windlass_core::job::validate_labels;
-use windlass_core::limits::LABELS_MAX;
-use windlass_core::requests::{ApiError, ErrorCode};
+use crate::job::validate_labels;
+use crate::limits::LABELS_MAX;
+use crate::requests::{ApiError, ErrorCode};
 
 /// Validates labels, sorts them and removes duplicates. Queues expect labels in this form when they compare
 /// them.
 ///
 /// # Errors
 /// Returns `Invalid` if a label is malformed or there are too many.
-pub(crate) fn read(mut labels: Vec<String>) -> Result<Arc<[String]>, ApiError> {
+pub fn read(mut labels: Vec<String>) -> Result<Arc<[String]>, ApiError> {
     labels.sort_unstable();
     labels.dedup();
     validate_labels(&labels).map_err(|error| ApiError::new(ErrorCode::Invalid, error.0))?;
@@ -20,7 +20,7 @@ pub(crate) fn read(mut labels: Vec<String>) -> Result<Arc<[String]>, ApiError> {
 
 /// Like [`read`], but drops invalid labels and labels beyond the limit instead of failing. It is meant for
 /// workers that also use labels for other purposes.
-pub(crate) fn usable(labels: &[String]) -> Arc<[String]> {
+pub fn usable(labels: &[String]) -> Arc<[String]> {
     let usable = labels.iter().filter(|label| validate_labels(&[label]).is_ok());
     let mut usable: Vec<String> = usable.take(LABELS_MAX).cloned().collect();
     usable.sort_unstable();
@@ -29,7 +29,7 @@ pub(crate) fn usable(labels: &[String]) -> Arc<[String]> {
 }
 
 /// Formats a client name with the worker's labels for the worker list.
-pub(crate) fn with_client(client: &str, labels: &[String]) -> String {
+pub(super) fn with_client(client: &str, labels: &[String]) -> String {
     if labels.is_empty() { client.to_owned() } else { format!("{client} ({})", labels.join(", ")) }
 }
 
