@@ -38,6 +38,7 @@ mod service;
 mod session;
 mod state;
 mod wire;
+mod worker;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
 pub(crate) use service::open_routed;

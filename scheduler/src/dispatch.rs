@@ -57,19 +57,19 @@ pub(crate) use alerts::sender::start as start_alerts;
 pub(crate) use bulk::BulkOperations;
 pub(crate) use history::History;
 pub use request_limits::RequestLimits;
+pub(crate) use workers::stored_worker_limits;
 
 use crate::access::rights::refused;
 use crate::access::{Access, Audit};
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Leadership};
 use crate::dispatch::authorization::{check_work, count, describe};
-use crate::faktory::FaktoryState;
-use crate::listener::Tls;
+use crate::listener::{ConnectionLimit, Tls};
 use crate::queue::{QueueHandle, QueueRegistry, no_queue, stopping};
 use crate::routing::Router;
 use crate::schedules;
 use crate::store::writer::StoreWriter;
-use crate::workers::{HttpWorkers, WorkerRegistry};
+use crate::workers::{HttpWorkers, WorkerHandle};
 
 /// The traffic that a standby has forwarded, by the name of the protocol.
 pub(crate) type RelaysByPort = Vec<(&'static str, RelayFigures)>;
@@ -80,14 +80,16 @@ pub(crate) struct DispatcherParts {
     pub registry: QueueRegistry,
     /// Exchanges and bindings.
     pub router: Router,
-    /// The registry of connected workers.
-    pub hub: WorkerRegistry,
+    /// The table of workers.
+    pub workers: WorkerHandle,
     /// The workers that fetch jobs over HTTP.
-    pub polls: HttpWorkers,
+    pub http_workers: Arc<HttpWorkers>,
     /// Bulk operations.
     pub bulks: BulkOperations,
-    /// Faktory clients and workers.
-    pub faktory: FaktoryState,
+    /// Counts the connections of the Faktory port.
+    pub faktory_connections: Arc<ConnectionLimit>,
+    /// Held while a change of the limits of workers is being stored.
+    pub changing_limits: tokio::sync::Mutex<()>,
     /// Authentication and access tokens.
     pub access: Access,
     /// The audit log.
@@ -193,11 +195,10 @@ impl Dispatcher {
                     refused(&parts.access, &caller, Operation::of_work(&request), "", error);
                 }
             })?;
-            // Clone the `HttpWorkers` handle, so that a long-polling fetch does not keep the whole node
-            // alive.
-            let polls = parts.polls.clone();
+            // A waiting fetch must not keep the whole node alive.
+            let workers = Arc::clone(&parts.http_workers);
             drop(parts);
-            ownership::confirmed(polls.writer(), polls.call(&caller, request).await).await
+            ownership::confirmed(workers.registry.writer(), workers.call(caller, request).await).await
         }
     }
 

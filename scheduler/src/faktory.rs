@@ -3,22 +3,17 @@
 //! also fetch jobs that other ports enqueued.
 //!
 //! ```text
-//!   socket ──lines──► connection ──Op──► queue actors
-//!                        │   ▲               │
-//!             reservation│   │jobs           │FromQueue
-//!                        ▼   └──── inbox ◄───┘
-//!               FaktoryState ◄── keeper: renews leases, ends those that expire or lose their worker
+//!   socket ──lines──► connection ──pushes──────────────────────────► queue actors
+//!                         └──fetches, reports──► table of workers ──► queue actors
 //! ```
 //!
 //! - These modules do no I/O: `line`, `parse` and `reply` implement the wire format. `json`, `jid`,
-//!   `pushed_job`, `fetched_job`, `failure`, `glob` and `greeting` handle command arguments. `reservations`
-//!   and `processes` track reserved jobs and live workers.
-//! - [`FaktoryState`] holds the state that all connections share, `reaper` expires reservations and workers,
-//!   and `connection` serves one client. The inbox and the lease keeper are in `workers`, since other
-//!   protocols use them too.
+//!   `pushed_job`, `fetched_job`, `failure`, `glob` and `greeting` handle command arguments.
+//! - [`FaktoryState`] holds the state that all connections share, and `connection` serves one client.
+//! - The [table of workers](windlass_core::workers) keeps the reservations, and decides when a process is lost.
 //!
 //! A session makes no decisions about jobs: each command becomes operations on queue actors. Additional
-//! guarantees of the protocol, such as reservations that outlive their connection, are built here on top of
+//! guarantees of the protocol, such as reservations that outlive their connection, are built on top of
 //! leases (docs/adr/0014). The implementation follows the behaviour that real clients rely on.
 //! docs/reference/faktory.md describes the mapping.
 
@@ -39,12 +34,11 @@ mod line_stream;
 mod mutate;
 mod parse;
 mod permissions;
-mod processes;
+mod process;
 mod push;
 mod pushed_job;
-mod reaper;
 mod reply;
-mod reservations;
+mod retries;
 mod service;
 mod shared_state;
 
@@ -72,15 +66,13 @@ pub(crate) const ARRIVING_BYTES_MAX: usize = 64 * 1024 * 1024;
 pub const CONNECTIONS_MAX: u32 = 4_000;
 /// Maximum number of reserved jobs. It stops clients that keep fetching and never acknowledge.
 pub(crate) const RESERVATIONS_MAX: usize = 100_000;
-/// Maximum number of tracked workers. Further workers are served, but are not listed or monitored.
-pub(crate) const WORKERS_MAX: usize = 10_000;
 /// Maximum number of queues in one `FETCH`.
 pub(crate) const FETCH_QUEUES_MAX: usize = limits::WORKER_QUEUES_MAX;
 /// Maximum number of jobs in one `PUSHB`.
 pub(crate) const PUSH_JOBS_MAX: usize = limits::BATCH_JOBS_MAX;
 
-/// How long a `FETCH` waits for a job. Clients time out after 5 s.
-const FETCH_WAIT: Duration = Duration::from_secs(2);
+/// How long a `FETCH` waits for a job, in milliseconds. Clients time out after 5 s.
+const FETCH_WAIT_MS: u64 = 2_000;
 /// How long to wait for a TCP reset after a client disconnects. A reset shows that the client closed its
 /// socket before the last job reached it.
 const RESET_WAIT: Duration = Duration::from_millis(200);

@@ -17,6 +17,7 @@ mod connection;
 mod fan_in;
 mod handshake;
 mod node_updates;
+mod outbound;
 mod reader;
 mod reserve;
 mod worker_session;
@@ -24,10 +25,11 @@ mod worker_session;
 pub(crate) use handshake::{read_login, rejection};
 pub use node_updates::ClusterPeers;
 
-pub use crate::workers::outbound::CALLS_IN_FLIGHT_MAX;
+pub use outbound::CALLS_IN_FLIGHT_MAX;
 
 use std::sync::Arc;
 
+use self::outbound::Lingering;
 use crate::access::Access;
 use crate::clock::Clock;
 use crate::dispatch::{Dispatcher, RequestLimits};
@@ -35,8 +37,7 @@ use crate::listener::Reserve;
 use crate::listener::{Inbox, Listen, Listener, ShutdownPhases};
 use crate::queue::QueueRegistry;
 use crate::rng::Rng;
-use crate::workers::WorkerRegistry;
-use crate::workers::outbound::Lingering;
+use crate::workers::WorkerTable;
 
 /// If more bytes than this are waiting to be sent to a worker, it temporarily gets no more jobs.
 pub(crate) const OUTGOING_BYTES_SOFT: usize = 4 * 1024 * 1024;
@@ -74,8 +75,8 @@ pub struct SessionParts {
     pub registry: QueueRegistry,
     /// The dispatcher, which handles all requests other than enqueues.
     pub api: Dispatcher,
-    /// The registry of connected workers.
-    pub(crate) hub: WorkerRegistry,
+    /// The table of workers.
+    pub(crate) workers: WorkerTable,
     /// The node's clock.
     pub clock: Clock,
     /// The random number generator for the weighted choice between a worker's queues.
@@ -86,12 +87,6 @@ pub struct SessionParts {
     pub peers: Option<ClusterPeers>,
     /// Authenticates clients.
     pub access: Access,
-    /// The heartbeat interval, in milliseconds.
-    pub heartbeat_ms: u64,
-    /// Time without a heartbeat after which a worker is lost, in milliseconds.
-    pub lease_ms: u64,
-    /// How long a disconnected worker has to reconnect and resume its leases, in milliseconds.
-    pub resume_grace_ms: u64,
     /// The limits that all connections share.
     pub budget: Arc<RequestLimits>,
     /// Connections that are briefly holding back frames, to send them together with the next frame.

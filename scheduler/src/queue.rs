@@ -39,7 +39,6 @@ mod segments;
 mod steps;
 mod summary;
 mod tally;
-pub(crate) mod worker_limits;
 
 pub(crate) use bulk::retry_while_busy;
 pub use deletion::Deletion;
@@ -71,6 +70,7 @@ use windlass_core::requests::{ApiError, ErrorCode, JobView, SettingsChange};
 use windlass_core::store::CommitError;
 use windlass_core::store::keys::QueueNo;
 use windlass_core::time::Now;
+use windlass_core::wire::{Token, Verdict};
 
 use actor::QueueActor;
 use gauges::Gauges;
@@ -160,24 +160,6 @@ impl RejectedOps {
     }
 }
 
-#[cfg(test)]
-impl QueueHandle {
-    /// Returns a handle without an actor, for tests that only store it.
-    pub(crate) fn unconnected(no: QueueNo) -> QueueHandle {
-        let addr = actix::AsyncContext::address(&actix::Context::new());
-        let (name, figures, deletions) = (QueueName::default(), Arc::default(), AtomicU32::new(0));
-        QueueHandle(Arc::new(QueueAddress {
-            name,
-            no,
-            addr,
-            figures,
-            gauges: Arc::default(),
-            report: Arc::default(),
-            deletions,
-        }))
-    }
-}
-
 impl QueueHandle {
     /// The queue's name.
     pub fn name(&self) -> &QueueName {
@@ -250,7 +232,13 @@ impl QueueHandle {
 
     /// Sends a note about running jobs. It is only a hint, so it is dropped if the mailbox is full.
     pub(crate) fn note(&self, note: windlass_core::queue::LeaseNote) {
-        let _ = self.0.addr.try_send(actor::NoteLeases(note));
+        let _ = self.post(vec![Op::Note(note)]);
+    }
+
+    /// Reports outcomes without waiting for the answer. The report reaches the queue even if its mailbox is
+    /// full.
+    pub(crate) fn report_without_waiting(&self, outcomes: Vec<(JobId, Token, Verdict)>) {
+        self.tell(vec![Op::Tell(Command::Report { reply: next_request(), outcomes })]);
     }
 
     /// Sends an operation and waits for its reply. `op` builds the operation from the reply callback.

@@ -1,23 +1,18 @@
-//! Tracks the workers of all protocols, fetches jobs for them, and renews the leases of workers that have no
-//! persistent connection.
+//! Runs the [table of workers](windlass_core::workers) of a namespace, and carries out its effects.
 //!
-//! - `worker_registry` tracks which workers are connected, temporarily disconnected or lost.
-//! - `inbox` fetches jobs for workers that poll.
-//! - `leases` and `keeper` renew leases on behalf of workers until they expire.
-//! - `outbound` holds the outgoing frames, calls in flight and leases of one connection.
-//! - `http_workers` serves workers that use the HTTP API.
-//! - `kinds` and `labels` check what a worker declares about the jobs that it may receive.
+//! The table lives on the namespace's thread, like the queues. The native, Faktory and AMQP ports run there
+//! too, and call it directly through a [`WorkerTable`]. The HTTP threads and the dispatcher send it messages
+//! through a [`WorkerHandle`] (docs/adr/0048).
 
-pub(crate) mod http_workers;
-pub(crate) mod inbox;
-pub(crate) mod keeper;
-mod kinds;
-pub(crate) mod labels;
-pub(crate) mod leases;
+mod fetch;
+mod handle;
+mod host;
+mod http;
 pub(crate) mod outages;
-pub(crate) mod outbound;
-pub(crate) mod worker_registry;
+mod table;
 
-pub(crate) use http_workers::{HttpWorkers, HttpWorkersParts};
-pub use outbound::CALLS_IN_FLIGHT_MAX;
-pub(crate) use worker_registry::{WorkerRegistry, WorkerRegistryParts};
+pub(crate) use fetch::{Fetched, delivery};
+pub(crate) use handle::WorkerHandle;
+pub(crate) use host::WorkerConnection;
+pub(crate) use http::HttpWorkers;
+pub(crate) use table::{WorkerTable, WorkerTableParts};

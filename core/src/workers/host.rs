@@ -70,6 +70,20 @@ pub trait Connection<Q> {
     }
 }
 
+impl<Q, C: Connection<Q> + ?Sized> Connection<Q> for Arc<C> {
+    fn holders(&self) -> Vec<(WorkerId, Q)> {
+        C::holders(self)
+    }
+
+    fn usage(&self) -> Option<Usage> {
+        C::usage(self)
+    }
+
+    fn is_unread(&self) -> bool {
+        C::is_unread(self)
+    }
+}
+
 /// The jobs that a worker asks for.
 #[derive(Debug, Clone, Default)]
 pub struct Subscription {

@@ -16,11 +16,11 @@ use super::liveness::Renewal;
 use super::sessions::Ending;
 use super::worker::Worker;
 use super::{
-    Arrival, Details, Fetch, FetchId, FetchedJob, Host, Liveness, PendingReport, SessionId, Shared, Stage,
-    Workers, labels,
+    Arrival, Details, Effect, Fetch, FetchId, FetchedJob, Host, Liveness, PendingReport, SessionId, Shared,
+    Stage, Workers, labels,
 };
 use crate::access::{Caller, Principal};
-use crate::id::WorkerId;
+use crate::id::{JobId, QueueName, WorkerId};
 use crate::job::{JobState, clip};
 use crate::limits;
 use crate::queue::Kinds;
@@ -30,6 +30,7 @@ use crate::requests::{
     ReportOutcomes, Timeouts, worker_to_text,
 };
 use crate::time::{Mono, Now};
+use crate::wire::{LeaseRef, Token};
 
 /// A fetch returns without jobs this long after its wait if its leases are still not durable, in
 /// milliseconds. The libraries give up after 10 s, and jobs must not be sent to a client that has gone.
@@ -75,24 +76,40 @@ impl HttpState {
 }
 
 impl<H: Host> Workers<H> {
-    /// Starts the fetch of an HTTP worker, and registers the worker if it is unknown. `queues` are the handles
-    /// of the fetch's queues, in the same order. Returns the fetch and the worker's lease time.
+    /// Starts the fetch of the HTTP worker `id`, and registers the worker if it is unknown. `queues` are the
+    /// handles of the fetch's queues, in the same order.
     ///
-    /// # Errors
-    /// Returns `Invalid` for a bad label, `Denied` for another token's worker, and `Busy` at a limit.
+    /// A refusal goes to `reply` too: `Invalid` for a bad label, `Denied` for another token's worker, and
+    /// `Busy` at a limit.
     pub fn fetch_over_http(
         &mut self,
         now: Now,
         caller: &Arc<Caller>,
+        id: WorkerId,
         (fetch, queues): (FetchJobs, Vec<H::Queue>),
         reply: H::Reply,
-    ) -> Result<(FetchId, u64), ApiError> {
+    ) -> Option<FetchId> {
+        match self.accept_fetch(now, caller, id, fetch, queues) {
+            Ok((session, request)) => {
+                Some(self.fetch_within(now.mono, session, request, FETCH_OVERRUN_MS, reply))
+            }
+            Err(error) => {
+                self.shared.emit(Effect::Fetched(reply, Err(error)));
+                None
+            }
+        }
+    }
+
+    fn accept_fetch(
+        &mut self,
+        now: Now,
+        caller: &Arc<Caller>,
+        id: WorkerId,
+        fetch: FetchJobs,
+        queues: Vec<H::Queue>,
+    ) -> Result<(SessionId, Fetch<H::Queue>), ApiError> {
         let FetchJobs { worker: mut info, strict, count, wait_ms, .. } = fetch;
         let (kinds, labels) = (Kinds::new(&info.kinds), labels::read(std::mem::take(&mut info.labels))?);
-        let id = info.id.unwrap_or_else(|| {
-            let [high, low] = [(); 2].map(|()| u128::from(self.shared.host.random()));
-            WorkerId((high << 64 | low).to_be_bytes())
-        });
         let (worker, shared) = self.find_or_register(now, caller, id, Some(info))?;
         let session = worker.session(id, shared);
         if session.waiting_fetches().count() >= limits::FETCHES_WAITING_MAX {
@@ -113,23 +130,26 @@ impl<H: Host> Workers<H> {
         }
         let queues =
             queues.into_iter().zip(fetch.queues).map(|(queue, (_, weight))| (queue, weight)).collect();
-        let request = Fetch { queues, strict, count, kinds, labels, wait_ms };
-        Ok((self.fetch_within(now.mono, session, request, FETCH_OVERRUN_MS, reply), lease_ms))
+        Ok((session, Fetch { queues, strict, count, kinds, labels, wait_ms }))
     }
 
     /// Returns those of a worker's presented leases that the table does not know, unless the worker belongs to
     /// another token.
-    pub fn unknown_leases(
+    pub fn unknown_leases<'a>(
         &mut self,
         caller: &Arc<Caller>,
-        id: WorkerId,
-        leases: impl Iterator<Item = HeldLease>,
+        worker: WorkerId,
+        leases: impl Iterator<Item = (&'a QueueName, JobId, Token)>,
     ) -> Vec<HeldLease> {
-        let Ok(worker) = self.find(caller, id) else { return Vec::new() };
-        let mut session = worker.and_then(|(worker, _)| worker.sessions.get_mut(&id));
+        let Ok(known) = self.find(caller, worker) else { return Vec::new() };
+        let mut session = known.and_then(|(known, _)| known.sessions.get_mut(&worker));
         leases
-            .filter(|held| {
-                session.as_mut().is_none_or(|it| it.lease_mut(&held.lease.queue, held.lease.token).is_none())
+            .filter(|(queue, _, token)| {
+                session.as_mut().is_none_or(|it| it.lease_mut(queue, *token).is_none())
+            })
+            .map(|(queue, id, token)| HeldLease {
+                worker,
+                lease: LeaseRef { queue: queue.clone(), id, token },
             })
             .collect()
     }

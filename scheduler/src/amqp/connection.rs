@@ -1,5 +1,6 @@
 //! Runs one AMQP connection: reads frames, writes replies and deliveries, and checks heartbeats.
 
+use std::pin::pin;
 use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
@@ -195,9 +196,10 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
     /// the client, if any.
     async fn run(&mut self, session: &mut AmqpSession, mut events: SessionEvents) -> Option<AmqpError> {
         let interval = Duration::from_secs(session.negotiated.heartbeat_s.into());
-        let (mut last_read, mut last_write) = (Instant::now(), Instant::now());
+        let (mut last_write, mut silent) = (Instant::now(), pin!(session.worker.silent().cancelled_owned()));
         let (mut read_bytes, mut turn_bytes) = (READ_BYTES, 0);
         loop {
+            session.worker.set_busy(true);
             match self.handle_frames(session).await {
                 Ok(Flow::Continue) => {}
                 end => return end.err(),
@@ -210,11 +212,12 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
             let may_read = session.may_handle(&self.buffer) || self.buffer.len() < READ_BYTES;
             if !may_read || session.purge.is_some() {
                 // Back-pressure hides heartbeats, and some clients send none while they wait for a reply.
-                last_read = Instant::now();
+                session.worker.record_activity();
                 session.reservations.note_progress();
             }
             let heartbeat_at = self.next_heartbeat(interval, last_write, may_read);
             self.prepare_buffer(read_bytes, may_read);
+            session.worker.set_busy(false);
             tokio::select! {
                 written = self.writer.write(writable), if !writable.is_empty() => {
                     self.is_reset = is_reset(&written);
@@ -231,8 +234,7 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                         break;
                     }
                     Ok(read) => {
-                        last_read = Instant::now();
-                        session.state.consumers().table().record_activity(session.connection, session.state.now().mono);
+                        session.worker.record_activity();
                         read_bytes = if read < READ_BYTES { READ_BYTES } else { READ_BYTES_BUSY };
                         turn_bytes += read;
                         if turn_bytes >= TURN_BYTES {
@@ -250,11 +252,10 @@ impl<R: AsyncRead + Unpin, W: AsyncWrite + Unpin> Wire<R, W> {
                 () = tokio::time::sleep_until(stall_check.unwrap_or(last_write)), if stall_check.is_some() => {}
                 () = session.state.parts().clock.sleep_until(None, session.hung.check_at), if session.hung.check_at.is_some() => {}
                 error = &mut session.revoked => return forced(&error.message),
-                () = session.broken.cancelled() => return forced("a queue did not respond"),
                 () = tokio::time::sleep_until(heartbeat_at.unwrap_or(last_write)), if is_idle && heartbeat_at.is_some() => {
                     put_frame(&mut session.out, HEARTBEAT, 0, |_| {});
                 }
-                () = tokio::time::sleep_until(last_read + interval * MISSED_HEARTBEATS_MAX), if !interval.is_zero() => {
+                () = &mut silent => {
                     self.note_silence(session);
                     break;
                 }

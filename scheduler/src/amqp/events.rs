@@ -54,6 +54,7 @@ impl SessionEvents {
 impl AmqpSession {
     /// Handles an event.
     pub(super) async fn handle_event(&mut self, event: SessionEvent) {
+        self.worker.set_busy(true);
         match event {
             SessionEvent::Delivered => {
                 self.hung.dismissed.extend(self.state.consumers().table().take_dismissed(self.connection));

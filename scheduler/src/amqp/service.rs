@@ -2,11 +2,14 @@
 
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
+use std::time::Duration;
 
 use super::state::AmqpState;
 use crate::access::{Access, Audit};
 use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, Reserve, ShutdownPhases};
-use crate::workers::keeper::keep;
+
+/// How often the room on disk and in memory is checked.
+const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The dependencies that all AMQP connections share.
 #[derive(Clone)]
@@ -48,13 +51,10 @@ pub(crate) fn open_routed(inbox: Inbox, parts: AmqpParts) -> Listener {
 
 /// Starts the background tasks, and returns the counter of connections.
 fn start_tasks(parts: &AmqpParts) -> Arc<ConnectionLimit> {
-    let (owner, closing) = (parts.state.clone(), parts.phases.closing.clone());
-    let (clock, lease_ms) = (owner.parts().clock.clone(), owner.parts().lease_ms);
-    crate::task::guarded("renew the leases of AMQP consumers", async move {
-        tokio::select! {
-            biased;
-            () = closing.cancelled() => {}
-            () = keep(|| Some(owner.clone()), clock, lease_ms) => {}
+    let (state, closing) = (parts.state.clone(), parts.phases.closing.clone());
+    crate::task::guarded("check the room for AMQP clients", async move {
+        while closing.run_until_cancelled(tokio::time::sleep(ROOM_CHECK_INTERVAL)).await.is_some() {
+            state.check_room();
         }
     });
     parts.state.connection_limit()

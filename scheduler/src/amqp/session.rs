@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
 use tokio::sync::mpsc;
-use tokio_util::sync::CancellationToken;
 use windlass_core::access::Caller;
 use windlass_core::limits;
 use windlass_core::requests::ApiError;
@@ -33,6 +32,7 @@ use super::wire::frame::{
     BODY, Frame, HEADER, HEARTBEAT, METHOD, announced_size, is_publish, looks_into_queue, read_header,
 };
 use super::wire::method::Method;
+use super::worker::AmqpWorker;
 use super::{CHANNELS_MAX, OUT_BYTES_HIGH};
 use crate::access::{Access, Audit, ConnectionListGuard, TakesJobs};
 use crate::dropped::DropReason;
@@ -49,8 +49,7 @@ pub(super) struct AmqpSession {
     /// Resolves when the caller's token expires or is revoked.
     pub(super) revoked: Pin<Box<dyn Future<Output = ApiError>>>,
     pub(super) connection: u32,
-    /// Cancelled when a queue fails to send an event to this connection.
-    pub(super) broken: CancellationToken,
+    pub(super) worker: AmqpWorker,
     pub(super) negotiated: Negotiated,
     pub(super) channels: BTreeMap<u16, Channel>,
     /// The number of channels that have been opened on this connection, including closed ones.
@@ -114,13 +113,14 @@ impl AmqpSession {
     ) -> (AmqpSession, SessionEvents) {
         let publish_bytes = &parts.state.inner.publish_bytes;
         let (publishes, stored) = Publishes::new(parts.state.router().clone(), Arc::clone(publish_bytes));
-        let (connection, now) = (parts.state.next_connection_number(), parts.state.now());
-        let client =
-            ClientInfo { connected_at: now.wall, principal: Some(caller.principal.clone()), ..client };
+        let connection = parts.state.next_connection_number();
+        let client = ClientInfo { principal: Some(caller.principal.clone()), ..client };
         let takes_jobs = TakesJobs::IfConsuming(connection);
         let listed =
             parts.access.list_connection(&caller, "amqp", from.clone(), &describe(&client), takes_jobs);
-        let delivered = parts.state.consumers().table().connect(connection, client, now.mono);
+        let worker =
+            AmqpWorker::register(&parts.state, connection, (&caller, &client), negotiated.heartbeat_s);
+        let delivered = parts.state.consumers().table().connect(connection, client);
         let memory = &parts.state.parts().memory;
         let (reply_to, replies) = ReplyTo::new(memory.requests());
         let (stream_events, streams) = mpsc::channel(1);
@@ -132,7 +132,7 @@ impl AmqpSession {
             caller,
             from,
             connection,
-            broken: CancellationToken::new(),
+            worker,
             negotiated,
             channels: BTreeMap::new(),
             opened: 0,
@@ -450,6 +450,7 @@ mod tests {
     use windlass_core::id::QueueName;
     use windlass_core::job::{JobSpec, Payload};
     use windlass_core::store::memory::MemoryStore;
+    use windlass_core::workers::Timing;
 
     use super::*;
     use crate::access::ConfiguredTokens;
@@ -460,6 +461,7 @@ mod tests {
     use crate::rng::Rng;
     use crate::routing::{QueueSettings, Router};
     use crate::store::writer::StoreWriter;
+    use crate::workers::{WorkerTable, WorkerTableParts};
 
     /// Opens a session on a server without authentication.
     async fn session(router: &Router) -> (AmqpSession, SessionEvents) {
@@ -468,14 +470,18 @@ mod tests {
         let tokens = ConfiguredTokens::default();
         let access = Access::recover(writer.clone(), clock.clone(), rng.clone(), tokens).unwrap();
         let audit = Audit::recover(writer, clock.clone()).unwrap();
-        let parts = AmqpStateParts {
-            router,
-            clock,
-            rng,
-            lease_ms: 8_000,
-            connections_max: 1,
+        let workers = WorkerTable::recover(WorkerTableParts {
+            registry: router.registry().clone(),
+            clock: clock.clone(),
+            rng: rng.clone(),
+            access: access.clone(),
             memory: Default::default(),
-        };
+            timing: Timing { heartbeat_ms: 1_000, lease_ms: 8_000, grace_ms: 3_000 },
+            limits: Default::default(),
+        })
+        .await;
+        let parts =
+            AmqpStateParts { router, clock, rng, workers, connections_max: 1, memory: Default::default() };
         let state = AmqpState::recover(parts).await.unwrap();
         let parts = AmqpParts::new(state, (access, audit), ShutdownPhases::default());
         let negotiated = Negotiated {

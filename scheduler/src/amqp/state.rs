@@ -2,6 +2,7 @@
 //! flag.
 
 use std::collections::BTreeSet;
+use std::rc::Rc;
 use std::sync::atomic::{AtomicU32, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex, OnceLock};
 
@@ -9,7 +10,7 @@ use tokio::sync::watch;
 use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::id::WorkerId;
 use windlass_core::requests::{ApiError, JobView};
-use windlass_core::time::{Mono, Now};
+use windlass_core::time::Now;
 use windlass_core::wire::Verdict;
 
 use super::delivered_tasks::DeliveredTasks;
@@ -18,11 +19,11 @@ use crate::clock::Clock;
 use crate::definitions::policies::Policies;
 use crate::listener::ConnectionLimit;
 use crate::mutex::lock;
-use crate::queue::consumers::{Consumers, QueueOps, connection_of};
-use crate::queue::{QueueHandle, QueueRegistry};
+use crate::queue::QueueRegistry;
+use crate::queue::consumers::{Consumers, QueueOps};
 use crate::rng::Rng;
 use crate::routing::Router;
-use crate::workers::keeper::{LeaseOwner, report_without_waiting};
+use crate::workers::WorkerTable;
 
 /// Maximum number of distinct argument names that are logged as unsupported. A limit is needed because
 /// clients can send arbitrary names.
@@ -39,8 +40,8 @@ pub(crate) struct AmqpStateParts {
     pub clock: Clock,
     /// The random number generator for queue names, consumer tags and reply addresses.
     pub rng: Rng,
-    /// How long a lease lasts without renewal, in milliseconds.
-    pub lease_ms: u64,
+    /// The table of workers.
+    pub workers: WorkerTable,
     /// Maximum number of connections.
     pub connections_max: u32,
     /// The namespace's memory for connections.
@@ -50,7 +51,7 @@ pub(crate) struct AmqpStateParts {
 /// A cheap handle to the state that all AMQP connections share.
 #[derive(Clone)]
 pub struct AmqpState {
-    pub(super) inner: Arc<SharedAmqpState>,
+    pub(super) inner: Rc<SharedAmqpState>,
 }
 
 pub(super) struct SharedAmqpState {
@@ -82,7 +83,7 @@ impl AmqpState {
         // numbers from before the restart must not be reused.
         let first_connection = (parts.rng.u64() >> 33) as u32 + 1;
         let state = AmqpState {
-            inner: Arc::new(SharedAmqpState {
+            inner: Rc::new(SharedAmqpState {
                 connection_limit: Arc::new(ConnectionLimit::new(parts.connections_max)),
                 parts,
                 next_connection: AtomicU32::new(first_connection),
@@ -97,11 +98,11 @@ impl AmqpState {
         };
         for queue in state.registry().all() {
             // AMQP connections cannot resume after a restart, so requeue their messages.
-            let held = queue.running_by(|holder| connection_of(holder).is_some()).await?;
+            let held = queue.running_by(WorkerId::is_amqp).await?;
             for some in held.chunks(REQUEUE_BATCH_JOBS) {
                 let release =
                     |job: &JobView| Some((job.id, job.attempts.last()?.token?, Verdict::Snooze { ms: 0 }));
-                report_without_waiting(&queue, some.iter().filter_map(release).collect());
+                queue.report_without_waiting(some.iter().filter_map(release).collect());
             }
         }
         Ok(state)
@@ -165,21 +166,13 @@ impl AmqpState {
             tracing::warn!(argument, "an AMQP client has sent an argument that Windlass ignores");
         }
     }
-}
 
-impl LeaseOwner for AmqpState {
-    fn holders(&self) -> Vec<(WorkerId, QueueHandle)> {
-        self.consumers().table().holders()
-    }
-
-    /// Returns no reports, because the leases of an open AMQP connection never expire. The lease keeper calls
-    /// this method periodically, so it also updates the disk-full flag and wakes blocked consumers.
-    fn end_overdue(&self, _now: Mono) -> Vec<impl Future<Output = ()> + 'static> {
+    /// Updates the disk-full flag, and wakes the consumers that wait for memory which others may have freed.
+    pub(super) fn check_room(&self) {
         let is_full = self.registry().is_full();
         self.inner.is_full.send_if_modified(|was| std::mem::replace(was, is_full) != is_full);
         let mut ops = QueueOps::default();
         self.consumers().table().wake_all(&mut ops);
         ops.send();
-        Vec::<std::future::Ready<()>>::new()
     }
 }

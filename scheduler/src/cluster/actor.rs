@@ -1,4 +1,4 @@
-//! Defines the cluster handle and the actor that follows the gossip. The actor notifies the worker registry
+//! Defines the cluster handle and the actor that follows the gossip. The actor notifies the table of workers
 //! when members join or die, and the handle returns the current membership.
 
 use std::collections::BTreeMap;
@@ -16,7 +16,7 @@ use super::gossip::{self, GossipConfig, GossipError};
 use super::invitations::Invitations;
 use super::membership::{Member, Membership};
 use crate::clock::Clock;
-use crate::workers::WorkerRegistry;
+use crate::workers::WorkerTable;
 
 /// A cheap handle to the cluster's membership.
 #[derive(Clone)]
@@ -31,7 +31,7 @@ pub struct Cluster {
 }
 
 struct ClusterActor {
-    registry: WorkerRegistry,
+    workers: WorkerTable,
     membership: watch::Receiver<Membership>,
     known: BTreeMap<String, Member>,
     logs: bool,
@@ -53,10 +53,10 @@ impl Cluster {
         Ok(Cluster { name, addr, key, membership, facts, invitations: Arc::default(), stop })
     }
 
-    /// Starts reporting live members to the worker registry, until the gossip stops. Members that join or die
+    /// Starts reporting live members to the table of workers, until the gossip stops. Members that join or die
     /// are logged only if `logs` is set. Must be called on the node's actix arbiter.
-    pub(crate) fn report_members(&self, registry: WorkerRegistry, logs: bool) {
-        ClusterActor { registry, membership: self.membership.clone(), known: BTreeMap::new(), logs }.start();
+    pub(crate) fn report_members(&self, workers: WorkerTable, logs: bool) {
+        ClusterActor { workers, membership: self.membership.clone(), known: BTreeMap::new(), logs }.start();
     }
 
     /// Creates the handle for a node without gossip. Such a node detects dead workers only by missed
@@ -175,9 +175,9 @@ impl StreamHandler<MembershipChanged> for ClusterActor {
             }
             changed = true;
         }
-        // The registry only needs to know which members are alive, not the values that change every second.
+        // The table only needs to know which members are alive, not the values that change every second.
         if changed {
-            self.registry.gossip(membership.live.keys().cloned().collect());
+            self.workers.change(|workers, _| workers.gossip(membership.live.keys().cloned().collect()));
         }
         self.known = membership.live;
     }

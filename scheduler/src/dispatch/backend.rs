@@ -103,7 +103,7 @@ impl Backend for Dispatcher {
 
     fn hold_leases(&self) {
         if let Some(parts) = self.parts.upgrade() {
-            parts.polls.hold_leases();
+            parts.http_workers.hold_leases();
         }
     }
 

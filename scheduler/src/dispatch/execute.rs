@@ -175,8 +175,8 @@ impl DispatcherParts {
             // Workers
             ListWorkers => self.list_workers(grant).await,
             LimitWorker(call) => self.limit_workers(*call).await,
-            AnnounceStop { worker } => self.polls.announce_stop(caller, &worker).map(|()| Accepted {}),
-            AnnounceBlock { worker } => self.polls.announce_block(caller, &worker).map(|()| Accepted {}),
+            AnnounceStop { worker } => self.http_workers.announce_stop(caller, &worker).await.map(|()| Accepted {}),
+            AnnounceBlock { worker } => self.http_workers.announce_block(caller, &worker).await.map(|()| Accepted {}),
 
             // Monitoring
             GetOverview => self.overview(grant).await,

@@ -107,7 +107,7 @@ impl DispatcherParts {
             return Some(why);
         }
         let needs = job.needs().map(str::to_owned).collect::<Vec<_>>();
-        if !needs.is_empty() && !self.has_worker(&job.queue, &needs).await {
+        if !needs.is_empty() && self.able_workers(&job.queue, &needs, None).await.is_empty() {
             let labels = needs.join(", ");
             return Some(format!("no worker of queue {} has the required labels: {labels}", job.queue));
         }
@@ -127,14 +127,9 @@ impl DispatcherParts {
 
     /// Returns `true` if no connected worker of the queue has both these labels and a handler for this kind.
     async fn lacks_handler(&self, queue: &QueueHandle, kind: &str, labels: Vec<String>) -> bool {
-        // Faktory workers and AMQP consumers accept jobs of every kind.
-        let has_consumer = labels.is_empty() && self.registry.consumers().table().serves(queue.name());
-        if has_consumer || self.faktory.has_worker(queue.name(), &labels) {
-            return false;
-        }
-        // Check the worker registry as well as the queue. A worker that is busy with other queues may not
-        // have fetched from this queue yet, so the queue would not know it.
-        let (named, kind) = (self.hub.with_handler(queue.name(), &labels, kind), kind.to_owned());
+        // Ask the table of workers as well as the queue. A worker that is busy with other queues may not have
+        // fetched from this queue yet, so the queue would not know it.
+        let (named, kind) = (self.able_workers(queue.name(), &labels, Some(kind)).await, kind.to_owned());
         let read = move |queue: &Queue, _: Now| {
             !queue.has_worker(&labels, &kind) && named.iter().all(|worker| queue.kinds_of(worker).is_some())
         };
@@ -205,10 +200,11 @@ impl DispatcherParts {
         if ids.is_empty() {
             return;
         }
-        let ids: Vec<_> = ids.into_iter().collect();
-        let mut names = self.faktory.names(&ids);
-        names.extend(ids.iter().filter_map(|id| Some((*id, self.registry.consumers().table().name_of(id)?))));
-        names.extend(self.hub.names(ids).await);
+        let names = self.workers.call(|workers, _| {
+            let named = ids.into_iter().filter_map(|id| Some((id, workers.name_of(id)?.to_owned())));
+            named.collect::<std::collections::BTreeMap<_, _>>()
+        });
+        let names = names.await.unwrap_or_default();
         for attempt in jobs.iter_mut().flat_map(|job| &mut job.attempts) {
             if let Some(name) = names.get(&attempt.worker) {
                 attempt.worker_name.clone_from(name);

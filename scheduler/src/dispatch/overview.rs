@@ -1,7 +1,7 @@
 //! Reports the state of the whole node: queues, workers, connections and totals. Only queues that
 //! the caller may see are included.
 
-use std::collections::HashMap;
+use std::collections::BTreeMap;
 
 use futures_util::future::join_all;
 use windlass_core::access::{Grant, Need};
@@ -11,6 +11,7 @@ use windlass_core::requests::{
 };
 use windlass_core::store::Room;
 use windlass_core::store::StoreStats;
+use windlass_core::workers::{Listed, with_limit};
 
 use super::DispatcherParts;
 use super::history::{STEP_MS, TotalsSample};
@@ -23,19 +24,21 @@ const RUNNING_LISTED_MAX: usize = 100;
 
 impl DispatcherParts {
     /// Returns the number of workers that serve each queue.
-    pub(super) async fn served(&self) -> HashMap<QueueName, u32> {
-        let mut workers = self.hub.subscribers().await;
-        let consumers = self.registry.consumers().table().subscribers();
-        for (queue, count) in self.faktory.subscribers().into_iter().chain(consumers) {
-            *workers.entry(queue).or_default() += count;
-        }
-        workers
+    pub(super) async fn served(&self) -> BTreeMap<QueueName, u32> {
+        self.workers.call(|workers, _| workers.subscribers()).await.unwrap_or_default()
     }
 
-    /// Returns whether the queue has a worker with all these labels.
-    pub(super) async fn has_worker(&self, queue: &QueueName, labels: &[String]) -> bool {
-        let has_consumer = labels.is_empty() && self.registry.consumers().table().serves(queue);
-        has_consumer || self.faktory.has_worker(queue, labels) || self.hub.has_worker(queue, labels).await
+    /// Returns the queue's workers that have all these labels, and that accept `kind` if it is given.
+    pub(super) async fn able_workers(
+        &self,
+        queue: &QueueName,
+        labels: &[String],
+        kind: Option<&str>,
+    ) -> Vec<WorkerId> {
+        let (queue, labels, kind) = (queue.clone(), labels.to_vec(), kind.map(str::to_owned));
+        let able =
+            self.workers.call(move |workers, _| workers.able_workers(&queue, &labels, kind.as_deref()));
+        able.await.unwrap_or_default()
     }
 
     /// Lists the queues that the caller may see, sorted by name. A queue is included if it has been used or
@@ -68,15 +71,13 @@ impl DispatcherParts {
 
     /// Lists the workers of the queues that the caller may see, with their running jobs in those queues.
     pub(super) async fn list_workers(&self, grant: &Grant) -> Result<Vec<WorkerView>, ApiError> {
-        let listed = self.hub.list().await?.into_iter().map(|listed| {
-            let holders = listed.queues.into_iter().map(|queue| (queue, vec![listed.view.id])).collect();
-            (listed.view, holders)
-        });
-        let connections = self.registry.consumers().table().list(self.clock.now().mono);
-        let listed = listed.chain(connections.into_iter().map(|listed| (listed.view, listed.holders)));
-        let complete = |(mut view, holders): (WorkerView, Vec<(QueueHandle, Vec<WorkerId>)>)| async move {
-            let visible = holders.into_iter().filter(|(queue, _)| grant.covers(queue.name()));
-            let asked = visible.map(|(queue, ids)| async move {
+        let listed = self.workers.call(|workers, now| workers.list(now.mono)).await?;
+        let complete = |Listed::<QueueHandle> { mut view, holders, limit }| async move {
+            let mut by_queue: BTreeMap<_, (QueueHandle, Vec<WorkerId>)> = BTreeMap::new();
+            for (holder, queue) in holders.into_iter().filter(|(_, queue)| grant.covers(queue.name())) {
+                by_queue.entry(queue.no()).or_insert_with(|| (queue, Vec::new())).1.push(holder);
+            }
+            let asked = by_queue.into_values().map(|(queue, ids)| async move {
                 queue
                     .read(move |queue, _| ids.iter().flat_map(|id| queue.running_of(id)).collect::<Vec<_>>())
                     .await
@@ -87,12 +88,10 @@ impl DispatcherParts {
             view.running_count = u32::try_from(running.len()).unwrap_or(u32::MAX);
             running.truncate(RUNNING_LISTED_MAX);
             view.running = running;
-            view
+            with_limit(view, limit)
         };
-        let mut workers = join_all(listed.map(complete)).await;
-        workers.extend(self.faktory.list_workers(grant));
+        let mut workers = join_all(listed.into_iter().map(complete)).await;
         workers.retain_mut(|worker| serves(grant, worker));
-        workers.iter_mut().for_each(|worker| self.registry.worker_limits().show_in(worker));
         workers.sort_by(|a, b| a.name.cmp(&b.name).then(a.id.cmp(&b.id)));
         Ok(workers)
     }
@@ -128,9 +127,7 @@ impl DispatcherParts {
             let workers = self.list_workers(grant).await?;
             return Ok(workers.iter().filter(|worker| worker.status != "away").count());
         }
-        let listed = self.hub.list().await?;
-        let connected = listed.iter().filter(|worker| worker.view.status != "away").count();
-        Ok(connected + self.registry.consumers().table().workers() + self.faktory.workers_connected())
+        self.workers.call(|workers, _| workers.present().count()).await
     }
 
     /// Describes this node. Connections and memory depend on all clients, so they are hidden from callers
@@ -158,7 +155,7 @@ impl DispatcherParts {
     /// Returns the number of native, Faktory and AMQP connections.
     pub(super) fn connection_count(&self) -> u32 {
         let amqp = self.registry.consumers().table().connection_count();
-        self.budget.connections() + self.faktory.connections() + u32::try_from(amqp).unwrap_or(0)
+        self.budget.connections() + self.faktory_connections.taken() + u32::try_from(amqp).unwrap_or(0)
     }
 
     /// Lists the open connections. The names of tokens are shown only to those who could see them in the

@@ -1,18 +1,21 @@
-//! Handles `ACK`, `FAIL` and expired or released reservations. Each reports an outcome for the job's lease.
+//! Ends reservations: handles `ACK` and `FAIL`, and fails the jobs whose reservations expire. Also restores
+//! the reservations when the server starts.
 
+use tokio::sync::oneshot;
 use windlass_core::access::Grant;
-use windlass_core::requests::ApiError;
-use windlass_core::wire::Verdict;
+use windlass_core::id::WorkerId;
+use windlass_core::requests::{ApiError, HeldLease};
+use windlass_core::wire::{LeaseRef, ReportResult, Verdict};
+use windlass_core::workers::Reservation;
+use windlass_core::workers::ids::is_faktory;
 
 use super::arguments;
 use super::failure::FailArguments;
-use super::processes::ProcessKey;
-use super::reaper::release_job;
+use super::fetched_job::FetchedJob;
 use super::reply::{CommandError, FaktoryReply};
-use super::reservations::{Reservation, ReservationKey};
 use super::shared_state::FaktoryState;
-use crate::workers::keeper;
-use crate::workers::leases::Held;
+use crate::queue::stopping;
+use crate::task;
 
 impl FaktoryState {
     /// Handles `ACK`. A jid that is not reserved is not an error, because the worker could do nothing about
@@ -20,13 +23,14 @@ impl FaktoryState {
     pub(super) async fn ack(
         &self,
         grant: &Grant,
-        process: ProcessKey,
+        holder: WorkerId,
         text: &str,
     ) -> Result<FaktoryReply, CommandError> {
         let jid = arguments::jid_of_ack(text)?;
-        let reserved = self.state().take_reserved(&jid, grant, process);
-        if let Some((key, held)) = reserved {
-            self.report(key, held, Verdict::Done(None)).await?;
+        if let Some(reservation) =
+            self.workers().read(|workers| workers.find_reservation(&jid, grant, holder))
+        {
+            self.report(reservation.held, Verdict::Done(None)).await?;
         }
         Ok(FaktoryReply::Ok)
     }
@@ -35,37 +39,41 @@ impl FaktoryState {
     pub(super) async fn fail(
         &self,
         grant: &Grant,
-        process: ProcessKey,
+        holder: WorkerId,
         text: &str,
     ) -> Result<FaktoryReply, CommandError> {
         let report = FailArguments::read(text)?;
-        let reserved = self.state().take_reserved(&report.jid, grant, process);
-        if let Some((key, held)) = reserved
-            && self.report_failure(key, held, &report).await?
+        if let Some(reservation) =
+            self.workers().read(|workers| workers.find_reservation(&report.jid, grant, holder))
+            && self.report_failure(reservation, &report).await?
         {
             return Ok(FaktoryReply::Ok);
         }
         Err(format!("Job not found {}", report.jid).into())
     }
 
-    /// Ends an expired reservation as if its worker had sent `FAIL`.
-    pub(super) async fn expire(&self, key: ReservationKey, held: Held<Reservation>) {
-        let report = FailArguments::expired(&key.0);
-        tracing::warn!(job_id = %held.id, queue = %held.queue.name(), "reservation expired");
-        // Ignore the error. If the queue refuses the report, the reservation is restored and expires again
-        // later.
-        let _ = self.report_failure(key, held, &report).await;
+    /// Ends each reservation that expires as if its worker had sent `FAIL`.
+    pub(super) async fn fail_expired(self) {
+        let mut expired = self.workers().expired_reservations();
+        while let Some(reservation) = expired.recv().await {
+            let (shared, lease) = (self.clone(), &reservation.held.lease);
+            tracing::warn!(job_id = %lease.id, queue = %lease.queue, "reservation expired");
+            // If the queue refuses the report, the reservation expires again later.
+            task::spawn_local(async move {
+                let report = FailArguments::expired(&reservation.jid);
+                let _ = shared.report_failure(reservation, &report).await;
+            });
+        }
     }
 
     async fn report_failure(
         &self,
-        key: ReservationKey,
-        held: Held<Reservation>,
+        reservation: Reservation,
         report: &FailArguments,
     ) -> Result<bool, ApiError> {
-        let verdict = report.verdict(&held.with.terms, self.parts().rng.u64());
+        let verdict = report.verdict(&reservation.terms, self.parts().rng.u64());
         let discards = matches!(verdict, Verdict::Cancelled { .. });
-        let recorded = self.report(key, held, verdict).await?;
+        let recorded = self.report(reservation.held, verdict).await?;
         if recorded && discards {
             self.state().discarded += 1;
         }
@@ -76,22 +84,35 @@ impl FaktoryState {
     ///
     /// # Errors
     /// Returns the queue's error. The job stays reserved, so that the worker can retry the report.
-    pub(super) async fn report(
-        &self,
-        key: ReservationKey,
-        held: Held<Reservation>,
-        verdict: Verdict,
-    ) -> Result<bool, ApiError> {
-        let reported = keeper::report(&held, verdict).await;
-        if reported.is_err() {
-            self.state().reservations.put_back(key, held, self.now().mono);
-        }
-        reported
+    pub(super) async fn report(&self, held: HeldLease, verdict: Verdict) -> Result<bool, ApiError> {
+        let (LeaseRef { queue, id, token }, (reply, results)) = (held.lease, oneshot::channel());
+        let outcomes = vec![(id, token, verdict)];
+        self.workers().report(|workers, now| workers.begin_report(now, held.worker, queue, outcomes), reply);
+        Ok(results.await.map_err(|_| stopping())?? == [ReportResult::Recorded])
     }
 
-    /// Requeues a job that never reached its worker.
-    pub(super) fn release(&self, key: &ReservationKey) {
-        let held = self.state().reservations.take(key);
-        held.iter().for_each(release_job);
+    /// Restores reservations from the leases that Faktory workers held before the restart. These workers may
+    /// still be running their jobs and will report the outcomes.
+    ///
+    /// # Errors
+    /// Fails if a queue cannot be read.
+    pub(crate) async fn recover_reservations(&self) -> Result<(), ApiError> {
+        for queue in self.registry().all() {
+            for job in queue.running_by(is_faktory).await? {
+                let Some((run, token)) = job.attempts.last().and_then(|run| Some((run, run.token?))) else {
+                    continue;
+                };
+                let held = HeldLease {
+                    worker: run.worker,
+                    lease: LeaseRef { queue: queue.name().clone(), id: job.id, token },
+                };
+                let serialised = FetchedJob::of_view(&job).serialise();
+                let reservation = Reservation { held, jid: serialised.jid.into(), terms: serialised.terms };
+                self.workers().change(|workers, now| {
+                    workers.recover_reservation(now, &queue, reservation, now.wall.since_ms(run.started_at));
+                });
+            }
+        }
+        Ok(())
     }
 }

@@ -4,6 +4,7 @@ use windlass_core::job::JobState;
 use windlass_core::queue::Queue;
 use windlass_core::requests::ApiError;
 use windlass_core::wire::Verdict;
+use windlass_core::workers::Workers;
 
 use super::json::JsonObject;
 use super::pushed_job::queue_name;
@@ -73,16 +74,12 @@ impl FaktoryState {
     /// jobs that Faktory workers have reserved. Jobs that run on workers of other ports continue.
     pub(super) async fn flush(&self) -> Result<FaktoryReply, CommandError> {
         let totals = self.totals();
-        let held = {
-            let mut state = self.state();
-            state.flushed = totals;
-            state.reservations.take_if(|_| true)
-        };
+        self.state().flushed = totals;
         let mut failed = None;
-        for (key, held) in held {
+        for held in self.workers().read(Workers::reservations) {
             let verdict = Verdict::Cancelled { reason: "FLUSH wiped everything".to_owned() };
             // If cancelling a job fails, the job stays reserved.
-            failed = failed.or(self.report(key, held, verdict).await.err());
+            failed = failed.or(self.report(held, verdict).await.err());
         }
         failed.map_or(Ok(()), Err)?;
         for queue in self.registry().all() {

@@ -60,7 +60,10 @@ impl Serve for FaktoryParts {
         };
         tracing::debug!(peer = %origin.peer(), ?end, "Faktory connection ended");
         let may_be_lost = end == CloseReason::Orderly && session.last_reservation.is_some();
-        session.end(end == CloseReason::Reset || may_be_lost && wire.is_reset_soon().await);
+        if end == CloseReason::Reset || may_be_lost && wire.is_reset_soon().await {
+            session.release_unread();
+        }
+        drop(session);
         wire.close().await;
     }
 

@@ -8,9 +8,9 @@ use std::fmt::Write as _;
 
 use serde_json::value::RawValue;
 use windlass_core::wire::Verdict;
+use windlass_core::workers::RetryTerms;
 
 use super::json::object;
-use super::reservations::RetryTerms;
 
 /// Maximum stored length of an error type, in bytes.
 const ERRTYPE_BYTES_MAX: usize = 100;

@@ -8,12 +8,13 @@ use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{AttemptOutcome, Job, JobState, Metadata, Payload};
 use windlass_core::requests::JobView;
 use windlass_core::time::Timestamp;
+use windlass_core::workers::RetryTerms;
 
 use super::failure::{EarlierFailure, from_error};
 use super::jid::job_id;
 use super::json::{JsonFields, JsonObject, quote};
 use super::pushed_job::{ENVELOPE, PushedJob, WHOLE};
-use super::reservations::{RESERVE_MS_DEFAULT, RESERVE_MS_MIN, RETRY_DEFAULT, RetryTerms};
+use super::retries::{RESERVE_MS_DEFAULT, RESERVE_MS_MIN, RETRY_DEFAULT};
 
 impl PushedJob {
     /// Returns the JSON that `FETCH` would return for this job if it were enqueued at `now`.

@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use serde_json::{Map, Value, json};
 use windlass_core::job::JobState;
 use windlass_core::requests::QueueView;
+use windlass_core::workers::ids::is_faktory;
 
 use super::reply::{CommandError, FaktoryReply};
 use super::shared_state::FaktoryState;
@@ -45,6 +46,9 @@ impl FaktoryState {
         let now = self.now().wall;
         let (processed, failures) = self.totals();
         let used_memory_mb = crate::system::resident_bytes() / (1 << 20);
+        let (reserved, workers) = self
+            .workers()
+            .read(|workers| (workers.reservation_count(), workers.present().filter(is_faktory).count()));
         let state = self.state();
         let mut queues = Map::new();
         for view in &views {
@@ -64,8 +68,8 @@ impl FaktoryState {
                     "Scheduled": task(scheduled),
                     "Retries": task(retries),
                     "Dead": task(dead),
-                    "Busy": { "size": state.reservations.len(), "reaped": 0 },
-                    "Workers": { "size": state.workers.connected(), "reaped": 0 },
+                    "Busy": { "size": reserved, "reaped": 0 },
+                    "Workers": { "size": workers, "reaped": 0 },
                 },
                 "total_failures": failures.saturating_sub(state.flushed.1),
                 "total_processed": processed.saturating_sub(state.flushed.0),
@@ -77,7 +81,7 @@ impl FaktoryState {
                 "faktory_version": FAKTORY_VERSION,
                 "uptime": now.since_ms(self.inner.started_at).div_ceil(1_000),
                 "connections": self.connections(),
-                "command_count": self.inner.commands.load(Ordering::Relaxed),
+                "command_count": state.commands,
                 "used_memory_mb": used_memory_mb,
             },
         });

@@ -15,7 +15,7 @@ use windlass_core::unique::{Unique, UniqueUntil};
 use super::failure::EarlierFailure;
 use super::jid::{JID_BYTES_MAX, JID_BYTES_MIN, job_id, receipt};
 use super::json::{JsonFields, JsonObject, compact, object};
-use super::reservations::{RETRY_DEFAULT, attempts};
+use super::retries::{RETRY_DEFAULT, attempts};
 
 /// The header that stores the fields of a pushed job other than its queue, type and arguments.
 pub(super) const ENVELOPE: &str = windlass_core::job::FAKTORY;

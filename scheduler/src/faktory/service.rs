@@ -13,7 +13,6 @@ use super::shared_state::FaktoryState;
 use crate::access::{Access, Audit};
 use crate::listener::{Listen, Listener, ShutdownPhases};
 use crate::task;
-use crate::workers::keeper::keep;
 
 /// The dependencies that all Faktory connections share.
 #[derive(Clone)]
@@ -70,17 +69,12 @@ pub(crate) fn refusal(text: &str) -> Bytes {
 
 /// Starts accepting connections. Must be called on the arbiter.
 pub fn open(listener: impl Listen, parts: FaktoryParts) -> Listener {
-    // Keep renewing leases until the last phase of the shutdown, so that workers are not declared lost while
-    // the server is draining.
-    let (owner, closing) = (parts.clone(), parts.phases.closing.clone());
-    let (clock, lease_ms) = (parts.shared.parts().clock.clone(), parts.shared.parts().lease_ms);
-    task::guarded("renew the leases of Faktory workers", async move {
-        tokio::select! {
-            biased;
-            () = closing.cancelled() => {}
-            () = keep(|| Some(owner.clone()), clock, lease_ms) => {}
-        }
-    });
-    let (connection_limit, phases) = (Arc::clone(&parts.shared.inner.connection_limit), parts.phases.clone());
+    let (closing, expiring) = (parts.phases.closing.clone(), parts.shared.clone().fail_expired());
+    task::guarded(
+        "fail expired reservations",
+        async move { _ = closing.run_until_cancelled(expiring).await },
+    );
+    let (connection_limit, phases) =
+        (Arc::clone(&parts.shared.parts().connection_limit), parts.phases.clone());
     Listener::open(listener, parts, connection_limit, phases)
 }

@@ -2,31 +2,30 @@
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 use std::sync::Arc;
-use std::time::Duration;
 
 use actix::fut::{ActorFutureExt, wrap_future};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message, StreamHandler};
 use tokio::sync::oneshot;
 use windlass_core::access::{Caller, Need, Operation};
 use windlass_core::connection_memory::{Account, Priority};
-use windlass_core::id::{JobId, QueueName, WorkerId};
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
-use windlass_core::queue::{Command, Kinds, NewJobs, Reply};
+use windlass_core::queue::{Command, NewJobs, Reply};
 use windlass_core::requests::{ApiError, ErrorCode, Request, Response, ops};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::wire::{ClientFrame, LeaseRef, Report, ServerFrame, Token, Verdict};
+use windlass_core::workers::labels;
 
 use super::SessionParts;
 use super::connection::ConnectionEnd;
 use super::fan_in::{ReplyTo, ReportFanIn};
+use super::outbound::{CALLS_IN_FLIGHT_MAX, Outbound};
 use super::reader::Frames;
 use super::worker_session::WorkerSession;
 use crate::access::rights::{check_queues, refused};
 use crate::dispatch::accept_jobs;
 use crate::dispatch::authorization::check_frame;
 use crate::queue::{FromQueue, Op, QueueHandle, WorkerEvent, next_request};
-use crate::workers::labels;
-use crate::workers::outbound::{CALLS_IN_FLIGHT_MAX, Outbound};
 
 /// The memory that a request in flight counts beyond its frame, for its task.
 const CALL_BYTES: usize = 4 * 1024;
@@ -35,11 +34,9 @@ const CALL_BYTES: usize = 4 * 1024;
 /// in the report and its lease token.
 type QueueOutcomes = (Vec<(usize, Token)>, Vec<(JobId, Token, Verdict)>);
 
-/// Notifies the actor that the connection has closed. The response is `true` if the client will not resume,
-/// because it sent `Goodbye` or its token is no longer valid. It is `None` if the actor still waits for the
-/// worker to return with another token, and unregisters the worker itself.
+/// Notifies the actor that the connection has closed. The response is `true` if the client has sent `Goodbye`.
 #[derive(Message)]
-#[rtype(result = "Option<bool>")]
+#[rtype(result = "bool")]
 pub(super) struct ConnectionClosed;
 
 pub(super) struct SessionActor {
@@ -71,7 +68,9 @@ impl StreamHandler<Frames> for SessionActor {
             Ok(frames) => frames,
             Err(end) => return drop(reading.send(end)),
         };
-        self.link.record_activity(self.parts.clock.now().mono);
+        if let Some(worker) = &self.worker {
+            self.parts.workers.change(|workers, now| workers.record_activity(now.mono, worker.session));
+        }
         if !self.parts.access.is_live(&self.caller) {
             return self.refuse(ApiError::token_ended());
         }
@@ -113,6 +112,7 @@ impl Handler<FromQueue> for SessionActor {
                         worker.fetcher.wake(&queue);
                     }
                 }
+                WorkerEvent::Loading => {}
                 WorkerEvent::CancelRun { id, token } => {
                     self.link.send(&ServerFrame::CancelJob(lease(id, token)));
                 }
@@ -127,58 +127,23 @@ impl Handler<FromQueue> for SessionActor {
 }
 
 impl Handler<ConnectionClosed> for SessionActor {
-    type Result = Option<bool>;
+    type Result = bool;
 
-    fn handle(&mut self, _: ConnectionClosed, ctx: &mut Self::Context) -> Option<bool> {
-        // A worker is also quiet for a moment when it revokes credit, so only its last state counts. A newer
-        // session may already have resumed its leases.
-        if let Some(worker) = &self.worker
-            && self.link.is_quiet()
-            && self.parts.hub.is_last_session(&worker.id, self.link.session)
-        {
-            self.link.announce_stop(worker.id);
-        }
-        let is_revoked = !self.parts.access.is_live(&self.caller);
-        if let Some(worker) = self.worker.as_ref().map(|worker| worker.id).filter(|_| is_revoked) {
-            // Cancel the worker's pending fetch first. Otherwise that fetch would immediately lease the
-            // released jobs again.
-            self.quiet(ctx);
-            self.post_gathered();
-            if self.link.held_count() > 0 && !self.said_goodbye {
-                let wait = Duration::from_millis(self.parts.hub.new_token_wait_ms());
-                ctx.run_later(wait, move |actor, ctx| {
-                    actor.dismiss(worker, ctx);
-                    actor.parts.hub.leave(worker, actor.link.session, true);
-                    ctx.stop();
-                });
-                return None;
-            }
-            self.dismiss(worker, ctx);
-        }
+    fn handle(&mut self, _: ConnectionClosed, ctx: &mut Self::Context) -> bool {
         ctx.stop();
-        Some(self.said_goodbye || is_revoked)
+        self.said_goodbye
     }
 }
 
 impl SessionActor {
-    /// Takes the jobs from a worker whose token has ended, unless it has returned with another one.
-    fn dismiss(&self, worker: WorkerId, ctx: &Context<Self>) {
-        if self.parts.hub.is_last_session(&worker, self.link.session) {
-            self.link.dismiss(worker);
-            self.link.release_all(&self.worker_link(worker, ctx));
-        }
-    }
-
     /// Creates the actor and a receiver that resolves when the actor stops accepting frames.
     pub(super) fn new(
         parts: SessionParts,
         link: Arc<Outbound>,
         caller: Arc<Caller>,
         protocol: u16,
-        worker: Option<(WorkerId, Kinds)>,
-        inherited: Vec<QueueHandle>,
+        worker: Option<WorkerSession>,
     ) -> (SessionActor, oneshot::Receiver<ConnectionEnd>) {
-        let worker = worker.map(|(id, kinds)| WorkerSession::new(id, kinds, inherited));
         let parts = SessionParts { api: parts.api.on_behalf_of(Arc::clone(&caller)), ..parts };
         let (reading, read) = oneshot::channel();
         let actor = SessionActor {
@@ -246,7 +211,7 @@ impl SessionActor {
     ) {
         for frame in frames {
             if let Err(broken) = self.frame(frame, error.as_ref(), ctx) {
-                tracing::warn!(session = self.link.session, error = %broken, "closing a connection after a protocol error");
+                tracing::warn!(peer = %self.caller.from, error = %broken, "closing a connection after a protocol error");
                 self.refuse(broken);
                 break;
             }
@@ -425,7 +390,7 @@ impl SessionActor {
     }
 
     fn renew_leases(&mut self) {
-        if let Some(worker) = self.worker.as_ref().map(|worker| worker.id) {
+        if let Some(worker) = self.worker.as_ref().map(|worker| worker.session.holder) {
             for queue in self.link.lease_queues() {
                 self.gather_for(&queue, Op::Tell(Command::Renew { worker }));
             }

@@ -14,22 +14,22 @@ use windlass_core::connection_memory::Priority;
 use windlass_core::limits;
 use windlass_core::queue::Kinds;
 use windlass_core::requests::{ApiError, ErrorCode};
-use windlass_core::wire::{FrameError, Hello, PROTOCOL, ServerFrame, Welcome};
+use windlass_core::wire::{FrameError, Hello, PROTOCOL, ServerFrame, Welcome, WorkerHello};
+use windlass_core::workers::{Arrival, Details, Liveness};
 
 use super::actor::{ConnectionClosed, SessionActor};
 use super::handshake::{handshake_timeout, read_first_frame, rejection};
 use super::node_updates::NodeUpdates;
+use super::outbound::{NativeWorker, Outbound};
 use super::reader::frames;
+use super::worker_session::WorkerSession;
 use super::{MAILBOX_MESSAGES_MAX, Reserve, SessionParts, WRITE_STALL_MS_MAX};
 use crate::access::TakesJobs;
 use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
 use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, native_refusal, not_http};
 use crate::poll::on_own_wake;
-use crate::queue::QueueHandle;
 use crate::task;
-use crate::workers::outbound::Outbound;
-use crate::workers::worker_registry::RegisterWorker;
 
 /// Timeout for sending the last frames of a connection, in milliseconds.
 const FLUSH_MS_MAX: u64 = 2_000;
@@ -97,17 +97,17 @@ impl Serve for SessionParts {
             Some(_) => (self.budget.memory.deliveries(), Need::Work),
             None => (self.budget.memory.requests(), Need::Enqueue),
         };
-        let link = Outbound::new(self.clock.now().mono, hello.protocol, Arc::clone(&self.lingering), &unsent);
+        let link = Outbound::new(hello.protocol, Arc::clone(&self.lingering), &unsent);
         link.send(&ServerFrame::Welcome(welcome(&hello, &self)));
         let updates = NodeUpdates::begin(&link, &self);
-        let inherited = match register_worker(&hello, peer, &link, &caller, &self) {
-            Ok(inherited) => inherited,
+        let worker = match register_worker(&hello, &link, &caller, &self) {
+            Ok(worker) => worker,
             Err(error) => return refuse(&mut writer, peer, error, &self.budget).await,
         };
         invite_to_gossip(&hello, &link, &self);
-        let worker = hello.worker.as_ref().map(|w| (w.id, Kinds::new(&w.kinds)));
+        let session = worker.as_ref().map(|worker| worker.session);
         let (actor, read) =
-            SessionActor::new(self.clone(), link.clone(), caller.clone(), hello.protocol, worker, inherited);
+            SessionActor::new(self.clone(), link.clone(), caller.clone(), hello.protocol, worker);
         let actor = SessionActor::create(|ctx| {
             ctx.set_mailbox_capacity(MAILBOX_MESSAGES_MAX);
             let memory = (self.budget.memory.requests(), Priority::of(caller.grant.role, need));
@@ -127,9 +127,9 @@ impl Serve for SessionParts {
             link.send(&ServerFrame::Refused(error));
         }
         // Sending fails only if the actor has already stopped.
-        let orderly = actor.send(ConnectionClosed).await.unwrap_or(Some(false));
-        if let Some((worker, orderly)) = hello.worker.as_ref().zip(orderly) {
-            self.hub.leave(worker.id, link.session, orderly);
+        let said_goodbye = actor.send(ConnectionClosed).await.unwrap_or(false);
+        if let Some(session) = session {
+            self.workers.change(|workers, now| workers.close(now.mono, session, said_goodbye));
         }
         link.finish.cancel();
         // This wait is bounded, because the writer's final flush has a timeout.
@@ -202,31 +202,40 @@ async fn read_hello(
 }
 
 fn welcome(hello: &Hello, parts: &SessionParts) -> Welcome {
-    let greeting = &parts.greeting;
+    let (greeting, timing) = (&parts.greeting, parts.workers.timing());
     Welcome {
         protocol: hello.protocol.min(PROTOCOL),
         server: greeting.server.clone(),
         node: greeting.node.clone(),
         gossip_addr: String::new(),
         cluster: greeting.cluster.clone(),
-        heartbeat_ms: parts.heartbeat_ms,
-        lease_ms: parts.lease_ms,
-        resume_grace_ms: parts.resume_grace_ms,
+        heartbeat_ms: timing.heartbeat_ms,
+        lease_ms: timing.lease_ms,
+        resume_grace_ms: timing.grace_ms,
         frame_bytes_max: u32::try_from(limits::FRAME_BYTES_MAX).unwrap_or(u32::MAX),
     }
 }
 
-/// Registers the client if it is a worker. Returns the queues of its earlier sessions.
+/// Registers the client if it is a worker.
 fn register_worker(
     hello: &Hello,
-    peer: SocketAddr,
     link: &Arc<Outbound>,
     caller: &Arc<Caller>,
     parts: &SessionParts,
-) -> Result<Vec<QueueHandle>, ApiError> {
-    let Some(worker) = hello.worker.clone() else { return Ok(Vec::new()) };
-    let (client, link, caller) = (hello.client.clone(), Arc::clone(link), Arc::clone(caller));
-    parts.hub.register(RegisterWorker { hello: worker, client, peer, link, caller }, &parts.access)
+) -> Result<Option<WorkerSession>, ApiError> {
+    let Some(WorkerHello { id, name, host, pid, kinds, gossip_id }) = hello.worker.clone() else {
+        return Ok(None);
+    };
+    let (accepted, client) = (Kinds::new(&kinds), hello.client.clone());
+    let arrival = Arrival {
+        holder: id,
+        details: Details { name, host, pid, client, kinds, gossip_id, labels: Vec::new() },
+        liveness: Liveness::native(parts.workers.timing()),
+        caller: Arc::clone(caller),
+        connection: Some(Arc::new(NativeWorker { id, link: Arc::clone(link) }) as _),
+    };
+    let (session, inherited) = parts.workers.change(|workers, now| workers.open(now, arrival))?;
+    Ok(Some(WorkerSession::new(session, accepted, inherited)))
 }
 
 /// Sends the key of the gossip to a worker that wants to join, if there is room. No other client gets it.

@@ -8,11 +8,11 @@ use windlass_core::queue::Reply;
 use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::wire::{LeaseRef, ReportResult, ServerFrame, Token};
 
+use super::outbound::Outbound;
 use crate::mutex::lock;
 use crate::queue::Then;
 use crate::store::writer::StoreWriter;
 use crate::task;
-use crate::workers::outbound::Outbound;
 
 const STALE: ReportResult = ReportResult::Refused(ErrorCode::StaleLease);
 

@@ -6,7 +6,7 @@ use tokio::sync::watch;
 use windlass_core::wire::{NodeAt, Nodes, ServerFrame};
 
 use super::SessionParts;
-use crate::workers::outbound::Outbound;
+use super::outbound::Outbound;
 
 /// The nodes of the cluster, as seen by this node while it is the owner.
 #[derive(Debug, Clone)]

@@ -14,8 +14,8 @@ use windlass_core::requests::{ApiError, ErrorCode};
 use windlass_core::wire::{ClientFrame, FrameError, PREFIX_BYTES, decode_known, next_frame};
 
 use super::connection::ConnectionEnd;
+use super::outbound::Outbound;
 use super::{FRAME_MS_MAX, FRAMES_PER_MESSAGE_MAX, READ_BUFFER_BYTES};
-use crate::workers::outbound::Outbound;
 
 /// The smallest read buffer, used for connections with little traffic.
 const READ_BUFFER_BYTES_MIN: usize = 4 * 1024;

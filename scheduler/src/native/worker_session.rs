@@ -6,27 +6,27 @@ use std::time::Duration;
 
 use actix::{AsyncContext, Context};
 use windlass_core::connection_memory::Priority;
-use windlass_core::id::{JobId, QueueName, WorkerId};
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::Job;
 use windlass_core::limits;
 use windlass_core::queue::fetcher::Fetcher;
 use windlass_core::queue::{Command, Kinds};
 use windlass_core::requests::ApiError;
 use windlass_core::wire::{LeaseRef, ServerFrame, Subscription, Token, Verdict};
+use windlass_core::workers::{self, MEMORY_PAUSE_MS, SessionId};
 
 use super::actor::{SessionActor, broken};
 use super::fan_in::{ReplyTo, ResumeFanIn};
 use super::{DELIVER_BYTES_MAX, OUTGOING_BYTES_SOFT};
 use crate::queue::{Op, QueueHandle, WorkerLink, next_request};
-use crate::workers::inbox::MEMORY_PAUSE;
-use crate::workers::outbound::{Subscribed, delivery};
+use crate::workers::delivery;
 
 /// Delay before fetching again when a queue was busy or the worker reads slowly.
 const PAUSE: Duration = Duration::from_millis(5);
 
 /// The state of a session's worker.
 pub(super) struct WorkerSession {
-    pub id: WorkerId,
+    pub session: SessionId,
     pub fetcher: Fetcher,
     /// The worker's labels. The worker receives only jobs whose required labels are all in this list.
     pub labels: Arc<[String]>,
@@ -38,17 +38,24 @@ pub(super) struct WorkerSession {
 }
 
 impl WorkerSession {
-    pub(super) fn new(id: WorkerId, kinds: Kinds, inherited: Vec<QueueHandle>) -> WorkerSession {
+    pub(super) fn new(session: SessionId, kinds: Kinds, inherited: Vec<QueueHandle>) -> WorkerSession {
         let fetcher = Fetcher::default();
-        WorkerSession { id, fetcher, labels: Arc::default(), inherited, is_fetch_scheduled: false, kinds }
+        WorkerSession {
+            session,
+            fetcher,
+            labels: Arc::default(),
+            inherited,
+            is_fetch_scheduled: false,
+            kinds,
+        }
     }
 }
 
 impl SessionActor {
-    pub(super) fn worker_link(&self, worker: WorkerId, ctx: &Context<Self>) -> WorkerLink {
+    pub(super) fn worker_link(&self, id: SessionId, ctx: &Context<Self>) -> WorkerLink {
         WorkerLink {
-            worker,
-            session: self.link.session,
+            worker: id.holder,
+            session: id.number,
             to: ctx.address().recipient(),
             broken: self.link.broken.clone(),
             labels: self.worker.as_ref().map(|worker| Arc::clone(&worker.labels)).unwrap_or_default(),
@@ -59,7 +66,7 @@ impl SessionActor {
     /// to this worker is treated as never delivered.
     pub(super) fn resume(&mut self, leases: Vec<LeaseRef>, ctx: &Context<Self>) {
         let Some(worker) = &mut self.worker else { return };
-        let id = worker.id;
+        let id = worker.session;
         let mut by_queue: BTreeMap<QueueName, (QueueHandle, Vec<(JobId, Token)>)> =
             std::mem::take(&mut worker.inherited)
                 .into_iter()
@@ -110,14 +117,18 @@ impl SessionActor {
         let Some(worker) = &mut self.worker else { return Ok(()) };
         let dropped = worker.fetcher.subscribe(queues, subscription.strict);
         let labels = Arc::clone(&worker.labels);
-        self.link.subscribe(Subscribed { queues: queues.clone(), strict: subscription.strict, labels });
+        self.link.subscribe(workers::Subscription {
+            queues: queues.clone(),
+            strict: subscription.strict,
+            labels,
+        });
         self.cancel_fetches(dropped, ctx);
         Ok(())
     }
 
     /// Cancels the worker's pending fetches and wake-up requests on these queues.
     fn cancel_fetches(&mut self, queues: Vec<QueueName>, ctx: &Context<Self>) {
-        let Some(worker) = self.worker.as_ref().map(|worker| worker.id) else { return };
+        let Some(worker) = self.worker.as_ref().map(|worker| worker.session) else { return };
         for name in queues {
             self.gather_for(&name, Op::Fetch { link: self.worker_link(worker, ctx), slots: 0 });
         }
@@ -174,7 +185,7 @@ impl SessionActor {
     pub(super) fn fetch_next(&mut self, ctx: &mut Context<Self>) {
         let must_wait = self.apply_limit() || self.link.outgoing_bytes() > OUTGOING_BYTES_SOFT;
         if self.link.memory.is_short() {
-            self.fetch_next_later(MEMORY_PAUSE, ctx);
+            self.fetch_next_later(Duration::from_millis(MEMORY_PAUSE_MS), ctx);
         } else if must_wait || !self.try_fetch(ctx) {
             self.fetch_next_later(PAUSE, ctx);
         }
@@ -187,18 +198,19 @@ impl SessionActor {
     /// first. A limit that is removed is noticed at the next heartbeat.
     fn apply_limit(&mut self) -> bool {
         let Some(worker) = &mut self.worker else { return false };
-        let limits = self.parts.registry.worker_limits();
-        let room = limits.room(&worker.id, || self.link.held_count());
+        let limit = self.parts.workers.read(|workers| workers.limit_of(&worker.session.holder));
+        let held = || self.link.held_count().try_into().unwrap_or(u32::MAX);
+        let room = limit.map_or(u32::MAX, |limit| limit.saturating_sub(held()));
         worker.fetcher.limit(room);
         self.link.set_free_slots(worker.fetcher.credit());
-        room == 0 && limits.of(&worker.id) != Some(0)
+        room == 0 && limit != Some(0)
     }
 
     /// Sends a fetch to a queue if the worker can take more jobs. Returns `false` if the chosen queue is too
     /// busy.
     fn try_fetch(&mut self, ctx: &Context<Self>) -> bool {
         let Some(worker) = &mut self.worker else { return true };
-        let (id, blocks) = (worker.id, worker.fetcher.may_block());
+        let (id, blocks) = (worker.session, worker.fetcher.may_block());
         let Some((name, slots)) = worker.fetcher.next(self.parts.rng.u64()) else { return true };
         let kinds = (!worker.kinds.is_any()).then(|| worker.kinds.clone());
         let asked = self.find(&name).is_some_and(|handle| {
@@ -207,7 +219,7 @@ impl SessionActor {
             // Send the fetch after the pending operations for this queue, because one of them may be the
             // report that frees the worker's slot.
             let mut ops = self.take_gathered(&handle);
-            ops.extend(kinds.map(|kinds| Op::Kinds { worker: id, session: link.session, kinds }));
+            ops.extend(kinds.map(|kinds| Op::Kinds { worker: id.holder, session: link.session, kinds }));
             ops.push(if blocks { Op::BlockingFetch { link, slots } } else { Op::Fetch { link, slots } });
             handle.post_all(ops)
         });

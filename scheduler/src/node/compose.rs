@@ -17,6 +17,7 @@ use windlass_core::requests::NodeState;
 use windlass_core::store::Write;
 use windlass_core::store::keys::meta_key;
 use windlass_core::wire::{GossipInvitation, GossipKey, NodeAt};
+use windlass_core::workers::Timing;
 
 use super::descriptors::ConnectionShares;
 use super::ports::advertised_addresses;
@@ -28,7 +29,9 @@ use crate::amqp::{self, AmqpParts, AmqpState, AmqpStateParts};
 use crate::clock::Clock;
 use crate::cluster::facts::{self, Facts};
 use crate::cluster::{Cluster, GossipConfig, Leadership};
-use crate::dispatch::{BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits};
+use crate::dispatch::{
+    BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits, stored_worker_limits,
+};
 use crate::faktory::{self, FaktoryParts, FaktoryState, FaktoryStateParts};
 use crate::listener::{
     ConnectionLimit, Inbox, Listen, Listener, Port, RoutedConnection, ShutdownPhases, Tls,
@@ -46,7 +49,7 @@ use crate::store::postgres::leader_row::NodeAddresses;
 use crate::store::writer::StoreWriter;
 use crate::task;
 use crate::workers::outages::hold_leases_during_outages;
-use crate::workers::{HttpWorkers, HttpWorkersParts, WorkerRegistry, WorkerRegistryParts};
+use crate::workers::{HttpWorkers, WorkerHandle, WorkerTable, WorkerTableParts};
 use crate::workflows::Workflows;
 
 /// Timeout for the firings in flight, which wait for as long as the store does.
@@ -103,6 +106,7 @@ impl JoinedCluster {
 /// A namespace that runs on the current arbiter and stops when the arbiter stops.
 pub struct LocalNode {
     pub(super) api: Arc<DispatcherParts>,
+    workers: WorkerTable,
     /// The listeners, in the order in which they are closed.
     listeners: Vec<Listener>,
     /// The counters of the native and AMQP connections.
@@ -174,7 +178,10 @@ impl LocalNode {
         let (clock, rng) = (config.clock.clone(), config.rng.clone());
         task::guarded("check the clock", clock.clone().keep_pace());
         let guards = guards(config, scope.clone(), &writer)?;
-        let (registry, workers) = (recover(config, &scope, &writer)?, start_worker_registry(config));
+        let registry = recover(config, &scope, &writer)?;
+        let budget = Arc::new(RequestLimits::new(shares.native, config.memory.enqueue_bytes(), setup.memory));
+        let workers = recover_workers(config, &registry, &guards.0, &budget).await?;
+        let worker_handle = WorkerHandle::start(workers.clone());
         let router = router(config, &registry, &writer).await?;
         quota::count_workflows(&scope, &writer).await?;
         Workflows::of(&router).coordinate(rng.clone());
@@ -189,12 +196,10 @@ impl LocalNode {
         let leadership = leadership.unwrap_or_else(|| Leadership::alone_with(shard, &node, epoch, &clock));
         // All namespaces follow the same gossip, so only one of them logs its changes.
         cluster.report_members(workers.clone(), scope.name().is_default());
-        let budget = Arc::new(RequestLimits::new(shares.native, config.memory.enqueue_bytes(), setup.memory));
         let phases = ShutdownPhases::default();
         let parts = Arc::new(DispatcherParts {
             // These fields come first, because they borrow values that are moved into the fields below.
-            faktory: faktory_state(config, shares, &registry, &budget),
-            polls: polls(config, &registry, &workers, &guards.0, &phases, &budget),
+            http_workers: http_workers(config, &registry, &worker_handle, &guards.0, &phases),
             bulks: BulkOperations::new(registry.clone(), guards.clone(), clock.clone()),
             history: history(
                 &router,
@@ -204,7 +209,9 @@ impl LocalNode {
             started_at: clock.now().wall,
             registry,
             router,
-            hub: workers,
+            workers: worker_handle,
+            faktory_connections: Arc::new(ConnectionLimit::new(shares.faktory)),
+            changing_limits: tokio::sync::Mutex::default(),
             access: guards.0,
             audit: guards.1,
             schedules,
@@ -223,12 +230,14 @@ impl LocalNode {
             quota::enforce_size(&parts, scope);
         }
         parts.keep_following_runs();
-        parts.load_worker_limits().map_err(unreadable)?;
         crate::dispatch::start_alerts(&parts).map_err(unreadable)?;
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
-        let sessions = sessions(config, &parts, peers, &phases);
+        let sessions = sessions(config, &parts, &workers, peers, &phases);
         let connections = vec![Arc::clone(&parts.budget.connection_limit)];
-        Ok((LocalNode { api: parts, listeners: Vec::new(), connections, phases, outbox_relays }, sessions))
+        Ok((
+            LocalNode { api: parts, workers, listeners: Vec::new(), connections, phases, outbox_relays },
+            sessions,
+        ))
     }
 
     /// Recovers the reservations of Faktory workers, and then accepts their connections.
@@ -239,11 +248,19 @@ impl LocalNode {
     ) -> Result<(), StartError> {
         let Some(port) = port else { return Ok(()) };
         let parts = &self.api;
-        let adopted = parts.faktory.adopt().await;
-        adopted.map_err(|e| StartError::Failed(format!("the reserved jobs cannot be read: {e}")))?;
+        let state = FaktoryState::new(FaktoryStateParts {
+            registry: parts.registry.clone(),
+            clock: config.clock.clone(),
+            rng: config.rng.clone(),
+            workers: self.workers.clone(),
+            connection_limit: Arc::clone(&parts.faktory_connections),
+            memory: parts.budget.memory.clone(),
+        });
+        let recovered = state.recover_reservations().await;
+        recovered.map_err(|e| StartError::Failed(format!("the reserved jobs cannot be read: {e}")))?;
         let guards = (parts.access.clone(), parts.audit.clone());
         let password = config.faktory_password.clone();
-        let served = FaktoryParts::new(parts.faktory.clone(), password, guards, self.phases.clone());
+        let served = FaktoryParts::new(state, password, guards, self.phases.clone());
         self.listeners.push(faktory::open(port, served));
         Ok(())
     }
@@ -263,7 +280,7 @@ impl LocalNode {
             reached_quota: quota::connection_check(scope.clone(), open.to_vec()),
         };
         if let Some(amqp) = amqp {
-            let state = amqp_state(&self.api, config, shares).await?;
+            let state = amqp_state(&self.api, &self.workers, config, shares).await?;
             if config.celery_failures {
                 state.store_celery_failures();
             }
@@ -340,10 +357,7 @@ fn recover(config: &NodeConfig, scope: &Scope, writer: &StoreWriter) -> Result<Q
         writer: writer.clone(),
         clock: config.clock.clone(),
         rng: config.rng.clone(),
-        // The worker registry must find a silent worker first. A queue would hand the jobs back to that
-        // worker, and they would be lost twice. The registry counts from the last frame, which may follow a
-        // heartbeat.
-        lease_ms: config.lease_ms + config.heartbeat_ms + config.heartbeat_ms / 4,
+        lease_ms: timing(config).queue_lease_ms(),
         resume_grace_ms: config.resume_grace_ms,
         memory: budget(config.memory.window_bytes()),
         ids: config.ids,
@@ -379,6 +393,7 @@ async fn router(
 fn sessions(
     config: &NodeConfig,
     api: &Arc<DispatcherParts>,
+    workers: &WorkerTable,
     peers: Option<ClusterPeers>,
     phases: &ShutdownPhases,
 ) -> SessionParts {
@@ -398,15 +413,12 @@ fn sessions(
     SessionParts {
         registry: api.registry.clone(),
         api: Dispatcher::new(api),
-        hub: api.hub.clone(),
+        workers: workers.clone(),
         clock: config.clock.clone(),
         rng: config.rng.clone(),
         greeting: Arc::new(greeting),
         peers,
         access: api.access.clone(),
-        heartbeat_ms: config.heartbeat_ms,
-        lease_ms: config.lease_ms,
-        resume_grace_ms: config.resume_grace_ms,
         budget: Arc::clone(&api.budget),
         lingering: Arc::default(),
         phases: phases.clone(),
@@ -414,54 +426,49 @@ fn sessions(
     }
 }
 
-fn start_worker_registry(config: &NodeConfig) -> WorkerRegistry {
-    WorkerRegistry::start(WorkerRegistryParts {
-        clock: config.clock.clone(),
-        heartbeat_ms: config.heartbeat_ms,
-        lease_ms: config.lease_ms,
-        resume_grace_ms: config.resume_grace_ms,
-    })
+fn timing(config: &NodeConfig) -> Timing {
+    Timing { heartbeat_ms: config.heartbeat_ms, lease_ms: config.lease_ms, grace_ms: config.resume_grace_ms }
 }
 
-fn polls(
+async fn recover_workers(
     config: &NodeConfig,
     registry: &QueueRegistry,
-    workers: &WorkerRegistry,
     access: &Access,
-    phases: &ShutdownPhases,
     budget: &RequestLimits,
-) -> HttpWorkers {
-    HttpWorkers::open(HttpWorkersParts {
+) -> Result<WorkerTable, StartError> {
+    let parts = WorkerTableParts {
         registry: registry.clone(),
-        hub: workers.clone(),
         clock: config.clock.clone(),
         rng: config.rng.clone(),
-        heartbeat_ms: config.heartbeat_ms,
-        lease_ms: config.lease_ms,
-        draining: phases.draining.clone(),
         access: access.clone(),
         memory: budget.memory.clone(),
-    })
+        timing: timing(config),
+        limits: stored_worker_limits(registry.writer()).map_err(unreadable)?,
+    };
+    Ok(WorkerTable::recover(parts).await)
 }
 
-fn faktory_state(
+fn http_workers(
     config: &NodeConfig,
-    shares: ConnectionShares,
     registry: &QueueRegistry,
-    budget: &RequestLimits,
-) -> FaktoryState {
-    FaktoryState::new(FaktoryStateParts {
+    workers: &WorkerHandle,
+    access: &Access,
+    phases: &ShutdownPhases,
+) -> Arc<HttpWorkers> {
+    Arc::new(HttpWorkers {
+        workers: workers.clone(),
         registry: registry.clone(),
+        access: access.clone(),
         clock: config.clock.clone(),
         rng: config.rng.clone(),
-        lease_ms: config.lease_ms,
-        connections_max: shares.faktory,
-        memory: budget.memory.clone(),
+        timing: timing(config),
+        draining: phases.draining.clone(),
     })
 }
 
 async fn amqp_state(
     parts: &DispatcherParts,
+    workers: &WorkerTable,
     config: &NodeConfig,
     shares: ConnectionShares,
 ) -> Result<AmqpState, StartError> {
@@ -475,7 +482,7 @@ async fn amqp_state(
         router: parts.router.clone(),
         clock: config.clock.clone(),
         rng: config.rng.clone(),
-        lease_ms: config.lease_ms,
+        workers: workers.clone(),
         connections_max: shares.amqp,
         memory: parts.budget.memory.clone(),
     });

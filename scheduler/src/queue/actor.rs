@@ -14,9 +14,7 @@ use tokio::sync::watch;
 use windlass_core::id::{JobId, WorkerId};
 use windlass_core::job::{Job, JobState};
 use windlass_core::queue::driver::{Driver, Output, Progress, StoreQuery, WorkerEvent};
-use windlass_core::queue::{
-    Command, Deadline, Effects, LeaseNote, LoadFrom, Queue, Reply, Shortage, Ticket, read,
-};
+use windlass_core::queue::{Command, Deadline, Effects, LoadFrom, Queue, Reply, Shortage, Ticket, read};
 use windlass_core::requests::{ApiError, LengthView};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, CommitError, ReadError, Room, Space};
@@ -71,8 +69,6 @@ pub(crate) struct QueueActor {
     /// Whether a commit result arrived while the actor was waiting for a store read or a deletion, and still
     /// has to be applied.
     answered_late: bool,
-    /// The notes that wait for earlier operations. No message is handled while the driver waits.
-    notes: Vec<LeaseNote>,
     /// A changed hold, which is applied once the driver has finished waiting for the store.
     pub(super) new_hold: Option<windlass_core::horizon::Hold>,
     /// The results of loads that the driver has not received yet. A load can end just after the actor has
@@ -155,22 +151,6 @@ fn waits_for_report(ops: &[Op]) -> bool {
         && !ops.iter().any(|op| matches!(op, Op::Fetch { .. } | Op::BlockingFetch { .. }))
 }
 
-/// The message for a [`LeaseNote`].
-pub(super) struct NoteLeases(pub(super) LeaseNote);
-
-impl actix::Message for NoteLeases {
-    type Result = ();
-}
-
-impl Handler<NoteLeases> for QueueActor {
-    type Result = ();
-
-    fn handle(&mut self, NoteLeases(note): NoteLeases, ctx: &mut Self::Context) {
-        self.notes.push(note);
-        self.drive(ctx);
-    }
-}
-
 impl StreamHandler<WriterAnswered> for QueueActor {
     fn handle(&mut self, _: WriterAnswered, ctx: &mut Self::Context) {
         // A commit result can arrive just after the actor has started to wait for a store read or a deletion.
@@ -226,7 +206,6 @@ impl QueueActor {
             is_report_awaited: false,
             answered_late: false,
             finished_loads: Vec::new(),
-            notes: Vec::new(),
             new_hold: None,
             notices,
             deaths: LogLimiter::default(),
@@ -276,7 +255,6 @@ impl QueueActor {
             if let Some(hold) = self.new_hold.take() {
                 queue.set_hold(hold, now.wall);
             }
-            self.notes.drain(..).for_each(|note| queue.note_leases(note));
             while let Some((id, tip)) = queue.take_output_tip() {
                 self.gauges.followed.update(id, tip);
             }

@@ -1,4 +1,4 @@
-//! Tracks AMQP consumers: their credit, their unsent deliveries and their entries in the worker list.
+//! Tracks AMQP consumers: their credit and their unsent deliveries.
 //!
 //! A queue asks for a consumer's credit before each delivery ([`Consumer`]). The credit is the smallest of
 //! several limits:
@@ -26,6 +26,7 @@ use windlass_core::queue::Length;
 use windlass_core::queue::driver::{Consumer, ConsumerOp};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::wire::Token;
+use windlass_core::workers::ids::amqp_holder;
 
 pub(crate) use byte_limits::ByteLimits;
 pub(crate) use forwarding::ForwardCredit;
@@ -39,8 +40,6 @@ use crate::queue::{Op, QueueHandle};
 pub(crate) const UNACKED_MAX: u32 = 65_535;
 /// Maximum bytes of unsent deliveries per connection.
 const UNSENT_BYTES_MAX: u64 = 8 * 1024 * 1024;
-/// The prefix that marks a worker id as that of an AMQP consumer.
-const MARK: [u8; 8] = WorkerId::AMQP_PREFIX;
 
 /// Identifies a consumer, or the lease holder of a message from `basic.get`. Ids are ordered by connection
 /// and then by channel.
@@ -57,17 +56,8 @@ pub(crate) struct ConsumerId {
 impl ConsumerId {
     /// Returns the worker id under which the consumer holds leases.
     pub(crate) fn worker(self) -> WorkerId {
-        let mut id = [0; 16];
-        id[..8].copy_from_slice(&MARK);
-        id[8..12].copy_from_slice(&self.connection.to_be_bytes());
-        id[12..].copy_from_slice(&self.serial.to_be_bytes());
-        WorkerId(id)
+        amqp_holder(self.connection, self.serial)
     }
-}
-
-/// The connection of a lease holder, if the holder is an AMQP consumer.
-pub(crate) fn connection_of(worker: &WorkerId) -> Option<u32> {
-    Some(u32::from_be_bytes(*worker.0.strip_prefix(&MARK)?.first_chunk()?))
 }
 
 /// A cheap handle to the node's consumers, usable from any thread.
@@ -174,7 +164,6 @@ mod tests {
 
     use windlass_core::job::{JobSpec, Payload};
     use windlass_core::queue::Command;
-    use windlass_core::time::Mono;
 
     use super::*;
     use crate::queue::QueueRegistry;
@@ -191,7 +180,7 @@ mod tests {
             let options =
                 ConsumerOptions { acknowledgement, priority: 0, single_active: false, yields: false };
             for connection in 1..=2 {
-                let delivered = consumers.table().connect(connection, ClientInfo::default(), Mono(0));
+                let delivered = consumers.table().connect(connection, ClientInfo::default());
                 fill();
                 consumers.subscribe(ConsumerId { connection, channel: 1, serial: 1 }, &queue, options);
                 tokio::time::timeout(Duration::from_secs(60), delivered.notified())

@@ -31,7 +31,6 @@ use super::defaults::Defaults;
 use super::deletion::{Deletion, sweep};
 use super::memory_budget::MemoryBudget;
 use super::op::{ExclusiveOp, Op};
-use super::worker_limits::WorkerLimits;
 use super::{MAILBOX_MESSAGES_MAX, QueueAddress, QueueFigures, QueueHandle, no_queue};
 use crate::background::Background;
 use crate::clock::Clock;
@@ -86,7 +85,6 @@ const WAIT_LOOKUPS_MAX: usize = super::MAILBOX_MESSAGES_MAX / 8;
 #[derive(Clone)]
 pub struct QueueRegistry {
     consumers: Consumers,
-    worker_limits: Arc<WorkerLimits>,
     directory: QueuesByName,
     writer: StoreWriter,
     notices: Arc<QueueNotices>,
@@ -229,7 +227,6 @@ impl QueueRegistry {
         let (writer, next_no) = (actor.parts.writer.clone(), Arc::clone(&actor.next_no));
         Ok(QueueRegistry {
             consumers: Consumers::default(),
-            worker_limits: Arc::default(),
             directory,
             writer,
             notices,
@@ -266,10 +263,6 @@ impl QueueRegistry {
 
     pub(crate) fn background(&self) -> &Background {
         &self.notices.background
-    }
-
-    pub(crate) fn worker_limits(&self) -> &WorkerLimits {
-        &self.worker_limits
     }
 
     /// The AMQP consumers of all queues.

@@ -16,7 +16,6 @@ use super::changes::RoutingChanged;
 use super::{Router, RoutingError};
 use crate::background::Next;
 use crate::queue::QueueHandle;
-use crate::queue::consumers::connection_of;
 use crate::task;
 
 /// How often the table is searched for expired queues.
@@ -126,7 +125,7 @@ impl Router {
         let name = queue.name();
         self.settings_of(name).filter(|it| it.single_active_consumer && self.consumers(name) > 0)?;
         let held = queue.read(|queue, _| queue.longest_running(None, 1).pop()).await.ok()??;
-        connection_of(&held.attempts.last()?.worker)?;
+        held.attempts.last().filter(|attempt| attempt.worker.is_amqp())?;
         Some(format!(
             "queue {name} delivers only to its single active consumer; if that hangs, replace it with \
              `windlass job retry {}`",

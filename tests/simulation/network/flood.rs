@@ -16,8 +16,8 @@ use windlass_core::time::Timestamp;
 use windlass_core::wire::{
     ClientFrame, Hello, PROTOCOL, ServerFrame, decode_exact, encode_frame, next_frame,
 };
+use windlass_scheduler::native::CALLS_IN_FLIGHT_MAX;
 use windlass_scheduler::rng::Rng;
-use windlass_scheduler::workers::CALLS_IN_FLIGHT_MAX;
 
 use super::event_log::frozen;
 use super::hosts::{self, Plant, Site, WALL};

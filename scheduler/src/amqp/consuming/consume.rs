@@ -11,7 +11,8 @@ use std::sync::atomic::Ordering;
 
 use tokio_util::sync::CancellationToken;
 use windlass_core::job::JobState;
-use windlass_core::queue::{Command, Queue};
+use windlass_core::queue::Queue;
+use windlass_core::workers::FetchedJob;
 
 use super::deliver::{DeliveryRules, delivered_properties, was_delivered};
 use super::settle::{Settlement, Unacked};
@@ -22,9 +23,8 @@ use crate::amqp::wire::method::Method;
 use crate::amqp::wire::{FieldTable, FieldValue};
 use crate::definitions::arguments::{CONSUMER_TIMEOUT, consumer_timeout_ms};
 use crate::message::DeliveredJob;
+use crate::queue::QueueHandle;
 use crate::queue::consumers::{Acknowledgement, ConsumerId, ConsumerOptions, QueueOps};
-use crate::queue::{Op, QueueHandle};
-use crate::workers::inbox::{Inbox, JobRequest, TakenJob};
 
 /// A consumer of a queue.
 pub(in crate::amqp) struct Consumer {
@@ -106,9 +106,7 @@ impl AmqpSession {
                 ConsumerOptions { acknowledgement, priority, single_active, yields: settings.is_quorum() };
             self.state.consumers().subscribe(id, &queue, options);
             // A Celery worker does not name its connection, but its control queue has the worker's name.
-            if let Some(worker) = queue.name().as_str().strip_suffix(".celery.pidbox") {
-                self.state.consumers().table().suggest_name(self.connection, worker);
-            }
+            self.worker.start_consuming(queue.name().as_str().strip_suffix(".celery.pidbox"));
             let declared = self.state.router().with_table(|table| table.options(queue.name()));
             let (tag, mut rules) = (Arc::<str>::from(&*tag), DeliveryRules::of(&settings, declared));
             rules.timeout_ms = consumer_timeout_ms(&request.arguments).or(rules.timeout_ms);
@@ -267,7 +265,7 @@ impl AmqpSession {
             DeliveryRules::of(&settings, self.state.router().with_table(|table| table.options(queue.name())));
         let (job, message) = loop {
             let id = self.next_consumer_id(number)?;
-            let Some(TakenJob { job, token, .. }) = self.take_one(id, &queue).await else {
+            let Some(FetchedJob { job, held, .. }) = self.worker.fetch_one(id.worker(), &queue).await else {
                 let memory = self.output_memory.body.account();
                 if memory.is_short() {
                     return Err(AmqpError::channel(ReplyCode::RESOURCE_ERROR, memory.refusal().message));
@@ -275,7 +273,7 @@ impl AmqpSession {
                 Method::GetEmpty { reserved: String::new() }.put(&mut self.out, number);
                 return Ok(());
             };
-            let message = Unacked::new(id, queue.clone(), &job, token, rules);
+            let message = Unacked::new(id, queue.clone(), &job, held.lease.token, rules);
             self.state.consumers().table().add_get(id, queue.clone(), message.bytes);
             if !rules.is_over_limit(&job) {
                 break (job, message);
@@ -295,18 +293,5 @@ impl AmqpSession {
         self.put_delivered((number, delivery), &properties, delivered.body);
         self.hold(number, delivery, message, no_ack);
         Ok(())
-    }
-
-    /// Leases the next ready job of a queue without waiting.
-    async fn take_one(&self, id: ConsumerId, queue: &QueueHandle) -> Option<TakenJob> {
-        let (worker, session, rng) = (id.worker(), 1, self.state.parts().rng.clone());
-        let inbox = Inbox::open(worker, session, self.broken.clone(), rng, Box::new(|_, _| {}));
-        let memory = Some(self.output_memory.body.account().clone());
-        let request =
-            JobRequest { queues: vec![(queue.clone(), 1)], count: 1, memory, ..JobRequest::default() };
-        let taken = inbox.take(&request, std::future::ready(())).await.pop();
-        // Close the temporary session that was opened for this fetch, but keep the lease on the fetched job.
-        queue.tell(vec![Op::Away { worker, session }, Op::Tell(Command::Renew { worker })]);
-        taken
     }
 }

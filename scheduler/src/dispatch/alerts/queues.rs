@@ -17,7 +17,6 @@ use crate::dispatch::DispatcherParts;
 use crate::dispatch::jobs::blocked_by_dead_job;
 use crate::dispatch::workers::present_workers;
 use crate::queue::QueueHandle;
-use crate::queue::consumers::connection_of;
 
 /// The number of running jobs among which a hanging run of a schedule is looked for.
 const RUNNING_JOBS_MAX: usize = 64;
@@ -33,7 +32,7 @@ fn longest_running(queue: &Queue, limit: usize) -> Vec<RunningJob> {
             id: job.id,
             started_at: attempt.started_at,
             has_timeout: job.timeout_ms.is_some(),
-            is_amqp: connection_of(&attempt.worker).is_some(),
+            is_amqp: attempt.worker.is_amqp(),
             schedule: schedule_of(&job),
             queue: job.queue,
         })
@@ -65,8 +64,8 @@ impl Gathering<'_> {
         if self.facts.waiting.iter().all(|queue| queue.view.workers == 0) {
             return;
         }
-        let stopping =
-            present_workers(self.parts).await.into_iter().flatten().filter(|it| it.status == "quiet");
+        let present = present_workers(self.parts).await.into_iter().flatten().map(|it| it.view);
+        let stopping = present.filter(|it| it.status == "quiet");
         for (name, _) in stopping.flat_map(|worker| worker.queues) {
             let served = self.facts.waiting.iter_mut().filter(|queue| queue.view.name == name);
             served.for_each(|queue| queue.view.workers = queue.view.workers.saturating_sub(1));

@@ -6,16 +6,15 @@ use std::ops::RangeInclusive;
 use std::sync::Arc;
 
 use tokio::sync::Notify;
-use windlass_core::id::{JobId, WorkerId};
+use windlass_core::id::JobId;
 use windlass_core::job::Job;
 use windlass_core::queue::Length;
 use windlass_core::queue::driver::ConsumerOp;
 use windlass_core::store::keys::QueueNo;
-use windlass_core::time::Mono;
 use windlass_core::wire::Token;
 
 use super::forwarding::{ClientDeliveries, Clients, ForwardCredit};
-use super::listing::{ClientInfo, FormerNames};
+use super::listing::ClientInfo;
 use super::{ByteLimits, ConsumerId, QueueOps, UNACKED_MAX, UNSENT_BYTES_MAX};
 use crate::listener::LogLimiter;
 use crate::queue::{Op, QueueHandle};
@@ -57,7 +56,7 @@ pub(super) struct ConsumerEntry {
     /// consumer.
     pub(super) is_active: bool,
     /// The consumer's unsettled messages, including the unsent ones.
-    held: Length,
+    pub(super) held: Length,
     unsent: Length,
     /// The node-wide sequence number of the last delivery to this consumer.
     served: u64,
@@ -73,9 +72,8 @@ struct ChannelEntry {
 }
 
 pub(super) struct ConnectionEntry {
-    pub(super) info: ClientInfo,
+    info: ClientInfo,
     client: Arc<ClientDeliveries>,
-    pub(super) last_active: Mono,
     channels: BTreeMap<u64, ChannelEntry>,
     /// An operator's limit for the unacknowledged messages of all channels.
     limit: Option<u32>,
@@ -104,8 +102,7 @@ pub(crate) struct ConsumerTable {
     pub(super) connections: BTreeMap<u32, ConnectionEntry>,
     pub(super) consumers: BTreeMap<ConsumerId, ConsumerEntry>,
     /// An index of the subscribed consumers by queue.
-    pub(super) by_queue: BTreeSet<(QueueNo, ConsumerId)>,
-    pub(super) former_names: FormerNames,
+    by_queue: BTreeSet<(QueueNo, ConsumerId)>,
     limit_warnings: LogLimiter,
     /// Whether the namespace is stopping. Its next owner then returns the unacknowledged messages.
     keeps_leases: bool,
@@ -148,12 +145,11 @@ impl ConsumerTable {
 
     /// Adds a connection. The returned `Notify` is signalled when the connection has
     /// [deliveries](ConsumerTable::next_delivery) or [dismissed consumers](ConsumerTable::take_dismissed).
-    pub(crate) fn connect(&mut self, connection: u32, info: ClientInfo, now: Mono) -> Arc<Notify> {
+    pub(crate) fn connect(&mut self, connection: u32, info: ClientInfo) -> Arc<Notify> {
         let delivered = Arc::new(Notify::new());
         let entry = ConnectionEntry {
             client: self.clients.connect(&info),
             info,
-            last_active: now,
             channels: BTreeMap::new(),
             limit: None,
             held_bytes: 0,
@@ -239,7 +235,6 @@ impl ConsumerTable {
     pub(super) fn add(&mut self, id: ConsumerId, queue: QueueHandle, options: ConsumerOptions) {
         let Some(connection) = self.connections.get_mut(&id.connection) else { return };
         connection.channels.entry(id.channel).or_default();
-        self.former_names.remember(id.connection, &connection.info.name);
         self.by_queue.insert((queue.no(), id));
         let (held, unsent, is_active) = (Length::default(), Length::default(), !options.single_active);
         let entry = ConsumerEntry { queue, options, is_subscribed: true, is_active, held, unsent, served: 0 };
@@ -500,12 +495,6 @@ impl ConsumerTable {
         for number in waiting.map(|(number, _)| *number).collect::<Vec<_>>() {
             self.wake(number, &BTreeSet::new(), ops);
         }
-    }
-
-    /// The consumers that hold leases, with their queues.
-    pub(crate) fn holders(&self) -> Vec<(WorkerId, QueueHandle)> {
-        let holding = self.consumers.iter().filter(|(_, consumer)| consumer.held.jobs > 0);
-        holding.map(|(id, consumer)| (id.worker(), consumer.queue.clone())).collect()
     }
 
     /// Estimates how many of `messages` the consumers of a queue can accept immediately. Sizes count only the

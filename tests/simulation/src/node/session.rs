@@ -215,6 +215,7 @@ impl World {
                     }
                 }
                 WorkerEvent::WakeUp => known.fetcher.wake(&queue),
+                WorkerEvent::Loading => {}
                 WorkerEvent::CancelRun { id, token } => {
                     self.send_to_worker(session, ToWorker::Cancel((queue, id), token));
                 }

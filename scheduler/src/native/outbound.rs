@@ -2,7 +2,7 @@
 //! in flight and held leases.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
@@ -12,15 +12,15 @@ use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
 use windlass_core::connection_memory::{Account, FREE_BYTES, Held, Priority};
-use windlass_core::id::QueueName;
-use windlass_core::job::Job;
+use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::requests::{ApiError, Response};
-use windlass_core::time::Mono;
-use windlass_core::wire::{Delivery, ServerFrame, Token};
+use windlass_core::wire::{ServerFrame, Token};
+use windlass_core::workers::{Connection, Subscription, Usage};
 
 use crate::mutex::lock;
-use crate::queue::{Op, QueueHandle, WorkerLink};
+use crate::queue::QueueHandle;
 use crate::task;
+use crate::workers::WorkerConnection;
 
 /// Maximum number of requests in flight per connection, including waits for results. Further requests get
 /// `Busy`.
@@ -44,8 +44,6 @@ const SMALL_FRAME_BYTES: usize = 256;
 
 /// The state of one connection that its session actor, its socket writer and queue callbacks share.
 pub(crate) struct Outbound {
-    /// Number of the session; later sessions have larger ones.
-    pub session: u64,
     /// Cancel this to close the connection immediately, when the peer is gone, too slow, replaced or lost.
     pub broken: CancellationToken,
     /// Cancel this to close the connection after all frames are sent.
@@ -60,7 +58,6 @@ pub(crate) struct Outbound {
     /// Each request in flight holds a clone of this `Arc`, so its reference count gives the number of such
     /// requests.
     calls: Arc<()>,
-    seen: AtomicU64,
     free_slots: AtomicU32,
     quiet: AtomicBool,
     leases: Mutex<ConnectionLeases>,
@@ -129,27 +126,12 @@ struct ConnectionLeases {
     held: HashMap<QueueName, HashSet<Token, RandomState>, RandomState>,
     /// The queues that this worker has used, which must be notified when it leaves.
     touched: BTreeMap<QueueName, QueueHandle>,
-    subscribed: Subscribed,
-}
-
-/// A worker's subscription, as shown in the worker list.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Subscribed {
-    pub queues: Vec<(QueueName, u32)>,
-    pub strict: bool,
-    pub labels: Arc<[String]>,
+    subscription: Subscription,
 }
 
 impl Outbound {
-    pub(crate) fn new(
-        now: Mono,
-        protocol: u16,
-        lingering: Arc<Lingering>,
-        memory: &Account,
-    ) -> Arc<Outbound> {
-        static NEXT: AtomicU64 = AtomicU64::new(1);
+    pub(crate) fn new(protocol: u16, lingering: Arc<Lingering>, memory: &Account) -> Arc<Outbound> {
         Arc::new(Outbound {
-            session: NEXT.fetch_add(1, Ordering::Relaxed),
             broken: CancellationToken::new(),
             finish: CancellationToken::new(),
             memory: memory.clone(),
@@ -158,7 +140,6 @@ impl Outbound {
             wake: Notify::new(),
             lingering,
             calls: Arc::default(),
-            seen: AtomicU64::new(now.0),
             free_slots: AtomicU32::new(0),
             quiet: AtomicBool::new(false),
             leases: Mutex::default(),
@@ -248,7 +229,7 @@ impl Outbound {
         std::mem::take(&mut lock(&self.outgoing).bytes)
     }
 
-    /// Frees the unsent frames of a closed connection. The worker registry may keep this value for longer.
+    /// Frees the unsent frames of a closed connection. Queue callbacks may keep this value for longer.
     pub(crate) fn discard_outgoing(&self) {
         *lock(&self.outgoing) = OutgoingFrames::new(&self.memory);
     }
@@ -260,29 +241,12 @@ impl Outbound {
         (in_flight < CALLS_IN_FLIGHT_MAX as usize).then(|| Arc::clone(&self.calls))
     }
 
-    pub(crate) fn record_activity(&self, now: Mono) {
-        self.seen.store(now.0, Ordering::Relaxed);
-    }
-
-    /// Returns the milliseconds since the peer was last active.
-    pub(crate) fn silent_ms(&self, now: Mono) -> u64 {
-        now.0.saturating_sub(self.seen.load(Ordering::Relaxed))
-    }
-
     pub(crate) fn set_free_slots(&self, slots: u32) {
         self.free_slots.store(slots, Ordering::Relaxed);
     }
 
-    pub(crate) fn free_slots(&self) -> u32 {
-        self.free_slots.load(Ordering::Relaxed)
-    }
-
     pub(crate) fn set_quiet(&self, is_quiet: bool) {
         self.quiet.store(is_quiet, Ordering::Relaxed);
-    }
-
-    pub(crate) fn is_quiet(&self) -> bool {
-        self.quiet.load(Ordering::Relaxed)
     }
 
     /// Records that the worker holds these leases.
@@ -317,59 +281,36 @@ impl Outbound {
         lock(&self.leases).touched.entry(queue.name().clone()).or_insert_with(|| queue.clone());
     }
 
-    /// Returns the queues that this worker has used.
-    pub(crate) fn touched(&self) -> Vec<QueueHandle> {
-        lock(&self.leases).touched.values().cloned().collect()
-    }
-
-    /// Notifies the queues that the worker is stopping, so that its loss does not count as a crash.
-    pub(crate) fn announce_stop(&self, worker: windlass_core::id::WorkerId) {
-        for handle in self.touched() {
-            handle.note(windlass_core::queue::LeaseNote::Stopping(worker));
-        }
-    }
-
-    /// Ends the jobs that must not run twice, before the jobs of a worker with an ended token are released.
-    pub(crate) fn dismiss(&self, worker: windlass_core::id::WorkerId) {
-        for handle in self.touched() {
-            handle.tell(vec![Op::Tell(windlass_core::queue::Command::Dismiss { worker })]);
-        }
-    }
-
-    /// Releases all of the worker's jobs, including deliveries in flight, without counting an attempt. Used
-    /// when the worker can no longer report on them.
-    pub(crate) fn release_all(&self, worker: &WorkerLink) {
-        for handle in self.touched() {
-            let link = worker.clone();
-            handle.tell(vec![Op::Resume { link, leases: Vec::new(), then: Box::new(|_| {}) }]);
-        }
-        lock(&self.leases).held.clear();
-    }
-
-    pub(crate) fn subscribe(&self, subscribed: Subscribed) {
-        lock(&self.leases).subscribed = subscribed;
-    }
-
-    pub(crate) fn subscribed(&self) -> Subscribed {
-        lock(&self.leases).subscribed.clone()
+    pub(crate) fn subscribe(&self, subscription: Subscription) {
+        lock(&self.leases).subscription = subscription;
     }
 }
 
-/// Builds the delivery that a worker receives for a job.
-pub(crate) fn delivery(queue: &QueueName, job: &Job, token: Token, attempt: u32) -> Delivery {
-    let options = job.options.as_deref();
-    Delivery {
-        queue: queue.clone(),
-        id: job.id,
-        token,
-        attempt,
-        max_attempts: job.max_attempts(),
-        kind: job.kind.clone(),
-        payload: job.payload.clone(),
-        enqueued_at: job.enqueued_at,
-        timeout_ms: options.and_then(|o| o.timeout_ms),
-        headers: job.delivered_headers(attempt),
-        tags: options.map(|o| o.tags.clone()).unwrap_or_default(),
+/// The connection of a worker, for the table of workers.
+pub(super) struct NativeWorker {
+    pub(super) id: WorkerId,
+    pub(super) link: Arc<Outbound>,
+}
+
+impl Connection<QueueHandle> for NativeWorker {
+    fn holders(&self) -> Vec<(WorkerId, QueueHandle)> {
+        lock(&self.link.leases).touched.values().map(|queue| (self.id, queue.clone())).collect()
+    }
+
+    fn usage(&self) -> Option<Usage> {
+        let (link, held) = (&self.link, self.link.held_count());
+        Some(Usage {
+            subscription: lock(&link.leases).subscription.clone(),
+            free_slots: link.free_slots.load(Ordering::Relaxed),
+            held,
+            is_quiet: link.quiet.load(Ordering::Relaxed),
+        })
+    }
+}
+
+impl WorkerConnection for NativeWorker {
+    fn close(&self) {
+        self.link.broken.cancel();
     }
 }
 
@@ -396,7 +337,7 @@ mod tests {
 
     #[actix_rt::test]
     async fn non_urgent_frame_is_sent_together_with_the_next_urgent_frame() {
-        let link = Outbound::new(Mono(0), PROTOCOL, Arc::default(), &ConnectionMemory::default().requests());
+        let link = Outbound::new(PROTOCOL, Arc::default(), &ConnectionMemory::default().requests());
         link.send_soon(&frame(1));
         assert!(link.next_outgoing().now_or_never().is_none());
         link.send(&frame(2));
@@ -408,7 +349,7 @@ mod tests {
 
     #[actix_rt::test]
     async fn non_urgent_frame_is_sent_after_a_delay_if_no_other_frame_follows() {
-        let link = Outbound::new(Mono(0), PROTOCOL, Arc::default(), &ConnectionMemory::default().requests());
+        let link = Outbound::new(PROTOCOL, Arc::default(), &ConnectionMemory::default().requests());
         link.send_soon(&frame(1));
         let sent = timeout(Duration::from_secs(10), link.next_outgoing()).await;
         assert_eq!(sent.map(count), Ok(1));
