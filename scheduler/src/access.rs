@@ -20,7 +20,6 @@ mod secret;
 mod sessions;
 mod tokens;
 
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use litemap::LiteMap;
@@ -62,7 +61,6 @@ struct AccessState {
     /// The browser sessions at the time when the namespace was opened.
     sessions: Vec<sessions::StoredSession>,
     connections: Arc<Mutex<connections::ConnectionList>>,
-    changes: AtomicU64,
     /// Serialises token changes, so that each is durable before the next begins.
     change_lock: tokio::sync::Mutex<()>,
 }
@@ -135,7 +133,7 @@ impl Access {
         }
         let state = Mutex::new(TokenTable { tokens, open: scope.catalog.closed().child_token() });
         let change_lock = tokio::sync::Mutex::default();
-        let (refusals, changes) = (Refusals::default(), AtomicU64::new(0));
+        let refusals = Refusals::default();
         let inner = AccessState {
             sessions: sessions::load(&writer).unwrap_or_default(),
             writer,
@@ -146,16 +144,9 @@ impl Access {
             scope,
             state,
             refusals,
-            changes,
             change_lock,
         };
         Ok(Access { inner: Arc::new(inner) })
-    }
-
-    /// Returns the number of token creations and revocations so far. A cached check of a caller stays valid
-    /// until this number increases.
-    pub(crate) fn changes(&self) -> u64 {
-        self.inner.changes.load(Ordering::Acquire)
     }
 
     /// Returns the counters and rate-limited log of refused requests.

@@ -15,8 +15,8 @@
 //!   `execute`, `publishing`, `consuming`, `direct_reply`, `events`, `output`, `purge`, `rights` and
 //!   `channel` are parts of the session.
 //! - `crate::dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange.
-//! - [`AmqpState`] holds the state that all connections share. `workers::keeper` renews the leases of
-//!   delivered messages until their connection closes.
+//! - [`AmqpState`] holds the state that all connections share. `worker` registers a connection in the table
+//!   of workers, which renews the leases of its messages until it closes.
 
 mod celery;
 mod channel;

@@ -1,7 +1,7 @@
 //! Runs several servers on one shared store. Tracks which nodes are alive and which node is the owner.
 //!
 //! - `membership` and `gossip` track live servers and workers by gossip (the chitchat library).
-//!   `ClusterActor` notifies the worker registry of workers that died.
+//!   `ClusterActor` notifies the table of workers of workers that died.
 //! - `facts` and `heartbeat` define the values that each node publishes in the gossip: addresses, state,
 //!   clock and load.
 //! - `leadership_view` publishes the current owner for API requests and dashboard pages, and receives drain

@@ -14,7 +14,7 @@
 //!
 //! - [`listener`]: accepts TCP connections, limits their number and handles TLS.
 //! - [`native`], [`faktory`], [`amqp`], `http`: one module per protocol.
-//! - [`workers`]: tracks connected workers and their leases, and fetches jobs for them.
+//! - `workers`: runs the table of workers from `windlass_core::workers`.
 //! - [`dispatch`]: executes the requests of the native and HTTP ports.
 //! - [`access`]: authentication and the audit log.
 //! - `namespaces`: the catalog that the namespaces of a node share.
@@ -69,8 +69,7 @@ pub mod schedules;
 mod series;
 mod support;
 pub mod testing;
-#[cfg_attr(not(feature = "internal-docs"), doc(hidden))]
-pub mod workers;
+mod workers;
 mod workflows;
 
 use support::{counted_bytes, mailbox, poll, task};

@@ -7,7 +7,7 @@
 //! ```
 //!
 //! A session makes no decisions about jobs. It tracks the worker's credit (`fetcher`) and leases, so that one
-//! heartbeat renews all of them, and notifies the `worker_registry` when it ends.
+//! heartbeat renews all of them, and notifies the table of workers when it ends.
 //!
 //! Every buffer is bounded. Frame sizes are checked before memory is allocated, frames count in the memory
 //! for connections, requests in flight are limited, and a peer that stops reading is disconnected.

@@ -17,7 +17,7 @@
 //!    connect, and wait in the backlog.
 //! 2. The store is opened, its writer is started, and the node joins the gossip.
 //! 3. The queues and their leases are recovered.
-//! 4. The worker registry, the schedules, the dispatcher and the relays of the outboxes are started.
+//! 4. The table of workers, the schedules, the dispatcher and the relays of the outboxes are started.
 //! 5. The ports start accepting connections. The Faktory port first recovers the job reservations of the
 //!    previous run.
 //! 6. Steps 2 to 4 are repeated for each further namespace.

@@ -8,7 +8,7 @@ const NEVER: u64 = u64::MAX;
 /// dead. A worker whose gossip datagrams are blocked therefore keeps its jobs.
 const FRESH_INTERVALS: u64 = 2;
 /// An AMQP connection is closed after this many heartbeat intervals without any data.
-const AMQP_INTERVALS_MAX: u64 = 2;
+const AMQP_INTERVALS_MAX: u64 = 3;
 /// The longest silence of a Faktory process, in milliseconds. This is four usual heartbeat intervals.
 const FAKTORY_SILENCE_MS: u64 = 60_000;
 /// The heartbeat interval of most Faktory clients, in milliseconds. It is assumed until one is measured.

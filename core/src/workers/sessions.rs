@@ -85,7 +85,7 @@ impl<H: Host> Workers<H> {
             shared.emit(Effect::Close(old));
         }
         if worker.connections().next().is_none() {
-            worker.begin_anew(now, details, liveness, shared);
+            worker.take_details(now, details, liveness, shared);
         }
         if self.alive.contains(&worker.details.gossip_id) {
             worker.gossip = Gossip::Alive;
@@ -231,7 +231,7 @@ fn fits(holder: WorkerId, renewal: Renewal) -> bool {
 
 impl<H: Host> Worker<H> {
     /// Takes the state of a worker that has no other connection from its new session.
-    fn begin_anew(&mut self, now: Now, details: Details, liveness: Liveness, shared: &mut Shared<H>) {
+    fn take_details(&mut self, now: Now, details: Details, liveness: Liveness, shared: &mut Shared<H>) {
         self.describe(details, shared);
         (self.connected_at, self.stage, self.blocked_until) = (now.wall, Stage::Running, Mono(0));
         // A worker that had to reconnect keeps the rule that it has earned.

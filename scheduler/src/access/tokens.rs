@@ -1,8 +1,6 @@
 //! Lists, creates and revokes access tokens. `default` also manages the cluster tokens, which share their
 //! names and limits with its own.
 
-use std::sync::atomic::Ordering;
-
 use tokio_util::sync::CancellationToken;
 use windlass_core::access::{
     AccessTokenId, AccessTokenRecord, AccessTokenText, Caller, Role, TokenRole, check_name, encode_token,
@@ -50,7 +48,6 @@ impl Access {
             // Close all sessions that began without a token.
             state.open.cancel();
         }
-        self.inner.changes.fetch_add(1, Ordering::Release);
         // Every edit of the catalog turns authentication on in the other namespaces if that is due. The edit
         // is repeated until it succeeds, so an error must not withhold the secret of the only admin token.
         if let Some(editor) = &scope.editor
@@ -79,7 +76,6 @@ impl Access {
         editor
             .edit(move |_| Ok(vec![CatalogWrite::RequireAuthentication, CatalogWrite::Token(record.clone())]))
             .await?;
-        self.inner.changes.fetch_add(1, Ordering::Release);
         Ok(made)
     }
 
@@ -228,7 +224,6 @@ impl Access {
                 entry.ended.cancel();
             }
         }
-        self.inner.changes.fetch_add(1, Ordering::Release);
         Ok(found.view())
     }
 

@@ -34,8 +34,6 @@ const TURN_BYTES: usize = 512 * 1024;
 const CLOSE_TIMEOUT: Duration = Duration::from_secs(3);
 /// The interval of heartbeats to a blocked client that has negotiated none.
 const BLOCKED_PROBE_INTERVAL: Duration = Duration::from_secs(15);
-/// Number of missed heartbeats after which a client is considered dead.
-const MISSED_HEARTBEATS_MAX: u32 = 3;
 
 impl Serve for AmqpParts {
     const NAME: &'static str = "amqp";

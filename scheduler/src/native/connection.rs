@@ -341,12 +341,7 @@ mod tests {
     #[actix_rt::test]
     async fn connection_writes_no_further_frame_after_a_partly_written_one() {
         let (ours, mut theirs) = tokio::io::duplex(64);
-        let link = Outbound::new(
-            windlass_core::time::Mono(0),
-            PROTOCOL,
-            Arc::default(),
-            &ConnectionMemory::default().requests(),
-        );
+        let link = Outbound::new(PROTOCOL, Arc::default(), &ConnectionMemory::default().requests());
         let error = ApiError::new(ErrorCode::Busy, "x".repeat(1_000));
         link.send(&ServerFrame::Refused(error.clone()));
         actix_rt::spawn(write_all(ours, Arc::clone(&link)));
