@@ -196,6 +196,27 @@ fn blocking_fetch_still_uses_the_worker_labels_after_the_queue_is_deleted() {
     assert_eq!(queue.driver.queue().labels_of(&ANN), ["gpu"]);
 }
 
+/// A worker asks no other queue until this one has answered.
+#[test]
+fn delivery_that_waits_for_its_commit_becomes_empty_if_the_queue_is_deleted_or_stops() {
+    for is_deleted in [true, false] {
+        let mut queue = DrivenQueue::new();
+        queue.enqueue(1);
+        queue.all_durable();
+        queue.fetch(1);
+        if is_deleted {
+            queue.driver.recreate(queue.now, 2, &queue.progress);
+        } else {
+            queue.driver.stop(CommitError::Failed("no".to_owned()));
+        }
+        let sent = std::iter::from_fn(|| queue.driver.poll(queue.now)).find_map(|output| match output {
+            Output::Send(_, events) => events.into_iter().next(),
+            _ => None,
+        });
+        assert_eq!(sent, Some(WorkerEvent::Deliver { jobs: Vec::new(), drained: !is_deleted }));
+    }
+}
+
 #[test]
 fn blocking_fetch_is_cancelled_by_a_new_fetch_or_a_closed_session() {
     let endings = [
