@@ -41,8 +41,8 @@ mod wire;
 mod worker;
 
 pub(crate) use connection::{login_refusal, read_login, rejection};
+pub use service::AmqpParts;
 pub(crate) use service::open_routed;
-pub use service::{AmqpParts, open};
 pub use state::AmqpState;
 pub(crate) use state::AmqpStateParts;
 

@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use super::state::AmqpState;
 use crate::access::{Access, Audit};
-use crate::listener::{ConnectionLimit, Inbox, Listen, Listener, Reserve, ShutdownPhases};
+use crate::listener::{ConnectionLimit, Inbox, Listener, Reserve, ShutdownPhases};
 
 /// How often the room on disk and in memory is checked.
 const ROOM_CHECK_INTERVAL: Duration = Duration::from_millis(250);
@@ -33,13 +33,6 @@ impl AmqpParts {
     ) -> AmqpParts {
         AmqpParts { state, access, audit, phases, reserved_bytes: Arc::default(), reserve: None }
     }
-}
-
-/// Starts accepting connections. Must be called on the arbiter.
-pub fn open(listener: impl Listen, parts: AmqpParts) -> Listener {
-    let limit = start_tasks(&parts);
-    let phases = parts.phases.clone();
-    Listener::open(listener, parts, limit, phases)
 }
 
 /// Starts serving the AMQP connections that the node routes to this namespace. Must be called on the arbiter.

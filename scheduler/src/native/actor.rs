@@ -308,8 +308,10 @@ impl SessionActor {
             let text = format!("a connection can have {CALLS_IN_FLIGHT_MAX} requests in flight; retry later");
             return reply(Err(ApiError::new(ErrorCode::Busy, text)));
         };
-        if let Some(Err(error)) =
-            self.parts.reserve.map(|reserve| reserve.check(&self.caller, self.worker.is_some(), &body))
+        if let Some(Err(error)) = self
+            .parts
+            .reserve
+            .map(|reserve| super::reserve::check(reserve, &self.caller, self.worker.is_some(), &body))
         {
             // The client connects again, and may then find a place within the limit.
             reply(Err(error));

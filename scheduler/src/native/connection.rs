@@ -191,7 +191,7 @@ async fn read_hello(
         ConnectionEnd::Refused(error)
     })?;
     if let Some(reserve) = parts.reserve {
-        reserve.admit(&hello, &caller, &parts.access).map_err(ConnectionEnd::Refused)?;
+        super::reserve::admit(reserve, &hello, &caller, &parts.access).map_err(ConnectionEnd::Refused)?;
     }
     if hello.worker.is_some() {
         allows(&caller.grant, Operation::Fetch, None).map_err(|refused| {

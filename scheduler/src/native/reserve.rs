@@ -8,21 +8,29 @@ use super::handshake::too_many;
 use crate::access::Access;
 use crate::listener::Reserve;
 
-impl Reserve {
-    pub(super) fn admit(self, hello: &Hello, caller: &Caller, access: &Access) -> Result<(), ApiError> {
-        let manages = hello.worker.is_none() && self.admits_manager(caller, access.is_cluster_wide(caller));
-        if manages || self.admits_worker(caller, hello.worker.is_some()) {
-            Ok(())
-        } else {
-            Err(too_many(self.max))
-        }
+pub(super) fn admit(
+    reserve: Reserve,
+    hello: &Hello,
+    caller: &Caller,
+    access: &Access,
+) -> Result<(), ApiError> {
+    let manages = hello.worker.is_none() && reserve.admits_manager(caller, access.is_cluster_wide(caller));
+    if manages || reserve.admits_worker(caller, hello.worker.is_some()) {
+        Ok(())
+    } else {
+        Err(too_many(reserve.max))
     }
+}
 
-    pub(super) fn check(self, caller: &Caller, takes_jobs: bool, request: &Request) -> Result<(), ApiError> {
-        match Operation::of(request).need() {
-            Need::Known | Need::Look | Need::Read | Need::Steer | Need::Review | Need::Manage => Ok(()),
-            _ if self.admits_worker(caller, takes_jobs) => Ok(()),
-            _ => Err(too_many(self.max)),
-        }
+pub(super) fn check(
+    reserve: Reserve,
+    caller: &Caller,
+    takes_jobs: bool,
+    request: &Request,
+) -> Result<(), ApiError> {
+    match Operation::of(request).need() {
+        Need::Known | Need::Look | Need::Read | Need::Steer | Need::Review | Need::Manage => Ok(()),
+        _ if reserve.admits_worker(caller, takes_jobs) => Ok(()),
+        _ => Err(too_many(reserve.max)),
     }
 }

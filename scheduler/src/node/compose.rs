@@ -23,7 +23,7 @@ use super::descriptors::ConnectionShares;
 use super::ports::advertised_addresses;
 use super::table::RESPONSE_TIMEOUT;
 use super::{NodeConfig, StartError, quota};
-use crate::access::{Access, Audit, ConfiguredTokens};
+use crate::access::{Access, Audit};
 use crate::alerts::Alerts;
 use crate::amqp::{self, AmqpParts, AmqpState, AmqpStateParts};
 use crate::clock::Clock;
@@ -330,7 +330,7 @@ pub(super) fn guards(
     writer: &StoreWriter,
 ) -> Result<(Access, Audit), StartError> {
     let (clock, rng) = (config.clock.clone(), config.rng.clone());
-    let access = Access::recover_in(scope, writer.clone(), clock.clone(), rng, ConfiguredTokens::of(config))?;
+    let access = Access::recover_in(scope, writer.clone(), clock.clone(), rng, config.tokens())?;
     config.check_exposure(access.is_closed())?;
     Ok((access, Audit::recover(writer.clone(), clock)?))
 }

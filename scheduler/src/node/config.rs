@@ -248,15 +248,12 @@ impl NodeConfig {
         }
         Ok(())
     }
-}
 
-impl ConfiguredTokens {
-    /// Returns the tokens in a node's settings.
-    pub(crate) fn of(config: &NodeConfig) -> ConfiguredTokens {
+    pub(super) fn tokens(&self) -> ConfiguredTokens {
         ConfiguredTokens {
-            admin: config.admin_token.clone(),
-            own: config.own_token.clone(),
-            admits_anyone: config.insecure_bind,
+            admin: self.admin_token.clone(),
+            own: self.own_token.clone(),
+            admits_anyone: self.insecure_bind,
         }
     }
 }

@@ -8,7 +8,6 @@ use futures_util::future::join_all;
 use super::StartError;
 use super::host::Host;
 use super::router::ConnectionRouter;
-use crate::access::ConfiguredTokens;
 use crate::http::{self, HttpPort, HttpServer};
 use crate::listener::{ConnectionLimit, Listener, ShutdownPhases};
 use crate::proxy::Protocol;
@@ -42,7 +41,7 @@ impl Front {
             let router = ConnectionRouter {
                 protocol,
                 table: host.table.clone(),
-                configured: ConfiguredTokens::of(&host.config),
+                configured: host.config.tokens(),
                 limit: Arc::clone(limit),
                 closing: phases.closing.clone(),
                 log_limiter: Arc::default(),
