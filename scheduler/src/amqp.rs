@@ -12,28 +12,16 @@
 //! - [`routing`](crate::routing) manages exchanges, bindings and declared queues. `crate::definitions` parses
 //!   the arguments of their declarations, and applies policies.
 //! - `connection` does the socket I/O, `handshake` authenticates clients, and `session` handles frames.
-//!   `execute`, `publishing`, `consuming`, `direct_reply`, `events`, `output`, `purge`, `rights` and
-//!   `channel` are parts of the session.
 //! - `crate::dead_letter` publishes expired, rejected and dropped messages to their dead-letter exchange.
 //! - [`AmqpState`] holds the state that all connections share. `worker` registers a connection in the table
 //!   of workers, which renews the leases of its messages until it closes.
 
-mod celery;
-mod channel;
 mod connection;
-mod consuming;
 mod delivered_tasks;
-mod direct_reply;
 mod error;
-mod events;
-mod execute;
 pub mod fuzz;
 mod handshake;
-mod output;
-mod publishing;
-mod purge;
 mod reply_addresses;
-mod rights;
 mod service;
 mod session;
 mod state;

@@ -10,12 +10,12 @@ use windlass_core::access::{Attempt, Denial};
 use windlass_core::requests::ApiError;
 
 use super::error::{AmqpError, ReplyCode};
-use super::events::SessionEvents;
 use super::handshake::{self, HandshakeError, greet};
-use super::output::writable;
-use super::publishing::publish::BUSY_RETRY;
-use super::purge::purged;
 use super::service::AmqpParts;
+use super::session::events::SessionEvents;
+use super::session::output::writable;
+use super::session::publishing::publish::BUSY_RETRY;
+use super::session::purge::purged;
 use super::session::{AmqpSession, Flow};
 use super::wire::frame::{HEARTBEAT, next_frame, put_frame};
 use super::wire::method::Method;

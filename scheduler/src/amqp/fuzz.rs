@@ -9,11 +9,12 @@ use windlass_core::requests::{Declaration, Declared};
 use windlass_core::routing::{DeadLetterTarget, QueueSettings, Topology, TopologyLimits};
 use windlass_core::time::Timestamp;
 
-use super::consuming::streams;
+use super::handshake;
+use super::session::celery;
+use super::session::consuming::streams;
 use super::wire::FieldTable;
 use super::wire::frame::{METHOD, next_frame};
 use super::wire::method::Method;
-use super::{celery, handshake};
 use crate::dead_letter;
 use crate::definitions::import;
 use crate::message::{Message, Properties};

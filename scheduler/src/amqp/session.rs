@@ -1,6 +1,17 @@
 //! The state of an open AMQP connection. The session handles incoming frames, deliveries and publish results,
 //! and appends its output to `out`.
 
+pub(crate) mod celery;
+mod channel;
+pub(crate) mod consuming;
+mod direct_reply;
+pub(crate) mod events;
+mod execute;
+pub(crate) mod output;
+pub(crate) mod publishing;
+pub(crate) mod purge;
+mod rights;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::pin::Pin;
 use std::sync::Arc;
@@ -11,22 +22,22 @@ use windlass_core::access::Caller;
 use windlass_core::limits;
 use windlass_core::requests::ApiError;
 
-use super::channel::Channel;
-use super::consuming::consume::Consumer;
-use super::consuming::hung::HungChannels;
-use super::consuming::settle::{EndedDeliveries, Unacked};
-use super::consuming::streams::{StreamConsumer, StreamEvent, StreamReads};
 use super::error::{AmqpError, ReplyCode};
-use super::events::SessionEvents;
 use super::handshake::{Negotiated, login_error};
-use super::output::{LargeBody, OutputMemory};
-use super::publishing::progress::HeldMessage;
-use super::publishing::publish::Publishes;
-use super::publishing::reservations::Reservations;
-use super::publishing::transaction::Commit;
-use super::purge::Purge;
 use super::reply_addresses::{Reply, ReplyTo};
 use super::service::AmqpParts;
+use super::session::channel::Channel;
+use super::session::consuming::consume::Consumer;
+use super::session::consuming::hung::HungChannels;
+use super::session::consuming::settle::{EndedDeliveries, Unacked};
+use super::session::consuming::streams::{StreamConsumer, StreamEvent, StreamReads};
+use super::session::events::SessionEvents;
+use super::session::output::{LargeBody, OutputMemory};
+use super::session::publishing::progress::HeldMessage;
+use super::session::publishing::publish::Publishes;
+use super::session::publishing::reservations::Reservations;
+use super::session::publishing::transaction::Commit;
+use super::session::purge::Purge;
 use super::state::AmqpState;
 use super::wire::frame::{
     BODY, Frame, HEADER, HEARTBEAT, METHOD, announced_size, is_publish, looks_into_queue, read_header,
@@ -455,7 +466,7 @@ mod tests {
     use super::*;
     use crate::access::ConfiguredTokens;
     use crate::amqp::AmqpStateParts;
-    use crate::amqp::consuming::consume::Consume;
+    use crate::amqp::session::consuming::consume::Consume;
     use crate::clock::Clock;
     use crate::listener::ShutdownPhases;
     use crate::rng::Rng;

@@ -7,7 +7,7 @@ use crate::amqp::error::{AmqpError, ReplyCode};
 use crate::message::put_short_text;
 
 /// Reads arguments in order.
-pub(in crate::amqp) struct ArgumentReader {
+pub(crate) struct ArgumentReader {
     bytes: Bytes,
     /// AMQP packs consecutive boolean arguments into one octet. This field holds the unread bits of that
     /// octet and how many there are.
@@ -15,7 +15,7 @@ pub(in crate::amqp) struct ArgumentReader {
 }
 
 impl ArgumentReader {
-    pub(in crate::amqp) fn new(bytes: Bytes) -> ArgumentReader {
+    pub(crate) fn new(bytes: Bytes) -> ArgumentReader {
         ArgumentReader { bytes, bits: (0, 0) }
     }
 
@@ -44,14 +44,14 @@ impl ArgumentReader {
 }
 
 /// Writes arguments in order.
-pub(in crate::amqp) struct ArgumentWriter<'a> {
+pub(crate) struct ArgumentWriter<'a> {
     out: &'a mut BytesMut,
     /// The number of bits that are used in the last octet.
     bits: u8,
 }
 
 impl<'a> ArgumentWriter<'a> {
-    pub(in crate::amqp) fn new(out: &'a mut BytesMut) -> ArgumentWriter<'a> {
+    pub(crate) fn new(out: &'a mut BytesMut) -> ArgumentWriter<'a> {
         ArgumentWriter { out, bits: 0 }
     }
 
@@ -67,7 +67,7 @@ impl<'a> ArgumentWriter<'a> {
 }
 
 /// A type that can be an argument of an AMQP method.
-pub(in crate::amqp) trait Argument: Sized {
+pub(crate) trait Argument: Sized {
     fn read(from: &mut ArgumentReader) -> Result<Self, AmqpError>;
     fn write(&self, to: &mut ArgumentWriter<'_>);
 }

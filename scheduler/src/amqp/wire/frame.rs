@@ -6,13 +6,13 @@ use bytes::{BufMut, Bytes, BytesMut};
 use crate::amqp::error::{AmqpError, ReplyCode};
 
 /// Frame types.
-pub(in crate::amqp) const METHOD: u8 = 1;
-pub(in crate::amqp) const HEADER: u8 = 2;
-pub(in crate::amqp) const BODY: u8 = 3;
-pub(in crate::amqp) const HEARTBEAT: u8 = 8;
+pub(crate) const METHOD: u8 = 1;
+pub(crate) const HEADER: u8 = 2;
+pub(crate) const BODY: u8 = 3;
+pub(crate) const HEARTBEAT: u8 = 8;
 
 /// The size of a frame without its payload, in bytes.
-pub(in crate::amqp) const OVERHEAD: usize = 8;
+pub(crate) const OVERHEAD: usize = 8;
 const HEAD: usize = 7;
 const END: u8 = 0xce;
 /// The id of the `basic` class, the only class whose methods carry content.
@@ -22,10 +22,10 @@ const RESERVED: usize = 64 * 1024;
 
 /// A received frame.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub(in crate::amqp) struct Frame {
-    pub(in crate::amqp) kind: u8,
-    pub(in crate::amqp) channel: u16,
-    pub(in crate::amqp) payload: Bytes,
+pub(crate) struct Frame {
+    pub(crate) kind: u8,
+    pub(crate) channel: u16,
+    pub(crate) payload: Bytes,
 }
 
 /// Removes the next frame from `buffer` and returns it, or returns `None` if the frame is incomplete.
@@ -33,10 +33,7 @@ pub(in crate::amqp) struct Frame {
 /// # Errors
 /// Returns `FRAME_ERROR` if the end octet is wrong or the payload exceeds `bytes_max`. The size is checked
 /// before memory is allocated.
-pub(in crate::amqp) fn next_frame(
-    buffer: &mut BytesMut,
-    bytes_max: usize,
-) -> Result<Option<Frame>, AmqpError> {
+pub(crate) fn next_frame(buffer: &mut BytesMut, bytes_max: usize) -> Result<Option<Frame>, AmqpError> {
     let Some(&[kind, c1, c0, s3, s2, s1, s0]) = buffer.first_chunk::<HEAD>() else { return Ok(None) };
     let size = u32::from_be_bytes([s3, s2, s1, s0]) as usize;
     let refuse = |text: String| Err(AmqpError::connection(ReplyCode::FRAME_ERROR, text));
@@ -57,24 +54,24 @@ pub(in crate::amqp) fn next_frame(
 }
 
 /// Whether the next frame begins a publish.
-pub(in crate::amqp) fn is_publish(buffer: &[u8]) -> bool {
+pub(crate) fn is_publish(buffer: &[u8]) -> bool {
     const PUBLISH: [u8; 4] = [0, 60, 0, 40];
     buffer.first() == Some(&METHOD) && buffer.get(HEAD..HEAD + PUBLISH.len()) == Some(&PUBLISH)
 }
 
 /// Returns a copy of the next frame's payload, if it is complete.
-pub(in crate::amqp) fn peek_payload(buffer: &[u8]) -> Option<Bytes> {
+pub(crate) fn peek_payload(buffer: &[u8]) -> Option<Bytes> {
     let size = u32::from_be_bytes(buffer.get(3..HEAD)?.try_into().ok()?);
     buffer.get(HEAD..)?.get(..size as usize).map(Bytes::copy_from_slice)
 }
 
 /// Whether the next frame is `basic.ack`, `basic.reject` or `basic.nack`.
-pub(in crate::amqp) fn is_settlement(buffer: &[u8]) -> bool {
+pub(crate) fn is_settlement(buffer: &[u8]) -> bool {
     buffer.first() == Some(&METHOD) && matches!(buffer.get(HEAD..), Some([0, 60, 0, 80 | 90 | 120, ..]))
 }
 
 /// Returns the announced body size if the next frame is a content header.
-pub(in crate::amqp) fn announced_size(buffer: &[u8]) -> Option<u64> {
+pub(crate) fn announced_size(buffer: &[u8]) -> Option<u64> {
     if buffer.first() != Some(&HEADER) {
         return None;
     }
@@ -84,19 +81,14 @@ pub(in crate::amqp) fn announced_size(buffer: &[u8]) -> Option<u64> {
 
 /// Whether the next frame is a method whose result depends on which messages a queue contains, such as
 /// `basic.get`.
-pub(in crate::amqp) fn looks_into_queue(buffer: &[u8]) -> bool {
+pub(crate) fn looks_into_queue(buffer: &[u8]) -> bool {
     // The ids below are those of `queue.declare`, `queue.purge`, `queue.delete` and `basic.get`.
     let id = buffer.get(HEAD..HEAD + 4);
     buffer.first() == Some(&METHOD) && matches!(id, Some([0, 50, 0, 10 | 30 | 40] | [0, 60, 0, 70]))
 }
 
 /// Appends a frame; `write` appends its payload.
-pub(in crate::amqp) fn put_frame(
-    out: &mut BytesMut,
-    kind: u8,
-    channel: u16,
-    write: impl FnOnce(&mut BytesMut),
-) {
+pub(crate) fn put_frame(out: &mut BytesMut, kind: u8, channel: u16, write: impl FnOnce(&mut BytesMut)) {
     out.put_u8(kind);
     out.put_u16(channel);
     let size_at = out.len();
@@ -110,7 +102,7 @@ pub(in crate::amqp) fn put_frame(
 
 /// Appends the content header and body frames of a message. `properties` holds the encoded property flags and
 /// values.
-pub(in crate::amqp) fn put_content(
+pub(crate) fn put_content(
     out: &mut BytesMut,
     channel: u16,
     properties: &[u8],
@@ -121,7 +113,7 @@ pub(in crate::amqp) fn put_content(
     put_body(out, channel, body, frame_bytes_max);
 }
 
-pub(in crate::amqp) fn put_content_header(out: &mut BytesMut, channel: u16, properties: &[u8], size: usize) {
+pub(crate) fn put_content_header(out: &mut BytesMut, channel: u16, properties: &[u8], size: usize) {
     put_frame(out, HEADER, channel, |out| {
         out.put_u16(BASIC);
         out.put_u16(0);
@@ -130,14 +122,14 @@ pub(in crate::amqp) fn put_content_header(out: &mut BytesMut, channel: u16, prop
     });
 }
 
-pub(in crate::amqp) fn put_body(out: &mut BytesMut, channel: u16, body: &[u8], frame_bytes_max: usize) {
+pub(crate) fn put_body(out: &mut BytesMut, channel: u16, body: &[u8], frame_bytes_max: usize) {
     for part in body.chunks(frame_bytes_max - OVERHEAD) {
         put_frame(out, BODY, channel, |out| out.extend_from_slice(part));
     }
 }
 
 /// Parses a content header into the body size and the encoded properties.
-pub(in crate::amqp) fn read_header(payload: &Bytes) -> Result<(u64, Bytes), AmqpError> {
+pub(crate) fn read_header(payload: &Bytes) -> Result<(u64, Bytes), AmqpError> {
     let broken = || AmqpError::connection(ReplyCode::SYNTAX_ERROR, "a content header is truncated");
     let head: [u8; 12] = *payload.first_chunk().ok_or_else(broken)?;
     if u16::from_be_bytes([head[0], head[1]]) != BASIC {

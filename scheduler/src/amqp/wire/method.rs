@@ -11,7 +11,7 @@ macro_rules! methods {
     ($($class:literal $id:literal $name:ident { $($argument:ident: $kind:ty),* })*) => {
         /// A method with its arguments.
         #[derive(Debug, Clone, PartialEq, Eq)]
-        pub(in crate::amqp) enum Method {
+        pub(crate) enum Method {
             $($name { $($argument: $kind),* },)*
         }
 
@@ -20,7 +20,7 @@ macro_rules! methods {
             ///
             /// # Errors
             /// Returns `SYNTAX_ERROR` for malformed arguments and `NOT_IMPLEMENTED` for an unknown method.
-            pub(in crate::amqp) fn read(payload: Bytes) -> Result<Method, AmqpError> {
+            pub(crate) fn read(payload: Bytes) -> Result<Method, AmqpError> {
                 let mut from = ArgumentReader::new(payload);
                 match (u16::read(&mut from)?, u16::read(&mut from)?) {
                     $(($class, $id) => Ok(Method::$name { $($argument: Argument::read(&mut from)?),* }),)*
@@ -32,7 +32,7 @@ macro_rules! methods {
             }
 
             /// Returns the class id and the method id.
-            pub(in crate::amqp) fn id(&self) -> (u16, u16) {
+            pub(crate) fn id(&self) -> (u16, u16) {
                 match self { $(Method::$name { .. } => ($class, $id),)* }
             }
 
@@ -110,7 +110,7 @@ methods! {
 
 impl Method {
     /// Appends the method's frame.
-    pub(in crate::amqp) fn put(&self, out: &mut BytesMut, channel: u16) {
+    pub(crate) fn put(&self, out: &mut BytesMut, channel: u16) {
         let (class, id) = self.id();
         put_frame(out, METHOD, channel, |out| {
             let mut to = ArgumentWriter::new(out);
@@ -123,16 +123,16 @@ impl Method {
 
 /// The arguments of `basic.deliver`. It is sent for every message, so it borrows the strings that a
 /// [`Method`] would copy.
-pub(in crate::amqp) struct Deliver<'a> {
-    pub(in crate::amqp) tag: &'a str,
-    pub(in crate::amqp) delivery: u64,
-    pub(in crate::amqp) redelivered: bool,
-    pub(in crate::amqp) exchange: &'a str,
-    pub(in crate::amqp) routing_key: &'a str,
+pub(crate) struct Deliver<'a> {
+    pub(crate) tag: &'a str,
+    pub(crate) delivery: u64,
+    pub(crate) redelivered: bool,
+    pub(crate) exchange: &'a str,
+    pub(crate) routing_key: &'a str,
 }
 
 /// Appends a `basic.deliver` frame.
-pub(in crate::amqp) fn put_deliver(out: &mut BytesMut, channel: u16, deliver: Deliver<'_>) {
+pub(crate) fn put_deliver(out: &mut BytesMut, channel: u16, deliver: Deliver<'_>) {
     let Deliver { tag, delivery, redelivered, exchange, routing_key } = deliver;
     const ID: (u16, u16) = (60, 60);
     put_frame(out, METHOD, channel, |out| {

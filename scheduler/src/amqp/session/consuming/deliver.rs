@@ -10,8 +10,8 @@ use windlass_core::routing::{DeclaredOptions, DelayedRetry};
 use windlass_core::time::Timestamp;
 
 use super::settle::{Settlement, Unacked};
-use crate::amqp::celery::task_id;
 use crate::amqp::session::AmqpSession;
+use crate::amqp::session::celery::task_id;
 use crate::amqp::wire::frame::{HEARTBEAT, OVERHEAD, put_frame};
 use crate::amqp::wire::method::{Deliver, put_deliver};
 use crate::amqp::wire::{FieldTable, FieldTableBuilder};
@@ -22,7 +22,7 @@ use crate::routing::QueueSettings;
 /// Deliveries are added to the output buffer only while it holds fewer bytes than this. The value is well
 /// below the size at which the connection stops reading, so acknowledgements are still read during a stream
 /// of small deliveries.
-pub(in crate::amqp) const DELIVERY_BUFFER_BYTES: usize = 128 * 1024;
+pub(crate) const DELIVERY_BUFFER_BYTES: usize = 128 * 1024;
 /// The size of a content header frame without its properties.
 const CONTENT_HEADER_BYTES: usize = OVERHEAD + 12;
 /// The header in which a quorum queue reports how many times a message was requeued.
@@ -133,7 +133,7 @@ fn with_number(properties: &[u8], name: &str, number: i64) -> Vec<u8> {
 
 impl AmqpSession {
     /// Copies waiting deliveries to the buffer while it has room.
-    pub(in crate::amqp) fn deliver(&mut self) {
+    pub(crate) fn deliver(&mut self) {
         let mut needs_heartbeat = false;
         while self.out.len() < DELIVERY_BUFFER_BYTES
             && !self.consumers.is_empty()
@@ -224,7 +224,7 @@ impl AmqpSession {
 
     /// Records that `bytes` bytes were written to the socket. A `no_ack` message is completed once its last
     /// byte is written.
-    pub(in crate::amqp) fn wrote_from_buffer(&mut self, bytes: usize) {
+    pub(crate) fn wrote_from_buffer(&mut self, bytes: usize) {
         self.out.advance(bytes);
         self.written += bytes as u64;
         // The message whose large body follows is not complete yet.

@@ -28,7 +28,7 @@ use crate::task;
 pub(super) const OFFSET: &str = "x-stream-offset";
 
 /// An event from a stream consumer to its connection.
-pub(in crate::amqp) enum StreamEvent {
+pub(crate) enum StreamEvent {
     /// The stream has a new message for the consumer.
     Arrived(ConsumerId),
     /// The consumer's read of a page has finished.
@@ -40,17 +40,17 @@ pub(in crate::amqp) enum StreamEvent {
 /// The reads of a connection. Its consumers take turns, and hold no messages in between, so the connection
 /// needs memory for one page however many consumers it has.
 #[derive(Default)]
-pub(in crate::amqp) struct StreamReads {
+pub(crate) struct StreamReads {
     reading: Option<AbortOnDropHandle<()>>,
     /// The consumer that has read last.
     last: Option<ConsumerId>,
-    pub(in crate::amqp) page: Option<LargePage>,
+    pub(crate) page: Option<LargePage>,
     /// Whether the rest of that page cannot be read again, so that the connection must be closed.
-    pub(in crate::amqp) is_lost: bool,
+    pub(crate) is_lost: bool,
 }
 
 /// A consumer of a stream.
-pub(in crate::amqp) struct StreamConsumer {
+pub(crate) struct StreamConsumer {
     channel: u16,
     tag: Arc<str>,
     name: QueueName,
@@ -61,12 +61,12 @@ pub(in crate::amqp) struct StreamConsumer {
     waiting: Option<AbortOnDropHandle<()>>,
     listed: ConnectedReader,
     /// Cancelled when the stream is deleted.
-    pub(in crate::amqp) deleted: CancellationToken,
+    pub(crate) deleted: CancellationToken,
     _permit: OwnedSemaphorePermit,
 }
 
 /// Reads where a consumer starts.
-pub(in crate::amqp) fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError> {
+pub(crate) fn start_of(arguments: &FieldTable) -> Result<StreamStart, AmqpError> {
     if let Some(time) = arguments.time(OFFSET) {
         return Ok(StreamStart::Time(time));
     }
@@ -86,11 +86,7 @@ pub(in crate::amqp) fn start_of(arguments: &FieldTable) -> Result<StreamStart, A
 
 impl AmqpSession {
     /// Returns the stream that a method names, or `None` if the name is not that of a stream.
-    pub(in crate::amqp) fn named_stream(
-        &mut self,
-        channel: u16,
-        name: &str,
-    ) -> Result<Option<QueueName>, AmqpError> {
+    pub(crate) fn named_stream(&mut self, channel: u16, name: &str) -> Result<Option<QueueName>, AmqpError> {
         let name = self.resolve_name(channel, name)?;
         if self.state.router().with_table(|table| table.stream(&name).is_none()) {
             return Ok(None);
@@ -99,7 +95,7 @@ impl AmqpSession {
     }
 
     /// Refuses a method that takes messages away, if it names a stream.
-    pub(in crate::amqp) fn refuse_for_stream(
+    pub(crate) fn refuse_for_stream(
         &mut self,
         channel: u16,
         name: &str,
@@ -222,7 +218,7 @@ impl AmqpSession {
         self.stream_reads.reading = Some(self.spawn_for_stream(read));
     }
 
-    pub(in crate::amqp) async fn stream_event(&mut self, event: StreamEvent) {
+    pub(crate) async fn stream_event(&mut self, event: StreamEvent) {
         let (id, page) = match event {
             StreamEvent::Arrived(id) => {
                 self.stream_consumers.entry(id).and_modify(|it| it.waiting = None);
@@ -293,7 +289,7 @@ impl AmqpSession {
     }
 
     /// Stops a consumer of a stream, if `id` is one. Its deliveries can still be acknowledged.
-    pub(in crate::amqp) async fn stop_stream_consumer(&mut self, id: ConsumerId) {
+    pub(crate) async fn stop_stream_consumer(&mut self, id: ConsumerId) {
         let Some(consumer) = self.stream_consumers.remove(&id) else { return };
         if let Some(channel) = self.channels.get_mut(&consumer.channel) {
             channel.consumers.remove(&consumer.tag);
@@ -304,7 +300,7 @@ impl AmqpSession {
     }
 
     /// Cancels the consumers whose streams were deleted.
-    pub(in crate::amqp) async fn cancel_lost_streams(&mut self) {
+    pub(crate) async fn cancel_lost_streams(&mut self) {
         let lost = self.stream_consumers.iter().filter(|(_, consumer)| consumer.deleted.is_cancelled());
         let lost: Vec<_> =
             lost.map(|(id, consumer)| (*id, consumer.channel, consumer.tag.to_string())).collect();

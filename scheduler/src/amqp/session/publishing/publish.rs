@@ -20,12 +20,13 @@ use windlass_core::time::Timestamp;
 use windlass_core::unique::OnConflict;
 
 use super::transaction::Uncommitted;
-use crate::amqp::direct_reply::DirectReply;
 use crate::amqp::error::{AmqpError, ReplyCode, refused};
 use crate::amqp::session::AmqpSession;
+use crate::amqp::session::celery;
+use crate::amqp::session::direct_reply::DirectReply;
 use crate::amqp::wire::frame::put_content;
 use crate::amqp::wire::method::Method;
-use crate::amqp::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX, celery};
+use crate::amqp::{PUBLISH_BYTES_MAX, PUBLISHES_IN_FLIGHT_MAX};
 use crate::counted_bytes::CountedBytes;
 use crate::dead_letter::{Death, Letter, TOO_LONG, route};
 use crate::dropped::DropReason;
@@ -40,7 +41,7 @@ const BATCH_BYTES_MAX: usize = 1024 * 1024;
 /// A batch is also sent once its copies have this many bytes, because a quota admits it as a whole.
 const BATCH_COPIES_BYTES_MAX: usize = 8 * 1024 * 1024;
 /// Delay before a publish that was blocked by back-pressure is retried.
-pub(in crate::amqp) const BUSY_RETRY: Duration = Duration::from_millis(20);
+pub(crate) const BUSY_RETRY: Duration = Duration::from_millis(20);
 /// Approximate memory for one queue's copy of a message, in bytes. The copies share the body and headers.
 pub(super) const COPY_BYTES: usize = 512;
 /// Maximum number of dead letters that one published message may cause when several full queues refuse it.
@@ -49,7 +50,7 @@ const LETTERS_MAX: usize = 1_024;
 
 /// Identifies who must be notified when a published message has been stored or refused.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-pub(in crate::amqp) enum Publisher {
+pub(crate) enum Publisher {
     /// `follows_delivery` says that the connection had an unacknowledged delivery, which the message may
     /// replace.
     Unconfirmed { follows_delivery: bool },
@@ -64,7 +65,7 @@ pub(in crate::amqp) enum Publisher {
 type Addressed = (JobSpec, Vec<CopyFor>, Vec<StreamNo>, Vec<Permit>);
 
 /// The result of a batch of publishes.
-pub(in crate::amqp) struct Stored {
+pub(crate) struct Stored {
     publishes: Vec<u64>,
     is_stored: bool,
 }
@@ -87,7 +88,7 @@ struct PendingPublishes {
 }
 
 /// Tracks the messages that a connection has published and that have not been stored yet.
-pub(in crate::amqp) struct Publishes {
+pub(crate) struct Publishes {
     router: Router,
     order: PublishOrder,
     /// Batches of messages with a single destination, by queue. To preserve the publish order, either this or
@@ -108,10 +109,7 @@ pub(in crate::amqp) struct Publishes {
 
 impl Publishes {
     /// Creates an empty set of publishes. `in_flight` counts the uncommitted bytes of all connections.
-    pub(in crate::amqp) fn new(
-        router: Router,
-        in_flight: Arc<AtomicUsize>,
-    ) -> (Publishes, mpsc::Receiver<Stored>) {
+    pub(crate) fn new(router: Router, in_flight: Arc<AtomicUsize>) -> (Publishes, mpsc::Receiver<Stored>) {
         // The result channel is large enough that it can never fill up, because it holds at most one result
         // per pending publish. Pending publishes can exceed `PUBLISHES_IN_FLIGHT_MAX` only by the dead
         // letters of the last message, or by one transaction of at most `PUBLISHES_IN_FLIGHT_MAX` messages.
@@ -133,7 +131,7 @@ impl Publishes {
     }
 
     /// Returns whether the in-flight limits allow another publish.
-    pub(in crate::amqp) fn has_room(&self) -> bool {
+    pub(crate) fn has_room(&self) -> bool {
         let has_byte_room = self.in_flight.load(Ordering::Relaxed) < PUBLISH_BYTES_MAX;
         has_byte_room && self.open.len() < PUBLISHES_IN_FLIGHT_MAX
     }
@@ -141,12 +139,12 @@ impl Publishes {
     /// Returns whether any multi-queue message is still in flight. If so, a request that is sent to a queue
     /// now could arrive before that message. The session is woken by the commit result once the message has
     /// reached its queues.
-    pub(in crate::amqp) fn can_be_overtaken(&self) -> bool {
+    pub(crate) fn can_be_overtaken(&self) -> bool {
         !self.shared.publishes.is_empty() || self.order.has_transfers()
     }
 
     /// Returns whether this connection has published messages of a sort that the lack of room blocks.
-    pub(in crate::amqp) fn would_be_blocked(&self) -> bool {
+    pub(crate) fn would_be_blocked(&self) -> bool {
         self.had_new_work || self.count > 0 && !self.admits_progress()
     }
 
@@ -156,7 +154,7 @@ impl Publishes {
     }
 
     /// Returns whether a message of this connection waits because the store has no room.
-    pub(in crate::amqp) fn is_blocked(&self) -> bool {
+    pub(crate) fn is_blocked(&self) -> bool {
         !self.open.is_empty() && self.router.room() != Room::Ample
     }
 
@@ -205,7 +203,7 @@ impl Publishes {
     }
 
     /// Sends all pending batches to their queues.
-    pub(in crate::amqp) fn flush(&mut self) {
+    pub(crate) fn flush(&mut self) {
         self.bytes = 0;
         let shared = Some(std::mem::take(&mut self.shared)).filter(|shared| !shared.publishes.is_empty());
         for PendingPublishes { messages, permits, publishes, has_new_work } in
@@ -238,10 +236,7 @@ impl Publishes {
 
     /// Removes the publishes of a finished batch from the pending set. Returns the publisher of each message
     /// and whether the message was stored.
-    pub(in crate::amqp) fn settle(
-        &mut self,
-        Stored { publishes, is_stored }: Stored,
-    ) -> Vec<(Publisher, bool)> {
+    pub(crate) fn settle(&mut self, Stored { publishes, is_stored }: Stored) -> Vec<(Publisher, bool)> {
         let settled = publishes.iter().filter_map(|publish| self.open.remove(publish));
         settled.map(|open| (open.publisher, is_stored && !open.is_refused)).collect()
     }
@@ -249,7 +244,7 @@ impl Publishes {
 
 /// The state of a channel's publisher confirms.
 #[derive(Debug, Default)]
-pub(in crate::amqp) struct Confirms {
+pub(crate) struct Confirms {
     /// The number of messages published on the channel since it entered confirm mode.
     count: u64,
     open: BTreeSet<u64>,
@@ -263,12 +258,12 @@ impl Confirms {
         self.count
     }
 
-    pub(in crate::amqp) fn published(&self) -> u64 {
+    pub(crate) fn published(&self) -> u64 {
         self.count
     }
 
     /// Returns whether a publish up to this sequence number has not been confirmed or refused yet.
-    pub(in crate::amqp) fn awaits_up_to(&self, number: u64) -> bool {
+    pub(crate) fn awaits_up_to(&self, number: u64) -> bool {
         self.open.first().is_some_and(|first| *first <= number)
     }
 
@@ -286,7 +281,7 @@ impl Confirms {
 }
 
 /// A message and the queues that it goes to.
-pub(in crate::amqp) struct Routed {
+pub(crate) struct Routed {
     message: Message,
     job: JobSpec,
     copies: Vec<CopyFor>,
@@ -303,7 +298,7 @@ pub(in crate::amqp) struct Routed {
 
 impl Routed {
     /// Creates the copies of a message that enters its queues at `now`.
-    pub(in crate::amqp) fn new(
+    pub(crate) fn new(
         message: Message,
         job: MessageJob,
         targets: Targets,
@@ -332,7 +327,7 @@ fn letter_bytes(letter: &Letter) -> usize {
 impl AmqpSession {
     /// Routes and publishes a fully received message. With `may_wait`, one that would expire while it is
     /// blocked is [held](super::progress::HeldMessage) instead.
-    pub(in crate::amqp) fn publish(
+    pub(crate) fn publish(
         &mut self,
         number: u16,
         mut message: Message,
@@ -456,7 +451,7 @@ impl AmqpSession {
         Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text))
     }
 
-    pub(in crate::amqp) fn count_dropped(&self, reason: DropReason, message: &Message, cause: impl Display) {
+    pub(crate) fn count_dropped(&self, reason: DropReason, message: &Message, cause: impl Display) {
         let Message { exchange, routing_key, .. } = message;
         let detail = format_args!("exchange '{exchange}', routing key '{routing_key}': {cause}");
         self.state.router().dropped().record(reason, 1, detail);
@@ -495,7 +490,7 @@ impl AmqpSession {
     }
 
     /// Sends a routed message to its queues. A channel in confirm mode gets exactly one confirm for it.
-    pub(in crate::amqp) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
+    pub(crate) fn send(&mut self, number: u16, routed: Routed, publisher: Publisher) {
         let Routed { message, job, copies, streams, permits, refused_by, letters, is_progress } = routed;
         let is_accepted = !copies.is_empty() || !streams.is_empty();
         let count = letters.len();
@@ -531,7 +526,7 @@ impl AmqpSession {
     }
 
     /// Handles the result of a batch of publishes.
-    pub(in crate::amqp) fn stored(&mut self, stored: Stored) {
+    pub(crate) fn stored(&mut self, stored: Stored) {
         let settled = self.publishes.settle(stored);
         self.notify_publishers(settled);
     }

@@ -5,27 +5,27 @@ use tokio::task::JoinHandle;
 use windlass_core::access::Operation;
 use windlass_core::requests::ApiError;
 
-use super::error::{AmqpError, refused};
-use super::session::AmqpSession;
-use super::wire::method::Method;
+use super::AmqpSession;
+use crate::amqp::error::{AmqpError, refused};
+use crate::amqp::wire::method::Method;
 use crate::queue::stopping;
 use crate::task;
 
 /// A purge in progress. It runs to completion even if its connection closes.
-pub(super) struct Purge {
+pub(crate) struct Purge {
     channel: u16,
     no_wait: bool,
     task: JoinHandle<Result<u64, ApiError>>,
 }
 
 /// Waits for the purge and returns the number of deleted messages. Never resolves if `purge` is `None`.
-pub(super) async fn purged(purge: &mut Option<Purge>) -> Result<u64, ApiError> {
+pub(crate) async fn purged(purge: &mut Option<Purge>) -> Result<u64, ApiError> {
     let Some(purge) = purge else { return std::future::pending().await };
     (&mut purge.task).await.unwrap_or_else(|_| Err(stopping()))
 }
 
 impl AmqpSession {
-    pub(super) fn begin_purge(&mut self, channel: u16, queue: &str, no_wait: bool) -> Result<(), AmqpError> {
+    pub(crate) fn begin_purge(&mut self, channel: u16, queue: &str, no_wait: bool) -> Result<(), AmqpError> {
         self.refuse_for_stream(channel, queue, "queue.purge")?;
         let queue = self.named_queue(channel, queue)?;
         self.allow_on_queue(Operation::RemoveQueue, queue.name())?;
@@ -42,7 +42,7 @@ impl AmqpSession {
     }
 
     /// Sends the result of [`purged`] to the client. Returns an error if the connection must be closed.
-    pub(super) async fn end_purge(&mut self, purged: Result<u64, ApiError>) -> Result<(), AmqpError> {
+    pub(crate) async fn end_purge(&mut self, purged: Result<u64, ApiError>) -> Result<(), AmqpError> {
         let Some(Purge { channel, no_wait, .. }) = self.purge.take() else { return Ok(()) };
         match purged.map_err(refused) {
             Ok(_) if no_wait => {}

@@ -20,7 +20,7 @@ use crate::routing::{MessageFacts, Targets};
 
 /// A blocked message with a time to live. That time must not begin before the message can enter its queues,
 /// so it is routed again once there is room. No frames are handled until then.
-pub(in crate::amqp) struct HeldMessage {
+pub(crate) struct HeldMessage {
     channel: u16,
     message: Message,
     _bytes: CountedBytes,
@@ -39,7 +39,7 @@ fn carries_replies(exchange: &str) -> bool {
 
 impl AmqpSession {
     /// Returns whether a message is progress, and notifies the client if the message is blocked.
-    pub(in crate::amqp) fn note_progress(&mut self, message: &Message, targets: &Targets) -> bool {
+    pub(crate) fn note_progress(&mut self, message: &Message, targets: &Targets) -> bool {
         let is_reply = is_reply(&message.exchange, targets);
         let is_progress = self.publishes.admits_progress() && (is_reply || self.may_forward());
         if !is_reply {
@@ -61,7 +61,7 @@ impl AmqpSession {
     }
 
     /// Publishes the held message if there is room, or in any case if its client has gone.
-    pub(in crate::amqp) async fn release_held_message(&mut self, is_gone: bool) {
+    pub(crate) async fn release_held_message(&mut self, is_gone: bool) {
         let held = self.held_message.take_if(|_| is_gone || !*self.state.inner.is_full.borrow());
         if let Some(HeldMessage { channel, message, .. }) = held
             && let Err(error) = self.publish(channel, message, false)
@@ -88,7 +88,7 @@ impl AmqpSession {
 
     /// Returns whether the next frame begins a message that would be blocked, while blocked messages already
     /// hold half of the memory for publishes. The other half is for progress.
-    pub(in crate::amqp) fn would_crowd_out_progress(&self, next: &[u8]) -> bool {
+    pub(crate) fn would_crowd_out_progress(&self, next: &[u8]) -> bool {
         let is_crowded = self.state.inner.publish_bytes.load(Ordering::Relaxed) >= PUBLISH_BYTES_MAX / 2;
         if !is_crowded || !is_publish(next) || !*self.state.inner.is_full.borrow() {
             return false;
@@ -105,7 +105,7 @@ impl AmqpSession {
     /// Returns whether the next frame settles a delivery while a message that may replace it waits for space.
     /// Without confirms, the client assumes that this message is stored, so a restart would lose both the
     /// message and the settled delivery.
-    pub(in crate::amqp) fn settles_too_early(&self, next: &[u8]) -> bool {
+    pub(crate) fn settles_too_early(&self, next: &[u8]) -> bool {
         is_settlement(next) && *self.state.inner.is_full.borrow() && self.publishes.has_unconfirmed_forward()
     }
 }

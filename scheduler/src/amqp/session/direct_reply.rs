@@ -8,19 +8,19 @@ use bytes::{BufMut, BytesMut};
 use windlass_core::access::Operation;
 use windlass_core::job::amqp;
 
+use super::AmqpSession;
 use super::channel::Channel;
-use super::error::{AmqpError, ReplyCode};
 use super::publishing::publish::Confirms;
-use super::reply_addresses::{REPLY_TO, Reply, ReplyTo};
-use super::session::AmqpSession;
-use super::wire::frame::put_content;
-use super::wire::method::Method;
+use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::reply_addresses::{REPLY_TO, Reply, ReplyTo};
+use crate::amqp::wire::frame::put_content;
+use crate::amqp::wire::method::Method;
 use crate::dropped::DropReason;
 use crate::message::Message;
 
 /// The result of passing on a message that has no queue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(super) enum DirectReply {
+pub(crate) enum DirectReply {
     Sent,
     /// The caller has too many unread replies.
     Refused,
@@ -30,7 +30,7 @@ pub(super) enum DirectReply {
 
 impl Channel {
     /// Replaces `amq.rabbitmq.reply-to` in the message's `reply-to` with this channel's reply address.
-    pub(super) fn address_replies(&self, message: &mut Message) -> Result<(), AmqpError> {
+    pub(crate) fn address_replies(&self, message: &mut Message) -> Result<(), AmqpError> {
         let properties = &message.properties;
         let Some(at) = reply_to(properties).filter(|at| properties[at.clone()] == *REPLY_TO.as_bytes())
         else {
@@ -59,7 +59,7 @@ fn reply_to(properties: &[u8]) -> Option<Range<usize>> {
 
 impl AmqpSession {
     /// Starts a consumer of direct replies on a channel.
-    pub(super) fn consume_replies(&mut self, number: u16, tag: &str, no_ack: bool) -> Result<(), AmqpError> {
+    pub(crate) fn consume_replies(&mut self, number: u16, tag: &str, no_ack: bool) -> Result<(), AmqpError> {
         self.allow(Operation::Enqueue, None)?;
         let refuse = |text: &str| Err(AmqpError::channel(ReplyCode::PRECONDITION_FAILED, text));
         if !no_ack {
@@ -76,7 +76,7 @@ impl AmqpSession {
     }
 
     /// Passes on a message that has no queue if it is a direct reply. Otherwise counts it as dropped.
-    pub(super) fn reply_or_drop(&mut self, message: &Message) -> DirectReply {
+    pub(crate) fn reply_or_drop(&mut self, message: &Message) -> DirectReply {
         let address = self.state.inner.reply_addresses.get(&message.routing_key);
         let Some((to, channel)) = address.filter(|_| message.exchange.is_empty()) else {
             self.count_dropped(DropReason::Unroutable, message, "no queue matches");
@@ -96,7 +96,7 @@ impl AmqpSession {
 
     /// Delivers a direct reply after the confirms that its channel is waiting for. A request reaches its
     /// consumer before it is durable, and some clients expect no reply before the confirm.
-    pub(super) fn reply(&mut self, reply: Reply) {
+    pub(crate) fn reply(&mut self, reply: Reply) {
         self.reply_to.keep_up();
         let confirms = self.channels.get(&reply.channel).and_then(|channel| channel.confirms.as_ref());
         self.held_replies.push_back((confirms.map_or(0, Confirms::published), reply));
@@ -104,7 +104,7 @@ impl AmqpSession {
     }
 
     /// Delivers the replies that no longer wait for a confirm. Blocked messages may never get one.
-    pub(super) fn release_replies(&mut self) {
+    pub(crate) fn release_replies(&mut self) {
         while let Some((published, reply)) = self.held_replies.pop_front() {
             let confirms = self.channels.get(&reply.channel).and_then(|channel| channel.confirms.as_ref());
             if confirms.is_some_and(|it| it.awaits_up_to(published)) && !*self.state.inner.is_full.borrow() {

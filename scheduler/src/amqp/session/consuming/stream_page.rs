@@ -45,7 +45,7 @@ impl Recipient {
 }
 
 /// A page that counts for the memory budget. It is kept beside the output buffer, so that it can be released.
-pub(in crate::amqp) struct LargePage {
+pub(crate) struct LargePage {
     /// The number of bytes of the output buffer that are written before the page, since the connection began.
     place: u64,
     recipient: Recipient,
@@ -82,14 +82,14 @@ impl LargePage {
         })
     }
 
-    pub(in crate::amqp) fn is_released(&self) -> bool {
+    pub(crate) fn is_released(&self) -> bool {
         self.unsent.missing().is_some()
     }
 }
 
 impl StreamReads {
     /// Returns the next bytes for the socket. `out` is the output buffer, of which `written` bytes have gone.
-    pub(in crate::amqp) fn writable<'a>(&'a self, out: &'a [u8], written: u64) -> &'a [u8] {
+    pub(crate) fn writable<'a>(&'a self, out: &'a [u8], written: u64) -> &'a [u8] {
         match &self.page {
             Some(page) if page.place == written => page.unsent.bytes(),
             Some(page) => &out[..(page.place - written) as usize],
@@ -100,7 +100,7 @@ impl StreamReads {
 
 impl AmqpSession {
     /// Records that some of the [writable](StreamReads::writable) bytes were written.
-    pub(in crate::amqp) fn wrote_from_page(&mut self, bytes: usize) {
+    pub(crate) fn wrote_from_page(&mut self, bytes: usize) {
         let Some(page) = self.stream_reads.page.as_mut().filter(|page| page.place == self.written) else {
             return self.wrote_from_buffer(bytes);
         };
@@ -112,12 +112,12 @@ impl AmqpSession {
     }
 
     /// Returns the time for [`end_turn`](AmqpSession::end_turn), if the connection holds a large page.
-    pub(in crate::amqp) fn turn_ends_at(&self) -> Option<Instant> {
+    pub(crate) fn turn_ends_at(&self) -> Option<Instant> {
         self.stream_reads.page.as_ref()?.memory.as_ref().map(|(_, at)| *at)
     }
 
     /// Releases the page if other readers need its memory, and otherwise starts another turn.
-    pub(in crate::amqp) fn end_turn(&mut self) {
+    pub(crate) fn end_turn(&mut self) {
         let Some(page) = &mut self.stream_reads.page else { return };
         if self.state.router().lacks_page_memory() {
             page.unsent.release();
@@ -129,7 +129,7 @@ impl AmqpSession {
 
     /// Moves the page into the output buffer for the last write, and returns its memory. Returns `None` if a
     /// frame is incomplete, so that nothing more can be sent.
-    pub(in crate::amqp) fn gather_output(&mut self) -> Option<PageMemory> {
+    pub(crate) fn gather_output(&mut self) -> Option<PageMemory> {
         let Some(page) = self.stream_reads.page.take() else { return Some(PageMemory::default()) };
         if page.is_released() {
             return None;

@@ -5,23 +5,23 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::ApiError;
 use windlass_core::routing::{Change, Requester};
 
-use super::error::{AmqpError, ReplyCode, refused};
-use super::session::AmqpSession;
+use super::AmqpSession;
 use crate::access::rights;
+use crate::amqp::error::{AmqpError, ReplyCode, refused};
 use crate::queue::QueueHandle;
 use crate::routing::{RoutingChanged, RoutingError};
 
-pub(super) fn queue_name(text: &str) -> Result<QueueName, AmqpError> {
+pub(crate) fn queue_name(text: &str) -> Result<QueueName, AmqpError> {
     QueueName::new(text).map_err(|error| AmqpError::invalid(error.0))
 }
 
 impl AmqpSession {
-    pub(super) fn requester(&self) -> Requester<'_> {
+    pub(crate) fn requester(&self) -> Requester<'_> {
         Requester::of(&self.caller, Some(self.connection))
     }
 
     /// Checks the caller's role, and its queue patterns if a queue is given.
-    pub(super) fn allow(&self, operation: Operation, queue: Option<&QueueName>) -> Result<(), AmqpError> {
+    pub(crate) fn allow(&self, operation: Operation, queue: Option<&QueueName>) -> Result<(), AmqpError> {
         let on = || queue.map(ToString::to_string).unwrap_or_default();
         rights::check_queues(&self.caller, operation, queue).map_err(|error| {
             rights::refused(&self.access, &self.caller, operation, &on(), &error);
@@ -31,14 +31,14 @@ impl AmqpSession {
 
     /// Checks whether the caller may perform an operation on a queue, taking into account the caller's rights
     /// to its own temporary queues.
-    pub(super) fn allow_on_queue(&self, operation: Operation, queue: &QueueName) -> Result<(), AmqpError> {
+    pub(crate) fn allow_on_queue(&self, operation: Operation, queue: &QueueName) -> Result<(), AmqpError> {
         let checked =
             self.state.router().with_table(|table| table.check_queue(self.requester(), operation, queue));
         checked.map_err(|error| self.refusal(error))
     }
 
     /// Checks whether the caller may publish a message to `exchange`, which routes it to `queues`.
-    pub(super) fn allow_publish<'a>(
+    pub(crate) fn allow_publish<'a>(
         &self,
         exchange: &str,
         queues: impl IntoIterator<Item = &'a QueueName>,
@@ -53,12 +53,12 @@ impl AmqpSession {
     }
 
     /// Checks whether the caller may consume from a queue.
-    pub(super) fn allow_consume(&self, queue: &QueueHandle) -> Result<(), AmqpError> {
+    pub(crate) fn allow_consume(&self, queue: &QueueHandle) -> Result<(), AmqpError> {
         self.allow_on_queue(Operation::Fetch, queue.name())
     }
 
     /// Converts a routing error into an AMQP error, and logs it if the caller lacked a permission.
-    pub(super) fn refusal(&self, error: RoutingError) -> AmqpError {
+    pub(crate) fn refusal(&self, error: RoutingError) -> AmqpError {
         if let RoutingError::Denied { operation, on, .. } = &error {
             rights::refused(&self.access, &self.caller, *operation, on, &ApiError::from(error.clone()));
         }
@@ -67,7 +67,7 @@ impl AmqpSession {
 
     /// Changes the topology and audits the change, as the other ports do. `target` describes the changed
     /// object for the audit log.
-    pub(super) async fn change(
+    pub(crate) async fn change(
         &self,
         change: Change,
         target: impl FnOnce() -> String,
@@ -85,7 +85,7 @@ impl AmqpSession {
     }
 
     /// Parses the queue name in a method. An empty name refers to the queue that the channel declared last.
-    pub(super) fn resolve_name(&mut self, channel: u16, name: &str) -> Result<QueueName, AmqpError> {
+    pub(crate) fn resolve_name(&mut self, channel: u16, name: &str) -> Result<QueueName, AmqpError> {
         match (name, self.channel(channel)?.last_queue.as_str()) {
             ("", "") => Err(AmqpError::channel(ReplyCode::NOT_FOUND, "no previously declared queue")),
             ("", name) | (name, _) => queue_name(name),
@@ -93,7 +93,7 @@ impl AmqpSession {
     }
 
     /// Looks up the queue that a method names. Fails if it does not exist.
-    pub(super) fn named_queue(&mut self, channel: u16, name: &str) -> Result<QueueHandle, AmqpError> {
+    pub(crate) fn named_queue(&mut self, channel: u16, name: &str) -> Result<QueueHandle, AmqpError> {
         let name = self.resolve_name(channel, name)?;
         self.state.router().find_queue(self.requester(), &name).map_err(|error| self.refusal(error))
     }

@@ -14,8 +14,8 @@ use windlass_core::time::Mono;
 use windlass_core::wire::{Token, Verdict};
 
 use super::deliver::DeliveryRules;
-use crate::amqp::channel::Channel;
 use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::session::channel::Channel;
 use crate::amqp::session::{AmqpSession, not_open};
 use crate::dead_letter::TOO_MANY_DELIVERIES;
 use crate::dropped::DropReason;
@@ -25,7 +25,7 @@ use crate::queue::{Op, QueueHandle, next_request};
 
 /// How a client settles a delivery.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(in crate::amqp) enum Settlement {
+pub(crate) enum Settlement {
     Acknowledged,
     /// The message returns to its position in the queue, unless it has reached the delivery limit.
     Requeued,
@@ -41,26 +41,26 @@ pub(in crate::amqp) enum Settlement {
 
 /// The deliveries that one acknowledgement or rejection refers to.
 #[derive(Clone, Copy)]
-pub(in crate::amqp) enum Tags {
+pub(crate) enum Tags {
     One(u64),
     /// All deliveries up to and including this tag. The tag 0 means all deliveries of the channel.
     UpTo(u64),
 }
 
 impl Tags {
-    pub(in crate::amqp) fn new(delivery: u64, multiple: bool) -> Tags {
+    pub(crate) fn new(delivery: u64, multiple: bool) -> Tags {
         if multiple { Tags::UpTo(delivery) } else { Tags::One(delivery) }
     }
 }
 
 /// A delivered message that has not been settled.
-pub(in crate::amqp) struct Unacked {
-    pub(in crate::amqp) consumer: ConsumerId,
+pub(crate) struct Unacked {
+    pub(crate) consumer: ConsumerId,
     queue: QueueHandle,
-    pub(in crate::amqp) id: JobId,
-    pub(in crate::amqp) token: Token,
+    pub(crate) id: JobId,
+    pub(crate) token: Token,
     /// The size of the message's job, in bytes.
-    pub(in crate::amqp) bytes: u64,
+    pub(crate) bytes: u64,
     /// Whether the message is kept as a dead job if the consumer rejects it. Applications reject messages
     /// routinely, so a rejected message is kept only if it has a dead-letter exchange.
     is_kept: bool,
@@ -72,7 +72,7 @@ pub(in crate::amqp) struct Unacked {
     retry: Option<(DelayedRetry, u64)>,
     /// The queue's `x-consumer-timeout`, and when it ends for this delivery.
     pub(super) timeout_ms: Option<u64>,
-    pub(in crate::amqp) deadline: Option<Mono>,
+    pub(crate) deadline: Option<Mono>,
 }
 
 impl Unacked {
@@ -128,17 +128,17 @@ type Outcome = (JobId, Token, Verdict);
 
 /// Settled deliveries that have not been reported to their queues yet. They are reported in batches.
 #[derive(Default)]
-pub(in crate::amqp) struct EndedDeliveries {
+pub(crate) struct EndedDeliveries {
     outcomes: BTreeMap<QueueNo, (QueueHandle, Vec<Outcome>)>,
     released: BTreeMap<ConsumerId, Length>,
     /// The channels whose prefetch limits may now allow more deliveries, identified by [`Channel::opened`].
-    pub(in crate::amqp) channels: BTreeSet<u64>,
+    pub(crate) channels: BTreeSet<u64>,
     /// Whether bytes were released, so that the connection's byte limits may allow more deliveries.
     pub(super) frees_bytes: bool,
 }
 
 impl EndedDeliveries {
-    pub(in crate::amqp) fn push(&mut self, message: Unacked, how: Settlement) {
+    pub(crate) fn push(&mut self, message: Unacked, how: Settlement) {
         let outcome = (message.id, message.token, message.verdict(how));
         let released = self.released.entry(message.consumer).or_default();
         *released = *released + Length { jobs: 1, bytes: message.bytes };
@@ -153,12 +153,7 @@ impl EndedDeliveries {
 
 impl AmqpSession {
     /// Settles deliveries. In a transaction, this takes effect at the commit.
-    pub(in crate::amqp) fn settle(
-        &mut self,
-        number: u16,
-        settled: Tags,
-        how: Settlement,
-    ) -> Result<(), AmqpError> {
+    pub(crate) fn settle(&mut self, number: u16, settled: Tags, how: Settlement) -> Result<(), AmqpError> {
         let (Tags::One(delivery) | Tags::UpTo(delivery)) = settled;
         let multiple = matches!(settled, Tags::UpTo(_));
         let unknown = || {
@@ -186,7 +181,7 @@ impl AmqpSession {
     }
 
     /// Requeues all messages that the client has not acknowledged or rejected.
-    pub(in crate::amqp) fn recover(&mut self, number: u16) -> Result<(), AmqpError> {
+    pub(crate) fn recover(&mut self, number: u16) -> Result<(), AmqpError> {
         let tags = self.unacked(number, 0..=u64::MAX)?;
         self.end_deliveries(number, tags.into_iter().map(|tag| (tag, Settlement::Requeued))).map(drop)
     }
@@ -204,7 +199,7 @@ impl AmqpSession {
 
     /// Settles the deliveries with the given tags, and returns how many existed. The next
     /// [flush](AmqpSession::flush) reports them.
-    pub(in crate::amqp) fn end_deliveries(
+    pub(crate) fn end_deliveries(
         &mut self,
         number: u16,
         settled: impl IntoIterator<Item = (u64, Settlement)>,
@@ -230,7 +225,7 @@ impl AmqpSession {
     }
 
     /// Reports the settled deliveries to their queues, and wakes the consumers that have credit again.
-    pub(in crate::amqp) fn report_ended(&mut self) {
+    pub(crate) fn report_ended(&mut self) {
         if self.ended.channels.is_empty() && !self.ended.frees_bytes {
             return;
         }
@@ -256,7 +251,7 @@ impl AmqpSession {
     }
 
     /// Ends the consumers without counting their deliveries or deleting their auto-delete queues.
-    pub(in crate::amqp) fn interrupt(&mut self) {
+    pub(crate) fn interrupt(&mut self) {
         self.flush();
         for id in self.consumers.keys().copied().collect::<Vec<_>>() {
             if let Some(consumer) = self.stop_consumer(id).filter(|it| !it.deleted.is_cancelled()) {
@@ -273,7 +268,7 @@ impl AmqpSession {
 
     /// Returns the messages of a channel that the server is about to close. They are not the cause, so only
     /// the delivery with the tag `failed` counts for the delivery limit.
-    pub(in crate::amqp) fn return_uncounted(&mut self, number: u16, failed: Option<u64>) {
+    pub(crate) fn return_uncounted(&mut self, number: u16, failed: Option<u64>) {
         // A publish after the report would make a queue deliver the messages to this channel again.
         self.flush();
         let Some(channel) = self.channels.get_mut(&number) else { return };
@@ -295,7 +290,7 @@ impl AmqpSession {
 
     /// Requeues the messages of closed channels without counting an attempt, and stops deliveries to these
     /// channels.
-    pub(in crate::amqp) fn return_messages(&mut self, channels: &mut [Channel]) {
+    pub(crate) fn return_messages(&mut self, channels: &mut [Channel]) {
         let is_stopping = self.state.consumers().table().keeps_leases();
         self.unacked_count -= channels.iter().map(|channel| channel.unacked.len()).sum::<usize>();
         for channel in channels.iter_mut().filter(|_| !is_stopping) {

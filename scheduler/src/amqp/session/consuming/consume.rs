@@ -27,42 +27,38 @@ use crate::queue::QueueHandle;
 use crate::queue::consumers::{Acknowledgement, ConsumerId, ConsumerOptions, QueueOps};
 
 /// A consumer of a queue.
-pub(in crate::amqp) struct Consumer {
+pub(crate) struct Consumer {
     /// The number of the consumer's channel.
-    pub(in crate::amqp) channel: u16,
-    pub(in crate::amqp) tag: Arc<str>,
-    pub(in crate::amqp) queue: QueueHandle,
-    pub(in crate::amqp) no_ack: bool,
+    pub(crate) channel: u16,
+    pub(crate) tag: Arc<str>,
+    pub(crate) queue: QueueHandle,
+    pub(crate) no_ack: bool,
     pub(super) rules: DeliveryRules,
     /// Cancelled when the consumer's queue is deleted.
-    pub(in crate::amqp) deleted: CancellationToken,
+    pub(crate) deleted: CancellationToken,
 }
 
 /// The fields of `basic.consume`.
 #[derive(Default)]
-pub(in crate::amqp) struct Consume {
-    pub(in crate::amqp) queue: String,
-    pub(in crate::amqp) tag: String,
-    pub(in crate::amqp) no_local: bool,
-    pub(in crate::amqp) no_ack: bool,
-    pub(in crate::amqp) exclusive: bool,
-    pub(in crate::amqp) no_wait: bool,
-    pub(in crate::amqp) arguments: FieldTable,
+pub(crate) struct Consume {
+    pub(crate) queue: String,
+    pub(crate) tag: String,
+    pub(crate) no_local: bool,
+    pub(crate) no_ack: bool,
+    pub(crate) exclusive: bool,
+    pub(crate) no_wait: bool,
+    pub(crate) arguments: FieldTable,
 }
 
 /// Returns the number of ready messages in a queue, including those that are still being published.
-pub(in crate::amqp) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
+pub(crate) async fn ready(queue: &QueueHandle) -> Result<u32, AmqpError> {
     let counts = queue.read(Queue::snapshot).await.map_err(refused)?.counts;
     let ready = counts.get(&JobState::Ready).copied().unwrap_or(0);
     Ok(u32::try_from(ready + queue.figures().published.load(Ordering::Relaxed)).unwrap_or(u32::MAX))
 }
 
 impl AmqpSession {
-    pub(in crate::amqp) async fn consume(
-        &mut self,
-        number: u16,
-        mut request: Consume,
-    ) -> Result<(), AmqpError> {
+    pub(crate) async fn consume(&mut self, number: u16, mut request: Consume) -> Result<(), AmqpError> {
         let (queue, tag) = (std::mem::take(&mut request.queue), std::mem::take(&mut request.tag));
         let Consume { no_ack, exclusive, no_wait, .. } = request;
         let stream = self.named_stream(number, &queue)?;
@@ -156,7 +152,7 @@ impl AmqpSession {
         Ok(ConsumerId { connection: self.connection, channel, serial: self.last_serial })
     }
 
-    pub(in crate::amqp) async fn cancel(&mut self, number: u16, tag: &str) -> Result<(), AmqpError> {
+    pub(crate) async fn cancel(&mut self, number: u16, tag: &str) -> Result<(), AmqpError> {
         let channel = self.channel(number)?;
         channel.reply_consumer.take_if(|consumer| consumer.tag == tag);
         let Some(id) = channel.consumers.get(tag).copied() else { return Ok(()) };
@@ -189,7 +185,7 @@ impl AmqpSession {
     /// Unregisters a consumer from the router. This is skipped if its queue was deleted, because that removed
     /// the consumer already and a new queue may have the same name. A stop must not delete auto-delete
     /// queues.
-    pub(in crate::amqp) async fn unregister_consumer(&self, consumer: &Consumer) {
+    pub(crate) async fn unregister_consumer(&self, consumer: &Consumer) {
         let is_stopping = self.state.consumers().table().keeps_leases();
         if !consumer.deleted.is_cancelled() && !is_stopping {
             self.state.router().unregister_consumer(consumer.queue.name()).await;
@@ -197,7 +193,7 @@ impl AmqpSession {
     }
 
     /// Cancels the consumers whose queues were deleted.
-    pub(in crate::amqp) fn cancel_lost(&mut self) {
+    pub(crate) fn cancel_lost(&mut self) {
         let lost = self.consumers.iter().filter(|(_, consumer)| consumer.deleted.is_cancelled());
         for id in lost.map(|(id, _)| *id).collect::<Vec<_>>() {
             if let Some(Consumer { channel, tag, .. }) = self.stop_consumer(id)
@@ -208,7 +204,7 @@ impl AmqpSession {
         }
     }
 
-    pub(in crate::amqp) fn set_prefetch(
+    pub(crate) fn set_prefetch(
         &mut self,
         number: u16,
         bytes: u32,
@@ -239,12 +235,7 @@ impl AmqpSession {
         Ok(())
     }
 
-    pub(in crate::amqp) async fn get(
-        &mut self,
-        number: u16,
-        queue: &str,
-        no_ack: bool,
-    ) -> Result<(), AmqpError> {
+    pub(crate) async fn get(&mut self, number: u16, queue: &str, no_ack: bool) -> Result<(), AmqpError> {
         self.refuse_for_stream(number, queue, "basic.get")?;
         let queue = self.named_queue(number, queue)?;
         self.allow_consume(&queue)?;

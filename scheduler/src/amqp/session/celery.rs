@@ -16,11 +16,11 @@ use windlass_core::queue::Command;
 use windlass_core::requests::json::without_lone_surrogates;
 use windlass_core::time::Timestamp;
 
-use super::delivered_tasks::Task;
-use super::session::AmqpSession;
-use super::state::AmqpState;
-use super::wire::FieldTable;
+use super::AmqpSession;
 use crate::access::rights::check_queues;
+use crate::amqp::delivered_tasks::Task;
+use crate::amqp::state::AmqpState;
+use crate::amqp::wire::FieldTable;
 use crate::message::{Message, Properties};
 use crate::mutex::lock;
 use crate::queue::{Op, QueueHandle, next_request};
@@ -37,14 +37,14 @@ const ACK_WAIT: Duration = Duration::from_secs(60);
 const TASK_ID_BYTES_MAX: usize = 255;
 
 /// Whether a message is an event of Celery, which is published even if nobody consumes it.
-pub(super) fn is_event(message: &Message) -> bool {
+pub(crate) fn is_event(message: &Message) -> bool {
     [EVENTS, "worker."].iter().any(|start| message.routing_key.starts_with(start))
         && message.properties.windows(HOST_HEADER.len()).any(|it| it == HOST_HEADER)
 }
 
 /// The fields of a Celery event that the server uses.
 #[derive(Deserialize)]
-pub(super) struct Event {
+pub(crate) struct Event {
     #[serde(rename = "type")]
     kind: String,
     uuid: Option<String>,
@@ -53,7 +53,7 @@ pub(super) struct Event {
 }
 
 /// Parses the body of an event message, which has one event or a list of events.
-pub(super) fn events_in(body: &[u8]) -> Vec<Event> {
+pub(crate) fn events_in(body: &[u8]) -> Vec<Event> {
     // Python writes the bytes of an undecodable file name as lone surrogates.
     let body = without_lone_surrogates(body);
     let parse = |json: &[u8]| serde_json::from_slice(json).ok();
@@ -64,13 +64,13 @@ pub(super) fn events_in(body: &[u8]) -> Vec<Event> {
 }
 
 /// Returns the id of a Celery task, or `None` if the headers belong to another message.
-pub(super) fn task_id(headers: &FieldTable) -> Option<&str> {
+pub(crate) fn task_id(headers: &FieldTable) -> Option<&str> {
     headers.text("task").and(headers.text("id"))
 }
 
 impl AmqpState {
     /// Remembers a delivered message if it is a Celery task. `properties` are its AMQP properties.
-    pub(super) fn remember_task(
+    pub(crate) fn remember_task(
         &self,
         queue: &QueueName,
         job: &Arc<Job>,
@@ -90,7 +90,7 @@ impl AmqpState {
 
 impl AmqpSession {
     /// Processes a published message if it has Celery events. The message is routed as usual in any case.
-    pub(super) fn watch_celery_events(&self, message: &Message, now: Timestamp) {
+    pub(crate) fn watch_celery_events(&self, message: &Message, now: Timestamp) {
         let Some(tasks) = self.state.inner.celery_tasks.get() else { return };
         if !message.routing_key.starts_with(EVENTS) || lock(tasks).is_empty() {
             return;

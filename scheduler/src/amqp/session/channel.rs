@@ -8,59 +8,59 @@ use windlass_core::connection_memory::Held;
 use windlass_core::limits;
 
 use super::consuming::settle::Unacked;
-use super::error::{AmqpError, ReplyCode};
 use super::publishing::publish::Confirms;
 use super::publishing::transaction::Transaction;
-use super::reply_addresses::ReplyConsumer;
+use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::reply_addresses::ReplyConsumer;
 use crate::message::Message;
 use crate::queue::consumers::ConsumerId;
 
 /// A published message whose frames have not all been received yet.
-pub(super) struct Arriving {
-    pub(super) message: Message,
+pub(crate) struct Arriving {
+    pub(crate) message: Message,
     /// The announced body size in bytes, or `None` until the content header is received.
-    pub(super) bytes: Option<usize>,
-    pub(super) body: BytesMut,
+    pub(crate) bytes: Option<usize>,
+    pub(crate) body: BytesMut,
     /// Counts the announced size until the message is complete.
-    pub(super) counted: Option<Held>,
+    pub(crate) counted: Option<Held>,
 }
 
 /// An open channel.
 #[derive(Default)]
-pub(super) struct Channel {
+pub(crate) struct Channel {
     /// Identifies this channel within its connection. Unlike the channel number, it is never reused.
-    pub(super) opened: u64,
+    pub(crate) opened: u64,
     /// The channel's consumers, by consumer tag.
-    pub(super) consumers: BTreeMap<Arc<str>, ConsumerId>,
+    pub(crate) consumers: BTreeMap<Arc<str>, ConsumerId>,
     /// The delivery tag of the most recent delivery on this channel.
-    pub(super) deliveries: u64,
+    pub(crate) deliveries: u64,
     /// The unacknowledged messages, by delivery tag.
-    pub(super) unacked: BTreeMap<u64, Unacked>,
+    pub(crate) unacked: BTreeMap<u64, Unacked>,
     /// The consumer of each unacknowledged message of a stream, by delivery tag.
-    pub(super) unacked_of_streams: BTreeMap<u64, ConsumerId>,
+    pub(crate) unacked_of_streams: BTreeMap<u64, ConsumerId>,
     /// The prefetch limit for each consumer that is started from now on.
-    pub(super) consumer_prefetch: u16,
+    pub(crate) consumer_prefetch: u16,
     /// The same for consumers of streams. It is also set if the client's limits are treated as channel-wide.
-    pub(super) stream_prefetch: u16,
+    pub(crate) stream_prefetch: u16,
     /// The prefetch limit for all consumers of the channel together.
-    pub(super) channel_prefetch: u16,
+    pub(crate) channel_prefetch: u16,
     /// Whether that limit is shared only if the channel turns out to receive Celery tasks.
-    pub(super) may_be_celery: bool,
-    pub(super) confirms: Option<Confirms>,
-    pub(super) transaction: Option<Transaction>,
+    pub(crate) may_be_celery: bool,
+    pub(crate) confirms: Option<Confirms>,
+    pub(crate) transaction: Option<Transaction>,
     /// The channel's consumer of direct replies, if it has one.
-    pub(super) reply_consumer: Option<ReplyConsumer>,
-    pub(super) arriving: Option<Arriving>,
+    pub(crate) reply_consumer: Option<ReplyConsumer>,
+    pub(crate) arriving: Option<Arriving>,
     /// The queue that was declared last. An empty queue name in a method refers to it.
-    pub(super) last_queue: String,
+    pub(crate) last_queue: String,
     /// Whether the server has sent `channel.close`. Frames are then ignored until the client confirms the
     /// close.
-    pub(super) is_closing: bool,
+    pub(crate) is_closing: bool,
 }
 
 impl Channel {
     /// Handles a content header. Returns the message if it is complete.
-    pub(super) fn header(&mut self, size: u64, properties: Bytes) -> Result<Option<Arriving>, AmqpError> {
+    pub(crate) fn header(&mut self, size: u64, properties: Bytes) -> Result<Option<Arriving>, AmqpError> {
         let Some(arriving) = self.arriving.as_mut().filter(|arriving| arriving.bytes.is_none()) else {
             return Err(out_of_order());
         };
@@ -76,7 +76,7 @@ impl Channel {
     }
 
     /// Handles a body frame. Returns the message if it is complete.
-    pub(super) fn body(&mut self, part: &Bytes) -> Result<Option<Arriving>, AmqpError> {
+    pub(crate) fn body(&mut self, part: &Bytes) -> Result<Option<Arriving>, AmqpError> {
         let Some(arriving) = &mut self.arriving else { return Err(out_of_order()) };
         let Some(size) = arriving.bytes else { return Err(out_of_order()) };
         arriving.body.extend_from_slice(part);

@@ -24,9 +24,9 @@ use windlass_core::store::Room;
 use windlass_core::time::Timestamp;
 
 use super::publish::{COPY_BYTES, Publisher, Routed, Stored};
-use crate::amqp::consuming::settle::Settlement;
 use crate::amqp::error::{AmqpError, ReplyCode, refused};
 use crate::amqp::session::AmqpSession;
+use crate::amqp::session::consuming::settle::Settlement;
 use crate::amqp::wire::method::Method;
 use crate::amqp::{PUBLISHES_IN_FLIGHT_MAX, TRANSACTION_BYTES_MAX, TRANSACTIONS_BYTES_MAX};
 use crate::counted_bytes::CountedBytes;
@@ -38,7 +38,7 @@ use crate::routing::Targets;
 const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// A message of an open transaction.
-pub(in crate::amqp) struct Uncommitted {
+pub(crate) struct Uncommitted {
     message: Message,
     job: MessageJob,
     /// The queues and streams that the message was routed to.
@@ -48,7 +48,7 @@ pub(in crate::amqp) struct Uncommitted {
 }
 
 impl Uncommitted {
-    pub(in crate::amqp) fn new(
+    pub(crate) fn new(
         mut message: Message,
         job: MessageJob,
         targets: &Targets,
@@ -65,14 +65,14 @@ impl Uncommitted {
 
 /// The publishes and settlements of an open transaction.
 #[derive(Default)]
-pub(in crate::amqp) struct Transaction {
+pub(crate) struct Transaction {
     publishes: Vec<(Uncommitted, CountedBytes)>,
     /// The size of the bodies and properties as the client sent them, in bytes.
     bytes: usize,
     /// The approximate memory of the messages and their copies, in bytes.
     memory_bytes: usize,
     /// The pending settlements, by delivery tag.
-    pub(in crate::amqp) settled: BTreeMap<u64, Settlement>,
+    pub(crate) settled: BTreeMap<u64, Settlement>,
 }
 
 impl Transaction {
@@ -107,7 +107,7 @@ impl Transaction {
 }
 
 /// A commit whose messages are not all durable yet.
-pub(in crate::amqp) struct Commit {
+pub(crate) struct Commit {
     channel: u16,
     /// The messages, while they wait for room in the store.
     unsent: Vec<(Uncommitted, CountedBytes)>,
@@ -123,7 +123,7 @@ fn not_selected() -> AmqpError {
 
 impl AmqpSession {
     /// Puts a channel into confirm mode.
-    pub(in crate::amqp) fn select_confirms(&mut self, number: u16) -> Result<(), AmqpError> {
+    pub(crate) fn select_confirms(&mut self, number: u16) -> Result<(), AmqpError> {
         let channel = self.channel(number)?;
         if channel.transaction.is_some() {
             let text = "cannot switch from tx to confirm mode";
@@ -134,7 +134,7 @@ impl AmqpSession {
     }
 
     /// Puts a channel into transaction mode.
-    pub(in crate::amqp) fn select_transactions(&mut self, number: u16) -> Result<Method, AmqpError> {
+    pub(crate) fn select_transactions(&mut self, number: u16) -> Result<Method, AmqpError> {
         let channel = self.channel(number)?;
         if channel.confirms.is_some() {
             let text = "cannot switch from confirm to tx mode";
@@ -155,13 +155,13 @@ impl AmqpSession {
     }
 
     /// Discards the transaction's publishes and settlements. The deliveries stay unacknowledged.
-    pub(in crate::amqp) fn roll_back(&mut self, number: u16) -> Result<Method, AmqpError> {
+    pub(crate) fn roll_back(&mut self, number: u16) -> Result<Method, AmqpError> {
         *self.channel(number)?.transaction.as_mut().ok_or_else(not_selected)? = Transaction::default();
         Ok(Method::TxRollbackOk {})
     }
 
     /// Begins a commit. `tx.commit-ok` follows once its messages are durable.
-    pub(in crate::amqp) async fn commit(&mut self, number: u16) -> Result<(), AmqpError> {
+    pub(crate) async fn commit(&mut self, number: u16) -> Result<(), AmqpError> {
         let transaction = self.channel(number)?.transaction.as_mut().ok_or_else(not_selected)?;
         let Transaction { publishes: unsent, settled, .. } = std::mem::take(transaction);
         self.commit =
@@ -171,7 +171,7 @@ impl AmqpSession {
     }
 
     /// Takes the commit in progress as far as it can go. If it fails, its channel is closed.
-    pub(in crate::amqp) async fn advance_commit(&mut self) {
+    pub(crate) async fn advance_commit(&mut self) {
         let Some(channel) = self.commit.as_ref().map(|commit| commit.channel) else { return };
         if let Err(error) = self.send_commit(channel).and_then(|()| self.end_commit()) {
             self.commit = None;
@@ -182,7 +182,7 @@ impl AmqpSession {
 
     /// Completes the commit of a client that has gone, because its messages will be stored in any case. A
     /// commit that still waits for room has no effect. Returns whether later frames may be handled.
-    pub(in crate::amqp) async fn finish_commit(&mut self, results: &mut mpsc::Receiver<Stored>) -> bool {
+    pub(crate) async fn finish_commit(&mut self, results: &mut mpsc::Receiver<Stored>) -> bool {
         let deadline = Instant::now() + FINISH_TIMEOUT;
         loop {
             self.advance_commit().await;
@@ -198,7 +198,7 @@ impl AmqpSession {
         }
     }
 
-    pub(in crate::amqp) fn commit_waits_for_room(&self) -> bool {
+    pub(crate) fn commit_waits_for_room(&self) -> bool {
         self.commit.as_ref().is_some_and(|commit| !commit.unsent.is_empty())
     }
 

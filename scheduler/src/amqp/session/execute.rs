@@ -6,15 +6,15 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::Declared;
 use windlass_core::routing::{Binding, Change, DeleteConditions, Destination, RoutingError, Topology};
 
+use super::AmqpSession;
 use super::channel::Arriving;
 use super::consuming::consume::{Consume, ready};
 use super::consuming::settle::{Settlement, Tags};
-use super::error::{AmqpError, ReplyCode};
-use super::reply_addresses::REPLY_TO;
 use super::rights::queue_name;
-use super::session::AmqpSession;
-use super::wire::method::Method;
-use super::wire::{FieldTable, FieldTableBuilder};
+use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::reply_addresses::REPLY_TO;
+use crate::amqp::wire::method::Method;
+use crate::amqp::wire::{FieldTable, FieldTableBuilder};
 use crate::definitions::arguments::{
     CONSUMER_TIMEOUT, EXCHANGE_ARGUMENTS, ExchangeFlags, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS,
     binding, consumer_timeout_ms, exchange_record,
@@ -28,7 +28,7 @@ const GENERATED: &str = "amq.gen-";
 
 impl AmqpSession {
     /// Executes a method on an open channel.
-    pub(super) async fn execute(&mut self, number: u16, method: Method) -> Result<(), AmqpError> {
+    pub(crate) async fn execute(&mut self, number: u16, method: Method) -> Result<(), AmqpError> {
         let answer = match method {
             Method::Publish { exchange, routing_key, mandatory, immediate, .. } => {
                 if immediate {
@@ -319,7 +319,7 @@ impl AmqpSession {
         self.state.router().with_table(|table| table.exchange(name).map(drop))
     }
 
-    pub(super) fn note_ignored(&self, arguments: &FieldTable, known: &[&str]) {
+    pub(crate) fn note_ignored(&self, arguments: &FieldTable, known: &[&str]) {
         let is_unusable = |name: &str| name == CONSUMER_TIMEOUT && consumer_timeout_ms(arguments).is_none();
         for (name, _) in arguments.pairs().filter(|(name, _)| !known.contains(name) || is_unusable(name)) {
             self.state.log_ignored_once(name);

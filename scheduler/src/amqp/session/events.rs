@@ -5,13 +5,13 @@ use std::sync::Arc;
 
 use tokio::sync::{Notify, mpsc, watch};
 
+use super::AmqpSession;
 use super::consuming::streams::StreamEvent;
 use super::publishing::publish::Stored;
-use super::reply_addresses::Reply;
-use super::session::AmqpSession;
+use crate::amqp::reply_addresses::Reply;
 
 /// An event that a session receives from inside the server.
-pub(super) enum SessionEvent {
+pub(crate) enum SessionEvent {
     /// Queues have delivered messages for consumers, or have dismissed consumers.
     Delivered,
     /// A queue has stored or refused published messages.
@@ -27,19 +27,19 @@ pub(super) enum SessionEvent {
 }
 
 /// The receivers of a session's events.
-pub(super) struct SessionEvents {
-    pub(super) delivered: Arc<Notify>,
-    pub(super) stored: mpsc::Receiver<Stored>,
-    pub(super) lost_consumers: watch::Receiver<()>,
-    pub(super) replies: mpsc::Receiver<Reply>,
-    pub(super) streams: mpsc::Receiver<StreamEvent>,
-    pub(super) is_full: watch::Receiver<bool>,
+pub(crate) struct SessionEvents {
+    pub(crate) delivered: Arc<Notify>,
+    pub(crate) stored: mpsc::Receiver<Stored>,
+    pub(crate) lost_consumers: watch::Receiver<()>,
+    pub(crate) replies: mpsc::Receiver<Reply>,
+    pub(crate) streams: mpsc::Receiver<StreamEvent>,
+    pub(crate) is_full: watch::Receiver<bool>,
 }
 
 impl SessionEvents {
     /// Waits for the next event. This method is cancel safe. Direct replies are left pending unless
     /// `may_reply` is set.
-    pub(super) async fn next(&mut self, may_reply: bool) -> SessionEvent {
+    pub(crate) async fn next(&mut self, may_reply: bool) -> SessionEvent {
         tokio::select! {
             () = self.delivered.notified() => SessionEvent::Delivered,
             Some(stored) = self.stored.recv() => SessionEvent::Stored(stored),
@@ -53,7 +53,7 @@ impl SessionEvents {
 
 impl AmqpSession {
     /// Handles an event.
-    pub(super) async fn handle_event(&mut self, event: SessionEvent) {
+    pub(crate) async fn handle_event(&mut self, event: SessionEvent) {
         self.worker.set_busy(true);
         match event {
             SessionEvent::Delivered => {

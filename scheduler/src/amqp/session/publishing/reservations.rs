@@ -31,7 +31,7 @@ const LIFETIME: Duration = Duration::from_secs(2);
 const STALL: Duration = Duration::from_secs(10);
 
 /// The memory that one connection has reserved for message bodies that it is receiving.
-pub(in crate::amqp) struct Reservations {
+pub(crate) struct Reservations {
     /// The bytes that all connections have reserved.
     reserved: Arc<AtomicUsize>,
     /// The bytes of this connection's unfinished bodies, and when the last part of one arrived.
@@ -50,7 +50,7 @@ fn needed(size: u64) -> Option<usize> {
 }
 
 impl Reservations {
-    pub(in crate::amqp) fn new(parts: &AmqpParts) -> Reservations {
+    pub(crate) fn new(parts: &AmqpParts) -> Reservations {
         Reservations {
             reserved: Arc::clone(&parts.reserved_bytes),
             unfinished: parts.state.parts().memory.requests(),
@@ -61,7 +61,7 @@ impl Reservations {
     }
 
     /// Whether the connection may begin to read a body of this size.
-    pub(in crate::amqp) fn has_room(&self, size: u64) -> bool {
+    pub(crate) fn has_room(&self, size: u64) -> bool {
         let used = || self.reserved.load(Ordering::Relaxed) + self.in_flight.load(Ordering::Relaxed);
         let Ok(bytes @ ..=limits::PAYLOAD_BYTES_MAX) = usize::try_from(size) else { return true };
         self.is_receiving()
@@ -77,7 +77,7 @@ impl Reservations {
     ///
     /// # Errors
     /// Fails if there is none, and the connection cannot wait because it has another unfinished message.
-    pub(in crate::amqp) fn reserve(&mut self, channel: u16, size: u64) -> Result<Held, AmqpError> {
+    pub(crate) fn reserve(&mut self, channel: u16, size: u64) -> Result<Held, AmqpError> {
         let bytes = usize::try_from(size).unwrap_or(limits::PAYLOAD_BYTES_MAX);
         if self.is_receiving() && !self.unfinished.has_room(bytes, Priority::Enqueue) {
             let text =
@@ -93,12 +93,12 @@ impl Reservations {
         Ok(self.unfinished.hold(bytes))
     }
 
-    pub(in crate::amqp) fn note_progress(&mut self) {
+    pub(crate) fn note_progress(&mut self) {
         self.progress_at = Instant::now();
     }
 
     /// Releases the reservation of a channel, if it has one.
-    pub(in crate::amqp) fn release(&mut self, channel: u16) {
+    pub(crate) fn release(&mut self, channel: u16) {
         self.own.remove(&channel);
     }
 
@@ -106,7 +106,7 @@ impl Reservations {
     ///
     /// # Errors
     /// Fails if the connection has stalled with memory that others need.
-    pub(in crate::amqp) fn expire(&mut self) -> Result<(), AmqpError> {
+    pub(crate) fn expire(&mut self) -> Result<(), AmqpError> {
         if !self.needs_timer() {
             return Ok(());
         }
@@ -120,7 +120,7 @@ impl Reservations {
     }
 
     /// Whether the connection holds enough memory to be checked with [`expire`](Reservations::expire).
-    pub(in crate::amqp) fn needs_timer(&self) -> bool {
+    pub(crate) fn needs_timer(&self) -> bool {
         !self.own.is_empty() || self.unfinished.bytes() > FREE_BYTES
     }
 }

@@ -10,20 +10,20 @@ use bytes::{Buf, Bytes, BytesMut};
 use tokio::time::Instant;
 use windlass_core::connection_memory::{ConnectionMemory, FREE_BYTES, Held};
 
+use super::AmqpSession;
 use super::consuming::deliver::DELIVERY_BUFFER_BYTES;
 use super::consuming::streams::StreamReads;
-use super::error::{AmqpError, ReplyCode};
-use super::session::AmqpSession;
-use super::wire::frame::{OVERHEAD, put_body, put_content, put_content_header};
+use crate::amqp::error::{AmqpError, ReplyCode};
+use crate::amqp::wire::frame::{OVERHEAD, put_body, put_content, put_content_header};
 
 /// How long a client may take none of its counted output while the memory is short.
 const STALL: Duration = Duration::from_secs(10);
 
 /// The body of a large delivery, whose frames are encoded as the socket takes them. It precedes any page of a
 /// stream.
-pub(super) struct LargeBody {
+pub(crate) struct LargeBody {
     /// The number of bytes of the output buffer that are written before the body, since the connection began.
-    pub(super) place: u64,
+    pub(crate) place: u64,
     channel: u16,
     delivery: u64,
     body: Bytes,
@@ -42,7 +42,7 @@ impl LargeBody {
 }
 
 /// [`AmqpSession::writable`], for a caller that borrows other fields of the session meanwhile.
-pub(super) fn writable<'a>(
+pub(crate) fn writable<'a>(
     large_body: &'a Option<LargeBody>,
     streams: &'a StreamReads,
     out: &'a [u8],
@@ -56,22 +56,22 @@ pub(super) fn writable<'a>(
 }
 
 /// The counted part of a connection's output.
-pub(super) struct OutputMemory {
+pub(crate) struct OutputMemory {
     buffer: Held,
-    pub(super) body: Held,
+    pub(crate) body: Held,
     /// When the client counts as stalled. `None` while nothing is counted.
-    pub(super) check_at: Option<Instant>,
+    pub(crate) check_at: Option<Instant>,
 }
 
 impl OutputMemory {
-    pub(super) fn new(memory: &ConnectionMemory) -> OutputMemory {
+    pub(crate) fn new(memory: &ConnectionMemory) -> OutputMemory {
         OutputMemory { buffer: memory.requests().hold(0), body: memory.deliveries().hold(0), check_at: None }
     }
 }
 
 impl AmqpSession {
     /// Appends the content of a delivery to the output.
-    pub(super) fn put_delivered(&mut self, (channel, delivery): (u16, u64), properties: &[u8], body: &Bytes) {
+    pub(crate) fn put_delivered(&mut self, (channel, delivery): (u16, u64), properties: &[u8], body: &Bytes) {
         let frame_bytes_max = self.negotiated.frame_bytes_max;
         if body.len() <= DELIVERY_BUFFER_BYTES || self.has_output_beside_buffer() {
             return put_content(&mut self.out, channel, properties, body, frame_bytes_max);
@@ -82,17 +82,17 @@ impl AmqpSession {
         large.encode_more(frame_bytes_max);
     }
 
-    pub(super) fn has_output_beside_buffer(&self) -> bool {
+    pub(crate) fn has_output_beside_buffer(&self) -> bool {
         self.large_body.is_some() || self.stream_reads.page.is_some()
     }
 
     /// Returns the next bytes for the socket.
-    pub(super) fn writable(&self) -> &[u8] {
+    pub(crate) fn writable(&self) -> &[u8] {
         writable(&self.large_body, &self.stream_reads, &self.out, self.written)
     }
 
     /// Records that some of the [writable](AmqpSession::writable) bytes were written.
-    pub(super) fn wrote(&mut self, bytes: usize) {
+    pub(crate) fn wrote(&mut self, bytes: usize) {
         self.output_memory.check_at = None;
         match &mut self.large_body {
             Some(large) if large.place == self.written => {
@@ -112,7 +112,7 @@ impl AmqpSession {
     ///
     /// # Errors
     /// Fails if the client has stalled with memory that others need.
-    pub(super) fn count_output(&mut self) -> Result<(), AmqpError> {
+    pub(crate) fn count_output(&mut self) -> Result<(), AmqpError> {
         let consumes = !(self.consumers.is_empty() && self.stream_consumers.is_empty());
         let deliveries = if consumes || self.unacked_count > 0 { 2 * DELIVERY_BUFFER_BYTES } else { 0 };
         let buffer = if self.out.is_empty() { 0 } else { self.out.len().max(self.buffer_peak) };

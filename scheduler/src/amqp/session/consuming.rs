@@ -1,8 +1,8 @@
 //! Contains the parts of a session that deliver the messages of queues and streams, and settle them.
 
-pub(super) mod consume;
-pub(super) mod deliver;
-pub(super) mod hung;
-pub(super) mod settle;
+pub(crate) mod consume;
+pub(crate) mod deliver;
+pub(crate) mod hung;
+pub(crate) mod settle;
 mod stream_page;
-pub(super) mod streams;
+pub(crate) mod streams;

@@ -17,12 +17,12 @@ const CHECK_INTERVAL_MS: u64 = 250;
 
 /// The channels of a connection that must be closed, now or after a timeout.
 #[derive(Default)]
-pub(in crate::amqp) struct HungChannels {
+pub(crate) struct HungChannels {
     /// The channels with a consumer from which an operator has taken a message, by
-    /// [`Channel::opened`](crate::amqp::channel::Channel::opened).
-    pub(in crate::amqp) dismissed: BTreeSet<u64>,
+    /// [`Channel::opened`](crate::amqp::session::channel::Channel::opened).
+    pub(crate) dismissed: BTreeSet<u64>,
     /// When to search for deliveries that have exceeded `x-consumer-timeout`.
-    pub(in crate::amqp) check_at: Option<Mono>,
+    pub(crate) check_at: Option<Mono>,
 }
 
 impl HungChannels {
@@ -32,7 +32,7 @@ impl HungChannels {
 }
 
 impl AmqpSession {
-    pub(in crate::amqp) async fn close_hung_channels(&mut self) {
+    pub(crate) async fn close_hung_channels(&mut self) {
         // The reply to a commit or a purge needs its channel.
         let is_replying = self.commit.is_some() || self.purge.is_some();
         while !is_replying && let Some(opened) = self.hung.dismissed.pop_first() {
