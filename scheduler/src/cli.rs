@@ -35,7 +35,7 @@ use windlass_core::shown::shown;
 pub use import::{fuzz_crontab, fuzz_definitions};
 
 use crate::config::ConfigError;
-use crate::schedules::Zones;
+use windlass_broker::schedules::Zones;
 
 /// Windlass is a job queue, scheduler and message broker in a single binary
 #[derive(Debug, Parser)]

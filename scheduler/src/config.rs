@@ -32,14 +32,14 @@ use windlass_core::limits;
 use windlass_core::id::NodeName;
 
 use self::outbox::OutboxConfig;
-use crate::access::AdminToken;
-use crate::alerts::AlertSettings;
-use crate::faktory::Password;
-use crate::listener::TlsFiles;
 use crate::node::NodeMemory;
-use crate::queue::horizon::ClockReference;
 use crate::store::DatabaseUrl;
 use crate::store::backup::ContinuousConfig;
+use windlass_broker::access::AdminToken;
+use windlass_broker::alerts::AlertSettings;
+use windlass_broker::listener::TlsFiles;
+use windlass_broker::queue::horizon::ClockReference;
+use windlass_faktory::Password;
 
 /// The configuration file in the working directory.
 pub(crate) const FILE_NAME: &str = "windlass.toml";

@@ -32,15 +32,15 @@ use tokio::net::TcpStream;
 use tokio::sync::Semaphore;
 use tokio::time::{timeout, timeout_at};
 use tokio_util::task::TaskTracker;
+use windlass_broker::listener::{
+    LogLimiter, PeerOrigin, ProxyHeaders, Stream, Tls, close_with, is_gone, read_origin, set_socket_options,
+};
+use windlass_broker::support::task;
 use windlass_core::limits;
 use windlass_dashboard::{ConnectionOrigin, Gateway, Hangup};
 
 use self::watchdog::Watchdog;
 use self::watched::Watched;
-use crate::listener::{
-    LogLimiter, PeerOrigin, ProxyHeaders, Stream, Tls, close_with, is_gone, read_origin, set_socket_options,
-};
-use crate::task;
 
 /// Number of threads that serve HTTP.
 pub(crate) const HTTP_THREADS: usize = 2;

@@ -29,15 +29,16 @@ pub use outbound::CALLS_IN_FLIGHT_MAX;
 
 use std::sync::Arc;
 
+use windlass_broker::access::Access;
+use windlass_broker::clock::Clock;
+use windlass_broker::dispatch::{Dispatcher, RequestLimits};
+use windlass_broker::listener::Reserve;
+use windlass_broker::listener::{Inbox, Listen, Listener, ShutdownPhases};
+use windlass_broker::queue::QueueRegistry;
+use windlass_broker::workers::WorkerTable;
+
 use self::outbound::Lingering;
-use crate::access::Access;
-use crate::clock::Clock;
-use crate::dispatch::{Dispatcher, RequestLimits};
-use crate::listener::Reserve;
-use crate::listener::{Inbox, Listen, Listener, ShutdownPhases};
-use crate::queue::QueueRegistry;
 use crate::rng::Rng;
-use crate::workers::WorkerTable;
 
 /// If more bytes than this are waiting to be sent to a worker, it temporarily gets no more jobs.
 pub(crate) const OUTGOING_BYTES_SOFT: usize = 4 * 1024 * 1024;

@@ -68,11 +68,12 @@ pub use handle::{Node, RunningNode};
 
 use std::net::SocketAddr;
 
-use crate::access::AccessLoadError;
-use crate::cluster::GossipError;
-use crate::listener::TlsError;
-use crate::queue::QueueRecoverError;
-use crate::schedules::ScheduleLoadError;
+use windlass_broker::access::AccessLoadError;
+use windlass_broker::cluster::GossipError;
+use windlass_broker::listener::TlsError;
+use windlass_broker::queue::QueueRecoverError;
+use windlass_broker::schedules::ScheduleLoadError;
+
 use crate::store::OpenError;
 
 impl From<AccessLoadError> for StartError {

@@ -23,8 +23,8 @@
 //! # Limits
 //! - The connection limit is half the number of file descriptors granted by the caller. Further connections
 //!   get an error, as on any port.
-//! - At most [`UNGREETED_MAX`](crate::listener::UNGREETED_MAX) connections can be waiting to be forwarded,
-//!   each for at most [`OWNER_WAIT`] plus [`CONNECT_MAX`]. An HTTP connection may also take up to
+//! - At most [`UNGREETED_MAX`](windlass_broker::listener::UNGREETED_MAX) connections can be waiting to be
+//!   forwarded, each for at most [`OWNER_WAIT`] plus [`CONNECT_MAX`]. An HTTP connection may also take up to
 //!   [`HANDSHAKE_MS_MAX`](windlass_core::limits::HANDSHAKE_MS_MAX) to send its first bytes.
 //! - Each direction of a connection has a 4 KiB buffer. Up to [`LARGE_BUFFERS_MAX`] busy directions get 64
 //!   KiB.
@@ -51,12 +51,12 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep_until, timeout, timeout_at};
 use tokio_util::io::{InspectReader, InspectWriter};
 use tokio_util::sync::CancellationToken;
-
-use crate::clock::Clock;
-use crate::listener::{
+use windlass_broker::clock::Clock;
+use windlass_broker::listener::{
     ConnectionLimit, ConnectionPermit, Listener, LogLimiter, PeerOrigin, Port, ProxyHeaderKey, Rejection,
     Serve, ShutdownPhases, close_with, is_nearly_full, set_socket_options,
 };
+
 use crate::store::postgres::leader_row::NodeAddresses;
 use bidirectional_copy::{PortTraffic, copy_bidirectional};
 use forward::set_reset_on_close;

@@ -12,10 +12,10 @@
 
 use std::net::SocketAddr;
 
+use windlass_broker::clock::ManualClock;
+use windlass_broker::dispatch::Dispatcher;
 use windlass_core::time::Timestamp;
 
-use crate::clock::ManualClock;
-use crate::dispatch::Dispatcher;
 use crate::node::{Node, NodeConfig, RunningNode, StartError};
 use crate::store::StoreConfig;
 

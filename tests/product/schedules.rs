@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rand::RngExt as _;
+use windlass_broker::clock::{Clock, ManualClock};
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{
@@ -13,7 +14,6 @@ use windlass_core::requests::{
 };
 use windlass_core::schedule::{CatchUp, HEADER_NOMINAL, ScheduleOptions, ScheduleSpec, When, firing_id};
 use windlass_core::time::Timestamp;
-use windlass_scheduler::clock::{Clock, ManualClock};
 use windlass_scheduler::node::{Node, NodeConfig, RunningNode};
 use windlass_scheduler::store::StoreConfig;
 use windlass_scheduler::testing::{CLOCK_START, TestServer};

@@ -1,12 +1,12 @@
 //! `windlass check`: shows the configuration that a server would use, with the origin of each value.
 
+use windlass_broker::listener::Tls;
 use windlass_core::suggest::nearest;
 
 use super::error::{CliError, Exit};
 use super::output::{self, Output};
 use super::server::node_config;
 use crate::config::{Config, FIELDS, Field, Resolved, ServerFlags, StoreKind, environment, resolve};
-use crate::listener::Tls;
 use crate::store::{OpenError, could_open};
 
 /// Arguments of `windlass check`.

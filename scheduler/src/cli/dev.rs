@@ -8,6 +8,8 @@ use std::path::Path;
 use std::time::Duration;
 
 use serde_json::json;
+use windlass_broker::access::AdminToken;
+use windlass_broker::clock::Clock;
 use windlass_core::id::NodeName;
 use windlass_worker::Worker;
 
@@ -15,8 +17,6 @@ use super::error::CliError;
 use super::output::{self, Output};
 use super::process::{Signals, UNOPTIMISED, raise_file_limit};
 use super::{runner, server, shell};
-use crate::access::AdminToken;
-use crate::clock::Clock;
 use crate::config::{Config, NATIVE_DEFAULT, Origin, ServerFlags, StoreKind, environment, resolve};
 use crate::node::RunningNode;
 use crate::store::backup::Location;

@@ -4,13 +4,13 @@ use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
 use serde_json::json;
+use windlass_broker::schedules::Zones;
 use windlass_core::catalog::decode_catalog;
 
 use super::error::{CliError, Exit};
 use super::output::{Output, bytes, count};
 use super::store::findings::Finding;
 use crate::config::{ServerFlags, environment, resolve};
-use crate::schedules::Zones;
 use crate::store::{Damage, OpenError, StoreReport, examine_with_catalog, is_in, namespaces};
 
 /// The advice that is printed if the store is damaged.

@@ -29,8 +29,8 @@ use super::connect::{ClientCommand, block_on};
 use super::error::CliError;
 use super::output::{Output, one_line};
 use super::value;
-use crate::definitions::import::rehearse;
-use crate::definitions::policies::{Policies, PolicyLists};
+use windlass_broker::definitions::import::rehearse;
+use windlass_broker::definitions::policies::{Policies, PolicyLists};
 
 /// The maximum number of characters in a line of the report.
 const LINE_CHARS_MAX: usize = 2_000;

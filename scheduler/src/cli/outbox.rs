@@ -1,13 +1,13 @@
 //! `windlass outbox`: prints the table that applications insert jobs into, and shows the state of outboxes.
 
 use clap::Subcommand;
+use windlass_broker::outbox::CREATE_TABLE;
 use windlass_core::requests::{OutboxView, ops};
 use windlass_core::shown::shown;
 
 use super::connect::{ClientCommand, Server, block_on};
 use super::error::CliError;
 use super::output::{Output, TableCell, cell, count, span};
-use crate::outbox::CREATE_TABLE;
 
 /// Arguments of `windlass outbox`.
 pub(crate) type OutboxArgs = ClientCommand<OutboxVerb>;

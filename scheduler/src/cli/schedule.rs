@@ -6,6 +6,7 @@ mod runs;
 use std::time::Duration;
 
 use clap::Subcommand;
+use windlass_broker::schedules::Zones;
 use windlass_core::job::{JobOptions, header};
 use windlass_core::requests::ops::{LastRuns, ListLastRuns};
 use windlass_core::requests::{ScheduleView, TOPIC_EXCHANGE, ops};
@@ -19,7 +20,6 @@ use super::error::CliError;
 use super::job::flags::JobFlags;
 use super::output::{Output, TableCell, cell, count, one_line, payload_text, relative, span};
 use super::value;
-use crate::schedules::Zones;
 
 /// Maximum number of characters shown of a failing schedule's error.
 const ERROR_CHARS_MAX: usize = 500;

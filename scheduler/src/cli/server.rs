@@ -5,17 +5,17 @@ pub(super) mod allocator;
 use std::io::{ErrorKind, Write};
 
 use serde_json::json;
+use windlass_broker::clock::Clock;
+use windlass_broker::outbox::Outboxes;
 use windlass_core::time::millis;
 
 use super::check::unknown_variables;
 use super::error::{CliError, Exit};
 use super::output::Output;
 use super::process::{Signals, raise_file_limit};
-use crate::clock::Clock;
 use crate::config::{Config, Origin, ServerFlags, StoreKind, environment, resolve};
 use crate::fault;
 use crate::node::{Node, NodeConfig, NodeMemory, RunningNode, StartError};
-use crate::outbox::Outboxes;
 use crate::store::{OpenError, StoreConfig, is_in};
 use crate::telemetry::{self, StatusPrinter};
 
@@ -47,7 +47,7 @@ pub(crate) fn run(args: ServerArgs, out: Output) -> Result<(), CliError> {
         if args.test { (test_flags(args.flags)?, Clock::for_tests()) } else { (args.flags, Clock::system()) };
     let mut config = resolve(&flags, &environment)?.config;
     if !args.test {
-        config.clock_reference = crate::queue::horizon::ClockReference::Stored;
+        config.clock_reference = windlass_broker::queue::horizon::ClockReference::Stored;
     }
     let printer = start_log(&config)?;
     let ended = serve(&config, clock, printer, out);

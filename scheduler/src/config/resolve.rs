@@ -8,10 +8,10 @@ use super::{
     ADMIN_TOKEN_ENV, Config, ConfigError, FAKTORY_PASSWORD_ENV, FIELDS, FILE_ENV, FILE_NAME, FILE_SYSTEM,
     ServerFlags, StoreKind, file,
 };
+use windlass_broker::access::AdminToken;
 use windlass_core::text;
+use windlass_faktory::Password;
 
-use crate::access::AdminToken;
-use crate::faktory::Password;
 use crate::store::DatabaseUrl;
 use crate::text_file;
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::Duration;
 
+use windlass_broker::alerts::Webhook;
 use windlass_core::namespace::MAIN_DATABASE;
 use windlass_core::requests::Retention;
 use windlass_core::series::{HOUR_MS, MINUTE_MS};
@@ -13,7 +14,6 @@ use super::field::{optional, optional_text, path};
 use super::outbox::{check_name, each_line, url_of_line};
 use super::resolve::from_file;
 use super::{Config, ConfigError, StoreKind};
-use crate::alerts::Webhook;
 use crate::store::DatabaseUrl;
 use crate::store::backup::Location;
 

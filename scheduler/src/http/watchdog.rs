@@ -7,11 +7,11 @@ use std::rc::{Rc, Weak};
 use std::time::Duration;
 
 use futures_util::future::{AbortHandle, AbortRegistration};
+use windlass_broker::listener::{LogLimiter, is_nearly_full};
+use windlass_broker::support::task;
 use windlass_dashboard::ConnectionPhase;
 
 use super::watched::Progress;
-use crate::listener::{LogLimiter, is_nearly_full};
-use crate::task;
 
 const CHECKS_PER_S: u32 = 4;
 /// How long a client may neither take a part of its response nor go on with its request, in seconds.

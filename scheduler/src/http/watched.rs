@@ -9,9 +9,8 @@ use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::task::task_tracker::TaskTrackerToken;
+use windlass_broker::listener::{PeerOrigin, Stream};
 use windlass_dashboard::{CurrentPhase, Hangup};
-
-use crate::listener::{PeerOrigin, Stream};
 
 /// The progress of a connection.
 #[derive(Default)]

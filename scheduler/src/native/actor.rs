@@ -6,6 +6,10 @@ use std::sync::Arc;
 use actix::fut::{ActorFutureExt, wrap_future};
 use actix::{Actor, ActorContext, AsyncContext, Context, Handler, Message, StreamHandler};
 use tokio::sync::oneshot;
+use windlass_broker::access::rights::{check_queues, refused};
+use windlass_broker::dispatch::accept_jobs;
+use windlass_broker::dispatch::authorization::check_frame;
+use windlass_broker::queue::{FromQueue, Op, QueueHandle, WorkerEvent, next_request};
 use windlass_core::access::{Caller, Need, Operation};
 use windlass_core::connection_memory::{Account, Priority};
 use windlass_core::id::{JobId, QueueName};
@@ -22,10 +26,6 @@ use super::fan_in::{ReplyTo, ReportFanIn};
 use super::outbound::{CALLS_IN_FLIGHT_MAX, Outbound};
 use super::reader::Frames;
 use super::worker_session::WorkerSession;
-use crate::access::rights::{check_queues, refused};
-use crate::dispatch::accept_jobs;
-use crate::dispatch::authorization::check_frame;
-use crate::queue::{FromQueue, Op, QueueHandle, WorkerEvent, next_request};
 
 /// The memory that a request in flight counts beyond its frame, for its task.
 const CALL_BYTES: usize = 4 * 1024;
@@ -34,7 +34,8 @@ const CALL_BYTES: usize = 4 * 1024;
 /// in the report and its lease token.
 type QueueOutcomes = (Vec<(usize, Token)>, Vec<(JobId, Token, Verdict)>);
 
-/// Notifies the actor that the connection has closed. The response is `true` if the client has sent `Goodbye`.
+/// Notifies the actor that the connection has closed. The response is `true` if the client has sent
+/// `Goodbye`.
 #[derive(Message)]
 #[rtype(result = "bool")]
 pub(super) struct ConnectionClosed;
@@ -331,7 +332,7 @@ impl SessionActor {
                     Err(error) => return reply(Err(error)),
                 };
                 let Some(handle) = self.find(&queue) else {
-                    return reply(Err(open_error.cloned().unwrap_or_else(crate::queue::stopping)));
+                    return reply(Err(open_error.cloned().unwrap_or_else(windlass_broker::queue::stopping)));
                 };
                 let then = Box::new(move |result: Result<Reply, ApiError>| {
                     reply(result.and_then(Reply::try_into).map(Response::Enqueued));

@@ -9,6 +9,11 @@ use bytes::{Bytes, BytesMut};
 use futures_util::FutureExt;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt};
 use tokio::time::{timeout, timeout_at};
+use windlass_broker::access::TakesJobs;
+use windlass_broker::dispatch::RequestLimits;
+use windlass_broker::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, native_refusal, not_http};
+use windlass_broker::support::poll::on_own_wake;
+use windlass_broker::support::task;
 use windlass_core::access::{Caller, Denial, Need, Operation, allows};
 use windlass_core::connection_memory::Priority;
 use windlass_core::limits;
@@ -24,12 +29,7 @@ use super::outbound::{NativeWorker, Outbound};
 use super::reader::frames;
 use super::worker_session::WorkerSession;
 use super::{MAILBOX_MESSAGES_MAX, Reserve, SessionParts, WRITE_STALL_MS_MAX};
-use crate::access::TakesJobs;
-use crate::dispatch::RequestLimits;
 use crate::fault::{self, Point};
-use crate::listener::{ConnectionPermit, PeerOrigin, Rejection, Serve, native_refusal, not_http};
-use crate::poll::on_own_wake;
-use crate::task;
 
 /// Timeout for sending the last frames of a connection, in milliseconds.
 const FLUSH_MS_MAX: u64 = 2_000;

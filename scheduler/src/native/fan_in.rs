@@ -3,6 +3,8 @@
 
 use std::sync::{Arc, Mutex};
 
+use windlass_broker::queue::Then;
+use windlass_broker::support::task;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::queue::Reply;
 use windlass_core::requests::{ApiError, ErrorCode};
@@ -10,9 +12,7 @@ use windlass_core::wire::{LeaseRef, ReportResult, ServerFrame, Token};
 
 use super::outbound::Outbound;
 use crate::mutex::lock;
-use crate::queue::Then;
 use crate::store::writer::StoreWriter;
-use crate::task;
 
 const STALE: ReportResult = ReportResult::Refused(ErrorCode::StaleLease);
 

@@ -4,6 +4,8 @@
 use bytes::{Bytes, BytesMut};
 use tokio::io::{AsyncRead, AsyncReadExt};
 use tokio::time::{Instant, timeout_at};
+use windlass_broker::listener::{Rejection, Serve, native_refusal, not_http};
+use windlass_broker::namespaces::Login;
 use windlass_core::limits;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
@@ -11,8 +13,6 @@ use windlass_core::wire::{ClientFrame, Hello, PROTOCOL, PROTOCOL_OLDEST, decode_
 
 use super::SessionParts;
 use super::connection::ConnectionEnd;
-use crate::listener::{Rejection, Serve, native_refusal, not_http};
-use crate::namespaces::Login;
 
 /// The first bytes of a TLS handshake. They cannot begin a valid frame, because as a frame length they would
 /// far exceed the limit.

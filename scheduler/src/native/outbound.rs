@@ -11,6 +11,9 @@ use foldhash::fast::RandomState;
 use tokio::sync::Notify;
 use tokio::time::sleep;
 use tokio_util::sync::CancellationToken;
+use windlass_broker::queue::QueueHandle;
+use windlass_broker::support::task;
+use windlass_broker::workers::WorkerConnection;
 use windlass_core::connection_memory::{Account, FREE_BYTES, Held, Priority};
 use windlass_core::id::{QueueName, WorkerId};
 use windlass_core::requests::{ApiError, Response};
@@ -18,9 +21,6 @@ use windlass_core::wire::{ServerFrame, Token};
 use windlass_core::workers::{Connection, Subscription, Usage};
 
 use crate::mutex::lock;
-use crate::queue::QueueHandle;
-use crate::task;
-use crate::workers::WorkerConnection;
 
 /// Maximum number of requests in flight per connection, including waits for results. Further requests get
 /// `Busy`.

@@ -1,12 +1,12 @@
 //! Applies the rules for connections beyond the limit of a namespace to the native protocol.
 
+use windlass_broker::access::Access;
+use windlass_broker::listener::Reserve;
 use windlass_core::access::{Caller, Need, Operation};
 use windlass_core::requests::{ApiError, Request};
 use windlass_core::wire::Hello;
 
 use super::handshake::too_many;
-use crate::access::Access;
-use crate::listener::Reserve;
 
 pub(super) fn admit(
     reserve: Reserve,

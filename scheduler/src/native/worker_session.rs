@@ -5,6 +5,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use actix::{AsyncContext, Context};
+use windlass_broker::queue::{Op, QueueHandle, WorkerLink, next_request};
+use windlass_broker::workers::delivery;
 use windlass_core::connection_memory::Priority;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::Job;
@@ -18,8 +20,6 @@ use windlass_core::workers::{self, MEMORY_PAUSE_MS, SessionId};
 use super::actor::{SessionActor, broken};
 use super::fan_in::{ReplyTo, ResumeFanIn};
 use super::{DELIVER_BYTES_MAX, OUTGOING_BYTES_SOFT};
-use crate::queue::{Op, QueueHandle, WorkerLink, next_request};
-use crate::workers::delivery;
 
 /// Delay before fetching again when a queue was busy or the worker reads slowly.
 const PAUSE: Duration = Duration::from_millis(5);

@@ -7,12 +7,12 @@ use std::convert::Infallible;
 use std::time::Duration;
 
 use tokio::time::{Instant, timeout};
+use windlass_broker::clock::Clock;
+use windlass_broker::cluster::facts;
+use windlass_broker::queue::horizon::ClockReference;
 use windlass_core::time::Timestamp;
 
 use super::leadership::SharedNode;
-use crate::clock::Clock;
-use crate::cluster::facts;
-use crate::queue::horizon::ClockReference;
 use crate::store::postgres::database::{Database, DbConnection};
 use crate::store::postgres::nodes;
 

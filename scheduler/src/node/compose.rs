@@ -11,6 +11,28 @@ use futures_util::future::join_all;
 use tokio::sync::{mpsc, watch};
 use tokio::time::timeout;
 use tokio_util::task::TaskTracker;
+use windlass_amqp::{AmqpParts, AmqpState, AmqpStateParts};
+use windlass_broker::access::{Access, Audit};
+use windlass_broker::alerts::Alerts;
+use windlass_broker::clock::Clock;
+use windlass_broker::cluster::facts::{self, Facts};
+use windlass_broker::cluster::{Cluster, GossipConfig, Leadership};
+use windlass_broker::dispatch::{
+    BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits, stored_worker_limits,
+};
+use windlass_broker::listener::{
+    ConnectionLimit, Inbox, Listen, Listener, Port, RoutedConnection, ShutdownPhases, Tls,
+};
+use windlass_broker::namespaces::Scope;
+use windlass_broker::outbox::{OutboxRelays, Outboxes};
+use windlass_broker::queue::consumers::ByteLimits;
+use windlass_broker::queue::{MemoryBudget, Op, QueueRegistry, QueueRegistryParts};
+use windlass_broker::routing::Router;
+use windlass_broker::schedules;
+use windlass_broker::support::task;
+use windlass_broker::workers::outages::hold_leases_during_outages;
+use windlass_broker::workers::{HttpWorkers, WorkerHandle, WorkerTable, WorkerTableParts};
+use windlass_broker::workflows::Workflows;
 use windlass_core::connection_memory::ConnectionMemory;
 use windlass_core::horizon::Hold;
 use windlass_core::requests::NodeState;
@@ -18,39 +40,17 @@ use windlass_core::store::Write;
 use windlass_core::store::keys::meta_key;
 use windlass_core::wire::{GossipInvitation, GossipKey, NodeAt};
 use windlass_core::workers::Timing;
+use windlass_faktory::{FaktoryParts, FaktoryState, FaktoryStateParts};
 
 use super::descriptors::ConnectionShares;
 use super::ports::advertised_addresses;
 use super::table::RESPONSE_TIMEOUT;
 use super::{NodeConfig, StartError, quota};
-use crate::access::{Access, Audit};
-use crate::alerts::Alerts;
-use crate::amqp::{self, AmqpParts, AmqpState, AmqpStateParts};
-use crate::clock::Clock;
-use crate::cluster::facts::{self, Facts};
-use crate::cluster::{Cluster, GossipConfig, Leadership};
-use crate::dispatch::{
-    BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits, stored_worker_limits,
-};
-use crate::faktory::{self, FaktoryParts, FaktoryState, FaktoryStateParts};
-use crate::listener::{
-    ConnectionLimit, Inbox, Listen, Listener, Port, RoutedConnection, ShutdownPhases, Tls,
-};
-use crate::namespaces::Scope;
 use crate::native::{self, ClusterPeers, Greeting, SessionParts};
-use crate::outbox::{OutboxRelays, Outboxes};
 use crate::proxy::Traffic;
-use crate::queue::consumers::ByteLimits;
-use crate::queue::{MemoryBudget, Op, QueueRegistry, QueueRegistryParts};
 use crate::rng::Rng;
-use crate::routing::Router;
-use crate::schedules;
 use crate::store::postgres::leader_row::NodeAddresses;
 use crate::store::writer::StoreWriter;
-use crate::task;
-use crate::workers::outages::hold_leases_during_outages;
-use crate::workers::{HttpWorkers, WorkerHandle, WorkerTable, WorkerTableParts};
-use crate::workflows::Workflows;
 
 /// Timeout for the firings in flight, which wait for as long as the store does.
 const SCHEDULES_TIMEOUT: Duration = Duration::from_secs(2);
@@ -185,7 +185,7 @@ impl LocalNode {
         let router = router(config, &registry, &writer).await?;
         quota::count_workflows(&scope, &writer).await?;
         Workflows::of(&router).coordinate(rng.clone());
-        crate::dead_letter::forward_dead_letters(&router);
+        windlass_broker::dead_letter::forward_dead_letters(&router);
         let catalog = scope.catalog.clone();
         hold_leases_during_outages(&registry, catalog, clock.clone(), config.lease_ms, setup.unowned_since)
             .map_err(unreadable)?;
@@ -230,7 +230,7 @@ impl LocalNode {
             quota::enforce_size(&parts, scope);
         }
         parts.keep_following_runs();
-        crate::dispatch::start_alerts(&parts).map_err(unreadable)?;
+        windlass_broker::dispatch::start_alerts(&parts).map_err(unreadable)?;
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
         let sessions = sessions(config, &parts, &workers, peers, &phases);
         let connections = vec![Arc::clone(&parts.budget.connection_limit)];
@@ -261,7 +261,7 @@ impl LocalNode {
         let guards = (parts.access.clone(), parts.audit.clone());
         let password = config.faktory_password.clone();
         let served = FaktoryParts::new(state, password, guards, self.phases.clone());
-        self.listeners.push(faktory::open(port, served));
+        self.listeners.push(windlass_faktory::open(port, served));
         Ok(())
     }
 
@@ -287,7 +287,7 @@ impl LocalNode {
             self.connections.push(state.connection_limit());
             let guards = (self.api.access.clone(), self.api.audit.clone());
             let served = AmqpParts::new(state, guards, self.phases.clone());
-            self.listeners.push(amqp::open_routed(inbox(amqp, &self.connections), served));
+            self.listeners.push(windlass_amqp::open_routed(inbox(amqp, &self.connections), served));
         }
         self.listeners.push(native::open_routed(inbox(native, &self.connections), sessions));
         Ok(())

@@ -3,17 +3,17 @@
 use std::collections::BTreeMap;
 use std::net::{IpAddr, Ipv4Addr, SocketAddr};
 
+use windlass_broker::access::{AdminToken, ConfiguredTokens};
+use windlass_broker::alerts::AlertSettings;
+use windlass_broker::clock::Clock;
+use windlass_broker::listener::TlsFiles;
+use windlass_broker::outbox::Outboxes;
+use windlass_broker::queue::horizon::ClockReference;
 use windlass_core::id::NodeName;
 use windlass_core::limits;
+use windlass_faktory::Password;
 
 use super::StartError;
-use crate::access::{AdminToken, ConfiguredTokens};
-use crate::alerts::AlertSettings;
-use crate::clock::Clock;
-use crate::faktory::Password;
-use crate::listener::TlsFiles;
-use crate::outbox::Outboxes;
-use crate::queue::horizon::ClockReference;
 use crate::rng::Rng;
 use crate::store::backup::ContinuousConfig;
 use crate::store::{DatabaseUrl, StoreConfig};

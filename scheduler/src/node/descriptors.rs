@@ -8,9 +8,9 @@ use crate::http::HTTP_THREADS;
 /// store's files.
 const DESCRIPTORS_BESIDE: u64 = 4_096 + FAKTORY_CONNECTIONS + AMQP_CONNECTIONS;
 /// Maximum number of Faktory connections.
-const FAKTORY_CONNECTIONS: u64 = crate::faktory::CONNECTIONS_MAX as u64;
+const FAKTORY_CONNECTIONS: u64 = windlass_faktory::CONNECTIONS_MAX as u64;
 /// Maximum number of AMQP connections.
-const AMQP_CONNECTIONS: u64 = crate::amqp::CONNECTIONS_MAX as u64;
+const AMQP_CONNECTIONS: u64 = windlass_amqp::CONNECTIONS_MAX as u64;
 /// Number of descriptors reserved for the node itself. The runtimes use about thirty, and the rest are for
 /// the store's files.
 const DESCRIPTORS_OWN: u64 = 64;

@@ -4,12 +4,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
+use windlass_broker::outbox::namespace_of;
 use windlass_core::limits;
 use windlass_core::namespace::NamespaceName;
 
 use super::clock_check::SKEW_MS_MAX;
 use super::table::Table;
-use crate::outbox::namespace_of;
 use crate::store::postgres::nodes::NodeRow;
 
 impl Table {

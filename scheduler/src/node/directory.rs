@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use futures_util::future::BoxFuture;
 use tokio::time::{Instant, timeout};
+use windlass_broker::cluster::shard_watch::ClusterView;
+use windlass_broker::namespaces::{NamespaceLocator, Restores};
 use windlass_core::cluster::ShardNo;
 use windlass_core::limits::NODE_SILENCE_MS;
 use windlass_core::namespace::{NamespaceName, NamespaceRecord, NamespaceState};
@@ -18,8 +20,6 @@ use windlass_dashboard::{
 };
 
 use super::table::{NamespaceLookup, Table};
-use crate::cluster::shard_watch::ClusterView;
-use crate::namespaces::{NamespaceLocator, Restores};
 use crate::proxy::{OWNER_WAIT, Peer, Protocol};
 use crate::store::StoreConfig;
 

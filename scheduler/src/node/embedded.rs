@@ -12,6 +12,10 @@ use tokio::sync::watch;
 use tokio::task::spawn_blocking;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
+use windlass_broker::clock::Clock;
+use windlass_broker::namespaces::{CatalogEditor, Scope, SharedCatalog};
+use windlass_broker::queue::unwritten;
+use windlass_broker::support::task;
 use windlass_core::catalog::{Catalog, CatalogWrite, guard_write, read_catalog, store_write};
 use windlass_core::cluster::ShardNo;
 use windlass_core::namespace::NamespaceRecord;
@@ -28,13 +32,9 @@ use super::run::{NodeOrder, StartedSender};
 use super::table::Table;
 use super::term::{Term, TermPlan, memory_of, store_config_of};
 use super::{NodeConfig, StartError};
-use crate::clock::Clock;
-use crate::namespaces::{CatalogEditor, Scope, SharedCatalog};
-use crate::queue::unwritten;
 use crate::store::backup::{ContinuousBackup, Surroundings};
 use crate::store::writer::StoreWriter;
 use crate::store::{self, Engine, OpenError, StoreConfig, namespaces};
-use crate::task;
 
 /// The first delay before a namespace that has failed is opened again. It doubles after each failure.
 const REOPEN_MIN: Duration = Duration::from_secs(1);

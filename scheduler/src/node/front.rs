@@ -4,12 +4,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use windlass_broker::listener::{ConnectionLimit, Listener, ShutdownPhases};
 
 use super::StartError;
 use super::host::Host;
 use super::router::ConnectionRouter;
 use crate::http::{self, HttpPort, HttpServer};
-use crate::listener::{ConnectionLimit, Listener, ShutdownPhases};
 use crate::proxy::Protocol;
 
 /// Timeout for closing the connections that are being routed or forwarded.

@@ -5,10 +5,10 @@ use std::sync::{Mutex, PoisonError};
 use std::thread::JoinHandle;
 
 use tokio::sync::watch;
+use windlass_broker::dispatch::Dispatcher;
 
 use super::run::{NodeOrder, StartedNode, run};
 use super::{NodeConfig, StartError};
-use crate::dispatch::Dispatcher;
 
 /// The entry point for starting a node. See [`Node::start`].
 pub struct Node;

@@ -5,6 +5,8 @@ use std::sync::{Arc, RwLock};
 use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio_util::task::TaskTracker;
+use windlass_broker::dispatch::Dispatcher;
+use windlass_broker::listener::{ConnectionLimit, ProxyHeaders};
 use windlass_core::connection_memory::NodeBudget;
 use windlass_dashboard::{Gateway, Options};
 
@@ -15,8 +17,6 @@ use super::front::Front;
 use super::ports::Ports;
 use super::run::{NodeOrder, StartedNode};
 use super::table::Table;
-use crate::dispatch::Dispatcher;
-use crate::listener::{ConnectionLimit, ProxyHeaders};
 
 /// The parts of a node that belong to no namespace. They live on the node's thread.
 pub(super) struct Host {

@@ -2,12 +2,12 @@
 
 use std::time::Duration;
 
+use windlass_broker::queue::QueueHandle;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{FetchJobs, GroupLimits, HttpWorkerInfo, Timeouts, ops};
 
 use super::{Node, NodeConfig};
-use crate::queue::QueueHandle;
 use crate::store::StoreConfig;
 
 #[tokio::test(flavor = "multi_thread")]

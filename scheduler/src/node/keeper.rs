@@ -9,15 +9,15 @@ use litemap::LiteMap;
 use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
+use windlass_broker::access::Access;
+use windlass_broker::namespaces::{CatalogEdit, CatalogEditor, NamespaceLocator};
+use windlass_broker::support::task;
 use windlass_core::catalog::{Catalog, CatalogWrite};
 use windlass_core::cluster::ShardNo;
 use windlass_core::namespace::{NamespaceRecord, NamespaceState};
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::table::Table;
-use crate::access::Access;
-use crate::namespaces::{CatalogEdit, CatalogEditor, NamespaceLocator};
-use crate::task;
 
 /// The delay before a step that has failed is repeated.
 const RETRY: Duration = Duration::from_secs(2);

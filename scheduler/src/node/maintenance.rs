@@ -7,12 +7,12 @@
 use std::time::Duration;
 
 use tokio::time::timeout;
+use windlass_broker::cluster::no_other_node;
+use windlass_broker::cluster::shard_watch::ClusterView;
 use windlass_core::cluster::NodeStatus;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::table::Table;
-use crate::cluster::no_other_node;
-use crate::cluster::shard_watch::ClusterView;
 use crate::store::postgres::database::DbConnection;
 use crate::store::postgres::nodes;
 

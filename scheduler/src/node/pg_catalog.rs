@@ -3,6 +3,8 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use windlass_broker::cluster::shard_watch::ShardWatch;
+use windlass_broker::queue::unwritten;
 use windlass_core::catalog::{Catalog, CatalogWrite, guard_write, store_write};
 use windlass_core::limits;
 use windlass_core::namespace::NamespaceRecord;
@@ -10,8 +12,6 @@ use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::keeper::CatalogStorage;
 use super::table::Table;
-use crate::cluster::shard_watch::ShardWatch;
-use crate::queue::unwritten;
 use crate::store::postgres::catalog::CatalogError;
 use crate::store::postgres::database::Database;
 use crate::store::postgres::databases::Databases;

@@ -6,17 +6,17 @@ use std::sync::Arc;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
+use windlass_broker::clock::Clock;
+use windlass_broker::listener::{Port, ProxyHeaderKey, ProxyHeaders, Tls};
+use windlass_broker::support::task;
 use windlass_core::id::NodeName;
 
 use super::compose::{Addrs, advertised_addr};
 use super::descriptors::ConnectionShares;
 use super::{NodeConfig, StartError};
-use crate::clock::Clock;
 use crate::http::HTTP_THREADS;
-use crate::listener::{Port, ProxyHeaderKey, ProxyHeaders, Tls};
 use crate::proxy::{Protocol, Relay, RelayConfig, RelayTarget, Traffic};
 use crate::store::postgres::leader_row::{NodeAddresses, ShardRow};
-use crate::task;
 
 /// Size of the kernel's backlog of connections that wait for `accept`.
 const BACKLOG: i32 = 1_024;

@@ -7,16 +7,16 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use windlass_broker::background::Next;
+use windlass_broker::dispatch::DispatcherParts;
+use windlass_broker::listener::{ConnectionLimit, QuotaCheck, RESERVE_MAX};
+use windlass_broker::namespaces::Scope;
+use windlass_broker::queue::QueueRecoverError;
 use windlass_core::namespace::NamespaceSettings;
 use windlass_core::quantity::size_text;
 use windlass_core::store::Store;
 use windlass_core::workflow::read::recount;
 
-use crate::background::Next;
-use crate::dispatch::DispatcherParts;
-use crate::listener::{ConnectionLimit, QuotaCheck, RESERVE_MAX};
-use crate::namespaces::Scope;
-use crate::queue::QueueRecoverError;
 use crate::store::writer::StoreWriter;
 
 /// The interval at which the streams are measured, so that deleted messages stop counting.

@@ -9,6 +9,8 @@ use futures_util::future::join_all;
 use litemap::LiteMap;
 use serde::{Deserialize, Serialize};
 use tokio::time::MissedTickBehavior;
+use windlass_broker::cluster::shard_watch::{ClusterView, ShardWatch};
+use windlass_broker::listener::{CertificateHash, certificate_hash};
 use windlass_core::cluster::ShardNo;
 use windlass_core::id::NodeName;
 use windlass_core::job::clip;
@@ -17,8 +19,6 @@ use windlass_core::namespace::DEFAULT_SHARD;
 use windlass_core::requests::NamespaceFigures;
 
 use super::table::Table;
-use crate::cluster::shard_watch::{ClusterView, ShardWatch};
-use crate::listener::{CertificateHash, certificate_hash};
 use crate::proxy::Peer;
 
 /// The maximum length of an error in a report. With 64 namespaces, the report stays below its size limit.

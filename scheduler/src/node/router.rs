@@ -10,19 +10,19 @@ use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
 use tokio_util::sync::CancellationToken;
+use windlass_broker::access::ConfiguredTokens;
+use windlass_broker::listener::{
+    ConnectionLimit, ConnectionPermit, Handle, LogLimiter, PeerOrigin, PeerReader, PeerWriter, Rejection,
+    RoutedConnection, close_with, native_refusal,
+};
+use windlass_broker::namespaces::Login;
 use windlass_core::cluster::ShardNo;
 use windlass_core::requests::choose_namespace;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::table::{NamespaceLookup, Table};
-use crate::access::ConfiguredTokens;
-use crate::listener::{
-    ConnectionLimit, ConnectionPermit, Handle, LogLimiter, PeerOrigin, PeerReader, PeerWriter, Rejection,
-    RoutedConnection, close_with, native_refusal,
-};
-use crate::namespaces::Login;
+use crate::native;
 use crate::proxy::{OWNER_WAIT, Peer, PeerStream, Protocol, REDIAL};
-use crate::{amqp, native};
 
 /// The handler of the native or the AMQP port.
 #[derive(Clone)]
@@ -69,7 +69,7 @@ impl Handle<PeerReader, PeerWriter> for ConnectionRouter {
     }
 
     fn rejection(&self, why: Rejection) -> Bytes {
-        if self.protocol == Protocol::Amqp { amqp::rejection(why) } else { native::rejection(why) }
+        if self.protocol == Protocol::Amqp { windlass_amqp::rejection(why) } else { native::rejection(why) }
     }
 }
 
@@ -98,7 +98,7 @@ impl ConnectionRouter {
                     tracing::warn!(door, %peer, %error, left_out, "connection refused");
                 }
                 let is_amqp = self.protocol == Protocol::Amqp;
-                let last = if is_amqp { amqp::login_refusal(&error) } else { native_refusal(error) };
+                let last = if is_amqp { windlass_amqp::login_refusal(&error) } else { native_refusal(error) };
                 close_with(connection.reader, connection.writer, last).await;
             }
         }
@@ -119,7 +119,7 @@ impl ConnectionRouter {
         let mut reader = InspectReader::new(reader, |bytes: &[u8]| received.extend_from_slice(bytes));
         let login = if self.protocol == Protocol::Amqp {
             let mut greetings = if origin.is_routed() { Either::Left(sink()) } else { Either::Right(writer) };
-            amqp::read_login(&mut reader, &mut buffer, &mut greetings, deadline).await
+            windlass_amqp::read_login(&mut reader, &mut buffer, &mut greetings, deadline).await
         } else {
             native::read_login(&mut reader, &mut buffer, deadline).await
         };

@@ -4,12 +4,12 @@ use std::sync::mpsc::SyncSender;
 use std::sync::{Arc, RwLock};
 
 use tokio::sync::watch;
+use windlass_broker::dispatch::Dispatcher;
+use windlass_broker::support::task;
 
 use super::compose::Addrs;
 use super::{NodeConfig, StartError, embedded, leadership};
-use crate::dispatch::Dispatcher;
 use crate::store::Engine;
-use crate::task;
 
 /// Number of threads for blocking reads from the store. More threads would only wait for the disk.
 const BLOCKING_THREADS: usize = 8;

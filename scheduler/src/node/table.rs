@@ -7,6 +7,11 @@ use std::time::Duration;
 use litemap::LiteMap;
 use tokio::sync::{mpsc, watch};
 use tokio::time::{Instant, timeout, timeout_at};
+use windlass_broker::clock::Clock;
+use windlass_broker::cluster::shard_watch::ShardWatch;
+use windlass_broker::dispatch::Dispatcher;
+use windlass_broker::listener::{ConnectionLimit, RoutedConnection, ShutdownPhases, Tls};
+use windlass_broker::namespaces::{Restores, SharedCatalog};
 use windlass_core::cluster::ShardNo;
 use windlass_core::namespace::{DEFAULT_SHARD, NamespaceName, NamespaceState};
 use windlass_core::requests::NamespaceFigures;
@@ -14,11 +19,6 @@ use windlass_dashboard::Dashboard;
 
 use super::reports::Reports;
 use super::{NodeConfig, NodeMemory};
-use crate::clock::Clock;
-use crate::cluster::shard_watch::ShardWatch;
-use crate::dispatch::Dispatcher;
-use crate::listener::{ConnectionLimit, RoutedConnection, ShutdownPhases, Tls};
-use crate::namespaces::{Restores, SharedCatalog};
 use crate::proxy::{Peer, Protocol, Traffic};
 use crate::store::StoreConfig;
 

@@ -7,6 +7,12 @@ use std::thread::JoinHandle;
 use std::time::Instant;
 
 use tokio::sync::{OwnedSemaphorePermit, mpsc, oneshot, watch};
+use windlass_broker::access::Access;
+use windlass_broker::clock::Clock;
+use windlass_broker::dispatch::Dispatcher;
+use windlass_broker::listener::{ConnectionLimit, Port, ProxyHeaders, RoutedConnection, ShutdownPhases};
+use windlass_broker::namespaces::{CatalogEditor, Scope};
+use windlass_broker::support::poll::on_own_wake;
 use windlass_core::namespace::NamespaceRecord;
 
 use super::compose::{LocalNode, Setup};
@@ -16,12 +22,6 @@ use super::host::Host;
 use super::run::{NodeOrder, current_thread};
 use super::table::LocalNamespace;
 use super::{NodeConfig, NodeMemory, StartError};
-use crate::access::Access;
-use crate::clock::Clock;
-use crate::dispatch::Dispatcher;
-use crate::listener::{ConnectionLimit, Port, ProxyHeaders, RoutedConnection, ShutdownPhases};
-use crate::namespaces::{CatalogEditor, Scope};
-use crate::poll::on_own_wake;
 use crate::proxy::Protocol;
 use crate::store::writer::StoreWriter;
 use crate::store::{StoreConfig, namespaces};
@@ -324,7 +324,7 @@ async fn serve(node: &LocalNode, mut orders: watch::Receiver<NodeOrder>) {
             biased;
             order = NodeOrder::next(&mut orders) => order,
             () = node.api.writer.panic_guards().panicked() => NodeOrder::Kill,
-            () = crate::task::panicked() => NodeOrder::Kill,
+            () = windlass_broker::support::task::panicked() => NodeOrder::Kill,
         }
     };
     // The enclosing task is polled whenever any actor has work. `on_own_wake` avoids polling the shutdown

@@ -122,7 +122,7 @@ pub(super) async fn copy_bidirectional<R, W>(
     let mut up = pin!(up.go(reader, to_owner, received));
     let mut down = pin!(down.go(from_owner, writer, Bytes::new()));
     let after_owner =
-        if protocol == super::Protocol::Amqp { crate::amqp::HALF_OPEN_MAX } else { HALF_OPEN_MAX };
+        if protocol == super::Protocol::Amqp { windlass_amqp::HALF_OPEN_MAX } else { HALF_OPEN_MAX };
     // After an error in one direction, the remaining bytes in the other direction are still delivered.
     tokio::select! {
         ended = &mut up => if ended.is_ok() { linger(down, &passed, HALF_OPEN_MAX).await },

@@ -20,13 +20,13 @@ use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
+use windlass_broker::clock::Clock;
+use windlass_broker::listener::{
+    CertificateHash, MaybeTls, ProxyHeaderKey, certificate_hash, pinned_name, set_socket_options,
+};
 
 use super::bidirectional_copy::copy_bidirectional;
 use super::{CONNECT_MAX, Protocol, Traffic};
-use crate::clock::Clock;
-use crate::listener::{
-    CertificateHash, MaybeTls, ProxyHeaderKey, certificate_hash, pinned_name, set_socket_options,
-};
 use crate::store::postgres::leader_row::NodeAddresses;
 
 /// A connection to another node.

@@ -5,13 +5,13 @@ use std::future::Future;
 
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpListener as Owner;
+use windlass_broker::listener::ProxyHeaders;
 use windlass_core::cluster::Nonce;
 use windlass_core::limits;
 use windlass_core::requests::ErrorCode;
 use windlass_core::wire::{ServerFrame, decode_exact, next_frame};
 
 use super::*;
-use crate::listener::ProxyHeaders;
 
 /// Extra time allowed for a busy machine.
 const SLACK: Duration = Duration::from_secs(10);
@@ -439,8 +439,10 @@ fn no_connection_is_lost_when_the_proxy_hands_its_port_to_the_next_listener() {
         relay.close().await;
         let waits = dial(at).await;
         let next = Port::adopt(listener, None, None).expect("the same port");
-        let (taken, from) =
-            timeout(SLACK, crate::listener::Listen::accept(&next)).await.expect("soon").expect("taken");
+        let (taken, from) = timeout(SLACK, windlass_broker::listener::Listen::accept(&next))
+            .await
+            .expect("soon")
+            .expect("taken");
         assert_eq!(from, waits.local_addr().expect("an address"));
         drop(taken);
     });

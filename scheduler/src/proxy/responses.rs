@@ -6,12 +6,11 @@ use std::fmt::Write as _;
 use actix_web::HttpResponse;
 use actix_web::body::MessageBody as _;
 use bytes::Bytes;
+use windlass_broker::listener::native_refusal;
 use windlass_core::requests::{ApiError, ErrorCode, NodeState};
 use windlass_dashboard::{METRICS_TYPE, NodeFigures, node_metrics};
 
 use super::{Protocol, RelayConfig};
-use crate::faktory;
-use crate::listener::native_refusal;
 
 /// Response to a client that does not complete its HTTP request in time.
 pub(super) const REQUEST_TIMEOUT: &str =
@@ -43,7 +42,7 @@ fn refusal(config: &RelayConfig, error: ApiError) -> Bytes {
         _ if config.tls => Bytes::new(),
         Protocol::Native => native_refusal(error),
         Protocol::Http => problem(error, true),
-        Protocol::Faktory => faktory::refusal(&error.message),
+        Protocol::Faktory => windlass_faktory::refusal(&error.message),
         // AMQP clients treat a connection that is closed early as an unavailable server, and retry.
         Protocol::Amqp => Bytes::new(),
     }

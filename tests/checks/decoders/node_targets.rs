@@ -8,10 +8,11 @@ use std::fmt::Write as _;
 use std::path::Path;
 
 use tempfile::TempDir;
+use windlass_broker::{cluster, listener, queue};
 use windlass_scheduler::config::{FIELDS, ServerFlags, resolve};
 use windlass_scheduler::store::DatabaseUrl;
 pub use windlass_scheduler::store::fuzzing;
-use windlass_scheduler::{amqp, cli, cluster, faktory, fault, listener, proxy, queue};
+use windlass_scheduler::{cli, fault, proxy};
 
 use crate::targets::{Target, accepted};
 
@@ -30,9 +31,9 @@ pub const NODE: &[Target] = &[
     Target { name: "http", run: http::http, memory_factor: None },
     Target { name: "faktory", run: faktory, memory_factor: Some(256) },
     Target { name: "amqp", run: amqp, memory_factor: Some(256) },
-    Target { name: "amqp_message", run: amqp::fuzz::message, memory_factor: Some(256) },
-    Target { name: "amqp_arguments", run: amqp::fuzz::arguments, memory_factor: Some(256) },
-    Target { name: "faktory_glob", run: faktory::fuzz::glob, memory_factor: Some(64) },
+    Target { name: "amqp_message", run: windlass_amqp::fuzz::message, memory_factor: Some(256) },
+    Target { name: "amqp_arguments", run: windlass_amqp::fuzz::arguments, memory_factor: Some(256) },
+    Target { name: "faktory_glob", run: windlass_faktory::fuzz::glob, memory_factor: Some(64) },
     Target { name: "proxy_header", run: listener::fuzz::proxy_header, memory_factor: Some(8) },
     Target { name: "http_head", run: proxy::fuzz::http_head, memory_factor: Some(64) },
     Target { name: "gossip_facts", run: cluster::fuzz::gossip_facts, memory_factor: Some(64) },
@@ -137,7 +138,7 @@ pub fn database_list(data: &[u8]) {
 /// Parses Faktory commands. An accepted job must survive a round trip: pushing the JSON that a worker would
 /// receive must succeed and produce the same JSON.
 pub fn faktory(data: &[u8]) {
-    use windlass_scheduler::faktory::fuzz;
+    use windlass_faktory::fuzz;
     let _ = fuzz::conversation(data);
     let Ok(text) = std::str::from_utf8(data) else { return };
     let Some(delivered) = text.lines().find_map(|line| fuzz::job(line.strip_prefix("PUSH ")?)) else {
@@ -149,7 +150,7 @@ pub fn faktory(data: &[u8]) {
 
 /// Parses AMQP frames, including their methods and field tables.
 pub fn amqp(data: &[u8]) {
-    let _ = windlass_scheduler::amqp::fuzz::conversation(data);
+    let _ = windlass_amqp::fuzz::conversation(data);
 }
 
 /// Parses a command line with one argument per line. A refused command line must give an error message.

@@ -17,10 +17,13 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "scheduler",
         &[
+            "windlass-amqp",
             "windlass-bench",
+            "windlass-broker",
             "windlass-cli",
             "windlass-core",
             "windlass-dashboard",
+            "windlass-faktory",
             "windlass-store",
             "windlass-support",
             "windlass-worker",
@@ -31,9 +34,15 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
         &["windlass-cli", "windlass-protocol", "windlass-store", "windlass-support", "windlass-worker"],
     ),
     ("scheduler/cli", &["windlass-protocol", "windlass-support", "windlass-worker"]),
+    ("scheduler/amqp", &["windlass-broker", "windlass-core", "windlass-store", "windlass-support"]),
+    ("scheduler/faktory", &["windlass-broker", "windlass-core", "windlass-store", "windlass-support"]),
+    (
+        "scheduler/broker",
+        &["windlass-core", "windlass-dashboard", "windlass-store", "windlass-support", "windlass-worker"],
+    ),
     ("scheduler/store", &["windlass-core", "windlass-support"]),
     ("scheduler/support", &["windlass-protocol"]),
-    ("tests/features", &["windlass-core", "windlass-scheduler"]),
+    ("tests/features", &["windlass-broker", "windlass-core", "windlass-scheduler"]),
     (
         "examples",
         &[
@@ -49,6 +58,9 @@ const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     (
         "tests",
         &[
+            "windlass-amqp",
+            "windlass-broker",
+            "windlass-faktory",
             "windlass-core",
             "windlass-dashboard",
             "windlass-worker",
@@ -96,7 +108,7 @@ const WORKER_MAY_BE_USED_IN: &[&str] = &[
     "scheduler/cli/",
     "scheduler/src/cli.rs",
     "scheduler/src/cli/",
-    "scheduler/src/cluster/gossip.rs",
+    "scheduler/broker/src/cluster/gossip.rs",
     "scheduler/src/main.rs",
     "scheduler/tests/",
 ];

@@ -19,7 +19,7 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
     ),
     (
         "do_send",
-        "scheduler/src/queue.rs",
+        "scheduler/broker/src/queue.rs",
         "renewals and ends of leases must not be dropped, and the number of leases limits them",
     ),
     ("#[allow(", "tests/manual/src/released.rs", "the lints that fire depend on the release"),
@@ -34,7 +34,7 @@ pub(crate) const EXCEPTIONS: &[(&str, &str, &str)] = &[
         "core/src/routing/feeds.rs uses stream",
         "a subscription is checked like a reader's `Selection`",
     ),
-    ("function length", "scheduler/src/dispatch/execute.rs", EVERY_REQUEST),
+    ("function length", "scheduler/broker/src/dispatch/execute.rs", EVERY_REQUEST),
 ];
 
 /// Removes the findings of `rule` that have an exception, and adds a finding for each unused exception.

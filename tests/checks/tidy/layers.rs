@@ -58,7 +58,7 @@ fn upward_imports(layers: &[String], path: &str, text: &str) -> Vec<String> {
 #[test]
 fn no_folder_imports_from_one_above_it() {
     let mut findings = Vec::new();
-    for folder in ["scheduler", "scheduler/store"] {
+    for folder in ["scheduler", "scheduler/broker", "scheduler/store"] {
         let layers = layers(folder);
         for file in files(&[".rs"]) {
             let Some(path) = file.path.strip_prefix(&format!("{folder}/src/")) else { continue };

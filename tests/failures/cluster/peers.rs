@@ -7,11 +7,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use windlass_broker::clock::Clock;
+use windlass_broker::listener::ProxyHeaderKey;
 use windlass_core::cluster::Nonce;
 use windlass_core::id::QueueName;
 use windlass_core::requests::{Request, ops};
-use windlass_scheduler::clock::Clock;
-use windlass_scheduler::listener::ProxyHeaderKey;
 use windlass_tests::http;
 use windlass_tests::process::Server;
 

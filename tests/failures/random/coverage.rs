@@ -49,7 +49,7 @@ fn requests_of_the_product() -> Result<BTreeSet<String>> {
         ("native", operations(include_str!("../../../core/protocol/src/requests/ops/table.rs"))),
         ("frame", variants(include_str!("../../../core/protocol/src/wire/message.rs"), "ClientFrame")),
         ("button", matched_texts(include_str!("../../../dashboard/src/forms/action.rs"))),
-        ("Faktory", matched_texts(include_str!("../../../scheduler/src/faktory/parse.rs"))),
+        ("Faktory", matched_texts(include_str!("../../../scheduler/faktory/src/parse.rs"))),
         ("AMQP", METHODS.iter().map(|(_, name)| *name).collect()),
     ];
     // This route table is the source of the OpenAPI document, and also lists the dashboard's pages and forms.

@@ -4,8 +4,8 @@ use std::time::Duration;
 
 use anyhow::Result;
 use serde_json::json;
+use windlass_broker::access::AdminToken;
 use windlass_core::job::JobState;
-use windlass_scheduler::access::AdminToken;
 use windlass_scheduler::testing::TestServer;
 use windlass_tests::process::ReservedPort;
 

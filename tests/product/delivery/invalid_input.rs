@@ -5,11 +5,11 @@ use std::time::Duration;
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use windlass_broker::access::AdminToken;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::limits;
 use windlass_core::requests::{ApiError, ErrorCode, Request, ops};
 use windlass_core::wire::{ClientFrame, ServerFrame, encode_frame};
-use windlass_scheduler::access::AdminToken;
 use windlass_scheduler::testing::TestServer;
 
 use crate::delivery::peer::{Peer, hello, job, queue};

@@ -2,8 +2,8 @@
 
 use std::time::{Duration, Instant};
 
+use windlass_broker::cluster::GOSSIP_WORKERS_MAX;
 use windlass_core::wire::{GossipInvitation, ServerFrame};
-use windlass_scheduler::cluster::GOSSIP_WORKERS_MAX;
 use windlass_scheduler::testing::TestServer;
 
 use crate::delivery::peer::{Peer, hello, job, worker_hello};

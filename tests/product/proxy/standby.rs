@@ -6,7 +6,7 @@ use std::thread::JoinHandle;
 
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
-use windlass_scheduler::clock::Clock;
+use windlass_broker::clock::Clock;
 use windlass_scheduler::node::{Node, NodeConfig, RunningNode};
 use windlass_scheduler::proxy::{Protocol, Relay, RelayConfig, RelayTarget, Traffic};
 use windlass_scheduler::store::StoreConfig;

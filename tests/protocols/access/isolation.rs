@@ -11,11 +11,11 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use serde_json::{Value, json};
+use windlass_broker::clock::ManualClock;
 use windlass_core::access::{Operation, Role};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{CreatedAccessToken, Request, Response, ops};
 use windlass_dashboard::ROUTES;
-use windlass_scheduler::clock::ManualClock;
 use windlass_scheduler::testing::{CLOCK_START, TestServer};
 use windlass_tests::http::{Answer, send};
 use windlass_tests::wait::{until, until_blocking};

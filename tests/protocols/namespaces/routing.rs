@@ -2,12 +2,12 @@
 
 use bytes::BytesMut;
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
+use windlass_broker::listener::TlsFiles;
 use windlass_core::access::AccessTokenText;
 use windlass_core::requests::{ErrorCode, Request, ops};
 use windlass_core::wire::{
     ClientFrame, Hello, PROTOCOL, ServerFrame, decode_exact, encode_frame, next_frame,
 };
-use windlass_scheduler::listener::TlsFiles;
 use windlass_scheduler::node::NodeConfig;
 use windlass_scheduler::testing::TestServer;
 use windlass_tests::amqp::declare_queue;

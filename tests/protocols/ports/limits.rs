@@ -7,8 +7,8 @@ use std::net::{SocketAddr, TcpStream};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
+use windlass_broker::listener::{QUEUED_MAX, UNGREETED_MAX, UNGREETED_PER_ADDRESS_MAX};
 use windlass_core::limits::HANDSHAKE_MS_MAX;
-use windlass_scheduler::listener::{QUEUED_MAX, UNGREETED_MAX, UNGREETED_PER_ADDRESS_MAX};
 use windlass_tests::certs::{Signed, TlsServer};
 use windlass_tests::process::Server;
 use windlass_worker::{Client, Job};

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use serde::Serialize;
 use serde_json::json;
+use windlass_broker::schedules::Zones;
 use windlass_core::id::QueueName;
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::requests::{GroupLimits, ops};
@@ -17,7 +18,6 @@ use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
 use crate::cli::output::{Output, cell};
 use crate::cli::{shell, value};
-use crate::schedules::Zones;
 
 /// The header with the name of the import that has created a schedule.
 const SOURCE: &str = "crontab";

@@ -7,8 +7,8 @@ use std::path::Path;
 use serde::Deserialize;
 use serde_json::Value;
 
-pub(super) use crate::definitions::policies::Arguments;
-use crate::definitions::policies::{Policy, PolicyLists, arguments};
+pub(super) use windlass_broker::definitions::policies::Arguments;
+use windlass_broker::definitions::policies::{Policy, PolicyLists, arguments};
 
 /// The maximum size of the file. A binding takes about 200 bytes.
 const FILE_BYTES_MAX: u64 = 256 * 1024 * 1024;

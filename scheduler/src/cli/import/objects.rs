@@ -1,11 +1,13 @@
 //! Builds the declarations for the exchanges, queues and bindings of one virtual host.
 
+use windlass_broker::definitions::arguments::{
+    EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS,
+};
+use windlass_broker::definitions::policies::{self, Policies, PolicyLists};
 use windlass_core::job::amqp::FieldTable;
 use windlass_core::requests::Declaration;
 
 use super::definitions::{Arguments, Definitions, DestinationType, Object};
-use crate::definitions::arguments::{EXCHANGE_ARGUMENTS, QUEUE_ARGUMENTS, QueueFlags, STREAM_ARGUMENTS};
-use crate::definitions::policies::{self, Policies, PolicyLists};
 
 const QUEUE_TYPE: &str = "x-queue-type";
 /// The prefix of the exchanges to which RabbitMQ publishes its logs, traces and events.

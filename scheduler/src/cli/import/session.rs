@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use windlass_broker::definitions::import::rehearse;
+use windlass_broker::definitions::policies::PolicyLists;
 use windlass_core::access::{AccessTokenText, Caller};
 use windlass_core::limits::NAMESPACES_MAX;
 use windlass_core::namespace::NamespaceName;
@@ -13,8 +15,6 @@ use super::objects;
 use crate::cli::connect::{ClientArgs, Server};
 use crate::cli::error::CliError;
 use crate::cli::messaging::stream::{count_deleted, describe_deleted};
-use crate::definitions::import::rehearse;
-use crate::definitions::policies::PolicyLists;
 
 /// The number of declarations per request. Each waits for a commit of its own.
 const DECLARATIONS_PER_REQUEST: usize = 200;

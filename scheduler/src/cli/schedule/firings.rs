@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use windlass_broker::schedules::Zones;
 use windlass_core::requests::{Enqueued, ErrorCode, FiringLine, FiringList, FiringOutcome, SkipReason, ops};
 use windlass_core::schedule::{Plan, local_time};
 use windlass_core::time::Timestamp;
@@ -13,7 +14,6 @@ use crate::cli::connect::Server;
 use crate::cli::error::CliError;
 use crate::cli::output::{self, Output, TableCell, count};
 use crate::cli::value;
-use crate::schedules::Zones;
 
 /// The maximum number of times in one backfill.
 const BACKFILL_TIMES_MAX: usize = 10_000;

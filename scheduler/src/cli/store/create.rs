@@ -1,13 +1,13 @@
 //! `windlass store create` creates an empty embedded store, for a server that runs with `require_store`.
 
 use serde_json::json;
+use windlass_broker::clock::Clock;
+use windlass_broker::namespaces::SharedCatalog;
 
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::Output;
 use crate::cli::server::{advise, is_new, node_config};
-use crate::clock::Clock;
 use crate::config::{ServerFlags, StoreKind, environment, resolve};
-use crate::namespaces::SharedCatalog;
 use crate::store;
 use crate::store::backup::{ContinuousBackup, Surroundings};
 

@@ -6,12 +6,12 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use serde_json::json;
+use windlass_broker::clock::Clock;
 use windlass_core::namespace::NamespaceName;
 
 use crate::cli::backup::refusal;
 use crate::cli::error::{CliError, Exit};
 use crate::cli::output::{Output, count, jobs};
-use crate::clock::Clock;
 use crate::store::backup::Destination;
 use crate::store::repair::{RepairError, Repaired, repair};
 use crate::store::{OpenError, StoreConfig};

@@ -27,7 +27,7 @@ pub(crate) static METHODS: LazyLock<Vec<((u16, u16), &str)>> = LazyLock::new(|| 
         let mut words = line.split_whitespace();
         Some(((words.next()?.parse().ok()?, words.next()?.parse().ok()?), words.next()?))
     };
-    include_str!("../../../../scheduler/src/amqp/wire/method.rs").lines().filter_map(method).collect()
+    include_str!("../../../../scheduler/amqp/src/wire/method.rs").lines().filter_map(method).collect()
 });
 
 /// The encoded arguments of a method, with a readable form for the trace.
