@@ -310,9 +310,22 @@ mod tests {
     }
 
     #[test]
-    fn store_is_selected_by_its_path_in_this_crate() {
-        let selected = crate::telemetry::filter("windlass_scheduler::store=debug").unwrap().to_string();
-        assert_eq!(selected, "windlass_store=debug");
-        assert!(std::any::type_name::<windlass_store::StoreConfig>().starts_with("windlass_store::"));
+    fn log_filter_selects_the_crates_of_the_server_by_paths_in_this_crate() {
+        use std::any::type_name;
+        let selects = |module: &str, target: &str| {
+            let filter = crate::telemetry::filter(&format!("windlass_scheduler{module}=debug")).unwrap();
+            let is_prefix = |part: &str| part.strip_suffix("=debug").is_some_and(|it| target.starts_with(it));
+            filter.to_string().split(',').any(is_prefix)
+        };
+        for (module, target) in [
+            ("::store", type_name::<windlass_store::StoreConfig>()),
+            ("::amqp::state", type_name::<windlass_amqp::AmqpState>()),
+            ("::faktory", type_name::<windlass_faktory::Password>()),
+            ("::clock", type_name::<windlass_broker::clock::Clock>()),
+            ("::config", type_name::<Config>()),
+        ] {
+            assert!(selects(module, target) && selects("", target), "{target}");
+            assert!(!selects("::queue", target), "{target}");
+        }
     }
 }

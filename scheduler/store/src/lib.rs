@@ -2,8 +2,7 @@
 //! (shared by several servers) are both LSM trees with a write-ahead journal. `writer` performs group
 //! commits, `copy` copies all data from one store to another, and `backup` does so while a server runs.
 //!
-//! Applications use this crate as `windlass_scheduler::store`. Log lines name that path as their target,
-//! because users' log filters select by it.
+//! Applications use this crate as `windlass_scheduler::store`, and log filters select it by that path.
 
 #[doc(hidden)]
 pub mod backup;

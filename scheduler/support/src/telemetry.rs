@@ -182,9 +182,21 @@ pub fn filter(text: &str) -> Result<EnvFilter, String> {
         };
         return Err(format!("not a log level; {advice}"));
     }
-    // The module `store` is a crate of its own, whose name begins the targets of its log lines.
-    EnvFilter::try_new(parts.join(",").replace("windlass_scheduler::store", "windlass_store"))
-        .map_err(|error| format!("not a valid log filter: {error}"))
+    let parts: Vec<String> = parts.into_iter().flat_map(in_server_crates).collect();
+    EnvFilter::try_new(parts.join(",")).map_err(|error| format!("not a valid log filter: {error}"))
+}
+
+/// Returns the directives that one directive stands for. Users name the whole server `windlass_scheduler`,
+/// but the target of a log line begins with the name of its crate.
+fn in_server_crates(directive: &str) -> Vec<String> {
+    const CRATES: [&str; 4] = ["broker", "amqp", "faktory", "store"];
+    let Some(rest) = directive.strip_prefix("windlass_scheduler") else { return vec![directive.to_owned()] };
+    let others = match rest.strip_prefix("::") {
+        Some(path) if CRATES.iter().any(|name| path.starts_with(name)) => vec![format!("windlass_{path}")],
+        Some(path) => vec![format!("windlass_broker::{path}")],
+        None => CRATES.map(|name| format!("windlass_{name}{rest}")).to_vec(),
+    };
+    [directive.to_owned()].into_iter().chain(others).collect()
 }
 
 /// Starts logging to standard error. `filter` uses the `tracing` syntax, such as `info` or
