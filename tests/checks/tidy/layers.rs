@@ -1,5 +1,7 @@
 //! Checks that a module of `core`, of the server or of the store imports only from the modules below it. The
-//! order is that of the code map in `ARCHITECTURE.md`.
+//! order is that of the code map in `ARCHITECTURE.md`. The ports have no such order, but must have no cycle.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::exceptions::except;
 use crate::lexer::{code, without_tests};
@@ -41,18 +43,92 @@ fn names_after<'a>(code: &'a str, prefix: &str) -> Vec<&'a str> {
     names
 }
 
-/// Returns the layers above its own that a file uses. `path` is relative to `src`. A module that is not in
-/// `layers` is below all of them.
-fn upward_imports(layers: &[String], path: &str, text: &str) -> Vec<String> {
-    let module = path.split(['/', '.']).next().unwrap_or_default();
-    let above = &layers[..layers.iter().position(|layer| layer == module).unwrap_or(layers.len())];
-    let code = code(text);
+/// Returns the top-level module of a file. `path` is relative to `src`.
+fn module_of(path: &str) -> &str {
+    path.split(['/', '.']).next().unwrap_or_default().trim_end_matches("_test")
+}
+
+/// Returns the names that a file takes from the root of its crate. `path` is relative to `src`.
+fn names_from_root(path: &str, text: &str) -> BTreeSet<String> {
+    let (code, depth) = (code(text), path.split('/').count());
     let mut used = names_after(&code, "crate::");
     // Attributes of serde give their paths as strings.
     used.extend(names_after(text, "with = \"crate::"));
     // In a module of tests, `super` means the file itself.
-    used.extend(names_after(without_tests(&code), &"super::".repeat(path.split('/').count())));
-    above.iter().filter(|layer| used.contains(&layer.as_str())).cloned().collect()
+    used.extend(names_after(without_tests(&code), &"super::".repeat(depth)));
+    used.extend(names_after(&code, &"super::".repeat(depth + 1)));
+    used.into_iter().map(str::to_owned).collect()
+}
+
+/// Returns the layers above its own that a file uses. `path` is relative to `src`. A module that is not in
+/// `layers` is below all of them.
+fn upward_imports(layers: &[String], path: &str, text: &str) -> Vec<String> {
+    let above = &layers[..layers.iter().position(|layer| layer == module_of(path)).unwrap_or(layers.len())];
+    let used = names_from_root(path, text);
+    above.iter().filter(|layer| used.contains(*layer)).cloned().collect()
+}
+
+/// Returns the imports between top-level modules that are part of a cycle. `sources` are the files of a
+/// crate, with their paths relative to `src`. A name that `lib.rs` imports counts for the module that has it.
+fn imports_in_cycles(sources: &[(&str, &str)]) -> Vec<String> {
+    let root = code(sources.iter().find(|(path, _)| *path == "lib.rs").map_or("", |(_, text)| text));
+    let mut origins = BTreeMap::new();
+    for (_, path) in root.split(';').filter_map(|statement| statement.rsplit_once("use ")) {
+        let words = path.split(|c: char| !c.is_alphanumeric() && c != '_');
+        let mut words = words.filter(|word| !["", "self", "crate"].contains(word));
+        let module = words.next().unwrap_or_default();
+        origins.extend(words.map(|name| (name, module)));
+    }
+    let modules: BTreeSet<&str> = sources.iter().map(|(path, _)| module_of(path)).collect();
+    let mut imports = BTreeSet::new();
+    for (path, text) in sources.iter().filter(|(path, _)| !EXEMPT.contains(&module_of(path))) {
+        for name in names_from_root(path, text) {
+            let used = modules.get(name.as_str()).or(origins.get(name.as_str()));
+            imports
+                .extend(used.filter(|used| **used != module_of(path)).map(|used| (module_of(path), *used)));
+        }
+    }
+    let leads_back = |(from, to): &&(&str, &str)| {
+        let (mut reached, mut open) = (BTreeSet::new(), vec![*to]);
+        while let Some(module) = open.pop() {
+            let next = imports.iter().filter(|(user, used)| *user == module && reached.insert(*used));
+            open.extend(next.map(|(_, used)| *used));
+        }
+        reached.contains(from)
+    };
+    imports.iter().filter(leads_back).map(|(from, to)| format!("{from} uses {to}")).collect()
+}
+
+#[test]
+fn top_level_modules_of_the_server_have_no_cycle() {
+    let (files, mut findings) = (files(&[".rs"]), Vec::new());
+    for folder in ["scheduler", "scheduler/amqp", "scheduler/faktory", "scheduler/broker"] {
+        let prefix = format!("{folder}/src/");
+        let sources: Vec<_> = files
+            .iter()
+            .filter_map(|file| Some((file.path.strip_prefix(&prefix)?, file.text.as_str())))
+            .collect();
+        assert!(!sources.is_empty(), "{folder} has no files");
+        findings.extend(imports_in_cycles(&sources).iter().map(|import| format!("{folder}: {import}")));
+    }
+    report("the imports between the top-level modules of a crate have no cycle", &findings);
+}
+
+#[test]
+fn cycle_is_found_also_through_the_root_of_the_crate() {
+    let cycles = |text| {
+        let root = ("lib.rs", "mod a;\npub use a::{Other, Thing};");
+        imports_in_cycles(&[root, ("a.rs", "use crate::b;"), ("b/part.rs", "use crate::c;"), ("c.rs", text)])
+    };
+    for text in [
+        "use crate::a::Thing;",
+        "use crate::Thing;",
+        "use super::Thing;",
+        "#[cfg(test)]\nmod tests {\n    use super::super::a;\n}",
+    ] {
+        assert_eq!(cycles(text), ["a uses b", "b uses c", "c uses a"], "{text}");
+    }
+    assert!(cycles("use crate::LIMIT;").is_empty());
 }
 
 #[test]

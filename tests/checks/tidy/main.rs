@@ -2,7 +2,7 @@
 //! each with its reason. An unused exception also fails the test.
 //!
 //! - [`dependencies`]: the allowed dependencies of each crate.
-//! - [`layers`]: the order of the folders in the server and in the store.
+//! - [`layers`]: the order of the folders in the server and in the store, and the absence of cycles.
 //! - [`shape`]: module comments, and the lengths of files and functions.
 //! - [`ownership`]: the numbers of fields and methods of the largest types.
 //! - [`banned`]: calls that lose messages, grow without bound or read the clock implicitly.
