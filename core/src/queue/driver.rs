@@ -484,7 +484,7 @@ impl<S: Shell> Driver<S> {
 
     /// Sends an output that was waiting for a commit. The output is dropped if the worker's session has
     /// changed, and jobs whose leases have ended in the meantime are removed from a delivery.
-    fn release_held(&mut self, held: HeldOutput) {
+    fn release_held(&mut self, now: Now, held: HeldOutput) {
         let HeldOutput { mut out, session, is_renewed, .. } = held;
         if out.worker().is_some_and(|worker| self.sessions.number(&worker) != session) {
             return;
@@ -493,8 +493,11 @@ impl<S: Shell> Driver<S> {
             for (job, ..) in jobs.extract_if(.., |(job, token, _)| !self.queue.is_leased(&job.id, *token)) {
                 self.consumers.refund(*worker, &job);
             }
-            // The worker needs a whole lease time for its first heartbeat.
-            self.pending.extend(is_renewed.then_some(Op::Tell(Command::Renew { worker: *worker })));
+            // The worker needs time for its first heartbeat, and the commit may have used most of the lease.
+            let halfway = now.mono.plus_ms(self.queue.config.lease_ms / 2);
+            if is_renewed || self.queue.leases.is_overdue(worker, halfway) {
+                self.pending.push_back(Op::Tell(Command::Renew { worker: *worker }));
+            }
         }
         self.release(out);
     }

@@ -63,7 +63,7 @@ impl<S: Shell> Driver<S> {
     pub fn progressed(&mut self, now: Now, progress: &Progress) {
         self.batches.drop_durable(progress.durable);
         if progress.durable > self.durable && self.stopped.is_none() {
-            self.release_durable(progress.durable);
+            self.release_durable(now, progress.durable);
             self.apply_without_reply(now, Command::Durable(progress.durable));
         }
         match &progress.error {
@@ -78,11 +78,11 @@ impl<S: Shell> Driver<S> {
     }
 
     /// Releases the outputs that were waiting for batches up to `durable`.
-    fn release_durable(&mut self, durable: Ticket) {
+    fn release_durable(&mut self, now: Now, durable: Ticket) {
         self.durable = durable;
         while self.held.front().is_some_and(|held| held.ticket <= durable) {
             if let Some(held) = self.held.pop_front() {
-                self.release_held(held);
+                self.release_held(now, held);
             }
         }
     }
@@ -127,7 +127,7 @@ impl<S: Shell> Driver<S> {
         self.batches.drop_durable(progress.durable);
         // Do not send `Command::Durable` to the old queue. It could respond with new writes while its keys
         // are being deleted.
-        self.release_durable(progress.durable);
+        self.release_durable(now, progress.durable);
         self.drop_held(false);
         (self.durable, self.full, self.stalled_until) = (self.queue.tickets().0, false, 0);
         self.refuse_all(&self.gone());
