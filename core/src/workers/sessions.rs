@@ -275,6 +275,8 @@ impl<H: Host> Worker<H> {
                 });
             }
             if matches!(ending, Ending::Dismissal) {
+                // `Away` releases the deliveries that wait for a commit. Their jobs cannot have run.
+                ops.push(Op::Away { worker, session: session.number });
                 ops.push(Op::Tell(Command::Dismiss { worker }));
             }
             if !matches!(ending, Ending::Loss { .. }) {
