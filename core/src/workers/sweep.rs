@@ -66,10 +66,14 @@ impl<H: Host> Workers<H> {
             if is_http && worker.is_fetching() || worker.connections().any(Connection::is_unread) {
                 worker.signs.last_seen = now;
             }
+            worker.release_unlisted_recovered(shared);
+            // A worker that cannot reach the server can neither send a heartbeat nor present a new token.
+            if conditions.is_outage {
+                continue;
+            }
             let (dismissed, awaits_token) = worker.dismiss_without_access(now, shared);
             changed.extend(dismissed);
-            worker.release_unlisted_recovered(shared);
-            if awaits_token || conditions.is_outage || is_http && conditions.has_refused_http {
+            if awaits_token || is_http && conditions.has_refused_http {
                 continue;
             }
             match worker.loss(now, conditions, shared) {
