@@ -149,10 +149,8 @@ impl Liveness {
     /// previous one.
     pub(super) fn expect_heartbeats(&mut self, interval_ms: Option<u64>) {
         self.loses_on_silence = true;
-        self.expect_connection();
-        if let Some(ms) = interval_ms {
-            self.grace_ms = Some(ms.clamp(FAKTORY_BEAT_MS_MIN, FAKTORY_SILENCE_MS) + FAKTORY_BEAT_LATE_MS);
-        }
+        let ms = interval_ms.unwrap_or(FAKTORY_BEAT_MS_DEFAULT);
+        self.grace_ms = Some(ms.clamp(FAKTORY_BEAT_MS_MIN, FAKTORY_SILENCE_MS) + FAKTORY_BEAT_LATE_MS);
     }
 
     /// Expects nothing more of a silent worker that may still be working.
