@@ -108,6 +108,11 @@ impl<H: Host> Workers<H> {
         &mut self.shared.host
     }
 
+    /// Whether the table has no worker, no reservation and no fetch.
+    pub fn is_empty(&self) -> bool {
+        self.all.is_empty() && self.shared.timers.is_empty() && self.reservation_count() == 0
+    }
+
     /// Returns the next action for the caller. The actions must be performed in this order.
     pub fn next_effect(&mut self) -> Option<Effect<H>> {
         self.shared.effects.pop_front()

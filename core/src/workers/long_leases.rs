@@ -15,8 +15,9 @@ use crate::id::WorkerId;
 use crate::limits::LEASE_MS_DEFAULT;
 use crate::queue::Command;
 use crate::queue::driver::Op;
+use crate::queue::read::Reads;
 use crate::store::keys::meta_key;
-use crate::store::{ReadError, Store, Write};
+use crate::store::{ReadError, Write};
 use crate::time::{Mono, Now};
 
 /// The record has an id and a big-endian lease time in milliseconds for each worker.
@@ -36,7 +37,7 @@ impl LongLeases {
     ///
     /// # Errors
     /// Returns the store's error.
-    pub fn read(store: &(impl Store + ?Sized)) -> Result<LongLeases, ReadError> {
+    pub fn read(store: &(impl Reads + ?Sized)) -> Result<LongLeases, ReadError> {
         let decode =
             |entry: &[u8]| Some((WorkerId(*entry.first_chunk()?), u64::from_be_bytes(*entry.last_chunk()?)));
         let record = store.get(&meta_key(KEY))?.unwrap_or_default();

@@ -6,7 +6,6 @@ use std::net::TcpStream;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
-use windlass_core::limits::WORKER_QUEUES_MAX;
 use windlass_tests::http::send;
 
 use crate::http::support::{ApiServer, Job, LEASE_MS, now};
@@ -385,29 +384,6 @@ fn lease_survives_a_server_crash() {
     assert_eq!(api.report(&job, "ack", json!({"result": 1})).status, 200);
     let done = api.job(&id);
     assert_eq!((&done["state"], done["attempts"].as_array().map(Vec::len)), (&json!("succeeded"), Some(1)));
-}
-
-#[test]
-fn waiting_fetch_of_a_leaving_worker_does_not_cost_its_job_an_attempt() {
-    let api = ApiServer::open();
-    for round in 0..20 {
-        let queue = format!("a{round}");
-        let id = api.enqueue(json!({"kind": "k", "queue": queue, "max_attempts": 1}));
-        // Notifying many queues takes time, in which the fetch could lease the released job again.
-        let queues: Vec<_> = (1..WORKER_QUEUES_MAX).map(|n| format!("z{n}")).chain([queue.clone()]).collect();
-        let job = api.take(json!({"queues": queues, "wait_ms": 0}));
-        std::thread::scope(|scope| {
-            let body = json!({"queues": [queue], "worker": job.worker, "wait_ms": 500});
-            let api = &api;
-            scope.spawn(move || api.ask("POST", "/api/v1/fetch", &body));
-            std::thread::sleep(Duration::from_millis(20));
-            let left = api.ask("DELETE", &format!("/api/v1/workers/{}", job.worker), &json!(null));
-            assert_eq!(left.status, 200, "{}", left.body);
-        });
-        let shown = api.job(&id);
-        // The job is running if the fetch was so late that it registered the worker again.
-        assert!(shown["state"] == "ready" || shown["state"] == "running", "{shown}");
-    }
 }
 
 #[test]

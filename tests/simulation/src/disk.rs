@@ -24,6 +24,8 @@ pub enum Source {
     Schedule(usize),
     /// The component that publishes a message to several queues.
     Transfers,
+    /// The table of workers.
+    Workers,
 }
 
 /// A batch that is not durable yet.

@@ -2,9 +2,9 @@
 //!
 //! # What is simulated
 //! The simulated server ([`node`]) runs the real core: a [`windlass_core::queue::driver::Driver`] per queue,
-//! as in the queue actor, a [`windlass_core::queue::fetcher::Fetcher`] per session, and
-//! [`windlass_core::schedule`]. Several queues share a store, reads can be slow, the disk can be full, the
-//! writer can be busy and sessions can close.
+//! as in the queue actor, a [`windlass_core::queue::fetcher::Fetcher`] per session, the
+//! [table of workers](windlass_core::workers) and [`windlass_core::schedule`]. Several queues share a store,
+//! reads can be slow, the disk can be full, the writer can be busy and sessions can close.
 //!
 //! The server is surrounded by a store ([`disk`]), a network ([`network`]), clocks that can jump ([`clock`]),
 //! producers, workers and an operator. Faults are generated from the seed ([`fault`]), and the resulting
@@ -14,7 +14,7 @@
 //! Other suites cover sockets, frame encoding, threads, actix, the journal, sled, HTTP and gossip.
 //! [`ownership`] separately simulates several servers that share a database, and [`routing`] simulates
 //! changes to exchanges, bindings and declared queues. [`workflows`] simulates workflows and steps,
-//! [`streams`] a stream, and [`backup`] the continuous backup.
+//! [`workers`] the workers of all protocols, [`streams`] a stream, and [`backup`] the continuous backup.
 //!
 //! # Replaying a seed
 //! ```text
@@ -38,6 +38,7 @@ pub mod operator;
 pub mod ownership;
 pub mod producer;
 pub mod publisher;
+mod queue_host;
 pub mod reached;
 pub mod report;
 pub mod rng;
@@ -45,6 +46,7 @@ pub mod routing;
 pub mod shrink;
 pub mod streams;
 pub mod worker;
+pub mod workers;
 pub mod workflows;
 pub mod world;
 

@@ -2,14 +2,15 @@
 //! real node, but without threads or real time.
 //!
 //! [`actor`] runs the core's driver for each queue, and [`notes`] records the driver's decisions. [`session`]
-//! handles worker connections, [`schedules`] fires schedules, and [`transfers`] publishes messages to several
-//! queues. The parts exchange messages through [`Node::local`], which is drained before the next simulation
-//! event.
+//! handles worker connections and registers them in the [`table`] of workers. [`schedules`] fires schedules,
+//! and [`transfers`] publishes messages to several queues. The parts exchange messages through
+//! [`Node::local`], which is drained before the next simulation event.
 
 pub mod actor;
 pub mod notes;
 pub mod schedules;
 pub mod session;
+pub mod table;
 pub mod transfers;
 
 use std::collections::{BTreeMap, VecDeque};
@@ -20,10 +21,12 @@ use windlass_core::queue::driver::{self, WorkerEvent};
 use windlass_core::wire::Token;
 
 use crate::history::Process;
+use crate::world::Setup;
 use actor::QueueActor;
 use notes::Notes;
 use schedules::Entry;
-use session::{RegistryRecord, Session};
+use session::Session;
+use table::Table;
 
 /// The recipient of a queue's reply.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -93,7 +96,7 @@ pub struct Node {
     /// The sessions, by connection number.
     pub sessions: BTreeMap<u64, Session>,
     /// The workers that the server knows.
-    pub registry: BTreeMap<Process, RegistryRecord>,
+    pub workers: Table,
     /// The state of the schedules.
     pub schedules: schedules::Schedules,
     /// The published messages that are addressed to several queues and are not durable yet.
@@ -105,7 +108,7 @@ pub struct Node {
 
 impl Node {
     /// Creates a server that is not running.
-    pub fn down(process: u64) -> Node {
+    pub fn down(process: u64, setup: &Setup) -> Node {
         Node {
             process,
             up: false,
@@ -113,7 +116,7 @@ impl Node {
             paused_since: None,
             actors: Vec::new(),
             sessions: BTreeMap::new(),
-            registry: BTreeMap::new(),
+            workers: Table::new(setup),
             schedules: schedules::Schedules::default(),
             transfers: transfers::Transfers::default(),
             local: VecDeque::new(),

@@ -26,12 +26,13 @@ use windlass_core::time::{Mono, Now, Timestamp};
 use windlass_core::workflow::Census;
 
 use crate::disk::Disk;
+use crate::queue_host::{Checked, QueueHost, ensure, fault};
 use crate::rng::Rng;
 pub use crate::routing::{Situations, Violation};
 use coordinator::Coordinator;
 use handlers::Handlers;
 use ledger::{JobEntry, Ledger, Status};
-use server::{QUEUES, QueueHost, Then};
+use server::{Observer, QUEUES, Then};
 
 /// No job starts before its edges allow it, and it has their results.
 const DEPENDENCIES: &str = "dependencies";
@@ -61,17 +62,6 @@ const QUIET_SECONDS: u32 = 12;
 /// A system that needs more passes than this to become quiet never will.
 const PASSES_MAX: u32 = 2_000;
 
-type Checked<T = ()> = Result<T, Violation>;
-
-fn ensure(holds: bool, invariant: &'static str, what: impl FnOnce() -> String) -> Checked {
-    if holds { Ok(()) } else { Err(Violation { invariant, what: what() }) }
-}
-
-/// Converts an error that a working server never has.
-fn fault(error: impl std::fmt::Display) -> Violation {
-    Violation { invariant: "no fault", what: error.to_string() }
-}
-
 struct World {
     rng: Rng,
     now: Now,
@@ -79,7 +69,10 @@ struct World {
     /// The number of group commits so far.
     commits: u64,
     epoch: u64,
-    queues: Vec<QueueHost>,
+    queues: Vec<QueueHost<Observer>>,
+    /// The worker that fetches next from each queue. Each gets one delivery and sends no heartbeat, so every
+    /// lease ends.
+    fetchers: [u64; QUEUES],
     coordinator: Coordinator,
     handlers: Handlers,
     ledger: Ledger,
@@ -113,6 +106,7 @@ pub fn run(seed: u64, is_traced: bool) -> Result<Situations, Violation> {
         commits: 0,
         epoch: 0,
         queues: Vec::new(),
+        fetchers: [0; QUEUES],
         coordinator: Coordinator::default(),
         handlers: Handlers::default(),
         ledger: Ledger::default(),

@@ -15,7 +15,7 @@ use crate::clock::Clock;
 use crate::disk::{self, Disk};
 use crate::facts::Facts;
 use crate::fault::Fault;
-use crate::history::{self, Act, Acted, Key, Process};
+use crate::history::{self, Act, Acted, Key};
 use crate::invariants::{Checkers, Wrong};
 use crate::network::Network;
 use crate::node::Node;
@@ -113,8 +113,8 @@ pub enum NodeEvent {
     Queue(usize, Input),
     /// A queue's timer fires.
     Timer(usize, u64),
-    /// The server checks whether a worker has timed out.
-    CheckWorker(Process),
+    /// The timer of the table of workers fires.
+    WorkersTimer,
     /// The schedule timer fires.
     ScheduleTimer(u64),
     /// The server notices that a stream has closed.
@@ -253,7 +253,7 @@ impl World {
             clock: Clock::new(),
             disk: Disk::new(seed),
             net: Network::new(seed, clients + 1),
-            node: Node::down(0),
+            node: Node::down(0, &setup),
             workers,
             producers: (0..setup.producers).map(|i| Producer::new(seed, i, share)).collect(),
             publisher: Publisher::new(seed, setup.publishes),

@@ -231,7 +231,7 @@ impl World {
             }
             Output::Send(worker, events) => {
                 if let Some(link) = actor.driver.link(&worker) {
-                    let session = link.session;
+                    let session = link.stream;
                     self.node.local.push_back(Local::Session { session, queue: q, events });
                 }
             }

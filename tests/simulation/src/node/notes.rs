@@ -21,6 +21,8 @@ pub struct Link {
     /// The worker process.
     pub of: Process,
     /// The number of the session's connection.
+    pub stream: u64,
+    /// The number that the table of workers has given the session.
     pub session: u64,
     /// The worker's labels.
     pub labels: &'static [String],

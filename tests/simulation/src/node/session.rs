@@ -1,5 +1,4 @@
-//! Simulates the session actors and the registry that tracks whether each worker is connected, disconnected
-//! or lost.
+//! Simulates the session actors. The [table of workers](super::table) decides when a worker is lost.
 
 use std::collections::BTreeSet;
 
@@ -8,12 +7,14 @@ use windlass_core::queue::Command;
 use windlass_core::queue::driver::WorkerEvent;
 use windlass_core::queue::fetcher::Fetcher;
 use windlass_core::wire::{Token, Verdict};
+use windlass_core::workers::SessionId;
 
 use super::notes::Link;
+use super::table::Connection;
 use super::{Local, Op, Then, worker_id};
 use crate::history::{Key, Process};
 use crate::needs::{kinds_of, labels_of};
-use crate::world::{NodeEvent, Planted, World};
+use crate::world::{Planted, World};
 
 /// A frame from a worker to the server.
 #[expect(missing_docs, reason = "the fields are named after what they hold")]
@@ -61,18 +62,10 @@ pub enum ToWorker {
 pub struct Session {
     of: Process,
     fetcher: Fetcher<usize>,
-    touched: BTreeSet<usize>,
+    id: SessionId,
+    connection: Connection,
     held: BTreeSet<(Key, Token)>,
     inherited: BTreeSet<usize>,
-    seen: u64,
-}
-
-/// The registry's entry for a worker.
-#[derive(Debug)]
-pub struct RegistryRecord {
-    session: u64,
-    away_since: Option<u64>,
-    touched: BTreeSet<usize>,
 }
 
 impl World {
@@ -81,9 +74,9 @@ impl World {
         if frame == ToServer::Hello {
             return self.arrive(session);
         }
-        let mono = self.clock.now(self.at).mono.0;
+        let now = self.clock.now(self.at).mono;
         let Some(known) = self.node.sessions.get_mut(&session) else { return };
-        known.seen = mono;
+        self.node.workers.record_activity(now, known.id);
         let of = known.of;
         match frame {
             ToServer::Hello => {}
@@ -111,7 +104,8 @@ impl World {
                 self.send_to_worker(session, ToWorker::HeartbeatAck);
             }
             ToServer::Goodbye => {
-                self.lose(of, "the worker disconnected without releasing the job");
+                self.end_session(session, true);
+                self.cut(session);
             }
         }
         self.pump(session);
@@ -119,25 +113,11 @@ impl World {
 
     fn arrive(&mut self, session: u64) {
         let Some(of) = self.net.streams.get(&session).map(|stream| stream.of) else { return };
-        let mut inherited = BTreeSet::new();
-        if let Some(old) = self.node.registry.remove(&of) {
-            inherited = old.touched;
-            if let Some(old_session) = self.node.sessions.remove(&old.session) {
-                inherited.extend(old_session.touched);
-                inherited.extend(old_session.inherited);
-            }
-            self.cut(old.session);
-        }
-        let touched = inherited.clone();
-        self.node.registry.insert(of, RegistryRecord { session, away_since: None, touched });
-        let seen = self.clock.now(self.at).mono.0;
-        let fetcher = Fetcher::default();
-        let held = BTreeSet::new();
-        self.node
-            .sessions
-            .insert(session, Session { of, fetcher, touched: BTreeSet::new(), held, inherited, seen });
+        let connection = Connection::new(session, worker_id(of));
+        let (id, inherited) = self.register(connection.clone());
+        let (fetcher, held) = Default::default();
+        self.node.sessions.insert(session, Session { of, fetcher, id, connection, held, inherited });
         self.send_to_worker(session, ToWorker::Welcome);
-        self.node_event(self.setup.lease_ms, NodeEvent::CheckWorker(of));
     }
 
     /// Resumes the leases that the worker lists. The request goes to every queue that the worker has used, so
@@ -146,10 +126,10 @@ impl World {
         let Some(known) = self.node.sessions.get_mut(&session) else { return };
         let mut queues = std::mem::take(&mut known.inherited);
         queues.extend(leases.iter().map(|(key, _)| key.0));
-        known.touched.extend(&queues);
+        queues.iter().for_each(|queue| known.connection.use_queue(*queue));
         known.held.extend(leases.iter().copied());
         let labels = labels_of(&self.setup, known.of.worker);
-        let link = Link { of: known.of, session, labels };
+        let link = Link { of: known.of, stream: session, session: known.id.number, labels };
         for queue in queues {
             let mine = leases.iter().filter(|(key, _)| key.0 == queue);
             let leases = mine.map(|(key, token)| (key.1, *token)).collect();
@@ -162,14 +142,15 @@ impl World {
     pub(crate) fn pump(&mut self, session: u64) {
         let Some(known) = self.node.sessions.get_mut(&session) else { return };
         let labels = labels_of(&self.setup, known.of.worker);
-        let link = Link { of: known.of, session, labels };
+        let link = Link { of: known.of, stream: session, session: known.id.number, labels };
         if let Some((queue, slots)) = known.fetcher.next(self.rng.next()) {
-            known.touched.insert(queue);
+            known.connection.use_queue(queue);
             let blocks = self.setup.blocks && known.fetcher.may_block();
             let fetch = if blocks { Op::BlockingFetch { link, slots } } else { Op::Fetch { link, slots } };
             if self.setup.needs.is_some() {
                 let (worker, kinds) = (worker_id(link.of), kinds_of(&self.setup, link.of.worker));
-                self.node.local.push_back(Local::Queue(queue, Op::Kinds { worker, session, kinds }));
+                let kinds = Op::Kinds { worker, session: link.session, kinds };
+                self.node.local.push_back(Local::Queue(queue, kinds));
             }
             self.node.local.push_back(Local::Queue(queue, fetch));
         }
@@ -261,51 +242,10 @@ impl World {
         }
     }
 
-    /// Handles a closed stream by starting the worker's grace period.
-    pub(crate) fn stream_ended(&mut self, session: u64) {
+    /// Ends the session of a stream that has closed.
+    pub(crate) fn end_session(&mut self, session: u64, said_goodbye: bool) {
         let Some(gone) = self.node.sessions.remove(&session) else { return };
-        let Some(record) = self.node.registry.get_mut(&gone.of) else { return };
-        record.touched.extend(&gone.touched);
-        record.touched.extend(&gone.inherited);
-        if record.session != session {
-            return;
-        }
-        record.away_since = Some(self.clock.now(self.at).mono.0);
-        for queue in record.touched.clone() {
-            self.node.local.push_back(Local::Queue(queue, Op::Away { worker: worker_id(gone.of), session }));
-        }
-        self.node_event(self.setup.grace_ms, NodeEvent::CheckWorker(gone.of));
-    }
-
-    /// Declares a worker lost if its lease timeout or grace period has passed, and otherwise schedules the
-    /// next check.
-    pub(crate) fn check_worker_timeout(&mut self, of: Process) {
-        let Some(record) = self.node.registry.get(&of) else { return };
-        let (since, bound) = match record.away_since {
-            Some(since) => (since, self.setup.grace_ms),
-            None => {
-                (self.node.sessions.get(&record.session).map_or(0, |known| known.seen), self.setup.lease_ms)
-            }
-        };
-        let silent_ms = self.clock.now(self.at).mono.0.saturating_sub(since);
-        if silent_ms >= bound {
-            self.lose(of, "its worker was silent");
-        } else {
-            self.node_event(bound - silent_ms, NodeEvent::CheckWorker(of));
-        }
-    }
-
-    fn lose(&mut self, of: Process, why: &'static str) {
-        let Some(record) = self.node.registry.remove(&of) else { return };
-        let mut queues = record.touched;
-        if let Some(known) = self.node.sessions.remove(&record.session) {
-            queues.extend(known.touched);
-            queues.extend(known.inherited);
-        }
-        self.cut(record.session);
-        for queue in queues {
-            let op = Op::Lost { worker: worker_id(of), session: record.session, why: why.to_owned() };
-            self.node.local.push_back(Local::Queue(queue, op));
-        }
+        self.node.workers.close(self.clock.now(self.at).mono, gone.id, said_goodbye);
+        self.perform_worker_effects();
     }
 }

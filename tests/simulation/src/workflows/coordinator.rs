@@ -13,9 +13,10 @@ use windlass_core::workflow::{
     Bookmarks, Census, Chore, RoundInput, RoundPlan, WorkflowCommand, end_signal_name, plan_round, read,
 };
 
-use super::server::{Op, Then, queue_index};
+use super::server::{Op, Then};
 use super::{COUNTS, Checked, World, ensure, fault};
 use crate::disk::{Source, Submission};
+use crate::queue_host::queue_index;
 
 /// A key that every commit of a round sets to the round's number, which shows when the round is durable.
 const LAST_ROUND: &[u8] = b"~round";

@@ -20,8 +20,9 @@ use windlass_core::wire::{LeaseRef, ReportResult, Token, Verdict};
 use windlass_core::workflow::{WorkflowCommand, WorkflowStart};
 
 use super::ledger::{Ledger, Status};
-use super::server::{Op, Then, queue_no};
+use super::server::{Op, Then};
 use super::{COMPENSATED, COUNTS, Checked, DEPENDENCIES, STEPS_ONCE, WOKEN, World, any, ensure, fault};
+use crate::queue_host::queue_no;
 use crate::rng::Rng;
 use crate::world::queue_name;
 

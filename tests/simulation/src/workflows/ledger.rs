@@ -7,9 +7,9 @@ use windlass_core::job::{JobState, Membership};
 use windlass_core::requests::{ApiError, ErrorCode, NodeWork, Response, WorkflowSpec, WorkflowStarted};
 use windlass_core::workflow::{NodeJob, WorkflowCommand, read};
 
-use super::server::queue_index;
 use super::{CONSERVATION, COUNTS, Checked, STARTED_ONCE, Situations, ensure, fault};
 use crate::disk::Disk;
+use crate::queue_host::queue_index;
 
 /// The name of the last node of a workflow that has a failure node.
 pub(super) const FAILURE_NODE: &str = "failure";

@@ -3,27 +3,24 @@
 use std::collections::VecDeque;
 use std::convert::Infallible;
 
-use windlass_core::id::{JobId, QueueName, RequestId, WorkerId, WorkflowId};
+use windlass_core::id::{JobId, RequestId, WorkerId, WorkflowId};
 use windlass_core::job::{JobState, Payload};
-use windlass_core::queue::driver::{
-    self, Driver, Output, Progress, SessionLink, Shell, StoreFindings, StoreQuery, WorkerEvent,
-};
-use windlass_core::queue::read::{self, ScanResult};
+use windlass_core::queue::driver::{self, Output, SessionLink, Shell, WorkerEvent};
 use windlass_core::queue::{
-    ChunkShape, Command, DispatchMode, Effects, LoadFrom, Memory, Most, PurgeStep, Queue, QueueConfig,
-    QueueRecord, Refusal, Reply, Ticket, Window,
+    ChunkShape, Command, DispatchMode, Effects, Memory, Most, PurgeStep, Queue, QueueConfig, Refusal, Reply,
+    Ticket, Window,
 };
 use windlass_core::requests::{ApiError, GroupLimits};
 use windlass_core::store::Write;
-use windlass_core::store::keys::{self, End, JobPosition, QueueNo, region};
+use windlass_core::store::keys::{self, End, JobPosition, region};
 use windlass_core::time::Now;
 use windlass_core::{limits, transfer};
 
 use super::coordinator::Coordinator;
 use super::ledger::Change;
 use super::{Checked, World, fault};
-use crate::disk::{Answer, Source, Submission};
-use crate::world::queue_name;
+use crate::disk::{Answer, Source};
+use crate::queue_host::{QueueHost, queue_index, queue_no};
 
 pub(super) const QUEUES: usize = 3;
 
@@ -117,25 +114,6 @@ fn indexed(queue: &Queue, write: &Write) -> Option<(JobId, Change)> {
     Some((id, Change::Became(state)))
 }
 
-/// A driver with its inputs. A read of the store happens when it is requested or when it is answered.
-pub(super) struct QueueHost {
-    pub(super) driver: Driver<Observer>,
-    progress: Progress,
-    mailbox: Vec<Op>,
-    query: Option<(StoreQuery, Option<StoreFindings>)>,
-    loads: VecDeque<(LoadFrom, Option<ScanResult>)>,
-    /// The worker that fetches next. Each gets one delivery and sends no heartbeat, so every lease ends.
-    worker: u64,
-}
-
-pub(super) fn queue_no(q: usize) -> QueueNo {
-    q as QueueNo + 1
-}
-
-pub(super) fn queue_index(name: &QueueName) -> usize {
-    (0..QUEUES).find(|q| queue_name(*q) == *name).expect("the name belongs to a simulated queue")
-}
-
 impl World {
     /// Recovers the queues, and hands over the unfinished transfers. The groups of the first queue are
     /// ordered.
@@ -143,17 +121,9 @@ impl World {
         (self.epoch, self.coordinator) = (self.disk.open(), Coordinator::default());
         self.queues.clear();
         for q in 0..QUEUES {
-            let (name, config) = (queue_name(q), self.queue_config());
-            let (queue, first) = match self.disk.get(&keys::queue_key(&name)) {
-                None => Queue::create(name, queue_no(q), config, self.now),
-                Some(bytes) => {
-                    let record = QueueRecord::from_bytes(&bytes).map_err(fault)?;
-                    read::recover(&self.disk, name, record, config, self.now).map_err(fault)?
-                }
-            };
-            let (driver, worker) = (Driver::new(queue, first, Observer::default()), self.next_number());
-            let (progress, mailbox, loads) = Default::default();
-            self.queues.push(QueueHost { driver, progress, mailbox, query: None, loads, worker });
+            let config = self.queue_config();
+            self.queues.push(QueueHost::open(q, &self.disk, config, self.now, Observer::default())?);
+            self.fetchers[q] = self.next_number();
             self.poll(q)?;
         }
         if self.disk.get(&keys::group_limits_key(queue_no(0), "*")).is_none() {
@@ -231,7 +201,7 @@ impl World {
     }
 
     pub(super) fn fetch(&mut self, q: usize) {
-        let link = Link(WorkerId(u128::from(self.queues[q].worker).to_be_bytes()));
+        let link = Link(WorkerId(u128::from(self.fetchers[q]).to_be_bytes()));
         self.queues[q].mailbox.push(Op::Fetch { link, slots: self.rng.pick(&[1, 1, 3]) });
     }
 
@@ -246,46 +216,19 @@ impl World {
 
     /// Gives a queue one of its waiting inputs. Returns whether it had one.
     pub(super) fn step_queue(&mut self, q: usize) -> Checked<bool> {
-        let (host, now, no) = (&mut self.queues[q], self.now, queue_no(q));
-        let has_progress = host.progress.durable > host.driver.durable();
-        let has_other = has_progress || !host.loads.is_empty();
-        if let Some((query, early)) = host.query.take() {
-            host.driver.found(now, early.map_or_else(|| query.ask(&self.disk, no), Ok));
-        } else if !host.mailbox.is_empty() && (!has_other || self.rng.chance(500)) {
-            host.driver.take(std::mem::take(&mut host.mailbox));
-        } else if has_progress && (host.loads.is_empty() || self.rng.chance(500)) {
-            host.driver.progressed(now, &host.progress);
-        } else if let Some((from, early)) = host.loads.pop_front() {
-            let found = early.map_or_else(|| read::load(&self.disk, no, from.clone()), Ok);
-            host.driver.loaded(now, no, from, found);
-        } else {
+        if !self.queues[q].step(self.now, &self.disk, &mut self.rng) {
             return Ok(false);
         }
         self.poll(q).map(|()| true)
     }
 
     fn poll(&mut self, q: usize) -> Checked {
-        while let Some(output) = self.queues[q].driver.poll(self.now) {
+        while let Some(output) = self.queues[q].poll(self.now, &mut self.disk, &mut self.rng)? {
             match output {
                 Output::Answer(then, answer) => self.answer(q, then, answer)?,
-                Output::Submit(ticket, batch) => {
-                    self.disk.submit(Submission { source: Source::Queue(q), ticket, batch });
-                }
                 Output::Send(_, events) => self.deliver(q, events)?,
-                Output::Find(query) => {
-                    let early = self.rng.chance(500).then(|| query.ask(&self.disk, queue_no(q)));
-                    self.queues[q].query = Some((query, early.transpose().map_err(fault)?));
-                }
-                Output::Load(from) => {
-                    let early =
-                        self.rng.chance(500).then(|| read::load(&self.disk, queue_no(q), from.clone()));
-                    self.queues[q].loads.push_back((from, early.transpose().map_err(fault)?));
-                }
                 Output::JobsEnded => self.coordinator.wake(),
-                Output::Died(_) | Output::Announced => {}
-                Output::Fault(text) | Output::Full(text) => return Err(fault(text)),
-                Output::Stopped(error) => return Err(fault(error)),
-                Output::Look(never, _) | Output::Exclusive(never, _) => match never {},
+                _ => {}
             }
         }
         Ok(())
@@ -295,7 +238,7 @@ impl World {
         for event in events {
             let WorkerEvent::Deliver { jobs, .. } = event else { continue };
             for (job, token, _) in jobs {
-                self.queues[q].worker = self.next_number();
+                self.fetchers[q] = self.next_number();
                 self.begin_run(q, job, token)?;
             }
         }

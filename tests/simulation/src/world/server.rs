@@ -48,9 +48,9 @@ impl World {
             NodeEvent::Scan(q, from) => self.scan(q, from),
             NodeEvent::Queue(q, input) => self.on_queue_input(q, input),
             NodeEvent::Timer(q, number) => self.on_queue_timer(q, number),
-            NodeEvent::CheckWorker(of) => self.check_worker_timeout(of),
+            NodeEvent::WorkersTimer => self.tick_workers(),
             NodeEvent::ScheduleTimer(number) => self.on_schedule_timer(number),
-            NodeEvent::StreamEnded(stream) => self.stream_ended(stream),
+            NodeEvent::StreamEnded(stream) => self.end_session(stream, false),
         }
     }
 
@@ -101,7 +101,7 @@ impl World {
         }
         for answer in answers {
             match answer.source {
-                Source::Queue(_) => {}
+                Source::Queue(_) | Source::Workers => {}
                 Source::Schedule(index) => {
                     self.node.local.push_back(Local::Schedule { index, ok: answer.fits });
                 }
@@ -178,6 +178,7 @@ impl World {
         }
         (0..self.setup.queues).for_each(|queue| self.limit_kind(queue));
         self.begin_schedules(now);
+        self.tick_workers();
         self.recount();
     }
 
@@ -189,7 +190,7 @@ impl World {
             self.note_durable(answer.source, answer.ticket);
         }
         let process = self.node.process + 1;
-        self.node = Node::down(process);
+        self.node = Node::down(process, &self.setup);
         self.emit(history::Event::ServerDied);
         let streams: Vec<u64> =
             self.net.streams.iter().filter(|(_, stream)| !stream.cut).map(|(number, _)| *number).collect();

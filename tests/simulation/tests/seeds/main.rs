@@ -6,6 +6,7 @@ mod ownership;
 mod placement;
 mod routing;
 mod streams;
+mod workers;
 mod workflows;
 
 /// A simulation spends much of its time on small allocations, for which mimalloc is faster.
