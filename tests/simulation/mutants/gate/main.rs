@@ -35,7 +35,7 @@ use std::sync::{Mutex, PoisonError};
 use windlass_core::planted;
 use windlass_core::plants::{self, MODEL};
 use windlass_mutants::ownership::placement;
-use windlass_mutants::{Options, Planted, backup, ownership, routing, run, streams, workflows};
+use windlass_mutants::{Options, Planted, backup, ownership, routing, run, streams, workers, workflows};
 
 /// The default maximum number of simulator seeds per mutant.
 const SEEDS: u64 = 3_000;
@@ -124,6 +124,11 @@ const RARE: &[(&str, u64)] = &[
     ("throttle-is-forgotten", 40),
     ("together-with-the-first", 23),
     ("wall-clock-leases", 147),
+    ("workers-are-lost-in-outages", 12),
+    ("workers-await-a-refused-poll", 338),
+    ("workers-crash-with-unseen-jobs", 19),
+    ("workers-keep-unsent-results", 125),
+    ("workers-leave-in-two-steps", 70),
     ("workflow-misses-retried-death", 100),
     ("workflow-recounts-part-of-a-record", 87),
 ];
@@ -180,6 +185,7 @@ enum Simulator {
     Placement,
     Routing,
     Streams,
+    Workers,
     Workflows,
 }
 
@@ -195,6 +201,7 @@ impl Simulator {
             Simulator::Placement => placement::run(seed).err().map(|wrong| wrong.0),
             Simulator::Routing => routing::run(seed).err().map(|violation| violation.invariant),
             Simulator::Streams => streams::run(seed).err().map(|violation| violation.invariant),
+            Simulator::Workers => workers::run(seed, false).err().map(|violation| violation.invariant),
             Simulator::Workflows => workflows::run(seed, false).err().map(|violation| violation.invariant),
         }
     }
@@ -235,6 +242,8 @@ fn mutants() -> Vec<Mutant> {
         caught_by: plant.caught_by,
         simulator: if plant.name.starts_with("workflow-") {
             Simulator::Workflows
+        } else if plant.name.starts_with("workers-") {
+            Simulator::Workers
         } else if plant.name.starts_with("stream-") {
             Simulator::Streams
         } else if plant.name.starts_with("backup-") {
@@ -398,6 +407,7 @@ fn every_injected_bug_is_caught() {
         let checkers = INVARIANTS.iter().chain(&ownership::checkers::INVARIANTS).chain(&routing::INVARIANTS);
         let checkers = checkers
             .chain(&placement::INVARIANTS)
+            .chain(&workers::INVARIANTS)
             .chain(&workflows::INVARIANTS)
             .chain(&streams::INVARIANTS)
             .chain(&backup::INVARIANTS)
@@ -429,6 +439,8 @@ fn all_checks_pass_without_an_injected_bug() {
         assert!(violation.is_none(), "seed {seed} of placement: {violation:?}");
         let violation = backup::run(seed).err();
         assert!(violation.is_none(), "seed {seed} of backup: {violation:?}");
+        let violation = workers::run(seed, false).err();
+        assert!(violation.is_none(), "seed {seed} of workers: {violation:?}");
     }
     let found = suite::check(1, 100, 0);
     let steps = found.map(|found| found.steps);

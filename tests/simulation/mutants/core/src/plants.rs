@@ -37,6 +37,8 @@ mod streams;
 mod unique;
 #[path = "plants/windows.rs"]
 mod windows;
+#[path = "plants/workers.rs"]
+mod workers;
 #[path = "plants/workflows.rs"]
 mod workflows;
 
@@ -90,6 +92,7 @@ pub fn all() -> Vec<&'static Plant> {
         streams::PLANTS,
         unique::PLANTS,
         windows::PLANTS,
+        workers::PLANTS,
         workflows::PLANTS,
     ];
     groups.into_iter().flatten().collect()
