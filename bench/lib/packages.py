@@ -171,6 +171,21 @@ class Library:
         finally:
             server.stop()
 
+    def measure_backlog(self, enqueue_rate: float, seconds: int) -> dict[str, float]:
+        """Fills the running server with a backlog that lasts for `seconds`, and returns the record of its jobs."""
+        expected = max(self.backlog_rates, default=enqueue_rate * self.server.speed_up)
+        for _ in range(BACKLOG_TRIES):
+            missing = int(expected * (WARM_UP_S + seconds) * BACKLOG_MARGIN) - self.unfinished()
+            if missing > 0:
+                self.produce(PYTHON_PROCESSES, missing // PYTHON_PROCESSES + 1, START_S, window=1000)
+            record, lasted = self.run_backlog(seconds)
+            if lasted:
+                self.backlog_rates.append(record["rate"])
+                return record
+            expected = max(record["rate"], expected) * 2
+            say("  the backlog ran out; trying a larger one")
+        raise Missing(f"no backlog of {self.name} lasted {seconds} s")
+
     def measure(self, seconds, recorder):
         """Measures both rates once, on a new server."""
         self.port = free_port()
@@ -181,19 +196,7 @@ class Library:
             recorder.add("enq1", {"n": sent["n"], "secs": sent["secs"], "rate": rate})
             (many,) = self.produce(1, 10**9, seconds, window=1, callers=CALLERS)
             recorder.add("callers", {"n": many["n"], "secs": many["secs"], "rate": many["n"] / many["secs"]})
-            expected = max(self.backlog_rates, default=rate * self.server.speed_up)
-            for _ in range(BACKLOG_TRIES):
-                missing = int(expected * (WARM_UP_S + seconds) * BACKLOG_MARGIN) - self.unfinished()
-                if missing > 0:
-                    self.produce(PYTHON_PROCESSES, missing // PYTHON_PROCESSES + 1, START_S, window=1000)
-                record, lasted = self.run_backlog(seconds)
-                if lasted:
-                    self.backlog_rates.append(record["rate"])
-                    recorder.add("drain", record)
-                    return
-                expected = max(record["rate"], expected) * 2
-                say("  the backlog ran out; trying a larger one")
-            raise Missing(f"no backlog of {self.name} lasted {seconds} s")
+            recorder.add("drain", self.measure_backlog(rate, seconds))
         finally:
             server.stop()
 
