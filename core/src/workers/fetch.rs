@@ -35,7 +35,8 @@ pub struct Fetch<Q> {
     pub kinds: Kinds,
     /// The worker's labels, sorted and without duplicates.
     pub labels: Arc<[String]>,
-    /// How long to wait for the first job, in milliseconds. Each queue is polled at least once.
+    /// How long to wait for the first job, in milliseconds. With 0, each queue is polled once, unless the
+    /// server is overloaded.
     pub wait_ms: u64,
 }
 

@@ -124,7 +124,7 @@ impl<H: Host> Workers<H> {
         (worker.http.timeouts, worker.http.free_slots) = (fetch.timeouts, count.max(fetch.free_slots));
         worker.record_request(now.mono);
         worker.renew_recovered_in(now.mono, &queues, shared);
-        // The lease time is stored ahead of the first leases.
+        // Store the lease time ahead of the first leases, unless another such write is in flight.
         if has_new_time && lease_ms > limits::LEASE_MS_DEFAULT {
             self.store_long_leases();
         }
@@ -133,8 +133,8 @@ impl<H: Host> Workers<H> {
         Ok((session, Fetch { queues, strict, count, kinds, labels, wait_ms }))
     }
 
-    /// Returns those of a worker's presented leases that the table does not know, unless the worker belongs to
-    /// another token.
+    /// Returns those of a worker's presented leases that the table does not know, unless the worker belongs
+    /// to another token.
     pub fn unknown_leases<'a>(
         &mut self,
         caller: &Arc<Caller>,
@@ -211,8 +211,8 @@ impl<H: Host> Workers<H> {
         Renewed { leases, lease_ms }
     }
 
-    /// Like [`begin_report`](Workers::begin_report), for an HTTP worker. The report also renews the leases, so
-    /// that the worker has time to send it again if the queue refuses it.
+    /// Like [`begin_report`](Workers::begin_report), for an HTTP worker. The report also renews the leases,
+    /// so that the worker has time to send it again if the queue refuses it.
     pub fn begin_http_report(
         &mut self,
         now: Mono,

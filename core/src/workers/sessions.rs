@@ -140,6 +140,10 @@ impl<H: Host> Workers<H> {
         }
         if worker.connections().next().is_none() {
             worker.signs.away_since = Some(now);
+            // Each reservation may keep the entry of such a worker, which is no longer listed.
+            if worker.liveness.grace_ms.is_none() {
+                (worker.details.labels, worker.subscription) = Default::default();
+            }
         }
         self.follow_up(now, id.holder);
     }

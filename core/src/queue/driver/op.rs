@@ -271,7 +271,7 @@ pub enum WorkerEvent {
     },
     /// More jobs may be ready, so the worker should fetch again.
     WakeUp,
-    /// The queue is loading ready jobs from the store, so a [poll](Op::Poll) that found none may soon succeed.
+    /// The queue is loading ready jobs from the store, so a [poll](Op::Poll) may soon find some.
     Loading,
     /// The job was cancelled, so the worker should stop its handler.
     CancelRun {

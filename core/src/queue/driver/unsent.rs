@@ -62,8 +62,8 @@ impl<S: Shell> Driver<S> {
         }
     }
 
-    /// Drops the held outputs of a queue that has stopped or was deleted. A session polls no other queue while
-    /// it waits for a delivery, so it gets an empty one.
+    /// Drops the held outputs of a queue that has stopped or was deleted. A session polls no other queue
+    /// while it waits for a delivery, so it gets an empty one.
     pub(super) fn drop_held(&mut self, drained: bool) {
         for held in std::mem::take(&mut self.held) {
             if let QueueOutput::Deliver { worker, .. } = held.out

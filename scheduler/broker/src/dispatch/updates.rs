@@ -1,5 +1,8 @@
 //! Handles the requests that change a waiting job, reset a job's attempts, or find a job by its unique key.
 
+use std::collections::BTreeMap;
+
+use serde::de::IgnoredAny;
 use windlass_core::access::{Grant, Operation};
 use windlass_core::id::QueueName;
 use windlass_core::job::{FAKTORY, FAKTORY_CONTENT_TYPE, JobSpec};
@@ -15,7 +18,10 @@ fn invalid(error: impl ToString) -> ApiError {
 }
 
 fn is_from_faktory(job: &JobView) -> bool {
-    job.meta.header(FAKTORY).is_some() || job.payload.content_type == FAKTORY_CONTENT_TYPE
+    // Any client can set a header of this name, but only the fields of a pushed job have a `jid`.
+    let fields = job.meta.header(FAKTORY).and_then(|json| serde_json::from_str(json).ok());
+    fields.is_some_and(|fields: BTreeMap<String, IgnoredAny>| fields.contains_key("jid"))
+        || job.payload.content_type == FAKTORY_CONTENT_TYPE
 }
 
 impl DispatcherParts {

@@ -41,15 +41,13 @@ impl<F: Fn(Message)> Drop for PendingFetch<F> {
         result.close();
         let (unread, id) = (result.try_recv(), Arc::clone(&self.id));
         (self.send)(Box::new(move |table| match (unread, id.get()) {
-            (Ok(fetched), _) => release_all(table, &fetched.unwrap_or_default()),
+            (Ok(fetched), _) => table.change(|workers, now| {
+                fetched.iter().flatten().for_each(|job| workers.release(now.mono, &job.held));
+            }),
             (Err(_), Some(id)) => table.change(|workers, now| workers.cancel_fetch(now.mono, *id)),
             (Err(_), None) => {}
         }));
     }
-}
-
-pub(super) fn release_all(table: &WorkerTable, jobs: &[FetchedJob<QueueHandle>]) {
-    table.change(|workers, now| jobs.iter().for_each(|job| workers.release(now.mono, &job.held)));
 }
 
 impl WorkerTable {

@@ -25,8 +25,8 @@ pub(super) type Message = Box<dyn FnOnce(&WorkerTable) + Send>;
 #[derive(Clone)]
 pub struct WorkerHandle {
     pub(super) mailbox: mpsc::Sender<Message>,
-    /// The monotonic time until which the silence of HTTP workers does not count. It is no message, because
-    /// it is set when the server is overloaded.
+    /// The monotonic time until which the silence of HTTP workers does not count. It is set when the
+    /// server is overloaded, and a message might then not fit into the mailbox.
     pub(super) http_held_until: Arc<AtomicU64>,
 }
 
@@ -49,7 +49,7 @@ impl WorkerHandle {
         result.await.unwrap_or_else(|_| Err(stopping()))
     }
 
-    /// Like [`WorkerTable::change`]. A question needs no other method.
+    /// Like [`WorkerTable::change`]. It also serves for questions.
     ///
     /// # Errors
     /// Returns `Unavailable` if the namespace has stopped.

@@ -15,7 +15,6 @@ use windlass_core::workers::{
     Effect, Event, Limits, LongLeases, PendingReport, Reservation, Timing, Workers,
 };
 
-use super::fetch::release_all;
 use super::host::TableHost;
 use crate::access::Access;
 use crate::clock::Clock;
@@ -111,7 +110,7 @@ impl WorkerTable {
     /// consumers, so the caller must not hold the lock of the consumers.
     pub fn change<T>(&self, input: impl FnOnce(&mut Machine, Now) -> T) -> T {
         let result = input(&mut self.0.machine.borrow_mut(), self.0.clock.now());
-        // An effect may change the table again, so it must not be borrowed meanwhile.
+        // An effect may give the table another input, so it must not be borrowed meanwhile.
         let next_effect = || self.0.machine.borrow_mut().next_effect();
         while let Some(effect) = next_effect() {
             self.carry_out(effect);
@@ -122,17 +121,20 @@ impl WorkerTable {
         result
     }
 
+    /// Carries out one effect. It must not call [`change`](WorkerTable::change), which would carry out the
+    /// remaining effects one level deeper. Thousands of refused polls would then overflow the stack.
     fn carry_out(&self, effect: Effect<TableHost>) {
+        let (machine, now) = (&self.0.machine, || self.0.clock.now().mono);
         match effect {
             Effect::Tell(queue, ops) => queue.tell(ops),
             Effect::Poll(session, queue, op) => {
                 if queue.post(vec![op]).is_err() {
-                    self.change(|workers, now| workers.poll_refused(now.mono, session));
+                    machine.borrow_mut().poll_refused(now(), session);
                 }
             }
             Effect::Fetched(reply, fetched) => {
                 if let Err(Ok(jobs)) = reply.send(fetched) {
-                    release_all(self, &jobs);
+                    jobs.iter().for_each(|job| machine.borrow_mut().release(now(), &job.held));
                 }
             }
             Effect::Close(connection) => connection.close(),
