@@ -72,6 +72,9 @@ pub struct Workers<H: Host> {
     alive: BTreeSet<String>,
     former_names: Names,
     long_leases: LongLeases,
+    /// The time by which the queues have ended all recovered leases that nobody has renewed. It is unknown
+    /// before the first tick.
+    recovered_until: Mono,
     sweep_at: Mono,
     renew_at: Mono,
 }
@@ -98,6 +101,7 @@ impl<H: Host> Workers<H> {
             alive: BTreeSet::new(),
             former_names: Names::default(),
             long_leases: LongLeases::default(),
+            recovered_until: Mono(u64::MAX),
             sweep_at: Mono(0),
             renew_at: Mono(0),
         }

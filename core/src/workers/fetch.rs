@@ -167,7 +167,7 @@ impl<H: Host> Workers<H> {
             let Some(Fetches { round, .. }) = &mut session.fetches else { return };
             match event {
                 WorkerEvent::Deliver { jobs, drained } => {
-                    session.take(id.holder, queue, (jobs, drained), room, shared)
+                    session.take(id.holder, queue, (jobs, drained), room, shared);
                 }
                 WorkerEvent::WakeUp => round.iter_mut().for_each(|round| round.wake(queue)),
                 WorkerEvent::Loading => round.iter_mut().for_each(|round| round.loading(queue)),
@@ -240,7 +240,7 @@ impl<H: Host> Worker<H> {
     /// Advances a session's fetches until they wait for a queue or for a time.
     pub(super) fn continue_fetches(&mut self, now: Mono, holder: WorkerId, shared: &mut Shared<H>) {
         loop {
-            let (room, wait_ms_max) = (self.room(shared), self.wait_ms_max());
+            let (room, latest_end) = (self.room(shared), self.latest_end_of_wait());
             let Some(session) = self.sessions.get_mut(&holder) else { return };
             let late = session.waiting_fetches().position(|waiting| waiting.give_up_at <= now);
             if let Some(reply) = late.and_then(|index| session.abandon_fetch(holder, index, shared)) {
@@ -253,7 +253,7 @@ impl<H: Host> Worker<H> {
                 return fetches.wait(holder, None, shared);
             };
             let round = fetches.round.get_or_insert_with(|| {
-                first.wait_until = first.wait_until.min(now.plus_ms(wait_ms_max));
+                first.wait_until = first.wait_until.min(latest_end);
                 Round::new(&first.request, H::name_of)
             });
             match round.step(now, first.wait_until, room, &mut shared.host) {

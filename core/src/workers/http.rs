@@ -50,8 +50,8 @@ pub(super) struct HttpState {
     /// Whether the worker is known to list its leases in heartbeats, so that it lacks a job that it omits.
     pub(super) lists_leases: bool,
     pub(super) timeouts: Timeouts,
-    /// When the worker registered. Until this is `None`, it may hold leases from before a restart that it has
-    /// yet to list.
+    /// When the worker registered, as long as it may hold leases from before a restart that it has yet to
+    /// list.
     pub(super) resumes_since: Option<Mono>,
     /// Whether such leases are known to exist.
     pub(super) has_recovered_leases: bool,
@@ -373,12 +373,12 @@ impl<H: Host> Worker<H> {
         self.http.lists_leases && lease.was_missed(self.liveness.silence_ms, self.http.last_request)
     }
 
-    /// Returns how long a fetch may wait. If the worker may have missed a delivery, its next fetch must show
-    /// in time that it is alive.
-    pub(super) fn wait_ms_max(&self) -> u64 {
+    /// Returns the time at which a fetch must stop waiting. If the worker may have missed a delivery, its next
+    /// request must show in time that it is alive.
+    pub(super) fn latest_end_of_wait(&self) -> Mono {
         let may_have_missed =
             self.http.lists_leases && (self.http.resumes_since.is_some() || self.lease_count() > 0);
-        if may_have_missed { self.liveness.silence_ms / 2 } else { u64::MAX }
+        self.http.last_request.plus_ms(if may_have_missed { self.liveness.silence_ms / 2 } else { u64::MAX })
     }
 }
 

@@ -86,6 +86,8 @@ impl<H: Host> Workers<H> {
         }
         if worker.connections().next().is_none() {
             worker.take_details(now, details, liveness, shared);
+            let may_resume = worker.http.has_recovered_leases || now.mono < self.recovered_until;
+            worker.http.resumes_since = may_resume.then_some(now.mono);
         }
         if self.alive.contains(&worker.details.gossip_id) {
             worker.gossip = Gossip::Alive;

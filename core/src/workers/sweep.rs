@@ -60,6 +60,9 @@ impl<H: Host> Workers<H> {
     pub(super) fn sweep(&mut self, now: Mono, conditions: Conditions) {
         let (mut changed, mut lost) = (Vec::new(), Vec::new());
         let (mut next, mut may_expire) = (now.plus_ms(SWEEP_MS), EXPIRED_AT_ONCE);
+        if conditions.is_outage || self.recovered_until == Mono(u64::MAX) {
+            self.recovered_until = now.plus_ms(2 * self.shared.timing.lease_ms);
+        }
         let shared = &mut self.shared;
         for worker in self.all.values_mut() {
             let is_http = worker.liveness.renewal == Renewal::WhileListed;
@@ -174,8 +177,11 @@ impl<H: Host> Worker<H> {
         if self.may_be_dead(now) && leases.all(has_expired) { lease_ms / 2 } else { lease_ms }
     }
 
+    /// Whether an HTTP worker has given no sign of life for half of its lease time. A fetch goes on waiting
+    /// after its machine has lost power, so it is no such sign for a worker that sends heartbeats.
     fn may_be_dead(&self, now: Mono) -> bool {
-        self.signs.last_seen.plus_ms(self.liveness.silence_ms / 2) <= now
+        let last_sign = if self.http.lists_leases { self.http.last_request } else { self.signs.last_seen };
+        last_sign.plus_ms(self.liveness.silence_ms / 2) <= now
     }
 
     fn expire_reservations(&mut self, now: Mono, may_expire: &mut usize, shared: &mut Shared<H>) {

@@ -125,6 +125,28 @@ fn silent_worker_is_lost_after_its_lease_time_unless_the_server_has_refused_requ
 }
 
 #[test]
+fn worker_that_loses_power_during_a_fetch_is_lost_and_does_not_fail_its_job() {
+    let (mut space, held) = holding(&[None], 8_000);
+    space.heartbeat(&held[0]);
+    space.run_until(900);
+    space.fetch_over_http(1, 30_000, 8_000);
+    space.run_until(9_000);
+    assert_eq!(space.first_run(1), Some(AttemptOutcome::Lost));
+}
+
+#[test]
+fn wait_of_a_new_worker_is_shortened_only_soon_after_the_start_or_an_outage() {
+    for (is_outage, start_ms, ended) in [(false, 1_000, 1), (false, 20_000, 0), (true, 20_000, 1)] {
+        let mut space = Namespace::new();
+        space.conditions.is_outage = is_outage;
+        space.run_until(start_ms);
+        space.fetch_over_http(1, 30_000, 8_000);
+        space.run_until(start_ms + 5_000);
+        assert_eq!(space.fetched.len(), ended);
+    }
+}
+
+#[test]
 fn crash_counts_only_for_jobs_that_may_have_been_started() {
     let (lost, released) = (Some(AttemptOutcome::Lost), Some(AttemptOutcome::Released));
     for (started, ends) in
