@@ -373,8 +373,8 @@ impl<H: Host> Worker<H> {
         self.http.lists_leases && lease.was_missed(self.liveness.silence_ms, self.http.last_request)
     }
 
-    /// Returns the time at which a fetch must stop waiting. If the worker may have missed a delivery, its next
-    /// request must show in time that it is alive.
+    /// Returns the time at which a fetch must stop waiting. If the worker may have missed a delivery, its
+    /// next request must show in time that it is alive.
     pub(super) fn latest_end_of_wait(&self) -> Mono {
         let may_have_missed =
             self.http.lists_leases && (self.http.resumes_since.is_some() || self.lease_count() > 0);

@@ -88,8 +88,6 @@ pub struct DispatcherParts {
     pub bulks: BulkOperations,
     /// Counts the connections of the Faktory port.
     pub faktory_connections: Arc<ConnectionLimit>,
-    /// Held while a change of the limits of workers is being stored.
-    pub changing_limits: tokio::sync::Mutex<()>,
     /// Authentication and access tokens.
     pub access: Access,
     /// The audit log.

@@ -211,7 +211,6 @@ impl LocalNode {
             router,
             workers: worker_handle,
             faktory_connections: Arc::new(ConnectionLimit::new(shares.faktory)),
-            changing_limits: tokio::sync::Mutex::default(),
             access: guards.0,
             audit: guards.1,
             schedules,

@@ -8,7 +8,7 @@ use crate::tree::files;
 /// Each type, the path with which its files begin, and its numbers of fields and methods. The numbers may
 /// only be lowered.
 const LARGE_TYPES: &[(&str, &str, usize, usize)] =
-    &[("Queue", "core/src/queue", 35, 319), ("DispatcherParts", "scheduler/broker/src", 21, 128)];
+    &[("Queue", "core/src/queue", 35, 319), ("DispatcherParts", "scheduler/broker/src", 21, 127)];
 
 #[test]
 fn large_types_gain_no_fields_or_methods() {

@@ -28,7 +28,7 @@ pub fn stored_worker_limits(writer: &StoreWriter) -> Result<Limits, ReadError> {
 
 impl DispatcherParts {
     pub(super) async fn limit_workers(&self, call: LimitWorker) -> Result<LimitedWorkers, ApiError> {
-        let _changing = self.changing_limits.lock().await;
+        let _changing = self.workers.changing_limits.lock().await;
         let plan = self
             .workers
             .call(move |workers, now| workers.plan_limit(now, call.worker.trim(), call.concurrency));

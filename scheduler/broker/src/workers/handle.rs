@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{Mutex, mpsc, oneshot};
 use tokio::time::{Instant, sleep_until};
 use windlass_core::requests::ApiError;
 use windlass_core::time::{Mono, Now};
@@ -28,13 +28,16 @@ pub struct WorkerHandle {
     /// The monotonic time until which the silence of HTTP workers does not count. It is set when the
     /// server is overloaded, and a message might then not fit into the mailbox.
     pub(super) http_held_until: Arc<AtomicU64>,
+    /// Held from the plan of new limits until they are stored and applied.
+    pub(crate) changing_limits: Arc<Mutex<()>>,
 }
 
 impl WorkerHandle {
     /// Starts the actor, which runs until all handles are dropped. Must be called on the table's thread.
     pub fn start(table: WorkerTable) -> WorkerHandle {
         let (mailbox, messages) = mpsc::channel(MAILBOX_MESSAGES_MAX);
-        let handle = WorkerHandle { mailbox, http_held_until: Arc::default() };
+        let handle =
+            WorkerHandle { mailbox, http_held_until: Arc::default(), changing_limits: Arc::default() };
         task::guarded("track the workers", run(table, messages, Arc::clone(&handle.http_held_until)));
         handle
     }

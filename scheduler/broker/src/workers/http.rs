@@ -101,8 +101,8 @@ impl HttpWorkers {
         let worker = fetch.worker.id.unwrap_or_else(|| WorkerId(self.rng.u128().to_be_bytes()));
         let lease_ms = fetch.lease_ms.unwrap_or(self.timing.lease_ms);
         let (reply, result) = oneshot::channel();
-        // If the mailbox has no room for a cancellation, the fetch releases its jobs when it ends. Jobs that it
-        // has already returned are then like those in a lost response.
+        // If the mailbox has no room for a cancellation, the fetch releases its jobs when it ends. Jobs that
+        // it has already returned are then like those in a lost response.
         let send = |message: Message| _ = self.workers.mailbox.try_send(message);
         let pending = PendingFetch { id: Arc::default(), result: Some(result), send };
         let id = Arc::clone(&pending.id);
