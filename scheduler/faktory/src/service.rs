@@ -35,7 +35,9 @@ impl FaktoryParts {
         (access, audit): (Access, Audit),
         phases: ShutdownPhases,
     ) -> FaktoryParts {
-        let next_connection = Arc::new(AtomicU32::new(1));
+        // The number is a part of the id under which a connection holds leases. If numbers repeated after a
+        // restart, a new connection would inherit the jobs of an old one.
+        let next_connection = Arc::new(AtomicU32::new((shared.parts().rng.u64() >> 32) as u32));
         FaktoryParts { shared, password, access, audit, phases, budget: LineBudget::new(), next_connection }
     }
 

@@ -4,7 +4,8 @@
 use std::time::{Duration, Instant};
 
 use anyhow::Result;
-use serde_json::json;
+use serde_json::{Value, json};
+use windlass_tests::http;
 
 use crate::faktory::peer::{Answer, Fixture, error, ok};
 
@@ -57,6 +58,24 @@ fn reservations_survive_a_crash() -> Result<()> {
     worker.ack("job-3-aaaa");
     assert_eq!(worker.sets(), [0, 1, 0, 2]);
     fixture.server.stop()
+}
+
+/// Otherwise the end of the new connection's token would release those jobs, although they are still running.
+#[test]
+fn connection_without_a_wid_does_not_inherit_the_jobs_of_one_before_a_restart() -> Result<()> {
+    let mut fixture = Fixture::start(&[]);
+    let mut holders = Vec::new();
+    for n in 0..2 {
+        let (mut nameless, id) = (fixture.peer(), format!("01890a5d-ac96-774b-bcce-b302099a805{n}"));
+        nameless.push(&id, &json!({}));
+        nameless.fetch("default");
+        let (_, job) = http::get(fixture.server.http, &format!("/api/v1/jobs/{id}"))?;
+        holders.push(serde_json::from_str::<Value>(&job)?["attempts"][0]["worker"].take());
+        fixture.server.stop()?;
+        fixture.server.restart()?;
+    }
+    assert_ne!(holders[0], holders[1]);
+    Ok(())
 }
 
 /// Shuts down while one worker is blocked in `FETCH` and another is running a job.
