@@ -172,6 +172,17 @@ mod tests {
     use super::*;
     use crate::queue::QueueRegistry;
 
+    #[actix_rt::test]
+    async fn client_that_only_gets_messages_is_not_listed_as_quiet() {
+        let registry = QueueRegistry::in_memory();
+        let queue = registry.open(&["a".parse().unwrap()]).await.unwrap().remove(0);
+        let mut table = registry.consumers().table();
+        table.connect(1, ClientInfo::default());
+        assert!(table.usage(1).is_none());
+        table.add_get(ConsumerId { connection: 1, channel: 1, serial: 1 }, queue, 10);
+        assert_eq!(table.usage(1).map(|usage| (usage.held, usage.is_quiet)), Some((1, false)));
+    }
+
     #[test]
     fn subscribe_and_unsubscribe_are_not_dropped_if_the_queue_mailbox_is_full() {
         actix_rt::System::new().block_on(async {

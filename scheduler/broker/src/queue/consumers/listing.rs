@@ -61,6 +61,8 @@ impl ConsumerTable {
                 *of_channel = (*of_channel).max(self.credit(*id, 0).jobs.min(UNACKED_MAX.into()));
             }
         }
+        // A client that only uses `basic.get` has no subscription either, but still takes jobs.
+        let has_cancelled = self.consumers_of(connection).any(|(_, consumer)| consumer.has_prefetch());
         // Consumers without a prefetch limit, such as those for Celery's control messages, would dwarf the
         // others.
         let is_limited = |credit: &u64| *credit < u64::from(UNACKED_MAX) / 2;
@@ -70,7 +72,7 @@ impl ConsumerTable {
         Some(Usage {
             held: held?.try_into().unwrap_or(usize::MAX),
             free_slots: free.values().sum::<u64>().try_into().unwrap_or(u32::MAX),
-            is_quiet: queues.is_empty(),
+            is_quiet: queues.is_empty() && has_cancelled,
             subscription: Subscription { queues: queues.into_iter().collect(), ..Subscription::default() },
         })
     }

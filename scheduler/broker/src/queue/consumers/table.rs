@@ -121,6 +121,13 @@ pub(super) fn of_channels(connection: u32, channels: RangeInclusive<u64>) -> Ran
     first..=ConsumerId { connection, channel: *channels.end(), serial: u32::MAX }
 }
 
+impl ConsumerEntry {
+    /// Whether this is a consumer whose client acknowledges its messages, and not a `basic.get`.
+    pub(super) fn has_prefetch(&self) -> bool {
+        self.options.acknowledgement != Acknowledgement::Unlimited
+    }
+}
+
 impl ConnectionEntry {
     /// How many more messages the prefetch limits allow.
     fn prefetch_room(&self, id: ConsumerId, consumer: &ConsumerEntry) -> u64 {
