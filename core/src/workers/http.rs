@@ -119,7 +119,11 @@ impl<H: Host> Workers<H> {
             return Err(ApiError::new(ErrorCode::Busy, text));
         }
         let session = SessionId { holder: id, number: session.number };
-        let lease_ms = fetch.lease_ms.unwrap_or(shared.timing.lease_ms);
+        let mut lease_ms = fetch.lease_ms.unwrap_or(shared.timing.lease_ms);
+        // The running jobs keep the time that they were granted.
+        if worker.lease_count() > 0 || worker.http.has_recovered_leases {
+            lease_ms = lease_ms.max(worker.liveness.silence_ms);
+        }
         let has_new_time = std::mem::replace(&mut worker.liveness.silence_ms, lease_ms) != lease_ms;
         (worker.http.timeouts, worker.http.free_slots) = (fetch.timeouts, count.max(fetch.free_slots));
         worker.record_request(now.mono);
@@ -238,6 +242,11 @@ impl<H: Host> Workers<H> {
     /// # Errors
     /// Returns `NotFound` if the caller has no such worker.
     pub fn leave(&mut self, now: Mono, caller: &Arc<Caller>, leave: Leave) -> Result<(), ApiError> {
+        // After a restart, this may be the first request of a worker with a long lease.
+        let known = self.all.get_mut(&leave.worker).filter(|worker| worker.admits(caller, &self.shared.host));
+        if let Some(expected) = known.filter(|worker| worker.http.has_recovered_leases) {
+            expected.session(leave.worker, &mut self.shared).caller.get_or_insert_with(|| Arc::clone(caller));
+        }
         let (worker, shared) =
             self.find(caller, leave.worker).ok().flatten().ok_or_else(|| unknown(leave.worker))?;
         // A release uses no attempt, so a job that always hangs would be retried for ever.

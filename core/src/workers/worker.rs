@@ -172,13 +172,18 @@ impl<H: Host> Worker<H> {
     }
 
     /// Whether `caller` may act for this worker. No other token may use a worker's id while its own is valid.
+    /// That token is not stored, so after a restart any token for the worker's queues is accepted.
     pub(super) fn admits(&self, caller: &Caller, host: &H) -> bool {
-        let mut owned = self.sessions.values().filter(|session| session.caller.is_some()).peekable();
-        owned.peek().is_none()
-            || owned.any(|session| {
-                session.caller.as_ref().is_some_and(|owner| caller.speaks_for(owner))
-                    || session.may_pass_to(caller, host)
-            })
+        let mut sessions = self.sessions.values();
+        if sessions.clone().all(|session| session.caller.is_none()) {
+            return sessions
+                .flat_map(|session| session.queues.keys())
+                .all(|queue| caller.grant.covers(queue));
+        }
+        sessions.any(|session| {
+            session.caller.as_ref().is_some_and(|owner| caller.speaks_for(owner))
+                || session.may_pass_to(caller, host)
+        })
     }
 }
 

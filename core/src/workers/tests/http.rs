@@ -147,6 +147,28 @@ fn wait_of_a_new_worker_is_shortened_only_soon_after_the_start_or_an_outage() {
 }
 
 #[test]
+fn later_fetch_does_not_shorten_the_lease_of_a_running_job() {
+    let (mut space, _) = holding(&[None], 60_000);
+    space.fetch_over_http(1, 0, 8_000);
+    space.run_until(59_900);
+    assert_eq!(space.first_run(1), None);
+}
+
+#[test]
+fn worker_with_a_long_lease_can_sign_off_after_a_restart_with_a_token_for_its_queues() {
+    let (mut space, _) = holding(&[None], 600_000);
+    let stored = std::mem::take(&mut space.workers.long_leases);
+    space.replace_table();
+    space.change(|workers, now| workers.recover_long_leases(now, stored, [(WORKER, name("a"))]));
+    let mut foreign = Caller::process();
+    foreign.grant.queues = vec!["b".parse().unwrap()];
+    let leave = Leave { worker: WORKER, crash: None };
+    assert!(space.change(|workers, now| workers.leave(now.mono, &Arc::new(foreign), leave)).is_err());
+    space.leave(None);
+    assert_eq!(space.first_run(1), Some(AttemptOutcome::Released));
+}
+
+#[test]
 fn crash_counts_only_for_jobs_that_may_have_been_started() {
     let (lost, released) = (Some(AttemptOutcome::Lost), Some(AttemptOutcome::Released));
     for (started, ends) in

@@ -69,7 +69,7 @@ impl WorkerTable {
     /// it is [started](super::WorkerHandle::start).
     pub async fn recover(parts: WorkerTableParts) -> WorkerTable {
         let WorkerTableParts { registry, clock, rng, access, memory, timing, limits } = parts;
-        let long_leases = registry.writer().read(|store| LongLeases::read(store)).await.unwrap_or_else(|error| {
+        let long_leases = registry.writer().read(LongLeases::read).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the lease times of HTTP workers, so their jobs may run again");
             LongLeases::default()
         });
