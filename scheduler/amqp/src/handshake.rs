@@ -280,7 +280,6 @@ fn client_info(properties: &FieldTable, from: &str) -> ClientInfo {
         is_named: text("connection_name").is_some(),
         host: from.parse::<SocketAddr>().map_or_else(|_| from.to_owned(), |address| address.ip().to_string()),
         library: version.map_or_else(|| product.clone(), |version| format!("{product} {version}")),
-        ..ClientInfo::default()
     }
 }
 
