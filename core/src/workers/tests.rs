@@ -160,7 +160,7 @@ impl Namespace {
                 None if self.delays_events => return result,
                 None => match self.events.pop_front() {
                     Some((session, queue, events)) => {
-                        self.workers.receive(self.now.mono, session, &queue, events)
+                        self.workers.receive(self.now.mono, session, &queue, events);
                     }
                     None => return result,
                 },

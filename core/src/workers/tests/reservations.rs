@@ -128,7 +128,7 @@ fn process_has_one_minute_to_reconnect_after_a_restart() {
         space.run_until(1_000);
         space.replace_table();
         space.change(|workers, now| {
-            workers.recover_reservation(now, &name("a"), reservation(held, 3_600_000), 1_000)
+            workers.recover_reservation(now, &name("a"), reservation(held, 3_600_000), 1_000);
         });
         assert_eq!(space.beat(Stage::Running), None, "the process must send HELLO first");
         if reconnects {
