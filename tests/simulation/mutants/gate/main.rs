@@ -69,7 +69,6 @@ const RARE: &[(&str, u64)] = &[
     ("end-of-lease-not-noted", 15),
     ("end-taken-for-a-move", 52),
     ("ends-forgotten-before-durable", 79),
-    ("ends-forgotten-under-a-scan", 46),
     ("entry-of-a-newcomer-removed", 22823),
     ("epochs-come-again", 42),
     ("expired-job-handed-out", 42),
@@ -96,7 +95,7 @@ const RARE: &[(&str, u64)] = &[
     ("lost-worker-keeps-leases", 29),
     ("newest-ids-forgotten", 49993),
     ("newest-sieve-overlooked", 32),
-    ("no-poison-guard", 117),
+    ("no-poison-guard", 755),
     ("node-claims-without-the-beat", 96),
     ("node-forgets-its-drain", 20),
     ("pause-not-written", 15),
@@ -211,7 +210,7 @@ impl Simulator {
 struct MutantResult {
     name: &'static str,
     caught_by: Option<&'static str>,
-    /// The first seed or case that caught the bug.
+    /// The first seed that caught the bug.
     first: u64,
     /// The number of seeds that failed, and the number of seeds that ran.
     shown: (u64, u64),
@@ -343,25 +342,24 @@ fn test_mutant(mutant: &Mutant, seeds: u64) -> MutantResult {
         }
     }
     if result.caught_by.is_none() && mutant.caught_by.contains(&MODEL) {
-        try_model(mutant, rare, &mut result);
+        // One seed of the model test has many cases, and takes about as long as a hundred simulations.
+        let seeds = rare.into_iter().chain(1..=seeds / 100);
+        try_model(mutant, seeds, &mut result);
     }
     result
 }
 
-fn try_model(mutant: &Mutant, rare: Option<u64>, result: &mut MutantResult) {
-    let found = planted::with(mutant.name, || {
-        let queues = || suite::check(rare.unwrap_or(1), CASES, 0).map(|found| (found.cases, found.what));
-        if mutant.schedules {
-            firings::check(1, CASES).or_else(queues)
-        } else {
-            queues().or_else(|| firings::check(1, CASES))
-        }
-    });
+fn try_model(mutant: &Mutant, mut seeds: impl Iterator<Item = u64>, result: &mut MutantResult) {
+    let check = |seed| {
+        let queues = || suite::check(seed, CASES, 0).map(|found| (found.cases, found.what));
+        let schedules = || firings::check(1, CASES);
+        let found = if mutant.schedules { schedules().or_else(queues) } else { queues().or_else(schedules) };
+        Some((seed, found?.0))
+    };
+    let found = planted::with(mutant.name, || seeds.find_map(check));
     result.reached = planted::reached();
-    if let Some((cases, _)) = found {
-        result.caught_by = Some(MODEL);
-        result.first = u64::from(cases);
-        result.shown = (1, u64::from(cases));
+    if let Some((seed, cases)) = found {
+        (result.caught_by, result.first, result.shown) = (Some(MODEL), seed, (1, u64::from(cases)));
     }
 }
 

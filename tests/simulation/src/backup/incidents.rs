@@ -76,6 +76,8 @@ impl Simulation {
         let mut states =
             servers.map(|(_, it)| (self.uploader(it).lag_ms() > 0, self.uploader(it).problem().is_some()));
         states.sort_unstable();
+        let is_stuck = states.contains(&(true, false));
+        self.world().ensure(!is_stuck, CATCHES_UP, || format!("a server lags without an alert: {states:?}"));
         let is_decided = states == [(false, false), (true, true)];
         self.world().ensure(is_decided, ONLY_HEIR, || format!("the lags and alerts are {states:?}"));
     }
