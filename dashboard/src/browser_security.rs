@@ -79,7 +79,12 @@ pub(crate) fn add_headers(headers: &mut HeaderMap, options: &Options) {
     }
 }
 
-fn check(method: &Method, path: &str, headers: &HeaderMap, options: &Options) -> Result<(), Problem> {
+pub(crate) fn check(
+    method: &Method,
+    path: &str,
+    headers: &HeaderMap,
+    options: &Options,
+) -> Result<(), Problem> {
     let host = text(headers, header::HOST);
     if let Some(host) = host
         && !host_is_known(host, &options.hosts)

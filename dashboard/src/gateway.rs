@@ -17,6 +17,7 @@ mod origin;
 mod phase;
 pub(crate) mod proxy;
 pub(crate) mod routing;
+mod upgrade;
 mod waiting;
 
 use std::collections::BTreeMap;
@@ -31,6 +32,7 @@ pub use directory::{ConnectFuture, Directory, Location, LocationFuture, Owner, O
 pub use hangup::Hangup;
 pub use origin::{ConnectionOrigin, UserCheck};
 pub use phase::{ConnectionPhase, CurrentPhase};
+pub use upgrade::{UpgradeRequest, Upgrader};
 
 use self::node_backend::NodeBackend;
 use crate::{Backend, Dashboard, MountedNamespace, Options, routes, sign_in};

@@ -56,11 +56,12 @@ use windlass_protocol::requests::{
 };
 use windlass_protocol::time::Timestamp;
 
+pub use api::jobs::frames::enqueue_frame;
 pub use api::metrics::{METRICS_TYPE, NodeFigures, RelayFigures, node_metrics};
 pub use figures::{AttemptTotals, BackupFigures, ExchangeTraffic, MetricFigures, UnroutedKey};
 pub use gateway::{
     ConnectFuture, ConnectionOrigin, ConnectionPhase, CurrentPhase, Directory, Gateway, Hangup, Location,
-    LocationFuture, Owner, OwnerStream, UserCheck,
+    LocationFuture, Owner, OwnerStream, UpgradeRequest, Upgrader, UserCheck,
 };
 #[doc(hidden)]
 pub use pages::overview::alert_address;

@@ -273,6 +273,13 @@ impl ResponseError for Problem {
         if let Some(allow) = &self.allow {
             response.insert_header((header::ALLOW, &**allow));
         }
+        response.body(self.body())
+    }
+}
+
+impl Problem {
+    /// Returns the JSON of the response.
+    pub(crate) fn body(&self) -> Vec<u8> {
         let body = ProblemBody {
             kind: format!("urn:windlass:error:{}", self.code),
             title: self.title,
@@ -288,6 +295,6 @@ impl ResponseError for Problem {
             max: self.full.as_ref().map(|full| full.max),
             outage: self.meaning.reason == "database_unavailable",
         };
-        response.body(serde_json::to_vec(&body).expect("strings and numbers always serialise"))
+        serde_json::to_vec(&body).expect("strings and numbers always serialise")
     }
 }

@@ -9,9 +9,11 @@
 //! - A request header must arrive within [`HEAD_TIME`], and may have up to 128 KiB and 96 fields.
 //! - The `watchdog` closes stalled connections, and idle ones when the port is nearly full.
 
+mod upgrade;
 mod watchdog;
 mod watched;
 
+use std::cell::RefCell;
 use std::net::{SocketAddr, TcpListener};
 use std::rc::Rc;
 use std::sync::Arc;
@@ -39,6 +41,7 @@ use windlass_broker::support::task;
 use windlass_core::limits;
 use windlass_dashboard::{ConnectionOrigin, Gateway, Hangup};
 
+pub(crate) use self::upgrade::{Upgraded, Upgrades};
 use self::watchdog::Watchdog;
 use self::watched::Watched;
 
@@ -69,6 +72,7 @@ pub(crate) struct HttpPort {
     pub(crate) tls: Option<Tls>,
     /// Verifies PROXY headers. With `None`, no such headers are accepted.
     pub(crate) proxy_headers: Option<ProxyHeaders>,
+    pub(crate) upgrades: Upgrades,
 }
 
 /// A handle to the threads that serve HTTP.
@@ -104,7 +108,7 @@ impl HttpServer {
 /// # Errors
 /// Returns the I/O error if the listener cannot be used.
 pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> std::io::Result<HttpServer> {
-    let HttpPort { listener, tls, proxy_headers } = entry;
+    let HttpPort { listener, tls, proxy_headers, upgrades } = entry;
     let (addr, pages) = (listener.local_addr()?, gateway.clone());
     gateway.limit_waiting_requests(connections * HTTP_THREADS);
     let builder = Server::build();
@@ -119,6 +123,7 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
         .disable_signals()
         .listen("windlass-http", listener, move || {
             let (pages, stopping, begin_stopping) = (pages.clone(), stopping.clone(), stopping.clone());
+            let (hooks, upgrades) = (upgrades.clone(), upgrades.clone());
             let app = App::new().configure(move |cfg| pages.configure(cfg));
             let app = app.into_factory().map_err(|error: actix_web::Error| error.error_response());
             let builder = HttpService::build()
@@ -129,13 +134,14 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
                 .keep_alive(KeepAlive::Timeout(KEEP_ALIVE))
                 .client_request_timeout(HEAD_TIME)
                 .client_disconnect_timeout(DISCONNECT_TIME)
-                .on_connect_ext(describe_connection)
+                .on_connect_ext(move |stream, data| describe_connection(stream, &hooks, data))
                 .local_addr(addr);
             let http = builder.finish(map_config(app, |()| AppConfig::default()));
             let watchdog = Rc::new(Watchdog::new(connections));
             let http = apply_fn_factory(http, move |opened: ReadyConnection, http| {
                 let closed = watchdog.watch(&opened.0.progress, opened.0.origin.peer());
-                Abortable::new(http.call(opened), closed).map(|ended| ended.unwrap_or(Ok(())))
+                let upgrade = upgrades.watch(&opened.0);
+                upgrade.run(Abortable::new(http.call(opened), closed).map(|ended| ended.unwrap_or(Ok(()))))
             });
             let begin = HttpOpening {
                 tls: tls.clone(),
@@ -158,7 +164,8 @@ pub(crate) fn serve(entry: HttpPort, connections: usize, gateway: &Gateway) -> s
 }
 
 /// Passes the details of a connection to the handlers of its requests.
-fn describe_connection(stream: &Watched, data: &mut Extensions) {
+fn describe_connection(stream: &Watched, upgrades: &Upgrades, data: &mut Extensions) {
+    data.insert(upgrades.upgrader(stream));
     data.insert(stream.hangup.clone());
     data.insert(stream.progress.phase.clone());
     let (server, origin) = (stream.origin.server(), stream.origin.clone());
@@ -201,7 +208,8 @@ impl HttpOpening {
                 Ok((stream, origin)) => {
                     let peer = origin.peer();
                     let (hangup, progress) = (Hangup::default(), Rc::default());
-                    let stream = Watched { stream, hangup, progress, origin, _open: open };
+                    let (stream, upgrade) = (Rc::new(RefCell::new(stream)), Rc::default());
+                    let stream = Watched { stream, upgrade, hangup, progress, origin, _open: open };
                     return Ok((stream, Protocol::Http1, Some(peer)));
                 }
                 Err(error) => error,
@@ -269,7 +277,7 @@ mod tests {
                 refusal_log: Arc::default(),
             };
             let (stream, ..) = opening.run(listener.accept().await.unwrap().0).await.unwrap();
-            assert!(matches!(stream.stream, Stream::Plain(stream) if stream.nodelay().unwrap()));
+            assert!(matches!(&*stream.stream.borrow(), Stream::Plain(stream) if stream.nodelay().unwrap()));
         });
     }
 

@@ -14,6 +14,7 @@
 
 mod actor;
 mod connection;
+mod enqueues;
 mod fan_in;
 mod handshake;
 mod node_updates;
@@ -22,6 +23,7 @@ mod reader;
 mod reserve;
 mod worker_session;
 
+pub(crate) use enqueues::handshake as upgrade_handshake;
 pub(crate) use handshake::{read_login, rejection};
 pub use node_updates::ClusterPeers;
 

@@ -2,6 +2,7 @@
 //!
 //! If several queues have a job with the same id, a change must name the queue.
 
+pub(crate) mod frames;
 pub(crate) mod output;
 
 use actix_web::http::{StatusCode, header};
@@ -16,6 +17,7 @@ use windlass_protocol::limits;
 use windlass_protocol::requests::{
     Comparison, EnqueueOutcome, Enqueued, JobQuery, Published, TOPIC_EXCHANGE, body, ops,
 };
+use windlass_protocol::time::Timestamp;
 
 use super::{BATCH_BODY_BYTES_MAX, JOB_BODY_BYTES_MAX, forward, json, page_limit, path, query, read_body};
 use crate::layout::parameter;
@@ -150,8 +152,7 @@ pub(crate) async fn enqueue(dashboard: Dashboard, req: HttpRequest, payload: web
     trace_context::inherit(&req, &mut spec, now);
     let queue = queue.unwrap_or_default();
     let taken = take(&dashboard, queue, vec![spec], key).await?.swap_remove(0);
-    let mut response =
-        json(if taken.duplicate_of.is_some() { StatusCode::OK } else { StatusCode::CREATED }, &taken);
+    let mut response = json(status_of(std::slice::from_ref(&taken)), &taken);
     if let Ok(location) = header::HeaderValue::from_str(&format!("/api/v1/jobs/{}", taken.id)) {
         response.headers_mut().insert(header::LOCATION, location);
     }
@@ -164,7 +165,21 @@ pub(crate) async fn enqueue_batch(
     payload: web::Payload,
 ) -> HttpResult {
     let body = read_body(&req, payload, BATCH_BODY_BYTES_MAX).await?;
-    let bodies = body::many(&body.bytes)?;
+    let now = dashboard.now();
+    let (queue, mut specs) = read_batch(&body.bytes, now)?;
+    specs.iter_mut().for_each(|spec| trace_context::inherit(&req, spec, now));
+    let jobs = take(&dashboard, queue, specs, IdempotencyKey::of(&req)?).await?;
+    Ok(json(status_of(&jobs), &TakenAll { jobs }))
+}
+
+/// Returns 200 if all jobs existed already, and otherwise 201.
+fn status_of(jobs: &[Taken]) -> StatusCode {
+    if jobs.iter().all(|job| job.duplicate_of.is_some()) { StatusCode::OK } else { StatusCode::CREATED }
+}
+
+/// Parses the jobs of a batch, and returns them with their queue.
+fn read_batch(json: &[u8], now: Timestamp) -> Result<(QueueName, Vec<JobSpec>), Problem> {
+    let bodies = body::many(json)?;
     if bodies.is_empty() || bodies.len() > limits::BATCH_JOBS_MAX {
         return Err(Problem::invalid(format!(
             "a batch must have 1 to {} jobs, not {}",
@@ -172,8 +187,6 @@ pub(crate) async fn enqueue_batch(
             bodies.len()
         )));
     }
-    let now = dashboard.now();
-    let key = IdempotencyKey::of(&req)?;
     let mut queue: Option<QueueName> = None;
     let mut specs = Vec::with_capacity(bodies.len());
     for (index, body) in bodies.into_iter().enumerate() {
@@ -191,13 +204,9 @@ pub(crate) async fn enqueue_batch(
                 index + 1
             )));
         }
-        trace_context::inherit(&req, &mut spec, now);
         specs.push(spec);
     }
-    let queue = queue.unwrap_or_default();
-    let jobs = take(&dashboard, queue, specs, key).await?;
-    let is_repeated = jobs.iter().all(|job| job.duplicate_of.is_some());
-    Ok(json(if is_repeated { StatusCode::OK } else { StatusCode::CREATED }, &TakenAll { jobs }))
+    Ok((queue.unwrap_or_default(), specs))
 }
 
 /// Enqueues jobs, and marks those whose chosen id belongs to a job with another kind or payload.

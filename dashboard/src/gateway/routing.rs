@@ -15,7 +15,7 @@ use windlass_protocol::namespace::NamespaceName;
 use windlass_protocol::requests::{ApiError, ErrorCode};
 
 use super::waiting::{HeldBody, Wait};
-use super::{ConnectionPhase, CurrentPhase, Gateway, Hangup, Location, Owner, base64_names, proxy};
+use super::{ConnectionPhase, CurrentPhase, Gateway, Hangup, Location, Owner, base64_names, proxy, upgrade};
 use crate::api::rabbitmq;
 use crate::problem::Problem;
 use crate::sign_in::{remote_sessions, token_of};
@@ -114,6 +114,9 @@ async fn serve(
 async fn decide(gateway: &Gateway, req: &HttpRequest) -> Decision {
     if let Some(decision) = for_node(gateway, req) {
         return decision;
+    }
+    if upgrade::is_requested(req) {
+        return Decision::Respond(upgrade::answer(gateway, req).await);
     }
     if req.path() == remote_sessions::PATH
         && let Some(answer) = remote_sessions::answer(gateway, req).await

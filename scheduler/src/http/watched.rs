@@ -1,7 +1,7 @@
 //! A client's stream that records its progress, and reports the end of the client's data to the handlers.
 //! actix does neither.
 
-use std::cell::Cell;
+use std::cell::{Cell, RefCell};
 use std::io;
 use std::pin::Pin;
 use std::rc::Rc;
@@ -11,6 +11,8 @@ use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::task::task_tracker::TaskTrackerToken;
 use windlass_broker::listener::{PeerOrigin, Stream};
 use windlass_dashboard::{CurrentPhase, Hangup};
+
+use super::upgrade::UpgradeSignal;
 
 /// The progress of a connection.
 #[derive(Default)]
@@ -23,7 +25,9 @@ pub(super) struct Progress {
 }
 
 pub(super) struct Watched {
-    pub(super) stream: Stream,
+    /// It is shared with the task of the connection, which takes it for an upgrade.
+    pub(super) stream: Rc<RefCell<Stream>>,
+    pub(super) upgrade: UpgradeSignal,
     pub(super) hangup: Hangup,
     pub(super) progress: Rc<Progress>,
     pub(super) origin: PeerOrigin,
@@ -42,17 +46,13 @@ impl Watched {
 }
 
 impl AsyncRead for Watched {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         // actix would buffer further requests and their responses for a client that takes none.
         if self.progress.is_blocked.get() {
             return Poll::Pending;
         }
         let room = buf.remaining();
-        let read = ready!(Pin::new(&mut self.stream).poll_read(cx, buf));
+        let read = ready!(Pin::new(&mut *self.stream.borrow_mut()).poll_read(cx, buf));
         if room > 0 && buf.remaining() == room {
             self.hangup.notify();
         } else if self.progress.phase.record_input() {
@@ -63,20 +63,20 @@ impl AsyncRead for Watched {
 }
 
 impl AsyncWrite for Watched {
-    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        let written = Pin::new(&mut self.stream).poll_write(cx, buf);
+    fn poll_write(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        let written = Pin::new(&mut *self.stream.borrow_mut()).poll_write(cx, buf);
         if written.is_ready() {
             self.progress.quiet_checks.set(0);
         }
         self.note_write(cx, written)
     }
 
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        let flushed = Pin::new(&mut self.stream).poll_flush(cx);
+    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = Pin::new(&mut *self.stream.borrow_mut()).poll_flush(cx);
         self.note_write(cx, flushed)
     }
 
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
+    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut *self.stream.borrow_mut()).poll_shutdown(cx)
     }
 }

@@ -28,7 +28,7 @@ use super::node_updates::NodeUpdates;
 use super::outbound::{NativeWorker, Outbound};
 use super::reader::frames;
 use super::worker_session::WorkerSession;
-use super::{MAILBOX_MESSAGES_MAX, Reserve, SessionParts, WRITE_STALL_MS_MAX};
+use super::{MAILBOX_MESSAGES_MAX, Reserve, SessionParts, WRITE_STALL_MS_MAX, enqueues};
 use crate::fault::{self, Point};
 
 /// Timeout for sending the last frames of a connection, in milliseconds.
@@ -82,7 +82,7 @@ impl Serve for SessionParts {
             timeout_at(permit.deadline(), read_hello(&mut reader, &mut buffer, &mut origin, &self)).await;
         let peer = origin.peer();
         let (hello, caller) = match greeting.unwrap_or_else(|_| Err(handshake_timeout())) {
-            Ok(finish_handshake) => finish_handshake,
+            Ok(greeted) => greeted,
             Err(ConnectionEnd::Gone) => return,
             Err(ConnectionEnd::Http) => return write_and_close(&mut writer, &not_http(Self::NAME)).await,
             Err(ConnectionEnd::Refused(error)) => {
@@ -93,6 +93,13 @@ impl Serve for SessionParts {
         let takes_jobs = if hello.worker.is_some() { TakesJobs::Yes } else { TakesJobs::No };
         let _listed =
             self.access.list_connection(&caller, Self::NAME, peer.to_string(), &hello.client, takes_jobs);
+        if hello.magic == enqueues::MAGIC {
+            // The client goes on over HTTP if this connection is closed, for whatever reason.
+            if enqueues::is_welcome(&caller, &self) {
+                let _ = Box::pin(enqueues::serve(reader, writer, buffer, caller, &self)).await;
+            }
+            return;
+        }
         let (unsent, need) = match hello.worker {
             Some(_) => (self.budget.memory.deliveries(), Need::Work),
             None => (self.budget.memory.requests(), Need::Enqueue),

@@ -68,7 +68,7 @@ pub(super) async fn read_first_frame(
             return refuse(ErrorCode::Invalid, text);
         }
     };
-    if hello.magic != *b"WLSS" {
+    if ![*b"WLSS", super::enqueues::MAGIC].contains(&hello.magic) {
         let text = "the Hello frame has the wrong magic number; this port accepts only the native \
                     Windlass protocol";
         return refuse(ErrorCode::Invalid, text);

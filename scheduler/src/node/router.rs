@@ -5,7 +5,7 @@
 use std::sync::Arc;
 
 use bytes::{Bytes, BytesMut};
-use tokio::io::sink;
+use tokio::io::{AsyncWriteExt, sink};
 use tokio::time::{Instant, sleep_until, timeout_at};
 use tokio_util::either::Either;
 use tokio_util::io::InspectReader;
@@ -21,8 +21,12 @@ use windlass_core::requests::choose_namespace;
 use windlass_core::requests::{ApiError, ErrorCode};
 
 use super::table::{NamespaceLookup, Table};
+use crate::http::Upgraded;
 use crate::native;
 use crate::proxy::{OWNER_WAIT, Peer, PeerStream, Protocol, REDIAL};
+
+const SWITCHING_PROTOCOLS: &[u8] =
+    b"HTTP/1.1 101 Switching Protocols\r\nconnection: upgrade\r\nupgrade: windlass\r\n\r\n";
 
 /// The handler of the native or the AMQP port.
 #[derive(Clone)]
@@ -74,12 +78,31 @@ impl Handle<PeerReader, PeerWriter> for ConnectionRouter {
 }
 
 impl ConnectionRouter {
-    async fn route(&self, mut connection: RoutedConnection) {
-        let route = match self.read_login(&mut connection).await {
-            Ok(login) => self.find(&login, &connection.origin).await,
-            Err(last) => return close_with(connection.reader, connection.writer, last).await,
+    /// Completes the upgrade of an HTTP connection, and routes it like a native one.
+    pub(super) async fn upgrade(self, upgraded: Upgraded) {
+        let Upgraded { stream, origin, request, permit } = upgraded;
+        let (reader, mut writer) = stream.split();
+        let login = Login { namespace: request.namespace.clone(), token: request.token.clone() };
+        let switching = async {
+            writer.write_all(SWITCHING_PROTOCOLS).await?;
+            writer.flush().await
         };
-        match route {
+        if let Ok(Ok(())) = timeout_at(permit.deadline(), switching).await {
+            let received = native::upgrade_handshake(request);
+            let connection = RoutedConnection { reader, writer, received, origin, permit };
+            self.closing.run_until_cancelled(self.pass_on(connection, &login)).await;
+        }
+    }
+
+    async fn route(&self, mut connection: RoutedConnection) {
+        match self.read_login(&mut connection).await {
+            Ok(login) => self.pass_on(connection, &login).await,
+            Err(last) => close_with(connection.reader, connection.writer, last).await,
+        }
+    }
+
+    async fn pass_on(&self, connection: RoutedConnection, login: &Login) {
+        match self.find(login, &connection.origin).await {
             Ok(Route::Local(inbox)) => {
                 drop(inbox.send(RoutedConnection { origin: connection.origin.routed(), ..connection }));
             }

@@ -83,6 +83,14 @@ impl ConnectionLimit {
         self.reserve(1)
     }
 
+    /// Admits a connection that its client can do without, if it need not wait and half of the slots are free.
+    pub fn admit_optional(self: &Arc<Self>, peer: IpAddr) -> Option<ConnectionPermit> {
+        let place = self.take().filter(|_| self.taken() <= self.max / 2)?;
+        let unauthenticated = Arc::clone(&self.unauthenticated).try_acquire_owned().ok()?;
+        let mut share = self.share(peer);
+        share.take().then(|| ConnectionPermit::new(place, Some(unauthenticated), share))
+    }
+
     /// Takes `count` slots, for file descriptors that are used otherwise. Returns `None` if fewer are free.
     pub fn reserve(&self, count: u32) -> Option<OwnedSemaphorePermit> {
         Arc::clone(&self.open).try_acquire_many_owned(count).ok()

@@ -10,7 +10,7 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 
 use super::proxy_protocol::{PeerOrigin, ProxyHeaders};
-use super::stream::{PeerReader, PeerWriter};
+use super::stream::{PeerReader, PeerWriter, Stream};
 use super::tls::{Tls, read_origin};
 
 /// TCP keepalive checks a connection after this idle time.
@@ -103,18 +103,14 @@ impl Listen for Port {
         (mut stream, tls, proxy_headers): Self::Raw,
         peer: SocketAddr,
     ) -> io::Result<AcceptedStream<PeerReader, PeerWriter>> {
-        let plain = |stream: TcpStream| {
-            let (reader, writer) = stream.into_split();
-            (PeerReader::Plain(reader), PeerWriter::Plain(writer))
-        };
         let Some(tls) = tls else {
             let origin = PeerOrigin::accepted(&stream, peer, proxy_headers)?;
-            let (reader, writer) = plain(stream);
+            let (reader, writer) = Stream::Plain(stream).split();
             return Ok(AcceptedStream::Ready(reader, writer, origin));
         };
         let (origin, speaks_tls) = read_origin(&mut stream, peer, proxy_headers.as_ref()).await?;
         if !speaks_tls {
-            let (reader, writer) = plain(stream);
+            let (reader, writer) = Stream::Plain(stream).split();
             return Ok(AcceptedStream::Plain(reader, writer));
         }
         // Box the handshake future, because it needs more memory than the established connection.

@@ -25,6 +25,22 @@ pub type PeerWriter = MaybeTls<OwnedWriteHalf, WriteHalf<TlsStream<TcpStream>>>;
 /// An unsplit connection, which is the form that the HTTP server needs.
 pub type Stream = MaybeTls<TcpStream, Box<TlsStream<TcpStream>>>;
 
+impl Stream {
+    /// Splits the connection into its halves.
+    pub fn split(self) -> (PeerReader, PeerWriter) {
+        match self {
+            Stream::Plain(plain) => {
+                let (reader, writer) = plain.into_split();
+                (PeerReader::Plain(reader), PeerWriter::Plain(writer))
+            }
+            Stream::Tls(tls) => {
+                let (reader, writer) = tokio::io::split(*tls);
+                (PeerReader::Tls(reader), PeerWriter::Tls(writer))
+            }
+        }
+    }
+}
+
 impl<P: AsyncRead + Unpin, T: AsyncRead + Unpin> AsyncRead for MaybeTls<P, T> {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         match self.get_mut() {
