@@ -1,5 +1,7 @@
 //! Creates and reads streams, and subscribes queues to them.
 
+mod read_ahead;
+
 use std::collections::VecDeque;
 use std::time::Duration;
 
@@ -10,6 +12,7 @@ use windlass_protocol::requests::{
 };
 use windlass_protocol::time::millis;
 
+use self::read_ahead::ReadAhead;
 use crate::client::Client;
 use crate::error::Error;
 use crate::log;
@@ -102,6 +105,7 @@ impl StreamHandle {
         StreamReader {
             handle: self,
             messages,
+            ahead: ReadAhead::default(),
             next: None,
             end: None,
             stored: None,
@@ -190,6 +194,7 @@ pub struct StreamReader {
     handle: StreamHandle,
     /// The rest of the current page.
     messages: VecDeque<StreamMessage>,
+    ahead: ReadAhead,
     /// The offset after the current page, or `None` before the first request.
     next: Option<u64>,
     /// The end of the stream at the first request.
@@ -209,6 +214,12 @@ impl StreamReader {
     /// Returns [`Error::Server`] if the stream does not exist or was created again, a topic or the filter is
     /// invalid, or a reader without a consumer name has fallen behind the stream's retention.
     pub async fn next(&mut self) -> Result<Option<StreamMessage>, Error> {
+        // Without a consumer name, there is no position to store between two messages.
+        if self.stored.is_none()
+            && let Some(message) = self.messages.pop_front()
+        {
+            return Ok(Some(message));
+        }
         loop {
             match self.step().await {
                 Ok(true) if self.messages.is_empty() => {}
@@ -249,7 +260,10 @@ impl StreamReader {
             incarnation: self.incarnation,
             ..self.handle.read.clone()
         };
-        let mut page = self.handle.client.call(read).await?;
+        let mut page = match self.ahead.take(&read).await {
+            Some(page) => page,
+            None => self.handle.client.call(read.clone()).await?,
+        };
         self.incarnation = Some(page.incarnation);
         if page.missed > 0 {
             log::warning!(
@@ -263,6 +277,8 @@ impl StreamReader {
             page.messages.retain(|message| message.offset < end);
             page.next = end;
         }
+        let ahead_end = if self.handle.follows { page.end } else { end };
+        self.ahead.request(&self.handle.client, &read, page.next, ahead_end);
         (self.messages, self.next, self.missed) =
             (page.messages.into(), Some(page.next), self.missed + page.missed);
         Ok(true)
