@@ -129,8 +129,11 @@ impl From<Entry> for StreamMessage {
         let (exchange, topic) = entry.destination();
         let (exchange, topic) = (exchange.to_owned(), topic.to_owned());
         let hidden = [header::EXCHANGE, header::ROUTING_KEY, header::REDELIVER, header::AMQP_PROPERTIES];
-        let mut headers: BTreeMap<_, _> = entry.job.meta().readable_headers().into_iter().collect();
-        headers.retain(|name, _| !hidden.contains(&name.as_str()));
+        let mut headers = BTreeMap::new();
+        if let Some(options) = &entry.job.options {
+            headers.extend(options.meta.readable_headers());
+            headers.retain(|name: &String, _| !hidden.contains(&name.as_str()));
+        }
         let Job { id, kind, payload, enqueued_at: time, .. } = entry.job;
         StreamMessage { offset: entry.offset, id, time, exchange, topic, kind, payload, headers }
     }
