@@ -190,7 +190,7 @@ fn read_batch(json: &[u8], now: Timestamp) -> Result<(QueueName, Vec<JobSpec>), 
     let mut queue: Option<QueueName> = None;
     let mut specs = Vec::with_capacity(bodies.len());
     for (index, body) in bodies.into_iter().enumerate() {
-        let (its_queue, mut spec) = body.into_spec(body::blank(), now).map_err(|error| {
+        let (its_queue, spec) = body.into_spec(body::blank(), now).map_err(|error| {
             let mut problem = Problem::from(error);
             problem.detail = format!("job {}: {}", index + 1, problem.detail);
             problem
