@@ -4,7 +4,7 @@ import collections
 import contextlib
 import math
 import re
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from decimal import Decimal
 from functools import cached_property
 from pathlib import PurePath
@@ -16,7 +16,7 @@ import pydantic_core
 from .._core import Randomised, Unset, has_marks, without_marked
 from .comparison import SECRETS, Comparison, at, check_validated, fingerprint, is_built_in
 from .iterables import read_iterators, with_lists
-from .models import Omitted, adjust, locate
+from .models import Omitted, adjust, fingerprint_with_models, locate
 from .normal_forms import normalize, sort_sets
 from .positions import Position
 from .randomised import randomised_parts
@@ -79,14 +79,14 @@ class Codec:
         return Encoded(plain, list(locate(plain, omitted)) if omitted else (), randomised)
 
     def _dump(self, valid: tuple[Any]) -> bytes:
-        return self._adapter.dump_json(valid, by_alias=True, round_trip=True, warnings=False)
+        return self._adapter.serializer.to_json(valid, by_alias=True, round_trip=True, warnings=False)
 
     def _encode(self, value: Any, refuses_used: bool, omitted: Omitted) -> tuple[Any, Any, bytes]:
         """Returns the validated value, its plain form, and the JSON that pydantic has written."""
         try:
             if not self._strict and not is_built_in(value):
                 value = read_iterators(value, refuses_used=refuses_used)
-            valid = self._adapter.validate_python((value,))
+            valid = self._adapter.validator.validate_python((value,))
             if not self._strict and "generator" in self._types:
                 valid = read_iterators(valid)
             data = self._dump(valid)
@@ -105,11 +105,11 @@ class Codec:
             raise self._invalid(error) from None
 
     def _is_plain(self, value: Any, data: bytes) -> bool:
-        """A quick check that the value has only built-in types, and arrives exactly."""
-        if (sent := fingerprint(value)) is None or b"NaN" in data or b"Infinity" in data:
+        """A quick check that the value has only built-in types and simple models, and arrives exactly."""
+        if (sent := self._fingerprint(value)) is None or b"NaN" in data or b"Infinity" in data:
             return False
         try:
-            return sent == fingerprint(self._adapter.validate_json(data)[0])
+            return sent == self._fingerprint(self._adapter.validator.validate_json(data)[0])
         except ValueError:
             return False
 
@@ -135,6 +135,12 @@ class Codec:
 
     def _check(self, sent: Any, data: bytes) -> None:
         self._comparison.check(sent, self._adapter.validate_json(data)[0], self._position)
+
+    @cached_property
+    def _fingerprint(self) -> Callable[[Any], object]:
+        # A serialiser can hide a lossy value, and `fingerprint` takes every buffer for bytes.
+        has_simple_models = "model" in self._types and not self._types & {"bytes", *_SERIALISERS}
+        return fingerprint_with_models if has_simple_models else fingerprint
 
     @cached_property
     def _position(self) -> Position:

@@ -1,5 +1,6 @@
 """Adjusts the JSON form of pydantic models, so that the receiver builds the same models from it."""
 
+import functools
 import typing
 from collections.abc import Iterator
 from typing import Any
@@ -8,11 +9,44 @@ import pydantic
 from pydantic.fields import FieldInfo
 
 from .._core import KeyedDefaults
+from .comparison import fingerprint
 from .normal_forms import members
 from .positions import Position
 
 #: The defaults that were removed from the JSON object of each model, by the `id` of that object.
 Omitted = dict[int, dict[str, Any]]
+#: The number of classes whose fields are remembered.
+_CLASSES_MAX = 512
+
+
+def fingerprint_with_models(value: Any) -> object:
+    """Like `fingerprint`, but the value or the members of a dict may be models that `adjust` would not change.
+
+    All fields of these models must be set, and have built-in types.
+    """
+    if type(value) is dict:
+        marks = [_fingerprint_of_member(it) for it in value.values()]
+        return None if None in marks or (keys := fingerprint(list(value))) is None else (keys, marks)
+    return _fingerprint_of_member(value)
+
+
+def _fingerprint_of_member(value: Any) -> object:
+    cls: Any = type(value)
+    if (count := _count_simple_fields(cls)) is None:
+        return fingerprint(value)
+    if not count == len(value.__dict__) == len(value.__pydantic_fields_set__) or value.__pydantic_extra__:
+        return None
+    return (mark := fingerprint(value.__dict__)) and (cls, mark)
+
+
+@functools.lru_cache(_CLASSES_MAX)
+def _count_simple_fields(cls: Any) -> int | None:
+    """Returns `None` unless the class is a model that keeps all its state in fields, and sends them by their names."""
+    if cls is pydantic.BaseModel or not issubclass(cls, pydantic.BaseModel) or issubclass(cls, pydantic.RootModel):
+        return None
+    fields = cls.model_fields.values()
+    is_renamed_or_excluded = any(it.validation_alias or it.serialization_alias or it.exclude for it in fields)
+    return None if is_renamed_or_excluded or cls.__private_attributes__ else len(fields)
 
 
 def adjust(value: Any, plain: Any, position: Position, strict: bool, omitted: Omitted) -> None:

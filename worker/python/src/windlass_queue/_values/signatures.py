@@ -184,9 +184,13 @@ class Signature:
         return defaults
 
     def _bind(self, args: Sequence[Any], kwargs: Mapping[str, Any]) -> dict[str, Any]:
-        # `bind` is slow, and is needed only for keywords and mistakes.
-        if not kwargs and len(args) == len(self._positional) == len(self.parameters):
-            return dict(zip(self._positional, args, strict=True))
+        # `bind` is slow, and is needed only for mistakes and for defaults that are not sent.
+        given = dict(zip(self._positional, args, strict=False), **kwargs)
+        if len(given) == len(args) + len(kwargs) and len(args) <= len(self._positional):
+            if not kwargs and len(given) == len(self.parameters):
+                return given
+            if (given := self._defaults | given).keys() == self.parameters.keys():
+                return {name: given[name] for name in self.parameters}
         try:
             return {**self._defaults, **self._signature.bind(*args, **kwargs).arguments}
         except TypeError as error:
