@@ -7,6 +7,7 @@ import hypothesis
 import pytest
 from proxy import Proxy
 from support import DEADLINE, ServerProcess, WorkerProcess
+from transports import Transports
 
 from windlass_queue import Windlass
 from windlass_queue._client.backend import redirect
@@ -16,6 +17,10 @@ _UNTIMED = {"deadline": None, "database": None, "suppress_health_check": list(hy
 hypothesis.settings.register_profile("long", max_examples=5_000, derandomize=False, **_UNTIMED)
 hypothesis.settings.register_profile("quick", max_examples=200, derandomize=True, **_UNTIMED)
 hypothesis.settings.load_profile("quick")
+
+
+def pytest_addoption(parser):
+    parser.addoption("--conformance-over-http", action="store_true", help="use no upgraded connection in the scenarios")
 
 
 @pytest.fixture(autouse=True)
@@ -61,6 +66,11 @@ def proxy(server):
     proxy = Proxy(server)
     yield proxy
     proxy.close()
+
+
+@pytest.fixture
+def transports(monkeypatch):
+    return Transports(monkeypatch)
 
 
 @pytest.fixture

@@ -51,7 +51,9 @@ def one_enqueue() -> list[str]:
 
 threading.setprofile(record)
 sys.setprofile(record)
-# The first enqueue connects, and a slow response adds calls. A thread's last call may count towards the next enqueue.
+# The first enqueues use HTTP, and a slow response adds calls.
+while "_created_id" not in one_enqueue():
+    pass
 rounds = sorted((one_enqueue() for _ in range(21)), key=len)
 sys.setprofile(None)
 print(*rounds[len(rounds) // 2])

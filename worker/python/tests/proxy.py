@@ -1,4 +1,4 @@
-"""An HTTP proxy in front of a test's server, which records requests and injects faults."""
+"""An HTTP proxy in front of a test's server, which records requests and injects faults. It refuses upgrades."""
 
 import http.client
 import json
@@ -48,6 +48,9 @@ class _Handler(BaseHTTPRequestHandler):
     disable_nagle_algorithm = True
 
     def forward(self):
+        if "Upgrade" in self.headers:
+            self.send_error(501)
+            return
         data = self.rfile.read(int(self.headers.get("Content-Length", 0)))
         path, body = self.path.replace("/api/v1", "", 1), json.loads(data) if data else None
         self.server.proxy.requests.append((path, body))

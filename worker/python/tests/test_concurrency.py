@@ -31,14 +31,14 @@ def gather(calls):
 @pytest.fixture
 def peak_connections(monkeypatch):
     """Returns the largest number of connections that one client has had open."""
-    connect, sockets, peaks = _node.Node._connect, {}, {}
+    connect, sockets, peaks = _node.Node.connect, {}, {}
 
     def counting(node, timeout):
         sockets.setdefault(node, []).append(connection := connect(node, timeout))
         peaks[node] = max(peaks.get(node, 0), sum(it.fileno() >= 0 for it in sockets[node]))
         return connection
 
-    monkeypatch.setattr(_node.Node, "_connect", counting)
+    monkeypatch.setattr(_node.Node, "connect", counting)
     return lambda jobs: peaks[jobs.server._nodes[0]]
 
 
@@ -144,7 +144,7 @@ def test_later_call_does_not_fail_at_the_timeout_of_an_earlier_one(jobs, monkeyp
     old, recent = (_merger._Pending(data, is_async=False) for data in (b"old", b"recent"))
     old.since -= DEADLINE
 
-    def post(request, jobs, since):
+    def post(request, jobs, **_):
         sent.append(jobs)
         if b"old" in jobs:
             raise Unreachable("no response")

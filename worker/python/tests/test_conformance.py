@@ -34,9 +34,12 @@ class Script:
     def __init__(self, scenario, form, caplog, url=None):
         self.scenario, self.caplog, self.queue = scenario, caplog, uuid.uuid4().hex
         self.url, self.second_queue = url, f"{self.queue}-second"
-        self.app = Windlass(url, timeout=DEADLINE)
+        self.app = self.producer()
         self.program = Program(self.app, self.queue, scenario.data["handler"], form == "async")
         self.handle = self.program.main.using(**scenario.data.get("job", {})).enqueue()
+
+    def producer(self):
+        return Windlass(self.url, timeout=DEADLINE)
 
     def verify(self, target):
         difference = self.scenario.difference(target)
@@ -71,7 +74,7 @@ class Script:
                 expect_text(incident, answer, options.get("answer", "accepted"))
 
     def enqueue(self, kind, payload, key):
-        job = Windlass(self.url, timeout=DEADLINE).job(kind=kind, queue=self.second_queue)(lambda value: value)
+        job = self.producer().job(kind=kind, queue=self.second_queue)(lambda value: value)
         try:
             return "duplicate" if job.using(idempotency_key=key).enqueue(payload).duplicate else "accepted"
         except WindlassError as error:
@@ -112,12 +115,16 @@ class FakeScript(Script):
 class ServerScript(Script):
     """The queue is paused between two runs, so that no incident races with the worker."""
 
-    def __init__(self, server, scenario, *arguments):
-        self.server, self.worker = server, contextlib.ExitStack()
+    def __init__(self, server, transports, scenario, *arguments):
+        self.server, self.transports, self.worker = server, transports, contextlib.ExitStack()
         self.proxy = Proxy(server) if scenario.uses("kill", "outage") else None
         super().__init__(scenario, *arguments, (self.proxy or server).url)
         self.app.pause(self.queue)
         self.start_worker()
+
+    def producer(self):
+        app = super().producer()
+        return app if self.transports.has_only_http else self.transports.upgrade(app)
 
     def start_worker(self):
         # A worker without a free slot has no fetch in the proxy, which could outlive it and take the job.
@@ -204,10 +211,22 @@ def shared_server():
     server.kill()
 
 
-@pytest.mark.parametrize(("scenario", "form"), [*cases(has_worker=True)])
-def test_worker(shared_server, scenario, form, caplog):
-    with contextlib.closing(ServerScript(shared_server, scenario, form, caplog)) as script:
+def worker_cases():
+    """Enqueues use an upgraded connection, except through the proxy that injects faults. Those of producers use both."""
+    for case in cases(has_worker=True):
+        if not case.values[0].uses("kill", "outage"):
+            yield pytest.param(*case.values, False, id=case.id)
+        if case.values[0].uses("kill", "outage", "enqueue"):
+            yield pytest.param(*case.values, True, id=f"{case.id} over HTTP")
+
+
+@pytest.mark.parametrize(("scenario", "form", "needs_http"), [*worker_cases()])
+def test_worker(shared_server, transports, scenario, form, needs_http, caplog, pytestconfig):
+    if needs_http or pytestconfig.getoption("--conformance-over-http"):
+        transports.use_only_http()
+    with contextlib.closing(ServerScript(shared_server, transports, scenario, form, caplog)) as script:
         script.verify("python")
+    assert set(transports.used) == {"http" if transports.has_only_http else "upgraded"}
 
 
 @pytest.mark.parametrize(("scenario", "form"), [*cases(has_worker=False)])

@@ -14,7 +14,7 @@ from support import DEADLINE
 from windlass_queue import QueueFull, Windlass, WindlassError
 
 #: The most calls of the package's own functions for one job. Those of Python and pydantic depend on their versions.
-CALLS_MAX = {"plain": 61, "key": 93, "model": 100, "aenqueue": 75}
+CALLS_MAX = {"plain": 44, "key": 81, "model": 50, "aenqueue": 48}
 
 
 class Patch(pydantic.BaseModel):
@@ -44,7 +44,7 @@ def test_enqueue_stays_within_its_number_of_calls(server, case):
     # In this process, other tests have set up Django, tracing and the development checks.
     command = [sys.executable, Path(__file__).with_name("count_calls.py"), server.url, case]
     calls = subprocess.check_output(command, text=True, timeout=DEADLINE).split()
-    assert "post_jobs" in calls
+    assert "_created_id" in calls
     assert len(calls) <= CALLS_MAX[case], calls
 
 

@@ -14,7 +14,6 @@ from hypothesis import strategies as st
 from proxy import Proxy
 from support import DEADLINE, running_worker, until
 
-import windlass_queue._transport.node as _node
 import windlass_queue._transport.response as _response
 from windlass_queue import Unreachable, Windlass, WindlassError, current_job
 from windlass_queue._transport.response import ProtocolError, Response
@@ -137,7 +136,8 @@ def scripted():
 
 
 def test_idle_connection_is_reused_until_it_is_closed_or_old(scripted, monkeypatch):
-    monkeypatch.setattr(_node, "_IDLE_SECONDS_MAX", DEADLINE)
+    idle = scripted.client._nodes[0].idle
+    monkeypatch.setattr(idle, "_seconds_max", DEADLINE)
     assert [scripted.client.send("GET", "/a", timeout=DEADLINE) for _ in range(3)] == [{}] * 3
     scripted.closes = True
     scripted.client.send("GET", "/a", timeout=DEADLINE)
@@ -145,7 +145,7 @@ def test_idle_connection_is_reused_until_it_is_closed_or_old(scripted, monkeypat
     scripted.closes = False
     # `send` does not try again.
     assert scripted.client.send("GET", "/a", timeout=DEADLINE) == {}
-    monkeypatch.setattr(_node, "_IDLE_SECONDS_MAX", 0)
+    monkeypatch.setattr(idle, "_seconds_max", 0)
     scripted.client.send("GET", "/a", timeout=DEADLINE)
     assert scripted.accepted == 3
 

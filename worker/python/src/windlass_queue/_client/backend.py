@@ -36,9 +36,9 @@ _PURGE_WAIT = 3600
 #: The longest wait of one request, in seconds. Proxies end requests that are silent for a minute.
 WAIT_MAX = 25.0
 #: The requests in flight that the server does not hold, and those that wait for a single job. With the requests of
-#: `Merger` and `Watcher` and the waits for workflows, a process has at most 64 connections to a namespace,
-#: apart from those of `Followers`.
-_SHORT_REQUESTS_MAX, _SINGLE_WAITS_MAX = 24, 4
+#: `Merger` and `Watcher`, the upgraded connections and the waits for workflows, a process has at most 64 connections
+#: to a namespace, apart from those of `Followers`.
+_SHORT_REQUESTS_MAX, _SINGLE_WAITS_MAX = 20, 4
 
 
 class Prepared(NamedTuple):
@@ -314,11 +314,10 @@ class Server(Connection):
 
 
 def _receipt(entry: Entry) -> Receipt:
+    if "duplicate_of" not in entry:
+        return Receipt(entry["id"])
     return Receipt(
-        entry["id"],
-        "duplicate_of" in entry,
-        other_kind=entry.get("other_kind"),
-        other_payload=entry.get("other_payload", False),
+        entry["id"], True, other_kind=entry.get("other_kind"), other_payload=entry.get("other_payload", False)
     )
 
 

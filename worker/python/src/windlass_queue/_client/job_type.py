@@ -91,7 +91,7 @@ class Enqueueable(CeleryHints, Generic[P, R]):
         # Report a wrong value where it was written, and not at the first enqueue.
         job = self._job_with(None)
         job.queue = self.queue
-        template = Template(job, job._body())
+        template = Template(job)
         is_constant = all(
             name in _CONSTANT_OPTIONS or (name, value) == ("headers", {}) for name, value in options.items()
         )

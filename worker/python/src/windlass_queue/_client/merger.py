@@ -1,5 +1,6 @@
 """Merges concurrent enqueues into batches. It uses no timer: jobs gather only while requests are in flight."""
 
+import asyncio
 import collections
 import threading
 import time
@@ -8,7 +9,7 @@ from concurrent.futures import ThreadPoolExecutor
 from typing import Any
 
 from .._errors import WindlassError, in_doubt, is_outage
-from .._transport import PAUSE_MAX, Connection, Repeatable, entries_of
+from .._transport import PAUSE_MAX, QUICK_WAIT, UPGRADED_MAX, Connection, FrameExchange, Repeatable, entries_of
 from .waiter import Waiter, settle
 
 #: The server's response for one job.
@@ -27,6 +28,10 @@ def post_jobs(request: Callable[..., Any], jobs: Sequence[bytes], **options: Any
     else:
         response = request("POST", "/jobs/batch", Repeatable(b'{"jobs":[%b]}' % b",".join(jobs)), **options)
     return entries_of(response, "jobs", len(jobs), "id")
+
+
+def _frame_body(jobs: list[bytes]) -> bytes:
+    return jobs[0] if len(jobs) == 1 else b"[%b]" % b",".join(jobs)
 
 
 class _Pending(Waiter[Entry]):
@@ -51,7 +56,10 @@ class Merger:
         self._pending: dict[str, collections.deque[_Pending]] = {}
         #: The queue of each request that is in flight or about to be.
         self._in_flight: list[str] = []
-        self._senders = ThreadPoolExecutor(REQUESTS_MAX, "windlass-enqueue")
+        #: The requests for which an event loop waits itself. No other call waits for them, because it may be blocking
+        #: that loop.
+        self._awaited: list[FrameExchange] = []
+        self._senders = ThreadPoolExecutor(REQUESTS_MAX + UPGRADED_MAX, "windlass-enqueue")
 
     def enqueue(self, queue: str, data: bytes) -> Entry:
         with self._lock:
@@ -67,11 +75,49 @@ class Merger:
             return entry
         # A lone call needs no other thread.
         try:
-            return post_jobs(self._server.request_at_once, [data])[0]
+            if (begun := self._server.send_frame(data)) is None:
+                return self._post([data])[0]
+            since = time.monotonic()
+            if (id := begun.confirmation()) is None:
+                return self._post([data], since, begun)[0]
+            self._server.responded_at = since
+            return {"id": id}
         finally:
-            self._start(self._finish(queue))
+            if (following := self._finish(queue)) is not None:
+                self._start(self._drain, following)
 
     async def aenqueue(self, queue: str, data: bytes) -> Entry:
+        is_lone = not self._in_flight and len(self._awaited) < _QUEUE_REQUESTS_MAX
+        if not is_lone or (begun := self._server.send_frame(data)) is None:
+            return await self._await_sender(queue, data)
+        # A lone call needs another thread only if its response is late or unusual.
+        self._awaited.append(begun)
+        try:
+            id = await begun.aconfirmation()
+        except asyncio.CancelledError:
+            self._resume(data, begun).is_done = True
+            raise
+        except BaseException:
+            begun.close()
+            raise
+        finally:
+            self._awaited.remove(begun)
+        if id is not None:
+            self._server.responded_at = time.monotonic()
+            return {"id": id}
+        entry = await self._resume(data, begun).await_()
+        assert entry is not None
+        return entry
+
+    def _resume(self, data: bytes, begun: FrameExchange) -> _Pending:
+        """Lets a thread finish a request that an event loop has begun."""
+        pending = _Pending(data, is_async=True)
+        # The time for which the loop was blocked does not count towards the timeout.
+        pending.since -= QUICK_WAIT
+        self._start(self._send, [pending], begun)
+        return pending
+
+    async def _await_sender(self, queue: str, data: bytes) -> Entry:
         pending = _Pending(data, is_async=True)
         with self._lock:
             # If jobs are pending, a sender is about to take them, or will once its request has ended.
@@ -79,7 +125,8 @@ class Merger:
             self._pending.setdefault(queue, collections.deque()).append(pending)
             if is_first:
                 self._in_flight.append(queue)
-        self._start(queue if is_first else None)
+        if is_first:
+            self._start(self._drain, queue)
         entry = await pending.await_()
         assert entry is not None
         return entry
@@ -91,19 +138,17 @@ class Merger:
         """Ends a request. If it returns a queue, the caller must send the next request for that queue."""
         with self._lock:
             self._in_flight.remove(queue)
-            following = next(filter(self._has_room, self._pending), None)
+            following = next(filter(self._has_room, self._pending), None) if self._pending else None
             if following is not None:
                 self._in_flight.append(following)
             return following
 
-    def _start(self, queue: str | None) -> None:
-        if queue is None:
-            return
+    def _start(self, send: Callable[..., None], *args: object) -> None:
         try:
-            self._senders.submit(self._drain, queue)
+            self._senders.submit(send, *args)
         except RuntimeError:
             # The main thread has ended, but other threads and exit handlers may still enqueue.
-            self._drain(queue)
+            send(*args)
 
     def _drain(self, queue: str | None) -> None:
         while queue is not None:
@@ -124,7 +169,13 @@ class Merger:
                 self._pending[queue] = waiting
         return batch
 
-    def _send(self, batch: list[_Pending]) -> None:
+    def _post(self, jobs: list[bytes], since: float | None = None, begun: FrameExchange | None = None) -> list[Entry]:
+        entries = post_jobs(self._server.request_at_once, jobs, since=since, begun=begun)
+        if begun is None:
+            self._server.note_http_enqueue(sum(map(len, jobs)) + len(jobs) + 1)
+        return entries
+
+    def _send(self, batch: list[_Pending], begun: FrameExchange | None = None) -> None:
         """Settles every call of the batch. The jobs have ids, so they may be sent any number of times."""
         parts = [batch]
         while parts:
@@ -134,7 +185,8 @@ class Merger:
                     pending.since = max(pending.since, self._server.responded_at)
             try:
                 jobs = [pending.data for pending in part]
-                settle(zip(part, post_jobs(self._server.request_at_once, jobs, since=part[0].since), strict=True))
+                first, begun = begun or self._server.send_frame(_frame_body(jobs)), None
+                settle(zip(part, self._post(jobs, part[0].since, first), strict=True))
             except WindlassError as error:
                 parts += self._after_error(part, error)
             except Exception as error:  # noqa: BLE001  The callers must not wait for ever.

@@ -10,7 +10,7 @@ import time
 from collections.abc import Callable, Iterable, Iterator
 from concurrent.futures import Future
 from functools import partial
-from typing import Any, NamedTuple
+from typing import Any
 
 from .._core import (
     PAYLOAD_BYTES_MAX,
@@ -301,12 +301,19 @@ class Submission:
                 log.exception("an after_enqueue hook failed for a job of the kind %s", job.kind)
 
 
-class Template(NamedTuple):
+class Template:
     """The fast path for one job with checked options. Its methods return `None` if the job needs a `Submission`."""
 
-    #: A job with these options and no payload.
-    job: OutgoingJob[Any]
-    body: dict[str, Any]
+    def __init__(self, job: OutgoingJob[Any]) -> None:
+        """`job` has the options and no payload. Raises if an option is invalid."""
+        self.job, self._body = job, job._body()
+        #: The end of the encoded body, after the id and the payload. The first enqueue sets it.
+        self._options = b""
+
+    def _encode_options(self) -> bytes:
+        _warn_of_missing_values(self.job)
+        self._options = encode_json({name: value for name, value in self._body.items() if name != "payload"})[1:]
+        return self._options
 
     def send(self, app: Client, kind: str, encoded: Encoded) -> Receipt | None:
         if not (prepared := self._prepare(app, kind, encoded)):
@@ -337,9 +344,11 @@ class Template(NamedTuple):
         has_hooks = app.before_enqueue or app.after_enqueue
         if has_hooks or type(server := app._backend) is not Server or running.get() or current_spans() or resolve(None):
             return None
-        body = {"id": self.job._choose_id(), **self.body, "payload": payload}
-        _warn_of_missing_values(self.job)
-        data = encode_json(with_defaults(body, unset) if unset else body)
+        id, options = self.job._choose_id(), self._options or self._encode_options()
+        if unset:
+            data = encode_json(with_defaults({"id": id, **self._body, "payload": payload}, unset))
+        else:
+            data = b'{"id":"%b","payload":%b,%b' % (id.encode(), encode_json(payload), options)
         return (server, data) if len(data) <= PAYLOAD_BYTES_MAX else None
 
 

@@ -5,6 +5,7 @@
 # mypy: implicit-reexport
 
 from .connection import CLIENT_NAME, VERSION, Connection
+from .frames import QUICK_WAIT, FrameExchange
 from .node import Node
 from .outages import PROXY_REFUSAL_TIME, aoutlast, outlast, persist
 from .parsing import UNREADABLE_PAYLOAD, UNREADABLE_RESULT, parse_response
@@ -14,3 +15,4 @@ from .response_keys import entries_of
 from .retries import PAUSE_MAX, Retries
 from .settings import Settings
 from .tokens import Secret, token_for
+from .upgrade import UPGRADED_MAX

@@ -2,26 +2,22 @@
 
 from __future__ import annotations
 
-import collections
 import contextlib
 import functools
 import os
 import re
-import select
 import socket
 import ssl
 import time
 import urllib.parse
-import weakref
 from collections.abc import Callable
 from functools import partial
 
 from .._errors import Unreachable, malformed
 from .failures import ConnectError, connection_error, response_error
+from .idle import IdleConnections
 from .response import ProtocolError, Response
 
-#: The number of idle connections that are kept.
-_IDLE_CONNECTIONS_MAX = 64
 #: A proxy may close a connection after 5 s without a request, and a request could be sent at that moment.
 _IDLE_SECONDS_MAX = 4.0
 _RECEIVE_BYTES, _SEND_BUFFER_BYTES = 64 * 1024, 4 * 1024
@@ -52,21 +48,21 @@ class Node:
         self._address = urllib.parse.unquote(parts.hostname or ""), parts.port or (443 if self._tls else 80)
         self._prefix = f"{parts.path}/api/v1"
         self._host = parts.netloc.removesuffix(":443" if self._tls else ":80").encode("idna").decode()
-        #: The connections with the times at which they became idle, oldest first.
-        self._idle: collections.deque[tuple[socket.socket, float]] = collections.deque()
-        weakref.finalize(self, _close_all, self._idle).atexit = False
+        self.idle = IdleConnections(_IDLE_SECONDS_MAX)
+
+    def head(self, method: str, path: str, headers: str, body: bytes | None) -> bytes:
+        length = "" if body is None and method in ("GET", "HEAD") else f"Content-Length: {len(body or b'')}\r\n"
+        line = _request_line(method, self._prefix + path)
+        return f"{line}\r\nHost: {self._host}\r\n{headers}{length}\r\n".encode("latin-1")
 
     def send(
         self, method: str, path: str, headers: str, body: bytes | None, timeout: float, connect_timeout: float
     ) -> Exchange:
         """Sends a request. `timeout` limits each silence, in seconds. Raises `OSError`."""
-        length = "" if body is None and method in ("GET", "HEAD") else f"Content-Length: {len(body or b'')}\r\n"
-        head = f"{_request_line(method, self._prefix + path)}\r\nHost: {self._host}\r\n{headers}{length}\r\n".encode(
-            "latin-1"
-        )
-        if (connection := self._take_idle()) is None:
+        head = self.head(method, path, headers, body)
+        if (connection := self.idle.take()) is None:
             started = time.monotonic()
-            connection = self._connect(connect_timeout)
+            connection = self.connect(connect_timeout)
             timeout = max(timeout - (time.monotonic() - started), timeout / 10)
         try:
             # A small request fits into the socket's buffer, so the previous timeout can stay. That saves a system call.
@@ -80,27 +76,7 @@ class Node:
             raise
         return Exchange(self, connection, method, timeout)
 
-    def keep(self, connection: socket.socket) -> None:
-        if len(self._idle) < _IDLE_CONNECTIONS_MAX:
-            self._idle.append((connection, time.monotonic()))
-        else:
-            connection.close()
-
-    def close_idle(self) -> None:
-        _close_all(self._idle)
-
-    def _take_idle(self) -> socket.socket | None:
-        oldest = time.monotonic() - _IDLE_SECONDS_MAX
-        try:
-            while self._idle[0][1] < oldest:
-                self._idle.popleft()[0].close()
-            while _is_readable(connection := self._idle.pop()[0]):
-                connection.close()  # The other end has closed it.
-        except IndexError:
-            return None
-        return connection
-
-    def _connect(self, timeout: float) -> socket.socket:
+    def connect(self, timeout: float) -> socket.socket:
         # The authority may have been renewed. While its file is unusable, the last content stays in use.
         if self._tls is not None and (version := _version_of(self._tls_ca)) != self._ca_version:
             with contextlib.suppress(ValueError):
@@ -123,13 +99,15 @@ class Exchange:
     """One request on one connection. The caller must `read` or `close` it."""
 
     def __init__(self, node: Node, connection: socket.socket, method: str, timeout: float) -> None:
-        self.node, self._connection, self._method, self._timeout = node, connection, method, timeout
+        self.node, self._connection, self._method = node, connection, method
+        #: The limit of each silence while the response is read, in seconds.
+        self.timeout = timeout
         self._received = b""
 
     def responds_within(self, seconds: float) -> bool:
         """A broken connection counts as a response, which `read` then reports."""
         try:
-            self._received = self._receive(seconds)
+            self._received = self._received or self._receive(seconds)
         except ProtocolError as error:
             return not isinstance(error.__cause__, TimeoutError)
         return True
@@ -147,9 +125,10 @@ class Exchange:
         """Returns the body of a successful response, or passes a download to `write`. Raises `WindlassError`."""
         response = None
         try:
-            response = Response(partial(self._receive, self._timeout), self._method, self._received)
+            response = Response(partial(self._receive, self.timeout), self._method, self._received)
             if response.status >= 300:
-                raise response_error(self.node.url, response, response.read())
+                after = response.headers.get(b"retry-after")
+                raise response_error(self.node.url, response.status, response.read(), after)
             if write is None:
                 return response.read()
             _download(response, write)
@@ -158,7 +137,7 @@ class Exchange:
             raise connection_error(self.node.url, cause) from None
         finally:
             if response is not None and response.is_reusable:
-                self.node.keep(self._connection)
+                self.node.idle.keep(self._connection)
             else:
                 self.close()
 
@@ -186,22 +165,6 @@ def _download(response: Response, write: Callable[[bytes], object]) -> None:
         )
         error.retry = "never"  # Another try would append to the parts that were written.
         raise error from cause
-
-
-def _is_readable(connection: socket.socket) -> bool:
-    # `select` fails for descriptors from 1,024 on, but Windows has no `poll`.
-    if not hasattr(select, "poll"):
-        return bool(select.select([connection], [], [], 0)[0])
-    poll = select.poll()
-    poll.register(connection, select.POLLIN)
-    return bool(poll.poll(0))
-
-
-def _close_all(idle: collections.deque[tuple[socket.socket, float]]) -> None:
-    # Closing sends nothing while another process has the socket, so it is safe after a fork.
-    with contextlib.suppress(IndexError):
-        while True:
-            idle.pop()[0].close()
 
 
 def _version_of(path: str | None) -> tuple[int, int] | None:
