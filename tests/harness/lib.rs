@@ -26,6 +26,7 @@ pub mod producer;
 pub mod runs;
 pub mod script;
 pub mod test_bed;
+pub mod upgraded;
 pub mod wait;
 
 /// Reports that the current test, or a part of it, cannot run on this machine. `.ci/run` and

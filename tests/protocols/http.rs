@@ -27,6 +27,7 @@ mod test_clock;
 mod trace_context;
 mod undeclared;
 mod updates;
+mod upgrade;
 mod waiting;
 mod warnings;
 mod workers;

@@ -6,4 +6,4 @@ mod copies;
 mod lifecycle;
 mod quotas;
 mod routing;
-mod support;
+pub(crate) mod support;

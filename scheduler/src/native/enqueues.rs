@@ -15,6 +15,7 @@ use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, AsyncWriteExt};
 use tokio::time::{Instant, sleep, timeout};
 use windlass_broker::support::poll::on_own_wake;
 use windlass_core::access::{Caller, Need};
+use windlass_core::connection_memory::FREE_BYTES;
 use windlass_core::job::clip;
 use windlass_core::wire::{ClientFrame, Hello, PROTOCOL, encode_frame, next_frame};
 use windlass_dashboard::{UpgradeRequest, enqueue_frame};
@@ -24,8 +25,8 @@ use super::{SessionParts, WRITE_STALL_MS_MAX};
 /// The magic number of the handshake of such a connection. The node that upgrades the connection makes the
 /// handshake, so the restriction also holds if that node forwards the connection.
 pub(super) const MAGIC: [u8; 4] = *b"WLSE";
-/// The largest request. It is parsed on the thread of the queues, and its memory is not counted.
-const REQUEST_BYTES_MAX: usize = 64 * 1024;
+/// The largest request. This much memory is free for every connection, so the request need not be counted.
+const REQUEST_BYTES_MAX: usize = FREE_BYTES;
 /// The room for each read. Nearly all requests fit into it.
 const READ_BYTES: usize = 4 * 1024;
 /// How long the connection may be without a request, as on the HTTP port.

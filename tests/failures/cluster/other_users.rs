@@ -8,6 +8,7 @@ use anyhow::{Context, Result, ensure};
 use rustix::process::Uid;
 use serde_json::json;
 use windlass_tests::process::{Server, Setting};
+use windlass_tests::upgraded::Upgraded;
 use windlass_tests::{amqp, http};
 
 use crate::cluster::namespaces::{fleet, put, through, wait_for_owner};
@@ -61,7 +62,11 @@ fn logins(node: &Server, namespace: &str, user: u32) -> [Result<()>; 4] {
 
 #[track_caller]
 fn assert_admits_only(node: &Server, namespace: &str, users: &[u32]) {
+    let (web, base) = (node.http, format!("/n/{namespace}"));
+    let upgrades = |user| as_user(user, || Upgraded::open(web, &base, "Host: localhost\r\n").is_ok());
+    assert!(!upgrades(OTHER_USER), "{namespace}");
     for user in users {
+        assert!(upgrades(*user), "user {user} in {namespace}");
         let results = logins(node, namespace, *user);
         assert!(results.iter().all(Result::is_ok), "user {user} in {namespace}: {results:?}");
     }

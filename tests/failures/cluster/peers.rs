@@ -14,6 +14,7 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::{Request, ops};
 use windlass_tests::http;
 use windlass_tests::process::Server;
+use windlass_tests::upgraded::Upgraded;
 
 use crate::cluster::fleet::Fleet;
 use crate::cluster::raw::{Native, dial};
@@ -123,6 +124,18 @@ async fn owner_sees_the_address_of_a_client_behind_a_standby() -> Result<()> {
             fleet.node(owner).restart()?;
         }
     }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn upgraded_connection_enqueues_through_a_standby_until_the_owner_is_lost() -> Result<()> {
+    let Some(mut fleet) = Fleet::start(&["n1", "n2"], false)? else { return Ok(()) };
+    let mut connection = Upgraded::open(fleet.nodes["n2"].http, "", "Host: localhost\r\n")?;
+    let (status, job) = connection.send(r#"{"kind":"k"}"#)?;
+    let path = format!("/api/v1/jobs/{}", job["id"].as_str().context("an id")?);
+    ensure!(status == 201 && fleet.get("n1", &path)?.0 == 200, "{status} {job}");
+    fleet.node("n1").kill()?;
+    ensure!(connection.is_closed());
     Ok(())
 }
 

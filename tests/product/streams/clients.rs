@@ -87,6 +87,47 @@ async fn consumer_stores_only_the_messages_that_its_loop_has_finished() -> Resul
     Ok(())
 }
 
+/// The reader guesses where later pages begin, which is wrong where large messages shorten a page.
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_that_reads_ahead_returns_each_message_once_and_in_order() -> Result<()> {
+    let api = start_server();
+    let client = Client::connect(api.server.address()).await?;
+    let message = |number: u64| {
+        let padding = if (2_500..2_510).contains(&number) { 300_000 } else { 0 };
+        Message::new(if number % 3 == 0 { "third" } else { "other" }, &"x".repeat(padding))
+    };
+    client.publish_many((0..6_500).map(message).collect::<Result<Vec<_>, _>>()?).await?;
+    for (topics, step) in [(&[][..], 1), (&["third"], 3)] {
+        let stream = client.stream("log").from(StreamStart::Offset(0)).topics(topics.iter().copied());
+        let (mut reader, mut offsets) = (stream.follow(false).read(), Vec::new());
+        while let Some(message) = reader.next().await? {
+            offsets.push(message.offset);
+        }
+        assert!(offsets.iter().copied().eq((0..6_500).step_by(step)), "{topics:?}");
+    }
+    Ok(())
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn reader_that_reads_ahead_notices_a_stream_that_was_created_again() -> Result<()> {
+    let api = start_server();
+    let client = Client::connect(api.server.address()).await?;
+    publish(&api, "old", 0..5_000);
+    let mut reader = client.stream("log").from(StreamStart::Offset(0)).follow(false).read();
+    reader.next().await?;
+    client.stream("log").delete().await?;
+    api.ok("PUT /streams/log", &json!({"topics": ["#"]}));
+    publish(&api, "new", 0..5_000);
+    let error = loop {
+        match reader.next().await {
+            Ok(message) => assert_eq!(message.map(|message| message.topic).as_deref(), Some("old")),
+            Err(error) => break error,
+        }
+    };
+    assert_mentions(&error.to_string(), &["created again"]);
+    Ok(())
+}
+
 #[tokio::test(flavor = "multi_thread")]
 async fn idempotency_key_means_the_same_message_over_http_and_in_a_library() -> Result<()> {
     let api = start_server();

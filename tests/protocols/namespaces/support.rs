@@ -19,7 +19,7 @@ pub(super) fn config() -> NodeConfig {
 }
 
 /// Starts a server in memory with these namespaces.
-pub(super) async fn server_with(names: &[&str]) -> TestServer {
+pub(crate) async fn server_with(names: &[&str]) -> TestServer {
     let server = TestServer::with(config()).expect("the server starts");
     for name in names {
         create(&server, name).await;
@@ -33,7 +33,7 @@ pub(super) async fn create(server: &TestServer, name: &str) {
     assert_eq!(view.error, None);
 }
 
-pub(super) async fn change(
+pub(crate) async fn change(
     server: &TestServer,
     name: &str,
     settings: Value,
@@ -56,7 +56,7 @@ pub(super) fn builder(server: &TestServer, suffix: &str) -> ClientBuilder {
     Client::builder(format!("{}{suffix}", server.native_addr())).give_up_after(TIMEOUT)
 }
 
-pub(super) async fn connect(server: &TestServer, suffix: &str) -> Client {
+pub(crate) async fn connect(server: &TestServer, suffix: &str) -> Client {
     builder(server, suffix).connect().await.expect("the namespace accepts the client")
 }
 

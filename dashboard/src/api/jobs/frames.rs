@@ -15,7 +15,7 @@ pub async fn enqueue_frame(
     now: Timestamp,
     call: impl AsyncFnOnce(ops::Enqueue) -> Result<Vec<EnqueueOutcome>, ApiError>,
 ) -> (u16, Vec<u8>) {
-    let is_batch = json.starts_with(b"[");
+    let is_batch = json.trim_ascii_start().starts_with(b"[");
     let enqueuing = async {
         let (queue, jobs) = if is_batch {
             read_batch(json, now)?
