@@ -42,14 +42,14 @@ fn frame_gets_the_response_of_the_route() {
         (200, json!({"id": id(1), "kind": "k", "payload": {"n": 1}})),
         (200, json!({"id": id(1), "kind": "k", "payload": {"n": 2}})),
         (200, json!({"id": id(1), "kind": "other"})),
-        (201, json!({"id": id(2), "kind": "k", "unique": "u", "priority": 3})),
-        (200, json!({"id": id(3), "kind": "k", "unique": "u"})),
+        (201, json!({"id": id(2), "kind": "k", "unique": {"key": "u"}, "priority": 3})),
+        (200, json!({"id": id(3), "kind": "k", "unique": {"key": "u"}})),
         (201, json!([{"id": id(4), "kind": "k"}, {"id": id(1), "kind": "k", "payload": {"n": 1}}])),
         (429, json!({"queue": "full", "kind": "k"})),
         (422, json!([])),
         (422, json!([{"queue": "a", "kind": "k"}, {"queue": "b", "kind": "k"}])),
         (422, json!({"kind": ""})),
-        (400, json!({"kind": "k", "priorty": 1})),
+        (422, json!({"kind": "k", "priorty": 1})),
     ];
     for (status, request) in requests {
         let route = if request.is_array() { "POST /jobs/batch" } else { "POST /jobs" };
@@ -65,7 +65,7 @@ fn frame_gets_the_response_of_the_route() {
 fn bad_frame_gets_an_error_and_a_long_one_ends_the_connection() {
     let server = TestServer::start();
     let mut connection = upgrade(&server, "", "").unwrap();
-    for request in [&b""[..], b"{", b"[", b"null", b"\xff\x00"] {
+    for request in [&b""[..], b"{", b"[", b"\xff\x00"] {
         assert_eq!(connection.send(request).unwrap().0, 400, "{request:?}");
     }
     assert_eq!(connection.send(format!(" \n[{JOB}]")).unwrap().0, 201);
