@@ -139,7 +139,7 @@ def test_one_enqueue_asks_for_no_upgrade_and_a_lone_call_needs_no_thread(tunnel,
 def test_largest_frame_is_sent_and_a_larger_job_uses_http(server, connect, transports, enqueue):
     job_type = connect(server.url)
     enqueue(job_type, "")
-    room = 65_536 - len(transports.frames[0])
+    room = 16_384 - len(transports.frames[0])
     for size in room, room + 1:
         assert len(enqueue(job_type, "x" * size).status().payload["value"]) == size
     assert transports.used == ["upgraded", "upgraded", "http"]
@@ -314,11 +314,13 @@ def test_upgrade_works_with_tls(start_server, connect, transports, enqueue, tmp_
     authority.cert_pem.write_to_path(tmp_path / "ca.pem")
     server = start_server("--tls-cert", pair, "--tls-key", pair)
     job_type = connect(f"https://{server.address}", tls_ca=tmp_path / "ca.pem")
-    # A large frame has several records, and the response for a duplicate takes another path.
-    for text in "a", "b" * 60_000, "c":
+    enqueue(job_type, "")
+    # The largest frame needs two records, and the response for a duplicate takes another path.
+    large = "b" * (16_384 - len(transports.frames[0]))
+    for text in large, "c":
         enqueue(job_type, text)
     assert [enqueue(job_type.using(idempotency_key="a"), "d").duplicate for _ in range(2)] == [False, True]
-    assert (set(transports.used), values_in(job_type.app)) == ({"upgraded"}, ["a", "b" * 60_000, "c", "d"])
+    assert (set(transports.used), values_in(job_type.app)) == ({"upgraded"}, ["", large, "c", "d"])
 
 
 def test_url_or_token_selects_the_namespace(start_server, connect, transports):

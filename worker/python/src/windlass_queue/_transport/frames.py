@@ -19,7 +19,7 @@ from .response import ProtocolError
 from .settings import Settings
 
 #: The server's limit for the JSON of a request.
-REQUEST_BYTES_MAX = 64 * 1024
+REQUEST_BYTES_MAX = 16 * 1024
 #: The response to the largest batch is far smaller.
 _RESPONSE_BYTES_MAX = 1024 * 1024
 #: How long `confirmation` waits, in seconds. Against a longer wait, the time that it saves does not matter.
