@@ -14,6 +14,7 @@ export * from "./common/limits.js";
 export * from "./common/lists.js";
 export * from "./common/log.js";
 export * from "./common/outcomes.js";
+export * from "./common/renewed-map.js";
 export * from "./common/runtime.js";
 export * from "./common/schema.js";
 export * from "./common/size.js";

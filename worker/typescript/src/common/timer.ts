@@ -26,11 +26,12 @@ export function startTimer(task: () => void, ms: number): () => void {
   timer.handle.refresh().ref();
   // Without this, `task` would see the `AsyncLocalStorage` of the caller that created the handle.
   const context = new AsyncResource("WindlassTimer");
-  const run = (timer.task = () => {
+  const run = (): void => {
     timer.task = undefined;
     context.runInAsyncScope(task);
     context.emitDestroy();
-  });
+  };
+  timer.task = run;
   return () => {
     if (timer.task !== run) return;
     timer.task = undefined;

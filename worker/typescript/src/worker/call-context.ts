@@ -2,6 +2,7 @@
 
 import { AsyncLocalStorage } from "node:async_hooks";
 import type { Producer } from "../client/producer.js";
+import { RenewedMap } from "../common.js";
 import { callerFinders } from "../transport.js";
 import type { Dispatcher } from "./dispatcher.js";
 import type { Subprocesses } from "./process/subprocesses.js";
@@ -10,7 +11,8 @@ import type { RunningJob } from "./running-job.js";
 export const currentCall = new AsyncLocalStorage<CallContext>();
 callerFinders.push(() => currentCall.getStore());
 
-export const runningCalls = new Set<CallContext>();
+/** Each call is its own key. */
+export const runningCalls = new RenewedMap<CallContext, CallContext>();
 
 /** The worker is notified of a wait for another job's result after this time. */
 const LONG_WAIT_MS = 5_000;
@@ -44,7 +46,7 @@ export class CallContext {
     this.subject = subjectOf(jobs);
     this.producer = producer;
     this.owner = owner;
-    runningCalls.add(this);
+    runningCalls.set(this, this);
     for (const job of jobs) job.context = this;
   }
 

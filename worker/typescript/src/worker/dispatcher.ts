@@ -2,7 +2,7 @@
 // stop.
 
 import type { Handler } from "../client/handler.js";
-import { type Log, messageOf, sleep, Snooze, TIMER_MS_MAX } from "../common.js";
+import { type Log, messageOf, RenewedMap, sleep, Snooze, TIMER_MS_MAX } from "../common.js";
 import { attempt, type Outcome } from "./attempt.js";
 import { runningCalls, subjectOf } from "./call-context.js";
 import { type Claim, take } from "./claim.js";
@@ -48,7 +48,7 @@ export class Dispatcher {
   readonly #link: JobLink;
   readonly #pool: Pool | undefined;
   /** Keyed by lease, because a job may be delivered again while an earlier attempt is still running. */
-  readonly #held = new Map<string, { job: RunningJob; claim: Claim; isIsolated?: boolean }>();
+  readonly #held = new RenewedMap<string, { job: RunningJob; claim: Claim; isIsolated?: boolean }>();
   #onEnd = (): void => {};
   #isStopping = false;
   #hasWarnedOfWaits = false;
@@ -96,7 +96,7 @@ export class Dispatcher {
   onLongWait(): void {
     const { concurrency, fetch } = this.#settings;
     if (this.#hasWarnedOfWaits || this.size < concurrency) return;
-    const calls = new Set([...this.#held.values()].flatMap(({ job }) => job.context ?? []));
+    const calls = new Set(this.#held.values().flatMap(({ job }) => job.context ?? []));
     const waiting = [...calls].filter(({ longWaits }) =>
       [...longWaits].some(({ queue }) => fetch.queues.includes(queue)),
     );
@@ -252,13 +252,16 @@ export class Dispatcher {
         timer ??= setTimeout(onTime, Math.min(ms, TIMER_MS_MAX)).unref();
     };
     for (const job of jobs) {
-      job.onStop = (reason) => {
+      // V8 allocates a function that is assigned directly to a property in the old generation, where it would keep the
+      // ended job alive.
+      const onStop: RunningJob["onStop"] = (reason) => {
         // Once the outcome is decided, the timeout only limits the time in which the process cleans up.
         if (reason instanceof TimedOut && !job.hasSettled && !host?.decided.has(job.lease))
           this.#log("warn", `${subjectOf([job])} has timed out; its signal is aborted`);
         host?.stop(job, reason);
         check();
       };
+      job.onStop = onStop;
     }
     return () => clearTimeout(timer);
   }
@@ -342,7 +345,7 @@ export class Dispatcher {
 
   /** Aborts the signals of all jobs. Resolves when the handlers that can notice this have ended. */
   interruptAll(): Promise<void> {
-    const held = [...this.#held.values()];
+    const held = this.#held.values();
     for (const { job } of held) {
       if (!job.hasStarted) this.release(job);
       else if (!job.stopReason) job.abort(new Interrupted());
@@ -359,7 +362,7 @@ export class Dispatcher {
   }
 
   #killSubprocesses(): void {
-    const jobs = [...this.#held.values()].map(({ job }) => job);
+    const jobs = this.#held.values().map(({ job }) => job);
     const calls = new Set(jobs.flatMap(({ context }) => context ?? []));
     const killed = [...calls].filter((call) =>
       call.subprocesses?.killAll(jobs.filter(({ context }) => context === call)),
@@ -375,7 +378,7 @@ export class Dispatcher {
   async close(): Promise<void> {
     this.#killSubprocesses();
     await this.killProcesses();
-    for (const { job } of [...this.#held.values()]) {
+    for (const { job } of this.#held.values()) {
       if (job.hasStarted) this.#leave(job, "the handler was still running when the worker stopped");
       else this.release(job);
     }

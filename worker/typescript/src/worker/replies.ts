@@ -1,6 +1,6 @@
 // Matches the replies of another thread or process with their calls.
 
-import { messageOf, QueueFull, WindlassError } from "../common.js";
+import { messageOf, QueueFull, RenewedMap, WindlassError } from "../common.js";
 
 /**
  * The reply to a call. An error is sent as its fields, because it would lose its class on the way to another
@@ -25,7 +25,7 @@ export function errorReply(call: number, error: unknown): Reply {
 }
 
 export class Replies {
-  readonly #pending = new Map<number, { resolve(value: unknown): void; reject(error: unknown): void }>();
+  readonly #pending = new RenewedMap<number, { resolve(value: unknown): void; reject(error: unknown): void }>();
   #calls = 0;
 
   /** Passes a new number to `send`, and returns the value of the reply with that number. */

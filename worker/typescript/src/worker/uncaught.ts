@@ -105,7 +105,7 @@ function blame(thrown: unknown, isRejection: boolean): boolean {
   const what = isRejection ? "an unhandled rejection, probably from a missing await" : "an uncaught exception";
   let culprits = call.activeJobs;
   if (!isRejection && !call.isLatest && isSharedCallback()) {
-    const suspects = [...runningCalls].flatMap(({ activeJobs }) => activeJobs);
+    const suspects = runningCalls.values().flatMap(({ activeJobs }) => activeJobs);
     if (!isJobProcess) {
       const problem = `a connection or timer that several jobs may use has had ${what}, whose job is unknown unless you set the option isolate`;
       log("error", `${problem}: ${describe(thrown)}`);

@@ -1,6 +1,6 @@
 // Sends the outcomes of jobs, many in one request, and retries until the server has responded to each.
 
-import { chunksOf, type Log, messageOf, sleep, WindlassError } from "../../common.js";
+import { chunksOf, type Log, messageOf, RenewedMap, sleep, WindlassError } from "../../common.js";
 import { type Connection, isTransient, pauseMs } from "../../transport.js";
 import { RELEASE, type Report, RESULT_NOT_KEPT } from "../protocol.js";
 
@@ -52,8 +52,8 @@ export class Reporter {
   readonly #connection: Connection;
   readonly #log: Log;
   readonly #leases: Leases;
-  /** The reports that the server has not confirmed, in order of arrival, including those in flight. */
-  readonly #entries = new Set<Entry>();
+  /** The reports that the server has not confirmed, in order of arrival, including those in flight. Each is its own key. */
+  readonly #entries = new RenewedMap<Entry, Entry>();
   #length = 0;
   #isSending = false;
   #waiting: (() => void)[] = [];
@@ -69,7 +69,8 @@ export class Reporter {
   }
 
   add(id: string, lease: string, { action, body, needsResult }: Report): void {
-    this.#entries.add({ id, lease, action, body, needsResult });
+    const entry = { id, lease, action, body, needsResult };
+    this.#entries.set(entry, entry);
     this.#length += body.length;
     if (this.#isSending) return;
     this.#isSending = true;
@@ -108,7 +109,7 @@ export class Reporter {
       }
       // Move the failed reports to the end. The server may be too busy for only one queue, whose reports must
       // not hold up the others.
-      for (const entry of retried) if (this.#entries.delete(entry)) this.#entries.add(entry);
+      for (const entry of retried) if (this.#entries.delete(entry)) this.#entries.set(entry, entry);
       if (failures > 0) await sleep(pauseMs(failures));
     }
     this.#isSending = false;
@@ -117,7 +118,7 @@ export class Reporter {
   #nextEntries(): Entry[] {
     const entries: Entry[] = [];
     let length = 0;
-    for (const entry of this.#entries) {
+    for (const entry of this.#entries.values()) {
       length += entry.body.length;
       if (entries.length >= REPORTS_MAX || length > LENGTH_MAX) break;
       entries.push(entry);

@@ -1,6 +1,16 @@
 // Fetches jobs, and renews each lease from the moment it arrives until the server has the job's report.
 
-import { chunksOf, deadlineIn, hasCode, type Log, messageOf, sleep, Unreachable, WindlassError } from "../../common.js";
+import {
+  chunksOf,
+  deadlineIn,
+  hasCode,
+  type Log,
+  messageOf,
+  RenewedMap,
+  sleep,
+  Unreachable,
+  WindlassError,
+} from "../../common.js";
 import {
   classify,
   type Connection,
@@ -98,7 +108,7 @@ export class Session {
   readonly #reporter: Reporter;
   readonly #output: OutputSender;
   readonly #delayedReports = new Set<Promise<void>>();
-  readonly #leases = new Map<string, Held>();
+  readonly #leases = new RenewedMap<string, Held>();
   readonly #workers = new Set<string>();
   /**
    * For each worker id that the main thread uses: the id that is sent to the server, and the access token
@@ -223,9 +233,11 @@ export class Session {
    */
   async #confirmArrivals(worker: string): Promise<boolean> {
     const limit = performance.now() - Math.min(this.#leaseMs * UNLISTED_PART_MAX, UNLISTED_MS_MAX);
-    const unlisted = [...this.#leases.values()].filter(
-      (held) => held.worker === worker && held.renewals === 0 && held.state !== "lost" && held.confirmedAt < limit,
-    );
+    const unlisted = this.#leases
+      .values()
+      .filter(
+        (held) => held.worker === worker && held.renewals === 0 && held.state !== "lost" && held.confirmedAt < limit,
+      );
     for (const leases of chunksOf(unlisted, HEARTBEAT_LEASES_MAX)) {
       const error = await this.#renew(leases);
       // After a refused token or a deleted namespace, let the fetch go ahead, because it handles these
@@ -257,7 +269,7 @@ export class Session {
   }
 
   holds(lease: string): boolean {
-    return this.#leases.has(lease);
+    return this.#leases.get(lease) !== undefined;
   }
 
   /**
@@ -292,7 +304,7 @@ export class Session {
 
   /** The jobs whose outcome is not known. */
   get #open(): Held[] {
-    return [...this.#leases.values()].filter(({ isReported, state }) => !isReported && state !== "lost");
+    return this.#leases.values().filter(({ isReported, state }) => !isReported && state !== "lost");
   }
 
   get isServing(): boolean {
@@ -332,7 +344,7 @@ export class Session {
     if (!this.hasOpenJobs) return this.leave();
     // List the jobs that this worker has received. A pending fetch may be given further jobs until the server
     // has this request.
-    const started = [...this.#leases.values()].map(({ id }) => id);
+    const started = this.#leases.values().map(({ id }) => id);
     await this.notify("lost", JSON.stringify({ reason, started }));
   }
 
@@ -460,7 +472,7 @@ export class Session {
       this.#releaseUnstarted();
       this.#checkSilence();
       for (const worker of this.#workers) {
-        const own = [...this.#leases.values()].filter((held) => held.worker === worker && held.state !== "lost");
+        const own = this.#leases.values().filter((held) => held.worker === worker && held.state !== "lost");
         // A heartbeat that gets no response must not delay the next one.
         for (const leases of chunksOf(own, HEARTBEAT_LEASES_MAX)) void this.#renew(leases);
       }
