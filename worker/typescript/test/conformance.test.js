@@ -9,6 +9,7 @@ import { fake } from "windlass-queue/testing";
 import { work } from "windlass-queue/worker";
 import { Program } from "./conformance/handler.js";
 import { milliseconds, parse, SCENARIOS } from "./conformance/scenarios.js";
+import { httpRelay, relay, untilUpgraded } from "./support/relay.js";
 import { proxy, server, startWorker, TIMEOUT_MS, until } from "./support/server.js";
 
 /** The library has not done what the scenario expects. No other error counts as a known difference. */
@@ -126,8 +127,8 @@ class FakeScript extends Script {
 
 /** The queue is paused between two runs, so that no incident races with the worker. */
 class ServerScript extends Script {
-  constructor(t, site, front) {
-    super((front ?? site).url);
+  constructor(t, site, url, front) {
+    super(url);
     Object.assign(this, { t, site, front });
   }
 
@@ -138,7 +139,7 @@ class ServerScript extends Script {
       site,
       ({ path }, forward) => (path.startsWith("/jobs/") && refusals.pop()) || forward(),
     );
-    return new ServerScript(t, site, { ...front, refusals });
+    return new ServerScript(t, site, front.url, { ...front, refusals });
   }
 
   async limit(sender, atOnce) {
@@ -213,12 +214,20 @@ class ServerScript extends Script {
 
 it("a worker", async (t) => {
   const site = await server(t, { args: ["--test"] });
+  // `check-versions` sets this variable.
+  const isOverHttp = process.env.CONFORMANCE_OVER_HTTP !== undefined;
+  const front = await (isOverHttp ? httpRelay : relay)(t, site);
   // Starting a worker takes longer than most scenarios.
-  const shared = new ServerScript(t, site);
+  const shared = new ServerScript(t, site, front.url);
   for (const scenario of SCENARIOS) {
     await t.test(scenario.name, async (t) => {
       const script = scenario.uses("hold") ? await ServerScript.behindProxy(t, site) : shared;
+      // The proxy for `hold` reads the requests, so it refuses upgrades.
+      const isUpgraded = !isOverHttp && script === shared;
+      if (isUpgraded) await untilUpgraded(shared.jobs, front);
+      const { frames } = front;
       await script.verify(scenario, "typescript").finally(() => script.jobs.purge(script.queue, { all: true }));
+      assert.equal(front.frames > frames, isUpgraded);
     });
   }
 });

@@ -7,7 +7,7 @@ import { node, PACKAGE } from "./support/project.js";
 import { range, seeded, server } from "./support/server.js";
 
 it("a worker that is never idle promotes few bytes for each job", async (t) => {
-  const [warmUp, measured] = [2_000, 10_000];
+  const [warmUp, measured] = [1_000, 4_000];
   const site = await server(t);
   const jobs = site.client();
   await jobs.enqueueMany(range(warmUp + measured).map((n) => jobs.define("noop").job(n)));

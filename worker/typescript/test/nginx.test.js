@@ -1,18 +1,14 @@
 // Tests of the client and the worker behind a real nginx with a path prefix.
 
 import assert from "node:assert/strict";
-import { readFileSync } from "node:fs";
-import { join } from "node:path";
 import { describe, it } from "node:test";
 import fc from "fast-check";
 import { segment } from "../dist/transport/names.js";
-import { NGINX, nginx } from "./support/nginx.js";
-import { REPOSITORY } from "./support/project.js";
+import { MANUAL, NGINX, nginx } from "./support/nginx.js";
 import { range, server, startWorker, TIMEOUT_MS } from "./support/server.js";
 
 const WAIT = { timeout: TIMEOUT_MS };
 const DEFAULTS = "server { listen 8080; location /queue/ { proxy_pass http://127.0.0.1:7420/; } }";
-const [, MANUAL] = /^```nginx\n([^]*?)^```/m.exec(readFileSync(join(REPOSITORY, "docs/operations/proxy.md"), "utf8"));
 const NAMES = ["copy photos/a.jpg", "a/../b", "a//b/", "100%2F", "why?#", "+.", "+base64", "a\\b;c", "照片 +1"];
 
 if (!NGINX) console.error("SKIP(nginx): nginx is not installed; on Debian, install nginx-light");

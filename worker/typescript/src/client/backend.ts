@@ -122,7 +122,9 @@ function mayRace({ outgoing: { unique } }: Pick<EncodedJob, "outgoing">): boolea
   return typeof unique !== "object" || ["skip", "refuse"].includes(unique.onConflict ?? "skip");
 }
 
-const bodyOf = ({ id, fields, payload }: EncodedJob): string => withPayload({ id, ...fields }, payload);
+/** A UUID needs no escaping, and copying the fields into an object with the id would take longer than encoding them. */
+const bodyOf = ({ id, fields, payload }: EncodedJob): string =>
+  `{"id":"${id}",${JSON.stringify(fields).slice(1, -1)},"payload":${payload}}`;
 
 /** Encodes a message of `POST /publish`. */
 export const messageBodyOf = ({ id, fields, payload, outgoing }: EncodedJob): string =>
@@ -222,6 +224,7 @@ export class ServerBackend implements Backend {
       body,
       failsIfFull: this.#failsIfFull,
       mayRace: jobs.every(mayRace),
+      mayUpgrade: true,
       reportsDuplicate,
     };
     return this.#pool.call<StoredJob & { jobs?: StoredJob[] }>(request, this.#giveUpMs, leftMs).then((response) => {

@@ -3,10 +3,17 @@
 import { andThen, type Eager } from "./eager.js";
 import { builtin } from "./runtime.js";
 
+let formatted = { at: NaN, prefix: "" };
+
 /** Returns a UUID of version 7. The server remembers such ids for only a short time after their job has ended. */
 export function timeOrderedId(): string {
-  const time = Date.now().toString(16).padStart(12, "0");
-  return `${time.slice(0, 8)}-${time.slice(8)}-7${crypto.randomUUID().slice(15)}`;
+  const now = Date.now();
+  // Consecutive ids often have the same time, and formatting it takes longer than the rest.
+  if (now !== formatted.at) {
+    const time = now.toString(16).padStart(12, "0");
+    formatted = { at: now, prefix: `${time.slice(0, 8)}-${time.slice(8)}-7` };
+  }
+  return formatted.prefix + crypto.randomUUID().slice(15);
 }
 
 /** Returns the UUID of version 8 that the server and the other clients also derive from `name`. */

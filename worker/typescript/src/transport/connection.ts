@@ -35,52 +35,60 @@ export class Connection {
    * `giveUpMs`, which the error states, if the call has already waited behind others.
    */
   call<Body>(request: Request, giveUpMs: number, leftMs = giveUpMs): Promise<Body> {
-    const countdown = new Countdown(leftMs);
     // A node that does not respond must leave time for the others.
     const shareMs = leftMs / this.apis.length;
-    const send = () => this.send<Body>(request, Math.min(shareMs, Math.max(countdown.leftMs, TRY_MS_MIN)));
-    const first = send();
-    return first.then(
-      ({ body }) => {
-        countdown.cancel();
-        return body;
-      },
-      async () => {
-        let isFull = false;
-        const answer = await retry(send, {
-          first,
-          isOnceOnly: request.isOnceOnly,
-          signal: request.signal,
-          when(error) {
-            isFull = classify(error).retry === "after_room";
-            return isTransient(error);
-          },
-          leftMs: () => (isFull && request.failsIfFull ? 0 : countdown.leftMs),
-          giveUp: (error, doubt) => finalError(error, doubt, giveUpMs),
-        }).finally(() => countdown.cancel());
-        return answer.body;
-      },
-    );
+    const { authorization } = this.endpoint.headers;
+    // Most calls need only one try, so the call's own countdown begins when that try has failed.
+    const retryAfter = (error: WindlassError, usedMs: number): Promise<Answer<Body>> => {
+      const countdown = new Countdown(Math.max(0, leftMs - usedMs));
+      const tryMs = (): number => Math.min(shareMs, Math.max(countdown.leftMs, TRY_MS_MIN));
+      let isFull = false;
+      return retry(() => this.send<Body>(request, tryMs()), {
+        first: this.#sendWithNewToken(request, tryMs(), error, authorization),
+        isOnceOnly: request.isOnceOnly,
+        signal: request.signal,
+        when(error) {
+          isFull = classify(error).retry === "after_room";
+          return isTransient(error);
+        },
+        leftMs: () => (isFull && request.failsIfFull ? 0 : countdown.leftMs),
+        giveUp: (error, doubt) => finalError(error, doubt, giveUpMs),
+      }).finally(() => countdown.cancel());
+    };
+    return new Promise((resolve, reject) => {
+      const succeed = ({ body }: Answer<Body>): void => resolve(body);
+      new Race(this, request, shareMs, succeed, (error, usedMs) => retryAfter(error, usedMs).then(succeed, reject));
+    });
   }
 
   /** Makes one try. It sends the request again only with a rotated token. */
   send<Body>(request: Request, timeoutMs: number, mayReloadToken = true): Promise<Answer<Body>> {
     const { authorization } = this.endpoint.headers;
-    const recover = async (error: WindlassError): Promise<Answer<Body>> => {
-      request.signal?.throwIfAborted();
-      const isStale = error.status === 401 || (!request.isOnceOnly && classify(error).reason === "token_ended");
-      if (!isStale || !mayReloadToken) throw error;
-      try {
-        reloadToken(this.endpoint);
-      } catch (problem) {
-        error.message += `; ${messageOf(problem)}`;
-      }
-      if (this.endpoint.headers.authorization === authorization) throw error;
-      return this.send(request, timeoutMs, false);
-    };
-    return new Promise(
-      (resolve) => new Race(this, request, timeoutMs, resolve, (error) => resolve(recover(error as WindlassError))),
-    );
+    return new Promise((resolve) => {
+      const recover = (error: WindlassError): void =>
+        resolve(this.#sendWithNewToken(request, timeoutMs, error, authorization, mayReloadToken));
+      new Race(this, request, timeoutMs, resolve, recover);
+    });
+  }
+
+  /** Throws the error of a try, unless the server has refused the token in `authorization` and there is a new one. */
+  async #sendWithNewToken<Body>(
+    request: Request,
+    timeoutMs: number,
+    error: WindlassError,
+    authorization: string | undefined,
+    mayReloadToken = true,
+  ): Promise<Answer<Body>> {
+    request.signal?.throwIfAborted();
+    const isStale = error.status === 401 || (!request.isOnceOnly && classify(error).reason === "token_ended");
+    if (!isStale || !mayReloadToken) throw error;
+    try {
+      reloadToken(this.endpoint);
+    } catch (problem) {
+      error.message += `; ${messageOf(problem)}`;
+    }
+    if (this.endpoint.headers.authorization === authorization) throw error;
+    return this.send(request, timeoutMs, false);
   }
 }
 

@@ -1,4 +1,4 @@
-// Limits the requests that a client has in flight, and thereby its connections, to 56.
+// Limits the requests that a client has in flight, and thereby its connections, to 56. `Upgrades` may keep 4 more.
 
 import { canShareRequests, deadlineIn, onTimeOrAbort } from "../common.js";
 import type { Connection } from "./connection.js";

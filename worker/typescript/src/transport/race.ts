@@ -12,6 +12,9 @@ const UPLOAD_BYTES_PER_MS = 50;
 const FLIGHTS_MAX = 5;
 const RACES_MAX = 8;
 
+/** Gets the error of a try and its duration. The error may be missing if the request's signal was aborted. */
+type OnFailure = (error: WindlassError, usedMs: number) => void;
+
 /**
  * The first success wins. An error or a duplicate may be the effect of another copy, so it counts only when the others
  * have ended or timed out.
@@ -20,11 +23,11 @@ export class Race<Body> {
   readonly #connection: Connection;
   readonly #request: Request;
   readonly #resolve: (answer: Answer<Body>) => void;
-  readonly #reject: (error: unknown) => void;
+  readonly #reject: OnFailure;
   readonly #countdown: Countdown;
   readonly #stopListening: () => void;
   readonly #firstNode: number;
-  readonly #flights = new Set<Flight>();
+  readonly #flights: Flight[] = [];
   #started = 0;
   #startedAtMs = 0;
   #answer: Answer<Body> | undefined;
@@ -37,7 +40,7 @@ export class Race<Body> {
     request: Request,
     timeoutMs: number,
     resolve: (answer: Answer<Body>) => void,
-    reject: (error: unknown) => void,
+    reject: OnFailure,
   ) {
     request.signal?.throwIfAborted();
     this.#connection = connection;
@@ -66,15 +69,15 @@ export class Race<Body> {
     const startMs = (this.#startedAtMs = this.#countdown.usedMs);
     const flight: Flight = { api: connection.apis[node], headers, isCopy: this.#started++ > 0, state: "sent" };
     if (idempotencyKey) flight.headers = { ...headers, "idempotency-key": idempotencyKey };
-    this.#flights.add(flight);
+    this.#flights.push(flight);
     const fail = (error: unknown): void => {
-      if (this.#flights.delete(flight))
+      if (this.#remove(flight))
         this.#onError(node, error instanceof WindlassError ? error : unreachable(urls[node], error));
     };
     connection.transport(this.#request, flight).then((reply) => {
       try {
         const answer = decode<Body>(urls[node], this.#request, reply);
-        if (!this.#flights.delete(flight)) return;
+        if (!this.#remove(flight)) return;
         if (flight.isCopy) connection.node = node;
         connection.hasBeenServed = true;
         connection.latencyMs = this.#countdown.usedMs - startMs - waitMs;
@@ -91,22 +94,22 @@ export class Race<Body> {
     else if (onSurplus) this.#resolve(answer);
     this.#answer = answer;
     const needsOthers = onSurplus || (reportsDuplicate && /"duplicate(_of"|":true)/.test(answer.text));
-    if (this.#flights.size === 0 || !needsOthers) this.#end();
+    if (this.#flights.length === 0 || !needsOthers) this.#end();
   }
 
   #onError(node: number, error: WindlassError): void {
     if (isTransient(error) || isForeign(error)) {
       this.#leave(node);
       if (classify(error).effect === "unknown") this.#doubt = error;
-      if (this.#flights.size > 0) return;
+      if (this.#flights.length > 0) return;
     }
     this.#error ??= isTransient(error) ? (this.#doubt ?? error) : error;
-    if (this.#flights.size === 0 || this.#request.method === "GET") this.#end();
+    if (this.#flights.length === 0 || this.#request.method === "GET") this.#end();
   }
 
   #copyIfSilent(): void {
     const { body = "", waitMs = 0 } = this.#request;
-    const states = [...this.#flights].map(({ state }) => state);
+    const states = this.#flights.map(({ state }) => state);
     if (this.#answer || this.#error || states.includes("receiving") || this.#started === FLIGHTS_MAX) return;
     const isSent = states.includes("sent");
     const expectedMs = isSent ? waitMs + Math.floor(body.length / UPLOAD_BYTES_PER_MS) : 0;
@@ -123,8 +126,14 @@ export class Race<Body> {
   }
 
   #cancelFlights(): void {
-    for (const flight of this.#flights) flight.cancel?.();
-    this.#flights.clear();
+    for (const flight of this.#flights.splice(0)) flight.cancel?.();
+  }
+
+  /** Returns false if the flight was cancelled. */
+  #remove(flight: Flight): boolean {
+    const index = this.#flights.indexOf(flight);
+    if (index >= 0) this.#flights.splice(index, 1);
+    return index >= 0;
   }
 
   #end(): void {
@@ -133,14 +142,11 @@ export class Race<Body> {
     this.#cancelFlights();
     if (this.#started > 1) this.#connection.races--;
     if (this.#answer) return this.#resolve(this.#answer);
-    if (this.#error || this.#request.signal?.aborted) return this.#reject(this.#error);
+    const { usedMs } = this.#countdown;
+    if (this.#error || this.#request.signal?.aborted) return this.#reject(this.#error as WindlassError, usedMs);
     this.#leave(this.#firstNode);
-    this.#reject(
-      unreachable(
-        this.#connection.endpoint.urls[this.#firstNode],
-        new Error(`no response within ${this.#countdown.usedMs} ms`),
-      ),
-    );
+    const url = this.#connection.endpoint.urls[this.#firstNode];
+    this.#reject(unreachable(url, new Error(`no response within ${usedMs} ms`)), usedMs);
   }
 
   /** Moves on to the next node, unless a concurrent request has already done so. */

@@ -10,6 +10,8 @@ export interface Request {
    * so the request must not replace a value. Defaults to true for `GET`.
    */
   mayRace?: boolean;
+  /** Whether it may be sent on an upgraded connection, which takes only the bodies of `/jobs` and `/jobs/batch`. */
+  mayUpgrade?: boolean;
   /** Whether the caller is told if the request was a duplicate, which it must not become through its own copy. */
   reportsDuplicate?: boolean;
   /** Gets the responses to the copies that have lost the race. Without it, those copies are cancelled. */

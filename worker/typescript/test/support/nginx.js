@@ -1,13 +1,16 @@
 // Starts an nginx that ends with its test.
 
-import { existsSync, writeFileSync } from "node:fs";
-import { delimiter, join } from "node:path";
-import { freePort, launch, temporaryFolder, until } from "./server.js";
+import { existsSync, readFileSync, writeFileSync } from "node:fs";
+import { join } from "node:path";
+import { REPOSITORY } from "./project.js";
+import { freePort, launch, systemProgram, temporaryFolder, until } from "./server.js";
 
-/** Debian keeps nginx outside a user's PATH. */
-export const NGINX = [...process.env.PATH.split(delimiter), "/usr/sbin"]
-  .map((folder) => join(folder, "nginx"))
-  .find(existsSync);
+export const NGINX = systemProgram("nginx");
+
+/** The manual's configuration, which serves the prefix `/queue`. */
+export const [, MANUAL] = /^```nginx\n([^]*?)^```/m.exec(
+  readFileSync(join(REPOSITORY, "docs/operations/proxy.md"), "utf8"),
+);
 
 /** Runs the contents of an `http` block that listens on port 8080 and passes requests to 127.0.0.1:7420. Returns nginx's URL. */
 export async function nginx(t, site, block) {

@@ -3,11 +3,11 @@
 import assert from "node:assert/strict";
 import { spawn } from "node:child_process";
 import { once } from "node:events";
-import { mkdtempSync, rmSync } from "node:fs";
+import { existsSync, mkdtempSync, rmSync } from "node:fs";
 import http from "node:http";
 import net from "node:net";
 import { tmpdir } from "node:os";
-import { join } from "node:path";
+import { delimiter, join } from "node:path";
 import { createInterface } from "node:readline";
 import { buffer } from "node:stream/consumers";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -53,6 +53,10 @@ export async function until(condition) {
   }
   assert.fail(`timed out: ${condition}`);
 }
+
+/** Returns the path of a program, if it is installed. Debian keeps servers outside a user's PATH. */
+export const systemProgram = (name) =>
+  [...process.env.PATH.split(delimiter), "/usr/sbin"].map((folder) => join(folder, name)).find(existsSync);
 
 /** Starts a process. `lines` collects its stdout and `errors` its stderr. */
 export function launch(t, command, args, options = {}) {
@@ -159,6 +163,8 @@ export async function proxy(t, site, intercept = (_, forward) => forward()) {
     if (response) outgoing.writeHead(response.status, response.headers).end(response.body);
     else incoming.socket.destroy();
   });
+  // Refusing upgrades keeps every enqueue visible to `intercept`.
+  listener.on("upgrade", (_, socket) => socket.destroy());
   await once(listener.listen(0, "127.0.0.1"), "listening");
   defer(t, () => listener.close().closeAllConnections());
   return { url: `http://127.0.0.1:${listener.address().port}`, requests };
