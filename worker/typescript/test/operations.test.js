@@ -84,6 +84,34 @@ it("count waits until the server's scan is complete", async (t) => {
   assert.equal(await site.client({ url: front.url }).count(), 5);
 });
 
+it("count needs no scan for the waiting, running and dead jobs of one queue", async (t) => {
+  const site = await server(t);
+  const front = await proxy(t, site);
+  const [jobs, queue] = [site.client({ url: front.url }), "team/mail"];
+  const [mail, other] = [jobs.define("mail", { queue }), jobs.define("other", { queue })];
+  const [cancelled] = await jobs.enqueueMany([
+    ...range(3).map((n) => mail.job(n, { delay: "1h" })),
+    ...range(4).map((n) => other.job(n)),
+    other.job(4, { queue: "elsewhere" }),
+  ]);
+  await cancelled.cancel();
+  for (const [query, count, scans] of [
+    [{ queue, state: "scheduled" }, 2, false],
+    [{ queue, state: ["ready", "scheduled", "ready"] }, 6, false],
+    [{ queue, state: ["running", "retrying", "dead"] }, 0, false],
+    [{ queue: "none", state: "ready" }, 0, false],
+    [{ queue, state: ["ready", "cancelled"] }, 5, true],
+    [{ queue, state: "ready", kind: "mail" }, 0, true],
+    [{ queue, state: "ready", filter: "args:3" }, 1, true],
+    [{ queue }, 7, true],
+    [{ state: "ready" }, 5, true],
+  ]) {
+    const found = await jobs.count(query);
+    const hasScanned = front.requests.splice(0).some(({ path }) => path.startsWith("/jobs/summary"));
+    assert.deepEqual([found, hasScanned], [count, scans], JSON.stringify(query));
+  }
+});
+
 it("lists, counts and pauses in all namespaces of a spread", async (t) => {
   const namespaces = { a: await server(t), b: await server(t) };
   const jobs = namespaces.a.client({ url: (await proxy(t, { namespaces })).url, spread: ["a", "b"] });

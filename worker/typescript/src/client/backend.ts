@@ -30,7 +30,7 @@ import { MergedFollows } from "./merged-follows.js";
 import { MergedWaits } from "./merged-waits.js";
 import { insertRows, type Query } from "./outbox.js";
 import type { OutgoingJob } from "./producer.js";
-import { filterOf, type ListedJson, type Search } from "./search.js";
+import { filterOf, isCounted, type ListedJson, type Search } from "./search.js";
 import type { WindlassOptions } from "./windlass.js";
 
 /** How long the server may take to purge a queue or to begin a backup. Node's `fetch` waits no longer than this. */
@@ -363,7 +363,13 @@ export class ServerBackend implements Backend {
   }
 
   count(search: Search): Promise<number> {
-    return this.#scan(search).catch(ifCode("not_found", 0));
+    const counting = isCounted(search) ? this.#readCounts(search.queue, search.states) : this.#scan(search);
+    return counting.catch(ifCode("not_found", 0));
+  }
+
+  async #readCounts(name: string, states: JobState[]): Promise<number> {
+    const { queue } = await this.call<{ queue: Pick<Summary, "counts"> }>("GET", `/queues/${segment(name)}`, "queue");
+    return sum([...new Set(states)].map((state) => queue.counts[state]));
   }
 
   async #scan(search: Search): Promise<number> {

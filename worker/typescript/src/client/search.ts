@@ -16,6 +16,9 @@ const STATES: readonly JobState[] = [
   "held",
 ];
 
+/** The states for which each queue keeps a count of its jobs. */
+const COUNTED_STATES: readonly JobState[] = ["scheduled", "ready", "running", "retrying", "dead"];
+
 /** How many jobs a list remembers in order to yield each once. They take about 100 MB. */
 const REMEMBERED_JOBS_MAX = 1_000_000;
 
@@ -77,6 +80,12 @@ export function searchOf(method: string, query: JobQuery): Search {
   if (states?.length === 0 || states?.some((state) => !STATES.includes(state)))
     throw new TypeError(`state must be one or more of ${STATES.join(", ")}`);
   return { queue, kind, states, filter: text("filter", query.filter ?? "") };
+}
+
+/** Whether the counts of one queue answer a search, so that the server need not scan its jobs. */
+export function isCounted(search: Search): search is Search & { queue: string; states: JobState[] } {
+  const { queue, kind, states, filter } = search;
+  return Boolean(queue && !kind && !filter && states?.every((state) => COUNTED_STATES.includes(state)));
 }
 
 /** Returns a search in the server's filter language, in which quoted text is literal. */

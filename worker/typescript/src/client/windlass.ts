@@ -640,7 +640,8 @@ export class Windlass {
 
   /**
    * Returns the number of jobs that match. The server scans its jobs for this, and reuses the result of a long scan for
-   * a while. It needs a viewer's token.
+   * a while. It needs no scan if only `queue` and `state` are given, and the states are among `scheduled`, `ready`,
+   * `running`, `retrying` and `dead`. It needs a viewer's token.
    */
   async count(query: JobQuery = {}): Promise<number> {
     const search = searchOf("count()", query);
