@@ -2,7 +2,6 @@
 
 import json
 import threading
-import types
 from pathlib import Path
 
 import pytest
@@ -19,7 +18,7 @@ VECTORS = json.loads((Path(__file__).parents[2] / "conformance/errors.json").rea
 @pytest.mark.parametrize("vector", VECTORS, ids=lambda it: it["name"])
 def test_error_has_the_shared_meaning(vector):
     body = vector["body"] if isinstance(vector["body"], str) else json.dumps(vector["body"])
-    error = response_error("url", types.SimpleNamespace(status=vector["status"], headers={}), body.encode())
+    error = response_error("url", vector["status"], body.encode())
     assert {name: getattr(error, name) for name in vector["expect"]} == vector["expect"]
 
 
