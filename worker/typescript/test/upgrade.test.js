@@ -47,11 +47,11 @@ describe("an upgraded connection", { concurrency: 4 }, () => {
   it("is closed when it is idle, and a burst opens only a few", async (t) => {
     const { front, jobs } = await upgraded(t);
     let most = 0;
-    for (let round = 0; round < 20; round++) {
+    for (let round = 0; round < 10 || (most < 4 && round < 200); round++) {
       await Promise.all(range(24).map((n) => jobs.define("send", { queue: `q${n}` }).enqueue(n)));
       most = Math.max(most, front.upgraded.size);
     }
-    assert.ok(most > 1 && most <= 4, `${most} connections`);
+    assert.ok(most === 4, `${most} connections`);
     await until(() => front.upgraded.size === 0);
     await untilUpgraded(jobs, front);
   });

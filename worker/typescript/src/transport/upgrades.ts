@@ -24,12 +24,15 @@ export class Upgrades {
   }
 
   send(request: Request, flight: Flight): Promise<Reply> {
-    const sent = this.#linksFor(flight).send(request.body as string, flight);
+    // A copy follows a silent connection, and needs a new one.
+    if (flight.isCopy) return this.#http(request, flight);
+    const links = this.#linksFor(flight);
+    const sent = links.send(request.body as string, flight);
     if (sent) return sent;
+    const needsLink = links.hasNoSpare;
     return this.#http(request, flight).then((reply) => {
-      // A confirmation shows that the server is reachable, and that it accepts the token. That of a copy also
-      // shows that another connection has failed.
-      if (reply.status < 300 && !flight.isCopy) this.#linksFor(flight).noteHttpRequest();
+      // A confirmation shows that the server is reachable, and that it accepts the token.
+      if (needsLink && reply.status < 300) links.openIfFrequent();
       return reply;
     });
   }
@@ -60,21 +63,23 @@ class NodeLinks {
     this.headers = headers;
   }
 
-  /** Opens a connection if enqueues are frequent enough to use it before it is dropped. */
-  noteHttpRequest(): void {
+  get hasNoSpare(): boolean {
+    return this.#idle.length === 0 && !this.#isOpening;
+  }
+
+  /** Opens a connection if requests lack one often enough to use it before it is dropped. */
+  openIfFrequent(): void {
     const now = Date.now();
     const isFrequent = now - this.#httpRequestAt < IDLE_MS_MAX;
     this.#httpRequestAt = now;
     if (!isFrequent || now < this.#pausedUntil) return;
-    if (this.#isOpening || this.#idle.length > 0 || this.#busy >= LINKS_MAX) return;
+    if (this.#isOpening || this.#idle.length + this.#busy >= LINKS_MAX) return;
     this.#isOpening = true;
     inNextTurn(() => this.#open());
   }
 
   /** Returns undefined if the request must use HTTP. */
   send(body: string, flight: Flight): Promise<Reply> | undefined {
-    // A copy follows a silent connection, and needs a new one.
-    if (flight.isCopy) return undefined;
     this.#dropStale();
     const frame = this.#idle.length > 0 && requestFrame(body);
     if (!frame) return undefined;
