@@ -18,7 +18,7 @@ it("a worker that is never idle promotes few bytes for each job", async (t) => {
   });
   const { collections, bytesPerJob } = JSON.parse(line);
   t.diagnostic(line);
-  assert.ok(collections >= 5 && bytesPerJob < 300, line);
+  assert.ok(collections >= 5 && bytesPerJob < 200, line);
 });
 
 it("a renewed map keeps the entries and the order of a Map", () => {

@@ -23,8 +23,7 @@ export class RenewedMap<Key, Value> {
 
   delete(key: Key): boolean {
     if (!this.#map.delete(key)) return false;
-    // This costs one copied entry for each deletion. Waiting longer is harmful, because one entry may hold many jobs,
-    // and V8 goes on promoting objects of a kind once it has seen most of them survive.
+    // On average, this copies one entry for each deletion.
     if (++this.#deletions >= this.#map.size) {
       this.#map = new Map(this.#map);
       this.#deletions = 0;

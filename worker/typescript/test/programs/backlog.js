@@ -1,5 +1,6 @@
 // Works through a backlog, and prints how many bytes the garbage collector has promoted for each job.
 
+import { setImmediate as nextTurn } from "node:timers/promises";
 import { GCProfiler } from "node:v8";
 import { Windlass } from "windlass-queue";
 import { work } from "windlass-queue/worker";
@@ -14,6 +15,8 @@ let [count, finish] = [0];
 const finished = new Promise((resolve) => (finish = resolve));
 
 const handler = jobs.define("noop").handle(async () => {
+  // The calls overlap, as those of a handler with I/O do.
+  await nextTurn();
   // The first job runs until the end, so the worker is never idle.
   if (++count === 1) return finished;
   if (count === warmUp) {
