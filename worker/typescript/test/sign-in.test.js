@@ -23,7 +23,7 @@ it("signs people in through a proxy, with the roles of their groups", { skip: !N
   });
   await once(provider.listen(0, "127.0.0.1"), "listening");
   t.after(() => provider.close());
-  const block = /^```nginx\n(map[^]*?)^```/m.exec(MANUAL)[1].replace(/443 ssl;(\s*ssl_.*)+/, "8080;");
+  const block = /^```nginx\n(map \$groups[^]*?)^```/m.exec(MANUAL)[1].replace(/443 ssl;(\s*ssl_.*)+/, "8080;");
   const url = await nginx(t, site, block.replace("TOKEN", secret).replaceAll(":4180", `:${provider.address().port}`));
   await site.api("POST", "/jobs", { kind: "k" });
   const forged = { "windlass-user": "first", "windlass-role": "operator" };
