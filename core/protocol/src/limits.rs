@@ -98,7 +98,7 @@ pub const LOAD_BYTES_MAX: usize = 1024 * 1024;
 /// request.
 pub const CHUNK_JOBS_MAX: usize = 1_024;
 /// The maximum number of jobs in a chunk of a group. It is lower because only a few jobs of a group are read
-/// at a time.
+/// at a time. It must never be lowered, because a read looks only this far back for the start of a chunk.
 pub const GROUP_CHUNK_JOBS_MAX: usize = 64;
 /// The minimum number of jobs in a chunk. Fewer jobs get one record each, because a chunk uses memory for as
 /// long as any of its jobs exists.

@@ -37,6 +37,14 @@ proptest! {
         }
     }
 
+    /// Earlier chunks of a group have usually been deleted, but a scan would still read their blocks.
+    #[test]
+    fn scan_of_a_group_begins_at_the_earliest_chunk_that_can_hold_its_first_job(seq in 64..u64::MAX) {
+        let row = ChunkPosition::Grouped { priority: 0, cohort: 1, group: 2 };
+        let key = row.place(seq).key(3);
+        prop_assert_eq!(chunk_range(&key, &key).unwrap().0, ChunkKey { row, first: seq - 63 }.key(3));
+    }
+
     /// Keys sort in the order of delivery: higher priority first, then arrival.
     #[test]
     fn key_order_is_delivery_order(queue: QueueNo, a: (i8, u64), b: (i8, u64)) {

@@ -278,10 +278,10 @@ impl ChunkKey {
 /// jobs with such keys are never stored in chunks.
 pub(crate) fn chunk_range(from: &[u8], to: &[u8]) -> Option<(Bytes, Bytes)> {
     // `row_bytes` is the length of the key prefix that all jobs of a chunk share.
-    let (chunks, row_bytes) = match *from.first()? {
-        region::READY => (region::CHUNK, 1 + 4 + 1),
-        region::GROUPED => (region::GROUPED_CHUNK, 1 + 4 + 1 + 4 + 8),
-        region::TIMER => (region::TIMER_CHUNK, 1 + 4 + 8),
+    let (chunks, row_bytes, jobs_max) = match *from.first()? {
+        region::READY => (region::CHUNK, 1 + 4 + 1, limits::CHUNK_JOBS_MAX),
+        region::GROUPED => (region::GROUPED_CHUNK, 1 + 4 + 1 + 4 + 8, limits::GROUP_CHUNK_JOBS_MAX),
+        region::TIMER => (region::TIMER_CHUNK, 1 + 4 + 8, limits::CHUNK_JOBS_MAX),
         _ => return None,
     };
     let mut first = from.to_vec();
@@ -290,7 +290,7 @@ pub(crate) fn chunk_range(from: &[u8], to: &[u8]) -> Option<(Bytes, Bytes)> {
     end[0] = if end.len() == 1 { chunks + 1 } else { chunks };
     if let Some(seq) = first.get(row_bytes..row_bytes + 8).and_then(|seq| <[u8; 8]>::try_from(seq).ok()) {
         // A chunk that starts before the range may extend into it.
-        let earliest = u64::from_be_bytes(seq).saturating_sub(limits::CHUNK_JOBS_MAX as u64 - 1);
+        let earliest = u64::from_be_bytes(seq).saturating_sub(jobs_max as u64 - 1);
         first.truncate(row_bytes);
         first.extend_from_slice(&earliest.to_be_bytes());
     }

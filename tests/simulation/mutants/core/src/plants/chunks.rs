@@ -268,8 +268,8 @@ pub const PLANTS: &[Plant] = &[
         caught_by: &["conservation", MODEL],
         edits: &[Edit {
             file: "store/keys/positions.rs",
-            find: "saturating_sub(limits::CHUNK_JOBS_MAX as u64 - 1);",
-            plant: "saturating_sub(if PLANTED && chunks == region::TIMER_CHUNK { 0 } else { limits::CHUNK_JOBS_MAX as u64 - 1 });",
+            find: "saturating_sub(jobs_max as u64 - 1);",
+            plant: "saturating_sub(if PLANTED && chunks == region::TIMER_CHUNK { 0 } else { jobs_max as u64 - 1 });",
         }],
     },
 ];
