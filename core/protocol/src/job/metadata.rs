@@ -592,8 +592,30 @@ impl Encode for Metadata {
 
 impl<C> Decode<C> for Metadata {
     fn decode<D: Decoder<Context = C>>(decoder: &mut D) -> Result<Metadata, DecodeError> {
-        Vec::<(String, String)>::decode(decoder).map(Metadata::from)
+        match decode_only_group(decoder, ONLY_GROUP) {
+            Some(meta) => Ok(meta),
+            None => Vec::<(String, String)>::decode(decoder).map(Metadata::from),
+        }
     }
+}
+
+/// The encoded headers before and after the name of a group.
+type AroundGroup = (&'static [u8], &'static [u8]);
+const ONLY_GROUP: AroundGroup = (b"\x01\x0ewindlass-group", b"");
+const GROUP_AND_REDELIVERS: AroundGroup = (b"\x02\x0ewindlass-group", b"\x12windlass-redeliver\x011");
+
+/// Decodes the usual headers of a job with a group, with one allocation. Consumes nothing if the headers have
+/// another form.
+#[inline]
+fn decode_only_group<D: Decoder>(decoder: &mut D, (before, after): AroundGroup) -> Option<Metadata> {
+    /// The greatest length that bincode writes as a single byte.
+    const SHORT_MAX: u8 = 250;
+    let (reader, start) = (decoder.reader(), before.len() + 1);
+    let &[length @ ..=SHORT_MAX] = reader.peek_read(start)?.strip_prefix(before)? else { return None };
+    let end = start + usize::from(length) + after.len();
+    let group = str::from_utf8(reader.peek_read(end)?[start..].strip_suffix(after)?).ok()?.to_owned();
+    reader.consume(end);
+    Some(Metadata { group: Some(group), ..Metadata::default() })
 }
 
 bincode::impl_borrow_decode!(Metadata);
@@ -643,15 +665,26 @@ pub(super) fn decode_options<D: Decoder>(
         return Ok((None, false));
     }
     let (expires_at, timeout_ms, max_attempts, backoff, retention_ms, tags) = Decode::decode(decoder)?;
-    let mut headers = Vec::<(String, String)>::decode(decoder)?;
-    let last = headers.pop_if(|(name, value)| (name.as_str(), value.as_str()) == REDELIVERS);
-    let meta = Metadata::from(headers);
+    let (meta, has_last) = decode_stored_headers(decoder)?;
     let mut options = JobOptions { expires_at, timeout_ms, max_attempts, backoff, retention_ms, tags, meta };
-    let redelivers = last.is_some() && options.redelivers_by_default();
-    if !redelivers && last.is_some() {
-        options.meta = Metadata::from(Vec::from_iter(options.meta.to_headers().into_iter().chain(last)));
+    let redelivers = has_last && options.redelivers_by_default();
+    if !redelivers && has_last {
+        let mut headers = options.meta.to_headers();
+        headers.push((REDELIVERS.0.to_owned(), REDELIVERS.1.to_owned()));
+        options.meta = Metadata::from(headers);
     }
     Ok((Some(Box::new(options)), redelivers))
+}
+
+/// Decodes the headers in a job's record without a final [`REDELIVERS`]. Returns whether they had one.
+#[inline]
+fn decode_stored_headers<D: Decoder>(decoder: &mut D) -> Result<(Metadata, bool), DecodeError> {
+    if let Some(meta) = decode_only_group(decoder, GROUP_AND_REDELIVERS) {
+        return Ok((meta, true));
+    }
+    let mut headers = Vec::<(String, String)>::decode(decoder)?;
+    let last = headers.pop_if(|(name, value)| (name.as_str(), value.as_str()) == REDELIVERS);
+    Ok((Metadata::from(headers), last.is_some()))
 }
 
 #[cfg(test)]

@@ -144,6 +144,34 @@ fn valid_headers_set_their_fields_in_any_order() {
 }
 
 #[test]
+fn headers_that_begin_with_a_group_are_decoded_like_any_others() {
+    let followers = [None, Some(REDELIVERS), Some((header::REDELIVER, "0")), Some(("tenant", "1"))];
+    for (length, follower) in [0, 1, 250, 251, 255].into_iter().flat_map(|n| followers.map(|it| (n, it))) {
+        let group = "g".repeat(length);
+        let headers = headers(&Vec::from_iter([(header::GROUP, group.as_str())].into_iter().chain(follower)));
+        assert_eq!(decode_exact(&bytes_of(&headers)), Ok(Metadata::from(headers.clone())));
+
+        let (times, options) = ((Timestamp(7), Timestamp(8)), released_options(&headers));
+        let record = bytes_of(&(1_u8, JobId([1; 16]), "k", Payload::json("1"), 0_i8, times, options, 0_u8));
+        let job = decode_job(&record).unwrap();
+        assert_eq!((job.meta().group.as_ref(), job.redelivers), (Some(&group), follower == Some(REDELIVERS)));
+        assert_eq!(encode_job(&job), record);
+    }
+}
+
+#[test]
+fn usual_headers_of_a_group_match_their_encoding_and_are_refused_if_damaged() {
+    let group = (header::GROUP, "ab");
+    for (pairs, (before, after)) in [(&[group][..], ONLY_GROUP), (&[group, REDELIVERS], GROUP_AND_REDELIVERS)]
+    {
+        assert_eq!(bytes_of(&headers(pairs)), [before, b"\x02ab", after].concat());
+    }
+    for name in [&b""[..], b"\x02a", b"\x02a\xff"] {
+        assert!(decode_exact::<Metadata>(&[ONLY_GROUP.0, name].concat()).is_err(), "{name:?}");
+    }
+}
+
+#[test]
 fn malformed_headers_stay_plain() {
     let malformed = headers(&[
         ("windlass-workflow", "order/1/2"),
