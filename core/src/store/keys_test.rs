@@ -45,6 +45,12 @@ proptest! {
         prop_assert_eq!(chunk_range(&key, &key).unwrap().0, ChunkKey { row, first: seq - 63 }.key(3));
     }
 
+    #[test]
+    fn job_ids_sort_like_their_index_keys(a: [u8; 16], b: [u8; 16]) {
+        let (a, b) = (JobId(a), JobId(b));
+        prop_assert_eq!(a.cmp(&b), index_key(1, &a).cmp(&index_key(1, &b)));
+    }
+
     /// Keys sort in the order of delivery: higher priority first, then arrival.
     #[test]
     fn key_order_is_delivery_order(queue: QueueNo, a: (i8, u64), b: (i8, u64)) {
