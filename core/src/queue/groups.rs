@@ -45,6 +45,7 @@ use self::turns::{Clock, RUN_MS_MAX, RateBound, Turn};
 use super::effect::Ticket;
 use super::machine::Window;
 use super::running::abilities::Abilities;
+use super::waiting::sorted_deque::SortedDeque;
 use super::waiting::window::WaitingJob;
 use crate::job::Job;
 use crate::limits;
@@ -352,8 +353,14 @@ impl Groups {
         };
         if let Some(part) = self.groups.get_mut(no) {
             part.running = part.running.saturating_sub(1);
+            let had_turn = part.listed.turn.is_some();
             self.charge_end(Some(no), priority, ran_ms);
-            self.review(no);
+            // A group that could already start a job still can, so its loads stay as they are scheduled.
+            if had_turn && !self.groups.has_extra_parts(no) {
+                self.review_part(no);
+            } else {
+                self.review(no);
+            }
         }
     }
 
@@ -413,8 +420,7 @@ impl Groups {
         let (alarm, retry) = gate.opens_at();
         let listed = if let Some(drop_at) = group.drop_at(self.now) {
             let is_group = group_of_part(no) == no;
-            let has_parts = is_group && self.groups.extra_parts(no).next().is_some();
-            let may_drop = !is_group || !has_parts && (is_open || !self.has_tail(no));
+            let may_drop = !is_group || !self.groups.has_extra_parts(no) && (is_open || !self.has_tail(no));
             if may_drop && drop_at <= self.now.wall {
                 self.list(no, TableEntries::default());
                 self.drop_group(no);
@@ -465,6 +471,9 @@ impl Groups {
     fn list(&mut self, no: GroupNo, listed: TableEntries) {
         let Some(group) = self.groups.get_mut(no) else { return };
         let before = std::mem::replace(&mut group.listed, listed);
+        if before == listed {
+            return;
+        }
         let moves = before.class != listed.class;
         let turn = changed(before.turn, listed.turn, moves);
         let held = changed(before.held, listed.held, moves);
@@ -513,7 +522,7 @@ impl Groups {
 
     /// Returns all jobs in memory.
     pub(super) fn entries(&self) -> impl Iterator<Item = &WaitingJob> {
-        self.groups.iter().flat_map(|(_, group)| group.ready.values().flat_map(BTreeMap::values))
+        self.groups.iter().flat_map(|(_, group)| group.ready.values().flat_map(SortedDeque::values))
     }
 
     /// See [`Ready::find_startable`](super::waiting::ready::Ready::find_startable).
@@ -530,7 +539,7 @@ impl Groups {
         };
         open.flat_map(|class| &class.turns).filter_map(|turn| self.groups.get(turn.group)).find_map(|group| {
             let mut wanted =
-                group.ready.values().flat_map(BTreeMap::values).filter(|entry| is_wanted(&entry.job));
+                group.ready.values().flat_map(SortedDeque::values).filter(|entry| is_wanted(&entry.job));
             if group.limits.in_order {
                 wanted.next().and(group.head()).filter(can_run)
             } else {

@@ -6,7 +6,7 @@ pub(super) mod parking;
 pub(super) mod purge;
 pub(super) mod ready;
 pub(super) mod set_aside;
-mod sorted_deque;
+pub(super) mod sorted_deque;
 pub(super) mod timers;
 pub(super) mod update;
 pub(super) mod window;

@@ -286,9 +286,11 @@ impl Queue {
     }
 }
 
-/// Whether two jobs agree in all properties that decide their lane.
+/// Whether two jobs agree in all properties that decide their lane. The texts are compared as they were
+/// given, which is faster, so jobs that differ here may still have the same lane.
 fn share_a_lane(a: &Job, b: &Job) -> bool {
-    a.group() == b.group() && a.priority == b.priority && a.kind == b.kind && a.needs().eq(b.needs())
+    let (of_a, of_b) = (a.meta(), b.meta());
+    of_a.group == of_b.group && a.priority == b.priority && a.kind == b.kind && of_a.needs == of_b.needs
 }
 
 impl ChunkShape {

@@ -1,7 +1,6 @@
 //! Holds the state of one group: its jobs in memory, its limits, and its position in the turn order.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use litemap::LiteMap;
@@ -13,6 +12,7 @@ use crate::job::{AttemptOutcome, Job};
 use crate::queue::running::limiter::Limiter;
 use crate::queue::running::suspects::is_suspect;
 use crate::queue::storage::record::GroupRecord;
+use crate::queue::waiting::sorted_deque::SortedDeque;
 use crate::queue::waiting::window::WaitingJob;
 use crate::requests::GroupLimits;
 use crate::store::keys::JobPosition;
@@ -27,7 +27,7 @@ pub(super) struct Group {
     /// The number of running jobs.
     pub(super) running: usize,
     /// Jobs in memory, by priority and arrival.
-    pub(super) ready: LiteMap<Reverse<i8>, BTreeMap<u64, WaitingJob>>,
+    pub(super) ready: LiteMap<Reverse<i8>, SortedDeque<u64, WaitingJob>>,
     /// The number of jobs in `ready`.
     pub(super) jobs: usize,
     /// The cohort (a key prefix in the store) of the group's ready and running jobs.
@@ -120,7 +120,7 @@ impl Group {
 
     /// Returns the group's first job in memory.
     pub(super) fn head(&self) -> Option<&WaitingJob> {
-        self.ready.first()?.1.first_key_value().map(|(_, entry)| entry)
+        self.ready.first()?.1.first()
     }
 
     pub(super) fn put(&mut self, priority: i8, seq: u64, entry: WaitingJob) {
@@ -132,7 +132,7 @@ impl Group {
             clippy::unwrap_or_default,
             reason = "`or_default` of a `LiteMap` builds a value even if one exists"
         )]
-        self.ready.entry(Reverse(priority)).or_insert_with(BTreeMap::new).insert(seq, entry);
+        self.ready.entry(Reverse(priority)).or_insert_with(SortedDeque::default).insert(seq, entry);
         self.jobs += 1;
     }
 
@@ -150,7 +150,7 @@ impl Group {
     /// Whether all of the group's jobs have the same cohort (key prefix). `on_disk` is the cohort of its jobs
     /// on disk, if it has any.
     pub(super) fn is_together(&self, on_disk: Option<u32>) -> bool {
-        let mut held = self.ready.values().flat_map(BTreeMap::values);
+        let mut held = self.ready.values().flat_map(SortedDeque::values);
         let is_elsewhere = |entry: &WaitingJob| match entry.place {
             JobPosition::Grouped { cohort, .. } => cohort != self.cohort,
             _ => true,
@@ -161,12 +161,12 @@ impl Group {
 
     /// Returns the group's last job in memory.
     pub(super) fn tail(&self) -> Option<&WaitingJob> {
-        self.ready.last()?.1.last_key_value().map(|(_, entry)| entry)
+        self.ready.last()?.1.last()
     }
 
     /// Returns the number of jobs in memory with this priority.
     pub(super) fn with_priority(&self, priority: Reverse<i8>) -> usize {
-        self.ready.get(&priority).map_or(0, BTreeMap::len)
+        self.ready.get(&priority).map_or(0, SortedDeque::len)
     }
 
     /// Decides whether the group may start the first job of its subqueue `part` now, while `running` of its

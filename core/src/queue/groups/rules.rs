@@ -422,7 +422,7 @@ impl Groups {
         });
         let with_name = self.groups.iter().filter(|(no, _)| group_of_part(*no) == *no && is_named(*no));
         let active = with_name.filter(|(no, group)| {
-            let is_idle = group.drop_at(self.now).is_some() && self.groups.extra_parts(*no).next().is_none();
+            let is_idle = group.drop_at(self.now).is_some() && !self.groups.has_extra_parts(*no);
             !is_idle || self.has_tail(*no)
         });
         let mut groups = active.map(|(no, group)| self.view_of(no, group)).collect::<Vec<_>>();

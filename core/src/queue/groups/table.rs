@@ -83,8 +83,18 @@ impl GroupTable {
         self.extra_parts.range(parts(group)).copied()
     }
 
+    /// Whether the group that contains `no` has additional parts.
+    #[inline]
+    pub(super) fn has_extra_parts(&self, no: GroupNo) -> bool {
+        self.last_extra_part(*parts(no).end()).is_some()
+    }
+
     /// Returns the highest number up to `upto` that is an additional part of the same group.
+    #[inline]
     pub(super) fn last_extra_part(&self, upto: GroupNo) -> Option<GroupNo> {
+        if self.extra_parts.is_empty() {
+            return None;
+        }
         self.extra_parts.range(group_of_part(upto)..=upto).next_back().copied()
     }
 

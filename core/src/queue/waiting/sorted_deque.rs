@@ -8,7 +8,7 @@ const CAPACITY_KEPT: usize = 64;
 /// A map in a ring buffer, which is several times faster than a tree at both ends. A change in the middle
 /// moves up to half of the entries, so the caller must bound their number.
 #[derive(Debug)]
-pub(super) struct SortedDeque<K, V>(VecDeque<(K, V)>);
+pub(crate) struct SortedDeque<K, V>(VecDeque<(K, V)>);
 
 impl<K, V> Default for SortedDeque<K, V> {
     fn default() -> Self {
@@ -21,7 +21,7 @@ impl<K: Ord, V> SortedDeque<K, V> {
         self.0.binary_search_by(|(other, _)| other.cmp(key))
     }
 
-    pub(super) fn insert(&mut self, key: K, value: V) {
+    pub(crate) fn insert(&mut self, key: K, value: V) {
         if self.last_key().is_none_or(|last| *last < key) {
             return self.0.push_back((key, value));
         }
@@ -31,18 +31,18 @@ impl<K: Ord, V> SortedDeque<K, V> {
         }
     }
 
-    pub(super) fn get(&self, key: &K) -> Option<&V> {
+    pub(crate) fn get(&self, key: &K) -> Option<&V> {
         self.search(key).ok().map(|index| &self.0[index].1)
     }
 
-    pub(super) fn remove(&mut self, key: &K) -> Option<V> {
+    pub(crate) fn remove(&mut self, key: &K) -> Option<V> {
         self.shrink();
         let is_first = self.0.front()?.0 == *key;
         let entry = if is_first { self.0.pop_front() } else { self.0.remove(self.search(key).ok()?) };
         entry.map(|(_, value)| value)
     }
 
-    pub(super) fn pop_last(&mut self) -> Option<V> {
+    pub(crate) fn pop_last(&mut self) -> Option<V> {
         self.shrink();
         self.0.pop_back().map(|(_, value)| value)
     }
@@ -53,23 +53,27 @@ impl<K: Ord, V> SortedDeque<K, V> {
         }
     }
 
-    pub(super) fn first(&self) -> Option<&V> {
+    pub(crate) fn first(&self) -> Option<&V> {
         self.0.front().map(|(_, value)| value)
     }
 
-    pub(super) fn last_key(&self) -> Option<&K> {
+    pub(crate) fn last(&self) -> Option<&V> {
+        self.0.back().map(|(_, value)| value)
+    }
+
+    pub(crate) fn last_key(&self) -> Option<&K> {
         self.0.back().map(|(key, _)| key)
     }
 
-    pub(super) fn values(&self) -> impl Iterator<Item = &V> {
+    pub(crate) fn values(&self) -> impl Iterator<Item = &V> {
         self.0.iter().map(|(_, value)| value)
     }
 
-    pub(super) fn len(&self) -> usize {
+    pub(crate) fn len(&self) -> usize {
         self.0.len()
     }
 
-    pub(super) fn is_empty(&self) -> bool {
+    pub(crate) fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
