@@ -14,7 +14,9 @@ use super::error::CliError;
 use super::output::{self, Output};
 use super::value;
 
-/// Interval at which the progress of an operation is polled.
+/// The first pause before the progress is polled. It doubles, so that a small operation returns promptly.
+const FIRST_POLL: Duration = Duration::from_millis(10);
+/// The longest interval at which the progress of an operation is polled.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
 
 /// Arguments of `windlass bulk`.
@@ -205,14 +207,15 @@ async fn note_workflows(server: &Server, filter: &str, act: BulkAct) {
 }
 
 async fn wait_until_finished(server: &Server, mut view: BulkView, out: Output) -> Result<BulkView, CliError> {
-    let mut last_printed = String::new();
+    let (mut last_printed, mut pause) = (String::new(), FIRST_POLL);
     while !view.state.is_over() {
         let now = progress(&view);
         if now != last_printed {
             out.hint(&now);
             last_printed = now;
         }
-        tokio::time::sleep(POLL_INTERVAL).await;
+        tokio::time::sleep(pause).await;
+        pause = POLL_INTERVAL.min(2 * pause);
         view = server.call(ops::GetBulk { id: view.id }).await?;
     }
     Ok(view)
