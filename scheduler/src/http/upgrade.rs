@@ -1,5 +1,5 @@
-//! Takes a connection back from actix when its client asks for an upgrade, and passes it to the node's router.
-//! actix itself upgrades only to WebSocket.
+//! Takes a connection back from actix when its client asks for an upgrade, and passes it to the node's
+//! router. actix itself upgrades only to WebSocket.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;

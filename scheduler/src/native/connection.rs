@@ -94,11 +94,8 @@ impl Serve for SessionParts {
         let _listed =
             self.access.list_connection(&caller, Self::NAME, peer.to_string(), &hello.client, takes_jobs);
         if hello.magic == enqueues::MAGIC {
-            // The client goes on over HTTP if this connection is closed, for whatever reason.
-            if enqueues::is_welcome(&caller, &self) {
-                let _ = Box::pin(enqueues::serve(reader, writer, buffer, caller, &self)).await;
-            }
-            return;
+            // The client goes on over HTTP, whatever the error was.
+            return drop(Box::pin(enqueues::serve(reader, writer, buffer, caller, &self)).await);
         }
         let (unsent, need) = match hello.worker {
             Some(_) => (self.budget.memory.deliveries(), Need::Work),

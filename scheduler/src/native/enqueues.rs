@@ -58,7 +58,7 @@ pub(crate) fn handshake(request: UpgradeRequest) -> Bytes {
 /// Whether the caller should get such a connection. It can use HTTP instead, so it leaves half of the
 /// namespace's connections to the clients that cannot. HTTP also has the right error for a role that may not
 /// enqueue, and knows the role of a person behind a sign-in proxy.
-pub(super) fn is_welcome(caller: &Caller, parts: &SessionParts) -> bool {
+fn is_welcome(caller: &Caller, parts: &SessionParts) -> bool {
     let (scope, open) = (parts.access.scope(), &parts.budget.connection_limit);
     let quota = scope.catalog.get().of_shard(scope.record.shard).and_then(|it| it.settings.max_connections);
     caller.grant.role.allows(Need::Enqueue)
@@ -74,6 +74,9 @@ pub(super) async fn serve(
     caller: Arc<Caller>,
     parts: &SessionParts,
 ) -> std::io::Result<()> {
+    if !is_welcome(&caller, parts) {
+        return Ok(());
+    }
     let api = parts.api.on_behalf_of(Arc::clone(&caller));
     let mut ended = pin!(on_own_wake(async {
         tokio::select! {

@@ -8,8 +8,8 @@ use windlass_protocol::time::Timestamp;
 use super::{Taken, TakenAll, read_batch, status_of};
 use crate::problem::Problem;
 
-/// Executes the body of `POST /jobs`, or of `POST /jobs/batch` if it is a list. Returns the status and the body
-/// of the response.
+/// Executes the body of `POST /jobs`, or of `POST /jobs/batch` if it is a list. Returns the status and the
+/// body of the response.
 pub async fn enqueue_frame(
     json: &[u8],
     now: Timestamp,

@@ -83,7 +83,7 @@ impl ConnectionLimit {
         self.reserve(1)
     }
 
-    /// Admits a connection that its client can do without, if it need not wait and half of the slots are free.
+    /// Admits a connection that its client can do without, if half of the slots are free. It never waits.
     pub fn admit_optional(self: &Arc<Self>, peer: IpAddr) -> Option<ConnectionPermit> {
         let place = self.take().filter(|_| self.taken() <= self.max / 2)?;
         let unauthenticated = Arc::clone(&self.unauthenticated).try_acquire_owned().ok()?;
