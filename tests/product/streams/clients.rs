@@ -94,7 +94,7 @@ async fn reader_that_reads_ahead_returns_each_message_once_and_in_order() -> Res
     let client = Client::connect(api.server.address()).await?;
     let message = |number: u64| {
         let padding = if (2_500..2_510).contains(&number) { 300_000 } else { 0 };
-        Message::new(if number % 3 == 0 { "third" } else { "other" }, &"x".repeat(padding))
+        Message::new(if number.is_multiple_of(3) { "third" } else { "other" }, &"x".repeat(padding))
     };
     client.publish_many((0..6_500).map(message).collect::<Result<Vec<_>, _>>()?).await?;
     for (topics, step) in [(&[][..], 1), (&["third"], 3)] {
