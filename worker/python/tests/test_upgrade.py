@@ -279,6 +279,17 @@ def test_old_connection_is_replaced(tunnel, connect, transports, monkeypatch):
     assert (transports.used, tunnel.upgrades) == (["http"], 2)
 
 
+def test_busy_connection_is_replaced_so_that_a_proxy_can_end_its_old_process(tunnel, connect, transports, monkeypatch):
+    job_type = connect(tunnel.url)
+    with monkeypatch.context() as patch:
+        patch.setattr(upgrade, "_AGE_SECONDS_MAX", 0)
+        job_type.enqueue(1)
+    job_type.enqueue(2)
+    assert transports.used == ["upgraded", "http"]
+    transports.upgrade(job_type.app)
+    assert tunnel.upgrades == 2
+
+
 def test_number_of_connections_is_limited(tunnel, connect):
     job_type = connect(tunnel.url)
     tunnel.respond = lambda data: [time.sleep(0.01) or data]

@@ -233,6 +233,17 @@ it("an upgrade is tried again some minutes after a refusal", async (t) => {
   await untilUpgraded(jobs, front);
 });
 
+it("a connection is replaced although it is never idle, so that a proxy can end its old process", async (t) => {
+  const { front, jobs, send } = await upgraded(t);
+  const { now } = Date;
+  let laterMs = 0;
+  t.mock.method(Date, "now", () => now() + laterMs);
+  for (; laterMs < 40_000; laterMs += 500) await send.enqueue(0);
+  await untilUpgraded(jobs, front);
+  assert.ok(front.upgrades > 1);
+  await until(() => front.upgraded.size === 1);
+});
+
 it("a revoked token is refused, and its replacement gets a new connection", async (t) => {
   const site = await server(t, { env: { WINDLASS_ADMIN_TOKEN: ADMIN } });
   const front = await relay(t, site);

@@ -12,6 +12,7 @@ const READ_BYTES = 64 * 1024;
 /** @internal */
 export interface Link {
   socket: Socket;
+  openedAt: number;
   idleSince: number;
   /**
    * Gets each chunk, an error, or undefined at the end of the stream. The next read may overwrite the chunk. It is unset
@@ -79,7 +80,7 @@ export function connect({ protocol, hostname, port }: URL, onConnect: () => void
           onConnect,
         )
       : net.connect({ host, port: Number(port || 80), ...(!IS_BUN && { onread }) }, onConnect);
-  const link: Link = { socket: socket.setNoDelay(), idleSince: 0 };
+  const link: Link = { socket: socket.setNoDelay(), openedAt: Date.now(), idleSince: 0 };
   for (const name of ["data", "end", "error"]) socket.on(name, receive);
   return link;
 }

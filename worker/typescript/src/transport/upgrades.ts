@@ -9,6 +9,8 @@ import { connect, IDLE_MS_MAX, type Link, requestHead } from "./link.js";
 import type { Flight, Reply, Request, Transport } from "./request.js";
 
 const LINKS_MAX = 4;
+/** After a reload, a proxy keeps its old process and configuration for as long as a connection is open. */
+const AGE_MS_MAX = 30_000;
 const HANDSHAKE_MS_MAX = 5_000;
 const HEAD_BYTES_MAX = 64 * 1024;
 /** No connection is upgraded for this long after a refusal, or after a request that got no response. */
@@ -122,6 +124,7 @@ class NodeLinks {
   #keep(link: Link): void {
     link.receive = undefined;
     link.idleSince = Date.now();
+    if (link.idleSince - link.openedAt >= AGE_MS_MAX) return void link.socket.destroy();
     link.socket.unref();
     this.#idle.push(link);
     if (!this.#isSweeping) this.#sweep();

@@ -21,6 +21,8 @@ from .settings import Settings
 UPGRADED_MAX = 4
 #: Proxies usually close a silent tunnel after 30 or 60 s.
 _IDLE_SECONDS_MAX = 25.0
+#: After a reload, a proxy keeps its old process and configuration for as long as a connection is open.
+_AGE_SECONDS_MAX = 30.0
 #: How long no connection is opened after one that has not worked, in seconds.
 _REFUSAL_SECONDS = 180.0
 #: How long an enqueue may spend on each step of connecting, in seconds. The node has just responded over HTTP.
@@ -39,7 +41,8 @@ class Upgrades:
     def __init__(self, node: Node, settings: Settings) -> None:
         self._node, self._settings = node, settings
         self._idle = IdleConnections(_IDLE_SECONDS_MAX)
-        self._all: weakref.WeakSet[socket.socket] = weakref.WeakSet()
+        #: Each connection with the monotonic time at which it was opened.
+        self._all: weakref.WeakKeyDictionary[socket.socket, float] = weakref.WeakKeyDictionary()
         #: The monotonic time of the last enqueue over HTTP.
         self._http_used_at = -math.inf
         #: The newest connection until it has carried a response, and the monotonic time at which it was opened.
@@ -87,7 +90,7 @@ class Upgrades:
         self._opened_at = time.monotonic()
         with contextlib.suppress(OSError):
             self._unproven = connection = self._node.connect(_CONNECT_TIMEOUT)
-            self._all.add(connection)
+            self._all[connection] = self._opened_at
             self._handshake = b""
             connection.sendall(self._node.head("POST", "/jobs/upgrade", headers + _HEADERS, b""))
             connection.setblocking(False)
@@ -119,4 +122,7 @@ class Upgrades:
     def _keep(self, connection: socket.socket) -> None:
         if connection is self._unproven:
             self._unproven, self._opened_at = None, -math.inf
-        self._idle.keep(connection)
+        if time.monotonic() - self._all[connection] < _AGE_SECONDS_MAX:
+            self._idle.keep(connection)
+        else:
+            connection.close()
