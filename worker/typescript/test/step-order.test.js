@@ -212,6 +212,25 @@ describe("generated handlers", () => {
   });
 });
 
+it("a step does not overtake a wait whose end was lost with the lease", async (t) => {
+  const [site, asked, saved, lost] = [await server(t), gate(), gate(), gate()];
+  const front = await proxy(t, site, async ({ path }, forward) => {
+    if (path.endsWith("/waits")) return (asked.open(), saved.then(() => problem(409, "stale_lease")));
+    const response = await forward();
+    return path.endsWith("/steps/b") ? (saved.open(), lost.then(() => response)) : response;
+  });
+  const jobs = site.client({ url: front.url });
+  const main = jobs.define("main");
+  let outcomes;
+  const handler = main.handle(async (_, job) => {
+    const calls = [job.waitFor("a").finally(lost.open), job.step("b", () => asked.then(() => 1))];
+    outcomes ??= (await Promise.allSettled(calls)).map(({ status }) => status);
+  });
+  startWorker(t, jobs, [handler]);
+  await main.enqueue();
+  assert.deepEqual(await until(() => outcomes), ["rejected", "rejected"]);
+});
+
 describe("a late call", { concurrency: true }, () => {
   /** Runs one job for each payload, and returns their handles and the runs of the handler. */
   async function play(t, count, run) {

@@ -305,6 +305,9 @@ async function write(
   // A save may be sent on a second connection if the first is slow. That is safe only for a plain step
   // outside of loops, whose record is never replaced or deleted later in the run.
   const mayRace = operation.method === "step" && !operation.turn;
+  const hasRivals = (): boolean => run.calls.hasOthers(operation) || run.races.isOpen;
+  // If the lease is lost during the save, the other calls fail first, although one of them may have an earlier outcome.
+  const hadRivals = hasRivals();
   let at: number | undefined;
   try {
     // A check of the open waits that is in flight could register a wait again after this save has deleted it.
@@ -321,7 +324,6 @@ async function write(
   if (isProgress) job.hasEnqueued = false;
   if (forget) values.forget({ steps: forget.steps, waits: [...forget.waits, ...abandon] });
   values.set(name, { state: "saved", json });
-  if (name === operation.name && (run.calls.hasOthers(operation) || run.races.isOpen))
-    await run.order.pass(operation, at);
+  if (name === operation.name && (hadRivals || hasRivals())) await run.order.pass(operation, at);
   return json;
 }
