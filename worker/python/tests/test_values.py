@@ -235,6 +235,7 @@ def test_value_arrives_with_the_same_type_and_set_fields(annotation, value, stri
         (float, 2**62 + 1, "int would arrive as float"),
         (set[float], {2**62 + 1}, "int would arrive as float|set would arrive with another"),
         (bytes, "abcd", "str would arrive as bytes"),
+        (Tree, Tree(data=b"\x89PNG"), "for binary data, configure the model with ser_json_bytes"),
         (Any, {math.nan: 1}, "JSON cannot represent nan"),
         (list[float], [Decimal("0.12345678901234567890123")], "value.0: .* Decimal would arrive as float"),
         (Row, Row(1.5), "value.id: Input should be a valid integer"),

@@ -22,6 +22,8 @@ from .positions import Position
 from .randomised import randomised_parts
 
 CONFIG = pydantic.ConfigDict(ser_json_bytes="base64", val_json_bytes="base64")
+#: A model keeps its own configuration, in which bytes are UTF-8 text by default.
+_BINARY_ADVICE = '; for binary data, configure the model with ser_json_bytes="base64" and val_json_bytes="base64"'
 #: The maximum number of invalid fields that one error message names.
 _ERRORS_SHOWN_MAX = 5
 #: The texts that pydantic writes in place of NaN, infinity, secrets and the lone surrogates of keys.
@@ -182,7 +184,8 @@ class Codec:
 
     def _invalid(self, error: ValueError) -> TypeError:
         if not isinstance(error, pydantic.ValidationError):
-            return TypeError(f"invalid {self._subject}: {error}")
+            advice = _BINARY_ADVICE if "invalid utf-8 sequence" in str(error) else ""
+            return TypeError(f"invalid {self._subject}: {error}{advice}")
         problems = [at(problem["loc"][1:], _without_input(problem)) for problem in error.errors()[:_ERRORS_SHOWN_MAX]]
         return TypeError(f"invalid {self._subject}: {'; '.join(problems)}")
 
