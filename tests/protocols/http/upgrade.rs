@@ -16,12 +16,12 @@ use crate::namespaces::support::{change, connect, server_with};
 const JOB: &str = r#"{"queue":"a","kind":"k"}"#;
 
 fn api(server: &TestServer) -> Api {
-    Api::new(server.node().http_addr().unwrap())
+    Api::new(server.node().http_addr().expect("an HTTP port"))
 }
 
 fn upgrade(server: &TestServer, base: &str, headers: &str) -> anyhow::Result<Upgraded> {
     let host = if headers.contains("Host:") { "" } else { "Host: localhost\r\n" };
-    Upgraded::open(server.node().http_addr().unwrap(), base, &format!("{host}{headers}"))
+    Upgraded::open(server.node().http_addr().expect("an HTTP port"), base, &format!("{host}{headers}"))
 }
 
 fn bearer(token: &str) -> String {
