@@ -219,6 +219,7 @@ it("a worker", async (t) => {
   const front = await (isOverHttp ? httpRelay : relay)(t, site);
   // Starting a worker takes longer than most scenarios.
   const shared = new ServerScript(t, site, front.url);
+  let scenariosWithoutFrames = 0;
   for (const scenario of SCENARIOS) {
     await t.test(scenario.name, async (t) => {
       const script = scenario.uses("hold") ? await ServerScript.behindProxy(t, site) : shared;
@@ -227,9 +228,12 @@ it("a worker", async (t) => {
       if (isUpgraded) await untilUpgraded(shared.jobs, front);
       const { frames } = front;
       await script.verify(scenario, "typescript").finally(() => script.jobs.purge(script.queue, { all: true }));
-      assert.equal(front.frames > frames, isUpgraded);
+      if (!isUpgraded) assert.equal(front.frames, frames);
+      else if (front.frames === frames) scenariosWithoutFrames++;
     });
   }
+  // A scenario uses HTTP if it begins just after the client has closed a connection because of its age.
+  assert.ok(scenariosWithoutFrames < SCENARIOS.length / 4, `${scenariosWithoutFrames} scenarios used no frame`);
 });
 
 for (const scenario of SCENARIOS.filter(({ uses }) => !uses("hold") && !uses("limit"))) {
