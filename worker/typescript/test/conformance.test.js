@@ -219,21 +219,23 @@ it("a worker", async (t) => {
   const front = await (isOverHttp ? httpRelay : relay)(t, site);
   // Starting a worker takes longer than most scenarios.
   const shared = new ServerScript(t, site, front.url);
-  let scenariosWithoutFrames = 0;
+  let noneOlderThan = Date.now();
   for (const scenario of SCENARIOS) {
     await t.test(scenario.name, async (t) => {
       const script = scenario.uses("hold") ? await ServerScript.behindProxy(t, site) : shared;
       // The proxy for `hold` reads the requests, so it refuses upgrades.
       const isUpgraded = !isOverHttp && script === shared;
+      // The client closes a connection at the age of 30 s, which must not happen just before the scenario's enqueue.
+      if (Date.now() - noneOlderThan > 20_000) {
+        await until(() => front.upgraded.size === 0);
+        noneOlderThan = Date.now();
+      }
       if (isUpgraded) await untilUpgraded(shared.jobs, front);
       const { frames } = front;
       await script.verify(scenario, "typescript").finally(() => script.jobs.purge(script.queue, { all: true }));
-      if (!isUpgraded) assert.equal(front.frames, frames);
-      else if (front.frames === frames) scenariosWithoutFrames++;
+      assert.equal(front.frames > frames, isUpgraded);
     });
   }
-  // A scenario uses HTTP if it begins just after the client has closed a connection because of its age.
-  assert.ok(scenariosWithoutFrames < SCENARIOS.length / 4, `${scenariosWithoutFrames} scenarios used no frame`);
 });
 
 for (const scenario of SCENARIOS.filter(({ uses }) => !uses("hold") && !uses("limit"))) {
