@@ -24,6 +24,7 @@ pub mod catalog;
 pub mod cluster;
 mod damage;
 mod ends;
+pub mod erasure;
 pub mod horizon;
 pub mod output;
 pub mod queue;
@@ -40,6 +41,6 @@ pub mod workflow;
 
 use windlass_protocol::codec;
 pub use windlass_protocol::{
-    access, attempt_log, connection_memory, failure, filter, id, job, limits, namespace, pem, quantity,
-    requests, retry, shown, suggest, text, time, unique, wire,
+    access, attempt_log, connection_memory, failure, filter, hidden, id, job, limits, namespace, pem,
+    quantity, requests, retry, shown, suggest, text, time, unique, wire,
 };

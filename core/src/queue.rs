@@ -66,6 +66,7 @@ pub use running::abilities::Kinds;
 pub use running::lease_batches::LeaseRecords;
 pub use running::suspects::Suspects;
 pub use storage::chunks::ChunkShape;
+pub use storage::cleaning::CleanRecord;
 pub use storage::record::{GroupRecord, LeaseBatch, LeaseRecord, QueueRecord};
 pub use storage::recover::Recovery;
 pub use waiting::purge::PurgeStep;

@@ -4,6 +4,7 @@
 //! A store is an ordered map from bytes to bytes. Changes are made in atomic, durable batches, and only by
 //! the current owner (fencing). The same queue logic runs on every engine; each must pass [`conformance`].
 
+pub mod at_rest;
 #[cfg(any(test, feature = "testing"))]
 pub mod conformance;
 mod ended;
@@ -16,6 +17,8 @@ pub mod scripted;
 pub(crate) mod versioned;
 
 use bytes::Bytes;
+
+use self::at_rest::{ArchiveKey, Encryption, Rewrites};
 pub use windlass_protocol::store::{Epoch, StoreStats};
 pub(crate) use windlass_protocol::store::{disk, token};
 
@@ -325,6 +328,28 @@ pub trait Store: Send + Sync + 'static {
     /// after its lease is durable.
     fn is_shared(&self) -> bool {
         false
+    }
+
+    /// Begins to remove every copy of the values that have been deleted or overwritten so far, and to encrypt
+    /// the others with the newest key. Commits continue meanwhile. Returns the number that
+    /// [`Rewrites::completed`] reaches when that is done. A request does not survive the process.
+    fn start_rewrite(&self) -> u64 {
+        0
+    }
+
+    /// Returns the progress of the rewrites.
+    fn rewrites(&self) -> Rewrites {
+        Rewrites::default()
+    }
+
+    /// Returns the state of the encryption.
+    fn encryption(&self) -> Encryption {
+        Encryption::default()
+    }
+
+    /// Returns the key for archives, if the store is encrypted.
+    fn archive_key(&self) -> Option<Box<dyn ArchiveKey>> {
+        None
     }
 
     /// Notifies the store that the process is shutting down, so that it waits only briefly for an unreachable

@@ -13,11 +13,13 @@
 //! - `read` finds and reads messages through the `cache`, and `retention` finds what is to be deleted.
 //! - `position` tracks how far consumers and subscriptions have read, and `readers` what is not stored.
 //! - `feed` decides how many messages a subscribed queue gets, and `unsent` holds the page of a client.
+//! - `erase` replaces messages by blanks.
 //! - `keys` has the layout of the records, and `views` describes a stream and its readers to clients.
 
 mod append;
 mod bound;
 mod cache;
+mod erase;
 mod feed;
 pub mod keys;
 mod logs;
@@ -34,6 +36,7 @@ use bincode::{Decode, Encode};
 pub(crate) use append::Beside;
 pub use append::{Appends, keyed_request_id, request_id};
 pub use cache::ChunkCache;
+pub use erase::{Erased, erase};
 pub use feed::{FeedRoom, StallReason};
 pub use logs::{Appended, Logs};
 pub use position::{Position, Reader};

@@ -16,6 +16,7 @@
 
 mod ancestors;
 mod census;
+pub mod erasure;
 mod failure;
 mod family;
 mod graph;
@@ -32,7 +33,7 @@ mod view;
 pub use ancestors::{Ancestor, check_child};
 pub use census::{Census, Stall};
 pub use members::MemberPage;
-pub use record::{JobTargets, Workflow};
+pub use record::{DELETED_ERROR, JobTargets, Workflow};
 pub use round::{
     Bookmarks, Chore, NodeJob, RoundInput, RoundPlan, WorkflowCommand, WorkflowStart, plan_round,
 };

@@ -3,6 +3,7 @@
 pub(crate) mod backup;
 pub(crate) mod bulk;
 pub(crate) mod cluster;
+pub(crate) mod erasures;
 pub(crate) mod events;
 pub(crate) mod http_workers;
 pub(crate) mod insights;

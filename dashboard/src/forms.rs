@@ -3,6 +3,7 @@
 pub(crate) mod action;
 pub(crate) mod bulk;
 pub(crate) mod enqueue;
+pub(crate) mod erasures;
 pub(crate) mod job_copy;
 pub(crate) mod job_edit;
 pub(crate) mod once;

@@ -7,6 +7,7 @@ use actix_web::cookie::{Cookie, SameSite, time::Duration};
 use actix_web::http::header;
 use askama::Template;
 
+use windlass_protocol::access::Role;
 use windlass_protocol::access::{Need, Operation, Principal};
 use windlass_protocol::namespace::NamespaceName;
 use windlass_protocol::time::Timestamp;
@@ -74,6 +75,10 @@ pub(crate) struct PageLayout {
     pub(crate) badge: Option<String>,
     /// Whether to hide all controls that make changes, because the node or the user's role is read-only.
     pub(crate) read_only: bool,
+    /// Whether the visitor has the role `support`.
+    pub(crate) hides_data: bool,
+    /// Whether the server accepts changes at all.
+    pub(crate) takes_changes: bool,
     pub(crate) may_enqueue: bool,
     /// The operations that the visitor may perform.
     pub(crate) allowed: BTreeSet<Operation>,
@@ -156,6 +161,8 @@ impl PageLayout {
             version: options.version.clone(),
             badge: options.badge.clone(),
             read_only: options.read_only || !may(Need::Steer),
+            hides_data: caller.is_some_and(|caller| caller.grant.role == Role::Support),
+            takes_changes: !options.read_only,
             allowed: Operation::ALL.iter().copied().filter(is_allowed).collect(),
             now: dashboard.now(),
             may_enqueue: !options.read_only && may(Need::Enqueue),

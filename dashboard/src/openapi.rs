@@ -182,6 +182,7 @@ fn in_path(name: &str) -> Value {
         "worker" => (json!({ "type": "string", "format": "uuid" }), "the worker's id"),
         "failure" => (json!({ "type": "string", "pattern": "^[0-9a-f]{16}$" }), "the id of the failure"),
         "bulk" => (json!({ "type": "integer", "minimum": 1 }), "the id of the bulk operation"),
+        "erasure" => (json!({ "type": "integer", "minimum": 1 }), "the id of the erasure"),
         "offset" => (json!({ "type": "integer", "minimum": 0 }), "the position of the first job, from 0"),
         "queue" => (queue_name(), "the queue's name; write / as %2F"),
         "workflow" => (json!({ "type": "string", "minLength": 1 }), "the workflow's name or id"),

@@ -27,6 +27,7 @@ pub(crate) mod workflows;
 use actix_web::http::{StatusCode, header};
 use actix_web::{FromRequest, Handler, HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
+use windlass_protocol::access::Role;
 use windlass_protocol::access::{Need, Operation};
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::requests::{FailureId, ops};
@@ -269,6 +270,11 @@ fn with_links(dashboard: &Dashboard, prefix: &str, mut html: String) -> String {
     {
         html =
             base_path::retain_links(&html, |url| routes::need_of(url).is_none_or(|need| role.allows(need)));
+    }
+    if dashboard.caller.as_ref().is_some_and(|it| it.grant.role == Role::Support) {
+        // These pages consist of filters and messages.
+        html =
+            base_path::retain_links(&html, |url| !url.starts_with("/bulk") && !url.starts_with("/streams/"));
     }
     base_path::with_prefix(prefix, base_path::with_links(&dashboard.inner.base, html))
 }

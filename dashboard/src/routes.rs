@@ -3,17 +3,19 @@
 
 mod memory;
 mod registration;
+mod route;
 
 pub(crate) use memory::RequestMemory;
 pub(crate) use registration::{need_of, register, unknown};
+pub use route::{Gate, Route, RouteMethod};
 use windlass_protocol::access::{Need, Operation};
 use windlass_protocol::requests::body::{JobBody, ScheduleBody, TriggerBody, UpdateBody};
 use windlass_protocol::requests::{
     AccessTokenView, Alert, AuditPage, BindingView, BulkSpec, BulkView, ClusterView, ConnectionView,
-    CreatedAccessToken, ExchangeView, FailureList, FiringList, GroupsView, JobPage, JobSummary, JobView,
-    LengthLimits, LengthView, NamespaceChange, NamespaceView, OutboxView, Overview, Published, QueueDefaults,
-    QueueDefaultsChange, QueueEvents, QueueLimits, QueueLimitsView, QueueStatus, RetentionChange,
-    RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
+    CreatedAccessToken, Erasure, ExchangeView, FailureList, FiringList, GroupsView, JobPage, JobSummary,
+    JobView, LengthLimits, LengthView, NamespaceChange, NamespaceView, OutboxView, Overview, Published,
+    QueueDefaults, QueueDefaultsChange, QueueEvents, QueueLimits, QueueLimitsView, QueueStatus,
+    RetentionChange, RetentionView, SeriesView, SettingsChange, SettingsView, SizedQueue, Usage, WorkerView,
 };
 use windlass_protocol::requests::{
     BatchAdded, NodeResults, PublishedMany, SignalSent, StepPage, StepView, StreamChange, StreamConsumer,
@@ -26,73 +28,8 @@ use crate::api::tokens::NewAccessToken;
 use crate::api::{
     insights, messages, queues, reports, settings, steps, streams, test_clock, wait_many, workflows,
 };
-use crate::openapi::{
-    NewJobs, NewMessage, NewMessages, NewWorkflow, OperationDoc, Schedule, SignalValue, doc, query,
-};
+use crate::openapi::{NewJobs, NewMessage, NewMessages, NewWorkflow, Schedule, SignalValue, doc, query};
 use crate::{api, assets, forms, handler, live, openapi, pages, sign_in};
-
-/// HTTP method of a route.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum RouteMethod {
-    /// Reads a resource. The route also answers HEAD.
-    Get,
-    /// Makes a change.
-    Post,
-    /// Creates or replaces a resource.
-    Put,
-    /// Deletes a resource.
-    Delete,
-    /// Changes some members of a resource.
-    Patch,
-}
-
-impl RouteMethod {
-    /// The method's name.
-    pub fn name(self) -> &'static str {
-        match self {
-            RouteMethod::Get => "GET",
-            RouteMethod::Post => "POST",
-            RouteMethod::Put => "PUT",
-            RouteMethod::Delete => "DELETE",
-            RouteMethod::Patch => "PATCH",
-        }
-    }
-
-    /// The methods for the `Allow` header.
-    fn names(self) -> &'static [&'static str] {
-        match self {
-            RouteMethod::Get => &["GET", "HEAD"],
-            RouteMethod::Post => &["POST"],
-            RouteMethod::Put => &["PUT"],
-            RouteMethod::Delete => &["DELETE"],
-            RouteMethod::Patch => &["PATCH"],
-        }
-    }
-}
-
-/// One route.
-pub struct Route {
-    /// The HTTP method.
-    pub verb: RouteMethod,
-    /// The right that a caller needs.
-    pub gate: Gate,
-    /// The path, with `{name}` for a variable segment.
-    pub path: &'static str,
-    /// The route's entry in the API reference. `None` for pages, files and the routes of RabbitMQ.
-    pub(crate) doc: Option<OperationDoc>,
-    /// The operation, if a caller's further grant may allow it although its role does not.
-    pub(crate) operation: Option<Operation>,
-    to: fn() -> actix_web::Route,
-}
-
-/// The authorisation that a route needs, checked before the request is read.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Gate {
-    /// No authorisation is needed. This is for health checks, static files and signing in.
-    Open,
-    /// An access token with this right.
-    Needs(Need),
-}
 
 macro_rules! gate {
     (Open) => {
@@ -101,20 +38,6 @@ macro_rules! gate {
     ($need:ident) => {
         Gate::Needs(Need::$need)
     };
-}
-
-impl Route {
-    const fn new(verb: RouteMethod, gate: Gate, path: &'static str, to: fn() -> actix_web::Route) -> Route {
-        Route { verb, gate, path, doc: None, operation: None, to }
-    }
-
-    const fn of(self, operation: Operation) -> Route {
-        Route { operation: Some(operation), ..self }
-    }
-
-    const fn doc(self, doc: OperationDoc) -> Route {
-        Route { doc: Some(doc), ..self }
-    }
 }
 
 /// Defines a route with a handler of its own.
@@ -339,6 +262,14 @@ pub const ROUTES: &[Route] = &[
             .returns::<SignalSent>().errors(&[404, 409])),
     route!(Post Enqueue "/api/v1/workflows/{workflow}/nodes/{node}/close" => workflows::close,
         doc("workflows", "route.batch_close").returns::<Count>().errors(&[404, 409, 422])),
+    call!(Post "/api/v1/erasures/count" => CountErasure,
+        doc("bulk", "route.erasure_count").body::<api::erasures::Selection>()),
+    route!(Post Steer "/api/v1/erasures" => api::erasures::start,
+        doc("bulk", "route.erasure_start").body::<api::erasures::Selection>().returns::<Erasure>()
+            .status(&[202])),
+    request!(Get "/api/v1/erasures" => ListErasures, doc("bulk", "route.erasures").returns_list::<Erasure>()),
+    route!(Get Review "/api/v1/erasures/{erasure}" => api::erasures::get,
+        doc("bulk", "route.erasure").returns::<Erasure>().errors(&[404])),
     route!(Post Steer "/api/v1/bulk" => api::bulk::start,
         doc("bulk", "route.bulk_start").body::<BulkSpec>().returns::<BulkView>().status(&[202])),
     request!(Get "/api/v1/bulk" => ListBulks,
@@ -425,6 +356,8 @@ pub const ROUTES: &[Route] = &[
     call!(Post "/api/v1/alerts/test" => TestAlerts, doc("overview", "route.alert_test").errors(&[409])),
     call!(Post "/api/v1/clock/accept" => AcceptClock,
         doc("overview", "route.clock_accept").optional_body::<ops::AcceptClock>()),
+    call!(Get "/api/v1/store" => GetStore, doc("overview", "route.store")),
+    call!(Post "/api/v1/store/rewrite" => RewriteStore, doc("overview", "route.store_rewrite")),
     call!(Put "/api/v1/queues/{queue}/alerts" => SetQueueAlerts,
         doc("queues", "route.queue_alerts").optional_body::<ops::SetQueueAlerts>().errors(&[409])),
     call!(Post CompareDeclarations "/api/v1/queues/{queue}/declarations" => DeclareQueue,
@@ -543,6 +476,8 @@ pub const ROUTES: &[Route] = &[
     page!(Get Enqueue "/enqueue" => forms::enqueue::show),
     page!(Post Enqueue "/enqueue" => forms::enqueue::submit),
     page!(Post Steer "/do" => forms::action::submit),
+    page!(Get Review "/erasures" => forms::erasures::show),
+    page!(Post Steer "/erasures" => forms::erasures::submit),
     page!(Get Review "/audit" => pages::audit::show),
     page!(Get Open "/login" => sign_in::login::show),
     page!(Post Open "/login" => sign_in::login::submit),

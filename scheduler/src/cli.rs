@@ -9,6 +9,7 @@ mod check;
 mod dev;
 mod doctor;
 mod import;
+mod keys;
 mod namespace;
 mod outbox;
 mod schedule;
@@ -26,7 +27,8 @@ pub use windlass_cli::job::payloads_of_rows;
 use windlass_cli::messaging::{self, exchange, message, stream};
 use windlass_cli::output::{self, Output};
 use windlass_cli::{
-    bulk, connect, deletion, error, failure, job, process, queue, runner, shell, top, value, worker, workflow,
+    bulk, connect, deletion, erasure, error, failure, job, process, queue, runner, shell, top, value, worker,
+    workflow,
 };
 use windlass_core::namespace::NamespaceName;
 use windlass_core::shown::shown;
@@ -85,6 +87,9 @@ enum CliCommand {
     Failure(failure::FailureArgs),
     /// Retry, cancel or delete all jobs that match a filter, and list or stop these operations
     Bulk(bulk::BulkArgs),
+    /// Erase the data of a person from the API, the store and the backup, and show when the last copy goes
+    #[command(visible_alias = "erasures")]
+    Erasure(erasure::ErasureArgs),
     /// List, pause, resume and delete queues, and manage their limits, groups, retention and events
     #[command(visible_alias = "queues")]
     Queue(queue::QueueArgs),
@@ -135,7 +140,7 @@ enum CliCommand {
     Bench(windlass_bench::BenchArgs),
     /// Copy the store of a running server into a new data directory, and verify the copy
     Backup(backup::BackupArgs),
-    /// Migrate or check a PostgreSQL store, or copy one store to another
+    /// Check, copy, repair or rewrite a store, or make an encryption key
     Store(store::StoreArgs),
     /// Check the data directory of a stopped server for damage
     Doctor(doctor::DoctorArgs),
@@ -261,6 +266,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Alert(args) => alert::run(args, out),
         CliCommand::Annotation(args) => annotation::run(args, out),
         CliCommand::Clock(args) => clock::run(args, out),
+        CliCommand::Erasure(args) => erasure::run(args, out),
         CliCommand::Bulk(args) => bulk::run(args, out),
         CliCommand::Queue(args) => queue::run(args, out),
         CliCommand::Message(args) => message::run(args, out),

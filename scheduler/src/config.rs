@@ -34,6 +34,7 @@ use windlass_core::id::NodeName;
 use self::outbox::OutboxConfig;
 use crate::node::NodeMemory;
 use crate::store::DatabaseUrl;
+use crate::store::Keys;
 use crate::store::backup::ContinuousConfig;
 use windlass_broker::access::AdminToken;
 use windlass_broker::alerts::AlertSettings;
@@ -144,6 +145,10 @@ pub struct Config {
     pub(crate) alerts: AlertSettings,
     alert_url_file: Option<PathBuf>,
     pub(crate) backup: ContinuousConfig,
+    encryption_keys_file: Option<PathBuf>,
+    pub(crate) keys: Keys,
+    /// `None` follows the encryption.
+    private_logs: Option<bool>,
     pub(crate) trace_url: Option<String>,
     pub(crate) celery_failures: bool,
     pub(crate) reserve_management: bool,
@@ -198,6 +203,9 @@ impl Default for Config {
             alerts: AlertSettings::default(),
             alert_url_file: None,
             backup: ContinuousConfig::default(),
+            encryption_keys_file: None,
+            keys: Keys::default(),
+            private_logs: None,
             trace_url: None,
             celery_failures: true,
             reserve_management: false,
@@ -217,6 +225,11 @@ impl Config {
     /// Returns the paths of the certificate and its key, if TLS is enabled.
     pub(crate) fn tls_files(&self) -> Option<TlsFiles> {
         Some(TlsFiles { cert: self.tls_cert.clone()?, key: self.tls_key.clone()? })
+    }
+
+    /// Whether logs, alerts and the audit log leave out the data of jobs.
+    pub(crate) fn has_private_logs(&self) -> bool {
+        self.private_logs.unwrap_or(self.encryption_keys_file.is_some())
     }
 
     /// Checks the ranges of values, and the rules that involve several settings.

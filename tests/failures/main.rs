@@ -6,6 +6,8 @@
 mod backup;
 mod cluster;
 mod crashes;
+mod encryption;
+mod erasure;
 mod histories;
 mod machine;
 mod outbox;

@@ -19,6 +19,7 @@ pub mod limited;
 pub mod load;
 pub mod namespace;
 pub mod patroni;
+pub mod person;
 pub mod postgres;
 pub mod probe;
 pub mod process;

@@ -32,7 +32,7 @@ fn every_finished_job_is_listed_once_and_keeps_its_result_for_a_day() {
     assert_eq!(results, [4, 3, 2, 1, 0]);
     api.advance(2_000);
     api.until("/queues/default/retention", |view| view["jobs"] == 0);
-    assert_eq!(api.jobs("default", "succeeded").len(), 2, "the last jobs are still in memory");
+    assert_eq!(api.jobs("default", "succeeded").len(), 0, "the jobs have left the memory too");
 }
 
 #[test]

@@ -5,6 +5,7 @@
 mod amqp;
 mod cancel;
 mod faktory;
+mod hidden_data;
 mod http;
 mod isolation;
 mod management;

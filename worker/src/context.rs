@@ -207,6 +207,11 @@ impl JobCtx {
         self.headers().iter().find(|(key, _)| key == name).map(|(_, value)| value.as_str())
     }
 
+    /// Returns the job's [subject](crate::Job::subject).
+    pub fn subject(&self) -> Option<&str> {
+        self.header(windlass_protocol::job::header::SUBJECT).filter(|subject| !subject.is_empty())
+    }
+
     /// Returns the time at which this attempt times out, or `None` if the job has no
     /// [timeout](crate::Job::timeout). It moves while a step waits for an unavailable server.
     ///

@@ -232,7 +232,7 @@ pub(crate) async fn execute(registry: Arc<HandlerRegistry>, mut slot: WorkerSlot
 
 /// Runs the handler until it returns, times out, or exceeds the grace period of a stop request.
 async fn run(registry: &HandlerRegistry, service: &JobService, job: &JobCtx) -> HandlerEnd {
-    let called = AssertUnwindSafe(crate::room::watch(Some(job.id()), async {
+    let called = AssertUnwindSafe(crate::room::watch(Some(job.clone()), async {
         job.prepare_replay().await;
         service.call_once(job.clone()).await
     }));

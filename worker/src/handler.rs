@@ -352,7 +352,7 @@ impl JobService {
                 let _thread = crate::stop::ThreadGuard::new(job.clone());
                 job.running().stop.request_grace();
                 if start.claim_after_wait() {
-                    crate::room::watch_blocking(Some(job.id()), || handler.run(&job))
+                    crate::room::watch_blocking(Some(job.clone()), || handler.run(&job))
                 } else {
                     not_started()
                 }

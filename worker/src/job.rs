@@ -143,6 +143,18 @@ impl Job {
         self
     }
 
+    /// Names the person whom the job's data is about, so that [`Client::erase`](crate::Client::erase) finds
+    /// it. Use an opaque id, because support staff see it. By default, a job that a handler enqueues has the
+    /// subject of the handler's job; an empty subject prevents that.
+    pub fn subject(mut self, subject: impl Into<String>) -> Job {
+        self.spec.set_subject(subject.into());
+        self
+    }
+
+    pub(crate) fn inherit_subject(&mut self, subject: Option<&str>) {
+        self.spec.inherit_subject(subject);
+    }
+
     /// Restricts the job to workers that have all of these [labels](crate::WorkerBuilder::label). By default
     /// no labels are required.
     pub fn needs<L: AsRef<str>>(mut self, labels: impl IntoIterator<Item = L>) -> Job {

@@ -307,11 +307,12 @@ pub use windlass_protocol::id::{JobId, QueueName, WorkerId, WorkflowId};
 pub use windlass_protocol::job::{JobState, Payload};
 pub use windlass_protocol::output::{JobProgress, JsonText, OutputContent, OutputEvent};
 pub use windlass_protocol::requests::{
-    ApiError, DiskSpace, Enqueued, ErrorCode, ErrorEffect, ErrorMeaning, ErrorReason, FiringLine, FiringList,
-    FiringOutcome, GroupLimits, GroupsView, JobPage, JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits,
-    LengthView, Overview, Published, QueueFull, QueueLimits, QueueLimitsView, QueueView, Request, Response,
-    Retention, RetentionChange, RetentionSettings, RetentionView, RetryAdvice, ScheduleView, SettingSource,
-    SettingsChange, SettingsView, SkipReason, SourcedSetting, StartRate, Usage, WorkerView, ops,
+    ApiError, DiskSpace, Enqueued, Erasure, ErasureCounts, ErasureState, ErrorCode, ErrorEffect,
+    ErrorMeaning, ErrorReason, FiringLine, FiringList, FiringOutcome, GroupLimits, GroupsView, JobPage,
+    JobQuery, JobUpdate, JobView, LengthLimit, LengthLimits, LengthView, Overview, Published, QueueFull,
+    QueueLimits, QueueLimitsView, QueueView, Request, Response, Retention, RetentionChange,
+    RetentionSettings, RetentionView, RetryAdvice, ScheduleView, SettingSource, SettingsChange, SettingsView,
+    SkipReason, SourcedSetting, StartRate, Usage, WorkerView, ops,
 };
 pub use windlass_protocol::requests::{
     BatchCounts, Edge, EdgeKind, PublishedMany, SignalSent, StepKind, StepState, StepView, StreamChange,

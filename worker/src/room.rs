@@ -9,7 +9,6 @@ use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use windlass_protocol::id::JobId;
 use windlass_protocol::job::JobSpec;
 use windlass_protocol::requests::{EnqueueOutcome, ErrorCode};
 
@@ -24,18 +23,18 @@ const DELAY_MAX: Duration = Duration::from_secs(600);
 
 tokio::task_local! {
     /// Whether the running handler has enqueued or published something since its last saved step.
-    /// The id is that of its job, unless it runs many.
-    static HANDLER: (Cell<bool>, Option<JobId>);
+    /// It also has the handler's job, unless it runs many.
+    static HANDLER: (Cell<bool>, Option<JobCtx>);
 }
 
 /// Notes the enqueues of a handler's future.
-pub(crate) fn watch<F: Future>(id: Option<JobId>, handler: F) -> impl Future<Output = F::Output> {
-    HANDLER.scope((Cell::new(false), id), handler)
+pub(crate) fn watch<F: Future>(job: Option<JobCtx>, handler: F) -> impl Future<Output = F::Output> {
+    HANDLER.scope((Cell::new(false), job), handler)
 }
 
 /// Notes the enqueues of a blocking handler.
-pub(crate) fn watch_blocking<R>(id: Option<JobId>, handler: impl FnOnce() -> R) -> R {
-    HANDLER.sync_scope((Cell::new(false), id), handler)
+pub(crate) fn watch_blocking<R>(job: Option<JobCtx>, handler: impl FnOnce() -> R) -> R {
+    HANDLER.sync_scope((Cell::new(false), job), handler)
 }
 
 /// Returns whether the caller runs in the handler's own task or thread.
@@ -43,9 +42,9 @@ pub(crate) fn is_in_handler() -> bool {
     HANDLER.try_with(|_| ()).is_ok()
 }
 
-/// Returns the id of the job in whose task or thread the caller runs.
-pub(crate) fn current_job() -> Option<JobId> {
-    HANDLER.try_with(|(_, id)| *id).ok().flatten()
+/// Returns the job in whose task or thread the caller runs.
+pub(crate) fn current_job() -> Option<JobCtx> {
+    HANDLER.try_with(|(_, job)| job.clone()).ok().flatten()
 }
 
 /// The client of a job, and what it has done in any task or thread.

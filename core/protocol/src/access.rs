@@ -12,6 +12,7 @@
 //! | producer | enqueue jobs, look at one job, wait for it, cancel it before it starts |
 //! | [web](TokenRole::Web) | the same as producers; list, cancel and retry single jobs and workflows |
 //! | worker | the same as producers; fetch jobs and report their results |
+//! | support | read names, states and times, but [no data](crate::hidden); cancel and retry single jobs |
 //! | viewer | read everything, change nothing |
 //! | operator | the same as producers and viewers; manage queues, jobs and schedules; read the audit log |
 //! | admin | everything, including access tokens |
@@ -63,22 +64,33 @@ named_enum! {
         Operator = "operator",
         /// Unlimited rights.
         Admin = "admin",
+        /// A person who helps with single jobs, and must not see their data.
+        Support = "support",
     }
 }
 
 impl Role {
-    /// Returns whether the role includes a right. This match is the complete table of rights.
+    /// Returns whether the role includes a right. `Support` also needs [`Flag::Support`].
     pub fn allows(self, need: Need) -> bool {
         match need {
             Need::Known => true,
             Need::Look => true,
-            Need::Read => matches!(self, Role::Viewer | Role::Operator | Role::Admin),
+            Need::Read => matches!(self, Role::Support | Role::Viewer | Role::Operator | Role::Admin),
             Need::Enqueue => matches!(self, Role::Producer | Role::Worker | Role::Operator | Role::Admin),
             Need::Work => matches!(self, Role::Worker | Role::Admin),
             Need::Steer | Need::Review => matches!(self, Role::Operator | Role::Admin),
             Need::Manage => matches!(self, Role::Admin),
-            Need::Replay => self != Role::Producer,
+            Need::Replay => !matches!(self, Role::Producer | Role::Support),
             Need::Consume => matches!(self, Role::Worker | Role::Operator | Role::Admin),
+        }
+    }
+
+    /// Returns whether the role may use an operation. Support is refused any that is not listed for it, so
+    /// that a new one cannot reveal data.
+    pub fn may(self, operation: Operation) -> bool {
+        match self {
+            Role::Support => operation.has(Flag::Support) || operation.need() == Need::Known,
+            _ => self.allows(operation.need()),
         }
     }
 }
@@ -251,7 +263,7 @@ impl Grant {
 /// # Errors
 /// [`AccessDenied`], whose message can be shown to the caller.
 pub fn allows(grant: &Grant, operation: Operation, queue: Option<&QueueName>) -> Result<(), AccessDenied> {
-    if !grant.role.allows(operation.need()) {
+    if !grant.role.may(operation) {
         return Err(AccessDenied::Role { role: grant.role, operation });
     }
     match queue {
@@ -409,11 +421,11 @@ mod tests {
     }
 
     /// The expected rights, written independently of `Role::allows`. Each letter is the initial of a role
-    /// that has the right: producer, worker, viewer, operator, admin.
+    /// that has the right: producer, worker, viewer, operator, admin, support.
     const EXPECTED: [(Need, &str); 8] = [
-        (Need::Known, "pwvoa"),
-        (Need::Look, "pwvoa"),
-        (Need::Read, "voa"),
+        (Need::Known, "pwvoas"),
+        (Need::Look, "pwvoas"),
+        (Need::Read, "voas"),
         (Need::Enqueue, "pwoa"),
         (Need::Work, "wa"),
         (Need::Steer, "oa"),

@@ -198,6 +198,41 @@ impl Filter {
         self.terms.iter().any(|term| matches!(term.test, Test::State(_)) && !term.negated)
     }
 
+    /// Whether a term tests a payload, an error or a header for which `is_public` is false. The number of
+    /// matches would reveal them.
+    pub fn tests_data(&self, is_public: impl Fn(&str) -> bool) -> bool {
+        self.terms.iter().any(|term| match &term.test {
+            Test::Text(TextField::Error, _) | Test::Args(..) | Test::Anywhere(_) => true,
+            Test::Header(name, _) => !is_public(name),
+            Test::State(_)
+            | Test::Text(..)
+            | Test::Number(..)
+            | Test::Age(..)
+            | Test::AsOf(_)
+            | Test::Moment(..) => false,
+        })
+    }
+
+    /// Whether a term asks for something, so that the filter does not match every job, or all but a few.
+    pub fn is_selective(&self) -> bool {
+        let has_text = |pattern: &Pattern| pattern.pieces.iter().any(|piece| !piece.is_empty());
+        self.terms.iter().filter(|term| !term.negated).any(|term| match &term.test {
+            Test::State(states) => JobState::ALL.iter().any(|state| !states.contains(state)),
+            Test::Text(_, patterns) | Test::Header(_, patterns) | Test::Args(_, _, patterns) => {
+                patterns.iter().all(has_text)
+            }
+            Test::Anywhere(pattern) => has_text(pattern),
+            Test::Number(..) | Test::Age(..) | Test::Moment(..) => true,
+            Test::AsOf(_) => false,
+        })
+    }
+
+    /// Whether the filter tests nothing but the subject.
+    pub fn tests_only_subject(&self) -> bool {
+        let is_subject = |name: &str| name == crate::job::header::SUBJECT;
+        self.terms.iter().all(|term| matches!(&term.test, Test::Header(name, _) if is_subject(name)))
+    }
+
     /// Whether the filter tests only states and queues, so that the queues' counts say how many jobs match.
     pub fn tests_only_states_and_queues(&self) -> bool {
         self.terms.iter().all(|term| matches!(term.test, Test::State(_) | Test::Text(TextField::Queue, _)))

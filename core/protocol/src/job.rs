@@ -15,6 +15,7 @@ mod record;
 mod redelivery;
 mod returns;
 mod state;
+mod subject;
 pub mod unique;
 
 use bincode::de::Decoder;

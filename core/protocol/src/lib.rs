@@ -13,6 +13,7 @@ pub mod codec;
 pub mod connection_memory;
 pub mod failure;
 pub mod filter;
+pub mod hidden;
 pub mod id;
 pub mod job;
 mod json;

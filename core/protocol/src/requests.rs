@@ -34,6 +34,7 @@ pub use http_workers::{
 };
 pub use jobs::bulk::{BulkAct, BulkSpec, BulkState, BulkView};
 pub use jobs::copy::{JobChanges, JobCopyRequest};
+pub use jobs::erasure::{Erasure, ErasureCounts, ErasureState};
 pub use jobs::outcome::{Comparison, EnqueueOutcome};
 pub use jobs::show::{preview, show, suspended_at};
 pub use jobs::steps::{Forgotten, SignalSent, StepKind, StepPage, StepState, StepView};

@@ -89,13 +89,14 @@ impl Facts {
     }
 
     fn dead_jobs(&self) -> impl Iterator<Item = CauseAlert> {
-        self.deaths.iter().flat_map(|(queue, deaths)| deaths.alerts(queue, self.now))
+        self.deaths.iter().flat_map(|(queue, deaths)| deaths.alerts(queue, self.now, self.hides_data))
     }
 
     fn failed_runs(&self) -> impl Iterator<Item = CauseAlert> {
         self.schedules.iter().filter(|(_, schedule)| !schedule.is_paused).filter_map(|(name, schedule)| {
             let error = schedule.outcome.as_ref()?.as_ref().err()?;
-            let text = format!("the last run of schedule {name} has failed: {error}");
+            let shown = if self.hides_data { crate::hidden::HIDDEN } else { error };
+            let text = format!("the last run of schedule {name} has failed: {shown}");
             let alert = KeyedAlert::new(AlertCode::Schedule, name, text);
             Some(CauseAlert { alert, cause: Cause::new("", error).id(), jobs: 1 })
         })

@@ -76,13 +76,14 @@ impl Deaths {
     }
 
     /// Returns an alert for each recent cause. Those of one kind follow each other, most important first.
-    pub(super) fn alerts(&self, queue: &QueueName, now: Timestamp) -> Vec<CauseAlert> {
+    pub(super) fn alerts(&self, queue: &QueueName, now: Timestamp, hides_data: bool) -> Vec<CauseAlert> {
         let mut alerts = Vec::new();
         for (kind, errors) in &self.recent {
             let mut errors = Vec::from_iter(errors.iter().filter(|(_, seen)| is_recent(seen.last_at, now)));
             errors.sort_by_key(|(_, seen)| std::cmp::Reverse(seen.weight(now)));
             alerts.extend(errors.into_iter().map(|(error, seen)| {
                 let cause = Cause { kind: kind.clone(), error: error.clone() }.id();
+                let error = if hides_data { cause.as_error() } else { error.clone() };
                 let text = match (self.count_of(kind), self.count) {
                     (Some(count), _) => {
                         format!(

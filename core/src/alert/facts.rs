@@ -15,6 +15,8 @@ use crate::workflow::Stall;
 pub struct Facts {
     /// The namespace.
     pub namespace: NamespaceName,
+    /// Whether the alerts must leave out the errors of jobs.
+    pub hides_data: bool,
     /// When the facts were gathered.
     pub now: Timestamp,
     /// Whether a queue or the store has not responded, so that facts may be missing.

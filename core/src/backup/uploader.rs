@@ -218,6 +218,11 @@ impl Uploader {
         }
     }
 
+    /// Returns the period that stays restorable, in milliseconds.
+    pub fn keep_ms(&self) -> u64 {
+        self.settings.keep_ms
+    }
+
     /// Returns the state of one store's backup.
     pub fn status(&self, store: StoreId) -> BackupStatus {
         let (now, state) = (self.host.now(), self.state());

@@ -8,6 +8,7 @@ use super::ended::finished::state_of;
 use super::machine::{EffectsBuilder, Queue};
 use super::waiting::window::WaitingJob;
 use crate::id::{JobId, RequestId};
+use crate::job::HEADER_SCHEDULE;
 use crate::job::{Job, JobState};
 use crate::store::keys::{End, JobPosition};
 use crate::time::Now;
@@ -130,6 +131,8 @@ impl Queue {
     pub(super) fn delete_removed(&mut self, taken: &RemovedJob, fx: &mut EffectsBuilder) {
         let id = taken.job.id;
         self.return_key(&taken.job, fx);
+        self.ended.forget_result(&id);
+        report_deleted_run(&taken.job, fx);
         match taken.place {
             Some(place) => self.erase(place, &taken.job, End::Deleted, fx),
             None => {
@@ -192,6 +195,7 @@ impl Queue {
             self.split_batch(fx);
             if let Some(RemovedJob { place: Some(place), job }) = self.take_dead(stored) {
                 self.erase(place, &job, End::Deleted, fx);
+                report_deleted_run(&job, fx);
                 count += 1;
             }
         }
@@ -323,6 +327,12 @@ impl Queue {
         }
         key.into_iter().for_each(|key| self.take_key(key, job.id, fx));
         job
+    }
+}
+
+fn report_deleted_run(job: &Job, fx: &mut EffectsBuilder) {
+    if job.meta().header(HEADER_SCHEDULE).is_some() {
+        fx.now(QueueOutput::RunDeleted(job.id));
     }
 }
 

@@ -389,6 +389,13 @@ pub enum Command {
         /// The declarations.
         declarations: Box<super::Declarations>,
     },
+    /// Stores records from which an erasure has removed the data of deleted jobs.
+    Clean {
+        /// The request to answer.
+        reply: RequestId,
+        /// The records.
+        records: Vec<super::CleanRecord>,
+    },
 }
 
 /// How [`Command::End`] differs from an ordinary cancellation.
@@ -442,6 +449,7 @@ impl Command {
             | Command::Purge { reply, .. }
             | Command::ChangeSettings { reply, .. }
             | Command::Declare { reply, .. }
+            | Command::Clean { reply, .. }
             | Command::ChangeGroupLimits { reply, .. }
             | Command::SetKindLimits { reply, .. } => Some(*reply),
             Command::Fetch { .. }

@@ -518,6 +518,7 @@ impl<S: Shell> Driver<S> {
             QueueOutput::Load(from) => self.outputs.push_back(Output::Load(from)),
             QueueOutput::Died(job) => self.outputs.push_back(Output::Died(job)),
             QueueOutput::Announced => self.outputs.push_back(Output::Announced),
+            QueueOutput::RunDeleted(id) => self.outputs.push_back(Output::RunDeleted(id)),
             QueueOutput::JobsEnded => self.outputs.push_back(Output::JobsEnded),
             QueueOutput::Fault(text) => self.outputs.push_back(Output::Fault(text)),
         }

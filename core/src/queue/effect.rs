@@ -86,6 +86,8 @@ pub enum QueueOutput {
     Fault(String),
     /// An end record for the [workflow coordinator](crate::workflow) was stored.
     JobsEnded,
+    /// A job of a schedule was deleted on request. The schedule must drop its copy of the error and output.
+    RunDeleted(JobId),
 }
 
 impl QueueOutput {
@@ -105,6 +107,7 @@ impl QueueOutput {
             | QueueOutput::Died(_)
             | QueueOutput::Announced
             | QueueOutput::JobsEnded
+            | QueueOutput::RunDeleted(_)
             | QueueOutput::Fault(_) => None,
         }
     }

@@ -15,7 +15,7 @@ use std::sync::Arc;
 
 use self::archive::{Archive, ArchiveLimits};
 use self::finished::{FinishedJobs, state_of};
-use self::history::{History, StoredSize, own_retention_ms};
+use self::history::{History, StoredSize, end_time, own_retention_ms};
 use self::kept::KeptJobs;
 use self::removal::end_of;
 use super::command::Known;
@@ -26,6 +26,7 @@ use super::storage::read_ids;
 use crate::horizon::Hold;
 use crate::id::{JobId, RequestId};
 use crate::job::{BadRecord, Job, JobState, decode_job, record_bytes};
+use crate::limits::FINISHED_MS_DEFAULT;
 use crate::requests::{JobView, Retention, StateCounts};
 use crate::store::keys::{End, JobPosition, QueueNo};
 use crate::time::Timestamp;
@@ -143,6 +144,12 @@ impl EndedJobs {
             && let Some(last) = self.archive.trim(queue, self.archive_limits(), now, commits.current(), fx)
         {
             self.finished.unarchive(|at| at.page <= last && !self.archive.has(at));
+            let ArchiveLimits { retention, is_held, .. } = self.archive_limits();
+            // The time 0 keeps a job in memory.
+            let time_ms = |job: &Job| {
+                retention.time_ms(state_of(job)).filter(|ms| *ms > 0).unwrap_or(FINISHED_MS_DEFAULT)
+            };
+            self.finished.drop_expired(|job| !is_held && end_time(job, now).plus_ms(time_ms(job)) <= now);
         }
     }
 
@@ -169,6 +176,11 @@ impl EndedJobs {
             self.archive.remove(at);
         }
         Some(job)
+    }
+
+    /// Drops the result that is kept for late waits.
+    pub(super) fn forget_result(&mut self, id: &JobId) {
+        self.finished.forget_result(id);
     }
 
     /// Drops the older results, and returns the ids of the other finished jobs in memory.

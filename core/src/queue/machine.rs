@@ -21,6 +21,7 @@ use super::running::suspects::Suspects;
 use super::running::wake_ups::WaitingWorkers;
 use super::steps::step_records::Steps;
 use super::storage::chunks::{ChunkShape, Chunks, RemovedFromChunk};
+use super::storage::cleaning::clean;
 use super::storage::commits::CommitProgress;
 use super::storage::record::QueueRecord;
 use super::storage::split::BatchSize;
@@ -345,6 +346,7 @@ impl Queue {
             Command::AdoptDead { reply, from, jobs } => adopt_dead(self, now, reply, &from, jobs, fx),
             Command::DeleteDead { reply, dead } => self.delete_dead(reply, dead, fx),
             Command::Purge { reply, step, found } => self.purge(reply, *step, found, fx),
+            Command::Clean { reply, records } => clean(self, reply, records, fx),
             Command::Watch { reply, id, known } => self.watch(reply, id, known, fx)?,
             Command::Unwatch { reply, id } => self.watchers.remove(&id, reply),
             Command::Declare { reply, declarations } => declarations.store(self, now, reply, fx)?,

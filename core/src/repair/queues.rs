@@ -175,6 +175,11 @@ impl StoredQueue {
         in_chunk: Option<u16>,
     ) -> Result<(), ReadError> {
         self.last_seq = self.last_seq.max(seq_of(place));
+        if in_chunk.is_some() && job.is_blank() {
+            // The bitmap that marked it as deleted is lost.
+            self.surplus.push(StoredJob { place, in_chunk, needs_index: false, member: None });
+            return Ok(());
+        }
         let needs_index = in_chunk.is_none() || !job.id.is_timed(job.enqueued_at);
         let member = job.membership().filter(|_| place.region() != region::KEPT).map(Box::new);
         let mut newest = StoredJob { place, in_chunk, needs_index, member };

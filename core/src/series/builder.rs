@@ -225,7 +225,7 @@ impl SeriesBuilder {
                 last_at: at,
                 trend: Trend::default(),
             };
-            let seen = self.causes.entry(cause.clone()).or_insert_with(new);
+            let seen = self.causes.entry(cause.without_text()).or_insert_with(new);
             (seen.first_at, seen.last_at) = (seen.first_at.min(at), seen.last_at.max(at));
             seen.trend.add(part, *attempts);
             if seen.queues.len() < QUEUES_NAMED_MAX {

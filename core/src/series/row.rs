@@ -7,9 +7,9 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 
 use super::{KindStats, OTHER};
-use crate::codec::{decode_exact, encode_into, encoded_len};
-use crate::failure::Cause;
-use crate::id::QueueName;
+use crate::codec::{Unencoded, decode_exact, encode_into, encoded_len};
+use crate::failure::{Cause, FailureId};
+use crate::id::{JobId, QueueName};
 use crate::requests::Annotation;
 
 /// The maximum size of a stored row in bytes.
@@ -37,14 +37,19 @@ pub struct QueueStats {
     pub oldest_wait_ms: u64,
     /// The ended attempts by kind.
     pub kinds: BTreeMap<String, KindStats>,
-    /// The number of failed attempts by cause.
+    /// The number of failed attempts by cause. The causes have no text, because it would outlive their jobs.
     pub causes: BTreeMap<Cause, u64>,
+    /// The last job of each cause, from which the text can be read. It is not kept in rows.
+    pub last_jobs: Unencoded<BTreeMap<FailureId, JobId>>,
 }
 
 impl QueueStats {
-    /// Adds the statistics of another interval.
+    /// Adds the statistics of a later interval.
     pub fn add(&mut self, other: &QueueStats) {
         self.add_counters(other);
+        if !other.last_jobs.is_empty() {
+            self.last_jobs.0.extend(&*other.last_jobs);
+        }
         for (kind, stats) in &other.kinds {
             self.kinds.entry(kind.clone()).or_default().add(stats);
         }
@@ -70,6 +75,7 @@ impl QueueStats {
 
     /// Keeps the most frequent kinds and causes.
     fn trim(&mut self) {
+        self.last_jobs.0.clear();
         if self.kinds.len() > KINDS_MAX + 1 {
             let mut other = self.kinds.remove(OTHER).unwrap_or_default();
             let mut kinds: Vec<_> = std::mem::take(&mut self.kinds).into_iter().collect();
@@ -152,6 +158,18 @@ impl Row {
                 self.is_cut = true;
             }
         }
+    }
+
+    /// Removes the texts of the causes, which earlier versions have stored. Returns `None` if it has none.
+    pub fn without_texts(mut self) -> Option<Row> {
+        self.queues.values().flat_map(|stats| stats.causes.keys()).find(|cause| cause.has_text())?;
+        for stats in self.queues.values_mut() {
+            for (cause, more) in std::mem::take(&mut stats.causes) {
+                let attempts = stats.causes.entry(cause.without_text()).or_default();
+                *attempts = attempts.saturating_add(more);
+            }
+        }
+        Some(self)
     }
 
     /// Encodes the row for the store.

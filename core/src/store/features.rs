@@ -32,16 +32,23 @@ pub enum Feature {
     InheritedLimits,
     /// A token may subscribe only to some topics.
     TokenTopics,
+    /// A token has the role `support`.
+    SupportRole,
+    /// An erasure was started. It must be finished, and may have left blank messages in streams.
+    Erasure,
 }
 
 impl Feature {
-    const ALL: [Feature; 2] = [Feature::InheritedLimits, Feature::TokenTopics];
+    const ALL: [Feature; 4] =
+        [Feature::InheritedLimits, Feature::TokenTopics, Feature::SupportRole, Feature::Erasure];
 
     /// Returns the stored name, which must never change.
     pub fn name(self) -> &'static str {
         match self {
             Feature::InheritedLimits => "inherited-limits",
             Feature::TokenTopics => "token-topics",
+            Feature::SupportRole => "support-role",
+            Feature::Erasure => "erasure",
         }
     }
 

@@ -3,6 +3,7 @@
 
 use bytes::Bytes;
 
+use super::Snapshot;
 use super::{ReadError, Store};
 
 /// The read operations of a store.
@@ -37,6 +38,26 @@ impl<S: Store + ?Sized> Reads for S {
         each: &mut dyn FnMut(&[u8], Bytes) -> bool,
     ) -> Result<(), ReadError> {
         Store::scan(self, from, to, each)
+    }
+}
+
+impl Reads for dyn Snapshot {
+    fn get(&self, key: &[u8]) -> Result<Option<Bytes>, ReadError> {
+        let mut found = None;
+        Snapshot::scan(self, key, &[key, &[0]].concat(), &mut |_, value| {
+            found = Some(value);
+            false
+        })?;
+        Ok(found)
+    }
+
+    fn scan(
+        &self,
+        from: &[u8],
+        to: &[u8],
+        each: &mut dyn FnMut(&[u8], Bytes) -> bool,
+    ) -> Result<(), ReadError> {
+        Snapshot::scan(self, from, to, each)
     }
 }
 

@@ -10,7 +10,7 @@ use super::keys::ChunkKey;
 /// The memory of an entry without its chunk, in bytes.
 const ENTRY_BYTES: usize = 256;
 
-/// The chunks of all streams that were read last. A chunk never changes, so none becomes stale.
+/// The chunks of all streams that were read last. Only an erasure changes a chunk.
 #[derive(Debug, Default)]
 pub struct ChunkCache {
     /// The chunks by stream and last offset.
@@ -24,6 +24,11 @@ impl ChunkCache {
     /// Creates a cache of about this many bytes. It keeps the newest chunk whatever its size.
     pub fn new(bytes_max: usize) -> ChunkCache {
         ChunkCache { bytes_max, ..ChunkCache::default() }
+    }
+
+    /// Drops all chunks.
+    pub fn clear(&mut self) {
+        *self = ChunkCache::new(self.bytes_max);
     }
 
     /// Returns the chunk that has this offset.

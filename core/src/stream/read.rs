@@ -72,7 +72,8 @@ impl Selection {
     }
 
     fn matches(&self, entry: &Entry) -> bool {
-        self.topics.as_ref().is_none_or(|topics| topics.matches(entry.destination().1))
+        !entry.job.is_blank()
+            && self.topics.as_ref().is_none_or(|topics| topics.matches(entry.destination().1))
             && self.filter.matches_message(|| entry.clone().into_message())
     }
 }

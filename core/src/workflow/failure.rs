@@ -6,6 +6,7 @@
 use bincode::{Decode, Encode};
 use serde_json::json;
 
+use super::record::DELETED_ERROR;
 use super::record::{Node, ParentSignal, Phase, Workflow};
 use crate::access::QueuePattern;
 use crate::job::Payload;
@@ -64,6 +65,12 @@ impl Failure {
             Cause::Deadline => "deadline",
         };
         Payload::json(json!({ "cause": cause, "node": self.node, "error": self.error }).to_string())
+    }
+
+    pub(super) fn forget_error_of(&mut self, node: &str) {
+        if self.node.as_deref() == Some(node) {
+            DELETED_ERROR.clone_into(&mut self.error);
+        }
     }
 
     pub(super) fn describe(&self) -> String {

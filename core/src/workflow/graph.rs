@@ -2,6 +2,7 @@
 
 use super::WorkflowStart;
 use super::failure::Extension;
+use super::record::DELETED_ERROR;
 use super::record::{Link, Node, Parent, ParentSignal, Phase, StoredWork, Workflow};
 use crate::codec::Unencoded;
 use crate::ends::Outcome;
@@ -186,6 +187,9 @@ impl Workflow {
         let before = (node.state(), node.counts.dead > 0);
         if was_dead {
             node.counts.dead = node.counts.dead.saturating_sub(1);
+            let death =
+                node.death.as_mut().filter(|(id, _)| *id == Some(job) && *outcome == Outcome::Cancelled);
+            death.into_iter().for_each(|(_, error)| DELETED_ERROR.clone_into(error));
         }
         match outcome {
             Outcome::Succeeded(_) => node.counts.succeeded += 1,

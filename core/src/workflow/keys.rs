@@ -13,6 +13,7 @@
 //! | `d` id `a` node, hash of a key | none: an addition with this idempotency key was made |
 //! | `d` id `o` node, hash of a key | the number of jobs that were added at offsets with this key |
 //! | `d` id `m` node, member | the [members](super::members) of a batch from this one on |
+//! | `d` id `s` node, member | the subject of a job, which may be gone before its result |
 //! | `d` id `h` | the digest of a parent's jobs |
 //! | `d` id `c` id | none: a job of the first workflow has started the second, in which jobs can run |
 //! | `d` id `p` | the id of the workflow that has such a link to this one |
@@ -80,8 +81,16 @@ pub(super) fn node_job(id: WorkflowId, node: u16) -> Bytes {
     join(&[&data_prefix(id), b"n", &node.to_be_bytes()])
 }
 
+pub(super) fn results(id: WorkflowId, node: u16) -> Bytes {
+    join(&[&data_prefix(id), b"r", &node.to_be_bytes()])
+}
+
 pub(super) fn result(id: WorkflowId, node: u16, member: u64) -> Bytes {
     join(&[&data_prefix(id), b"r", &node.to_be_bytes(), &member.to_be_bytes()])
+}
+
+pub(super) fn subject(id: WorkflowId, node: u16, member: u64) -> Bytes {
+    join(&[&data_prefix(id), b"s", &node.to_be_bytes(), &member.to_be_bytes()])
 }
 
 pub(super) fn addition(id: WorkflowId, node: u16, key: &str) -> Bytes {

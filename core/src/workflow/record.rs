@@ -17,6 +17,9 @@ use crate::store::ReadError;
 use crate::store::versioned::{decode_extended, encode_extended};
 use crate::time::Timestamp;
 
+/// Stands in the place of the error of a deleted job.
+pub const DELETED_ERROR: &str = "the error was deleted with its job";
+
 /// A workflow with the states of its nodes. The jobs of the nodes and their results are separate records.
 #[derive(Debug, Clone, PartialEq, Eq, Encode, Decode)]
 pub struct Workflow {

@@ -9,6 +9,7 @@ mod bookmarks;
 mod commands;
 mod counting;
 mod descendants;
+mod forgetting;
 mod overlay;
 
 use std::collections::btree_map::Entry;
@@ -349,6 +350,10 @@ impl<S: Reads + ?Sized> Round<'_, S> {
         job.id = Some(id);
         job.settle_expiry(self.now);
         self.bytes += job.weight() + JOB_BYTES;
+        if let Some(subject) = job.meta().subject() {
+            let Membership { workflow, node, member } = membership;
+            self.store.put(keys::subject(workflow, node, member), subject.to_owned().into());
+        }
         self.plan.jobs.push(NodeJob { queue, job, membership });
     }
 

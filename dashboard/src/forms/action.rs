@@ -228,7 +228,8 @@ async fn read_seek(dashboard: &Dashboard, fields: &Fields) -> Result<Action, Pro
 pub(crate) fn is_allowed(shell: &PageLayout, action: &str, fields: &[(&str, &str)]) -> bool {
     let pairs = [("do", action)].into_iter().chain(fields.iter().copied());
     let action = read(&Fields(pairs.map(|(name, value)| (name.to_owned(), value.to_owned())).collect()));
-    !shell.read_only && action.is_ok_and(|it| it.requests().iter().all(|it| shell.may(Operation::of(it))))
+    (!shell.read_only || shell.hides_data && shell.takes_changes)
+        && action.is_ok_and(|it| it.requests().iter().all(|it| shell.may(Operation::of(it))))
 }
 
 /// A completed action.

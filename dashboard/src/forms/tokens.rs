@@ -14,7 +14,7 @@ use crate::problem::{HttpResult, Problem};
 use crate::ui::{Ask, Button, Html};
 use crate::{Dashboard, pages};
 
-const ROLES: [&str; 6] = ["producer", "web", "worker", "viewer", "operator", "admin"];
+const ROLES: [&str; 7] = ["producer", "web", "worker", "support", "viewer", "operator", "admin"];
 
 #[derive(Template)]
 #[template(path = "tokens.html")]

@@ -182,7 +182,9 @@ async fn results(
     let node = NodeRef { workflow: view.id.to_string(), node: position.to_string() };
     let request = ops::ListResults { node, cursor, limit: Some(RESULTS_SHOWN) };
     let (page, refusal) = match dashboard.call(request).await {
-        Err(error) if error.code == ErrorCode::Conflict => (NodeResults::default(), Some(error.message)),
+        Err(error) if matches!(error.code, ErrorCode::Conflict | ErrorCode::Denied) => {
+            (NodeResults::default(), Some(error.message))
+        }
         page => (page?, None),
     };
     let shown = |result: Option<Payload>| format_payload(&result.unwrap_or_else(|| Payload::json("null")));

@@ -91,6 +91,14 @@ GET    /api/v1/alerts/status                 voa
 POST   /api/v1/alerts/silence                oa
 POST   /api/v1/alerts/test                   oa
 POST   /api/v1/clock/accept                  a
+GET    /api/v1/store                         oa
+POST   /api/v1/store/rewrite                 a
+GET    /erasures                             oa
+POST   /erasures                             oa
+GET    /api/v1/erasures                      oa
+POST   /api/v1/erasures                      oa
+POST   /api/v1/erasures/count                oa
+GET    /api/v1/erasures/{erasure}            oa
 PUT    /api/v1/queues/{queue}/alerts         oa
 POST   /api/v1/queues/{queue}/declarations   woa
 GET    /api/v1/schedules/{name}/runs         voa
@@ -270,7 +278,8 @@ async fn every_route_enforces_the_permission_table() {
     for route in ROUTES {
         let (_, _, who) =
             *table().iter().find(|row| (row.0, row.1) == (route.verb.name(), route.path)).unwrap();
-        for role in Role::ALL {
+        // `tests/protocols/access/hidden_data.rs` tries every route as `support`, with a real dispatcher.
+        for role in Role::ALL.into_iter().filter(|role| *role != Role::Support) {
             // Use a fresh dashboard for each request, because a request may delete the job that the next one
             // needs.
             let app = app(closed(), Options::default()).await;

@@ -16,6 +16,7 @@ pub(crate) fn fill(path: &str, id: &str) -> String {
         .replace("{worker}", "01890a5d-ac96-774b-bcce-b302099a8057")
         .replace("{namespace}", "shop")
         .replace("{bulk}", "1")
+        .replace("{erasure}", "1")
         .replace("{vhost}", "%2F")
         .replace("{check}", "alarms")
         .replace("{rabbit_node}", "rabbit@host")

@@ -10,6 +10,7 @@ use windlass_core::requests::{
     FailureView, JobSummary, JobView, KindSeries, Percentiles, QueueStatus, QueueTrend, Request, Response,
     ScanProgress, SeriesPoint, SeriesView, SummaryQuery, ops,
 };
+use windlass_core::requests::{Erasure, ErasureCounts};
 use windlass_core::time::Timestamp;
 
 use super::fake::FakeData;
@@ -162,6 +163,12 @@ fn json_result(data: &FakeData, request: &Request) -> Option<serde_json::Value> 
         "schedule.runs" => serde_json::json!({"runs": []}),
         "schedule.runs.last" => serde_json::json!({"runs": {}, "open": {}}),
         "clock.accept" => serde_json::json!(windlass_core::requests::ops::HeldData::default()),
+        "store.get" | "store.rewrite" => {
+            serde_json::json!(windlass_core::requests::ops::StoreStatus::default())
+        }
+        "erasure.count" => serde_json::json!(ErasureCounts::default()),
+        "erasure.start" | "erasure.get" => serde_json::json!(Erasure::new(1, Timestamp(1), Timestamp(2))),
+        "erasure.list" => serde_json::json!([Erasure::new(1, Timestamp(1), Timestamp(2))]),
         "time.get" => serde_json::json!({"now_ms": 1}),
         "job.delay.explain" | "worker.stopping" | "worker.blocked" | "job.output.emit" | "alert.silence"
         | "queue.alerts.set" | "alert.test" => {

@@ -41,6 +41,7 @@ fn body_of(operation: &str) -> Value {
         "progress" => json!({"lease": LEASE, "percent": 5, "message": "m"}),
         "worker_lost" => json!({"reason": "signal 11"}),
         "release" | "heartbeat" | "wake_on_cancel" => json!({"lease": LEASE}),
+        "erasure_count" | "erasure_start" => json!({"filter": "subject:a"}),
         "bulk_start" => {
             json!({"act": "retry", "filter": "state:dead", "reason": "r", "pace": 5, "dry_run": true})
         }

@@ -18,6 +18,7 @@ HELM = ROOT / "deploy/helm"
 #: The ports are fixed, so each run has its own addresses.
 NETWORK = f"127.77.{os.getpid() % 256}"
 SERVICE = f"{NETWORK}.1"
+KEY = "wlkey_c2e2c331_000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f"
 SINGLE = "postgres.enabled=false", "tls.secret=", "tls.issuerRef=null"
 
 
@@ -119,6 +120,7 @@ class Pods(EmptyProject):
         self.run_command(*request.split(), "-addext", f"subjectAltName={names}", PATH=os.environ["PATH"])
         key, crt = ((self.folder / name).read_text() for name in ("key", "crt"))
         self.secrets = {"jobs": {"admin-token": "wl_" + "7" * 64}, "tls": {"tls.key": key, "tls.crt": crt, "ca.crt": crt}}
+        self.secrets["jobs"]["encryption-keys"] = KEY
         https = urllib.request.HTTPSHandler(context=ssl.create_default_context(cadata=crt))
         self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), https)
 
@@ -210,7 +212,7 @@ class Pods(EmptyProject):
         self.addCleanup(postgres.kill)
         self.secrets["migration"] = {"store": postgres.url}
         self.secrets["jobs"]["store"] = postgres.url
-        self.check("postgres.backup.claim=copies")
+        self.check("postgres.backup.claim=copies", "encryption=true")
 
         job = self.objects["CronJob"]["spec"]["jobTemplate"]["spec"]["template"]["spec"]
         binary, *arguments = self.enter(job, job["containers"][0], 8)
@@ -228,7 +230,7 @@ class Pods(EmptyProject):
         self.run_pod("StatefulSet", 1)
 
     def test_lost_volume_is_restored(self) -> None:
-        self.objects = render(*SINGLE, "backup.claim=copies")
+        self.objects = render(*SINGLE, "backup.claim=copies", "encryption=true")
         self.create_store()
         server = self.run_pod("StatefulSet", 1)
         self.windlass("job", "enqueue", "survivor")
@@ -240,7 +242,7 @@ class Pods(EmptyProject):
         with self.assertRaisesRegex(AssertionError, "there is no store"):
             self.run_pod("StatefulSet", 1)
 
-        restoring = render(*SINGLE, "backup.claim=copies", "backup.restore=true")
+        restoring = render(*SINGLE, "backup.claim=copies", "backup.restore=true", "encryption=true")
         self.assertEqual(restoring["StatefulSet"]["spec"]["replicas"], 0)
         job = restoring["Job"]["spec"]["template"]["spec"]
         self.run_command(*self.enter(job, job["containers"][0], 1))

@@ -10,6 +10,8 @@ image:
 
 # An existing Secret with the key admin-token. Defaults to the name of the release.
 secret: ""
+# Whether the Secret's key encryption-keys has keys from `windlass store key`, which encrypt the store and its backups.
+encryption: false
 
 # Several servers on PostgreSQL instead of one with a volume. The Secret's key `store` has the database's URL.
 postgres:

@@ -15,6 +15,7 @@ use windlass_broker::listener::{PeerOrigin, Reserve};
 use windlass_broker::namespaces::Login;
 use windlass_broker::queue::consumers::ClientInfo;
 use windlass_core::access::Caller;
+use windlass_core::access::Role;
 use windlass_core::job::clip;
 use windlass_core::namespace::NamespaceName;
 use windlass_core::requests::{ApiError, ErrorCode};
@@ -244,7 +245,7 @@ pub(super) async fn greet(
     let ConnectionParameters { frame_bytes_max, heartbeat_s, namespace } =
         read_opening(reader, buffer, &mut greetings).await?;
     let caller = access.admit(namespace.as_ref(), token.as_deref(), origin);
-    let caller = Arc::new(caller.map_err(|error| login_error(&error))?);
+    let caller = Arc::new(caller.and_then(refuse_support).map_err(|error| login_error(&error))?);
     if let Some(reserve) = reserve.filter(|reserve| !reserve.admits_worker(&caller, false)) {
         return Err(AmqpError::connection(ReplyCode::CONNECTION_FORCED, too_many(reserve.max)).into());
     }
@@ -328,6 +329,12 @@ pub(super) fn login_error(error: &ApiError) -> AmqpError {
         // Client libraries reconnect after this code.
         _ => AmqpError::connection(ReplyCode::CONNECTION_FORCED, error.to_string()),
     }
+}
+
+/// Refuses the role `support`, because this port cannot deliver a message without its data.
+pub(super) fn refuse_support(caller: Caller) -> Result<Caller, ApiError> {
+    let refusal = || ApiError::new(ErrorCode::Denied, "a token with the role support is not valid for AMQP");
+    if caller.grant.role == Role::Support { Err(refusal()) } else { Ok(caller) }
 }
 
 #[cfg(test)]

@@ -422,7 +422,8 @@ impl AmqpSession {
     fn update_secret(&mut self, secret: &[u8]) -> Result<(), AmqpError> {
         let token = std::str::from_utf8(secret).ok().filter(|text| !text.is_empty());
         // On a server without tokens, the client's user was checked at its login.
-        let caller = self.access.identify(token, &self.from, &|| Ok(()));
+        let caller =
+            self.access.identify(token, &self.from, &|| Ok(())).and_then(crate::handshake::refuse_support);
         self.caller = Arc::new(caller.map_err(|error| login_error(&error))?);
         self.revoked = revoked(&self.access, &self.caller);
         Method::UpdateSecretOk {}.put(&mut self.out, 0);

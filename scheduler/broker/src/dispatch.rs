@@ -31,6 +31,7 @@ mod schedule_runs;
 mod series;
 mod settings;
 mod steps;
+mod store;
 mod streams;
 mod test_clock;
 mod updates;
@@ -44,7 +45,7 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Weak};
 
 use tokio_util::task::TaskTracker;
-use windlass_core::access::{Caller, Flag, Operation, Principal};
+use windlass_core::access::{Caller, Flag, Operation, Principal, Role};
 use windlass_core::id::QueueName;
 use windlass_core::job::JobSpec;
 use windlass_core::limits;
@@ -55,6 +56,7 @@ use windlass_dashboard::RelayFigures;
 
 pub use alerts::sender::start as start_alerts;
 pub use bulk::BulkOperations;
+pub use bulk::erasures::{Erasures, keep_erasing};
 pub use history::History;
 pub use request_limits::RequestLimits;
 pub use workers::stored_worker_limits;
@@ -84,7 +86,7 @@ pub struct DispatcherParts {
     pub workers: WorkerHandle,
     /// The workers that fetch jobs over HTTP.
     pub http_workers: Arc<HttpWorkers>,
-    /// Bulk operations.
+    /// Bulk operations and erasures.
     pub bulks: BulkOperations,
     /// Counts the connections of the Faktory port.
     pub faktory_connections: Arc<ConnectionLimit>,
@@ -300,11 +302,19 @@ impl DispatcherParts {
             return result;
         }
         let result = ownership::confirmed(&self.writer, result).await;
+        let target = match &result {
+            Ok(Response::Erasure(erasure)) => format!("erasure {}", erasure.id),
+            _ => target,
+        };
         // A request of an application that has changed nothing is not worth a write.
         if result.is_ok() || granted.is_none() && !operation.has(Flag::Audited) {
             self.audit.note(caller, operation, target, result.as_ref().map(count)).await;
         }
-        result
+        if caller.grant.role == Role::Support {
+            Box::pin(jobs::for_support(self, result)).await
+        } else {
+            result
+        }
     }
 
     fn queue(&self, name: &QueueName) -> Result<QueueHandle, ApiError> {

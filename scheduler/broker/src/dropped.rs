@@ -8,6 +8,8 @@
 use std::fmt::Display;
 use std::sync::atomic::{AtomicU64, Ordering};
 
+use windlass_support::privacy;
+
 use crate::listener::LogLimiter;
 
 /// The reason why a message, or its copy for one queue, was refused or dropped.
@@ -67,6 +69,7 @@ impl DroppedMessages {
             DropReason::Unroutable | DropReason::OverLength | DropReason::Expired | DropReason::Duplicate
         );
         let (reason, detail) = (REASONS[reason as usize].1, detail.to_string());
+        let detail = privacy::data(&detail);
         if is_routine {
             tracing::info!(reason, count, detail, left_out, "message refused or dropped");
         } else {

@@ -7,21 +7,25 @@
 //! seconds, which a stop loses. If a row would exceed its size limit, the least busy queues are counted only
 //! in the totals.
 
+mod last_failures;
 mod stored;
 mod totals;
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::VecDeque;
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
 
 use windlass_core::access::Grant;
-use windlass_core::id::QueueName;
+use windlass_core::erasure::remnants;
+use windlass_core::id::{JobId, QueueName};
 use windlass_core::limits;
 use windlass_core::requests::{Annotation, ApiError, ErrorCode, FailureId, SeriesQuery, SeriesView};
 use windlass_core::series::{HOUR_MS, MINUTE_MS, QueueStats, Row, SeriesBuilder, Tier};
+use windlass_core::store::{CommitError, Write, keys};
 use windlass_core::time::{Mono, Now, Timestamp};
 use windlass_dashboard::AttemptTotals;
 
+use self::last_failures::LastFailures;
 use self::totals::Totals;
 use crate::mutex::lock;
 use crate::store::writer::StoreWriter;
@@ -34,8 +38,6 @@ const IDLE_WRITE_MS: u64 = 15 * MINUTE_MS;
 const UNWRITTEN_MAX: usize = 60;
 /// The time after which a query leaves out the stored rows, so that the dashboard works during an outage.
 const READ_TIMEOUT: Duration = Duration::from_secs(5);
-/// The maximum number of failures whose exact time is known.
-const FAILURE_TIMES_MAX: usize = 4_096;
 /// The shortest default range, in milliseconds.
 const DEFAULT_RANGE_MS_MIN: u64 = 2 * MINUTE_MS;
 
@@ -47,6 +49,7 @@ pub struct Series {
     writing: tokio::sync::Mutex<()>,
     /// Whether the hour before the start has rows. It is looked up once.
     has_earlier_rows: tokio::sync::OnceCell<bool>,
+    has_last_failures: tokio::sync::OnceCell<()>,
 }
 
 #[derive(Default)]
@@ -62,8 +65,7 @@ struct State {
     /// When users have added annotations within the last hour.
     annotated_at: VecDeque<Mono>,
     totals: Totals,
-    /// When each failure last occurred in each queue. The rows have only the start of their interval.
-    failed_at: BTreeMap<(FailureId, QueueName), Timestamp>,
+    last_failures: LastFailures,
 }
 
 impl State {
@@ -115,19 +117,13 @@ impl Series {
         state.open.1.seconds += 1;
         for (queue, stats) in queues {
             state.totals.add(queue.as_ref(), &stats);
-            state.failed_at.extend(
-                stats.causes.keys().filter_map(|cause| Some(((cause.id(), queue.clone()?), now.wall))),
-            );
+            for (id, job) in &*stats.last_jobs {
+                queue.iter().for_each(|queue| state.last_failures.insert(*id, queue.clone(), now.wall, *job));
+            }
             match queue {
                 Some(queue) => state.open.1.queues.entry(queue).or_default().add(&stats),
                 None => state.open.1.other.add_unnamed(&stats),
             }
-        }
-        if state.failed_at.len() > FAILURE_TIMES_MAX {
-            let mut times = Vec::from_iter(state.failed_at.values().copied());
-            let middle = times.len() - FAILURE_TIMES_MAX / 2;
-            let oldest = *times.select_nth_unstable(middle).1;
-            state.failed_at.retain(|_, at| *at > oldest);
         }
         let waited_ms = now.mono.0.saturating_sub(state.written_at.get_or_insert(now.mono).0);
         let is_due = waited_ms >= IDLE_WRITE_MS
@@ -139,10 +135,43 @@ impl Series {
         false
     }
 
-    /// Returns the second in which a failure last occurred in one of these queues, since the server's start.
-    pub(crate) fn failed_at(&self, id: FailureId, queues: &[QueueName]) -> Option<Timestamp> {
+    /// Returns the second and the job in which a failure last occurred in each of these queues.
+    pub(crate) fn last_failures(
+        &self,
+        id: FailureId,
+        queues: &[QueueName],
+    ) -> Vec<(Timestamp, QueueName, JobId)> {
         let state = lock(&self.state);
-        queues.iter().filter_map(|queue| state.failed_at.get(&(id, queue.clone())).copied()).max()
+        let last =
+            |queue: &QueueName| state.last_failures.get(id, queue).map(|(at, job)| (at, queue.clone(), job));
+        queues.iter().filter_map(last).collect()
+    }
+
+    /// Reads the stored last failures once. It gives up if the store does not respond.
+    pub(crate) async fn load_last_failures(&self, writer: &StoreWriter) {
+        let load = async || {
+            let stored = tokio::time::timeout(READ_TIMEOUT, writer.read(last_failures::read)).await;
+            stored.ok().and_then(Result::ok).map(|it| lock(&self.state).last_failures.restore(it)).ok_or(())
+        };
+        let _ = self.has_last_failures.get_or_try_init(load).await;
+    }
+
+    /// Removes the errors from the rows that earlier versions have stored.
+    pub(crate) async fn remove_texts(&self, writer: &StoreWriter) -> Result<(), Unwritten> {
+        let _writing = self.writing.lock().await;
+        let mut rest = Some(keys::region_range(keys::region::SERIES));
+        while let Some(range) = rest {
+            let read = writer.read(|store| remnants::scan(store, range)).await;
+            let rows;
+            (rows, rest) = read.map_err(|error| CommitError::Failed(error.to_string()))?;
+
+            let writes =
+                Vec::from_iter(rows.into_iter().map(|row| Write::Put { key: row.key, value: row.value }));
+            if !writes.is_empty() {
+                writer.write(writes, true).await?;
+            }
+        }
+        Ok(())
     }
 
     /// Adds an annotation for something that the server or an operator has done.
@@ -195,12 +224,13 @@ impl Series {
     /// Fails if the store cannot be read or refuses the writes. The history then has a gap.
     pub(crate) async fn write(&self, writer: &StoreWriter, now: Timestamp) -> Result<(), Unwritten> {
         let _writing = self.writing.lock().await;
-        let minutes = {
+        self.load_last_failures(writer).await;
+        let (minutes, failures) = {
             let mut state = lock(&self.state);
             state.close();
-            std::mem::take(&mut state.unwritten)
+            (std::mem::take(&mut state.unwritten), state.last_failures.take_write())
         };
-        stored::add(writer, minutes.into(), now).await
+        stored::add(writer, minutes.into(), failures, now).await
     }
 
     /// Answers a query. `started_at` is the start of the server, on which the default range depends.

@@ -11,7 +11,6 @@ mod http;
 pub mod outages;
 mod table;
 
-pub(crate) use fetch::Fetched;
 pub use fetch::delivery;
 pub use handle::WorkerHandle;
 pub use host::WorkerConnection;

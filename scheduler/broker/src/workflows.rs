@@ -16,7 +16,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 use windlass_core::id::{JobId, QueueName, WorkflowId};
-use windlass_core::job::{JobSpec, JobState, Payload};
+use windlass_core::job::{JobSpec, JobState, Membership, Payload};
 use windlass_core::queue::{Command, Length};
 use windlass_core::requests::ops::{Done, Output};
 use windlass_core::requests::{
@@ -34,6 +34,11 @@ use crate::mutex::lock;
 use crate::queue::{Permit, QueueRegistry, next_request, stale_lease, step_command, store_full, unreadable};
 use crate::routing::Router;
 use crate::routing::workflow_inbox::WorkflowInbox;
+
+pub(crate) use self::chores::had_effect;
+
+/// The maximum number of members whose results one command deletes.
+const FORGOTTEN_AT_ONCE: usize = 1_000;
 
 /// A cheap handle to the workflows of a namespace.
 #[derive(Clone)]
@@ -112,6 +117,9 @@ impl Workflows {
 
     /// Checks and starts a workflow.
     pub(crate) async fn start(&self, mut start: WorkflowStart) -> Result<WorkflowStarted, ApiError> {
+        let parent = start.spec.parent.as_ref().map(|parent| (&parent.lease.queue, parent.lease.id));
+        let subject = self.subject_of(parent).await?;
+        start.spec.pass_on_subject(&start.options, subject.as_deref());
         workflow::check_spec(&mut start.spec, self.now())?;
         workflow::check_options(&start.spec, &start.options)?;
         let spec = &start.spec;
@@ -146,6 +154,13 @@ impl Workflows {
         Ok(started)
     }
 
+    async fn subject_of(&self, job: Option<(&QueueName, JobId)>) -> Result<Option<String>, ApiError> {
+        let Some((queue, id)) = job.and_then(|(name, id)| Some((self.registry().find(name)?, id))) else {
+            return Ok(None);
+        };
+        Ok(queue.job(id).await?.and_then(|job| job.meta.subject().map(str::to_owned)))
+    }
+
     /// Returns whether a job will never run again. A dead job can still be retried.
     async fn has_ended(&self, queue: &QueueName, id: JobId) -> Result<bool, ApiError> {
         let Some(queue) = self.registry().find(queue) else { return Ok(true) };
@@ -174,7 +189,7 @@ impl Workflows {
                 read::LiveChildren::Others if !is_counted => {}
                 _ => return Ok(None),
             }
-            if self.call::<Done>(WorkflowCommand::CountEnds).await?.count > 0 {
+            if !self.has_counted_ends().await? {
                 return Err(ApiError::new(ErrorCode::Busy, "the coordinator is behind; try again"));
             }
             is_counted = true;
@@ -190,6 +205,8 @@ impl Workflows {
         offset: Option<u64>,
     ) -> Result<BatchAdded, ApiError> {
         let (to, parent) = ((workflow.id(), node), workflow.parent());
+        let subject = self.subject_of(parent.map(|parent| (&parent.queue, parent.job))).await?;
+        addition.jobs.iter_mut().for_each(|(_, job)| job.inherit_subject(subject.as_deref()));
         workflow::check_addition(&mut addition, self.now())?;
         let BatchAddition { jobs, key, .. } = addition;
         if let Some(parent) = parent {
@@ -319,8 +336,8 @@ impl Workflows {
     /// Deletes a finished workflow. Its results are deleted in the background.
     pub(crate) async fn delete(&self, workflow: &Workflow) -> Result<Done, ApiError> {
         // A parent that does not find its children would start them again.
-        if let Some(WorkflowParent { queue, job, .. }) = workflow.parent()
-            && !self.has_ended(queue, *job).await?
+        if let Some(WorkflowParent { job, .. }) = workflow.parent()
+            && self.is_needed_by_parent(workflow).await?
         {
             let text = format!(
                 "workflow {} has results for job {job}, which can still run; cancel or delete that job first",
@@ -329,6 +346,31 @@ impl Workflows {
             return Err(ApiError::new(ErrorCode::Conflict, text));
         }
         self.discard(workflow.id()).await
+    }
+
+    /// Whether the workflow has a parent that can still run.
+    pub(crate) async fn is_needed_by_parent(&self, workflow: &Workflow) -> Result<bool, ApiError> {
+        let Some(parent) = workflow.parent() else { return Ok(false) };
+        Ok(!self.has_ended(&parent.queue, parent.job).await?)
+    }
+
+    /// Terminates a workflow, which is deleted once its jobs have ended.
+    pub(crate) async fn erase(&self, id: WorkflowId) -> Result<Done, ApiError> {
+        self.call(WorkflowCommand::Erase(id)).await
+    }
+
+    /// Deletes what workflows store about these members, including the results that they have just reported.
+    pub(crate) async fn forget(&self, members: &[Membership]) -> Result<(), ApiError> {
+        for some in members.chunks(FORGOTTEN_AT_ONCE) {
+            while !self.has_counted_ends().await? {}
+            self.call::<Done>(WorkflowCommand::Forget(some.to_vec())).await?;
+        }
+        Ok(())
+    }
+
+    /// Runs a round, and returns whether it has counted all that has happened in the queues so far.
+    pub(crate) async fn has_counted_ends(&self) -> Result<bool, ApiError> {
+        Ok(self.call::<Done>(WorkflowCommand::CountEnds).await?.count == 0)
     }
 
     /// Reads a workflow after the coordinator has counted what has happened in the queues so far.

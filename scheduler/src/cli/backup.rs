@@ -25,10 +25,12 @@ use windlass_worker::{Backup, Error};
 
 use super::connect::{ClientArgs, Server, block_on, translate};
 use super::error::{CliError, Exit};
+use super::keys::KeysFlag;
 use super::output::{Output, bytes, count};
 use super::process::Signals;
 use super::store::rollback::{self, States, TokenFlags};
 use super::value;
+use crate::store::Keys;
 use crate::store::backup::{
     ArchiveError, Destination, ImportError, ImportProgress, Imported, Location, clear, import,
 };
@@ -77,6 +79,8 @@ pub(crate) struct BackupArgs {
     no_tokens: bool,
     #[command(flatten)]
     credentials: continuous::Credentials,
+    #[command(flatten)]
+    keys: KeysFlag,
     /// Fail if the server sends nothing for this long, for example because a database is down
     #[arg(long, value_name = "DURATION", default_value = "30s", value_parser = value::duration)]
     stall_timeout: Duration,
@@ -87,16 +91,19 @@ pub(crate) struct BackupArgs {
 impl BackupArgs {
     /// Reads the store that `--replaces` names.
     fn replaced(&self) -> Result<Option<States>, CliError> {
-        let read = |dir: &PathBuf| rollback::read_replaced(&rollback::directory(dir), &BTreeMap::new());
+        let keys = self.keys.read()?;
+        let read =
+            |dir: &PathBuf| rollback::read_replaced(&rollback::directory(dir, &keys), &BTreeMap::new());
         self.replaces.as_ref().map(read).transpose()
     }
 
     /// Corrects the restored stores in `dir`, given the later states that are known.
     fn correct(&self, dir: &Path, later: &States) -> Result<(), CliError> {
-        let restored = rollback::read(&rollback::directory(dir), &BTreeMap::new())?;
+        let keys = self.keys.read()?;
+        let restored = rollback::read(&rollback::directory(dir, &keys), &BTreeMap::new())?;
         let plan =
             self.tokens.plan(&restored, later, ", or --replaces with the data directory that was in use")?;
-        rollback::apply(dir, &plan, later)?;
+        rollback::apply(dir, &keys, &plan, later)?;
         rollback::announce(&plan);
         Ok(())
     }
@@ -175,12 +182,12 @@ fn describe_part(all: &[Imported], name: Option<NamespaceName>) -> Option<String
 async fn copy(args: &BackupArgs, bar: &ProgressBar) -> Result<Vec<Imported>, CliError> {
     let (later, interrupted) = (args.replaced()?.unwrap_or_default(), on_signal()?);
     let destination = Destination::prepare(&args.dir).map_err(refusal)?;
-    let (staging, from) = (destination.staging(), args.from.as_deref());
+    let (staging, from, keys) = (destination.staging(), args.from.as_deref(), args.keys.read()?);
     let copy_from = async |client: &ClientArgs, dir: &Path| {
         let mut tries = 1..TRIES_MAX;
         loop {
             let source = Source::open(client, from, args.stall_timeout);
-            match copy_one(source, dir.to_owned(), bar, &interrupted).await {
+            match copy_one(source, dir.to_owned(), keys.clone(), bar, &interrupted).await {
                 Err(error) if error.code == ErrorCode::NotFound.name() && tries.next().is_some() => {
                     clear(dir).map_err(refusal)?;
                 }
@@ -264,6 +271,7 @@ fn explain(mut error: CliError, namespace: &NamespaceName) -> CliError {
 async fn copy_one<'a>(
     source: impl Future<Output = Result<Source<'a>, CliError>>,
     dir: PathBuf,
+    keys: Keys,
     bar: &ProgressBar,
     interrupted: &CancellationToken,
 ) -> Result<Imported, CliError> {
@@ -273,7 +281,7 @@ async fn copy_one<'a>(
     let (sender, receiver) = channel(PARTS_WAITING_MAX);
     let mut progress = show_progress(bar.clone(), interrupted.clone());
     let archive = ReceivedParts { receiver, current: io::Cursor::default() };
-    let importing = tokio::task::spawn_blocking(move || import(&dir, archive, &mut progress));
+    let importing = tokio::task::spawn_blocking(move || import(&dir, archive, &keys, &mut progress));
     // Dropping the sender ends the import, which fails unless the archive was complete.
     let sent = interrupted.run_until_cancelled(source.send_to(sender)).await;
     if let Source::Server { backup, .. } = source {
@@ -309,7 +317,9 @@ fn show_progress(
 pub(super) fn refusal(error: ImportError) -> CliError {
     let exit = match error {
         ImportError::NotEmpty(_) | ImportError::Full => Exit::Refused,
-        ImportError::Archive(ArchiveError::NotAnArchive | ArchiveError::UnknownFormat(_))
+        ImportError::Archive(
+            ArchiveError::NotAnArchive | ArchiveError::UnknownFormat(_) | ArchiveError::Key(_),
+        )
         | ImportError::TooNew(_) => Exit::Usage,
         ImportError::Archive(_) | ImportError::Unverified(_) => Exit::CheckFailed,
         ImportError::Io { .. } | ImportError::Store(_) | ImportError::Interrupted => Exit::Failure,

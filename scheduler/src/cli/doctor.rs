@@ -8,9 +8,11 @@ use windlass_broker::schedules::Zones;
 use windlass_core::catalog::decode_catalog;
 
 use super::error::{CliError, Exit};
+use super::keys::KeysFlag;
 use super::output::{Output, bytes, count};
 use super::store::findings::Finding;
 use crate::config::{ServerFlags, environment, resolve};
+use crate::store::cipher::{Fingerprint, Fingerprints, Keys};
 use crate::store::{Damage, OpenError, StoreReport, examine_with_catalog, is_in, namespaces};
 
 /// The advice that is printed if the store is damaged.
@@ -29,6 +31,8 @@ pub(crate) struct DoctorArgs {
     /// Data directory to check [default: the data_dir of the server configuration]
     #[arg(long, value_name = "DIR")]
     data_dir: Option<PathBuf>,
+    #[command(flatten)]
+    keys: KeysFlag,
 }
 
 /// Runs `windlass doctor`.
@@ -37,19 +41,22 @@ pub(crate) struct DoctorArgs {
 /// Fails with exit code 6 if a check failed, 3 if there is no store, 4 if a server has the store open, and 1
 /// if the store cannot be examined.
 pub(crate) fn run(args: DoctorArgs, out: Output) -> Result<(), CliError> {
-    let dir = match args.data_dir {
-        Some(dir) => dir,
-        None => resolve(&ServerFlags::default(), &environment)?.config.data_dir,
+    let (dir, keys) = match args.data_dir {
+        Some(dir) => (dir, args.keys.read()?),
+        None => {
+            let config = resolve(&ServerFlags::default(), &environment)?.config;
+            (config.data_dir, args.keys.read_or(config.keys)?)
+        }
     };
     if !is_in(&dir).map_err(|e| open_error(&e))? {
         let text =
             format!("doctor: there is no store in {}; pass its directory with --data-dir", dir.display());
         return Err(CliError::new(Exit::NotFound, text));
     }
-    let (report, mut catalog) = examine_with_catalog(&dir).map_err(|e| open_error(&e))?;
+    let (report, mut catalog) = examine_with_catalog(&dir, &keys).map_err(|e| open_error(&e))?;
     catalog.remove(&namespaces::id_key());
     let mut checks = checks(&report);
-    let mut damaged = report.damage.len();
+    let (mut damaged, mut in_use) = (report.damage.len(), report.keys.clone());
     let catalog =
         decode_catalog(&catalog).map_err(|e| CliError::new(Exit::CheckFailed, format!("doctor: {e}")))?;
     // The catalog reveals missing directories. The listing is needed too, because damage can hide a record.
@@ -57,10 +64,11 @@ pub(crate) fn run(args: DoctorArgs, out: Output) -> Result<(), CliError> {
     let mut others: BTreeSet<PathBuf> = others.map(|record| namespaces::directory(&dir, record)).collect();
     others.extend(namespaces::directories(&dir).map_err(|e| open_error(&e))?);
     for other in others {
-        let (finding, places) = check_namespace(&other)?;
+        let (finding, places) = check_namespace(&other, &keys, &mut in_use)?;
         checks.push(finding);
         damaged += places;
     }
+    checks.extend(Finding::of_keys(&in_use));
     if out.json {
         let all: Vec<_> = checks.iter().map(Finding::json).collect();
         out.json_value(&json!({ "ok": damaged == 0, "checks": all, "report": report, "time_zones": Zones::of_system().json() }))?;
@@ -83,10 +91,13 @@ pub(crate) fn run(args: DoctorArgs, out: Output) -> Result<(), CliError> {
     }
 }
 
-/// Examines the store of a namespace. Returns one finding, and the number of damaged places.
-fn check_namespace(dir: &Path) -> Result<(Finding, usize), CliError> {
+/// Examines the store of a namespace. Returns one finding, and the number of damaged places. Adds its
+/// keys to `in_use`.
+fn check_namespace(dir: &Path, keys: &Keys, in_use: &mut Fingerprints) -> Result<(Finding, usize), CliError> {
     let (places, summary) = if is_in(dir).map_err(|e| open_error(&e))? {
-        let (report, entries) = examine_with_catalog(dir).map_err(|e| open_error(&e))?;
+        let (report, entries) = examine_with_catalog(dir, keys).map_err(|e| open_error(&e))?;
+        // The keys of a plain namespace are empty, which would hide it.
+        in_use.extend(report.keys.iter().copied().chain(report.keys.is_empty().then_some(Fingerprint::NONE)));
         let summary = format!(
             "{} blocks and {} journal segments are intact",
             report.blocks_checked,
@@ -110,6 +121,7 @@ fn open_error(error: &OpenError) -> CliError {
     // Failing to examine the store does not mean that it is damaged.
     let exit = match error {
         OpenError::Locked { .. } => Exit::Refused,
+        OpenError::Key(_) => Exit::Usage,
         OpenError::Damaged(_) => Exit::CheckFailed,
         _ => Exit::Failure,
     };

@@ -145,6 +145,7 @@ pub(super) fn is_new(config: &Config) -> Result<bool, CliError> {
 /// # Errors
 /// Returns a usage error if the log filter is invalid.
 pub(super) fn start_log(config: &Config) -> Result<StatusPrinter, CliError> {
+    windlass_support::privacy::set_private_logs(config.has_private_logs());
     let format = config.log_format;
     telemetry::init(&config.log, format)
         .map_err(|why| CliError::usage(format!("log: {why}; the default is info")))?;
@@ -187,6 +188,7 @@ pub(super) fn node_config(config: &Config) -> NodeConfig {
         }
     };
     let memory = NodeMemory(config.memory);
+    store.keys = config.keys.clone();
     store.overlay_bytes = memory.overlay_bytes();
     store.sled_cache_bytes = memory.sled_cache_bytes();
     let mut node = NodeConfig::new(store);
@@ -227,7 +229,10 @@ pub(super) fn node_config(config: &Config) -> NodeConfig {
 pub(super) fn advise(config: &Config, error: &StartError) -> CliError {
     let text = format!("server: {error}");
     match error {
-        StartError::Exposed { .. } | StartError::Timing(_) | StartError::Tls(_) => CliError::usage(text),
+        StartError::Exposed { .. }
+        | StartError::Timing(_)
+        | StartError::Tls(_)
+        | StartError::Store(OpenError::Key(_)) => CliError::usage(text),
         StartError::NoTables(_) => CliError::new(Exit::NotFound, text),
         StartError::Store(OpenError::Locked { .. }) => CliError::new(Exit::Refused, text),
         StartError::Store(OpenError::Damaged(_)) => CliError::new(Exit::CheckFailed, text),

@@ -3,6 +3,7 @@
 
 pub(super) mod backup_dir;
 mod create;
+mod database_checks;
 pub(super) mod findings;
 mod move_namespace;
 mod namespace_checks;
@@ -18,6 +19,7 @@ use std::time::{Duration, Instant};
 use super::value::read_place;
 use clap::Subcommand;
 use serde_json::json;
+use windlass_cli::connect::ClientArgs;
 use windlass_core::namespace::{NamespaceName, NamespaceRecord};
 use windlass_core::text;
 
@@ -26,12 +28,13 @@ use self::findings::Finding;
 use self::rollback::{Plan, States, TokenFlags};
 use super::backup::continuous::{self, TargetChecks};
 use super::error::{CliError, Exit};
+use super::keys::KeysFlag;
 use super::output::{self, Output, bytes, count};
 use crate::config::{ServerFlags, environment, resolve};
+use crate::store::cipher::{self, Keys};
 use crate::store::copy::{Copied, CopyError, copy_into};
 use crate::store::postgres::database::{Database, DbConnection, DbError, accepted_off, is_database_url};
 use crate::store::postgres::migrations::{self, Schema};
-use crate::store::postgres::{SHARD, leader_row};
 use crate::store::{DatabaseUrl, OpenError, StoreConfig, is_in};
 
 /// Arguments of `windlass store`.
@@ -52,7 +55,7 @@ pub(crate) struct StoreArgs {
 impl StoreArgs {
     /// Whether `--namespace` applies to the command.
     pub(super) fn takes_namespace(&self) -> bool {
-        matches!(self.command, StoreCommand::Repair(_))
+        matches!(self.command, StoreCommand::Repair(_) | StoreCommand::Status(_) | StoreCommand::Rewrite(_))
     }
 }
 
@@ -66,6 +69,22 @@ Examples:
         /// The data directory [default: that of the server configuration]
         dir: Option<String>,
     },
+    /// Print a new random key for the file of --encryption-keys-file
+    #[command(before_help = "\
+Examples:
+  (umask 077; windlass store key >> /etc/windlass/keys)")]
+    Key,
+    /// Show which encryption keys the store of a running server needs
+    #[command(before_help = "\
+Examples:
+  windlass store status")]
+    Status(ClientArgs),
+    /// Make a running server rewrite its store, to remove deleted data from the disk or to retire a key
+    #[command(before_help = "\
+Examples:
+  windlass store rewrite
+  windlass store rewrite --namespace shop")]
+    Rewrite(ClientArgs),
     /// Create or upgrade the tables in a PostgreSQL database; servers also do this at startup if they have
     /// permission
     #[command(before_help = "\
@@ -109,6 +128,9 @@ Examples:
         to: String,
         #[command(flatten)]
         age: SourceAge,
+        /// Do not encrypt the copy, although there is a key file
+        #[arg(long)]
+        decrypt: bool,
         #[command(flatten)]
         more: move_namespace::MoreDatabases,
     },
@@ -184,8 +206,8 @@ impl SourceAge {
     }
 }
 
-/// The flags that set which CA certificates to trust for the database, and which of its durability settings
-/// may be off.
+/// The flags that set which CA certificates to trust for the database, which of its durability settings may
+/// be off, and the encryption keys.
 #[derive(Debug, clap::Args)]
 struct DatabaseFlags {
     /// PEM file with the CA certificates used to verify the PostgreSQL server's certificate
@@ -195,6 +217,8 @@ struct DatabaseFlags {
     /// by a comma
     #[arg(long, value_name = "SETTINGS")]
     store_accept_off: Option<String>,
+    #[command(flatten)]
+    keys: KeysFlag,
 }
 
 impl DatabaseFlags {
@@ -206,6 +230,9 @@ impl DatabaseFlags {
         }
         if let Some(settings) = &self.store_accept_off {
             flags = flags.or("store_accept_off", settings);
+        }
+        if let Some(file) = &self.keys.encryption_keys_file {
+            flags = flags.or("encryption_keys_file", &file.display().to_string());
         }
         flags
     }
@@ -256,14 +283,19 @@ impl DatabaseArgs {
 pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
     match args.command {
         StoreCommand::Create { dir } => create::run(dir.as_deref(), out),
+        StoreCommand::Key if out.json => out.json_value(&json!({ "key": cipher::new_key() })),
+        StoreCommand::Key => out.line(cipher::new_key()),
+        StoreCommand::Status(client) => windlass_cli::store::run(&client, false, out),
+        StoreCommand::Rewrite(client) => windlass_cli::store::run(&client, true, out),
         StoreCommand::Migrate { place } => migrate(place.find()?, out),
         StoreCommand::Check { place, backup } => check(place, backup, out),
-        StoreCommand::Copy { from, to, age, more } => {
+        StoreCommand::Copy { from, to, age, decrypt, more } => {
             let named = named_databases(&to, &more)?;
             let (from, mut to) = (store(&from, &more.trust)?, store(&to, &more.trust)?);
             let replaced =
                 age.replaces.as_ref().map(|it| rollback::read_replaced(&store(it, &more.trust)?, &named));
             let later = replaced.transpose()?.unwrap_or_default();
+            to.keys = if decrypt { Keys::default() } else { more.trust.keys.read()? };
             to.epoch_min = later.values().map(|state| state.epoch).max().unwrap_or(0);
             copy_store(&from, (&to, &named), |source| age.plan(source, &later), out)
         }
@@ -274,8 +306,10 @@ pub(crate) fn run(args: StoreArgs, out: Output) -> Result<(), CliError> {
         StoreCommand::Repair(args) => repair::run(&args, out),
         StoreCommand::Move(args) => move_namespace::run(&args, out),
         StoreCommand::Restore { name, backup, to, tokens, trust } => {
-            let (backup, to) = (BackupDir::open(&backup, false)?, store(&to, &trust)?);
-            move_namespace::run_restore(&name, &StoreConfig::sled(&backup.path), &to, tokens, out)
+            let (backup, keys) = (BackupDir::open(&backup, false)?, trust.keys.read()?);
+            let (source, to) =
+                (rollback::directory(&backup.path, &keys), store(&to, &trust)?.with_keys(&keys));
+            move_namespace::run_restore(&name, &source, &to, tokens, out)
         }
     }
 }
@@ -342,6 +376,7 @@ fn migrate(url: DatabaseUrl, out: Output) -> Result<(), CliError> {
 }
 
 fn check(place: DatabaseArgs, mut flags: TargetChecks, out: Output) -> Result<(), CliError> {
+    let mut keys = place.trust.keys.read()?;
     let location = match place.url.as_deref().map(text::value) {
         Some(url)
             if ["s3:", "http:", "https:"].iter().any(|scheme| url.to_lowercase().starts_with(scheme))
@@ -354,11 +389,12 @@ fn check(place: DatabaseArgs, mut flags: TargetChecks, out: Output) -> Result<()
         None => {
             let backup = resolve(&place.trust.server_flags(), &environment)?.config.backup;
             flags.credentials.with_role.get_or_insert(backup.with_role);
+            keys = backup.keys;
             backup.location
         }
     };
     if let Some(location) = location {
-        return report(&location.to_string(), &continuous::check(&location, &flags)?, out);
+        return report(&location.to_string(), &continuous::check(&location, &flags, &keys)?, out);
     }
     if flags.write || flags.verify {
         return Err(CliError::usage(
@@ -367,7 +403,8 @@ fn check(place: DatabaseArgs, mut flags: TargetChecks, out: Output) -> Result<()
     }
     let database = connect(place.find()?)?;
     let (place, for_task) = (database.place(), database.clone());
-    let looked = database.wait(async move { Ok(run_checks(&mut DbConnection::new(for_task)).await) });
+    let looked =
+        database.wait(async move { Ok(database_checks::run(&mut DbConnection::new(for_task)).await) });
     report(&place, &looked.map_err(|e| db_error(&place, &e))?, out)
 }
 
@@ -385,76 +422,10 @@ fn report(place: &str, checks: &[Finding], out: Output) -> Result<(), CliError> 
     }
 }
 
-/// Runs the checks in order. Checks that depend on a failed check are skipped.
-async fn run_checks(session: &mut DbConnection) -> Vec<Finding> {
-    const VERSION: &str = "SELECT current_setting('server_version')";
-    const COPIES: &str = "SELECT current_setting('synchronous_standby_names')";
-    let mut checks = Vec::new();
-    let mut note = |name, result: Result<String, String>| {
-        let ok = result.is_ok();
-        checks.push(Finding { name, ok, detail: result.unwrap_or_else(|error| error), advice: "" });
-        ok
-    };
-    let text = |rows: Vec<tokio_postgres::Row>| rows.first().map_or_else(String::new, |row| row.get(0));
-    let server = session.query(VERSION, &[]).await;
-    if !note("server", server.map(|rows| format!("PostgreSQL {}", text(rows))).map_err(|e| e.to_string())) {
-        return checks;
-    }
-    let known = migrations::VERSION;
-    let tables = match migrations::look(session).await {
-        Ok(Schema::Current) => Ok(format!("version {known}")),
-        Ok(Schema::Absent) => Err("the tables do not exist; run `windlass store migrate`".to_owned()),
-        Ok(Schema::Older(found)) => Err(format!(
-            "the tables are at version {found}, but the current version is {known}; run `windlass \
-                 store migrate`"
-        )),
-        Ok(Schema::Newer(found)) => Err(format!(
-            "the tables are at version {found}, but this program supports only up to {known}; upgrade \
-                 Windlass"
-        )),
-        Err(error) => Err(error.to_string()),
-    };
-    let durable = match migrations::unsafe_setting(session).await {
-        Ok(None) => Ok("confirmed writes are flushed to disk".to_owned()),
-        Ok(Some(text)) => Err(text),
-        Err(error) => Err(error.to_string()),
-    };
-    note("durable", durable);
-    let copies = session.query(COPIES, &[]).await.map_err(|e| e.to_string()).map(|rows| {
-        let names = text(rows);
-        if names.is_empty() {
-            "no synchronous standby, so a fail-over of the database may lose the most recent confirmed writes"
-                .to_owned()
-        } else {
-            format!("writes are confirmed once these standbys have them on disk: {names}")
-        }
-    });
-    note("standby", copies);
-    if note("tables", tables) {
-        let format = match migrations::newer_format(session, SHARD).await {
-            Ok(None) => Ok("this program can read the stored data".to_owned()),
-            Ok(Some(newer)) => Err(newer),
-            Err(error) => Err(error.to_string()),
-        };
-        note("format", format);
-        let owner = match leader_row::read(session, SHARD).await {
-            Ok(Some(row)) => Ok(match row.leader.owner {
-                Some(owner) => format!("{owner}, epoch {}", row.leader.epoch),
-                None => format!("none, epoch {}", row.leader.epoch),
-            }),
-            Ok(None) => Err("the row that records the owner is missing".to_owned()),
-            Err(error) => Err(error.to_string()),
-        };
-        note("owner", owner);
-        checks.extend(namespace_checks::run(session).await);
-    }
-    checks
-}
-
 fn store(text: &str, trust: &DatabaseFlags) -> Result<StoreConfig, CliError> {
-    let text = &read_place(text)?;
+    let (text, keys) = (&read_place(text)?, trust.keys.read()?.without_conversion());
     if is_database_url(text) {
-        return Ok(StoreConfig::postgres(trust.url(text)?));
+        return Ok(StoreConfig::postgres(trust.url(text)?).with_keys(&keys));
     }
     // Reject a libpq connection string (`key=value …`) instead of treating it as a directory name. It may
     // contain a password, so the error does not repeat it.
@@ -463,7 +434,7 @@ fn store(text: &str, trust: &DatabaseFlags) -> Result<StoreConfig, CliError> {
             "store: a store must be a directory or a URL such as postgres://user@host/database",
         ));
     }
-    Ok(StoreConfig::sled(text))
+    Ok(StoreConfig::sled(text).with_keys(&keys))
 }
 
 fn refusal(error: &CopyError) -> CliError {
@@ -471,6 +442,7 @@ fn refusal(error: &CopyError) -> CliError {
         CopyError::NotEmpty(_) | CopyError::Open(OpenError::Locked { .. } | OpenError::Owned { .. }) => {
             Exit::Refused
         }
+        CopyError::Open(OpenError::Key(_)) => Exit::Usage,
         CopyError::Open(OpenError::Damaged(_)) => Exit::CheckFailed,
         _ => Exit::Failure,
     };
@@ -515,7 +487,8 @@ fn copy_store(
     check_exists(from)?;
     let begun = Instant::now();
     let dir = from.database.is_none().then(|| BackupDir::open(&from.data_dir, true)).transpose()?;
-    let source = dir.as_ref().map_or_else(|| from.clone(), |dir| StoreConfig::sled(&dir.path));
+    let source =
+        dir.as_ref().map_or_else(|| from.clone(), |dir| StoreConfig::sled(&dir.path).with_keys(&from.keys));
     let plan = plan(&source)?;
     let copied = with_progress(out, |progress| copy_into(&source, (to, named), &plan, progress));
     let (copied, merged) = copied.map_err(|error| refusal(&error))?;

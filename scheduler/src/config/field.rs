@@ -104,6 +104,9 @@ pub const FIELDS: &[Field] = &[
         "PostgreSQL durability settings that are allowed to be off: fsync, full_page_writes, or both \
          separated by a comma. Use this only if the underlying storage guarantees durability; otherwise a \
          crash of the database's machine can lose confirmed jobs. Defaults to none"),
+    setting!(encryption_keys_file "encryption-keys-file" "FILE|none" = "none", file file_text,
+        "File with the keys that encrypt the store and its backups, one per line, from `windlass store key`. \
+         The first key encrypts. A changed file is loaded without a restart. Defaults to none"),
     setting!(memory "memory" "SIZE" = "256MiB", memory size_text,
         "Memory budget for jobs. It covers incoming jobs, recent changes, the next jobs of each queue and \
          the store's cache; the rest of a backlog stays on disk. When the budget is used up, clients are \
@@ -227,6 +230,9 @@ pub const FIELDS: &[Field] = &[
         "Let only cluster tokens manage namespaces, cluster tokens and nodes, and silence alerts about the \
          whole server, from the start. Otherwise the tokens of the namespace default may do so too, until there \
          are a second namespace and an admin cluster token. Defaults to false"),
+    setting!(private_logs "private-logs" "BOOL" = "auto", auto_boolean auto_text,
+        "Keep the errors of jobs and the filters of operators out of the log, the audit log and alerts. auto \
+         does so if there is an encryption key. Defaults to auto"),
     setting!(log "log" "FILTER" = "info", log_filter String::clone,
         "Log level: error, warn, info, debug or trace. Levels can also be set per module, as in \
          info,windlass_scheduler::store=debug. Defaults to info"),
@@ -404,6 +410,10 @@ fn boolean(text: &str) -> Result<bool, String> {
         "false" | "0" | "no" | "off" => Ok(false),
         _ => Err("neither true nor false".to_owned()),
     }
+}
+
+fn auto_boolean(text: &str) -> Result<Option<bool>, String> {
+    if text == "auto" { Ok(None) } else { boolean(text).map(Some) }
 }
 
 fn on_off(text: &str) -> Result<bool, String> {

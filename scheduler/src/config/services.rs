@@ -1,4 +1,4 @@
-//! Parses and checks the settings of the backup, alerts, traces and additional databases.
+//! Parses and checks the settings of the backup, encryption, alerts, traces and additional databases.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,6 +15,7 @@ use super::outbox::{check_name, each_line, url_of_line};
 use super::resolve::from_file;
 use super::{Config, ConfigError, StoreKind};
 use crate::store::DatabaseUrl;
+use crate::store::Keys;
 use crate::store::backup::Location;
 
 impl Config {
@@ -45,6 +46,16 @@ impl Config {
                  or run `windlass backup` regularly"
                     .to_owned(),
             ));
+        }
+        if let Some(path) = &self.encryption_keys_file {
+            if self.store == StoreKind::Memory {
+                return Err(ConfigError(
+                    "encryption_keys_file: the memory store writes nothing to encrypt".to_owned(),
+                ));
+            }
+            self.keys =
+                Keys::from_file(path).map_err(|why| ConfigError(format!("encryption_keys_file: {why}")))?;
+            self.backup.keys = self.keys.clone();
         }
         for url in self.databases.values_mut() {
             url.trust(self.store_ca.clone());

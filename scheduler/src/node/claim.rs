@@ -145,7 +145,9 @@ impl SharedNode {
         claim: &Claim,
         nonce: Nonce,
     ) -> Result<Option<Arc<PgStore>>, String> {
-        let who = Claimant { name: self.name.clone(), addresses: self.addresses.clone(), shard: claim.shard };
+        let (name, addresses, keys) =
+            (self.name.clone(), self.addresses.clone(), self.host.config.store.keys.clone());
+        let who = Claimant { name, addresses, shard: claim.shard, keys };
         let (database, seen, why) = (claim.database.clone(), claim.row.leader.clone(), claim.why.clone());
         let (bounds, theirs) = (store_config_of(&self.host.config, record).bounds(), record.clone());
         let claiming = spawn_blocking(move || {

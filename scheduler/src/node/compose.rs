@@ -17,6 +17,7 @@ use windlass_broker::alerts::Alerts;
 use windlass_broker::clock::Clock;
 use windlass_broker::cluster::facts::{self, Facts};
 use windlass_broker::cluster::{Cluster, GossipConfig, Leadership};
+use windlass_broker::dispatch::Erasures;
 use windlass_broker::dispatch::{
     BulkOperations, Dispatcher, DispatcherParts, History, RequestLimits, stored_worker_limits,
 };
@@ -196,11 +197,12 @@ impl LocalNode {
         let leadership = leadership.unwrap_or_else(|| Leadership::alone_with(shard, &node, epoch, &clock));
         // All namespaces follow the same gossip, so only one of them logs its changes.
         cluster.report_members(workers.clone(), scope.name().is_default());
-        let phases = ShutdownPhases::default();
+        let (phases, erasures) =
+            (ShutdownPhases::default(), Erasures::load(&**writer.store()).map_err(unreadable)?);
         let parts = Arc::new(DispatcherParts {
             // These fields come first, because they borrow values that are moved into the fields below.
             http_workers: http_workers(config, &registry, &worker_handle, &guards.0, &phases),
-            bulks: BulkOperations::new(registry.clone(), guards.clone(), clock.clone()),
+            bulks: BulkOperations::new(registry.clone(), guards.clone(), clock.clone(), erasures),
             history: history(
                 &router,
                 &clock,
@@ -229,6 +231,7 @@ impl LocalNode {
             quota::enforce_size(&parts, scope);
         }
         parts.keep_following_runs();
+        windlass_broker::dispatch::keep_erasing(&parts);
         windlass_broker::dispatch::start_alerts(&parts).map_err(unreadable)?;
         let outbox_relays = start_outboxes(&outboxes, &parts)?;
         let sessions = sessions(config, &parts, &workers, peers, &phases);

@@ -52,9 +52,11 @@ use crate::proxy::Protocol;
 use crate::store::postgres::database::{Database, DbConnection, DbError};
 use crate::store::postgres::databases::Databases;
 use crate::store::postgres::gossip_key;
+use crate::store::postgres::keys_in_use;
 use crate::store::postgres::leader_row::NodeAddresses;
 use crate::store::postgres::migrations::{self, Schema};
 use crate::store::postgres::{Unfit, prepare};
+use crate::store::{Keys, OpenError};
 
 /// How long the node waits for the database at startup.
 const START_TIMEOUT: Duration = Duration::from_secs(60);
@@ -151,7 +153,7 @@ impl SharedNode {
         // The proxies answer `/healthz` while the node waits for the database.
         let mut relays = None;
         let waits = || relays = Some(Relays::open(&ports, &Protocol::ALL, shares, &relay_shared));
-        let prepared = prepared(databases.main(), config.require_tables, waits).await;
+        let prepared = prepared(databases.main(), config.require_tables, &config.store.keys, waits).await;
         if let Some(relays) = relays {
             relays.close().await;
         }
@@ -272,7 +274,8 @@ impl SharedNode {
         }
     }
 
-    /// Marks the catalog as outdated when it is, and keeps the history of owners current.
+    /// Marks the catalog as outdated when it is, tells the other nodes about this one, and keeps the history
+    /// of owners current.
     async fn check_regularly(&self) -> std::convert::Infallible {
         let (table, views) = (&self.host.table, self.watch.view());
         let age = async {
@@ -282,6 +285,10 @@ impl SharedNode {
                     views.borrow().read_at.map_or(0, |at| table.clock.now().mono.0.saturating_sub(at.0));
                 table.catalog.set_outdated(age_ms > CATALOG_AGE_MS_MAX);
                 self.host.joined.cluster.set(facts::CUT_OFF, (age_ms > CUT_OFF_MS).to_string());
+                let keys = &self.host.config.store.keys;
+                keys.refresh();
+                let fingerprints = Vec::from_iter(keys.fingerprints().iter().map(ToString::to_string));
+                self.host.joined.cluster.set(facts::KEYS, fingerprints.join(" "));
             }
         };
         let history = async {
@@ -401,6 +408,7 @@ impl SharedNode {
 async fn prepared(
     database: &Database,
     require_tables: bool,
+    keys: &Keys,
     waits: impl FnOnce(),
 ) -> Result<GossipKey, StartError> {
     let place = database.place();
@@ -414,11 +422,15 @@ async fn prepared(
                 return Ok(None);
             }
             prepare(&mut session).await?;
-            Ok(Some(gossip_key::read_or_create(&mut session, GossipKey(rand::random())).await?))
+            let in_use = keys_in_use::read(&mut session, None).await?;
+            Ok(Some((in_use, gossip_key::read_or_create(&mut session, GossipKey(rand::random())).await?)))
         };
         let tried = database.run(async move { Ok(preparing.await) }).await;
         match tried.map_err(|e| refuse(&e))? {
-            Ok(key) => return key.ok_or_else(|| StartError::NoTables(place.clone())),
+            Ok(None) => return Err(StartError::NoTables(place)),
+            Ok(Some((in_use, key))) => {
+                return Ok(keys.check(in_use).map(|()| key).map_err(OpenError::from)?);
+            }
             Err(Unfit::Db(error @ (DbError::Away(_) | DbError::Lost(_))))
                 if tokio::time::Instant::now() < deadline =>
             {

@@ -23,5 +23,5 @@ pub use self::archive::ArchiveError;
 pub use self::continuous::{ContinuousBackup, ContinuousConfig, Surroundings};
 pub use self::export::Backups;
 pub use self::import::{Destination, ImportError, ImportProgress, Imported, check_archive, clear, import};
-pub use self::location::{Location, fuzz as fuzz_object};
+pub use self::location::{Location, Packer, fuzz as fuzz_object};
 pub use self::restore::{Restore, RestoreError, Restored};

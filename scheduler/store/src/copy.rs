@@ -20,6 +20,7 @@ use std::collections::BTreeMap;
 use bytes::Bytes;
 use windlass_core::backup::rollback::Corrections;
 use windlass_core::catalog::{Catalog, CatalogWrite};
+use windlass_core::erasure::remnants::Cleaner;
 use windlass_core::namespace::{NamespaceName, NamespaceRecord, NamespaceState};
 use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Store, Write};
 
@@ -124,7 +125,7 @@ fn correct(store: &dyn Store, corrections: Option<&Corrections>) -> Result<(), C
 }
 
 fn in_database(main: &StoreConfig, url: &DatabaseUrl) -> StoreConfig {
-    StoreConfig { epoch_min: main.epoch_min, ..StoreConfig::postgres(url.clone()) }
+    StoreConfig { epoch_min: main.epoch_min, ..StoreConfig::postgres(url.clone()) }.with_keys(&main.keys)
 }
 
 /// Opens each namespace of a store on which no server runs, commits the writes that `visit` returns, and
@@ -260,14 +261,14 @@ fn fill(
     mut done: Copied,
     progress: &mut dyn FnMut(Copied),
 ) -> Result<Copied, CopyError> {
-    let mut writer = CopyWriter::new(target);
+    let (mut writer, mut cleaner) = (CopyWriter::new(target), Cleaner::default());
     let (before, markers, mut failed) = (done.pairs, count(target)?, None);
     source.scan(&[], &END, &mut |key, value| {
         done.pairs += 1;
         done.bytes += (key.len() + value.len()) as u64;
-        if let Err(error) = writer.put(Bytes::copy_from_slice(key), value) {
-            failed = Some(error);
-        }
+        let cleaned = cleaner.clean(source, key, &value).map_err(CopyError::from);
+        failed =
+            cleaned.and_then(|it| Ok(writer.put(Bytes::copy_from_slice(key), it.unwrap_or(value))?)).err();
         progress(done);
         failed.is_none()
     })?;
@@ -391,6 +392,6 @@ mod tests {
             .unwrap_err();
         let refusal = open(&to).map(drop).unwrap_err().to_string();
         assert!(refusal.contains("incomplete copy"), "{refusal}");
-        assert!(!crate::sled::doctor::examine(other.path()).unwrap().is_whole());
+        assert!(!crate::sled::doctor::examine(other.path(), &Default::default()).unwrap().is_whole());
     }
 }

@@ -6,6 +6,7 @@
 
 #[doc(hidden)]
 pub mod backup;
+pub mod cipher;
 pub mod copy;
 mod damage;
 mod lsm;
@@ -31,6 +32,8 @@ use windlass_core::store::{Epoch, Store};
 pub use self::sled::doctor::examine_with_catalog;
 pub use self::sled::doctor::{SegmentReport, StoreReport, examine};
 
+pub use self::cipher::Keys;
+use self::cipher::MissingKey;
 pub use self::damage::Damage;
 use self::postgres::PgMemoryLimits;
 pub use self::postgres::database::DatabaseUrl;
@@ -42,6 +45,7 @@ pub use self::sled::could_open;
 pub mod fuzzing {
     pub use super::backup::archive::{fuzz as archive, is_valid_archive};
     pub use super::backup::fuzz_object as backup_object;
+    pub use super::cipher::fuzz as key_file;
     pub use super::postgres::fuzzing::postgres_row;
     pub use super::sled::fuzzing::{block, damaged_journal, directory, journal, manifest, value_pointer};
 }
@@ -100,6 +104,8 @@ pub struct StoreConfig {
     /// Minimum epoch for the next owner. Copying a store sets this above every epoch of the original, so that
     /// lease tokens stay unique. Defaults to 0.
     pub epoch_min: Epoch,
+    /// The encryption keys. Defaults to none.
+    pub keys: Keys,
 }
 
 impl Default for StoreConfig {
@@ -115,6 +121,7 @@ impl Default for StoreConfig {
             low_water_bytes: None,
             rewrite_bytes_min: 256 * 1024 * 1024,
             epoch_min: 0,
+            keys: Keys::default(),
         }
     }
 }
@@ -128,6 +135,12 @@ impl StoreConfig {
     /// Returns the default settings for the PostgreSQL engine at `database`.
     pub fn postgres(database: DatabaseUrl) -> StoreConfig {
         StoreConfig { engine: Engine::Postgres, database: Some(database), ..StoreConfig::default() }
+    }
+
+    /// Returns the same settings with these keys.
+    #[must_use]
+    pub fn with_keys(self, keys: &Keys) -> StoreConfig {
+        StoreConfig { keys: keys.clone(), ..self }
     }
 
     /// Returns the store's location for messages, as a directory or a URL without the password.
@@ -177,6 +190,9 @@ pub enum OpenError {
          intact data with `windlass store repair`"
     )]
     Damaged(#[from] Damage),
+    /// The store is encrypted, and a key is missing. Nothing was changed.
+    #[error("the store cannot be opened: {0}")]
+    Key(#[from] MissingKey),
     /// There is not enough disk space for the files that are written at startup.
     #[error("the disk is full: {0}; free some space and start again")]
     Full(String),

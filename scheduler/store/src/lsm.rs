@@ -35,14 +35,14 @@ mod readahead;
 mod snapshot;
 mod tree;
 
-pub(super) use self::block::{BlockBuilder, BlockStore, BlocksError, Pairs};
+pub(super) use self::block::{BlockBuilder, BlockStore, BlocksError, Pairs, decrypted, encrypted_parts};
 pub(super) use self::block_index::{
     BlockId, BlockIndex, BlockName, BlockRef, FORMAT as DIRECTORY_FORMAT, SegmentNo, ValueRefs,
 };
 pub(super) use self::codec::{
     ByteReader, batch_bytes, decode_batches, encode_batch, encode_count, encode_write, file_crc, put_run,
 };
-pub(super) use self::compaction::{Compaction, copy as copy_blocks};
+pub(super) use self::compaction::Compaction;
 pub(super) use self::guarded_regions::{GuardedRegions, newest_format};
 pub(super) use self::memtable::Memtable;
 pub(super) use self::merged_view::{

@@ -13,6 +13,7 @@
 //! - `availability` tracks whether the database is reachable, and `settings` checks that it is configured for
 //!   durable commits. `row_versions` limits the cost of other programs' long transactions.
 //! - [`migrations`] creates and upgrades the tables, and [`gossip_key`] stores the key of the gossip.
+//! - [`keys_in_use`] records the encryption keys that a shard needs.
 //! - [`catalog`] stores the list of namespaces, [`shards`] creates and deletes their shards, [`nodes`] stores
 //!   the heartbeats of the nodes, and [`databases`] holds the additional databases that namespaces can use.
 
@@ -42,6 +43,7 @@ mod error;
 pub(super) mod fuzzing;
 pub mod gossip_key;
 mod journal;
+pub mod keys_in_use;
 pub mod leader_row;
 mod login;
 pub mod migrations;
@@ -63,6 +65,7 @@ use ::bytes::Bytes;
 use tokio::task::JoinHandle;
 use tokio_util::task::AbortOnDropHandle;
 use windlass_core::cluster::ShardNo;
+use windlass_core::store::at_rest::{ArchiveKey, Encryption, Rewrites};
 use windlass_core::store::{
     Batch, CommitError, Epoch, GroupDone, GroupStart, ReadError, Room, Snapshot, Space, Store, StoreStats,
 };
@@ -72,6 +75,7 @@ use self::commit_task::CommitTask;
 use self::database::{Database, DbConnection, DbError};
 use self::engine::{BATCH_BYTES_MAX, PgEngine};
 use self::migrations::Schema;
+use crate::lsm::BlockStore;
 use crate::support::mutex::lock;
 use crate::threads::Threads;
 
@@ -226,6 +230,22 @@ impl Store for PgStore {
 
     fn slowdown(&self) -> Option<String> {
         self.engine.availability.slowdown()
+    }
+
+    fn start_rewrite(&self) -> u64 {
+        self.engine.tree.start_rewrite()
+    }
+
+    fn rewrites(&self) -> Rewrites {
+        self.engine.tree.rewrites()
+    }
+
+    fn encryption(&self) -> Encryption {
+        self.engine.tree.blocks().cipher().status()
+    }
+
+    fn archive_key(&self) -> Option<Box<dyn ArchiveKey>> {
+        self.engine.tree.blocks().cipher().archive_key()
     }
 
     fn batch_bytes_max(&self) -> usize {

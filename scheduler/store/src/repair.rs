@@ -13,6 +13,7 @@ use windlass_core::store::keys::region;
 use windlass_core::store::{CommitError, ReadError, Store, Write, features};
 use windlass_core::time::Timestamp;
 
+use crate::cipher::Keys;
 use crate::copy::CopyWriter;
 use crate::lsm::{INCOMPLETE_COPY, INCOMPLETE_COPY_REFUSAL};
 use crate::sled::salvage::Salvage;
@@ -60,18 +61,19 @@ pub struct Repaired {
 /// Returns [`RepairError`]. The content of `to` must then be discarded.
 pub fn repair(
     (from, to): (&Path, &Path),
+    keys: &Keys,
     only: Option<&NamespaceName>,
     may_have_tokens: bool,
     now: Timestamp,
 ) -> Result<Vec<Repaired>, RepairError> {
     if let Some(name) = only.filter(|name| !name.is_default()) {
-        return Ok(vec![repair_one(from, to, name, now)?]);
+        return Ok(vec![repair_one(from, to, keys, name, now)?]);
     }
-    let (store, mut default) = rebuild(from, to, NamespaceName::default(), now)?;
+    let (store, mut default) = rebuild(from, to, keys, NamespaceName::default(), now)?;
     let mut catalog = read_catalog(&store).map_err(RepairError::Failed)?;
     let is_incomplete = default.lost.may_include(&[region::NAMESPACES]);
     let mut reports = match only {
-        None => repair_others(from, to, &mut catalog, is_incomplete, now)?,
+        None => repair_others(from, to, keys, &mut catalog, is_incomplete, now)?,
         Some(_) => Vec::new(),
     };
     let mut is_closed = catalog.requires_authentication();
@@ -88,7 +90,7 @@ pub fn repair(
         catalog.apply(CatalogWrite::RequireAuthentication);
     }
     commit(&store, mirror_writes(&store, &catalog).map_err(RepairError::Failed)?)?;
-    finish(store, to)?;
+    finish(store, to, keys)?;
     reports.insert(0, default);
     Ok(reports)
 }
@@ -99,20 +101,27 @@ fn identity(folder: &Path) -> Option<(NamespaceName, NamespaceId)> {
     Some((name.parse().ok()?, NamespaceId((u128::from_str_radix(suffix, 16).ok()? << 64).to_be_bytes())))
 }
 
-fn repair_one(from: &Path, to: &Path, name: &NamespaceName, now: Timestamp) -> Result<Repaired, RepairError> {
+fn repair_one(
+    from: &Path,
+    to: &Path,
+    keys: &Keys,
+    name: &NamespaceName,
+    now: Timestamp,
+) -> Result<Repaired, RepairError> {
     let refusal = |why| RepairError::Failed(format!("namespace {name} {why}; repeat without --namespace"));
     let mut folders = namespaces::directories(from)?;
     folders.retain(|folder| identity(folder).is_some_and(|(found, _)| found == *name));
     let [folder] = &folders[..] else { return Err(refusal("has no folder in `namespaces`, or several")) };
-    let (store, report) = rebuild(folder, to, name.clone(), now)?;
+    let (store, report) = rebuild(folder, to, keys, name.clone(), now)?;
     namespaces::stored_id(&store)?.ok_or_else(|| refusal("has lost its id, which only the catalog has"))?;
-    finish(store, to).map(|()| report)
+    finish(store, to, keys).map(|()| report)
 }
 
 /// Repairs the namespaces other than `default`. If the catalog `is_incomplete`, adds those that it lacks.
 fn repair_others(
     from: &Path,
     to: &Path,
+    keys: &Keys,
     catalog: &mut Catalog,
     is_incomplete: bool,
     now: Timestamp,
@@ -129,7 +138,7 @@ fn repair_others(
         let known = known.min_by_key(|record| record.state).cloned();
         let target = to.join(namespaces::relative_directory(name.as_str(), &id.0));
         namespaces::create_parent(to)?;
-        let (store, mut report) = rebuild(&folder, &target, name.clone(), now)?;
+        let (store, mut report) = rebuild(&folder, &target, keys, name.clone(), now)?;
         let id = namespaces::stored_id(&store)?.and_then(|it| it[..].try_into().ok()).map_or(id, NamespaceId);
         if known.is_none() && is_incomplete {
             report.effects.notes.push(match catalog.create(&name, id, &NamespaceChange::default()) {
@@ -143,7 +152,7 @@ fn repair_others(
             });
         }
         namespaces::adopt(&store, &known.unwrap_or_else(|| NamespaceRecord::new(0, name, id)))?;
-        finish(store, &target)?;
+        finish(store, &target, keys)?;
         reports.push(report);
     }
     Ok(reports)
@@ -153,17 +162,18 @@ fn repair_others(
 fn rebuild(
     from: &Path,
     to: &Path,
+    keys: &Keys,
     name: NamespaceName,
     now: Timestamp,
 ) -> Result<(SledStore, Repaired), RepairError> {
-    let salvage = Salvage::open(from)?;
+    let salvage = Salvage::open(from, keys)?;
     let store = SledStore::open(&StoreConfig {
         // The last epochs may be among the lost records, and their lease tokens must not become valid again.
         epoch_min: epoch_after(leap_from(salvage.epoch, Nonce(rand::random()))),
         // As in a backup, small segments and no reserve, because both stores must fit on the disk.
         segment_bytes: Some(4 << 20),
         low_water_bytes: Some(0),
-        ..StoreConfig::sled(to)
+        ..StoreConfig::sled(to).with_keys(keys)
     })?;
     let (mut writer, mut records) = (CopyWriter::new(&store), 0);
     let lost = salvage.read(|key, value| {
@@ -188,10 +198,10 @@ fn commit(store: &dyn Store, writes: Vec<Write>) -> Result<(), CommitError> {
 }
 
 /// Closes a new store, and runs the checks of `windlass doctor` on it.
-fn finish(store: SledStore, dir: &Path) -> Result<(), RepairError> {
+fn finish(store: SledStore, dir: &Path, keys: &Keys) -> Result<(), RepairError> {
     store.close()?;
     drop(store);
-    match examine(dir)?.damage.first() {
+    match examine(dir, keys)?.damage.first() {
         Some(damage) => {
             Err(RepairError::Failed(format!("the new store is damaged: {damage}; use another disk")))
         }

@@ -15,7 +15,7 @@
 //! - [`journal`] is the write-ahead log, with its records, segments and replay.
 //! - [`block_store`] stores blocks as values in sled.
 //! - [`value_log`] keeps large values in the journal instead of copying them into blocks.
-//! - [`checkpoint`] is the thread that runs compactions.
+//! - [`checkpoint`] is the thread that runs compactions and rewrites.
 //! - [`low_space`] frees partly used segments while the disk is nearly full.
 //! - [`segment_allocator`] preallocates journal segments and monitors free disk space.
 //! - [`opening`] verifies the store at startup, and [`doctor`] verifies it for `windlass doctor`.
@@ -24,6 +24,8 @@
 //! - [`catch_panic`] converts sled's panics into errors.
 //! - [`fuzzing`] has the entry points for fuzzing the decoders.
 
+#[cfg(test)]
+mod at_rest_test;
 mod block_store;
 mod catch_panic;
 mod checkpoint;
@@ -54,6 +56,7 @@ use std::sync::atomic::Ordering;
 use ::bytes::Bytes;
 use windlass_core::limits::COMMIT_BYTES_MAX;
 use windlass_core::requests::DiskSpace;
+use windlass_core::store::at_rest::{ArchiveKey, Encryption, Rewrites};
 use windlass_core::store::{Batch, CommitError, Epoch, ReadError, Room, Snapshot, Space, Store, StoreStats};
 
 pub use self::lock::could_open;
@@ -64,6 +67,7 @@ use self::checkpoint::Checkpointer;
 use self::engine::SledEngine;
 use self::journal::SegmentLayout;
 pub(super) use self::opening::is_unmade;
+use crate::lsm::BlockStore;
 use crate::support::mutex::lock;
 use crate::threads::Threads;
 use crate::{OpenError, StoreConfig};
@@ -238,6 +242,22 @@ impl Store for SledStore {
             return Some(format!("{error}; fix the cause and restart the server"));
         }
         (self.space() == Space::Low).then(|| format!("no new jobs are taken: {}", self.engine.shortage()))
+    }
+
+    fn start_rewrite(&self) -> u64 {
+        self.engine.tree.start_rewrite()
+    }
+
+    fn rewrites(&self) -> Rewrites {
+        self.engine.tree.rewrites()
+    }
+
+    fn encryption(&self) -> Encryption {
+        self.engine.tree.blocks().cipher().status()
+    }
+
+    fn archive_key(&self) -> Option<Box<dyn ArchiveKey>> {
+        self.engine.tree.blocks().cipher().archive_key()
     }
 
     fn batch_bytes_max(&self) -> usize {

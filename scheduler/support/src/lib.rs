@@ -2,6 +2,7 @@
 //! settings, and facts about the machine. The items may change in any version.
 
 pub mod mutex;
+pub mod privacy;
 pub mod system;
 pub mod telemetry;
 pub mod text_file;

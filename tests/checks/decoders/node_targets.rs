@@ -40,6 +40,7 @@ pub const NODE: &[Target] = &[
     Target { name: "cursors", run: queue::fuzz::cursors, memory_factor: Some(64) },
     Target { name: "fault_points", run: fault::fuzz, memory_factor: Some(64) },
     Target { name: "postgres_row", run: fuzzing::postgres_row, memory_factor: Some(256) },
+    Target { name: "key_file", run: |data| _ = fuzzing::key_file(data), memory_factor: Some(64) },
     Target { name: "value_pointer", run: fuzzing::value_pointer, memory_factor: Some(8) },
     Target { name: "database_url", run: database_url, memory_factor: Some(256) },
     Target { name: "database_list", run: database_list, memory_factor: Some(2_048) },

@@ -226,6 +226,7 @@ impl FuzzedQueue<'_> {
             | QueueOutput::CancelRun { .. }
             | QueueOutput::Announced
             | QueueOutput::JobsEnded
+            | QueueOutput::RunDeleted(_)
             | QueueOutput::Died(_) => {}
         }
     }

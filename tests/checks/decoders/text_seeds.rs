@@ -3,6 +3,9 @@
 use windlass_core::job::amqp::{self, FieldTable, FieldTableBuilder};
 use windlass_core::time::Timestamp;
 
+const KEY_FILE: &str =
+    "# keys\r\nwlkey_c2e2c331_000102030405060708090a0b0c0d0e0f101112131415161718191a1b1c1d1e1f\n";
+
 /// The seeds that are text, by the name of their target.
 const TEXTS: &[(&str, &[&str])] = &[
     (
@@ -157,6 +160,7 @@ pub fn all() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("amqp_arguments", arguments()),
         ("proxy_header", vec![vec![1; 8], vec![2; 20], unsigned.to_vec()]),
         ("postgres_row", vec![batches.to_vec(), [&[1; 17][..], b"node:5672"].concat()]),
+        ("key_file", vec![KEY_FILE.into()]),
         ("value_pointer", vec![[&b"\xff\xfeWINDLASS-VALUE"[..], &[1; 24]].concat()]),
     ]);
     all

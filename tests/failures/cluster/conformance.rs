@@ -52,7 +52,7 @@ pub(crate) fn claim_shard(
 ) -> Result<PgStore, ClaimError> {
     static NONCE: AtomicU64 = AtomicU64::new(1);
     let name = NodeName::new(name).expect("a name");
-    let who = Claimant { name, addresses: NodeAddresses::default(), shard };
+    let who = Claimant { name, addresses: NodeAddresses::default(), shard, keys: Default::default() };
     // Retry the claim, because it fails if the current owner writes a heartbeat after the leader row was
     // read.
     let mut tries = 0..10;
@@ -207,7 +207,12 @@ fn only_one_of_two_concurrent_shard_claims_succeeds() -> Result<()> {
                 let (database, seen) = (database.clone(), seen.clone());
                 std::thread::spawn(move || {
                     let name = NodeName::new(&format!("node{at}")).unwrap();
-                    let who = Claimant { name, addresses: NodeAddresses::default(), shard: SHARD };
+                    let who = Claimant {
+                        name,
+                        addresses: NodeAddresses::default(),
+                        shard: SHARD,
+                        keys: Default::default(),
+                    };
                     let nonce = Nonce((1_000 + round * 2 + at).into());
                     PgStore::claim(&database, &who, &seen, nonce, TINY, "a race")
                 })

@@ -79,7 +79,8 @@ async fn follow(name: NodeName, watch: ShardWatch, mut orders: mpsc::Receiver<Sh
         let (name, watch, stores) = (name.clone(), watch.clone(), Arc::clone(&stores));
         std::thread::spawn(move || match order {
             ShardOrder::Claim { shard, database, row, why } => {
-                let who = Claimant { name, addresses: NodeAddresses::default(), shard };
+                let who =
+                    Claimant { name, addresses: NodeAddresses::default(), shard, keys: Default::default() };
                 match PgStore::claim(&database, &who, &row.leader, Nonce(rand::random()), TINY, &why) {
                     Ok(store) => {
                         stores.lock().expect("not poisoned").insert(shard, Arc::new(store));

@@ -163,6 +163,7 @@ async fn die_at_every_point(share: usize) -> Result<()> {
     // Skip these fault points, because this load has no messages for several queues, outbox or workflows.
     // `tests/product/delivery`, `tests/failures/outbox` and `tests/failures/workflows` cover them.
     let skipped = [
+        Point::RewriteStep,
         Point::TransferAfterCommit,
         Point::OutboxBeforeDelete,
         Point::OutboxAfterDelete,

@@ -125,7 +125,7 @@ fn check_messages(
 /// Runs the check of `windlass doctor`. Returns the damage that it found, if any, or an error if it cannot
 /// examine the store.
 fn ask_doctor(dir: &Path) -> Result<Option<String>, String> {
-    let report = catch_unwind(AssertUnwindSafe(|| examine(dir)));
+    let report = catch_unwind(AssertUnwindSafe(|| examine(dir, &Default::default())));
     let report =
         report.unwrap_or_else(|_| panic!("the doctor panicked")).map_err(|error| error.to_string())?;
     Ok((!report.is_whole()).then(|| report.damage.iter().map(|d| format!("{d}; ")).collect()))

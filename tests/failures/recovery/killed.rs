@@ -12,9 +12,9 @@ use crate::recovery::writer::{Plan, Writer};
 fn store_loses_no_confirmed_data_when_its_process_is_killed() {
     let mut random = Random::new("killed");
     let kills = from_env("WINDLASS_STORE_KILLS").unwrap_or(12);
-    for payload in [200, 20_000] {
+    for (payload, is_encrypted) in [(200, false), (20_000, false), (5_000, true)] {
         let dir = tempfile::tempdir().unwrap();
-        let plan = Plan { payload };
+        let plan = Plan { payload, is_encrypted };
         let mut confirmed = 0;
         for kill in 0..kills / 2 {
             let writer = Writer::start(dir.path(), plan);

@@ -16,8 +16,8 @@ use crate::machine::repeat;
 use crate::recovery::support::{Mount, Random, from_env};
 use crate::recovery::writer::{Plan, Writer};
 
-/// Payload sizes, used in turn.
-const PAYLOADS: [usize; 3] = [200, 20_000, 1_000_000];
+/// Payload sizes, used in turn, each with whether the store is encrypted.
+const PAYLOADS: [(usize, bool); 4] = [(200, false), (20_000, false), (1_000_000, false), (5_000, true)];
 /// Size of the file system, in a sparse file.
 const DISK: &str = "1500M";
 
@@ -59,13 +59,20 @@ fn power_cut_loses_no_confirmed_data() -> Result<()> {
     repeat(|| {
         skip_without_power_cuts()?;
         let mut random = Random::new("power cut");
-        let rounds = from_env("WINDLASS_POWER_CUTS").unwrap_or(6).div_ceil(PAYLOADS.len() as u64);
-        for payload in PAYLOADS {
+        let rounds = from_env("WINDLASS_POWER_CUTS").unwrap_or(8).div_ceil(PAYLOADS.len() as u64);
+        for (payload, is_encrypted) in PAYLOADS {
             let dir = tempfile::tempdir()?;
             make_disk(dir.path())?;
             let (mut tally, mut confirmed) = (Tally::default(), 0);
             for round in 1..=rounds {
-                cut(dir.path(), Plan { payload }, &mut random, &mut confirmed, &mut tally, |_| Ok(()))?;
+                cut(
+                    dir.path(),
+                    Plan { payload, is_encrypted },
+                    &mut random,
+                    &mut confirmed,
+                    &mut tally,
+                    |_| Ok(()),
+                )?;
                 if round % PROGRESS == 0 || round == rounds {
                     println!("power cut: payload {payload}: {tally}");
                 }
@@ -96,7 +103,7 @@ fn power_cut_checker_detects_data_loss_on_a_disk_that_ignores_fsync() -> Result<
             let mut lies = None;
             cut(
                 dir.path(),
-                Plan { payload: PAYLOADS[0] },
+                Plan { payload: PAYLOADS[0].0, is_encrypted: false },
                 &mut random,
                 &mut confirmed,
                 &mut tally,

@@ -11,12 +11,15 @@ use std::sync::mpsc::{Receiver, sync_channel};
 
 use bytes::Bytes;
 use windlass_core::store::{Batch, Store, Write};
+use windlass_scheduler::store::cipher::{Keys, new_key};
 use windlass_scheduler::store::{StoreConfig, open};
 
 /// Environment variable with the store's directory.
 const DIR: &str = "WINDLASS_TEST_WRITER_DIR";
 /// Environment variable with the size of the payloads.
 const PAYLOAD: &str = "WINDLASS_TEST_WRITER_PAYLOAD";
+/// Environment variable that is `true` for an encrypted store.
+const ENCRYPTED: &str = "WINDLASS_TEST_WRITER_ENCRYPTED";
 const MARK: &[u8] = b"mark";
 
 /// Parameters of the writer.
@@ -24,6 +27,18 @@ const MARK: &[u8] = b"mark";
 pub(crate) struct Plan {
     /// Bytes of a payload.
     pub(crate) payload: usize,
+    /// Whether the store is encrypted, and is rewritten again and again.
+    pub(crate) is_encrypted: bool,
+}
+
+/// Returns the same keys in every process.
+fn keys() -> Keys {
+    let path = Path::new(env!("CARGO_TARGET_TMPDIR")).join("writer-keys");
+    let file = tempfile::NamedTempFile::new_in(env!("CARGO_TARGET_TMPDIR")).expect("a file");
+    std::fs::write(&file, new_key()).expect("the key is written");
+    // The first process wins.
+    let _ = file.persist_noclobber(&path);
+    Keys::from_file(&path).expect("a key file")
 }
 
 impl Plan {
@@ -65,6 +80,7 @@ impl Plan {
             block_bytes: Some(8 * 1024),
             low_water_bytes: Some(0),
             rewrite_bytes_min: 8 << 20,
+            keys: if self.is_encrypted { keys() } else { Keys::default() },
             ..StoreConfig::sled(dir)
         }
     }
@@ -119,6 +135,7 @@ impl Writer {
         let mut child = Command::new(program)
             .args(["--exact", "recovery::writer::the_writer_process", "--ignored", "--nocapture"])
             .env(DIR, dir)
+            .env(ENCRYPTED, plan.is_encrypted.to_string())
             .env(PAYLOAD, plan.payload.to_string())
             .stdout(Stdio::piped())
             .spawn()
@@ -179,13 +196,16 @@ impl Drop for Writer {
 fn the_writer_process() {
     let Some(dir) = std::env::var_os(DIR) else { return };
     let payload = std::env::var(PAYLOAD).ok().and_then(|bytes| bytes.parse().ok()).unwrap_or(200);
-    let plan = Plan { payload };
+    let plan = Plan { payload, is_encrypted: std::env::var(ENCRYPTED).is_ok_and(|it| it == "true") };
     let store = open(&plan.config(Path::new(&dir))).unwrap();
     let mut job = plan.check(store.as_ref());
     let mut out = std::io::stdout();
     // Print a newline first, because the test harness has left its own output line unterminated.
     writeln!(out).unwrap();
     for round in 0_u64.. {
+        if plan.is_encrypted && !store.rewrites().is_pending() {
+            store.start_rewrite();
+        }
         let group = 1 + round * 7 % 32;
         let batches = (job + 1..=job + group).map(|job| plan.batch(job)).collect();
         for result in store.commit(batches) {

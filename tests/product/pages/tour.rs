@@ -177,7 +177,12 @@ impl Tour {
         let log = self.admin.get("/audit?limit=1000");
         let entries = log["entries"].as_array().expect("a list").iter();
         let jobs = self.admin.get("/jobs?filter=kind:typed&limit=1000")["jobs"].as_array().map(Vec::len);
-        (entries.filter(|entry| entry["operation"] != "bulk.end").count(), json!(jobs))
+        (
+            entries
+                .filter(|entry| !entry["operation"].as_str().is_some_and(|it| it.ends_with(".end")))
+                .count(),
+            json!(jobs),
+        )
     }
 }
 
@@ -191,6 +196,9 @@ fn filled(form: Form) -> Form {
     let missing = Vec::from_iter(typed.into_iter().filter(is_missing));
     let queue = if form.get("queue") == "default" { "shop-mail" } else { form.get("queue") }.to_owned();
     let form = missing.into_iter().fold(form, |form, (name, value)| form.with(name, value));
+    if form.action == "/erasures" {
+        return form.with("filter", "subject:nobody");
+    }
     let is_button = form.action == "/do";
     if is_button { form } else { form.with("kind", "typed").with("priority", "3").with("queue", &queue) }
 }
@@ -203,6 +211,7 @@ fn every_link_and_action_that_a_role_is_offered_works() {
         ("operator", &["shop*"], true),
         ("viewer", &[], false),
         ("viewer", &["shop*"], false),
+        ("support", &[], true),
         ("worker", &[], true),
         ("producer", &["shop*"], true),
         ("web", &[], true),

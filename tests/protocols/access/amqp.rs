@@ -131,3 +131,26 @@ async fn bindings_need_a_topic_of_the_token_and_only_a_worker_removes_them() {
         );
     }
 }
+
+#[tokio::test(flavor = "multi_thread")]
+async fn support_cannot_use_the_amqp_or_the_faktory_port() {
+    let mut config = TestServer::config();
+    config.amqp = Some(SocketAddr::from(([127, 0, 0, 1], 0)));
+    let server = TestServer::with(config).unwrap();
+    make(&server, spec("first", Role::Admin)).await.unwrap();
+    let mut wanted = spec("helpdesk", Role::Support);
+    let token = make(&server, wanted.clone()).await.unwrap().secret;
+    let login = long(&[b"\0any\0", token.as_bytes()].concat());
+    let mut stream = TcpStream::connect(server.node().amqp_addr().unwrap()).unwrap();
+    let start = method(0, (10, 11), &[&table(&[]), &short("PLAIN"), &login, &short("en_US")]);
+    let (tune, open) =
+        (method(0, (10, 31), &[&[0, 0, 0, 2, 0, 0, 0, 0]]), method(0, (10, 40), &[b"\x01/\0\0"]));
+    stream.write_all(&[&b"AMQP\0\0\x09\x01"[..], &start, &tune, &open].concat()).unwrap();
+    stream.shutdown(Shutdown::Write).unwrap();
+    let mut answer = Vec::new();
+    stream.read_to_end(&mut answer).unwrap();
+    assert!(String::from_utf8_lossy(&answer).contains("the role support is not valid for AMQP"));
+
+    (wanted.name, wanted.faktory) = ("other".to_owned(), true);
+    assert!(make(&server, wanted).await.unwrap_err().message.contains("the role support is only for"));
+}

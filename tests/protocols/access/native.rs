@@ -55,6 +55,16 @@ fn binding(queue_name: &str) -> Binding {
     Binding { exchange, queue: queue(queue_name), routing_key, filter: String::new() }
 }
 
+fn of_erasures() -> Vec<(Request, &'static str)> {
+    let filter = || "subject:nobody".to_owned();
+    vec![
+        (ops::CountErasure { filter: filter() }.into(), "oa"),
+        (ops::StartErasure { filter: filter() }.into(), "oa"),
+        (Request::ListErasures, "oa"),
+        (ops::GetErasure { id: 1 }.into(), "oa"),
+    ]
+}
+
 fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
     vec![
         (Request::from(ops::GetQueueSettings { queue: queue.clone() }), "voa"),
@@ -96,6 +106,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     let mut all = of_groups(&queue());
     all.extend(of_updates(&queue(), id));
     all.extend(of_admins());
+    all.extend(of_erasures());
     all.extend(of_settings(&queue()));
     all.extend(of_streams(&queue()));
     all.extend(of_history(&queue()));
@@ -275,6 +286,8 @@ fn of_workflows(queue: &QueueName, workflow: &str, id: JobId) -> Vec<(Request, &
         (DeclareQueue::new(lease.queue).into(), "woa"),
         (TestAlerts.into(), "oa"),
         (AcceptClock::default().into(), "a"),
+        (Request::GetStore, "oa"),
+        (Request::RewriteStore, "a"),
         (ListRuns { name: name() }.into(), "voa"),
         (ListLastRuns.into(), "voa"),
         (Request::from(ops::TerminateJob { id, queue: None }), "oa"),

@@ -41,7 +41,7 @@ pub(crate) async fn make(server: &TestServer, spec: AccessTokenSpec) -> Result<C
 }
 
 /// Starts a server that requires tokens. Returns it with a token for each role, in the order of
-/// [`Role::ALL`].
+/// [`Role::ALL`]. The role `support` is left to `hidden_data`.
 pub(crate) async fn server_with_tokens(with_faktory: bool) -> (TestServer, Vec<(Role, CreatedAccessToken)>) {
     let mut config = TestServer::config();
     if with_faktory {
@@ -50,7 +50,7 @@ pub(crate) async fn server_with_tokens(with_faktory: bool) -> (TestServer, Vec<(
     let server = TestServer::with(config).expect("the server starts");
     make(&server, spec("first", Role::Admin)).await.expect("the first token");
     let mut tokens = Vec::new();
-    for role in Role::ALL {
+    for role in Role::ALL.into_iter().filter(|role| *role != Role::Support) {
         let spec = AccessTokenSpec { faktory: with_faktory, ..spec(role.name(), role) };
         tokens.push((role, make(&server, spec).await.expect("the token is created")));
     }

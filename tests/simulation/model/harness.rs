@@ -420,7 +420,10 @@ impl Harness {
                 self.answers.push(Answer::LeaseEnded(worker.0[0], number(&id), token));
             }
             QueueOutput::Load(from) => self.loads.push_back(from),
-            QueueOutput::Died(_) | QueueOutput::Announced | QueueOutput::JobsEnded => {}
+            QueueOutput::Died(_)
+            | QueueOutput::Announced
+            | QueueOutput::JobsEnded
+            | QueueOutput::RunDeleted(_) => {}
             QueueOutput::Fault(text) => panic!("fault: {text}"),
         }
     }

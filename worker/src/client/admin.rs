@@ -5,8 +5,8 @@ use std::time::{Duration, SystemTime};
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::job::RunAt;
 use windlass_protocol::requests::{
-    Enqueued, FiringList, JobPage, JobQuery, JobView, Overview, QueueView, ScheduleView, SummaryQuery,
-    TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body, ops,
+    Enqueued, Erasure, FiringList, JobPage, JobQuery, JobView, Overview, QueueView, ScheduleView,
+    SummaryQuery, TOPIC_EXCHANGE, WorkerView, WorkflowOptions, WorkflowSpec, body, ops,
 };
 use windlass_protocol::schedule::{CatchUp, Overlap, ScheduleOptions, ScheduleSpec, When};
 use windlass_protocol::time::{Timestamp, millis};
@@ -66,6 +66,24 @@ impl Client {
                 return Ok(summary.counts.values().sum());
             }
         }
+    }
+
+    /// Begins to erase the jobs, messages, schedules and workflows that match a
+    /// [filter](windlass_protocol::filter), such as `subject:user/42`. The server finishes the erasure on its
+    /// own, and [`erasure`](Client::erasure) shows how far it is. It covers one namespace.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] if the filter is invalid or matches nearly everything.
+    pub async fn erase(&self, filter: &str) -> Result<Erasure, Error> {
+        self.call(ops::StartErasure { filter: filter.to_owned() }).await
+    }
+
+    /// Returns an erasure with its counts, and the time by which its last copy is gone.
+    ///
+    /// # Errors
+    /// Returns [`Error::Server`] if there is no such erasure.
+    pub async fn erasure(&self, id: u64) -> Result<Erasure, Error> {
+        self.call(ops::GetErasure { id }).await
     }
 
     /// Returns all queues, sorted by name.

@@ -35,7 +35,8 @@ impl Client {
         outcome: EnqueueOutcome,
     ) -> Result<Enqueued, Error> {
         let EnqueueOutcome { id, duplicate, comparison } = outcome;
-        let own = || self.job.upgrade().map(|job| job.delivery.id).or_else(room::current_job);
+        let own =
+            || self.job.upgrade().map(|job| job.delivery.id).or_else(|| Some(room::current_job()?.id()));
         if duplicate && has_unique_key && own() == Some(id) {
             let text = "the running job holds this unique key itself, so the new job would be dropped; use \
                         `unique_rerun`, `Unique::until_start` or another unique key";

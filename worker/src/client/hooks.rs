@@ -13,6 +13,8 @@ type Hook = dyn Fn(Job) -> Result<Job, BoxError> + Send + Sync;
 #[derive(Clone, Default)]
 pub(crate) struct Hooks {
     in_order: Vec<Arc<Hook>>,
+    /// The subject of the job that owns the client.
+    pub(super) subject: Option<Arc<str>>,
 }
 
 impl Hooks {
@@ -20,9 +22,13 @@ impl Hooks {
         self.in_order.push(Arc::new(hook));
     }
 
-    /// Converts a value into a job, and passes it through all hooks.
+    /// Converts a value into a job, and passes it through all hooks. In a handler, it inherits the subject.
     pub(crate) fn apply(&self, job: impl IntoJob) -> Result<Job, Error> {
-        self.in_order.iter().try_fold(job.into_job()?, |job, hook| hook(job)).map_err(Error::Hook)
+        let mut job =
+            self.in_order.iter().try_fold(job.into_job()?, |job, hook| hook(job)).map_err(Error::Hook)?;
+        let running = crate::room::current_job();
+        job.inherit_subject(self.subject.as_deref().or_else(|| running.as_ref()?.subject()));
+        Ok(job)
     }
 }
 
@@ -121,6 +127,30 @@ mod tests {
         fake.perform(&worker, Job::new("start", &())).await.expect("a good worker");
         let done = fake.run_all(&worker).await.expect("a good worker");
         assert_eq!(done[0].result::<String>().expect("the header is there"), "1");
+    }
+
+    #[tokio::test]
+    async fn jobs_that_a_handler_enqueues_inherit_its_subject() {
+        let fake = Fake::new();
+        let other_client = fake.client();
+        let start = move |job: JobCtx| {
+            let client = other_client.clone();
+            async move {
+                client.enqueue(Note(1).job()).await?;
+                job.enqueue(Note(2).job().subject("user/7")).await?;
+                job.enqueue(Note(3).job().subject("")).await?;
+                let spawned = tokio::spawn(async move { job.enqueue(Note(4).job()).await.map(drop) });
+                spawned.await.expect("the task does not panic")
+            }
+        };
+        let subject = async |job: JobCtx| Ok::<_, Error>(job.subject().unwrap_or("none").to_owned());
+        let worker = Worker::builder("127.0.0.1:7421").handle("start", start).handle("note", subject).build();
+        fake.perform(&worker, Job::new("start", &()).unwrap().subject("user/42"))
+            .await
+            .expect("a good worker");
+        let done = fake.run_all(&worker).await.expect("a good worker");
+        let subjects = Vec::from_iter(done.iter().map(|job| job.result::<String>().unwrap()));
+        assert_eq!(subjects, ["user/42", "user/7", "none", "user/42"]);
     }
 
     #[tokio::test]

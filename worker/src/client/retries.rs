@@ -85,7 +85,9 @@ impl Client {
 
     /// Returns a copy of this client whose requests wait through an outage while `job` runs.
     pub(crate) fn of_job(&self, job: &JobCtx) -> Client {
-        Client { job: job.downgrade(), ..self.clone() }
+        let mut client = Client { job: job.downgrade(), ..self.clone() };
+        client.hooks.subject = job.subject().map(Into::into);
+        client
     }
 
     /// Enqueues jobs through one of this client's members.

@@ -74,3 +74,24 @@ it("the server accepts a row with its namespace, which is left out at the limits
   assert.deepEqual(names, ["default", "default", undefined, undefined, undefined]);
   await until(async () => (await site.list()).length === cases.length);
 });
+
+it("the jobs of a handler inherit its subject, and an erasure deletes them", async (t) => {
+  const jobs = (await server(t)).client();
+  const [parent, later] = [jobs.define("parent"), jobs.define("later", { queue: "later" })];
+  const handler = parent.handle(async (_, job) => {
+    await later.enqueue(1, { headers: { other: "a" } });
+    await later.enqueue(2, { subject: "user/7" });
+    await later.enqueue(3, { subject: "" });
+    return job.subject;
+  });
+  startWorker(t, jobs, [handler]);
+  assert.equal(await (await parent.enqueue(0, { subject: "user/42" })).result(WAIT), "user/42");
+  const { id } = await jobs.erase("subject:user/42");
+  await until(async () => (await jobs.erasure(id)).state !== "deleting");
+  const { counts, lastCopyAt, storeDeadline } = await jobs.erasure(id);
+  assert.deepEqual(counts, { jobs: 2, messages: 0, schedules: 0, workflows: 0, sharedWorkflows: 0 });
+  assert.ok(lastCopyAt <= storeDeadline);
+  assert.equal(await jobs.count({ kind: "later" }), 2);
+  await assert.rejects(jobs.erase("kind:*"), /nearly everything/);
+  await assert.rejects(async () => later.enqueue(1, { subject: 42 }), /subject must be a string/);
+});

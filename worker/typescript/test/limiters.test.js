@@ -8,7 +8,8 @@ import { HELPERS, WAIT } from "./support/rules.js";
 
 const logged = [];
 const jobs = new Windlass({ logger: { info() {}, warn: (line) => logged.push(line), error() {} } });
-const main = jobs.define("main", { maxAttempts: 1 });
+// The tests advance the clock beyond the default retention.
+const main = jobs.define("main", { maxAttempts: 1, retention: "30d" });
 const upTo = (last, turn) => async (n) => (await turn(n), n < last ? n + 1 : undefined);
 
 /** Returns a limiter that runs every callback in the context of this call. */

@@ -6,7 +6,8 @@ import { Windlass } from "windlass-queue";
 import { HELPERS, quiet, WAIT } from "./support/rules.js";
 
 const jobs = new Windlass({ logger: quiet });
-const main = jobs.define("main", { maxAttempts: 1 });
+// The tests advance the clock beyond the default retention.
+const main = jobs.define("main", { maxAttempts: 1, retention: "30d" });
 
 for (const [helper, start] of Object.entries(HELPERS)) {
   describe(`a turn in the ${helper}`, () => {

@@ -34,6 +34,8 @@ pub enum Flag {
     Web,
     /// It reads payloads, so only a few such operations run at a time.
     Large,
+    /// The role `support` may use it, and gets its result [without data](crate::hidden).
+    Support,
 }
 
 impl Request {

@@ -27,8 +27,8 @@ impl Caller {
             ));
         }
         let named = if role.is_empty() { Some(Role::Viewer) } else { Role::named(role) };
-        let role = named.filter(|role| (Role::Viewer..=highest).contains(role)).ok_or_else(|| {
-            format!("the header Windlass-Role must be viewer, operator or admin, and this token allows at most {highest}")
+        let role = named.filter(|role| *role == Role::Support || (Role::Viewer..=highest).contains(role)).ok_or_else(|| {
+            format!("the header Windlass-Role must be support, viewer, operator or admin, and this token allows at most {highest}")
         })?;
         let name = format!("{user} via {}", super::plain_name(&self.name));
         Ok(Caller { name, grant: Grant { role, ..self.grant }, ..self })

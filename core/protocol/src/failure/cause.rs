@@ -24,13 +24,25 @@ pub struct Cause {
 impl Cause {
     /// Returns the cause of an error that a job of this kind has reported.
     pub fn new(kind: &str, error: &str) -> Cause {
-        Cause { kind: kind.to_owned(), error: pattern(error) }
+        let error = if hidden_id(error).is_some() { error.to_owned() } else { pattern(error) };
+        Cause { kind: kind.to_owned(), error }
+    }
+
+    /// Returns a cause with the same id whose error is only that id.
+    #[must_use]
+    pub fn without_text(&self) -> Cause {
+        Cause { kind: self.kind.clone(), error: self.id().as_error() }
+    }
+
+    /// Whether the error is more than the id.
+    pub fn has_text(&self) -> bool {
+        hidden_id(&self.error).is_none()
     }
 
     /// Adds the name of the schedule to the cause of a shell command. All commands have the same kind, so the
     /// failures of different schedules would otherwise be grouped together.
     pub fn in_schedule(mut self, schedule: Option<&str>) -> Cause {
-        if let Some(name) = schedule.filter(|_| self.kind == SHELL_KIND) {
+        if let Some(name) = schedule.filter(|_| self.kind == SHELL_KIND && self.has_text()) {
             self.error = format!("schedule {name}: {}", self.error);
         }
         self
@@ -38,6 +50,9 @@ impl Cause {
 
     /// Returns the id that identifies this cause in filters and URLs.
     pub fn id(&self) -> FailureId {
+        if let Some(id) = hidden_id(&self.error) {
+            return id;
+        }
         let digest = Sha256::new().chain_update(&self.kind).chain_update([0]).chain_update(&self.error);
         FailureId(digest.finalize().iter().take(8).fold(0, |id, byte| id << 8 | u64::from(*byte)))
     }
@@ -47,6 +62,19 @@ impl Cause {
 /// error, and is never stored with a job.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Encode, Decode)]
 pub struct FailureId(pub u64);
+
+const HIDDEN_PREFIX: &str = "(failure ";
+
+impl FailureId {
+    /// Returns the text that stands for an error which is hidden or no longer stored.
+    pub fn as_error(self) -> String {
+        format!("{HIDDEN_PREFIX}{self})")
+    }
+}
+
+fn hidden_id(error: &str) -> Option<FailureId> {
+    error.strip_prefix(HIDDEN_PREFIX)?.strip_suffix(')')?.parse().ok()
+}
 
 impl fmt::Display for FailureId {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {

@@ -30,6 +30,7 @@ pub(crate) const FIELDS: &[FieldHelp] = &[
     field!("error", "text within an error, or within the reason for the job's state", "error:\"timed out\""),
     field!("failure", "the cause of the last error, by its id", "failure:5f0c3a9d12e4b7a8"),
     field!("group", "the group of the job", "group:gold/*"),
+    field!("subject", "the person whom the job's data is about", "subject:user/42"),
     field!("exchange", "the exchange that the message was published to", "exchange:amq.topic"),
     field!("routing_key", "the routing key of the message", "routing_key:orders.*"),
     field!("args", "part of the payload, or the value at a JSON path", "args.user.id:123"),
@@ -102,6 +103,9 @@ pub(super) enum FilterField {
 impl FilterField {
     /// Finds a field by name. The names `args` and `header` may be followed by a dotted path.
     pub(super) fn of(name: &str) -> Option<FilterField> {
+        if name == "subject" {
+            return Some(FilterField::Header(crate::job::header::SUBJECT.to_owned()));
+        }
         if let Some((first, rest)) = name.split_once('.') {
             return match first {
                 "args" => path_parts(rest).map(FilterField::Args),

@@ -10,8 +10,11 @@
 //! | end offset of each job, little-endian | 4 each | | | | | | |
 //! | jobs, each as in its own record without the layout byte | | | | | | | |
 
+use std::collections::BTreeMap;
+
 use bytes::Bytes;
 
+use super::Payload;
 use super::record::{encoded_bytes, payload_bytes_in};
 use super::{BadRecord, Job};
 use crate::id::JobId;
@@ -40,14 +43,41 @@ impl Chunk {
     /// Encodes jobs as one chunk.
     pub fn encode_to_vec<'a>(jobs: impl ExactSizeIterator<Item = &'a Job>) -> Vec<u8> {
         let jobs: Vec<_> = jobs.collect();
-        let count = jobs.len();
+        let bytes = jobs.iter().map(|job| encoded_bytes(job)).sum();
+        Chunk::assemble(jobs.len(), bytes, |index, out| crate::codec::encode_into(out, jobs[index]))
+    }
+
+    /// Encodes the chunk again, with a [blank](Job::is_blank) in the place of each selected job. Returns
+    /// `None` if that changes nothing.
+    ///
+    /// # Errors
+    /// [`BadRecord`] if a selected job is invalid.
+    pub fn blanked(&self, is_selected: impl Fn(usize) -> bool) -> Result<Option<Vec<u8>>, BadRecord> {
+        let mut blanks = BTreeMap::new();
+        for index in (0..self.jobs).filter(|index| is_selected(*index)) {
+            let job = self.job(index)?;
+            if !job.is_blank() {
+                let (kind, payload) = (String::new(), Payload::default());
+                blanks.insert(index, Job { kind, payload, options: None, past: None, ..job });
+            }
+        }
+        let write = |index, out: &mut Vec<u8>| match blanks.get(&index) {
+            Some(blank) => crate::codec::encode_into(out, blank),
+            None => out.extend_from_slice(self.body(index)),
+        };
+        Ok((!blanks.is_empty()).then(|| Chunk::assemble(self.jobs, 0, write)))
+    }
+
+    /// Builds a chunk of `count` jobs with about `bytes` in total, each of which `write` appends.
+    #[inline]
+    fn assemble(count: usize, bytes: usize, mut write: impl FnMut(usize, &mut Vec<u8>)) -> Vec<u8> {
         let bodies = HEAD + 4 * count;
-        let mut out = Vec::with_capacity(bodies + jobs.iter().map(|job| encoded_bytes(job)).sum::<usize>());
+        let mut out = Vec::with_capacity(bodies + bytes);
         out.extend_from_slice(&[LAYOUT, JOB_LAYOUT]);
         out.extend_from_slice(&number(count));
         out.resize(bodies, 0);
-        for (index, job) in jobs.into_iter().enumerate() {
-            crate::codec::encode_into(&mut out, job);
+        for index in 0..count {
+            write(index, &mut out);
             let end = number(out.len() - bodies);
             out[HEAD + 4 * index..HEAD + 4 * index + 4].copy_from_slice(&end);
         }
@@ -130,6 +160,14 @@ impl Chunk {
     /// [`BadRecord`] when its bytes are invalid.
     pub fn job(&self, index: usize) -> Result<Job, BadRecord> {
         crate::codec::decode_exact(self.body(index)).map_err(|e| BadRecord::Damaged(e.to_string()))
+    }
+}
+
+impl Job {
+    /// Whether the job only holds the place of a deleted one in a chunk. It has the id and the times of that
+    /// job, and none of its data.
+    pub fn is_blank(&self) -> bool {
+        self.kind.is_empty()
     }
 }
 

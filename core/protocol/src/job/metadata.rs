@@ -53,6 +53,8 @@ pub mod header {
     pub const DEAD_LETTER_PATH: &str = "windlass-dead-letter-path";
     /// Holds [`RunState::membership`](super::RunState::membership).
     pub const WORKFLOW: &str = "windlass-workflow";
+    /// The person whom the job's data is about. It is stored like a header of the application.
+    pub const SUBJECT: &str = "windlass-subject";
     /// Holds [`RunState::steps`](super::RunState::steps).
     pub const STEPS: &str = "windlass-steps";
     /// Holds [`RunState::output`](super::RunState::output).

@@ -273,6 +273,9 @@ with_common_fields! {
         /// limits.
         #[cfg_attr(feature = "openapi", schema(max_length = 128))]
         group: Option<String>,
+        /// An id of the person whom the job's data is about, for an erasure. It is stored as the header
+        /// `windlass-subject`.
+        subject: Option<String>,
         /// The labels that a worker must have to receive the job.
         #[cfg_attr(feature = "openapi", schema(max_items = 8))]
         needs: Option<Vec<String>>,
@@ -457,6 +460,9 @@ impl JobBody<'_> {
         if let Some(group) = self.group {
             let group = name("group", &group)?;
             spec.options_mut().set_group(Some(group).filter(|group| !group.is_empty()));
+        }
+        if let Some(subject) = self.subject {
+            spec.set_subject(name("subject", &subject)?);
         }
         if let Some(needs) = self.needs {
             let labels = needs.iter().map(|label| name("label", label)).collect::<Result<Vec<_>, _>>()?;

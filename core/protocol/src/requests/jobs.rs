@@ -2,6 +2,7 @@
 
 pub(super) mod bulk;
 pub(super) mod copy;
+pub(super) mod erasure;
 pub(super) mod json;
 pub(super) mod outcome;
 pub mod output;

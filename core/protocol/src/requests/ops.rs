@@ -22,6 +22,7 @@ mod output;
 mod results;
 mod schedules;
 mod steps;
+mod store;
 mod table;
 mod workers;
 
@@ -43,6 +44,7 @@ pub use steps::{
     AwaitAny, EndedWaits, FailuresReset, JobWoken, OpenWait, Recipient, ResetFailures, SaveValue, SendSignal,
     SignalMode, StepSaved,
 };
+pub use store::StoreStatus;
 pub use table::*;
 pub use workers::{Demand, LimitWorker, LimitedWorkers};
 

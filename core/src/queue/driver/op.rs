@@ -257,6 +257,8 @@ pub enum Output<S: Shell> {
     Fault(String),
     /// An end record was stored. Wake the [workflow coordinator](crate::workflow).
     JobsEnded,
+    /// A job of a schedule was deleted on request. The schedule must drop its copy of the error and output.
+    RunDeleted(JobId),
 }
 
 /// An event for a worker's session.

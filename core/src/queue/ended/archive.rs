@@ -8,7 +8,7 @@
 //! - A page holds jobs of one state that were stored within an hour. It is deleted when its newest job is
 //!   due.
 //! - A job that is deleted or retried is marked in the bitmap of its page. Its bytes stay until the page
-//!   goes.
+//!   goes, or an erasure removes them.
 //! - A new job with the id of an archived job replaces it, so that a wait cannot return the older result.
 //! - Until its commit is durable, an archived job is found among the [finished jobs](super::finished) in
 //!   memory.
@@ -267,6 +267,15 @@ impl Archive {
         if !std::mem::replace(&mut page.has_unwritten_bitmap, true) {
             self.dirty.push(at.page);
         }
+        true
+    }
+
+    /// Notes that a record of a page has become smaller. Returns `false` if the page has been deleted.
+    pub(crate) fn shrink(&mut self, no: PageNo, bytes: u64) -> bool {
+        let Some(page) = self.pages.get_mut(&no) else { return false };
+        let bytes = bytes.min(page.bytes);
+        page.bytes -= bytes;
+        self.bytes[index(page.state)] -= bytes;
         true
     }
 

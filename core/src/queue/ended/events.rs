@@ -57,6 +57,7 @@ impl Queue {
         let kind = clip(routing_key.replace(char::is_control, " "), limits::KIND_BYTES_MAX);
         let mut message = JobSpec::new(kind, payload);
         message.publish_to(EVENTS_EXCHANGE, &routing_key);
+        message.inherit_subject(job.meta().subject());
         fx.ended.push(message);
     }
 

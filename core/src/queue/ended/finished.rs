@@ -74,6 +74,16 @@ impl FinishedJobs {
         }
     }
 
+    /// Drops the oldest jobs that are only in memory, for as long as their retention has ended.
+    pub(crate) fn drop_expired(&mut self, has_expired: impl Fn(&Job) -> bool) {
+        let is_due = |slot: &Slot| slot.archived.is_none() && has_expired(&slot.job);
+        for ring in [&mut self.listed, &mut self.results] {
+            while ring.may_pop() && ring.slots.front().is_some_and(|slot| slot.as_ref().is_none_or(is_due)) {
+                ring.pop();
+            }
+        }
+    }
+
     pub(crate) fn set_max(&mut self, jobs_max: u32) {
         self.jobs_max = jobs_max;
         if !self.keeps_unlisted() {
@@ -117,7 +127,7 @@ impl FinishedJobs {
         self.results.get(id)?.past.as_ref()?.result.clone()
     }
 
-    /// Drops the result of an earlier job with the id of a job that ends now.
+    /// Drops the result of a deleted job, or of an earlier job with the id of a job that ends now.
     pub(crate) fn forget_result(&mut self, id: &JobId) {
         if self.results.bytes > 0 {
             self.results.remove(id);

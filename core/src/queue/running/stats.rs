@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::failure::Cause;
+use crate::id::JobId;
 use crate::job::{AttemptOutcome, AttemptRecord, Job};
 use crate::queue::machine::Queue;
 use crate::requests::schedules::HEADER_SCHEDULE;
@@ -14,7 +15,8 @@ use crate::time::Timestamp;
 pub(crate) struct AttemptStats {
     /// A list is searched faster than a map, because most queues have very few kinds.
     kinds: Vec<(String, KindStats)>,
-    causes: BTreeMap<Cause, u64>,
+    /// The number of failed attempts of each cause, and its last job.
+    causes: BTreeMap<Cause, (u64, JobId)>,
 }
 
 impl AttemptStats {
@@ -47,7 +49,8 @@ impl AttemptStats {
     fn record_cause(&mut self, job: &Job, error: &str) {
         let cause = Cause::new(&job.kind, error).in_schedule(job.meta().header(HEADER_SCHEDULE));
         if self.causes.len() < CAUSES_MAX || self.causes.contains_key(&cause) {
-            *self.causes.entry(cause).or_default() += 1;
+            let (attempts, last) = self.causes.entry(cause).or_insert((0, job.id));
+            (*attempts, *last) = (*attempts + 1, job.id);
         }
     }
 }
@@ -56,7 +59,11 @@ impl Queue {
     /// Returns the attempts that have ended since the last call, and frees their memory.
     pub fn take_stats(&mut self) -> QueueStats {
         let AttemptStats { kinds, causes } = std::mem::take(&mut self.stats);
-        let mut stats = QueueStats { causes, ..QueueStats::default() };
+        let mut stats = QueueStats::default();
+        for (cause, (attempts, last)) in causes {
+            stats.last_jobs.0.insert(cause.id(), last);
+            stats.causes.insert(cause.without_text(), attempts);
+        }
         kinds.into_iter().for_each(|(kind, more)| stats.kinds.entry(kind).or_default().add(&more));
         stats
     }

@@ -254,6 +254,11 @@ impl Chunks {
         self.by_id.keys().filter(|at| !self.filters.contains_key(at)).map(|(_, key)| *key).collect()
     }
 
+    /// Whether this chunk still has jobs.
+    pub(crate) fn contains(&self, key: ChunkKey) -> bool {
+        self.by_key.contains_key(&key)
+    }
+
     /// Whether the job at this position is stored in a chunk, rather than in a record of its own.
     pub(crate) fn has(&self, place: JobPosition) -> bool {
         self.chunk_with(place).is_some()

@@ -240,7 +240,7 @@ fn job_that_a_unique_key_had_kept_is_replaced_once_its_id_is_free() {
 
 #[test]
 fn chosen_id_is_free_after_a_day_also_on_a_quiet_queue() {
-    for retention in [change(), change().succeeded(Duration::ZERO)] {
+    for (retention, stays) in [(change(), false), (change().succeeded(Duration::ZERO), true)] {
         let mut queue = SmallWindowQueue::new();
         retain(&mut queue, retention);
         run(&mut queue, job(1), returns("1"));
@@ -248,7 +248,8 @@ fn chosen_id_is_free_after_a_day_also_on_a_quiet_queue() {
         assert!(queue.one(job(1)).1, "the id is still remembered");
         queue.pass(1);
         run(&mut queue, job(2), returns("3"));
-        assert_eq!(wait(&mut queue, id(1)).unwrap().result, Some(Payload::json("1")), "only its id is free");
+        let result = wait(&mut queue, id(1)).and_then(|job| job.result);
+        assert_eq!(result, stays.then(|| Payload::json("1")), "only the default retention ends after a day");
         run(&mut queue, job(1), returns("2"));
         assert_eq!(wait(&mut queue, id(1)).unwrap().result, Some(Payload::json("2")));
     }

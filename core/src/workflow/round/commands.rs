@@ -8,6 +8,7 @@ use serde_json::value::RawValue;
 use super::{OpenWorkflow, Round};
 use crate::access::QueuePattern;
 use crate::id::{QueueName, WorkflowId};
+use crate::job::Membership;
 use crate::job::{JobSpec, Payload};
 use crate::limits;
 use crate::requests::{
@@ -60,6 +61,10 @@ pub enum WorkflowCommand {
     },
     /// Records that a woken parent has been told of the end of the workflow.
     EndSignalled(WorkflowId),
+    /// Terminates a workflow, and deletes it as soon as its jobs have ended.
+    Erase(WorkflowId),
+    /// Deletes the results, errors and held jobs of these members.
+    Forget(Vec<Membership>),
 }
 
 /// A workflow to start. See [`WorkflowCommand::Start`].
@@ -136,6 +141,8 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 workflow.extension.end_signal = Some(ParentSignal::Done);
                 Ok(done(1))
             }),
+            WorkflowCommand::Erase(id) => self.erase(id),
+            WorkflowCommand::Forget(members) => self.forget(&members),
             WorkflowCommand::Delete(id) => self.change(id, |workflow| workflow.expire().map(|()| done(1))),
         }
     }

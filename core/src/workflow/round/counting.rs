@@ -82,7 +82,8 @@ impl<S: Reads + ?Sized> Round<'_, S> {
                 let owner = StepOwner { queue: no, job: *job, enqueued_at: *enqueued_at };
                 let prefix = keys::name(&children_prefix(queue, *job, *enqueued_at));
                 Ok(self.end_children(&prefix, ParentEnd::Ended)?
-                    && (!is_erased || self.delete_prefix(&owner.key(""))?))
+                    && (!is_erased
+                        || self.drop_results_for_parent(&prefix)? && self.delete_prefix(&owner.key(""))?))
             }
             JobEnd::Woken { job, enqueued_at, at } => self.end_children(
                 &keys::name(&children_prefix(queue, *job, *enqueued_at)),

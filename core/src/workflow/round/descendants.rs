@@ -32,7 +32,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     }
 
     /// Returns a workflow without counting it for the phase, so that a repeated search gets further.
-    fn peek(&self, id: WorkflowId) -> Result<Option<Workflow>, ReadError> {
+    pub(super) fn peek(&self, id: WorkflowId) -> Result<Option<Workflow>, ReadError> {
         match self.opened.get(&id) {
             Some(opened) => Ok(Some(opened.workflow.clone())),
             None => read::by_id(&self.store, id),
@@ -85,7 +85,7 @@ impl<S: Reads + ?Sized> Round<'_, S> {
     }
 
     /// Changes a workflow if the phase has room.
-    fn replace(&mut self, changed: Workflow) -> Result<bool, ReadError> {
+    pub(super) fn replace(&mut self, changed: Workflow) -> Result<bool, ReadError> {
         if !self.has_room() {
             return Ok(false);
         }

@@ -34,6 +34,9 @@ spec:
             {{- if $backup.role }}
             - --backup-credentials=role
             {{- end }}
+            {{- if .Values.encryption }}
+            - --encryption-keys-file=/etc/windlass/secret/encryption-keys
+            {{- end }}
           {{- with $backup.secret }}
           envFrom: [{ secretRef: { name: {{ . }} } }]
           {{- end }}
@@ -82,6 +85,9 @@ spec:
               env:
                 - { name: WINDLASS_SERVER, value: "{{ include "windlass.host" . }}:7421" }
                 - { name: WINDLASS_ACCESS_TOKEN_FILE, value: /etc/windlass/secret/admin-token }
+                {{- if .Values.encryption }}
+                - { name: WINDLASS_ENCRYPTION_KEYS_FILE, value: /etc/windlass/secret/encryption-keys }
+                {{- end }}
                 {{- if .Values.tls.secret }}
                 - { name: WINDLASS_TLS_CA, value: /etc/windlass/secret/ca.crt }
                 {{- end }}
@@ -100,7 +106,11 @@ spec:
                 sources:
                   - secret:
                       name: {{ include "windlass.secret" . }}
-                      items: [{ key: admin-token, path: admin-token }]
+                      items:
+                        - { key: admin-token, path: admin-token }
+                        {{- if .Values.encryption }}
+                        - { key: encryption-keys, path: encryption-keys }
+                        {{- end }}
                   {{- if .Values.tls.secret }}
                   - {{ include "windlass.authorities" . }}
                   {{- end }}

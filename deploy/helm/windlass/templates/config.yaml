@@ -3,6 +3,7 @@
 {{- $_ := set $all "hosts" (join "," $hosts) }}
 {{- $_ := set $all "memory" (printf "%dMiB" (int .Values.memoryMiB)) }}
 {{- $_ := set $all "admin_token_file" "/etc/windlass/secret/admin-token" }}
+{{- if .Values.encryption }}{{ $_ := set $all "encryption_keys_file" "/etc/windlass/secret/encryption-keys" }}{{ end }}
 {{- range $name, $port := include "windlass.tcpPorts" . | fromYaml }}
 {{- $_ := set $all $name (printf "0.0.0.0:%v" $port) }}
 {{- end }}

@@ -9,9 +9,11 @@ use std::time::Duration;
 use windlass_core::access::{AuditRecord, Caller, Operation, Principal, decode_audit, encode_audit};
 use windlass_core::job::clip;
 use windlass_core::limits;
+use windlass_core::requests::Erasure;
 use windlass_core::requests::{ApiError, AuditEntry, AuditPage, BulkView, ErrorCode};
 use windlass_core::store::Write;
 use windlass_core::store::keys::{audit_key, audit_seq, region, region_range};
+use windlass_support::privacy;
 
 use super::AccessLoadError;
 use crate::clock::Clock;
@@ -74,7 +76,10 @@ impl Audit {
         if !operation.is_audited() || outcome.is_err_and(|error| error.code == ErrorCode::Denied) {
             return;
         }
-        let error = outcome.err().map(|error| error.message.clone());
+        let error = outcome.err().map(|error| match privacy::has_private_logs() {
+            true => error.code.name().to_owned(),
+            false => error.message.clone(),
+        });
         let written = self.append(caller, operation.name(), target, outcome.unwrap_or(0), error);
         match outcome {
             Ok(_) => written.await,
@@ -93,9 +98,16 @@ impl Audit {
         if caller.principal == Principal::Process {
             return;
         }
-        let target = format!("bulk {}: {} {}", bulk.id, bulk.act.name(), bulk.filter);
+        let target = format!("bulk {}: {} {}", bulk.id, bulk.act.name(), privacy::filter(&bulk.filter));
         let error = Some(bulk.error.clone()).filter(|error| !error.is_empty());
         self.append(caller, "bulk.end", target, bulk.done, error).await;
+    }
+
+    /// Writes the audit entry which says that the data of an erasure can no longer be read.
+    pub(crate) async fn record_erasure_end(&self, erasure: &Erasure) {
+        let (target, count) =
+            (format!("erasure {}", erasure.id), erasure.counts.jobs + erasure.counts.messages);
+        self.append(&Caller::process(), "erasure.end", target, count, None).await;
     }
 
     /// Writes the audit entry for the start of a purge, so that a purge is recorded even if a crash ends it.

@@ -140,6 +140,11 @@ impl Access {
             return invalid(format!("a token can be limited to at most {} queues", limits::TOKEN_QUEUES_MAX));
         }
         check_topics(spec)?;
+        if spec.role == Role::Support && spec.faktory {
+            return invalid(
+                "the role support is only for the dashboard, HTTP and the command line".to_owned(),
+            );
+        }
         if matches!(role, TokenRole::Plain(Role::Admin) | TokenRole::Proxy(Role::Admin))
             && !spec.queues.is_empty()
         {
@@ -248,7 +253,9 @@ fn is_permanent_admin(record: &AccessTokenRecord) -> bool {
 /// Returns the write that keeps older versions from opening a store with this token, if they would misread
 /// it.
 fn marker(record: &AccessTokenRecord) -> Option<Write> {
-    record.limits_topics().then(|| Feature::TokenTopics.marker())
+    // A version that knows the role knows the topics too.
+    let of_role = (record.role == Role::Support).then_some(Feature::SupportRole);
+    of_role.or(record.limits_topics().then_some(Feature::TokenTopics)).map(Feature::marker)
 }
 
 fn check_topics(spec: &AccessTokenSpec) -> Result<(), ApiError> {

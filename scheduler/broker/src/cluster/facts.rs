@@ -40,6 +40,8 @@ pub const WORKERS: &str = "workers";
 pub(crate) const CONNECTIONS: &str = "connections";
 /// The gossip key that is `true` while the node cannot read the database.
 pub const CUT_OFF: &str = "cut_off";
+/// The fingerprints of the encryption keys of a node that shares a database, separated by spaces.
+pub const KEYS: &str = "keys";
 /// The gossip key that a node sets last when it is stopped, so that the others do not take it for dead.
 pub(super) const STOPPED: &str = "stopped";
 

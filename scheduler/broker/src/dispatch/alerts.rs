@@ -15,6 +15,7 @@ use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use tokio::time::timeout;
+use windlass_core::access::Role;
 use windlass_core::access::{Grant, Need};
 use windlass_core::alert::facts::{DroppedMessage, Facts};
 use windlass_core::alert::{AlertRules, KeyedAlert, abridged};
@@ -100,6 +101,7 @@ impl<'a> Gathering<'a> {
         let facts = Facts {
             namespace: parts.access.scope().name().clone(),
             now: parts.clock.now().wall,
+            hides_data: hides_data(grant),
             server_problems: server::problems(parts, grant),
             ..Facts::default()
         };
@@ -177,4 +179,9 @@ impl<'a> Gathering<'a> {
             }
         }
     }
+}
+
+/// Whether the alerts for this caller must leave out the data of jobs.
+fn hides_data(grant: &Grant) -> bool {
+    grant.role == Role::Support || windlass_support::privacy::has_private_logs()
 }

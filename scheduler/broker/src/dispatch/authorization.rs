@@ -14,6 +14,7 @@ use windlass_core::requests::{
     SettingsChange, WorkRequest, ops,
 };
 use windlass_core::wire::ClientFrame;
+use windlass_support::privacy;
 
 use crate::access::rights::{check_queues, denied};
 use crate::dispatch::DispatcherParts;
@@ -73,6 +74,9 @@ impl DispatcherParts {
             other => denied(other),
         })?;
         self.access.check_reach(caller, operation)?;
+        if caller.grant.role == Role::Support {
+            windlass_core::hidden::check(request)?;
+        }
         // Reads go on, because Prometheus and the dashboard must show an outage of the database.
         if !Role::Viewer.allows(operation.need()) {
             self.access.check_current(caller)?;
@@ -121,11 +125,14 @@ impl DispatcherParts {
 /// Describes the target of a request for the log and the audit log.
 pub(crate) fn describe(request: &Request) -> String {
     match request {
-        Request::ReturnDeadLetters(it) => {
-            format!("queue {}: {}{:.400}", it.queue, if it.dry_run { "only counted " } else { "" }, it.filter)
-                .trim_end_matches([':', ' '])
-                .to_owned()
-        }
+        Request::ReturnDeadLetters(it) => format!(
+            "queue {}: {}{:.400}",
+            it.queue,
+            if it.dry_run { "only counted " } else { "" },
+            privacy::filter(&it.filter)
+        )
+        .trim_end_matches([':', ' '])
+        .to_owned(),
         Request::SilenceAlert(it) => match it.for_ms {
             0 => format!("{:.400}, ended", it.key),
             ms => format!("{:.400} for {}", it.key, windlass_core::quantity::duration_text(ms)),
@@ -136,15 +143,19 @@ pub(crate) fn describe(request: &Request) -> String {
             (false, None) => format!("queue {}", it.queue),
         },
         Request::AcceptClock(it) if it.dry_run => "only counted".to_owned(),
-        Request::ResetFailures(it) => format!("{:.400}", it.filter.trim()),
+        Request::ResetFailures(it) => format!("{:.400}", privacy::filter(it.filter.trim())),
         Request::LimitWorker(it) => {
             let limit = it.concurrency.map_or("no limit".to_owned(), |limit| format!("concurrency {limit}"));
             format!("{:.256}: {limit}", it.worker)
         }
         Request::StartBulk(spec) => {
             let count = if spec.dry_run { "only counted: " } else { "" };
-            let reason = if spec.reason.is_empty() { String::new() } else { format!(" ({})", spec.reason) };
-            format!("{count}{} {}{reason}", spec.act.name(), spec.filter)
+            let reason = if spec.reason.is_empty() {
+                String::new()
+            } else {
+                format!(" ({})", privacy::data(&spec.reason))
+            };
+            format!("{count}{} {}{reason}", spec.act.name(), privacy::filter(&spec.filter))
         }
         Request::TriggerSchedule(ops::TriggerSchedule { name, nominal: Some(nominal) }) => {
             format!("schedule {name}, for {}", nominal.to_rfc3339())

@@ -11,6 +11,8 @@
 //! Operations are only kept in memory. After a restart, the user can start the same operation again to
 //! process the remaining jobs.
 
+pub(super) mod erasures;
+
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::Duration;
@@ -26,6 +28,7 @@ use windlass_core::requests::{
     ApiError, BulkAct, BulkSpec, BulkState, BulkView, ErrorCode, JobPage, JobView,
 };
 use windlass_core::time::Timestamp;
+use windlass_support::privacy;
 
 use crate::access::{Access, Audit};
 use crate::clock::Clock;
@@ -58,6 +61,8 @@ pub struct BulkOperations {
     next_id: Arc<AtomicU64>,
     /// Oldest first.
     known: Arc<Mutex<Vec<BulkEntry>>>,
+    /// The erasures, which are stored.
+    pub(super) erasures: Arc<erasures::Erasures>,
     /// Stops all operations when the namespace stops.
     shutdown: CancellationToken,
 }
@@ -108,7 +113,12 @@ impl From<ApiError> for BulkEnd {
 
 impl BulkOperations {
     /// Creates an empty list of operations.
-    pub fn new(registry: QueueRegistry, (access, audit): (Access, Audit), clock: Clock) -> BulkOperations {
+    pub fn new(
+        registry: QueueRegistry,
+        (access, audit): (Access, Audit),
+        clock: Clock,
+        erasures: erasures::Erasures,
+    ) -> BulkOperations {
         let (known, shutdown) = (Arc::default(), CancellationToken::new());
         BulkOperations {
             registry,
@@ -117,6 +127,7 @@ impl BulkOperations {
             next_id: Arc::new(audit.entries().into()),
             audit,
             known,
+            erasures: Arc::new(erasures),
             shutdown,
         }
     }
@@ -182,8 +193,8 @@ impl BulkOperations {
         tracing::info!(
             bulk = view.id,
             act = view.act.name(),
-            filter = view.filter,
-            reason = view.reason,
+            filter = privacy::filter(&view.filter),
+            reason = privacy::data(&view.reason),
             dry_run = view.dry_run,
             "bulk operation started"
         );

@@ -15,8 +15,10 @@ use windlass_core::schedule::ScheduleSpec;
 use windlass_core::workflow::Census;
 
 use super::authorization::describe;
+use super::bulk::erasures;
 use super::settings::change_settings;
 use super::{DispatcherParts, accept_jobs, cluster, messages, namespaces, restore, schedule_runs, streams};
+use super::{failures, store};
 use crate::dead_letter::return_dead_letters;
 use crate::queue::{Act, Wanted, next_request};
 
@@ -74,6 +76,12 @@ impl DispatcherParts {
             ListBulks => Ok(self.bulks.list(grant)),
             GetBulk { id } => self.bulks.get(grant, id),
             CancelBulk { id } => self.bulks.cancel(grant, id),
+
+            // Erasures
+            CountErasure { filter } => Box::pin(erasures::count_erasure(self, &filter)).await,
+            StartErasure { filter } => erasures::start_erasure(self, filter).await,
+            ListErasures => Ok(self.bulks.erasures.list()),
+            GetErasure { id } => self.bulks.erasures.get(id),
 
             // Queues
             ListQueues => self.list_queues(grant).await,
@@ -170,7 +178,10 @@ impl DispatcherParts {
             DeleteSchedule { name } => self.schedules.delete(&name).await,
             ListFirings { name } => self.schedules.firings(&name).await,
             ListRuns { name } => self.list_runs(grant, name).await,
-            ListLastRuns => Ok(schedule_runs::last_runs(self, grant).await),
+            ListLastRuns => {
+                schedule_runs::forget_deleted_runs(self).await?;
+                Ok(schedule_runs::last_runs(self, grant).await)
+            },
 
             // Workers
             ListWorkers => self.list_workers(grant).await,
@@ -182,7 +193,7 @@ impl DispatcherParts {
             GetOverview => self.overview(grant).await,
             GetUsage => Ok(self.usage(grant)),
             ListFailures(query) => Box::pin(self.failures(grant, *query)).await,
-            GetSeries(query) => self.series(grant, *query).await,
+            GetSeries(query) => Box::pin(failures::series_with_errors(self, grant, *query)).await,
             AddAnnotation { text } => self.annotate(&text).await.map(|()| ops::Done { count: 1 }),
             GetAlerts { brief } => Ok(self.alerts(grant, brief).await),
             SilenceAlert(call) => {
@@ -210,6 +221,8 @@ impl DispatcherParts {
             SetMaintenance { node, is_on } => self.set_maintenance(&node, is_on).await,
             ListMaintenance => Ok(cluster::nodes_in_maintenance(&self.access)),
             AcceptClock(call) => self.accept_clock(call.dry_run).await,
+            GetStore => Ok(store::store_status(self)),
+            RewriteStore => Ok(store::rewrite_store(self)),
             ListNamespaces => namespaces::list(&self.access).await,
             CreateNamespace { name, change } => namespaces::create(&self.access, name, *change).await,
             ChangeNamespace { name, change } => namespaces::change(&self.access, name, *change).await,

@@ -3,18 +3,25 @@
 
 use std::cmp::Reverse;
 use std::collections::BTreeMap;
+use std::time::Duration;
 
 use windlass_core::access::Grant;
 use windlass_core::failure::Cause;
 use windlass_core::filter::{Filter, quote};
+use windlass_core::id::QueueName;
+use windlass_core::job::HEADER_SCHEDULE;
 use windlass_core::requests::{
     ApiError, ErrorCode, FailureId, FailureList, FailureQuery, FailureSeries, FailureView, JobSummary,
     SeriesQuery, SummaryQuery,
 };
+use windlass_core::requests::{AttemptView, SeriesView};
 use windlass_core::series::{DAY_MS, HOUR_MS, Tier};
 
 use super::DispatcherParts;
 use crate::queue::{FailedJobs, JobRef, ScanContext, ScanRequest, Tally};
+
+/// How long a response waits for the texts of its errors. The most frequent are read first.
+const ERRORS_TIME_MAX: Duration = Duration::from_secs(1);
 
 /// Selects the jobs that are counted by failure.
 const FAILED: &str = "state:dead,retrying";
@@ -60,6 +67,7 @@ impl DispatcherParts {
             self.series(grant, of_hours),
             self.failed_jobs(grant, &query),
         )?;
+        self.history.series.load_last_failures(&self.writer).await;
         let mut failures: BTreeMap<FailureId, FailureView> = BTreeMap::new();
         let mut newest: Vec<JobRef> = Vec::new();
         for (cause, jobs) in &tally.failures {
@@ -75,8 +83,8 @@ impl DispatcherParts {
             failures.entry(seen.id).and_modify(|failure| failure.last_at = failure.last_at.max(seen.last_at));
         }
         for (id, failure) in &mut failures {
-            failure.last_at =
-                failure.last_at.max(self.history.series.failed_at(*id, &failure.queues).unwrap_or_default());
+            let last = self.history.series.last_failures(*id, &failure.queues);
+            failure.last_at = last.into_iter().map(|(at, ..)| at).fold(failure.last_at, Ord::max);
             [failure.dead, failure.retrying] =
                 tally.unlisted_counts(*id).unwrap_or([failure.dead, failure.retrying]);
         }
@@ -90,6 +98,8 @@ impl DispatcherParts {
         failures.sort_by_key(|failure| {
             Reverse((failure.dead + failure.retrying, failure.attempts, failure.last_at))
         });
+        read_errors(self, failures.iter_mut().map(|it| (it.id, &it.queues[..], &mut it.error)).collect())
+            .await;
         if let Some(id) = query.id {
             match failures.first_mut() {
                 Some(failure) => failure.jobs = self.jobs_of_failure(id, &newest).await?,
@@ -151,4 +161,42 @@ fn no_failure(id: FailureId) -> ApiError {
     let text =
         format!("there is no failure {id}: it has no dead or retrying jobs, and no attempts in this range");
     ApiError::new(ErrorCode::NotFound, text)
+}
+
+pub(super) async fn series_with_errors(
+    parts: &DispatcherParts,
+    grant: &Grant,
+    query: SeriesQuery,
+) -> Result<SeriesView, ApiError> {
+    let mut view = parts.series(grant, query).await?;
+    if !view.failures.is_empty() {
+        parts.history.series.load_last_failures(&parts.writer).await;
+        read_errors(
+            parts,
+            view.failures.iter_mut().map(|it| (it.id, &it.queues[..], &mut it.error)).collect(),
+        )
+        .await;
+    }
+    Ok(view)
+}
+
+/// Replaces the ids that stand for errors by their texts, as far as the last jobs still have them.
+async fn read_errors(parts: &DispatcherParts, mut failures: Vec<(FailureId, &[QueueName], &mut String)>) {
+    failures.retain(|(id, _, error)| **error == id.as_error());
+    let read = async {
+        for (id, queues, error) in failures {
+            for (_, queue, job) in parts.history.series.last_failures(id, queues) {
+                let Some(queue) = parts.registry.find(&queue) else { continue };
+                let Ok(Some(job)) = queue.job(job).await else { continue };
+                let cause = |it: &AttemptView| {
+                    Cause::new(&job.kind, &it.error).in_schedule(job.header(HEADER_SCHEDULE))
+                };
+                if let Some(cause) = job.attempts.iter().map(cause).find(|cause| cause.id() == id) {
+                    *error = cause.error;
+                    break;
+                }
+            }
+        }
+    };
+    let _ = tokio::time::timeout(ERRORS_TIME_MAX, read).await;
 }

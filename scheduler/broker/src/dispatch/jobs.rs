@@ -10,6 +10,7 @@ use windlass_core::id::{JobId, QueueName, RequestId};
 use windlass_core::job::JobState;
 use windlass_core::limits;
 use windlass_core::queue::{Command, Queue};
+use windlass_core::requests::Response;
 use windlass_core::requests::suspended_at;
 use windlass_core::requests::{ApiError, ErrorCode, GroupView, JobView, StartRate};
 use windlass_core::time::{Now, Timestamp};
@@ -320,4 +321,22 @@ async fn why_kind_waits(queue: &QueueHandle, job: &JobView) -> Option<String> {
          {wait}",
         job.kind
     ))
+}
+
+/// Removes the data from a result. A job keeps the reason why it waits, which has only names and numbers.
+pub(super) async fn for_support(
+    parts: &DispatcherParts,
+    result: Result<Response, ApiError>,
+) -> Result<Response, ApiError> {
+    let mut why = None;
+    if let Ok(Response::Job(job)) = &result
+        && let Some(queue) = parts.registry.find(&job.queue)
+    {
+        why = parts.why_waiting(&queue, job).await;
+    }
+    let mut response = windlass_core::hidden::hide(result)?;
+    if let (Response::Job(job), Some(why)) = (&mut response, why) {
+        job.reason = why;
+    }
+    Ok(response)
 }

@@ -15,6 +15,7 @@ use windlass_core::routing::{
     Binding, Change, DeleteConditions, Destination, ExchangeRecord, Feed, RoutingError, Topology,
 };
 
+use super::schedule_runs::forget_runs;
 use super::{DispatcherParts, accept_jobs};
 use crate::access::rights::refused;
 use crate::definitions::import;
@@ -62,7 +63,8 @@ impl DispatcherParts {
         }
         let conditions =
             DeleteConditions { if_empty, if_none_running: !running, ..DeleteConditions::default() };
-        self.change_routing(caller, Change::DeleteQueue(queue, conditions)).await
+        let done = self.change_routing(caller, Change::DeleteQueue(queue.clone(), conditions)).await?;
+        forget_runs(self, |run| run.job.is_some() && run.queues.contains(&queue)).await.map(|()| done)
     }
 
     /// Executes the declarations of an import, or only reports what they would do.

@@ -11,9 +11,11 @@ use windlass_core::access::Grant;
 use windlass_core::requests::ops::{FollowedJob, LastRuns, RunList};
 use windlass_core::requests::{ApiError, ErrorCode, JobView};
 use windlass_core::schedule::{HEADER_SCHEDULE, Run, RunState, ScheduleRun};
+use windlass_core::workflow::DELETED_ERROR;
 
 use super::DispatcherParts;
 use crate::background::Next;
+use crate::mutex::lock;
 use crate::queue::{unreadable, unwritten};
 use crate::schedules::runs::{StoredRun, read_runs};
 
@@ -22,11 +24,19 @@ const PAUSE: Duration = Duration::from_secs(1);
 /// A pause lasts this many times as long as the round before it, up to [`PAUSE_MAX`].
 const PAUSE_FACTOR: u32 = 20;
 const PAUSE_MAX: Duration = Duration::from_secs(30);
+const DELETIONS_PAUSE: Duration = Duration::from_millis(20);
 const BATCH_RUNS_MAX: usize = 100;
 /// The number of longest-running jobs of a queue among which running runs are looked for.
 const RUNNING_JOBS_MAX: usize = 100;
 /// The numbers of last events to read, until they fit into one page.
 const OUTPUT_EVENTS: [u64; 3] = [100, 10, 1];
+
+fn mark_gone(stored: &mut StoredRun) {
+    stored.is_gone = true;
+    if stored.run.state.is_open() {
+        stored.run.state = if stored.run.error.is_some() { RunState::Failed } else { RunState::Unknown };
+    }
+}
 
 pub(super) fn may_see(grant: &Grant, run: &ScheduleRun) -> bool {
     run.queues.iter().all(|queue| grant.covers(queue))
@@ -39,13 +49,22 @@ impl DispatcherParts {
         self.registry.background().repeat("record the runs of schedules", async move || {
             let Some(parts) = parts.upgrade() else { return Ok(Next::Never) };
             let (runs, start) = (Arc::clone(&parts.schedules.runs), Instant::now());
+            let run_deleted = Arc::clone(&parts.registry.notices().run_deleted);
+            forget_deleted_runs(&parts).await?;
             let is_idle = parts.follow_runs().await? == 0;
             let pause = (start.elapsed() * PAUSE_FACTOR).clamp(PAUSE, PAUSE_MAX);
             Ok(Next::after(async move {
-                if is_idle {
-                    runs.added.notified().await;
+                let due = async {
+                    if is_idle {
+                        runs.added.notified().await;
+                    }
+                    sleep(pause).await;
+                };
+                tokio::select! {
+                    () = due => {}
+                    // The short pause gathers the jobs of a bulk deletion.
+                    () = run_deleted.notified() => sleep(DELETIONS_PAUSE).await,
                 }
-                sleep(pause).await;
             }))
         });
     }
@@ -58,7 +77,7 @@ impl DispatcherParts {
             let (mut writes, mut changed) = (Vec::new(), Vec::new());
             for stored in batch {
                 match self.follow_run(stored).await {
-                    // The stored record keeps the output of a dead job that has been deleted.
+                    // The stored record keeps the output of a dead job whose retention has ended.
                     Ok(Some(new)) if new.is_gone && stored.run.error.is_some() => {
                         self.schedules.runs.settle(new);
                     }
@@ -82,8 +101,7 @@ impl DispatcherParts {
         let mut new = old.clone();
         match self.look_up(&mut new.run).await {
             Err(error) if error.code == ErrorCode::NotFound => {
-                new.is_gone = true;
-                new.run.state = if old.run.error.is_some() { RunState::Failed } else { RunState::Unknown };
+                mark_gone(&mut new);
             }
             Err(error) => return Err(error),
             Ok(_) if new.run == old.run && !old.is_unsaved => return Ok(None),
@@ -121,6 +139,7 @@ impl DispatcherParts {
 
     pub(super) async fn list_runs(&self, grant: &Grant, name: String) -> Result<RunList, ApiError> {
         self.schedules.get(&name).await?;
+        forget_deleted_runs(self).await?;
         let mut runs = self.schedules.runs.of(&name);
         let mut running = running_runs(self, runs.iter().map(|it| &it.run)).await;
         running.retain(|(schedule, _)| *schedule == name);
@@ -173,4 +192,34 @@ pub(super) async fn last_runs(parts: &DispatcherParts, grant: &Grant) -> LastRun
         last.open.entry(schedule).and_modify(|open| *open = run);
     }
     last
+}
+
+/// Drops the errors and the output of the runs whose jobs have been deleted on request.
+pub(super) async fn forget_deleted_runs(parts: &DispatcherParts) -> Result<(), ApiError> {
+    let deleted = &parts.registry.notices().deleted_runs;
+    let ids = lock(deleted).clone();
+    if !ids.is_empty() {
+        forget_runs(parts, |run| run.job.is_some_and(|id| ids.contains(&id))).await?;
+        lock(deleted).retain(|id| !ids.contains(id));
+    }
+    Ok(())
+}
+
+/// Drops the errors and the output of the selected runs. Their states and times stay.
+pub(super) async fn forget_runs(
+    parts: &DispatcherParts,
+    is_selected: impl Fn(&ScheduleRun) -> bool,
+) -> Result<(), ApiError> {
+    let _following = parts.schedules.runs.following.lock().await;
+    for batch in parts.schedules.runs.all(is_selected).chunks_mut(BATCH_RUNS_MAX) {
+        for stored in &mut *batch {
+            // The copy in memory has no output.
+            stored.run.error.iter_mut().for_each(|error| DELETED_ERROR.clone_into(error));
+            mark_gone(stored);
+        }
+        let writes = batch.iter().filter_map(|stored| parts.schedules.runs.record(stored.clone())).collect();
+        parts.writer.write(writes, true).await.map_err(unwritten)?;
+        batch.iter().for_each(|stored| parts.schedules.runs.settle(stored.clone()));
+    }
+    Ok(())
 }

@@ -20,6 +20,7 @@ use windlass_core::workflow::{Workflow, WorkflowStart, read};
 
 use super::DispatcherParts;
 use super::jobs::check_timeout;
+use super::schedule_runs::forget_runs;
 use crate::access::rights::check_queues;
 use crate::queue::Wanted;
 use crate::workflows::{Workflows, no_workflow};
@@ -215,7 +216,8 @@ impl DispatcherParts {
 
     pub(super) async fn delete_workflow(&self, grant: &Grant, name: &str) -> Result<Done, ApiError> {
         let workflow = self.find_workflow(grant, name).await?;
-        self.workflows().delete(&workflow).await
+        let done = self.workflows().delete(&workflow).await?;
+        forget_runs(self, |run| run.workflow.as_deref() == Some(workflow.name())).await.map(|()| done)
     }
 
     pub(super) async fn measure_workflow(&self, grant: &Grant, name: &str) -> Result<Done, ApiError> {

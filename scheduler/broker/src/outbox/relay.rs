@@ -6,6 +6,7 @@ use std::time::{Duration, Instant};
 
 use tokio_util::sync::CancellationToken;
 use windlass_core::namespace::NamespaceName;
+use windlass_support::privacy;
 
 use super::enqueue::{Outcome, enqueue};
 use super::neighbours::Neighbours;
@@ -100,7 +101,7 @@ impl Relay {
         self.delete().await?;
         if let Some((key, reason)) = refused.first() {
             self.table.refuse(&refused).await?;
-            let (outbox, rows) = (self.status.name(), refused.len());
+            let (outbox, rows, reason) = (self.status.name(), refused.len(), privacy::data(reason));
             tracing::warn!(outbox, rows, first_seq = key.seq, reason, "rows of an outbox were refused");
         }
         self.count().await?;

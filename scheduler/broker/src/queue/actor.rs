@@ -18,6 +18,7 @@ use windlass_core::queue::{Command, Deadline, Effects, LoadFrom, Queue, Reply, S
 use windlass_core::requests::{ApiError, LengthView};
 use windlass_core::store::keys::QueueNo;
 use windlass_core::store::{Batch, CommitError, ReadError, Room, Space};
+use windlass_support::privacy;
 
 use super::gauges::Gauges;
 use super::memory_budget::MemoryShare;
@@ -329,6 +330,10 @@ impl QueueActor {
             }
             Output::Died(job) => self.report_dead_job(&job),
             Output::Announced => self.notices.announced.notify_one(),
+            Output::RunDeleted(id) => {
+                crate::mutex::lock(&self.notices.deleted_runs).insert(id);
+                self.notices.run_deleted.notify_one();
+            }
             Output::JobsEnded => self.notices.workflows.notify_one(),
             Output::Fault(error) => {
                 tracing::error!(queue = %self.driver.queue().name(), error, "queue detected an internal error");
@@ -456,7 +461,7 @@ impl QueueActor {
         } else if let Some(left_out) = self.deaths.pass() {
             let queue = self.driver.queue();
             let error = queue.show(job, JobState::Dead).reason;
-            let error = error.lines().next().unwrap_or_default();
+            let error = privacy::data(error.lines().next().unwrap_or_default());
             tracing::warn!(queue = %queue.name(), job_id = %job.id, kind = job.kind, error, left_out, "a job is dead");
         }
     }

@@ -105,6 +105,10 @@ pub struct QueueNotices {
     pub(crate) announced: Notify,
     /// Notified when the workflow coordinator has a new command or end record.
     pub(crate) workflows: Notify,
+    /// The deleted jobs whose schedules still have their errors and output.
+    pub(crate) deleted_runs: std::sync::Mutex<std::collections::BTreeSet<windlass_core::id::JobId>>,
+    /// Notified when `deleted_runs` has grown.
+    pub(crate) run_deleted: Arc<Notify>,
     /// Counts the messages that are refused or dropped.
     pub dropped: crate::dropped::DroppedMessages,
     /// The names of the streams, which new queues cannot have.

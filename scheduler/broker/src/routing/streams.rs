@@ -8,10 +8,12 @@
 //! - `lines` lets the streams take turns at these limits.
 //! - `consumers` stores the positions of named consumers, and `connected` lists the other readers.
 //! - `feeds` turns messages into the jobs of subscribed queues.
+//! - `erase` replaces messages by blanks.
 //! - `upkeep` deletes old messages and deleted streams, and starts the feeds.
 
 mod connected;
 mod consumers;
+mod erase;
 mod feeds;
 mod lines;
 mod memory;

@@ -170,6 +170,16 @@ impl Runs {
         loaded.filter_map(|(name, schedule)| describe(schedule).map(|it| (name.clone(), it))).collect()
     }
 
+    /// Returns the runs of all schedules that `is_selected` accepts.
+    pub(crate) fn all(&self, is_selected: impl Fn(&ScheduleRun) -> bool) -> Vec<StoredRun> {
+        lock(&self.schedules)
+            .values()
+            .flat_map(|it| &it.runs)
+            .filter(|it| is_selected(&it.run))
+            .cloned()
+            .collect()
+    }
+
     /// Returns the runs that can still change. An operator may retry the last one that has failed.
     pub(crate) fn unsettled(&self) -> Vec<StoredRun> {
         let mut found = Vec::new();

@@ -44,10 +44,12 @@ pub(super) async fn has_rows_before(writer: &StoreWriter, at: Timestamp) -> Resu
     reading.await
 }
 
-/// Adds these minutes to the rows of every tier, and deletes the rows that are too old.
+/// Adds these minutes to the rows of every tier, and deletes the rows that are too old. `other` is stored
+/// with them.
 pub(super) async fn add(
     writer: &StoreWriter,
     minutes: Vec<(Timestamp, Row)>,
+    other: Option<Write>,
     now: Timestamp,
 ) -> Result<(), Unwritten> {
     // The remaining space is left to the jobs.
@@ -55,7 +57,8 @@ pub(super) async fn add(
         return Err(CommitError::Full("the store is low on space".to_owned()).into());
     }
     let writes = writer.read(move |store| writes_for(store, &minutes, now)).await;
-    writer.write(writes.map_err(|error| CommitError::Failed(error.to_string()))?, false).await
+    let writes = writes.map_err(|error| CommitError::Failed(error.to_string()))?;
+    writer.write(writes.into_iter().chain(other).collect(), false).await
 }
 
 fn writes_for(

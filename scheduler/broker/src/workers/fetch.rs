@@ -3,6 +3,7 @@
 use std::sync::{Arc, OnceLock};
 
 use tokio::sync::oneshot;
+use windlass_core::connection_memory::Held;
 use windlass_core::id::QueueName;
 use windlass_core::job::Job;
 use windlass_core::requests::ApiError;
@@ -16,11 +17,15 @@ use crate::queue::{QueueHandle, stopping};
 /// The result of a fetch.
 pub(crate) type Fetched = Result<Vec<FetchedJob<QueueHandle>>, ApiError>;
 
+/// A result that is counted in the memory for connections until its port has read it. Otherwise, while a
+/// port's thread is busy, every waiting fetch would find room and take jobs.
+pub(crate) type CountedFetch = (Fetched, Held);
+
 /// A fetch whose result has not been read. Dropping it releases its jobs without using an attempt.
 pub(super) struct PendingFetch<F: Fn(Message)> {
     /// Set when the table has accepted the fetch.
     pub(super) id: Arc<OnceLock<FetchId>>,
-    pub(super) result: Option<oneshot::Receiver<Fetched>>,
+    pub(super) result: Option<oneshot::Receiver<CountedFetch>>,
     /// Runs a function on the table's thread.
     pub(super) send: F,
 }
@@ -30,7 +35,7 @@ impl<F: Fn(Message)> PendingFetch<F> {
         let Some(result) = &mut self.result else { return Err(stopping()) };
         let fetched = result.await;
         self.result = None;
-        fetched.unwrap_or_else(|_| Err(stopping()))
+        fetched.map_or_else(|_| Err(stopping()), |(fetched, _memory)| fetched)
     }
 }
 
@@ -41,7 +46,7 @@ impl<F: Fn(Message)> Drop for PendingFetch<F> {
         result.close();
         let (unread, id) = (result.try_recv(), Arc::clone(&self.id));
         (self.send)(Box::new(move |table| match (unread, id.get()) {
-            (Ok(fetched), _) => table.change(|workers, now| {
+            (Ok((fetched, _memory)), _) => table.change(|workers, now| {
                 fetched.iter().flatten().for_each(|job| workers.release(now.mono, &job.held));
             }),
             (Err(_), Some(id)) => table.change(|workers, now| workers.cancel_fetch(now.mono, *id)),

@@ -11,7 +11,7 @@ use windlass_core::connection_memory::Account;
 use windlass_core::id::{QueueName, RequestId};
 use windlass_core::workers::{Connection, Host, SessionId};
 
-use super::Fetched;
+use super::fetch::CountedFetch;
 use super::table::{TableState, WorkerTable};
 use crate::access::Access;
 use crate::mailbox::start_actor;
@@ -43,7 +43,7 @@ impl Host for TableHost {
     type Shell = ActorShell;
     type Queue = QueueHandle;
     type Connection = Arc<dyn WorkerConnection>;
-    type Reply = oneshot::Sender<Fetched>;
+    type Reply = oneshot::Sender<CountedFetch>;
 
     fn name_of(queue: &QueueHandle) -> &QueueName {
         queue.name()

@@ -5,7 +5,7 @@ use std::rc::Rc;
 
 use futures_util::future::join_all;
 use tokio::sync::{Notify, mpsc, oneshot};
-use windlass_core::connection_memory::ConnectionMemory;
+use windlass_core::connection_memory::{Account, ConnectionMemory};
 use windlass_core::id::WorkerId;
 use windlass_core::queue::{Command, Reply};
 use windlass_core::requests::ApiError;
@@ -61,6 +61,7 @@ pub(super) struct TableState {
     /// Notified when the table needs a tick before that time.
     pub(super) needs_earlier_tick: Notify,
     expired: RefCell<Option<mpsc::Sender<Reservation>>>,
+    deliveries: Account,
     false_patterns: LogLimiter,
 }
 
@@ -89,6 +90,7 @@ impl WorkerTable {
                 tick_at: Cell::default(),
                 needs_earlier_tick: Notify::new(),
                 expired: RefCell::default(),
+                deliveries: memory.deliveries(),
                 false_patterns: LogLimiter::default(),
             }
         }));
@@ -133,7 +135,8 @@ impl WorkerTable {
                 }
             }
             Effect::Fetched(reply, fetched) => {
-                if let Err(Ok(jobs)) = reply.send(fetched) {
+                let memory = self.0.deliveries.hold(fetched.iter().flatten().map(|it| it.job.weight()).sum());
+                if let Err((Ok(jobs), _)) = reply.send((fetched, memory)) {
                     jobs.iter().for_each(|job| machine.borrow_mut().release(now(), &job.held));
                 }
             }

@@ -85,7 +85,7 @@ fn cancellation(id: JobId, ending: Option<CancelMode>) -> Command {
 }
 
 /// Returns whether a request had an effect. It has none if the job has ended or changed in the meantime.
-fn had_effect<T>(answer: Result<T, ApiError>) -> Result<bool, ApiError> {
+pub(crate) fn had_effect<T>(answer: Result<T, ApiError>) -> Result<bool, ApiError> {
     match answer {
         Err(error) if matches!(error.code, ErrorCode::NotFound | ErrorCode::Conflict) => Ok(false),
         answer => answer.map(|_| true),

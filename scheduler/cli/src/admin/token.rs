@@ -60,13 +60,14 @@ Roles:
   producer  Enqueue jobs; get or wait for one; cancel or update unstarted jobs
   web       Also list, cancel and retry single jobs and workflows
   worker    Everything a producer can do, and run jobs
+  support   See jobs without their data; retry and cancel single jobs
   viewer    Read jobs, lists and metrics
   operator  Enqueue, read, and manage jobs, queues and schedules
   admin     Everything, including managing tokens")]
 pub struct CreateArgs {
     /// Name of the token, shown in lists and in the audit log
     name: String,
-    /// Role of the token: producer, web, worker, viewer, operator or admin
+    /// Role of the token: producer, web, worker, support, viewer, operator or admin
     #[arg(long)]
     role: TokenRole,
     /// Restrict the token to this queue, or to a name prefix such as 'mail*'; may be repeated

@@ -21,7 +21,10 @@ use crate::cli::store::rollback::{self, States};
 use crate::cli::value;
 use crate::config::uses_role;
 use crate::rng::Rng;
-use crate::store::backup::{Destination, Location, Restore, RestoreError, Restored, check_archive, clear};
+use crate::store::Keys;
+use crate::store::backup::{
+    Destination, Location, Packer, Restore, RestoreError, Restored, check_archive, clear,
+};
 
 #[derive(Debug, clap::Args)]
 pub(in crate::cli) struct Credentials {
@@ -32,9 +35,9 @@ pub(in crate::cli) struct Credentials {
 }
 
 impl Credentials {
-    fn open(&self, location: &Location) -> Result<Arc<dyn Target>, CliError> {
+    fn open(&self, location: &Location, packer: &Packer) -> Result<Arc<dyn Target>, CliError> {
         location
-            .open(self.with_role == Some(true))
+            .open(self.with_role == Some(true), packer)
             .map_err(|why| CliError::usage(format!("{location}: {why}")))
     }
 }
@@ -82,7 +85,9 @@ pub(super) fn restore(
     out: Output,
 ) -> Result<(), CliError> {
     ensure_past(args.at)?;
-    let (target, only, at) = (args.credentials.open(&location)?, args.client.named_namespace()?, args.at);
+    let keys = args.keys.read()?;
+    let (target, only, at) =
+        (args.credentials.open(&location, &Packer::new(&keys))?, args.client.named_namespace()?, args.at);
     let (replaced, has_choice, may_have_tokens) = (args.replaced()?, args.tokens.is_given(), !args.no_tokens);
     let staged = block_on(async {
         let mut progress = show_progress(bar.clone(), on_signal()?);
@@ -90,7 +95,7 @@ pub(super) fn restore(
         let work = move || -> Result<_, CliError> {
             let dir = destination.staging();
             let mut restore = |at| {
-                Restore::new(&*target, at, &mut progress).and_then(|restore| match &only {
+                Restore::new(&*target, &keys, at, &mut progress).and_then(|restore| match &only {
                     Some(name) => restore.only(dir, name),
                     None => restore.all(dir, &location.to_string(), may_have_tokens),
                 })
@@ -99,7 +104,7 @@ pub(super) fn restore(
             if at.is_some() && later.is_none() {
                 // Only the last state shows what has been revoked or fired since that time.
                 later = Some(match restore(None) {
-                    Ok(last) => complete_states(dir, &last)?,
+                    Ok(last) => complete_states(dir, &keys, &last)?,
                     Err(error) if error.is_of_one_namespace() => States::new(),
                     Err(error) => return Err(explain(&location, error)),
                 });
@@ -107,7 +112,7 @@ pub(super) fn restore(
             }
             let restored = restore(at).map_err(|error| explain(&location, error))?;
             if later.is_none() && (has_choice || restored.iter().any(|one| one.problem.is_some())) {
-                later = Some(complete_states(dir, &restored)?);
+                later = Some(complete_states(dir, &keys, &restored)?);
             }
             Ok((destination, restored, later))
         };
@@ -132,8 +137,8 @@ pub(super) fn restore(
 }
 
 /// Reads the namespaces in `dir` that have all changes of the target.
-fn complete_states(dir: &Path, restored: &[Restored]) -> Result<States, CliError> {
-    let mut states = rollback::read(&rollback::directory(dir), &BTreeMap::new())?;
+fn complete_states(dir: &Path, keys: &Keys, restored: &[Restored]) -> Result<States, CliError> {
+    let mut states = rollback::read(&rollback::directory(dir, keys), &BTreeMap::new())?;
     states.retain(|name, _| restored.iter().any(|one| one.namespace == *name && one.problem.is_none()));
     Ok(states)
 }
@@ -178,7 +183,10 @@ fn finding(name: &'static str, ok: bool, detail: String) -> Finding {
 /// Runs a restore that writes nothing, and returns one finding for each namespace.
 fn try_restore(target: &dyn Target, at: Option<Timestamp>) -> Result<Vec<Finding>, RestoreError> {
     let of_namespace = |one: &Restored| finding("restore", one.problem.is_none(), describe(one));
-    match Restore::new(target, at, &mut |_| ControlFlow::Continue(())).and_then(Restore::check) {
+    // The target decrypts, and a check creates no store.
+    match Restore::new(target, &Keys::default(), at, &mut |_| ControlFlow::Continue(()))
+        .and_then(Restore::check)
+    {
         Ok(restored) => Ok(restored.iter().map(of_namespace).collect()),
         Err(error) if error.is_of_one_namespace() => Ok(vec![finding("restore", false, error.to_string())]),
         Err(error) => Err(error),
@@ -216,20 +224,24 @@ fn describe_damage(survey: &Survey, is_whole: bool, run: &str) -> Option<Finding
     Some(finding(if is_whole { "warning" } else { "objects" }, is_whole, text))
 }
 
-fn check_file(path: &Path) -> Result<Finding, CliError> {
+fn check_file(path: &Path, keys: &Keys) -> Result<Finding, CliError> {
     let file = File::open(path).map_err(|error| unreadable(path, &error))?;
-    let (header, digest) = check_archive(BufReader::new(file)).map_err(refusal)?;
+    let (header, digest) = check_archive(BufReader::new(file), keys).map_err(refusal)?;
     let (records, at) = (count(digest.records), header.taken_at.to_rfc3339());
     Ok(finding("archive", true, format!("{records} records, with everything that was confirmed before {at}")))
 }
 
-pub(in crate::cli) fn check(location: &Location, flags: &TargetChecks) -> Result<Vec<Finding>, CliError> {
+pub(in crate::cli) fn check(
+    location: &Location,
+    flags: &TargetChecks,
+    keys: &Keys,
+) -> Result<Vec<Finding>, CliError> {
     match location {
         Location::Directory(path) if path.is_file() => {
             if flags.write || flags.at.is_some() {
                 return Err(CliError::usage("--write and --at need a continuous backup, not an archive"));
             }
-            return Ok(vec![check_file(path)?]);
+            return Ok(vec![check_file(path, keys)?]);
         }
         Location::Directory(dir) if matches!(crate::store::is_in(dir), Ok(true)) => {
             return Err(CliError::usage(format!(
@@ -238,7 +250,12 @@ pub(in crate::cli) fn check(location: &Location, flags: &TargetChecks) -> Result
         }
         _ => ensure_past(flags.at)?,
     }
-    check_target(&*flags.credentials.open(location)?, flags).map_err(|error| explain(location, error))
+    let packer = Packer::new(keys);
+    let checked = check_target(&*flags.credentials.open(location, &packer)?, flags);
+    let mut findings = checked.map_err(|error| explain(location, error))?;
+    // Only a check that has read all objects knows all their keys.
+    findings.extend(Finding::of_keys(&packer.seen_keys()).filter(|_| flags.verify));
+    Ok(findings)
 }
 
 fn check_target(target: &dyn Target, flags: &TargetChecks) -> Result<Vec<Finding>, RestoreError> {

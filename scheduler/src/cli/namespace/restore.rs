@@ -22,6 +22,7 @@ use windlass_core::text;
 use super::Quotas;
 use crate::cli::connect::Server;
 use crate::cli::error::{CliError, Exit};
+use crate::cli::keys::KeysFlag;
 use crate::cli::output::{self, Output, bytes, count};
 use crate::cli::process::Signals;
 use crate::cli::store::backup_dir::BackupDir;
@@ -29,6 +30,7 @@ use crate::cli::store::check_exists;
 use crate::cli::store::rollback::{self, States, TokenFlags};
 use crate::cli::value;
 use crate::rng::Rng;
+use crate::store::Keys;
 use crate::store::copy::incoming::is_restored;
 use crate::store::{self, StoreConfig, namespaces};
 use crate::telemetry::StatusPrinter;
@@ -65,6 +67,8 @@ pub(crate) struct RestoreArgs {
     tokens: TokenFlags,
     #[command(flatten)]
     quotas: Quotas,
+    #[command(flatten)]
+    keys: KeysFlag,
 }
 
 /// The open store of a backup, with the record of its namespace if the backup has one.
@@ -78,20 +82,21 @@ fn unreadable(error: impl std::fmt::Display) -> CliError {
     CliError::new(Exit::CheckFailed, format!("the backup cannot be read: {error}"))
 }
 
-fn open(dir: &Path) -> Result<Source, CliError> {
+fn open(dir: &Path, keys: &Keys) -> Result<Source, CliError> {
     check_exists(&StoreConfig::sled(dir))?;
     let dir = BackupDir::open(dir, false)?;
-    let store = store::open(&StoreConfig { low_water_bytes: Some(0), ..StoreConfig::sled(&dir.path) })
-        .map_err(unreadable)?;
+    let store = store::open(&rollback::directory(&dir.path, keys)).map_err(unreadable)?;
     Ok(Source { original: read_own_record(&*store), store, _dir: dir })
 }
 
 impl Source {
-    fn find(RestoreArgs { name, backup, from, .. }: &RestoreArgs) -> Result<Source, CliError> {
-        let root = match open(backup) {
+    fn find(RestoreArgs { name, backup, from, keys, .. }: &RestoreArgs) -> Result<Source, CliError> {
+        let keys = &keys.read()?;
+        let root = match open(backup, keys) {
             Ok(root) => root,
             Err(error) => {
-                return Source::find_by_name(backup, from.as_ref().unwrap_or(name)).unwrap_or(Err(error));
+                return Source::find_by_name(backup, keys, from.as_ref().unwrap_or(name))
+                    .unwrap_or(Err(error));
             }
         };
         if namespaces::stored_id(&*root.store).map_err(unreadable)?.is_some() {
@@ -108,7 +113,8 @@ impl Source {
         let catalog = match read_catalog(&*root.store).map_err(unreadable) {
             Ok(catalog) => catalog,
             Err(error) => {
-                return Source::find_by_name(backup, from.as_ref().unwrap_or(name)).unwrap_or(Err(error));
+                return Source::find_by_name(backup, keys, from.as_ref().unwrap_or(name))
+                    .unwrap_or(Err(error));
             }
         };
         let only = (!catalog.has_several()).then(NamespaceName::default);
@@ -125,18 +131,18 @@ impl Source {
             return Ok(Source { original: Some(original), ..root });
         }
         root.store.close().map_err(unreadable)?;
-        let source = open(&namespaces::directory(backup, &original))?;
+        let source = open(&namespaces::directory(backup, &original), keys)?;
         Ok(Source { original: Some(original), ..source })
     }
 
     /// Opens the folder of a namespace in a full backup whose `default`, with the catalog, is damaged.
-    fn find_by_name(backup: &Path, name: &NamespaceName) -> Option<Result<Source, CliError>> {
+    fn find_by_name(backup: &Path, keys: &Keys, name: &NamespaceName) -> Option<Result<Source, CliError>> {
         let has_name = |dir: &PathBuf| {
             let parts = dir.file_name().and_then(|it| it.to_str()?.rsplit_once('-'));
             parts.is_some_and(|(found, _id)| found == name.as_str())
         };
         match &Vec::from_iter(namespaces::directories(backup).ok()?.into_iter().filter(has_name))[..] {
-            [dir] => Some(open(dir)),
+            [dir] => Some(open(dir, keys)),
             _ => None,
         }
     }

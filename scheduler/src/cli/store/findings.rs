@@ -3,7 +3,9 @@
 use serde_json::{Value, json};
 
 use crate::cli::error::CliError;
+use crate::cli::keys;
 use crate::cli::output::Output;
+use crate::store::cipher::Fingerprints;
 
 /// Result of one check.
 pub(in crate::cli) struct Finding {
@@ -15,6 +17,11 @@ pub(in crate::cli) struct Finding {
 }
 
 impl Finding {
+    /// Names the keys that the data needs, if any.
+    pub(in crate::cli) fn of_keys(in_use: &Fingerprints) -> Option<Finding> {
+        keys::describe(in_use).map(|detail| Finding { name: "encryption", ok: true, detail, advice: "" })
+    }
+
     pub(in crate::cli) fn json(&self) -> Value {
         json!({ "name": self.name, "ok": self.ok, "detail": self.detail, "advice": self.advice })
     }

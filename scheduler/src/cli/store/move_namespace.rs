@@ -85,7 +85,7 @@ impl MoreDatabases {
         let resolved = resolve(&flags, &environment)?;
         let text = "store: the server configuration does not use PostgreSQL; pass --store or --store-file";
         let main = resolved.config.database.ok_or_else(|| CliError::usage(text))?;
-        Ok(DatabaseUrls { main, named: resolved.config.databases })
+        Ok(DatabaseUrls { main, named: resolved.config.databases, keys: resolved.config.keys })
     }
 }
 

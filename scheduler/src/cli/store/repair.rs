@@ -11,6 +11,7 @@ use windlass_core::namespace::NamespaceName;
 
 use crate::cli::backup::refusal;
 use crate::cli::error::{CliError, Exit};
+use crate::cli::keys::KeysFlag;
 use crate::cli::output::{Output, count, jobs};
 use crate::store::backup::Destination;
 use crate::store::repair::{RepairError, Repaired, repair};
@@ -41,10 +42,13 @@ pub(super) struct RepairArgs {
     /// The store had no access tokens, so do not turn authentication on in case they were lost
     #[arg(long)]
     no_tokens: bool,
+    #[command(flatten)]
+    keys: KeysFlag,
 }
 
 pub(super) fn run(args: &RepairArgs, out: Output) -> Result<(), CliError> {
-    let RepairArgs { from, to, namespace, dry_run, no_tokens } = args;
+    let RepairArgs { from, to, namespace, dry_run, no_tokens, keys } = args;
+    let keys = keys.read()?;
     if [from, to].iter().any(|path| path.to_string_lossy().contains("://")) {
         return Err(CliError::usage("store: a repair reads and writes data directories, not databases"));
     }
@@ -55,8 +59,13 @@ pub(super) fn run(args: &RepairArgs, out: Output) -> Result<(), CliError> {
     let destination = Destination::prepare(to).map_err(refusal)?;
     let bar = out.bar(None, "{spinner} repairing [{elapsed}]");
     bar.enable_steady_tick(Duration::from_millis(100));
-    let reports =
-        repair((from, destination.staging()), namespace.as_ref(), !no_tokens, Clock::system().now().wall);
+    let reports = repair(
+        (from, destination.staging()),
+        &keys,
+        namespace.as_ref(),
+        !no_tokens,
+        Clock::system().now().wall,
+    );
     bar.finish_and_clear();
     let reports = reports.map_err(|error| {
         let is_in_use = matches!(error, RepairError::Open(OpenError::Locked { .. }));

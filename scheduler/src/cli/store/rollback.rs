@@ -13,6 +13,7 @@ use windlass_core::store::Store;
 use super::refusal;
 use crate::cli::error::CliError;
 use crate::cli::{output, value};
+use crate::store::Keys;
 use crate::store::copy::each_namespace;
 use crate::store::{DatabaseUrl, StoreConfig};
 
@@ -83,8 +84,8 @@ fn name_of(record: &NamespaceRecord, store: &dyn Store) -> NamespaceName {
 }
 
 /// Returns the settings for a data directory that no server uses, which needs no reserve of free space.
-pub(in crate::cli) fn directory(dir: &Path) -> StoreConfig {
-    StoreConfig { low_water_bytes: Some(0), ..StoreConfig::sled(dir) }
+pub(in crate::cli) fn directory(dir: &Path, keys: &Keys) -> StoreConfig {
+    StoreConfig { low_water_bytes: Some(0), keys: keys.without_conversion(), ..StoreConfig::sled(dir) }
 }
 
 /// Reads a store on which no server runs.
@@ -113,15 +114,17 @@ pub(in crate::cli) fn read_replaced(
 }
 
 /// Corrects a data directory before it gets its final place, and raises its epochs above the `later` ones.
-pub(in crate::cli) fn apply(dir: &Path, plan: &Plan, later: &States) -> Result<(), CliError> {
+pub(in crate::cli) fn apply(dir: &Path, keys: &Keys, plan: &Plan, later: &States) -> Result<(), CliError> {
     let epoch_min = later.values().map(|state| state.epoch + 1).max().unwrap_or(0);
-    let applied =
-        each_namespace((&StoreConfig { epoch_min, ..directory(dir) }, &BTreeMap::new()), |record, store| {
+    let applied = each_namespace(
+        (&StoreConfig { epoch_min, ..directory(dir, keys) }, &BTreeMap::new()),
+        |record, store| {
             let Corrections { mut writes, catalog, .. } =
                 plan.get(&name_of(record, store)).cloned().unwrap_or_default();
             writes.extend(catalog.iter().map(store_write).chain((!catalog.is_empty()).then(guard_write)));
             Ok(writes)
-        });
+        },
+    );
     applied.map(drop).map_err(|error| refusal(&error))
 }
 

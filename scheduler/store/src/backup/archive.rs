@@ -9,19 +9,24 @@
 //! ```
 //!
 //! Numbers are little-endian. The end section reveals a truncated archive, and missing or reordered sections.
+//! In format 2, each body is an [encrypted unit](crate::cipher).
 
 use std::io::{self, Read};
 
 use bytes::Bytes;
+use windlass_core::erasure::remnants::Cleaner;
 use windlass_core::limits::{BACKUP_PART_BYTES_MAX, COMMIT_BYTES_MAX};
+use windlass_core::store::at_rest::ArchiveKey;
 use windlass_core::store::{Epoch, ReadError, Snapshot};
 use windlass_core::time::Timestamp;
 
+use crate::cipher::{DecryptError, Keys, MissingKey, Unit};
 use crate::copy::END;
 use crate::lsm::{ByteReader, put_run};
 
 const MAGIC: [u8; 8] = *b"WINDLBAK";
 const FORMAT: u32 = 1;
+const FORMAT_ENCRYPTED: u32 = 2;
 const KIND_START: u8 = 1;
 const KIND_RECORDS: u8 = 2;
 const KIND_END: u8 = 3;
@@ -67,16 +72,39 @@ pub(super) struct ArchiveWriter {
     /// The key at which the next section starts.
     from: Vec<u8>,
     digest: Digest,
+    cleaner: Cleaner,
     /// Bytes that are encoded but have not been returned yet.
     pending: Vec<u8>,
+    key: Option<Box<dyn ArchiveKey>>,
+    sections: u64,
 }
 
 impl ArchiveWriter {
-    pub(super) fn new(snapshot: Box<dyn Snapshot>, header: Header) -> ArchiveWriter {
-        let mut pending = [&MAGIC[..], &FORMAT.to_le_bytes()].concat();
+    pub(super) fn new(
+        snapshot: Box<dyn Snapshot>,
+        header: Header,
+        key: Option<Box<dyn ArchiveKey>>,
+    ) -> ArchiveWriter {
+        let format = if key.is_some() { FORMAT_ENCRYPTED } else { FORMAT };
+        let (snapshot, pending) = (Some(snapshot), [&MAGIC[..], &format.to_le_bytes()].concat());
+        let mut writer = ArchiveWriter {
+            snapshot,
+            from: Vec::new(),
+            digest: Digest::default(),
+            cleaner: Cleaner::default(),
+            pending,
+            key,
+            sections: 0,
+        };
         let numbers = [header.epoch, header.taken_at.0, header.estimated_bytes].map(u64::to_le_bytes);
-        put_section(&mut pending, &[&[KIND_START], numbers.as_flattened()].concat());
-        ArchiveWriter { snapshot: Some(snapshot), from: Vec::new(), digest: Digest::default(), pending }
+        writer.add_section(&[&[KIND_START], numbers.as_flattened()].concat());
+        writer
+    }
+
+    fn add_section(&mut self, body: &[u8]) {
+        let encrypted = self.key.as_ref().map(|key| key.encrypt_section(self.sections, body));
+        put_section(&mut self.pending, encrypted.as_deref().unwrap_or(body));
+        self.sections += 1;
     }
 
     /// Returns the next bytes of the archive, at most [`BACKUP_PART_BYTES_MAX`]. The writer must not be used
@@ -96,12 +124,14 @@ impl ArchiveWriter {
 
     fn encode_section(&mut self) -> Result<(), ReadError> {
         let Some(snapshot) = &self.snapshot else { return Ok(()) };
-        let (mut body, mut next) = (vec![KIND_RECORDS], None);
+        let (mut body, mut next, mut failure) = (vec![KIND_RECORDS], None, None);
         let omitted = windlass_core::stream::keys::incarnation_base();
         snapshot.scan(&self.from, &END, &mut |key, value| {
             if key == &omitted[..] {
                 return true;
             }
+            let cleaned = self.cleaner.clean(&**snapshot, key, &value).map_err(|error| failure = Some(error));
+            let Ok(value) = cleaned.map(|cleaned| cleaned.unwrap_or(value)) else { return false };
             self.digest.add(key, &value);
             put_run(&mut body, key);
             put_run(&mut body, &value);
@@ -109,11 +139,12 @@ impl ArchiveWriter {
             next = (body.len() >= SECTION_BYTES).then(|| [key, &[0]].concat());
             next.is_none()
         })?;
-        put_section(&mut self.pending, &body);
+        failure.map_or(Ok(()), Err)?;
+        self.add_section(&body);
         match next {
             Some(next) => self.from = next,
             None => {
-                put_section(&mut self.pending, &[vec![KIND_END], self.digest.encode()].concat());
+                self.add_section(&[vec![KIND_END], self.digest.encode()].concat());
                 self.snapshot = None;
             }
         }
@@ -136,8 +167,12 @@ pub enum ArchiveError {
          did not save an error message instead"
     )]
     NotAnArchive,
-    #[error("the archive has format {0}, but this program supports only format {FORMAT}; upgrade Windlass")]
+    #[error(
+        "the archive has format {0}, but this program supports only formats up to {FORMAT_ENCRYPTED}; upgrade Windlass"
+    )]
     UnknownFormat(u32),
+    #[error("the archive cannot be read: {0}")]
+    Key(MissingKey),
     #[error("the archive is incomplete, because it ends after {0} bytes; download it again")]
     Truncated(u64),
     #[error("the archive is damaged before byte {offset}: {what}; use another backup")]
@@ -153,19 +188,24 @@ pub(super) struct ArchiveReader<R> {
     offset: u64,
     /// The digest of the records that were returned so far.
     pub(super) digest: Digest,
+    /// `None` if the archive is not encrypted.
+    keys: Option<Keys>,
+    sections: u64,
 }
 
 impl<R: Read> ArchiveReader<R> {
     /// Reads the beginning of an archive.
-    pub(super) fn open(input: R) -> Result<(ArchiveReader<R>, Header), ArchiveError> {
-        let mut reader = ArchiveReader { input, offset: 0, digest: Digest::default() };
+    pub(super) fn open(input: R, keys: &Keys) -> Result<(ArchiveReader<R>, Header), ArchiveError> {
+        let mut reader =
+            ArchiveReader { input, offset: 0, digest: Digest::default(), keys: None, sections: 0 };
         if !MAGIC.starts_with(&reader.read_up_to(MAGIC.len())?) {
             return Err(ArchiveError::NotAnArchive);
         }
-        let format = reader.number()?;
-        if format != FORMAT {
-            return Err(ArchiveError::UnknownFormat(format));
-        }
+        reader.keys = match reader.number()? {
+            FORMAT => None,
+            FORMAT_ENCRYPTED => Some(keys.clone()),
+            format => return Err(ArchiveError::UnknownFormat(format)),
+        };
         let header = decode_header(&reader.section()?);
         let header = header.ok_or_else(|| reader.damaged("the start section is invalid"))?;
         Ok((reader, header))
@@ -200,7 +240,12 @@ impl<R: Read> ArchiveReader<R> {
         if crc32c::crc32c(&body) != crc {
             return Err(self.damaged("the checksum of a section does not match"));
         }
-        Ok(body)
+        let Some(keys) = &self.keys else { return Ok(body) };
+        self.sections += 1;
+        keys.decrypt(Unit::ArchiveSection { number: self.sections - 1 }, &body).map_err(|error| match error {
+            DecryptError::Missing(missing) => ArchiveError::Key(missing),
+            DecryptError::Invalid => self.damaged("a section has been changed or moved"),
+        })
     }
 
     fn number(&mut self) -> Result<u32, ArchiveError> {
@@ -238,7 +283,7 @@ fn decode_records(body: &[u8]) -> Option<Vec<(Bytes, Bytes)>> {
 }
 
 fn read_all(archive: &[u8]) -> Result<Vec<(Bytes, Bytes)>, ArchiveError> {
-    let (mut reader, _) = ArchiveReader::open(archive)?;
+    let (mut reader, _) = ArchiveReader::open(archive, &Keys::default())?;
     let mut all = Vec::new();
     while let Some(records) = reader.next_records()? {
         all.extend(records);
@@ -282,7 +327,7 @@ pub(super) mod tests {
         let store = MemoryStore::new();
         assert_eq!(store.commit(vec![batch(writes)]), [Ok(())]);
         let header = Header { epoch: 7, taken_at: Timestamp(8), estimated_bytes: 9 };
-        let mut writer = ArchiveWriter::new(store.snapshot().unwrap(), header);
+        let mut writer = ArchiveWriter::new(store.snapshot().unwrap(), header, None);
         std::iter::from_fn(|| (!writer.is_finished()).then(|| writer.next_part().unwrap())).collect()
     }
 

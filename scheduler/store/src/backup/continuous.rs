@@ -18,6 +18,8 @@ use windlass_core::time::Timestamp;
 
 use super::Location;
 use super::archive::{ArchiveWriter, Header};
+use super::location::Packer;
+use crate::cipher::Keys;
 use crate::sled::{Tail, files};
 use crate::support::mutex::lock;
 use crate::{OpenError, SledStore, StoreConfig, is_in, namespaces};
@@ -49,12 +51,20 @@ pub struct ContinuousConfig {
     /// The shortest time between uploads. Defaults to a second.
     pub interval: Duration,
     pub settings: Settings,
+    /// The keys of the objects.
+    pub keys: Keys,
 }
 
 impl Default for ContinuousConfig {
     fn default() -> ContinuousConfig {
         let interval = Duration::from_secs(1);
-        ContinuousConfig { location: None, with_role: false, interval, settings: Settings::default() }
+        ContinuousConfig {
+            location: None,
+            with_role: false,
+            interval,
+            settings: Settings::default(),
+            keys: Keys::default(),
+        }
     }
 }
 
@@ -137,8 +147,9 @@ impl Source for Tail {
         const CLOSED: &str = "its store is closed";
         let (end, snapshot) = Tail::snapshot(self).ok_or(CLOSED)?;
         let header = Header { epoch: end.epoch, taken_at, estimated_bytes: snapshot.estimated_bytes() };
+        // The target encrypts the parts.
         let (mut writer, tail, space_at_start) =
-            (ArchiveWriter::new(snapshot, header), self.clone(), self.space());
+            (ArchiveWriter::new(snapshot, header, None), self.clone(), self.space());
         let next = move || match (space_at_start, tail.space()) {
             _ if writer.is_finished() => None,
             (_, None) => Some(Err(CLOSED.to_owned())),
@@ -195,11 +206,12 @@ impl ContinuousBackup {
     /// # Errors
     /// Fails if the settings are incomplete, or the data directory is empty although the target may not be.
     pub fn new(config: ContinuousConfig, server: Surroundings) -> Result<Option<ContinuousBackup>, String> {
-        let ContinuousConfig { location: Some(location), with_role, interval, mut settings } = config else {
+        let ContinuousConfig { location: Some(location), with_role, interval, mut settings, keys } = config
+        else {
             return Ok(None);
         };
         settings.target = location.to_string();
-        let checked = location.open(with_role).and_then(|target| {
+        let checked = location.open(with_role, &Packer::new(&keys)).and_then(|target| {
             if let Location::Directory(path) = &location {
                 let ((report, result), path, dir) = (sync_channel(1), path.clone(), server.data_dir.clone());
                 let checking =

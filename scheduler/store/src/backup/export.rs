@@ -164,7 +164,8 @@ impl Export {
     fn new(store: Arc<dyn Store>, taken_at: Timestamp) -> Result<(Export, Header), ReadError> {
         let snapshot = store.snapshot()?;
         let header = Header { epoch: store.epoch(), taken_at, estimated_bytes: snapshot.estimated_bytes() };
-        let (archive, space_at_start) = (ArchiveWriter::new(snapshot, header), store.space());
+        let (archive, space_at_start) =
+            (ArchiveWriter::new(snapshot, header, store.archive_key()), store.space());
         Ok((Export { store, space_at_start, archive, sent: BackupPart::default(), sent_offset: 0 }, header))
     }
 

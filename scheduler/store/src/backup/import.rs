@@ -14,6 +14,7 @@ use windlass_core::store::memory::MemoryStore;
 use windlass_core::store::{CommitError, ReadError, Store, features};
 
 use super::archive::{ArchiveError, ArchiveReader, Digest, Header};
+use crate::cipher::Keys;
 use crate::copy::{CopyWriter, END, epoch_after};
 use crate::sled::relocate;
 use crate::{OpenError, SledStore, StoreConfig, examine, namespaces};
@@ -142,9 +143,14 @@ impl Destination {
 }
 
 /// Writes the records of `archive` into a new store in `dir`, and verifies the store.
-pub fn import(dir: &Path, archive: impl Read, progress: OnProgress<'_>) -> Result<Imported, ImportError> {
-    let (mut reader, header) = ArchiveReader::open(archive)?;
-    let config = store_config(dir, header);
+pub fn import(
+    dir: &Path,
+    archive: impl Read,
+    keys: &Keys,
+    progress: OnProgress<'_>,
+) -> Result<Imported, ImportError> {
+    let (mut reader, header) = ArchiveReader::open(archive, keys)?;
+    let config = store_config(dir, header).with_keys(keys);
     let store = SledStore::open(&config)?;
     write(CopyWriter::new(&store), &mut reader, header, progress)?;
     let (catalog, namespace_id) =
@@ -156,8 +162,8 @@ pub fn import(dir: &Path, archive: impl Read, progress: OnProgress<'_>) -> Resul
 }
 
 /// Reads `archive` as [`import`] does, without writing anything.
-pub fn check_archive(archive: impl Read) -> Result<(Header, Digest), ImportError> {
-    let ((mut reader, header), store) = (ArchiveReader::open(archive)?, MemoryStore::new());
+pub fn check_archive(archive: impl Read, keys: &Keys) -> Result<(Header, Digest), ImportError> {
+    let ((mut reader, header), store) = (ArchiveReader::open(archive, keys)?, MemoryStore::new());
     write(CopyWriter::for_check(&store), &mut reader, header, &mut |_| ControlFlow::Continue(()))?;
     read_catalog(&store).map_err(ImportError::Store)?;
     Ok((header, reader.digest))
@@ -235,7 +241,7 @@ fn verify(config: &StoreConfig, expected: Digest, progress: OnProgress<'_>) -> R
     if found != expected {
         return Err(ImportError::Unverified("its records differ from those of the archive".to_owned()));
     }
-    match examine(&config.data_dir)?.damage.first() {
+    match examine(&config.data_dir, &config.keys)?.damage.first() {
         Some(damage) => Err(ImportError::Unverified(damage.to_string())),
         None => Ok(()),
     }
@@ -255,8 +261,9 @@ mod tests {
 
     fn import_into(destination: Destination, writes: Vec<Write>) -> Result<Imported, ImportError> {
         let archive = parts_of(writes).concat();
-        let imported =
-            super::import(destination.staging(), &archive[..], &mut |_| ControlFlow::Continue(()))?;
+        let imported = super::import(destination.staging(), &archive[..], &Default::default(), &mut |_| {
+            ControlFlow::Continue(())
+        })?;
         destination.finish().map(|()| imported)
     }
 

@@ -3,19 +3,25 @@
 //! ```text
 //!   object = "WINDLOBJ" | format (4) | CRC-32C of the format, the name and the body (4) | body
 //! ```
+//!
+//! In format 2, the body is an [encrypted unit](crate::cipher).
 
 mod bucket;
 mod directory;
 
 use std::fmt;
 use std::path::PathBuf;
-use std::sync::Arc;
+use std::sync::{Arc, Mutex};
 
 use bytes::Bytes;
 use windlass_core::backup::{BASES, LOG, PARTS, RUNS, Target, TargetError};
 
+use crate::cipher::{DecryptError, Fingerprint, Fingerprints, Keys, Unit};
+use crate::support::mutex::lock;
+
 const MAGIC: &[u8] = b"WINDLOBJ";
 const FORMAT: u32 = 1;
+const FORMAT_ENCRYPTED: u32 = 2;
 const HEADER_BYTES: usize = 16;
 
 /// The place of a target.
@@ -67,10 +73,12 @@ impl Location {
 
     /// Creates a client, without a request. Its methods must not be called in an asynchronous task. Only
     /// `with_role` may it ask the machine's metadata service for keys.
-    pub fn open(&self, with_role: bool) -> Result<Arc<dyn Target>, String> {
+    pub fn open(&self, with_role: bool, packer: &Packer) -> Result<Arc<dyn Target>, String> {
         Ok(match self {
-            Location::Directory(path) => Arc::new(directory::Directory(path.clone())),
-            Location::Bucket(name, prefix) => Arc::new(bucket::Bucket::open(name, prefix, with_role)?),
+            Location::Directory(path) => Arc::new(directory::Directory(path.clone(), packer.clone())),
+            Location::Bucket(name, prefix) => {
+                Arc::new(bucket::Bucket::open(name, prefix, with_role, packer.clone())?)
+            }
         })
     }
 }
@@ -81,19 +89,56 @@ fn header(format: u32, name: &str, body: &[u8]) -> Vec<u8> {
     [MAGIC, &format, &crc.to_le_bytes()].concat()
 }
 
-/// Returns the body of an object. `object` is `None` if it is missing.
-fn unpack(folder: &str, name: &str, object: Option<Bytes>) -> Result<Bytes, TargetError> {
-    let checked = object.and_then(|object| {
-        let (found, body) = object.split_at_checked(HEADER_BYTES)?;
-        let format = u32::from_le_bytes(*found[MAGIC.len()..].first_chunk()?);
-        (found == header(format, name, body)).then(|| (format, object.slice(HEADER_BYTES..)))
-    });
-    match checked {
-        Some((FORMAT, body)) => Ok(body),
-        Some((format, _)) => Err(TargetError::Foreign(format!(
-            "the backup has format {format}, but this program supports only format {FORMAT}; upgrade Windlass"
-        ))),
-        None => Err(TargetError::Damaged(format!("{folder}/{name}"))),
+/// Turns bodies into objects and back. Its clones share the list of the keys that they have seen.
+#[derive(Debug, Clone)]
+pub struct Packer {
+    keys: Keys,
+    seen: Arc<Mutex<Fingerprints>>,
+}
+
+impl Packer {
+    /// Creates a packer that encrypts with the first of `keys`, if there are any.
+    pub fn new(keys: &Keys) -> Packer {
+        Packer { keys: keys.clone(), seen: Arc::default() }
+    }
+
+    /// Returns the keys of the objects that have been read.
+    pub fn seen_keys(&self) -> Fingerprints {
+        lock(&self.seen).clone()
+    }
+
+    /// Returns the two parts of an object.
+    fn pack(&self, name: &str, body: Bytes) -> [Bytes; 2] {
+        let Some(key) = self.keys.first() else { return [header(FORMAT, name, &body).into(), body] };
+        let mut unit = Vec::new();
+        key.encrypt(Unit::BackupObject { name }, &body, &mut unit);
+        [header(FORMAT_ENCRYPTED, name, &unit).into(), unit.into()]
+    }
+
+    /// Returns the body of an object. `object` is `None` if it is missing.
+    fn unpack(&self, folder: &str, name: &str, object: Option<Bytes>) -> Result<Bytes, TargetError> {
+        let damaged = || TargetError::Damaged(format!("{folder}/{name}"));
+        let checked = object.and_then(|object| {
+            let (found, body) = object.split_at_checked(HEADER_BYTES)?;
+            let format = u32::from_le_bytes(*found[MAGIC.len()..].first_chunk()?);
+            (found == header(format, name, body)).then(|| (format, object.slice(HEADER_BYTES..)))
+        });
+        let (key, body) = match checked.ok_or_else(damaged)? {
+            (FORMAT, body) => (Some(Fingerprint::NONE), body),
+            (FORMAT_ENCRYPTED, unit) => match self.keys.decrypt(Unit::BackupObject { name }, &unit) {
+                Ok(body) => (Fingerprint::of_unit(&unit), body.into()),
+                Err(DecryptError::Missing(missing)) => return Err(TargetError::Foreign(missing.to_string())),
+                Err(DecryptError::Invalid) => return Err(damaged()),
+            },
+            (format, _) => {
+                return Err(TargetError::Foreign(format!(
+                    "the backup has format {format}, but this program supports only formats up to \
+                     {FORMAT_ENCRYPTED}; upgrade Windlass"
+                )));
+            }
+        };
+        lock(&self.seen).extend(key);
+        Ok(body)
     }
 }
 
@@ -106,10 +151,11 @@ pub fn fuzz(bytes: &[u8]) -> bool {
     if let Ok(location @ Location::Bucket(..)) = Location::parse(&String::from_utf8_lossy(bytes)) {
         assert_eq!(Location::parse(&location.to_string()), Ok(location));
     }
-    let _ = unpack("", "1", Some(Bytes::copy_from_slice(bytes)));
+    let packer = Packer::new(&Keys::default());
+    let _ = packer.unpack("", "1", Some(Bytes::copy_from_slice(bytes)));
     let object = Some(Bytes::from([&header(FORMAT, "1", bytes), bytes].concat()));
-    assert_eq!(unpack("", "1", object.clone()).as_deref(), Ok(bytes));
-    assert!(unpack("", "2", object).is_err());
+    assert_eq!(packer.unpack("", "1", object.clone()).as_deref(), Ok(bytes));
+    assert!(packer.unpack("", "2", object).is_err());
     windlass_core::backup::fuzz(bytes)
 }
 
@@ -120,12 +166,13 @@ mod tests {
     #[test]
     fn changed_byte_is_damage_and_a_later_format_is_refused() {
         let object = |format| [&header(format, "1", b"body")[..], b"body"].concat();
-        assert!(matches!(unpack("log", "1", Some(object(2).into())), Err(TargetError::Foreign(_))));
+        let packer = Packer::new(&Keys::default());
+        assert!(matches!(packer.unpack("log", "1", Some(object(3).into())), Err(TargetError::Foreign(_))));
         for at in 0..object(FORMAT).len() {
             let mut changed = object(FORMAT);
             changed[at] ^= 1;
             assert_eq!(
-                unpack("log", "1", Some(changed.into())),
+                packer.unpack("log", "1", Some(changed.into())),
                 Err(TargetError::Damaged("log/1".to_owned()))
             );
         }

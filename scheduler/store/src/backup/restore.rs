@@ -20,6 +20,7 @@ use windlass_core::time::Timestamp;
 use super::archive::{ArchiveError, ArchiveReader, Header};
 use super::continuous::save_claim;
 use super::import::{self, ImportError, ImportProgress};
+use crate::cipher::Keys;
 use crate::copy::CopyWriter;
 use crate::lsm::decode_batches;
 use crate::support::epoch::leap_from;
@@ -126,6 +127,8 @@ impl<I: Iterator<Item = Result<Bytes, TargetError>>> Read for Parts<I> {
 /// A restore from a target, which it only reads. All methods block the thread.
 pub struct Restore<'a> {
     target: &'a dyn Target,
+    /// The keys of the restored stores.
+    keys: &'a Keys,
     contents: Contents,
     at: Option<Timestamp>,
     /// Above every epoch of the original, so that its later lease tokens are never valid.
@@ -137,11 +140,12 @@ impl<'a> Restore<'a> {
     /// Prepares a restore of the state at a time, or of the last state.
     pub fn new(
         target: &'a dyn Target,
+        keys: &'a Keys,
         at: Option<Timestamp>,
         progress: &'a mut dyn FnMut(ImportProgress) -> ControlFlow<()>,
     ) -> Result<Restore<'a>, RestoreError> {
         let contents = Contents::read(target)?;
-        Ok(Restore { target, at, epoch: contents.last_epoch(target)?, contents, progress })
+        Ok(Restore { target, keys, at, epoch: contents.last_epoch(target)?, contents, progress })
     }
 
     /// Restores all namespaces into the empty directory `dir`. A server on it may continue the target, which
@@ -265,7 +269,7 @@ impl<'a> Restore<'a> {
 
     fn config(&self, dir: &Path, header: Header) -> crate::StoreConfig {
         let epoch = leap_from(header.epoch.max(self.epoch).min(Epoch::MAX / 4), Nonce(rand::random()));
-        import::store_config(dir, Header { epoch, ..header })
+        import::store_config(dir, Header { epoch, ..header }).with_keys(self.keys)
     }
 
     /// Imports the best base that is not damaged.
@@ -301,7 +305,8 @@ impl<'a> Restore<'a> {
     fn import_base(&mut self, base: &Base, dir: Option<&Path>) -> Result<Box<dyn Store>, RestoreError> {
         let target = self.target;
         let parts = base.part_names().flat_map(|name| target.get(PARTS, &[name]));
-        let (mut reader, header) = ArchiveReader::open(Parts(parts, Bytes::new())).map_err(failed)?;
+        let (mut reader, header) =
+            ArchiveReader::open(Parts(parts, Bytes::new()), self.keys).map_err(failed)?;
         let store = self.create(dir, header)?;
         import::write(writer(&*store, dir), &mut reader, header, self.progress).map_err(failed)?;
         Ok(store)

@@ -14,6 +14,7 @@ use super::editor::{Editor, failed};
 use super::incoming::last_shard;
 use super::opened::OpenStore;
 use super::{Copied, CopyError, close, copy_namespace};
+use crate::cipher::Keys;
 use crate::postgres::{open_shard_alone, shards};
 use crate::{DatabaseUrl, StoreConfig};
 
@@ -32,12 +33,14 @@ pub enum MoveError {
 pub struct DatabaseUrls {
     pub main: DatabaseUrl,
     pub named: BTreeMap<String, DatabaseUrl>,
+    pub keys: Keys,
 }
 
 impl DatabaseUrls {
     pub(super) fn config_of(&self, record: &NamespaceRecord) -> Result<StoreConfig, MoveError> {
-        let Some(name) = &record.database else { return Ok(StoreConfig::postgres(self.main.clone())) };
-        self.named.get(name).cloned().map(StoreConfig::postgres).ok_or_else(|| {
+        let config = |url: &DatabaseUrl| StoreConfig::postgres(url.clone()).with_keys(&self.keys);
+        let Some(name) = &record.database else { return Ok(config(&self.main)) };
+        self.named.get(name).map(config).ok_or_else(|| {
             let known: Vec<&str> =
                 [MAIN_DATABASE].into_iter().chain(self.named.keys().map(String::as_str)).collect();
             let text = format!(

@@ -3,6 +3,7 @@
 //!
 //! ```text
 //!   format (4) | pairs (4) | { key length (4) | key | value length (4) | value } …
+//!   encrypted: 2 (4) | block id (8) | unit with a block of the first format
 //! ```
 
 use std::collections::BTreeMap;
@@ -14,11 +15,15 @@ use bytes::Bytes;
 use super::block_index::{BlockId, BlockName, BlockRef, SegmentNo, ValueRefs};
 use super::codec::{ByteReader, put_run};
 use crate::Damage;
+use crate::cipher::{Cipher, DecryptError, UNIT_OVERHEAD, Unit};
 
 /// Version of the block format.
 const FORMAT: u32 = 1;
 /// Size of a block's header, in bytes.
 const HEAD_BYTES: usize = 8;
+const FORMAT_ENCRYPTED: u32 = 2;
+/// The bytes by which encryption enlarges a block.
+pub(crate) const ENCRYPTION_BYTES: usize = 12 + UNIT_OVERHEAD;
 
 /// The error returned when blocks cannot be read or written.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
@@ -40,6 +45,9 @@ pub(crate) trait BlockStore: Debug + Send + Sync + 'static {
 
     /// Returns the location of the blocks, for use in error messages about corruption.
     fn place(&self) -> PathBuf;
+
+    /// Returns the encryption of the store.
+    fn cipher(&self) -> &Cipher;
 
     /// Writes a block, or buffers it to be written with later blocks. It is durable after the next
     /// [`sync`](BlockStore::sync).
@@ -72,7 +80,19 @@ pub(crate) trait BlockStore: Debug + Send + Sync + 'static {
         fetched.map(|(block, fetched)| Ok((block.name.id, self.checked(block, fetched)?))).collect()
     }
 
-    /// Verifies the length and checksum of the bytes that were read for a block.
+    /// Encrypts a block if the store has a key, and [puts](BlockStore::put) it. Returns `entry` with the
+    /// new name, length and checksum.
+    fn write(&self, id: BlockId, mut encoded: Vec<u8>, entry: BlockRef) -> Result<BlockRef, BlocksError> {
+        if let Some(key) = self.cipher().key() {
+            let head = [&FORMAT_ENCRYPTED.to_le_bytes()[..], &id.to_le_bytes()].concat();
+            key.encrypt(Unit::Block { id }, &std::mem::replace(&mut encoded, head), &mut encoded);
+        }
+        let bytes =
+            u32::try_from(encoded.len()).expect("a pair is bounded by the batch limit, far below 4 GiB");
+        Ok(BlockRef { bytes, crc: crc32c::crc32c(&encoded), name: self.put(id, encoded)?, ..entry })
+    }
+
+    /// Verifies the length and checksum of the bytes that were read for a block, and decrypts them.
     fn checked(&self, block: &BlockRef, fetched: Option<Bytes>) -> Result<Bytes, BlocksError> {
         let damage = |what: &str| {
             let what = format!("{what}: block {} with {} pairs", block.name.id, block.pairs);
@@ -82,7 +102,21 @@ pub(crate) trait BlockStore: Debug + Send + Sync + 'static {
         if encoded.len() != block.bytes as usize || crc32c::crc32c(&encoded) != block.crc {
             return Err(damage("a block's length or checksum does not match"));
         }
-        Ok(encoded)
+        decrypted(self.cipher(), encoded).map_err(|error| damage(&error.to_string()))
+    }
+}
+
+/// Returns the id and the unit of an encrypted block.
+pub(crate) fn encrypted_parts(stored: &[u8]) -> Option<(BlockId, &[u8])> {
+    let (id, unit) = stored.strip_prefix(&FORMAT_ENCRYPTED.to_le_bytes())?.split_first_chunk()?;
+    Some((BlockId::from_le_bytes(*id), unit))
+}
+
+/// Returns a stored block in the form that [`Pairs`] reads.
+pub(crate) fn decrypted(cipher: &Cipher, stored: Bytes) -> Result<Bytes, DecryptError> {
+    match encrypted_parts(&stored) {
+        Some((id, unit)) => cipher.decrypt(Unit::Block { id }, unit).map(Bytes::from),
+        None => Ok(stored),
     }
 }
 
@@ -144,12 +178,11 @@ impl BlockBuilder {
     ) -> Result<(Vec<u8>, BlockRef), BlocksError> {
         self.bytes[4..HEAD_BYTES].copy_from_slice(&self.pairs.to_le_bytes());
         let encoded = std::mem::take(&mut self.bytes);
-        let bytes =
-            u32::try_from(encoded.len()).expect("a pair is bounded by the batch limit, far below 4 GiB");
-        let (crc, last) = (crc32c::crc32c(&encoded), self.last.as_slice().into());
+        let (name, last) = (BlockName { id, parts: 0 }, self.last.as_slice().into());
         let held = std::mem::take(&mut self.held);
         let held = held.into_iter().map(|(segment, bytes)| ValueRefs { segment, bytes }).collect();
-        let block = BlockRef { name: store.put(id, encoded)?, pairs: self.pairs, bytes, crc, last, held };
+        let block =
+            store.write(id, encoded, BlockRef { name, pairs: self.pairs, bytes: 0, crc: 0, last, held })?;
         self.last.clear();
         self.pairs = 0;
         Ok((std::mem::take(&mut self.first), block))

@@ -13,15 +13,19 @@ use std::sync::Arc;
 
 use windlass_core::store::keys::is_of_format_3;
 
+use super::block::ENCRYPTION_BYTES;
 use super::codec::{ByteReader, file_crc, put_run};
 use super::guarded_regions::GuardedRegions;
 use crate::Damage;
+use crate::cipher::{Cipher, Unit};
 
 const MAGIC: [u8; 8] = *b"WINDLDIR";
 /// The newest format version of the stored block index. Format 2 allows scheduled jobs to be stored in
-/// chunks, and format 3 allows references into the value log. Older releases cannot read these formats, so an
-/// index is always written in the oldest format that can represent it.
-pub(crate) const FORMAT: u32 = 3;
+/// chunks, and format 3 allows references into the value log. Format 4 is a header, followed by an encrypted
+/// index of format 3. Older releases cannot read these formats, so an index is always written in the oldest
+/// format that can represent it.
+pub(crate) const FORMAT: u32 = 4;
+const FORMAT_ENCRYPTED: u32 = 4;
 const FORMAT_CHUNKED_TIMERS: u32 = 2;
 const FORMAT_HELD: u32 = 3;
 const FORMAT_OLDEST: u32 = 1;
@@ -39,9 +43,14 @@ pub(crate) struct BlockName {
 }
 
 impl BlockName {
-    /// Returns the name of a block of size `bytes` that is split into parts of at most `block_bytes` each.
+    /// Returns the size of a part. A full block has one part, also if it is encrypted.
+    pub(crate) fn part_bytes(block_bytes: usize) -> usize {
+        block_bytes + ENCRYPTION_BYTES
+    }
+
+    /// Returns the name of a block of size `bytes` that is split into [parts](BlockName::part_bytes).
     pub(crate) fn cut(id: BlockId, bytes: usize, block_bytes: usize) -> BlockName {
-        let parts = bytes.div_ceil(block_bytes);
+        let parts = bytes.div_ceil(BlockName::part_bytes(block_bytes));
         BlockName { id, parts: u32::try_from(parts).expect("a block has fewer parts than bytes") }
     }
 }
@@ -176,8 +185,9 @@ impl BlockIndex {
     }
 
     /// Encodes the index. `retired` lists unused blocks that may not have been deleted from sled yet.
-    pub(crate) fn encode(&self, retired: &[BlockName]) -> Vec<u8> {
-        let format = self.format();
+    pub(crate) fn encode(&self, retired: &[BlockName], cipher: &Cipher) -> Vec<u8> {
+        let key = cipher.key();
+        let format = if key.is_some() { FORMAT_ENCRYPTED } else { self.format() };
         let mut out = Vec::with_capacity(HEAD_BYTES + 16 + self.blocks.len() * 80 + retired.len() * 12);
         out.extend_from_slice(&MAGIC);
         out.extend_from_slice(&self.guarded.mark(format).to_le_bytes());
@@ -203,6 +213,9 @@ impl BlockIndex {
             out.extend_from_slice(&name.id.to_le_bytes());
             out.extend_from_slice(&name.parts.to_le_bytes());
         }
+        if let Some(key) = key {
+            key.encrypt(Unit::Index, &out.split_off(HEAD_BYTES), &mut out);
+        }
         let crc = file_crc(&out);
         out[12..16].copy_from_slice(&crc.to_le_bytes());
         out
@@ -213,6 +226,7 @@ impl BlockIndex {
         path: &Path,
         bytes: &[u8],
         expected: u32,
+        cipher: &Cipher,
     ) -> Result<(BlockIndex, Vec<BlockName>), Damage> {
         let damage = |what: &str| Damage::new(path, 0, what);
         let head =
@@ -230,8 +244,11 @@ impl BlockIndex {
         let format = u32::from_le_bytes(head[8..12].try_into().expect("the slice has four bytes"));
         let (format, guarded) = GuardedRegions::split(format, FORMAT)
             .map_err(|refusal| damage(&format!("the block index {refusal}")))?;
+        let decrypted =
+            (format == FORMAT_ENCRYPTED).then(|| cipher.decrypt(Unit::Index, &bytes[HEAD_BYTES..]));
+        let decrypted = decrypted.transpose().map_err(|error| damage(&error.to_string()))?;
         let (index, retired) = (format >= FORMAT_OLDEST)
-            .then(|| BlockIndex::decode_body(format, &bytes[HEAD_BYTES..]))
+            .then(|| BlockIndex::decode_body(format, decrypted.as_deref().unwrap_or(&bytes[HEAD_BYTES..])))
             .flatten()
             .ok_or_else(|| damage("the block index has invalid content"))?;
         Ok((BlockIndex { guarded, ..index }, retired))
@@ -316,13 +333,17 @@ mod tests {
     #[test]
     fn block_index_round_trips_and_corruption_is_detected() {
         let path = Path::new("directory");
-        let bytes = index().encode(&[BlockName { id: 9, parts: 3 }]);
-        let (read, retired) = BlockIndex::decode(path, &bytes, file_crc(&bytes)).unwrap();
+        let bytes = index().encode(&[BlockName { id: 9, parts: 3 }], &Default::default());
+        let (read, retired) =
+            BlockIndex::decode(path, &bytes, file_crc(&bytes), &Default::default()).unwrap();
         assert_eq!((read, retired), (index(), vec![BlockName { id: 9, parts: 3 }]));
         for at in 0..bytes.len() {
             let mut damaged = bytes.clone();
             damaged[at] ^= 1;
-            assert!(BlockIndex::decode(path, &damaged, file_crc(&bytes)).is_err(), "byte {at}");
+            assert!(
+                BlockIndex::decode(path, &damaged, file_crc(&bytes), &Default::default()).is_err(),
+                "byte {at}"
+            );
         }
     }
 
@@ -334,16 +355,16 @@ mod tests {
         index.insert(Arc::from(&b"i"[..]), needs(3, "j", &[held(4, 10), held(6, 1)]));
         index.insert(Arc::from(&b"k"[..]), needs(4, "l", &[held(4, 5)]));
         assert_eq!(index.held(), &BTreeMap::from([(4, 15), (6, 1)]));
-        let (path, bytes) = (Path::new("directory"), index.encode(&[]));
+        let (path, bytes) = (Path::new("directory"), index.encode(&[], &Default::default()));
         assert_eq!(bytes[8..12], 3u32.to_le_bytes());
-        assert_eq!(BlockIndex::decode(path, &bytes, file_crc(&bytes)).unwrap().0, index);
+        assert_eq!(BlockIndex::decode(path, &bytes, file_crc(&bytes), &Default::default()).unwrap().0, index);
         index.remove(b"i");
         assert_eq!(index.held(), &BTreeMap::from([(4, 5)]));
         let wrong = |held: &[ValueRefs]| {
             let mut index = BlockIndex::default();
             index.insert(Arc::from(&b"i"[..]), needs(3, "j", held));
-            let bytes = index.encode(&[]);
-            BlockIndex::decode(path, &bytes, file_crc(&bytes)).is_err()
+            let bytes = index.encode(&[], &Default::default());
+            BlockIndex::decode(path, &bytes, file_crc(&bytes), &Default::default()).is_err()
         };
         assert!(wrong(&[held(6, 1), held(4, 10)]) && !wrong(&[held(4, 10), held(6, 1)]));
     }
@@ -351,16 +372,16 @@ mod tests {
     #[test]
     fn block_index_is_written_in_the_oldest_format_that_can_represent_it() {
         let mut index = index();
-        assert_eq!(index.encode(&[])[8..12], 1u32.to_le_bytes());
+        assert_eq!(index.encode(&[], &Default::default())[8..12], 1u32.to_le_bytes());
         index.insert(Arc::from(&b"C"[..]), block(3, "a"));
-        let newer = index.encode(&[]);
+        let newer = index.encode(&[], &Default::default());
         assert_eq!(newer[8..12], 2u32.to_le_bytes());
         let path = Path::new("directory");
-        assert_eq!(BlockIndex::decode(path, &newer, file_crc(&newer)).unwrap().0, index);
+        assert_eq!(BlockIndex::decode(path, &newer, file_crc(&newer), &Default::default()).unwrap().0, index);
         let mut too_new = newer;
         too_new[8] = FORMAT as u8 + 1;
         let checksum = file_crc(&too_new);
         too_new[12..16].copy_from_slice(&checksum.to_le_bytes());
-        assert!(BlockIndex::decode(path, &too_new, checksum).is_err());
+        assert!(BlockIndex::decode(path, &too_new, checksum, &Default::default()).is_err());
     }
 }

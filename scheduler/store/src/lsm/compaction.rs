@@ -6,6 +6,7 @@
 use std::iter::Peekable;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use super::block::ENCRYPTION_BYTES;
 use super::block::{BlockBuilder, BlockStore, BlocksError, Pairs};
 use super::block_index::{BlockId, BlockIndex, BlockName, BlockRef};
 use super::memtable::{Memtable, MemtableEntry};
@@ -166,33 +167,41 @@ impl<'a, S: BlockStore> Compaction<'a, S> {
         if self.builder.is_empty() {
             return Ok(());
         }
-        if self.stop.load(Ordering::Relaxed) {
-            return Err(BlocksError::Stopped);
-        }
-        // Record the block before writing it, because a partly written block must be removed too.
-        self.written.push(BlockName::cut(self.next_id, self.builder.bytes(), self.blocks.block_bytes()));
-        self.next_id += 1;
-        let (first, block) = self.builder.finish(self.blocks, self.next_id - 1)?;
+        let id = self.begin_block(self.builder.bytes())?;
+        let (first, block) = self.builder.finish(self.blocks, id)?;
         self.new.insert(first.into(), block);
         Ok(())
     }
-}
 
-/// Copies all blocks unchanged into another block store and makes them durable.
-pub(crate) fn copy(
-    index: &BlockIndex,
-    from: &impl BlockStore,
-    to: &impl BlockStore,
-    stop: &AtomicBool,
-) -> Result<(), BlocksError> {
-    // Writing the blocks in id order is fastest.
-    let mut blocks = index.iter().map(|(_, block)| block).collect::<Vec<_>>();
-    blocks.sort_unstable_by_key(|block| block.name.id);
-    for block in blocks {
-        if stop.load(Ordering::Relaxed) {
+    /// Returns the id for a block of this size. It is recorded first, because a partly written block must be
+    /// removed too.
+    fn begin_block(&mut self, bytes: usize) -> Result<BlockId, BlocksError> {
+        if self.stop.load(Ordering::Relaxed) {
             return Err(BlocksError::Stopped);
         }
-        to.put(block.name.id, from.read(block)?.into())?;
+        self.written.push(BlockName::cut(self.next_id, bytes + ENCRYPTION_BYTES, self.blocks.block_bytes()));
+        self.next_id += 1;
+        Ok(self.next_id - 1)
     }
-    to.sync()
+
+    /// Writes about `bytes` of the blocks of `index` with an id below `before` again, with the current key.
+    pub(crate) fn rewrite(
+        &mut self,
+        mut index: BlockIndex,
+        before: BlockId,
+        mut bytes: u64,
+    ) -> Result<BlockIndex, BlocksError> {
+        let old = index.iter().filter(|(_, block)| block.name.id < before).take_while(|(_, block)| {
+            let rest = bytes.saturating_sub(block.bytes.into());
+            std::mem::replace(&mut bytes, rest) > 0
+        });
+        for (first, block) in Vec::from_iter(old.map(|(first, block)| (first.clone(), block.clone()))) {
+            let encoded = self.blocks.read(&block)?;
+            let id = self.begin_block(encoded.len())?;
+            self.retired.push(block.name);
+            index.remove(&first);
+            index.insert(first, self.blocks.write(id, encoded.into(), block)?);
+        }
+        self.blocks.sync().map(|()| index)
+    }
 }

@@ -138,9 +138,14 @@ mod tests {
     struct Memory {
         blocks: Mutex<BTreeMap<BlockId, Bytes>>,
         runs: Mutex<BTreeMap<Option<String>, usize>>,
+        cipher: crate::cipher::Cipher,
     }
 
     impl BlockStore for Memory {
+        fn cipher(&self) -> &crate::cipher::Cipher {
+            &self.cipher
+        }
+
         fn block_bytes(&self) -> usize {
             16
         }

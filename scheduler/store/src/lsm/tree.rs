@@ -6,6 +6,7 @@ use std::sync::{Arc, Condvar, Mutex, OnceLock, PoisonError, RwLock, RwLockReadGu
 use std::time::{Duration, Instant};
 
 use bytes::Bytes;
+use windlass_core::store::at_rest::Rewrites;
 use windlass_core::store::{CommitError, StoreStats};
 
 use super::block::BlockStore;
@@ -29,6 +30,7 @@ pub(crate) struct LsmTree<S> {
     checkpoint_wanted: Mutex<bool>,
     checkpoint_wake: Condvar,
     failed: OnceLock<CommitError>,
+    rewrites: Mutex<Rewrites>,
     /// When the store was opened or the last checkpoint was completed.
     published_at: Mutex<Instant>,
     /// Whether the store is being closed.
@@ -48,6 +50,7 @@ impl<S: BlockStore> LsmTree<S> {
             checkpoint_wanted: Mutex::new(false),
             checkpoint_wake: Condvar::new(),
             failed: OnceLock::new(),
+            rewrites: Mutex::default(),
             published_at: Mutex::new(Instant::now()),
             stop: AtomicBool::new(false),
             journal_bytes: AtomicU64::new(journal_bytes),
@@ -127,6 +130,34 @@ impl<S: BlockStore> LsmTree<S> {
             }
             None => Ok(()),
         }
+    }
+
+    /// Asks the checkpointer for a rewrite, and returns the number of the request.
+    pub(crate) fn start_rewrite(&self) -> u64 {
+        let mut rewrites = lock(&self.rewrites);
+        rewrites.requested += 1;
+        self.wake_checkpoint();
+        rewrites.requested
+    }
+
+    pub(crate) fn rewrites(&self) -> Rewrites {
+        lock(&self.rewrites).clone()
+    }
+
+    /// Records why the rewrite cannot go on, or that it goes on again.
+    pub(crate) fn set_rewrite_obstacle(&self, obstacle: Option<String>) {
+        let mut rewrites = lock(&self.rewrites);
+        if let (Some(obstacle), None) = (&obstacle, &rewrites.obstacle) {
+            tracing::warn!(obstacle, "the store cannot be rewritten; will retry");
+        }
+        rewrites.obstacle = obstacle;
+    }
+
+    /// Records that the requests up to this number are fulfilled.
+    pub(crate) fn complete_rewrite(&self, request: u64) {
+        tracing::info!("the store has been rewritten");
+        let mut rewrites = lock(&self.rewrites);
+        (rewrites.completed, rewrites.obstacle) = (request, None);
     }
 
     pub(crate) fn wake_checkpoint(&self) {

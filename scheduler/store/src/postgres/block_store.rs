@@ -11,6 +11,7 @@ use windlass_core::cluster::ShardNo;
 
 use super::database::{Database, DbConnection, DbError, Param};
 use super::leader_row::{column, shard_column};
+use crate::cipher::Cipher;
 use crate::lsm::{BlockId, BlockName, BlockRef, BlockStore, BlocksError};
 use crate::support::mutex::lock;
 
@@ -25,6 +26,7 @@ pub(super) struct PgBlockStore {
     shard: ShardNo,
     database: Database,
     block_bytes: usize,
+    cipher: Cipher,
     /// A separate connection for reads, so that readers do not wait for a checkpoint.
     pub(super) reader: Arc<tokio::sync::Mutex<DbConnection>>,
     /// The connection for writing blocks. A checkpoint also uses it for its other statements.
@@ -95,11 +97,13 @@ impl PgBlockStore {
         shard: ShardNo,
         block_bytes: usize,
         cache_bytes: usize,
+        cipher: Cipher,
     ) -> PgBlockStore {
         let session = || Arc::new(tokio::sync::Mutex::new(DbConnection::new(database.clone())));
         PgBlockStore {
             shard,
             block_bytes,
+            cipher,
             reader: session(),
             writer: session(),
             waiting: Mutex::default(),
@@ -169,6 +173,10 @@ impl BlockStore for PgBlockStore {
 
     fn place(&self) -> PathBuf {
         format!("{}: table windlass.block, shard {}", self.database.place(), self.shard).into()
+    }
+
+    fn cipher(&self) -> &Cipher {
+        &self.cipher
     }
 
     fn put(&self, id: BlockId, encoded: Vec<u8>) -> Result<BlockName, BlocksError> {

@@ -9,6 +9,9 @@
 //!
 //! An owner that dies before step 3 leaves the old state and some unused blocks, which the next owner
 //! removes.
+//!
+//! A checkpoint leaves no deleted data in the live rows. A rewrite therefore only waits for one, unless
+//! blocks have an old key. Each of its checkpoints then writes some of those again.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -33,6 +36,22 @@ const PUBLISH_AGAIN: Duration = Duration::from_millis(200);
 /// former owner cannot overwrite its successor's blocks.
 const BLOCKS_PER_EPOCH_BITS: u32 = 24;
 
+/// The least size of the blocks that a checkpoint writes again for a new key, in bytes.
+const REWRITE_BYTES_MIN: u64 = 16 * 1024 * 1024;
+/// A large store is rewritten in this many checkpoints, because each of them writes the whole index.
+const REWRITE_CHECKPOINTS_MAX: u64 = 256;
+
+/// A rewrite in progress.
+#[derive(Clone, Copy)]
+struct Rewrite {
+    /// The last request that it fulfils.
+    request: u64,
+    /// The last journal row from before it began.
+    last_row: u64,
+    /// The blocks below this id may have an old key.
+    first_new_block: BlockId,
+}
+
 /// State kept between checkpoints.
 pub(super) struct Checkpointer<'a> {
     engine: &'a PgEngine,
@@ -45,6 +64,9 @@ pub(super) struct Checkpointer<'a> {
     /// Old snapshots, each with the blocks to delete when its last reader has finished.
     retired: Vec<(Arc<BlockSnapshot<PgBlockStore>>, Vec<BlockId>)>,
     not_before: Instant,
+    rewrite: Option<Rewrite>,
+    /// The last journal row that a checkpoint of this owner has deleted.
+    deleted_row: Option<u64>,
 }
 
 /// The reason why a checkpoint failed.
@@ -68,6 +90,8 @@ impl<'a> Checkpointer<'a> {
             directory: claimed.directory,
             retired: Vec::new(),
             not_before: Instant::now(),
+            rewrite: None,
+            deleted_row: None,
         }
     }
 
@@ -82,12 +106,52 @@ impl<'a> Checkpointer<'a> {
             if Instant::now() < self.not_before {
                 return;
             }
-            let due =
-                self.frozen.is_some() || self.engine.checkpoint_due() || self.engine.tree.can_reclaim_space();
+            let due = self.is_rewriting()
+                || self.frozen.is_some()
+                || self.engine.checkpoint_due()
+                || self.engine.tree.can_reclaim_space();
             let outcome = if due { self.checkpoint() } else { Ok(()) };
-            let outcome = outcome.and_then(|()| self.remove_retired());
+            let outcome = outcome.and_then(|()| self.remove_retired()).and_then(|()| self.advance_rewrite());
+            if self.engine.tree.rewrites().is_pending() {
+                self.engine.tree.set_rewrite_obstacle(outcome.as_ref().err().map(ToString::to_string));
+            }
             self.note(outcome);
         });
+    }
+
+    /// Whether a rewrite needs another checkpoint.
+    fn is_rewriting(&self) -> bool {
+        self.rewrite.is_some_and(|Rewrite { last_row, first_new_block, .. }| {
+            self.deleted_row < Some(last_row)
+                || self.engine.tree.snapshot().index.iter().any(|(_, block)| block.name.id < first_new_block)
+        })
+    }
+
+    /// Begins or ends a rewrite. Without one, follows the key file.
+    fn advance_rewrite(&mut self) -> Result<(), CheckpointError> {
+        let (engine, rewrites) = (self.engine, self.engine.tree.rewrites());
+        match self.rewrite {
+            None if rewrites.is_pending() => {
+                engine.cipher.read_file_again();
+                engine.follow_key_file()?;
+                let first_new_block = if engine.cipher.has_older_data() { self.next_block } else { 0 };
+                let (request, last_row) = (rewrites.requested, engine.last_encoded_row());
+                // The index has a key too, so a store without changes also needs a checkpoint.
+                (self.rewrite, self.deleted_row) =
+                    (Some(Rewrite { request, last_row, first_new_block }), None);
+                engine.tree.wake_checkpoint();
+            }
+            None => engine.follow_key_file()?,
+            Some(_) if self.is_rewriting() => engine.tree.wake_checkpoint(),
+            Some(Rewrite { request, .. }) if self.retired.is_empty() => {
+                self.remove_leftovers()?;
+                engine.cipher.retire_others(|keys| engine.record_keys(keys))?;
+                engine.tree.complete_rewrite(request);
+                self.rewrite = None;
+            }
+            Some(_) => {}
+        }
+        Ok(())
     }
 
     fn note(&mut self, outcome: Result<(), CheckpointError>) {
@@ -124,7 +188,13 @@ impl<'a> Checkpointer<'a> {
         drop(state);
         let (blocks, stop) = (&snapshot.blocks, &engine.tree.stop);
         let mut merge = Compaction::new(&**blocks, &snapshot.index, self.next_block, stop);
-        let merged = merge.run(&frozen);
+        let merged = merge.run(&frozen).and_then(|index| match self.rewrite {
+            Some(Rewrite { first_new_block, .. }) => {
+                let bytes = REWRITE_BYTES_MIN.max(index.bytes() / REWRITE_CHECKPOINTS_MAX);
+                merge.rewrite(index, first_new_block, bytes)
+            }
+            None => Ok(index),
+        });
         let Compaction { next_id, written, retired, .. } = merge;
         self.next_block = next_id;
         // Deleting the new blocks is safe, because no reader can see them yet. If the deletion fails too, the
@@ -153,6 +223,7 @@ impl<'a> Checkpointer<'a> {
         engine.tree.checkpoints.fetch_add(1, Ordering::Relaxed);
         engine.work.notify_one();
         self.delete_replaced(seq, before)?;
+        self.deleted_row = Some(seq);
         tracing::debug!(seq, ms = started.elapsed().as_millis() as u64, "checkpoint");
         Ok(())
     }
@@ -162,7 +233,7 @@ impl<'a> Checkpointer<'a> {
     /// and runs later, because the statement has an effect only while the row names the previous index or
     /// this one.
     fn publish(&self, seq: u64, number: u64, index: &BlockIndex) -> Result<(), CheckpointError> {
-        let data = bytes::Bytes::from(index.encode(&[]));
+        let data = bytes::Bytes::from(index.encode(&[], &self.engine.cipher));
         loop {
             match self.try_publish(seq, number, data.clone()) {
                 Ok(true) => return Ok(()),
@@ -232,17 +303,19 @@ impl<'a> Checkpointer<'a> {
         Ok(())
     }
 
-    /// Deletes unused blocks that earlier owners left behind. They were either written by a checkpoint that
-    /// never completed, or replaced by a checkpoint but not yet deleted.
+    /// Deletes unused blocks. They were either written by a checkpoint that never completed, or replaced by a
+    /// checkpoint but not yet deleted. No reader may have an older snapshot.
     fn remove_leftovers(&self) -> Result<(), CheckpointError> {
         let block_store = self.engine.tree.blocks();
-        let own = self.engine.claimed.epoch << BLOCKS_PER_EPOCH_BITS;
         let snapshot = self.engine.tree.snapshot();
         let needed: BTreeSet<_> = snapshot.index.iter().map(|(_, block)| block.name.id).collect();
-        let left: Vec<_> =
-            block_store.ids()?.into_iter().filter(|id| *id < own && !needed.contains(id)).collect();
+        let left: Vec<_> = block_store
+            .ids()?
+            .into_iter()
+            .filter(|id| *id < self.next_block && !needed.contains(id))
+            .collect();
         if !left.is_empty() {
-            tracing::info!(blocks = left.len(), "removing unused blocks left by an earlier owner");
+            tracing::info!(blocks = left.len(), "removing unused blocks");
             block_store.remove(left)?;
         }
         Ok(())

@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 use std::sync::Mutex;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 
 use bytes::Bytes;
 use tokio::sync::Notify;
@@ -14,9 +14,13 @@ use windlass_core::store::{Batch, CommitError, GroupDone, GroupStart, RefusedQue
 use super::availability::Availability;
 use super::block_store::PgBlockStore;
 use super::database::Database;
+use super::database::DbError;
 use super::journal::JournalRowBuilder;
+use super::keys_in_use;
 use super::leader_row::Claimed;
 use super::opening::Replayed;
+use crate::cipher::{Cipher, Fingerprints};
+use crate::lsm::BlockStore;
 use crate::lsm::{GuardedRegions, LsmTree, MergedView, batch_bytes, newest_format};
 use crate::support::mutex::lock;
 
@@ -37,6 +41,7 @@ pub(super) struct PgEngine {
     /// The contents of the leader row at the time this node claimed ownership.
     pub(super) claimed: Claimed,
     overlay_bytes: usize,
+    pub(super) cipher: Cipher,
     pub(super) availability: Availability,
     pub(super) state: Mutex<PgEngineState>,
     pub(super) tree: LsmTree<PgBlockStore>,
@@ -50,6 +55,8 @@ pub(super) struct PgEngine {
     /// feature (guarded region) in use. New rows never use an older format, so the last row alone shows which
     /// Windlass versions can read the store.
     journal_format: AtomicU32,
+    /// The number of rows that this owner has encoded. Those that are not durable yet may have an old key.
+    encoded_rows: AtomicU64,
 }
 
 /// State that commits and checkpoints change together.
@@ -95,6 +102,7 @@ impl PgEngine {
             database,
             shard,
             overlay_bytes,
+            cipher: view.blocks.blocks.cipher().clone(),
             availability: Availability::default(),
             state: Mutex::new(PgEngineState { seq: claimed.seq, waiting: VecDeque::new() }),
             claimed,
@@ -103,6 +111,7 @@ impl PgEngine {
             in_flight_max: AtomicUsize::new(windlass_core::limits::COMMITS_IN_FLIGHT_MAX),
             releases_ownership: AtomicBool::new(false),
             journal_format: AtomicU32::new(journal.format),
+            encoded_rows: AtomicU64::new(0),
         }
     }
 
@@ -187,6 +196,21 @@ impl PgEngine {
         GuardedRegions::in_number(self.journal_format.load(Ordering::Relaxed))
     }
 
+    /// Records which keys the rows may need.
+    pub(super) fn record_keys(&self, keys: &Fingerprints) -> Result<(), DbError> {
+        keys_in_use::write(&self.database, self.shard, self.claimed.nonce, keys)
+    }
+
+    /// Switches to the first key of the key file.
+    pub(super) fn follow_key_file(&self) -> Result<(), DbError> {
+        self.cipher.follow_file(|keys| self.record_keys(keys))
+    }
+
+    /// Returns the sequence number of the last row whose encoding has begun.
+    pub(super) fn last_encoded_row(&self) -> u64 {
+        self.encoded_rows.load(Ordering::SeqCst) + self.claimed.seq
+    }
+
     /// Returns whether a checkpoint should start.
     pub(super) fn checkpoint_due(&self) -> bool {
         self.tree.view().active.bytes() > self.overlay_bytes
@@ -252,8 +276,9 @@ impl Staged {
         let (Ok(before) | Err(before)) =
             engine.journal_format.fetch_update(Ordering::Relaxed, Ordering::Relaxed, raise);
         let format = newest_format(before, format);
+        engine.encoded_rows.fetch_add(1, Ordering::SeqCst);
         self.rows.push(JournalRow {
-            data: group.finish(format),
+            data: group.finish(format, &engine.cipher),
             batches,
             writes: std::mem::take(&mut self.writes),
             group: None,

@@ -8,9 +8,12 @@ use bytes::Bytes;
 use windlass_core::store::keys::is_of_format_3;
 use windlass_core::store::{Batch, Write};
 
+use crate::cipher::{Cipher, Unit};
 use crate::lsm::{ByteReader, GuardedRegions, decode_batches, encode_batch, newest_format};
 
-/// Newest format of a journal row. Format 2 allows scheduled jobs to be stored in chunks. Rows without such
+/// Format of an encrypted row, whose batches are one unit.
+pub(super) const FORMAT_ENCRYPTED: u32 = 3;
+/// Newest format of a plain row. Format 2 allows scheduled jobs to be stored in chunks. Rows without such
 /// chunks are written in format 1, so that a standby running an earlier version can still take over.
 pub(super) const FORMAT: u32 = 2;
 pub(super) const FORMAT_OLDEST: u32 = 1;
@@ -40,7 +43,14 @@ impl JournalRowBuilder {
 
     /// Finishes the row. `format` must be at least as new as `self.format`, and must have all the feature
     /// bits (guarded regions) that `self.format` has.
-    pub(super) fn finish(mut self, format: u32) -> Bytes {
+    pub(super) fn finish(mut self, format: u32, cipher: &Cipher) -> Bytes {
+        let format = match cipher.key() {
+            Some(key) => {
+                key.encrypt(Unit::JournalRow, &self.bytes.split_off(HEAD_BYTES), &mut self.bytes);
+                newest_format(format, FORMAT_ENCRYPTED)
+            }
+            None => format,
+        };
         self.bytes[..4].copy_from_slice(&format.to_le_bytes());
         self.bytes[4..8].copy_from_slice(&self.batches.to_le_bytes());
         let crc = crc32c::crc32c_append(crc32c::crc32c(&self.bytes[..8]), &self.bytes[HEAD_BYTES..]);
@@ -50,17 +60,21 @@ impl JournalRowBuilder {
 }
 
 /// Calls `each` for the writes of a row, in order. Returns the row's format, or a description of the damage.
-pub(super) fn decode(data: &[u8], mut each: impl FnMut(Write)) -> Result<u32, &'static str> {
+pub(super) fn decode(data: &[u8], cipher: &Cipher, mut each: impl FnMut(Write)) -> Result<u32, &'static str> {
     let mut reader = ByteReader::new(data);
     let head = (reader.u32(), reader.u32(), reader.u32());
     let (Some(format), Some(batches), Some(crc)) = head else { return Err("it is shorter than its header") };
     if crc32c::crc32c_append(crc32c::crc32c(&data[..8]), &data[HEAD_BYTES..]) != crc {
         return Err("its checksum does not match");
     }
-    if GuardedRegions::split(format, FORMAT).is_err() {
+    let Ok((version, _)) = GuardedRegions::split(format, FORMAT_ENCRYPTED) else {
         return Err("its format is not supported by this version of Windlass");
-    }
-    decode_batches(&data[HEAD_BYTES..], batches, |write, _| each(write)).ok_or("its content is invalid")?;
+    };
+    let body = &data[HEAD_BYTES..];
+    let decrypted = (version == FORMAT_ENCRYPTED).then(|| cipher.decrypt(Unit::JournalRow, body));
+    let decrypted = decrypted.transpose().map_err(|_| "it cannot be decrypted")?;
+    decode_batches(decrypted.as_deref().unwrap_or(body), batches, |write, _| each(write))
+        .ok_or("its content is invalid")?;
     Ok(format)
 }
 
@@ -75,15 +89,15 @@ mod tests {
         let batches = [batch(vec![put("a", "1"), delete("b")]), batch(vec![put("c", "3")])];
         batches.iter().for_each(|batch| group.push(batch));
         assert_eq!(group.format, 1);
-        let data = group.finish(1);
+        let data = group.finish(1, &Default::default());
         let mut writes = Vec::new();
-        assert_eq!(decode(&data, |write| writes.push(write)), Ok(1));
+        assert_eq!(decode(&data, &Default::default(), |write| writes.push(write)), Ok(1));
         assert_eq!(writes, batches.into_iter().flat_map(|batch| batch.writes).collect::<Vec<_>>());
         for at in 0..data.len() {
             let mut damaged = data.to_vec();
             damaged[at] ^= 1;
-            assert!(decode(&damaged, |_| {}).is_err(), "byte {at}");
-            assert!(decode(&data[..at], |_| {}).is_err(), "cut at {at}");
+            assert!(decode(&damaged, &Default::default(), |_| {}).is_err(), "byte {at}");
+            assert!(decode(&data[..at], &Default::default(), |_| {}).is_err(), "cut at {at}");
         }
     }
 
@@ -98,12 +112,12 @@ mod tests {
         let mut group = JournalRowBuilder::default();
         group.push(&batch(vec![put("a", "1")]));
         assert_eq!(
-            decode(&group.finish(2), |_| {}),
+            decode(&group.finish(2, &Default::default()), &Default::default(), |_| {}),
             Ok(2),
             "a row can be written in a newer format than it needs"
         );
         let mut group = JournalRowBuilder::default();
         group.push(&batch(vec![put("a", "1")]));
-        assert!(decode(&group.finish(3), |_| {}).is_err());
+        assert!(decode(&group.finish(4, &Default::default()), &Default::default(), |_| {}).is_err());
     }
 }

@@ -185,7 +185,7 @@ pub async fn newer_format(session: &mut DbConnection, shard: ShardNo) -> Result<
         let bytes: Option<&[u8]> = rows.first()?.get(at);
         bytes?.try_into().ok().map(u32::from_le_bytes)
     };
-    let known = [("journal", journal::FORMAT), ("block index", DIRECTORY_FORMAT)];
+    let known = [("journal", journal::FORMAT_ENCRYPTED), ("block index", DIRECTORY_FORMAT)];
     Ok(known.into_iter().enumerate().find_map(|(at, (what, known))| {
         let refusal = GuardedRegions::split(found(at)?, known).err()?;
         Some(format!("the {what} {refusal}"))

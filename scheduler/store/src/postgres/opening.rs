@@ -18,8 +18,11 @@ use super::commit_task::{opening_heartbeats, release_claim};
 use super::database::{Database, DbConnection, DbError, Param};
 use super::engine::PgEngine;
 use super::journal;
+use super::keys_in_use;
 use super::leader_row::{self, Claimed, NodeAddresses, column, shard_column};
 use super::{PgStore, migrations, shards};
+use crate::cipher::{Cipher, Keys, MissingKey};
+use crate::lsm::BlockStore;
 use crate::lsm::{BlockIndex, GuardedRegions, MergedView, file_crc, newest_format};
 use crate::support::rng::Rng;
 use crate::{Damage, OpenError, StoreConfig};
@@ -55,6 +58,8 @@ pub struct Claimant {
     pub addresses: NodeAddresses,
     /// The shard to claim.
     pub shard: ShardNo,
+    /// The node's encryption keys.
+    pub keys: Keys,
 }
 
 /// The error returned when a node fails to become the owner.
@@ -63,6 +68,9 @@ pub enum ClaimError {
     /// The store was written by a newer version of Windlass. No data was changed.
     #[error("{0}")]
     Newer(String),
+    /// The store is encrypted with a key that this node lacks. No data was changed.
+    #[error(transparent)]
+    Key(#[from] MissingKey),
     /// Another node claimed ownership first.
     #[error("another node claimed ownership first")]
     Raced,
@@ -98,21 +106,28 @@ impl PgStore {
         let started = Instant::now();
         let (theirs, asked, reason) = (database.clone(), who.clone(), why.to_owned());
         let seen = seen.clone();
-        let (claimed, unsafe_setting) = database.wait(async move {
+        let (claimed, unsafe_setting, in_use) = database.wait(async move {
             let mut session = DbConnection::new(theirs);
             if let Some(newer) = migrations::newer_format(&mut session, asked.shard).await? {
                 return Ok(Err(ClaimError::Newer(newer)));
             }
+            if let Err(missing) = asked.keys.check(keys_in_use::read(&mut session, Some(asked.shard)).await?)
+            {
+                return Ok(Err(missing.into()));
+            }
             let unsafe_setting = migrations::unsafe_setting(&mut session).await?;
             let me = (&asked.name, &asked.addresses);
             let claimed = leader_row::claim(&mut session, asked.shard, &seen, nonce, me, &reason).await?;
-            Ok(Ok((claimed, unsafe_setting)))
+            // The previous owner may have added a key until the claim.
+            let in_use = keys_in_use::read(&mut session, Some(asked.shard)).await?;
+            Ok(Ok((claimed, unsafe_setting, in_use)))
         })??;
         let claimed = claimed.ok_or(ClaimError::Raced)?;
         let heartbeats = opening_heartbeats(database, who.shard, claimed.epoch, nonce)?;
+        let cipher = Cipher::new(&who.keys, &in_use, claimed.seq == 0)?;
+        let index = read_index(database, who.shard, &claimed, &cipher)?;
         let block_store =
-            PgBlockStore::new(database.clone(), who.shard, bounds.block_bytes, bounds.cache_bytes);
-        let index = read_index(database, who.shard, &claimed)?;
+            PgBlockStore::new(database.clone(), who.shard, bounds.block_bytes, bounds.cache_bytes, cipher);
         let mut view = MergedView::new(index, block_store);
         let journal = replay(database, who.shard, &claimed, &mut view)?;
         if heartbeats.is_finished() {
@@ -129,6 +144,10 @@ impl PgStore {
         }
         let engine =
             PgEngine::new(database.clone(), who.shard, claimed, bounds.overlay_bytes, view, &journal);
+        engine.follow_key_file()?;
+        if engine.cipher.is_converting() {
+            engine.tree.start_rewrite();
+        }
         // An unsafe setting only blocks new work. Existing jobs are still processed.
         engine.availability.set_unsafe_setting(unsafe_setting);
         let ms = millis(started.elapsed());
@@ -199,7 +218,7 @@ pub fn open_shard_alone(config: &StoreConfig, namespace: &NamespaceRecord) -> Re
         first = read()?;
     }
     let name = NodeName::new("alone").map_err(|e| failed(&e))?;
-    let who = Claimant { name, addresses: NodeAddresses::default(), shard };
+    let who = Claimant { name, addresses: NodeAddresses::default(), shard, keys: config.keys.clone() };
     let nonce = Nonce(Rng::system().u128());
     PgStore::claim(
         &database,
@@ -209,7 +228,10 @@ pub fn open_shard_alone(config: &StoreConfig, namespace: &NamespaceRecord) -> Re
         config.bounds(),
         "a command-line tool opened the store",
     )
-    .map_err(|e| failed(&e))
+    .map_err(|error| match error {
+        ClaimError::Key(missing) => missing.into(),
+        other => failed(&other),
+    })
 }
 
 fn damage(database: &Database, table: &str, what: String) -> ClaimError {
@@ -217,7 +239,12 @@ fn damage(database: &Database, table: &str, what: String) -> ClaimError {
     Damage::new(place.as_ref(), 0, what).into()
 }
 
-fn read_index(database: &Database, shard: ShardNo, claimed: &Claimed) -> Result<BlockIndex, ClaimError> {
+fn read_index(
+    database: &Database,
+    shard: ShardNo,
+    claimed: &Claimed,
+    cipher: &Cipher,
+) -> Result<BlockIndex, ClaimError> {
     const SQL: &str = "SELECT data FROM windlass.directory WHERE shard = $1 AND number = $2";
     if claimed.directory == 0 {
         return Ok(BlockIndex::default());
@@ -239,7 +266,7 @@ fn read_index(database: &Database, shard: ShardNo, claimed: &Claimed) -> Result<
             format!("block index {number} is shorter than its header"),
         ));
     }
-    let (index, _) = BlockIndex::decode(place.as_ref(), &data, file_crc(&data))?;
+    let (index, _) = BlockIndex::decode(place.as_ref(), &data, file_crc(&data), cipher)?;
     Ok(index)
 }
 
@@ -276,7 +303,7 @@ fn replay(
         WHERE before < $4 ORDER BY seq";
     let session = Arc::new(tokio::sync::Mutex::new(DbConnection::new(database.clone())));
     let mut replayed = Replayed { bytes: 0, format: view.blocks.index.guarded.mark(journal::FORMAT_OLDEST) };
-    let mut at = claimed.rested;
+    let (mut at, cipher) = (claimed.rested, view.blocks.blocks.cipher().clone());
     while at < claimed.seq {
         let (session, row) = (Arc::clone(&session), shard_column(shard));
         let (after, last) = (column(at), column(claimed.seq.min(at + REPLAY_ROWS)));
@@ -294,7 +321,7 @@ fn replay(
                 return Err(damage(database, "journal", format!("journal row {} is missing", at + 1)));
             }
             at += 1;
-            let format = journal::decode(&data, |write| view.apply(write))
+            let format = journal::decode(&data, &cipher, |write| view.apply(write))
                 .map_err(|what| damage(database, "journal", format!("group {at}: {what}")))?;
             replayed.bytes += data.len() as u64;
             replayed.format = newest_format(replayed.format, format);

@@ -124,7 +124,7 @@ async fn remove(session: &mut DbConnection, namespace: &NamespaceRecord) -> Resu
             durably!()
         );
         // Continue after the last key, so that no statement has to skip the rows that are already deleted.
-        let mut last = Some(-1_i64);
+        let mut last = Some(i64::MIN);
         while let Some(after) = last {
             let params: &[Param<'_>] =
                 &[(&shard, Type::INT2), (&after, Type::INT8), (&DELETE_ROWS, Type::INT8)];

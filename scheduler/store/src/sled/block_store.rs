@@ -30,6 +30,7 @@ use super::catch_panic;
 use super::files;
 use super::value_log::ValuePointer;
 use crate::Damage;
+use crate::cipher::Cipher;
 use crate::lsm::{BlockId, BlockName, BlockRef, BlockStore, BlocksError, ValueRefs};
 use crate::support::mutex::lock;
 
@@ -71,6 +72,7 @@ pub(super) struct SledBlockStore {
     pub(super) dir: PathBuf,
     block_bytes: usize,
     cache_bytes: u64,
+    cipher: Cipher,
     /// The open database. `None` while sled is being reopened, or if reopening failed.
     db: RwLock<Option<OpenedSled>>,
     /// Approximate number of bytes that sled has written since the last `fdatasync`.
@@ -125,12 +127,14 @@ impl SledBlockStore {
         block_bytes: usize,
         cache_bytes: u64,
         has_blocks: bool,
+        cipher: &Cipher,
     ) -> Result<SledBlockStore, BlocksError> {
         let blocks = SledBlockStore {
             number,
             dir: dir.join(dir_name(number)),
             block_bytes,
             cache_bytes,
+            cipher: cipher.clone(),
             db: RwLock::new(None),
             unsynced: AtomicUsize::new(0),
             waiting: Mutex::default(),
@@ -284,7 +288,7 @@ impl SledBlockStore {
 
     /// Splits a block into parts and returns each with its sled key.
     fn parts<'a>(&self, id: BlockId, encoded: &'a [u8]) -> impl Iterator<Item = ([u8; 12], &'a [u8])> {
-        (0..).map(move |part| part_key(id, part)).zip(encoded.chunks(self.block_bytes))
+        (0..).map(move |part| part_key(id, part)).zip(encoded.chunks(BlockName::part_bytes(self.block_bytes)))
     }
 
     fn wrote(&self, opened: &OpenedSled, bytes: usize) -> ::sled::Result<()> {
@@ -359,6 +363,10 @@ impl BlockStore for SledBlockStore {
 
     fn place(&self) -> PathBuf {
         self.log_path()
+    }
+
+    fn cipher(&self) -> &Cipher {
+        &self.cipher
     }
 
     fn put(&self, id: BlockId, encoded: Vec<u8>) -> Result<BlockName, BlocksError> {
@@ -474,7 +482,8 @@ mod tests {
     #[test]
     fn fetching_a_range_of_blocks_returns_the_same_as_fetching_them_one_by_one() {
         let dir = tempfile::tempdir().unwrap();
-        let blocks = SledBlockStore::open(dir.path(), 1, 64, 1024 * 1024, false).unwrap();
+        let blocks =
+            SledBlockStore::open(dir.path(), 1, 64, 1024 * 1024, false, &Default::default()).unwrap();
         let mut builder = BlockBuilder::default();
         let mut put = |id, bytes| {
             builder.push(b"key", &vec![b'x'; bytes]);
@@ -497,7 +506,7 @@ mod tests {
     #[test]
     fn opening_sled_waits_until_the_previous_instance_is_closed() {
         let dir = tempfile::tempdir().unwrap();
-        let open = || SledBlockStore::open(dir.path(), 1, 4_096, 1024 * 1024, false);
+        let open = || SledBlockStore::open(dir.path(), 1, 4_096, 1024 * 1024, false, &Default::default());
         let earlier = open().unwrap();
         let closing = std::thread::spawn(move || {
             std::thread::sleep(Duration::from_millis(200));
@@ -514,7 +523,9 @@ mod tests {
         const BLOCK_BYTES: usize = 4 * 1024;
         const BLOCKS: u64 = 8 * 1024;
         let dir = tempfile::tempdir().unwrap();
-        let blocks = SledBlockStore::open(dir.path(), 1, BLOCK_BYTES, 1024 * 1024, false).unwrap();
+        let blocks =
+            SledBlockStore::open(dir.path(), 1, BLOCK_BYTES, 1024 * 1024, false, &Default::default())
+                .unwrap();
         for id in 1..=BLOCKS {
             blocks.put(id, vec![b'x'; BLOCK_BYTES]).unwrap();
         }
@@ -527,7 +538,8 @@ mod tests {
     #[test]
     fn buffered_blocks_of_a_failed_checkpoint_are_discarded() {
         let dir = tempfile::tempdir().unwrap();
-        let blocks = SledBlockStore::open(dir.path(), 1, 64, 1024 * 1024, false).unwrap();
+        let blocks =
+            SledBlockStore::open(dir.path(), 1, 64, 1024 * 1024, false, &Default::default()).unwrap();
         blocks.put(1, b"forgotten".to_vec()).unwrap();
         blocks.discard_buffered();
         blocks.put(2, b"written".to_vec()).unwrap();
@@ -539,7 +551,8 @@ mod tests {
     #[test]
     fn block_format_matches_the_golden_bytes() {
         let dir = tempfile::tempdir().unwrap();
-        let blocks = SledBlockStore::open(dir.path(), 1, 64, 1024 * 1024, false).unwrap();
+        let blocks =
+            SledBlockStore::open(dir.path(), 1, 16, 1024 * 1024, false, &Default::default()).unwrap();
         let mut builder = BlockBuilder::default();
         builder.push(b"a", b"one");
         builder.push(b"b", &[b'x'; 70]);

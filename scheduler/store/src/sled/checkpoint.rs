@@ -11,6 +11,11 @@
 //!
 //! A crash before step 3 leaves the old state and a longer journal. A later crash leaves unused files, which
 //! the next start removes.
+//!
+//! Between checkpoints, the thread follows the key file and takes the steps of a [`rewrite`].
+
+mod block_copy;
+mod rewrite;
 
 use std::collections::BTreeSet;
 use std::fs;
@@ -22,6 +27,8 @@ use std::time::{Duration, Instant};
 use ::bytes::Bytes;
 use windlass_core::store::Space;
 
+use self::block_copy::BlockCopy;
+use self::rewrite::Rewrite;
 use super::block_store::{self, SledBlockStore};
 use super::engine::SledEngine;
 use super::files;
@@ -30,8 +37,7 @@ use super::low_space::{Collector, live_references};
 use super::manifest::{Manifest, WriteError};
 use super::value_log::ValuePointer;
 use crate::lsm::{
-    BlockId, BlockIndex, BlockName, BlockSnapshot, BlockStore, BlocksError, Compaction, SegmentNo,
-    copy_blocks, file_crc,
+    BlockId, BlockIndex, BlockName, BlockSnapshot, BlockStore, BlocksError, Compaction, SegmentNo, file_crc,
 };
 use crate::support::fault::{self, Point};
 use crate::support::mutex::lock;
@@ -65,6 +71,9 @@ pub(super) struct Checkpointer<'a> {
     /// Replaced sled databases, which are deleted when their last reader has finished.
     abandoned: Vec<Arc<SledBlockStore>>,
     collector: Collector,
+    rewrite: Option<Rewrite>,
+    /// When a rewrite may begin again after a failure.
+    rewrite_not_before: Instant,
     failures: u32,
     not_before: Instant,
     /// When the last checkpoint was completed, and its duration.
@@ -114,6 +123,8 @@ impl<'a> Checkpointer<'a> {
             retired: Vec::new(),
             abandoned: Vec::new(),
             collector: Collector::default(),
+            rewrite: None,
+            rewrite_not_before: Instant::now(),
             failures: 0,
             not_before: Instant::now(),
             completed: Instant::now(),
@@ -137,6 +148,7 @@ impl<'a> Checkpointer<'a> {
         let due = self.frozen_lsn.is_some()
             || self.engine.checkpoint_due()
             || self.has_old_segments()
+            || self.rewrite.as_ref().is_some_and(|rewrite| rewrite.waits_for_checkpoint(self.engine))
             || self.engine.tree.can_reclaim_space()
             || self.can_free_space()
             || self.can_release_segments();
@@ -159,6 +171,7 @@ impl<'a> Checkpointer<'a> {
             // Free the released segments immediately, in case the disk is full.
             self.remove_retired();
         }
+        self.advance_rewrite();
     }
 
     fn has_old_segments(&self) -> bool {
@@ -370,7 +383,7 @@ impl<'a> Checkpointer<'a> {
     ) -> Result<Retired, CheckpointError> {
         let engine = self.engine;
         let dir = &engine.config.data_dir;
-        let encoded = index.encode(retired);
+        let encoded = index.encode(retired, blocks.cipher());
         let old_file = dir.join(directory_name(manifest.directory));
         manifest.directory += 1;
         manifest.directory_bytes = encoded.len() as u64;
@@ -456,33 +469,28 @@ impl<'a> Checkpointer<'a> {
             Space::Ample => engine.limits.rewrite_bytes_min,
             Space::Low => engine.limits.rewrite_bytes_min.min(engine.shape.segment_bytes),
         };
-        if disk < bytes_min || disk / 4 < index.bytes() || free < needed {
+        if disk < bytes_min || disk / 4 < index.bytes() || free < needed || self.rewrite.is_some() {
             return Ok(());
         }
-        let number = old.number + 1;
-        let dir = engine.config.data_dir.join(block_store::dir_name(number));
-        if dir.exists() {
-            fs::remove_dir_all(&dir)?;
-        }
-        let (block_bytes, cache_bytes) = (old.block_bytes(), engine.limits.sled_cache_bytes);
-        let new = SledBlockStore::open(&engine.config.data_dir, number, block_bytes, cache_bytes, false);
-        let copied = new.and_then(|new| {
-            copy_blocks(index, &**old, &new, &engine.tree.stop)?;
-            Ok(Arc::new(new))
-        });
-        // Delete a partial copy, because it would keep the disk full and block the whole store.
-        let new = copied.inspect_err(|_| drop(fs::remove_dir_all(&dir)))?;
-        let manifest = lock(&engine.manifest).clone();
-        let replaced = self.publish(manifest, index.clone(), &[], new)?;
-        // Blocks that were waiting for removal were not copied into the new sled database, so there is no
-        // need to remove them there.
-        self.retired.iter_mut().for_each(|retired| retired.blocks.clear());
-        self.retired.push(replaced);
+        let mut copy = BlockCopy::begin(engine)?;
+        copy.advance(engine, u64::MAX)?;
+        self.switch_to(copy)?;
         tracing::info!(
             bytes = disk,
             "rewrote the store to reclaim disk space; its old files will be removed"
         );
-        self.abandoned.push(Arc::clone(old));
+        Ok(())
+    }
+
+    /// Replaces sled's database with a complete copy.
+    fn switch_to(&mut self, copy: BlockCopy) -> Result<(), CheckpointError> {
+        let (old, manifest) = (self.engine.tree.blocks(), lock(&self.engine.manifest).clone());
+        let (index, new) = copy.finish(self.engine)?;
+        let replaced = self.publish(manifest, index, &[], new)?;
+        // Blocks that were waiting for removal are not in the new database.
+        self.retired.iter_mut().for_each(|retired| retired.blocks.clear());
+        self.retired.push(replaced);
+        self.abandoned.push(old);
         Ok(())
     }
 }

@@ -20,6 +20,7 @@ use super::lock::Lock;
 use super::manifest::{FILE, Manifest};
 use super::opening::{JOURNAL_DIR, read_index, read_manifest};
 use super::value_log::{ValueLog, ValuePointer};
+use crate::cipher::{Cipher, Fingerprints, Keys};
 use crate::lsm::{
     BlockIndex, BlockName, BlockStore, BlocksError, INCOMPLETE_COPY, INCOMPLETE_COPY_REFUSAL, Pairs,
 };
@@ -59,6 +60,9 @@ pub struct StoreReport {
     pub kept_segments: Vec<PathBuf>,
     /// Number of blocks that were read and verified, together with the values that they refer to.
     pub blocks_checked: u64,
+    /// The encryption keys that the store may need.
+    #[serde(skip)]
+    pub keys: Fingerprints,
 }
 
 /// One journal segment.
@@ -83,17 +87,20 @@ impl StoreReport {
 /// Examines the store in a data directory without modifying it.
 ///
 /// # Errors
-/// Fails if there is no store, a server has it open, or its files cannot be read. Damage *in* the store is
-/// not an error and is listed in the report.
-pub fn examine(data_dir: &Path) -> Result<StoreReport, OpenError> {
-    examine_into(data_dir, &mut CatalogEntries::default())
+/// Fails if there is no store, a server has it open, a key is missing, or its files cannot be read. Damage
+/// *in* the store is not an error and is listed in the report.
+pub fn examine(data_dir: &Path, keys: &Keys) -> Result<StoreReport, OpenError> {
+    examine_into(data_dir, keys, &mut CatalogEntries::default())
 }
 
 /// Like [`examine`], but also returns the entries of the catalog and the id of the namespace, as far as they
 /// could be read.
-pub fn examine_with_catalog(data_dir: &Path) -> Result<(StoreReport, BTreeMap<Bytes, Bytes>), OpenError> {
+pub fn examine_with_catalog(
+    data_dir: &Path,
+    keys: &Keys,
+) -> Result<(StoreReport, BTreeMap<Bytes, Bytes>), OpenError> {
     let mut catalog = CatalogEntries::default();
-    let report = examine_into(data_dir, &mut catalog)?;
+    let report = examine_into(data_dir, keys, &mut catalog)?;
     Ok((report, catalog.0.into_iter().filter_map(|(key, value)| Some((key, value?))).collect()))
 }
 
@@ -113,7 +120,7 @@ impl CatalogEntries {
             Write::Delete { key } => (key, None),
         };
         if Self::is_wanted(&key) {
-            self.0.insert(key, value);
+            self.0.insert(key, value.filter(|value| ValuePointer::decode(value).is_none()));
         }
     }
 
@@ -129,7 +136,11 @@ impl CatalogEntries {
     }
 }
 
-fn examine_into(data_dir: &Path, catalog: &mut CatalogEntries) -> Result<StoreReport, OpenError> {
+fn examine_into(
+    data_dir: &Path,
+    keys: &Keys,
+    catalog: &mut CatalogEntries,
+) -> Result<StoreReport, OpenError> {
     let _lock = Lock::take_read_only(data_dir)?;
     let mut report = StoreReport { data_dir: data_dir.to_owned(), ..StoreReport::default() };
     let Some(found) = report.note(read_manifest(data_dir))? else { return Ok(report) };
@@ -138,9 +149,11 @@ fn examine_into(data_dir: &Path, catalog: &mut CatalogEntries) -> Result<StoreRe
     };
     report.epoch = manifest.epoch;
     report.checkpoint_lsn = manifest.checkpoint_lsn;
-    let journal = report.journal(data_dir, &manifest, catalog);
+    report.keys.clone_from(&manifest.keys);
+    let cipher = Cipher::new(keys, &manifest.keys, false)?;
+    let journal = report.journal(data_dir, (&manifest, &cipher), catalog);
     report.note(journal)?;
-    if let Some((index, retired)) = report.note(read_index(data_dir, &manifest))? {
+    if let Some((index, retired)) = report.note(read_index(data_dir, &manifest, &cipher))? {
         report.blocks = index.blocks() as u64;
         report.pairs = index.pairs();
         report.block_bytes = index.bytes();
@@ -148,7 +161,7 @@ fn examine_into(data_dir: &Path, catalog: &mut CatalogEntries) -> Result<StoreRe
         let kept = index.held().keys().filter(|number| **number < manifest.start.segment);
         report.kept_segments =
             kept.map(|number| data_dir.join(JOURNAL_DIR).join(journal::segment_name(*number))).collect();
-        let blocks = report.read_blocks(data_dir, &manifest, &index, &retired, catalog);
+        let blocks = report.read_blocks(data_dir, (&manifest, &cipher), &index, &retired, catalog);
         report.note(blocks)?;
     }
     if catalog.0.remove(INCOMPLETE_COPY).flatten().is_some() {
@@ -173,7 +186,7 @@ impl StoreReport {
     fn journal(
         &mut self,
         data_dir: &Path,
-        manifest: &Manifest,
+        (manifest, cipher): (&Manifest, &Cipher),
         catalog: &mut CatalogEntries,
     ) -> Result<(), OpenError> {
         let list = journal::segments(&data_dir.join(JOURNAL_DIR), manifest.start.segment, |_| false)?;
@@ -183,8 +196,15 @@ impl StoreReport {
             writes += 1;
             catalog.add_write(write);
         };
-        let replayed =
-            journal::replay(manifest.salt, manifest.start, &list, manifest.checkpoint_lsn, end, &mut count);
+        let replayed = journal::replay(
+            manifest.salt,
+            manifest.start,
+            &list,
+            manifest.checkpoint_lsn,
+            end,
+            cipher,
+            &mut count,
+        );
         self.recent_writes = writes;
         let replayed = replayed?;
         self.epoch = self.epoch.max(replayed.epoch);
@@ -211,7 +231,7 @@ impl StoreReport {
     fn read_blocks(
         &mut self,
         data_dir: &Path,
-        manifest: &Manifest,
+        (manifest, cipher): (&Manifest, &Cipher),
         index: &BlockIndex,
         retired: &[BlockName],
         catalog: &mut CatalogEntries,
@@ -242,10 +262,16 @@ impl StoreReport {
             error => error,
         };
         let block_bytes = manifest.block_bytes as usize;
-        let blocks =
-            SledBlockStore::open(copy.path(), manifest.rest, block_bytes, CACHE_BYTES, !index.is_empty());
+        let blocks = SledBlockStore::open(
+            copy.path(),
+            manifest.rest,
+            block_bytes,
+            CACHE_BYTES,
+            !index.is_empty(),
+            cipher,
+        );
         let blocks = blocks.map_err(here)?;
-        let values = ValueLog::new(&data_dir.join(JOURNAL_DIR), block_bytes);
+        let values = ValueLog::new(&data_dir.join(JOURNAL_DIR), block_bytes, cipher);
         for (_, block) in index.iter() {
             let read = blocks.read(block).and_then(|encoded| {
                 catalog.add_block(&encoded);

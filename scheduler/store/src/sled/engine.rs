@@ -22,6 +22,7 @@ use super::tail::UnsentSegments;
 use super::value_log::{ValueLog, ValuePointer};
 use super::{SledLimits, journal};
 use crate::StoreConfig;
+use crate::cipher::Fingerprints;
 use crate::lsm::{BlockStore, BlocksError, GuardedRegions, LsmTree, MergedView, batch_bytes};
 use crate::support::fault::{self, Point};
 use crate::support::mutex::lock;
@@ -93,7 +94,7 @@ impl SledEngine {
     ) -> SledEngine {
         let shape = limits.layout(&config.data_dir, manifest.salt);
         let engine = SledEngine {
-            values: ValueLog::new(&shape.dir, limits.block_bytes),
+            values: ValueLog::new(&shape.dir, limits.block_bytes, view.blocks.blocks.cipher()),
             config: config.clone(),
             limits,
             shape,
@@ -299,6 +300,20 @@ impl SledEngine {
         }
     }
 
+    /// Records in the manifest which keys the files may need.
+    pub(super) fn record_keys(&self, keys: &Fingerprints) -> Result<(), WriteError> {
+        let mut manifest = lock(&self.manifest);
+        let noted = Manifest { keys: keys.clone(), ..manifest.clone() };
+        self.reserve.with_emergency_space(self, || noted.write(&self.config.data_dir))?;
+        *manifest = noted;
+        Ok(())
+    }
+
+    /// Switches to the first key of the key file.
+    pub(super) fn follow_key_file(&self) -> Result<(), WriteError> {
+        self.values.cipher.follow_file(|keys| self.record_keys(keys))
+    }
+
     /// Records the end of the journal as the last step of a clean shutdown. The background threads must
     /// already have stopped.
     pub(super) fn record_clean_shutdown(&self) -> Result<(), CommitError> {
@@ -427,6 +442,8 @@ impl<'a> StagedCommit<'a> {
         if bytes > COMMIT_BYTES_MAX {
             return Err(CommitError::TooBig { bytes, bytes_max: COMMIT_BYTES_MAX });
         }
+        let (values, key) = (&self.engine.values, self.engine.values.cipher.key());
+        let bytes = bytes + key.as_ref().map_or(0, |_| journal::encryption_bytes(&batch, values));
         if self.staged.is_empty() && !self.is_copy {
             self.wait_for_checkpoint();
         }
@@ -451,10 +468,14 @@ impl<'a> StagedCommit<'a> {
         if self.engine.space() == Space::Low {
             self.engine.reserve.note_commit(&batch);
         }
-        let values = &self.engine.values;
         let OpenJournal { log, group, .. } = self.log();
         // Large values are written only to the journal. The memtable gets a reference to them.
-        group.push(&mut batch, |write, end| values.replace_with_reference(write, log.write_end(end)));
+        match key {
+            Some(key) => group.push_encrypted(&mut batch, key, values, log.write_end(0)),
+            None => group.push(&mut batch, |write, end| {
+                values.replace_with_reference(write, Some(log.write_end(end)));
+            }),
+        }
         self.staged.push(batch.writes);
         Ok(())
     }

@@ -8,8 +8,9 @@ use super::manifest::Manifest;
 use crate::lsm::{BlockBuilder, BlockIndex, BlockName, BlockRef, Pairs, file_crc};
 
 pub use super::journal::fuzzing::{damaged_journal, journal};
-use super::salvage::blocks::search;
+use super::salvage::blocks::{by_id, search};
 use super::value_log::ValuePointer;
+use crate::cipher::Cipher;
 
 /// The offsets at which the header's checksum starts and ends. They are the same in the manifest and the
 /// block index.
@@ -43,8 +44,10 @@ pub fn directory(bytes: &[u8]) {
     let path = Path::new("directory-000001");
     for bytes in [Some(bytes.to_vec()), with_valid_header(b"WINDLDIR", bytes)].into_iter().flatten() {
         let expected = if bytes.len() < HEAD_BYTES { 0 } else { file_crc(&bytes) };
-        let Ok((directory, retired)) = BlockIndex::decode(path, &bytes, expected) else { continue };
-        assert_eq!(directory.encode(&retired), bytes, "{directory:?}");
+        let Ok((directory, retired)) = BlockIndex::decode(path, &bytes, expected, &Cipher::default()) else {
+            continue;
+        };
+        assert_eq!(directory.encode(&retired, &Cipher::default()), bytes, "{directory:?}");
         let mut before: Option<&[u8]> = None;
         let mut sums = (0, 0, 0);
         for (first, block) in directory.iter() {
@@ -91,7 +94,7 @@ fn search_between(noise: &[u8]) {
     let (bytes, crc) = (BLOCK.len() as u32, crc32c::crc32c(BLOCK));
     index.insert(key.into(), BlockRef { name, pairs: 1, bytes, crc, last: key.into(), held: Box::default() });
     let log = [noise, BLOCK, &BLOCK[..BLOCK.len() - 1], b"w", noise].concat();
-    let found: Vec<_> = search(&log, &index).map(|(_, at)| at).collect();
+    let found: Vec<_> = search(&log, &index, &by_id(&index)).map(|(_, at)| at).collect();
     assert!(found.contains(&noise.len()) && !found.contains(&(noise.len() + BLOCK.len())), "{found:?}");
 }
 
@@ -125,7 +128,9 @@ mod tests {
         let manifest = with_valid_header(b"WINDLMAN", &[0; 16 + 14 * 8]).expect("long enough");
         assert!(Manifest::decode(Path::new("m"), &manifest).is_ok());
         let directory = with_valid_header(b"WINDLDIR", &[0; 32]).expect("long enough");
-        assert!(BlockIndex::decode(Path::new("d"), &directory, file_crc(&directory)).is_ok());
+        assert!(
+            BlockIndex::decode(Path::new("d"), &directory, file_crc(&directory), &Default::default()).is_ok()
+        );
         super::manifest(&manifest);
         super::directory(&directory);
     }

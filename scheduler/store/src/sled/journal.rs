@@ -26,6 +26,7 @@
 //! which this can happen, an idle journal gets an empty record (a seal), and its last LSN is recorded in the
 //! manifest.
 
+mod encrypted;
 mod follow;
 pub(super) mod fuzzing;
 mod record;
@@ -34,6 +35,7 @@ pub(super) mod salvage;
 #[cfg(test)]
 mod tests;
 
+pub(super) use encrypted::encryption_bytes;
 pub(super) use follow::read_after;
 pub(super) use replay::{replay, segments};
 
@@ -128,6 +130,7 @@ pub(super) struct Journal {
     last_record: (u64, u64),
     prepared: VecDeque<Segment>,
     free: Vec<PathBuf>,
+    reuses_files: bool,
     sealed: bool,
 }
 
@@ -136,6 +139,7 @@ pub(super) struct Journal {
 pub(super) struct JournalGroup {
     bytes: Vec<u8>,
     batches: u32,
+    encrypted: Option<encrypted::PendingBatches>,
 }
 
 impl JournalGroup {
@@ -155,7 +159,8 @@ impl JournalGroup {
 
     /// Returns the encoded size of the batches, without the record header.
     pub(super) fn bytes(&self) -> usize {
-        self.bytes.len().saturating_sub(RECORD_HEADER_BYTES)
+        let pending = self.encrypted.as_ref().map_or(0, encrypted::PendingBatches::bytes);
+        self.bytes.len().saturating_sub(RECORD_HEADER_BYTES) + pending
     }
 
     fn clear(&mut self) {
@@ -235,6 +240,7 @@ impl Journal {
             last_record: (0, 0),
             prepared: VecDeque::new(),
             free: Vec::new(),
+            reuses_files: true,
             sealed: true,
         })
     }
@@ -269,7 +275,12 @@ impl Journal {
             segment: self.active.number,
             offset: self.offset,
         };
-        record::finish(&mut group.bytes, place, lsn, self.epoch, group.batches);
+        let mut batches = group.batches;
+        if let Some(pending) = group.encrypted.take() {
+            pending.finish(lsn, &mut group.bytes);
+            batches |= record::ENCRYPTED;
+        }
+        record::finish(&mut group.bytes, place, lsn, self.epoch, batches);
         fault::pass_or_fail(Point::JournalBeforeWrite)?;
         self.active.file.write_all_at(&group.bytes, self.offset)?;
         fault::pass_or_fail(Point::JournalAfterWrite)?;
@@ -357,7 +368,7 @@ impl Journal {
             return None;
         }
         let last = self.prepared.back().map_or(self.active.number, |segment| segment.number);
-        Some((last + 1, self.free.pop()))
+        Some((last + 1, self.free.pop_if(|_| self.reuses_files)))
     }
 
     /// Puts a file back on the free list after an attempt to reuse it as a segment has failed.
@@ -379,6 +390,18 @@ impl Journal {
     /// Returns the files on the free list, which the caller must delete.
     pub(super) fn take_free(&mut self) -> Vec<PathBuf> {
         std::mem::take(&mut self.free)
+    }
+
+    /// Stops the reuse of segments, whose files keep their old content. Returns the number of the first
+    /// segment that is certain to get a new file.
+    pub(super) fn stop_reuse(&mut self) -> u64 {
+        self.reuses_files = false;
+        // The allocator may be preparing the segment after the last prepared one.
+        self.active.number + self.prepared.len() as u64 + 2
+    }
+
+    pub(super) fn resume_reuse(&mut self) {
+        self.reuses_files = true;
     }
 
     /// Returns the number of prepared segments after the active one.
@@ -426,7 +449,8 @@ impl Journal {
     /// Adds released segments that no reader uses any more to the free list. Returns the surplus files, which
     /// the caller must delete.
     pub(super) fn reclaim(&mut self, mut released: Vec<PathBuf>) -> Vec<PathBuf> {
-        let reused = FREE_SEGMENTS_MAX.saturating_sub(self.free.len()).min(released.len());
+        let wanted = if self.reuses_files { FREE_SEGMENTS_MAX } else { 0 };
+        let reused = wanted.saturating_sub(self.free.len()).min(released.len());
         self.free.extend(released.drain(..reused));
         released
     }

@@ -13,7 +13,7 @@ use std::time::{Duration, Instant};
 use bytes::Bytes;
 
 use super::engine::SledEngine;
-use super::value_log::ValuePointer;
+use super::value_log::{ENCRYPTED_VALUE_BYTES, ValuePointer};
 use crate::lsm::{BlockRef, BlockStore, BlocksError, Pairs, SegmentNo};
 use crate::support::mutex::lock;
 
@@ -48,8 +48,9 @@ impl Collector {
                 self.seen.entry(segment).and_modify(|seen| seen.is_futile = true);
                 continue;
             }
+            let is_encrypted = engine.values.cipher.key().is_some();
             let bytes =
-                references.iter().map(|(key, reference)| copy_bytes(key, reference.held().bytes)).sum();
+                references.iter().map(|(key, it)| copy_bytes(key, it.held().bytes, is_encrypted)).sum();
             if engine.has_room_to_copy(bytes, largest) {
                 return engine.copy_values(references);
             }
@@ -81,9 +82,10 @@ impl Collector {
 }
 
 /// Returns an upper bound of the journal space that the copy of a value takes, in bytes.
-fn copy_bytes(key: &[u8], value_bytes: u64) -> u64 {
+fn copy_bytes(key: &[u8], value_bytes: u64, is_encrypted: bool) -> u64 {
     const FRAMING_BYTES: u64 = 16;
-    key.len() as u64 + value_bytes + FRAMING_BYTES
+    let encryption = if is_encrypted { 2 * ENCRYPTED_VALUE_BYTES as u64 } else { 0 };
+    key.len() as u64 + value_bytes + FRAMING_BYTES + encryption
 }
 
 /// Returns the keys in the blocks whose values are in one of the chosen journal segments.

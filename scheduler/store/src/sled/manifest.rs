@@ -9,6 +9,7 @@ use windlass_core::store::Epoch;
 use super::files;
 use super::journal::{Lsn, ReplayStart};
 use crate::Damage;
+use crate::cipher::{Fingerprint, Fingerprints};
 use crate::lsm::{BlockId, ByteReader, GuardedRegions, file_crc};
 
 /// The manifest's file name.
@@ -19,6 +20,8 @@ const MAGIC: [u8; 8] = *b"WINDLMAN";
 /// records, format 3 added chunks of scheduled jobs, and format 4 added blocks that refer to values in the
 /// journal.
 pub(super) const FORMAT: u32 = 4;
+/// The format of a store that has been encrypted. Its manifest ends with the fingerprints of its keys.
+const FORMAT_ENCRYPTED: u32 = 5;
 const FORMAT_OLDEST: u32 = 1;
 /// Size of the header, which holds the magic bytes, the format and the checksum.
 const HEAD_BYTES: usize = 16;
@@ -55,6 +58,8 @@ pub(super) struct Manifest {
     /// The total numbers of blocks and pairs, which are checked against the block index.
     pub(super) blocks: u64,
     pub(super) pairs: u64,
+    /// The keys that any file of the store may need.
+    pub(super) keys: Fingerprints,
 }
 
 /// The error returned when the manifest cannot be replaced.
@@ -72,7 +77,8 @@ impl Manifest {
     pub(super) fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(128);
         out.extend_from_slice(&MAGIC);
-        out.extend_from_slice(&self.guarded.mark(FORMAT).to_le_bytes());
+        let format = if self.keys.is_empty() { FORMAT } else { FORMAT_ENCRYPTED };
+        out.extend_from_slice(&self.guarded.mark(format).to_le_bytes());
         out.extend_from_slice(&[0; 4]);
         let numbers = [
             self.salt,
@@ -93,6 +99,7 @@ impl Manifest {
         for number in numbers {
             out.extend_from_slice(&number.to_le_bytes());
         }
+        out.extend(self.keys.iter().flat_map(|key| key.0.to_le_bytes()));
         let crc = file_crc(&out);
         out[12..16].copy_from_slice(&crc.to_le_bytes());
         out
@@ -110,7 +117,7 @@ impl Manifest {
             return Err(damage("the manifest's checksum does not match"));
         }
         let found = u32::from_le_bytes(head[8..12].try_into().expect("the slice has four bytes"));
-        let (format, guarded) = GuardedRegions::split(found, FORMAT)
+        let (format, guarded) = GuardedRegions::split(found, FORMAT_ENCRYPTED)
             .map_err(|refusal| Damage::new(path, 8, format!("the store {refusal}")))?;
         if format < FORMAT_OLDEST {
             return Err(damage("the manifest has an invalid format number"));
@@ -137,8 +144,9 @@ impl Manifest {
             next_block: reader.u64()?,
             blocks: reader.u64()?,
             pairs: reader.u64()?,
+            keys: std::iter::from_fn(|| reader.u32().map(Fingerprint)).collect(),
         };
-        reader.is_empty().then_some(manifest)
+        (reader.is_empty() && manifest.keys.is_empty() != (format == FORMAT_ENCRYPTED)).then_some(manifest)
     }
 
     /// Replaces the store's manifest.
@@ -156,7 +164,7 @@ mod tests {
     #[test]
     fn manifest_with_any_flipped_bit_or_truncation_is_rejected() {
         let manifest = Manifest {
-            format: FORMAT,
+            format: FORMAT_ENCRYPTED,
             guarded: GuardedRegions::default(),
             salt: 1,
             epoch: 2,
@@ -171,6 +179,7 @@ mod tests {
             next_block: 12,
             blocks: 13,
             pairs: 14,
+            keys: [Fingerprint::NONE, Fingerprint(15)].into(),
         };
         let bytes = manifest.encode();
         assert_eq!(Manifest::decode(Path::new(FILE), &bytes), Ok(manifest));
@@ -197,7 +206,7 @@ mod tests {
         for older in FORMAT_OLDEST..FORMAT {
             assert_eq!(with_format(older), Ok(Manifest { format: older, ..manifest.clone() }));
         }
-        let refusal = with_format(FORMAT + 1).unwrap_err().to_string();
-        assert!(refusal.contains("format 5") && refusal.contains("later"), "{refusal}");
+        let refusal = with_format(FORMAT_ENCRYPTED + 1).unwrap_err().to_string();
+        assert!(refusal.contains("format 6") && refusal.contains("later"), "{refusal}");
     }
 }

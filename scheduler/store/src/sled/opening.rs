@@ -20,10 +20,12 @@ use super::tail::UnsentSegments;
 use super::undo::Undo;
 use super::value_log::ValueLog;
 use super::{SledLimits, segment_allocator};
+use crate::cipher::{Cipher, Fingerprints, MissingKey};
 use crate::lsm::{
     BlockIndex, BlockName, BlockRef, BlockStore, BlocksError, GuardedRegions, Memtable, MergedView, file_crc,
     next_run,
 };
+use crate::namespaces;
 use crate::support::fault::{self, Point};
 use crate::support::mutex::lock;
 use crate::{Damage, OpenError, StoreConfig};
@@ -33,6 +35,8 @@ pub(super) const JOURNAL_DIR: &str = "journal";
 /// A marker file that exists while a new store is being created. If it is present, store files without a
 /// manifest are an unfinished attempt and not a damaged store.
 const MAKING: &str = "MAKING";
+/// The file with the last invalid record that a start has discarded.
+pub(super) const DISCARDED: &str = "DISCARDED";
 pub(super) const INVALID_TAIL: &str = "the last record is invalid, which is normal after a power cut; if \
     the disk has damaged it instead, its changes may have been confirmed";
 pub(super) const HARMLESS: &str = "the store does not need these bytes, but check the disk";
@@ -58,6 +62,7 @@ pub(super) fn open(
 ) -> Result<SledEngine, OpenError> {
     let dir = &config.data_dir;
     let at = |source| OpenError::io(dir, source);
+    check_keys(config)?;
     files::enter_data_dir(dir).map_err(at)?;
     let lock = Lock::take(dir)?;
     let limits = SledLimits::derive(config, files::file_system(dir).map_err(at)?.total);
@@ -70,11 +75,25 @@ pub(super) fn open(
         None => make(config, limits, lock)?,
     };
     engine.unsent = unsent;
+    let followed = engine.follow_key_file();
+    followed.map_err(|(WriteError::Untouched(source) | WriteError::Unknown(source))| at(source))?;
+    if engine.values.cipher.is_converting() {
+        engine.tree.start_rewrite();
+    }
     if !is_new_copy {
         segment_allocator::prepare_all(&engine);
     }
     files::share_owner(dir).map_err(at)?;
     Ok(engine)
+}
+
+/// Fails if a key of this store or of one of its namespaces is missing, before even the lock file changes.
+/// Other errors are reported when their store is opened.
+fn check_keys(config: &StoreConfig) -> Result<(), MissingKey> {
+    let others = namespaces::directories(&config.data_dir).unwrap_or_default();
+    let manifests =
+        [&config.data_dir].into_iter().chain(&others).filter_map(|dir| read_manifest(dir).ok()?);
+    config.keys.check(manifests.flat_map(|manifest| manifest.keys))
 }
 
 /// Reads the manifest, or returns `None` if there is no store yet. It is an error if store files exist
@@ -139,9 +158,10 @@ fn make(config: &StoreConfig, limits: SledLimits, lock: Lock) -> Result<SledEngi
     let start = ReplayStart { segment: 1, lsn: 1 };
     let mut journal = Journal::create(shape.clone(), epoch, start).map_err(at)?;
     journal.write(&mut JournalGroup::default()).map_err(at)?;
-    let blocks = SledBlockStore::open(dir, 1, limits.block_bytes, limits.sled_cache_bytes, false)?;
+    let cipher = Cipher::new(&config.keys, &Fingerprints::new(), true)?;
+    let blocks = SledBlockStore::open(dir, 1, limits.block_bytes, limits.sled_cache_bytes, false, &cipher)?;
     let index = BlockIndex::default();
-    let encoded = index.encode(&[]);
+    let encoded = index.encode(&[], &cipher);
     files::replace(&dir.join(directory_name(1)), &encoded).map_err(at)?;
     let manifest = Manifest {
         format: manifest::FORMAT,
@@ -159,6 +179,7 @@ fn make(config: &StoreConfig, limits: SledLimits, lock: Lock) -> Result<SledEngi
         next_block: 1,
         blocks: 0,
         pairs: 0,
+        keys: Fingerprints::new(),
     };
     manifest
         .write(dir)
@@ -177,10 +198,11 @@ fn reopen(
 ) -> Result<SledEngine, OpenError> {
     let dir = &config.data_dir;
     let at = |source| OpenError::io(dir, source);
-    let (index, retired) = read_index(dir, &manifest)?;
+    let cipher = Cipher::new(&config.keys, &manifest.keys, false)?;
+    let (index, retired) = read_index(dir, &manifest, &cipher)?;
     limits.block_bytes = manifest.block_bytes as usize;
     let shape = limits.layout(dir, manifest.salt);
-    let values = ValueLog::new(&shape.dir, limits.block_bytes);
+    let values = ValueLog::new(&shape.dir, limits.block_bytes, &cipher);
     let needed = |segment| index.held().contains_key(&segment);
     let mut list = journal::segments(&shape.dir, manifest.start.segment, needed)?;
     let end = (manifest.end_lsn > 0).then_some(manifest.end_lsn);
@@ -189,20 +211,14 @@ fn reopen(
         values.replace_with_reference(&mut write, end);
         active.apply_over(None, &index, write);
     };
-    let mut replayed =
-        journal::replay(manifest.salt, manifest.start, &list, manifest.checkpoint_lsn, end, &mut apply)?;
+    let Manifest { salt, start, checkpoint_lsn, rest, .. } = manifest;
+    let mut replayed = journal::replay(salt, start, &list, checkpoint_lsn, end, &cipher, &mut apply)?;
     fault::pass_or_fail(Point::OpenReplayed).map_err(at)?;
     let spare_bytes = block_store::disk_bytes_for(limits.segment_bytes, limits.block_bytes);
     let undo = Undo::prepare(dir.join(block_store::dir_name(manifest.rest)), spare_bytes).map_err(at)?;
-    let open_blocks = || {
-        SledBlockStore::open(
-            dir,
-            manifest.rest,
-            limits.block_bytes,
-            limits.sled_cache_bytes,
-            !index.is_empty(),
-        )
-    };
+    let (block_bytes, cache_bytes) = (limits.block_bytes, limits.sled_cache_bytes);
+    let open_blocks =
+        || SledBlockStore::open(dir, rest, block_bytes, cache_bytes, !index.is_empty(), &cipher);
     let blocks = match open_blocks() {
         // sled needs some free disk space to open, so delete spare journal segments and retry.
         Err(BlocksError::Full(_)) if replayed.remove_reserve(&mut list).map_err(at)? => open_blocks(),
@@ -254,7 +270,7 @@ fn verified_view(
 /// Saves the bytes that the next record overwrites. A failure is only logged, because the disk may be full.
 fn keep_invalid_tail(dir: &Path, path: &Path, offset: u64) {
     const KEPT_BYTES_MAX: usize = 1024 * 1024;
-    let file = dir.join("DISCARDED");
+    let file = dir.join(DISCARDED);
     let saved = fs::read(path).and_then(|segment| {
         let tail = segment.get(usize::try_from(offset).unwrap_or(usize::MAX)..).unwrap_or_default();
         files::replace(&file, &tail[..tail.len().min(KEPT_BYTES_MAX)])
@@ -278,7 +294,11 @@ fn persist_epoch(journal: &mut Journal, shape: &SegmentLayout) -> std::io::Resul
 }
 
 /// Reads the block index that the manifest names, and checks that the two agree.
-pub(super) fn read_index(dir: &Path, manifest: &Manifest) -> Result<(BlockIndex, Vec<BlockName>), OpenError> {
+pub(super) fn read_index(
+    dir: &Path,
+    manifest: &Manifest,
+    cipher: &Cipher,
+) -> Result<(BlockIndex, Vec<BlockName>), OpenError> {
     let path = dir.join(directory_name(manifest.directory));
     let bytes = match fs::read(&path) {
         Ok(bytes) => bytes,
@@ -292,7 +312,7 @@ pub(super) fn read_index(dir: &Path, manifest: &Manifest) -> Result<(BlockIndex,
             format!("the block index has {} bytes instead of {}", bytes.len(), manifest.directory_bytes);
         return Err(Damage::new(&path, manifest.directory_bytes.min(bytes.len() as u64), what).into());
     }
-    let (index, retired) = BlockIndex::decode(&path, &bytes, manifest.directory_crc)?;
+    let (index, retired) = BlockIndex::decode(&path, &bytes, manifest.directory_crc, cipher)?;
     if (index.blocks() as u64, index.pairs()) != (manifest.blocks, manifest.pairs) {
         return Err(Damage::new(
             &path,

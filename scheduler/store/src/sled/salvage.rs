@@ -19,6 +19,7 @@ use super::manifest::{self, Manifest};
 use super::opening::JOURNAL_DIR;
 use super::value_log::ValueLog;
 use crate::OpenError;
+use crate::cipher::{Cipher, Keys};
 use crate::lsm::Pairs;
 
 /// A damaged store, opened for reading.
@@ -34,7 +35,7 @@ pub(crate) struct Salvage {
 }
 
 impl Salvage {
-    pub(crate) fn open(dir: &Path) -> Result<Salvage, OpenError> {
+    pub(crate) fn open(dir: &Path, keys: &Keys) -> Result<Salvage, OpenError> {
         /// The offset that an error names if the manifest is intact, but from a later version.
         const FORMAT_OFFSET: u64 = 8;
         let (lock, path) = (Lock::take_read_only(dir)?, dir.join(manifest::FILE));
@@ -43,15 +44,18 @@ impl Salvage {
             decoded => decoded.ok(),
         };
         let (mut loss, mut recent) = (Loss::default(), BTreeMap::new());
-        let blocks = Blocks::find(dir, manifest.as_ref(), &mut loss)?;
-        let values = ValueLog::new(&dir.join(JOURNAL_DIR), blocks::USUAL_BYTES);
+        let in_use = manifest.as_ref().map(|it| it.keys.clone()).unwrap_or_default();
+        let cipher = Cipher::new(keys, &in_use, false)?;
+        let blocks = Blocks::find(dir, manifest.as_ref(), &cipher, &mut loss)?;
+        cipher.had_all_keys()?;
+        let values = ValueLog::new(&dir.join(JOURNAL_DIR), blocks::USUAL_BYTES, &cipher);
         let needed = manifest.as_ref().map(|manifest| Needed {
             salt: manifest.salt,
             first_segment: manifest.start.segment,
             after: Some(manifest.checkpoint_lsn),
             end: manifest.end_lsn,
         });
-        let epoch = salvage(&dir.join(JOURNAL_DIR), needed, &mut loss, &mut |mut write, end| {
+        let epoch = salvage(&dir.join(JOURNAL_DIR), needed, &mut loss, &cipher, &mut |mut write, end| {
             values.replace_with_reference(&mut write, end);
             match write {
                 Write::Put { key, value } => recent.insert(key, Some(value)),
@@ -83,6 +87,7 @@ impl Salvage {
         for (key, value) in self.recent.into_iter().filter_map(|(key, value)| Some((key, value?))) {
             each(key, self.values.resolve(value).map_err(|error| OpenError::Failed(error.to_string()))?)?;
         }
+        self.values.cipher.had_all_keys().map_err(OpenError::from)?;
         Ok(self.loss)
     }
 }

@@ -12,6 +12,7 @@ use super::engine::SledEngine;
 use super::journal::{self, SegmentLayout};
 use super::snapshot::SledSnapshot;
 use super::{MIB, files};
+use crate::cipher::Cipher;
 use crate::support::mutex::lock;
 
 /// The maximum size of the segments that are kept only for the backup, in bytes.
@@ -61,12 +62,14 @@ impl UnsentSegments {
 pub(crate) struct Tail {
     engine: Weak<SledEngine>,
     layout: SegmentLayout,
+    cipher: Cipher,
     unsent: Arc<UnsentSegments>,
 }
 
 impl Tail {
     pub(super) fn new(engine: &Arc<SledEngine>, unsent: Arc<UnsentSegments>) -> Tail {
-        Tail { engine: Arc::downgrade(engine), layout: engine.shape.clone(), unsent }
+        let (layout, cipher) = (engine.shape.clone(), engine.values.cipher.clone());
+        Tail { engine: Arc::downgrade(engine), layout, cipher, unsent }
     }
 
     fn open_engine(&self) -> Option<Arc<SledEngine>> {
@@ -82,7 +85,7 @@ impl Tail {
         if after.lsn > lock(&self.unsent.end).lsn {
             return Err(Gap::Diverged);
         }
-        journal::read_after(&self.layout, after, until, bytes)
+        journal::read_after(&self.layout, after, until, bytes, &self.cipher)
     }
 
     pub(crate) fn release(&self, sent: Mark) {

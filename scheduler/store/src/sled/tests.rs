@@ -24,14 +24,14 @@ fn tiny(dir: &TempDir) -> StoreConfig {
     }
 }
 
-struct OnDisk {
-    config: StoreConfig,
-    store: Option<SledStore>,
+pub(super) struct OnDisk {
+    pub(super) config: StoreConfig,
+    pub(super) store: Option<SledStore>,
     _dir: TempDir,
 }
 
 impl OnDisk {
-    fn new(change: impl FnOnce(&mut StoreConfig)) -> OnDisk {
+    pub(super) fn new(change: impl FnOnce(&mut StoreConfig)) -> OnDisk {
         let dir = tempfile::tempdir().unwrap();
         let mut config = tiny(&dir);
         change(&mut config);
@@ -345,10 +345,13 @@ fn doctor_reports_an_intact_store_and_changes_nothing() {
     subject.config.overlay_bytes = 16 * 1024 * 1024;
     subject.reopen(true);
     subject.store().commit(vec![numbered(3_000, 200)]).remove(0).unwrap();
-    assert!(matches!(crate::examine(&subject.config.data_dir), Err(OpenError::Locked { .. })));
+    assert!(matches!(
+        crate::examine(&subject.config.data_dir, &subject.config.keys),
+        Err(OpenError::Locked { .. })
+    ));
     subject.store.take().unwrap().close().unwrap();
     let before = snapshot(&subject.config.data_dir);
-    let report = crate::examine(&subject.config.data_dir).unwrap();
+    let report = crate::examine(&subject.config.data_dir, &subject.config.keys).unwrap();
     assert!(report.is_whole(), "{report:?}");
     assert!(
         report.pairs > 0 && report.recent_writes > 0 && report.blocks_checked == report.blocks,

@@ -11,6 +11,8 @@
 //!   marker (16) | segment (8) | offset (8) | length (4) | CRC-32C (4)
 //! ```
 //!
+//! The highest bit of the offset says that the value is an encrypted unit, whose length and checksum follow.
+//!
 //! If the bytes of a short value happen to look like a reference, the value is also kept in the journal, so
 //! that it is never mistaken for a reference.
 
@@ -28,12 +30,16 @@ use windlass_core::store::{ReadError, Write};
 use super::files;
 use super::journal::{self, WriteEnd};
 use crate::Damage;
+use crate::cipher::{Cipher, DecryptError, UNIT_OVERHEAD, Unit};
 use crate::lsm::{BlocksError, ByteReader, Pairs, ValueRefs, unreadable};
 
 /// The magic bytes at the start of a value log reference. No value that Windlass itself stores starts with
 /// them.
 const MARK: [u8; 16] = *b"\xff\xfeWINDLASS-VALUE";
 const REFERENCE_BYTES: usize = 40;
+const ENCRYPTED: u64 = 1 << 63;
+/// The journal space that an encrypted value needs beyond its size: its unit and its reference.
+pub(super) const ENCRYPTED_VALUE_BYTES: usize = UNIT_OVERHEAD + REFERENCE_BYTES;
 
 /// Reads and verifies values in journal segments.
 #[derive(Debug, Clone)]
@@ -42,6 +48,7 @@ pub(super) struct ValueLog {
     dir: PathBuf,
     /// Values up to this size are copied into blocks. Larger values stay in the journal.
     moved_bytes_max: usize,
+    pub(super) cipher: Cipher,
 }
 
 /// A reference to a value in the journal.
@@ -51,6 +58,7 @@ pub(super) struct ValuePointer {
     offset: u64,
     length: u32,
     crc: u32,
+    is_encrypted: bool,
 }
 
 impl ValuePointer {
@@ -58,7 +66,7 @@ impl ValuePointer {
         let mut out = Vec::with_capacity(REFERENCE_BYTES);
         out.extend_from_slice(&MARK);
         out.extend_from_slice(&self.segment.to_le_bytes());
-        out.extend_from_slice(&self.offset.to_le_bytes());
+        out.extend_from_slice(&(self.offset | if self.is_encrypted { ENCRYPTED } else { 0 }).to_le_bytes());
         out.extend_from_slice(&self.length.to_le_bytes());
         out.extend_from_slice(&self.crc.to_le_bytes());
         out.into()
@@ -69,7 +77,22 @@ impl ValuePointer {
         let mut reader =
             ByteReader::new(value.strip_prefix(&MARK).filter(|_| value.len() == REFERENCE_BYTES)?);
         let (segment, offset) = (reader.u64()?, reader.u64()?);
-        Some(ValuePointer { segment, offset, length: reader.u32()?, crc: reader.u32()? })
+        let (offset, is_encrypted) = (offset & !ENCRYPTED, offset & ENCRYPTED != 0);
+        Some(ValuePointer { segment, offset, length: reader.u32()?, crc: reader.u32()?, is_encrypted })
+    }
+
+    /// Returns the reference to bytes that end at `end`.
+    pub(super) fn to(stored: &[u8], end: WriteEnd, is_encrypted: bool) -> ValuePointer {
+        let length = u32::try_from(stored.len()).expect("a value fits into a segment, far below 4 GiB");
+        let (offset, crc) = (end.offset - u64::from(length), crc32c::crc32c(stored));
+        ValuePointer { segment: end.segment, offset, length, crc, is_encrypted }
+    }
+
+    /// Decrypts the value in a part of its segment that begins at the offset `start`.
+    pub(super) fn decrypt_in(self, part: &[u8], start: u64, cipher: &Cipher) -> Result<Bytes, DecryptError> {
+        let from = self.offset.checked_sub(start).and_then(|from| part.get(usize::try_from(from).ok()?..));
+        let unit = from.and_then(|rest| rest.get(..self.length as usize)).ok_or(DecryptError::Invalid)?;
+        cipher.decrypt(Unit::Value { segment: self.segment, offset: self.offset }, unit).map(Bytes::from)
     }
 
     /// Returns the journal segment that this reference points into, and the number of referenced bytes.
@@ -80,21 +103,25 @@ impl ValuePointer {
 
 impl ValueLog {
     /// Creates the value log for the journal in `dir` and a block size of `block_bytes`.
-    pub(super) fn new(dir: &Path, block_bytes: usize) -> ValueLog {
+    pub(super) fn new(dir: &Path, block_bytes: usize, cipher: &Cipher) -> ValueLog {
         // Values larger than a quarter of a block stay in the journal. Reading such a value requires opening
         // its segment file, but at that size this is cheaper than copying the value into a block.
-        ValueLog { dir: dir.to_owned(), moved_bytes_max: block_bytes / 4 }
+        ValueLog { dir: dir.to_owned(), moved_bytes_max: block_bytes / 4, cipher: cipher.clone() }
+    }
+
+    /// Whether blocks get a reference instead of this value.
+    pub(super) fn stays_in_journal(&self, value: &[u8]) -> bool {
+        value.len() > self.moved_bytes_max || ValuePointer::decode(value).is_some()
     }
 
     /// Replaces a large value in `write` with a reference to its copy in the journal, which ends at `end`.
-    pub(super) fn replace_with_reference(&self, write: &mut Write, end: WriteEnd) {
-        let Write::Put { value, .. } = write else { return };
-        if value.len() <= self.moved_bytes_max && ValuePointer::decode(value).is_none() {
-            return;
+    /// The writes of an encrypted record have no such end, and already contain their references.
+    pub(super) fn replace_with_reference(&self, write: &mut Write, end: Option<WriteEnd>) {
+        if let (Write::Put { value, .. }, Some(end)) = (write, end)
+            && self.stays_in_journal(value)
+        {
+            *value = ValuePointer::to(value, end, false).encode();
         }
-        let length = u32::try_from(value.len()).expect("a value fits into a segment, far below 4 GiB");
-        let offset = end.offset - u64::from(length);
-        *value = ValuePointer { segment: end.segment, offset, length, crc: crc32c::crc32c(value) }.encode();
     }
 
     /// Returns `value`, or the value that it points to if it is a reference. The caller must hold the
@@ -109,8 +136,13 @@ impl ValueLog {
         let path = self.dir.join(journal::segment_name(reference.segment));
         let damage = |what: &str| Err(Damage::new(&path, reference.offset, what).into());
         match open(&path).and_then(|file| read_at(&file, reference.offset, reference.length as usize)) {
-            Ok(value) if crc32c::crc32c(&value) == reference.crc => Ok(value.into()),
-            Ok(_) => damage("a value's checksum does not match"),
+            Ok(value) if crc32c::crc32c(&value) != reference.crc => {
+                damage("a value's checksum does not match")
+            }
+            Ok(unit) if reference.is_encrypted => reference
+                .decrypt_in(&unit, reference.offset, &self.cipher)
+                .or_else(|it| damage(&it.to_string())),
+            Ok(value) => Ok(value.into()),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 Err(Damage::new(&path, 0, "this journal segment is missing").into())
             }

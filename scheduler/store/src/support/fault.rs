@@ -65,6 +65,8 @@ points! {
     CheckpointBegin = "checkpoint.begin", true;
     /// After a checkpoint's new blocks are durable in sled, but before any block index refers to them.
     CheckpointAfterFlush = "checkpoint.after_flush", true;
+    /// Before each step of a rewrite of the embedded store.
+    RewriteStep = "rewrite.step", true;
     /// Before a checkpoint writes the new block index.
     DirectoryWrite = "directory.write", true;
     /// After the new block index is written, while the manifest still names the old index.

@@ -1,4 +1,5 @@
-//! Stalls 500 readers and writers on all ports of a server with 768 MiB, while another namespace works.
+//! Stalls 500 readers and writers on all ports of a server with the memory that the manual asks for,
+//! while another namespace works.
 //!
 //! `WINDLASS_JOBS` sets the number of stalled connections.
 
@@ -21,7 +22,10 @@ use crate::machine::account::{Account, KIND, RecordingWorker};
 use crate::machine::limits::MemoryCgroup;
 use crate::machine::repeat_async;
 
-const MEMORY: u64 = 768 << 20;
+/// The smallest memory of a namespace.
+const SHOP_MEMORY: u64 = 32 << 20;
+/// Twice the memory of both namespaces, plus 256 MiB.
+const MEMORY: u64 = 2 * ((256 << 20) + SHOP_MEMORY) + (256 << 20);
 /// Only a failing test waits this long.
 const TIMEOUT: Duration = Duration::from_secs(240);
 
@@ -107,7 +111,9 @@ fn stalled_clients_on_all_ports_neither_exhaust_the_memory_nor_affect_another_na
         let dir = tempfile::tempdir_in(env!("CARGO_TARGET_TMPDIR"))?;
         let setting = Setting { wrapper: memory.wrapper(), ..Setting::default() };
         let mut server = Server::start_in(setting, dir.path(), &["--amqp", "127.0.0.1:0"])?;
-        let (api, shop) = (Api::new(server.http), super::create_shop(&server));
+        let api = Api::new(server.http);
+        api.ok("PUT /namespaces/shop", &json!({"memory_bytes": SHOP_MEMORY}));
+        let shop = api.in_namespace("shop");
         let done = fill(&api);
         let before = server.process().resident_bytes()?;
         let (address, account) = (format!("{}/shop", server.address()), Arc::new(Account::default()));

@@ -76,7 +76,7 @@ impl Base {
 
     /// Describes an existing store in `dir`.
     pub(super) fn of_files(files: Files, dir: &Path) -> Base {
-        let report = examine(dir).unwrap();
+        let report = examine(dir, &Default::default()).unwrap();
         assert!(report.is_whole() && report.blocks > 10, "{report:?}");
         let live = report.segments.iter().map(|segment| relative(&segment.file, dir)).collect();
         let kept = report.kept_segments.iter().map(|file| relative(file, dir)).collect();

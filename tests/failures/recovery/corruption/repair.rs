@@ -234,7 +234,7 @@ fn repaired_namespace_can_replace_its_folder() -> Result<()> {
     write_files(from, &SHOP.files);
     let folder = windlass_scheduler::store::namespaces::directories(from)?.remove(0);
     std::fs::write(folder.join("directory-0000000003"), "damaged")?;
-    ensure!(!windlass_scheduler::store::examine(&folder)?.is_whole());
+    ensure!(!windlass_scheduler::store::examine(&folder, &Default::default())?.is_whole());
     let code = |to: &Path, flags: &[&str]| repair(from, to, flags).map(|output| output.status.code());
     ensure!(code(&from.join("inside"), &[])? == Some(2));
     ensure!(code(to, &["--dry-run"])? == Some(0) && std::fs::read_dir(parent.path())?.count() == 0);

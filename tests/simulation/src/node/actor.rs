@@ -248,7 +248,7 @@ impl World {
                 self.after_read(NodeEvent::Scan(q, from));
             }
             Output::Full(_) => self.node_event(FULL_RETRY_MS, NodeEvent::Queue(q, Input::Resend)),
-            Output::Died(_) | Output::Announced | Output::JobsEnded => {}
+            Output::Died(_) | Output::Announced | Output::JobsEnded | Output::RunDeleted(_) => {}
             Output::Fault(text) => self.emit(Event::Fault { queue: q, text }),
             Output::Stopped(error) => self.emit(Event::Fault { queue: q, text: error.to_string() }),
             Output::Look(look, _) => match look {},

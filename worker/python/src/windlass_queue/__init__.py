@@ -44,6 +44,7 @@ from typing import TYPE_CHECKING, Any, Final
 from . import _quantities
 from ._app import Windlass
 from ._client import stream as _stream
+from ._client.erasure import Erasure
 from ._client.events import DiscardEvent, DroppedEvent, EndEvent, Event, LogEvent, OutputEvent, ProgressEvent
 from ._client.handle import Attempt, Handle, Progress, Published, PublishedMany, Status, Step
 from ._client.job_type import Enqueueable, JobType, ManyJobType
@@ -130,6 +131,7 @@ __all__ = [  # noqa: RUF022  The reference lists the names in this order.
     "DroppedEvent",
     "EndEvent",
     "ListedJob",
+    "Erasure",
     "current_job",
     "current_jobs",
     "Job",

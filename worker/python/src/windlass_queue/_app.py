@@ -16,6 +16,7 @@ from ._client import (
     Backend,
     BeforeEnqueue,
     Enqueueable,
+    Erasure,
     ForeignTask,
     Handle,
     JobDecorator,
@@ -32,6 +33,7 @@ from ._client import (
     Stream,
     StreamStatus,
     Submission,
+    erasure_of,
     listed,
     namespace_names,
     needs_one_namespace,
@@ -842,6 +844,22 @@ class Windlass(CeleryHints):
         return False
 
     adelete_schedule = async_form(delete_schedule)
+
+    def erase(self, filter: str) -> Erasure:
+        """Begins to erase the jobs, messages, schedules and workflows that match a filter, such as `subject:user/42`.
+
+        The server finishes the erasure on its own, and `erasure` shows how far it is. It covers one namespace, and
+        needs the token of an operator of all queues. A filter that matches nearly everything is refused.
+        """
+        return erasure_of(self.server.request("POST", "/erasures", {"filter": filter}))
+
+    aerase = async_form(erase)
+
+    def erasure(self, id: int) -> Erasure:
+        """Returns an erasure with its counts, and the time by which its last copy is gone."""
+        return erasure_of(self.server.request("GET", f"/erasures/{id:d}"))
+
+    aerasure = async_form(erasure)
 
     def backup(self, path: str | os.PathLike[str]) -> int:
         """Saves a backup of the client's namespace as a file, and returns its size in bytes. It needs an admin's token.

@@ -260,6 +260,11 @@ export class ServerBackend implements Backend {
     return this.#call(request);
   }
 
+  /** Sends a request about erasures, which only a real server has. */
+  callErasures<Response>(request: Request): Promise<Response> {
+    return this.#call(request);
+  }
+
   /** Inserts jobs or messages into the outbox. */
   insert(jobs: EncodedJob[], query: Query): Promise<void> {
     return insertRows(jobs, query);

@@ -115,7 +115,7 @@ export class Draft {
     const keepsExpiry = flag("keepExpiry", options.keepExpiry ?? false);
     const hasLiveLog = flag("liveLog", options.liveLog ?? false);
     if (keepsExpiry || hasLiveLog || fields.headers) {
-      let headers = withHeader(options.headers, REDELIVER_HEADER);
+      let headers = withHeader((fields.headers ?? {}) as Record<string, string>, REDELIVER_HEADER);
       headers = withHeader(headers, LIVE_LOG_HEADER, hasLiveLog ? "1" : undefined);
       headers = withHeader(headers, PAYLOAD_DIGEST_HEADER);
       fields.headers = withHeader(headers, "windlass-keep-expiry", keepsExpiry ? "1" : undefined);

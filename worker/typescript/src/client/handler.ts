@@ -79,6 +79,8 @@ export interface JobContext extends Job, FlowMethods {
   readonly stopping: AbortSignal;
   /** How often the job has ended a run with {@link Throttle}. */
   readonly throttles: number;
+  /** The person whom the job's data is about. The jobs that the handler enqueues inherit it. */
+  readonly subject: string | undefined;
   /**
    * Appends a JSON value to the job's output, which {@link JobHandle.follow} reads. It neither waits nor throws, and
    * the value is stored before the job's next step, wait or end. A value is dropped with a warning if it cannot be

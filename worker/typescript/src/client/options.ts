@@ -68,6 +68,11 @@ export interface JobDefaults<Payload = unknown> {
    * limits.
    */
   group?: string | undefined;
+  /**
+   * An id of the person whom the job's data is about, for `erase()`. Support staff can see it. Inside a handler it
+   * defaults to the subject of the running job; `""` means none.
+   */
+  subject?: string | undefined;
   /** Up to 8 labels of 64 bytes each. Only workers with all of them get the job. */
   needs?: readonly string[] | undefined;
   /** Up to 32 tags of 128 bytes each, for searching. Those of a job are added to those of its type. */
@@ -152,6 +157,8 @@ type Path<Payload> = Payload extends readonly unknown[]
     ? (keyof Payload & string) | `${keyof Payload & string}.${string}`
     : string;
 
+export const SUBJECT_HEADER = "windlass-subject";
+
 const COMMON = [
   "priority",
   "maxAttempts",
@@ -164,6 +171,7 @@ const COMMON = [
   "expiresIn",
   "retention",
   "group",
+  "subject",
   "needs",
   "tags",
   "headers",
@@ -249,7 +257,7 @@ export function encodeOptions(options: JobOptions): Record<string, unknown> {
     group: optional(groupName, "group", options.group),
     needs: optional(labelNames, "needs", options.needs),
     tags: options.tags?.length ? optional(tagNames, "tags", options.tags) : undefined,
-    headers: optional(headers, "headers", options.headers),
+    headers: optional(headers, "headers", withSubject(options)),
     unique: optional(unique, "unique", options.unique),
   };
   const { runAt, expiresAt } = options;
@@ -277,6 +285,12 @@ export function instant(name: string, date: Date): string {
   if (typeof date?.getTime !== "function" || Number.isNaN(date.getTime()))
     throw new TypeError(`${name} must be a valid Date`);
   return date.toISOString();
+}
+
+function withSubject({ headers, subject }: JobOptions): JobOptions["headers"] {
+  if (subject === undefined || subject === null) return headers;
+  if (typeof subject !== "string") throw new TypeError('subject must be a string, such as "user/42"');
+  return { ...plainHeaders(headers), [SUBJECT_HEADER]: subject.trim() };
 }
 
 function headers(_: string, value: Readonly<Record<string, string>>): Record<string, string> | undefined {

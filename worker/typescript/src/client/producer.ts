@@ -45,6 +45,7 @@ import { type Backend, type EncodedJob, messageBodyOf, redirects, serverBackend,
 import { Draft, draftOf, jobDraftOf, type JobRequest, type MessageRequest } from "./draft.js";
 import { type HandleType, JobHandle } from "./handle.js";
 import { JOB_KEYS, type MergedOptions, mergeOptions, MESSAGE_KEYS, withHeader } from "./options.js";
+import { asEnqueuedByCaller } from "./inherited.js";
 import { warnIfForeign } from "./origin.js";
 import { headersOfRow, type OutboxRow, type Query, rowOf, type Transaction, warnIfUnread } from "./outbox.js";
 import { namespaceNames, Namespaces } from "./spread.js";
@@ -61,7 +62,6 @@ export const BATCH_BYTES_MAX = 2 * 1024 * 1024;
 const MESSAGES_MAX = 10_000;
 const MESSAGES_BYTES_MAX = 16 * 1024 * 1024;
 const DEFAULT_EXCHANGE = "amq.topic";
-const UNIQUE_HEADER = "windlass-unique";
 const OUTGOING_KEYS = new Set(["kind", "payload", ...JOB_KEYS, ...MESSAGE_KEYS]);
 
 /** A job or message as the enqueue hooks see it. `beforeEnqueue` may change its options. */
@@ -368,7 +368,7 @@ export class Producer {
   #beforeEnqueue(draft: Draft): Eager<OutgoingJob> {
     warnIfForeign(draft, this);
     if (!this.options.beforeEnqueue && !this.options.afterEnqueue) {
-      return dropForwardedUnique({ kind: draft.kind, payload: draft.payload, queue: undefined, ...draft.options });
+      return asEnqueuedByCaller({ kind: draft.kind, payload: draft.payload, queue: undefined, ...draft.options });
     }
     // Comparing a payload means encoding it again, so that waits until a hook reads it.
     let read: { payload: unknown } | undefined;
@@ -388,7 +388,7 @@ export class Producer {
       if (read && this.options.beforeEnqueue && !isPayloadOf(draft, read.payload)) refuseNewPayload();
       for (const key of Object.keys(outgoing).filter((key) => !OUTGOING_KEYS.has(key)))
         this.warnOnce(`beforeEnqueue has set job.${key}, which is not an option and is not sent`);
-      return dropForwardedUnique(outgoing);
+      return asEnqueuedByCaller(outgoing);
     });
   }
 
@@ -579,20 +579,6 @@ export function checkNodeOptions(kind: string, { unique, idempotencyKey }: Merge
     throw new TypeError(`${kind}: a job of a workflow cannot have a unique key; give it the option unique: false`);
   if (idempotencyKey !== undefined)
     throw new TypeError(`${kind}: a job of a workflow cannot have an idempotencyKey; name the workflow instead`);
-}
-
-/**
- * A handler that passes on `job.headers` would give its own unique option to jobs of another kind, and the server would
- * skip some of them.
- */
-function dropForwardedUnique(job: OutgoingJob): OutgoingJob {
-  const value = job.headers?.[UNIQUE_HEADER];
-  if (value === undefined) return job;
-  const sources = callingJobs().filter(({ headers }) => headers[UNIQUE_HEADER] === value);
-  const isForwarded = sources.length > 0 && sources.every(({ kind }) => kind !== job.kind);
-  // A hook may have assigned the running job's own object, which must not change.
-  if (isForwarded || job.unique !== undefined) job.headers = withHeader(job.headers, UNIQUE_HEADER);
-  return job;
 }
 
 /** Returns whether `payload` still has the JSON that is sent. */

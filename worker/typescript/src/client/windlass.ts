@@ -39,6 +39,7 @@ import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOption
 import { WorkflowHandle } from "../workflow/handle.js";
 import { saveBackup } from "./backup.js";
 import { Draft, draftOf, type JobRequest, type MessageRequest } from "./draft.js";
+import { type Erasure, getErasure, startErasure } from "./erasure.js";
 import type { JobHandle } from "./handle.js";
 import type { JobContext } from "./handler.js";
 import { JobType, Subscription } from "./job-type.js";
@@ -678,6 +679,22 @@ export class Windlass {
         member.purge(trimmedName("the queue", queue), flag("all", options.all ?? false)),
       ),
     );
+  }
+
+  /**
+   * Begins to erase the jobs, messages, schedules and workflows that match a filter, such as `subject:user/42`. The
+   * server finishes the erasure on its own, and {@link erasure} shows how far it is. It covers one namespace, and needs
+   * the token of an operator of all queues. A filter that matches nearly everything is refused.
+   */
+  @withoutOptions(1)
+  async erase(filter: string): Promise<Erasure> {
+    return startErasure(this.producer.onlyMember("an erasure"), filter);
+  }
+
+  /** Returns an erasure with its counts, and the time by which its last copy is gone. */
+  @withoutOptions(1)
+  async erasure(id: number): Promise<Erasure> {
+    return getErasure(this.producer.onlyMember("an erasure"), id);
   }
 
   /**

@@ -317,6 +317,10 @@ export class MemoryBackend implements Backend {
     return true;
   }
 
+  async callErasures(): Promise<never> {
+    throw needsServer("an erasure needs");
+  }
+
   async backup(): Promise<never> {
     throw needsServer("a backup needs");
   }

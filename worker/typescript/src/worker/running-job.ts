@@ -80,6 +80,7 @@ export class RunningJob implements JobContext {
   readonly maxAttempts: number;
   readonly enqueuedAt: Date;
   readonly group: string | undefined;
+  readonly subject: string | undefined;
   readonly tags: string[];
   readonly headers: Record<string, string>;
   readonly token: Job["token"];
@@ -142,6 +143,7 @@ export class RunningJob implements JobContext {
     this.maxAttempts = delivery.max_attempts;
     this.enqueuedAt = new Date(delivery.enqueued_at);
     this.group = delivery.headers["windlass-group"];
+    this.subject = delivery.headers["windlass-subject"] || undefined;
     this.tags = delivery.tags;
     this.headers = delivery.headers;
     this.token = delivery.token;

@@ -82,4 +82,8 @@ results! {
     HeldData(Box<HeldData>);
     JobWoken(JobWoken);
     QueueDeclared(QueueDeclared);
+    StoreStatus(StoreStatus);
+    Erasure(Box<Erasure>);
+    Erasures(Vec<Erasure>);
+    ErasureCounts(ErasureCounts);
 }

@@ -38,7 +38,7 @@ operations! {
             "job.enqueue" Enqueue Repeat Queue(queue) frame 0;
         /// Gets one job.
         GetJob: { id: JobId, queue: Option<QueueName> } -> JobView,
-            "job.get" Look Repeat [Large] job(id, queue);
+            "job.get" Look Repeat [Large Support] job(id, queue);
         /// Waits until a job ends, for at most [`crate::limits::WAIT_MS_MAX`]. Fails with
         /// [`ErrorCode::Timeout`].
         WaitJob: { id: JobId, queue: Option<QueueName>, timeout_ms: u64 } -> JobView,
@@ -52,21 +52,21 @@ operations! {
             "job.find" Look Repeat [Large] Queue(queue) frame 59;
         /// Lists one page of the jobs that match a [filter](crate::filter).
         SearchJobs: { filter: String, cursor: Option<String>, limit: Option<u32> } -> JobPage,
-            "job.search" Read Repeat [Web Large] Nothing;
+            "job.search" Read Repeat [Web Large Support] Nothing;
         /// Counts the jobs that match a filter, and lists the newest.
-        SummarizeJobs: (SummaryQuery) -> JobSummary, "job.summary" Read Repeat [Web] Nothing;
+        SummarizeJobs: (SummaryQuery) -> JobSummary, "job.summary" Read Repeat [Web Support] Nothing;
         /// Changes a waiting or dead job.
         UpdateJob: { id: JobId, queue: Option<QueueName>, update: Box<JobUpdate> } -> JobView,
             "job.update" Steer Once job(id, queue) frame 58;
         /// Cancels a job that has not ended. A running handler is notified.
         CancelJob: { id: JobId, queue: Option<QueueName> } -> JobView,
-            "job.cancel" Steer Repeat [Web] job(id, queue);
+            "job.cancel" Steer Repeat [Web Support] job(id, queue);
         /// Cancels a job without waking it for its compensation.
         TerminateJob: { id: JobId, queue: Option<QueueName> } -> JobView,
             "job.terminate" Steer Repeat job(id, queue);
         /// Makes a dead, cancelled, expired or waiting job ready, with all its attempts if they are reset.
         RetryJob: { id: JobId, queue: Option<QueueName>, reset_attempts: bool } -> JobView,
-            "job.retry" Steer Once [Web] job(id, queue);
+            "job.retry" Steer Once [Web Support] job(id, queue);
         /// Removes a job that is not running, with its history.
         DeleteJob: { id: JobId, queue: Option<QueueName> } -> Done, "job.delete" Steer Once job(id, queue);
         /// Retries the dead jobs of a queue, or only those of one kind.
@@ -84,12 +84,23 @@ operations! {
         /// Stops a bulk operation. The changes that it has already made are not undone.
         CancelBulk: { id: u64 } -> BulkView, "bulk.cancel" Steer Repeat Nothing;
 
+        // Erasures
+
+        /// Counts what an erasure would delete, for at most five seconds.
+        CountErasure: { filter: String } -> ErasureCounts, "erasure.count" Review Repeat Nothing;
+        /// Begins to erase the jobs, messages, schedules and workflows that match a filter.
+        StartErasure: { filter: String } -> Erasure, "erasure.start" Steer Repeat [AllQueues] Nothing;
+        /// Lists the newest erasures, up to [`crate::limits::PAGE_MAX`].
+        ListErasures -> Vec<Erasure>, "erasure.list" Review Repeat Nothing;
+        /// Gets one erasure.
+        GetErasure: { id: u64 } -> Erasure, "erasure.get" Review Repeat Nothing;
+
         // Queues
 
         /// Lists all queues.
-        ListQueues -> Vec<QueueView>, "queue.list" Read Repeat Nothing;
+        ListQueues -> Vec<QueueView>, "queue.list" Read Repeat [Support] Nothing;
         /// Gets one queue, with the reason why its jobs wait.
-        GetQueue: { queue: QueueName } -> QueueStatus, "queue.get" Read Repeat Queue(queue);
+        GetQueue: { queue: QueueName } -> QueueStatus, "queue.get" Read Repeat [Support] Queue(queue);
         /// Stops delivering the jobs of a queue. The queue stays paused after a restart.
         PauseQueue: { queue: QueueName } -> Done, "queue.pause" Steer Repeat [Broadcast] Queue(queue);
         /// Resumes delivering the jobs of a paused queue.
@@ -108,20 +119,21 @@ operations! {
             "queue.demand" Replay Repeat Nothing;
         /// Gets the settings of a queue, and the usage of its limits.
         GetQueueSettings: { queue: QueueName } -> SettingsReport,
-            "queue.settings.get" Read Repeat Queue(queue);
+            "queue.settings.get" Read Repeat [Support] Queue(queue);
         /// Changes settings of a queue in one commit.
         ChangeQueueSettings: _ -> SettingsReport, "queue.settings.set" Steer Repeat [Broadcast] Queue(queue);
         /// Stores the limits and the retention that an application declares.
         DeclareQueue: _ -> QueueDeclared, "queue.declare" Steer Repeat [Broadcast] Queue(queue);
         /// Lists the groups of a queue and their limits.
-        ListGroups: { queue: QueueName } -> GroupsView, "queue.groups.list" Read Repeat Queue(queue);
+        ListGroups: { queue: QueueName } -> GroupsView,
+            "queue.groups.list" Read Repeat [Support] Queue(queue);
         /// Changes the limits of job groups.
         ChangeGroupLimits: _ -> GroupsView, "queue.groups.change" Steer Repeat [Broadcast] Queue(queue);
         /// Replaces the limits of a kind. Setting `at_once` to 0 pauses it. Creates the queue if necessary.
         SetKindLimits: { queue: QueueName, kind: String, limits: QueueLimits } -> GroupsView,
             "queue.kinds.set" Steer Repeat [Broadcast] Queue(queue);
         /// Gets the defaults for new queues.
-        GetQueueDefaults -> QueueDefaults, "queue.defaults.get" Read Repeat Nothing;
+        GetQueueDefaults -> QueueDefaults, "queue.defaults.get" Read Repeat [Support] Nothing;
         /// Changes the defaults for new queues.
         ChangeQueueDefaults: (QueueDefaultsChange) -> QueueDefaults,
             "queue.defaults.set" Steer Repeat [AllQueues Broadcast Stepwise] Nothing;
@@ -130,7 +142,7 @@ operations! {
 
         /// Lists one page of the steps and signals of a job.
         ListSteps: { id: JobId, queue: Option<QueueName>, cursor: Option<String>, limit: Option<u32> }
-            -> StepPage, "step.list" Look Repeat [Large] job(id, queue) frame 87;
+            -> StepPage, "step.list" Look Repeat [Large Support] job(id, queue) frame 87;
         /// Saves a step of a running job, replacing any earlier value with this name.
         SaveValue: _ -> StepSaved, "step.save.options" Work Repeat Queue(lease.queue);
         /// Returns the waits of a running job that have ended, or suspends the job until one does.
@@ -164,13 +176,13 @@ operations! {
         StartWorkflow: { spec: Box<WorkflowSpec>, options: Box<WorkflowOptions> } -> WorkflowStarted,
             "workflow.start" Enqueue Repeat Nothing frame 116;
         /// Lists one page of workflows.
-        ListWorkflows: (WorkflowQuery) -> WorkflowPage, "workflow.list" Read Repeat [Web] Nothing;
+        ListWorkflows: (WorkflowQuery) -> WorkflowPage, "workflow.list" Read Repeat [Web Support] Nothing;
         /// Counts the workflows.
-        CountWorkflows -> WorkflowCounts, "workflow.count" Read Repeat [AllQueues] Nothing;
+        CountWorkflows -> WorkflowCounts, "workflow.count" Read Repeat [AllQueues Support] Nothing;
         /// Gets one workflow.
-        GetWorkflow: { workflow: String } -> WorkflowView, "workflow.get" Look Repeat Nothing;
+        GetWorkflow: { workflow: String } -> WorkflowView, "workflow.get" Look Repeat [Support] Nothing;
         /// Returns the number of bytes that a workflow stores.
-        MeasureWorkflow: { workflow: String } -> Done, "workflow.size" Look Repeat Nothing;
+        MeasureWorkflow: { workflow: String } -> Done, "workflow.size" Look Repeat [Support] Nothing;
         /// Waits until a workflow stops running. Fails with [`ErrorCode::Timeout`].
         WaitWorkflow: { workflow: String, timeout_ms: u64 } -> WorkflowView,
             "workflow.wait" Look Repeat [Waits] Nothing;
@@ -205,7 +217,7 @@ operations! {
         /// Sets the topics of a queue. Returns the number of changed bindings, or else of the kept topics.
         Subscribe: _ -> Done, "queue.subscribe" Enqueue Repeat [Broadcast] topics(queue);
         /// Lists all exchanges with their bindings, sorted by name.
-        ListExchanges -> Vec<ExchangeView>, "exchange.list" Read Repeat Nothing;
+        ListExchanges -> Vec<ExchangeView>, "exchange.list" Read Repeat [Support] Nothing;
         /// Creates an exchange, unless it already exists with the same kind.
         PutExchange: { exchange: String, kind: ExchangeKind } -> Done,
             "exchange.put" Enqueue Repeat [Broadcast] exchange(exchange);
@@ -222,7 +234,7 @@ operations! {
             "exchange.route" Read Repeat any_exchange(exchange);
         /// Gets the bindings and declared settings of a queue, which need not exist.
         GetQueueRouting: { queue: QueueName } -> QueueRoutingView,
-            "queue.routing.get" Read Repeat Queue(queue);
+            "queue.routing.get" Read Repeat [Support] Queue(queue);
         /// Declares up to [`DECLARATIONS_MAX`] objects in order. A refused one does not stop the others.
         Declare: { objects: Vec<Declaration>, dry_run: bool } -> Vec<Declared>,
             "routing.import" Steer Repeat [AllQueues Stepwise] Nothing frame 93;
@@ -235,7 +247,7 @@ operations! {
         PutStream: { stream: QueueName, change: Box<StreamChange> } -> StreamView,
             "stream.put" Enqueue Repeat Stream(stream);
         /// Lists all streams.
-        ListStreams -> Vec<StreamView>, "stream.list" Read Repeat Nothing;
+        ListStreams -> Vec<StreamView>, "stream.list" Read Repeat [Support] Nothing;
         /// Gets one stream with all its consumers.
         GetStream: { stream: QueueName } -> StreamView, "stream.get" Replay Repeat Stream(stream);
         /// Deletes a stream with its messages, consumers and subscriptions. Returns the number of messages.
@@ -265,9 +277,9 @@ operations! {
         PutSchedule: { spec: ScheduleSpec } -> ScheduleView,
             "schedule.put" Steer Repeat ScheduleInto(spec.name, spec.queue) frame 15;
         /// Lists all schedules.
-        ListSchedules -> Vec<ScheduleView>, "schedule.list" Read Repeat Nothing;
+        ListSchedules -> Vec<ScheduleView>, "schedule.list" Read Repeat [Support] Nothing;
         /// Gets one schedule.
-        GetSchedule: { name: String } -> ScheduleView, "schedule.get" Read Repeat Schedule(name);
+        GetSchedule: { name: String } -> ScheduleView, "schedule.get" Read Repeat [Support] Schedule(name);
         /// Stops a schedule from firing.
         PauseSchedule: { name: String } -> ScheduleView, "schedule.pause" Steer Repeat Schedule(name);
         /// Resumes a paused schedule. Firings that were missed during the pause are skipped.
@@ -278,16 +290,16 @@ operations! {
         /// Deletes a schedule.
         DeleteSchedule: { name: String } -> Done, "schedule.delete" Steer Once Schedule(name);
         /// Lists what a schedule did at its latest times.
-        ListFirings: { name: String } -> FiringList, "schedule.firings" Read Repeat Schedule(name);
+        ListFirings: { name: String } -> FiringList, "schedule.firings" Read Repeat [Support] Schedule(name);
         /// Lists the last runs of a schedule.
-        ListRuns: { name: String } -> RunList, "schedule.runs" Read Repeat Schedule(name);
+        ListRuns: { name: String } -> RunList, "schedule.runs" Read Repeat [Support] Schedule(name);
         /// Gets the last outcome of every schedule.
-        ListLastRuns -> LastRuns, "schedule.runs.last" Read Repeat Nothing;
+        ListLastRuns -> LastRuns, "schedule.runs.last" Read Repeat [Support] Nothing;
 
         // Workers
 
         /// Lists all worker processes.
-        ListWorkers -> Vec<WorkerView>, "worker.list" Read Repeat Nothing;
+        ListWorkers -> Vec<WorkerView>, "worker.list" Read Repeat [Support] Nothing;
         /// Limits the jobs that workers get.
         LimitWorker: _ -> LimitedWorkers, "worker.limit" Steer Repeat [AllQueues] Nothing;
         /// Announces that an HTTP worker is stopping. If it is then killed, its jobs have not crashed it.
@@ -298,17 +310,19 @@ operations! {
         // Monitoring
 
         /// Returns the totals, rates and history of this node.
-        GetOverview -> Overview, "overview" Read Repeat Nothing;
+        GetOverview -> Overview, "overview" Read Repeat [Support] Nothing;
         /// Returns the sizes, the quota and the free space.
-        GetUsage -> Usage, "usage.get" Read Repeat Nothing;
+        GetUsage -> Usage, "usage.get" Read Repeat [Support] Nothing;
         /// Lists the causes for which jobs have failed.
-        ListFailures: (FailureQuery) -> FailureList, "failure.list" Read Repeat any_queue(queue) frame 73;
+        ListFailures: (FailureQuery) -> FailureList,
+            "failure.list" Read Repeat [Support] any_queue(queue) frame 73;
         /// Returns the history of queues, kinds or a failure.
-        GetSeries: (SeriesQuery) -> SeriesView, "series.get" Read Repeat any_queue(queue);
+        GetSeries: (SeriesQuery) -> SeriesView, "series.get" Read Repeat [Support] any_queue(queue);
         /// Marks the current time in the charts with one line of text, such as `deploy 1.4.2`.
         AddAnnotation: { text: String } -> Done, "annotation.add" Enqueue Once [AllQueues] Nothing;
         /// Returns the alerts and their rules. A `brief` list has five of each code, and no silenced ones.
-        GetAlerts: { #[serde(default)] brief: bool } -> AlertStatus, "alert.status" Read Repeat Nothing;
+        GetAlerts: { #[serde(default)] brief: bool } -> AlertStatus,
+            "alert.status" Read Repeat [Support] Nothing;
         /// Silences an alert.
         SilenceAlert: _ -> Accepted, "alert.silence" Steer Repeat [AllQueues] Nothing;
         /// Sets the rules for the alerts of a queue.
@@ -316,9 +330,9 @@ operations! {
         /// Tests the URL for alerts.
         TestAlerts -> Accepted, "alert.test" Steer Once [AllQueues] Nothing;
         /// Lists the connections of the native, Faktory and AMQP ports, oldest first.
-        ListConnections -> Vec<ConnectionView>, "connection.list" Read Repeat [AllQueues] Nothing;
+        ListConnections -> Vec<ConnectionView>, "connection.list" Read Repeat [AllQueues Support] Nothing;
         /// Lists the outboxes that the server reads, in the order of its settings.
-        ListOutboxes -> Vec<OutboxView>, "outbox.list" Read Repeat [AllQueues] Nothing;
+        ListOutboxes -> Vec<OutboxView>, "outbox.list" Read Repeat [AllQueues Support] Nothing;
         /// Lists the names of the databases whose outboxes feed the namespace.
         ListOutboxDatabases -> Vec<String>, "outbox.databases" Enqueue Repeat Nothing;
 
@@ -342,7 +356,7 @@ operations! {
         // Nodes, namespaces and backups
 
         /// Gets the cluster's owners, standbys and changes of ownership.
-        GetCluster -> ClusterView, "cluster.get" Read Repeat Nothing;
+        GetCluster -> ClusterView, "cluster.get" Read Repeat [Support] Nothing;
         /// Makes a node release its shards, and claim none for a while. It does not wait for the release.
         DrainNode: {
             /// `None` means the node that receives the request.
@@ -354,11 +368,15 @@ operations! {
         SetMaintenance: { node: String, is_on: bool } -> Done,
             "node.maintenance.set" Steer Repeat [AllQueues] Nothing;
         /// Lists the nodes that are in maintenance.
-        ListMaintenance -> Vec<String>, "node.maintenance.list" Read Repeat Nothing;
+        ListMaintenance -> Vec<String>, "node.maintenance.list" Read Repeat [Support] Nothing;
         /// Lets old data be deleted again.
         AcceptClock: _ -> HeldData, "clock.accept" Manage Repeat [AllQueues] Nothing;
+        /// Gets the keys that the store needs, and the progress of its rewrite.
+        GetStore -> StoreStatus, "store.get" Review Repeat Nothing;
+        /// Begins to remove deleted data from the store's files, and to encrypt the rest with the newest key.
+        RewriteStore -> StoreStatus, "store.rewrite" Manage Repeat Nothing;
         /// Lists all namespaces.
-        ListNamespaces -> Vec<NamespaceView>, "namespace.list" Read Repeat [AllQueues] Nothing;
+        ListNamespaces -> Vec<NamespaceView>, "namespace.list" Read Repeat [AllQueues Support] Nothing;
         /// Creates a namespace, and waits until it is active. Like all requests that change namespaces or
         /// cluster tokens, it must be sent to the namespace `default`.
         CreateNamespace: { name: NamespaceName, change: Box<NamespaceChange> } -> NamespaceView,

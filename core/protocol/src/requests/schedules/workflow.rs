@@ -97,6 +97,17 @@ impl ScheduleSpec {
         )
     }
 
+    /// Returns the schedule's job, or else the jobs of its workflow, with their queues.
+    pub fn jobs(&self, now: Timestamp) -> Vec<(QueueName, JobSpec)> {
+        let Some(Ok((mut workflow, options))) =
+            self.options.workflow.then(|| parse(&self.job.payload.data, now))
+        else {
+            return vec![(self.queue.clone(), self.job.clone())];
+        };
+        workflow.pass_on_subject(&options, None);
+        jobs(&workflow).map(|(queue, job)| (queue.clone(), job.clone())).collect()
+    }
+
     /// Returns the schedule's queue and the queues of its workflow. A caller needs access to all of them.
     pub fn queues(&self, now: Timestamp) -> BTreeSet<QueueName> {
         let mut queues = BTreeSet::from([self.queue.clone()]);

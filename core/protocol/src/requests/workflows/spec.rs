@@ -116,6 +116,26 @@ pub struct ParentSpec {
 }
 
 impl WorkflowSpec {
+    /// Gives the jobs without a subject the one that all first nodes have, because later nodes get their
+    /// input from these. Without such a subject, they get that of the parent.
+    pub fn pass_on_subject(&mut self, options: &WorkflowOptions, of_parent: Option<&str>) {
+        let first = self
+            .nodes
+            .iter()
+            .filter(|it| it.after.is_empty() && Some(&it.name) != options.on_failure.as_ref());
+        let mut subjects = std::collections::BTreeSet::from_iter(first.map(|node| match &node.work {
+            NodeWork::Job { job, .. } => job.meta().subject(),
+            NodeWork::Batch { .. } => None,
+        }));
+        let common = subjects.pop_first().flatten().filter(|_| subjects.is_empty());
+        let subject = common.or(of_parent).map(str::to_owned);
+        for node in &mut self.nodes {
+            if let NodeWork::Job { job, .. } = &mut node.work {
+                job.inherit_subject(subject.as_deref());
+            }
+        }
+    }
+
     /// Returns the approximate size of the nodes in bytes.
     pub fn bytes(&self) -> usize {
         let node_bytes = |node: &NodeSpec| {

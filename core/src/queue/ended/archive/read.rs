@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 
-use super::{STATES, index};
+use super::{Archive, STATES, index};
 use crate::id::JobId;
 use crate::job::{BadRecord, Chunk, DeletedBitmap, Job, JobState};
 use crate::queue::admission::size::KEY_BYTES;
@@ -43,6 +43,17 @@ impl Record {
         let jobs = Chunk::decode(record)?;
         let state = *STATES.get(usize::from(state)).ok_or_else(damaged)?;
         Ok(Record { jobs, state, stored_at: Timestamp(u64::from_be_bytes(time)) })
+    }
+}
+
+impl Archive {
+    /// Returns the record that begins at `first` with blanks for its deleted jobs, or `None` if it needs no
+    /// change or is damaged.
+    pub(crate) fn blanked(record: &Bytes, first: ArchivePosition, deleted: &DeletedBitmap) -> Option<Bytes> {
+        let jobs = Record::decode(record.clone()).ok()?.jobs;
+        let mut blanked = jobs.blanked(|index| deleted.has(usize::from(first.index) + index)).ok()??;
+        blanked.extend_from_slice(record.last_chunk::<TRAILER_BYTES>()?);
+        Some(blanked.into())
     }
 }
 

@@ -8,7 +8,9 @@ use windlass_core::id::QueueName;
 use windlass_core::requests::{Alert, AlertCode};
 
 use crate::dispatch::DispatcherParts;
+use crate::dispatch::bulk::erasures::overdue_erasure;
 use crate::dispatch::cluster::dead_nodes;
+use crate::dispatch::store::encryption_problems;
 use crate::dispatch::usage::{advice_on_space, allowance_problem, describe_shortage};
 use crate::mutex::lock;
 use crate::store::writer::StoreWriter;
@@ -47,7 +49,14 @@ pub(super) fn problems(parts: &DispatcherParts, grant: &Grant) -> Vec<KeyedAlert
             parts.tls.as_ref().and_then(|tls| tls.identity.trouble(parts.clock.now().wall)),
         ));
         alerts.extend(of_server("database", parts.writer.store().slowdown()));
-        alerts.extend(of_server("outbox", parts.router.outboxes().problems()));
+        alerts.extend(of_server("encryption", encryption_problems(parts)));
+        alerts.extend(of_server("erasure", overdue_erasure(parts)));
+        let mut of_outboxes = parts.router.outboxes().problems();
+        // The problem of a row may quote it.
+        if super::hides_data(grant) && !of_outboxes.is_empty() {
+            of_outboxes = vec!["an outbox has a problem; see `windlass outbox list`".to_owned()];
+        }
+        alerts.extend(of_server("outbox", of_outboxes));
         let cut_off = parts.cut_off_nodes().into_iter().map(|node| {
             format!("node {node} cannot reach the database, so it cannot take over; check its log")
         });

@@ -34,7 +34,7 @@ impl Gathering<'_> {
                     name,
                     stall,
                     nodes,
-                    reason: workflow.summary().reason,
+                    reason: if self.facts.hides_data { String::new() } else { workflow.summary().reason },
                 });
             }
         }

@@ -22,7 +22,7 @@ use tokio::runtime::{Builder, Runtime};
 use windlass_core::backup::{Target, TargetError};
 use windlass_core::text;
 
-use super::{FORMAT, header, unpack};
+use super::Packer;
 use crate::support::trust;
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
@@ -39,6 +39,7 @@ static RUNTIME: LazyLock<std::io::Result<Runtime>> =
     LazyLock::new(|| Builder::new_current_thread().enable_all().build());
 
 pub(super) struct Bucket {
+    packer: Packer,
     client: AmazonS3,
     prefix: Path,
     runtime: &'static Runtime,
@@ -62,7 +63,7 @@ fn failed(error: object_store::Error) -> TargetError {
 }
 
 impl Bucket {
-    pub(super) fn open(name: &str, prefix: &str, with_role: bool) -> Result<Bucket, String> {
+    pub(super) fn open(name: &str, prefix: &str, with_role: bool, packer: Packer) -> Result<Bucket, String> {
         let mut builder = AmazonS3Builder::new();
         for (name, value) in std::env::vars_os() {
             let key = name
@@ -107,6 +108,7 @@ impl Bucket {
         };
         let builder = builder.with_bucket_name(name).with_retry(retry).with_http_connector(Transport::new());
         Ok(Bucket {
+            packer,
             client: builder.build().map_err(|error| failed(error).to_string())?,
             prefix: Path::parse(prefix).map_err(|error| error.to_string())?,
             runtime: RUNTIME.as_ref().map_err(ToString::to_string)?,
@@ -120,15 +122,16 @@ impl Bucket {
 
 impl Target for Bucket {
     fn put(&self, folder: &str, name: &str, body: Bytes) -> Result<(), TargetError> {
-        let object =
-            [header(FORMAT, name, &body).into(), body].into_iter().filter(|it| !it.is_empty()).collect();
+        let object = self.packer.pack(name, body).into_iter().filter(|it| !it.is_empty()).collect();
         self.runtime.block_on(self.client.put(&self.path(folder, name), object)).map(drop).map_err(failed)
     }
 
     fn get(&self, folder: &str, names: &[String]) -> Vec<Result<Bytes, TargetError>> {
         let get = async |name: &String| match self.client.get(&self.path(folder, name)).await {
-            Err(object_store::Error::NotFound { .. }) => unpack(folder, name, None),
-            found => unpack(folder, name, Some(found.map_err(failed)?.bytes().await.map_err(failed)?)),
+            Err(object_store::Error::NotFound { .. }) => self.packer.unpack(folder, name, None),
+            found => {
+                self.packer.unpack(folder, name, Some(found.map_err(failed)?.bytes().await.map_err(failed)?))
+            }
         };
         self.runtime.block_on(future::join_all(names.iter().map(get)))
     }

@@ -7,10 +7,10 @@ use std::{fs, io};
 use bytes::Bytes;
 use windlass_core::backup::{BASES, LOG, PARTS, RUNS, Target, TargetError};
 
-use super::{FORMAT, header, unpack};
+use super::Packer;
 use crate::sled::files;
 
-pub(super) struct Directory(pub(super) PathBuf);
+pub(super) struct Directory(pub(super) PathBuf, pub(super) Packer);
 
 fn found<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
@@ -34,13 +34,13 @@ impl Target for Directory {
     }
 
     fn put(&self, folder: &str, name: &str, body: Bytes) -> Result<(), TargetError> {
-        let object = [&header(FORMAT, name, &body)[..], &body].concat();
+        let object = self.1.pack(name, body).concat();
         files::replace(&self.0.join(folder).join(name), &object).map_err(failed)
     }
 
     fn get(&self, folder: &str, names: &[String]) -> Vec<Result<Bytes, TargetError>> {
         let read = |name| found(fs::read(self.0.join(folder).join(name))).map_err(failed);
-        names.iter().map(|name| unpack(folder, name, read(name)?.map(Bytes::from))).collect()
+        names.iter().map(|name| self.1.unpack(folder, name, read(name)?.map(Bytes::from))).collect()
     }
 
     fn list(&self, folder: &str, range: Range<&str>) -> Result<Vec<String>, TargetError> {

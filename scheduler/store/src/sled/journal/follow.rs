@@ -7,6 +7,8 @@ use windlass_core::backup::{Changes, Gap, Mark};
 
 use super::record::{self, FIRST_RECORD, JournalRecord, RECORD_HEADER_BYTES, RecordPosition};
 use super::{Lsn, SegmentLayout};
+use crate::cipher::Cipher;
+use crate::lsm::encode_batch;
 
 const BUFFER_BYTES: usize = 64 * 1024;
 
@@ -45,14 +47,21 @@ pub(in crate::sled) fn read_after(
     after: Mark,
     until: Lsn,
     bytes: usize,
+    cipher: &Cipher,
 ) -> Result<Changes, Gap> {
     let mut reader = SegmentReader::open(layout, after.segment, after.offset)?;
     reader.next(after.lsn).filter(|(mark, _)| *mark == after).ok_or(Gap::Diverged)?;
     let mut changes = Changes { last: after, ..Changes::default() };
     while changes.last.lsn < until && changes.bytes.len() < bytes {
         if let Some((mark, record)) = reader.next(changes.last.lsn + 1) {
-            changes.bytes.extend_from_slice(record.payload);
-            (changes.last, changes.batches) = (mark, changes.batches + record.batches);
+            let batches = if record.is_encrypted {
+                encode_batch(&mut changes.bytes, &record.decrypt(mark.offset, cipher).ok_or(Gap::Dropped)?);
+                1
+            } else {
+                changes.bytes.extend_from_slice(record.payload);
+                record.batches
+            };
+            (changes.last, changes.batches) = (mark, changes.batches + batches);
         } else {
             reader = SegmentReader::open(layout, reader.place.segment + 1, FIRST_RECORD)?;
         }

@@ -11,6 +11,7 @@ use super::replay::{replay, segments};
 use super::salvage::{Needed, salvage};
 use super::{Lsn, ReplayStart, segment_name};
 use crate::OpenError;
+use crate::cipher::Cipher;
 use crate::lsm::encode_batch;
 
 const SALT: u64 = 7;
@@ -132,8 +133,9 @@ fn run(dir: &Path, files: &[Vec<u8>], end: Option<Lsn>) -> (Result<Lsn, String>,
         std::fs::write(dir.join(segment_name(number)), file).expect("the test directory is writable");
     }
     let mut writes = Vec::new();
-    let outcome = segments(dir, START.segment, |_| false)
-        .and_then(|list| replay(SALT, START, &list, 0, end, &mut |write, _| writes.push(write)));
+    let outcome = segments(dir, START.segment, |_| false).and_then(|list| {
+        replay(SALT, START, &list, 0, end, &Cipher::default(), &mut |write, _| writes.push(write))
+    });
     check_salvage(dir, end, &writes);
     for number in (1..).take(files.len()) {
         std::fs::remove_file(dir.join(segment_name(number))).expect("the segment file was just written");
@@ -151,10 +153,11 @@ fn run(dir: &Path, files: &[Vec<u8>], end: Option<Lsn>) -> (Result<Lsn, String>,
 /// [`damaged_journal`], and each of its records must be found unchanged or counted as lost.
 fn check_salvage(dir: &Path, end: Option<Lsn>, replayed: &[Write]) {
     // Without a manifest, the only requirement is that it does not panic.
-    let _ = salvage(dir, None, &mut Loss::default(), &mut |_, _| {});
+    let _ = salvage(dir, None, &mut Loss::default(), &Cipher::default(), &mut |_, _| {});
     let needed = Needed { salt: SALT, first_segment: START.segment, after: Some(0), end: end.unwrap_or(0) };
     let (mut loss, mut writes) = (Loss::default(), Vec::new());
-    let outcome = salvage(dir, Some(needed), &mut loss, &mut |write, _| writes.push(write));
+    let outcome =
+        salvage(dir, Some(needed), &mut loss, &Cipher::default(), &mut |write, _| writes.push(write));
     assert!(writes.starts_with(replayed), "the repair has found less than the replay: {outcome:?}");
     if let Some(end) = end {
         let mut written = (1..=end).map(batch);

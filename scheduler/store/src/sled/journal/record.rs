@@ -10,6 +10,8 @@
 //! | size | 8 | | length without padding | 4 |
 //! | zeroes up to 4,096 | | | batches, padded to 8 | |
 //!
+//! The highest bit of the number of batches marks an [encrypted](super::encrypted) record.
+//!
 //! A record's checksum also covers the salt, the segment number and the offset, which are not stored in the
 //! record. Stale records from an earlier use of the segment, and payloads that imitate a record, therefore
 //! fail the check.
@@ -28,6 +30,8 @@ pub(super) const FIRST_RECORD: u64 = 4096;
 pub(super) const SEGMENT_HEADER_BYTES: usize = 40;
 /// Size of a record's header.
 pub(super) const RECORD_HEADER_BYTES: usize = 32;
+/// The bit in the number of batches that marks an encrypted record.
+pub(super) const ENCRYPTED: u32 = 1 << 31;
 /// Records start at offsets that are multiples of this.
 pub(super) const RECORD_ALIGN: u64 = 8;
 
@@ -97,6 +101,7 @@ pub(super) struct JournalRecord<'a> {
     pub(super) lsn: Lsn,
     pub(super) epoch: Epoch,
     pub(super) batches: u32,
+    pub(super) is_encrypted: bool,
     pub(super) payload: &'a [u8],
     /// Size of the record in the segment, including header and padding.
     pub(super) bytes: u64,
@@ -143,5 +148,6 @@ pub(super) fn decode(rest: &[u8], place: RecordPosition) -> Option<JournalRecord
         return None;
     }
     let payload = &record[RECORD_HEADER_BYTES..RECORD_HEADER_BYTES + length];
-    Some(JournalRecord { lsn, epoch, batches, payload, bytes: record.len() as u64 })
+    let (batches, is_encrypted) = (batches & !ENCRYPTED, batches & ENCRYPTED != 0);
+    Some(JournalRecord { lsn, epoch, batches, is_encrypted, payload, bytes: record.len() as u64 })
 }

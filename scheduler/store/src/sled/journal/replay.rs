@@ -10,11 +10,9 @@ use std::time::Instant;
 
 use windlass_core::store::{Epoch, Write};
 
-use super::record::{
-    self, FIRST_RECORD, JournalRecord, RECORD_ALIGN, RECORD_HEADER_BYTES, RecordPosition, SegmentHeader,
-};
+use super::record::{self, FIRST_RECORD, JournalRecord, RECORD_ALIGN, RecordPosition, SegmentHeader};
 use super::{FREE_SEGMENTS_MAX, FullSegment, Journal, Lsn, ReplayStart, Segment, SegmentLayout, WriteEnd};
-use crate::lsm::decode_batches;
+use crate::cipher::Cipher;
 use crate::sled::files;
 use crate::{Damage, OpenError};
 
@@ -125,7 +123,8 @@ pub(in crate::sled) fn replay(
     list: &SegmentList,
     after: Lsn,
     end: Option<Lsn>,
-    each: &mut dyn FnMut(Write, WriteEnd),
+    cipher: &Cipher,
+    each: &mut dyn FnMut(Write, Option<WriteEnd>),
 ) -> Result<Replayed, OpenError> {
     let mut walk = SegmentWalk::new(salt, start, list);
     let mut segment = walk.load(0)?;
@@ -133,7 +132,7 @@ pub(in crate::sled) fn replay(
         let place = RecordPosition { salt, segment: walk.number(), offset: walk.offset };
         if let Some(record) = record::read(&segment.bytes, place).filter(|record| record.lsn == walk.next_lsn)
         {
-            walk.take(&record, after, each)?;
+            walk.take(&record, after, cipher, each)?;
             continue;
         }
         if walk.next_lsn <= after
@@ -245,17 +244,12 @@ impl<'a> SegmentWalk<'a> {
         &mut self,
         record: &JournalRecord<'_>,
         after: Lsn,
-        each: &mut dyn FnMut(Write, WriteEnd),
+        cipher: &Cipher,
+        each: &mut dyn FnMut(Write, Option<WriteEnd>),
     ) -> Result<(), OpenError> {
-        let (segment, payload) = (self.number(), self.offset + RECORD_HEADER_BYTES as u64);
-        let each = |write, end: usize| each(write, WriteEnd { segment, offset: payload + end as u64 });
-        if record.lsn > after && decode_batches(record.payload, record.batches, each).is_none() {
-            return Err(Damage::new(
-                self.path(),
-                self.offset,
-                "the record has a valid checksum but cannot be decoded",
-            )
-            .into());
+        if record.lsn > after {
+            let place = RecordPosition { salt: self.salt, segment: self.number(), offset: self.offset };
+            record.writes(place, cipher, each).map_err(|what| Damage::new(self.path(), self.offset, what))?;
         }
         self.epoch = self.epoch.max(record.epoch);
         self.next_lsn += 1;
@@ -419,6 +413,7 @@ impl Replayed {
             last_record: (0, 0),
             prepared: opened,
             free,
+            reuses_files: true,
             sealed: false,
         })
     }

@@ -9,7 +9,7 @@ use windlass_core::store::{Epoch, Write};
 use super::record::{self, FIRST_RECORD, RECORD_HEADER_BYTES, RecordPosition, SegmentHeader};
 use super::replay::find_record;
 use super::{Lsn, WriteEnd};
-use crate::lsm::decode_batches;
+use crate::cipher::Cipher;
 use crate::sled::salvage::{numbered_files, read_lossy};
 use crate::{Damage, OpenError};
 
@@ -54,7 +54,8 @@ pub(in crate::sled) fn salvage(
     dir: &Path,
     needed: Option<Needed>,
     loss: &mut Loss,
-    each: &mut dyn FnMut(Write, WriteEnd),
+    cipher: &Cipher,
+    each: &mut dyn FnMut(Write, Option<WriteEnd>),
 ) -> Result<Epoch, OpenError> {
     let (files, mut headers) = (numbered_files(dir, "", ".journal")?, BTreeMap::new());
     for (number, path) in &files {
@@ -79,11 +80,9 @@ pub(in crate::sled) fn salvage(
                 None => {}
             }
             last = Some(record.lsn);
-            let payload = offset + RECORD_HEADER_BYTES as u64;
-            let each = |write, end: usize| each(write, WriteEnd { segment, offset: payload + end as u64 });
-            decode_batches(record.payload, record.batches, each).ok_or_else(|| {
-                Damage::new(path, offset, "the record has a valid checksum but cannot be decoded")
-            })?;
+            let read = record.writes(RecordPosition { offset, ..place }, cipher, each);
+            cipher.had_all_keys()?;
+            read.map_err(|what| Damage::new(path, offset, what))?;
         }
     }
     loss.doubts.extend(needed.is_none().then(|| NO_MANIFEST.to_owned()));

@@ -60,7 +60,10 @@ impl Lab {
     ) -> Result<(Vec<Write>, Replayed), OpenError> {
         let mut writes = Vec::new();
         let list = segments(&self.shape.dir, start.segment, |_| false)?;
-        let replayed = replay(self.shape.salt, start, &list, after, end, &mut |write, _| writes.push(write))?;
+        let replayed =
+            replay(self.shape.salt, start, &list, after, end, &Default::default(), &mut |write, _| {
+                writes.push(write);
+            })?;
         Ok((writes, replayed))
     }
 
@@ -206,7 +209,8 @@ fn journal_segment_is_not_released_while_blocks_refer_to_its_values() {
     assert_eq!(journal.segments(), 1, "a restart replays only the last segment");
     drop(journal);
     let list = segments(&lab.shape.dir, start.segment, |number| number == 2).unwrap();
-    let replayed = replay(lab.shape.salt, start, &list, 450, None, &mut |_, _| {}).unwrap();
+    let replayed =
+        replay(lab.shape.salt, start, &list, 450, None, &Default::default(), &mut |_, _| {}).unwrap();
     let mut journal = replayed.into_journal(lab.shape.clone(), 2, list).unwrap();
     assert_eq!(journal.kept().keys().collect::<Vec<_>>(), [&2]);
     assert_eq!(journal.release(start, |_| false), [lab.shape.path(2)]);
@@ -218,8 +222,15 @@ fn replay_fails_if_a_journal_segment_is_missing_misnamed_or_from_another_store()
     let lab = Lab::new();
     let mut journal = lab.create();
     lab.write(&mut journal, 0..300);
-    let stranger =
-        replay(8, START, &segments(&lab.shape.dir, 1, |_| false).unwrap(), 0, None, &mut |_, _| {});
+    let stranger = replay(
+        8,
+        START,
+        &segments(&lab.shape.dir, 1, |_| false).unwrap(),
+        0,
+        None,
+        &Default::default(),
+        &mut |_, _| {},
+    );
     assert!(matches!(stranger, Err(OpenError::Damaged(_))));
     fs::copy(lab.shape.path(1), lab.shape.path(2)).unwrap();
     assert_eq!(lab.refused_at(lab.replay()).0, lab.shape.path(2));

@@ -7,6 +7,7 @@
 from .backend import WAIT_MAX, Backend, Prepared, Receipt, Server, path_of, redirect, redirected
 from .backup import save_backup
 from .client import AfterEnqueue, BeforeEnqueue, Client
+from .erasure import Erasure, erasure_of
 from .flows import ServerFlows
 from .following import Feed
 from .foreign import ForeignTask, is_task, task_adapter

@@ -22,6 +22,7 @@ from .._core import (
     drop_forwarded_unique,
     encode_json,
     in_thread,
+    inherit_subject,
     is_plain_queue,
     log,
     queue_name,
@@ -221,6 +222,7 @@ class Submission:
         for hook in self._app.before_enqueue:
             _call_hook(hook, job)
         drop_forwarded_unique(job)
+        inherit_subject(job)
 
     def _trace(self, job: OutgoingJob[Any]) -> dict[str, Any] | None:
         """Starts the span of a valid job that has no trace context. Returns the new body if it has added headers."""

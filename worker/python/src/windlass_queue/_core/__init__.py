@@ -10,7 +10,7 @@ from .encoding import encode_json, sorted_json, with_member
 from .flows import Flows, Leased, Member, OutgoingSignal
 from .forks import ending_forks
 from .handler_errors import is_from_subprocess, is_snooze, members_of, room_delay_ms, unwrapped, waits_for_room
-from .headers import drop_forwarded_unique, with_namespace
+from .headers import drop_forwarded_unique, inherit_subject, with_namespace
 from .hints import CeleryHints
 from .ids import derived_id
 from .leftovers import LEFTOVER_POLL, Leftovers

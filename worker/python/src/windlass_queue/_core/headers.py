@@ -1,8 +1,8 @@
-"""Corrects the headers that a new job may have inherited from the running one."""
+"""Decides which headers a new job inherits from the running one."""
 
 from typing import Any
 
-from .options import OutgoingJob
+from .options import SUBJECT_HEADER, OutgoingJob
 from .rules import with_header
 from .running_job import running
 
@@ -19,6 +19,13 @@ def drop_forwarded_unique(job: OutgoingJob[Any]) -> None:
     kinds = {it.kind for it in jobs if it.headers.get(_UNIQUE) == value}
     if kinds and (job.kind not in kinds or job.unique is not None):
         job.headers = {name: it for name, it in job.headers.items() if name != _UNIQUE}
+
+
+def inherit_subject(job: OutgoingJob[Any]) -> None:
+    """Gives a job the subject of the running jobs, if they have the same one."""
+    if (jobs := running.get()) and job.subject is None and SUBJECT_HEADER not in (job.headers or ()):
+        subjects = {it.headers.get(SUBJECT_HEADER) or None for it in jobs}
+        job.subject = subjects.pop() if len(subjects) == 1 else None
 
 
 def with_namespace(body: dict[str, Any], namespace: str) -> dict[str, Any]:

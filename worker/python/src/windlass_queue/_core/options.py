@@ -26,6 +26,7 @@ DEFAULT_STOP_TIMEOUT = 25
 REDELIVER_HEADER, THROTTLES_HEADER = "windlass-redeliver", "windlass-throttles"
 KEEP_EXPIRY_HEADER, WOKEN_BY_HEADER = "windlass-keep-expiry", "windlass-woken-by"
 LIVE_LOG_HEADER = "windlass-live-log"
+SUBJECT_HEADER = "windlass-subject"
 #: It is `wake` once the job has called `on_cancel`, and `woken` after the cancellation.
 ON_CANCEL_HEADER = "windlass-on-cancel"
 PROGRESS_HEADER = "windlass-progress"
@@ -125,6 +126,7 @@ class CommonOptions(TypedDict, total=False):
     backoff: str | None
     retention: Duration | None
     group: str | None
+    subject: str | None
     needs: Sequence[str]
     tags: Sequence[str]
     headers: Mapping[str, str]
@@ -161,6 +163,7 @@ class Options(JobOptions, MessageOptions, total=False):
     |---|---|---|
     | `queue` | the name of a queue | `"default"` |
     | `group` | the customer or account of the job, up to 128 bytes | none |
+    | `subject` | an id of the person whom the data is about, for `erase`; `""` for none | that of the running job |
     | `priority` | -128 to 127; higher runs first | 0 |
     | `max_attempts` | 1 to 10,000, including the first | 20 |
     | `redeliver` | whether a lost or stopped worker uses no attempt | on, unless `max_attempts` is 1 |
@@ -291,6 +294,7 @@ class OutgoingJob(Generic[R_co]):
     idempotency_key: str | None = None
     tx: object = None
     live_log: bool | None = None
+    subject: str | None = None
     #: Converts the result from plain JSON values to the handler's return type.
     decode_result: Callable[[Any], R_co] = dataclasses.field(default=unchanged, repr=False)
     #: The other kinds whose results `decode_result` can read.
@@ -361,6 +365,10 @@ class OutgoingJob(Generic[R_co]):
         headers = self.headers or {}
         if self.live_log:
             headers = {**headers, LIVE_LOG_HEADER: "1"}
+        if self.subject is not None:
+            if not isinstance(self.subject, str):
+                raise TypeError(f'subject must be a string, such as "user/42", not {type(self.subject).__name__}')
+            headers = {**headers, SUBJECT_HEADER: self.subject.strip()}
         options = {
             "queue": queue_name(self.queue) if self.topic is None else None,
             "priority": self.priority,

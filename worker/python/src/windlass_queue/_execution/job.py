@@ -174,6 +174,11 @@ class Job:
         return self.headers.get("windlass-group")
 
     @property
+    def subject(self) -> str | None:
+        """The person whom the job's data is about, or `None`. The jobs that the handler enqueues inherit it."""
+        return self.headers.get("windlass-subject") or None
+
+    @property
     def token(self) -> tuple[int, int]:
         """The fencing token, which increases with every delivery of the job."""
         return self._run.delivery["token"]["epoch"], self._run.delivery["token"]["delivery"]

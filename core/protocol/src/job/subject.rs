@@ -1,0 +1,29 @@
+//! The subject of a job: an opaque id of the person whom its data is about.
+
+use super::{JobSpec, Metadata, header};
+
+impl Metadata {
+    /// Returns the subject, if there is one.
+    pub fn subject(&self) -> Option<&str> {
+        self.header(header::SUBJECT).filter(|subject| !subject.is_empty())
+    }
+}
+
+impl JobSpec {
+    /// Sets the subject. An empty one means none, and keeps the job from inheriting another.
+    pub fn set_subject(&mut self, subject: String) {
+        let headers = &mut self.meta_mut().headers;
+        headers.retain(|(name, _)| name != header::SUBJECT);
+        headers.push((header::SUBJECT.to_owned(), subject));
+    }
+
+    /// Gives the job the subject of its cause, unless it has been given one.
+    #[inline]
+    pub fn inherit_subject(&mut self, subject: Option<&str>) {
+        if let Some(subject) = subject
+            && self.meta().header(header::SUBJECT).is_none()
+        {
+            self.set_subject(subject.to_owned());
+        }
+    }
+}
