@@ -13,7 +13,7 @@ def send(to: str, subject: str) -> None:
 first_release, second_release = Windlass(), Windlass()
 
 
-@first_release.job
+@first_release.job(retention="7d")
 def onboard(user: str) -> None:
     job = current_job()
     job.step("welcome", send, user, "welcome")

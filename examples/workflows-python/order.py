@@ -30,7 +30,7 @@ def refund_unless_shipped(order: int) -> None:
         refunded.add(order)
 
 
-@jobs.job
+@jobs.job(retention="7d")
 def fulfil(order: int, address: str) -> str:
     job = current_job()
 

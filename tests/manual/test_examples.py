@@ -12,6 +12,12 @@ from pages import COMMANDS, ROOT, RUST_PROGRAMS, Shell, blocks, until
 
 RELEASE = (ROOT / "tests/releases").read_text("utf-8").split()[0]
 RECEIPT = "receipt 7 sent to ada@example.org"
+# The changelog's step for jobs that are read more than a day after their end.
+RETENTION_STEP = [
+    ("examples/workflows-python/order.py", "@jobs.job\n", '@jobs.job(retention="7d")\n'),
+    ("examples/workflows-python/onboarding.py", "@first_release.job\n", '@first_release.job(retention="7d")\n'),
+    ("examples/workflows-typescript/src/order.ts", '("fulfil");', '("fulfil", { retention: "7d" });'),
+]
 
 
 def git(*arguments):
@@ -29,6 +35,8 @@ def released_programs(directory, suffix):
 def shell(folder):
     """A shell in a folder that has the README and the examples of the release."""
     subprocess.run(["tar", "-x", "-C", folder], input=git("archive", RELEASE, "README.md", "examples"), check=True)
+    for path, old, new in RETENTION_STEP:
+        (folder / path).write_text((folder / path).read_text("utf-8").replace(old, new), "utf-8")
     with Shell(folder, COMMANDS) as shell:
         yield shell
 

@@ -23,7 +23,7 @@ interface Order {
 }
 
 const jobs = new Windlass();
-const fulfil = jobs.define<Order, "shipped" | "refunded">("fulfil");
+const fulfil = jobs.define<Order, "shipped" | "refunded">("fulfil", { retention: "7d" });
 
 const handler = fulfil.handle(async ({ order, address }, job) => {
   const undo = () => job.step("refund", () => refundUnlessShipped(order));

@@ -1,6 +1,6 @@
 //! Encrypts what the stores and their backups write (ADR 0050).
 //!
-//! `key` defines the keys and the encrypted units, and `key_file` reads the keys. A [`Cipher`] tracks which
+//! `key` defines the keys and the encrypted units, and `key_file` reads the keys. A `Cipher` tracks which
 //! of them one store uses.
 
 mod key;
