@@ -175,9 +175,15 @@ pub(crate) async fn load(
 pub(crate) async fn show(dashboard: Dashboard, req: HttpRequest) -> HttpResult {
     let shell = PageLayout::of(&dashboard, &req, NavItem::Queues);
     let name: QueueName = path(&req, "queue")?;
+    let hides_data = shell.hides_data;
     match load(&dashboard, shell, &name).await {
         // Bindings and alerts name a stream as they name a queue.
         Err(problem) if problem.status == StatusCode::NOT_FOUND => {
+            if hides_data {
+                // The page of a stream shows its messages, so support gets the list.
+                let exists = dashboard.call(ops::ListStreams).await?.iter().any(|it| it.name == name);
+                return if exists { Ok(super::redirect("/streams")) } else { Err(problem) };
+            }
             let stream = dashboard.call(ops::GetStream { stream: name }).await.or(Err(problem))?;
             Ok(super::redirect(&super::streams::address(&stream)))
         }

@@ -207,11 +207,11 @@ fn filled(form: Form) -> Form {
 #[ignore = "long"]
 fn every_link_and_action_that_a_role_is_offered_works() {
     for (role, queues, acts) in [
-        ("operator", &[][..], true),
+        ("support", &[][..], true),
+        ("operator", &[], true),
         ("operator", &["shop*"], true),
         ("viewer", &[], false),
         ("viewer", &["shop*"], false),
-        ("support", &[], true),
         ("worker", &[], true),
         ("producer", &["shop*"], true),
         ("web", &[], true),
