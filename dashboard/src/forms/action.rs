@@ -328,7 +328,8 @@ pub(crate) async fn submit(dashboard: Dashboard, req: HttpRequest, fields: Field
     }
     let (is_confirmed, agreed) =
         (fields.get("confirm") == "yes", super::number(&fields, "agreed", "the count")?);
-    let counted = match !is_confirmed || agreed.is_some() {
+    // Support may cancel a job, but not count what a deletion removes.
+    let counted = match (!is_confirmed || agreed.is_some()) && !shell.hides_data {
         true => question::count(&dashboard, action.requests()).await?,
         false => None,
     };
