@@ -75,7 +75,30 @@ impl Naive {
     pub(crate) fn apply_retention(&mut self) {
         let over = self.jobs.iter().filter(|(_, job)| self.deleted_at(job).is_some_and(|at| at <= self.wall));
         let over: Vec<_> = over.map(|(id, _)| *id).collect();
+        let ends_page = over.iter().any(|id| matches!(self.jobs[id].status, Status::Archived(..)));
         over.into_iter().for_each(|id| self.leave_store(id));
+        if ends_page {
+            self.drop_expired();
+        }
+    }
+
+    /// Drops the oldest jobs that are only in memory, for as long as their retention has ended.
+    fn drop_expired(&mut self) {
+        while let Some(&slot) = self.remembered.first()
+            && self.uncommitted != Some(0)
+            && slot.is_none_or(|id| self.has_outlived_retention(&self.jobs[&id]))
+        {
+            self.uncommitted = self.uncommitted.map(|index| index - 1);
+            if let Some(id) = self.remembered.remove(0) {
+                self.leave_memory(id);
+            }
+        }
+    }
+
+    fn has_outlived_retention(&self, job: &Job) -> bool {
+        let Status::Remembered(state) = job.status else { return false };
+        let time_ms = self.retention.time_ms(state).filter(|ms| *ms > 0).unwrap_or(DAY_MS);
+        job.ended_at.is_some_and(|at| at + time_ms <= self.wall)
     }
 
     /// Deletes the jobs that only the default retention keeps, as a namespace without room does.
