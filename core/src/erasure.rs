@@ -52,7 +52,7 @@ pub struct BackupCopies {
 /// An erasure as it is stored.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ErasureRecord {
-    /// What clients see.
+    /// The status that clients see.
     pub view: Erasure,
     /// The filter. It is dropped with the data, because it names the person.
     pub filter: String,

@@ -25,7 +25,7 @@ pub struct Encryption {
     pub keys: Vec<String>,
     /// Whether an encrypted store still has data from before its first key.
     pub has_plain_data: bool,
-    /// What is wrong with the key file, if the next start would fail.
+    /// The problem with the key file, if the next start would fail.
     pub problem: Option<String>,
 }
 

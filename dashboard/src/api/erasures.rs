@@ -13,7 +13,7 @@ use crate::problem::{HttpResult, Problem};
 /// The maximum size of a body. It leaves room for a filter with escapes.
 const BODY_BYTES_MAX: usize = 64 * 1024;
 
-/// What to erase.
+/// The selection of the data to erase.
 #[derive(Deserialize, ToSchema)]
 #[serde(deny_unknown_fields)]
 #[schema(as = NewErasure)]

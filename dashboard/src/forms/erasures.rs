@@ -21,7 +21,7 @@ struct ErasurePage {
     shell: PageLayout,
     erasures: Vec<Erasure>,
     filter: String,
-    /// What the filter matches, if the visitor must confirm its erasure.
+    /// The counts of the matches, if the visitor must confirm their erasure.
     counted: Option<ErasureCounts>,
     error: Option<String>,
 }

@@ -21,7 +21,7 @@ named_enum! {
     }
 }
 
-/// What an erasure deletes.
+/// The counts of the items that an erasure deletes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[cfg_attr(feature = "openapi", derive(utoipa::ToSchema))]
 #[non_exhaustive]
@@ -50,7 +50,7 @@ pub struct Erasure {
     /// `deleting`, `in_store`, `in_backup` or `done`.
     #[cfg_attr(feature = "openapi", schema(value_type = String))]
     pub state: ErasureState,
-    /// What has been deleted so far.
+    /// The counts of the items deleted so far.
     pub counts: ErasureCounts,
     /// The ids of the first hundred shared workflows. Their later jobs and their parents may have copies.
     #[cfg_attr(feature = "openapi", schema(value_type = Vec<String>))]

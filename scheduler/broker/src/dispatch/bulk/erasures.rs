@@ -80,7 +80,7 @@ impl Erasures {
     }
 }
 
-/// What the task knows besides the records. A restart may lose it.
+/// The task's state besides the records. It is not stored.
 #[derive(Default)]
 struct Eraser {
     progress: BTreeMap<u64, Progress>,

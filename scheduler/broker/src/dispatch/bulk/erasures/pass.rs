@@ -1,6 +1,6 @@
 //! Looks once through everything that a filter can match, and counts or deletes it.
 //!
-//! What can create jobs goes first: schedules, streams, and the workflows of the jobs.
+//! The sources of new jobs go first: schedules, streams, and the workflows of the jobs.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
