@@ -123,6 +123,8 @@ struct Publication {
     receipt: Receipt,
     /// Counts towards [`PublishOrder::blocked`].
     _blocked: Option<CountedBytes>,
+    /// Counts the copies of accepted messages while the store is too busy to take them.
+    _promise: Option<CountedBytes>,
 }
 
 impl Router {
@@ -154,7 +156,8 @@ impl Router {
         let quota = self.inner.writer.quota();
         let Some(max) = quota.limit() else { return Ok(()) };
         let used = match origin {
-            Origin::Request => quota.bytes().min(max) + self.inner.transfers.promised_bytes(),
+            // The promises are read first, so that a copy which is stored meanwhile is not missed.
+            Origin::Request => self.inner.transfers.promised_bytes() + quota.bytes(),
             // Such a message waits until the namespace and its promised copies are below the quota.
             Origin::Message => quota.bytes().min(max),
             // A consumer may need the message to finish its work, which is what frees space.
@@ -214,27 +217,30 @@ impl Router {
             _unanswered: CountedBytes::new(&transfers.unanswered_bytes, messages.bytes()),
         };
         let blocked = (room == Room::Ample).then(|| CountedBytes::new(&order.blocked, 1));
+        let promise = blocked.is_none().then(|| transfers.promise(|| messages.copies_bytes())).flatten();
+        let origin = origin.stored();
         transfers.begin(
             room,
-            Publication { origin: origin.stored(), messages, alongside, receipt, _blocked: blocked },
+            Publication { origin, messages, alongside, receipt, _blocked: blocked, _promise: promise },
         );
     }
 
-    /// Like [`publish`](Router::publish), but waits for the result.
+    /// Like [`publish`](Router::publish), but returns the result as a future. The messages are published even
+    /// if nobody polls it.
     ///
     /// # Errors
     /// Returns the error of the store or of a queue.
-    pub(crate) async fn publish_and_wait(
+    pub(crate) fn publish_and_wait(
         &self,
         origin: Origin,
         messages: Outgoing,
         alongside: Vec<Write>,
-    ) -> Result<(), ApiError> {
+    ) -> impl Future<Output = Result<(), ApiError>> + use<> {
         let (sender, receiver) = oneshot::channel();
         // The caller may have stopped waiting.
         let then = Box::new(|result| _ = sender.send(result));
         self.publish(origin, &PublishOrder::default(), messages, alongside, then);
-        receiver.await.unwrap_or_else(|_| Err(stopping()))
+        async { receiver.await.unwrap_or_else(|_| Err(stopping())) }
     }
 
     /// Resumes the transfers that were unfinished before the restart. Transfers to queues that no longer

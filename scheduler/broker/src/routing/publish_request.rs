@@ -16,6 +16,7 @@ use super::keyed_messages::{KeySource, KeyedMessages};
 use super::publish_many::has_key;
 use super::{CopyFor, MessageFacts, Outgoing, QueueSettings, Recipient, Router, Targets, with_permits};
 use crate::dropped::DropReason;
+use crate::mutex::lock;
 use crate::queue::{Permit, QueueHandle, busy, store_full};
 
 /// The cause that is logged for a message without a matching binding.
@@ -162,13 +163,23 @@ impl Router {
                 Err(error) => return Err((DropReason::QueueFull, error)),
             }
         }
-        if let Err(refused) = self.check_quota(Origin::Request, || messages.copies_bytes()) {
-            match queues.first() {
-                Some((queue, _, last)) if has_job(queue, *last).await => {}
-                _ => return Err(refused),
+        let messages = with_permits(messages, permits);
+        let publish = |messages| self.publish_and_wait(Origin::Transfer, messages, alongside);
+        let admitted = {
+            // Requests come from several threads, and two of them must not count on the same room.
+            let _admission = self.inner.writer.quota().limit().map(|_| lock(&self.inner.transfers.admission));
+            match self.check_quota(Origin::Request, || messages.copies_bytes()) {
+                Ok(()) => Ok(publish(messages)),
+                Err(refused) => Err((refused, publish, messages)),
             }
-        }
-        let published = self.publish_and_wait(Origin::Transfer, with_permits(messages, permits), alongside);
+        };
+        let published = match (admitted, queues.first()) {
+            (Ok(published), _) => published,
+            (Err((_, publish, messages)), Some((queue, _, last))) if has_job(queue, *last).await => {
+                publish(messages)
+            }
+            (Err((refused, ..)), _) => return Err(refused),
+        };
         published.await.map_err(|error| (DropReason::NotStored, error))
     }
 

@@ -55,6 +55,8 @@ pub(in crate::routing) struct Transfers {
     /// See [`COPYING_BYTES_MAX`].
     copying_bytes: Arc<AtomicUsize>,
     promised_bytes: Arc<AtomicUsize>,
+    /// Held from a request's check of the quota until its copies are promised.
+    pub(in crate::routing) admission: Mutex<()>,
     wake: Notify,
 }
 
@@ -122,6 +124,7 @@ impl Transfers {
             unanswered_bytes: Arc::default(),
             copying_bytes: Arc::default(),
             promised_bytes: Arc::default(),
+            admission: Mutex::default(),
             wake: Notify::new(),
         }
     }
@@ -132,7 +135,7 @@ impl Transfers {
         self.promised_bytes.load(Ordering::Relaxed) as u64
     }
 
-    fn promise(&self, bytes: impl FnOnce() -> usize) -> Option<CountedBytes> {
+    pub(super) fn promise(&self, bytes: impl FnOnce() -> usize) -> Option<CountedBytes> {
         self.writer.quota().limit().map(|_| CountedBytes::new(&self.promised_bytes, bytes()))
     }
 
