@@ -20,6 +20,7 @@
 pub mod alert;
 mod announcement;
 pub mod backup;
+pub mod budget;
 pub mod catalog;
 pub mod cluster;
 mod damage;

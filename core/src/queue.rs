@@ -59,6 +59,7 @@ pub use declarations::Declarations;
 pub use effect::{Effects, LaneStart, LoadFrom, QueueOutput, Refusal, Release, Reply, Ticket};
 pub use ended::archive::{Archive, PageSize};
 pub use ended::history::RetentionPreview;
+pub(crate) use groups::validate_pattern;
 pub use lifecycle::{DELETED_PREFIX, deleted_key};
 pub use machine::{Deadline, DispatchMode, Queue, QueueConfig, Totals, Window};
 pub use notes::{JobWarning, LeaseNote};

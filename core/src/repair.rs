@@ -16,7 +16,7 @@ pub use queues::check_queues;
 pub use crate::damage::{Effects, Loss, LostRange, QueueLoss};
 
 /// The records whose loss may leave no other trace than their key range.
-const UNREFERENCED: [(u8, &str); 10] = [
+const UNREFERENCED: [(u8, &str); 11] = [
     (region::TRANSFER, "messages that had not reached their queues"),
     (region::ROUTING, "exchanges, bindings and declared queues"),
     (region::WORKFLOWS, "workflows"),
@@ -26,6 +26,7 @@ const UNREFERENCED: [(u8, &str); 10] = [
     (region::META, "alert settings and the default retention"),
     (region::QUEUE, "whole queues"),
     (region::SCHEDULE, "schedules"),
+    (region::BUDGETS, "budgets and their waiters, whose jobs draw again within six hours"),
     (region::AUDIT, "the audit log"),
 ];
 

@@ -15,6 +15,7 @@ use bincode::{Decode, Encode};
 use bytes::Bytes;
 pub use windlass_protocol::step::{StepFailure, first_signal};
 
+use crate::budget::WAIT_PREFIX;
 use crate::id::{InvalidName, JobId};
 use crate::job::Payload;
 use crate::limits;
@@ -105,6 +106,10 @@ pub enum StepAction {
     Emit(EmitOutput),
     /// Takes a job from a worker that is too old to run it, for this reason. The reply is `StaleLease`.
     Withdraw(Token, String),
+    /// Deletes the wait for a budget, from which the job is about to draw. The reply is `Claimant`.
+    BeginDraw(Token),
+    /// Ends the wait for a budget with this value, or without one only checks it. The reply is `Presence`.
+    EndBudgetWait(Option<Payload>),
 }
 
 /// The options of a save, a wait or a signal.
@@ -156,6 +161,9 @@ impl StepCommand {
     /// [`InvalidName`] if the name or the action is invalid.
     pub fn new(name: String, action: StepAction) -> Result<StepCommand, InvalidName> {
         validate_name(&name)?;
+        if action.value().is_some() && name.starts_with(WAIT_PREFIX) {
+            return Err(InvalidName(format!("only the server stores values under {WAIT_PREFIX}")));
+        }
         let max = limits::SERIES_NAME_BYTES_MAX;
         if matches!(action, StepAction::Append(_)) && name.len() > max {
             return Err(InvalidName(format!("the name of a series must be 1 to {max} bytes long")));
@@ -229,7 +237,8 @@ impl StepCommand {
                 forgotten.names().map(|(name, _)| name.clone()).chain(counters).collect()
             }
             (StepAction::Reset(_), _) => Vec::from_iter(names::place_in_series(&self.name).map(|it| it.0)),
-            (StepAction::Save(..) | StepAction::Signal { .. } | StepAction::Replace(_), _) => Vec::new(),
+            (StepAction::Save(..) | StepAction::Signal { .. } | StepAction::Replace(_), _)
+            | (StepAction::BeginDraw(_) | StepAction::EndBudgetWait(_), _) => Vec::new(),
             _ => return Vec::new(),
         };
         let mut all = [vec![self.name.clone()], others, abandon.clone()].concat();
@@ -259,7 +268,7 @@ impl StepAction {
     }
 }
 
-fn validate_name(name: &str) -> Result<(), InvalidName> {
+pub(crate) fn validate_name(name: &str) -> Result<(), InvalidName> {
     let max = limits::STEP_NAME_BYTES_MAX;
     let rule = match name {
         _ if name.is_empty() || name.len() > max => format!("must be 1 to {max} bytes long"),
@@ -375,6 +384,10 @@ impl StepOwner {
         let (prefix, mut page, mut bytes) = (self.key(""), StepPage::default(), 0);
         each_pair(store, (&self.key(from.max(names::FIRST_LISTED)), &prefix_end(&prefix)), |key, value| {
             let mut name = String::from_utf8_lossy(&key[prefix.len()..]).into_owned();
+            // A handler gets no outcome from the wait for a budget, so it has nothing to replay.
+            if name.starts_with(WAIT_PREFIX) {
+                return Ok(true);
+            }
             // A cursor is a name, so a page cannot end between two records with the same name.
             if names::is_twin(&name) {
                 name.pop();

@@ -1,6 +1,7 @@
 //! Implements the HTTP API with JSON bodies. It uses the same [`Request`]s as the native protocol.
 
 pub(crate) mod backup;
+pub(crate) mod budgets;
 pub(crate) mod bulk;
 pub(crate) mod cluster;
 pub(crate) mod erasures;

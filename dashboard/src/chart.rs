@@ -4,6 +4,7 @@
 //! scaling its text.
 
 mod axis;
+mod budget;
 mod panel;
 mod sparkline;
 
@@ -12,6 +13,7 @@ use std::fmt::Write as _;
 use windlass_protocol::requests::{SeriesPoint, SeriesView};
 use windlass_protocol::shown::shown;
 
+pub(crate) use budget::budget_use;
 pub(crate) use panel::Panel;
 pub(crate) use sparkline::{bars, curve};
 

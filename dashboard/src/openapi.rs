@@ -183,6 +183,7 @@ fn in_path(name: &str) -> Value {
         "failure" => (json!({ "type": "string", "pattern": "^[0-9a-f]{16}$" }), "the id of the failure"),
         "bulk" => (json!({ "type": "integer", "minimum": 1 }), "the id of the bulk operation"),
         "erasure" => (json!({ "type": "integer", "minimum": 1 }), "the id of the erasure"),
+        "draw" => (json!({ "type": "string", "pattern": "^[0-9a-f]{32}$" }), "the id of the draw"),
         "offset" => (json!({ "type": "integer", "minimum": 0 }), "the position of the first job, from 0"),
         "queue" => (queue_name(), "the queue's name; write / as %2F"),
         "workflow" => (json!({ "type": "string", "minLength": 1 }), "the workflow's name or id"),

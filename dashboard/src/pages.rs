@@ -2,6 +2,7 @@
 //! are the fragments that live updates replace.
 
 pub(crate) mod audit;
+pub(crate) mod budgets;
 pub(crate) mod bulk;
 pub(crate) mod bulks;
 pub(crate) mod cluster;
@@ -60,6 +61,8 @@ pub(crate) enum View {
     Exchanges,
     Streams,
     Stream(QueueName),
+    Budgets,
+    Budget(String),
     Jobs(jobs::JobListFilter),
     Job(JobId, Option<QueueName>),
     Workflows,
@@ -89,6 +92,7 @@ impl View {
             "/schedules" => Some(View::Schedules),
             "/bulk" => Some(View::Bulks),
             "/streams" => Some(View::Streams),
+            "/budgets" => Some(View::Budgets),
             "/exchanges" => Some(View::Exchanges),
             _ => View::of_one(
                 crate::gateway::base64_names::to_percent_encoding(path).as_deref().unwrap_or(path),
@@ -97,8 +101,7 @@ impl View {
         }
     }
 
-    /// Returns the view for the page of a single bulk operation, failure, queue, stream, workflow, schedule
-    /// or job.
+    /// Returns the view for the page of a single object, such as a queue or a job.
     fn of_one(path: &str, query: &str) -> Option<View> {
         if let Some(id) = path.strip_prefix("/bulk/") {
             return id.parse().ok().map(View::Bulk);
@@ -111,6 +114,9 @@ impl View {
         }
         if let Some(name) = path.strip_prefix("/streams/") {
             return QueueName::read(name).ok().map(View::Stream);
+        }
+        if let Some(name) = path.strip_prefix("/budgets/") {
+            return String::read(name).ok().map(View::Budget);
         }
         if let Some(name) = path.strip_prefix("/workflows/") {
             return String::read(name).ok().map(View::Workflow);
@@ -132,6 +138,7 @@ impl View {
             View::Queue(_) => Operation::GetQueueSettings,
             View::Exchanges => Operation::ListExchanges,
             View::Streams | View::Stream(_) => Operation::ListStreams,
+            View::Budgets | View::Budget(_) => Operation::ListBudgets,
             View::Jobs(_) => Operation::SearchJobs,
             View::Job(..) => Operation::GetJob,
             View::Workflows => Operation::ListWorkflows,
@@ -159,6 +166,7 @@ impl View {
             View::Workflow(name) => ask(dashboard, ops::GetWorkflow { workflow: name.clone() }).await,
             View::Firings(name) => ask(dashboard, ops::GetSchedule { name: name.clone() }).await,
             View::Stream(name) => ask(dashboard, ops::GetStream { stream: name.clone() }).await,
+            View::Budget(name) => ask(dashboard, ops::GetBudget { budget: name.clone() }).await,
             View::Bulk(id) => ask(dashboard, ops::GetBulk { id: *id }).await,
             _ => return Ok(()),
         };
@@ -184,6 +192,8 @@ impl View {
             View::Exchanges => exchanges::load(dashboard, shell).await?.fragments(),
             View::Streams => streams::load(dashboard, shell).await?.fragments(),
             View::Stream(name) => stream::load(dashboard, shell, name.clone()).await?.fragments(),
+            View::Budgets => budgets::load_list(dashboard, shell).await?.fragments(),
+            View::Budget(name) => budgets::load(dashboard, shell, name.clone()).await?.fragments(),
             View::Jobs(filter) => jobs::load(dashboard, shell, filter.clone()).await?.fragments(),
             View::Job(id, queue) => job::load(dashboard, shell, *id, queue.clone()).await?.fragments(),
             View::Workflows => workflows::load(dashboard, shell).await?.fragments(),

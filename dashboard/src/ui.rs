@@ -58,6 +58,7 @@ pub(crate) fn icon(name: &str) -> Html {
         }
         "exchange" => "<path d=\"M1.8 8h4.4l3.4-4.2h4.2M6.2 8h7.6M6.2 8l3.4 4.2h4.2\"/>",
         "key" => "<circle cx=\"4.8\" cy=\"8\" r=\"2.8\"/><path d=\"M7.6 8h6.6v2.6M11.4 8v2\"/>",
+        "budget" => "<path d=\"M2.6 12.4a6.2 6.2 0 1 1 10.8 0M8 9.4l2.8-3.2\"/>",
         "stream" => "<path d=\"M1.8 5h12.4v6H1.8zM5 5v6m3-6v6m3-6v6\"/>",
         "code" => "<path d=\"M5.2 4.2 1.6 8l3.6 3.8m5.6-7.6L14.4 8l-3.6 3.8M9.2 2.6 6.8 13.4\"/>",
         "cluster" => {

@@ -27,8 +27,8 @@ pub use windlass_cli::job::payloads_of_rows;
 use windlass_cli::messaging::{self, exchange, message, stream};
 use windlass_cli::output::{self, Output};
 use windlass_cli::{
-    bulk, connect, deletion, erasure, error, failure, job, process, queue, runner, shell, top, value, worker,
-    workflow,
+    budget, bulk, connect, deletion, erasure, error, failure, job, process, queue, runner, shell, top, value,
+    worker, workflow,
 };
 use windlass_core::namespace::NamespaceName;
 use windlass_core::shown::shown;
@@ -93,6 +93,9 @@ enum CliCommand {
     /// List, pause, resume and delete queues, and manage their limits, groups, retention and events
     #[command(visible_alias = "queues")]
     Queue(queue::QueueArgs),
+    /// List, show, change and delete budgets, which limit the tokens or points that steps use
+    #[command(visible_alias = "budgets")]
+    Budget(budget::BudgetArgs),
     /// Publish and watch messages, subscribe queues to topics, and show how a message is routed
     #[command(visible_alias = "messages")]
     Message(message::MessageArgs),
@@ -266,6 +269,7 @@ fn run(command: CliCommand, out: Output) -> Result<(), CliError> {
         CliCommand::Alert(args) => alert::run(args, out),
         CliCommand::Annotation(args) => annotation::run(args, out),
         CliCommand::Clock(args) => clock::run(args, out),
+        CliCommand::Budget(args) => budget::run(args, out),
         CliCommand::Erasure(args) => erasure::run(args, out),
         CliCommand::Bulk(args) => bulk::run(args, out),
         CliCommand::Queue(args) => queue::run(args, out),

@@ -249,6 +249,17 @@ impl Leased {
         self.api.ok(&format!("PUT {}/steps/{name}", self.path()), &self.with_lease(json!({"value": value})));
     }
 
+    /// Draws tokens from a budget, and returns the id of the draw. Without room, it suspends the job.
+    #[track_caller]
+    pub fn draw(&self, budget: &str, step: &str, tokens: u64) -> Option<String> {
+        let drawn =
+            self.report("draws", json!({"step": step, "budget": budget, "amounts": {"tokens": tokens}}));
+        if drawn["draw"].is_null() {
+            assert_eq!(self.report("waits", json!({"waits": [drawn["wait"]]}))["ended"], json!([]));
+        }
+        drawn["draw"].as_str().map(str::to_owned)
+    }
+
     /// Waits for a signal, and returns the step.
     #[track_caller]
     pub fn wait(&self, name: &str, timeout_ms: Option<u64>) -> Value {

@@ -3,6 +3,7 @@
 
 mod alerts;
 mod browser;
+mod budgets;
 mod cli;
 mod deletions;
 mod delivery;

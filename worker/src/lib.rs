@@ -172,6 +172,7 @@ mod address;
 mod attempt_log;
 mod backoff;
 mod blocking;
+mod budget;
 mod client;
 mod connection;
 mod context;
@@ -221,6 +222,7 @@ mod spread_test;
 
 #[cfg(feature = "attempt-log")]
 pub use attempt_log::AttemptLogLayer;
+pub use budget::{Budget, Cost};
 pub use client::{
     BUFFER_BYTES_DEFAULT, BUFFER_JOBS_DEFAULT, Backup, BatchHandle, CLOSE_MAX, Client, ClientBuilder,
     Connection, ConnectionEvent, EnqueueMany, EnqueueManyError, EnqueueSummary, Follower,

@@ -7,6 +7,7 @@
 mod activity;
 mod caught;
 mod children;
+mod costs;
 mod digest;
 mod failures;
 mod loops;
@@ -22,6 +23,7 @@ pub(crate) mod threads;
 mod waits;
 
 use std::any::Any;
+use std::pin::pin;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
@@ -38,6 +40,7 @@ pub(crate) use run_state::Steps;
 use run_state::{RunState, Stored};
 pub use waits::FirstSignal;
 
+use crate::budget::Cost;
 use crate::client::Client;
 use crate::context::{JobCtx, lease_of};
 use crate::error::Error;
@@ -124,6 +127,42 @@ impl JobCtx {
         E: Into<BoxError> + 'static,
         F: Future<Output = Result<T, E>>,
     {
+        self.call_step(name, timeout, None, work).await
+    }
+
+    /// Like [`step`](JobCtx::step), but draws `cost` from its [`Budget`](crate::Budget) each time `work` is
+    /// called. While the budget has no room, the job is suspended without using an attempt.
+    ///
+    /// # Errors
+    /// See [`step`](JobCtx::step). A cost that can never fit, or a call inside another step, is an
+    /// [`Error::Invalid`]. An unknown budget or unit is an [`Error::Server`].
+    pub async fn step_with_cost<T, E, F>(
+        &self,
+        name: &str,
+        cost: &Cost,
+        work: impl FnOnce() -> F,
+    ) -> Result<T, Error>
+    where
+        T: Serialize + DeserializeOwned,
+        E: Into<BoxError> + 'static,
+        F: Future<Output = Result<T, E>>,
+    {
+        waits::check_outside_step(self, name)?;
+        self.call_step(name, Duration::MAX, Some(cost), work).await
+    }
+
+    async fn call_step<T, E, F>(
+        &self,
+        name: &str,
+        timeout: Duration,
+        cost: Option<&Cost>,
+        work: impl FnOnce() -> F,
+    ) -> Result<T, Error>
+    where
+        T: Serialize + DeserializeOwned,
+        E: Into<BoxError> + 'static,
+        F: Future<Output = Result<T, E>>,
+    {
         let name = self.own_name(name);
         let (state, name) = (self.run_state().await?, &*loops::name_of_step(&name));
         let call = async {
@@ -136,7 +175,7 @@ impl JobCtx {
                 self.replay_in_order(state, name).await;
                 replayed?
             } else {
-                let outcome = self.run_step(state, name, async {
+                let work = pin!(async {
                     let value = call(self, name, timeout, work).await?;
                     self.check_not_stopped_early()?;
                     let mut save = self.new_save(name, value.clone());
@@ -144,7 +183,7 @@ impl JobCtx {
                     save.forget = state.saved(name).map(|_| Forgotten::default());
                     self.store_in_order(state, save).await.map(|()| value)
                 });
-                let outcome = outcome.await;
+                let outcome = self.run_paid_step(state, name, cost, work).await;
                 if let Err(error) = &outcome {
                     Box::pin(self.note_failure(state, name, error)).await?;
                 }
@@ -387,6 +426,7 @@ where
         Some(Err(error)) => Err(boxed(error)),
         None => Err(format!("the step took longer than its timeout of {timeout:?}").into()),
     };
+    job.correct_draw(name).await?;
     let error = outcome.as_ref().err().map(|error| explain(&**error));
     Box::pin(job.end_failures(Some(name), error.as_deref())).await?;
     outcome.map_err(|source| {

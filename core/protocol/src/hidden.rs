@@ -97,6 +97,8 @@ pub fn hide(result: Result<Response, ApiError>) -> Result<Response, ApiError> {
         | R::QueueSettings(_)
         | R::QueueDefaults(_)
         | R::Groups(_)
+        | R::Budget(_)
+        | R::Budgets(_)
         | R::QueueRouting(_)
         | R::Exchanges(_)
         | R::Streams(_)

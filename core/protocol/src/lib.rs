@@ -9,6 +9,7 @@
 pub mod access;
 pub mod alert;
 pub mod attempt_log;
+pub mod budget;
 pub mod codec;
 pub mod connection_memory;
 pub mod failure;

@@ -41,6 +41,16 @@ pub fn duration(text: &str) -> Result<Duration, String> {
     Ok(duration)
 }
 
+/// Parses the time of a rate into milliseconds. It may be a unit without a number, as in `100/min`.
+///
+/// # Errors
+/// Fails like [`duration`].
+pub fn rate_time(text: &str) -> Result<u64, String> {
+    let text = text.trim();
+    let number = if text.starts_with(char::is_alphabetic) { "1" } else { "" };
+    duration(&format!("{number}{text}")).map(crate::time::millis)
+}
+
 /// Parses a size such as `256MiB`, `256M`, `512 mb` or `0.5G` into bytes.
 ///
 /// ```

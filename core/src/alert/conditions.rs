@@ -19,6 +19,8 @@ use crate::workflow::Stall;
 
 /// There is an alert if the oldest ready job has waited this long.
 const OLD_WAIT_MS: u64 = 5 * MINUTE_MS;
+/// There is an alert if a step has waited this long for a budget.
+const BUDGET_WAIT_MS: u64 = 15 * MINUTE_MS;
 /// There is an alert for this long after a message has reached no queue.
 const UNROUTED_MS: u64 = 10 * MINUTE_MS;
 /// There is an alert if an AMQP consumer has held a message this long. RabbitMQ closes its channel then.
@@ -54,6 +56,7 @@ impl Facts {
         }));
         alerts.extend(self.waiting_work(rules));
         alerts.extend(self.running.iter().filter_map(|job| job.alert(self.now)));
+        alerts.extend(self.budget_alerts(rules));
         let mut deaths = Vec::from_iter(self.dead_jobs().map(|it| it.alert));
         deaths.dedup_by(|next, first| next.key == first.key);
         alerts.extend(deaths);
@@ -116,6 +119,23 @@ impl Facts {
         alerts.extend(self.schedule_warnings.iter().cloned());
         alerts.extend(self.stream_alerts());
         alerts
+    }
+
+    /// Names the budgets with a long wait. A backlog at a limit can be intended, so this pages nobody.
+    fn budget_alerts(&self, rules: &AlertRules) -> impl Iterator<Item = KeyedAlert> {
+        self.budgets.iter().filter_map(|budget| {
+            let (oldest, name) = (budget.waiters.first()?, &budget.name);
+            let ms = self.now.since_ms(oldest.since);
+            let text = format!(
+                "a step has waited {} minutes for the budget {name}; raise its rates or enqueue less; waiting \
+                 steps: {}",
+                ms / MINUTE_MS,
+                budget.waiting
+            );
+            let alert = Alert { job: Some(oldest.job), ..about(&oldest.queue, AlertCode::Wait, text) };
+            let max_wait_ms = rules.of(&oldest.queue).max_wait_ms.unwrap_or(BUDGET_WAIT_MS);
+            (ms >= max_wait_ms).then(|| alert.keyed(format!("(budget):{name}")))
+        })
     }
 
     fn token_alerts(&self) -> impl Iterator<Item = KeyedAlert> {

@@ -6,6 +6,7 @@ use super::{Deaths, KeyedAlert};
 use crate::horizon::Horizon;
 use crate::id::{JobId, QueueName};
 use crate::namespace::NamespaceName;
+use crate::requests::ops::BudgetView;
 use crate::requests::{AccessTokenView, QueueView, StreamView, Usage, WorkflowNode};
 use crate::time::Timestamp;
 use crate::workflow::Stall;
@@ -35,6 +36,8 @@ pub struct Facts {
     pub waiting: Vec<WaitingQueue>,
     /// The queues from which a worker takes no jobs, each with the declared limit that is not stored.
     pub missing_limits: Vec<(QueueName, String)>,
+    /// The budgets, each with its oldest waiter.
+    pub budgets: Vec<BudgetView>,
     /// The job of each queue that has run for the longest time.
     pub running: Vec<RunningJob>,
     /// The queues with dead jobs, except those that forward them.

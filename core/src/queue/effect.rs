@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use crate::budget::{Claimant, Presence};
 use crate::id::{JobId, RequestId, WorkerId};
 use crate::job::{Job, JobState};
 use crate::requests::ops::{EndedWaits, QueueDeclared, StepSaved};
@@ -212,6 +213,10 @@ pub enum Reply {
     Waits(Box<EndedWaits>),
     /// The outcomes of declarations.
     Declared(Box<QueueDeclared>),
+    /// The job that is about to draw from a budget.
+    Claimant(Box<Claimant>),
+    /// Whether a job still waits for a budget.
+    Presence(Presence),
 }
 
 /// The reason why a queue refused a command. A refused command changes nothing.

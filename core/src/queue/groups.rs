@@ -39,6 +39,7 @@ use self::loads::Tail;
 use self::pace::Pace;
 use self::parts::{Owners, group_of_part, is_named, parts};
 use self::rules::Rules;
+pub(crate) use self::rules::validate_pattern;
 pub(super) use self::rules::{StartState, check_pattern};
 use self::table::GroupTable;
 use self::turns::{Clock, RUN_MS_MAX, RateBound, Turn};

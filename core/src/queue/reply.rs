@@ -1,6 +1,7 @@
 //! Converts a [`Reply`] to the type that the caller expects.
 
 use super::Reply;
+use crate::budget::{Claimant, Presence};
 use crate::requests::ops::{EndedWaits, QueueDeclared, StepSaved};
 use crate::requests::{ApiError, EnqueueOutcome, ErrorCode, JobView};
 use crate::wire::ReportResult;
@@ -60,6 +61,22 @@ impl TryFrom<Reply> for QueueDeclared {
 
     fn try_from(reply: Reply) -> Result<Self, ApiError> {
         if let Reply::Declared(result) = reply { Ok(*result) } else { Err(unexpected()) }
+    }
+}
+
+impl TryFrom<Reply> for Claimant {
+    type Error = ApiError;
+
+    fn try_from(reply: Reply) -> Result<Self, ApiError> {
+        if let Reply::Claimant(result) = reply { Ok(*result) } else { Err(unexpected()) }
+    }
+}
+
+impl TryFrom<Reply> for Presence {
+    type Error = ApiError;
+
+    fn try_from(reply: Reply) -> Result<Self, ApiError> {
+        if let Reply::Presence(result) = reply { Ok(result) } else { Err(unexpected()) }
     }
 }
 

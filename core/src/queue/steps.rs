@@ -7,6 +7,7 @@ pub(super) mod output;
 pub(super) mod signals;
 pub(super) mod step_records;
 
+mod budget_waits;
 mod waits;
 
 use std::sync::Arc;
@@ -81,6 +82,15 @@ impl Queue {
             StepAction::Replace(value) => {
                 let records = self.records_for_signal(&id, &known, stored)?;
                 self.replace_signal(&known, &records, &name, value, fx)?
+            }
+            StepAction::BeginDraw(token) => {
+                let records = self.records_of(self.leased(id, token)?, stored);
+                self.begin_draw(token, &records, &name, fx)?
+            }
+            StepAction::EndBudgetWait(value) => {
+                let records = self.records_for_signal(&id, &known, stored)?;
+                let target = SignalTarget { known, records: &records, name: &name };
+                Reply::Presence(self.end_budget_wait(now, target, value, fx)?)
             }
             StepAction::Reset(kind) => {
                 let records = self.records_for_signal(&id, &known, stored)?;

@@ -3,6 +3,7 @@
 mod admission;
 mod archive;
 mod bounds;
+mod budget_waits;
 mod duplicates;
 mod expiry;
 mod group_edge_cases;

@@ -34,6 +34,12 @@ impl Queue {
     /// Allocates the position of a job that becomes ready.
     pub(super) fn ready_place(&mut self, job: &Job, fx: &mut EffectsBuilder) -> JobPosition {
         let seq = self.take_seq(fx);
+        self.ready_place_at(job, seq)
+    }
+
+    /// Returns the position of a ready job with this sequence number.
+    #[inline]
+    pub(super) fn ready_place_at(&mut self, job: &Job, seq: u64) -> JobPosition {
         match self.ready.groups().takes(job) {
             true => self.ready.place_in_group(job, seq),
             false => JobPosition::Ready { priority: job.priority, seq },

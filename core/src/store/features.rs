@@ -36,11 +36,18 @@ pub enum Feature {
     SupportRole,
     /// An erasure was started. It must be finished, and may have left blank messages in streams.
     Erasure,
+    /// A budget was created. Its waiters would never be woken.
+    Budgets,
 }
 
 impl Feature {
-    const ALL: [Feature; 4] =
-        [Feature::InheritedLimits, Feature::TokenTopics, Feature::SupportRole, Feature::Erasure];
+    const ALL: [Feature; 5] = [
+        Feature::InheritedLimits,
+        Feature::TokenTopics,
+        Feature::SupportRole,
+        Feature::Erasure,
+        Feature::Budgets,
+    ];
 
     /// Returns the stored name, which must never change.
     pub fn name(self) -> &'static str {
@@ -49,6 +56,7 @@ impl Feature {
             Feature::TokenTopics => "token-topics",
             Feature::SupportRole => "support-role",
             Feature::Erasure => "erasure",
+            Feature::Budgets => "budgets",
         }
     }
 

@@ -5,6 +5,7 @@
 //! needed. The number of time series is bounded, whatever the number of queues.
 
 mod attempts;
+mod budgets;
 pub(crate) mod owned;
 mod queues;
 mod streams;
@@ -90,6 +91,7 @@ async fn namespace_metrics(dashboard: &Dashboard, only_shard: Option<u16>) -> Re
     attempts::attempt_series(&mut text, &attempts);
     usage::usage_series(&mut text, &dashboard.call(ops::GetUsage).await?);
     streams::stream_series(&mut text, &dashboard.call(ops::ListStreams).await?);
+    budgets::budget_series(&mut text, &dashboard.call(ops::ListBudgets).await?, dashboard.now());
     shard_series(&mut text, &cluster);
     let help = "Whether accepted jobs are delivered, as they are at a quota or on a low disk.";
     family(&mut text, "windlass_delivering", "gauge", help)

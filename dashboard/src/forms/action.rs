@@ -5,6 +5,7 @@ use actix_web::http::header;
 use actix_web::{HttpRequest, HttpResponse, ResponseError};
 use askama::Template;
 use windlass_protocol::access::Operation;
+use windlass_protocol::budget::BudgetRate;
 use windlass_protocol::id::{JobId, QueueName};
 use windlass_protocol::requests::ops::{LimitWorker, SilenceAlert};
 use windlass_protocol::requests::{BulkAct, Request, Response, SettingsChange, StepKind, ops};
@@ -138,6 +139,32 @@ fn read_operator_action(fields: &Fields) -> Result<Action, Problem> {
             let id = super::number(fields, "bulk", "the id of the bulk operation")?;
             let id = id.ok_or_else(|| Problem::invalid("the id of the bulk operation is missing"))?;
             one(Request::from(ops::CancelBulk { id }), "bulk_stopped", Some("bulk_stop"))
+        }
+        _ => read_budget_action(fields),
+    }
+}
+
+fn read_budget_action(fields: &Fields) -> Result<Action, Problem> {
+    let (budget, group) = (fields.get("name").trim().to_owned(), fields.given("group").map(str::to_owned));
+    let one = |request, notice, ask| Ok(Action::One { request: Box::new(request), notice, ask });
+    match fields.get("do") {
+        "budget:set" => {
+            let rate = |text: &String| Ok(BudgetRate { group: group.clone(), ..text.parse()? });
+            let rates = fields
+                .list("rates")
+                .iter()
+                .map(rate)
+                .collect::<Result<_, String>>()
+                .map_err(Problem::invalid)?;
+            one(ops::SetBudget { budget, rates, ..ops::SetBudget::default() }.into(), "limits_saved", None)
+        }
+        "budget:reset" => {
+            let reset = vec![ops::BudgetUnit { unit: fields.get("unit").to_owned(), group }];
+            let change = ops::SetBudget { budget, reset, ..ops::SetBudget::default() };
+            one(change.into(), "limits_saved", Some("budget_reset"))
+        }
+        "budget:delete" => {
+            one(ops::DeleteBudget { budget, force: true }.into(), "budget_deleted", Some("budget_delete"))
         }
         _ => read_workflow_action(fields),
     }

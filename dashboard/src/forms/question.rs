@@ -38,7 +38,8 @@ pub(super) fn losses(lang: Lang, counted: &DeletionCount, has_number: bool) -> S
     sentences.into_iter().flatten().flat_map(|sentence| [" ".to_owned(), sentence]).collect()
 }
 
-/// Returns the sentence that says what a signal or a move in a stream would do, or else an empty text.
+/// Returns the sentence that says what a signal, a move in a stream or the deletion of a budget would do, or
+/// else an empty text.
 pub(super) async fn effect(
     dashboard: &Dashboard,
     lang: Lang,
@@ -49,6 +50,10 @@ pub(super) async fn effect(
             (stream, consumer.as_str(), *position)
         }
         [Request::SubscribeToStream(wanted)] => (&wanted.stream, wanted.queue.as_str(), wanted.from),
+        [Request::DeleteBudget(ops::DeleteBudget { budget, .. })] => {
+            let waiting = dashboard.call(ops::GetBudget { budget: budget.clone() }).await?.waiting;
+            return Ok(format!(" {}", lang.count("loss.waiters", waiting)));
+        }
         _ => return effect_of_signal(dashboard, lang, requests).await,
     };
     let read = ReadStream {

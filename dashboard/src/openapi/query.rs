@@ -130,6 +130,8 @@ pub(crate) const DELETE_QUEUE: &[QueryDoc] = &[
 ];
 pub(crate) const DELETE_NAMESPACE: &[QueryDoc] =
     &[query("force", Flag, "delete the namespace even if it has jobs, workflows or schedules")];
+pub(crate) const DELETE_BUDGET: &[QueryDoc] =
+    &[query("force", Flag, "delete the budget even if steps wait for it; their attempts fail")];
 pub(crate) const DRAIN: &[QueryDoc] = &[query(
     "hold_ms",
     Number(0, limits::DRAIN_HOLD_MS_MAX),

@@ -93,6 +93,15 @@ POST   /api/v1/alerts/test                   oa
 POST   /api/v1/clock/accept                  a
 GET    /api/v1/store                         oa
 POST   /api/v1/store/rewrite                 a
+GET    /budgets                              voa
+GET    /budgets/{budget}                     voa
+GET    /api/v1/budgets                       voa
+GET    /api/v1/budgets/{budget}              voa
+PUT    /api/v1/budgets/{budget}              oa
+DELETE /api/v1/budgets/{budget}              oa
+POST   /api/v1/budgets/{budget}/declarations woa
+POST   /api/v1/jobs/{id}/draws               wa
+PUT    /api/v1/jobs/{id}/draws/{draw}        wa
 GET    /erasures                             oa
 POST   /erasures                             oa
 GET    /api/v1/erasures                      oa

@@ -17,6 +17,8 @@ pub(crate) fn fill(path: &str, id: &str) -> String {
         .replace("{namespace}", "shop")
         .replace("{bulk}", "1")
         .replace("{erasure}", "1")
+        .replace("{budget}", "openai")
+        .replace("{draw}", &"0".repeat(32))
         .replace("{vhost}", "%2F")
         .replace("{check}", "alarms")
         .replace("{rabbit_node}", "rabbit@host")

@@ -140,13 +140,29 @@ fn series(data: &FakeData) -> SeriesView {
     }
 }
 
+fn budget() -> serde_json::Value {
+    let rate = |group, used| serde_json::json!({"unit": "tokens", "amount": 9, "per_ms": 60_000, "group": group, "by_operator": true, "used": used});
+    serde_json::json!({
+        "name": "openai",
+        "rates": [rate(None, Some(2.5)), rate(Some(HOSTILE), None)],
+        "unlimited": [{"unit": "calls", "group": HOSTILE}],
+        "waiting": 1,
+        "waiters": [{
+            "job": "01890a5d-ac96-774b-bcce-b302099a8057", "queue": "default", "group": HOSTILE, "step": HOSTILE,
+            "amounts": {"tokens": 8}, "since": Timestamp(1), "reason": HOSTILE
+        }],
+        "groups": [{"group": HOSTILE, "waiting": 1, "windows": [{"unit": "tokens", "per_ms": 60_000, "used": 2.5, "limit": 9}]}],
+        "history": [{"at": Timestamp(0), "used": {"tokens": 2.5}}]
+    })
+}
+
 fn json_result(data: &FakeData, request: &Request) -> Option<serde_json::Value> {
     Some(match windlass_core::access::Operation::of(request).name() {
         "dead_letter.return" => serde_json::json!({"count": 0, "queues": {}, "skipped": {}}),
         "step.reset.failures" => serde_json::json!({"count": 0, "next": null}),
-        "worker.limit" | "step.late" => serde_json::json!({"count": 1}),
+        "worker.limit" | "step.late" | "budget.delete" | "budget.correct" => serde_json::json!({"count": 1}),
         "queue.demand" => serde_json::json!({"demand": 1}),
-        "queue.declare" => serde_json::json!({"may_work": true, "declarations": [
+        "queue.declare" | "budget.declare" => serde_json::json!({"may_work": true, "declarations": [
             {"subject": "the limit of the queue default", "outcome": "stored"}
         ]}),
         "job.follow" => {
@@ -169,6 +185,9 @@ fn json_result(data: &FakeData, request: &Request) -> Option<serde_json::Value> 
         "erasure.count" => serde_json::json!(ErasureCounts::default()),
         "erasure.start" | "erasure.get" => serde_json::json!(Erasure::new(1, Timestamp(1), Timestamp(2))),
         "erasure.list" => serde_json::json!([Erasure::new(1, Timestamp(1), Timestamp(2))]),
+        "budget.list" => serde_json::json!([budget()]),
+        "budget.get" | "budget.set" => budget(),
+        "budget.draw" => serde_json::json!({"draw": "0".repeat(32), "wait": null}),
         "time.get" => serde_json::json!({"now_ms": 1}),
         "job.delay.explain" | "worker.stopping" | "worker.blocked" | "job.output.emit" | "alert.silence"
         | "queue.alerts.set" | "alert.test" => {

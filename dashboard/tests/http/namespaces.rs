@@ -134,6 +134,7 @@ async fn links_and_redirects_stay_in_the_namespace() {
         "/workflows",
         "/workers",
         "/schedules",
+        "/budgets",
         "/exchanges",
         "/streams",
         "/cluster",

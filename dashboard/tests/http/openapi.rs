@@ -98,6 +98,11 @@ fn workflow_body_of(operation: &str) -> Value {
         "emit" => json!({"lease": LEASE, "events": [{"value": "a"}]}),
         "emit_many" => json!({"jobs": [{"id": ID, "lease": LEASE, "events": [{"log": "a"}]}]}),
         "follow" => json!({"jobs": [{"id": ID}]}),
+        "budget_set" | "budget_declare" => {
+            json!({"rates": [{"unit": "tokens", "amount": 2.5, "per_ms": 1_000}]})
+        }
+        "draw" => json!({"lease": LEASE, "step": "ask", "budget": "openai", "amounts": {"tokens": 4}}),
+        "draw_correct" => json!({"lease": LEASE, "used": {"tokens": 3}}),
         "worker_limit" => json!({"concurrency": 2}),
         "failures_reset" => json!({"filter": "kind:k"}),
         "step_wait" => json!({"lease": LEASE, "timeout_ms": 5}),

@@ -63,6 +63,7 @@ pub use workers::stored_worker_limits;
 
 use crate::access::rights::refused;
 use crate::access::{Access, Audit};
+use crate::budgets::BudgetHandle;
 use crate::clock::Clock;
 use crate::cluster::{Cluster, Leadership};
 use crate::dispatch::authorization::{check_work, count, describe};
@@ -96,6 +97,8 @@ pub struct DispatcherParts {
     pub audit: Audit,
     /// The schedules.
     pub schedules: schedules::ScheduleHandle,
+    /// The budgets.
+    pub budgets: BudgetHandle,
     /// The cluster's membership.
     pub cluster: Cluster,
     /// Tracks which node owns each shard.

@@ -15,6 +15,7 @@
 //! These work in the background:
 //!
 //! - [`schedules`]: the actor that fires schedules.
+//! - [`budgets`]: commits draws, and wakes the jobs that wait for room.
 //! - [`outbox`]: turns rows in applications' databases into jobs.
 //! - [`cluster`]: membership and leadership.
 //! - [`namespaces`]: the catalog that the namespaces of a node share.
@@ -22,6 +23,7 @@
 pub mod access;
 pub mod alerts;
 pub mod background;
+pub mod budgets;
 pub mod clock;
 pub mod cluster;
 pub mod dead_letter;

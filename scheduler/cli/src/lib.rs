@@ -7,6 +7,7 @@
 #![expect(missing_docs, reason = "clap turns the doc comments of arguments into help texts")]
 
 pub mod admin;
+pub mod budget;
 pub mod bulk;
 pub mod connect;
 pub mod deletion;

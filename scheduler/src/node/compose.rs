@@ -14,6 +14,7 @@ use tokio_util::task::TaskTracker;
 use windlass_amqp::{AmqpParts, AmqpState, AmqpStateParts};
 use windlass_broker::access::{Access, Audit};
 use windlass_broker::alerts::Alerts;
+use windlass_broker::budgets::BudgetHandle;
 use windlass_broker::clock::Clock;
 use windlass_broker::cluster::facts::{self, Facts};
 use windlass_broker::cluster::{Cluster, GossipConfig, Leadership};
@@ -208,6 +209,7 @@ impl LocalNode {
                 &clock,
                 Alerts::load(config.alerts.clone(), &writer).map_err(unreadable)?,
             ),
+            budgets: BudgetHandle::start(registry.clone(), clock.clone()).map_err(unreadable)?,
             started_at: clock.now().wall,
             registry,
             router,

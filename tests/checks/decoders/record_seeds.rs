@@ -2,12 +2,14 @@
 
 use bytes::Bytes;
 use windlass_core::access::{AccessTokenId, AccessTokenRecord, AuditRecord, Role, encode_audit};
+use windlass_core::budget::{Amount, Amounts, Budgets, Claimant};
 use windlass_core::catalog::{CatalogWrite, store_write};
 use windlass_core::failure::Cause;
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{AttemptOutcome, ChunkIds, JobSpec, Payload};
 use windlass_core::namespace::NamespaceRecord;
 use windlass_core::queue::GroupRecord;
+use windlass_core::requests::ops::{DrawFromBudget, SetBudget};
 use windlass_core::schedule::{
     CatchUp, FiringLog, Plan, ScheduleOptions, ScheduleRecord, ScheduleSpec, When,
 };
@@ -15,6 +17,7 @@ use windlass_core::series::Row;
 use windlass_core::store::{Write, keys};
 use windlass_core::time::Timestamp;
 use windlass_core::transfer::{self, JobCopy, Outgoing};
+use windlass_core::wire::{LeaseRef, Token};
 
 use crate::targets::NOW;
 
@@ -37,6 +40,7 @@ pub fn all() -> Vec<(&'static str, Vec<Vec<u8>>)> {
         ("transfer_records", transfers()),
         ("stream_records", vec![with_prefix(&["<c", "<h", "<p"]), with_prefix(&["<h", "<f"])]),
         ("queue_settings", queue_settings()),
+        ("budget_records", vec![budgets()]),
         ("schedule_notes", vec![schedule()]),
         ("workflow_indexes", vec![input(workflows.map(|(key, value)| put(key, value)))]),
         ("series_row", vec![series_row(), Row::default().to_bytes().to_vec()]),
@@ -57,6 +61,23 @@ fn input(writes: impl IntoIterator<Item = Write>) -> Vec<u8> {
         Write::Delete { .. } => Vec::new(),
     };
     writes.into_iter().flat_map(encode).collect()
+}
+
+/// A budget with a draw and a waiter.
+fn budgets() -> Vec<u8> {
+    let (mut budgets, rates) = (Budgets::default(), vec!["t=1/1m".parse().unwrap()]);
+    _ = budgets.set(NOW, &SetBudget { budget: "b".to_owned(), rates, ..SetBudget::default() }).unwrap();
+    for number in 0..2 {
+        let lease = LeaseRef {
+            queue: QueueName::default(),
+            id: JobId([1; 16]),
+            token: Token { epoch: 1, delivery: 1 },
+        };
+        let amounts = Amounts::from([("t".to_owned(), Amount(1_000_000))]);
+        let call = DrawFromBudget { lease, step: "s".to_owned(), number, budget: "b".to_owned(), amounts };
+        _ = budgets.draw(NOW, call, Claimant::default()).unwrap();
+    }
+    input(budgets.take_writes().1)
 }
 
 fn access() -> Vec<Vec<u8>> {

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use bytes::Bytes;
-use windlass_core::access::{decode_audit, decode_token, encode_audit, encode_token};
+use windlass_core::access::{Caller, decode_audit, decode_token, encode_audit, encode_token};
+use windlass_core::budget::Budgets;
 use windlass_core::catalog::{decode_catalog, store_write};
 use windlass_core::id::QueueName;
 use windlass_core::job::{ChunkIds, JobSpec, Payload};
@@ -140,6 +141,19 @@ pub fn schedule_notes(data: &[u8]) {
         let Some(Write::Put { value, .. }) = log.writes(&record).pop() else { panic!("no note is written") };
         assert_eq!(FiringLog::recalled(&record, &value), log);
     }
+}
+
+/// Recovers budgets, describes them, and lets an hour pass. The records that this writes must be readable.
+pub fn budget_records(data: &[u8]) {
+    let store = store_of(data);
+    let Some(mut budgets) = accepted(Budgets::recover(&store, NOW), data) else { return };
+    let grant = Caller::process().grant;
+    for listed in budgets.list(NOW, &grant) {
+        budgets.get(NOW, &grant, &listed.name).expect("a listed budget exists");
+    }
+    budgets.tick(NOW.plus_ms(3_600_000));
+    commit(&store, budgets.take_writes().1);
+    Budgets::recover(&store, NOW).expect("the written records can be read");
 }
 
 /// Reads workflows through their indexes. A list must keep within its limit.

@@ -89,6 +89,7 @@ pub const CORE: &[Target] = &[
     Target { name: "transfer_records", run: regions::transfer_records, memory_factor: Some(1_024) },
     Target { name: "stream_records", run: regions::stream_records, memory_factor: Some(256) },
     Target { name: "queue_settings", run: regions::queue_settings, memory_factor: Some(256) },
+    Target { name: "budget_records", run: regions::budget_records, memory_factor: Some(256) },
     Target { name: "schedule_notes", run: regions::schedule_notes, memory_factor: Some(256) },
     Target { name: "workflow_indexes", run: regions::workflow_indexes, memory_factor: Some(256) },
     Target { name: "series_row", run: regions::series_row, memory_factor: Some(256) },

@@ -28,6 +28,7 @@ const TEXTS: &[(&str, &[&str])] = &[
             "exp:1s:1.5:1h~20",
             "list:1s,5s",
             "fixed:5s",
+            "tokens=2.5/1m",
         ],
     ),
     (

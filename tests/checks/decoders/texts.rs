@@ -61,6 +61,7 @@ pub fn quantities(data: &[u8]) {
         // RFC 3339 has no form for the years after 9999.
         assert!(at.0 >= 253_402_300_800_000 || quantity::instant(&written) == Ok(at), "{written}");
     }
+    accepted(text.parse::<windlass_core::budget::BudgetRate>(), data);
     accepted(Retention::parse_time_ms(text), data);
     accepted(Retention::parse_bytes(text), data);
     if let Some(backoff) = accepted(text.parse::<Backoff>(), data) {

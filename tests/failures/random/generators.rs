@@ -9,6 +9,7 @@
 mod amqp;
 mod amqp_consumers;
 mod backup;
+mod budgets;
 mod burst;
 mod faktory;
 mod length;
@@ -195,7 +196,13 @@ pub(crate) const FEATURES: &[Feature] = &[
     Feature {
         name: "steps",
         chance: 0.5,
-        generators: &[(2, steps::run_handler), (1, steps::signal), (1, steps::steer)],
+        generators: &[
+            (2, steps::run_handler),
+            (1, steps::signal),
+            (1, steps::steer),
+            (1, budgets::change),
+            (1, budgets::draw),
+        ],
     },
 ];
 

@@ -28,7 +28,12 @@ pub(crate) async fn pages(app: &mut DashboardServer) -> Result<Vec<String>> {
     stream.set(windlass_worker::StreamChange::default().topics(["orders.#"])).await?;
     stream.seek("search", windlass_worker::StreamStart::First).await?;
     app.client.publish("orders.eu.created", &serde_json::json!({"note": "long".repeat(80)})).await?;
+    let minute = std::time::Duration::from_secs(60);
+    let budget = windlass_worker::Budget::new("openai").rate("tokens", 200_000, minute);
+    app.client.declare_budget(&budget.group_rate("a-customer/*", "tokens", 50_000, minute)).await?;
     let mut pages: Vec<String> = [
+        "/budgets",
+        "/budgets/openai",
         "/streams",
         "/streams/order-history",
         "/",

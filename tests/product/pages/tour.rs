@@ -27,6 +27,13 @@ fn populate(api: &Api, team: &str) -> Vec<String> {
     approval.report("wake-on-cancel", json!({}));
     approval.wait("approval", None);
     running(api, &name("steps")).wait("pause", Some(HOUR_MS));
+    let rates = json!({"rates": [{"unit": "tokens", "amount": 5, "per_ms": HOUR_MS}]});
+    api.ok(&format!("POST /budgets/{}/declarations", name("api")), &rates);
+    api.ok(&format!("PUT /budgets/{}", name("api")), &rates);
+    let paying = running(api, &name("steps"));
+    assert!(
+        paying.draw(&name("api"), "first", 5).is_some() && paying.draw(&name("api"), "second", 5).is_none()
+    );
     running(api, &name("busy"));
     for number in 0..3 {
         let nodes = json!({"a": {"queue": flows}, "b": {"queue": name("later"), "after": ["a"]}});
@@ -188,8 +195,14 @@ impl Tour {
 
 /// Types what a form needs.
 fn filled(form: Form) -> Form {
-    let typed =
-        [("name", "typed"), ("every_s", "60"), ("from", "first"), ("concurrency", "1"), ("groups", "typed")];
+    let typed = [
+        ("name", "typed"),
+        ("every_s", "60"),
+        ("from", "first"),
+        ("concurrency", "1"),
+        ("groups", "typed"),
+        ("rates", "tokens=7/1h"),
+    ];
     let is_missing = |(name, _): &(&str, &str)| {
         form.get(name).is_empty() && (*name != "every_s" || form.get("cron").is_empty())
     };
@@ -237,6 +250,9 @@ fn every_form_that_is_sent_twice_acts_once() {
         "new",
         "tokens",
         "bulk:retry",
+        "budget:set",
+        "budget:reset",
+        "budget:delete",
         "schedule:trigger",
         "stream:seek",
     ] {

@@ -28,7 +28,7 @@ const PERMITTED: &str = "job.get job.search job.summary job.cancel job.retry que
     queue.settings.get queue.groups.list queue.defaults.get step.list workflow.list workflow.count workflow.get \
     workflow.size exchange.list queue.routing.get stream.list schedule.list schedule.get schedule.firings \
     schedule.runs schedule.runs.last worker.list overview usage.get failure.list series.get alert.status \
-    connection.list outbox.list cluster.get node.maintenance.list time.get call.unknown";
+    connection.list outbox.list cluster.get node.maintenance.list time.get call.unknown budget.list budget.get";
 
 /// Plants the data, and lets a schedule's job and a workflow's job die.
 fn plant_with_failures(api: &Api) -> Person {

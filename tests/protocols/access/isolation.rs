@@ -120,6 +120,7 @@ impl ServerWithTokens {
             "{}",
             taken.body
         );
+        self.share_budget(name, &taken.json()["jobs"][0]);
         let taken = self.admin_asks("POST", "/api/v1/fetch", &fetch).json();
         let (job, error) = (&taken["jobs"][0], if name == OWN { "broken" } else { HIDDEN_ERROR });
         let path = format!("/api/v1/jobs/{}/fail", job["id"].as_str().expect("a second job is ready"));
@@ -139,6 +140,17 @@ impl ServerWithTokens {
             Request::from(ops::PutStream { stream: queue(&format!("{name}.log")), change: Box::default() });
         api.call(stream).await.expect("the stream is created");
         api.call(ops::PauseQueue { queue: queue(name) }).await.expect("paused");
+    }
+
+    /// Creates a budget, which the running job of a hidden queue uses up and then waits for.
+    fn share_budget(&self, queue: &str, job: &Value) {
+        let rates = json!({"rates": [{"unit": "calls", "amount": 1, "per_ms": 3_600_000}]});
+        assert_eq!(self.admin_asks("PUT", "/api/v1/budgets/api", &rates).status, 200);
+        let path = format!("/api/v1/jobs/{}/draws", job["id"].as_str().expect("an id"));
+        for number in (1..3).filter(|_| queue != OWN) {
+            let draw = json!({"lease": job["lease"], "step": "salary", "try": number, "budget": "api", "amounts": {"calls": 1}});
+            assert_eq!(self.admin_asks("POST", &path, &draw).status, 200);
+        }
     }
 
     fn http(&self) -> SocketAddr {

@@ -2,6 +2,7 @@
 //! limited to queues.
 
 use windlass_core::access::{Operation, Role};
+use windlass_core::budget::{Amount, Amounts};
 use windlass_core::id::{JobId, QueueName};
 use windlass_core::job::{JobSpec, Payload};
 use windlass_core::namespace::NamespaceName;
@@ -65,6 +66,21 @@ fn of_erasures() -> Vec<(Request, &'static str)> {
     ]
 }
 
+fn of_budgets(queue: &QueueName, id: JobId) -> Vec<(Request, &'static str)> {
+    let lease = LeaseRef { queue: queue.clone(), id, token: Token { epoch: 1, delivery: 99 } };
+    let (budget, rates) = (|| "api".to_owned(), || vec!["calls=1/1h".parse().expect("a valid rate")]);
+    let (step, amounts) = ("step".to_owned(), Amounts::from([("calls".to_owned(), Amount(1))]));
+    vec![
+        (ops::SetBudget { budget: budget(), rates: rates(), ..ops::SetBudget::default() }.into(), "oa"),
+        (ops::DeclareBudget { budget: budget(), rates: rates(), apply: false }.into(), "woa"),
+        (Request::ListBudgets, "voa"),
+        (ops::GetBudget { budget: budget() }.into(), "voa"),
+        (ops::CorrectDraw { lease: lease.clone(), draw: "0".repeat(32), used: amounts.clone() }.into(), "wa"),
+        (ops::DrawFromBudget { lease, step, number: 1, budget: budget(), amounts }.into(), "wa"),
+        (ops::DeleteBudget { budget: budget(), force: false }.into(), "oa"),
+    ]
+}
+
 fn of_settings(queue: &QueueName) -> Vec<(Request, &'static str)> {
     vec![
         (Request::from(ops::GetQueueSettings { queue: queue.clone() }), "voa"),
@@ -107,6 +123,7 @@ pub(crate) fn requests(queue_name: &str, plan: &str, id: JobId) -> Vec<(Request,
     all.extend(of_updates(&queue(), id));
     all.extend(of_admins());
     all.extend(of_erasures());
+    all.extend(of_budgets(&queue(), id));
     all.extend(of_settings(&queue()));
     all.extend(of_streams(&queue()));
     all.extend(of_history(&queue()));

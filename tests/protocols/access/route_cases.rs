@@ -32,6 +32,7 @@ const LEASES: &[&str] = &[
     r#"{"lease":"1.1.00000000000040008000000000000001.own"}"#,
     r#"{"lease":"1.1.00000000000040008000000000000002.payroll"}"#,
 ];
+const RATES: &[&str] = &[r#"{"rates":[{"unit":"calls","amount":2,"per_ms":3600000}]}"#];
 /// Searches that could leak hidden data through their matches, their cursor or their count of scanned jobs.
 const SEARCHES: &[&str] = &[
     "",
@@ -62,6 +63,8 @@ const LIVE: &[&str] = &[
     "?page=%2Fqueues",
     "?page=%2Fqueues%2Fown",
     "?page=%2Fqueues%2Fpayroll",
+    "?page=%2Fbudgets",
+    "?page=%2Fbudgets%2Fapi",
     "?page=%2Fexchanges",
     "?page=%2Fstreams",
     "?page=%2Fstreams%2Fpayroll.log",
@@ -352,6 +355,27 @@ const ROUTE_CASES: &[RouteCases] = &[
             r#"{"act":"delete","filter":"state:ready","dry_run":true}"#,
             r#"{"act":"delete","filter":"state:ready -queue:own*"}"#,
         ],
+    ),
+    ("GET /budgets", NOTHING, NOTHING, NOTHING),
+    ("GET /budgets/{budget}", &["api"], NOTHING, NOTHING),
+    ("GET /api/v1/budgets", NOTHING, NOTHING, NOTHING),
+    ("GET /api/v1/budgets/{budget}", &["api"], NOTHING, NOTHING),
+    ("PUT /api/v1/budgets/{budget}", &["api"], NOTHING, RATES),
+    ("POST /api/v1/budgets/{budget}/declarations", &["api"], NOTHING, RATES),
+    ("DELETE /api/v1/budgets/{budget}", &["api"], NOTHING, NOTHING),
+    (
+        "POST /api/v1/jobs/{id}/draws",
+        JOBS,
+        NOTHING,
+        &[
+            r#"{"lease":"1.1.00000000000040008000000000000002.payroll","step":"s","budget":"api","amounts":{"calls":1}}"#,
+        ],
+    ),
+    (
+        "PUT /api/v1/jobs/{id}/draws/{draw}",
+        &["02020202-0202-0202-0202-020202020202/draws/0"],
+        NOTHING,
+        &[r#"{"lease":"1.1.00000000000040008000000000000002.payroll","used":{"calls":1}}"#],
     ),
     ("GET /erasures", NOTHING, NOTHING, NOTHING),
     ("POST /erasures", NOTHING, NOTHING, &["filter=kind:salary", "filter=kind:salary&run=yes"]),

@@ -441,7 +441,11 @@ impl Harness {
             Reply::Done(count) => Answer::Done(count),
             Reply::Refused(Refusal::NoJob(id)) => Answer::Gone(request, number(&id)),
             Reply::Refused(other) => panic!("unexpected reply: {other}"),
-            other @ (Reply::Saved(_) | Reply::Waits(_) | Reply::Declared(_)) => {
+            other @ (Reply::Saved(_)
+            | Reply::Waits(_)
+            | Reply::Declared(_)
+            | Reply::Claimant(_)
+            | Reply::Presence(_)) => {
                 panic!("unexpected reply: {other:?}")
             }
         });

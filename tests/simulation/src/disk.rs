@@ -26,6 +26,8 @@ pub enum Source {
     Transfers,
     /// The table of workers.
     Workers,
+    /// The budgets.
+    Budgets,
 }
 
 /// A batch that is not durable yet.

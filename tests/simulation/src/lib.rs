@@ -14,7 +14,8 @@
 //! Other suites cover sockets, frame encoding, threads, actix, the journal, sled, HTTP and gossip.
 //! [`ownership`] separately simulates several servers that share a database, and [`routing`] simulates
 //! changes to exchanges, bindings and declared queues. [`workflows`] simulates workflows and steps,
-//! [`workers`] the workers of all protocols, [`streams`] a stream, and [`backup`] the continuous backup.
+//! [`workers`] the workers of all protocols, [`streams`] a stream, [`budgets`] a budget, and [`backup`] the
+//! continuous backup.
 //!
 //! # Replaying a seed
 //! ```text
@@ -24,6 +25,7 @@
 //! run.
 
 pub mod backup;
+pub mod budgets;
 pub mod clock;
 pub mod disk;
 pub mod facts;

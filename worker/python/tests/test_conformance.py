@@ -61,6 +61,9 @@ class Script:
                 expect(incident, self.enqueue(*arguments, options["key"]), options["answer"])
             case "limit":
                 expect(incident, self.limit(*arguments), options["stored"])
+            case "budget":
+                used = self.budget(*arguments)
+                expect(incident, used, options.get("used", used))
             case "advance" | "stop" | "kill" | "outage":
                 getattr(self, operation)(*arguments)
             case _:
@@ -148,6 +151,10 @@ class ServerScript(Script):
                 pass
         return self.server.request("GET", f"/queues/{self.second_queue}/limits")["at_once"]
 
+    def budget(self, amount):
+        rates = [{"unit": "tokens", "amount": amount, "per_ms": 60_000}]
+        return self.server.request("PUT", f"/budgets/{self.queue}", {"rates": rates})["rates"][0]["used"]
+
     def advance(self, duration):
         self.server.request("POST", "/test/advance", {"ms": milliseconds(duration)})
 
@@ -199,7 +206,7 @@ def cases(has_worker):
     """The fake runs both forms of the calls. A worker is slower, so it runs only the first that is possible."""
     for scenario in read_scenarios():
         forms = ["async"] if scenario.uses("all", "race", "hold") else ["blocking", "async"]
-        if has_worker or not scenario.uses("hold", "limit"):
+        if has_worker or not scenario.uses("hold", "limit", "budget"):
             for form in forms[:1] if has_worker else forms:
                 yield pytest.param(scenario, form, id=f"{scenario.name} ({form})")
 

@@ -2,6 +2,7 @@
 
 use std::borrow::Cow;
 use std::panic::AssertUnwindSafe;
+use std::pin::pin;
 use std::sync::Weak;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
@@ -19,6 +20,7 @@ use super::loops::{forget_if_older_than_turn, name_in_loop, name_in_turn, name_o
 use super::run_state::RunState;
 use super::waits::{check_outside_step, within};
 use super::{call, is_inside_step, outcome_in};
+use crate::budget::Cost;
 use crate::context::{JobCtx, RunningJob, lease_of};
 use crate::error::Error;
 use crate::executor::panicked;
@@ -111,14 +113,48 @@ impl JobCtx {
         E: Into<BoxError> + 'static,
         F: Future<Output = Result<T, E>>,
     {
-        let retries = retries.into();
+        self.call_try_step(name, retries.into(), None, work).await
+    }
+
+    /// Like [`try_step`](JobCtx::try_step), but each try draws `cost`, as in
+    /// [`step_with_cost`](JobCtx::step_with_cost).
+    ///
+    /// # Errors
+    /// Returns the errors of both methods.
+    pub async fn try_step_with_cost<T, E, F>(
+        &self,
+        name: &str,
+        retries: impl Into<StepRetries>,
+        cost: &Cost,
+        work: impl FnMut() -> F,
+    ) -> Result<T, Error>
+    where
+        T: Serialize + DeserializeOwned,
+        E: Into<BoxError> + 'static,
+        F: Future<Output = Result<T, E>>,
+    {
+        self.call_try_step(name, retries.into(), Some(cost), work).await
+    }
+
+    async fn call_try_step<T, E, F>(
+        &self,
+        name: &str,
+        retries: StepRetries,
+        cost: Option<&Cost>,
+        work: impl FnMut() -> F,
+    ) -> Result<T, Error>
+    where
+        T: Serialize + DeserializeOwned,
+        E: Into<BoxError> + 'static,
+        F: Future<Output = Result<T, E>>,
+    {
         let rank = self.running().steps.state().calls.fetch_add(1, Ordering::Relaxed);
-        if retries.attempts > 1 {
+        if retries.attempts > 1 || cost.is_some() {
             check_outside_step(self, name)?;
         }
         let name = self.own_name(name);
         let (state, name) = (self.run_state().await?, &*name_of_step(&name));
-        let tries = Box::pin(self.try_until_final(state, name, retries, rank, work));
+        let tries = Box::pin(self.try_until_final(state, name, retries, cost, rank, work));
         self.contend(state, (name, StepKind::Step), tries).await
     }
 
@@ -127,6 +163,7 @@ impl JobCtx {
         state: &RunState,
         name: &str,
         retries: StepRetries,
+        cost: Option<&Cost>,
         rank: u64,
         mut work: impl FnMut() -> F,
     ) -> Result<T, Error>
@@ -171,7 +208,7 @@ impl JobCtx {
                         (before + 1, Some(Forgotten { steps: Vec::new(), waits: vec![wait] }));
                 }
             }
-            self.run_step(state, name, async {
+            let attempt = pin!(async {
                 let called = AssertUnwindSafe(call(self, name, retries.timeout, &mut work)).catch_unwind();
                 let outcome = called.await.unwrap_or_else(|panic| {
                     Err(Error::Step { name: name.to_owned(), source: panicked(&*panic).into_error() })
@@ -185,8 +222,8 @@ impl JobCtx {
                 let mut save = self.new_save(name, value);
                 save.forget = forgotten;
                 self.store_in_order(state, save).await
-            })
-            .await?;
+            });
+            self.run_paid_step(state, name, cost, attempt).await?;
         }
     }
 

@@ -16,6 +16,7 @@ use windlass_protocol::time::Timestamp;
 use super::CURRENT_STEP;
 use super::activity::Activity;
 use super::caught::Raised;
+use super::costs::Draw;
 use super::loops::record_used_name;
 use super::races::{RACED_STEP, Races};
 use super::replay::Replay;
@@ -130,6 +131,9 @@ pub(super) struct RunState {
     /// A counter that grows with each call of a step or wait, and the notification of each claim of a name.
     pub(super) calls: AtomicU64,
     pub(super) claimed: Notify,
+    /// The draws of the running steps, and the number of requests for draws so far.
+    pub(super) draws: Mutex<HashMap<String, Draw>>,
+    pub(super) draw_count: AtomicU64,
     /// Each running loop holds a clone.
     pub(super) loops: Arc<()>,
     /// The error that the handler has returned, with its causes.

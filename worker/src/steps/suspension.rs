@@ -58,7 +58,7 @@ impl JobCtx {
         self.contend(state, (&wait.name.clone(), StepKind::Wait), Box::pin(self.open_wait(state, wait))).await
     }
 
-    async fn open_wait(&self, state: &RunState, mut wait: OpenWait) -> Result<Stored, Error> {
+    pub(super) async fn open_wait(&self, state: &RunState, mut wait: OpenWait) -> Result<Stored, Error> {
         let name = &wait.name.clone();
         let ended = state.ended_wait(name);
         if ended.is_none() {

@@ -12,6 +12,7 @@ use windlass_protocol::requests::{EnqueueOutcome, Request, Response, ops};
 use super::fake_output::FakeOutput;
 use super::fake_steps::FakeSteps;
 use super::{Performed, perform_all, perform_one};
+use crate::budget::{Budget, Cost};
 use crate::client::calls::Submit;
 use crate::client::{Client, Connection};
 use crate::error::Error;
@@ -125,6 +126,15 @@ impl Fake {
         let jobs = self.jobs.lock();
         let own = jobs.waiting.iter().filter(|(_, job)| job.kind == J::KIND);
         own.filter_map(|(_, job)| serde_json::from_slice(&job.payload.data).ok()).collect()
+    }
+
+    /// Returns the cost of each call of a step's function so far, with the amounts that
+    /// [`used`](crate::JobCtx::used) has reported. In a fake, every budget has room.
+    pub fn costs(&self) -> Vec<Cost> {
+        let cost = |draw: &ops::DrawFromBudget| {
+            Budget::new(&draw.budget).cost(draw.amounts.iter().map(|(unit, amount)| (unit, amount.units())))
+        };
+        self.jobs.lock().steps.draws.iter().map(cost).collect()
     }
 
     /// Provides the signal that every job gets when it [waits](crate::JobCtx::wait_for) for `name`. For a

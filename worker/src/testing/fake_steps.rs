@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, HashMap, HashSet};
 use windlass_protocol::id::JobId;
 use windlass_protocol::job::Payload;
 use windlass_protocol::requests::ops::{
-    Accepted, Done, EndedWaits, OpenWait, OutputPages, Recipient, SendSignal, ServerTime, SignalMode,
-    StepSaved,
+    Accepted, Done, DrawFromBudget, Drawn, EndedWaits, OpenWait, OutputPages, QueueDeclared, Recipient,
+    SendSignal, ServerTime, SignalMode, StepSaved,
 };
 use windlass_protocol::requests::{
     ApiError, ErrorCode, Forgotten, Request, Response, SignalSent, StepKind, StepPage, StepState, StepView,
@@ -31,6 +31,8 @@ pub(super) struct FakeSteps {
     /// The signals that any job gets when it waits for them.
     pub(super) for_all: HashMap<String, Payload>,
     pub(super) outputs: HashMap<JobId, FakeOutput>,
+    /// The draws after their corrections. The id of a draw is its index.
+    pub(super) draws: Vec<DrawFromBudget>,
 }
 
 impl FakeSteps {
@@ -68,6 +70,19 @@ impl FakeSteps {
                 Ok(Response::from(EndedWaits { ended, ..EndedWaits::default() }))
             }
             Request::SendSignal(signal) => self.send(*signal).map(Response::from),
+            Request::DeclareBudget(_) => {
+                Ok(Response::from(QueueDeclared { may_work: true, declarations: Vec::new() }))
+            }
+            Request::DrawFromBudget(draw) => {
+                self.draws.push(*draw);
+                Ok(Response::from(Drawn { draw: Some((self.draws.len() - 1).to_string()), wait: None }))
+            }
+            Request::CorrectDraw(call) => {
+                let draw = call.draw.parse().ok().and_then(|index: usize| self.draws.get_mut(index));
+                Ok(Response::from(Done {
+                    count: draw.map(|draw| draw.amounts.extend(call.used)).is_some().into(),
+                }))
+            }
             Request::GetTime => Ok(Response::from(ServerTime { now_ms: now() })),
             _ => Err(unsupported()),
         }

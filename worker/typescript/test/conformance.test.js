@@ -62,6 +62,10 @@ class Script {
     }
     if (operation === "enqueue") return expect(incident, await this.enqueue(...args, options.key), options.answer);
     if (operation === "limit") return expect(incident, await this.limit(...args), options.stored);
+    if (operation === "budget") {
+      const used = await this.budget(...args);
+      return expect(incident, used, options.used ?? used);
+    }
     if (operation in this) return this[operation](...args);
     const { key, turn } = options;
     if (key || turn) args.push({ idempotencyKey: key, ...(turn && { turn }) });
@@ -140,6 +144,11 @@ class ServerScript extends Script {
       ({ path }, forward) => (path.startsWith("/jobs/") && refusals.pop()) || forward(),
     );
     return new ServerScript(t, site, front.url, { ...front, refusals });
+  }
+
+  async budget(amount) {
+    const rates = [{ unit: "tokens", amount, per_ms: 60_000 }];
+    return (await this.site.api("PUT", `/budgets/${this.queue}`, { rates })).rates[0].used;
   }
 
   async limit(sender, atOnce) {
@@ -238,7 +247,7 @@ it("a worker", async (t) => {
   }
 });
 
-for (const scenario of SCENARIOS.filter(({ uses }) => !uses("hold") && !uses("limit"))) {
+for (const scenario of SCENARIOS.filter(({ uses }) => !["hold", "limit", "budget"].some(uses))) {
   it(`the fake: ${scenario.name}`, () => {
     const script = new FakeScript();
     return script.verify(scenario, "typescript fake").finally(script.fake.restore);

@@ -77,7 +77,7 @@ impl Operation {
         let limited = match self {
             Operation::CancelJob => Operation::CancelUnstarted,
             Operation::UpdateJob => Operation::UpdateUnstarted,
-            Operation::DeclareQueue => Operation::CompareDeclarations,
+            Operation::DeclareQueue | Operation::DeclareBudget => Operation::CompareDeclarations,
             _ => return self,
         };
         if !role.allows(self.need()) && role.allows(limited.need()) { limited } else { self }

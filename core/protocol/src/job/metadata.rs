@@ -210,6 +210,8 @@ fields! {
         other_waits: Option<Json<Vec<(String, Vec<String>)>>> = "windlass-waits";
         /// The last wait whose signal has woken the job.
         woken_by: Option<String> = "windlass-woken-by", free: STEP_NAME_BYTES_MAX;
+        /// The sequence number that the job had in its queue, if it was last suspended for a budget.
+        position: Option<u64> = "windlass-position", free: DIGITS_MAX;
         /// Whether a worker has returned steps and waits in the order of their stored times. Later runs must
         /// do the same.
         has_step_order: bool = "windlass-step-order", free: 1;

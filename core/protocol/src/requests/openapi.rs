@@ -17,6 +17,7 @@ use super::{
     EdgeKind, FailureId, JobView, NodeState, StartRate, StepState, WorkflowNodeState, WorkflowState,
 };
 use crate::access::{AccessTokenId, QueuePattern, Role};
+use crate::budget::Amount;
 use crate::id::{JobId, QueueName, WorkerId, WorkflowId};
 use crate::job::JobState;
 use crate::namespace::{NamespaceName, NamespaceState};
@@ -43,6 +44,7 @@ macro_rules! schemas {
 
 schemas! {
     Timestamp as "Timestamp" = milliseconds();
+    Amount as "Amount" = ObjectBuilder::new().schema_type(Type::Number).minimum(Some(0)).maximum(Some(1e12)).build();
     Millis as "Millis" = milliseconds();
     JobId as "JobId" = string().format(Some(SchemaFormat::Custom("uuid".into())));
     FailureId as "FailureId" = string().pattern(Some("^[0-9a-f]{16}$"));

@@ -13,6 +13,7 @@
 mod define;
 
 pub(crate) mod alerts;
+mod budgets;
 mod clock;
 mod dead_letters;
 mod declarations;
@@ -30,6 +31,10 @@ use bincode::{Decode, Encode};
 use serde::{Deserialize, Serialize};
 
 pub use alerts::{AlertStatus, SetQueueAlerts, SilenceAlert};
+pub use budgets::{
+    BudgetGroup, BudgetMinute, BudgetUnit, BudgetView, BudgetWaiter, CorrectDraw, DeclareBudget,
+    DrawFromBudget, Drawn, GroupWindow, RateView, SetBudget,
+};
 pub use clock::{AcceptClock, HeldData, ServerTime};
 pub use dead_letters::{ReturnDeadLetters, ReturnedLetters};
 pub use declarations::{

@@ -156,11 +156,13 @@ fn shortened(begin: &str) -> Option<&str> {
 
 /// Refuses an invalid name, and one that looks like a pattern but would match no group.
 pub(in crate::queue) fn check_pattern(groups: &str, limits: GroupSetting) -> Result<(), String> {
-    validate_group(groups).map_err(|error| error.0)?;
     // An older version may have stored an invalid pattern, whose limits can still be removed.
-    if limits.is_empty() {
-        return Ok(());
-    }
+    if limits.is_empty() { validate_group(groups).map_err(|error| error.0) } else { validate_pattern(groups) }
+}
+
+/// Checks a group or pattern that gets limits.
+pub(crate) fn validate_pattern(groups: &str) -> Result<(), String> {
+    validate_group(groups).map_err(|error| error.0)?;
     if groups.strip_suffix(ANY).unwrap_or(groups).contains(ANY) {
         return Err(format!(
             "{groups} is not a valid group pattern; * is allowed only at the end, as in gold/*"

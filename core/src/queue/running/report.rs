@@ -324,7 +324,9 @@ impl Queue {
         self.expiries.unwatch(&entry);
         self.slots.remove(&entry.job.id);
         // A job of a workflow, or one that has run with steps, becomes dead so that it can be continued.
-        let has_progress = entry.job.has_steps() && entry.job.past.is_some();
+        // A job that has only waited for a budget has saved nothing, or its expiry would be gone.
+        let has_only_waited = entry.job.meta().run.position.is_some() && !entry.job.meta().keep_expiry;
+        let has_progress = entry.job.has_steps() && entry.job.past.is_some() && !has_only_waited;
         if entry.job.is_dead_lettered() || entry.job.membership().is_some() || has_progress {
             self.mark_dead(now, entry.place, entry.job, reason, fx);
         } else {

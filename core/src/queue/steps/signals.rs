@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use super::step_records::Records;
+use crate::budget::WAIT_PREFIX;
 use crate::id::JobId;
 use crate::job::{Job, JobState, Payload};
 use crate::limits;
@@ -15,7 +16,7 @@ use crate::step::{SERIES_ADVANCED, StepOptions, StepRecord, StoredSteps, first_s
 use crate::time::Now;
 
 /// Returns the waits that a job is suspended at, each with its signals.
-fn open_waits(job: &Job) -> Vec<(String, Vec<String>)> {
+pub(super) fn open_waits(job: &Job) -> Vec<(String, Vec<String>)> {
     job.awaited().map(|_| job.meta().run.waits()).unwrap_or_default()
 }
 
@@ -37,7 +38,7 @@ pub(crate) struct SignalTarget<'a> {
 
 /// Why a suspended job is woken. The job stores the name in a header for its next run.
 #[derive(Clone, Copy)]
-enum WakeCause<'a> {
+pub(super) enum WakeCause<'a> {
     /// The wait with this name has ended or was reset.
     Wait(&'a str),
     /// The handler made the call with this name after its job had been suspended.
@@ -284,7 +285,7 @@ impl Queue {
 
     /// Gives a waiting or dead job the header which says that it has steps. With a `cause`, the job also
     /// becomes ready.
-    fn mark_waiting(
+    pub(super) fn mark_waiting(
         &mut self,
         now: Now,
         id: JobId,
@@ -303,7 +304,16 @@ impl Queue {
                 WakeCause::Wait(name) => options.meta.run.woken_by = Some(name.to_owned()),
                 WakeCause::LateCall(name) => options.meta.run.add_late_call(name),
             }
-            self.revive(now, RemovedJob { place: Some(place), job: Arc::new(job) }, None, Attempts::Keep, fx);
+            let is_for_budget = matches!(cause, WakeCause::Wait(name) if name.starts_with(WAIT_PREFIX));
+            match options.meta.run.position.filter(|_| is_for_budget) {
+                Some(seq) if !self.ready.groups().keeps_place(place, &old) => {
+                    self.return_to_position(place, job, seq, fx);
+                }
+                _ => {
+                    let taken = RemovedJob { place: Some(place), job: Arc::new(job) };
+                    self.revive(now, taken, None, Attempts::Keep, fx);
+                }
+            }
         } else {
             self.put_back(now.wall, place, &old, job, false, fx);
         }

@@ -139,6 +139,7 @@ impl Queue {
                 | StepAction::Replace(_)
                 | StepAction::Reset(_)
                 | StepAction::LateCall
+                | StepAction::EndBudgetWait(_)
         );
         let is_needed = job.map_or(needs_job && self.may_store(&id), |job| {
             wanted.retain(|name| self.steps.sizes.may_have(job, name));

@@ -6,10 +6,12 @@
 use std::sync::Arc;
 
 use super::step_records::{Records, Steps};
+use crate::budget::WAIT_PREFIX;
 use crate::id::JobId;
 use crate::limits;
 use crate::queue::effect::{QueueOutput, Reply};
 use crate::queue::machine::{EffectsBuilder, Queue};
+use crate::queue::waiting::window::seq_of;
 use crate::requests::ops::{EndedWaits, OpenWait};
 use crate::requests::{StepKind, StepState, StepView};
 use crate::step::{StepOptions, StepRecord, first_signal, names};
@@ -196,11 +198,15 @@ impl Queue {
         deadline: Option<Timestamp>,
         fx: &mut EffectsBuilder,
     ) {
-        self.remove_expiry(id, fx);
+        let is_for_budget = waits.iter().any(|wait| wait.name.starts_with(WAIT_PREFIX));
+        if !is_for_budget {
+            self.remove_expiry(id, fx);
+        }
         let Some(lease) = self.lease_no(id).map(|no| self.leases.get_mut(no)) else { return };
         let job = Arc::make_mut(&mut lease.job);
         job.options.get_or_insert_default().set_awaited(waits);
-        if let Some(past) = &mut job.past {
+        job.meta_mut().run.position = seq_of(lease.place).filter(|_| is_for_budget);
+        if let Some(past) = job.past.as_mut().filter(|_| !is_for_budget) {
             past.crashes = 0;
             past.attempts = if options.keep_attempts { past.attempts } else { 0 };
         }

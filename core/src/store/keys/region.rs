@@ -41,6 +41,8 @@ pub const INDEX: u8 = b'i';
 pub const ENDED_KINDS: u8 = b'j';
 /// Ids of the jobs in chunks. Older versions ignore this region.
 pub(crate) const IDS: u8 = b'e';
+/// Budgets with their use, waiters and recent draws. The feature `budgets` guards this region.
+pub(crate) const BUDGETS: u8 = b'b';
 /// Access tokens.
 pub const TOKEN: u8 = b'a';
 /// The audit log.

@@ -84,6 +84,7 @@ async fn gather(parts: &DispatcherParts, grant: &Grant) -> Facts {
     gathering.facts.space =
         (parts.writer.room() == Room::Ample).then(|| (parts.total_usage(), parts.router.stream_bytes()));
     gathering.facts.schedules = parts.schedules.runs.facts(|run| super::schedule_runs::may_see(grant, run));
+    gathering.facts.budgets = parts.budgets.list(grant);
     gathering.add_unrouted();
     let is_complete = matches!(timeout(SEARCH_TIMEOUT, gathering.search()).await, Ok(Ok(())));
     Facts { is_incomplete: !is_complete, ..gathering.facts }

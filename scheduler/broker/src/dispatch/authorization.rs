@@ -215,8 +215,25 @@ fn describe_queue_change(request: &Request) -> String {
             }
             format!("queue {}: {:.400}", it.queue, members.to_string())
         }
-        other => describe_server_change(other),
+        other => describe_budget_change(other),
     }
+}
+
+fn describe_budget_change(request: &Request) -> String {
+    let of = |group: &Option<String>| group.as_ref().map(|it| format!(" for {it}")).unwrap_or_default();
+    let (name, rates, units) = match request {
+        Request::SetBudget(it) => {
+            (&it.budget, &it.rates[..], vec![(&it.unlimited, "unlimited"), (&it.reset, "reset")])
+        }
+        Request::DeclareBudget(it) => (&it.budget, &it.rates[..], Vec::new()),
+        Request::DeleteBudget(it) => return format!("budget {:.100}", it.budget),
+        other => return describe_server_change(other),
+    };
+    let mut parts = Vec::from_iter(rates.iter().map(|rate| format!("{rate}{}", of(&rate.group))));
+    for (units, change) in units {
+        parts.extend(units.iter().map(|it| format!("{}{} {change}", it.unit, of(&it.group))));
+    }
+    format!("budget {name:.100}: {:.400}", parts.join(", "))
 }
 
 fn describe_server_change(request: &Request) -> String {

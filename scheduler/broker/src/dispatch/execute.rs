@@ -126,6 +126,15 @@ impl DispatcherParts {
             FollowJobs(call) => self.follow_jobs(grant, *call).await,
             GetTime => Ok(ServerTime { now_ms: self.clock.now().wall }),
 
+            // Budgets
+            ListBudgets => Ok(self.budgets.list(grant)),
+            GetBudget { budget } => self.budgets.get(grant, &budget),
+            SetBudget(change) => self.budgets.set(grant, &change).await,
+            DeclareBudget(call) => self.budgets.declare(caller, &call).await,
+            DeleteBudget { budget, force } => self.budgets.delete(&budget, force).await,
+            DrawFromBudget(call) => self.budgets.draw(*call).await,
+            CorrectDraw(call) => self.budgets.correct(&call).await,
+
             // Workflows
             StartWorkflow { spec, options } => self.start_workflow(caller, *spec, *options).await,
             ListWorkflows(query) => self.list_workflows(grant, *query).await,

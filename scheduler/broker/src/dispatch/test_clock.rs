@@ -41,6 +41,7 @@ impl DispatcherParts {
             stops += 1;
         }
         clock.advance_to(target);
+        self.budgets.settle().await;
         self.schedules.fire_due().await?;
         catch_up_queues(&self.registry).await?;
         if settle_workflows(&self.router).await? {

@@ -98,10 +98,7 @@ fn start_rate(text: &str) -> Result<StartRate, String> {
     let starts = starts.trim().parse().map_err(|_| {
         format!("{starts:?} is not a whole number of jobs; write the rate as JOBS/TIME, such as 100/1m")
     })?;
-    let per = per.trim();
-    let per = if per.starts_with(char::is_alphabetic) { format!("1{per}") } else { per.to_owned() };
-    let per = windlass_protocol::quantity::duration(&per)?;
-    Ok(StartRate { starts, per_ms: windlass_protocol::time::millis(per), burst: None })
+    Ok(StartRate { starts, per_ms: quantity::rate_time(per)?, burst: None })
 }
 
 /// Shows or sets the limits of a queue, a kind or groups, or the payload path that assigns jobs to groups.

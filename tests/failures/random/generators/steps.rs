@@ -22,10 +22,10 @@ const SIGNALS: [&str; 3] = ["go", "go", "stop/now"];
 const RESET_STEP: &str = "DELETE /api/v1/jobs/{id}/steps/{name}";
 
 /// A running job with its lease in the forms of both protocols.
-struct Run {
-    id: String,
-    text: String,
-    lease: LeaseRef,
+pub(super) struct Run {
+    pub(super) id: String,
+    pub(super) text: String,
+    pub(super) lease: LeaseRef,
 }
 
 fn name(tester: &mut RandomTester, usual: &[&str]) -> String {
@@ -44,8 +44,11 @@ fn value(tester: &mut RandomTester) -> String {
     format!("\"{}{}\"", tester.ledger.request, "v".repeat(bytes))
 }
 
-/// Fetches a job, which may belong to a workflow, and acts as its handler until it ends or is suspended.
-pub(super) fn run_handler(tester: &mut RandomTester) -> Result<()> {
+/// The fetched jobs, each with its lease as text.
+type Fetched = Vec<(JobRef, String)>;
+
+/// Fetches a job, which may belong to a workflow.
+pub(super) fn begin_run(tester: &mut RandomTester) -> Result<Option<(Fetched, Run)>> {
     let queue = workflows::queue(tester)?;
     let mut jobs = workflows::fetch(tester, &queue, 1)?;
     if jobs.is_empty() {
@@ -55,9 +58,16 @@ pub(super) fn run_handler(tester: &mut RandomTester) -> Result<()> {
         let _ = tester.ask(ops::Enqueue { queue: queue.clone(), jobs: vec![job] })?;
         jobs = workflows::fetch(tester, &queue, 1)?;
     }
-    let Some((job, text)) = jobs.first() else { return Ok(()) };
+    let Some((job, text)) = jobs.first() else { return Ok(None) };
     let run =
         Run { id: job.id.to_string(), text: text.clone(), lease: HeldLease::from_text(job.id, text)?.lease };
+    Ok(Some((jobs, run)))
+}
+
+/// Acts as the handler of a job until it ends or is suspended.
+pub(super) fn run_handler(tester: &mut RandomTester) -> Result<()> {
+    let Some((jobs, run)) = begin_run(tester)? else { return Ok(()) };
+    let job = &jobs[0].0;
     if tester.seeks("POST /api/v1/jobs/{id}/series/{name}") {
         append_signal(tester, job.id)?;
     }
@@ -128,7 +138,7 @@ fn save(tester: &mut RandomTester, run: &Run) -> Result<()> {
 }
 
 /// Waits for a signal, and returns whether the job was suspended.
-fn wait(tester: &mut RandomTester, run: &Run, name: String) -> Result<bool> {
+pub(super) fn wait(tester: &mut RandomTester, run: &Run, name: String) -> Result<bool> {
     let timeout_ms = tester.dice.maybe(0.7, &[0, 1, 200, HOUR_MS, u64::MAX]);
     let call = Call::new("POST /api/v1/jobs/{id}/steps/{name}/wait", &[&run.id, &name])
         .json(&json!({"lease": run.text, "timeout_ms": timeout_ms}));

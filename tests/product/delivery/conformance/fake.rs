@@ -10,8 +10,18 @@ use super::handler::Program;
 use super::scenarios::Scenario;
 
 /// The fake has no calls for these operations.
-const UNSUPPORTED: [&str; 9] =
-    ["hold", "limit", "run_all", "cancel", "terminate", "reset_step", "reset_wait", "snooze", "throttle"];
+const UNSUPPORTED: [&str; 10] = [
+    "hold",
+    "limit",
+    "budget",
+    "run_all",
+    "cancel",
+    "terminate",
+    "reset_step",
+    "reset_wait",
+    "snooze",
+    "throttle",
+];
 
 /// The fake also runs only first attempts, and has no moment at which a job is suspended. It has no clock,
 /// so a wait cannot time out while its job is dead, and no signal arrives after a deadline in the past.

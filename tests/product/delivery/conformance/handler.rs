@@ -7,7 +7,9 @@ use std::time::{Duration, SystemTime};
 use futures_util::future::{BoxFuture, select_all, try_join_all};
 use serde_json::Value;
 use windlass_core::limits::STEP_VALUE_BYTES_MAX;
-use windlass_worker::{BoxError, Error, Job, JobCtx, JobId, State, StepRetries, Verdict, WorkerBuilder};
+use windlass_worker::{
+    BoxError, Budget, Error, Job, JobCtx, JobId, State, StepRetries, Verdict, WorkerBuilder,
+};
 
 use super::scenarios::{Instruction, Scenario, duration, text_of};
 
@@ -126,6 +128,7 @@ impl Scope {
                 job.progress(serde_json::from_value(it.arguments[0].clone())?, "").await;
                 Ok(Value::Null)
             }
+            "used" => Ok(job.used("tokens", it.arguments[0].as_f64().unwrap_or_default())?.into()),
             "do" => self.sequence(body).await,
             "list" => self.values(body).await.map(Value::Array),
             "if" => {
@@ -204,12 +207,21 @@ impl Scope {
         let timeout = || it.arguments.get(1).and_then(Value::as_str).map_or(Duration::MAX, duration);
         let limit = options["timeout"].as_str().map_or(Duration::MAX, duration);
         let or_timeout = |value: Option<Value>| value.unwrap_or_else(|| "timeout".into());
+        let cost =
+            options["cost"].as_f64().map(|cost| Budget::new(job.queue().as_str()).cost([("tokens", cost)]));
         match it.operation.as_str() {
-            "step" => job.step_with_timeout(name, limit, || self.work(it)).await,
+            "step" => match &cost {
+                Some(cost) => job.step_with_cost(name, cost, || self.work(it)).await,
+                None => job.step_with_timeout(name, limit, || self.work(it)).await,
+            },
             "try_step" => {
                 let attempts = options["attempts"].as_u64().unwrap_or(1) as u32;
                 let backoff = duration(options["backoff"].as_str().unwrap_or("1s"));
-                job.try_step(name, StepRetries::new(attempts, backoff).timeout(limit), || self.work(it)).await
+                let retries = StepRetries::new(attempts, backoff).timeout(limit);
+                match &cost {
+                    Some(cost) => job.try_step_with_cost(name, retries, cost, || self.work(it)).await,
+                    None => job.try_step(name, retries, || self.work(it)).await,
+                }
             }
             "on_cancel" => {
                 let undo = || async { self.sequence(&it.body).await.map(drop).map_err(Error::other) };

@@ -77,6 +77,14 @@ impl Script<'_> {
             }
             "enqueue" => incident.enqueue(&self.client, &format!("{}-second", self.queue)).await?,
             "limit" => self.limit(incident, &format!("{}-second", self.queue)).await?,
+            "budget" => {
+                let rate =
+                    serde_json::json!({"unit": "tokens", "amount": incident.arguments[0], "per_ms": 60_000});
+                let route = format!("PUT /budgets/{}", self.queue);
+                let budget = Api::new(self.server.http).ok(&route, &serde_json::json!({"rates": [rate]}));
+                let (used, expected) = (&budget["rates"][0]["used"], &incident.options["used"]);
+                anyhow::ensure!(expected.is_null() || used == expected, "{used} tokens are used");
+            }
             "deploy" => self.program.record().deployments += 1,
             "advance" => Api::new(self.server.http).advance(millis(duration(incident.name()))),
             "stop" => {

@@ -35,7 +35,9 @@ use std::sync::{Mutex, PoisonError};
 use windlass_core::planted;
 use windlass_core::plants::{self, MODEL};
 use windlass_mutants::ownership::placement;
-use windlass_mutants::{Options, Planted, backup, ownership, routing, run, streams, workers, workflows};
+use windlass_mutants::{
+    Options, Planted, backup, budgets, ownership, routing, run, streams, workers, workflows,
+};
 
 /// The default maximum number of simulator seeds per mutant.
 const SEEDS: u64 = 3_000;
@@ -181,6 +183,7 @@ enum Simulator {
     Server(Options),
     Ownership(ownership::Options),
     Backup,
+    Budgets,
     Placement,
     Routing,
     Streams,
@@ -197,6 +200,7 @@ impl Simulator {
                 ownership::run(seed, options).violation.map(|(invariant, _)| invariant)
             }
             Simulator::Backup => backup::run(seed).err().map(|violation| violation.invariant),
+            Simulator::Budgets => budgets::run(seed).err().map(|violation| violation.invariant),
             Simulator::Placement => placement::run(seed).err().map(|wrong| wrong.0),
             Simulator::Routing => routing::run(seed).err().map(|violation| violation.invariant),
             Simulator::Streams => streams::run(seed).err().map(|violation| violation.invariant),
@@ -243,6 +247,8 @@ fn mutants() -> Vec<Mutant> {
             Simulator::Workflows
         } else if plant.name.starts_with("workers-") {
             Simulator::Workers
+        } else if plant.name.starts_with("budget-") {
+            Simulator::Budgets
         } else if plant.name.starts_with("stream-") {
             Simulator::Streams
         } else if plant.name.starts_with("backup-") {
@@ -406,6 +412,7 @@ fn every_injected_bug_is_caught() {
         let checkers = checkers
             .chain(&placement::INVARIANTS)
             .chain(&workers::INVARIANTS)
+            .chain(&budgets::INVARIANTS)
             .chain(&workflows::INVARIANTS)
             .chain(&streams::INVARIANTS)
             .chain(&backup::INVARIANTS)
@@ -437,6 +444,8 @@ fn all_checks_pass_without_an_injected_bug() {
         assert!(violation.is_none(), "seed {seed} of placement: {violation:?}");
         let violation = backup::run(seed).err();
         assert!(violation.is_none(), "seed {seed} of backup: {violation:?}");
+        let violation = budgets::run(seed).err();
+        assert!(violation.is_none(), "seed {seed} of budgets: {violation:?}");
         let violation = workers::run(seed, false).err();
         assert!(violation.is_none(), "seed {seed} of workers: {violation:?}");
     }

@@ -346,8 +346,9 @@ fn answer_of(answer: Result<Reply, ApiError>) -> Answer {
         Ok(Reply::Refused(_)) => Answer::Refused("by the queue"),
         Err(error) if error.code == ErrorCode::StoreFull => Answer::Refused("the disk is full"),
         Err(error) if error.code == ErrorCode::Busy => Answer::Refused("busy"),
-        Err(_) | Ok(Reply::Saved(_) | Reply::Waits(_) | Reply::Declared(_)) => {
-            Answer::Refused("by the queue")
-        }
+        Err(_)
+        | Ok(
+            Reply::Saved(_) | Reply::Waits(_) | Reply::Declared(_) | Reply::Claimant(_) | Reply::Presence(_),
+        ) => Answer::Refused("by the queue"),
     }
 }

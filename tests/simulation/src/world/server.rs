@@ -101,7 +101,7 @@ impl World {
         }
         for answer in answers {
             match answer.source {
-                Source::Queue(_) | Source::Workers => {}
+                Source::Queue(_) | Source::Workers | Source::Budgets => {}
                 Source::Schedule(index) => {
                     self.node.local.push_back(Local::Schedule { index, ok: answer.fits });
                 }

@@ -1,6 +1,7 @@
 //! Runs each simulation with many seeds. `WINDLASS_SEEDS` sets their number, and `WINDLASS_SEED` runs one.
 
 mod backup;
+mod budgets;
 mod node;
 mod ownership;
 mod placement;

@@ -51,6 +51,7 @@ from ._client.job_type import Enqueueable, JobType, ManyJobType
 from ._client.search import ListedJob
 from ._client.stream import Stream, StreamConsumer, StreamStatus
 from ._client.stream_reader import StreamMessage
+from ._core.budgets import Budget, Cost
 from ._core.options import Options, OutgoingJob, Unique
 from ._errors import (
     Dead,
@@ -78,12 +79,12 @@ from ._workflows.workflow import Workflow
 # These names are imported at first use, so that a program that only enqueues loads neither the worker nor the steps.
 if TYPE_CHECKING:
     from ._execution import AttemptLogHandler, Job, current_job, current_jobs
-    from ._steps import Signal, with_timeout
+    from ._steps import Signal, with_cost, with_timeout
     from ._worker.worker import Worker
 else:
     _MODULE_OF = {
         **dict.fromkeys(["AttemptLogHandler", "Job", "current_job", "current_jobs"], "._execution"),
-        **dict.fromkeys(["Signal", "with_timeout"], "._steps"),
+        **dict.fromkeys(["Signal", "with_cost", "with_timeout"], "._steps"),
         "Worker": "._worker.worker",
     }
 
@@ -146,6 +147,9 @@ __all__ = [  # noqa: RUF022  The reference lists the names in this order.
     "Step",
     "ValueNotSaved",
     "with_timeout",
+    "with_cost",
+    "Budget",
+    "Cost",
     "Suspended",
     "AttemptLogHandler",
     "Worker",

@@ -46,12 +46,14 @@ from ._core import (
     DEFAULT_CONCURRENCY,
     DEFAULT_QUEUE,
     DEFAULT_STOP_TIMEOUT,
+    Budget,
     CeleryHints,
     JobOptions,
     MessageOptions,
     Origin,
     OutgoingJob,
     PublishOptions,
+    Rates,
     async_form,
     check_flag,
     check_string,
@@ -673,6 +675,21 @@ class Windlass(CeleryHints):
 
     adelete_limit = async_form(delete_limit)
 
+    def budget(self, name: str, rates: Rates | None = None, *, per_group: Rates | None = None) -> Budget:
+        """Declares rates that the steps of all queues share. A step draws from them through `with_cost`.
+
+        ```python
+        openai = jobs.budget("openai", {"requests": "500/min", "tokens": "200000/min"}, per_group={"tokens": "50000/min"})
+        ```
+
+        A unit can have a list of rates. `per_group` limits each group of jobs, and the jobs without one count as one
+        group. The rates are stored when a worker starts, or by `apply`. Only `apply` replaces an operator's change.
+        While they have no stored value, as with a token that may not store them, a worker takes no jobs.
+
+        Without rates, the call only names a budget that an operator or another application has created.
+        """
+        return self._declarations.budget(name, rates, per_group)
+
     def limit_length(self, queue: str, *, max_length: int | None = None, max_bytes: int | str | None = None) -> None:
         """Declares how many jobs, and how many bytes, may wait in a queue. Beyond that an enqueue raises `QueueFull`.
 
@@ -749,7 +766,7 @@ class Windlass(CeleryHints):
         return Worker([self], options)
 
     def apply(self, *, prune: bool = False) -> list[str]:
-        """Stores the declared subscriptions, schedules, limits and retention, and returns a description of each.
+        """Stores the declared subscriptions, schedules, limits, budgets and retention, and describes each.
 
         All except subscriptions need an operator's token. `windlass-worker app:jobs --apply` does the same.
 

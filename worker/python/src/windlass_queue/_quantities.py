@@ -88,8 +88,19 @@ def start_rate(text: str) -> dict[str, int]:
     match = re.fullmatch(r"([0-9]{1,9})\s*/\s*(\S.*)", text.strip()) if isinstance(text, str) else None
     if match is None:
         raise ValueError(f"rate is {text!r}; write it as JOBS/TIME, such as 100/min or 5/10s")
-    window = f"1{match[2]}" if match[2][0].isalpha() else match[2]
-    return {"starts": int(match[1]), "per_ms": milliseconds(window, "the time of the rate")}
+    return {"starts": int(match[1]), "per_ms": _window_ms(match[2])}
+
+
+def budget_rate(text: object, unit: str) -> dict[str, float]:
+    """Like `start_rate`, for the rate of a budget, whose amount may have a fraction."""
+    match = re.fullmatch(rf"({_NUMBER})\s*/\s*(\S.*)", text.strip()) if isinstance(text, str) else None
+    if match is None:
+        raise ValueError(f"the rate of {unit} is {text!r}; write it as AMOUNT/TIME, such as 200000/min or 1000/20s")
+    return {"amount": float(match[1]), "per_ms": _window_ms(match[2])}
+
+
+def _window_ms(text: str) -> int:
+    return milliseconds(f"1{text}" if text[0].isalpha() else text, "the time of the rate")
 
 
 def names(value: str | Iterable[str]) -> list[str]:

@@ -9,6 +9,7 @@ from datetime import timedelta
 
 from windlass_queue import (
     TIMED_OUT,
+    Budget,
     Dead,
     Retry,
     Signal,
@@ -16,6 +17,7 @@ from windlass_queue import (
     Throttle,
     ValueNotSaved,
     current_job,
+    with_cost,
     with_timeout,
 )
 
@@ -111,6 +113,8 @@ class Scope:
                 return arguments[0]
             case "effect":
                 return self.effect(arguments + await self.values(body))
+            case "used":
+                current_job().used(tokens=arguments[0])
             case "emit":
                 current_job().emit(self.line(arguments))
             case "progress":
@@ -187,6 +191,14 @@ class Scope:
             return None if is_last else number + 1
 
         match operation:
+            case "step" | "try_step" if "cost" in options:
+                job, retries = current_job(), {key: options[key] for key in options.keys() & {"attempts", "backoff"}}
+                paid = with_cost(
+                    work if self.program.is_async else blocking(work), Budget(job.queue), tokens=options["cost"]
+                )
+                if self.program.is_async:
+                    return await getattr(job, f"a{operation}")(name, paid, **retries)
+                return getattr(job, operation)(name, paid, **retries)
             case "step" if "timeout" in options:
                 limited = with_timeout(work if self.program.is_async else blocking(work), options["timeout"])
                 job = current_job()

@@ -13,6 +13,7 @@ import {
   wholeNumber,
 } from "../common.js";
 import type { RunningJob } from "../worker/running-job.js";
+import type { Amounts } from "./budget.js";
 import type { Producer } from "./producer.js";
 import type { FlowMethods, StepMethods, StepOptions, Stored } from "./steps.js";
 
@@ -100,11 +101,16 @@ export interface JobContext extends Job, FlowMethods {
   readonly turn: string | undefined;
   /** Inside a step, an idempotency key for other services: `"JOB:STEP@LOOP:TURN"`. Every try has the same one. */
   readonly stepKey: string | undefined;
+  /**
+   * Reports what the running step has used. The amounts replace the estimates of its option `cost`, and those of
+   * several calls are added. A refund lets waiting steps run earlier. Without a call, the estimates count.
+   */
+  used(amounts: Amounts): void;
   /** With a timeout, the function gets a signal that is aborted at that timeout, or together with `job.signal`. */
   step<Value>(
     name: string,
     run: (signal: AbortSignal) => Value,
-    options: Required<StepOptions>,
+    options: StepOptions & { timeout: Duration },
   ): Promise<Stored<Awaited<Value>>>;
   /** See {@link StepMethods.step}. */
   step<Value>(name: string, run: () => Value, options?: StepOptions): Promise<Stored<Awaited<Value>>>;

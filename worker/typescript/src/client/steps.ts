@@ -2,6 +2,7 @@
 
 import type { Duration, Schema } from "../common.js";
 import type { JobSource } from "../workflow/additions.js";
+import type { Cost } from "./budget.js";
 import type { JobRequest } from "./draft.js";
 
 /**
@@ -92,6 +93,12 @@ export interface StepOptions {
    * its value is saved instead. By default there is no limit.
    */
   timeout?: Duration | undefined;
+  /**
+   * The amounts that each call of the function draws from a budget, so a retry pays again and a saved step does not.
+   * While the budget has no room, the job is suspended without using an attempt. A cost that can never fit makes the
+   * job dead, and so does such a step inside another step. An unknown budget or unit fails the attempt.
+   */
+  cost?: Cost | undefined;
 }
 
 /** The options of {@link FlowMethods.tryStep}. */

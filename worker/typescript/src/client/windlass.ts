@@ -38,6 +38,7 @@ import type { Fetch } from "../transport.js";
 import { type AnyLinks, type LastNode, type Links, Workflow, type WorkflowOptions } from "../workflow/builder.js";
 import { WorkflowHandle } from "../workflow/handle.js";
 import { saveBackup } from "./backup.js";
+import { type Budget, budgetNamed, type BudgetOptions, type Rates } from "./budget.js";
 import { Draft, draftOf, type JobRequest, type MessageRequest } from "./draft.js";
 import { type Erasure, getErasure, startErasure } from "./erasure.js";
 import type { JobHandle } from "./handle.js";
@@ -584,6 +585,27 @@ export class Windlass {
    */
   limitLength(queue: string, options: LengthOptions): void {
     this.declarations.limitLength(trimmedName("the queue", queue), options);
+  }
+
+  /**
+   * Declares rates that the steps of all queues share. A step draws from them through its option `cost`.
+   *
+   * A starting worker or {@link apply} stores the rates, and only `apply()` replaces an operator's change. While they
+   * have no stored value, as with a token that may not store them, a worker takes no jobs. Without rates, the call
+   * only names a budget that an operator or another application has created.
+   *
+   * @example
+   * ```ts
+   * import { jobs, sendReceipt } from "./jobs.ts";
+   *
+   * const mailer = jobs.budget("mailer", { mails: "600/min" }, { perGroup: { mails: "60/min" } });
+   * sendReceipt.handle((_, job) => job.step("send", async () => ({ id: "r1" }), { cost: mailer.cost({ mails: 1 }) }));
+   * ```
+   */
+  budget(name: string, rates: Rates = {}, options: BudgetOptions = {}): Budget {
+    const budget = budgetNamed(trimmedName("the budget", name));
+    this.declarations.budget(budget.name, rates, options);
+    return budget;
   }
 
   /**

@@ -39,10 +39,19 @@ export function parseDuration(text: string): number {
 
 /** Converts a rate such as `"100/min"` or `"5/10s"` to the form of the HTTP API. */
 export function parseRate(rate: string): { starts: number; per_ms: number } {
-  const [, starts, window = ""] = /^(\d+)\s*\/\s*(.+)$/.exec(String(rate).trim()) ?? [];
+  const { amount, per_ms } = parseAmountRate(rate, /^(\d+)\s*\/\s*(.+)$/);
+  return { starts: amount, per_ms };
+}
+
+/** Like `parseRate`, for the rate of a budget, whose amount may have a fraction. */
+export function parseAmountRate(
+  rate: string,
+  form = /^(\d+(?:\.\d+)?)\s*\/\s*(.+)$/,
+): { amount: number; per_ms: number } {
+  const [, amount, window = ""] = form.exec(String(rate).trim()) ?? [];
   const perMs = Math.round(parseDuration(/^\d/.test(window) ? window : `1${window}`));
   if (!(perMs > 0)) throw new TypeError(`rate is ${quote(rate)}; write it as "100/min" or "5/10s"`);
-  return { starts: Number(starts), per_ms: perMs };
+  return { amount: Number(amount), per_ms: perMs };
 }
 
 /** Returns a function that gives the whole milliseconds that are left of `ms`. */

@@ -1,5 +1,6 @@
 // Collects the subscriptions, schedules, limits and retention of an application as the requests that store them.
 
+import type { BudgetOptions, Rates } from "../client/budget.js";
 import { Draft } from "../client/draft.js";
 import { instant } from "../client/options.js";
 import { publishFields } from "../client/outbox.js";
@@ -12,7 +13,9 @@ import {
   milliseconds,
   nullable,
   optional,
+  parseAmountRate,
   parseRate,
+  tagOf,
   type Size,
   text,
   trimmedName,
@@ -106,7 +109,7 @@ export interface RetentionOptions {
 
 const ENDED_STATES = ["succeeded", "cancelled", "expired", "dead"] as const;
 
-/** A request that stores a subscription, a schedule or settings of a queue. */
+/** A request that stores a subscription, a schedule, a budget or settings of a queue. */
 export interface Declaration {
   /** Describes it in messages, such as `the schedule nightly`. */
   name: string;
@@ -122,6 +125,8 @@ export interface Declaration {
   queue?: string;
   /** Whether it has limits without which the queue's jobs must not run. */
   hasLimits?: boolean;
+  /** Whether it has the rates of a budget, without which no job must run. */
+  isBudget?: boolean;
 }
 
 export class Declarations {
@@ -139,7 +144,8 @@ export class Declarations {
       body: JSON.stringify(body),
     }));
     const others = [...this.#others.values()];
-    const schedules = others.filter(({ queue }) => isFirstNamespace && queue === undefined);
+    const schedules = others.filter(({ checkedBody }) => isFirstNamespace && checkedBody);
+    const budgets = others.filter(({ isBudget }) => isBudget);
     // The settings of a queue are stored together, because its groups inherit from each other.
     const queues = [...new Set(others.flatMap(({ queue }) => queue ?? []))].map((queue) => {
       const settings: Record<string, object> = {};
@@ -149,7 +155,7 @@ export class Declarations {
       }
       return queueRequest("the settings of ", queue, settings);
     });
-    return [...subscriptions, ...queues, ...schedules];
+    return [...subscriptions, ...queues, ...budgets, ...schedules];
   }
 
   /** A request replaces all topics of its queue, so the topics of one queue are stored together. */
@@ -181,6 +187,13 @@ export class Declarations {
     this.#add(limitRequest(queue, options, "limit()"));
   }
 
+  budget(name: string, shared: Rates, options: BudgetOptions): void {
+    checkKeys("budget()", options, ["perGroup"]);
+    const rates = [...encodeRates(shared), ...encodeRates(options.perGroup ?? {}, "*")];
+    const [path, body] = [`/budgets/${segment(name)}/declarations`, JSON.stringify({ rates })];
+    if (rates.length > 0) this.#add({ name: `the budget ${name}`, path, body, isBudget: true });
+  }
+
   limitLength(queue: string, options: LengthOptions): void {
     checkKeys("limitLength()", options, ["maxLength", "maxBytes"]);
     const { maxLength = null, maxBytes = null } = options;
@@ -208,6 +221,13 @@ export class Declarations {
     if (known && known.body !== declaration.body) throw new TypeError(`${declaration.name} is declared twice`);
     this.#others.set(declaration.name, declaration);
   }
+}
+
+function encodeRates(rates: Rates, group?: string): object[] {
+  if (tagOf(rates) !== "Object") throw new TypeError('the rates of a budget must be an object such as { tokens: "200000/min" }');
+  return Object.entries(rates).flatMap(([unit, given]) =>
+    [given].flat().map((rate) => ({ unit, ...parseAmountRate(rate), group })),
+  );
 }
 
 function queueRequest(subject: string, queue: string, settings: object): Declaration {

@@ -16,11 +16,11 @@ interface Outcomes {
   declarations: { warning?: string | null }[];
 }
 
-/** Stores a declaration, and returns false if a worker must not take the jobs of its queue yet. */
+/** Stores a declaration, and returns false if a worker must not take the jobs that it limits yet. */
 export async function store(
   producer: Producer,
   backend: Backend,
-  { name, path, body, queue, owner, checkedBody, drafts = [] }: Declaration,
+  { name, path, body, queue, isBudget, owner, checkedBody, drafts = [] }: Declaration,
   sender: Sender,
   warn = (message: string): void => producer.log("warn", message),
 ): Promise<boolean> {
@@ -31,8 +31,9 @@ export async function store(
         error.message = `cannot store ${name}: ${error.message}`;
       throw error;
     });
-  if (queue !== undefined) {
-    const fields = { ...JSON.parse(body), apply: sender !== "worker", as_declaration: sender !== "operator" };
+  if (queue !== undefined || isBudget) {
+    const as_declaration = isBudget ? undefined : sender !== "operator";
+    const fields = { ...JSON.parse(body), apply: sender !== "worker", as_declaration };
     const outcomes = await send<Outcomes>({ method: "POST", path, body: JSON.stringify(fields), expects: "may_work" });
     for (const { warning } of outcomes?.declarations ?? []) if (warning) warn(warning);
     return outcomes?.may_work ?? true;

@@ -1,6 +1,7 @@
 // Replaces the server with a list in memory.
 
 import type { Backend, EncodedJob, Fields, JobJson, StoredJob } from "../client/backend.js";
+import type { Cost } from "../client/budget.js";
 import type { EventPage, JobEvent, Position } from "../client/events.js";
 import type { JobState } from "../client/handle.js";
 import type { Unique } from "../client/options.js";
@@ -52,6 +53,8 @@ export class MemoryBackend implements Backend {
   readonly entries = new Map<string, Entry>();
   readonly workflows: MemoryWorkflows = new MemoryWorkflows(this);
   readonly pausedQueues = new Set<string>();
+  /** The id of a draw is its index. */
+  readonly costs: Cost[] = [];
   /** The time of sleeps and waits, in milliseconds. */
   now = 0;
 
@@ -115,6 +118,11 @@ export class MemoryBackend implements Backend {
       wait: async (...args) => steps.wait(...args),
       check: async (...args) => steps.check(...args),
       wake: async (name) => steps.wakeForLateCall(name),
+      draw: async (_step, _number, cost) => ({ draw: String(this.costs.push(cost) - 1) }),
+      correct: async (draw, used) => {
+        const { budget, amounts } = this.costs[Number(draw)];
+        this.costs[Number(draw)] = { budget, amounts: { ...amounts, ...used } };
+      },
       isCancelRequested: async () => steps.isCancelRequested,
       now: async () => Date.now() + this.now,
       wakeOnCancel: async () => {

@@ -2,6 +2,7 @@
 
 /// <reference lib="esnext.disposable" preserve="true" />
 
+import type { Cost } from "../client/budget.js";
 import { redirect } from "../client/backend.js";
 import { type Handler, runsAlone } from "../client/handler.js";
 import type { JobType } from "../client/job-type.js";
@@ -43,6 +44,7 @@ export interface Recorded extends OutgoingJob {
  * - It keeps output and progress. `follow()` throws after the last event of a waiting job, unless a job is running.
  * - It supports `find`, `update`, `retry`, `purge`, `pause`, and `list` and `count` without a filter.
  * - It imitates no delays, automatic retries, limits or routing. `publishMany` counts every message as routed.
+ * - Every budget has room. `costs` lists what the steps have drawn.
  * - It applies no `timeout` of a job, and cannot stop a running job: `terminate` throws for one, and so does `cancel`
  *   unless the handler has called `onCancel`. Test these with `startServer`.
  * - It also records a job whose unique key is held. `find` returns the newest such job, and ignores `for`.
@@ -56,6 +58,11 @@ export class Fake {
   /** All jobs and messages with their options, in order. */
   get recorded(): Recorded[] {
     return [...this.#backend.entries.values()].map(({ recorded }) => recorded);
+  }
+
+  /** The cost of each call of a step's function so far, with the amounts that `job.used()` has reported. */
+  get costs(): Cost[] {
+    return [...this.#backend.costs];
   }
 
   /** Returns the payloads of all jobs of this type, including those that have run. */

@@ -1,5 +1,6 @@
 // A job from its delivery until its outcome is known.
 
+import type { Amounts } from "../client/budget.js";
 import type { Job, JobContext } from "../client/handler.js";
 import type { Producer } from "../client/producer.js";
 import {
@@ -21,6 +22,7 @@ import { EXCUSED_BLOCKING_MS_MAX, JobTimeout } from "./job-timeout.js";
 import { failedSubprocesses, isErrorOfSubprocess, SIGNAL_LAG_MS } from "./process/group-signals.js";
 import { type Delivery, type LeaseState, startsOnlyOnce } from "./protocol.js";
 import { encodeOutput } from "./results.js";
+import { addUsed } from "./steps/costs.js";
 import { StepRun } from "./steps/run.js";
 import { serverSteps, type StepBackend } from "./steps/step-backend.js";
 import { UNWIND_MS } from "./steps/unwinding.js";
@@ -346,6 +348,10 @@ export class RunningJob implements JobContext {
   get stepKey(): string | undefined {
     const step = this.#steps?.calls.place().inside;
     return step && `${this.id}:${step.givenName}${step.turn?.suffix ?? ""}`;
+  }
+
+  used(amounts: Amounts): void {
+    addUsed(this.#steps?.calls.place(), amounts);
   }
 
   /** Runs a handler that may use steps. The promise also rejects if the job is suspended. */

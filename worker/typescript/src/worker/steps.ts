@@ -38,7 +38,7 @@ export const STEP_METHODS = {
   saved: [saved, 1],
   sleep: [sleep, 2],
   sleepUntil: [sleepUntil, 2],
-  step: [step, 2, ["timeout"]],
+  step: [step, 2, ["timeout", "cost"]],
   tryStep: [tryStep, 3],
   waitFor: [waitFor, 2],
   waitForFirst: [waitForFirst, 3],

@@ -262,8 +262,8 @@ export class Worker {
    * the server has no room are retried in the background, because only running jobs may free that room. With
    * `wasDeleted`, it also waits until the namespace exists again.
    *
-   * A queue is not served while one of its declared limits has no stored value. Repeating its declaration
-   * keeps the server's alert alive, and shows when an operator has stored it.
+   * A queue is not served while a budget or one of its declared limits has no stored value. Repeating the
+   * declaration keeps the server's alert alive, and shows when an operator has stored it.
    */
   #declare(backend: Backend, namespace: number, wasDeleted = false): Promise<void> {
     const { signal } = this.#stopping;
@@ -278,22 +278,27 @@ export class Worker {
     };
     const { producer, declarations } = this.#windlass;
     const all = declarations.list(namespace === 0);
-    const served = all.flatMap(({ queue = "", hasLimits }) =>
-      hasLimits && this.#settings.fetch.queues.includes(queue) ? queue : [],
-    );
-    const withheld = (this.#withheld[namespace] = new Set(served));
+    const limitedBy = ({ queue, hasLimits, isBudget }: Declaration): string[] =>
+      this.#settings.fetch.queues.filter((served) => isBudget || (hasLimits && served === queue));
+    const unstored = new Set(all.filter((declaration) => limitedBy(declaration).length > 0));
+    const withheld = (this.#withheld[namespace] = new Set(all.flatMap(limitedBy)));
+    const noteStored = (declaration: Declaration): void => {
+      unstored.delete(declaration);
+      const rest = new Set([...unstored].flatMap(limitedBy));
+      for (const queue of withheld) if (!rest.has(queue)) withheld.delete(queue);
+    };
     const storeAll = async (pending: Declaration[]): Promise<void> => {
       const [denied, again]: Declaration[][] = [[], []];
       for (const declaration of pending) {
-        const { name, queue = "" } = declaration;
+        const { name } = declaration;
         // A deleted namespace gets all declarations anew.
         if (signal.aborted || this.#withheld[namespace] !== withheld) return;
         try {
           if (await retry(() => store(producer, backend, declaration, "worker", warn), { when, signal }))
-            withheld.delete(queue);
-          else if (withheld.has(queue)) again.push(declaration);
+            noteStored(declaration);
+          else if (unstored.has(declaration)) again.push(declaration);
         } catch (error) {
-          if (hasCode(error, "denied") && !withheld.has(queue)) denied.push(declaration);
+          if (hasCode(error, "denied") && !unstored.has(declaration)) denied.push(declaration);
           else if (classify(error).retry === "after_room") {
             warn(`the server has no room for ${name}; the worker stores it when there is room`);
             again.push(declaration);

@@ -18,6 +18,7 @@ export class Program {
       const now = JSON.stringify(body).includes("sleep_until") ? await job.now() : undefined;
       return sequence({ program: this, job, now, turns: [] }, body);
     };
+    this.budget = jobs.budget(queue);
     this.main = jobs.define("main", { queue });
     this.child = jobs.define("child", { queue });
     this.handlers = [
@@ -34,6 +35,7 @@ export class Program {
 const textOf = (value) => (typeof value === "string" ? value : JSON.stringify(value));
 const orTimeout = (value) => (value === undefined ? "timeout" : value);
 const sequence = async (scope, body) => (await values(scope, body)).at(-1) ?? null;
+const costOf = ({ program }, tokens) => tokens && program.budget.cost({ tokens });
 const work = (scope, name, body) => (signal) =>
   body.length > 0 ? sequence({ ...scope, signal }, body) : effect(scope, [name]);
 
@@ -102,9 +104,11 @@ const INSTRUCTIONS = {
   },
   untilSaved: async ({ job }, name) => void (await until(() => job.saved(name))),
 
-  step: ({ scope, job, body, options: { timeout } }, name) => job.step(name, work(scope, name, body), { timeout }),
-  tryStep: ({ scope, job, body, options: { attempts, backoff, timeout } }, name) =>
-    job.tryStep(name, work(scope, name, body), { attempts, backoff, timeout }),
+  step: ({ scope, job, body, options: { timeout, cost } }, name) =>
+    job.step(name, work(scope, name, body), { timeout, cost: costOf(scope, cost) }),
+  tryStep: ({ scope, job, body, options: { attempts, backoff, timeout, cost } }, name) =>
+    job.tryStep(name, work(scope, name, body), { attempts, backoff, timeout, cost: costOf(scope, cost) }),
+  used: ({ job }, tokens) => job.used({ tokens }),
   onCancel: ({ scope, job, body, options }) =>
     job.onCancel(() => sequence(scope, body), { ownNames: options.own_names }),
   turn: ({ job }) => job.turn,

@@ -83,5 +83,8 @@ pub fn show(job: &Job, state: JobState, queue: QueueName) -> JobView {
 
 /// Returns the reason that is shown for a job which is suspended on this name.
 pub fn suspended_at(name: &str) -> String {
-    format!("suspended at the wait {name:?}")
+    match crate::budget::of_wait(name) {
+        Some(budget) => format!("waits for the budget {budget}"),
+        None => format!("suspended at the wait {name:?}"),
+    }
 }

@@ -86,4 +86,7 @@ results! {
     Erasure(Box<Erasure>);
     Erasures(Vec<Erasure>);
     ErasureCounts(ErasureCounts);
+    Budget(Box<BudgetView>);
+    Budgets(Vec<BudgetView>);
+    Drawn(Box<Drawn>);
 }

@@ -170,6 +170,26 @@ operations! {
         /// Gets the time of the server's clock.
         GetTime -> ServerTime, "time.get" Known Repeat Nothing;
 
+        // Budgets
+
+        /// Lists all budgets, sorted by name.
+        ListBudgets -> Vec<BudgetView>, "budget.list" Read Repeat [Support] Nothing;
+        /// Gets one budget, with its waiters, its largest groups and its history.
+        GetBudget: { budget: String } -> BudgetView, "budget.get" Read Repeat [Support] Nothing;
+        /// Changes rates of a budget, with immediate effect.
+        SetBudget: _ -> BudgetView, "budget.set" Steer Repeat [AllQueues Broadcast] Nothing;
+        /// Stores the rates that an application declares.
+        DeclareBudget: _ -> QueueDeclared, "budget.declare" Steer Repeat [Broadcast] Nothing;
+        /// Deletes a budget and counts its waiters, whose attempts then fail. Without `force`, it must have
+        /// none.
+        DeleteBudget: { budget: String, force: bool } -> Done,
+            "budget.delete" Steer Once [AllQueues Broadcast] Nothing;
+        /// Draws from a budget for a running job. Fails with [`ErrorCode::TooLarge`] if the cost can never
+        /// fit.
+        DrawFromBudget: _ -> Drawn, "budget.draw" Work Repeat Queue(lease.queue);
+        /// Corrects a draw. The count is 0 if the draw is no longer known, so that its estimates stay.
+        CorrectDraw: _ -> Done, "budget.correct" Work Repeat Queue(lease.queue);
+
         // Workflows
 
         /// Starts a workflow, completely or not at all.

@@ -18,7 +18,7 @@ named_enum! {
         NoWorker = "no_worker",
         /// Jobs are ready, but their queue is paused.
         Paused = "paused",
-        /// A job has been ready for five minutes or more.
+        /// A job has been ready for five minutes or more, or has waited long for a budget.
         Wait = "wait",
         /// A queue refuses jobs because of its length limits, or the quota or the disk is nearly used up.
         Full = "full",

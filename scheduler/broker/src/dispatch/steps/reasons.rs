@@ -43,6 +43,9 @@ impl DispatcherParts {
     }
 
     async fn explain_wait(&self, grant: &Grant, job: &JobView, step: &str, signals: &[String]) -> String {
+        if let Some(reason) = self.budgets.explain(step) {
+            return reason;
+        }
         let children = match step.strip_prefix(END_SIGNAL_PREFIX) {
             Some(id) => self.workflows().find(id).await.ok(),
             None => None,

@@ -3,6 +3,8 @@
 
 #[path = "plants/backup.rs"]
 mod backup;
+#[path = "plants/budgets.rs"]
+mod budgets;
 #[path = "plants/chunks.rs"]
 mod chunks;
 #[path = "plants/driver.rs"]
@@ -93,6 +95,7 @@ pub fn all() -> Vec<&'static Plant> {
         unique::PLANTS,
         windows::PLANTS,
         workers::PLANTS,
+        budgets::PLANTS,
         workflows::PLANTS,
     ];
     groups.into_iter().flatten().collect()

@@ -7,6 +7,7 @@ from typing import Any
 
 from .._core import (
     ON_CANCEL_HEADER,
+    Cost,
     Leased,
     Member,
     OutgoingJob,
@@ -111,6 +112,13 @@ class ServerFlows:
     def check_waits(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> dict[str, Any]:
         body = {"lease": job.lease, "waits": waits, "suspend": False, **members}
         return dict(self._server.request("POST", f"/jobs/{job.id}/waits", body))
+
+    def draw(self, job: Leased, step: str, number: int, cost: Cost) -> dict[str, Any]:
+        body = {"lease": job.lease, "step": step, "try": number, "budget": cost.budget, "amounts": cost.amounts}
+        return dict(self._server.request("POST", f"/jobs/{job.id}/draws", body))
+
+    def correct(self, job: Leased, draw: str, used: dict[str, float]) -> None:
+        self._server.request("PUT", f"/jobs/{job.id}/draws/{segment(draw)}", {"lease": job.lease, "used": used})
 
     def wake_on_cancel(self, job: Leased) -> None:
         self._server.request("POST", f"/jobs/{job.id}/wake-on-cancel", {"lease": job.lease})

@@ -6,6 +6,7 @@
 
 from .attempt_log import MARK, class_path, log_entry, safe_text
 from .blocking import has_event_loop, offload, pause, run_blocking, wait_for_future
+from .budgets import Budget, Cost, Rates, checked_amounts, encode_rates
 from .encoding import encode_json, sorted_json, with_member
 from .flows import Flows, Leased, Member, OutgoingSignal
 from .forks import ending_forks

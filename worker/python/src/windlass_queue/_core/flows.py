@@ -3,6 +3,7 @@
 from collections.abc import Mapping, Sequence
 from typing import Any, NamedTuple, Protocol
 
+from .budgets import Cost
 from .options import OutgoingJob
 
 
@@ -78,6 +79,11 @@ class Flows(Protocol):
 
     def check_waits(self, job: Leased, waits: list[dict[str, Any]], members: dict[str, Any]) -> dict[str, Any]:
         """Registers waits without suspending the job. The response has `ended`, and perhaps `cancelled`."""
+
+    def draw(self, job: Leased, step: str, number: int, cost: Cost) -> dict[str, Any]:
+        """Draws a cost. The response has either the id `draw`, or the `wait` to begin before drawing again."""
+
+    def correct(self, job: Leased, draw: str, used: dict[str, float]) -> None: ...
 
     def now_ms(self) -> int:
         """Returns the server's time."""

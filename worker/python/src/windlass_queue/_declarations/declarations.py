@@ -1,17 +1,29 @@
-"""Collects subscriptions, schedules, limits and retention, and stores them on the server."""
+"""Collects subscriptions, schedules, limits, budgets and retention, and stores them on the server."""
 
 from __future__ import annotations
 
 import contextlib
 import gc
 import weakref
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from datetime import datetime
 from typing import Any, Literal, NamedTuple, TypedDict
 from zoneinfo import ZoneInfo
 
 from .._client import ForeignTask, is_task, task_adapter
-from .._core import Origin, OutgoingJob, check_range, check_string, log, queue_name, refuse_unknown, without_none
+from .._core import (
+    Budget,
+    Origin,
+    OutgoingJob,
+    Rates,
+    check_range,
+    check_string,
+    encode_rates,
+    log,
+    queue_name,
+    refuse_unknown,
+    without_none,
+)
 from .._errors import WindlassError, ignoring, is_transient, malformed
 from .._quantities import Duration, encode_settings, milliseconds, start_rate, timestamp_ms
 from .._transport import Connection, segment
@@ -74,8 +86,15 @@ class Declaration(NamedTuple):
     body: dict[str, Any]
     queue: str | None = None
 
-    def restricts_jobs(self) -> bool:
-        return not self.body.keys().isdisjoint(["limits", "kinds", "groups"])
+    def has_outcomes(self) -> bool:
+        """Whether the server decides which of its values to store, and reports that."""
+        return self.queue is not None or "rates" in self.body
+
+    def restricted(self, queues: Collection[str]) -> set[str]:
+        """Returns those of the queues whose jobs must not run before it is stored."""
+        if "rates" in self.body:
+            return {*queues}
+        return {it for it in queues if it == self.queue and self.body.keys() & {"limits", "kinds", "groups"}}
 
 
 def limit_request(queue: str, kind: str | None, group: str | None, limits: Mapping[str, Any]) -> Declaration:
@@ -175,6 +194,14 @@ class Declarations:
         for server in servers:
             server.request("POST", limit.path, limit.body | {"apply": True, "as_declaration": False})
 
+    def budget(self, name: str, rates: Rates | None, per_group: Rates | None) -> Budget:
+        name = check_string("the name of a budget", name).strip()
+        if not name:
+            raise ValueError("the name of the budget is empty")
+        if encoded := encode_rates(rates) + encode_rates(per_group, "*"):
+            self._add(f"the budget {name}", f"/budgets/{segment(name)}/declarations")["rates"] = encoded
+        return Budget(name)
+
     def limit_length(self, queue: str, max_length: int | None, max_bytes: int | str | None) -> None:
         if max_length is not None:
             check_range("max_length", max_length, 0, 2**64 - 1)
@@ -202,7 +229,7 @@ class Declarations:
             self.refuse_foreign_schedules(server)
         for declaration in (listed := self.listed(is_first)):
             try:
-                if declaration.queue is None:
+                if not declaration.has_outcomes():
                     server.request("PUT", declaration.path, declaration.body)
                     continue
                 for it in server.request("POST", declaration.path, declaration.body | {"apply": True})["declarations"]:

@@ -38,6 +38,7 @@ from .._steps import (
     sleep_until,
     step,
     try_step,
+    used,
     wait_for,
     wait_for_first,
 )
@@ -230,7 +231,8 @@ class Job:
         Without one, the types of dates, `Decimal`, `UUID`, enums, containers, models and the like are stored with it.
         To enqueue in a step, return the handle's `id`.
 
-        A value that cannot be saved raises `ValueNotSaved`. To limit the function's time, use `with_timeout`.
+        A value that cannot be saved raises `ValueNotSaved`. To limit the function's time, use `with_timeout`. To
+        draw from a budget, use `with_cost`.
         """
         return cast("T", self._block(step, name, function, args, kwargs))
 
@@ -430,6 +432,14 @@ class Job:
         """
         scope = self._durable().scope() if self._run.uses_steps else None
         return f"{self.id}:{scope.step.removeprefix(scope.prefix)}{scope.turns}" if scope and scope.step else None
+
+    def used(self, **amounts: float) -> None:
+        """Reports what the running step has used, as in `current_job().used(tokens=reply.tokens)`.
+
+        The amounts replace the estimates of `with_cost`, and those of several calls are added. A refund lets waiting
+        steps run earlier. Without a call, the estimates count.
+        """
+        used(amounts)
 
     @overload
     def wait_for(self, name: str, *, timeout: Duration | None = None) -> Any: ...

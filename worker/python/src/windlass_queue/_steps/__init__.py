@@ -17,6 +17,7 @@ from .checks import ROLLBACK_RISK, Checks
 from .children import run_all
 from .children_digest import digests_agree
 from .compensation import on_cancel
+from .costs import used, with_cost
 from .engine import Steps
 from .loops import loop
 from .retries import try_step

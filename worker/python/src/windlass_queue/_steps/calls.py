@@ -25,6 +25,7 @@ from .._core import (
 from .._quantities import Duration, milliseconds
 from .._values import check_function, is_built_in, refuse_async, try_read_iterators, unwrap
 from .branches import current_branch
+from .costs import correct, cost_of, draw, when_paid
 from .engine import Steps, TooLarge
 from .saved_errors import ERROR_CHARACTERS_MAX
 from .scopes import Scope, current_step
@@ -42,21 +43,34 @@ OnError = Callable[[Exception], dict[str, Any]]
 async def step(steps: Steps, name: str, function: Callable[..., Any], args: Any, kwargs: Any) -> Any:
     check_function(function, f"step({name!r}, charge, order)")
     key, of = Key("steps", steps.own_name(name)), StepType(function, steps.app.strict_values)
-    with steps.claim(key), steps.order.calling(key), steps.run.counting(steps.undecided), await steps.run.working(name):
-        await steps.reach(key)
-        if (failure := steps.failure(key)) and steps.caught.is_replayed(key, failure):
+    is_new = False
+
+    async def attempt() -> Any:
+        nonlocal is_new
+        with await steps.run.working(name):
+            if is_new := is_new or await _needs_call(steps, key):
+                await steps.waits.wait_for_replay(key)
+                call = StepCall(steps, key, of, partial(function, *args, **kwargs))
+                try:
+                    await call.run()
+                except (Exception, asyncio.CancelledError) as error:
+                    await _keep_failure(steps, key, error, call)
+                    raise
             await steps.waits.deliver(key)
-            raise steps.caught.replay(key, failure)
-        if not steps.has(key) or (failure and not failure.unsaved):
-            await steps.waits.wait_for_replay(key)
-            call = StepCall(steps, key, of, partial(function, *args, **kwargs))
-            try:
-                await call.run()
-            except (Exception, asyncio.CancelledError) as error:
-                await _keep_failure(steps, key, error, call)
-                raise
+            return steps.result(key, of)
+
+    may_wait = cost_of(function) is not None
+    with steps.claim(key, may_wait=may_wait), steps.order.calling(key), steps.run.counting(steps.undecided):
+        return await when_paid(steps, attempt)
+
+
+async def _needs_call(steps: Steps, key: Key) -> bool:
+    """Returns whether the step has no saved value. Raises an error that an earlier run has caught."""
+    await steps.reach(key)
+    if (failure := steps.failure(key)) and steps.caught.is_replayed(key, failure):
         await steps.waits.deliver(key)
-        return steps.result(key, of)
+        raise steps.caught.replay(key, failure)
+    return not steps.has(key) or bool(failure and not failure.unsaved)
 
 
 async def _keep_failure(steps: Steps, key: Key, error: BaseException, call: "StepCall") -> None:
@@ -81,7 +95,7 @@ async def _has_expired_timer(steps: Steps) -> bool:
 
 
 class StepCall:
-    """One call of a step's function. The caller must be inside `Steps.claim` and `Run.working`."""
+    """One call of a step's function. The caller must be inside `Steps.claim`, `when_paid` and `Run.working`."""
 
     def __init__(
         self, steps: Steps, key: Key, of: StepType, function: Callable[[], Any], on_error: OnError | None = None
@@ -96,6 +110,8 @@ class StepCall:
     async def run(self) -> None:
         steps, is_async = self._steps, has_event_loop() and inspect.iscoroutinefunction(unwrap(self._function))
         await steps.begin(self._key)
+        if cost := cost_of(self._function):
+            self._scope.draw = await draw(steps, self._key, cost)
         steps.table.is_replay_over = True
         if not steps.run.is_in_step():
             steps.unsaved.add(self._key.name)
@@ -105,6 +121,8 @@ class StepCall:
             steps.unsaved.discard(self._key.name)
             if error is not self.error:
                 raise
+            if self._scope.draw:
+                await offload(correct, steps, self._scope)
             await steps.withdraw(error, self._scope)
             # A retry calls the function again, and its inner steps then use the same names.
             steps.free(self._scope.used)
@@ -193,6 +211,7 @@ class StepCall:
                 if failure is not None and not failure.has_invalid_item() and find_unfinished(failure.source):
                     raise failure.error
         self._scope.is_over = True
+        correct(self._steps, self._scope)
         try:
             self._store({FAILED: self._failure} if self._failure else self._encode())
         except (TypeError, ValueError, RecursionError, TooLarge) as error:

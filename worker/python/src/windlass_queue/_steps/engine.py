@@ -5,6 +5,7 @@ The public methods are those of `Job`.
 
 import asyncio
 import contextlib
+import itertools
 import math
 import shlex
 import threading
@@ -96,6 +97,8 @@ class Steps:
         self.unsaved: set[str] = set()
         #: For each series, the number of calls of `receive` and the number of the last signal that they have returned.
         self.series: dict[str, tuple[int, int]] = {}
+        #: Tells the draws of this run apart, so that the server recognises a repeated request.
+        self.draw_numbers = itertools.count(1)
         self.has_compensation = self.has_own_names = False
         #: Whether the handler was in `Queue.join` when one of its tasks got `Suspended`. The join does not
         #: pass on that exception, so the handler continues without seeing it.

@@ -9,6 +9,7 @@ from .._errors import Dead, Retry
 from .._quantities import Duration, milliseconds, now_ms
 from .._values import check_function
 from .calls import StepCall, with_timeout
+from .costs import cost_of, when_paid
 from .engine import Steps, WaitInStep
 from .run import Calls
 from .saved_errors import error_text
@@ -50,7 +51,22 @@ async def try_step(
         # old one.
         return record | {"wait": f"retry-{secrets.token_hex(4)}", "due": now_ms() + delay_ms}
 
-    with steps.claim(key, may_wait=attempts > 1), steps.order.calling(key), run.counting(steps.tried) as place:
+    async def attempt() -> None:
+        with await run.working(name):
+            await steps.waits.wait_for_replay(key)
+            try:
+                await StepCall(steps, key, of, call, record_of).run()
+            except Exception as error:
+                await pause(0)  # The steps that were gathered with this one begin first.
+                # A snooze leaves the step without an outcome. The run must end even if the handler
+                # catches it, or the handler might undo its work as if the step had failed.
+                if is_snooze(job, error) and not run.is_in_step():
+                    run.fail(error)
+                raise
+            await steps.waits.deliver(key)
+
+    may_wait = attempts > 1 or cost_of(function) is not None
+    with steps.claim(key, may_wait=may_wait), steps.order.calling(key), run.counting(steps.tried) as place:
         with run.counting(steps.undecided):
             await steps.reach(key)
             if steps.has(key):
@@ -58,18 +74,7 @@ async def try_step(
             while failure.wait if (failure := steps.failure(key)) else not steps.has(key):
                 if failure and failure.wait:
                     await _back_off(steps, failure.wait, failure.due or now_ms() + backoff_after(failure.failures))
-                with await run.working(name):
-                    await steps.waits.wait_for_replay(key)
-                    try:
-                        await StepCall(steps, key, of, call, record_of).run()
-                    except Exception as error:
-                        await pause(0)  # The steps that were gathered with this one begin first.
-                        # A snooze leaves the step without an outcome. The run must end even if the handler
-                        # catches it, or the handler might undo its work as if the step had failed.
-                        if is_snooze(job, error) and not run.is_in_step():
-                            run.fail(error)
-                        raise
-                    await steps.waits.deliver(key)
+                await when_paid(steps, attempt)
         if failure and not run.is_in_step():
             await _wait_for_siblings(steps, place)
     return steps.result(key, of)

@@ -8,6 +8,7 @@ import math
 from collections.abc import Iterator
 from contextvars import ContextVar
 
+from .._core import Cost
 from .._errors import Dead
 from .._workflows import ContentKeys
 from .branches import Branch
@@ -23,6 +24,21 @@ def current_step() -> str | None:
     """Returns the name of the step whose function the caller is running in."""
     scope = _current.get()
     return scope.step if scope else None
+
+
+@dataclasses.dataclass
+class Draw:
+    """The cost that a running step has drawn, and the amounts that its function has reported."""
+
+    id: str
+    cost: Cost
+    used: dict[str, float] = dataclasses.field(default_factory=dict)
+
+
+def current_draw() -> Draw | None:
+    """Returns the draw of the step that the caller is running in, or of an enclosing one."""
+    scope = _current.get()
+    return next((it.draw for it in scope.chain() if it.draw), None) if scope else None
 
 
 @dataclasses.dataclass(eq=False)
@@ -65,6 +81,7 @@ class Scope:
     #: Whether the function of a step has ended or timed out. Its threads and tasks may still run.
     is_over: bool = False
     has_emitted: bool = False
+    draw: Draw | None = None
 
     def current(self) -> Scope:
         """Returns the caller's scope. Call it on the handler's scope.

@@ -37,8 +37,8 @@ class Declarer:
         self._has_started, self._next_try = False, 0.0
 
     def _is_needed(self, declaration: Declaration) -> bool:
-        """Whether the worker must take no jobs of the queue while the declaration is pending."""
-        return declaration.queue in self._queues and declaration.restricts_jobs()
+        """Whether the worker must take no jobs of a queue while the declaration is pending."""
+        return bool(declaration.restricted(self._queues))
 
     def store(self) -> bool:
         """Tries to store the pending declarations, and returns whether the worker may fetch.
@@ -66,7 +66,7 @@ class Declarer:
         return True
 
     def _hold_queues(self) -> None:
-        held = {str(it.queue) for it in self.pending if self._is_needed(it)}
+        held = {queue for it in self.pending for queue in it.restricted(self._queues)}
         for queue in self._server.held_queues - held:
             log.info("the limits of the queue %s are stored, so the worker takes its jobs", queue)
         self._server.held_queues = held
@@ -103,8 +103,8 @@ class Declarer:
 
     def _send(self, declaration: Declaration) -> bool:
         """Returns `False` if a declared limit has no stored value."""
-        descriptions, path, body, queue = declaration
-        if queue is not None:
+        descriptions, path, body, _ = declaration
+        if declaration.has_outcomes():
             response = self._server.request("POST", path, body)
             for it in response["declarations"]:
                 if it.get("warning") and (self._is_main or it["outcome"] == "stored"):

@@ -19,6 +19,7 @@ from .._client import Enqueueable, Feed, Prepared, Receipt, Search, redirect
 from .._core import (
     DEFAULT_EXCHANGE,
     KEEP_EXPIRY_HEADER,
+    Cost,
     OutgoingJob,
     OutgoingSignal,
     RunningJob,
@@ -55,6 +56,7 @@ class Fake(Runner):
       `pause` and `resume`.
     - It keeps output and progress. `follow` raises `TimeoutError` after the last event of a job that has not ended.
     - It imitates no automatic retries, priorities, expiry, limits or schedules. A filter raises `RuntimeError`.
+    - Every budget has room. `costs` lists what the steps have drawn.
     - It records a job even if its unique key is held. `find` returns the newest such job, and ignores `for_`.
     - It records `publish_many` and counts every message as routed, but streams need `windlass_server`.
     """
@@ -66,6 +68,11 @@ class Fake(Runner):
     def jobs(self) -> list[OutgoingJob[Any]]:
         """The jobs and messages so far, with their options and headers, including those that have run."""
         return list(self._store.recorded)
+
+    @property
+    def costs(self) -> list[Cost]:
+        """The cost of each call of a step's function so far, with the amounts that `Job.used` has reported."""
+        return list(self._store.flows().costs)
 
     def enqueued(self, job_type: object) -> list[Any]:
         """Returns the payloads of the jobs of a job type, a Django task or a kind, including those that have run."""

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from .._client import RESULT_NOT_KEPT
-from .._core import Leased, Member, OutgoingJob, OutgoingSignal, encode_json
+from .._core import Cost,Leased, Member, OutgoingJob, OutgoingSignal, encode_json
 from .._errors import WindlassError, ignoring
 from .._steps import Key, digests_agree
 from ._fake_jobs import JobStore, StoredJob
@@ -160,6 +160,8 @@ class FakeFlows:
         self._workflows: dict[str, _Workflow] = {}
         #: The workflows that each job has started with `run_all`.
         self._children: dict[StoredJob, list[_Workflow]] = {}
+        #: The id of a draw is its index.
+        self.costs: list[Cost] = []
 
     def settle(self) -> bool:
         """Starts the nodes and signals the parents that may go on. Returns whether anything has changed."""
@@ -493,6 +495,14 @@ class FakeFlows:
                 if workflow.woken_parent is not None:
                     self.wait(job, [{"name": _end_signal(workflow)}], {})
                     raise WindlassError(f"job {job.id} waits for the end of its children", "stale_lease", 409)
+
+    def draw(self, job: Leased, step: str, number: int, cost: Cost) -> dict[str, Any]:
+        with self._store.lock:
+            self.costs.append(Cost(cost.budget, dict(cost.amounts)))
+            return {"draw": str(len(self.costs) - 1), "wait": None}
+
+    def correct(self, job: Leased, draw: str, used: dict[str, float]) -> None:
+        self.costs[int(draw)].amounts.update(used)
 
     def is_cancel_requested(self, job: Leased) -> bool:
         return self._store.stored(job.id, job.queue).is_cancelling

@@ -115,7 +115,8 @@ def _read_url(process: subprocess.Popen[bytes], binary: str) -> str:
 class LocalServer(Runner):
     """A real server. Its clock stands still until `advance` moves it, and no job runs until `Runner.run_all`.
 
-    - The subscriptions of all `Windlass` objects are stored. For the other declarations, call `jobs.apply()`.
+    - The subscriptions of all `Windlass` objects are stored. For other declarations, such as budgets, call
+      `jobs.apply()`.
     - `result()` of a job that has not run raises `TimeoutError` after 5 s, unless a worker serves its queue by then.
     - Job timeouts follow the real time. A job with `run_at` moves the clock on by the real time that has passed.
     """

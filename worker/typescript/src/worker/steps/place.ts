@@ -1,6 +1,7 @@
 // Describes where in a handler a step or wait is called.
 
 import { AsyncLocalStorage } from "node:async_hooks";
+import type { Cost } from "../../client/budget.js";
 import type { Turn } from "./names.js";
 
 /** The place in the handler from which a method is called. */
@@ -14,7 +15,7 @@ export interface Place {
    * The current try of the step `inside`. Each try has its own object, because one that has timed out may
    * still run during the next.
    */
-  stepTry?: { hasEnded: boolean; hasEmitted: boolean };
+  stepTry?: { hasEnded: boolean; hasEmitted: boolean; used?: Map<string, number> };
   turn?: Turn;
   /** Whether the code runs in the function of `onCancel`. */
   isCompensation: boolean;
@@ -28,6 +29,7 @@ export interface Operation extends Place {
   /** The name in the store. In a loop with its own names, it begins with the name of that loop. */
   name: string;
   isWait: boolean;
+  cost?: Cost | undefined;
   /** The promise that the handler has got. */
   promise?: { hasLost: boolean; hasOnlyListeners: boolean };
   /** Describes the call in messages, such as `sleep("grace")`. */

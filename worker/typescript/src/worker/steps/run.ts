@@ -76,6 +76,8 @@ export class StepRun {
   readonly calls = new Calls(this);
   /** The header `windlass-on-cancel`, or `compensating` once only the function of `onCancel` may run. */
   onCancelState: string | undefined;
+  /** Tells the draws of this run apart, so that the server recognises a repeated request. */
+  drawCount = 0;
   #phase: Phase = "running";
   /**
    * An error that ends the run even if the handler catches it: a misuse, or the error with which a `tryStep`

@@ -1,6 +1,7 @@
 // Runs steps, and saves and reads their values.
 
 import { getEventListeners } from "node:events";
+import { checkedCost } from "../../client/budget.js";
 import type { StepOptions } from "../../client/steps.js";
 import {
   boundedDuration,
@@ -25,8 +26,9 @@ import {
 import { warnIfInTransaction, watchStep } from "../../patches/transactions.js";
 import { EndedByStop } from "../stop-reasons.js";
 import { unfinishedIn } from "../unfinished.js";
+import { draw, whenPaid } from "./costs.js";
 import { shortened } from "./names.js";
-import type { Operation } from "./place.js";
+import type { Operation, Place } from "./place.js";
 import { encodeFailure, failureIn, loopIn } from "./records.js";
 import { RUN_HAS_ENDED, type StepRun } from "./run.js";
 import type { SaveOptions } from "./step-backend.js";
@@ -43,12 +45,16 @@ class Refused extends Error {}
 export async function step(run: StepRun, operation: Operation, given: Work, options?: StepOptions): Promise<unknown> {
   const { name } = operation;
   const work = claimStep(run, operation, given, options);
+  let isNew = false;
   try {
-    const json = await run.work(operation, async () => {
-      const saved = await savedStep(run, operation);
-      const failure = failureIn(saved);
-      if (saved && (!failure || failure.unsaved)) return saved;
-      run.caught.replay(operation, failure);
+    const json = await whenPaid(run, operation, async () => {
+      if (!isNew) {
+        const saved = await savedStep(run, operation);
+        const failure = failureIn(saved);
+        if (saved && (!failure || failure.unsaved)) return saved;
+        run.caught.replay(operation, failure);
+        isNew = true;
+      }
       return runStep(run, operation, work, (error) => run.caught.fail(operation, error));
     });
     return valueOf(run, operation, json);
@@ -105,6 +111,11 @@ export function claimStep(run: StepRun, operation: Operation, work: Work, option
   if (typeof work !== "function")
     run.refuse(`${label} needs a function, as in ${method}("charge", () => charge(order))`);
   const timeoutMs = run.checked(() => optional(boundedDuration, "timeout", options?.timeout));
+  const cost = options?.cost;
+  if (cost !== undefined) {
+    operation.cost = run.checked(() => checkedCost(cost));
+    run.checkNotInStep(operation);
+  }
   return timeoutMs === undefined ? work : () => callWithTimeout(run, label, work, timeoutMs);
 }
 
@@ -182,10 +193,15 @@ export async function runStep(
   const earlier = failureIn(values.steps.get(name)?.json);
   run.checked(() => values.checkRoom("steps", name));
   run.checkMayWork(operation);
+  const drawId = operation.cost && (await draw(run, operation, operation.cost));
   values.isReplayOver = true;
   let value: unknown;
   let failure: string | undefined;
-  const stepTry = { hasEnded: false, hasEmitted: false };
+  const stepTry: NonNullable<Place["stepTry"]> = { hasEnded: false, hasEmitted: false };
+  const correct = (): Promise<unknown> | undefined => {
+    const { used } = stepTry;
+    return drawId && used ? run.backend.correct(drawId, Object.fromEntries(used)) : undefined;
+  };
   const checkTransactions = watchStep(run, operation);
   try {
     // The function is async so that its result is awaited inside the step. A query builder such as that of
@@ -203,6 +219,7 @@ export async function runStep(
     if (!job.stopReason && !isChosen && job.isCausedByStopping(error)) job.abort(new EndedByStop());
     // A stop or a lost lease ends the run, and does not count as a failure of the step.
     if (job.stopReason || hasCode(error, "stale_lease")) throw error;
+    if (drawId) await correct();
     await run.caught.withdraw(error, operation);
     if (run.isMisused) throw RUN_HAS_ENDED;
     failure = await onError(error);
@@ -210,6 +227,7 @@ export async function runStep(
   stepTry.hasEnded = true;
   if (operation.wasAbandoned) throw RUN_HAS_ENDED;
   if (!failure) checkTransactions();
+  if (drawId && !failure && !job.stopReason) await correct();
   run.caught.forget(operation);
   // The function may have returned early because of the stop, and later attempts would take its value as complete.
   if (job.mayBeCutShort || operation.wasStopped) job.throwIfStopped();

@@ -1,6 +1,7 @@
 // The requests that a running job makes under its lease. The fake server of `windlass-queue/testing`
 // implements the same interface.
 
+import type { Amounts, Cost } from "../../client/budget.js";
 import { withMember } from "../../common.js";
 import { segment } from "../../transport.js";
 import { allPages, type Call, ServerWorkflows, type WorkflowBackend } from "../../workflow/backend.js";
@@ -55,6 +56,9 @@ export interface SaveOptions {
   notBefore?: number;
 }
 
+/** The id of a draw, or else the wait to begin before drawing again. */
+export type Drawn = { draw: string } | { draw: null; wait: { name: string; timeout_ms: number } };
+
 export interface StepBackend {
   /** The workflows of the job's namespace. */
   readonly workflows: WorkflowBackend;
@@ -75,6 +79,8 @@ export interface StepBackend {
   check(waits: WaitJson[], notBefore: number): Promise<{ ended: StepJson[]; cancelled?: boolean }>;
   /** Wakes the suspended job, because its handler has made a call with this name. */
   wake(name: string): Promise<unknown>;
+  draw(step: string, number: number, cost: Cost): Promise<Drawn>;
+  correct(draw: string, used: Amounts): Promise<unknown>;
   now(): Promise<number>;
   wakeOnCancel(): Promise<void>;
   /** Returns whether the job was cancelled after `wakeOnCancel`. */
@@ -109,6 +115,9 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
       const body = JSON.stringify({ lease, name });
       return call({ method: "POST", path: `/jobs/${id}/wake`, body, expects: "count", outlivesLease: true });
     },
+    draw: (step, number, cost) => post("draws", "draw", { step, try: number, ...cost }),
+    correct: (draw, used) =>
+      call({ method: "PUT", path: `/jobs/${id}/draws/${draw}`, body: JSON.stringify({ lease, used }), expects: "count" }),
     now: async () => (await call<{ now_ms: number }>({ method: "GET", path: "/time", expects: "now_ms" })).now_ms,
     wakeOnCancel: () => post("wake-on-cancel", "count"),
     async isCancelRequested() {

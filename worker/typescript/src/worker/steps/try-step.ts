@@ -15,6 +15,7 @@ import {
 } from "../../common.js";
 import { describe, summarise } from "../describe.js";
 import { waitsForRoom } from "../no-room.js";
+import { whenPaid } from "./costs.js";
 import { isWithin, type Operation } from "./place.js";
 import { encodeFailure, failureIn } from "./records.js";
 import { SIBLINGS_WAIT_MS, type StepRun } from "./run.js";
@@ -33,7 +34,7 @@ export async function tryStep(
 ): Promise<unknown> {
   const work = claimStep(run, operation, given, options);
   const [attempts, backoffMs] = run.checked(() => {
-    checkKeys("tryStep()", options, ["attempts", "backoff", "timeout"]);
+    checkKeys("tryStep()", options, ["attempts", "backoff", "timeout", "cost"]);
     return [
       wholeNumber("attempts", options.attempts ?? 1, 1, ATTEMPTS_MAX),
       boundedDuration("backoff", options.backoff ?? "1s"),
@@ -77,7 +78,7 @@ export async function tryStep(
         await outcomeOf(run, operation, { name: failure.wait, timeout_ms: leftMs() });
       run.names.free("steps", operation.inner ?? []);
     }
-    json = await run.work(operation, () =>
+    json = await whenPaid(run, operation, () =>
       runStep(run, operation, work, (error) => record((failure?.failures ?? 0) + 1, error)),
     );
   }
