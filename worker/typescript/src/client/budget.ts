@@ -38,7 +38,8 @@ export function budgetNamed(name: string): Budget {
 }
 
 export function checkedCost(cost: Cost): Cost {
-  if (typeof cost?.budget !== "string") throw new TypeError("cost must come from a budget, as in shop.cost({ points: 10 })");
+  if (typeof cost?.budget !== "string")
+    throw new TypeError("cost must come from a budget, as in shop.cost({ points: 10 })");
   return { budget: cost.budget, amounts: checkedAmounts(cost.amounts) };
 }
 
@@ -47,7 +48,9 @@ export function checkedAmounts(amounts: Amounts): Amounts {
   if (entries.length === 0) throw new TypeError("give the amount of at least one unit, as in { tokens: 4000 }");
   for (const [unit, amount] of entries) {
     if (typeof amount !== "number" || !(amount >= 0 && amount <= AMOUNT_MAX))
-      throw new TypeError(`${unit} must be a number from 0 to 10^12, not ${typeof amount === "string" ? quote(amount) : amount}`);
+      throw new TypeError(
+        `${unit} must be a number from 0 to 10^12, not ${typeof amount === "string" ? quote(amount) : amount}`,
+      );
   }
   return Object.fromEntries(entries);
 }

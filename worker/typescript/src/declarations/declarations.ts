@@ -224,7 +224,8 @@ export class Declarations {
 }
 
 function encodeRates(rates: Rates, group?: string): object[] {
-  if (tagOf(rates) !== "Object") throw new TypeError('the rates of a budget must be an object such as { tokens: "200000/min" }');
+  if (tagOf(rates) !== "Object")
+    throw new TypeError('the rates of a budget must be an object such as { tokens: "200000/min" }');
   return Object.entries(rates).flatMap(([unit, given]) =>
     [given].flat().map((rate) => ({ unit, ...parseAmountRate(rate), group })),
   );

@@ -12,7 +12,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import Any
 
 from .._client import RESULT_NOT_KEPT
-from .._core import Cost,Leased, Member, OutgoingJob, OutgoingSignal, encode_json
+from .._core import Cost, Leased, Member, OutgoingJob, OutgoingSignal, encode_json
 from .._errors import WindlassError, ignoring
 from .._steps import Key, digests_agree
 from ._fake_jobs import JobStore, StoredJob

@@ -52,7 +52,8 @@ export function addUsed(place: Place | undefined, amounts: Amounts): void {
   if (!cost || !stepTry) throw new TypeError("call used() inside the function of a step that has the option cost");
   const entries = Object.entries(checkedAmounts(amounts));
   const [unknown] = entries.find(([unit]) => !Object.hasOwn(cost.amounts, unit)) ?? [];
-  if (unknown !== undefined) throw new TypeError(`the cost of the step has no unit ${unknown}; give it an estimate, which may be 0`);
+  if (unknown !== undefined)
+    throw new TypeError(`the cost of the step has no unit ${unknown}; give it an estimate, which may be 0`);
   const used = (stepTry.used ??= new Map());
   for (const [unit, amount] of entries) used.set(unit, (used.get(unit) ?? 0) + amount);
 }

@@ -117,7 +117,12 @@ export function serverSteps({ id, queue, lease }: Delivery, call: Call): StepBac
     },
     draw: (step, number, cost) => post("draws", "draw", { step, try: number, ...cost }),
     correct: (draw, used) =>
-      call({ method: "PUT", path: `/jobs/${id}/draws/${draw}`, body: JSON.stringify({ lease, used }), expects: "count" }),
+      call({
+        method: "PUT",
+        path: `/jobs/${id}/draws/${draw}`,
+        body: JSON.stringify({ lease, used }),
+        expects: "count",
+      }),
     now: async () => (await call<{ now_ms: number }>({ method: "GET", path: "/time", expects: "now_ms" })).now_ms,
     wakeOnCancel: () => post("wake-on-cancel", "count"),
     async isCancelRequested() {
